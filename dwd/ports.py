@@ -227,7 +227,7 @@ class MirrorPlan:
 
 
 @attrs.frozen
-class Rot:
+class MetadataCorruption:
     """Corruption on a brick outside its shards: in a metadata mirror or a superblock."""
 
     brick: BrickId
@@ -248,7 +248,7 @@ class Mirrors(Protocol):
         `losses` is the number of brick failures that the strongest policy tolerates.
         """
 
-    def verify(self, *, mend: bool) -> list[Rot]:
+    def verify(self, *, mend: bool) -> list[MetadataCorruption]:
         """Verify all mirrors and superblocks. Blocks.
 
         A mirror is repaired by adding it again, which the next survey() requests.
@@ -273,7 +273,7 @@ class Mirrors(Protocol):
         """Take a new snapshot, so that the mirror's log can discard the records before `position`. Blocks."""
 
 
-class ReachKeeper(Protocol):
+class HighWaterMarkStore(Protocol):
     """A replica's high-water mark, stored separately so that it survives log damage (dwd.raft.log_loss_recovery)."""
 
     def want(self, term: Term, *, sole: bool) -> None:
@@ -300,7 +300,7 @@ class SteadyClock(Protocol):
         """Return nanoseconds since an arbitrary point before this process started."""
 
 
-class Outbox(Protocol):
+class RaftTransport(Protocol):
     """The transport for outgoing Raft messages."""
 
     def send(self, messages: Sequence[Message]) -> None:
@@ -332,7 +332,7 @@ class SnapshotDraft:
     path: str
 
 
-class SnapshotShelf(Protocol):
+class SnapshotRepository(Protocol):
     """A node's Raft snapshots, both created locally and received. Methods block unless stated otherwise."""
 
     def draft(self) -> SnapshotDraft:

@@ -29,12 +29,12 @@ from dwfs.cache.leases import Leases
 from dwfs.cache.references import References
 from dwfs.client.autostart import EmbeddedDaemon
 from dwfs.client.client import Client
-from dwfs.client.fd_poller import Watch
+from dwfs.client.fd_poller import FdPoller
 from dwfs.client.handshake import ClientOptions
 from dwfs.client.tracing import TRACER
-from dwfs.client.waits import Patience
+from dwfs.client.waits import WaitRegistry
 from dwfs.config import SOCKET_NAME, MountOptions, VolumeOptions
-from dwfs.diagnostics.scheduler_lag import Lateness, turns_of
+from dwfs.diagnostics.scheduler_lag import SchedulerLagMonitor, turns_of
 from dwfs.diagnostics.slow_ops import LATELY
 from dwfs.engine.assembly import Engine, assemble
 from dwfs.engine.handles import Handles
@@ -43,7 +43,7 @@ from dwfs.engine.lease_manager import boot_clock
 from dwfs.engine.listener import Listener
 from dwfs.engine.metrics_push import Reporter
 from dwfs.fuse import init_hook, request_wait
-from dwfs.fuse.diagnostics_server import LookServer
+from dwfs.fuse.diagnostics_server import DiagnosticsServer
 from dwfs.fuse.inherited_fds import given_up
 from dwfs.fuse.init_hook import InitRelay
 from dwfs.fuse.interrupts import Interrupter
@@ -59,31 +59,31 @@ log = logging.getLogger("dwfs")
 
 
 @attrs.frozen
-class Parts:
+class MountComponents:
     """The components that `run` starts and stops."""
 
     client: Client
     engine: Engine
     operations: Operations
     interrupter: Interrupter
-    watch: Watch
+    watch: FdPoller
     reporter: Reporter
-    looks: LookServer
+    looks: DiagnosticsServer
 
 
-def build(mountpoint: Path, volume: VolumeOptions, options: MountOptions) -> Parts:
+def build(mountpoint: Path, volume: VolumeOptions, options: MountOptions) -> MountComponents:
     """Create the components of a mount and connect them."""
-    watch = Watch()
+    watch = FdPoller()
     listener = Listener(Coherence(Leases(boot_clock)), References(), drop_pages)
     TRACER.own_rate = options.trace_rate
     client = Client(_client_options(mountpoint, volume, options), listener, watch)
-    patience = Patience(client.silence)
+    patience = WaitRegistry(client.silence)
     engine = assemble(client, listener, options, patience, feed_pages)
     operations = Operations(engine.namespace, engine.files, engine.directories, engine.orphans, engine.coherence)
     reporter = Reporter(client, engine.dirty, operations.traffic)
     interrupter = _interrupter(client, patience, engine.handles, mountpoint)
-    looks = LookServer(os.fsencode(volume.data), client, engine.names, engine.coherence, reporter, interrupter)
-    return Parts(client, engine, operations, interrupter, watch, reporter, looks)
+    looks = DiagnosticsServer(os.fsencode(volume.data), client, engine.names, engine.coherence, reporter, interrupter)
+    return MountComponents(client, engine, operations, interrupter, watch, reporter, looks)
 
 
 def _client_options(mountpoint: Path, volume: VolumeOptions, options: MountOptions) -> ClientOptions:
@@ -96,10 +96,10 @@ def _client_options(mountpoint: Path, volume: VolumeOptions, options: MountOptio
     )
 
 
-def _interrupter(client: Client, patience: Patience, handles: Handles, mountpoint: Path) -> Interrupter:
+def _interrupter(client: Client, patience: WaitRegistry, handles: Handles, mountpoint: Path) -> Interrupter:
     """Create the interrupter. It polls twice a second, so it also measures scheduler lag."""
     LATELY.handles = handles
-    lateness = Lateness(LATELY, lambda: client.daemon, turns_of)
+    lateness = SchedulerLagMonitor(LATELY, lambda: client.daemon, turns_of)
     heirs = partial(given_up, mountpoint=mountpoint)
     return Interrupter(
         (client.waits, patience.waits), handles, gives_up, lateness.came, heirs, lambda: client.silence.answers
@@ -140,7 +140,7 @@ async def run(
     return loss
 
 
-def _mount(mountpoint: Path, volume: VolumeOptions, options: MountOptions, parts: Parts) -> InitRelay | None:
+def _mount(mountpoint: Path, volume: VolumeOptions, options: MountOptions, parts: MountComponents) -> InitRelay | None:
     try:
         pyfuse3.init(parts.operations, str(mountpoint), options.for_fuse(volume.data))
     except RuntimeError as error:
@@ -148,7 +148,9 @@ def _mount(mountpoint: Path, volume: VolumeOptions, options: MountOptions, parts
     return init_hook.install(request_wait.install(parts.watch))
 
 
-async def _serve(mountpoint: Path, parts: Parts, ready: Callable[[], None], signals: AsyncIterator[int]) -> None:
+async def _serve(
+    mountpoint: Path, parts: MountComponents, ready: Callable[[], None], signals: AsyncIterator[int]
+) -> None:
     async with trio.open_nursery() as nursery:
         nursery.start_soon(_stop_at_signal, signals)
         nursery.start_soon(_announce, mountpoint, parts, ready)
@@ -170,7 +172,7 @@ async def _give_back_memory() -> None:
         give_back_freed_memory()
 
 
-async def _announce(mountpoint: Path, parts: Parts, ready: Callable[[], None]) -> None:
+async def _announce(mountpoint: Path, parts: MountComponents, ready: Callable[[], None]) -> None:
     await parts.operations.initialized.wait()
     device = await trio.to_thread.run_sync(device_of_mount, mountpoint)
     await trio.to_thread.run_sync(_raise_read_ahead, device)
@@ -187,7 +189,7 @@ def _raise_read_ahead(device: str) -> None:
         log.info("cannot raise kernel read-ahead: %s", error)
 
 
-async def _finish(parts: Parts) -> str:
+async def _finish(parts: MountComponents) -> str:
     """Flush dirty data, make it durable and close the session. Returns the same value as `run`."""
     is_durable = False
     with trio.move_on_after(_LAST_FLUSH_S_MAX):

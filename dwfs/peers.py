@@ -15,7 +15,7 @@ _UCRED: Final = struct.Struct("3i")
 _ADDRESS_BYTES_MAX: Final = 107  # sun_path has 108, the last is NUL
 
 
-class Connected(Protocol):
+class ConnectedSocket(Protocol):
     """A connected socket from the standard library or trio."""
 
     def getsockopt(self, level: int, option: int, buflen: int, /) -> bytes:
@@ -30,7 +30,7 @@ class Peer:
     user: int
 
 
-def peer_of(connected: Connected) -> Peer:
+def peer_of(connected: ConnectedSocket) -> Peer:
     """Return the peer's credentials: the listener's for a client, the client's for a server."""
     pid, user, _ = _UCRED.unpack(connected.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _UCRED.size))
     return Peer(pid, user)

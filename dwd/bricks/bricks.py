@@ -14,16 +14,16 @@ import attrs
 import trio
 
 from dwd.bricks.conditions import BrickCondition, Condition
-from dwd.bricks.in_service import InService
-from dwd.bricks.locality import Standpoint
-from dwd.bricks.probe_interval import LookPeriods
+from dwd.bricks.in_service import InServiceBricks
+from dwd.bricks.locality import NodeLocality
+from dwd.bricks.probe_interval import ProbeIntervals
 from dwd.model.cluster import FIRST_NODE
 from dwd.model.errors import BrickFault, DwError, NoSpace, Refusal, ShardMissing
 from dwd.model.ids import BrickId, NodeId
 from dwd.model.protection import Protection
-from dwd.model.topology import Domain, Level, Standing, level_to_spread_over, parse_domain
+from dwd.model.topology import BrickAdminState, Domain, Level, level_to_spread_over, parse_domain
 from dwd.placement.capacity import reserve_bytes
-from dwd.placement.health import BrickHealth, Health, Verdict, against, peer_medians
+from dwd.placement.health import BrickHealth, BrickHealthState, Health, against, peer_medians
 from dwd.placement.rendezvous import Candidate
 from dwd.ports import Brick, BrickSpace
 from dwd.runtime.aligned_ticks import until_next_beat
@@ -41,7 +41,7 @@ _UNBOUNDED: Final = trio.CapacityLimiter(float("inf"))  # measuring threads, at 
 
 
 @attrs.define(eq=False)
-class _Place:
+class _BrickEntry:
     """The tracked state of one brick."""
 
     record: BrickRecord
@@ -67,17 +67,17 @@ class Bricks:
     def __init__(self, level: Level = Level.BRICK, here: NodeId = FIRST_NODE) -> None:
         """Create an empty set for node `here` that spreads shards across failure domains at `level`."""
         self.level = self._wanted_level = level  # `level` is the level currently in effect
-        self.in_service = InService(level, ())
+        self.in_service = InServiceBricks(level, ())
         self._here = here
-        self._places: dict[BrickId, _Place] = {}
+        self._places: dict[BrickId, _BrickEntry] = {}
         self._online: dict[BrickId, Brick] = {}
         self._kept_back: dict[int, int] = {}
         self._view: Mapping[BrickId, Brick] = MappingProxyType(self._online)
         self._threads = trio.CapacityLimiter(_PROBES_MAX)
         self._doubt = trio.Event()
         self._appearances = 0
-        self._looks = LookPeriods()
-        self._standpoint: Standpoint | None = None
+        self._looks = ProbeIntervals()
+        self._standpoint: NodeLocality | None = None
         self.changed = trio.Event()  # replaced whenever the set, a record or a condition changes
 
     def spread_over(self, level: Level) -> None:
@@ -91,18 +91,23 @@ class Bricks:
         `reopen` is called to find the brick again after it goes offline. It blocks, and raises BrickFault if the brick
         is absent or a Refusal if a different brick is in its place.
         """
-        self._places[record.id] = place = _Place(record, reopen, BrickCondition(Condition.MISSING, "not probed yet"))
+        self._places[record.id] = place = _BrickEntry(
+            record, reopen, BrickCondition(Condition.MISSING, "not probed yet")
+        )
         self._appear(place, brick, None)
 
     def expect(self, record: BrickRecord, reopen: Callable[[], Brick], evidence: str, *, seen: bool = True) -> None:
         """Add a brick that is currently offline and keep probing for it. `seen` means it was probed before."""
-        self._places[record.id] = _Place(record, reopen, BrickCondition(Condition.MISSING, evidence, seen))
+        self._places[record.id] = _BrickEntry(record, reopen, BrickCondition(Condition.MISSING, evidence, seen))
         self._announce()
 
     def update(self, record: BrickRecord) -> None:
         """Apply a changed brick record."""
         place = self._places[record.id]
-        if (place.record.standing, record.standing) == (Standing.EJECTED, Standing.ACTIVE):  # or it is ejected again
+        if (place.record.standing, record.standing) == (
+            BrickAdminState.EJECTED,
+            BrickAdminState.ACTIVE,
+        ):  # or it is ejected again
             place.health, place.verdict = BrickHealth(trio.current_time()), None
         place.record = record
         self._list(place)
@@ -139,7 +144,9 @@ class Bricks:
         """Return whether a readable brick should be read only as a last resort."""
         place = self._places.get(number)
         return (
-            place is None or place.state.condition is not Condition.ONLINE or place.record.standing is Standing.EJECTED
+            place is None
+            or place.state.condition is not Condition.ONLINE
+            or place.record.standing is BrickAdminState.EJECTED
         )
 
     def writable(self, *, within_reserve: bool = False) -> list[Candidate]:
@@ -166,7 +173,7 @@ class Bricks:
 
     def stand_at(self, node: NodeId, place: Domain) -> None:
         """Set the node and location from which brick distances are measured."""
-        self._standpoint = Standpoint(node, place)
+        self._standpoint = NodeLocality(node, place)
 
     def distance(self, number: BrickId) -> int:
         """Return the distance to a brick as defined by `Domain.distance`; 0 for a local brick."""
@@ -216,7 +223,7 @@ class Bricks:
         left = {number: self._left(place) for number, place in self._places.items() if place.brick is not None}
         return {number: room for number, room in left.items() if room is not None}
 
-    def _left(self, place: _Place) -> BrickSpace | None:
+    def _left(self, place: _BrickEntry) -> BrickSpace | None:
         room = place.room
         return room and attrs.evolve(room, free=max(0, room.free - self._kept_back.get(room.device, 0)))
 
@@ -231,7 +238,7 @@ class Bricks:
                 if place.room is not None:
                     devices.add(place.room.device)
 
-    async def _measure(self, place: _Place, brick: Brick) -> None:
+    async def _measure(self, place: _BrickEntry, brick: Brick) -> None:
         def perform() -> BrickSpace | None:
             place.is_measured = True
             try:
@@ -264,7 +271,7 @@ class Bricks:
             place.faults += 1
             self._doubt.set()
 
-    def _fill(self, full: _Place) -> None:
+    def _fill(self, full: _BrickEntry) -> None:
         """Mark the brick's device as full until it is measured again."""
         for place in self._places.values():
             if place.room is not None and full.room is not None and place.room.device == full.room.device:
@@ -307,7 +314,7 @@ class Bricks:
                 with until_next_beat(_PERIOD_S):
                     await self._doubt.wait()
 
-    def _is_due(self, place: _Place) -> bool:
+    def _is_due(self, place: _BrickEntry) -> bool:
         unseen_s, is_sound = trio.current_time() - place.looked, place.state.condition is Condition.ONLINE
         return not is_sound or self._looks.is_due(unseen_s, is_near=place.record.node == self._here)
 
@@ -324,7 +331,7 @@ class Bricks:
                 await self._look(place)
         return place is not None and place.brick is not None
 
-    async def _look(self, place: _Place) -> None:
+    async def _look(self, place: _BrickEntry) -> None:
         """Probe a brick, unless a probe is running. `inspect` waits for that one, and repeats it if too old."""
         if place.look is not None or place.hangs:
             return
@@ -337,7 +344,7 @@ class Bricks:
             place.look = None
             ended.set()
 
-    async def _look_bounded(self, place: _Place) -> None:
+    async def _look_bounded(self, place: _BrickEntry) -> None:
         brick = place.brick
         async with allowing(_ANSWER_S_MAX) as allowance:
             try:
@@ -354,7 +361,7 @@ class Bricks:
         if allowance.scope.cancelled_caught:
             self._vanish(place, Condition.FAULTED, f"it has not responded for {_ANSWER_S_MAX:.0f} s")
 
-    async def _in_thread(self, place: _Place, function: Callable[[], _T]) -> _T:
+    async def _in_thread(self, place: _BrickEntry, function: Callable[[], _T]) -> _T:
         def perform() -> _T:
             place.hangs = True  # set only here: a call cancelled while queued for a thread never runs
             try:
@@ -364,7 +371,7 @@ class Bricks:
 
         return await trio.to_thread.run_sync(perform, limiter=self._threads, abandon_on_cancel=True)
 
-    def _probe(self, place: _Place, brick: Brick) -> None:
+    def _probe(self, place: _BrickEntry, brick: Brick) -> None:
         try:
             brick.probe()
         except DwError:
@@ -380,12 +387,12 @@ class Bricks:
         for number, place in here.items():
             before, place.verdict = place.verdict, place.health.judge(now, peers[number])
             verdict = place.verdict.verdict
-            sound = verdict is Verdict.HEALTHY
+            sound = verdict is BrickHealthState.HEALTHY
             self._become(place, Condition.ONLINE if sound else Condition.SUSPECTED, place.verdict.evidence)
-            if verdict is Verdict.EJECTED and (before is None or before.verdict is not verdict):
+            if verdict is BrickHealthState.EJECTED and (before is None or before.verdict is not verdict):
                 self._announce()  # it remains suspected until the ejection is recorded
 
-    def _appear(self, place: _Place, brick: Brick, room: BrickSpace | None) -> None:
+    def _appear(self, place: _BrickEntry, brick: Brick, room: BrickSpace | None) -> None:
         if place.record.uuid not in {b"", brick.uuid}:
             brick.close()
             self._vanish(place, Condition.FOREIGN, f"a different brick is in its place (uuid {brick.uuid.hex()})")
@@ -399,12 +406,12 @@ class Bricks:
         place.appearances = self._appearances
         self._become(place, Condition.ONLINE, "")
 
-    def _vanish(self, place: _Place, condition: Condition, evidence: str) -> None:
+    def _vanish(self, place: _BrickEntry, condition: Condition, evidence: str) -> None:
         place.brick = None
         place.verdict = None
         self._become(place, condition, evidence)
 
-    def _become(self, place: _Place, condition: Condition, evidence: str) -> None:
+    def _become(self, place: _BrickEntry, condition: Condition, evidence: str) -> None:
         if place.state.condition is condition:
             place.state = attrs.evolve(place.state, evidence=evidence, is_seen=True)
             return
@@ -412,7 +419,7 @@ class Bricks:
         self._list(place)
         self._announce()
 
-    def _list(self, place: _Place) -> None:
+    def _list(self, place: _BrickEntry) -> None:
         """Update the brick's entry in `online()`."""
         number = place.record.id
         if self._places.get(number) is not place:
@@ -423,7 +430,7 @@ class Bricks:
             self._online.pop(number, None)
 
     def _announce(self) -> None:
-        self.in_service = InService(self._wanted_level, self.records().values())
+        self.in_service = InServiceBricks(self._wanted_level, self.records().values())
         taking = (place.record.domain for place in self._places.values() if _takes_new(place))
         self.level = level_to_spread_over(self._wanted_level, taking)
         self._looks.stir()
@@ -431,7 +438,7 @@ class Bricks:
         self.changed = trio.Event()
 
 
-def _reopened(place: _Place) -> tuple[Brick, BrickSpace | None]:
+def _reopened(place: _BrickEntry) -> tuple[Brick, BrickSpace | None]:
     brick = place.reopen()
     return brick, _room_of(brick)
 
@@ -443,7 +450,7 @@ def _room_of(brick: Brick) -> BrickSpace | None:
         return None
 
 
-def _takes_new(place: _Place) -> bool:
+def _takes_new(place: _BrickEntry) -> bool:
     """Return whether the brick accepts new shards, ignoring free space."""
     return place.state.condition is Condition.ONLINE and place.record.standing.takes_new and not place.late_writes
 

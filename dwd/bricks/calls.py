@@ -22,13 +22,13 @@ from dwd.ec.layout import ShardRange
 from dwd.ec.segment_image import ShardImage
 from dwd.model.errors import BrickFault, CorruptShard, DwError, FormatTooNew, ShardMissing
 from dwd.model.ids import BrickId, SegmentId, ShardIndex
-from dwd.model.trace import Stretch
+from dwd.model.trace import SpanScope
 from dwd.ports import Brick
 from dwd.runtime.delays import DELAYS
 from dwd.runtime.pausable_timeout import allowing
 
 _T = TypeVar("_T")
-ShardPlace: TypeAlias = tuple[Brick, SegmentId, ShardIndex]
+ShardLocation: TypeAlias = tuple[Brick, SegmentId, ShardIndex]
 
 _ABANDON_S_MAX: Final = 5.0  # timeout for removing unreferenced shards; leftovers are swept soon
 _ANSWER_S_MAX: Final = 60.0  # per shard; without it a hung disk would block scrub, healing or GC forever
@@ -39,7 +39,7 @@ _UNBOUNDED: Final = trio.CapacityLimiter(float("inf"))  # for abandonable thread
 UNREADABLE: Final = (CorruptShard, BrickFault, FormatTooNew)  # errors that reading a shard may raise
 
 
-class _Fate(Enum):
+class _WriteState(Enum):
     WAITING = auto()  # for a worker thread
     RUNNING = auto()
     ENDED = auto()
@@ -64,18 +64,18 @@ class ShardWrite:
         self.failure: DwError | None = None
         self._began: float | None = None
         self._ended: float | None = None
-        self._fate = _Fate.WAITING
+        self._fate = _WriteState.WAITING
         self._lock = threading.Lock()
 
     @property
-    def place(self) -> ShardPlace:
+    def place(self) -> ShardLocation:
         """The brick, segment and index that this write targets."""
         return self.brick, self.segment, self.index
 
     @property
     def stored(self) -> bool:
         """Whether the shard is durable on its brick."""
-        return self._fate is _Fate.ENDED and self.failure is None
+        return self._fate is _WriteState.ENDED and self.failure is None
 
     @property
     def undoable(self) -> bool:
@@ -93,10 +93,10 @@ class ShardWrite:
         """Write the shard in the worker thread. If it was abandoned, remove the file and call `when_late`."""
         with self._lock:
             if not self._may_touch():
-                self._fate = _Fate.GIVEN_UP
-            if self._fate is _Fate.GIVEN_UP:
+                self._fate = _WriteState.GIVEN_UP
+            if self._fate is _WriteState.GIVEN_UP:
                 return  # abandoned before it started
-            self._fate = _Fate.RUNNING
+            self._fate = _WriteState.RUNNING
         self._began = perf_counter()
         try:
             if not (self._replaces and self._is_sound()):
@@ -107,8 +107,8 @@ class ShardWrite:
             self.failure = failure
         self._ended = perf_counter()
         with self._lock:
-            late = self._fate is _Fate.GIVEN_UP
-            self._fate = _Fate.ENDED
+            late = self._fate is _WriteState.GIVEN_UP
+            self._fate = _WriteState.ENDED
         if late:
             if self._made and self._may_touch():
                 with suppress(BrickFault):
@@ -134,9 +134,9 @@ class ShardWrite:
     def give_up(self) -> bool:
         """Abandon the write and return whether its thread is still running."""
         with self._lock:
-            running = self._fate is _Fate.RUNNING
-            if self._fate is not _Fate.ENDED:
-                self._fate = _Fate.GIVEN_UP
+            running = self._fate is _WriteState.RUNNING
+            if self._fate is not _WriteState.ENDED:
+                self._fate = _WriteState.GIVEN_UP
         return running
 
 
@@ -218,7 +218,7 @@ class BrickCalls:
                 self._bricks.write_is_late(brick.id, ended)
             raise
 
-    async def abandon(self, shards: Collection[ShardPlace], *, while_leading: bool = False) -> set[BrickId]:
+    async def abandon(self, shards: Collection[ShardLocation], *, while_leading: bool = False) -> set[BrickId]:
         """Remove unreferenced shards, even if cancelled, and return the bricks that failed or timed out.
 
         With `while_leading`, nothing is removed once another node may be leader, because it could reference these
@@ -316,7 +316,7 @@ async def _answer_of(brick: Brick, function: Callable[[], _T]) -> _T:
 @contextmanager
 def _asked(what: str, brick: BrickId) -> Iterator[None]:
     """Record a brick operation in a worker thread as a delay and a trace span."""
-    with DELAYS.during("brick", str(brick)), Stretch(what, facts={"brick": brick}):
+    with DELAYS.during("brick", str(brick)), SpanScope(what, facts={"brick": brick}):
         yield
 
 

@@ -15,8 +15,8 @@ from dwd.metadata.cas_retry import change_record, put
 from dwd.metadata.metadata import Metadata
 from dwd.model.ids import BrickId
 from dwd.model.protection import Protection
-from dwd.model.topology import Standing
-from dwd.placement.health import Verdict
+from dwd.model.topology import BrickAdminState
+from dwd.placement.health import BrickHealthState
 from dwd.statemachine.schema.commands import PutBrick
 from dwd.statemachine.schema.records import BrickRecord
 
@@ -42,7 +42,11 @@ class Ejector:
 
     async def _judge(self, record: BrickRecord) -> None:
         health = self._bricks.verdict(record.id)
-        if record.standing is not Standing.ACTIVE or health is None or health.verdict is not Verdict.EJECTED:
+        if (
+            record.standing is not BrickAdminState.ACTIVE
+            or health is None
+            or health.verdict is not BrickHealthState.EJECTED
+        ):
             return
         if self._unusable() > self._protection.m:
             return
@@ -55,13 +59,14 @@ class Ejector:
     def _ejection(self, number: BrickId, evidence: str) -> PutBrick | None:
         """Return the command that ejects the brick, or None if an operator has changed its state meanwhile."""
         known = self._metadata.state.find_brick(number)
-        if known is None or known.standing is not Standing.ACTIVE:
+        if known is None or known.standing is not BrickAdminState.ACTIVE:
             return None
-        return put(replace(known, standing=Standing.EJECTED, note=evidence))
+        return put(replace(known, standing=BrickAdminState.EJECTED, note=evidence))
 
     def _unusable(self) -> int:
         """Return the number of offline, ejected or suspected bricks."""
         return sum(
-            record.standing is Standing.EJECTED or self._bricks.condition(number).condition is not Condition.ONLINE
+            record.standing is BrickAdminState.EJECTED
+            or self._bricks.condition(number).condition is not Condition.ONLINE
             for number, record in self._bricks.records().items()
         )

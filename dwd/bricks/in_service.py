@@ -9,11 +9,11 @@ from functools import cached_property
 
 from dwd.model.protection import Protection
 from dwd.model.topology import Level, level_to_spread_over, parse_domain
-from dwd.placement.rendezvous import Candidate, Chooser
+from dwd.placement.rendezvous import Candidate, ShardPlacer
 from dwd.statemachine.schema.records import BrickRecord
 
 
-class InService:
+class InServiceBricks:
     """The in-service bricks, as a snapshot of the records at construction time."""
 
     def __init__(self, wanted: Level, records: Iterable[BrickRecord]) -> None:
@@ -29,7 +29,7 @@ class InService:
         return self._chooser.fitting(wanted) if self._chooser.domains > 1 else wanted
 
     @cached_property
-    def _chooser(self) -> Chooser:
-        return Chooser(
+    def _chooser(self) -> ShardPlacer:
+        return ShardPlacer(
             Candidate(one.id, one.weight, parse_domain(one.domain).at(self.level, one.id)) for one in self._records
         )

@@ -43,7 +43,7 @@ async def _piece_of(
     raise fault
 
 
-class Census:
+class ShardInventory:
     """The shards that a brick holds."""
 
     def __init__(self, before: SegmentId) -> None:

@@ -13,7 +13,7 @@ _DISTANCES_CACHED_MAX: Final = 1024  # LRU cache size
 
 
 @attrs.frozen
-class Standpoint:
+class NodeLocality:
     """A node and its location in the topology."""
 
     node: NodeId

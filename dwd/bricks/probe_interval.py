@@ -11,7 +11,7 @@ _RARER: Final = 4  # factor by which the interval grows when idle
 _SLACK_S: Final = 0.5  # tolerance, because probes run on one-second ticks
 
 
-class LookPeriods:
+class ProbeIntervals:
     """The probe schedule of one brick set. Times are in seconds."""
 
     def __init__(self) -> None:

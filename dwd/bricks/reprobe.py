@@ -15,7 +15,7 @@ from dwd.runtime.pausable_timeout import allowing
 
 # A dead machine does not even refuse connections. A write can use other bricks; a read cannot, and waits.
 _WRITE_WAITS_S: Final = 1.0
-_Lack: TypeAlias = tuple[BrickId, int, bool]  # brick, its last appearance, and whether it is offline
+_UnavailableBrick: TypeAlias = tuple[BrickId, int, bool]  # brick, its last appearance, and whether it is offline
 
 
 async def seek(bricks: Bricks, numbers: Iterable[BrickId]) -> None:
@@ -30,12 +30,12 @@ async def confirm(bricks: Bricks, *, but: Collection[BrickId] = ()) -> None:
     await seek(bricks, [number for number in bricks.online() if number not in but])
 
 
-class FarSeeker:
+class RemoteBrickProber:
     """Reprobing of remote bricks for writes, so that not every write waits for a node that stays offline."""
 
     def __init__(self, bricks: Bricks) -> None:
         self._bricks = bricks
-        self._sought: set[_Lack] = set()
+        self._sought: set[_UnavailableBrick] = set()
         self._seeking = trio.Lock()
 
     async def seek(self, failed: set[BrickId]) -> None:
@@ -49,7 +49,7 @@ class FarSeeker:
                     await seek(self._bricks, [number for number, _, is_away in lacking if is_away])
                 self._sought = lacking
 
-    def _lacking(self, failed: set[BrickId]) -> set[_Lack]:
+    def _lacking(self, failed: set[BrickId]) -> set[_UnavailableBrick]:
         """Return the offline or failed remote bricks. One that returned and failed again is a new entry."""
         bricks = self._bricks
         away = bricks.records().keys() - bricks.online().keys()

@@ -2,7 +2,7 @@
 
 A record of another node's brick adds it to the set as a remote brick, which is probed like a missing disk until it
 responds. Changed records are applied, and removed bricks are detached. Local bricks are opened by the code that knows
-their directories (`dwd.daemon.node`, `BrickRegister`).
+their directories (`dwd.daemon.node`, `BrickRegistry`).
 """
 
 from collections.abc import Callable
@@ -10,7 +10,7 @@ from typing import Final
 
 from dwd.bricks.bricks import Bricks
 from dwd.model.ids import NodeId
-from dwd.model.topology import Standing
+from dwd.model.topology import BrickAdminState
 from dwd.ports import Brick
 from dwd.statemachine.schema.records import BrickRecord
 from dwd.statemachine.schema.state import State
@@ -33,7 +33,7 @@ class BrickRoster:
         known = self._bricks.records()
         for record in self._state.bricks():
             before = known.get(record.id)
-            if record.standing is Standing.REMOVED:
+            if record.standing is BrickAdminState.REMOVED:
                 if before is not None and record.node != self._node:
                     self._bricks.detach(record.id)
             elif before is None:

@@ -15,7 +15,7 @@ from typing import Final, TypeVar
 from dwd.codec.frame import Frame, FrameReader, encode_header
 from dwd.host.unix_socket import connect, peer_process
 from dwd.model.errors import BadRequest, NotPermitted, Unreachable
-from dwd.wire.admin.command import Request, Verb
+from dwd.wire.admin.command import AdminCommand, Request
 from dwd.wire.admin.protocol import (
     ANSWER_BYTES_MAX,
     SOCKET_NAME,
@@ -56,7 +56,7 @@ class AdminConnection:
         return peer_process(self._socket)
 
     def call(
-        self, verb: Verb[Request, ReportT], request: Request, show: Callable[[Progress], None]
+        self, verb: AdminCommand[Request, ReportT], request: Request, show: Callable[[Progress], None]
     ) -> ReportT | Failed:
         """Run an admin command and wait for its result, passing progress updates to `show`.
 
@@ -113,7 +113,7 @@ def open_admin(data: Path, answer_s: int = ANSWER_S_MAX) -> Iterator[AdminConnec
         yield AdminConnection(data, connected, answer_s)
 
 
-class Process:
+class ProcessHandle:
     """A handle for waiting on a process that is not a child. It uses a pidfd, so PID reuse is harmless."""
 
     def __init__(self, pid: int) -> None:

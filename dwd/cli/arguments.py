@@ -12,7 +12,7 @@ from typing import Final, NoReturn, TypeAlias
 import msgspec
 
 from dwd.model.errors import Refusal
-from dwd.wire.admin.command import AnyVerb, AuditClass, PathKind, Request
+from dwd.wire.admin.command import AnyAdminCommand, AuditClass, PathKind, Request
 from dwd.wire.admin.parameters import Parameter, parameters
 
 _FIELD: Final = "field_"  # prefix of request fields in the parsed arguments, so they cannot shadow common options
@@ -57,7 +57,7 @@ class Parser(argparse.ArgumentParser):
 Commands: TypeAlias = "argparse._SubParsersAction[Parser]"  # noqa: SLF001 - argparse has no public name for this type
 
 
-def add_verbs(commands: Commands, verbs: Mapping[str, AnyVerb]) -> None:
+def add_verbs(commands: Commands, verbs: Mapping[str, AnyAdminCommand]) -> None:
     """Add a nested subparser for each admin command.
 
     A command whose name is a prefix of another's, such as `health`, must come first in `verbs`.
@@ -74,7 +74,7 @@ def add_verbs(commands: Commands, verbs: Mapping[str, AnyVerb]) -> None:
         parsers[verb.words] = _add_verb(groups[tuple(above)], word, verb, keeps=tuple(above) in parsers)
 
 
-def _members(group: tuple[str, ...], verbs: Mapping[str, AnyVerb]) -> str:
+def _members(group: tuple[str, ...], verbs: Mapping[str, AnyAdminCommand]) -> str:
     """Return the subcommands of a command group, as help text."""
     depth = len(group)
     following = (verb.words[depth] for verb in verbs.values() if verb.words[:depth] == group != verb.words)
@@ -94,7 +94,7 @@ def add_common(parser: Parser, *, keeps: bool = False) -> None:
     )
 
 
-def _add_verb(commands: Commands, word: str, verb: AnyVerb, *, keeps: bool = False) -> Parser:
+def _add_verb(commands: Commands, word: str, verb: AnyAdminCommand, *, keeps: bool = False) -> Parser:
     parser = commands.add_parser(word, help=verb.summary, description=verb.summary)
     parser.set_defaults(verb=verb.name)
     add_common(parser, keeps=keeps)
@@ -139,7 +139,7 @@ def _add_parameter(parser: Parser, parameter: Parameter) -> None:
 
 
 def request_of(
-    verb: AnyVerb, parsed: argparse.Namespace, complete: Callable[[PathKind, str], str] | None = None
+    verb: AnyAdminCommand, parsed: argparse.Namespace, complete: Callable[[PathKind, str], str] | None = None
 ) -> Request:
     """Build the request from parsed arguments. `complete` converts a typed path to the form the daemon expects.
 

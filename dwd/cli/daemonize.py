@@ -27,15 +27,15 @@ _TAIL_BYTES: Final = 4096
 _FILE_MODE: Final = 0o600
 
 
-class _Said(msgspec.Struct, frozen=True):
+class _StartupError(msgspec.Struct, frozen=True):
     code: str
     message: str
     remedy: str
     fault: bool
 
 
-class _SaidError(msgspec.Struct, frozen=True):
-    error: _Said
+class _StartupErrorLine(msgspec.Struct, frozen=True):
+    error: _StartupError
 
 
 class BackgroundDaemon:
@@ -64,7 +64,7 @@ class BackgroundDaemon:
             return None
         for line in reversed(self._last_lines()):  # a daemon that was started earlier may write to the same log
             with suppress(*UNDECODABLE):
-                said = msgspec.json.decode(line, type=_SaidError).error
+                said = msgspec.json.decode(line, type=_StartupErrorLine).error
                 if self._log_is_new and not said.fault:
                     self.log.unlink(missing_ok=True)
                 return Failed(said.code, said.message, said.remedy, said.fault)

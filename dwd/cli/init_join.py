@@ -15,10 +15,10 @@ import attrs
 from dwd.bricks.io.identity import check_unused
 from dwd.codec.join_token import JoinToken, decode_token
 from dwd.codec.node_settings import NodeSettings
-from dwd.codec.volume_identity import BrickPlace, VolumeIdentity, written_path
+from dwd.codec.volume_identity import BrickLocation, VolumeIdentity, written_path
 from dwd.daemon.config import ServeOptions, keep_choices
 from dwd.daemon.create_volume import plan_volume
-from dwd.host.data_dir import DataFolder, read_identity
+from dwd.host.data_dir import DataDirectory, read_identity
 from dwd.host.wall_clock import SystemClock
 from dwd.metastore.discovery import find_volume
 from dwd.model.cluster import Address, Labels, check_node_name, parse_address
@@ -29,9 +29,9 @@ from dwd.model.tiers import Policy
 from dwd.net.free_port import own_host
 from dwd.net.join_client import ask_to_join
 from dwd.security.pki.certificates import SERVER_NAME
-from dwd.security.pki.cluster_dir import ClusterFolder
+from dwd.security.pki.cluster_dir import ClusterDirectory
 from dwd.security.pki.metrics_tls import READER_DAYS, write_reader
-from dwd.wire.admin.cluster import InitRequest, JoinCommand
+from dwd.wire.admin.cluster import InitRequest, NodeJoinRequest
 from dwd.wire.admin.metrics import MetricsCertificateReport
 from dwd.wire.admin.reports_cluster import InitReport, JoinReport
 from dwd.wire.peer_messages import JoinAccepted, JoinRequest
@@ -57,7 +57,7 @@ def init(options: ServeOptions, request: InitRequest) -> InitReport:
     with _owned(data) as folder:
         keep_choices(options)
         folder.put_identity(identity)
-        cluster = ClusterFolder(data)
+        cluster = ClusterDirectory(data)
         if cluster.exists:
             cluster.put_settings(settings)
         else:
@@ -78,7 +78,7 @@ def _planned(options: ServeOptions) -> VolumeIdentity:
     return plan_volume(options.data, options.bricks, options.brick_paths, options.protection, tier)
 
 
-def join(data: Path, bricks: Sequence[Path], request: JoinCommand) -> JoinReport:
+def join(data: Path, bricks: Sequence[Path], request: NodeJoinRequest) -> JoinReport:
     """Request membership in a cluster. The first `dwd serve` creates the node's storage.
 
     Raises:
@@ -91,7 +91,7 @@ def join(data: Path, bricks: Sequence[Path], request: JoinCommand) -> JoinReport
     if request.witness and bricks:
         raise BadConfig("a witness has no bricks; omit either --brick or --witness")
     settings = _settings(request, witness=request.witness)
-    cluster = ClusterFolder(data)
+    cluster = ClusterDirectory(data)
     _check_held(data, read_identity(data) if data.is_dir() else None, token, joined=cluster.exists)
     for path in bricks:
         check_unused(path)
@@ -141,7 +141,7 @@ def _check_held(data: Path, held: VolumeIdentity | None, token: JoinToken, *, jo
         )
 
 
-def _ask(cluster: ClusterFolder, token: JoinToken, settings: NodeSettings) -> JoinAccepted:
+def _ask(cluster: ClusterDirectory, token: JoinToken, settings: NodeSettings) -> JoinAccepted:
     place = (settings.name, settings.address, settings.region, settings.zone, settings.rack)
     return ask_to_join(token, JoinRequest(token.secret, cluster.joining_request(), *place, settings.witness))
 
@@ -156,7 +156,7 @@ def _chosen(data: Path, accepted: JoinAccepted) -> ServeOptions:
 def _joined(accepted: JoinAccepted, written: Sequence[str]) -> VolumeIdentity:
     """Return the identity of the newly joined node."""
     places = tuple(
-        BrickPlace(BrickId(number), path) for number, path in zip(brick_range(accepted.node), written, strict=False)
+        BrickLocation(BrickId(number), path) for number, path in zip(brick_range(accepted.node), written, strict=False)
     )
     return VolumeIdentity(accepted.volume, accepted.node, accepted.created, accepted.protection, places, made=False)
 
@@ -169,15 +169,15 @@ def _written(bricks: Sequence[Path]) -> Sequence[str]:
 
 
 @contextmanager
-def _owned(data: Path) -> Iterator[DataFolder]:
-    folder = DataFolder.open(data)
+def _owned(data: Path) -> Iterator[DataDirectory]:
+    folder = DataDirectory.open(data)
     try:
         yield folder
     finally:
         folder.close()
 
 
-def _settings(request: InitRequest | JoinCommand, *, witness: bool) -> NodeSettings:
+def _settings(request: InitRequest | NodeJoinRequest, *, witness: bool) -> NodeSettings:
     """Validate the request and return the node's settings."""
     check_node_name(request.name)
     Labels(request.region, request.zone, request.rack).domain(request.name)

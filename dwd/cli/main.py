@@ -18,7 +18,7 @@ from typing import Final
 import attrs
 import msgspec
 
-from dwd.cli.admin_client import AdminConnection, NotRunning, Process, open_admin
+from dwd.cli.admin_client import AdminConnection, NotRunning, ProcessHandle, open_admin
 from dwd.cli.arguments import NotConfirmed, Parser, Usage, add_common, add_verbs, request_of
 from dwd.cli.daemonize import start_background
 from dwd.cli.render import confirm, console, print_failure, print_report, print_warnings, progress_bar, report_json
@@ -30,8 +30,8 @@ from dwd.host.version import program_version
 from dwd.model.errors import DwError, NotPermitted, Unreachable
 from dwd.model.escaping import read_name, shown_name
 from dwd.model.tiers import Availability, Tier, parse_availability, parse_tier
-from dwd.wire.admin.cluster import INIT, JOIN, TOKEN_CREATE, InitRequest, JoinCommand
-from dwd.wire.admin.command import AnyVerb, PathKind, Request
+from dwd.wire.admin.cluster import INIT, JOIN, TOKEN_CREATE, InitRequest, NodeJoinRequest
+from dwd.wire.admin.command import AnyAdminCommand, PathKind, Request
 from dwd.wire.admin.debug import DEBUG_BUNDLE, DebugBundleRequest
 from dwd.wire.admin.metrics import (
     METRICS_CERTIFICATE,
@@ -83,7 +83,7 @@ _ONCE_COLUMNS: Final = 120  # chart width for non-interactive output
 class Invocation:
     """A parsed admin command with its data directory and progress callback."""
 
-    verb: AnyVerb
+    verb: AnyAdminCommand
     request: Request
     data: Path
     show: Callable[[Progress], None]
@@ -324,7 +324,7 @@ def _stop(invocation: Invocation) -> Report | Failed:
     """Ask the daemon to stop and wait for it to exit. Succeeds if no daemon is running."""
     try:
         with open_admin(invocation.data) as connection:
-            process = Process(connection.pid)
+            process = ProcessHandle(connection.pid)
             answer = _asked_to_stop(connection, invocation)
     except NotRunning:
         return StopReport(was_running=False, pid=None)
@@ -388,7 +388,7 @@ def _join(invocation: Invocation) -> Report | Failed:
     with loading():
         from dwd.cli import init_join as founding  # noqa: PLC0415 - see _serve
 
-    request = msgspec.convert(invocation.request, JoinCommand)
+    request = msgspec.convert(invocation.request, NodeJoinRequest)
     return init_join.join(invocation.data.absolute(), [Path(path).absolute() for path in request.brick], request)
 
 

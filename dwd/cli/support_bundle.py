@@ -21,7 +21,7 @@ import msgspec
 from dwd.cli.admin_client import NotRunning, open_admin
 from dwd.codec.undecodable import UNDECODABLE
 from dwd.daemon.config import CONFIG_NAME, ServeOptions, read_config, with_config
-from dwd.host.timed_subprocess import Said, perform_bounded
+from dwd.host.timed_subprocess import SubprocessOutput, perform_bounded
 from dwd.host.version import program_version
 from dwd.model.errors import BadConfig, DwError, StoreFailed
 from dwd.model.escaping import read_name, shown_name
@@ -32,7 +32,7 @@ from dwd.monitoring.io.source_index import program_places, program_words
 from dwd.security.pki.cluster_dir import CLUSTER, CLUSTER_NEW
 from dwd.wire.admin.bricks import BRICK_LS
 from dwd.wire.admin.cluster import NODE_LS
-from dwd.wire.admin.command import AnyVerb
+from dwd.wire.admin.command import AnyAdminCommand
 from dwd.wire.admin.debug import DebugBundleReport, DebugBundleRequest
 from dwd.wire.admin.health import HEALTH, HEALTH_DETAIL
 from dwd.wire.admin.metrics import METRICS_SHOW
@@ -41,7 +41,7 @@ from dwd.wire.admin.protection import HEAL_STATUS, SCRUB_STATUS
 from dwd.wire.admin.protocol import ADMIN_PROTOCOL, Failed, Progress
 from dwd.wire.admin.registry import STATISTICS, STATUS, VERSION, VOLUME_SHOW
 
-ASKED: Final[tuple[AnyVerb, ...]] = (
+ASKED: Final[tuple[AnyAdminCommand, ...]] = (
     *(VERSION, STATUS, STATISTICS, METRICS_SHOW, HEALTH, HEALTH_DETAIL, VOLUME_SHOW, BRICK_LS),
     *(HEAL_STATUS, SCRUB_STATUS, TOP, NODE_LS),  # last because it waits for a leader
 )
@@ -56,7 +56,7 @@ _LOGS: Final = "logs"
 
 
 @attrs.frozen
-class Piece:
+class BundleItem:
     """One bundle item: a JSON file, a log line, or (if `file` is empty) a collection error."""
 
     file: str
@@ -95,7 +95,7 @@ def _default_output() -> Path:
 
 
 @attrs.define
-class _Gathered:
+class _CollectedOutput:
     """The output collected from the child processes."""
 
     json: dict[str, Json] = attrs.field(factory=dict)
@@ -103,7 +103,7 @@ class _Gathered:
     secrets: list[str] = attrs.field(factory=list)
     missing: list[str] = attrs.field(factory=list)
 
-    def take(self, name: str, said: Said) -> None:
+    def take(self, name: str, said: SubprocessOutput) -> None:
         if said.problem:
             self.missing.append(f"{name}: {said.problem}")
         for file, body in map(msgspec.json.decode, said.lines):
@@ -117,15 +117,15 @@ class _Gathered:
                 self.json[file] = body
 
 
-def _gather(data: Path) -> _Gathered:
+def _gather(data: Path) -> _CollectedOutput:
     works = {
         "folder": lambda: _said(_folder(data)),
         "daemon": lambda: _said(_daemon(data)),
-        "machine": lambda: _said([Piece("machine.json", diagnostics.machine_facts())]),
+        "machine": lambda: _said([BundleItem("machine.json", diagnostics.machine_facts())]),
         _SECRETS: lambda: _said(_secrets(data)),
         _LOGS: lambda: _said(_logs(data)),
     }
-    gathered = _Gathered()
+    gathered = _CollectedOutput()
     found = perform_bounded(works, seconds=GATHER_S_MAX, bytes_most=SAID_BYTES_MAX)
     for name, said in found.items():
         gathered.take(name, said)
@@ -142,7 +142,7 @@ def _gather(data: Path) -> _Gathered:
     return gathered
 
 
-def _said(pieces: Iterable[Piece]) -> Iterator[bytes]:
+def _said(pieces: Iterable[BundleItem]) -> Iterator[bytes]:
     return (msgspec.json.encode((piece.file, piece.body)) for piece in pieces)
 
 
@@ -155,52 +155,52 @@ def _paths(data: Path, identity: Json) -> list[Path]:
 
 def _device(number: int, path: Path, mounts_of: Sequence[Path]) -> Iterator[bytes]:
     if mounts_of:  # first device only; reading the mount table needs no disk I/O
-        yield from _said([Piece("mounts.json", diagnostics.mount_facts(list(mounts_of)))])
-    yield from _said([Piece(f"devices/{number}.json", diagnostics.device_facts(path))])
+        yield from _said([BundleItem("mounts.json", diagnostics.mount_facts(list(mounts_of)))])
+    yield from _said([BundleItem(f"devices/{number}.json", diagnostics.device_facts(path))])
 
 
-def _folder(data: Path) -> Iterator[Piece]:
+def _folder(data: Path) -> Iterator[BundleItem]:
     if not data.is_dir():
-        yield Piece("", "the data directory does not exist")
+        yield BundleItem("", "the data directory does not exist")
         return
     try:
         settings: Json = dict(with_config(ServeOptions(data)).settings())
     except DwError as error:
         settings = {"problem": str(error)}
-    yield Piece("settings.json", settings)
+    yield BundleItem("settings.json", settings)
     for file, facts in diagnostics.folder_facts(data):
-        yield Piece(file, facts)
+        yield BundleItem(file, facts)
 
 
-def _daemon(data: Path) -> Iterator[Piece]:
+def _daemon(data: Path) -> Iterator[BundleItem]:
     """Yield the daemon's reports, preceded by the kernel's process information in case the daemon hangs."""
     silent = 0
     for number, verb in enumerate(ASKED):
         try:
             with open_admin(data, _ANSWER_S) as connection:
                 if number == 0 and connection.pid:
-                    yield Piece("process.json", diagnostics.process_facts(connection.pid))
+                    yield BundleItem("process.json", diagnostics.process_facts(connection.pid))
                 answer = connection.call(verb, verb.request(), _unseen)
         except NotRunning:
-            yield Piece("", "not running")
+            yield BundleItem("", "not running")
             return
         except DwError as error:
             silent += 1
-            yield Piece("", f"{verb.name}: {error}")
+            yield BundleItem("", f"{verb.name}: {error}")
             if silent == _SILENT_MAX:
                 return
             continue
         if isinstance(answer, Failed):
-            yield Piece("", f"{verb.name}: {answer.message}")
+            yield BundleItem("", f"{verb.name}: {answer.message}")
         else:
-            yield Piece(f"daemon/{verb.name.replace(' ', '-')}.json", msgspec.to_builtins(answer))
+            yield BundleItem(f"daemon/{verb.name.replace(' ', '-')}.json", msgspec.to_builtins(answer))
 
 
 def _unseen(_: Progress) -> None:
     """Discard progress updates."""
 
 
-def _secrets(data: Path) -> Iterator[Piece]:
+def _secrets(data: Path) -> Iterator[BundleItem]:
     """Yield each line of secret material to redact. Raises OSError if a secret cannot be read."""
     files = [path for folder in (CLUSTER, CLUSTER_NEW) for path in sorted((data / folder).glob("*.key"))]
     try:
@@ -212,24 +212,24 @@ def _secrets(data: Path) -> Iterator[Piece]:
     for file in files:
         for line in file.read_bytes().decode("utf-8", "backslashreplace").split("\n"):
             if line.strip() and not line.startswith("-----"):
-                yield Piece(_SECRETS, line.strip())
+                yield BundleItem(_SECRETS, line.strip())
 
 
-def _logs(data: Path) -> Iterator[Piece]:
+def _logs(data: Path) -> Iterator[BundleItem]:
     for name in diagnostics.LOGS:
         try:
             for line in diagnostics.log_lines(data / name):
-                yield Piece(f"logs/{name}", line)
+                yield BundleItem(f"logs/{name}", line)
         except FileNotFoundError:
-            yield Piece("", f"{name}: not found; only processes started in the background write this log")
+            yield BundleItem("", f"{name}: not found; only processes started in the background write this log")
         except OSError as error:
-            yield Piece("", f"{name}: {error.strerror}")
+            yield BundleItem("", f"{name}: {error.strerror}")
 
 
 # ---- redaction and archiving ----
 
 
-def _redactor(gathered: _Gathered, *, hide_names: bool) -> Redactor:
+def _redactor(gathered: _CollectedOutput, *, hide_names: bool) -> Redactor:
     vocabulary = program_words() if hide_names else None
     redactor = Redactor(gathered.secrets, vocabulary=vocabulary, places=program_places())
     names = [socket.gethostname(), *(os.environ.get(name, "") for name in ("USER", "LOGNAME", "HOME"))]
@@ -239,7 +239,7 @@ def _redactor(gathered: _Gathered, *, hide_names: bool) -> Redactor:
     return redactor
 
 
-def _files(gathered: _Gathered, redactor: Redactor, data: Path, *, redacted: bool) -> dict[str, bytes]:
+def _files(gathered: _CollectedOutput, redactor: Redactor, data: Path, *, redacted: bool) -> dict[str, bytes]:
     """Return the contents of the bundle, keyed by file name."""
     redactor.learn([shown_name(os.fsencode(data)), shown_name(os.fsencode(data / CONFIG_NAME))])
     about: Json = {

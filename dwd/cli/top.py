@@ -33,10 +33,10 @@ _BESIDE_CHARTS: Final = 30  # columns reserved for labels and values
 _LINES_LEAST: Final = 3  # minimum rows of the brick table
 _MS: Final = 0.001
 
-Ask = Callable[[float], OverviewReport | Failed]
+OverviewFetcher = Callable[[float], OverviewReport | Failed]
 
 
-def watch(screen: Console, ask: Ask) -> Failed | None:
+def watch(screen: Console, ask: OverviewFetcher) -> Failed | None:
     """Refresh the display until the user quits. Return the error if a refresh fails."""
     samples = Samples()
     with _keys() as typed, Live(console=screen, screen=True, auto_refresh=False, redirect_stderr=False) as live:

@@ -18,18 +18,18 @@ from typing import Final
 import attrs
 import trio
 
-from dwd.cluster.ports import Listening, RaftGroup
-from dwd.cluster.rotation_plan import NEXT, Answer, Lacking, Rotation, find_lacking
-from dwd.consensus.leader_term import Lead, under
+from dwd.cluster.ports import ClusterListener, RaftGroup
+from dwd.cluster.rotation_plan import NEXT, CaStatusResult, Rotation, RotationBlocker, find_lacking
+from dwd.consensus.leader_term import LeaderTerm, under
 from dwd.metadata.metadata import Metadata
 from dwd.model.ca import RotationStage
-from dwd.model.errors import BadRequest, DwError, NamespaceRefusal, NodesAway, NothingToDo, Overloaded
+from dwd.model.errors import BadRequest, DwError, NamespaceRefusal, NodesUnavailable, NothingToDo, Overloaded
 from dwd.model.ids import LogIndex, NodeId
 from dwd.model.units import NS_PER_S
 from dwd.statemachine.schema.commands import AdvanceRotation, BeginRotation
-from dwd.statemachine.schema.records import AuthorityRecord, NodeRecord
+from dwd.statemachine.schema.records import CaRotationRecord, NodeRecord
 from dwd.wire.admin.reports_ca import AuthorityNodeRow, AuthorityReport, StageName
-from dwd.wire.peer_messages import AskAuthority, AuthorityStanding, PeerDone, PeerReply, PeerRequest, TakeAuthority
+from dwd.wire.peer_messages import AskAuthority, CaStatusReply, PeerDone, PeerReply, PeerRequest, TakeAuthority
 
 _log = logging.getLogger("dwd.cluster")
 _ANSWER_S_MAX: Final = 5.0
@@ -43,21 +43,21 @@ _STAGES: Final[dict[RotationStage, StageName]] = {
     RotationStage.SETTLED: "settled",
 }
 
-Ask = Callable[[NodeId, PeerRequest, float], Awaitable[tuple[PeerReply, bytes]]]
+CallPeer = Callable[[NodeId, PeerRequest, float], Awaitable[tuple[PeerReply, bytes]]]
 
 
 @attrs.define(eq=False)
-class Rotating:
+class CaRotator:
     """The CA rotation coordinator. Every node has one, but only the leader's runs and is authoritative."""
 
     group: RaftGroup
     metadata: Metadata
-    listening: Listening
-    ask: Ask  # sends a request to another node
+    listening: ClusterListener
+    ask: CallPeer  # sends a request to another node
     unaware: Callable[[], Iterable[str]] = tuple  # regions that do not know all trusted CAs
     _one_at_a_time: trio.Lock = attrs.field(factory=trio.Lock, init=False)
     _changed: trio.Event = attrs.field(factory=trio.Event, init=False)
-    _lacking: Sequence[Lacking] = attrs.field(default=(), init=False)
+    _lacking: Sequence[RotationBlocker] = attrs.field(default=(), init=False)
     _unaware: Sequence[str] = attrs.field(default=(), init=False)
     _waited_since: float = attrs.field(default=0.0, init=False)
 
@@ -73,12 +73,12 @@ class Rotating:
 
         Raises:
             NothingToDo: this node is not in a cluster, or a rotation is already in progress.
-            NodesAway: a node is unreachable, cannot take part or has not finished the last rotation; nothing was
+            NodesUnavailable: a node is unreachable, cannot take part or has not finished the last rotation; nothing was
             changed.
             Overloaded: the cluster changed concurrently, and the rotation was not started.
         """
         group, term = self.group, self.group.term
-        with under(Lead(term, lambda: group.leads and group.term == term)):
+        with under(LeaderTerm(term, lambda: group.leads and group.term == term)):
             async with self._one_at_a_time:
                 return await self._rotate(dry_run=dry_run)
 
@@ -101,17 +101,17 @@ class Rotating:
             await self._begin(present, _NOBODY if record is None else record.changed)
         return self._report(present, await self._answers(present), dry_run=dry_run)
 
-    def _check_ready(self, lacking: Sequence[Lacking]) -> None:
-        """Raise NodesAway if any node is not ready."""
+    def _check_ready(self, lacking: Sequence[RotationBlocker]) -> None:
+        """Raise NodesUnavailable if any node is not ready."""
         reasons = [self._text(one) for one in lacking]
         if reasons:
-            raise NodesAway(f"every node must take part: {'; '.join(reasons)}; nothing has changed")
+            raise NodesUnavailable(f"every node must take part: {'; '.join(reasons)}; nothing has changed")
 
     async def _begin(self, present: Sequence[NodeRecord], seen: LogIndex) -> None:
         own = self.listening.own_authority
         old = self.listening.issuer.ca
         new, key = await own.make()
-        failures: list[Lacking] = []
+        failures: list[RotationBlocker] = []
         async with trio.open_nursery() as nursery:
             for node in present:
                 if not node.witness:
@@ -158,7 +158,7 @@ class Rotating:
                 await changed.wait()
             wait = min(2 * wait, _LOOK_S_MAX)
 
-    async def _step(self, record: AuthorityRecord) -> None:
+    async def _step(self, record: CaRotationRecord) -> None:
         present = self._present()
         self._lacking = find_lacking(self._rotation(record), present, await self._answers(present))
         self._unaware = tuple(self.unaware()) if record.stage is RotationStage.TRUST else ()
@@ -190,7 +190,7 @@ class Rotating:
     def _present(self) -> Sequence[NodeRecord]:
         return [node for node in self.metadata.state.nodes() if node.is_present]
 
-    def _rotation(self, record: AuthorityRecord | None) -> Rotation:
+    def _rotation(self, record: CaRotationRecord | None) -> Rotation:
         """Return the recorded rotation. Without a record, return a completed rotation to the original CA."""
         own = self.listening.own_authority
         if record is None:
@@ -198,27 +198,27 @@ class Rotating:
             return Rotation(RotationStage.SETTLED, first, first)
         return Rotation(record.stage, own.fingerprint(record.old), own.fingerprint(record.new))
 
-    async def _answers(self, present: Sequence[NodeRecord]) -> dict[NodeId, Answer]:
+    async def _answers(self, present: Sequence[NodeRecord]) -> dict[NodeId, CaStatusResult]:
         """Query all nodes concurrently for their CA status."""
-        answers: dict[NodeId, Answer] = {}
+        answers: dict[NodeId, CaStatusResult] = {}
         async with trio.open_nursery() as nursery:
             for node in present:
                 nursery.start_soon(self._ask_one, node.id, answers)
         return answers
 
-    async def _ask_one(self, node: NodeId, answers: dict[NodeId, Answer]) -> None:
+    async def _ask_one(self, node: NodeId, answers: dict[NodeId, CaStatusResult]) -> None:
         try:
             if node == self.group.node_id:
                 answers[node] = await self.listening.own_authority.standing()
                 return
             reply, _ = await self.ask(node, AskAuthority(), _ANSWER_S_MAX)
-            if not isinstance(reply, AuthorityStanding):
+            if not isinstance(reply, CaStatusReply):
                 raise BadRequest(f"unexpected reply {type(reply).__name__}")
             answers[node] = reply
         except DwError as failure:
             answers[node] = str(failure)
 
-    async def _hand(self, node: NodeId, certificate: bytes, key: bytes, failures: list[Lacking]) -> None:
+    async def _hand(self, node: NodeId, certificate: bytes, key: bytes, failures: list[RotationBlocker]) -> None:
         """Send the new CA's certificate and key to a node."""
         try:
             if node != self.group.node_id:
@@ -226,14 +226,14 @@ class Rotating:
                 if not isinstance(reply, PeerDone):
                     raise BadRequest(f"unexpected reply {type(reply).__name__}")
         except DwError as failure:
-            failures.append(Lacking(node, f"could not be sent the new CA: {failure}"))
+            failures.append(RotationBlocker(node, f"could not be sent the new CA: {failure}"))
 
-    def _text(self, lacking: Lacking) -> str:
+    def _text(self, lacking: RotationBlocker) -> str:
         record = self.metadata.state.find_node(lacking.node)
         return f"node {lacking.node if record is None else record.name} {lacking.why}"
 
     def _report(
-        self, present: Sequence[NodeRecord], answers: dict[NodeId, Answer], *, dry_run: bool
+        self, present: Sequence[NodeRecord], answers: dict[NodeId, CaStatusResult], *, dry_run: bool
     ) -> AuthorityReport:
         record = self.metadata.state.authority()
         rotation = self._rotation(record)

@@ -10,21 +10,21 @@ from typing import Final
 
 import trio
 
-from dwd.cluster.ports import OwnAuthority
-from dwd.cluster.rotation_plan import Rotation, Step, plan_following
+from dwd.cluster.ports import LocalCa
+from dwd.cluster.rotation_plan import Rotation, RotationStep, plan_following
 from dwd.metadata.metadata import Metadata
 from dwd.model.errors import DwError
-from dwd.statemachine.schema.records import AuthorityRecord
+from dwd.statemachine.schema.records import CaRotationRecord
 
 _log = logging.getLogger("dwd.cluster")
-_STEPS_MAX: Final = 2 * len(Step)  # per pass; more means that a step has no effect
+_STEPS_MAX: Final = 2 * len(RotationStep)  # per pass; more means that a step has no effect
 _AGAIN_S: Final = 2.0
 
 
-class AuthorityFollowing:
+class CaSync:
     """A task on every cluster node that keeps its certificates in line with the CA record."""
 
-    def __init__(self, metadata: Metadata, own: OwnAuthority) -> None:
+    def __init__(self, metadata: Metadata, own: LocalCa) -> None:
         self._metadata = metadata
         self._own = own
         self._changed = trio.Event()
@@ -59,7 +59,7 @@ class AuthorityFollowing:
                 await self._own.do(step, record.new)
         return False
 
-    async def _next(self, record: AuthorityRecord) -> Step | None:
+    async def _next(self, record: CaRotationRecord) -> RotationStep | None:
         own = self._own
         rotation = Rotation(record.stage, own.fingerprint(record.old), own.fingerprint(record.new))
         return plan_following(rotation, await own.standing())

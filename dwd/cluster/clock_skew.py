@@ -14,7 +14,7 @@ from dwd.statemachine.schema.outcomes import Outcome
 _APART_NS_MAX: Final = 60 * NS_PER_S
 
 
-class ClockWatch:
+class ClockSkewMonitor:
     """An observer of applied commands that compares their timestamps with the local clock."""
 
     def __init__(self, clock: WallClock) -> None:

@@ -13,14 +13,14 @@ from typing import Final
 import attrs
 
 from dwd.cluster.membership_plan import takes_witness
-from dwd.cluster.ports import Listening
-from dwd.cluster.token_expiry import TokenLives
+from dwd.cluster.ports import ClusterListener
+from dwd.cluster.token_expiry import TokenExpiry
 from dwd.codec.join_token import SECRET_BYTES, JoinToken, TokenKind, encode_token, token_hash
 from dwd.codec.node_settings import NodeSettings
 from dwd.codec.volume_identity import VolumeIdentity
 from dwd.metadata.cas_retry import change_record
 from dwd.metadata.metadata import Metadata
-from dwd.model.cluster import Labels, NodeStanding, check_node_name, parse_address
+from dwd.model.cluster import Labels, NodeAdminState, check_node_name, parse_address
 from dwd.model.errors import (
     BadConfig,
     BadRequest,
@@ -33,7 +33,7 @@ from dwd.model.errors import (
     Refusal,
 )
 from dwd.model.ids import LogIndex, NodeId
-from dwd.model.tiers import NOTHING_CHOSEN, Choices
+from dwd.model.tiers import NOTHING_CHOSEN, PlacementSettings
 from dwd.model.units import NS_PER_S
 from dwd.ports import WallClock
 from dwd.statemachine.cluster.ca import is_rotating
@@ -59,13 +59,13 @@ class Cluster:
     identity: VolumeIdentity
     metadata: Metadata
     clock: WallClock
-    listening: Listening
-    choices: Choices = NOTHING_CHOSEN
-    lives: TokenLives = attrs.field(init=False)
+    listening: ClusterListener
+    choices: PlacementSettings = NOTHING_CHOSEN
+    lives: TokenExpiry = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
         """Start tracking token lifetimes."""
-        self.lives = TokenLives(self.metadata.state)
+        self.lives = TokenExpiry(self.metadata.state)
 
     # ---- members ----
 
@@ -96,7 +96,7 @@ class Cluster:
             raise NotAMember(f"node {own} ({known.name}) was removed from this cluster")
         place = (settings.name, settings.address, settings.region, settings.zone, settings.rack)
         if known is None:
-            return PutNode(own, *place, NodeStanding.ACTIVE, settings.witness, LogIndex(0))
+            return PutNode(own, *place, NodeAdminState.ACTIVE, settings.witness, LogIndex(0))
         if place == (known.name, known.address, known.region, known.zone, known.rack):
             return None
         return PutNode(own, *place, known.standing, settings.witness, known.changed)
@@ -188,7 +188,7 @@ class Cluster:
     async def _check_use_for_witness(self, name: str) -> None:
         """Reject a witness that the group would leave waiting indefinitely. Raises BadConfig, Unreachable."""
         await self.metadata.refresh()
-        staying = [node for node in self.metadata.state.nodes() if node.standing < NodeStanding.LEAVING]
+        staying = [node for node in self.metadata.state.nodes() if node.standing < NodeAdminState.LEAVING]
         full = sum(not node.witness for node in staying)
         there = sum(node.witness and node.name != name for node in staying)  # the request may be a retry
         if not takes_witness(full, there):

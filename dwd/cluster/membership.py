@@ -13,14 +13,14 @@ from typing import Final
 import trio
 from msgspec.structs import replace
 
-from dwd.cluster.membership_plan import Step, find_heir, find_preferred, plan_step, seen_from
-from dwd.cluster.ports import RaftGroup, Reach
+from dwd.cluster.membership_plan import MembershipStep, find_heir, find_preferred, plan_step, seen_from
+from dwd.cluster.ports import PeerReachability, RaftGroup
 from dwd.metadata.cas_retry import put
 from dwd.metadata.metadata import Metadata
-from dwd.model.cluster import EVERYWHERE, Area, NodeStanding
+from dwd.model.cluster import EVERYWHERE, Area, NodeAdminState
 from dwd.model.errors import NotLeader, Refusal
 from dwd.model.ids import NodeId
-from dwd.model.topology import Standing
+from dwd.model.topology import BrickAdminState
 from dwd.raft.configuration import ChangeKind
 from dwd.runtime.aligned_ticks import until_next_beat
 from dwd.statemachine.schema.commands import CloseSession, PutNode
@@ -46,7 +46,7 @@ class Membership:
     def __init__(
         self,
         group: RaftGroup,
-        reach: Reach,
+        reach: PeerReachability,
         metadata: Metadata,
         before_growing: Callable[[], Awaitable[None]],
         lead_in: Area = EVERYWHERE,
@@ -109,7 +109,7 @@ class Membership:
             await self._remove(node)
         return bool(step.changes or step.gone or group.members.learners)
 
-    def _plan(self) -> Step:
+    def _plan(self) -> MembershipStep:
         seen = seen_from(self._group, self._reach)
         return plan_step(self._metadata.state.nodes(), self._group.members, seen)
 
@@ -151,16 +151,16 @@ class Membership:
         """Remove the bricks and session of a node that has left the group, then mark it as removed."""
         state = self._metadata.state
         for brick in list(state.bricks()):
-            if brick.node == node.id and brick.standing is not Standing.REMOVED:
-                gone = put(replace(brick, standing=Standing.REMOVED, note=f"node {node.name} was removed"))
+            if brick.node == node.id and brick.standing is not BrickAdminState.REMOVED:
+                gone = put(replace(brick, standing=BrickAdminState.REMOVED, note=f"node {node.name} was removed"))
                 await self._metadata.perform(gone)
         for session, record in list(state.sessions()):
             if record.daemon and record.node == node.id:
                 await self._metadata.perform(CloseSession(session))
-        await self._metadata.perform(with_standing(node, NodeStanding.REMOVED))
+        await self._metadata.perform(with_standing(node, NodeAdminState.REMOVED))
 
 
-def with_standing(node: NodeRecord, standing: NodeStanding) -> PutNode:
+def with_standing(node: NodeRecord, standing: NodeAdminState) -> PutNode:
     """Return the command that sets the admin state of a node."""
     place = (node.address, node.region, node.zone, node.rack)
     return PutNode(node.id, node.name, *place, standing, node.witness, node.changed)

@@ -11,8 +11,8 @@ from typing import Final
 
 import attrs
 
-from dwd.cluster.ports import RaftGroup, Reach
-from dwd.model.cluster import Area, NodeStanding
+from dwd.cluster.ports import PeerReachability, RaftGroup
+from dwd.model.cluster import Area, NodeAdminState
 from dwd.model.ids import NodeId
 from dwd.raft.configuration import ChangeKind, Configuration, MemberChange
 from dwd.statemachine.schema.records import NodeRecord
@@ -22,7 +22,7 @@ PROMOTE_LAG_MAX: Final = 256  # entries; a voter that lags more would delay comm
 
 
 @attrs.frozen
-class Seen:
+class MemberView:
     """The leader's view of the members."""
 
     leader: NodeId
@@ -31,13 +31,13 @@ class Seen:
     is_linked: Callable[[NodeId], bool]  # whether a node, member or not, is connected
 
 
-def seen_from(group: RaftGroup, reach: Reach) -> Seen:
+def seen_from(group: RaftGroup, reach: PeerReachability) -> MemberView:
     """Return the leader's current view of the members."""
-    return Seen(group.node_id, group.lag, lambda id_: group.silence_s(id_) <= SILENCE_S_MAX, reach.is_heard)
+    return MemberView(group.node_id, group.lag, lambda id_: group.silence_s(id_) <= SILENCE_S_MAX, reach.is_heard)
 
 
 @attrs.frozen
-class Step:
+class MembershipStep:
     """One membership step. The default value means that there is nothing to do."""
 
     changes: tuple[MemberChange, ...] = ()
@@ -46,31 +46,33 @@ class Step:
     gone: tuple[NodeRecord, ...] = ()  # nodes that have left the group and must be marked as removed
 
 
-def plan_step(nodes: Iterable[NodeRecord], members: Configuration, seen: Seen) -> Step:
+def plan_step(nodes: Iterable[NodeRecord], members: Configuration, seen: MemberView) -> MembershipStep:
     """Return the next step, combining as many changes as one membership change allows."""
     known = {node.id: node for node in nodes}
-    leaving = {id_ for id_ in members.members if id_ in known and known[id_].standing >= NodeStanding.LEAVING}
+    leaving = {id_ for id_ in members.members if id_ in known and known[id_].standing >= NodeAdminState.LEAVING}
     own = known.get(seen.leader)
-    if own is not None and own.standing is not NodeStanding.ACTIVE:
+    if own is not None and own.standing is not NodeAdminState.ACTIVE:
         heir = find_heir(known, members, seen)
         if heir is not None:
-            return Step(hand_over_to=heir)
-    come = [node for node in known.values() if node.standing < NodeStanding.LEAVING and node.id not in members.members]
+            return MembershipStep(hand_over_to=heir)
+    come = [
+        node for node in known.values() if node.standing < NodeAdminState.LEAVING and node.id not in members.members
+    ]
     learners = [MemberChange(ChangeKind.LEARNER, node.id) for node in come if not node.witness]
     if learners:
-        return Step(tuple(learners), grows=True)
+        return MembershipStep(tuple(learners), grows=True)
     ready = [id_ for id_ in members.learners if id_ not in leaving and _is_ready(known.get(id_), seen)]
     changes = [MemberChange(ChangeKind.VOTER, id_) for id_ in ready]
     changes += [MemberChange(ChangeKind.REMOVE, id_) for id_ in sorted(leaving)]
     witnesses = _witnesses(members, [node.id for node in come if node.witness and seen.is_linked(node.id)], leaving)
     changes += [MemberChange(ChangeKind.WITNESS, id_) for id_ in witnesses]
     if changes:
-        return Step(tuple(changes), grows=bool(witnesses))
-    gone = (n for n in known.values() if n.standing is NodeStanding.LEAVING and n.id not in members.members)
-    return Step(gone=tuple(gone))
+        return MembershipStep(tuple(changes), grows=bool(witnesses))
+    gone = (n for n in known.values() if n.standing is NodeAdminState.LEAVING and n.id not in members.members)
+    return MembershipStep(gone=tuple(gone))
 
 
-def find_heir(known: Mapping[NodeId, NodeRecord], members: Configuration, seen: Seen) -> NodeId | None:
+def find_heir(known: Mapping[NodeId, NodeRecord], members: Configuration, seen: MemberView) -> NodeId | None:
     """Return the best successor to the leader: the active, responsive voter with the least lag."""
     lags = {
         id_: lag
@@ -78,7 +80,7 @@ def find_heir(known: Mapping[NodeId, NodeRecord], members: Configuration, seen: 
         if id_ != seen.leader
         and members.may_lead(id_)
         and id_ in known
-        and known[id_].standing is NodeStanding.ACTIVE
+        and known[id_].standing is NodeAdminState.ACTIVE
         and seen.answers(id_)
         and (lag := seen.lag(id_)) is not None
         and lag <= PROMOTE_LAG_MAX
@@ -86,13 +88,15 @@ def find_heir(known: Mapping[NodeId, NodeRecord], members: Configuration, seen: 
     return min(lags, key=lambda id_: (lags[id_], id_), default=None)
 
 
-def find_preferred(known: Mapping[NodeId, NodeRecord], members: Configuration, seen: Seen, area: Area) -> NodeId | None:
+def find_preferred(
+    known: Mapping[NodeId, NodeRecord], members: Configuration, seen: MemberView, area: Area
+) -> NodeId | None:
     """Return a successor in the preferred area, or None if there is none or the leader is already there."""
     there = {id_: node for id_, node in known.items() if area.holds(node.region, node.zone, node.rack)}
     return None if seen.leader in there else find_heir(there, members, seen)
 
 
-def _is_ready(node: NodeRecord | None, seen: Seen) -> bool:
+def _is_ready(node: NodeRecord | None, seen: MemberView) -> bool:
     """Return whether a learner can be promoted: it responds and has nearly caught up."""
     if node is None or not seen.answers(node.id):
         return False

@@ -16,29 +16,29 @@ from dwd.bricks.bricks import Bricks
 from dwd.bricks.reprobe import confirm
 from dwd.cluster.membership import Membership, with_standing
 from dwd.cluster.membership_plan import find_heir, seen_from
-from dwd.cluster.ports import RaftGroup, Reach
-from dwd.cluster.quorum_check import RollCall, deciding, majority
+from dwd.cluster.ports import PeerReachability, RaftGroup
+from dwd.cluster.quorum_check import QuorumCheck, deciding, majority
 from dwd.maintenance.brick_checks import worst
-from dwd.maintenance.loss_impact import EXAMPLES, BadShards, Exposed, Held, expose, held_on, judge_loss
+from dwd.maintenance.loss_impact import EXAMPLES, BadShards, ImpactSummary, ShardUsage, expose, held_on, judge_loss
 from dwd.metadata.cas_retry import change_record, put
 from dwd.metadata.metadata import Metadata
-from dwd.metadata.read_views import Beat, Snapshots
-from dwd.model.cluster import NodeStanding
+from dwd.metadata.read_views import QueryProgressCallback, ReadViews
+from dwd.model.cluster import NodeAdminState
 from dwd.model.errors import BrickInUse, NothingToDo, NotLeader, NotSafe, Overloaded, QuorumAtRisk, UnknownNode
 from dwd.model.ids import BrickId, NodeId
-from dwd.model.topology import Standing
+from dwd.model.topology import BrickAdminState
 from dwd.model.units import NS_PER_S
 from dwd.placement.balance import Shortfall, drain_shortfall
-from dwd.placement.loss_analysis import Fate
+from dwd.placement.loss_analysis import SegmentCondition
 from dwd.segments.diagnosis import candidates
 from dwd.statemachine.schema.commands import PutBrick, PutNode
 from dwd.statemachine.schema.records import BrickRecord, NodeRecord
 from dwd.statemachine.schema.state import State
 from dwd.wire.admin.reports_cluster import (
+    NodeAdminStateName,
     NodeListReport,
     NodeReport,
     NodeRow,
-    NodeStandingName,
     OkToStopReport,
     RoleName,
     TransferReport,
@@ -48,11 +48,11 @@ DRAINED_WITH_NODE: Final = "its node is drained"  # stored brick note; undrain r
 _GOES_ON: Final = "the removal is still in progress; the leader will complete it"
 _REMOVAL_S_MAX: Final = 30.0  # after this timeout the reply says that the removal is still in progress
 _TRANSFER_S_MAX: Final = 10.0
-_STANDINGS: Final[dict[NodeStanding, NodeStandingName]] = {
-    NodeStanding.ACTIVE: "active",
-    NodeStanding.DRAINING: "draining",
-    NodeStanding.LEAVING: "leaving",
-    NodeStanding.REMOVED: "removed",
+_STANDINGS: Final[dict[NodeAdminState, NodeAdminStateName]] = {
+    NodeAdminState.ACTIVE: "active",
+    NodeAdminState.DRAINING: "draining",
+    NodeAdminState.LEAVING: "leaving",
+    NodeAdminState.REMOVED: "removed",
 }
 
 
@@ -61,18 +61,18 @@ class NodeOperations:
     """The admin operations on nodes. Every node has an instance, but only the leader's is authoritative."""
 
     group: RaftGroup
-    reach: Reach
+    reach: PeerReachability
     metadata: Metadata
     bricks: Bricks
-    snapshots: Snapshots
+    snapshots: ReadViews
     bad_shards: Callable[[], BadShards]
     membership: Membership
     wake_mover: Callable[[], None]
     _one_at_a_time: trio.Lock = attrs.field(factory=trio.Lock, init=False)
 
     @property
-    def _roll(self) -> RollCall:
-        return RollCall(self.group, self.reach, self.metadata.state)
+    def _roll(self) -> QuorumCheck:
+        return QuorumCheck(self.group, self.reach, self.metadata.state)
 
     @asynccontextmanager
     async def _turn(self) -> AsyncIterator[None]:
@@ -147,7 +147,7 @@ class NodeOperations:
         known = candidates(self.bricks, within_reserve=True)
         is_last = not any(one.weight > 0 and one.brick not in numbers for one in known)
 
-        def count(state: State, _: Beat) -> Shortfall | None:
+        def count(state: State, _: QueryProgressCallback) -> Shortfall | None:
             return drain_shortfall(state.segments(b"S"), numbers, known)
 
         shortfall = await self.snapshots.ask(count) if own else None
@@ -155,10 +155,10 @@ class NodeOperations:
         if warning and not force:
             raise NotSafe(warning)
         if not dry_run:
-            await self._stand(node, NodeStanding.DRAINING)
+            await self._stand(node, NodeAdminState.DRAINING)
             for brick in own:
-                if brick.standing is Standing.ACTIVE:
-                    await self._stand_brick(brick, Standing.DRAINING, DRAINED_WITH_NODE)
+                if brick.standing is BrickAdminState.ACTIVE:
+                    await self._stand_brick(brick, BrickAdminState.DRAINING, DRAINED_WITH_NODE)
             await self._settled()
         return self._report(node, own, dry_run=dry_run, warning=warning)
 
@@ -168,22 +168,22 @@ class NodeOperations:
             return await self._undrain(self._node(name))
 
     async def _undrain(self, node: NodeRecord) -> NodeReport:
-        if node.standing is not NodeStanding.DRAINING:
+        if node.standing is not NodeAdminState.DRAINING:
             raise NothingToDo(f"node {node.name} is not draining: it is {_STANDINGS[node.standing]}")
-        await self._stand(node, NodeStanding.ACTIVE)
+        await self._stand(node, NodeAdminState.ACTIVE)
         taken_back = [brick for brick in self._bricks_of(node) if brick.note == DRAINED_WITH_NODE]
         for brick in taken_back:
-            await self._stand_brick(brick, Standing.ACTIVE, "")
+            await self._stand_brick(brick, BrickAdminState.ACTIVE, "")
         await self._settled()
         return self._report(node, taken_back, dry_run=False)
 
-    async def _stand(self, node: NodeRecord, standing: NodeStanding) -> None:
+    async def _stand(self, node: NodeRecord, standing: NodeAdminState) -> None:
         def decide() -> PutNode:
             return with_standing(self.metadata.state.find_node(node.id) or node, standing)
 
         await change_record(self.metadata, decide)
 
-    async def _stand_brick(self, one: BrickRecord, standing: Standing, note: str) -> None:
+    async def _stand_brick(self, one: BrickRecord, standing: BrickAdminState, note: str) -> None:
         def decide() -> PutBrick:
             now = self.metadata.state.find_brick(one.id) or one
             return put(replace(now, standing=standing, note=note))
@@ -216,13 +216,13 @@ class NodeOperations:
         own = self._bricks_of(node)
         numbers = {brick.id for brick in own}
         held, exposed = await self._loss(numbers)
-        if node.standing is not NodeStanding.LEAVING:
+        if node.standing is not NodeAdminState.LEAVING:
             _check_held(node, held, exposed, works=self.reach.is_heard(node.id))
             if not force:
                 _check_empty(node, own, held, exposed)
         if not dry_run:
             await self._hand_over(node)
-            await self._stand(node, NodeStanding.LEAVING)
+            await self._stand(node, NodeAdminState.LEAVING)
             await self._settled()
             await self._wait_removed(node.id)
         now = self.metadata.state.find_node(node.id) or node
@@ -233,7 +233,7 @@ class NodeOperations:
     def own_removal(self, name: str) -> NodeReport | None:
         """Return the result of `remove` if this node is the one removed; it is disconnected before the reply."""
         own = self.metadata.state.find_node(self.group.node_id)
-        if own is None or name not in {own.name, str(own.id)} or own.standing < NodeStanding.LEAVING:
+        if own is None or name not in {own.name, str(own.id)} or own.standing < NodeAdminState.LEAVING:
             return None
         return self._report(own, self._bricks_of(own), dry_run=False, warning=_GOES_ON if own.is_present else "")
 
@@ -248,15 +248,15 @@ class NodeOperations:
             while (found := self.metadata.state.find_node(node)) is not None and found.is_present:
                 await self.membership.stepped.wait()
 
-    async def _loss(self, numbers: Collection[BrickId]) -> tuple[Held, Exposed]:
+    async def _loss(self, numbers: Collection[BrickId]) -> tuple[ShardUsage, ImpactSummary]:
         """Return what these bricks hold, and the impact of losing them on top of the current failures."""
         await confirm(self.bricks, but=numbers)
         gone = {*numbers, *self._absent()}
         bad = self.bad_shards()
 
-        def count(state: State, beat: Beat) -> tuple[Held, Exposed]:
+        def count(state: State, beat: QueryProgressCallback) -> tuple[ShardUsage, ImpactSummary]:
             each = [held for brick, held in held_on(state, beat).items() if brick in numbers]
-            held = Held(sum(one.shards for one in each), sum(one.bytes for one in each))
+            held = ShardUsage(sum(one.shards for one in each), sum(one.bytes for one in each))
             return held, expose(state, judge_loss(gone, bad), EXAMPLES, beat)
 
         return await self.snapshots.ask(count)
@@ -313,7 +313,7 @@ class NodeOperations:
         voters, needed, left, reasons = self._roll.without(stopped)
         numbers = {brick.id for node in nodes for brick in self._bricks_of(node)}
         _, exposed = await self._loss(numbers)
-        unreadable = exposed.segments(Fate.UNREADABLE)
+        unreadable = exposed.segments(SegmentCondition.UNREADABLE)
         if unreadable:
             reasons.append(f"{unreadable} segments would be unreadable ({worst(exposed)})")
         return OkToStopReport(
@@ -323,7 +323,7 @@ class NodeOperations:
             needed=needed,
             left=left,
             unreadable=unreadable,
-            zero_margin=exposed.segments(Fate.ZERO_MARGIN),
+            zero_margin=exposed.segments(SegmentCondition.ZERO_MARGIN),
             reasons=tuple(reasons),
         )
 
@@ -349,7 +349,7 @@ class NodeOperations:
 
     def _bricks_of(self, node: NodeRecord) -> list[BrickRecord]:
         every = self.metadata.state.bricks()
-        return [brick for brick in every if brick.node == node.id and brick.standing is not Standing.REMOVED]
+        return [brick for brick in every if brick.node == node.id and brick.standing is not BrickAdminState.REMOVED]
 
     def _report(
         self,
@@ -358,7 +358,7 @@ class NodeOperations:
         *,
         dry_run: bool,
         warning: str = "",
-        exposed: Exposed | None = None,
+        exposed: ImpactSummary | None = None,
     ) -> NodeReport:
         now = self.metadata.state.find_node(node.id) or node
         return NodeReport(
@@ -378,9 +378,9 @@ def _drain_warning(node: NodeRecord, shortfall: Shortfall | None, *, is_last: bo
     return "" if shortfall is None else f"node {node.name} cannot be drained: {shortfall.reason}"
 
 
-def _check_held(node: NodeRecord, held: Held, exposed: Exposed, *, works: bool) -> None:
+def _check_held(node: NodeRecord, held: ShardUsage, exposed: ImpactSummary, *, works: bool) -> None:
     """Raise NotSafe if removing an online node would lose data. `force` does not override this."""
-    unreadable = exposed.segments(Fate.UNREADABLE)
+    unreadable = exposed.segments(SegmentCondition.UNREADABLE)
     if works and held.shards and unreadable:
         raise NotSafe(
             f"{unreadable} segments would be unreadable without node {node.name} ({worst(exposed)}), and it is "
@@ -388,14 +388,14 @@ def _check_held(node: NodeRecord, held: Held, exposed: Exposed, *, works: bool) 
         )
 
 
-def _check_empty(node: NodeRecord, bricks: Collection[BrickRecord], held: Held, exposed: Exposed) -> None:
+def _check_empty(node: NodeRecord, bricks: Collection[BrickRecord], held: ShardUsage, exposed: ImpactSummary) -> None:
     """Raise BrickInUse if the node's bricks hold shards or are in service."""
     if held.shards:
         raise BrickInUse(
             f"the bricks of node {node.name} hold {held.shards} shards ({held.bytes} bytes): drain it first "
             f"(dwd node drain {node.name}); without them {worst(exposed)}"
         )
-    if any(brick.standing is Standing.ACTIVE for brick in bricks):
+    if any(brick.standing is BrickAdminState.ACTIVE for brick in bricks):
         raise BrickInUse(
             f"the bricks of node {node.name} are in service and may receive writes at any time: drain it first "
             f"(dwd node drain {node.name})"

@@ -21,7 +21,7 @@ _GRACE_S: Final = 90.0  # longer than the grace period of a mount on an online n
 _LOOK_S: Final = 2.0
 
 
-class AwaySessions:
+class OfflineSessions:
     """A leader task that tracks the sessions of offline nodes and closes those of removed nodes."""
 
     def __init__(self, node: NodeId, metadata: Metadata, silence_s: Callable[[NodeId], float]) -> None:

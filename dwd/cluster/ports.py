@@ -5,11 +5,11 @@ from typing import Protocol
 
 import trio
 
-from dwd.cluster.rotation_plan import Step
+from dwd.cluster.rotation_plan import RotationStep
 from dwd.model.ids import LogIndex, NodeId, Term
 from dwd.ports import CertificateIssuer
 from dwd.raft.configuration import Configuration, MemberChange
-from dwd.wire.peer_messages import AuthorityStanding
+from dwd.wire.peer_messages import CaStatusReply
 
 
 class RaftGroup(Protocol):
@@ -67,20 +67,20 @@ class RaftGroup(Protocol):
         """Start a leadership transfer. Raises NotLeader, BadRequest."""
 
 
-class Reach(Protocol):
+class PeerReachability(Protocol):
     """The current reachability of other nodes."""
 
     def is_heard(self, node: NodeId) -> bool:
         """Return whether a node is connected; always true for this node. A hung node may stay connected."""
 
 
-class OwnAuthority(Protocol):
+class LocalCa(Protocol):
     """This node's certificate authority (CA) material. CAs are identified by fingerprint."""
 
     def fingerprint(self, certificate: bytes) -> bytes:
         """Return the fingerprint of a CA certificate (PEM). Raises CorruptIdentity."""
 
-    async def standing(self) -> AuthorityStanding:
+    async def standing(self) -> CaStatusReply:
         """Return which CAs this node trusts, presents and holds. Raises CorruptIdentity."""
 
     async def make(self) -> tuple[bytes, bytes]:
@@ -89,11 +89,11 @@ class OwnAuthority(Protocol):
     async def key_of(self, certificate: bytes) -> bytes:
         """Return a CA's key (PEM), or empty bytes if this node does not have it. Raises CorruptIdentity."""
 
-    async def do(self, step: Step, certificate: bytes) -> None:
+    async def do(self, step: RotationStep, certificate: bytes) -> None:
         """Perform one step of the rotation to the given CA (PEM). Raises DwError if it cannot be done now."""
 
 
-class Listening(Protocol):
+class ClusterListener(Protocol):
     """The listener on which this node accepts peer connections."""
 
     @property
@@ -109,7 +109,7 @@ class Listening(Protocol):
         """The certificates (PEM) of all trusted CAs; two during a rotation."""
 
     @property
-    def own_authority(self) -> OwnAuthority:
+    def own_authority(self) -> LocalCa:
         """This node's CA material. Available only while listening."""
 
     async def begin(self, listen: str | None) -> str:

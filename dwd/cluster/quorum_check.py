@@ -7,7 +7,7 @@ import attrs
 import trio
 
 from dwd.cluster.membership_plan import SILENCE_S_MAX
-from dwd.cluster.ports import RaftGroup, Reach
+from dwd.cluster.ports import PeerReachability, RaftGroup
 from dwd.model.errors import NotLeader, QuorumAtRisk
 from dwd.model.ids import NodeId
 from dwd.raft.configuration import Configuration
@@ -19,11 +19,11 @@ _SETTLING_LOOK_S: Final = 0.02
 
 
 @attrs.frozen
-class RollCall:
+class QuorumCheck:
     """The leader's view of voter availability. Await `call` before basing any decision on it."""
 
     group: RaftGroup
-    reach: Reach
+    reach: PeerReachability
     state: State
 
     def check_quorum_without(self, node: NodeRecord) -> None:

@@ -13,7 +13,7 @@ import attrs
 from dwd.model.ca import RotationStage
 from dwd.model.ids import NodeId
 from dwd.statemachine.schema.records import NodeRecord
-from dwd.wire.peer_messages import AuthorityStanding
+from dwd.wire.peer_messages import CaStatusReply
 
 NEXT: Final = {RotationStage.TRUST: RotationStage.ISSUE, RotationStage.ISSUE: RotationStage.SETTLED}
 
@@ -28,7 +28,7 @@ class Rotation:
 
 
 @attrs.frozen
-class Lacking:
+class RotationBlocker:
     """A node that blocks a stage. `why` completes a sentence whose subject is the node."""
 
     node: NodeId
@@ -36,38 +36,40 @@ class Lacking:
     wants_key: bool = False  # the node is reachable but lacks the new CA key
 
 
-Answer = AuthorityStanding | str  # a node's status, or the reason why it is unknown
+CaStatusResult = CaStatusReply | str  # a node's status, or the reason why it is unknown
 
 
-def find_lacking(rotation: Rotation, nodes: Sequence[NodeRecord], answers: Mapping[NodeId, Answer]) -> list[Lacking]:
+def find_lacking(
+    rotation: Rotation, nodes: Sequence[NodeRecord], answers: Mapping[NodeId, CaStatusResult]
+) -> list[RotationBlocker]:
     """Return the nodes that have not completed the current stage. If there are none, the stage is over."""
     return [found for node in nodes if node.is_present for found in _lack(rotation, node, answers.get(node.id))]
 
 
-def _lack(rotation: Rotation, node: NodeRecord, answer: Answer | None) -> Iterator[Lacking]:
+def _lack(rotation: Rotation, node: NodeRecord, answer: CaStatusResult | None) -> Iterator[RotationBlocker]:
     if answer is None or isinstance(answer, str):
-        yield Lacking(node.id, f"cannot be queried: {answer}" if answer else "has not been queried yet")
+        yield RotationBlocker(node.id, f"cannot be queried: {answer}" if answer else "has not been queried yet")
         return
     match rotation.stage:
         case RotationStage.TRUST:
             if not node.witness and rotation.new not in answer.holds:
-                yield Lacking(node.id, "does not have the new CA key yet", wants_key=True)
+                yield RotationBlocker(node.id, "does not have the new CA key yet", wants_key=True)
             elif not {rotation.old, rotation.new} <= set(answer.trusted):
-                yield Lacking(node.id, "does not trust both CAs yet")
+                yield RotationBlocker(node.id, "does not trust both CAs yet")
         case RotationStage.ISSUE:
             if answer.shows != rotation.new:
                 wants = not node.witness and rotation.new not in answer.holds
-                yield Lacking(node.id, "does not present a certificate from the new CA yet", wants_key=wants)
+                yield RotationBlocker(node.id, "does not present a certificate from the new CA yet", wants_key=wants)
             elif not answer.current:
-                yield Lacking(node.id, "has connections that still use its old certificate")
+                yield RotationBlocker(node.id, "has connections that still use its old certificate")
         case RotationStage.SETTLED:
             if answer.trusted != (rotation.new,):
-                yield Lacking(node.id, "still trusts the old CA")
+                yield RotationBlocker(node.id, "still trusts the old CA")
         case _:
             assert_never(rotation.stage)
 
 
-class Step(Enum):
+class RotationStep(Enum):
     """The steps that a node performs during a rotation, in order."""
 
     TAKE_BOTH = 1  # also trust certificates from the new CA
@@ -76,15 +78,15 @@ class Step(Enum):
     TAKE_NEW_ONLY = 4
 
 
-def plan_following(rotation: Rotation, own: AuthorityStanding) -> Step | None:
+def plan_following(rotation: Rotation, own: CaStatusReply) -> RotationStep | None:
     """Return this node's next step, or None if it has nothing to do until the next stage."""
     is_late = rotation.stage >= RotationStage.ISSUE
     if rotation.new not in own.trusted:
-        return Step.TAKE_BOTH
+        return RotationStep.TAKE_BOTH
     if is_late and own.trusted[0] != rotation.new:
-        return Step.SIGN_WITH_NEW
+        return RotationStep.SIGN_WITH_NEW
     if is_late and own.shows != rotation.new:
-        return Step.SHOW_NEW
+        return RotationStep.SHOW_NEW
     if rotation.stage is RotationStage.SETTLED and own.trusted != (rotation.new,):
-        return Step.TAKE_NEW_ONLY
+        return RotationStep.TAKE_NEW_ONLY
     return None

@@ -15,7 +15,7 @@ from dwd.statemachine.schema.outcomes import Outcome
 from dwd.statemachine.schema.state import State
 
 
-class TokenLives:
+class TokenExpiry:
     """An observer of applied commands that tracks token deadlines."""
 
     def __init__(self, state: State) -> None:

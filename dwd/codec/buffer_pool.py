@@ -79,7 +79,7 @@ def held_by(piece: Buffer) -> int:
     return memoryview(memoryview(piece).obj).nbytes
 
 
-class Scratches:
+class BufferPool:
     """A pool of page-aligned buffers, as direct I/O requires.
 
     It is thread-safe. An abandoned thread keeps its buffers until it exits.
@@ -121,10 +121,10 @@ class Scratches:
         self._free.clear()
 
 
-STAGED: Final = Scratches(_STAGED_MAX)  # direct I/O buffers shared by all bricks of a process
-RECEIVED: Final = Scratches(FLIGHTS_MAX)  # segments received from a mount, written to disk directly from here
-PARITY: Final = Scratches(FLIGHTS_MAX)
-REBUILT: Final = Scratches(FLIGHTS_MAX)  # each holds the source shards of a reconstruction and its results
+STAGED: Final = BufferPool(_STAGED_MAX)  # direct I/O buffers shared by all bricks of a process
+RECEIVED: Final = BufferPool(FLIGHTS_MAX)  # segments received from a mount, written to disk directly from here
+PARITY: Final = BufferPool(FLIGHTS_MAX)
+REBUILT: Final = BufferPool(FLIGHTS_MAX)  # each holds the source shards of a reconstruction and its results
 
 
 def _new(length: int) -> memoryview:

@@ -14,7 +14,7 @@ _MAGIC: Final = b"dwfs-rch"
 _VERSION: Final = 1
 
 
-class Reach(msgspec.Struct, frozen=True, array_like=True):
+class HighWaterMark(msgspec.Struct, frozen=True, array_like=True):
     """High-water marks of a node's term and log. All are 0 on a standalone node that never had peers."""
 
     bound: Term = Term(0)  # the node has sent no message in any later term
@@ -22,15 +22,15 @@ class Reach(msgspec.Struct, frozen=True, array_like=True):
     length: int = 0  # that file's minimum length in bytes; all acknowledged records lie before it
 
 
-_decoder = msgspec.msgpack.Decoder(Reach)
+_decoder = msgspec.msgpack.Decoder(HighWaterMark)
 
 
-def encode_reach(reach: Reach) -> bytes:
+def encode_reach(reach: HighWaterMark) -> bytes:
     """Encode the high-water mark file."""
     return seal_value(_MAGIC, _VERSION, reach)
 
 
-def decode_reach(raw: bytes) -> Reach:
+def decode_reach(raw: bytes) -> HighWaterMark:
     """Decode the high-water mark file.
 
     Raises:

@@ -16,7 +16,7 @@ VERSION: Final = 1
 _MAGIC: Final = b"dwfs-vol"
 
 
-class BrickPlace(msgspec.Struct, frozen=True, array_like=True):
+class BrickLocation(msgspec.Struct, frozen=True, array_like=True):
     """A brick's location. A relative path is relative to the data directory."""
 
     id: BrickId
@@ -30,7 +30,7 @@ class VolumeIdentity(msgspec.Struct, frozen=True, array_like=True):
     node: NodeId
     created: int  # ns since the Unix epoch
     protection: Protection
-    bricks: tuple[BrickPlace, ...]
+    bricks: tuple[BrickLocation, ...]
     made: bool  # False until creation is complete; opening the volume completes it
 
 

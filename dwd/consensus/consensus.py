@@ -19,22 +19,22 @@ from typing import Final, NoReturn, TypeAlias
 import trio
 
 from dwd.consensus.consensus_statistics import ConsensusStatistics, statistics_of
-from dwd.consensus.durability import Durability, GatheredSyncs
-from dwd.consensus.group_status import Standing
-from dwd.consensus.linearizable_reads import FreshReads
-from dwd.consensus.local_durability import OwnLog
+from dwd.consensus.durability import Durability, SyncBatcher
+from dwd.consensus.group_status import GroupStatus
+from dwd.consensus.linearizable_reads import LinearizableReads
+from dwd.consensus.local_durability import LocalDurability
 from dwd.consensus.membership_view import GroupView
 from dwd.consensus.replicas import NOBODY, RESTING_NS, Replicas
-from dwd.consensus.reply_batching import Telling
+from dwd.consensus.reply_batching import ReplyBatch
 from dwd.consensus.row_hashes import RowHashes
-from dwd.consensus.snapshots import Shell, Snapshotting, Steps
+from dwd.consensus.snapshots import ConsensusParts, SnapshotCallbacks, SnapshotManager
 from dwd.consensus.state_hashes import StateHashes
 from dwd.model.errors import Fault, NoSpace, NotLeader, Overloaded
 from dwd.model.ids import LogIndex, NodeId, Term
 from dwd.model.invariants import invariant
 from dwd.ports import DurableStore, Wal
 from dwd.raft.configuration import encode_configuration
-from dwd.raft.idle_ticks import Nap
+from dwd.raft.idle_ticks import IdleTicks
 from dwd.raft.member import Role
 from dwd.raft.node import RaftNode
 from dwd.raft.record import RecordPositions, encode_record
@@ -66,7 +66,7 @@ class Consensus(GroupView):
         state: State,
         replicas: Replicas = NOBODY,
     ) -> None:
-        self.standing = Standing(node)
+        self.standing = GroupStatus(node)
         super().__init__(node, store, self.standing, self._go_on)
         self._positions = positions
         self._wal = wal
@@ -76,23 +76,25 @@ class Consensus(GroupView):
         self._clock = replicas.clock
         self._reach = replicas.reach
         self._durability = Durability(wal, replicas.reach, store, positions, self._needed_from)
-        self.syncs: GatheredSyncs = self._durability
-        self.reads = FreshReads(node, store, self.standing, self._clock, self._go_on)
+        self.syncs: SyncBatcher = self._durability
+        self.reads = LinearizableReads(node, store, self.standing, self._clock, self._go_on)
         rows = RowHashes(store, replicas.version)
         self.hashes = StateHashes(replicas.hash_entries, rows, self.standing, replicas.calls, node.id)
         self.hashes.diverged = self._durability.fail
-        shell = Shell(node, store, state, self.standing, self._durability)
-        steps = Steps(self._write, self._installed, lambda message: self.receive([message]), self.hashes.compare_at)
-        self.snapshots = Snapshotting(shell, replicas, steps)
+        shell = ConsensusParts(node, store, state, self.standing, self._durability)
+        steps = SnapshotCallbacks(
+            self._write, self._installed, lambda message: self.receive([message]), self.hashes.compare_at
+        )
+        self.snapshots = SnapshotManager(shell, replicas, steps)
         self.on_applied: list[Callable[[Command, Outcome], None]] = []
         self._batch: list[_Proposal] = []
         self._waiting: deque[_Proposal] = deque()  # proposed by this node in one term, in order
         self._waiting_term = Term(0)
         self._driving = False
-        self.telling = Telling()
-        self.own_log = OwnLog(node, self.when_durable)
+        self.telling = ReplyBatch()
+        self.own_log = LocalDurability(node, self.when_durable)
         self._busy = False  # a Ready waits for a thread
-        self._nap = Nap(replicas.tick_s)  # sleep schedule of _tick(), on trio's clock
+        self._nap = IdleTicks(replicas.tick_s)  # sleep schedule of _tick(), on trio's clock
         self._sleep = trio.CancelScope()  # cancel scope of its current sleep
         self._replaying = True
         # The hard state as last written to the WAL.

@@ -18,7 +18,7 @@ from outcome import Outcome as Result
 from dwd.model.errors import Fault, NoSpace
 from dwd.model.ids import LogIndex
 from dwd.model.units import MIB
-from dwd.ports import DurableStore, ReachKeeper, Wal
+from dwd.ports import DurableStore, HighWaterMarkStore, Wal
 from dwd.raft.record import RecordPositions
 from dwd.runtime.aligned_ticks import next_beat, until_next_beat
 from dwd.runtime.delays import DELAYS
@@ -36,7 +36,7 @@ _SLOWED = 8  # number of syncs in the moving average
 _SYNC_S = 1.0  # changes without an fsync become durable within this time
 
 
-class GatheredSyncs(Protocol):
+class SyncBatcher(Protocol):
     """Interface that lets requests handled in the same turn share one WAL sync."""
 
     def gather(self) -> None:
@@ -52,7 +52,7 @@ class GatheredSyncs(Protocol):
         """Sync the next entries while they are applied, on any disk, because another region waits for them."""
 
 
-class _Patience:
+class _TimedHandoff:
     """A bounded wait by the event loop for a thread, in which both sides agree on whether it timed out."""
 
     def __init__(self) -> None:
@@ -89,7 +89,7 @@ class Durability:
     def __init__(
         self,
         wal: Wal,
-        reach: ReachKeeper,
+        reach: HighWaterMarkStore,
         store: DurableStore,
         positions: RecordPositions,
         forget: Callable[[LogIndex], LogIndex],
@@ -108,7 +108,7 @@ class Durability:
         self._gathers = False
         self._is_expected = False  # the next append is to be synced
         self._is_hurried = False  # likewise, but without blocking the loop
-        self._beside: _Patience | None = None  # handle of the sync started for that append
+        self._beside: _TimedHandoff | None = None  # handle of the sync started for that append
         self._applied_at = 0.0  # when apply finished; before that, the loop was not waiting for the sync
         self._usual_sync_s = _QUICK_S  # moving average
         self._awaited_since: float | None = None  # start of the sync that consensus is waiting for
@@ -144,17 +144,17 @@ class Durability:
             self._sync_soon()
 
     def gather(self) -> None:
-        """Implement `GatheredSyncs.gather`."""
+        """Implement `SyncBatcher.gather`."""
         self._gathers = True
 
     def sync_gathered(self) -> None:
-        """Implement `GatheredSyncs.sync_gathered`."""
+        """Implement `SyncBatcher.sync_gathered`."""
         self._gathers = False
         if self._waiting and not self._syncing and (result := self._sync_patiently(_nothing)) is not None:
             self._synced(result, _nothing)
 
     def sync_beside(self, pump: Callable[[], None]) -> None:
-        """Implement `GatheredSyncs.sync_beside`."""
+        """Implement `SyncBatcher.sync_beside`."""
         self._is_expected = True
         try:
             pump()
@@ -166,7 +166,7 @@ class Durability:
                     self._synced(result, _nothing)
 
     def hurry(self) -> None:
-        """Implement `GatheredSyncs.hurry`."""
+        """Implement `SyncBatcher.hurry`."""
         self._is_hurried = True
 
     def appended(self) -> None:
@@ -249,11 +249,11 @@ class Durability:
             return None
         return self._begin_sync(self._timed_sync, late).wait()
 
-    def _begin_sync(self, sync: Callable[[], None], late: Callable[[], None]) -> _Patience:
+    def _begin_sync(self, sync: Callable[[], None], late: Callable[[], None]) -> _TimedHandoff:
         """Start a sync in a thread. The caller must call `wait()` on the result."""
         self._syncing += 1
         token = trio.lowlevel.current_trio_token()
-        patience = _Patience()
+        patience = _TimedHandoff()
 
         def deliver(result: Result[None]) -> None:
             if not patience.meet(result):

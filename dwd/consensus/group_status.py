@@ -6,7 +6,7 @@ from typing import Final, NoReturn
 import attrs
 import trio
 
-from dwd.consensus.leader_term import Lead, under
+from dwd.consensus.leader_term import LeaderTerm, under
 from dwd.model.ids import NodeId, Term
 from dwd.raft.configuration import Configuration
 from dwd.raft.node import RaftNode, Role
@@ -17,7 +17,7 @@ _NEVER: Final = float("-inf")
 
 
 @attrs.frozen
-class Position:
+class GroupState:
     """The part of the group status whose changes wake waiting tasks."""
 
     term: Term
@@ -28,7 +28,7 @@ class Position:
     settled: bool
 
 
-class Standing:
+class GroupStatus:
     """The group status. `look()` refreshes it after each turn and signals changes through `changed`."""
 
     def __init__(self, node: RaftNode) -> None:
@@ -144,7 +144,7 @@ class Standing:
             return self.leads_in(term) and self.leads
 
         async with trio.open_nursery() as nursery:
-            with under(Lead(term, holds)):
+            with under(LeaderTerm(term, holds)):
                 nursery.start_soon(work)
             await self.until(lambda: not (self.leads and self.now.term == term))
             nursery.cancel_scope.cancel()
@@ -153,9 +153,9 @@ class Standing:
         """Return whether this node is now the leader in `term`, even if earlier entries are not yet applied."""
         return self._node.role is Role.LEADER and self._node.term == term
 
-    def _position(self) -> Position:
+    def _position(self) -> GroupState:
         node, log = self._node, self._node.log
         members = node.configuration
         leads = node.role is Role.LEADER and not node.is_witness and log.term(log.applied) == node.term
         settled = not members.is_joint and node.configuration_at(log.committed) == members
-        return Position(node.term, node.role, node.leader, leads, members, settled)
+        return GroupState(node.term, node.role, node.leader, leads, members, settled)

@@ -1,6 +1,6 @@
 """Leader term context: decisions of a leader task are valid only in the term in which it started.
 
-`Standing.while_leading` attaches a `Lead` to each task that it starts. Child tasks inherit it through a context
+`Standing.while_leading` attaches a `LeaderTerm` to each task that it starts. Child tasks inherit it through a context
 variable, so it cannot be omitted by mistake. Operations proposed by such a task are logged by this node in that term or
 not at all (see `dwd.metadata.routing`), so the next leader has applied all of them before it acts. Shards may
 be deleted from a brick only while the leadership holds, because the next leader may have written and referenced them.
@@ -19,18 +19,18 @@ ANYBODYS: Final = Term(0)  # not a leader's decision, so valid under any leader
 
 
 @attrs.frozen
-class Lead:
+class LeaderTerm:
     """This node's leadership in one term."""
 
     term: Term
     holds: Callable[[], bool]  # based on local knowledge; once false, it stays false
 
 
-_LEAD: Final[ContextVar[Lead | None]] = ContextVar("lead", default=None)
+_LEAD: Final[ContextVar[LeaderTerm | None]] = ContextVar("lead", default=None)
 
 
 @contextmanager
-def under(lead: Lead) -> Iterator[None]:
+def under(lead: LeaderTerm) -> Iterator[None]:
     """Run the block, and the tasks started in it, under the given leadership."""
     before = _LEAD.set(lead)
     try:

@@ -11,7 +11,7 @@ from typing import Final
 import attrs
 import trio
 
-from dwd.consensus.group_status import Standing
+from dwd.consensus.group_status import GroupStatus
 from dwd.model.errors import NotLeader, Overloaded, Unreachable
 from dwd.model.ids import LogIndex
 from dwd.ports import DurableStore, SteadyClock
@@ -25,7 +25,7 @@ _WAITING_MAX: Final = 65_536  # refuse: waiting reads across all mounts
 
 
 @attrs.define(eq=False)
-class _Waiting:
+class _PendingRead:
     """A waiting read."""
 
     done: Callable[[], None]
@@ -34,19 +34,19 @@ class _Waiting:
 
 
 @attrs.define
-class _Asked:
+class _ReadIndexBatch:
     """The reads that share one ReadIndex request, and the age of that request."""
 
-    reads: list[_Waiting]
+    reads: list[_PendingRead]
     ticks: int = 0
     since: float = attrs.field(factory=trio.current_time)
 
 
-class FreshReads:
+class LinearizableReads:
     """The queue of one node's pending linearizable reads. Reads never wait in a single-node group."""
 
     def __init__(
-        self, node: RaftNode, store: DurableStore, standing: Standing, clock: SteadyClock, urge: Callable[[], None]
+        self, node: RaftNode, store: DurableStore, standing: GroupStatus, clock: SteadyClock, urge: Callable[[], None]
     ) -> None:
         """Initialize the queue. `urge` makes consensus process pending work.
 
@@ -58,9 +58,9 @@ class FreshReads:
         self._standing = standing
         self._clock = clock
         self._urge = urge
-        self._new: list[_Waiting] = []
-        self._asked: dict[ReadContext, _Asked] = {}
-        self._due: list[tuple[LogIndex, int, _Waiting]] = []  # heap ordered by the awaited index
+        self._new: list[_PendingRead] = []
+        self._asked: dict[ReadContext, _ReadIndexBatch] = {}
+        self._due: list[tuple[LogIndex, int, _PendingRead]] = []  # heap ordered by the awaited index
         self._order = count()
         self._waiting = 0
         self.served = 0  # reads served immediately under the leader's or a follower's lease
@@ -123,12 +123,12 @@ class FreshReads:
         if failures:
             raise Unreachable("no leader is responding: a majority of the cluster's nodes are down or unreachable")
 
-    def _admit(self, done: Callable[[], None], failed: Callable[[], None], within_s: float) -> _Waiting:
+    def _admit(self, done: Callable[[], None], failed: Callable[[], None], within_s: float) -> _PendingRead:
         if self._waiting >= _WAITING_MAX:
             raise Overloaded(f"{self._waiting} reads are already waiting for a leader")
         self._waiting += 1
         self.asked += 1
-        return _Waiting(done, failed, trio.current_time() + within_s)
+        return _PendingRead(done, failed, trio.current_time() + within_s)
 
     # Calls from consensus
 
@@ -141,7 +141,7 @@ class FreshReads:
         except NotLeader:
             return
         new, self._new = self._new, []
-        self._asked.setdefault(context, _Asked([])).reads += new
+        self._asked.setdefault(context, _ReadIndexBatch([])).reads += new
 
     def answered(self, answers: tuple[ReadAnswer, ...]) -> None:
         """Record ReadIndex replies and release the reads whose index has been applied."""

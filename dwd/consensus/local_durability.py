@@ -12,7 +12,7 @@ from dwd.raft.member import Role
 from dwd.raft.node import RaftNode
 
 
-class OwnLog:
+class LocalDurability:
     """One group's waiters for local durability, in log order."""
 
     def __init__(self, node: RaftNode, when_durable: Callable[[Callable[[], None]], None]) -> None:

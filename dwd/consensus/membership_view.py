@@ -4,7 +4,7 @@ from collections.abc import Callable, Sequence
 
 import trio
 
-from dwd.consensus.group_status import Standing
+from dwd.consensus.group_status import GroupStatus
 from dwd.model.ids import LogIndex, NodeId, Term
 from dwd.ports import DurableStore
 from dwd.raft.configuration import Configuration, MemberChange
@@ -14,7 +14,7 @@ from dwd.raft.node import RaftNode
 class GroupView:
     """A view of the Raft node. The effects of changes started here are signaled through `changed`."""
 
-    def __init__(self, node: RaftNode, store: DurableStore, standing: Standing, urge: Callable[[], None]) -> None:
+    def __init__(self, node: RaftNode, store: DurableStore, standing: GroupStatus, urge: Callable[[], None]) -> None:
         """Initialize the view. `urge` makes consensus process pending work."""
         self._node = node
         self._store = store

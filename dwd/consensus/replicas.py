@@ -9,7 +9,7 @@ from dwd.model.errors import Unreachable
 from dwd.model.ids import LogIndex, NodeId, Term
 from dwd.model.invariants import InvariantViolated
 from dwd.model.snapshot_policy import SnapshotPolicy
-from dwd.ports import Outbox, ReachKeeper, ReplicaCalls, SnapshotShelf, SteadyClock, WalEnd
+from dwd.ports import HighWaterMarkStore, RaftTransport, ReplicaCalls, SnapshotRepository, SteadyClock, WalEnd
 from dwd.raft.elections import ELECTION_TICKS
 from dwd.raft.types import Message
 
@@ -22,19 +22,19 @@ RESTING_NS: Final = 4 * LEASE_NS  # a single-node group assumes that no lease wa
 class Replicas:
     """Access to the other nodes, and this node's clock and snapshot storage."""
 
-    outbox: Outbox
+    outbox: RaftTransport
     calls: ReplicaCalls
     clock: SteadyClock
-    shelf: SnapshotShelf | None  # None if this node never needs to serve snapshots
+    shelf: SnapshotRepository | None  # None if this node never needs to serve snapshots
     policy: SnapshotPolicy = attrs.field(factory=SnapshotPolicy)
     tick_s: float = TICK_S
     hash_entries: int = 4096  # replicas compare state hashes every this many log entries
-    reach: ReachKeeper = attrs.field(factory=lambda: NowhereElse())  # noqa: PLW0108  # defined below
+    reach: HighWaterMarkStore = attrs.field(factory=lambda: NullHighWaterMark())  # noqa: PLW0108  # defined below
     version: str = ""  # identifies the program and its row-writing sources; rows are compared only within one version
 
 
-class Nobody:
-    """Single-node stub for `ports.Outbox` and `ports.ReplicaCalls`."""
+class NoPeers:
+    """Single-node stub for `ports.RaftTransport` and `ports.ReplicaCalls`."""
 
     def send(self, messages: Sequence[Message]) -> None:
         """Raise InvariantViolated, because there are no peers."""
@@ -53,8 +53,8 @@ class Nobody:
         raise Unreachable(f"there is no node {node}")
 
 
-class NowhereElse:
-    """A `ports.ReachKeeper` that stores no high-water mark, so a damaged log cannot be recovered."""
+class NullHighWaterMark:
+    """A `ports.HighWaterMarkStore` that stores no high-water mark, so a damaged log cannot be recovered."""
 
     def want(self, term: Term, *, sole: bool) -> None:
         """Do nothing."""
@@ -66,7 +66,7 @@ class NowhereElse:
         """Do nothing."""
 
 
-class StandingClock:
+class ConstantClock:
     """A constant `ports.SteadyClock` for a group that does not use leases."""
 
     def now_ns(self) -> int:
@@ -74,4 +74,4 @@ class StandingClock:
         return 0
 
 
-NOBODY: Final = Replicas(Nobody(), Nobody(), StandingClock(), None)
+NOBODY: Final = Replicas(NoPeers(), NoPeers(), ConstantClock(), None)

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from types import TracebackType
 
 
-class Telling:
+class ReplyBatch:
     """A context manager for one batch of outcomes. Each deferred action runs once on exit."""
 
     def __init__(self) -> None:

@@ -10,7 +10,7 @@ from dwd.model.ids import NodeId
 
 
 @attrs.frozen
-class Part:
+class NodeRole:
     """The node id and role checks that services need."""
 
     node: NodeId
@@ -18,4 +18,4 @@ class Part:
     is_alone: Callable[[], bool]  # is the only member, and no node is joining
 
 
-ALONE: Final = Part(FIRST_NODE, lambda: True, lambda: True)
+ALONE: Final = NodeRole(FIRST_NODE, lambda: True, lambda: True)

@@ -19,13 +19,13 @@ import attrs
 import trio
 
 from dwd.consensus.durability import Durability
-from dwd.consensus.group_status import Standing
+from dwd.consensus.group_status import GroupStatus
 from dwd.consensus.replicas import Replicas
 from dwd.model.errors import CorruptStore, DwError, NothingToDo, StoreFailed
 from dwd.model.ids import LogIndex
 from dwd.model.invariants import invariant
 from dwd.model.snapshot_policy import SnapshotPolicy
-from dwd.ports import DurableStore, ReplicaCalls, SnapshotShelf
+from dwd.ports import DurableStore, ReplicaCalls, SnapshotRepository
 from dwd.raft.node import RaftNode
 from dwd.raft.progress import ProgressState
 from dwd.raft.types import InstallSnapshot, Manifest, Ready
@@ -40,18 +40,18 @@ _log = logging.getLogger("dwd.consensus")
 
 
 @attrs.frozen
-class Shell:
+class ConsensusParts:
     """The objects shared by the components of consensus."""
 
     node: RaftNode
     store: DurableStore
     state: State
-    standing: Standing
+    standing: GroupStatus
     durability: Durability
 
 
 @attrs.frozen
-class Steps:
+class SnapshotCallbacks:
     """Callbacks from the snapshot tasks into consensus."""
 
     write: Callable[[Ready], None]  # append the record to the log
@@ -60,15 +60,15 @@ class Steps:
     compare: Callable[[LogIndex], Awaitable[None]]  # compare the replicas' state hashes up to this index
 
 
-class Snapshotting:
+class SnapshotManager:
     """The snapshot manager of one replica."""
 
-    def __init__(self, shell: Shell, replicas: Replicas, steps: Steps) -> None:
+    def __init__(self, shell: ConsensusParts, replicas: Replicas, steps: SnapshotCallbacks) -> None:
         self._shell = shell
         self._node = shell.node
         self._calls: ReplicaCalls = replicas.calls
         self._policy: SnapshotPolicy = replicas.policy
-        self._shelf: SnapshotShelf | None = replicas.shelf
+        self._shelf: SnapshotRepository | None = replicas.shelf
         self._steps = steps
         self._bytes = 0  # size of the commands applied since the last snapshot
         self._taken_at = 0.0
@@ -153,7 +153,7 @@ class Snapshotting:
         self._begun = 0
         self._node.offer_snapshot(manifest)
 
-    async def _check_doubted(self, shelf: SnapshotShelf) -> None:
+    async def _check_doubted(self, shelf: SnapshotRepository) -> None:
         doubted, self._doubted = self._doubted, None
         if doubted is None:
             return
@@ -183,7 +183,7 @@ class Snapshotting:
             nursery.start_soon(self._fetch_loop, self._shelf)
             nursery.start_soon(self._install_loop, self._shelf)
 
-    async def _offer_newest(self, shelf: SnapshotShelf) -> None:
+    async def _offer_newest(self, shelf: SnapshotRepository) -> None:
         """Offer the newest snapshot from before this start, if it is intact."""
         manifest = await trio.to_thread.run_sync(shelf.newest)
         if manifest is None:
@@ -193,7 +193,7 @@ class Snapshotting:
         if max(log.base_index, self.newest + 1) <= manifest.index <= log.applied:
             self._offer(manifest)
 
-    async def _take_loop(self, shelf: SnapshotShelf) -> None:
+    async def _take_loop(self, shelf: SnapshotRepository) -> None:
         while True:
             with trio.move_on_after(_LOOK_S):
                 await self._take.wait()
@@ -208,7 +208,7 @@ class Snapshotting:
                 _log.error("%s", self.problems[0])
                 await trio.sleep(_RETRY_S)
 
-    async def _take_one(self, shelf: SnapshotShelf) -> None:
+    async def _take_one(self, shelf: SnapshotRepository) -> None:
         self._bytes = 0
         await self._shell.durability.flush()
         compared = self._shell.store.durable_index
@@ -248,7 +248,7 @@ class Snapshotting:
             self._fetch.set()
         return False
 
-    async def _fetch_loop(self, shelf: SnapshotShelf) -> None:
+    async def _fetch_loop(self, shelf: SnapshotRepository) -> None:
         while True:
             await self._fetch.wait()
             self._fetch = trio.Event()
@@ -266,7 +266,7 @@ class Snapshotting:
             if self._here == message.manifest.id:
                 self._steps.receive(newest or message)
 
-    async def _fetch_content(self, shelf: SnapshotShelf, message: InstallSnapshot) -> None:
+    async def _fetch_content(self, shelf: SnapshotRepository, message: InstallSnapshot) -> None:
         snapshot = message.manifest.id
         async with self._shelving:
             if await trio.to_thread.run_sync(shelf.find_whole, snapshot) is not None:
@@ -286,7 +286,7 @@ class Snapshotting:
         self._to_install = ready
         self._install.set()
 
-    async def _install_loop(self, shelf: SnapshotShelf) -> None:
+    async def _install_loop(self, shelf: SnapshotRepository) -> None:
         while True:
             await self._install.wait()
             self._install = trio.Event()
@@ -294,7 +294,7 @@ class Snapshotting:
             if ready is not None and ready.snapshot is not None:
                 await self._install_one(shelf, ready, ready.snapshot)
 
-    async def _install_one(self, shelf: SnapshotShelf, ready: Ready, manifest: Manifest) -> None:
+    async def _install_one(self, shelf: SnapshotRepository, ready: Ready, manifest: Manifest) -> None:
         self._steps.write(ready)
         await self._shell.durability.sync_now()
         await self._replace_state(shelf, manifest)
@@ -304,7 +304,7 @@ class Snapshotting:
         self._offer(manifest)
         await self._shell.durability.release()
 
-    async def _replace_state(self, shelf: SnapshotShelf, manifest: Manifest) -> None:
+    async def _replace_state(self, shelf: SnapshotRepository, manifest: Manifest) -> None:
         """Replace the state store. The WAL record is durable, so startup completes an interrupted replacement."""
         store = self._shell.store
         async with self._shell.durability.flushing:

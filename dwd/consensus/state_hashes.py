@@ -17,7 +17,7 @@ from typing import Final
 
 from xxhash import xxh3_128_digest
 
-from dwd.consensus.group_status import Standing
+from dwd.consensus.group_status import GroupStatus
 from dwd.consensus.row_hashes import RowHashes, are_comparable
 from dwd.model.errors import DwError
 from dwd.model.ids import LogIndex, NodeId
@@ -37,7 +37,7 @@ _INDEX_BYTES: Final = 8
 class StateHashes:
     """The window hashes of one replica, and their comparison with other replicas."""
 
-    def __init__(self, entries: int, rows: RowHashes, standing: Standing, calls: ReplicaCalls, me: NodeId) -> None:
+    def __init__(self, entries: int, rows: RowHashes, standing: GroupStatus, calls: ReplicaCalls, me: NodeId) -> None:
         """Initialize the hasher. A window is `entries` log entries, including those that are not commands."""
         self._entries = entries
         self._mark_entries = max(1, entries // _MARKS)

@@ -21,8 +21,8 @@ from dwd.gateways.admin.handlers import served
 from dwd.gateways.admin.server import AdminGateway
 from dwd.gateways.mount.rpc import serve_mounts
 from dwd.gateways.mount.witness import refuse_mounts
-from dwd.gateways.web.dashboard import LOGIN_PATH, ROOT, Dashboard
-from dwd.gateways.web.endpoints import METRICS_PATH, Observation
+from dwd.gateways.web.dashboard import LOGIN_PATH, ROOT, WebUi
+from dwd.gateways.web.endpoints import METRICS_PATH, MonitoringEndpoints
 from dwd.gateways.web.http import serve_http
 from dwd.host import data_dir, systemd
 from dwd.host.data_dir import ADMIN_SOCKET, MOUNT_SOCKET
@@ -31,10 +31,10 @@ from dwd.host.wall_clock import SystemClock
 from dwd.metastore.discovery import find_volume
 from dwd.model.errors import BadConfig, DwError
 from dwd.monitoring.readiness import unready
-from dwd.net.http_listener import Securing, open_http_listener
+from dwd.net.http_listener import TlsHandshake, open_http_listener
 from dwd.net.unix_listener import open_listener, peer_of
 from dwd.runtime.aligned_ticks import next_beat
-from dwd.runtime.stall_timeout import Patience
+from dwd.runtime.stall_timeout import StallTimeout
 from dwd.security.pki.token_file import read_token
 from dwd.wire.admin import registry
 from dwd.wire.admin.command import AuditClass
@@ -90,7 +90,7 @@ def offline_fsck(options: ServeOptions, request: registry.FsckRequest, show: Cal
             trio.open_nursery() as nursery,
         ):
             nursery.start_soon(node.run_for_fsck)
-            fsck, patience = node.answering.fsck, Patience(node.peering.stalled)
+            fsck, patience = node.answering.fsck, StallTimeout(node.peering.stalled)
             report = await patience.perform(
                 lambda: fsck.run(show_and_note, read_bytes=not request.metadata_only), lambda: tuple(shown)
             )
@@ -137,7 +137,7 @@ async def _serve(options: ServeOptions) -> None:
             peer_of=peer_of,
             audit=_audit,
             wall_clock_ns=SystemClock().now_ns,
-            patience=Patience(node.peering.stalled),
+            patience=StallTimeout(node.peering.stalled),
         )
         async with trio.open_nursery() as nursery:
             nursery.start_soon(node.run)
@@ -178,7 +178,7 @@ async def _observe(
         async with open_http_listener(options.data, options.metrics_listen, securing) as listener:
             at = f"{'http' if securing is None else 'https'}://{listener.address.text}"
             dashboard = _dashboard(node) if listener.address.is_loopback and securing is None else None
-            observation = Observation(
+            observation = MonitoringEndpoints(
                 node.answering.measuring.readings,
                 lambda: tuple(unready(administration)),
                 listener.address.is_loopback and securing is None,
@@ -195,16 +195,16 @@ async def _observe(
         task_status.started()
 
 
-def _securing(node: Node, options: ServeOptions) -> Securing:
+def _securing(node: Node, options: ServeOptions) -> TlsHandshake:
     """Set up mutual TLS. Blocks. Raises BadConfig or CorruptIdentity if this node has no certificates."""
     from dwd.security.pki.metrics_tls import MetricsTls  # noqa: PLC0415  # loads the cryptography library
 
     return MetricsTls(options.data, node.identity.volume, SystemClock()).secure
 
 
-def _dashboard(node: Node) -> Dashboard:
+def _dashboard(node: Node) -> WebUi:
     name = f"dwfs-{node.identity.volume.hex()[:8]}-{node.identity.node}"
-    return Dashboard(node.answering.overview.report, node.answering.logins, name)
+    return WebUi(node.answering.overview.report, node.answering.logins, name)
 
 
 async def _tell_problems(node: Node) -> None:

@@ -21,10 +21,10 @@ from dwd.model.limits import BRICKS_MADE_MAX, SHARDS_MAX
 from dwd.model.protection import Protection, parse_protection
 from dwd.model.region import LagTarget
 from dwd.model.snapshot_policy import SnapshotPolicy
-from dwd.model.tiers import Availability, Choices, Policy, Tier, choose_policy, parse_availability, parse_tier
+from dwd.model.tiers import Availability, PlacementSettings, Policy, Tier, choose_policy, parse_availability, parse_tier
 from dwd.model.topology import Level
 from dwd.model.units import MIB
-from dwd.wire.messages import TracingWanted
+from dwd.wire.messages import TracingPolicy
 from dwd.wire.otlp import parse_endpoint
 
 CONFIG_NAME: Final = "dwd.toml"
@@ -130,12 +130,12 @@ class ServeOptions:
         )
 
     @property
-    def tracing(self) -> TracingWanted | None:
+    def tracing(self) -> TracingPolicy | None:
         """The tracing settings, or None if no endpoint is configured."""
         if self.trace_endpoint is None:
             return None
         slow_ms = _TRACE_SLOW_MS if self.trace_slow_ms is None else self.trace_slow_ms
-        return TracingWanted(self.trace_rate or 0.0, slow_ms / 1000)
+        return TracingPolicy(self.trace_rate or 0.0, slow_ms / 1000)
 
     @property
     def policy(self) -> Policy:
@@ -156,9 +156,9 @@ class ServeOptions:
         return Level.NODE if level is Level.BRICK and self.failure_domain is None else level
 
     @property
-    def choices(self) -> Choices:
+    def choices(self) -> PlacementSettings:
         """The settings that a joining node inherits."""
-        return Choices(self.tier, self.availability, self.failure_domain)
+        return PlacementSettings(self.tier, self.availability, self.failure_domain)
 
     def unmet(self, made: Protection) -> str:
         """Return a warning if the configured protection or tier differs from the volume's, otherwise ""."""
@@ -304,10 +304,10 @@ def with_config(given: ServeOptions) -> ServeOptions:
     return options
 
 
-_Word = TypeVar("_Word")
+_Parsed = TypeVar("_Parsed")
 
 
-def _read(path: Path, parse: Callable[[str], _Word], text: str | None) -> _Word | None:
+def _read(path: Path, parse: Callable[[str], _Parsed], text: str | None) -> _Parsed | None:
     try:
         return None if text is None else parse(text)
     except BadConfig as error:

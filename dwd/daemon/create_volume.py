@@ -17,8 +17,8 @@ from typing import Final
 from dwd.bricks.io.directory import BrickDirectory, create_brick, open_brick
 from dwd.bricks.io.faults import brick_errors
 from dwd.bricks.io.identity import check_unused
-from dwd.codec.volume_identity import BrickPlace, VolumeIdentity, written_path
-from dwd.host.data_dir import DataFolder
+from dwd.codec.volume_identity import BrickLocation, VolumeIdentity, written_path
+from dwd.host.data_dir import DataDirectory
 from dwd.metastore.mirror import brick_at
 from dwd.model.errors import BadConfig, BrickFault, DwError, VolumeMismatch
 from dwd.model.ids import BrickId, NodeId, VolumeId
@@ -77,12 +77,12 @@ def _plan_identity(
             f"protection {chosen.name} needs {chosen.width} bricks, but the volume has {len(written)}; add bricks "
             "or choose another protection"
         )
-    places = tuple(BrickPlace(BrickId(i), path) for i, path in enumerate(written, 1))
+    places = tuple(BrickLocation(BrickId(i), path) for i, path in enumerate(written, 1))
     return VolumeIdentity(VolumeId(secrets.token_bytes(16)), _FIRST_NODE, time.time_ns(), chosen, places, made=False)
 
 
 def check_same(
-    identity: VolumeIdentity, folder: DataFolder, bricks: int | None, paths: Sequence[Path], protection: str | None
+    identity: VolumeIdentity, folder: DataDirectory, bricks: int | None, paths: Sequence[Path], protection: str | None
 ) -> None:
     """Check that the given options match those that an existing volume was created with.
 
@@ -100,13 +100,13 @@ def check_same(
         raise BadConfig(f"the volume in {folder.path} has different bricks: {', '.join(map(str, sorted(here)))}")
 
 
-def make_bricks(folder: DataFolder, identity: VolumeIdentity) -> None:
+def make_bricks(folder: DataDirectory, identity: VolumeIdentity) -> None:
     """Create every brick, or finish an interrupted creation. Raises Fault, Refusal."""
     for place in identity.bricks:
         create_brick(folder.brick(place.path), identity.volume, place.id).close()
 
 
-def open_bricks(folder: DataFolder, identity: VolumeIdentity) -> Mapping[BrickId, BrickDirectory]:
+def open_bricks(folder: DataDirectory, identity: VolumeIdentity) -> Mapping[BrickId, BrickDirectory]:
     """Open the available bricks. The others are skipped, and the reason is logged.
 
     Raises:

@@ -12,37 +12,37 @@ from dwd.consensus.consensus import Consensus
 from dwd.daemon.peering import Peering
 from dwd.files.mounts import Mounts
 from dwd.files.reader import FileReader, SalvagingReader
-from dwd.files.space import SpaceKeeper
+from dwd.files.space import SpaceTracker
 from dwd.files.writer import FileWriter
-from dwd.gateways.admin.conflicts import BranchVerbs
-from dwd.gateways.admin.geo import RegionVerbs
+from dwd.gateways.admin.conflicts import ConflictBranchHandlers
+from dwd.gateways.admin.geo import RegionHandlers
 from dwd.gateways.peer.geo import RegionServices
-from dwd.geo.conflicts.branches import Branches
+from dwd.geo.conflicts.branches import ConflictBranches
 from dwd.geo.conflicts.operations import ConflictOperations
-from dwd.geo.failover.election import FailOver
-from dwd.geo.failover.freeze import Closing
+from dwd.geo.failover.election import Failover
+from dwd.geo.failover.freeze import FreezeHandler
 from dwd.geo.failover.realm_settings import RealmSettings
-from dwd.geo.failover.reconfiguration import Agreeing
-from dwd.geo.gossip import RegionNews
-from dwd.geo.io.unshipped_store import KeptFiles
+from dwd.geo.failover.reconfiguration import RealmReconfigurer
+from dwd.geo.gossip import RegionGossip
+from dwd.geo.io.unshipped_store import UnshippedStore
 from dwd.geo.lag_report import RegionLag
 from dwd.geo.regions import Regions
-from dwd.geo.replication.bandwidth import Pacing
-from dwd.geo.replication.bounded_staleness import RecentReads
-from dwd.geo.replication.feed_server import Feeding
-from dwd.geo.replication.remote_orphans import OrphansAbroad
-from dwd.geo.replication.remote_sessions import SessionsOfOthers
+from dwd.geo.replication.bandwidth import BandwidthLimiter
+from dwd.geo.replication.bounded_staleness import BoundedStaleness
+from dwd.geo.replication.feed_server import FeedServer
+from dwd.geo.replication.remote_orphans import RemoteOrphans
+from dwd.geo.replication.remote_sessions import RemoteSessions
 from dwd.geo.replication.strong_reads import StrongReads
-from dwd.geo.replication.write_forwarding import ChangesOfOthers, Forwarding
-from dwd.geo.replication.write_quorum import Levels
-from dwd.geo.resync.anti_entropy import Comparing
-from dwd.geo.resync.divergent_export import StrayKeeping
-from dwd.geo.resync.merkle_diff import Descending
-from dwd.geo.resync.server import Telling
-from dwd.geo.supervisor import Replicating
+from dwd.geo.replication.write_forwarding import ForwardedWriteHandler, WriteForwarder
+from dwd.geo.replication.write_quorum import WriteQuorum
+from dwd.geo.resync.anti_entropy import AntiEntropy
+from dwd.geo.resync.divergent_export import DivergentExporter
+from dwd.geo.resync.merkle_diff import ResyncScoper
+from dwd.geo.resync.server import ResyncServer
+from dwd.geo.supervisor import ReplicationSupervisor
 from dwd.host.wall_clock import BootClock, SystemClock
 from dwd.metadata.metadata import Metadata
-from dwd.metadata.read_views import Snapshots
+from dwd.metadata.read_views import ReadViews
 from dwd.model.region import LagTarget
 from dwd.segments.segments import Segments
 from dwd.statemachine.schema.commands import Command
@@ -51,28 +51,28 @@ from dwd.statemachine.schema.store import Store
 
 
 @attrs.frozen
-class Abroad:
+class GeoServices:
     """The geo-replication services of one node."""
 
     regions: Regions
-    news: RegionNews
-    replicating: Replicating
-    feeding: Feeding
-    telling: Telling
+    news: RegionGossip
+    replicating: ReplicationSupervisor
+    feeding: FeedServer
+    telling: ResyncServer
     lag: RegionLag
     realms: RealmSettings
-    changes: ChangesOfOthers
-    forwarding: Forwarding
-    levels: Levels
+    changes: ForwardedWriteHandler
+    forwarding: WriteForwarder
+    levels: WriteQuorum
     conflicts: ConflictOperations
-    pacing: Pacing
-    fail_over: FailOver
-    comparing: Comparing
+    pacing: BandwidthLimiter
+    fail_over: Failover
+    comparing: AntiEntropy
     strong: StrongReads
-    recent: RecentReads
-    branches: BranchVerbs
-    orphans: OrphansAbroad
-    closing: Closing
+    recent: BoundedStaleness
+    branches: ConflictBranchHandlers
+    orphans: RemoteOrphans
+    closing: FreezeHandler
 
     @property
     def of_the_leader(self) -> Sequence[Callable[[], Awaitable[None]]]:
@@ -92,9 +92,9 @@ class Abroad:
             nursery.start_soon(self.recent.run)
 
     @property
-    def at_verbs(self) -> RegionVerbs:
+    def at_verbs(self) -> RegionHandlers:
         """The handlers for region admin commands."""
-        return RegionVerbs(self.regions, self.lag, self.replicating, self.comparing, self.realms, self.conflicts)
+        return RegionHandlers(self.regions, self.lag, self.replicating, self.comparing, self.realms, self.conflicts)
 
     @property
     def services(self) -> RegionServices:
@@ -135,53 +135,55 @@ def connect_regions(  # noqa: PLR0913, PLR0917  # one parameter per service
     peering: Peering,
     metadata: Metadata,
     segments: Segments,
-    space: SpaceKeeper,
+    space: SpaceTracker,
     mounts: Mounts,
-    snapshots: Snapshots,
-    kept: KeptFiles,
+    snapshots: ReadViews,
+    kept: UnshippedStore,
     open_snapshot: Callable[[], AbstractContextManager[Store]],
     target: LagTarget,
-) -> Abroad:
+) -> GeoServices:
     """Construct and connect the geo-replication services without starting them."""
     regions = Regions(identity, metadata, SystemClock(), peering, mounts.share, peering.ask_to_enter)
     reader = FileReader(metadata.state, segments)
-    strays = StrayKeeping(snapshots, SalvagingReader(metadata.state, segments), metadata.state, kept)
-    pacing = Pacing(metadata.state, SystemClock())
-    syncing = strays, Descending(snapshots, strays.keep_differing).differing
-    replicating = Replicating(metadata, segments, space, peering.regions, *syncing, pacing.rate, target.seconds)
-    agreeing = Agreeing(metadata, peering.regions, consensus, mounts.end_exclusiveness)
+    strays = DivergentExporter(snapshots, SalvagingReader(metadata.state, segments), metadata.state, kept)
+    pacing = BandwidthLimiter(metadata.state, SystemClock())
+    syncing = strays, ResyncScoper(snapshots, strays.keep_differing).differing
+    replicating = ReplicationSupervisor(
+        metadata, segments, space, peering.regions, *syncing, pacing.rate, target.seconds
+    )
+    agreeing = RealmReconfigurer(metadata, peering.regions, consensus, mounts.end_exclusiveness)
     realms = RealmSettings(regions, peering.regions, snapshots, agreeing)
-    levels = Levels(metadata.state, BootClock(), target, lambda: consensus.alone)
+    levels = WriteQuorum(metadata.state, BootClock(), target, lambda: consensus.alone)
     mounts.is_lag_bounded = target.is_bound
-    sessions = SessionsOfOthers(metadata, peering.regions)
-    feeding = Feeding(metadata, segments, reader, pacing.rate, lambda: consensus.applied, levels.words)
+    sessions = RemoteSessions(metadata, peering.regions)
+    feeding = FeedServer(metadata, segments, reader, pacing.rate, lambda: consensus.applied, levels.words)
     metadata.is_awaited_abroad, segments.on_written = feeding.is_awaited, feeding.written
 
     async def look() -> None:
         await realms.open_again()
         await sessions.end_removed()
 
-    news = RegionNews(regions, peering.regions, look, sessions.end_gone)
-    return Abroad(
+    news = RegionGossip(regions, peering.regions, look, sessions.end_gone)
+    return GeoServices(
         regions,
         news,
         replicating,
         feeding,
-        Telling(consensus, open_snapshot, metadata),
+        ResyncServer(consensus, open_snapshot, metadata),
         RegionLag(regions, replicating, SystemClock(), lambda: consensus.leads, kept.names, news.probes, target),
         realms,
-        ChangesOfOthers(metadata, FileWriter(metadata, segments, space), sessions, levels, mounts.expect_others),
-        Forwarding(metadata, peering.regions),
+        ForwardedWriteHandler(metadata, FileWriter(metadata, segments, space), sessions, levels, mounts.expect_others),
+        WriteForwarder(metadata, peering.regions),
         levels,
         ConflictOperations(metadata, reader),
         pacing,
-        FailOver(metadata, peering.regions, BootClock(), levels),
-        Comparing(
+        Failover(metadata, peering.regions, BootClock(), levels),
+        AntiEntropy(
             metadata, snapshots, peering.regions, lambda: replicating.progress, replicating.sync, strays.keep_differing
         ),
         StrongReads(metadata, peering.regions, levels),
-        RecentReads(metadata, peering.regions, BootClock(), target.stale_reads_s),
-        BranchVerbs(Branches(consensus.node_id, metadata, kept), peering.others.answer_of),
-        OrphansAbroad(metadata.state, peering.regions),
-        Closing(realms, consensus, peering.others.answer_of),
+        BoundedStaleness(metadata, peering.regions, BootClock(), target.stale_reads_s),
+        ConflictBranchHandlers(ConflictBranches(consensus.node_id, metadata, kept), peering.others.answer_of),
+        RemoteOrphans(metadata.state, peering.regions),
+        FreezeHandler(realms, consensus, peering.others.answer_of),
     )

@@ -14,20 +14,20 @@ import trio
 
 from dwd.bricks.bricks import Bricks
 from dwd.bricks.io.directory import BrickDirectory
-from dwd.bricks.io.locations import BrickPlaces
+from dwd.bricks.io.locations import BrickLocations
 from dwd.codec.volume_identity import VolumeIdentity
 from dwd.consensus.consensus import Consensus
 from dwd.consensus.replicas import LEASE_NS, Replicas
 from dwd.daemon.config import ServeOptions, keep_choices
 from dwd.daemon.create_volume import check_same, make_bricks, open_bricks, plan_volume
 from dwd.daemon.peering import Peering
-from dwd.daemon.wiring import Ground, Node, connect
-from dwd.host.data_dir import DataFolder
+from dwd.daemon.wiring import Node, NodeResources, connect
+from dwd.host.data_dir import DataDirectory
 from dwd.host.version import program_version
 from dwd.host.wall_clock import BootClock, SystemClock
-from dwd.metastore.discovery import Found, find_volume
+from dwd.metastore.discovery import DiscoveredVolume, find_volume
 from dwd.metastore.diverged_file import check_not_diverged, mark_diverged
-from dwd.metastore.high_water_mark import ReachFile
+from dwd.metastore.high_water_mark import HighWaterMarkFile
 from dwd.metastore.loader import OpenMetadata, open_metadata
 from dwd.metastore.snapshot_files import SnapshotFiles
 from dwd.metastore.sqlite_store import SqliteStore
@@ -57,7 +57,7 @@ async def open_node(options: ServeOptions, *, existing: bool = False) -> AsyncIt
         raise CorruptStore(f"{options.data} contains no volume")
     planned = None if found else _planned(options)
     async with AsyncExitStack() as stack:
-        folder = DataFolder.open(options.data)
+        folder = DataDirectory.open(options.data)
         stack.callback(folder.close)
         check_not_diverged(folder.path)
         found = find_volume(options.data, options.brick_paths) or _begun(folder, planned, options)
@@ -95,13 +95,13 @@ async def open_node(options: ServeOptions, *, existing: bool = False) -> AsyncIt
             await node.consensus.flush()
 
 
-def _begun(folder: DataFolder, planned: VolumeIdentity | None, options: ServeOptions) -> Found:
+def _begun(folder: DataDirectory, planned: VolumeIdentity | None, options: ServeOptions) -> DiscoveredVolume:
     """Begin creating a new volume. Raises CorruptStore if an existing volume has just disappeared."""
     if planned is None:
         raise CorruptStore(f"the volume in {folder.path} disappeared while it was being opened")
     keep_choices(options)
     folder.put_identity(planned)
-    return Found(planned, None, None, planned)
+    return DiscoveredVolume(planned, None, None, planned)
 
 
 def _planned(options: ServeOptions) -> VolumeIdentity:
@@ -110,7 +110,7 @@ def _planned(options: ServeOptions) -> VolumeIdentity:
 
 
 async def _build(
-    folder: DataFolder,
+    folder: DataDirectory,
     identity: VolumeIdentity,
     here: Mapping[BrickId, BrickDirectory],
     opened: OpenMetadata,
@@ -125,16 +125,16 @@ async def _build(
     raft = RaftNode(group, recovery, store.applied_index, secrets.randbelow)
     state = State(store)
     shelf = SnapshotFiles(folder.snapshots, folder.store, identity.volume)
-    reach = ReachFile(folder.reach)
+    reach = HighWaterMarkFile(folder.reach)
     others, version = peering.others, f"{program_version()} {rows_fingerprint()}"
     replicas = Replicas(others, others, BootClock(), shelf, options.snapshot_policy, reach=reach, version=version)
     consensus = Consensus(raft, recovery.positions, opened.wal, store, state, replicas)
     consensus.hashes.mark = partial(mark_diverged, folder.path)
     consensus.start()
     level = options.cluster_level if peering.is_member else policy.level
-    places = BrickPlaces(folder, identity, opened.mirrors.identity_changed, witness=group.witness)
+    places = BrickLocations(folder, identity, opened.mirrors.identity_changed, witness=group.witness)
     bricks = Bricks(level, identity.node)
-    ground = Ground(
+    ground = NodeResources(
         *(folder, places, here, bricks, opened, options, peering, consensus),
         options.measure_s,
         Tracing(SystemClock(), options.tracing, f"{identity.volume.hex()[:8]}-{identity.node}"),

@@ -5,35 +5,35 @@ from collections.abc import Awaitable, Callable, Iterable
 import attrs
 import trio
 
-from dwd.bricks.io.remote_brick import BrickLines
-from dwd.cluster.rotation_plan import Step
+from dwd.bricks.io.remote_brick import BrickConnectionPool
+from dwd.cluster.rotation_plan import RotationStep
 from dwd.gateways.peer.server import PeerGateway
-from dwd.model.errors import NodesAway, NotLeader
+from dwd.model.errors import NodesUnavailable, NotLeader
 from dwd.model.ids import NodeId, VolumeId
 from dwd.net.peer_links import PeerLinks
 from dwd.ports import WallClock
 from dwd.security.pki import certificates
 from dwd.security.pki.ca_files import Issuer
-from dwd.security.pki.certificates import Authority
-from dwd.security.pki.cluster_dir import ClusterFolder
+from dwd.security.pki.certificates import CertificateAuthority
+from dwd.security.pki.cluster_dir import ClusterDirectory
 from dwd.security.pki.credentials import Credentials
 from dwd.statemachine.cluster.ca import is_rotating
 from dwd.statemachine.schema.state import State
-from dwd.wire.peer_messages import AuthorityStanding, TakeAuthority
+from dwd.wire.peer_messages import CaStatusReply, TakeAuthority
 
 
 @attrs.define(eq=False)
-class NodeAuthority:
-    """The implementation of the `OwnAuthority` port."""
+class NodePki:
+    """The implementation of the `LocalCa` port."""
 
     _volume: VolumeId
     _clock: WallClock
     _state: State
-    _folder: ClusterFolder
+    _folder: ClusterDirectory
     _credentials: Credentials
     _issuer: Issuer
     _links: PeerLinks
-    _lines: Callable[[], Iterable[BrickLines]]
+    _lines: Callable[[], Iterable[BrickConnectionPool]]
     _leader: Callable[[], NodeId]
     _renew: Callable[[], Awaitable[None]]  # renews this node's certificate from the signing CA
     gateway: PeerGateway | None = None  # set once the node is listening
@@ -43,7 +43,7 @@ class NodeAuthority:
         """Return the fingerprint of a CA certificate. Raises CorruptIdentity."""
         return certificates.fingerprint(certificate)
 
-    async def standing(self) -> AuthorityStanding:
+    async def standing(self) -> CaStatusReply:
         """Return this node's CA status. Raises CorruptIdentity."""
         current = self._links.are_current and all(lines.are_current for lines in self._lines())
         async with self._writing:
@@ -61,19 +61,19 @@ class NodeAuthority:
         Raises:
             NotLeader: the sender is not the known leader, and the leader may have created another CA since.
             BadRequest: the CA is invalid.
-            NodesAway: this node is in the middle of a rotation to a different CA.
+            NodesUnavailable: this node is in the middle of a rotation to a different CA.
             StoreFailed: the CA cannot be stored.
         """
         if sender != self._leader():
             raise NotLeader(f"node {sender} is not the leader known to the receiving node")
-        offered = Authority(request.certificate, request.key)
+        offered = CertificateAuthority(request.certificate, request.key)
         certificates.check_authority(offered, self._volume)
         record = self._state.authority()
         if record is not None and is_rotating(self._state) and record.new != offered.certificate:
-            raise NodesAway("a rotation to a different certificate authority is in progress")
+            raise NodesUnavailable("a rotation to a different certificate authority is in progress")
         await self._keep(offered)
 
-    async def _keep(self, authority: Authority) -> None:
+    async def _keep(self, authority: CertificateAuthority) -> None:
         async with self._writing:
             await trio.to_thread.run_sync(self._folder.authorities.offer, authority)
 
@@ -83,9 +83,9 @@ class NodeAuthority:
             found = await trio.to_thread.run_sync(self._folder.authorities.find, certificate)
         return b"" if found is None else found.key
 
-    async def do(self, step: Step, certificate: bytes) -> None:
+    async def do(self, step: RotationStep, certificate: bytes) -> None:
         """Perform one step of the rotation to a CA. Raises DwError if the step cannot be done now."""
-        if step is Step.SHOW_NEW:
+        if step is RotationStep.SHOW_NEW:
             await self._renew()
             self._renew_links()
             return
@@ -93,16 +93,16 @@ class NodeAuthority:
             await trio.to_thread.run_sync(self._change_files, step, certificate)
             self._credentials.reload()
             self._issuer.reload()
-        if step is Step.TAKE_NEW_ONLY:
+        if step is RotationStep.TAKE_NEW_ONLY:
             if self.gateway is not None:
                 self.gateway.hang_up_distrusted()
             self._renew_links()
 
-    def _change_files(self, step: Step, certificate: bytes) -> None:
+    def _change_files(self, step: RotationStep, certificate: bytes) -> None:
         files = self._folder.authorities
-        if step is Step.TAKE_BOTH:
+        if step is RotationStep.TAKE_BOTH:
             files.trust([*files.trusted(), certificate])
-        elif step is Step.SIGN_WITH_NEW:
+        elif step is RotationStep.SIGN_WITH_NEW:
             files.sign_with(certificate)
         else:
             files.trust_only(certificate)

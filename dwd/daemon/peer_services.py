@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable
 import attrs
 
 from dwd.consensus.consensus import Consensus
-from dwd.files.orphans import Orphanage
+from dwd.files.orphans import OrphanTracker
 from dwd.files.reaper import Reaper
 from dwd.gateways.peer.geo import RegionServices
 from dwd.maintenance.damage_reports import DamageReports
@@ -19,13 +19,13 @@ from dwd.wire.region_messages import JoinRegion, RegionAccepted
 
 
 @attrs.frozen
-class Ours:
+class LocalServices:
     """The local services that peers call, or that call peers."""
 
     consensus: Consensus
     metadata: Metadata
     reaper: Reaper
-    orphans: Orphanage
+    orphans: OrphanTracker
     damage: DamageReports
     find_brick: Callable[[BrickId], Brick | None]  # local bricks only
     join: Callable[[JoinRequest], Awaitable[JoinAccepted]]

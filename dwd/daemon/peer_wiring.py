@@ -8,19 +8,19 @@ from typing import Final
 
 import trio
 
-from dwd.bricks.io.remote_brick import BrickLines, open_remote_brick
-from dwd.cluster.ca_sync import AuthorityFollowing
-from dwd.cluster.clock_skew import ClockWatch
+from dwd.bricks.io.remote_brick import BrickConnectionPool, open_remote_brick
+from dwd.cluster.ca_sync import CaSync
+from dwd.cluster.clock_skew import ClockSkewMonitor
 from dwd.codec.node_settings import NodeSettings
-from dwd.daemon.node_pki import NodeAuthority
-from dwd.daemon.peer_services import Ours
-from dwd.daemon.remote_calls import OtherRegions, Others
-from dwd.gateways.peer.bricks import BrickServing
+from dwd.daemon.node_pki import NodePki
+from dwd.daemon.peer_services import LocalServices
+from dwd.daemon.remote_calls import RemoteNodeCalls, RemoteRegionCalls
+from dwd.gateways.peer.bricks import BrickServer
 from dwd.gateways.peer.calls import CallServices
 from dwd.gateways.peer.server import PeerGateway, PeerServices
 from dwd.geo.io.region_links import RegionLinks
 from dwd.maintenance.damage_reports import Shard
-from dwd.metadata.forwarding import PeerForwarding, log_forwarded
+from dwd.metadata.forwarding import PeerForwarder, log_forwarded
 from dwd.metadata.routing import Router
 from dwd.model.cluster import Labels, parse_address
 from dwd.model.errors import BadRequest, CorruptIdentity, DwError, NotLeader
@@ -30,7 +30,7 @@ from dwd.net.peer_links import PeerLinks
 from dwd.net.peer_listener import open_peer_listener
 from dwd.ports import Brick, CertificateIssuer, WallClock
 from dwd.security.pki.certificates import each_of
-from dwd.security.pki.cluster_dir import ClusterFolder
+from dwd.security.pki.cluster_dir import ClusterDirectory
 from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.records import BrickRecord, RegionRecord
 from dwd.wire.peer_messages import Renewed, RenewRequest
@@ -49,20 +49,20 @@ def make_side(data: Path, volume: VolumeId, node: NodeId, clock: WallClock, list
     """
     address, here = free_address(listen), Labels()
     settings = NodeSettings(own_name(node), address, address, here.region, here.zone, here.rack, witness=False)
-    ClusterFolder(data).begin(volume, node, settings, clock)
+    ClusterDirectory(data).begin(volume, node, settings, clock)
 
 
-class PeerSide:
+class PeerStack:
     """The peer networking components of a cluster member."""
 
     def __init__(
         self,
-        folder: ClusterFolder,
+        folder: ClusterDirectory,
         volume: VolumeId,
         clock: WallClock,
-        ours: Ours,
-        others: Others,
-        regions: OtherRegions,
+        ours: LocalServices,
+        others: RemoteNodeCalls,
+        regions: RemoteRegionCalls,
     ) -> None:
         """Load the cluster directory. Raises CorruptIdentity, FormatTooNew or NotTrusted if it is unusable."""
         self._folder = folder
@@ -74,17 +74,17 @@ class PeerSide:
         self._node = self._credentials.node
         self._issuer = folder.issuer(volume, clock)
         self._addresses = folder.addresses()
-        self._lines: dict[NodeId, BrickLines] = {}
+        self._lines: dict[NodeId, BrickConnectionPool] = {}
         self._news = trio.Event()
         self._renewing = trio.Lock()
         self._gateway: PeerGateway | None = None  # set once the node is listening
         self._links = PeerLinks(self._credentials, ours.consensus.unreachable)
         self._region_links = RegionLinks(self._credentials, partial(region_rows.find_region, ours.state))
-        forwarding = PeerForwarding(others, ours.metadata.early)
+        forwarding = PeerForwarder(others, ours.metadata.early)
         self._router = Router(ours.consensus, forwarding, ours.metadata.log, ours.metadata.recalled)
-        self.clock_watch: Final = ClockWatch(clock)
+        self.clock_watch: Final = ClockSkewMonitor(clock)
         self.settings: Final = folder.settings()
-        self.own_authority: Final = NodeAuthority(
+        self.own_authority: Final = NodePki(
             volume,
             clock,
             ours.state,
@@ -96,7 +96,7 @@ class PeerSide:
             lambda: ours.consensus.leader,
             self._renew_now,
         )
-        self.following: Final = AuthorityFollowing(ours.metadata, self.own_authority)
+        self.following: Final = CaSync(ours.metadata, self.own_authority)
         self.listening = trio.Event()
         others.links = self._links
         regions.links = self._region_links
@@ -155,7 +155,7 @@ class PeerSide:
                 take_authority=self.own_authority.keep,
                 when_written=consensus.own_log.when_written,
             ),
-            bricks=BrickServing(self._volume, ours.find_brick, ours.tracing),
+            bricks=BrickServer(self._volume, ours.find_brick, ours.tracing),
         )
 
     @property
@@ -282,7 +282,7 @@ class PeerSide:
         """Open a brick on another node. Blocks. Raises BrickFault or a Refusal."""
         lines = self._lines.get(record.node)
         if lines is None:
-            made = BrickLines(self._credentials, record.node, partial(self._address_of, record.node))
+            made = BrickConnectionPool(self._credentials, record.node, partial(self._address_of, record.node))
             lines = self._lines.setdefault(record.node, made)
         return open_remote_brick(lines, record.id, record.uuid)
 

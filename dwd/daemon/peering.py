@@ -10,13 +10,13 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from dwd.cluster.ports import OwnAuthority
+from dwd.cluster.ports import LocalCa
 from dwd.codec.join_token import JoinToken
 from dwd.codec.node_settings import NodeSettings
 from dwd.codec.volume_identity import VolumeIdentity
 from dwd.consensus.consensus import Consensus
-from dwd.daemon.peer_services import Ours
-from dwd.daemon.remote_calls import OtherRegions, Others
+from dwd.daemon.peer_services import LocalServices
+from dwd.daemon.remote_calls import RemoteNodeCalls, RemoteRegionCalls
 from dwd.model.cluster import Area
 from dwd.model.errors import BadRequest, BrickFault, DwError, NotAMember, NotLeader
 from dwd.model.ids import InodeNumber, NodeId, SegmentId, ShardIndex
@@ -29,7 +29,7 @@ from dwd.wire.peer_messages import FoundDamaged, LetGo
 from dwd.wire.region_messages import JoinRegion, RegionAccepted
 
 if TYPE_CHECKING:
-    from dwd.daemon.peer_wiring import PeerSide
+    from dwd.daemon.peer_wiring import PeerStack
 
 _FOLDER: Final = "cluster"
 _TOLD_S_MAX: Final = 5.0
@@ -45,13 +45,13 @@ class Peering:
         self._volume = identity.volume
         self._node = identity.node
         self._clock = clock
-        self._ours: Ours | None = None
+        self._ours: LocalServices | None = None
         self._bound_at = 0.0  # trio's clock
-        self._side: PeerSide | None = None
+        self._side: PeerStack | None = None
         self._beginning = trio.Lock()
         self._begun = trio.Event()
-        self.others = Others()
-        self.regions = OtherRegions()
+        self.others = RemoteNodeCalls()
+        self.regions = RemoteRegionCalls()
 
     @property
     def is_member(self) -> bool:
@@ -75,11 +75,11 @@ class Peering:
     def _read_settings(self) -> NodeSettings | None:
         if not self.is_member:
             return None
-        from dwd.security.pki.cluster_dir import ClusterFolder  # noqa: PLC0415 - see above
+        from dwd.security.pki.cluster_dir import ClusterDirectory  # noqa: PLC0415 - see above
 
-        return ClusterFolder(self._data).settings()
+        return ClusterDirectory(self._data).settings()
 
-    def bind(self, ours: Ours) -> None:
+    def bind(self, ours: LocalServices) -> None:
         """Register the local services that peers use. A cluster member can reach its peers afterward.
 
         Raises:
@@ -90,11 +90,11 @@ class Peering:
         if self.is_member:
             self._open(ours)
 
-    def _open(self, ours: Ours) -> "PeerSide":
-        from dwd.daemon.peer_wiring import PeerSide  # noqa: PLC0415
-        from dwd.security.pki.cluster_dir import ClusterFolder  # noqa: PLC0415 - see above
+    def _open(self, ours: LocalServices) -> "PeerStack":
+        from dwd.daemon.peer_wiring import PeerStack  # noqa: PLC0415
+        from dwd.security.pki.cluster_dir import ClusterDirectory  # noqa: PLC0415 - see above
 
-        self._side = PeerSide(ClusterFolder(self._data), self._volume, self._clock, ours, self.others, self.regions)
+        self._side = PeerStack(ClusterDirectory(self._data), self._volume, self._clock, ours, self.others, self.regions)
         self._begun.set()
         return self._side
 
@@ -129,7 +129,7 @@ class Peering:
         return b"" if self._side is None else self._side.authorities
 
     @property
-    def own_authority(self) -> OwnAuthority:
+    def own_authority(self) -> LocalCa:
         """This node's CA rotation interface. Raises BadRequest if this node is not in a cluster."""
         if self._side is None:
             raise BadRequest(f"node {self._node} is not a cluster member")

@@ -33,7 +33,7 @@ _VERB_S_MAX: Final = 120.0
 _Reply = TypeVar("_Reply", bound=PeerReply)
 
 
-class Others:
+class RemoteNodeCalls:
     """Calls to the other nodes of the cluster. `links` is None until this node has listened for peers."""
 
     def __init__(self) -> None:
@@ -91,7 +91,7 @@ class Others:
         return (await self._ask(node, AdminCall(verb, arguments), AdminAnswer, _VERB_S_MAX))[0].report
 
 
-class OtherRegions:
+class RemoteRegionCalls:
     """The `RegionCalls` implementation. `links` is None until this node has listened for peers."""
 
     def __init__(self) -> None:

@@ -16,16 +16,16 @@ from msgspec.structs import replace
 
 from dwd.bricks.bricks import Bricks
 from dwd.bricks.io.directory import BrickDirectory, open_brick
-from dwd.bricks.io.locations import BrickPlaces
-from dwd.codec.volume_identity import BrickPlace
+from dwd.bricks.io.locations import BrickLocations
+from dwd.codec.volume_identity import BrickLocation
 from dwd.files.mounts import Mounts
-from dwd.files.space import SpaceKeeper
+from dwd.files.space import SpaceTracker
 from dwd.metadata.cas_retry import change_record, put
 from dwd.metadata.metadata import Metadata
 from dwd.model.cluster import FIRST_NODE
 from dwd.model.ids import BrickId, LogIndex, SessionId
 from dwd.model.invariants import invariant
-from dwd.model.topology import Standing, default_domain
+from dwd.model.topology import BrickAdminState, default_domain
 from dwd.statemachine.schema.commands import MakeVolume, PutBrick
 from dwd.statemachine.schema.records import BrickRecord
 
@@ -35,15 +35,15 @@ _ROOT_MODE: Final = 0o755
 
 
 @attrs.define(eq=False)
-class Beginning:
+class NodeStartup:
     """The startup sequence for one run of the daemon."""
 
     metadata: Metadata
-    places: BrickPlaces
+    places: BrickLocations
     bricks: Bricks
     here: Mapping[BrickId, BrickDirectory]  # open bricks; unattached ones still need registering
     mounts: Mounts
-    space: SpaceKeeper
+    space: SpaceTracker
     announce: Callable[[], Awaitable[None]]  # publishes this node's own record
 
     async def perform(self, *, in_cluster: bool) -> None:
@@ -80,7 +80,7 @@ class Beginning:
         known = self.bricks.records()
         for place in self.places.identity.bricks:
             record = self.metadata.state.find_brick(place.id)
-            if record is None or record.standing is Standing.REMOVED or place.id in known:
+            if record is None or record.standing is BrickAdminState.REMOVED or place.id in known:
                 continue
             self._attach(place.id, record)
 
@@ -97,12 +97,12 @@ class Beginning:
             )
             self.bricks.expect(record, reopen, f"{path} {what}")
 
-    async def _register(self, place: BrickPlace) -> None:
+    async def _register(self, place: BrickLocation) -> None:
         """Create a brick's record the first time the brick is opened."""
         await change_record(self.metadata, lambda: self._registration(place.id))
         record = self.metadata.state.find_brick(place.id)
         invariant(record is not None, "K1", place)
-        if record is None or record.standing is Standing.REMOVED:  # left by a crash during removal
+        if record is None or record.standing is BrickAdminState.REMOVED:  # left by a crash during removal
             await trio.to_thread.run_sync(self.places.drop_place, place.id)
 
     def _registration(self, number: BrickId) -> PutBrick | None:
@@ -111,9 +111,9 @@ class Beginning:
         uuid = b"" if brick is None else brick.uuid
         known = self.metadata.state.find_brick(number)
         if known is None:
-            place = (self.places.identity.node, 1.0, Standing.ACTIVE, self._domain())
+            place = (self.places.identity.node, 1.0, BrickAdminState.ACTIVE, self._domain())
             return PutBrick(number, uuid, *place, "", LogIndex(0))
-        if known.uuid or not uuid or known.standing is Standing.REMOVED:
+        if known.uuid or not uuid or known.standing is BrickAdminState.REMOVED:
             return None
         return put(replace(known, uuid=uuid))
 
@@ -133,6 +133,6 @@ class Beginning:
         node, domain = self.places.identity.node, self._domain()
         unsaid = default_domain(node).text
         one = self.metadata.state.find_brick(number)
-        if one is None or one.node != node or one.standing is Standing.REMOVED or one.domain != unsaid:
+        if one is None or one.node != node or one.standing is BrickAdminState.REMOVED or one.domain != unsaid:
             return None
         return None if domain == unsaid else put(replace(one, domain=domain))

@@ -14,72 +14,72 @@ from dwd.bricks.bricks import Bricks
 from dwd.bricks.ejector import Ejector
 from dwd.bricks.io.directory import BrickDirectory, open_brick
 from dwd.bricks.io.free_space import room_of
-from dwd.bricks.io.locations import BrickPlaces
+from dwd.bricks.io.locations import BrickLocations
 from dwd.bricks.roster import BrickRoster
-from dwd.cluster.ca_rotation import Rotating
+from dwd.cluster.ca_rotation import CaRotator
 from dwd.cluster.cluster import Cluster
 from dwd.cluster.membership import Membership
 from dwd.cluster.node_operations import NodeOperations
-from dwd.cluster.offline_sessions import AwaySessions
+from dwd.cluster.offline_sessions import OfflineSessions
 from dwd.codec.volume_identity import VolumeIdentity
 from dwd.consensus.consensus import Consensus
-from dwd.consensus.role import Part
+from dwd.consensus.role import NodeRole
 from dwd.daemon.config import ServeOptions
-from dwd.daemon.geo_wiring import Abroad, connect_regions
+from dwd.daemon.geo_wiring import GeoServices, connect_regions
 from dwd.daemon.operator_files import budget_file, mute_file
-from dwd.daemon.peer_services import Ours
+from dwd.daemon.peer_services import LocalServices
 from dwd.daemon.peering import Peering
-from dwd.daemon.startup import Beginning
-from dwd.files.apply_events import Watching
-from dwd.files.mount_metrics import MountMeasures
+from dwd.daemon.startup import NodeStartup
+from dwd.files.apply_events import ApplyEventDispatcher
+from dwd.files.mount_metrics import MountMetricsAggregator
 from dwd.files.mounts import Mounts
-from dwd.files.orphans import Orphanage
+from dwd.files.orphans import OrphanTracker
 from dwd.files.reader import FileReader
 from dwd.files.reaper import Reaper
-from dwd.files.space import SpaceKeeper
-from dwd.files.writer import Eventually, FileWriter
+from dwd.files.space import SpaceTracker
+from dwd.files.writer import EarlyAckHooks, FileWriter
 from dwd.gateways.admin.cluster import ClusterServices
-from dwd.gateways.admin.handlers import Answering, served_to_nodes
+from dwd.gateways.admin.handlers import AdminServices, served_to_nodes
 from dwd.gateways.mount.services import MountServices
 from dwd.gateways.web.logins import Logins
-from dwd.geo.io.unshipped_store import KeptFiles
-from dwd.host.data_dir import DataFolder
+from dwd.geo.io.unshipped_store import UnshippedStore
+from dwd.host.data_dir import DataDirectory
 from dwd.host.version import program_version
 from dwd.host.wall_clock import FileClock, SystemClock
 from dwd.maintenance import eta
 from dwd.maintenance.brick_operations import BrickOperations
-from dwd.maintenance.brick_registry import BrickRegister
-from dwd.maintenance.brick_replacement import BrickReplacing
-from dwd.maintenance.compaction import Repacker
+from dwd.maintenance.brick_registry import BrickRegistry
+from dwd.maintenance.brick_replacement import BrickReplacer
+from dwd.maintenance.compaction import Compactor
 from dwd.maintenance.conversion import Converter
-from dwd.maintenance.convert_mixed import Refitter
+from dwd.maintenance.convert_mixed import MixedSegmentConverter
 from dwd.maintenance.damage_reports import DamageReports
 from dwd.maintenance.fsck import Fsck
 from dwd.maintenance.gc import GarbageCollector
 from dwd.maintenance.healing import Healer
-from dwd.maintenance.mirroring import Mirroring
-from dwd.maintenance.placement_reports import Questions
-from dwd.maintenance.protection import Protecting
-from dwd.maintenance.read_levels import ReadLeveling
-from dwd.maintenance.rebalance import Mover
+from dwd.maintenance.mirroring import MirrorMaintainer
+from dwd.maintenance.placement_reports import PlacementReports
+from dwd.maintenance.protection import ProtectionOperations
+from dwd.maintenance.read_levels import ReadLevelOperations
+from dwd.maintenance.rebalance import Rebalancer
 from dwd.maintenance.scrub import DAY_S, Scrubber
-from dwd.maintenance.segment_locks import Claims
-from dwd.maintenance.shard_migration import Rehousing
-from dwd.maintenance.throttle import Pacer
+from dwd.maintenance.segment_locks import SegmentLocks
+from dwd.maintenance.shard_migration import ShardMigrator
+from dwd.maintenance.throttle import BackgroundThrottle
 from dwd.metadata.metadata import Metadata
-from dwd.metadata.read_consistency import Freshness
-from dwd.metadata.read_views import Snapshots
+from dwd.metadata.read_consistency import ReadConsistency
+from dwd.metadata.read_views import ReadViews
 from dwd.metastore.loader import OpenMetadata
 from dwd.metastore.sqlite_snapshot import open_snapshot
 from dwd.model.cluster import Area
 from dwd.model.ids import BrickId
 from dwd.model.region import LagTarget
-from dwd.monitoring.collector import Measuring
+from dwd.monitoring.collector import MetricsCollector
 from dwd.monitoring.health import Health
 from dwd.monitoring.health_scan import every_symptom
 from dwd.monitoring.history import History
 from dwd.monitoring.overview import Overview
-from dwd.monitoring.status import Administration, NodeFacts
+from dwd.monitoring.status import NodeFacts, StatusService
 from dwd.monitoring.symptoms import lost_mirror_symptoms
 from dwd.net.unix_listener import peer_of
 from dwd.ports import Brick
@@ -91,11 +91,11 @@ _CATCH_UP_S = 0.05  # delay before a follower retries a read for which its state
 
 
 @attrs.frozen
-class Ground:
+class NodeResources:
     """The open resources and settings on which the services are built."""
 
-    folder: DataFolder
-    places: BrickPlaces
+    folder: DataDirectory
+    places: BrickLocations
     here: Mapping[BrickId, BrickDirectory]  # open bricks
     bricks: Bricks
     opened: OpenMetadata
@@ -113,9 +113,9 @@ class Ground:
         return self.places.identity
 
     @property
-    def part(self) -> Part:
+    def part(self) -> NodeRole:
         """This node's role in its Raft group."""
-        return Part(self.identity.node, lambda: self.consensus.leads, lambda: self.consensus.alone)
+        return NodeRole(self.identity.node, lambda: self.consensus.leads, lambda: self.consensus.alone)
 
 
 @attrs.frozen
@@ -127,17 +127,17 @@ class Node:
     bricks: Bricks
     mounts: Mounts
     garbage: GarbageCollector
-    orphans: Orphanage
+    orphans: OrphanTracker
     damage: DamageReports
-    space: SpaceKeeper
-    mirroring: Mirroring
+    space: SpaceTracker
+    mirroring: MirrorMaintainer
     leading: Sequence[Callable[[], Awaitable[None]]]  # tasks that run only on the leader
     step_down: Callable[[], Awaitable[None]]  # called before shutdown
     peering: Peering
-    abroad: Abroad
-    beginning: Beginning
+    abroad: GeoServices
+    beginning: NodeStartup
     mount_services: MountServices
-    answering: Answering
+    answering: AdminServices
     tracing: Tracing
 
     async def run(self) -> None:
@@ -172,56 +172,56 @@ class Node:
 
 
 @attrs.frozen
-class _Serving:
+class _FileServices:
     """The services that handle mount requests."""
 
     metadata: Metadata
     segments: Segments
-    space: SpaceKeeper
-    away: AwaySessions
+    space: SpaceTracker
+    away: OfflineSessions
     reaper: Reaper
-    orphans: Orphanage
+    orphans: OrphanTracker
     mounts: Mounts
     tracing: Tracing
 
-    def mount_services(self, consensus: Consensus, abroad: Abroad) -> MountServices:
+    def mount_services(self, consensus: Consensus, abroad: GeoServices) -> MountServices:
         """Return the services used by a mount connection."""
         metadata, space = self.metadata, self.space
         reader = FileReader(metadata.state, self.segments, lambda: 0.0 if consensus.alone else _CATCH_UP_S)
-        eventually = Eventually(abroad.levels.is_eventual, self.mounts.tell_logged)
+        eventually = EarlyAckHooks(abroad.levels.is_eventual, self.mounts.tell_logged)
         writer = FileWriter(metadata, self.segments, space, self.mounts.recalling, eventually)
-        freshness = Freshness(metadata.state, consensus.reads, consensus.standing)
+        freshness = ReadConsistency(metadata.state, consensus.reads, consensus.standing)
         others = (metadata, self.mounts, self.orphans, reader, writer, space, freshness, lambda s: peer_of(s).pid)
         return MountServices(*others, self.tracing, abroad.forwarding, abroad.levels, abroad.strong, abroad.recent)
 
 
-def _serving(ground: Ground, state: State) -> _Serving:
+def _serving(ground: NodeResources, state: State) -> _FileServices:
     identity, bricks, consensus, tracing = ground.identity, ground.bricks, ground.consensus, ground.tracing
     metadata = Metadata(consensus, state, FileClock())
     segments = Segments(identity.volume, bricks, identity.protection)
-    space = SpaceKeeper(bricks, identity.protection, state, ground.folder.space, lambda: consensus.pending_bytes)
-    orphans = Orphanage(metadata, ground.peering.let_go)
-    measures = MountMeasures(SystemClock(), ground.measure_s)
+    space = SpaceTracker(bricks, identity.protection, state, ground.folder.space, lambda: consensus.pending_bytes)
+    orphans = OrphanTracker(metadata, ground.peering.let_go)
+    measures = MountMetricsAggregator(SystemClock(), ground.measure_s)
     mounts = Mounts(identity.volume, metadata, orphans, space, measures, ground.part)
     mounts.tracing = tracing.wanted
-    away = AwaySessions(identity.node, metadata, consensus.standing.silence_s)
-    return _Serving(metadata, segments, space, away, Reaper(metadata, away.holding), orphans, mounts, tracing)
+    away = OfflineSessions(identity.node, metadata, consensus.standing.silence_s)
+    return _FileServices(metadata, segments, space, away, Reaper(metadata, away.holding), orphans, mounts, tracing)
 
 
 @attrs.frozen
-class _Background:
+class _MaintenanceServices:
     """The background maintenance services, which share one I/O budget."""
 
-    pacer: Pacer
-    repacker: Repacker
+    pacer: BackgroundThrottle
+    repacker: Compactor
     healer: Healer
     damage: DamageReports
-    mover: Mover
+    mover: Rebalancer
     scrubber: Scrubber
     garbage: GarbageCollector
     converter: Converter
     ejector: Ejector
-    mirroring: Mirroring
+    mirroring: MirrorMaintainer
 
     @property
     def of_the_leader(self) -> Sequence[Callable[[], Awaitable[None]]]:
@@ -230,26 +230,28 @@ class _Background:
         return [service.run for service in services]
 
 
-def _background(ground: Ground, serving: _Serving) -> _Background:
+def _background(ground: NodeResources, serving: _FileServices) -> _MaintenanceServices:
     metadata, segments, budget = serving.metadata, serving.segments, budget_file(ground.folder.path)
-    pacer = Pacer(budget.read(), lambda: segments.counters.bytes_read + segments.counters.bytes_written, budget.write)
-    claims = Claims()
-    rehousing = Rehousing(metadata, segments, claims, pacer)
-    repacker = Repacker(metadata, segments)
+    pacer = BackgroundThrottle(
+        budget.read(), lambda: segments.counters.bytes_read + segments.counters.bytes_written, budget.write
+    )
+    claims = SegmentLocks()
+    rehousing = ShardMigrator(metadata, segments, claims, pacer)
+    repacker = Compactor(metadata, segments)
     healer = Healer(metadata, segments, rehousing, repacker)
     damage = DamageReports(metadata.state, ground.part.leads, healer.damaged, ground.peering.tell_damage)
     segments.on_damage = damage.damaged
-    refitter = Refitter(metadata, segments, repacker, pacer)
+    refitter = MixedSegmentConverter(metadata, segments, repacker, pacer)
     period_s = ground.options.policy.scrub_days * DAY_S
     scrubber = Scrubber(metadata, segments, refitter, pacer, SystemClock(), period_s=period_s)
-    mirroring = Mirroring(ground.consensus, metadata.state, ground.opened.mirrors)
+    mirroring = MirrorMaintainer(ground.consensus, metadata.state, ground.opened.mirrors)
     scrubber.at_the_end.append(mirroring.scrub)
-    return _Background(
+    return _MaintenanceServices(
         pacer=pacer,
         repacker=repacker,
         healer=healer,
         damage=damage,
-        mover=Mover(metadata, segments, rehousing),
+        mover=Rebalancer(metadata, segments, rehousing),
         scrubber=scrubber,
         garbage=GarbageCollector(metadata, segments, serving.space, claims, ground.part),
         converter=Converter(metadata, segments, repacker, pacer, partial(open_snapshot, ground.folder.store)),
@@ -258,16 +260,21 @@ def _background(ground: Ground, serving: _Serving) -> _Background:
     )
 
 
-def connect(ground: Ground, state: State) -> Node:
+def connect(ground: NodeResources, state: State) -> Node:
     """Construct and connect all services of a node without starting them."""
     consensus, peering = ground.consensus, ground.peering
     serving = _serving(ground, state)
     work = _background(ground, serving)
-    snapshots = Snapshots(consensus, partial(open_snapshot, ground.folder.store))
+    snapshots = ReadViews(consensus, partial(open_snapshot, ground.folder.store))
     membership = Membership(consensus, peering, serving.metadata, serving.mounts.share, ground.lead_in)
     abroad = connect_regions(
         *(ground.identity, consensus, peering, serving.metadata, serving.segments, serving.space, serving.mounts),
-        *(snapshots, KeptFiles(ground.folder.path), partial(open_snapshot, ground.folder.store), ground.lag_target),
+        *(
+            snapshots,
+            UnshippedStore(ground.folder.path),
+            partial(open_snapshot, ground.folder.store),
+            ground.lag_target,
+        ),
     )
     led = _cluster(ground, serving, work, snapshots, membership, abroad)
     answering = _answering(ground, serving, work, snapshots, led)
@@ -302,24 +309,30 @@ def connect(ground: Ground, state: State) -> Node:
 
 
 def _cluster(
-    ground: Ground,
-    serving: _Serving,
-    work: _Background,
-    snapshots: Snapshots,
+    ground: NodeResources,
+    serving: _FileServices,
+    work: _MaintenanceServices,
+    snapshots: ReadViews,
     membership: Membership,
-    abroad: Abroad,
+    abroad: GeoServices,
 ) -> ClusterServices:
     consensus, peering, metadata = ground.consensus, ground.peering, serving.metadata
     cluster = Cluster(ground.identity, metadata, SystemClock(), peering, ground.options.choices)
     nodes = NodeOperations(
         consensus, peering, metadata, ground.bricks, snapshots, work.healer.bad_shards, membership, work.mover.wake
     )
-    rotating = Rotating(consensus, metadata, peering, peering.others.ask, abroad.news.unaware)
+    rotating = CaRotator(consensus, metadata, peering, peering.others.ask, abroad.news.unaware)
     of_regions = (abroad.at_verbs, abroad.branches)
-    return ClusterServices(consensus, cluster, nodes, ReadLeveling(metadata), rotating, peering, *of_regions)
+    return ClusterServices(consensus, cluster, nodes, ReadLevelOperations(metadata), rotating, peering, *of_regions)
 
 
-def _join_up(ground: Ground, serving: _Serving, work: _Background, answering: Answering, abroad: Abroad) -> Beginning:
+def _join_up(
+    ground: NodeResources,
+    serving: _FileServices,
+    work: _MaintenanceServices,
+    answering: AdminServices,
+    abroad: GeoServices,
+) -> NodeStartup:
     """Register the callbacks between services and return the startup sequence."""
     consensus, peering, bricks, metadata = ground.consensus, ground.peering, ground.bricks, serving.metadata
     led = answering.cluster
@@ -332,7 +345,7 @@ def _join_up(ground: Ground, serving: _Serving, work: _Background, answering: An
         if peering.settings is not None:
             bricks.stand_at(ground.identity.node, peering.settings.labels.domain(peering.settings.name))
 
-    beginning = Beginning(metadata, ground.places, bricks, ground.here, serving.mounts, serving.space, announce)
+    beginning = NodeStartup(metadata, ground.places, bricks, ground.here, serving.mounts, serving.space, announce)
 
     async def begun() -> None:
         bricks.spread_over(ground.options.cluster_level)
@@ -341,7 +354,7 @@ def _join_up(ground: Ground, serving: _Serving, work: _Background, answering: An
         await beginning.settle_domains()
 
     peering.bind(
-        Ours(
+        LocalServices(
             consensus=consensus,
             metadata=metadata,
             reaper=serving.reaper,
@@ -368,7 +381,7 @@ def _join_up(ground: Ground, serving: _Serving, work: _Background, answering: An
         abroad.changed()
 
     changed = (peering.nodes_changed, authority_changed, regions_changed)
-    watching = Watching(serving.mounts, serving.orphans, roster, *changed)
+    watching = ApplyEventDispatcher(serving.mounts, serving.orphans, roster, *changed)
     consensus.on_applied.append(watching.applied)
     consensus.on_applied += (*abroad.on_applied, led.cluster.lives.applied)
     consensus.on_replaced.append(watching.replaced)
@@ -377,21 +390,25 @@ def _join_up(ground: Ground, serving: _Serving, work: _Background, answering: An
     return beginning
 
 
-def _own_brick(places: BrickPlaces, bricks: Bricks, number: BrickId) -> Brick | None:
+def _own_brick(places: BrickLocations, bricks: Bricks, number: BrickId) -> Brick | None:
     """Return a local brick for a peer to use, or None if it is not local or not available."""
     return bricks.find(number) if any(place.id == number for place in places.identity.bricks) else None
 
 
 def _answering(
-    ground: Ground, serving: _Serving, work: _Background, snapshots: Snapshots, led: ClusterServices
-) -> Answering:
+    ground: NodeResources,
+    serving: _FileServices,
+    work: _MaintenanceServices,
+    snapshots: ReadViews,
+    led: ClusterServices,
+) -> AdminServices:
     folder, identity, places = ground.folder, ground.identity, ground.places
     metadata, segments, pacer, healer, mover = serving.metadata, serving.segments, work.pacer, work.healer, work.mover
     snapshot = partial(open_snapshot, folder.store)
-    register = BrickRegister(metadata, segments, places, lambda id_: open_brick(places.path(id_), identity.volume, id_))
+    register = BrickRegistry(metadata, segments, places, lambda id_: open_brick(places.path(id_), identity.volume, id_))
     rate = partial(eta.rate, pacer, healer)
-    protecting = Protecting(register, work.converter, snapshots, identity.protection, rate)
-    administration = Administration(
+    protecting = ProtectionOperations(register, work.converter, snapshots, identity.protection, rate)
+    administration = StatusService(
         _facts(ground),
         ground.consensus,
         metadata,
@@ -410,19 +427,19 @@ def _answering(
     history = History()
     symptoms = partial(every_symptom, administration, history, work.scrubber, led.authority, led.regions.lag)
     watched = Health(symptoms, mute_file(folder.path), SystemClock())
-    return Answering(
+    return AdminServices(
         administration,
         Fsck(ground.consensus, metadata, segments, work.garbage, ground.opened.store, snapshot, work.mirroring.verify),
         BrickOperations(register, mover, snapshots, rate, lambda: ground.opened.wal.counting),
-        BrickReplacing(register, mover, healer, snapshots, room_of, rate),
-        Questions(register, healer, snapshots, rate, led.nodes.spare_voters),
+        BrickReplacer(register, mover, healer, snapshots, room_of, rate),
+        PlacementReports(register, healer, snapshots, rate, led.nodes.spare_voters),
         protecting,
         work.scrubber,
         healer,
         mover,
         pacer,
         led,
-        Measuring(
+        MetricsCollector(
             administration,
             work.scrubber,
             pacer,
@@ -440,7 +457,7 @@ def _answering(
     )
 
 
-def _facts(ground: Ground) -> NodeFacts:
+def _facts(ground: NodeResources) -> NodeFacts:
     return NodeFacts(
         identity=ground.identity,
         version=program_version(),

@@ -6,7 +6,7 @@ import attrs
 
 from dwd.bricks.roster import BrickRoster
 from dwd.files.mounts import Mounts
-from dwd.files.orphans import Orphanage
+from dwd.files.orphans import OrphanTracker
 from dwd.statemachine.schema.commands import (
     AdvanceRotation,
     BeginRotation,
@@ -19,15 +19,15 @@ from dwd.statemachine.schema.commands import (
 )
 from dwd.statemachine.schema.lease_commands import RecallLeases, ReturnLeases, RevokeLeases
 from dwd.statemachine.schema.outcomes import Done, Outcome
-from dwd.statemachine.schema.region_commands import EnterRegions, FoundRegions, PutRegion
+from dwd.statemachine.schema.region_commands import CreateRegionGroup, JoinRegionGroup, PutRegion
 
 
 @attrs.define(eq=False)
-class Watching:
+class ApplyEventDispatcher:
     """An observer called after each applied command, in order. Its callbacks must not block."""
 
     mounts: Mounts
-    orphans: Orphanage
+    orphans: OrphanTracker
     roster: BrickRoster
     nodes_changed: Callable[[], None]
     authority_changed: Callable[[], None]
@@ -60,7 +60,7 @@ class Watching:
                 self.nodes_changed()
             case BeginRotation() | AdvanceRotation():
                 self.authority_changed()
-            case FoundRegions() | EnterRegions() | PutRegion():
+            case CreateRegionGroup() | JoinRegionGroup() | PutRegion():
                 self.mounts.recalling.look()
                 self.regions_changed()
             case _:
@@ -77,5 +77,5 @@ class Watching:
 
 _WATCHED = frozenset(
     {Reap, CloseSession, PutBrick, PutNode, UseToken, BeginRotation, AdvanceRotation}
-    | {FoundRegions, EnterRegions, PutRegion, RecallLeases, RevokeLeases, ReturnLeases}
+    | {CreateRegionGroup, JoinRegionGroup, PutRegion, RecallLeases, RevokeLeases, ReturnLeases}
 )

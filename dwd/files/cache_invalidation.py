@@ -1,7 +1,7 @@
 """Invalidation of the replies that mounts cache on a single node (ADR 33).
 
 When a volume has several mounts, the kernel requests the same attributes at every step of every system call. The reply
-cannot change until a command is applied, so the daemon marks it as cacheable and sends `Stirred` before it reveals the
+cannot change until a command is applied, so the daemon marks it as cacheable and sends `CacheInvalidated` before it reveals the
 next command's outcome. Unix socket delivery is immediate, so a mount with nothing to read knows that nothing has
 changed.
 """
@@ -9,12 +9,12 @@ changed.
 from collections.abc import Callable
 from typing import TypeAlias
 
-from dwd.wire.messages import Push, Stirred
+from dwd.wire.messages import CacheInvalidated, Push
 
 _Listener: TypeAlias = Callable[[Push], None]
 
 
-class LastingAnswers:
+class ReplyInvalidator:
     """The connections that have received cacheable replies since the last command."""
 
     def __init__(self) -> None:
@@ -36,4 +36,4 @@ class LastingAnswers:
         if self._given:
             given, self._given = self._given, {}
             for tell in given:
-                tell(Stirred())
+                tell(CacheInvalidated())

@@ -19,16 +19,16 @@ import attrs
 import trio
 
 from dwd.metadata.metadata import Metadata
-from dwd.metadata.routing import Asked
+from dwd.metadata.routing import SessionOperation
 from dwd.model.errors import DwError, Overloaded
 from dwd.model.ids import LeaseId, SessionId
 from dwd.model.limits import LEASE_IDS_MAX, LEASE_TERM_S
-from dwd.runtime.delays import DELAYS, Delaying
+from dwd.runtime.delays import DELAYS, DelayTimer
 from dwd.statemachine.namespace import leases
 from dwd.statemachine.namespace.sessions import find_session
 from dwd.statemachine.schema.lease_commands import RecallLeases, RevokeLeases
 from dwd.statemachine.schema.outcomes import Outcome
-from dwd.statemachine.schema.records import LeaseRecord, LeaseStanding
+from dwd.statemachine.schema.records import InodeLeaseState, LeaseRecord
 from dwd.wire.messages import LeasesRecalled, Push
 
 _LOOK_S: Final = 0.1
@@ -37,12 +37,12 @@ _SILENT_LOOKS: Final = 100  # limit for a silent write lease holder, whose unsen
 _SENDING_LOOKS_MAX: Final = 600  # limit for a holder that reports it is still flushing
 _WAITING_MAX: Final = 4096
 
-Obstacles: TypeAlias = Callable[[], set[LeaseId]]
+FindBlockingLeases: TypeAlias = Callable[[], set[LeaseId]]
 
 log = logging.getLogger("dwd.files")
 
 
-class Holders(Protocol):
+class LeaseHolders(Protocol):
     """The mounts of this node."""
 
     def tell(self, session: SessionId, message: Push) -> None:
@@ -54,9 +54,9 @@ class Holders(Protocol):
 
 @attrs.define(eq=False)
 class _Waiter:
-    obstacles: Obstacles
+    obstacles: FindBlockingLeases
     go_on: Callable[[], None]  # raises DwError if it must be retried later
-    delay: Delaying
+    delay: DelayTimer
     known: set[LeaseId]  # cached obstacles: computing them for a listing takes milliseconds
 
 
@@ -69,10 +69,10 @@ class _Recall:
     absence: int = 0
 
 
-class Recalling:
+class LeaseRecaller:
     """The requests waiting for leases on this node, and the leases being recalled."""
 
-    def __init__(self, metadata: Metadata, holders: Holders) -> None:
+    def __init__(self, metadata: Metadata, holders: LeaseHolders) -> None:
         self._metadata = metadata
         self._holders = holders
         self._waiting: list[_Waiter] = []
@@ -82,7 +82,7 @@ class Recalling:
         self._recalled = trio.Event()
         self.recalls = 0  # recalls requested by this node since startup
 
-    def submit(self, asked: Asked, done: Callable[[Outcome], None]) -> None:
+    def submit(self, asked: SessionOperation, done: Callable[[Outcome], None]) -> None:
         """Submit a request like `Metadata.ask`, once no lease conflicts with it.
 
         A request is never withdrawn, because a copy of it may already be in a log.
@@ -92,17 +92,17 @@ class Recalling:
         else:
             self._submit(asked, done)
 
-    def _submit(self, asked: Asked, done: Callable[[Outcome], None]) -> None:
+    def _submit(self, asked: SessionOperation, done: Callable[[Outcome], None]) -> None:
         """Submit a request. Mutually referencing closures would keep it in memory until the next GC cycle."""
         self._metadata.ask(asked, partial(self._heard, asked, done))
 
-    def _heard(self, asked: Asked, done: Callable[[Outcome], None], outcome: Outcome) -> None:
+    def _heard(self, asked: SessionOperation, done: Callable[[Outcome], None], outcome: Outcome) -> None:
         if outcome == leases.LEASED:  # rare: a lease was granted in the meantime
             self._wait(partial(self._in_the_way, asked), partial(self._submit, asked, done))
         else:
             done(outcome)
 
-    def when_clear(self, obstacles: Obstacles, go_on: Callable[[], None]) -> None:
+    def when_clear(self, obstacles: FindBlockingLeases, go_on: Callable[[], None]) -> None:
         """Recall conflicting leases and call `go_on` as soon as none remains. Raises Overloaded."""
         if len(self._waiting) >= _WAITING_MAX:
             raise Overloaded(f"{_WAITING_MAX} requests are waiting for mounts to return their leases; try again later")
@@ -132,13 +132,13 @@ class Recalling:
                 with trio.move_on_after(_LOOK_S if self._waiting or self._recalls else math.inf):
                     await self._changed.wait()
 
-    def _in_the_way(self, asked: Asked) -> set[LeaseId]:
+    def _in_the_way(self, asked: SessionOperation) -> set[LeaseId]:
         state = self._metadata.state
         if not leases.table(state).by_id:
             return set()
         return leases.obstacles(state, asked.session, leases.touched(state, asked.operation), to_write=True)
 
-    def _wait(self, obstacles: Obstacles, go_on: Callable[[], None]) -> None:
+    def _wait(self, obstacles: FindBlockingLeases, go_on: Callable[[], None]) -> None:
         known = obstacles()
         delay = DELAYS.during("recall", self._holder_of(known))
         DELAYS.begin(delay)
@@ -163,7 +163,7 @@ class Recalling:
 
     def _stands(self, lease: LeaseId) -> bool:
         record = leases.table(self._metadata.state).by_id.get(lease)
-        return record is not None and record.standing is not LeaseStanding.REVOKED
+        return record is not None and record.standing is not InodeLeaseState.REVOKED
 
     def _among_regions(self) -> set[LeaseId]:
         """Return all leases if the volume is multi-region, where replicated changes cannot wait for recalls."""
@@ -172,7 +172,7 @@ class Recalling:
 
     def _recall(self, wanted: set[LeaseId]) -> None:
         known = leases.table(self._metadata.state).by_id
-        held = [lease for lease in wanted if lease in known and known[lease].standing is LeaseStanding.HELD]
+        held = [lease for lease in wanted if lease in known and known[lease].standing is InodeLeaseState.HELD]
         self.recalls += len(self._propose(RecallLeases, held))
 
     def _propose(self, command: type[RecallLeases | RevokeLeases], some: list[LeaseId]) -> tuple[LeaseId, ...]:

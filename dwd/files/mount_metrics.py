@@ -16,9 +16,9 @@ from dwd.ports import WallClock
 from dwd.wire import metrics_mount as m
 from dwd.wire.messages import Measured
 from dwd.wire.metric import OTHER, SECONDS_BOUNDS, Distribution, LabelValues, Metric, Reading, Value
-from dwd.wire.mount_counters import MountFigures, OperationTimes
+from dwd.wire.mount_counters import MountCounters, OperationTimes
 
-_NOTHING = MountFigures()
+_NOTHING = MountCounters()
 _LOOKUPS: Final[Mapping[str, LabelValues]] = {
     "inode_hits": ("inodes", "hit"),
     "inode_misses": ("inodes", "miss"),
@@ -27,7 +27,7 @@ _LOOKUPS: Final[Mapping[str, LabelValues]] = {
     "disk_hits": ("disk", "hit"),
     "disk_misses": ("disk", "miss"),
 }
-_SUMMED: Final = ("read_bytes", "written_bytes", *_LOOKUPS)  # monotonic counters of MountFigures
+_SUMMED: Final = ("read_bytes", "written_bytes", *_LOOKUPS)  # monotonic counters of MountCounters
 _KNOWN = frozenset(m.OPERATIONS)
 _TOTAL_MAX: Final = (1 << 63) - 1  # the wire format has 64 bits, and a mount's values are untrusted
 _COUNT_MAX: Final = 1 << 53  # per bucket and operation; lower because these are summed again
@@ -55,13 +55,13 @@ class _Sum:
 
 
 @attrs.frozen
-class _Told:
+class _LastReport:
     """A mount's last report."""
 
     label: str
     time_ns: int
     operations: Mapping[str, OperationTimes]
-    figures: MountFigures
+    figures: MountCounters
 
 
 @attrs.frozen
@@ -73,7 +73,7 @@ class MountTotals:
     failed: int  # operations
 
 
-class MountMeasures:
+class MountMetricsAggregator:
     """The mount metrics of one node. At most one report is kept per session."""
 
     def __init__(self, clock: WallClock, every_s: float) -> None:
@@ -82,7 +82,7 @@ class MountMeasures:
         self.every_s = every_s
         self._sums = {operation: _Sum() for operation in m.OPERATIONS}
         self._totals = dict.fromkeys(_SUMMED, 0)
-        self._told: dict[SessionId, _Told] = {}
+        self._told: dict[SessionId, _LastReport] = {}
 
     def tell(self, session: SessionId, label: str, report: Measured) -> None:
         """Add a report already validated by `dwd.wire.checks`. Operations unknown to this version are ignored."""
@@ -94,7 +94,7 @@ class MountMeasures:
         for name in _SUMMED:
             more = getattr(report.figures, name) - getattr(old, name)
             self._totals[name] = _risen(self._totals[name], more, _TOTAL_MAX)
-        self._told[session] = _Told(label, self._clock.now_ns(), operations, report.figures)
+        self._told[session] = _LastReport(label, self._clock.now_ns(), operations, report.figures)
 
     def forget(self, session: SessionId) -> None:
         """Drop the last report of a mount that has gone."""
@@ -142,7 +142,7 @@ _BY_MOUNT = (
 )
 
 
-def _figures(told: _Told) -> tuple[float, ...]:
+def _figures(told: _LastReport) -> tuple[float, ...]:
     """Return a mount's values in the order of `_BY_MOUNT`."""
     operations, figures = told.operations.values(), told.figures
     return (

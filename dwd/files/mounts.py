@@ -18,12 +18,12 @@ from typing import Protocol
 import attrs
 import trio
 
-from dwd.consensus.role import ALONE, Part
-from dwd.files.cache_invalidation import LastingAnswers
-from dwd.files.lease_recall import Recalling
-from dwd.files.mount_metrics import MountMeasures
-from dwd.files.orphans import Orphanage
-from dwd.files.space import SpaceKeeper
+from dwd.consensus.role import ALONE, NodeRole
+from dwd.files.cache_invalidation import ReplyInvalidator
+from dwd.files.lease_recall import LeaseRecaller
+from dwd.files.mount_metrics import MountMetricsAggregator
+from dwd.files.orphans import OrphanTracker
+from dwd.files.space import SpaceTracker
 from dwd.metadata.metadata import Metadata
 from dwd.model.cluster import FIRST_NODE
 from dwd.model.errors import BadRequest, NamespaceRefusal, Overloaded, VolumeMismatch
@@ -38,7 +38,7 @@ from dwd.statemachine.namespace.sessions import WITH_LEASES, all_nodes_are, find
 from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.commands import CloseSession, OpenSession
 from dwd.statemachine.schema.state import State
-from dwd.wire.messages import PROTOCOL_VERSION, Granted, Hello, Logged, Orphaned, Push, Recall, TracingWanted, Welcome
+from dwd.wire.messages import PROTOCOL_VERSION, Granted, Hello, Logged, Orphaned, Push, Recall, TracingPolicy, Welcome
 
 _LOOK_S = 1.0
 _GRACE_S = 60.0  # a mount reconnects within its own timeout, 30 s by default
@@ -85,18 +85,18 @@ class Mounts:
         self,
         volume: VolumeId,
         metadata: Metadata,
-        orphans: Orphanage,
-        space: SpaceKeeper,
-        measures: MountMeasures,
-        part: Part = ALONE,
+        orphans: OrphanTracker,
+        space: SpaceTracker,
+        measures: MountMetricsAggregator,
+        part: NodeRole = ALONE,
     ) -> None:
-        self.tracing: TracingWanted | None = None  # tracing settings for mounts
+        self.tracing: TracingPolicy | None = None  # tracing settings for mounts
         self.is_lag_bounded = False  # if set, any change may have to wait for another region
         self.measures = measures
         self._part = part
         self._recalls = 0  # recalls of the volume lease since startup
-        self.recalling = Recalling(metadata, self)
-        self.lasting = LastingAnswers()
+        self.recalling = LeaseRecaller(metadata, self)
+        self.lasting = ReplyInvalidator()
         self._is_shared = False  # permanent once set: other nodes may have mounts
         self._volume = volume
         self._metadata = metadata

@@ -19,13 +19,15 @@ _BATCH: Final = 1024  # orphans per report
 _PAUSE_S: Final = 0.02  # lets a batch accumulate
 _AGAIN_S: Final = 5.0  # resend interval for released orphans that still exist; the leader may have changed
 
-Tell: TypeAlias = Callable[[Sequence[InodeNumber]], Awaitable[None]]  # raises DwError if there is no reachable leader
+ReportReleasedOrphans: TypeAlias = Callable[
+    [Sequence[InodeNumber]], Awaitable[None]
+]  # raises DwError if there is no reachable leader
 
 
-class Orphanage:
+class OrphanTracker:
     """The local holders of each orphan, with a task that reports released orphans to the leader."""
 
-    def __init__(self, metadata: Metadata, tell: Tell) -> None:
+    def __init__(self, metadata: Metadata, tell: ReportReleasedOrphans) -> None:
         self._metadata = metadata
         self._tell = tell
         self._holders: dict[InodeNumber, set[SessionId]] = {}

@@ -5,7 +5,7 @@ from collections.abc import Callable
 import trio
 
 from dwd.codec.buffer_pool import Buffer, joined
-from dwd.model.errors import BytesMissing, SegmentLost
+from dwd.model.errors import DataMissing, SegmentLost
 from dwd.model.ids import InodeNumber
 from dwd.model.segment import Extent, Segment
 from dwd.segments.segments import Segments
@@ -26,7 +26,7 @@ class FileReader:
         self._pause_s = pause_s
 
     def read_nowait(self, number: InodeNumber, offset: int, length: int) -> Buffer | None:
-        """Return the data if all of it is in memory, otherwise None. Raises NamespaceRefusal, BytesMissing."""
+        """Return the data if all of it is in memory, otherwise None. Raises NamespaceRefusal, DataMissing."""
         length = self._length(number, offset, length)
         pieces: list[Buffer] = []
         position = offset
@@ -53,7 +53,7 @@ class FileReader:
 
         Raises:
             NamespaceRefusal: there is no such inode.
-            BytesMissing: some of the data has not been replicated to this region.
+            DataMissing: some of the data has not been replicated to this region.
             SegmentLost: some of the data can be neither read nor reconstructed.
         """
         for attempt in range(1, _ATTEMPTS_MAX + 1):
@@ -84,7 +84,7 @@ class FileReader:
         found = list(extents_within(self._state, number, offset, offset + length)) if length else []
         is_short = sum(extent.length for _, extent in found) < length
         if any(extent.missing for _, extent in found) or (is_short and self._is_being_copied(number)):
-            raise BytesMissing(f"data of inode {number} from offset {offset} has not been replicated to this region")
+            raise DataMissing(f"data of inode {number} from offset {offset} has not been replicated to this region")
         return found
 
     def _is_being_copied(self, number: InodeNumber) -> bool:

@@ -13,7 +13,7 @@ import trio
 from dwd.metadata.metadata import Metadata
 from dwd.model.cluster import FIRST_NODE
 from dwd.model.ids import InodeNumber, NodeId
-from dwd.runtime.io_priority import Courtesy
+from dwd.runtime.io_priority import YieldBudget
 from dwd.statemachine.schema.commands import Reap
 from dwd.statemachine.schema.state import State
 
@@ -39,7 +39,7 @@ class Reaper:
         """Initialize the reaper. `holding` returns the nodes whose sessions may hold orphans."""
         self._metadata = metadata
         self._holding = holding
-        self._courtesy = Courtesy(metadata.haste)
+        self._courtesy = YieldBudget(metadata.haste)
         self._let_go: dict[InodeNumber, set[NodeId]] = {}  # for each pending orphan, the nodes that released it
         self._free: deque[InodeNumber] = deque()
         self._wake = trio.Event()

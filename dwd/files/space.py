@@ -18,7 +18,7 @@ from dwd.model.errors import NoSpace
 from dwd.model.protection import Protection
 from dwd.model.units import GIB, MIB
 from dwd.placement.capacity import capacity
-from dwd.placement.rendezvous import Chooser
+from dwd.placement.rendezvous import ShardPlacer
 from dwd.ports import BrickSpace
 from dwd.runtime.aligned_ticks import until_next_beat
 from dwd.statemachine.schema.state import State
@@ -36,14 +36,14 @@ _PERIOD_S = 10.0  # interval between unrequested measurements
 
 
 @attrs.frozen
-class Room:
+class AvailableSpace:
     """Free bytes for file data at the volume's protection, and for metadata."""
 
     available: int
     metadata_free: int
 
 
-class SpaceKeeper:
+class SpaceTracker:
     """The tracker of free space on the brick and metadata devices."""
 
     def __init__(
@@ -71,7 +71,7 @@ class SpaceKeeper:
         self.room()
         self._count()
 
-    def room(self) -> Room:
+    def room(self) -> AvailableSpace:
         """Return the free space, and request a new measurement if the last one is old.
 
         This node's writes are reflected immediately, other use of the devices after the next measurement. While there
@@ -83,13 +83,13 @@ class SpaceKeeper:
             self._asked.set()
         return self.last_room()
 
-    def last_room(self) -> Room:
+    def last_room(self) -> AvailableSpace:
         """Return the free space without requesting a measurement, so the value may be ten seconds old."""
         self._look(trio.current_time())
         if self._outdated.is_set():  # a write just after a brick with free space returns must not be refused
             self._outdated = self._bricks.changed
             self._count()
-        return Room(self._left, self._metadata_free)
+        return AvailableSpace(self._left, self._metadata_free)
 
     def total(self) -> int:
         """Return the volume's capacity in bytes of file data: used, free and still being reclaimed."""
@@ -175,5 +175,5 @@ class SpaceKeeper:
         if self._bricks.full() and len(writable) <= self._bricks.margin_due(self._protection):
             self._available = 0
         elif takers:
-            fitting = Chooser(takers).fitting(self._bricks.in_service.cap(self._protection))
+            fitting = ShardPlacer(takers).fitting(self._bricks.in_service.cap(self._protection))
             self._available = capacity([rooms[taker.brick] for taker in takers], fitting).free

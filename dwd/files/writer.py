@@ -7,11 +7,11 @@ import attrs
 import trio
 
 from dwd.codec.buffer_pool import Writable
-from dwd.files.lease_recall import Recalling
-from dwd.files.space import SpaceKeeper
+from dwd.files.lease_recall import LeaseRecaller
+from dwd.files.space import SpaceTracker
 from dwd.metadata.early_acks import Key
 from dwd.metadata.metadata import Metadata
-from dwd.metadata.routing import Asked
+from dwd.metadata.routing import SessionOperation
 from dwd.model.errors import Overloaded
 from dwd.model.ids import RequestNumber, SessionId
 from dwd.model.protection import Protection
@@ -25,7 +25,7 @@ from dwd.wire.messages import Store
 
 
 @attrs.frozen
-class Eventually:
+class EarlyAckHooks:
     """Early acknowledgment hooks: which data needs only the leader's disk, and how to tell a mount (ADR 32)."""
 
     suffices: Callable[[Iterable[FileData]], bool]
@@ -39,9 +39,9 @@ class FileWriter:
         self,
         metadata: Metadata,
         segments: Segments,
-        space: SpaceKeeper,
-        recalling: Recalling | None = None,
-        eventually: Eventually | None = None,
+        space: SpaceTracker,
+        recalling: LeaseRecaller | None = None,
+        eventually: EarlyAckHooks | None = None,
     ) -> None:
         """Initialize the writer. Omit `recalling` for mounts of other regions, where leases are not used."""
         self._ask = metadata.ask if recalling is None else recalling.submit
@@ -134,7 +134,7 @@ class FileWriter:
     def _submit(
         self, session: SessionId, request: Store, segment: Segment | None, done: Callable[[Outcome], None]
     ) -> None:
-        asked = Asked(StoreData(segment, request.files), session, request.request, request.answered)
+        asked = SessionOperation(StoreData(segment, request.files), session, request.request, request.answered)
         if self._eventually is None or not self._eventually.suffices(request.files):
             self._ask(asked, done)
             return

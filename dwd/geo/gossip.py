@@ -14,12 +14,20 @@ from typing import Final
 
 import trio
 
-from dwd.geo.core.lag import Probes
+from dwd.geo.core.lag import LinkProbes
 from dwd.geo.regions import Regions, standing_so, told
 from dwd.metadata.cas_retry import change_record
-from dwd.model.errors import BadRequest, DwError, NamespaceRefusal, NotAMember, NotTrusted, ShutOut, Unreachable
+from dwd.model.errors import (
+    BadRequest,
+    DwError,
+    NamespaceRefusal,
+    NotAMember,
+    NotTrusted,
+    RegionNotTrusted,
+    Unreachable,
+)
 from dwd.model.ids import LogIndex, VolumeId
-from dwd.model.region import RegionId, RegionStanding
+from dwd.model.region import RegionAdminState, RegionId
 from dwd.ports import RegionCalls
 from dwd.statemachine.geo import stable_cut
 from dwd.statemachine.schema import region_rows
@@ -33,7 +41,7 @@ _PERIOD_S: Final = 15.0
 _ANSWER_S_MAX: Final = 5.0
 
 
-class RegionNews:
+class RegionGossip:
     """The gossip service. It runs on every node, but only the leader sends."""
 
     def __init__(
@@ -50,7 +58,7 @@ class RegionNews:
         self._calls = calls
         self._changed = trio.Event()
         self._known_of_us: dict[RegionId, bytes] = {}  # our CA certificates, as each region knows them
-        self.probes: defaultdict[RegionId, Probes] = defaultdict(Probes)
+        self.probes: defaultdict[RegionId, LinkProbes] = defaultdict(LinkProbes)
 
     @property
     def _others(self) -> Sequence[RegionRecord]:
@@ -69,7 +77,7 @@ class RegionNews:
             raise NotTrusted("that volume does not belong to any region of this group")
         if not found.is_present:
             raise NotAMember(f"region {found.name} was removed from this group")
-        if found.standing is RegionStanding.PAUSED:
+        if found.standing is RegionAdminState.PAUSED:
             raise NotAMember(f"region {found.name} is paused here: run `dwd region resume` to continue")
         return found.id
 
@@ -109,7 +117,7 @@ class RegionNews:
         except Unreachable:
             self.probes[region].note(None)
             raise
-        except ShutOut:
+        except RegionNotTrusted:
             self.probes[region].is_shut_out = True
             raise
         self.probes[region].note(trio.current_time() - asked)
@@ -155,8 +163,8 @@ class RegionNews:
             return PutRegion(said.id, *about, LogIndex(0))
         if not known.is_present or (known.volume and known.volume != said.volume):
             return None
-        if said.standing is RegionStanding.REMOVED:
-            return standing_so(known, RegionStanding.REMOVED)
+        if said.standing is RegionAdminState.REMOVED:
+            return standing_so(known, RegionAdminState.REMOVED)
         about_it = (said.name, said.addresses, said.volume, said.authority)
         if sender != said.id or about_it == (known.name, known.addresses, known.volume, known.authority):
             return None

@@ -11,13 +11,13 @@ import attrs
 import trio
 from msgspec.structs import replace
 
-from dwd.geo.core.lag import Probes
+from dwd.geo.core.lag import LinkProbes
 from dwd.geo.regions import Regions
 from dwd.geo.replication.feed_server import lacking
-from dwd.geo.supervisor import Replicating
+from dwd.geo.supervisor import ReplicationSupervisor
 from dwd.model.errors import RegionRefused
 from dwd.model.ids import InodeNumber
-from dwd.model.region import LagTarget, RegionId, RegionStanding
+from dwd.model.region import LagTarget, RegionAdminState, RegionId
 from dwd.model.schedule import rate_at, shown
 from dwd.model.units import NS_PER_S
 from dwd.ports import WallClock
@@ -44,11 +44,11 @@ class RegionLag:
     """Lag reporting on each node. Only the leader knows the inbound lag."""
 
     regions: Regions
-    replicating: Replicating
+    replicating: ReplicationSupervisor
     clock: WallClock
     leads: Callable[[], bool]
     kept: Callable[[], Sequence[str]]  # directories of unreplicated changes
-    probes: Mapping[RegionId, Probes]
+    probes: Mapping[RegionId, LinkProbes]
     target: LagTarget
     # start of each pending resync, in trio time
     _unsynced: dict[RegionId, float] = attrs.field(factory=dict, init=False)
@@ -113,10 +113,10 @@ class RegionLag:
 
         As long as any other region responds, the rejecting region may simply not know this one yet.
         """
-        if not self.probes.get(region, Probes()).is_shut_out:
+        if not self.probes.get(region, LinkProbes()).is_shut_out:
             return False
         every = region_rows.regions(self.regions.metadata.state)
-        pulled = (self.replicating.progress.get(one.id) for one in every if one.standing is RegionStanding.ACTIVE)
+        pulled = (self.replicating.progress.get(one.id) for one in every if one.standing is RegionAdminState.ACTIVE)
         return all(one.problem for one in pulled if one is not None)
 
     def _ahead_s(self) -> float:
@@ -195,7 +195,7 @@ class RegionLag:
             problem = (
                 f"it has more changes from removed region {gone}: run `dwd region sync {region.name}` to fetch them"
             )
-        probes = self.probes.get(region.id, Probes())
+        probes = self.probes.get(region.id, LinkProbes())
         return RegionRow(
             id=region.id,
             name=region.name,
@@ -222,7 +222,7 @@ class RegionLag:
         During a full resync, this is its reported remainder plus later changes. Without such a report, it is the
         difference in used bytes.
         """
-        state, probes = self.regions.metadata.state, self.probes.get(region.id, Probes())
+        state, probes = self.regions.metadata.state, self.probes.get(region.id, LinkProbes())
         if region.witness or outbox.reaches_back(state, region.acked):
             return in_outbox
         if (coming := probes.coming) is not None and coming[0] > region.acked:
@@ -264,7 +264,7 @@ class RegionLag:
         return commands, size, stale_s, f"its changes depend on changes from region {names} that have not arrived here"
 
     def _state(self, region: RegionRecord, problem: str) -> RegionState:
-        if region.standing is RegionStanding.PAUSED:
+        if region.standing is RegionAdminState.PAUSED:
             return "paused"
         if problem:
             return "away"

@@ -15,7 +15,7 @@ import trio
 from blake3 import blake3
 
 from dwd.cluster.cluster import TOKEN_S_MAX, make_token
-from dwd.cluster.ports import Listening
+from dwd.cluster.ports import ClusterListener
 from dwd.codec.join_token import SECRET_BYTES, JoinToken, TokenKind, decode_token, encode_token, token_hash
 from dwd.codec.volume_identity import VolumeIdentity
 from dwd.geo.replication.bandwidth import RATE_MIN
@@ -36,7 +36,7 @@ from dwd.model.errors import (
     VolumeMismatch,
 )
 from dwd.model.ids import ROOT, LogIndex, VolumeId
-from dwd.model.region import FOUNDER, REGIONS_MAX, RegionId, RegionStanding
+from dwd.model.region import FOUNDER, REGIONS_MAX, RegionAdminState, RegionId
 from dwd.model.schedule import minute_of
 from dwd.model.units import MIB, NS_PER_S
 from dwd.ports import WallClock
@@ -45,10 +45,16 @@ from dwd.statemachine.geo.reconfiguration import for_joiner
 from dwd.statemachine.geo.regions import next_region
 from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.records import RegionRecord
-from dwd.statemachine.schema.region_commands import EnterRegions, FoundRegions, LimitRegion, PutRegion, SpendToken
+from dwd.statemachine.schema.region_commands import (
+    CreateRegionGroup,
+    JoinRegionGroup,
+    LimitRegion,
+    PutRegion,
+    SpendToken,
+)
 from dwd.statemachine.schema.state import State
 from dwd.wire.admin.reports_cluster import TokenReport
-from dwd.wire.admin.reports_regions import RegionReport, StandingName
+from dwd.wire.admin.reports_regions import RegionAdminStateName, RegionReport
 from dwd.wire.region_messages import JoinRegion, RegionAccepted
 
 ADDRESSES_MAX: Final = 8  # per region; any of its nodes can serve requests
@@ -57,10 +63,10 @@ _SAID_S_MAX: Final = 2.0  # a mount with an exclusive lease reports its deletion
 _REAPED_S_MAX: Final = 10.0  # refuse: removed files remain, and none has been deleted for this long
 _LOOK_S: Final = 0.05
 _LIMIT_MIB_S_MAX: Final = 100_000.0
-_STANDINGS: Final[dict[RegionStanding, StandingName]] = {
-    RegionStanding.ACTIVE: "active",
-    RegionStanding.PAUSED: "paused",
-    RegionStanding.REMOVED: "removed",
+_STANDINGS: Final[dict[RegionAdminState, RegionAdminStateName]] = {
+    RegionAdminState.ACTIVE: "active",
+    RegionAdminState.PAUSED: "paused",
+    RegionAdminState.REMOVED: "removed",
 }
 _UNSAID: Final = "default"  # the region name of a node that was not given one
 
@@ -72,7 +78,7 @@ class Regions:
     identity: VolumeIdentity
     metadata: Metadata
     clock: WallClock
-    listening: Listening
+    listening: ClusterListener
     share: Callable[[], Awaitable[None]]  # recalls the exclusive lease of any mount on this node
     ask_to_enter: Callable[[JoinToken, JoinRegion], Awaitable[RegionAccepted]]
 
@@ -125,7 +131,7 @@ class Regions:
             return
         try:
             await self.metadata.perform(
-                FoundRegions(secrets.token_bytes(_GROUP_BYTES), self.name or f"region-{FOUNDER}")
+                CreateRegionGroup(secrets.token_bytes(_GROUP_BYTES), self.name or f"region-{FOUNDER}")
             )
         except NamespaceRefusal as refusal:
             if refusal.number != errno.EEXIST:  # EEXIST: another node founded the group first
@@ -214,7 +220,7 @@ class Regions:
             raise NameTaken(
                 f"this group already has a region named {name!r}: choose another name with `dwd init --region`"
             )
-        about = (request.addresses, request.volume, request.authority, RegionStanding.ACTIVE)
+        about = (request.addresses, request.volume, request.authority, RegionAdminState.ACTIVE)
         return PutRegion(number, name, *about, request.witness, LogIndex(0))
 
     # ---- joining a group ----
@@ -266,7 +272,7 @@ class Regions:
     async def _enter(self, accepted: RegionAccepted) -> None:
         about = (accepted.group, accepted.region, accepted.seed, accepted.regions, accepted.realms)
         try:
-            await self.metadata.perform(EnterRegions(*about))
+            await self.metadata.perform(JoinRegionGroup(*about))
         except NamespaceRefusal as refusal:
             if refusal.number == errno.ENOTEMPTY:
                 raise RegionRefused(
@@ -299,7 +305,7 @@ class Regions:
             raise Refusal(f"region {found.name} is the local region: run the command in another region")
         return found
 
-    async def stand(self, name: str, standing: RegionStanding, *, dry_run: bool = False) -> RegionReport:
+    async def stand(self, name: str, standing: RegionAdminState, *, dry_run: bool = False) -> RegionReport:
         """Set a remote region's admin state in this region's records. Raises Refusal."""
         found = self.other(name)
         if found.standing is standing:
@@ -344,12 +350,12 @@ def _has_fewer(state: State, inodes: int) -> bool:
 
 def told(record: RegionRecord) -> PutRegion:
     """Return a region's record as it is gossiped. The paused state is local and is omitted."""
-    standing = RegionStanding.ACTIVE if record.is_present else RegionStanding.REMOVED
+    standing = RegionAdminState.ACTIVE if record.is_present else RegionAdminState.REMOVED
     about = (record.addresses, record.volume, record.authority, standing)
     return PutRegion(record.id, record.name, *about, record.witness)
 
 
-def standing_so(record: RegionRecord, standing: RegionStanding) -> PutRegion:
+def standing_so(record: RegionRecord, standing: RegionAdminState) -> PutRegion:
     """Return the command that sets a region's admin state, provided that its record is unchanged."""
     about = (record.addresses, record.volume, record.authority, standing)
     return PutRegion(record.id, record.name, *about, record.witness, record.changed)

@@ -8,18 +8,18 @@ from typing import Final
 import attrs
 import trio
 
-from dwd.files.space import SpaceKeeper
-from dwd.geo.core.lag import Arrivals, Staleness
-from dwd.geo.replication.backfill import RegionMender
-from dwd.geo.replication.dedup import KnownBytes
-from dwd.geo.replication.feed_client import RegionPuller, Way
-from dwd.geo.replication.progress import Progress
-from dwd.geo.replication.restore_shadowed import Uncovering
-from dwd.geo.resync.client import Descend, RegionSyncer
-from dwd.geo.resync.divergent_export import StrayKeeping
+from dwd.files.space import SpaceTracker
+from dwd.geo.core.lag import ArrivalStats, Staleness
+from dwd.geo.replication.backfill import Backfiller
+from dwd.geo.replication.dedup import DedupIndex
+from dwd.geo.replication.feed_client import FeedClient, SourceRegion
+from dwd.geo.replication.progress import ReplicationProgress
+from dwd.geo.replication.restore_shadowed import ShadowedExtentRestorer
+from dwd.geo.resync.client import ResyncClient, ResyncScopeFinder
+from dwd.geo.resync.divergent_export import DivergentExporter
 from dwd.metadata.metadata import Metadata
 from dwd.model.errors import DwError, NothingToDo
-from dwd.model.region import RegionId, RegionStanding
+from dwd.model.region import RegionAdminState, RegionId
 from dwd.ports import RegionCalls
 from dwd.runtime.aligned_ticks import next_beat
 from dwd.segments.segments import Segments
@@ -27,30 +27,30 @@ from dwd.statemachine.geo import merge
 from dwd.statemachine.namespace.sessions import WITH_MERGING_BY_NAME, WITH_SETTLING, all_nodes_are
 from dwd.statemachine.schema import merge_rows, region_rows
 from dwd.statemachine.schema.records import RegionRecord
-from dwd.statemachine.schema.region_commands import Confirm, MergeByName, SettleChanges
+from dwd.statemachine.schema.region_commands import Confirm, MergeByName, PruneStableChanges
 
 _CONFIRM_S: Final = 1.0  # interval between confirmations of the active-active changes seen here
 _SETTLE_S: Final = 0.1  # pause between commands that prune stable changes, to leave time for clients
 
 
 @attrs.define(eq=False)
-class _Followed:
-    progress: Progress
+class _SourceTask:
+    progress: ReplicationProgress
     scope: trio.CancelScope = attrs.field(factory=trio.CancelScope)
     turn: trio.CancelScope = attrs.field(factory=trio.CancelScope)  # the current pull or resync
 
 
-class Replicating:
+class ReplicationSupervisor:
     """The leader task that starts and stops replication from each region."""
 
     def __init__(  # noqa: PLR0913, PLR0917  # a node's services and two settings
         self,
         metadata: Metadata,
         segments: Segments,
-        space: SpaceKeeper,
+        space: SpaceTracker,
         calls: RegionCalls,
-        keeping: StrayKeeping,
-        descend: Descend,
+        keeping: DivergentExporter,
+        descend: ResyncScopeFinder,
         rate: Callable[[RegionId], int],
         target_s: float,
     ) -> None:
@@ -68,8 +68,8 @@ class Replicating:
         self._segments = segments
         self._space = space
         self._calls = calls
-        self._known = KnownBytes(metadata.state, segments)
-        self._followed: dict[RegionId, _Followed] = {}
+        self._known = DedupIndex(metadata.state, segments)
+        self._followed: dict[RegionId, _SourceTask] = {}
         self._changed = trio.Event()
 
     def changed(self) -> None:
@@ -77,7 +77,7 @@ class Replicating:
         self._changed.set()
 
     @property
-    def progress(self) -> Mapping[RegionId, Progress]:
+    def progress(self) -> Mapping[RegionId, ReplicationProgress]:
         """The replication progress of each region. Empty except on the leader."""
         return {region: one.progress for region, one in self._followed.items()}
 
@@ -96,15 +96,15 @@ class Replicating:
                 nursery.start_soon(self._confirm)
                 nursery.start_soon(self._settle)
                 nursery.start_soon(self._merge_by_name)
-                nursery.start_soon(Uncovering(self._metadata, self._segments, self._space, self._ways).run)
+                nursery.start_soon(ShadowedExtentRestorer(self._metadata, self._segments, self._space, self._ways).run)
                 while True:
                     self._changed = trio.Event()
                     wanted = {one.id for one in region_rows.regions(self._metadata.state) if self._is_followed(one)}
                     if wanted and not self._followed:
                         nursery.start_soon(self._known.look_through)
                     for region in wanted - self._followed.keys():
-                        progress = Progress(Staleness(trio.current_time()), Arrivals(self._target_s))
-                        self._followed[region] = one = _Followed(progress)
+                        progress = ReplicationProgress(Staleness(trio.current_time()), ArrivalStats(self._target_s))
+                        self._followed[region] = one = _SourceTask(progress)
                         nursery.start_soon(self._follow, region, one)
                     for region in self._followed.keys() - wanted:
                         self._followed.pop(region).scope.cancel()
@@ -139,34 +139,34 @@ class Replicating:
             await next_beat(_CONFIRM_S)
             with suppress(DwError):
                 while merge.has_merging(state) and merge.settled(state, 1) and all_nodes_are(state, WITH_SETTLING):
-                    await self._metadata.perform(SettleChanges())
+                    await self._metadata.perform(PruneStableChanges())
                     await trio.sleep(_SETTLE_S)
 
     def _is_followed(self, region: RegionRecord) -> bool:
-        return region.id != self._metadata.state.volume.region and region.standing is RegionStanding.ACTIVE
+        return region.id != self._metadata.state.volume.region and region.standing is RegionAdminState.ACTIVE
 
-    def _way(self, region: RegionId, followed: _Followed) -> Way:
+    def _way(self, region: RegionId, followed: _SourceTask) -> SourceRegion:
         parts = (self._metadata, self._segments, self._space, self._calls, followed.progress)
-        return Way(region, *parts, partial(self._rate, region), self._known)
+        return SourceRegion(region, *parts, partial(self._rate, region), self._known)
 
-    def _ways(self) -> Mapping[RegionId, Way]:
+    def _ways(self) -> Mapping[RegionId, SourceRegion]:
         return {region: self._way(region, one) for region, one in self._followed.items()}
 
-    async def _follow(self, region: RegionId, followed: _Followed) -> None:
+    async def _follow(self, region: RegionId, followed: _SourceTask) -> None:
         way = self._way(region, followed)
         with followed.scope:
             async with trio.open_nursery() as nursery:
                 record = region_rows.find_region(self._metadata.state, region)
                 if record is not None and record.has_data:
-                    nursery.start_soon(RegionMender(way).run)
+                    nursery.start_soon(Backfiller(way).run)
                 await self._take_turns(way, followed)
 
-    async def _take_turns(self, way: Way, followed: _Followed) -> None:
+    async def _take_turns(self, way: SourceRegion, followed: _SourceTask) -> None:
         while True:
             followed.turn = trio.CancelScope()
             with followed.turn:
                 record = region_rows.find_region(self._metadata.state, way.region)
                 if followed.progress.whole or (record is not None and record.torn):
-                    await RegionSyncer(way, self._keeping, self._descend).run()
+                    await ResyncClient(way, self._keeping, self._descend).run()
                 else:
-                    await RegionPuller(way).run()
+                    await FeedClient(way).run()

@@ -63,7 +63,7 @@ _OURS: Final = frozenset(
 )
 
 
-class DataFolder:
+class DataDirectory:
     """An existing data directory, locked by this process until close()."""
 
     def __init__(self, path: Path, lock: int) -> None:
@@ -154,13 +154,13 @@ class DataFolder:
                 f"{self.set}: {error.strerror}; check the data directory's disk, or free up space on it"
             ) from error
 
-    def begin_restoring(self) -> "Restoring":
+    def begin_restoring(self) -> "RestorePaths":
         """Create an empty staging directory for a replacement log and state store. Raises StoreFailed."""
         new = self.path / _RESTORED
         with _store_errors(new):
             shutil.rmtree(new, ignore_errors=True)
             (new / _STORE).mkdir(parents=True, mode=0o700)
-        return Restoring(new / _WAL, new / _STORE / self.store.name)
+        return RestorePaths(new / _WAL, new / _STORE / self.store.name)
 
     def end_restoring(self) -> None:
         """Install the staged log and state store, moving the old ones to damaged/. Raises StoreFailed.
@@ -219,7 +219,7 @@ class DataFolder:
 
 
 @attrs.frozen
-class Restoring:
+class RestorePaths:
     """The staging paths for a replacement log and state store."""
 
     wal: Path
@@ -240,7 +240,7 @@ def holds_remains(folder: Path) -> bool:
 
 
 def read_identity(folder: Path) -> VolumeIdentity | None:
-    """Like DataFolder.identity(), but without holding the directory's lock."""
+    """Like DataDirectory.identity(), but without holding the directory's lock."""
     path = folder / _IDENTITY
     try:
         if not path.exists():

@@ -15,7 +15,7 @@ from itertools import accumulate
 from pathlib import Path
 from typing import Final
 
-from dwd.codec.buffer_pool import STAGED, Scratches
+from dwd.codec.buffer_pool import STAGED, BufferPool
 
 DIRECT_BYTES_MIN: Final = 256 * 1024  # smaller files are quick to write and are often read soon afterward
 BLOCK_BYTES: Final = 4096  # no disk has larger blocks
@@ -32,12 +32,12 @@ def can_go_around(path: Path) -> bool:
     return True
 
 
-class Staging:
+class DirectIo:
     """Direct I/O through pooled, aligned buffers."""
 
     def __init__(self) -> None:
         self._scratches = STAGED
-        self._heads = Scratches()
+        self._heads = BufferPool()
 
     def write(self, fd: int, parts: Sequence[bytes | memoryview]) -> None:
         """Write the entire content of an empty file that was opened with O_DIRECT."""

@@ -9,7 +9,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from dwd.host.direct_io import Staging
+from dwd.host.direct_io import DirectIo
 from dwd.model.units import MIB
 
 _FILE_MODE: Final = 0o600
@@ -17,7 +17,7 @@ _DIRECTORY_MODE: Final = 0o700
 _SMALL_BYTES: Final = 16 * MIB  # far larger than an identity file or a certificate
 
 
-def create_file(path: Path, parts: Sequence[bytes | memoryview], staging: Staging | None = None) -> None:
+def create_file(path: Path, parts: Sequence[bytes | memoryview], staging: DirectIo | None = None) -> None:
     """Create a file under its final name. The content and the directory entry are durable on return.
 
     With `staging`, the write bypasses the page cache. A failure leaves no file behind, but a machine crash can leave a

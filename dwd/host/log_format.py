@@ -67,7 +67,7 @@ class RateLimit(logging.Filter):
         return True
 
 
-class ConsoleLines(logging.Formatter):
+class ConsoleFormatter(logging.Formatter):
     """The console format: `time LEVEL text [request] (n similar messages suppressed)`."""
 
     def __init__(self) -> None:
@@ -81,7 +81,7 @@ class ConsoleLines(logging.Formatter):
         return line + (f" ({left_out} similar messages suppressed)" if left_out else "")
 
 
-class JsonLines(logging.Formatter):
+class JsonFormatter(logging.Formatter):
     """The JSON format: one object per line.
 
     Every object has time, level, logger, event and message. It also has request, left_out, trace and the record's extra
@@ -111,7 +111,7 @@ class JsonLines(logging.Formatter):
 def start_logging(form: LogFormat, stream: TextIO | None = None) -> None:
     """Configure logging for this process. The default stream is stderr."""
     handler = logging.StreamHandler(stream)
-    handler.setFormatter(JsonLines() if form == "json" else ConsoleLines())
+    handler.setFormatter(JsonFormatter() if form == "json" else ConsoleFormatter())
     handler.addFilter(RateLimit())
     root = logging.getLogger()
     root.addHandler(handler)

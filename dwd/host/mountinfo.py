@@ -17,7 +17,7 @@ _ESCAPED: Final = re.compile(rb"\\([0-7]{3})")
 
 
 @attrs.frozen
-class Mounted:
+class MountinfoEntry:
     """One line of mountinfo."""
 
     device: bytes  # major:minor
@@ -56,13 +56,13 @@ def _below(path: bytes, point: bytes) -> bytes | None:
     return path[len(prefix) :] if path.startswith(prefix) else None
 
 
-def _parse(mountinfo: bytes) -> list[Mounted]:
+def _parse(mountinfo: bytes) -> list[MountinfoEntry]:
     mounts = []
     for line in filter(None, mountinfo.split(b"\n")):
         before, _, after = line.partition(b" - ")
         fields = before.split(b" ")
         mounts.append(
-            Mounted(
+            MountinfoEntry(
                 fields[2], _unescaped(fields[3]), _unescaped(fields[4]), after.split(b" ")[0].decode(errors="replace")
             )
         )

@@ -20,7 +20,7 @@ _REAP_S: Final = 0.2  # how long to wait for a killed child
 
 
 @attrs.frozen
-class Said:
+class SubprocessOutput:
     """The output of one child process."""
 
     lines: tuple[bytes, ...]  # complete lines, without line terminators
@@ -38,7 +38,7 @@ class _Child:
 
 def perform_bounded(
     works: Mapping[str, Callable[[], Iterable[bytes]]], *, seconds: float, bytes_most: int
-) -> dict[str, Said]:
+) -> dict[str, SubprocessOutput]:
     """Run each job concurrently in its own process and collect the lines that it yields.
 
     `seconds` is the timeout, and `bytes_most` limits the output of each job.
@@ -118,8 +118,8 @@ def _reaped(pid: int) -> int:
     return 0
 
 
-def _outcome(child: _Child) -> Said:
-    return Said(tuple(_lines(bytes(child.said))), child.problem)
+def _outcome(child: _Child) -> SubprocessOutput:
+    return SubprocessOutput(tuple(_lines(bytes(child.said))), child.problem)
 
 
 def _lines(said: bytes) -> Iterator[bytes]:

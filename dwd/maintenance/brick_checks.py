@@ -10,22 +10,22 @@ import attrs
 from dwd.maintenance.loss_impact import (
     EXAMPLES,
     BadShards,
-    Exposed,
-    Held,
+    ImpactSummary,
+    ShardUsage,
     bytes_without_room,
     expose,
     held_on,
     judge_drain,
     judge_loss_of,
 )
-from dwd.metadata.read_views import Beat
+from dwd.metadata.read_views import QueryProgressCallback
 from dwd.model.errors import BrickInUse, NotSafe, TooSmall
 from dwd.model.ids import BrickId
 from dwd.placement.balance import Shortfall, drain_shortfall
 from dwd.placement.capacity import reserve_bytes
-from dwd.placement.loss_analysis import Fate
+from dwd.placement.loss_analysis import SegmentCondition
 from dwd.placement.rendezvous import Candidate
-from dwd.placement.target_selection import Takers, WithinRoom
+from dwd.placement.target_selection import FreeSpacePolicy, TargetSelector
 from dwd.ports import BrickSpace
 from dwd.statemachine.geo.pinned_segments import awaited_on
 from dwd.statemachine.schema.state import State
@@ -35,9 +35,9 @@ from dwd.statemachine.schema.state import State
 class DrainCost:
     """The data that draining a brick would move, and the data it could not move."""
 
-    held: Held
+    held: ShardUsage
     shortfall: Shortfall | None
-    exposed: Exposed | None  # with a shortfall: the data that would remain
+    exposed: ImpactSummary | None  # with a shortfall: the data that would remain
     is_last: bool  # no other brick is writable
     without_room: int  # shard bytes that fit on no other brick without using its reserve
     awaited: int  # dead segments on the brick that another region has yet to fetch; they are not moved
@@ -58,32 +58,38 @@ class DrainCost:
 class LossCost:
     """The impact of losing a brick's shards on top of the current failures."""
 
-    held: Held
-    exposed: Exposed
+    held: ShardUsage
+    exposed: ImpactSummary
     awaited: int = 0  # as in DrainCost
 
     @property
     def unreadable(self) -> int:
         """The number of segments that would be unreadable."""
-        return self.exposed.segments(Fate.UNREADABLE)
+        return self.exposed.segments(SegmentCondition.UNREADABLE)
 
 
 def drain_cost(
-    state: State, brick: BrickId, candidates: Iterable[Candidate], rooms: Mapping[BrickId, BrickSpace], beat: Beat
+    state: State,
+    brick: BrickId,
+    candidates: Iterable[Candidate],
+    rooms: Mapping[BrickId, BrickSpace],
+    beat: QueryProgressCallback,
 ) -> DrainCost:
     """Compute what draining a brick would move, and whether the other bricks can take it."""
     known = list(candidates)
     is_last = not any(one.weight > 0 and one.brick != brick for one in known)
     shortfall = drain_shortfall(state.segments(b"S"), {brick}, known)
     exposed = None if shortfall is None else expose(state, judge_drain(brick, known), EXAMPLES, beat)
-    held = held_on(state, beat).get(brick, Held())
+    held = held_on(state, beat).get(brick, ShardUsage())
     others = [attrs.evolve(one, weight=0.0) if one.brick == brick else one for one in known]
-    takers = Takers(others, WithinRoom(others, _rooms_for_drain(rooms, brick, held)))
+    takers = TargetSelector(others, FreeSpacePolicy(others, _rooms_for_drain(rooms, brick, held)))
     without_room = bytes_without_room(state, brick, takers, beat)
     return DrainCost(held, shortfall, exposed, is_last, without_room, awaited_on(state, brick, beat))
 
 
-def _rooms_for_drain(rooms: Mapping[BrickId, BrickSpace], leaving: BrickId, held: Held) -> dict[BrickId, BrickSpace]:
+def _rooms_for_drain(
+    rooms: Mapping[BrickId, BrickSpace], leaving: BrickId, held: ShardUsage
+) -> dict[BrickId, BrickSpace]:
     """Return the space a drain may use: no reserves, plus what it frees on the drained brick's device."""
 
     def free(room: BrickSpace) -> int:
@@ -93,9 +99,11 @@ def _rooms_for_drain(rooms: Mapping[BrickId, BrickSpace], leaving: BrickId, held
     return {brick: attrs.evolve(room, free=free(room)) for brick, room in rooms.items()}
 
 
-def loss_cost(state: State, brick: BrickId, gone: Collection[BrickId], bad: BadShards, beat: Beat) -> LossCost:
+def loss_cost(
+    state: State, brick: BrickId, gone: Collection[BrickId], bad: BadShards, beat: QueryProgressCallback
+) -> LossCost:
     """Compute the impact of losing a brick on every segment that has a shard on it."""
-    held = held_on(state, beat).get(brick, Held())
+    held = held_on(state, beat).get(brick, ShardUsage())
     return LossCost(
         held, expose(state, judge_loss_of(brick, gone, bad), EXAMPLES, beat), awaited_on(state, brick, beat)
     )
@@ -139,7 +147,7 @@ def check_removal(brick: BrickId, cost: LossCost, *, is_in_service: bool, force:
         raise BrickInUse(f"brick {brick} is in service and may receive writes at any time: drain it first")
 
 
-def check_room(brick: BrickId, held: Held, free: int) -> None:
+def check_room(brick: BrickId, held: ShardUsage, free: int) -> None:
     """Raise TooSmall if the brick's shards do not fit in `free` bytes."""
     if free < held.bytes:
         raise TooSmall(
@@ -156,7 +164,7 @@ def with_awaited(warning: str, awaited: int) -> str:
     return "; ".join(filter(None, (warning, kept if awaited else "")))
 
 
-def worst(exposed: Exposed) -> str:
+def worst(exposed: ImpactSummary) -> str:
     """Summarize the impact on files, worst outcome first."""
     texts = (f"{row.fate}: {row.files} files, {row.bytes} bytes" for row in exposed.rows)
     return ", ".join(texts) or "no file is affected"

@@ -1,7 +1,7 @@
 """Admin operations on bricks: list, add, drain, undrain, reweight and rebalance.
 
 All checks run before anything changes, and repeating a command completes it after a crash. The data itself is moved by
-`Mover` and `Healer`, which follow the brick records.
+`Rebalancer` and `Healer`, which follow the brick records.
 """
 
 import math
@@ -15,15 +15,15 @@ import trio
 from msgspec.structs import replace
 
 from dwd.maintenance.brick_checks import DrainCost, check_drain, drain_cost, with_awaited
-from dwd.maintenance.brick_registry import BrickRegister
+from dwd.maintenance.brick_registry import BrickRegistry
 from dwd.maintenance.eta import Rate
-from dwd.maintenance.loss_impact import Held, held_on
-from dwd.maintenance.rebalance import Mover
-from dwd.metadata.read_views import Beat, ShowProgress, Snapshots
+from dwd.maintenance.loss_impact import ShardUsage, held_on
+from dwd.maintenance.rebalance import Rebalancer
+from dwd.metadata.read_views import QueryProgressCallback, ReadViews, ShowProgress
 from dwd.model.errors import BadConfig, NothingToDo, Stalled
 from dwd.model.escaping import shown_name
 from dwd.model.ids import BrickId, LogIndex, NodeId
-from dwd.model.topology import Domain, Standing, default_domain, parse_domain
+from dwd.model.topology import BrickAdminState, Domain, default_domain, parse_domain
 from dwd.model.units import NS_PER_S
 from dwd.placement.balance import MovePlan, plan_balance
 from dwd.placement.rendezvous import Candidate
@@ -45,9 +45,9 @@ _BALANCE_MOVES_MAX: Final = 10_000  # moves planned for an estimate; the rest ap
 class BrickOperations:
     """The brick operations that keep all data readable."""
 
-    register: BrickRegister
-    mover: Mover
-    snapshots: Snapshots
+    register: BrickRegistry
+    mover: Rebalancer
+    snapshots: ReadViews
     rate: Callable[[], Rate]
     mirrored_on: Callable[[], Collection[BrickId]]  # bricks that mirror the log and the state store
 
@@ -59,7 +59,7 @@ class BrickOperations:
         mirrors = self.mirrored_on()
         rows = []
         for record in self.register.present():
-            room, holding = rooms.get(record.id), held.get(record.id, Held())
+            room, holding = rooms.get(record.id), held.get(record.id, ShardUsage())
             rows.append(
                 BrickRow(
                     id=record.id,
@@ -94,10 +94,10 @@ class BrickOperations:
             if number is None:
                 number = self.register.next_id()
                 await trio.to_thread.run_sync(self.register.places.add_place, folder, number)
-            record = BrickRecord(LogIndex(0), number, b"", node, weight, Standing.ACTIVE, place.text, "", 0)
+            record = BrickRecord(LogIndex(0), number, b"", node, weight, BrickAdminState.ACTIVE, place.text, "", 0)
             await self.register.take_in(record)
         self.mover.balance()
-        return self._report(number, Held(), dry_run=False)
+        return self._report(number, ShardUsage(), dry_run=False)
 
     async def would_add(self, folder: Path, weight: float, domain: str) -> BrickReport:
         """Estimate what the rebalance after `add` would move. Raises the same errors as `add`."""
@@ -109,7 +109,7 @@ class BrickOperations:
             await trio.to_thread.run_sync(register.places.check_addition, folder, abandon_on_cancel=True)
         new = Candidate(number, weight, place.at(register.bricks.level, number))
         planned = await self._plan_balance([*candidates(register.bricks, within_reserve=False), new])
-        report = self._report(number, Held(0, planned.least), dry_run=True)
+        report = self._report(number, ShardUsage(0, planned.least), dry_run=True)
         return replace(report, path=shown_name(os.fsencode(folder)), standing="active", weight=weight)
 
     async def _check_new(self, folder: Path, weight: float, domain: str) -> Domain:
@@ -148,20 +148,20 @@ class BrickOperations:
         if not force:
             check_drain(number, cost)
         if not dry_run:
-            await self._stand(number, Standing.DRAINING, "drained by an operator")
+            await self._stand(number, BrickAdminState.DRAINING, "drained by an operator")
         report = self._report(number, cost.held, dry_run=dry_run)
         exposed = () if cost.exposed is None else cost.exposed.rows
         return replace(report, exposed=exposed, warning=with_awaited(_drain_warning(cost), cost.awaited))
 
     async def take_back(self, number: BrickId, *, dry_run: bool) -> BrickReport:
         """Return a draining or ejected brick to service. Raises UnknownBrick, NothingToDo."""
-        if self.register.record(number).standing is Standing.ACTIVE:
+        if self.register.record(number).standing is BrickAdminState.ACTIVE:
             raise NothingToDo(f"brick {number} is already in service")
         if not dry_run:
-            await self._stand(number, Standing.ACTIVE, "")
-        return self._report(number, Held((await self.register.held(number)).shards), dry_run=dry_run)
+            await self._stand(number, BrickAdminState.ACTIVE, "")
+        return self._report(number, ShardUsage((await self.register.held(number)).shards), dry_run=dry_run)
 
-    async def _stand(self, number: BrickId, standing: Standing, note: str) -> None:
+    async def _stand(self, number: BrickId, standing: BrickAdminState, note: str) -> None:
         async with self.register.changing():
             await self.register.put(replace(self.register.record(number), standing=standing, note=note))
         self.mover.wake()
@@ -194,7 +194,7 @@ class BrickOperations:
         async with self.register.changing():
             await self.register.put(replace(self.register.record(number), weight=weight))
         self.mover.balance()
-        return self._report(number, Held((await self.register.held(number)).shards), dry_run=False)
+        return self._report(number, ShardUsage((await self.register.held(number)).shards), dry_run=False)
 
     async def would_weigh(self, number: BrickId, weight: float) -> BrickReport:
         """Estimate what the rebalance after `weigh` would move. Raises the same errors as `weigh`."""
@@ -205,10 +205,10 @@ class BrickOperations:
             for one in candidates(self.register.bricks, within_reserve=False)
         ]
         held, planned = await self.register.held(number), await self._plan_balance(known)
-        return replace(self._report(number, Held(held.shards, planned.least), dry_run=True), weight=weight)
+        return replace(self._report(number, ShardUsage(held.shards, planned.least), dry_run=True), weight=weight)
 
     async def _plan_balance(self, known: Collection[Candidate], show: ShowProgress | None = None) -> MovePlan:
-        def plan(state: State, _: Beat) -> MovePlan:
+        def plan(state: State, _: QueryProgressCallback) -> MovePlan:
             held = holdings(state.segments(b"S"))
             return plan_balance(state.segments(b"S"), held, known, _BALANCE_MOVES_MAX)
 
@@ -224,7 +224,7 @@ class BrickOperations:
             dry_run=dry_run, bytes_to_move=to_move, least=planned.least, seconds=self.rate().seconds(2 * to_move)
         )
 
-    def _report(self, number: BrickId, held: Held, *, dry_run: bool) -> BrickReport:
+    def _report(self, number: BrickId, held: ShardUsage, *, dry_run: bool) -> BrickReport:
         return BrickReport(
             id=number,
             path=self.register.shown_path(number),

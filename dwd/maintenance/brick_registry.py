@@ -17,30 +17,30 @@ from msgspec.structs import replace
 
 from dwd.bricks.bricks import Bricks
 from dwd.bricks.conditions import Condition
-from dwd.codec.volume_identity import BrickPlace, VolumeIdentity
-from dwd.maintenance.loss_impact import Held
+from dwd.codec.volume_identity import BrickLocation, VolumeIdentity
+from dwd.maintenance.loss_impact import ShardUsage
 from dwd.metadata.cas_retry import put
 from dwd.metadata.metadata import Metadata
 from dwd.model.errors import BadConfig, NamespaceRefusal, Overloaded, UnknownBrick
 from dwd.model.escaping import shown_name
 from dwd.model.ids import BrickId, brick_range
-from dwd.model.topology import Level, Standing, parse_domain
+from dwd.model.topology import BrickAdminState, Level, parse_domain
 from dwd.placement.usage import shard_bytes
 from dwd.ports import Brick
 from dwd.runtime.shield import finishing
-from dwd.runtime.time_slicing import Leisure
+from dwd.runtime.time_slicing import TimeSlicer
 from dwd.segments.segments import Segments
 from dwd.statemachine.schema.records import BrickRecord
-from dwd.wire.admin.reports_bricks import ConditionName, StandingName
+from dwd.wire.admin.reports_bricks import BrickAdminStateName, ConditionName
 
 _POLL_S: Final = 0.05
 _ANSWER_S_MAX: Final = 5.0  # timeout for resolving a path
 _CHUNK: Final = 256  # segments counted between yields
-_STANDINGS: Final[dict[Standing, StandingName]] = {
-    Standing.ACTIVE: "active",
-    Standing.DRAINING: "draining",
-    Standing.EJECTED: "ejected",
-    Standing.REMOVED: "removed",
+_STANDINGS: Final[dict[BrickAdminState, BrickAdminStateName]] = {
+    BrickAdminState.ACTIVE: "active",
+    BrickAdminState.DRAINING: "draining",
+    BrickAdminState.EJECTED: "ejected",
+    BrickAdminState.REMOVED: "removed",
 }
 _CONDITIONS: Final[dict[Condition, ConditionName]] = {
     Condition.ONLINE: "online",
@@ -51,7 +51,7 @@ _CONDITIONS: Final[dict[Condition, ConditionName]] = {
 }
 
 
-class Places(Protocol):
+class BrickDirectories(Protocol):
     """The directories of this node's bricks (see `dwd.bricks.io.locations`). Changes block."""
 
     @property
@@ -64,13 +64,13 @@ class Places(Protocol):
     def check_addition(self, path: Path) -> None:
         """Run the checks of `add_place` without changing anything."""
 
-    def add_place(self, path: Path, id_: BrickId) -> BrickPlace:
+    def add_place(self, path: Path, id_: BrickId) -> BrickLocation:
         """Initialize a nonexistent or empty directory as a brick."""
 
     def check_replacement(self, id_: BrickId, path: Path) -> None:
         """Run the checks of `replace_place` without changing anything."""
 
-    def replace_place(self, id_: BrickId, path: Path) -> BrickPlace:
+    def replace_place(self, id_: BrickId, path: Path) -> BrickLocation:
         """Assign a brick to another directory, which must be nonexistent or empty."""
 
     def drop_place(self, id_: BrickId) -> None:
@@ -78,12 +78,12 @@ class Places(Protocol):
 
 
 @attrs.define(eq=False)
-class BrickRegister:
+class BrickRegistry:
     """The registry shared by all operations that change bricks."""
 
     metadata: Metadata
     segments: Segments
-    places: Places
+    places: BrickDirectories
     open_brick: Callable[[BrickId], Brick]  # opens the brick now in that directory; blocks
     _changing: trio.Lock = attrs.field(factory=trio.Lock, init=False)
 
@@ -103,18 +103,18 @@ class BrickRegister:
     def record(self, number: BrickId) -> BrickRecord:
         """Return the record of a brick that has not been removed. Raises UnknownBrick."""
         found = self.metadata.state.find_brick(number)
-        if found is None or found.standing is Standing.REMOVED:
+        if found is None or found.standing is BrickAdminState.REMOVED:
             known = ", ".join(str(record.id) for record in self.present())
             raise UnknownBrick(f"there is no brick {number}; known bricks: {known or 'none'}")
         return found
 
     def present(self) -> list[BrickRecord]:
         """Return the records of all bricks that have not been removed."""
-        return [record for record in self.metadata.state.bricks() if record.standing is not Standing.REMOVED]
+        return [record for record in self.metadata.state.bricks() if record.standing is not BrickAdminState.REMOVED]
 
     def domains(self, level: Level) -> int:
         """Count the failure domains at `level` that have in-service bricks, including offline ones."""
-        serving = (record for record in self.present() if record.standing is Standing.ACTIVE)
+        serving = (record for record in self.present() if record.standing is BrickAdminState.ACTIVE)
         return len({parse_domain(record.domain).at(level, record.id) for record in serving})
 
     def absent(self) -> set[BrickId]:
@@ -175,17 +175,17 @@ class BrickRegister:
 
     # ---- brick contents ----
 
-    async def held(self, number: BrickId) -> Held:
+    async def held(self, number: BrickId) -> ShardUsage:
         """Count the shards and bytes that the segment records place on a brick."""
         shards = size = 0
-        leisure = Leisure()
+        leisure = TimeSlicer()
         for seen, segment in enumerate(self.metadata.state.segments(b"S"), 1):
             here = segment.bricks.count(number)
             shards += here
             size += here * shard_bytes(segment)
             if seen % _CHUNK == 0:
                 await leisure.rest()
-        return Held(shards, size)
+        return ShardUsage(shards, size)
 
     async def writes_ended(self, seconds: float) -> bool:
         """Wait until the writes now in flight are committed or abandoned; return False on timeout."""
@@ -209,7 +209,7 @@ class BrickRegister:
         except BadConfig:
             return ""
 
-    def standing(self, number: BrickId) -> StandingName:
+    def standing(self, number: BrickId) -> BrickAdminStateName:
         """Return a brick's admin state."""
         record = self.metadata.state.find_brick(number)
         return "removed" if record is None else _STANDINGS[record.standing]
@@ -227,7 +227,7 @@ class BrickRegister:
         """Return why a brick is not online or not active."""
         condition = self.bricks.condition(number)
         record = self.metadata.state.find_brick(number)
-        note = "" if record is None or record.standing is Standing.ACTIVE else record.note
+        note = "" if record is None or record.standing is BrickAdminState.ACTIVE else record.note
         return "; ".join(filter(None, (condition.evidence, note)))
 
 

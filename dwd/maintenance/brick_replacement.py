@@ -24,16 +24,16 @@ from dwd.maintenance.brick_checks import (
     worst,
 )
 from dwd.maintenance.brick_operations import check_folder
-from dwd.maintenance.brick_registry import BrickRegister, working
+from dwd.maintenance.brick_registry import BrickRegistry, working
 from dwd.maintenance.eta import Rate
 from dwd.maintenance.healing import Healer
-from dwd.maintenance.loss_impact import Exposed, Held
-from dwd.maintenance.rebalance import Mover
-from dwd.maintenance.suspect_shards import Doubts
-from dwd.metadata.read_views import ShowProgress, Snapshots
+from dwd.maintenance.loss_impact import ImpactSummary, ShardUsage
+from dwd.maintenance.rebalance import Rebalancer
+from dwd.maintenance.suspect_shards import SuspectShards
+from dwd.metadata.read_views import ReadViews, ShowProgress
 from dwd.model.errors import BrickFault, BrickInUse, NotSafe, Overloaded, Stalled
 from dwd.model.ids import BrickId
-from dwd.model.topology import Standing
+from dwd.model.topology import BrickAdminState
 from dwd.ports import BrickSpace
 from dwd.wire.admin.protocol import Progress
 from dwd.wire.admin.reports_bricks import BrickReport
@@ -44,13 +44,13 @@ _IDLE_S_MAX: Final = 30.0  # healing counts as stalled after being idle for this
 
 
 @attrs.define(eq=False)
-class BrickReplacing:
+class BrickReplacer:
     """The replace and remove operations."""
 
-    register: BrickRegister
-    mover: Mover
+    register: BrickRegistry
+    mover: Rebalancer
     healer: Healer
-    snapshots: Snapshots
+    snapshots: ReadViews
     room_of: Callable[[Path], BrickSpace]  # the directory need not exist; blocks
     rate: Callable[[], Rate]
 
@@ -77,7 +77,7 @@ class BrickReplacing:
                 if not begun:
                     await self._exchange(number, folder)
                 record = self.register.record(number)
-                await self.register.take_in(replace(record, standing=Standing.ACTIVE, note="replaced"))
+                await self.register.take_in(replace(record, standing=BrickAdminState.ACTIVE, note="replaced"))
                 self.mover.balance()
         return self._report(number, cost, dry_run=dry_run)
 
@@ -147,7 +147,7 @@ class BrickReplacing:
         async with self.register.changing():
             if self._is_half_removed(number):
                 await self.register.forget(number)
-                return self._report(number, LossCost(Held(), Exposed((), 0, 0, 0, 0, 0)), dry_run=False)
+                return self._report(number, LossCost(ShardUsage(), ImpactSummary((), 0, 0, 0, 0, 0)), dry_run=False)
             record = self.register.record(number)
             if len(self.register.present()) == 1:
                 raise NotSafe(f"brick {number} is the volume's last brick: add another first")
@@ -155,12 +155,12 @@ class BrickReplacing:
                 await self._await_writes(number)
             await self.register.bricks.inspect(number)
             cost = await self._cost(number)
-            serves = record.standing is Standing.ACTIVE and self.register.bricks.find(number) is not None
+            serves = record.standing is BrickAdminState.ACTIVE and self.register.bricks.find(number) is not None
             check_removal(number, cost, is_in_service=serves, force=force)
             report = self._report(number, cost, dry_run=dry_run)
             if dry_run:
                 return report
-            await self.register.put(replace(record, standing=Standing.REMOVED, note="removed by an operator"))
+            await self.register.put(replace(record, standing=BrickAdminState.REMOVED, note="removed by an operator"))
             await self.register.forget(number)
         self.mover.wake()
         return replace(report, standing="removed")
@@ -173,7 +173,7 @@ class BrickReplacing:
     async def _cost(self, number: BrickId) -> LossCost:
         await confirm(self.register.bricks, but={number})
         absent = self.register.absent()
-        doubts = Doubts(self.healer.bad_shards(), {number, *absent})
+        doubts = SuspectShards(self.healer.bad_shards(), {number, *absent})
 
         async def judge() -> LossCost:
             return await self.snapshots.ask(lambda state, beat: loss_cost(state, number, absent, doubts.bad, beat))

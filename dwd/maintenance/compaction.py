@@ -11,14 +11,14 @@ from typing import TypeVar
 import trio
 
 from dwd.codec.buffer_pool import Buffer
-from dwd.maintenance.core.compaction_plan import RepackPlan, planning_compaction, planning_inline, runs_of
+from dwd.maintenance.core.compaction_plan import CompactionPlan, planning_compaction, planning_inline, runs_of
 from dwd.metadata.metadata import Metadata
 from dwd.model.errors import BrickFault, NoSpace, SegmentLost
 from dwd.model.ids import SegmentId
 from dwd.model.limits import INLINE_VOLUME_BYTES_HIGH
 from dwd.runtime.aligned_ticks import next_beat
-from dwd.runtime.io_priority import Courtesy
-from dwd.runtime.time_slicing import Leisure
+from dwd.runtime.io_priority import YieldBudget
+from dwd.runtime.time_slicing import TimeSlicer
 from dwd.segments.segments import Segments, new_buffer
 from dwd.statemachine.namespace.queries import Move
 from dwd.statemachine.schema.commands import Relocate
@@ -32,7 +32,7 @@ _Plan = TypeVar("_Plan")
 
 async def _at_leisure(planning: Generator[None, None, _Plan]) -> _Plan:
     """Run a planner to completion, yielding to other tasks because it may scan many extents."""
-    leisure = Leisure()
+    leisure = TimeSlicer()
     while True:
         try:
             next(planning)
@@ -42,13 +42,13 @@ async def _at_leisure(planning: Generator[None, None, _Plan]) -> _Plan:
         await leisure.rest()
 
 
-class Repacker:
+class Compactor:
     """The compaction task. It writes one segment at a time to limit its share of brick I/O."""
 
     def __init__(self, metadata: Metadata, segments: Segments) -> None:
         self._metadata = metadata
         self._segments = segments
-        self._courtesy = Courtesy(metadata.haste)
+        self._courtesy = YieldBudget(metadata.haste)
         self._position = SegmentId(0)
         self._inline_since = float("-inf")
         self.segments_written = 0
@@ -94,7 +94,7 @@ class Repacker:
         # Skip past data that cannot be moved so that it does not block the rest; the next cycle retries it.
         self._position = following if moved else max((m.extent.segment for m in plan.moves), default=following)
 
-    async def perform(self, plan: RepackPlan) -> int:
+    async def perform(self, plan: CompactionPlan) -> int:
         """Copy a plan's data into a new segment, repoint the extents, and return how many moved.
 
         Extents that changed concurrently stay where they are. So do unreadable ones, which scrub and fsck report.
@@ -120,7 +120,7 @@ class Repacker:
         self.bytes_moved += position
         return done.value
 
-    def _margin(self, plan: RepackPlan) -> int:
+    def _margin(self, plan: CompactionPlan) -> int:
         """Return the redundancy to preserve: the best among the source segments, capped at the plan's parity."""
         numbers = {move.extent.segment for move in plan.moves if not move.extent.inline}
         here = self._segments.bricks

@@ -18,8 +18,8 @@ from typing import Final
 import attrs
 import trio
 
-from dwd.maintenance.compaction import Repacker
-from dwd.maintenance.convert_moved import ARRIVALS_AT_ONCE, Arriving, unreadable
+from dwd.maintenance.compaction import Compactor
+from dwd.maintenance.convert_moved import ARRIVALS_AT_ONCE, MovedInodeConverter, unreadable
 from dwd.maintenance.core.conversion_plan import (
     ConversionStep,
     PolicyWalk,
@@ -28,7 +28,7 @@ from dwd.maintenance.core.conversion_plan import (
     estimate,
     plan_policy_walk,
 )
-from dwd.maintenance.throttle import Pacer
+from dwd.maintenance.throttle import BackgroundThrottle
 from dwd.metadata.cas_retry import change_record
 from dwd.metadata.metadata import Metadata
 from dwd.model.errors import BrickFault, NoSpace, NothingToDo
@@ -86,8 +86,8 @@ class Converter:
         self,
         metadata: Metadata,
         segments: Segments,
-        repacker: Repacker,
-        pacer: Pacer,
+        repacker: Compactor,
+        pacer: BackgroundThrottle,
         open_snapshot: Callable[[], AbstractContextManager[Store]],
     ) -> None:
         self._metadata = metadata
@@ -100,7 +100,7 @@ class Converter:
         self._current: ConversionStatus | None = None
         # an admin command changes the record, which triggers an immediate retry
         self._stuck: dict[ConversionRecord, _Stuck] = {}
-        self.arriving = Arriving(metadata, repacker, pacer, self._default, self._settle, self._tell)
+        self.arriving = MovedInodeConverter(metadata, repacker, pacer, self._default, self._settle, self._tell)
 
     # Admin commands
 

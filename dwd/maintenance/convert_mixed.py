@@ -6,19 +6,19 @@ segment once per period, and has mismatched data rewritten at its file's own pro
 
 from contextlib import suppress
 
-from dwd.maintenance.compaction import Repacker
+from dwd.maintenance.compaction import Compactor
 from dwd.maintenance.core.conversion_plan import plan_misfits
-from dwd.maintenance.throttle import Pacer
+from dwd.maintenance.throttle import BackgroundThrottle
 from dwd.metadata.metadata import Metadata
 from dwd.model.errors import BrickFault, NoSpace, SegmentLost
 from dwd.model.segment import Segment
 from dwd.segments.segments import Segments
 
 
-class Refitter:
+class MixedSegmentConverter:
     """The converter of mixed segments, called by the scrub for each segment."""
 
-    def __init__(self, metadata: Metadata, segments: Segments, repacker: Repacker, pacer: Pacer) -> None:
+    def __init__(self, metadata: Metadata, segments: Segments, repacker: Compactor, pacer: BackgroundThrottle) -> None:
         self._metadata = metadata
         self._segments = segments
         self._repacker = repacker

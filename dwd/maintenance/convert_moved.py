@@ -11,10 +11,10 @@ from typing import Final
 import attrs
 import trio
 
-from dwd.maintenance.compaction import Repacker
-from dwd.maintenance.core.compaction_plan import RepackPlan
+from dwd.maintenance.compaction import Compactor
+from dwd.maintenance.core.compaction_plan import CompactionPlan
 from dwd.maintenance.core.conversion_plan import conversion_steps
-from dwd.maintenance.throttle import Pacer
+from dwd.maintenance.throttle import BackgroundThrottle
 from dwd.metadata.metadata import Metadata
 from dwd.model.errors import BrickFault, NamespaceRefusal, NoSpace
 from dwd.model.ids import InodeNumber, LogIndex
@@ -25,7 +25,7 @@ from dwd.runtime.aligned_ticks import next_beat
 from dwd.statemachine.namespace import pending_conversions
 from dwd.statemachine.namespace.policies import has_own, is_weaker, ruling
 from dwd.statemachine.schema.commands import DropConversion, PutConversion, SetProtection
-from dwd.statemachine.schema.records import ArrivalRecord, ConversionState
+from dwd.statemachine.schema.records import ConversionState, PendingConversionRecord
 
 ARRIVALS_AT_ONCE: Final = 256
 _CONVERSIONS_MOST: Final = CONVERSIONS_MAX // 2  # the rest are reserved for the operator
@@ -42,12 +42,12 @@ def unreadable(pieces: int) -> str:
 
 
 @attrs.define(eq=False)
-class Arriving:
+class MovedInodeConverter:
     """The task that converts moved files and directories."""
 
     _metadata: Metadata
-    _repacker: Repacker
-    _pacer: Pacer
+    _repacker: Compactor
+    _pacer: BackgroundThrottle
     _default: Protection  # the volume's default
     _settle: Callable[[], Awaitable[None]]  # waits until in-flight writes are committed
     _begun: Callable[[], None]  # called when a conversion has been started
@@ -67,9 +67,9 @@ class Arriving:
             first = InodeNumber(rows[-1].number + 1)
         self.problem = problem
 
-    async def _take(self, rows: Sequence[ArrivalRecord]) -> str:
+    async def _take(self, rows: Sequence[PendingConversionRecord]) -> str:
         """Process a batch of rows and return why some remain pending, if they do."""
-        files: dict[InodeNumber, ArrivalRecord] = {}
+        files: dict[InodeNumber, PendingConversionRecord] = {}
         undone: set[InodeNumber] = set()
         for row in rows:
             inode = self._named(row.number)
@@ -120,7 +120,7 @@ class Arriving:
         now = self._named(number)
         return now is None or now.protection == ruling(state, number)
 
-    async def _strengthen(self, file: Inode, row: ArrivalRecord) -> bool:
+    async def _strengthen(self, file: Inode, row: PendingConversionRecord) -> bool:
         """Give a file the strongest protection that any of its links requires; False if it changed meanwhile."""
         best = file.protection
         for other in row.others:
@@ -145,7 +145,7 @@ class Arriving:
                 first = InodeNumber(rows[-1].number + 1)
                 await trio.lowlevel.checkpoint()
 
-    async def _rewrite(self, files: Mapping[InodeNumber, ArrivalRecord], undone: set[InodeNumber]) -> str:
+    async def _rewrite(self, files: Mapping[InodeNumber, PendingConversionRecord], undone: set[InodeNumber]) -> str:
         """Rewrite the files' data and add unfinished files to `undone`. Return the blocking problem, if any."""
         unread = 0
         for step in conversion_steps(self._metadata.state, list(files), self._default):
@@ -167,7 +167,7 @@ class Arriving:
             await trio.lowlevel.checkpoint()
         return unreadable(unread) if unread else ""
 
-    async def _perform(self, plan: RepackPlan) -> int:
+    async def _perform(self, plan: CompactionPlan) -> int:
         await self._pacer.spend(2 * plan.bytes, plan.protection.width)
         moved = await self._repacker.perform(plan)
         self._pacer.excuse(2 * plan.bytes)

@@ -23,14 +23,16 @@ _AGAIN_S: Final = 60.0  # damage still seen after this long was not repaired, or
 _RETRY_S: Final = 2.0  # retry delay while there is no reachable leader
 
 Shard: TypeAlias = tuple[SegmentId, ShardIndex]
-Mend: TypeAlias = Callable[[SegmentId, ShardIndex], None]
-Tell: TypeAlias = Callable[[Sequence[Shard]], Awaitable[None]]  # raises DwError if there is no reachable leader
+RepairShard: TypeAlias = Callable[[SegmentId, ShardIndex], None]
+SendDamageReport: TypeAlias = Callable[
+    [Sequence[Shard]], Awaitable[None]
+]  # raises DwError if there is no reachable leader
 
 
 class DamageReports:
     """The damage found on this node and, on the leader, the damage reported by other nodes."""
 
-    def __init__(self, state: State, leads: Callable[[], bool], mend: Mend, tell: Tell) -> None:
+    def __init__(self, state: State, leads: Callable[[], bool], mend: RepairShard, tell: SendDamageReport) -> None:
         """Initialize the queue. `mend` passes a shard to this node's healer."""
         self._state = state
         self._leads = leads

@@ -5,7 +5,7 @@ from typing import Final, Literal
 import attrs
 
 from dwd.maintenance.healing import Healer
-from dwd.maintenance.throttle import Pacer
+from dwd.maintenance.throttle import BackgroundThrottle
 from dwd.model.units import MIB
 
 _READ_FOR_WRITTEN: Final = 2  # lower bound: a copy reads what it writes, a reconstruction k times as much
@@ -24,7 +24,7 @@ class Rate:
         return touched / self.bytes_per_s
 
 
-def rate(pacer: Pacer, healer: Healer) -> Rate:
+def rate(pacer: BackgroundThrottle, healer: Healer) -> Rate:
     """Return the rate to use for estimates."""
     budget = pacer.status().bytes_per_s
     if budget:

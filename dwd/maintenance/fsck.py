@@ -17,14 +17,14 @@ import trio
 
 from dwd.bricks.inventory import shards_on
 from dwd.consensus.consensus import Consensus
-from dwd.maintenance.core.metadata_check import Survey, survey
+from dwd.maintenance.core.metadata_check import MetadataCheckResult, survey
 from dwd.maintenance.gc import GarbageCollector, ShardFile
 from dwd.metadata.metadata import Metadata
 from dwd.model.errors import BrickFault
 from dwd.model.escaping import shown_name
 from dwd.model.ids import NO_BRICK, BrickId, SegmentId, ShardIndex
 from dwd.model.segment import Segment
-from dwd.ports import DurableStore, Rot
+from dwd.ports import DurableStore, MetadataCorruption
 from dwd.segments.segments import Segments
 from dwd.statemachine.namespace.locate import paths
 from dwd.statemachine.schema.state import State
@@ -160,7 +160,7 @@ class Fsck:
     _garbage: GarbageCollector
     _store: DurableStore
     _open_snapshot: Callable[[], AbstractContextManager[Store]]
-    _find_rot: Callable[[], Awaitable[list[Rot]]]
+    _find_rot: Callable[[], Awaitable[list[MetadataCorruption]]]
 
     async def run(self, show: _ShowProgress, *, read_bytes: bool) -> FsckReport:
         """Check the whole volume. Without `read_bytes`, shards are checked for presence but not read in full."""
@@ -196,7 +196,7 @@ class Fsck:
             limits=findings.limits(),
         )
 
-    def _survey(self, show: _ShowProgress) -> tuple[Survey, list[SegmentId], list[tuple[str, int]]]:
+    def _survey(self, show: _ShowProgress) -> tuple[MetadataCheckResult, list[SegmentId], list[tuple[str, int]]]:
         """Check a metadata snapshot in a worker thread.
 
         Return the result, all segment ids, and the files with missing data and their missing byte counts.

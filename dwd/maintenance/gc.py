@@ -29,18 +29,18 @@ import attrs
 import trio
 
 from dwd.bricks.inventory import shards_on
-from dwd.consensus.role import ALONE, Part
-from dwd.files.space import SpaceKeeper
-from dwd.maintenance.segment_locks import Claims
+from dwd.consensus.role import ALONE, NodeRole
+from dwd.files.space import SpaceTracker
+from dwd.maintenance.segment_locks import SegmentLocks
 from dwd.metadata.metadata import Metadata
 from dwd.model.errors import BrickFault, Overloaded, Unreachable
 from dwd.model.ids import BrickId, SegmentId, ShardIndex, segment_epoch
 from dwd.model.segment import Segment
 from dwd.runtime.aligned_ticks import next_beat
-from dwd.runtime.time_slicing import Leisure
+from dwd.runtime.time_slicing import TimeSlicer
 from dwd.segments.segments import Segments
 from dwd.statemachine.cluster.epochs import epoch_opener, is_over
-from dwd.statemachine.geo.pinned_segments import AwaitedSegments
+from dwd.statemachine.geo.pinned_segments import PinnedSegments
 from dwd.statemachine.schema import keys, records
 from dwd.statemachine.schema.commands import ForgetSegments
 
@@ -67,7 +67,7 @@ class ShardFile:
 
 
 @attrs.frozen
-class _Swept:
+class _LastSweep:
     """The conditions at a brick's last sweep."""
 
     at: float
@@ -77,7 +77,7 @@ class _Swept:
 
 
 @attrs.frozen
-class _Doubtful:
+class _PendingRecheck:
     """Shards found by a sweep that another task or node may still be working on."""
 
     due: float  # time of the second check
@@ -85,7 +85,7 @@ class _Doubtful:
 
 
 @attrs.define
-class _Kept:
+class _RetainedSegments:
     """The dead segments that one pass retained for other regions, and those it had to drop."""
 
     segments: int = 0
@@ -106,16 +106,16 @@ class GarbageCollector:
     """Two tasks: one collects the segments in the garbage table, the other sweeps bricks by listing them."""
 
     def __init__(
-        self, metadata: Metadata, segments: Segments, space: SpaceKeeper, claims: Claims, part: Part = ALONE
+        self, metadata: Metadata, segments: Segments, space: SpaceTracker, claims: SegmentLocks, part: NodeRole = ALONE
     ) -> None:
         self._part = part
         self._metadata = metadata
         self._segments = segments
         self._space = space
         self._claims = claims
-        self._awaited = AwaitedSegments(metadata.state)
-        self._swept: dict[BrickId, _Swept] = {}
-        self._doubtful: dict[BrickId, _Doubtful] = {}
+        self._awaited = PinnedSegments(metadata.state)
+        self._swept: dict[BrickId, _LastSweep] = {}
+        self._doubtful: dict[BrickId, _PendingRecheck] = {}
         self._left: set[ShardFile] = set()  # shards of segments that this node dropped as the leader
         self._left_due = 0.0
         self.segments_removed = 0
@@ -140,7 +140,7 @@ class GarbageCollector:
         """Remove all dead segments, and return how many were retained for other regions."""
         if not self._metadata.state.has_garbage:
             return 0
-        leisure, kept = Leisure(), _Kept()
+        leisure, kept = TimeSlicer(), _RetainedSegments()
         while self._awaited.read_on():
             await leisure.rest()
         first = SegmentId(0)
@@ -158,7 +158,7 @@ class GarbageCollector:
             )
         return kept.segments
 
-    def _keeps(self, segment: Segment, kept: _Kept) -> bool:
+    def _keeps(self, segment: Segment, kept: _RetainedSegments) -> bool:
         """Return whether to retain a segment for another region. Deleting files must still free a full volume."""
         if not self._awaited.is_awaited(segment):
             return False
@@ -242,7 +242,7 @@ class GarbageCollector:
     def _doubt(self, brick: BrickId, strays: list[ShardFile]) -> None:
         self._doubtful.pop(brick, None)
         if strays:
-            self._doubtful[brick] = _Doubtful(trio.current_time() + _GRACE_S, strays)
+            self._doubtful[brick] = _PendingRecheck(trio.current_time() + _GRACE_S, strays)
 
     async def _look_again(self) -> None:
         due = [brick for brick, found in self._doubtful.items() if found.due <= trio.current_time()]
@@ -266,7 +266,7 @@ class GarbageCollector:
         are removed immediately. A former leader may still be writing there.
         """
         appearances, leavings = self._segments.brick_set.appearances(brick), self._segments.leavings(brick)
-        self._swept[brick] = _Swept(trio.current_time(), appearances, leavings, leading=self._part.leads())
+        self._swept[brick] = _LastSweep(trio.current_time(), appearances, leavings, leading=self._part.leads())
         found: list[ShardFile] = []
         with suppress(BrickFault, KeyError):  # it went offline, and is swept when it returns
             if self._part.leads():  # the leader's healer must learn of restored shards
@@ -284,7 +284,7 @@ class GarbageCollector:
 
     async def _strays_of(self, brick: BrickId, piece: list[tuple[SegmentId, ShardIndex]]) -> list[ShardFile]:
         strays: list[ShardFile] = []
-        leisure = Leisure()
+        leisure = TimeSlicer()
         for start in range(0, len(piece), _CHECKED_AT_ONCE):
             shards = (ShardFile(brick, *shard) for shard in piece[start : start + _CHECKED_AT_ONCE])
             strays += filter(self._is_unnamed, shards)

@@ -17,23 +17,23 @@ import attrs
 import trio
 from msgspec.structs import replace
 
-from dwd.bricks.inventory import Census
-from dwd.maintenance.compaction import Repacker
+from dwd.bricks.inventory import ShardInventory
+from dwd.maintenance.compaction import Compactor
 from dwd.maintenance.core.conversion_plan import plan_upgrade
-from dwd.maintenance.healing_status import HealingStatus, Tally
+from dwd.maintenance.healing_status import HealingCounters, HealingStatus
 from dwd.maintenance.loss_impact import BadShards
-from dwd.maintenance.read_repair import Mender
-from dwd.maintenance.restripe import Narrowing
-from dwd.maintenance.shard_migration import Rehousing
+from dwd.maintenance.read_repair import ReadRepairer
+from dwd.maintenance.restripe import RestripePolicy
+from dwd.maintenance.shard_migration import ShardMigrator
 from dwd.metadata.metadata import Metadata
 from dwd.model.errors import BrickFault, NoSpace, SegmentLost
 from dwd.model.ids import BrickId, SegmentId
 from dwd.model.segment import Segment
 from dwd.placement.balance import plan_drain
-from dwd.placement.repair import Damaged, Repair, plan_repairs
+from dwd.placement.repair import DamagedSegment, Repair, plan_repairs
 from dwd.runtime.concurrency import for_each
-from dwd.runtime.time_slicing import Leisure
-from dwd.segments.diagnosis import FALLBACK, Diagnosis, Diagnostician, candidates
+from dwd.runtime.time_slicing import TimeSlicer
+from dwd.segments.diagnosis import FALLBACK, Diagnosis, SegmentDiagnoser, candidates
 from dwd.segments.rebuild_batch import Rebuild
 from dwd.segments.segments import Segments
 
@@ -59,8 +59,8 @@ class Healer:
         self,
         metadata: Metadata,
         segments: Segments,
-        rehousing: Rehousing,
-        repacker: Repacker,
+        rehousing: ShardMigrator,
+        repacker: Compactor,
         *,
         grace_s: float = GRACE_S,
     ) -> None:
@@ -70,18 +70,18 @@ class Healer:
         self._rehousing = rehousing
         self._repacker = repacker
         self._pacer = rehousing.pacer
-        self._diagnostician = Diagnostician(self._bricks, grace_s)
+        self._diagnostician = SegmentDiagnoser(self._bricks, grace_s)
         self._censused: dict[BrickId, tuple[int, float]] = {}  # appearance count and time of the last inventory
         self._unreadable: dict[SegmentId, float] = {}
         self._latest_appearance = 0
-        self._tally = Tally()
+        self._tally = HealingCounters()
         self._active = False
         self._upgraded = 0
         self._resynced = 0
         self._rounds = 0
         self._woken = False
         self._judged: trio.Event | None = None  # set once the bricks have changed since the last round
-        self.mender = Mender(metadata, segments, rehousing)
+        self.mender = ReadRepairer(metadata, segments, rehousing)
         self.damaged = self.mender.damaged  # for Segments.on_damage
 
     async def run(self) -> None:
@@ -148,7 +148,7 @@ class Healer:
             known, taken = self._censused.get(number, (None, 0.0))
             if known == appearances and trio.current_time() - taken < _CENSUS_S:
                 continue
-            census = Census(min((*self._segments.in_flight, self._metadata.state.segments_end())))
+            census = ShardInventory(min((*self._segments.in_flight, self._metadata.state.segments_end())))
             try:
                 await census.take(brick)
             except BrickFault:
@@ -179,8 +179,8 @@ class Healer:
         found = (self._diagnostician.diagnose(segment, whereabouts) for segment in chunk)
         return [diagnosis for diagnosis in found if diagnosis is not None]
 
-    async def _count(self) -> Tally:
-        tally, leisure = Tally(started=trio.current_time()), Leisure()
+    async def _count(self) -> HealingCounters:
+        tally, leisure = HealingCounters(started=trio.current_time()), TimeSlicer()
         for chunk in self._chunks():
             tally.segments += len(chunk)
             for diagnosis in self._diagnoses(chunk):
@@ -208,7 +208,7 @@ class Healer:
     async def _plan_walk(
         self, urgency: int, changed: trio.Event, planned: trio.MemorySendChannel[Sequence[Repair]]
     ) -> None:
-        self._tally.no_brick, leisure = 0, Leisure()
+        self._tally.no_brick, leisure = 0, TimeSlicer()
         for chunk in self._chunks():
             if changed.is_set():
                 return
@@ -237,7 +237,7 @@ class Healer:
     async def _plan(self, diagnoses: list[Diagnosis]) -> tuple[list[Repair], list[Diagnosis]]:
         """Plan repairs for bad shards. Also return the segments for which no target was found."""
         wanting: list[Diagnosis] = []
-        damaged: list[Damaged] = []
+        damaged: list[DamagedSegment] = []
         copies: list[Repair] = []
 
         async def confirm(diagnosis: Diagnosis) -> None:
@@ -246,7 +246,7 @@ class Healer:
                 self._note_unreadable(confirmed.segment.id)
             elif confirmed.bad:
                 wanting.append(confirmed)
-                damaged.append(Damaged(confirmed.segment, confirmed.bad))
+                damaged.append(DamagedSegment(confirmed.segment, confirmed.bad))
             elif confirmed.leaving:
                 wanting.append(confirmed)
                 copies.extend(self._copies(confirmed))
@@ -303,7 +303,7 @@ class Healer:
     async def _strengthen(self, diagnoses: list[Diagnosis]) -> None:
         """Rewrite the segments at fallback protection for which a stronger mode now fits."""
         cap = self._bricks.in_service.cap
-        at_fallback = (Damaged(replace(d.segment, wanted=cap(d.segment.meant)), frozenset()) for d in diagnoses)
+        at_fallback = (DamagedSegment(replace(d.segment, wanted=cap(d.segment.meant)), frozenset()) for d in diagnoses)
         plan = plan_repairs(at_fallback, candidates(self._bricks, within_reserve=False), len(diagnoses))
         self._tally.too_few_bricks += len(diagnoses) - len(plan.reencodings)
         for reencoding in plan.reencodings:
@@ -311,7 +311,7 @@ class Healer:
 
     async def _narrow(self, homeless: list[Diagnosis], changed: trio.Event) -> None:
         """Rewrite, at the strongest mode that fits, segments that would wait for a brick that is not expected."""
-        narrowing = Narrowing(self._bricks)
+        narrowing = RestripePolicy(self._bricks)
         for diagnosis in homeless:
             if not changed.is_set() and narrowing.helps(diagnosis, self._metadata.state.volume.stored_bytes):
                 self._pace()

@@ -6,7 +6,7 @@ from typing import Literal
 
 import attrs
 
-from dwd.maintenance.read_repair import MendingStatus
+from dwd.maintenance.read_repair import ReadRepairStatus
 from dwd.model.ids import SegmentId
 from dwd.model.segment import Segment
 from dwd.placement.repair import Repair
@@ -34,7 +34,7 @@ class HealingStatus:
     bytes_rebuilt: int
     resynced: int  # shards found on bricks that came back online
     upgraded: int  # segments rewritten in a safer mode, or one closer to the wanted mode
-    mending: MendingStatus
+    mending: ReadRepairStatus
     unreadable: tuple[SegmentId, ...]  # a sample of the unreadable segments
     problem: str  # the most recent failure
 
@@ -50,7 +50,7 @@ class HealingStatus:
 
 
 @attrs.define
-class Tally:
+class HealingCounters:
     """The counts taken at the start of a round, reduced as repairs complete."""
 
     started: float = 0.0

@@ -10,13 +10,13 @@ from typing import Final, TypeAlias, TypeVar
 
 import attrs
 
-from dwd.metadata.read_views import BEAT_EVERY, Beat
+from dwd.metadata.read_views import BEAT_EVERY, QueryProgressCallback
 from dwd.model.escaping import shown_name
 from dwd.model.ids import NO_BRICK, BrickId, InodeNumber, ShardIndex
 from dwd.model.segment import Segment
-from dwd.placement.loss_analysis import Fate, fate_at, margin, missing_shards
-from dwd.placement.rendezvous import Candidate, Chooser
-from dwd.placement.target_selection import Takers
+from dwd.placement.loss_analysis import SegmentCondition, fate_at, margin, missing_shards
+from dwd.placement.rendezvous import Candidate, ShardPlacer
+from dwd.placement.target_selection import TargetSelector
 from dwd.placement.usage import shard_bytes
 from dwd.statemachine.namespace.locate import exposures, paths
 from dwd.statemachine.schema.state import State
@@ -24,7 +24,7 @@ from dwd.wire.admin.reports_bricks import ExposureRow
 
 T = TypeVar("T")
 EXAMPLES: Final = 10  # default number of example paths per outcome
-_FATES: Final = tuple(Fate)  # the worst first
+_FATES: Final = tuple(SegmentCondition)  # the worst first
 _SOUND: Final = len(_FATES)
 
 
@@ -32,18 +32,18 @@ BadShards: TypeAlias = Callable[[Segment], Collection[ShardIndex]]  # damaged or
 
 
 @attrs.frozen
-class Judged:
+class SegmentImpact:
     """The outcome for one segment."""
 
-    fate: Fate
+    fate: SegmentCondition
     missing: Collection[ShardIndex]
 
 
-Judge: TypeAlias = Callable[[Segment], Judged | None]  # None: unaffected
+ImpactClassifier: TypeAlias = Callable[[Segment], SegmentImpact | None]  # None: unaffected
 
 
 @attrs.frozen
-class Held:
+class ShardUsage:
     """The shards and bytes that the segment records place on a brick."""
 
     shards: int = 0
@@ -51,7 +51,7 @@ class Held:
 
 
 @attrs.frozen
-class Exposed:
+class ImpactSummary:
     """The result of an impact analysis."""
 
     rows: tuple[ExposureRow, ...]  # one per outcome that occurs
@@ -61,47 +61,52 @@ class Exposed:
     touched_bytes: int  # bytes read and written by that rebuild
     homeless: int  # shards to rebuild that have no target brick
 
-    def segments(self, fate: Fate) -> int:
+    def segments(self, fate: SegmentCondition) -> int:
         """Return the number of segments with this outcome."""
         return next((row.segments for row in self.rows if row.fate == fate.value), 0)
 
 
-def judge_loss(gone: Collection[BrickId], bad: BadShards) -> Judge:
+def judge_loss(gone: Collection[BrickId], bad: BadShards) -> ImpactClassifier:
     """Return a classifier of segments for the loss of these bricks and bad shards."""
 
-    def judge(segment: Segment) -> Judged | None:
+    def judge(segment: Segment) -> SegmentImpact | None:
         missing = missing_shards(segment, gone, bad(segment))
-        return Judged(fate_at(margin(segment, missing)), missing) if missing else None
+        return SegmentImpact(fate_at(margin(segment, missing)), missing) if missing else None
 
     return judge
 
 
-def judge_loss_of(brick: BrickId, gone: Collection[BrickId], bad: BadShards) -> Judge:
+def judge_loss_of(brick: BrickId, gone: Collection[BrickId], bad: BadShards) -> ImpactClassifier:
     """Return a classifier like `judge_loss`, limited to the segments with a shard on one brick."""
     judge = judge_loss({*gone, brick}, bad)
     return lambda segment: judge(segment) if brick in segment.bricks else None
 
 
-def judge_silence(_: Segment) -> Judged:
+def judge_silence(_: Segment) -> SegmentImpact:
     """Classify every segment as unreadable, as it is when the metadata is unavailable."""
-    return Judged(Fate.UNREADABLE, ())
+    return SegmentImpact(SegmentCondition.UNREADABLE, ())
 
 
-def judge_drain(leaving: BrickId, candidates: Iterable[Candidate]) -> Judge:
+def judge_drain(leaving: BrickId, candidates: Iterable[Candidate]) -> ImpactClassifier:
     """Return a classifier that marks as degraded the segments that the remaining bricks cannot hold."""
-    chooser = Chooser(attrs.evolve(one, weight=0.0) if one.brick == leaving else one for one in candidates)
+    chooser = ShardPlacer(attrs.evolve(one, weight=0.0) if one.brick == leaving else one for one in candidates)
 
-    def judge(segment: Segment) -> Judged | None:
+    def judge(segment: Segment) -> SegmentImpact | None:
         if leaving not in segment.bricks or chooser.holds(segment.protection):
             return None
-        return Judged(Fate.DEGRADED, (ShardIndex(segment.bricks.index(leaving)),))
+        return SegmentImpact(SegmentCondition.DEGRADED, (ShardIndex(segment.bricks.index(leaving)),))
 
     return judge
 
 
 def expose(
-    state: State, judge: Judge, limit: int, beat: Beat, takers: Takers | None = None, inline: Fate | None = None
-) -> Exposed:
+    state: State,
+    judge: ImpactClassifier,
+    limit: int,
+    beat: QueryProgressCallback,
+    takers: TargetSelector | None = None,
+    inline: SegmentCondition | None = None,
+) -> ImpactSummary:
     """Compute the impact on the whole volume.
 
     A file counts once, under its worst outcome; each of its bytes counts under its own outcome. `takers` gives the
@@ -117,11 +122,11 @@ def expose(
         if worst < _SOUND and len(first[worst]) < limit:
             first[worst].append(exposure.number)
     rebuild = touched = homeless = 0
-    takers = takers or Takers(())
+    takers = takers or TargetSelector(())
     for segment in _beaten(state.segments(b"S"), beat):
         judged = judge(segment)
         segments[_code(judged)] += 1
-        if judged is not None and judged.fate is not Fate.UNREADABLE:
+        if judged is not None and judged.fate is not SegmentCondition.UNREADABLE:
             rebuild += len(judged.missing) * shard_bytes(segment)
             touched += (len(judged.missing) + segment.protection.k) * shard_bytes(segment)
             homeless += _homeless(segment, judged.missing, takers)
@@ -137,10 +142,10 @@ def expose(
         for code, fate in enumerate(_FATES)
         if segments[code] or sizes[code]
     )
-    return Exposed(rows, files.total(), sizes.total(), rebuild, touched, homeless)
+    return ImpactSummary(rows, files.total(), sizes.total(), rebuild, touched, homeless)
 
 
-def _homeless(segment: Segment, missing: Collection[ShardIndex], takers: Takers) -> int:
+def _homeless(segment: Segment, missing: Collection[ShardIndex], takers: TargetSelector) -> int:
     """Count a segment's missing shards that have no target brick. A damaged shard is rebuilt in place."""
     has = {brick for i, brick in enumerate(segment.bricks) if i not in missing or takers.takes(brick)}
     lost = [i for i in missing if not takers.takes(segment.bricks[i])]
@@ -152,13 +157,13 @@ def _homeless(segment: Segment, missing: Collection[ShardIndex], takers: Takers)
     return 0
 
 
-def bytes_without_room(state: State, leaving: BrickId, takers: Takers, beat: Beat) -> int:
+def bytes_without_room(state: State, leaving: BrickId, takers: TargetSelector, beat: QueryProgressCallback) -> int:
     """Return the size of the shards on a brick that no other brick could take."""
     held = (segment for segment in _beaten(state.segments(b"S"), beat) if leaving in segment.bricks)
     return sum(shard_bytes(one) for one in held if takers.take(one, set(one.bricks) - {leaving}) is None)
 
 
-def held_on(state: State, beat: Beat) -> dict[BrickId, Held]:
+def held_on(state: State, beat: QueryProgressCallback) -> dict[BrickId, ShardUsage]:
     """Return the shards and bytes that the segment records place on each brick."""
     shards, sizes = Counter[BrickId](), Counter[BrickId]()
     for segment in _beaten(state.segments(b"S"), beat):
@@ -166,17 +171,17 @@ def held_on(state: State, beat: Beat) -> dict[BrickId, Held]:
         for brick in segment.bricks:
             shards[brick] += 1
             sizes[brick] += size
-    return {brick: Held(shards[brick], sizes[brick]) for brick in shards if brick != NO_BRICK}
+    return {brick: ShardUsage(shards[brick], sizes[brick]) for brick in shards if brick != NO_BRICK}
 
 
-def _beaten(items: Iterable[T], beat: Beat) -> Iterator[T]:
+def _beaten(items: Iterable[T], beat: QueryProgressCallback) -> Iterator[T]:
     for done, item in enumerate(items):
         if done % BEAT_EVERY == 0:
             beat(done)
         yield item
 
 
-def _code(judged: Judged | None) -> int:
+def _code(judged: SegmentImpact | None) -> int:
     return _SOUND if judged is None else _FATES.index(judged.fate)
 
 

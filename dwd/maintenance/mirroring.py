@@ -12,9 +12,9 @@ import trio
 
 from dwd.consensus.consensus import Consensus
 from dwd.model.ids import BrickId
-from dwd.ports import Mirrors, Rot
+from dwd.ports import MetadataCorruption, Mirrors
 from dwd.runtime.aligned_ticks import next_beat
-from dwd.runtime.time_slicing import Leisure
+from dwd.runtime.time_slicing import TimeSlicer
 from dwd.statemachine.schema.state import State
 
 _PERIOD_S: Final = 2.0
@@ -24,7 +24,7 @@ _CHUNK: Final = 256  # policies read between yields
 _log = logging.getLogger("dwd.maintenance")
 
 
-class Mirroring:
+class MirrorMaintainer:
     """The task that owns the mirrors."""
 
     def __init__(self, consensus: Consensus, state: State, mirrors: Mirrors) -> None:
@@ -47,7 +47,7 @@ class Mirroring:
                 self._turned = trio.Event()
             await next_beat(_PERIOD_S)
 
-    async def verify(self, *, mend: bool = False) -> list[Rot]:
+    async def verify(self, *, mend: bool = False) -> list[MetadataCorruption]:
         """Verify this node's mirrors and superblocks, and return the damage found."""
         async with self._busy:
             found = await trio.to_thread.run_sync(partial(self._mirrors.verify, mend=mend))
@@ -95,7 +95,7 @@ class Mirroring:
             return
         self._policies_read = self._state.policies_set, trio.current_time()
         leaving = (one.previous for one in self._state.conversions())  # applies until the data is converted
-        losses, leisure = max((one.m for one in leaving if one is not None), default=0), Leisure()
+        losses, leisure = max((one.m for one in leaving if one is not None), default=0), TimeSlicer()
         for seen, (_, policy) in enumerate(self._state.policies(), 1):
             losses = max(losses, 0 if policy.protection is None else policy.protection.m)
             if seen % _CHUNK == 0:

@@ -10,25 +10,25 @@ from typing import Final, Literal
 import attrs
 
 from dwd.bricks.reprobe import confirm
-from dwd.maintenance.brick_registry import BrickRegister
+from dwd.maintenance.brick_registry import BrickRegistry
 from dwd.maintenance.eta import Rate
 from dwd.maintenance.healing import Healer
 from dwd.maintenance.loss_impact import BadShards, expose, judge_loss, judge_silence
-from dwd.metadata.read_views import BEAT_EVERY, Beat, ShowProgress, Snapshots
+from dwd.metadata.read_views import BEAT_EVERY, QueryProgressCallback, ReadViews, ShowProgress
 from dwd.model.errors import Refusal, UnknownBrick
 from dwd.model.escaping import read_name
 from dwd.model.ids import NO_BRICK, BrickId, InodeNumber, NodeId, SegmentId
 from dwd.model.inode import Inode
 from dwd.model.protection import Protection
 from dwd.model.segment import Segment
-from dwd.placement.loss_analysis import Fate, fate_at, margin, missing_shards
-from dwd.placement.target_selection import Takers, WithinRoom
+from dwd.placement.loss_analysis import SegmentCondition, fate_at, margin, missing_shards
+from dwd.placement.target_selection import FreeSpacePolicy, TargetSelector
 from dwd.placement.usage import shard_bytes
 from dwd.segments.diagnosis import candidates
-from dwd.statemachine.namespace.locate import Portion, portions, resolve
+from dwd.statemachine.namespace.locate import SegmentUsage, portions, resolve
 from dwd.statemachine.namespace.queries import list_directory
 from dwd.statemachine.schema.state import State
-from dwd.wire.admin.reports_protection import BrickShare, SegmentPlace, WhatIfReport, WhereReport
+from dwd.wire.admin.reports_protection import BrickShare, SegmentPlacementRow, WhatIfReport, WhereReport
 
 _PAGE: Final = 256  # directory entries or file extents per page
 _NODE: Final = "node:"
@@ -36,7 +36,7 @@ _SILENT: Final = "too few voters would remain for a metadata quorum: no file cou
 
 
 @attrs.define
-class _Gathered:
+class _PathTotals:
     """The totals accumulated for a path."""
 
     gone: Collection[BrickId]
@@ -51,11 +51,11 @@ class _Gathered:
     zero_margin: int = 0
     worst: int | None = None
     segments: set[SegmentId] = attrs.Factory(set)  # about 100 bytes of memory per 4 MiB of data
-    listed: list[SegmentPlace] = attrs.Factory(list)
+    listed: list[SegmentPlacementRow] = attrs.Factory(list)
     shards: Counter[BrickId] = attrs.Factory(Counter)
     used_on: Counter[BrickId] = attrs.Factory(Counter)
 
-    def add(self, portion: Portion, inode: Inode) -> None:
+    def add(self, portion: SegmentUsage, inode: Inode) -> None:
         """Count one file's data in one segment."""
         self.size += portion.bytes
         segment = portion.segment
@@ -70,7 +70,7 @@ class _Gathered:
         self._count_bricks(segment, portion.bytes)
         if len(self.listed) < self.limit:
             self.listed.append(
-                SegmentPlace(
+                SegmentPlacementRow(
                     segment=f"{segment.id:016x}",
                     bytes=portion.bytes,
                     extents=portion.extents,
@@ -93,7 +93,7 @@ class _Gathered:
                 self.shards[brick] += is_new
 
 
-def gather(state: State, path: bytes, gathered: _Gathered, beat: Beat) -> Inode:
+def gather(state: State, path: bytes, gathered: _PathTotals, beat: QueryProgressCallback) -> Inode:
     """Accumulate the totals for a path and everything below it. Raises NamespaceRefusal."""
     top = resolve(state, path)
     for done, inode in enumerate(_below(state, top)):
@@ -131,19 +131,19 @@ def _below(state: State, top: Inode) -> Iterator[Inode]:
 
 
 @attrs.define(eq=False)
-class Questions:
+class PlacementReports:
     """The `where` and `what_if` reports."""
 
-    register: BrickRegister
+    register: BrickRegistry
     healer: Healer
-    snapshots: Snapshots
+    snapshots: ReadViews
     rate: Callable[[], Rate]
     spare_voters: Callable[[Collection[NodeId]], int | None]  # without these nodes; None if no voter would be missing
 
     async def where(self, path: str, limit: int, show: ShowProgress) -> WhereReport:
         """Report where the data of a file or directory tree is stored. Raises NamespaceRefusal."""
         name = volume_path(path)
-        found = _Gathered(self.register.absent(), self.healer.bad_shards(), limit, self.register.segments.protection)
+        found = _PathTotals(self.register.absent(), self.healer.bad_shards(), limit, self.register.segments.protection)
         top = await self.snapshots.ask(lambda state, beat: gather(state, name, found, beat), show)
         return WhereReport(
             path=path,
@@ -160,7 +160,7 @@ class Questions:
             segments=tuple(found.listed),
         )
 
-    def _share(self, brick: BrickId, found: _Gathered) -> BrickShare:
+    def _share(self, brick: BrickId, found: _PathTotals) -> BrickShare:
         register = self.register
         return BrickShare(
             id=brick,
@@ -178,10 +178,12 @@ class Questions:
         missing_now = {record.id for record in self.register.present()} & self.register.absent()
         gone = lost | self.register.absent()
         inline = self._fate_of_metadata(names)
-        is_silent = inline is Fate.UNREADABLE
+        is_silent = inline is SegmentCondition.UNREADABLE
         judge = judge_silence if is_silent else judge_loss(gone, self.healer.bad_shards())
         left = [one for one in candidates(self.register.bricks, within_reserve=True) if one.brick not in gone]
-        takers = Takers(left, WithinRoom(left, self.register.bricks.rooms()))  # healing may use the reserve
+        takers = TargetSelector(
+            left, FreeSpacePolicy(left, self.register.bricks.rooms())
+        )  # healing may use the reserve
         found = await self.snapshots.ask(lambda state, beat: expose(state, judge, limit, beat, takers, inline), show)
         rate = self.rate()
         return WhatIfReport(
@@ -198,7 +200,7 @@ class Questions:
             warning=_SILENT if is_silent else _never(found.homeless) if found.homeless else "",
         )
 
-    def _fate_of_metadata(self, names: Collection[str]) -> Fate | None:
+    def _fate_of_metadata(self, names: Collection[str]) -> SegmentCondition | None:
         """Return the outcome for the metadata, which is in each data directory and so is lost only with nodes."""
         spare = self.spare_voters({node for name, node in self._nodes().items() if name in names})
         return None if spare is None else fate_at(spare)

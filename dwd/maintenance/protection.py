@@ -10,12 +10,12 @@ from typing import Final
 import attrs
 from msgspec.structs import replace
 
-from dwd.maintenance.brick_registry import BrickRegister
+from dwd.maintenance.brick_registry import BrickRegistry
 from dwd.maintenance.conversion import ConversionStatus, Converter
 from dwd.maintenance.core.conversion_plan import Estimate, estimate, reaches
 from dwd.maintenance.eta import Rate
 from dwd.maintenance.placement_reports import volume_path
-from dwd.metadata.read_views import Beat, ShowProgress, Snapshots
+from dwd.metadata.read_views import QueryProgressCallback, ReadViews, ShowProgress
 from dwd.model.errors import NamespaceRefusal, NothingToDo, Refusal
 from dwd.model.escaping import shown_name
 from dwd.model.ids import InodeNumber
@@ -24,7 +24,7 @@ from dwd.model.protection import Protection, check_fits, parse_protection
 from dwd.model.topology import Level
 from dwd.model.units import NS_PER_S
 from dwd.placement.capacity import capacity
-from dwd.placement.rendezvous import Chooser
+from dwd.placement.rendezvous import ShardPlacer
 from dwd.runtime.shield import finishing
 from dwd.statemachine.namespace.locate import paths, resolve
 from dwd.statemachine.namespace.policies import effective
@@ -38,7 +38,7 @@ _INHERIT_WORDS: Final = frozenset({INHERIT, "inherit"})
 
 
 @attrs.frozen
-class _Place:
+class _ResolvedPath:
     """A resolved path, and the protection it would inherit without its own policy."""
 
     path: str
@@ -47,12 +47,12 @@ class _Place:
 
 
 @attrs.define(eq=False)
-class Protecting:
+class ProtectionOperations:
     """The admin operations on protection policies."""
 
-    register: BrickRegister
+    register: BrickRegistry
     converter: Converter
-    snapshots: Snapshots
+    snapshots: ReadViews
     default: Protection  # the volume's default
     rate: Callable[[], Rate]
     _paths: dict[InodeNumber, bytes] = attrs.field(factory=dict, init=False)  # cached paths of conversions
@@ -139,7 +139,7 @@ class Protecting:
     def now(self, wanted: Protection) -> Protection:
         """Return the protection that a write would get now, or `wanted` if nothing can be written."""
         bricks = self.register.bricks
-        chooser = Chooser(bricks.writable())
+        chooser = ShardPlacer(bricks.writable())
         return chooser.fitting(bricks.in_service.cap(wanted)) if chooser.bricks > bricks.margin_due(wanted) else wanted
 
     def conversions(self) -> tuple[ConversionProgress, ...]:
@@ -169,13 +169,13 @@ class Protecting:
     def _state(self) -> State:
         return self.register.metadata.state
 
-    def _find(self, path: str) -> _Place:
+    def _find(self, path: str) -> _ResolvedPath:
         name = volume_path(path)
         inode = resolve(self._state, name)
         above = resolve(self._state, name.rstrip(b"/").rpartition(b"/")[0] or b"/")
         if not (inode.is_directory or inode.is_regular):
             raise Refusal(f"{path} is neither a directory nor a regular file: it has no data to protect")
-        return _Place(path, inode, None if inode.number == above.number else above.protection)
+        return _ResolvedPath(path, inode, None if inode.number == above.number else above.protection)
 
     def _parse(self, mode: str) -> Protection | None:
         """Parse and validate a mode; None means inherit. Raises BadConfig."""
@@ -193,7 +193,7 @@ class Protecting:
             raise NothingToDo(f"no conversion of {path} itself is in progress")
         return number
 
-    def _under_way(self, place: _Place) -> ConversionProgress | None:
+    def _under_way(self, place: _ResolvedPath) -> ConversionProgress | None:
         """Return the path's own conversion, or else that of something moved into it."""
         number, found = place.inode.number, self.converter.status()
         own = next((one for one in found if one.number == number), None)
@@ -202,7 +202,7 @@ class Protecting:
         below = next((one for one in found if reaches(self._state, number, one.number)), None)
         return None if below is None else _progress(self._name(below.number), below)
 
-    def _report(self, place: _Place, *, dry_run: bool) -> ProtectReport:
+    def _report(self, place: _ResolvedPath, *, dry_run: bool) -> ProtectReport:
         number = place.inode.number
         wanted = effective(self._state, number, self.default)
         row = self._state.policy(number)
@@ -219,7 +219,9 @@ class Protecting:
         )
 
 
-def _estimate(state: State, number: InodeNumber, wanted: Protection, default: Protection, beat: Beat) -> Estimate:
+def _estimate(
+    state: State, number: InodeNumber, wanted: Protection, default: Protection, beat: QueryProgressCallback
+) -> Estimate:
     """Run the estimate to completion and return its final totals."""
     total = Estimate(0, 0, 0, 0, 0, 0)
     for total in estimate(state, number, wanted, default):

@@ -37,7 +37,7 @@ _WORDS: Final[dict[ReadLevel, ReadLevelName]] = {
 
 
 @attrs.define(eq=False)
-class ReadLeveling:
+class ReadLevelOperations:
     """The read level command. It runs on any node, and its changes go through the log."""
 
     metadata: Metadata

@@ -12,12 +12,12 @@ from typing import Final
 import attrs
 import trio
 
-from dwd.maintenance.shard_migration import Rehousing
+from dwd.maintenance.shard_migration import ShardMigrator
 from dwd.metadata.metadata import Metadata
 from dwd.model.errors import BrickFault, NoSpace, SegmentLost
 from dwd.model.ids import BrickId, SegmentId, ShardIndex
 from dwd.model.segment import Segment
-from dwd.placement.repair import Damaged, plan_repairs
+from dwd.placement.repair import DamagedSegment, plan_repairs
 from dwd.segments.diagnosis import candidates
 from dwd.segments.rebuild_batch import Rebuild
 from dwd.segments.segments import Segments
@@ -29,7 +29,7 @@ _AGAIN_S: Final = 0.5  # retry delay when the segment was locked or changed conc
 
 
 @attrs.frozen
-class MendingStatus:
+class ReadRepairStatus:
     """The state of the repair queue, and totals since startup."""
 
     waiting: int  # segments
@@ -40,10 +40,10 @@ class MendingStatus:
     problem: str  # why the stuck segments could not be repaired
 
 
-class Mender:
+class ReadRepairer:
     """A queue that accepts damage reports from any task and repairs the shards in its own tasks."""
 
-    def __init__(self, metadata: Metadata, segments: Segments, rehousing: Rehousing) -> None:
+    def __init__(self, metadata: Metadata, segments: Segments, rehousing: ShardMigrator) -> None:
         self._metadata = metadata
         self._segments = segments
         self._rehousing = rehousing
@@ -122,7 +122,7 @@ class Mender:
     async def _repair(self, segment: Segment, bad: frozenset[ShardIndex]) -> float:
         """Plan and perform a repair. Return the retry delay in seconds, or 0 on success."""
         bricks = candidates(self._segments.brick_set, within_reserve=True)
-        plan = plan_repairs([Damaged(segment, bad)], bricks, 1)
+        plan = plan_repairs([DamagedSegment(segment, bad)], bricks, 1)
         pauses = [_RETRY_S if plan.lost or plan.waiting else 0.0]
         for repair in plan.repairs:
             mend = dict(repair.mend)
@@ -159,9 +159,9 @@ class Mender:
         """Return the shards that were reported and are not repaired yet."""
         return MappingProxyType(dict(ChainMap(self._waiting, self._in_hand, self._later)))
 
-    def status(self) -> MendingStatus:
+    def status(self) -> ReadRepairStatus:
         """Return the current repair status."""
-        return MendingStatus(
+        return ReadRepairStatus(
             waiting=len(ChainMap(self._waiting, self._in_hand)),
             stuck=len(self._later),
             mended=self._mended,

@@ -20,16 +20,16 @@ import attrs
 import trio
 
 from dwd.maintenance.healing import GRACE_S
-from dwd.maintenance.shard_migration import Rehousing
+from dwd.maintenance.shard_migration import ShardMigrator
 from dwd.metadata.metadata import Metadata
 from dwd.model.ids import BrickId
 from dwd.model.segment import Segment
-from dwd.model.topology import Standing
+from dwd.model.topology import BrickAdminState
 from dwd.placement.balance import Move, plan_balance, plan_drain, plan_spread
-from dwd.placement.rendezvous import Chooser
-from dwd.placement.usage import Holdings, holdings, shard_bytes
+from dwd.placement.rendezvous import ShardPlacer
+from dwd.placement.usage import BrickUsage, holdings, shard_bytes
 from dwd.runtime.concurrency import for_each
-from dwd.runtime.time_slicing import Leisure
+from dwd.runtime.time_slicing import TimeSlicer
 from dwd.segments.diagnosis import candidates
 from dwd.segments.rebuild_batch import Rebuild
 from dwd.segments.segments import Segments
@@ -43,7 +43,7 @@ _BALANCE_WALKS_MAX: Final = 3  # further scans would gain too little
 
 
 @attrs.frozen
-class MovingStatus:
+class RebalanceStatus:
     """Drain and rebalance progress, and totals since startup."""
 
     draining: Mapping[BrickId, int]  # bytes left on each draining brick
@@ -52,11 +52,11 @@ class MovingStatus:
     problem: str  # the most recent failure
 
 
-class Mover:
+class Rebalancer:
     """The task that drains, spreads and, on request, rebalances shards, with tasks that watch the bricks."""
 
     def __init__(
-        self, metadata: Metadata, segments: Segments, rehousing: Rehousing, *, grace_s: float = GRACE_S
+        self, metadata: Metadata, segments: Segments, rehousing: ShardMigrator, *, grace_s: float = GRACE_S
     ) -> None:
         """Initialize the task. `grace_s` must match the healer's grace period."""
         self._metadata = metadata
@@ -81,10 +81,10 @@ class Mover:
         self._balance_wanted = True
         self.wake()
 
-    def status(self) -> MovingStatus:
+    def status(self) -> RebalanceStatus:
         """Return the current progress."""
         draining = MappingProxyType(dict(self._draining))
-        return MovingStatus(draining, self._balance_left, self._moved, self._problem)
+        return RebalanceStatus(draining, self._balance_left, self._moved, self._problem)
 
     async def run(self) -> None:
         """Move shards until cancelled."""
@@ -153,13 +153,15 @@ class Mover:
     def _leaving(self) -> Collection[BrickId]:
         """Return the draining bricks that are readable."""
         here = self._segments.bricks
-        return frozenset(n for n, r in self._bricks.records().items() if r.standing is Standing.DRAINING and n in here)
+        return frozenset(
+            n for n, r in self._bricks.records().items() if r.standing is BrickAdminState.DRAINING and n in here
+        )
 
     async def drain(self) -> None:
         """Empty the draining bricks as far as free space elsewhere allows."""
         leaving = self._leaving()
         self._draining = await self._held_by(leaving)
-        leisure = Leisure()
+        leisure = TimeSlicer()
         for chunk in self._chunks():
             leaving = self._leaving()
             for brick in self._draining.keys() - leaving:
@@ -193,10 +195,10 @@ class Mover:
         self._balance_left = 0
 
     async def _spread(self) -> None:
-        takers = Chooser(self._bricks.writable(within_reserve=True))
+        takers = ShardPlacer(self._bricks.writable(within_reserve=True))
         if takers.domains in {1, takers.bricks}:
             return  # nothing could move, so a single-node volume skips the scan
-        leisure = Leisure()
+        leisure = TimeSlicer()
         for chunk in self._chunks():
             moves = plan_spread(chunk, candidates(self._bricks, within_reserve=True))
             await for_each(self._rehousing.batches(moves), _AT_ONCE, self._spread_some)
@@ -216,10 +218,10 @@ class Mover:
                     held[source] -= shard_bytes(move.segment)
                     held[target] += shard_bytes(move.segment)
 
-        leisure = Leisure()
+        leisure = TimeSlicer()
         for chunk in self._chunks():
             takers = candidates(self._bricks, within_reserve=False)
-            plan = plan_balance(chunk, Holdings(held, counted.of_one), takers, len(chunk))
+            plan = plan_balance(chunk, BrickUsage(held, counted.of_one), takers, len(chunk))
             self._balance_left = plan.least
             if not plan.least or self._balance_wanted:
                 break
@@ -227,15 +229,15 @@ class Mover:
             await leisure.rest()
         return self._moved - before
 
-    async def _count(self) -> Holdings:
+    async def _count(self) -> BrickUsage:
         held: Counter[BrickId] = Counter()
-        of_one, leisure = 0, Leisure()
+        of_one, leisure = 0, TimeSlicer()
         for chunk in self._chunks():
             counted = holdings(chunk)
             held.update(counted.by_brick)
             of_one += counted.of_one
             await leisure.rest()
-        return Holdings(held, of_one)
+        return BrickUsage(held, of_one)
 
     async def _perform(self, moves: Sequence[Move]) -> list[Move]:
         """Perform the moves and return those that succeeded."""

@@ -7,17 +7,17 @@ if it will then survive more losses, and never if the volume is nearly full.
 from dwd.bricks.bricks import Bricks
 from dwd.model.protection import Protection
 from dwd.placement.capacity import NEARLY_FULL, capacity
-from dwd.placement.rendezvous import Chooser
+from dwd.placement.rendezvous import ShardPlacer
 from dwd.segments.diagnosis import Diagnosis
 
 
-class Narrowing:
+class RestripePolicy:
     """The restriping decision, based on the bricks at construction time."""
 
     def __init__(self, bricks: Bricks) -> None:
         self._bricks = bricks
         self._in_service = bricks.in_service
-        self._takers = Chooser(bricks.writable())
+        self._takers = ShardPlacer(bricks.writable())
 
     def helps(self, diagnosis: Diagnosis, stored_bytes: int) -> bool:
         """Return whether to rewrite a segment that has no target bricks. `stored_bytes` is the volume's total."""

@@ -11,8 +11,8 @@ from typing import Final
 import attrs
 import trio
 
-from dwd.maintenance.convert_mixed import Refitter
-from dwd.maintenance.throttle import Pacer
+from dwd.maintenance.convert_mixed import MixedSegmentConverter
+from dwd.maintenance.throttle import BackgroundThrottle
 from dwd.metadata.metadata import Metadata
 from dwd.model.ids import SegmentId
 from dwd.model.segment import Segment
@@ -20,7 +20,7 @@ from dwd.model.units import NS_PER_S
 from dwd.ports import WallClock
 from dwd.segments.segments import Segments
 from dwd.statemachine.schema import keys, records
-from dwd.statemachine.schema.commands import NoteScrub
+from dwd.statemachine.schema.commands import RecordScrub
 from dwd.statemachine.schema.records import ScrubRecord
 from dwd.wire.admin.protocol import Progress
 
@@ -69,9 +69,9 @@ class _Pass:
     damaged: int = 0
     unread: int = 0
 
-    def note(self) -> NoteScrub:
+    def note(self) -> RecordScrub:
         """Return the command that records this progress."""
-        return NoteScrub(self.started, self.cursor, self.finished, self.segments, self.bytes, self.damaged)
+        return RecordScrub(self.started, self.cursor, self.finished, self.segments, self.bytes, self.damaged)
 
 
 class Scrubber:
@@ -81,8 +81,8 @@ class Scrubber:
         self,
         metadata: Metadata,
         segments: Segments,
-        refitter: Refitter,
-        pacer: Pacer,
+        refitter: MixedSegmentConverter,
+        pacer: BackgroundThrottle,
         clock: WallClock,
         *,
         period_s: float = 14 * DAY_S,

@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from dwd.model.ids import SegmentId
 
 
-class Claims:
+class SegmentLocks:
     """The set of locked segments."""
 
     def __init__(self) -> None:

@@ -16,25 +16,25 @@ from typing import Final, TypeAlias, TypeVar
 import attrs
 
 from dwd.consensus.leader_term import still_holds
-from dwd.maintenance.segment_locks import Claims
-from dwd.maintenance.throttle import Pacer
+from dwd.maintenance.segment_locks import SegmentLocks
+from dwd.maintenance.throttle import BackgroundThrottle
 from dwd.metadata.metadata import Metadata
 from dwd.model.errors import BrickFault, NamespaceRefusal, NoSpace, SegmentLost
 from dwd.model.ids import BrickId, SegmentId, ShardIndex
 from dwd.model.segment import Segment
 from dwd.segments.rebuild_batch import Rebuild
 from dwd.segments.segments import Segments
-from dwd.statemachine.schema.commands import Rehouse
+from dwd.statemachine.schema.commands import MigrateShards
 
 _T = TypeVar("_T")
 
 _BATCH: Final = 4  # segments per sequential batch; a new foreground stream shares the disks with running batches
 
-Rehoused: TypeAlias = bool | SegmentLost | NoSpace | BrickFault  # True if done, False if skipped, or the error
+MigrationOutcome: TypeAlias = bool | SegmentLost | NoSpace | BrickFault  # True if done, False if skipped, or the error
 
 
 @attrs.frozen
-class RehousingStatus:
+class ShardMigrationStatus:
     """Shard migration totals since startup."""
 
     segments: int
@@ -43,15 +43,15 @@ class RehousingStatus:
     passed_over: int  # segments skipped because they changed concurrently
 
 
-class Rehousing:
+class ShardMigrator:
     """The shard migration service shared by healing and rebalancing."""
 
-    def __init__(self, metadata: Metadata, segments: Segments, claims: Claims, pacer: Pacer) -> None:
+    def __init__(self, metadata: Metadata, segments: Segments, claims: SegmentLocks, pacer: BackgroundThrottle) -> None:
         self._metadata = metadata
         self._segments = segments
         self._claims = claims
         self.pacer = pacer
-        self._done = RehousingStatus(0, 0, 0, 0)
+        self._done = ShardMigrationStatus(0, 0, 0, 0)
 
     def batches(self, planned: Iterable[_T]) -> Iterator[list[_T]]:
         """Group planned work into batches: several segments while unthrottled, otherwise one at a time."""
@@ -71,11 +71,11 @@ class Rehousing:
             return outcome
         raise outcome
 
-    async def perform_all(self, planned: Sequence[Rebuild]) -> list[Rehoused]:
+    async def perform_all(self, planned: Sequence[Rebuild]) -> list[MigrationOutcome]:
         """Migrate the shards of several segments and return the outcome for each."""
         for one in planned:
             await self.pacer.spend(*_cost(one))
-        outcomes: dict[SegmentId, Rehoused] = {one.id: False for one in planned}
+        outcomes: dict[SegmentId, MigrationOutcome] = {one.id: False for one in planned}
         with ExitStack() as claims:
             ours = [
                 one for one in planned if claims.enter_context(self._claims.claim(one.id)) and self._is_current(one)
@@ -93,7 +93,7 @@ class Rehousing:
         segment = self._metadata.state.find_segment(planned.id)
         return segment is not None and segment.bricks == planned.segment.bricks
 
-    async def _finish(self, rebuild: Rebuild, made: int | None) -> Rehoused:
+    async def _finish(self, rebuild: Rebuild, made: int | None) -> MigrationOutcome:
         try:
             if made is None:
                 made = await self._segments.rebuild(rebuild)
@@ -105,7 +105,7 @@ class Rehousing:
             await self._remove(rebuild.segment, unnamed)
             return False
         was = self._done
-        self._done = RehousingStatus(
+        self._done = ShardMigrationStatus(
             was.segments + (made > 0),
             was.shards + made,
             was.bytes + made * rebuild.segment.protection.shard_length(rebuild.segment.length),
@@ -119,7 +119,7 @@ class Rehousing:
             now = self._metadata.state.find_segment(segment.id)
             return now is not None and now.bricks == bricks
         try:
-            await self._metadata.perform(Rehouse(segment.id, segment.bricks, bricks))
+            await self._metadata.perform(MigrateShards(segment.id, segment.bricks, bricks))
         except NamespaceRefusal:
             return False
         return True
@@ -143,7 +143,7 @@ class Rehousing:
                 with suppress(BrickFault):  # the sweep removes it later
                     await self._segments.remove_shard(segment.id, index, brick)
 
-    def status(self) -> RehousingStatus:
+    def status(self) -> ShardMigrationStatus:
         """Return the current totals."""
         return self._done
 

@@ -17,7 +17,7 @@ from dwd.statemachine.schema.state import State
 _SEGMENTS_MAX: Final = 64  # segments verified at most; more than this indicates real damage
 
 
-class Doubts:
+class SuspectShards:
     """The suspect shards that affect one query about the loss of the bricks in `gone`."""
 
     def __init__(self, bad: BadShards, gone: Collection[BrickId]) -> None:

@@ -27,7 +27,7 @@ _BUSY_S: Final = 1.0  # quiet time before the foreground counts as idle, since i
 
 
 @attrs.frozen
-class PacingStatus:
+class ThrottleStatus:
     """The budget spent so far and the current rate limit (None if unlimited)."""
 
     bytes_spent: int
@@ -36,7 +36,7 @@ class PacingStatus:
     foreground_bytes_per_s: float
 
 
-class Pacer:
+class BackgroundThrottle:
     """The shared background budget. `foreground` returns the cumulative bytes of file reads and writes."""
 
     def __init__(
@@ -126,6 +126,6 @@ class Pacer:
         yielding = max(share, self.least_bytes_per_s)
         return yielding if ceiling is None else min(ceiling, yielding)
 
-    def status(self) -> PacingStatus:
+    def status(self) -> ThrottleStatus:
         """Return the current throttling status."""
-        return PacingStatus(self._bytes, self._operations, self._rate(trio.current_time()), self._speed)
+        return ThrottleStatus(self._bytes, self._operations, self._rate(trio.current_time()), self._speed)

@@ -8,13 +8,13 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import TypeAlias
 
-from dwd.metadata.routing import Asked
+from dwd.metadata.routing import SessionOperation
 from dwd.model.ids import RequestNumber, SessionId
 
 Key: TypeAlias = tuple[SessionId, RequestNumber]
 
 
-class EarlyWords:
+class EarlyAcks:
     """Early acknowledgment callbacks for this node's mounts.
 
     The caller that adds an entry to `wanted` must remove it when the outcome arrives.
@@ -23,7 +23,7 @@ class EarlyWords:
     def __init__(self) -> None:
         self.wanted: dict[Key, Callable[[], None]] = {}
 
-    def teller(self, asked: Iterable[Asked]) -> Callable[[bool], None] | None:
+    def teller(self, asked: Iterable[SessionOperation]) -> Callable[[bool], None] | None:
         """Return a callback to report whether these requests are durable on the leader, or None if not wanted."""
         keys = [one.key for one in asked if one.key in self.wanted]
         return partial(self._tell, keys) if keys else None

@@ -12,15 +12,15 @@ from msgspec.structs import replace
 
 from dwd.consensus.consensus import Consensus
 from dwd.consensus.leader_term import deciding_term
-from dwd.metadata.early_acks import EarlyWords
-from dwd.metadata.request_numbers import Numbering
-from dwd.metadata.routing import Asked, Router
+from dwd.metadata.early_acks import EarlyAcks
+from dwd.metadata.request_numbers import RequestSequence
+from dwd.metadata.routing import Router, SessionOperation
 from dwd.model.errors import NamespaceRefusal, Unreachable
 from dwd.model.ids import Epoch, InodeNumber, NodeId, RequestNumber, SegmentId, SessionId, inode_bucket, segment_id
 from dwd.model.invariants import invariant
 from dwd.model.units import NS_PER_S
 from dwd.ports import WallClock
-from dwd.runtime.io_priority import Haste
+from dwd.runtime.io_priority import SyncPressure
 from dwd.statemachine.namespace.sessions import DAEMON_LABEL, find_outcome
 from dwd.statemachine.schema.commands import (
     CloseSession,
@@ -52,12 +52,12 @@ class Metadata:
         self._next_segment = 0
         self._router: Router | None = None
         self._session = _NOBODY  # the session for this daemon's own operations
-        self._numbering = Numbering()
+        self._numbering = RequestSequence()
         self.state = state
-        self.early = EarlyWords()
+        self.early = EarlyAcks()
         self.syncs = consensus.syncs
         self.is_awaited_abroad: Callable[[Iterable[Operation]], bool] = lambda _: False
-        self.haste = Haste()
+        self.haste = SyncPressure()
         self.epoch = Epoch(0)
 
     def route(self, router: Router) -> None:
@@ -73,7 +73,7 @@ class Metadata:
         """Open the daemon's own session and close those of its earlier runs. Waits for a leader."""
         invariant(self._router is not None, "S6", "a standalone daemon needs no session")
         opened = trio.Event()
-        opening = Asked(OpenSession(session, DAEMON_LABEL, node, daemon=True), _NOBODY, _NONE, _NONE)
+        opening = SessionOperation(OpenSession(session, DAEMON_LABEL, node, daemon=True), _NOBODY, _NONE, _NONE)
         self._route(opening, lambda _: opened.set())
         self.pump()
         await opened.wait()
@@ -100,18 +100,20 @@ class Metadata:
             Unreachable: the daemon has not found a leader since it started.
         """
         if self._router is None or (not self._session and self._consensus.alone):
-            self._consensus.submit(self._command(Asked(operation, _NOBODY, _NONE, _NONE), self._clock.now_ns()), done)
+            self._consensus.submit(
+                self._command(SessionOperation(operation, _NOBODY, _NONE, _NONE), self._clock.now_ns()), done
+            )
         else:
             self._ask_for_daemon(operation, done)
 
-    def ask(self, asked: Asked, done: Callable[[Outcome], None]) -> None:
+    def ask(self, asked: SessionOperation, done: Callable[[Outcome], None]) -> None:
         """Propose a session's operation. Raises Overloaded if too many are waiting for the leader."""
         if self._router is None:
             self._consensus.submit(self._command(asked, self._clock.now_ns()), done)
         else:
             self._router.submit(asked, done)
 
-    def _route(self, asked: Asked, done: Callable[[Outcome], None]) -> None:
+    def _route(self, asked: SessionOperation, done: Callable[[Outcome], None]) -> None:
         """Submit one of the daemon's own operations, which are exempt from the queue limits."""
         invariant(self._router is not None, "S6", asked)
         if self._router is not None:
@@ -126,7 +128,7 @@ class Metadata:
             self._numbering.finish(number)
             done(outcome)
 
-        asked = Asked(operation, self._session, number, self._numbering.answered, deciding_term())
+        asked = SessionOperation(operation, self._session, number, self._numbering.answered, deciding_term())
         self._route(asked, finished)
 
     def pump(self) -> None:
@@ -135,7 +137,7 @@ class Metadata:
             self._router.pump()
         self._consensus.pump()
 
-    def log(self, asked: Sequence[Asked], awaited_by: Collection[NodeId] = ()) -> None:
+    def log(self, asked: Sequence[SessionOperation], awaited_by: Collection[NodeId] = ()) -> None:
         """Log these operations on the leader. `awaited_by` lists the other nodes that wait for them.
 
         Raises:
@@ -157,7 +159,7 @@ class Metadata:
         rising = range(first, min(first + count, last))
         return [*rising, *[last] * (count - len(rising))]
 
-    def _command(self, asked: Asked, now: int) -> Command:
+    def _command(self, asked: SessionOperation, now: int) -> Command:
         """Build a command from an operation by adding the values that the leader chooses."""
         operation = asked.operation
         if type(operation) is MakeNode and not (operation.number and self._may_be_lent(operation.number)):

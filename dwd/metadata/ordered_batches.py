@@ -20,22 +20,22 @@ _Change = TypeVar("_Change")
 
 
 @attrs.define(eq=False)
-class _Convoy(Generic[_Change]):
+class _SessionBatch(Generic[_Change]):
     waiting: deque[_Change] = attrs.field(factory=deque)
     under_way: list[_Change] = attrs.field(factory=list)
 
 
-class Convoys(Generic[_Change]):
+class OrderedBatches(Generic[_Change]):
     """The ordered batches of all sessions. Pure; the caller limits their total size."""
 
     def __init__(self, bytes_of: Callable[[_Change], int]) -> None:
         self._bytes_of = bytes_of
-        self._convoys: dict[SessionId, _Convoy[_Change]] = {}
+        self._convoys: dict[SessionId, _SessionBatch[_Change]] = {}
 
     def add(self, session: SessionId, change: _Change) -> None:
         """Queue a change after all earlier changes of its session."""
         if session not in self._convoys:
-            self._convoys[session] = _Convoy()
+            self._convoys[session] = _SessionBatch()
         self._convoys[session].waiting.append(change)
 
     def end(self, session: SessionId, change: _Change) -> bool:

@@ -29,7 +29,7 @@ _AGE_S_MAX: Final = 10.0  # beyond this staleness, a LOCAL read is treated as ST
 _RENEWAL_S: Final = 1.0  # renew early, so that most of that time remains if the leader is lost
 
 
-class Standing(Protocol):
+class GroupSizeView(Protocol):
     """The group status that read consistency depends on."""
 
     @property
@@ -37,17 +37,17 @@ class Standing(Protocol):
         """Whether this node is the only member."""
 
 
-class Reads(Protocol):
+class ReadBarrier(Protocol):
     """The linearizable read interface of `Consensus`."""
 
     def when_fresh(self, done: Callable[[], None], failed: Callable[[], None], *, lease: bool = True) -> None:
         """Call `done` once the state includes everything acknowledged so far, immediately if that is known."""
 
 
-class Freshness:
+class ReadConsistency:
     """The read consistency check made for each query. It is nearly free on a single node."""
 
-    def __init__(self, state: State, reads: Reads, standing: Standing) -> None:
+    def __init__(self, state: State, reads: ReadBarrier, standing: GroupSizeView) -> None:
         self._state = state
         self._reads = reads
         self._standing = standing

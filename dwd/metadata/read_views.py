@@ -15,11 +15,11 @@ _AT_ONCE: Final = 2  # concurrent queries; further ones wait
 BEAT_EVERY: Final = 1024  # rows between progress callbacks
 
 T = TypeVar("T")
-Beat: TypeAlias = Callable[[int], None]  # reports the rows done; aborts the query if it was cancelled
+QueryProgressCallback: TypeAlias = Callable[[int], None]  # reports the rows done; aborts the query if it was cancelled
 ShowProgress: TypeAlias = Callable[[Progress], None]
 
 
-class Snapshots:
+class ReadViews:
     """A source of read views. Each view includes everything acknowledged before it was requested."""
 
     def __init__(self, consensus: Consensus, open_snapshot: Callable[[], AbstractContextManager[Store]]) -> None:
@@ -27,8 +27,8 @@ class Snapshots:
         self._open_snapshot = open_snapshot
         self._threads = trio.CapacityLimiter(_AT_ONCE)
 
-    async def ask(self, question: Callable[[State, Beat], T], show: ShowProgress | None = None) -> T:
-        """Run a query in a thread and return its result. The query must call its `Beat` periodically."""
+    async def ask(self, question: Callable[[State, QueryProgressCallback], T], show: ShowProgress | None = None) -> T:
+        """Run a query in a thread and return its result. The query must call its `QueryProgressCallback` periodically."""
         await self._consensus.flush()
 
         def beat(done: int) -> None:
@@ -50,6 +50,6 @@ class Snapshots:
             yield await trio.to_thread.run_sync(lambda: State(stack.enter_context(self._open_snapshot())))
 
 
-async def in_thread(question: Callable[[Beat], T]) -> T:
+async def in_thread(question: Callable[[QueryProgressCallback], T]) -> T:
     """Run a query on an open read view in a thread, and return its result."""
     return await trio.to_thread.run_sync(question, lambda _: trio.from_thread.check_cancelled())

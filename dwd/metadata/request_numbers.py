@@ -5,7 +5,7 @@ from collections import deque
 from dwd.model.ids import RequestNumber
 
 
-class Numbering:
+class RequestSequence:
     """A sequence of request numbers, with a watermark for requests that may complete out of order."""
 
     def __init__(self) -> None:

@@ -22,15 +22,15 @@ import msgspec
 import trio
 
 from dwd.consensus.leader_term import ANYBODYS
-from dwd.metadata.ordered_batches import Convoys
+from dwd.metadata.ordered_batches import OrderedBatches
 from dwd.model.errors import DwError, NotLeader, Overloaded
 from dwd.model.ids import NodeId, RequestNumber, SessionId, Term
 from dwd.model.invariants import invariant
-from dwd.model.trace import TRACE, Active
+from dwd.model.trace import TRACE, ActiveSpan
 from dwd.model.units import MIB
 from dwd.statemachine.schema.commands import Command, OpenSession, Operation, Relocate, SetXattr, StoreData
 from dwd.statemachine.schema.outcomes import Outcome, Refused
-from dwd.statemachine.schema.region_commands import Uncover
+from dwd.statemachine.schema.region_commands import RestoreShadowed
 
 _OUTSTANDING_MAX: Final = 20_000  # refuse; callers that can wait do so at half of this
 _OUTSTANDING_BYTES_MAX: Final = 64 * MIB  # likewise; a few seconds of the leader's throughput
@@ -42,7 +42,7 @@ _FRAME_BYTES_MAX: Final = 4 << 20  # counts the variable-length parts of operati
 _LEAST_BYTES: Final = 1024  # base size of any operation; covers names and link targets
 _ROW_BYTES: Final = 64  # estimated size of each range or move
 
-Lead: TypeAlias = tuple[NodeId, Term]
+LeaderAndTerm: TypeAlias = tuple[NodeId, Term]
 
 
 class LeaderView(Protocol):
@@ -72,7 +72,9 @@ class LeaderView(Protocol):
         """Record that an operation waited `seconds` for another node, or is `still` waiting."""
 
 
-class Asked(msgspec.Struct, frozen=True, gc=False):  # created per request, and never part of a reference cycle
+class SessionOperation(
+    msgspec.Struct, frozen=True, gc=False
+):  # created per request, and never part of a reference cycle
     """An operation together with the session and request that it belongs to."""
 
     operation: Operation
@@ -88,21 +90,23 @@ class Asked(msgspec.Struct, frozen=True, gc=False):  # created per request, and 
         return _key(self.session, self.request, self.operation)
 
 
-class Forwarding(Protocol):
+class LeaderForwarder(Protocol):
     """The transport for forwarding operations to the leader."""
 
-    def forward(self, leader: NodeId, asked: Sequence[Asked], done: Callable[[DwError | None], None]) -> None:
+    def forward(
+        self, leader: NodeId, asked: Sequence[SessionOperation], done: Callable[[DwError | None], None]
+    ) -> None:
         """Ask the leader to log these in order, without blocking. `done` is called once, with None on success."""
 
 
 @attrs.define(eq=False)
-class _Outstanding:
-    asked: Asked
+class _PendingOperation:
+    asked: SessionOperation
     waiting: list[Callable[[Outcome], None]]
     weight: int  # bytes
     since: float
-    traced: Active | None = None
-    sent: Lead | None = None
+    traced: ActiveSpan | None = None
+    sent: LeaderAndTerm | None = None
     at: float = 0.0
 
 
@@ -112,8 +116,8 @@ class Router:
     def __init__(
         self,
         group: LeaderView,
-        forwarding: Forwarding,
-        propose: Callable[[Sequence[Asked]], None],
+        forwarding: LeaderForwarder,
+        propose: Callable[[Sequence[SessionOperation]], None],
         recall: Callable[[SessionId, RequestNumber], Outcome | None],
     ) -> None:
         """Initialize the router.
@@ -125,10 +129,10 @@ class Router:
         self._forwarding = forwarding
         self._propose = propose
         self._recall = recall
-        self._outstanding: dict[tuple[SessionId, RequestNumber], _Outstanding] = {}
+        self._outstanding: dict[tuple[SessionId, RequestNumber], _PendingOperation] = {}
         self._bytes = 0  # total size of outstanding operations
-        self._fresh: list[_Outstanding] = []
-        self._convoys = Convoys[_Outstanding](lambda one: one.weight)
+        self._fresh: list[_PendingOperation] = []
+        self._convoys = OrderedBatches[_PendingOperation](lambda one: one.weight)
         self._told = (math.inf, -math.inf)  # start and end of the last recorded wait
         self._wake = trio.Event()
         self._rests = False  # run() is idle and must be woken
@@ -157,7 +161,7 @@ class Router:
                 self._is_awaited, self._eased = True, trio.Event()
             await self._eased.wait()
 
-    def submit(self, asked: Asked, done: Callable[[Outcome], None], *, bounded: bool = True) -> None:
+    def submit(self, asked: SessionOperation, done: Callable[[Outcome], None], *, bounded: bool = True) -> None:
         """Queue an operation for the next `pump()`. A duplicate request only adds another callback.
 
         Raises:
@@ -174,7 +178,7 @@ class Router:
             raise Overloaded(f"{waits}; check with `dwd node ls` that there is a leader, and try again later")
         if self._came is None:
             self._came = trio.current_time()
-        one = _Outstanding(asked, [done], weight, self._came, TRACE.get())
+        one = _PendingOperation(asked, [done], weight, self._came, TRACE.get())
         self._outstanding[key] = one
         self._bytes += weight
         if asked.stamp:
@@ -253,21 +257,21 @@ class Router:
             if ANYBODYS < one.asked.decided < applied:
                 self._end(key, self._recall(*key) or Refused(errno.ESTALE))
 
-    def _due(self) -> list[_Outstanding]:
+    def _due(self) -> list[_PendingOperation]:
         new = set(self._fresh)
         return [one for one in self._outstanding.values() if not (one.asked.stamp or one in new) and self._is_due(one)]
 
-    def _is_due(self, one: _Outstanding) -> bool:
+    def _is_due(self, one: _PendingOperation) -> bool:
         return one.sent is None or one.sent != self._lead or one.at < trio.current_time() - _AGAIN_S
 
     def _leads_in(self, term: Term) -> bool:
         return self._group.leads and self._group.term == term
 
     @property
-    def _lead(self) -> Lead:
+    def _lead(self) -> LeaderAndTerm:
         return self._group.leader, self._group.term
 
-    def _send(self, batch: Sequence[_Outstanding]) -> None:
+    def _send(self, batch: Sequence[_PendingOperation]) -> None:
         lead = self._lead
         batch = [one for one in batch if one.asked.decided == ANYBODYS or self._leads_in(one.asked.decided)]
         if not batch or not lead[0]:
@@ -280,7 +284,7 @@ class Router:
             else:
                 self._forward(frame, lead)
 
-    def _log(self, batch: Sequence[_Outstanding], lead: Lead) -> None:
+    def _log(self, batch: Sequence[_PendingOperation], lead: LeaderAndTerm) -> None:
         invariant({one.asked.decided for one in batch} <= {ANYBODYS, lead[1]}, "S7", lead)
         self._mark(batch, lead)
         try:
@@ -288,7 +292,7 @@ class Router:
         except (NotLeader, Overloaded):
             self._mark(batch, None)  # run() retries
 
-    def _forward(self, frame: Sequence[_Outstanding], lead: Lead) -> None:
+    def _forward(self, frame: Sequence[_PendingOperation], lead: LeaderAndTerm) -> None:
         self._mark(frame, lead)
 
         def done(failure: DwError | None) -> None:
@@ -304,7 +308,7 @@ class Router:
         finally:
             TRACE.reset(token)
 
-    def _mark(self, batch: Sequence[_Outstanding], lead: Lead | None) -> None:
+    def _mark(self, batch: Sequence[_PendingOperation], lead: LeaderAndTerm | None) -> None:
         now = trio.current_time()
         for one in batch:
             one.sent, one.at = lead, now
@@ -316,9 +320,9 @@ def _key(session: SessionId, request: RequestNumber, operation: Operation) -> tu
     return session, request
 
 
-def _frames(batch: Sequence[_Outstanding]) -> Iterator[list[_Outstanding]]:
+def _frames(batch: Sequence[_PendingOperation]) -> Iterator[list[_PendingOperation]]:
     """Split a batch into groups that each fit in one message."""
-    frame: list[_Outstanding] = []
+    frame: list[_PendingOperation] = []
     size = 0
     for one in batch:
         if frame and (size + one.weight > _FRAME_BYTES_MAX or len(frame) >= _FRAME_OPERATIONS_MAX):
@@ -339,6 +343,6 @@ def _bytes_of(operation: Operation) -> int:
         return _LEAST_BYTES + len(operation.value)
     if type(operation) is Relocate:
         return _LEAST_BYTES + _ROW_BYTES * len(operation.moves)
-    if type(operation) is Uncover:
+    if type(operation) is RestoreShadowed:
         return _LEAST_BYTES + _ROW_BYTES * len(operation.pieces)
     return 8 * _LEAST_BYTES

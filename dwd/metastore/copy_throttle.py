@@ -16,7 +16,7 @@ SYNC_BYTES: Final = 4 * MIB
 STEPS: Final = 2000  # SQLite VM instructions between progress callbacks: a few hundred kilobytes of a copy
 
 
-class CopyPace:
+class CopyThrottle:
     """The throttle for one copy, used as SQLite's progress handler (Connection.set_progress_handler)."""
 
     def __init__(self, target: Path, is_over: Callable[[], bool], bytes_per_s: float = BYTES_PER_S) -> None:

@@ -10,9 +10,9 @@ import attrs
 import msgspec
 
 from dwd.codec.mirror_set import MirrorSet
-from dwd.codec.volume_identity import BrickPlace, VolumeIdentity, written_path
+from dwd.codec.volume_identity import BrickLocation, VolumeIdentity, written_path
 from dwd.host.data_dir import holds_remains, read_identity
-from dwd.metastore.mirror import MirrorFolder, brick_at, read_set
+from dwd.metastore.mirror import MirrorDirectory, brick_at, read_set
 from dwd.model.errors import CorruptIdentity, VolumeMismatch
 from dwd.model.ids import BrickId
 
@@ -20,7 +20,7 @@ _BRICKS = "bricks"
 
 
 @attrs.frozen
-class Found:
+class DiscoveredVolume:
     """A discovered volume and the state of its metadata copies."""
 
     identity: VolumeIdentity
@@ -40,7 +40,7 @@ class Found:
         return self.own is not None and self.newest is not None and self.own.generation < self.newest.generation
 
 
-def find_volume(data: Path, named: Sequence[Path]) -> Found | None:
+def find_volume(data: Path, named: Sequence[Path]) -> DiscoveredVolume | None:
     """Find a data directory's volume, or return None if it has none.
 
     If the directory has lost its identity, search the `named` bricks, or else those in DATA/bricks.
@@ -70,21 +70,21 @@ def find_volume(data: Path, named: Sequence[Path]) -> Found | None:
     if len(volumes) > 1:
         raise VolumeMismatch(f"the bricks belong to {len(volumes)} different volumes; specify the bricks of only one")
     lost = str(failure) if failure is not None else f"{data} has no identity file"
-    return Found(_where_found(newest.identity, data, places), newest, None, None, lost)
+    return DiscoveredVolume(_where_found(newest.identity, data, places), newest, None, None, lost)
 
 
-def _with_sets(data: Path, identity: VolumeIdentity, own: MirrorSet | None) -> Found:
+def _with_sets(data: Path, identity: VolumeIdentity, own: MirrorSet | None) -> DiscoveredVolume:
     places = [data / place.path for place in identity.bricks]
     sets = [found for found in (own, *_sets(places)) if found and found.identity.volume == identity.volume]
     newest = max(sets, key=lambda found: found.generation, default=None)
     if newest is not None and (own is None or own.generation < newest.generation):
-        return Found(_where_found(newest.identity, data, places), newest, own, identity)
-    return Found(_where_found(identity, data, places), newest, own, identity)
+        return DiscoveredVolume(_where_found(newest.identity, data, places), newest, own, identity)
+    return DiscoveredVolume(_where_found(identity, data, places), newest, own, identity)
 
 
 def _sets(places: Sequence[Path]) -> Iterator[MirrorSet]:
     for path in places:
-        found = MirrorFolder.of(path).read_set()
+        found = MirrorDirectory.of(path).read_set()
         brick = brick_at(path)
         if found is not None and brick is not None and brick.volume == found.identity.volume:
             yield found
@@ -93,12 +93,12 @@ def _sets(places: Sequence[Path]) -> Iterator[MirrorSet]:
 def _where_found(identity: VolumeIdentity, data: Path, places: Sequence[Path]) -> VolumeIdentity:
     """Return the identity with its brick paths updated to the bricks' current locations."""
     here = {(brick.volume, brick.brick): path for path in places if (brick := brick_at(path)) is not None}
-    moved: list[BrickPlace] = []
+    moved: list[BrickLocation] = []
     for place in identity.bricks:
         brick = brick_at(data / place.path)
         found = here.get((identity.volume, place.id))
         right = brick is not None and (brick.volume, brick.brick) == (identity.volume, place.id)
-        moved.append(place if right or found is None else BrickPlace(place.id, _written(data, found)))
+        moved.append(place if right or found is None else BrickLocation(place.id, _written(data, found)))
     return msgspec.structs.replace(identity, bricks=tuple(moved))
 
 

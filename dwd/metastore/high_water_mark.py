@@ -1,4 +1,4 @@
-"""The file in the data directory that holds a replica's high-water mark (ports.ReachKeeper).
+"""The file in the data directory that holds a replica's high-water mark (ports.HighWaterMarkStore).
 
 It is read when the log is opened. It is updated durably before the replica sends any message that depends on a later
 term or a longer log than the file records.
@@ -8,7 +8,7 @@ import logging
 import threading
 from pathlib import Path
 
-from dwd.codec.high_water_mark import Reach, decode_reach, encode_reach
+from dwd.codec.high_water_mark import HighWaterMark, decode_reach, encode_reach
 from dwd.host.durable_files import read_small, replace_file
 from dwd.model.errors import CorruptIdentity, StoreFailed
 from dwd.model.ids import Term
@@ -18,7 +18,7 @@ from dwd.raft.log_loss_recovery import term_bound
 _log = logging.getLogger("dwd.metastore")
 
 
-class ReachFile:
+class HighWaterMarkFile:
     """A node's high-water mark file. The event loop calls want(); the log's sync threads call keep()."""
 
     def __init__(self, path: Path) -> None:
@@ -29,7 +29,7 @@ class ReachFile:
         self._writing = threading.Lock()
 
     @property
-    def kept(self) -> Reach:
+    def kept(self) -> HighWaterMark:
         """The durable high-water mark."""
         return self._kept
 
@@ -56,7 +56,7 @@ class ReachFile:
 
     def _put(self, end: WalEnd) -> None:
         bound = self._bound
-        reach = Reach(bound, end.file, end.length) if bound else Reach()
+        reach = HighWaterMark(bound, end.file, end.length) if bound else HighWaterMark()
         if reach == self._kept:
             return
         try:
@@ -66,13 +66,13 @@ class ReachFile:
         self._kept = reach
 
 
-def _read(path: Path) -> Reach:
+def _read(path: Path) -> HighWaterMark:
     try:
         return decode_reach(read_small(path))
     except FileNotFoundError:
-        return Reach()
+        return HighWaterMark()
     except CorruptIdentity as fault:
         _log.warning("%s is unusable and will be rewritten: %s", path, fault)
-        return Reach()
+        return HighWaterMark()
     except OSError as error:
         raise StoreFailed(f"{path}: {error.strerror}") from error

@@ -19,11 +19,11 @@ from pathlib import Path
 import attrs
 
 from dwd.codec.volume_identity import VolumeIdentity
-from dwd.host.data_dir import DataFolder
+from dwd.host.data_dir import DataDirectory
 from dwd.host.durable_files import sync_file
-from dwd.metastore.discovery import Found
-from dwd.metastore.high_water_mark import ReachFile
-from dwd.metastore.mirror import MirrorFolder, brick_at, copy_files
+from dwd.metastore.discovery import DiscoveredVolume
+from dwd.metastore.high_water_mark import HighWaterMarkFile
+from dwd.metastore.mirror import MirrorDirectory, brick_at, copy_files
 from dwd.metastore.mirrors import MetadataMirrors
 from dwd.metastore.snapshot_files import SnapshotFiles
 from dwd.metastore.sqlite_snapshot import copy_state
@@ -36,7 +36,7 @@ from dwd.metastore.wal_salvage import begin_anew, is_enough, sound_records
 from dwd.model.errors import BrickFault, CorruptStore, CorruptWal, DataBusy, DwError, Fault, StoreFailed
 from dwd.model.ids import BrickId, LogIndex, NodeId
 from dwd.model.limits import LOG_TRAILING_ENTRIES
-from dwd.ports import DurableStore, SnapshotShelf, WalEnd
+from dwd.ports import DurableStore, SnapshotRepository, WalEnd
 from dwd.raft.configuration import Configuration
 from dwd.raft.record import Recovery, encode_begin_behind
 
@@ -54,7 +54,7 @@ class OpenMetadata:
 
 
 @attrs.frozen
-class _Own:
+class _LocalMetadata:
     """The data directory's own log and state store."""
 
     wal: FileWal
@@ -68,12 +68,12 @@ class _Own:
 
 @attrs.frozen
 class _Mirror:
-    folder: MirrorFolder
+    folder: MirrorDirectory
     wal: FileWal
 
 
 @contextmanager
-def open_metadata(folder: DataFolder, found: Found, wanted: int | None) -> Iterator[OpenMetadata]:
+def open_metadata(folder: DataDirectory, found: DiscoveredVolume, wanted: int | None) -> Iterator[OpenMetadata]:
     """Open the log, state store and mirrors, restoring from a mirror if necessary. Blocks.
 
     Raises:
@@ -95,11 +95,11 @@ def open_metadata(folder: DataFolder, found: Found, wanted: int | None) -> Itera
         yield OpenMetadata(wal, own.store, own.recovery, mirrors)
 
 
-def _lock_copies(folder: DataFolder, identity: VolumeIdentity) -> dict[BrickId, int]:
+def _lock_copies(folder: DataDirectory, identity: VolumeIdentity) -> dict[BrickId, int]:
     """Lock every mirror that is present against other daemons. Raises DataBusy."""
     locks: dict[BrickId, int] = {}
     for place in identity.bricks:
-        mirror = MirrorFolder.of(folder.brick(place.path))
+        mirror = MirrorDirectory.of(folder.brick(place.path))
         if not os.path.isdir(mirror.path):  # Path.is_dir would raise the I/O error of a dead disk
             continue
         try:
@@ -117,7 +117,9 @@ def _unlock(locks: Mapping[BrickId, int]) -> None:
         os.close(descriptor)
 
 
-def _open(folder: DataFolder, found: Found) -> tuple[_Own, dict[BrickId, FileWal], dict[BrickId, str]]:
+def _open(
+    folder: DataDirectory, found: DiscoveredVolume
+) -> tuple[_LocalMetadata, dict[BrickId, FileWal], dict[BrickId, str]]:
     identity = found.identity
     folder.finish_restoring()
     mirrors, lost = _open_mirrors(folder, found)
@@ -130,7 +132,7 @@ def _open(folder: DataFolder, found: Found) -> tuple[_Own, dict[BrickId, FileWal
             _check_reach(own, mirrors)
         except (CorruptWal, CorruptStore) as damage:
             _replace(folder, found, mirrors, lost, damage)
-            ReachFile(folder.reach).begin(WalEnd(0, 0))  # the old mark describes the replaced log
+            HighWaterMarkFile(folder.reach).begin(WalEnd(0, 0))  # the old mark describes the replaced log
             own = _open_own(folder, identity)
         if _even_out(folder, identity, own, mirrors, lost):
             own.close()
@@ -140,8 +142,8 @@ def _open(folder: DataFolder, found: Found) -> tuple[_Own, dict[BrickId, FileWal
 
 
 def _replace(
-    folder: DataFolder,
-    found: Found,
+    folder: DataDirectory,
+    found: DiscoveredVolume,
     mirrors: Mapping[BrickId, _Mirror],
     lost: Mapping[BrickId, str],
     damage: CorruptWal | CorruptStore,
@@ -159,17 +161,17 @@ def _replace(
             raise
 
 
-def _check_current(found: Found) -> None:
+def _check_current(found: DiscoveredVolume) -> None:
     if found.held is None:
         raise CorruptWal(found.lost)
     if found.stale:
         raise CorruptWal("this data directory is outdated: the volume has since been served from another one")
 
 
-def _open_own(folder: DataFolder, identity: VolumeIdentity, *, is_lone: bool = False) -> _Own:
+def _open_own(folder: DataDirectory, identity: VolumeIdentity, *, is_lone: bool = False) -> _LocalMetadata:
     if identity.made and not has_wal(folder.wal):
         raise CorruptWal(f"there is no log in {folder.wal}; restore it and the state store from the same backup")
-    check_end(folder.wal, identity.volume, ReachFile(folder.reach).end)
+    check_end(folder.wal, identity.volume, HighWaterMarkFile(folder.reach).end)
     with ExitStack() as opened:
         # Open the log first: it is only read until it is known to be intact, whereas opening the store modifies files.
         wal, payloads = open_wal(folder.wal, identity.volume)
@@ -183,7 +185,7 @@ def _open_own(folder: DataFolder, identity: VolumeIdentity, *, is_lone: bool = F
                 _begin_behind_state(wal, recovery, store.applied_index, identity.node)
             recovery.check_applied(store.applied_index)
         opened.pop_all()
-    return _Own(wal, store, recovery)
+    return _LocalMetadata(wal, store, recovery)
 
 
 def _begin_behind_state(wal: FileWal, recovery: Recovery, applied: LogIndex, node: NodeId) -> None:
@@ -202,7 +204,7 @@ def _begin_behind_state(wal: FileWal, recovery: Recovery, applied: LogIndex, nod
 
 
 def recover(
-    payloads: Iterable[tuple[int, bytes]], store: DurableStore, shelf: SnapshotShelf, trailing: int
+    payloads: Iterable[tuple[int, bytes]], store: DurableStore, shelf: SnapshotRepository, trailing: int
 ) -> Recovery:
     """Replay WAL records to rebuild the Raft log and hard state. Blocks.
 
@@ -229,7 +231,7 @@ def recover(
     return recovery
 
 
-def _check_reach(own: _Own, mirrors: Mapping[BrickId, _Mirror]) -> None:
+def _check_reach(own: _LocalMetadata, mirrors: Mapping[BrickId, _Mirror]) -> None:
     """Check that no mirror's log starts after the local log ends, as it would if the latter is a backup."""
     ours = own.wal.appended_sequence
     for brick, mirror in mirrors.items():
@@ -238,7 +240,7 @@ def _check_reach(own: _Own, mirrors: Mapping[BrickId, _Mirror]) -> None:
             raise CorruptWal(f"the log ends at record {ours}, but the mirror on brick {brick} starts at a later record")
 
 
-def _open_mirrors(folder: DataFolder, found: Found) -> tuple[dict[BrickId, _Mirror], dict[BrickId, str]]:
+def _open_mirrors(folder: DataDirectory, found: DiscoveredVolume) -> tuple[dict[BrickId, _Mirror], dict[BrickId, str]]:
     mirrors: dict[BrickId, _Mirror] = {}
     lost: dict[BrickId, str] = {}
     paths = {place.id: folder.brick(place.path) for place in found.identity.bricks}
@@ -257,14 +259,14 @@ def _open_mirror(path: Path, identity: VolumeIdentity, brick: BrickId) -> _Mirro
     superblock = brick_at(path)
     if superblock is None or (superblock.volume, superblock.brick) != (identity.volume, brick):
         raise BrickFault(f"{path}: the brick is missing")
-    folder = MirrorFolder.of(path)
+    folder = MirrorDirectory.of(path)
     folder.check_there()
     if not has_wal(folder.wal):
         raise CorruptWal(f"there is no log in {folder.wal}")
     return _Mirror(folder, open_wal(folder.wal, identity.volume)[0])
 
 
-def _salvage(folder: DataFolder, identity: VolumeIdentity, damage: CorruptWal | CorruptStore) -> bool:
+def _salvage(folder: DataDirectory, identity: VolumeIdentity, damage: CorruptWal | CorruptStore) -> bool:
     """Restart a replica's log after the damaged part, if the state store has applied everything before.
 
     Return False, changing nothing, if that is not possible. Raises StoreFailed.
@@ -272,7 +274,7 @@ def _salvage(folder: DataFolder, identity: VolumeIdentity, damage: CorruptWal | 
     if not folder.in_cluster or not isinstance(damage, CorruptWal):
         return False
     try:
-        check_end(folder.wal, identity.volume, ReachFile(folder.reach).end)
+        check_end(folder.wal, identity.volume, HighWaterMarkFile(folder.reach).end)
         records = sound_records(folder.wal, identity.volume)
         store = SqliteStore.open(folder.store, identity.volume)
         applied = store.applied_index
@@ -295,7 +297,7 @@ def _salvage(folder: DataFolder, identity: VolumeIdentity, damage: CorruptWal | 
 
 
 def _restore(
-    folder: DataFolder,
+    folder: DataDirectory,
     identity: VolumeIdentity,
     mirrors: Mapping[BrickId, _Mirror],
     lost: Mapping[BrickId, str],
@@ -329,9 +331,9 @@ def _restore(
 
 
 def _even_out(
-    folder: DataFolder,
+    folder: DataDirectory,
     identity: VolumeIdentity,
-    own: _Own,
+    own: _LocalMetadata,
     mirrors: dict[BrickId, _Mirror],
     lost: dict[BrickId, str],
 ) -> bool:

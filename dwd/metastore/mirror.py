@@ -39,13 +39,13 @@ _COPY_BYTES: Final = 4 * MIB
 
 
 @attrs.frozen
-class MirrorFolder:
+class MirrorDirectory:
     """The metadata directory of a brick."""
 
     path: Path
 
     @classmethod
-    def of(cls, brick: Path) -> "MirrorFolder":
+    def of(cls, brick: Path) -> "MirrorDirectory":
         """Return the metadata directory of the brick at `brick`."""
         return cls(brick / METADATA)
 

@@ -16,17 +16,17 @@ from typing import Final, TypeVar
 from dwd.bricks.io.identity import examine_superblock, forget_cached_superblock, load_superblock
 from dwd.codec.mirror_set import MirrorSet
 from dwd.codec.volume_identity import VolumeIdentity
-from dwd.host.data_dir import DataFolder
+from dwd.host.data_dir import DataDirectory
 from dwd.host.disk_thread import DiskThread
-from dwd.metastore.discovery import Found
-from dwd.metastore.mirror import MirrorFolder, brick_at, read_set
+from dwd.metastore.discovery import DiscoveredVolume
+from dwd.metastore.mirror import MirrorDirectory, brick_at, read_set
 from dwd.metastore.wal_file import FileWal, begin_wal
 from dwd.metastore.wal_mirrored import MirroredWal
 from dwd.model.errors import BrickFault, CorruptStore, DwError, StoreFailed, WalFault
 from dwd.model.ids import BrickId
 from dwd.model.units import MIB, div_ceil
 from dwd.placement.mirrors import MirrorCount, choose_mirrors
-from dwd.ports import MirrorPlan, Rot
+from dwd.ports import MetadataCorruption, MirrorPlan
 
 _LOG_BYTES_MIN: Final = 64 * MIB  # a new snapshot is due when a mirror's log exceeds this and half the store size
 _ROOM_BYTES: Final = 32 * MIB  # free space that a new mirror needs in addition to two snapshots
@@ -44,7 +44,12 @@ class MetadataMirrors:
     """The metadata mirrors of a volume. Implements ports.Mirrors."""
 
     def __init__(
-        self, folder: DataFolder, found: Found, wal: MirroredWal, locks: dict[BrickId, int], wanted: int | None
+        self,
+        folder: DataDirectory,
+        found: DiscoveredVolume,
+        wal: MirroredWal,
+        locks: dict[BrickId, int],
+        wanted: int | None,
     ) -> None:
         """`locks` holds the mirror locks already taken. `wanted` is the mirror count; None keeps the stored one."""
         newest = found.newest
@@ -132,7 +137,7 @@ class MetadataMirrors:
     def _as_set(self, generation: int) -> MirrorSet:
         return MirrorSet(generation, tuple(sorted(self._wal.counting)), self._wanted, self._identity)
 
-    def _write_set(self, brick: BrickId, folder: MirrorFolder, said: MirrorSet) -> bool:
+    def _write_set(self, brick: BrickId, folder: MirrorDirectory, said: MirrorSet) -> bool:
         def write() -> None:
             self._lock(brick, folder)
             folder.write_set(said)
@@ -144,7 +149,7 @@ class MetadataMirrors:
             return False
         return True
 
-    def _lock(self, brick: BrickId, folder: MirrorFolder) -> None:
+    def _lock(self, brick: BrickId, folder: MirrorDirectory) -> None:
         """Lock a brick's mirror unless it is already locked. A recreated directory has a new lock file."""
         held = self._locks.get(brick)
         if held is not None and folder.is_locked_by(held):
@@ -195,7 +200,7 @@ class MetadataMirrors:
         return choose_mirrors(devices, own, kept, self._number, forced=self._wanted is not None)
 
     def _able(
-        self, here: Mapping[BrickId, MirrorFolder], counting: Collection[BrickId]
+        self, here: Mapping[BrickId, MirrorDirectory], counting: Collection[BrickId]
     ) -> tuple[dict[BrickId, int], dict[BrickId, int]]:
         """Return the eligible bricks and those short of free space, each mapped to its device."""
         able: dict[BrickId, int] = {}
@@ -215,9 +220,9 @@ class MetadataMirrors:
     def _paths(self) -> dict[BrickId, Path]:
         return {place.id: self._folder.brick(place.path) for place in self._identity.bricks}
 
-    def _here(self) -> dict[BrickId, MirrorFolder]:
+    def _here(self) -> dict[BrickId, MirrorDirectory]:
         """Return the metadata directories of the online bricks."""
-        return {brick: MirrorFolder.of(path) for brick, path in self._paths().items() if self._is_here(brick, path)}
+        return {brick: MirrorDirectory.of(path) for brick, path in self._paths().items() if self._is_here(brick, path)}
 
     def _is_here(self, brick: BrickId, path: Path) -> bool:
         with suppress(BrickFault):  # the disk is unresponsive
@@ -225,7 +230,7 @@ class MetadataMirrors:
             return found is not None and (found.volume, found.brick) == (self._identity.volume, brick)
         return False
 
-    def _check_followers(self, here: Mapping[BrickId, MirrorFolder]) -> None:
+    def _check_followers(self, here: Mapping[BrickId, MirrorDirectory]) -> None:
         for brick in self._wal.counting:
             try:
                 if brick not in here:
@@ -239,7 +244,7 @@ class MetadataMirrors:
         if self._said is not None and set(self._said.bricks) != self._wal.counting:
             self._wal.sync()  # also persists the mirror set
 
-    def _tidy(self, here: Mapping[BrickId, MirrorFolder], following: Collection[BrickId]) -> None:
+    def _tidy(self, here: Mapping[BrickId, MirrorDirectory], following: Collection[BrickId]) -> None:
         """Update the mirror set on bricks that were offline, and delete their stale mirrors."""
         said = self._said
         for brick, folder in here.items():
@@ -251,7 +256,7 @@ class MetadataMirrors:
                 _log.info("removed a stale metadata mirror from brick %d", brick)
                 self._clear(brick, folder)
 
-    def _clear(self, brick: BrickId, folder: MirrorFolder) -> None:
+    def _clear(self, brick: BrickId, folder: MirrorDirectory) -> None:
         try:
             self._wal.thread_of(brick).call(folder.clear, _ANSWER_S_MAX)
         except DwError as failure:
@@ -275,9 +280,9 @@ class MetadataMirrors:
 
     # ---- corruption checks ----
 
-    def verify(self, *, mend: bool) -> list[Rot]:
+    def verify(self, *, mend: bool) -> list[MetadataCorruption]:
         """Verify the superblock and mirror of every online brick. Blocks, but log writes continue."""
-        found: list[Rot] = []
+        found: list[MetadataCorruption] = []
         for brick, folder in self._here().items():
             found += self._verify_superblock(brick, folder.path.parent, mend=mend)
             found += self._verify_mirror(brick, folder, mend=mend)
@@ -285,7 +290,7 @@ class MetadataMirrors:
             self._change()  # also rewrites the mirror set
         return found
 
-    def _verify_superblock(self, brick: BrickId, path: Path, *, mend: bool) -> list[Rot]:
+    def _verify_superblock(self, brick: BrickId, path: Path, *, mend: bool) -> list[MetadataCorruption]:
         def examine() -> list[str]:
             forget_cached_superblock(path)
             _, damaged = examine_superblock(path)
@@ -297,9 +302,9 @@ class MetadataMirrors:
             details = self._wal.thread_of(brick).call(examine, _ANSWER_S_MAX)
         except (DwError, OSError) as failure:  # the disk may have failed since the probe
             details = [str(failure)]
-        return [Rot(brick, "superblock", detail) for detail in details]
+        return [MetadataCorruption(brick, "superblock", detail) for detail in details]
 
-    def _verify_mirror(self, brick: BrickId, folder: MirrorFolder, *, mend: bool) -> Iterator[Rot]:
+    def _verify_mirror(self, brick: BrickId, folder: MirrorDirectory, *, mend: bool) -> Iterator[MetadataCorruption]:
         copy, volume = self._wal.copy_of(brick), self._identity.volume
         if copy is None:
             return
@@ -316,10 +321,10 @@ class MetadataMirrors:
             if mend:
                 self._wal.drop(brick, str(failure))
                 self._resting.pop(brick, None)  # rejoin at once: redundancy is reduced until then
-            yield Rot(brick, "mirror", str(failure))
+            yield MetadataCorruption(brick, "mirror", str(failure))
             return
         if not knows_the_set:
-            yield Rot(brick, "mirror", f"{folder.path}: the mirror set is damaged or missing")
+            yield MetadataCorruption(brick, "mirror", f"{folder.path}: the mirror set is damaged or missing")
 
     # ---- plan steps ----
 
@@ -337,7 +342,7 @@ class MetadataMirrors:
         """Create the new mirror's log and write the queued records. Blocks. Returns False if the join is aborted."""
         joining = self._joining[brick]
         first, cut, _ = joining
-        folder = MirrorFolder.of(self._paths()[brick])
+        folder = MirrorDirectory.of(self._paths()[brick])
 
         def go_on() -> None:
             if self._joining.get(brick) is not joining:
@@ -413,7 +418,7 @@ class MetadataMirrors:
             self._wal.drop(brick, str(failure))
 
     def _take_snapshot(self, brick: BrickId) -> None:
-        folder, volume = MirrorFolder.of(self._paths()[brick]), self._identity.volume
+        folder, volume = MirrorDirectory.of(self._paths()[brick]), self._identity.volume
         self._beside_the_log(brick, lambda: folder.take_snapshot(self._folder.store, volume), self._store_bytes())
 
     def _beside_the_log(self, brick: BrickId, work: Callable[[], _Result], length: int) -> _Result:

@@ -1,4 +1,4 @@
-"""DATA/snapshots: state store snapshots and their Raft manifests (the `SnapshotShelf` port).
+"""DATA/snapshots: state store snapshots and their Raft manifests (the `SnapshotRepository` port).
 
 A snapshot consists of two files: the content, INDEX-TERM.db, and INDEX-TERM.manifest, which is created last. Content
 without a manifest is ignored. The manifest's ID is the content's BLAKE3 hash and length, so a receiver does not need to
@@ -29,7 +29,7 @@ from blake3 import blake3
 
 from dwd.codec.sealed_value import seal_value, unseal_value
 from dwd.host.durable_files import make_directories, read_small, replace_file, sync_directory, sync_file
-from dwd.metastore.copy_throttle import SYNC_BYTES, CopyPace
+from dwd.metastore.copy_throttle import SYNC_BYTES, CopyThrottle
 from dwd.metastore.sqlite_snapshot import copy_bytes, copy_state, has_sound_rows
 from dwd.model.errors import CorruptIdentity, CorruptStore, NothingToDo, StoreFailed
 from dwd.model.ids import VolumeId
@@ -74,7 +74,7 @@ def decode_manifest(raw: bytes) -> SealedManifest:
 
 
 @attrs.frozen
-class _Kept:
+class _StoredSnapshot:
     """A locally stored snapshot."""
 
     manifest: Manifest
@@ -105,7 +105,7 @@ class SnapshotFiles:
             path.unlink(missing_ok=True)
             self._check_room()
             failed.callback(path.unlink, missing_ok=True)
-            applied = copy_state(self._store, path, CopyPace(path, self._stopped.is_set))
+            applied = copy_state(self._store, path, CopyThrottle(path, self._stopped.is_set))
             sync_file(path)
             draft = SnapshotDraft(applied, _id_of(path), str(path))
             failed.pop_all()
@@ -234,7 +234,7 @@ class SnapshotFiles:
             if path.stem not in named and path.name != _DRAFT:
                 path.unlink()  # left by a crash before its manifest was written
 
-    def _verify(self, kept: _Kept) -> bool:
+    def _verify(self, kept: _StoredSnapshot) -> bool:
         """Return whether a snapshot is intact, and delete it if not."""
         try:
             is_whole = _id_of(kept.content) == kept.manifest.id
@@ -247,25 +247,25 @@ class SnapshotFiles:
             self._delete(kept)
         return is_whole
 
-    def _delete(self, kept: _Kept) -> None:
+    def _delete(self, kept: _StoredSnapshot) -> None:
         kept.content.with_suffix(_MANIFEST).unlink(missing_ok=True)
         kept.content.unlink(missing_ok=True)
         sync_directory(self._directory)
 
-    def _kept(self) -> list[_Kept]:
+    def _kept(self) -> list[_StoredSnapshot]:
         """Return the snapshots that have a valid manifest for this volume, newest first."""
         return [
             found for path in sorted(self._directory.glob(f"*{_MANIFEST}"), reverse=True) for found in self._open(path)
         ]
 
-    def _open(self, path: Path) -> Iterator[_Kept]:
+    def _open(self, path: Path) -> Iterator[_StoredSnapshot]:
         content = path.with_suffix(_CONTENT)
         try:
             sealed = decode_manifest(read_small(path))
         except (CorruptIdentity, FileNotFoundError):  # damaged; or another thread has just deleted it
             return
         if sealed.volume == self._volume and content.exists():
-            yield _Kept(sealed.manifest, content)
+            yield _StoredSnapshot(sealed.manifest, content)
 
     def _part(self, snapshot: bytes) -> Path:
         return self._directory / (snapshot.hex() + _PART)

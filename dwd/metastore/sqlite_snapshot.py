@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import quote
 
-from dwd.metastore.copy_throttle import STEPS, CopyPace
+from dwd.metastore.copy_throttle import STEPS, CopyThrottle
 from dwd.metastore.sqlite_file import SNAPSHOT_CACHE, SQL_ERRORS, applied_index_of, connect_snapshot, unseal
 from dwd.model.errors import CorruptStore
 from dwd.model.ids import LogIndex
@@ -73,7 +73,7 @@ class SqliteSnapshot:
         return None if row is None else (row[0], unseal(self._path, row[0], row[1]))
 
 
-def copy_state(path: Path, target: Path, pace: CopyPace | None = None) -> LogIndex:
+def copy_state(path: Path, target: Path, pace: CopyThrottle | None = None) -> LogIndex:
     """Copy the state as of the last flush to a new file, and return the copy's applied index. Blocks.
 
     The file is not synced. Without `pace`, the copy is not throttled.

@@ -10,9 +10,9 @@ import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
-from dwd.host.data_dir import DataFolder
+from dwd.host.data_dir import DataDirectory
 from dwd.host.durable_files import sync_file
-from dwd.metastore.high_water_mark import ReachFile
+from dwd.metastore.high_water_mark import HighWaterMarkFile
 from dwd.metastore.snapshot_files import SnapshotFiles
 from dwd.metastore.sqlite_snapshot import has_sound_rows
 from dwd.metastore.sqlite_store import SqliteStore
@@ -24,7 +24,7 @@ from dwd.raft.record import goes_on_from
 _log = logging.getLogger("dwd.metastore")
 
 
-def rebuild_state(folder: DataFolder, volume: VolumeId, damage: CorruptStore) -> bool:
+def rebuild_state(folder: DataDirectory, volume: VolumeId, damage: CorruptStore) -> bool:
     """Replace the damaged state store with an earlier state, keeping the damaged one in damaged/. Blocks.
 
     Return False, changing neither the log nor the store, if the log does not continue from any local state. Also return
@@ -34,7 +34,7 @@ def rebuild_state(folder: DataFolder, volume: VolumeId, damage: CorruptStore) ->
     Raises:
         StoreFailed, WalFault: the disk failed or is full.
     """
-    if not folder.in_cluster or not ReachFile(folder.reach).kept.bound:
+    if not folder.in_cluster or not HighWaterMarkFile(folder.reach).kept.bound:
         return False
     for index, term, content in _states(folder, volume):
         if _fits(folder, volume, index, term):
@@ -48,7 +48,7 @@ def rebuild_state(folder: DataFolder, volume: VolumeId, damage: CorruptStore) ->
     return False
 
 
-def _states(folder: DataFolder, volume: VolumeId) -> Iterator[tuple[LogIndex, Term, Path | None]]:
+def _states(folder: DataDirectory, volume: VolumeId) -> Iterator[tuple[LogIndex, Term, Path | None]]:
     """Yield the last index, term and content of each intact snapshot, newest first, then the empty state."""
     for manifest, content in SnapshotFiles(folder.snapshots, folder.store, volume).whole():
         if has_sound_rows(content):
@@ -56,14 +56,14 @@ def _states(folder: DataFolder, volume: VolumeId) -> Iterator[tuple[LogIndex, Te
     yield LogIndex(0), Term(0), None
 
 
-def _fits(folder: DataFolder, volume: VolumeId, index: LogIndex, term: Term) -> bool:
+def _fits(folder: DataDirectory, volume: VolumeId, index: LogIndex, term: Term) -> bool:
     try:
         return goes_on_from(records_after(folder.wal, volume, 0), index, term)
     except CorruptWal:
         return False
 
 
-def _put_state(folder: DataFolder, volume: VolumeId, content: Path | None) -> None:
+def _put_state(folder: DataDirectory, volume: VolumeId, content: Path | None) -> None:
     target = folder.begin_restoring()
     if content is None:
         SqliteStore.create(target.store, volume)

@@ -50,7 +50,7 @@ _REMEDY: Final = "restore the file from a mirror or a backup"
 
 
 @attrs.frozen
-class _Recovered:
+class _RecoveredFile:
     """A log file found at startup, with its scanned content."""
 
     path: Path
@@ -352,11 +352,11 @@ def _open(directory: Path, volume: VolumeId) -> tuple[FileWal, Iterator[tuple[in
     return wal, _payloads(files)
 
 
-def _recover(path: Path, volume: VolumeId) -> _Recovered:
+def _recover(path: Path, volume: VolumeId) -> _RecoveredFile:
     return _parse(path, read_beginning(path, WAL_FILE_BYTES + 1), volume)
 
 
-def _parse(path: Path, data: bytes, volume: VolumeId) -> _Recovered:
+def _parse(path: Path, data: bytes, volume: VolumeId) -> _RecoveredFile:
     header = decode_file_header(data[:PAGE_BYTES], volume, str(path))
     if len(data) > WAL_FILE_BYTES:
         raise CorruptWal(f"{path}: byte {WAL_FILE_BYTES}: the file exceeds the maximum log file size; {_REMEDY}")
@@ -365,10 +365,10 @@ def _parse(path: Path, data: bytes, volume: VolumeId) -> _Recovered:
     content = scan(data, header.first_sequence, header.number)
     if content.tail is Tail.DAMAGED:
         raise CorruptWal(f"{path}: byte {content.bad_offset}: {_damage(content)}")
-    return _Recovered(path, header, content)
+    return _RecoveredFile(path, header, content)
 
 
-def _check_order(files: list[_Recovered]) -> None:
+def _check_order(files: list[_RecoveredFile]) -> None:
     """Check that no file is missing and that every file but the last is complete."""
     for file, following in pairwise(files):
         if following.header.number != file.header.number + 1:
@@ -384,7 +384,7 @@ def _damage(content: Scan) -> str:
     )
 
 
-def _rewrite_tail(last: _Recovered, data: bytes) -> None:
+def _rewrite_tail(last: _RecoveredFile, data: bytes) -> None:
     """Make the recovered records durable, and zero what follows them so that it is never taken for a record.
 
     A sync alone is not enough. After a failed writeback Linux marks the page clean and reports the error only once,
@@ -401,7 +401,7 @@ def _rewrite_tail(last: _Recovered, data: bytes) -> None:
         os.close(descriptor)
 
 
-def _proven_durable_end(last: _Recovered, data: bytes) -> int:
+def _proven_durable_end(last: _RecoveredFile, data: bytes) -> int:
     """Return the offset of the first record that was not yet synced when the last record was written."""
     spans = last.content.spans
     if not spans:
@@ -411,7 +411,7 @@ def _proven_durable_end(last: _Recovered, data: bytes) -> int:
     return spans[first_unproven][0] - RECORD_HEADER_BYTES
 
 
-def _payloads(files: list[_Recovered]) -> Iterator[tuple[int, bytes]]:
+def _payloads(files: list[_RecoveredFile]) -> Iterator[tuple[int, bytes]]:
     for file in files:
         data = read_beginning(file.path, WAL_FILE_BYTES)
         for sequence, (offset, length) in enumerate(file.content.spans, file.header.first_sequence):

@@ -68,7 +68,7 @@ class _Queue:
 
 
 @attrs.define(eq=False)
-class _Copy:
+class _MirrorWriter:
     """A mirror that receives every record."""
 
     wal: FileWal
@@ -111,7 +111,7 @@ class MirroredWal:
         """`copies` must end at the same record as `own`. `published` is the mirror set recorded on disk."""
         self.own = own  # the local log, in the data directory
         self._threads: dict[BrickId, DiskThread] = {}
-        self._copies = {brick: _Copy(wal, self.thread_of(brick)) for brick, wal in copies.items()}
+        self._copies = {brick: _MirrorWriter(wal, self.thread_of(brick)) for brick, wal in copies.items()}
         self._counting = frozenset(self._copies)
         self._queues: dict[BrickId, _Queue] = {}
         self._published = published
@@ -175,7 +175,7 @@ class MirroredWal:
         with self._lock:
             self._synced = max(self._synced, target)
 
-    def _finish_sync(self, brick: BrickId, copy: _Copy, future: "Future[None]") -> None:
+    def _finish_sync(self, brick: BrickId, copy: _MirrorWriter, future: "Future[None]") -> None:
         if not wait([future], _SYNC_S_MAX).done:
             self._drop(brick, f"it did not sync within {_SYNC_S_MAX:.0f} s", copy)
             return
@@ -247,7 +247,7 @@ class MirroredWal:
         if queue.is_over:
             return False
         with self._lock:
-            self._copies[brick] = _Copy(wal, self.thread_of(brick), queue)
+            self._copies[brick] = _MirrorWriter(wal, self.thread_of(brick), queue)
         return True
 
     def give_up(self, brick: BrickId) -> None:
@@ -266,12 +266,12 @@ class MirroredWal:
         self._settle()
         return brick in self._counting
 
-    def _drop(self, brick: BrickId, reason: str, failed: _Copy | None = None) -> None:
+    def _drop(self, brick: BrickId, reason: str, failed: _MirrorWriter | None = None) -> None:
         if self._take_out(brick, failed):
             _log.error("lost the metadata mirror on brick %d; the log continues without it: %s", brick, reason)
             self.lost(brick, reason)
 
-    def _take_out(self, brick: BrickId, failed: _Copy | None) -> bool:
+    def _take_out(self, brick: BrickId, failed: _MirrorWriter | None) -> bool:
         with self._lock:
             copy = self._copies.get(brick)
             if copy is None or (failed is not None and copy is not failed):

@@ -6,9 +6,9 @@ The recovering state is recorded in the new log, which replaces the node's log i
 import logging
 from typing import Final
 
-from dwd.host.data_dir import DataFolder
+from dwd.host.data_dir import DataDirectory
 from dwd.host.durable_files import sync_file
-from dwd.metastore.high_water_mark import ReachFile
+from dwd.metastore.high_water_mark import HighWaterMarkFile
 from dwd.metastore.sqlite_snapshot import copy_state
 from dwd.metastore.sqlite_store import SqliteStore
 from dwd.metastore.wal_salvage import begin_anew, whole_parts
@@ -22,7 +22,7 @@ _log = logging.getLogger("dwd.metastore")
 _NOTHING: Final = HardState(Term(0), NodeId(0), LogIndex(0))
 
 
-def begin_recovering(folder: DataFolder, volume: VolumeId, damage: Fault) -> bool:
+def begin_recovering(folder: DataDirectory, volume: VolumeId, damage: Fault) -> bool:
     """Replace the damaged log with one that keeps the node from voting until it has recovered. Blocks.
 
     The node keeps its state store, or gets an empty one if no intact part of the log continues from it. The old files
@@ -33,7 +33,7 @@ def begin_recovering(folder: DataFolder, volume: VolumeId, damage: Fault) -> boo
         VolumeMismatch, FormatTooNew: the files belong to another volume or a newer version.
         StoreFailed, WalFault, NoSpace: the disk failed or is full.
     """
-    reach = ReachFile(folder.reach)
+    reach = HighWaterMarkFile(folder.reach)
     bound = reach.kept.bound
     if not folder.in_cluster or not bound:
         return False
@@ -68,7 +68,7 @@ def begin_recovering(folder: DataFolder, volume: VolumeId, damage: Fault) -> boo
     return True
 
 
-def _applied(folder: DataFolder, volume: VolumeId) -> LogIndex | None:
+def _applied(folder: DataDirectory, volume: VolumeId) -> LogIndex | None:
     """Return the state store's applied index, or None if the store is corrupt."""
     try:
         store = SqliteStore.open(folder.store, volume)

@@ -21,7 +21,7 @@ PORT_MAX: Final = 65_535
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}", re.ASCII)
 
 
-class NodeStanding(IntEnum):
+class NodeAdminState(IntEnum):
     """The administrative state of a node."""
 
     ACTIVE = 1

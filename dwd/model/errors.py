@@ -178,7 +178,7 @@ class QuorumAtRisk(Refusal):
     code = "quorum-at-risk"
 
 
-class NodesAway(Refusal):
+class NodesUnavailable(Refusal):
     """The operation requires every node, and some are unavailable. The message names them."""
 
     code = "nodes-away"
@@ -197,7 +197,7 @@ class NotTrusted(Refusal):
     errno = errno.EPERM
 
 
-class ShutOut(NotTrusted):
+class RegionNotTrusted(NotTrusted):
     """A remote region does not recognize this region's CA: this region was removed or has only just joined."""
 
     code = "shut-out"
@@ -247,7 +247,7 @@ class SegmentLost(Fault):
     code = "segment-lost"
 
 
-class BytesMissing(Fault):
+class DataMissing(Fault):
     """Some of a file's data has not been replicated to this region."""
 
     code = "bytes-missing"

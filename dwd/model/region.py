@@ -21,7 +21,7 @@ REGIONS_MAX: Final = 15  # refuse; a lifetime limit, because ids are never reuse
 VOTERS_MIN: Final = 3  # refuse; a majority of two is both, so losing one would stop the other
 _REGIONS: Final = 16
 
-Seen: TypeAlias = tuple[tuple[RegionId, LogIndex], ...]  # a version vector: sorted by region, without zeros
+VersionVector: TypeAlias = tuple[tuple[RegionId, LogIndex], ...]  # a version vector: sorted by region, without zeros
 
 
 class RealmMode(IntEnum):
@@ -45,7 +45,7 @@ class GeoLevel(IntEnum):
         return self.name.lower()
 
 
-class RegionStanding(IntEnum):
+class RegionAdminState(IntEnum):
     """The administrative state of a region."""
 
     ACTIVE = 1

@@ -10,7 +10,7 @@ from dwd.model.protection import Protection
 NOWHERE: Final = 1 << 32  # sentinel segment offset: a remote region could not supply this range
 
 
-class Placed(msgspec.Struct, frozen=True, array_like=True):
+class PackedRange(msgspec.Struct, frozen=True, array_like=True):
     """A file range packed into a segment, with its offsets in the file and in the segment."""
 
     inode: InodeNumber

@@ -38,7 +38,7 @@ class Availability(StrEnum):
     GLOBAL = "global"  # a region
 
 
-class Choices(msgspec.Struct, frozen=True, array_like=True):
+class PlacementSettings(msgspec.Struct, frozen=True, array_like=True):
     """Volume settings that must be the same on all nodes. None means unset."""
 
     tier: Tier | None = None
@@ -46,7 +46,7 @@ class Choices(msgspec.Struct, frozen=True, array_like=True):
     failure_domain: Level | None = None
 
 
-NOTHING_CHOSEN: Final = Choices()
+NOTHING_CHOSEN: Final = PlacementSettings()
 
 
 @attrs.frozen
@@ -83,7 +83,7 @@ _LEVELS: Final = {
     Availability.GEO_REDUNDANT: Level.RACK,
     Availability.GLOBAL: Level.REGION,
 }
-_Word = TypeVar("_Word", Tier, Availability)
+_Choice = TypeVar("_Choice", Tier, Availability)
 
 
 def parse_tier(text: str) -> Tier:
@@ -119,7 +119,7 @@ def choose_policy(
     )
 
 
-def _word(kind: type[_Word], what: str, text: str) -> _Word:
+def _word(kind: type[_Choice], what: str, text: str) -> _Choice:
     wanted = text.strip().lower().replace("_", "-").replace(" ", "-")
     for word in kind:
         if wanted in {word.value, word.value.replace("-", "")}:

@@ -18,7 +18,7 @@ _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}", re.ASCII)
 HERE: Final = "default"  # default name of a region, zone or rack
 
 
-class Standing(IntEnum):
+class BrickAdminState(IntEnum):
     """The administrative state of a brick, set by the operator or by health monitoring."""
 
     ACTIVE = 1
@@ -29,12 +29,12 @@ class Standing(IntEnum):
     @property
     def takes_new(self) -> bool:
         """Whether new shards may be placed on the brick."""
-        return self is Standing.ACTIVE
+        return self is BrickAdminState.ACTIVE
 
     @property
     def readable(self) -> bool:
         """Whether shards may be read from the brick."""
-        return self is not Standing.REMOVED
+        return self is not BrickAdminState.REMOVED
 
 
 class Level(StrEnum):

@@ -1,6 +1,6 @@
 """Distributed tracing of operations across processes and nodes (W3C Trace Context).
 
-TRACE holds the current span in any task or thread. Code records a child span with `Stretch`, which costs one lookup
+TRACE holds the current span in any task or thread. Code records a child span with `SpanScope`, which costs one lookup
 when the operation is not traced. Spans never contain file names or file data. This module uses no clock or randomness;
 the trace's sink supplies both.
 
@@ -62,7 +62,7 @@ class Sink(Protocol):
 
 
 @attrs.frozen
-class Active:
+class ActiveSpan:
     """A span in progress."""
 
     trace: bytes
@@ -75,10 +75,10 @@ class Active:
         return self.trace + self.id
 
 
-TRACE: Final[ContextVar[Active | None]] = ContextVar("TRACE", default=None)
+TRACE: Final[ContextVar[ActiveSpan | None]] = ContextVar("TRACE", default=None)
 
 
-class Stretch:
+class SpanScope:
     """A context manager that records a span if the current operation is traced."""
 
     __slots__ = ("_above", "_active", "_begun_ns", "_facts", "_kind", "_name", "_token")
@@ -88,14 +88,14 @@ class Stretch:
         self._kind = kind
         self._facts = facts
         self._above = TRACE.get()
-        self._active: Active | None = None
+        self._active: ActiveSpan | None = None
         self._begun_ns = 0
-        self._token: Token[Active | None] | None = None
+        self._token: Token[ActiveSpan | None] | None = None
 
     def __enter__(self) -> Self:
         above = self._above
         if above is not None:
-            self._active = Active(above.trace, above.sink.new_id(), above.sink)
+            self._active = ActiveSpan(above.trace, above.sink.new_id(), above.sink)
             self._begun_ns = above.sink.now_ns()
             self._token = TRACE.set(self._active)
         return self

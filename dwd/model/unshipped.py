@@ -4,7 +4,7 @@ import attrs
 
 
 @attrs.frozen
-class KeptFolder:
+class UnshippedDirectory:
     """The result of scanning such a directory. Paths are escaped for display."""
 
     path: str

@@ -10,11 +10,11 @@ import attrs
 import trio
 
 from dwd.maintenance.scrub import Scrubber
-from dwd.maintenance.throttle import Pacer
+from dwd.maintenance.throttle import BackgroundThrottle
 from dwd.model.ids import NodeId
 from dwd.model.units import NS_PER_S
 from dwd.monitoring.health import Health
-from dwd.monitoring.status import Administration
+from dwd.monitoring.status import StatusService
 from dwd.runtime.tracing import Tracing
 from dwd.statemachine.schema.records import ConversionState
 from dwd.wire import metrics_node as m
@@ -24,12 +24,12 @@ from dwd.wire.metric import Metric, Reading, Value
 
 
 @attrs.define(eq=False)
-class Measuring:
+class MetricsCollector:
     """The metrics collector, with read access to every service."""
 
-    administration: Administration
+    administration: StatusService
     scrubber: Scrubber
-    pacer: Pacer
+    pacer: BackgroundThrottle
     is_heard: Callable[[NodeId], bool]  # whether another node is connected
     health: Health
     tracing: Tracing

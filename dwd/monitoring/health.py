@@ -38,7 +38,7 @@ _ORDER: Final = {Severity.ERROR: 0, Severity.WARNING: 1, Severity.INFO: 2}
 _PLACES: Final = {code.name: (_ORDER[code.severity], place) for place, code in enumerate(CODES.values())}
 
 
-class MuteKeeper(Protocol):
+class MuteStore(Protocol):
     """Persistent storage for mutes (dwd.daemon.operator_files). Its methods block."""
 
     def read(self) -> Mutes:
@@ -66,7 +66,7 @@ class CodeState:
 class Health:
     """The health monitor of a node."""
 
-    def __init__(self, symptoms: Callable[[], Iterable[Symptom]], keeper: MuteKeeper, clock: WallClock) -> None:
+    def __init__(self, symptoms: Callable[[], Iterable[Symptom]], keeper: MuteStore, clock: WallClock) -> None:
         """Load the stored mutes. `symptoms` returns the current problems."""
         self._symptoms = symptoms
         self._keeper = keeper

@@ -2,19 +2,19 @@
 
 from collections.abc import Iterator
 
-from dwd.cluster.ca_rotation import Rotating
+from dwd.cluster.ca_rotation import CaRotator
 from dwd.files.space import METADATA_FLOOR_BYTES
 from dwd.geo.lag_report import RegionLag
 from dwd.maintenance.scrub import Scrubber
 from dwd.monitoring.history import History
-from dwd.monitoring.status import Administration
+from dwd.monitoring.status import StatusService
 from dwd.monitoring.symptoms import few_mirror_symptoms, room_symptoms, scrub_symptoms
 from dwd.wire import health
 from dwd.wire.health import Symptom
 
 
 def every_symptom(
-    administration: Administration, history: History, scrubber: Scrubber, authority: Rotating, regions: RegionLag
+    administration: StatusService, history: History, scrubber: Scrubber, authority: CaRotator, regions: RegionLag
 ) -> Iterator[Symptom]:
     """Yield all symptoms: those shown by `dwd status`, and those that do not mark the volume as degraded."""
     yield from administration.symptoms()

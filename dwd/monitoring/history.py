@@ -33,7 +33,7 @@ Counts = tuple[int, ...]  # non-cumulative histogram counts for the buckets of S
 
 
 @attrs.frozen
-class Counted:
+class CounterSnapshot:
     """A snapshot of counters that never decrease while the daemon runs."""
 
     time: float  # seconds since 1970
@@ -53,11 +53,11 @@ class History:
     """The recent samples and space usage of a node."""
 
     def __init__(self) -> None:
-        self._counted: deque[Counted] = deque(maxlen=_OVER)
+        self._counted: deque[CounterSnapshot] = deque(maxlen=_OVER)
         self._samples: deque[Sequence[float | None]] = deque(maxlen=SAMPLES_MAX)
         self._room: deque[tuple[float, int]] = deque(maxlen=ROOM_MAX)
 
-    def take(self, now: Counted) -> None:
+    def take(self, now: CounterSnapshot) -> None:
         """Record a counter snapshot and derive a sample from it."""
         if self._counted and now.steady - self._counted[0].steady >= _OVER_S_MIN:
             self._samples.append(_sample(self._counted[0], now))
@@ -109,7 +109,7 @@ def quantile(counts: Sequence[int], share: float) -> float | None:
     return low + (high - low) * (wanted - (reached[place] - counts[place])) / counts[place]
 
 
-def _sample(before: Counted, now: Counted) -> Sequence[float | None]:
+def _sample(before: CounterSnapshot, now: CounterSnapshot) -> Sequence[float | None]:
     """Return one sample, with values in the field order of `Samples`."""
     seconds = now.steady - before.steady
 

@@ -10,13 +10,13 @@ import attrs
 import trio
 
 from dwd.cluster.node_operations import NodeOperations
-from dwd.maintenance.rebalance import Mover
+from dwd.maintenance.rebalance import Rebalancer
 from dwd.maintenance.scrub import Scrubber
-from dwd.maintenance.throttle import Pacer
+from dwd.maintenance.throttle import BackgroundThrottle
 from dwd.model.units import NS_PER_S
 from dwd.monitoring.health import Health
-from dwd.monitoring.history import SAMPLE_S, Counted, History
-from dwd.monitoring.status import Administration, shown_healing, shown_scrub
+from dwd.monitoring.history import SAMPLE_S, CounterSnapshot, History
+from dwd.monitoring.status import StatusService, shown_healing, shown_scrub
 from dwd.ports import WallClock
 from dwd.runtime.aligned_ticks import next_beat
 from dwd.wire.admin.reports import BrickStatus
@@ -36,12 +36,12 @@ _NAMES: Final = tuple(name for name in OPERATIONS if name not in {*_READS, *_WRI
 class Overview:
     """The source of a node's overview for `dwd top` and the web UI."""
 
-    administration: Administration
+    administration: StatusService
     health: Health
     nodes: NodeOperations
     scrubber: Scrubber
-    mover: Mover
-    pacer: Pacer
+    mover: Rebalancer
+    pacer: BackgroundThrottle
     clock: WallClock
     regions: Callable[[], Sequence[RegionRow]]
     history: History
@@ -102,10 +102,10 @@ class Overview:
             scrub=shown_scrub(self.scrubber.status()),
         )
 
-    def _counted(self) -> Counted:
+    def _counted(self) -> CounterSnapshot:
         mounts, segments = self.administration.mounts.measures, self.administration.segments.counters
         totals = mounts.totals()
-        return Counted(
+        return CounterSnapshot(
             time=self.clock.now_ns() / NS_PER_S,
             steady=trio.current_time(),
             read=totals.read,

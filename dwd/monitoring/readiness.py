@@ -3,12 +3,12 @@
 from collections.abc import Iterator
 from typing import Final
 
-from dwd.monitoring.status import Administration
+from dwd.monitoring.status import StatusService
 
 _SILENT_S_MAX: Final = 5.0  # time without contact from a leader; elections take less
 
 
-def unready(administration: Administration) -> Iterator[str]:
+def unready(administration: StatusService) -> Iterator[str]:
     """Yield the reasons why the node is not ready. The texts are fixed, because the endpoint is public."""
     consensus, bricks = administration.consensus, administration.register.bricks
     if administration.stopping:

@@ -9,15 +9,15 @@ import trio
 from dwd.codec.volume_identity import VolumeIdentity
 from dwd.consensus.consensus import Consensus
 from dwd.files.mounts import Mounts
-from dwd.files.orphans import Orphanage
+from dwd.files.orphans import OrphanTracker
 from dwd.files.reaper import Reaper
-from dwd.files.space import SpaceKeeper
-from dwd.maintenance.brick_registry import BrickRegister
-from dwd.maintenance.compaction import Repacker
+from dwd.files.space import SpaceTracker
+from dwd.maintenance.brick_registry import BrickRegistry
+from dwd.maintenance.compaction import Compactor
 from dwd.maintenance.gc import GarbageCollector
 from dwd.maintenance.healing import Healer
 from dwd.maintenance.healing_status import HealingStatus as HealerStatus
-from dwd.maintenance.protection import Protecting
+from dwd.maintenance.protection import ProtectionOperations
 from dwd.maintenance.scrub import ScrubStatus
 from dwd.metadata.metadata import Metadata
 from dwd.model.escaping import shown_text
@@ -74,22 +74,22 @@ class NodeFacts:
 
 
 @attrs.define
-class Administration:
+class StatusService:
     """The source of status information, with read access to every service."""
 
     facts: NodeFacts
     consensus: Consensus
     metadata: Metadata
     segments: Segments
-    space: SpaceKeeper
+    space: SpaceTracker
     mounts: Mounts
-    orphans: Orphanage
+    orphans: OrphanTracker
     reaper: Reaper
     garbage: GarbageCollector
-    repacker: Repacker
+    repacker: Compactor
     store: DurableStore
-    register: BrickRegister
-    protecting: Protecting
+    register: BrickRegistry
+    protecting: ProtectionOperations
     healer: Healer
     stopping: bool = False
     metrics_at: str = ""  # URL of the metrics endpoint, once it is served

@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
-from dwd.files.space import Room
+from dwd.files.space import AvailableSpace
 from dwd.maintenance.scrub import ScrubStatus
 from dwd.model.ids import BrickId
 from dwd.model.protection import Protection
@@ -120,7 +120,7 @@ def conversion_symptoms(conversions: Iterable[ConversionProgress]) -> Iterator[S
             yield Symptom(health.CONVERSION_WAITS, one.path, text, unnamed=unnamed)
 
 
-def room_symptoms(room: Room, used: int, forecast: Forecast, metadata_floor: int) -> Iterator[Symptom]:
+def room_symptoms(room: AvailableSpace, used: int, forecast: Forecast, metadata_floor: int) -> Iterator[Symptom]:
     """Yield symptoms for space that has run out or soon will. `used` is in bytes of file data."""
     left = room.available / max(1, used + room.available)
     if room.available <= 0:

@@ -6,13 +6,13 @@ from typing import Final, Protocol
 
 import trio
 
-from dwd.net.connection_slots import Place, Places
+from dwd.net.connection_slots import ConnectionSlot, ConnectionSlots
 
 _PAUSE_S: Final = 0.1  # pause after running out of file descriptors or memory
 _EXHAUSTED: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS})
 
 
-class Accepting(Protocol):
+class ConnectionAcceptor(Protocol):
     """A source of incoming connections."""
 
     async def accept(self) -> trio.SocketStream:
@@ -20,13 +20,13 @@ class Accepting(Protocol):
 
 
 async def attend(
-    listener: Accepting,
-    serve: Callable[[trio.SocketStream, Place], Awaitable[None]],
-    places_for: Callable[[trio.SocketStream], Places],
+    listener: ConnectionAcceptor,
+    serve: Callable[[trio.SocketStream, ConnectionSlot], Awaitable[None]],
+    places_for: Callable[[trio.SocketStream], ConnectionSlots],
 ) -> None:
     """Accept connections until cancelled. `serve` must close its stream, and hold its slot while replying."""
 
-    async def serve_one(stream: trio.SocketStream, place: Place, scope: trio.CancelScope) -> None:
+    async def serve_one(stream: trio.SocketStream, place: ConnectionSlot, scope: trio.CancelScope) -> None:
         try:
             with scope:
                 await serve(stream, place)

@@ -22,7 +22,7 @@ CONNECT_S_MAX: Final = 3.0  # a host that is down does not even refuse the conne
 _SEND_JOIN_BYTES: Final = 16 * 1024  # the capacity of one TLS record
 
 
-class BlockingLine:
+class BlockingConnection:
     """A blocking TLS connection. The first exchange on it must be the protocol handshake."""
 
     def __init__(

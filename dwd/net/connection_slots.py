@@ -10,10 +10,10 @@ from itertools import chain
 from typing import Final
 
 
-class Place:
+class ConnectionSlot:
     """The slot of one connection. Created by Places.take()."""
 
-    def __init__(self, places: "Places", make_room: Callable[[], None]) -> None:
+    def __init__(self, places: "ConnectionSlots", make_room: Callable[[], None]) -> None:
         self.make_room: Final = make_room
         self._places = places
         self._among = places.strangers
@@ -31,7 +31,7 @@ class Place:
         """Release the slot. Does nothing if it is already released."""
         self._among.pop(self, None)
 
-    def _move(self, among: "dict[Place, None]") -> bool:
+    def _move(self, among: "dict[ConnectionSlot, None]") -> bool:
         if self not in self._among:
             return False
         del self._among[self]
@@ -40,16 +40,16 @@ class Place:
         return True
 
 
-class Places:
+class ConnectionSlots:
     """A pool of slots for connections of equal privilege, so none is evicted by a less privileged one."""
 
     def __init__(self, places_max: int) -> None:
         self._places_max: Final = places_max
-        self.strangers: Final[dict[Place, None]] = {}  # no request yet, oldest first
-        self.resting: Final[dict[Place, None]] = {}  # between requests, longest idle first
-        self.served: Final[dict[Place, None]] = {}
+        self.strangers: Final[dict[ConnectionSlot, None]] = {}  # no request yet, oldest first
+        self.resting: Final[dict[ConnectionSlot, None]] = {}  # between requests, longest idle first
+        self.served: Final[dict[ConnectionSlot, None]] = {}
 
-    def take(self, make_room: Callable[[], None]) -> Place | None:
+    def take(self, make_room: Callable[[], None]) -> ConnectionSlot | None:
         """Allocate a slot, evicting an idle connection if needed. Return None if all slots are busy.
 
         The new connection must close when its `make_room` callback is called.
@@ -60,4 +60,4 @@ class Places:
                 return None
             longest.leave()
             longest.make_room()
-        return Place(self, make_room)
+        return ConnectionSlot(self, make_room)

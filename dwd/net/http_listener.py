@@ -19,13 +19,13 @@ from dwd.net.tcp_listener import accept_from, listening_at
 
 LOOPBACK: Final = "127.0.0.1"
 _FILE_BYTES_MAX: Final = 16
-Securing = Callable[[trio.SocketStream], Awaitable[trio.abc.Stream]]
+TlsHandshake = Callable[[trio.SocketStream], Awaitable[trio.abc.Stream]]
 
 
 class HttpListener:
     """A listening HTTP socket, created by open_http_listener."""
 
-    def __init__(self, listening: trio.socket.SocketType, host: str, securing: Securing | None) -> None:
+    def __init__(self, listening: trio.socket.SocketType, host: str, securing: TlsHandshake | None) -> None:
         self._listening = listening
         self._securing = securing
         self.address: Final = Address(host, listening.getsockname()[1])
@@ -45,7 +45,7 @@ class HttpListener:
 
 @asynccontextmanager
 async def open_http_listener(
-    data: Path, listen: str | None, securing: Securing | None = None
+    data: Path, listen: str | None, securing: TlsHandshake | None = None
 ) -> AsyncIterator[HttpListener]:
     """Listen on `listen` (HOST:PORT), or on a loopback port if it is None.
 

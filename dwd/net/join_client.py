@@ -12,7 +12,7 @@ from dwd.codec.join_token import JoinToken
 from dwd.model.errors import BadRequest, CorruptIdentity, NotLeader, NotPermitted, NotTrusted, Overloaded, Unreachable
 from dwd.model.ids import NodeId
 from dwd.model.units import KIB
-from dwd.net.blocking_connection import BlockingLine
+from dwd.net.blocking_connection import BlockingConnection
 from dwd.net.peer_dialer import check_welcome
 from dwd.security.pki import certificates
 from dwd.security.pki.credentials import joining_context
@@ -103,7 +103,7 @@ def _ask(
     request: PeerRequest,
     expected: type[_ReplyT],
 ) -> _ReplyT:
-    line = BlockingLine(address, where, context, lambda _: None)
+    line = BlockingConnection(address, where, context, lambda _: None)
     try:
         greeting = PeerHello(PEER_PROTOCOL_LEAST, PEER_PROTOCOL_MOST, token.volume, NodeId(0), Purpose.JOIN)
         line.send(encode_peer(greeting), (), _GREET_S_MAX)

@@ -18,7 +18,7 @@ from dwd.model.errors import BadRequest, DwError, Overloaded, ProtocolMismatch, 
 from dwd.model.limits import PEER_BODY_BYTES_MAX, SNAPSHOT_PIECE_BYTES_MAX
 from dwd.model.trace import TRACE
 from dwd.model.units import MIB
-from dwd.net.peer_dialer import Whom, dial
+from dwd.net.peer_dialer import PeerEndpoint, dial
 from dwd.net.tls_stream import TlsStream
 from dwd.raft.types import Message
 from dwd.security.pki.credentials import Credentials
@@ -47,16 +47,16 @@ _STALLED_S: Final = 2.0  # disconnect if a call has timed out and nothing has ar
 _DRAIN_S_MAX: Final = 2.0  # reconnect after this long; forwarded requests have been answered by then, or are sent again
 _SWEEP_S: Final = 0.1  # resolution of call timeouts
 
-Done: TypeAlias = Callable[[PeerReply | DwError, bytes], None]
+ReplyCallback: TypeAlias = Callable[[PeerReply | DwError, bytes], None]
 
 
-class PeerLine:
+class OutboundConnection:
     """The base class for Raft and RPC connections, which handles connecting and reconnecting."""
 
     purpose: Purpose
     refused_s = _REFUSED_S  # retry delay after a refusal
 
-    def __init__(self, whom: Whom, credentials: Credentials) -> None:
+    def __init__(self, whom: PeerEndpoint, credentials: Credentials) -> None:
         self.whom = whom
         self._credentials = credentials
         self._woken = trio.Event()
@@ -78,7 +78,7 @@ class PeerLine:
         """The negotiated protocol version, or 0 if not connected."""
         return 0 if self._stream is None else self._stream.protocol
 
-    def _next(self) -> Whom:
+    def _next(self) -> PeerEndpoint:
         """Return the peer to connect to next."""
         return self.whom
 
@@ -172,12 +172,12 @@ class PeerLine:
         """Handle a failed connection attempt or a lost connection."""
 
 
-class RaftLine(PeerLine):
+class RaftConnection(OutboundConnection):
     """The connection for Raft messages to one peer, which sends its own over a separate connection."""
 
     purpose = Purpose.RAFT
 
-    def __init__(self, whom: Whom, credentials: Credentials, on_unreachable: Callable[[], None]) -> None:
+    def __init__(self, whom: PeerEndpoint, credentials: Credentials, on_unreachable: Callable[[], None]) -> None:
         super().__init__(whom, credentials)
         self._on_unreachable = on_unreachable
 
@@ -201,30 +201,30 @@ class RaftLine(PeerLine):
 
 
 @attrs.frozen
-class _Waiting:
-    done: Done
+class _PendingCall:
+    done: ReplyCallback
     asked: float
     deadline: float
 
 
-class CallLine(PeerLine):
+class RpcConnection(OutboundConnection):
     """The RPC connection to one peer, carrying requests and their replies."""
 
     purpose = Purpose.CALLS
     payload_max = SNAPSHOT_PIECE_BYTES_MAX
     tells_traces = True
 
-    def __init__(self, whom: Whom, credentials: Credentials) -> None:
+    def __init__(self, whom: PeerEndpoint, credentials: Credentials) -> None:
         super().__init__(whom, credentials)
         self._unsent: list[tuple[int, int, bytes]] = []  # held until the connection is established or fails
         self._unsent_bytes = 0
-        self._waiting: dict[int, _Waiting] = {}
+        self._waiting: dict[int, _PendingCall] = {}
         self._asked = trio.Event()
         self._number = 0
         self._heard = 0.0
         self._drained_by = 0.0  # deadline for reconnecting, even if calls are still in flight
 
-    def call(self, request: PeerRequest, done: Done, timeout_s: float) -> None:
+    def call(self, request: PeerRequest, done: ReplyCallback, timeout_s: float) -> None:
         """Implement PeerCalls.call. Fails immediately if disconnected, so the caller can try another peer."""
         if self._stream is None and self.problem is not None:
             done(Unreachable(self.problem), b"")
@@ -240,7 +240,7 @@ class CallLine(PeerLine):
             return
         self._number += 1
         now = trio.current_time()
-        self._waiting[self._number] = _Waiting(done, now, now + timeout_s)
+        self._waiting[self._number] = _PendingCall(done, now, now + timeout_s)
         self._asked.set()
         needed, body = protocol_of(request), encode_peer(request)
         if self._stream is None or self._renewing:

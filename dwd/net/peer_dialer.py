@@ -32,7 +32,7 @@ _ANSWER_BYTES_MAX: Final = 16 * KIB
 
 
 @attrs.frozen
-class Whom:
+class PeerEndpoint:
     """The node to connect to, and its address."""
 
     node: NodeId
@@ -43,7 +43,7 @@ class Whom:
         return f"node {self.node} at {self.address}" if self.node else f"the node at {self.address}"
 
 
-async def dial(whom: Whom, credentials: Credentials, purpose: Purpose) -> TlsStream:
+async def dial(whom: PeerEndpoint, credentials: Credentials, purpose: Purpose) -> TlsStream:
     """Connect to a peer and return the stream once both handshakes are complete.
 
     Raises:
@@ -84,7 +84,7 @@ def check_welcome(body: bytes) -> int:
     return answer.protocol
 
 
-async def _connected(whom: Whom, where: str) -> socket.socket:
+async def _connected(whom: PeerEndpoint, where: str) -> socket.socket:
     try:
         address = parse_address(whom.address)
         with trio.fail_after(CONNECT_S_MAX):

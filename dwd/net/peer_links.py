@@ -11,8 +11,8 @@ import trio
 
 from dwd.model.errors import DwError, Refusal, Unreachable
 from dwd.model.ids import NodeId
-from dwd.net.peer_connections import CallLine, Done, RaftLine
-from dwd.net.peer_dialer import Whom
+from dwd.net.peer_connections import RaftConnection, ReplyCallback, RpcConnection
+from dwd.net.peer_dialer import PeerEndpoint
 from dwd.raft.types import Message
 from dwd.security.pki.credentials import Credentials
 from dwd.wire.peer_messages import PeerReply, PeerRequest
@@ -34,8 +34,8 @@ class LinkState:
 
 @attrs.define(eq=False)
 class _Link:
-    raft: RaftLine
-    calls: CallLine
+    raft: RaftConnection
+    calls: RpcConnection
     scope: trio.CancelScope = attrs.field(factory=trio.CancelScope)
 
 
@@ -60,9 +60,9 @@ class PeerLinks:
                 del self._links[node]
         for node, address in addresses.items():
             if node not in self._links and node != self._credentials.node:
-                whom = Whom(node, address)
-                raft = RaftLine(whom, self._credentials, partial(self._on_unreachable, node))
-                self._links[node] = link = _Link(raft, CallLine(whom, self._credentials))
+                whom = PeerEndpoint(node, address)
+                raft = RaftConnection(whom, self._credentials, partial(self._on_unreachable, node))
+                self._links[node] = link = _Link(raft, RpcConnection(whom, self._credentials))
                 self._start(link)
 
     def _start(self, link: _Link) -> None:
@@ -98,7 +98,7 @@ class PeerLinks:
         for node in dropped:
             self._on_unreachable(node)
 
-    def call(self, node: NodeId, request: PeerRequest, done: Done, timeout_s: float) -> None:
+    def call(self, node: NodeId, request: PeerRequest, done: ReplyCallback, timeout_s: float) -> None:
         """Send a request without waiting.
 
         `done` is called exactly once, with the reply and its payload, the peer's error, or Unreachable.

@@ -13,10 +13,10 @@ import attrs
 from dwd.model.ids import BrickId, SegmentId, ShardIndex
 from dwd.model.protection import Protection
 from dwd.model.segment import Segment
-from dwd.placement.rendezvous import Candidate, Chooser
+from dwd.placement.rendezvous import Candidate, ShardPlacer
 from dwd.placement.shares import fair_shares
-from dwd.placement.target_selection import Takers
-from dwd.placement.usage import Holdings, shard_bytes
+from dwd.placement.target_selection import TargetSelector
+from dwd.placement.usage import BrickUsage, shard_bytes
 
 _EXAMPLES_MAX = 16  # segments listed in a refusal
 
@@ -60,14 +60,16 @@ class Shortfall:
     reason: str
 
 
-def plan_balance(segments: Iterable[Segment], held: Holdings, candidates: Iterable[Candidate], bound: int) -> MovePlan:
+def plan_balance(
+    segments: Iterable[Segment], held: BrickUsage, candidates: Iterable[Candidate], bound: int
+) -> MovePlan:
     """Plan moves of at most `bound` segments from bricks above their fair share to bricks below it.
 
     Candidates with weight 0 are neither sources nor targets.
     """
     known = list(candidates)
     ledger = _Ledger(held, _fair_bytes(known, held))
-    takers = Takers(known, ledger)
+    takers = TargetSelector(known, ledger)
     moves: list[Move] = []
     moved = 0
     for segment in segments:
@@ -85,7 +87,7 @@ def plan_drain(
     segments: Iterable[Segment], leaving: Collection[BrickId], candidates: Iterable[Candidate], bound: int
 ) -> MovePlan:
     """Plan moves of at most `bound` segments off the `leaving` bricks."""
-    takers = Takers(_without(leaving, candidates))
+    takers = TargetSelector(_without(leaving, candidates))
     moves: list[Move] = []
     moved = least = 0
     for segment in segments:
@@ -106,7 +108,7 @@ def plan_spread(segments: Iterable[Segment], candidates: Iterable[Candidate]) ->
     This affects segments that were written before new nodes or racks were added.
     """
     known = list(candidates)
-    takers = Takers(known)
+    takers = TargetSelector(known)
     if takers.chooser.domains == takers.chooser.bricks:
         return []  # no domain has two bricks
     domain = {candidate.brick: candidate.domain for candidate in known}
@@ -114,7 +116,7 @@ def plan_spread(segments: Iterable[Segment], candidates: Iterable[Candidate]) ->
     return [move for move in moves if move.shards]
 
 
-def _crowded(segment: Segment, domain: Mapping[BrickId, str], takers: Takers) -> list[int]:
+def _crowded(segment: Segment, domain: Mapping[BrickId, str], takers: TargetSelector) -> list[int]:
     """Return the indexes of the shards that exceed the limit of their failure domain."""
     limit = takers.chooser.limit(segment.protection.m)
     there: Counter[str] = Counter()
@@ -131,7 +133,7 @@ def drain_shortfall(
     segments: Iterable[Segment], leaving: Collection[BrickId], candidates: Iterable[Candidate]
 ) -> Shortfall | None:
     """Return what would fall below its protection without these bricks, or None if they can be drained."""
-    chooser = Chooser(_without(leaving, candidates))
+    chooser = ShardPlacer(_without(leaving, candidates))
     holds: dict[Protection, bool] = {}
     short: Counter[Protection] = Counter()
     examples: list[SegmentId] = []
@@ -164,7 +166,7 @@ def _without(leaving: Collection[BrickId], candidates: Iterable[Candidate]) -> l
     return [attrs.evolve(one, weight=0.0) if one.brick in leaving else one for one in candidates]
 
 
-def _with_moved(segment: Segment, indices: Iterable[int], takers: Takers) -> tuple[BrickId, ...]:
+def _with_moved(segment: Segment, indices: Iterable[int], takers: TargetSelector) -> tuple[BrickId, ...]:
     """Return the segment's bricks with the given shards reassigned wherever a target is available."""
     bricks = list(segment.bricks)
     for index in indices:
@@ -180,7 +182,7 @@ class _Ledger:
     otherwise only segments that cannot help them would be left.
     """
 
-    def __init__(self, held: Holdings, fair: Mapping[BrickId, float]) -> None:
+    def __init__(self, held: BrickUsage, fair: Mapping[BrickId, float]) -> None:
         self._excess = {brick: held.by_brick.get(brick, 0) - share for brick, share in fair.items()}
         self._ahead = Counter(held.by_brick)
         self._one_ahead = held.of_one
@@ -214,7 +216,7 @@ class _Ledger:
             self._ahead[brick] -= size
 
 
-def _relieve(segment: Segment, ledger: _Ledger, takers: Takers) -> Move | None:
+def _relieve(segment: Segment, ledger: _Ledger, takers: TargetSelector) -> Move | None:
     """Plan a move of the segment's shards from bricks above their share to bricks below it."""
     heavy = ledger.heavy(segment)
     move = Move(segment, _with_moved(segment, heavy, takers)) if heavy else None
@@ -225,7 +227,7 @@ def _relieve(segment: Segment, ledger: _Ledger, takers: Takers) -> Move | None:
     return move
 
 
-def _fair_bytes(candidates: Sequence[Candidate], held: Holdings) -> dict[BrickId, float]:
+def _fair_bytes(candidates: Sequence[Candidate], held: BrickUsage) -> dict[BrickId, float]:
     """Return the bytes that each brick would hold according to the weights, given an even spread over domains.
 
     Regardless of weight, a brick holds at most one shard of a segment, and a domain at most as many as the even spread

@@ -20,7 +20,7 @@ _RESERVE_DIVISOR: Final = 20  # a small device reserves one twentieth instead
 _SHARD_OVERHEAD_BYTES: Final = 8 * KIB  # header page plus rounding to file system blocks
 
 
-class Room(Protocol):
+class DeviceSpace(Protocol):
     """The space that a brick reports for its device (see `ports.BrickSpace`)."""
 
     @property
@@ -49,7 +49,7 @@ def reserve_bytes(device_total: int) -> int:
     return min(device_total // _RESERVE_DIVISOR, RESERVE_BYTES_MAX)
 
 
-def capacity(bricks: Sequence[Room], protection: Protection) -> Capacity:
+def capacity(bricks: Sequence[DeviceSpace], protection: Protection) -> Capacity:
     """Return the total and free capacity of the bricks, counted in whole segments.
 
     If there are fewer bricks than the protection's width, the surplus shards count as unplaced. With fewer than k

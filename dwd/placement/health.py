@@ -50,7 +50,7 @@ SLOW_HOLD_S: Final = 10.0  # slowness must last this long, which outlasts a writ
 PEERS_LEAST: Final = 2  # with a single peer, there is no telling which of the two is the outlier
 
 
-class Verdict(StrEnum):
+class BrickHealthState(StrEnum):
     """The health state of a brick."""
 
     HEALTHY = "healthy"
@@ -62,7 +62,7 @@ class Verdict(StrEnum):
 class Health:
     """A health state, the time it was entered, and the evidence for it."""
 
-    verdict: Verdict
+    verdict: BrickHealthState
     since: float
     evidence: str = ""
 
@@ -71,7 +71,7 @@ class BrickHealth:
     """Health tracker for one brick. Times are seconds on a single monotonic clock."""
 
     def __init__(self, now: float) -> None:
-        self._health = Health(Verdict.HEALTHY, now)
+        self._health = Health(BrickHealthState.HEALTHY, now)
         self._errors: deque[float] = deque(maxlen=ERRORS_SUSPECTED)
         self._suspected: deque[float] = deque(maxlen=RELAPSES_MAX)
         self._last_error = ""
@@ -112,30 +112,30 @@ class BrickHealth:
     def judge(self, now: float, peers: float | None) -> Health:
         """Evaluate the brick's health, given the median latency of its peers (None if unavailable)."""
         self._watch_latency(now, peers)
-        if self._health.verdict is Verdict.HEALTHY:
+        if self._health.verdict is BrickHealthState.HEALTHY:
             evidence = self._errors_evidence(now) or self._latency_evidence(now, peers)
             if evidence:
                 self._suspect(now, evidence)
-        elif self._health.verdict is Verdict.SUSPECTED:
+        elif self._health.verdict is BrickHealthState.SUSPECTED:
             self._judge_suspect(now)
         return self._health
 
     def _suspect(self, now: float, evidence: str) -> None:
         self._calm_since = self._evidence_at = now
         self._suspected.append(now)
-        self._health = Health(Verdict.SUSPECTED, now, evidence)
+        self._health = Health(BrickHealthState.SUSPECTED, now, evidence)
         if len(self._suspected) == RELAPSES_MAX and now - self._suspected[0] <= RELAPSES_WINDOW_S:
             times = f"suspected {RELAPSES_MAX} times within {now - self._suspected[0]:.0f} s, now for: {evidence}"
-            self._health = Health(Verdict.EJECTED, now, times)
+            self._health = Health(BrickHealthState.EJECTED, now, times)
 
     def _judge_suspect(self, now: float) -> None:
         since = self._health.since
         if now - self._calm_since >= CALM_S and self._successes >= SUCCESSES_CALM:
             self._errors.clear()
-            self._health = Health(Verdict.HEALTHY, now)
+            self._health = Health(BrickHealthState.HEALTHY, now)
         elif now - since >= SUSPECT_S_MAX and now - self._evidence_at <= FRESH_S:
             kept = f"suspected for {now - since:.0f} s, and no better: {self._health.evidence}"
-            self._health = Health(Verdict.EJECTED, now, kept)
+            self._health = Health(BrickHealthState.EJECTED, now, kept)
 
     def _watch_latency(self, now: float, peers: float | None) -> None:
         """Update whether the brick is currently slow, with hysteresis."""

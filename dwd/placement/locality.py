@@ -13,7 +13,7 @@ from dwd.model.protection import Protection
 
 
 @attrs.frozen
-class Reach:
+class ShardLocality:
     """The availability and distance of a shard, as seen from the reading node."""
 
     index: ShardIndex
@@ -22,15 +22,15 @@ class Reach:
     distance: int  # Domain.distance; 0 for the local node
 
 
-def nearest_first(shards: Iterable[Reach]) -> list[Reach]:
+def nearest_first(shards: Iterable[ShardLocality]) -> list[ShardLocality]:
     """Return the shards in the order in which to try them."""
     return sorted(shards, key=_cost)
 
 
-def nearest_copy(protection: Protection, wanted: ShardIndex, shards: Iterable[Reach]) -> ShardIndex:
+def nearest_copy(protection: Protection, wanted: ShardIndex, shards: Iterable[ShardLocality]) -> ShardIndex:
     """Return the shard to read for the data of `wanted`: the best copy if k = 1, otherwise `wanted` itself."""
     return min(shards, key=_cost).index if protection.k == 1 else wanted
 
 
-def _cost(shard: Reach) -> tuple[bool, bool, int, int]:
+def _cost(shard: ShardLocality) -> tuple[bool, bool, int, int]:
     return not shard.here, shard.doubtful, shard.distance, shard.index

@@ -17,7 +17,7 @@ from dwd.placement.usage import shard_bytes
 _NOTHING_BAD: Final[Mapping[SegmentId, Collection[ShardIndex]]] = {}
 
 
-class Fate(StrEnum):
+class SegmentCondition(StrEnum):
     """The state of a segment that is missing shards."""
 
     UNREADABLE = "unreadable"
@@ -26,23 +26,23 @@ class Fate(StrEnum):
 
 
 @attrs.frozen
-class Tally:
+class LossTotals:
     """Totals for the segments in one state."""
 
     segments: int = 0
     bytes: int = 0  # live bytes of file data
 
-    def plus(self, segment: Segment) -> "Tally":
+    def plus(self, segment: Segment) -> "LossTotals":
         """Return the totals with `segment` added."""
-        return Tally(self.segments + 1, self.bytes + segment.live)
+        return LossTotals(self.segments + 1, self.bytes + segment.live)
 
 
 @attrs.frozen
-class Losses:
+class LossImpact:
     """The result of a loss impact analysis."""
 
-    fates: Mapping[SegmentId, Fate]  # only segments with missing shards
-    tallies: Mapping[Fate, Tally]
+    fates: Mapping[SegmentId, SegmentCondition]  # only segments with missing shards
+    tallies: Mapping[SegmentCondition, LossTotals]
     rebuild_bytes: int  # shard bytes needed to restore all readable segments to full width
 
     def seconds_at(self, bytes_per_s: float) -> float:
@@ -63,20 +63,26 @@ def margin(segment: Segment, missing: Collection[ShardIndex]) -> int:
     return segment.protection.m - len(missing)
 
 
-def fate_at(left: int) -> Fate:
+def fate_at(left: int) -> SegmentCondition:
     """Return the state of a segment that is missing shards and can lose `left` more."""
-    return Fate.UNREADABLE if left < 0 else Fate.ZERO_MARGIN if left == 0 else Fate.DEGRADED
+    return (
+        SegmentCondition.UNREADABLE
+        if left < 0
+        else SegmentCondition.ZERO_MARGIN
+        if left == 0
+        else SegmentCondition.DEGRADED
+    )
 
 
 def what_if(
     segments: Iterable[Segment],
     lost: Collection[BrickId],
     bad: Mapping[SegmentId, Collection[ShardIndex]] = _NOTHING_BAD,
-) -> Losses:
+) -> LossImpact:
     """Compute the impact of losing the `lost` bricks in addition to the shards that are already bad."""
     gone = frozenset(lost)
-    fates: dict[SegmentId, Fate] = {}
-    tallies = dict.fromkeys(Fate, Tally())
+    fates: dict[SegmentId, SegmentCondition] = {}
+    tallies = dict.fromkeys(SegmentCondition, LossTotals())
     rebuild = 0
     for segment in segments:
         missing = missing_shards(segment, gone, bad.get(segment.id, ()))
@@ -87,4 +93,4 @@ def what_if(
         fates[segment.id] = fate
         tallies[fate] = tallies[fate].plus(segment)
         rebuild += len(missing) * shard_bytes(segment) if left >= 0 else 0
-    return Losses(fates, tallies, rebuild)
+    return LossImpact(fates, tallies, rebuild)

@@ -55,7 +55,7 @@ class _Race:
     full: int
 
 
-class Chooser:
+class ShardPlacer:
     """Reusable shard placer for a fixed set of bricks. Create a new one when the set changes."""
 
     def __init__(self, candidates: Iterable[Candidate]) -> None:

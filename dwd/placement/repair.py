@@ -17,15 +17,15 @@ from dwd.model.ids import BrickId, ShardIndex
 from dwd.model.protection import Protection
 from dwd.model.segment import Segment
 from dwd.placement.loss_analysis import margin
-from dwd.placement.rendezvous import Candidate, Chooser
-from dwd.placement.target_selection import Takers
+from dwd.placement.rendezvous import Candidate, ShardPlacer
+from dwd.placement.target_selection import TargetSelector
 from dwd.placement.usage import shard_bytes
 
 _Queued = TypeVar("_Queued")
 
 
 @attrs.frozen
-class Damaged:
+class DamagedSegment:
     """A segment that has bad shards or is stored at a fallback protection."""
 
     segment: Segment
@@ -78,13 +78,13 @@ class _Queues:
     """Segments queued by urgency. Each queue is limited to the size of a plan."""
 
     bound: int
-    by_margin: dict[int, list[Damaged]] = attrs.Factory(dict)
+    by_margin: dict[int, list[DamagedSegment]] = attrs.Factory(dict)
     fallback: list[Reencoding] = attrs.Factory(list)
     lost: int = 0
     waiting: int = 0
     total: int = 0
 
-    def put(self, damaged: Damaged, takers: Takers) -> None:
+    def put(self, damaged: DamagedSegment, takers: TargetSelector) -> None:
         """Queue a segment. One that cannot be repaired now is only counted, and takes no place in the plan."""
         if not damaged.bad:
             self._put_fallback(damaged.segment, takers.chooser)
@@ -98,24 +98,24 @@ class _Queues:
             self.total += 1
             _append(self.by_margin.setdefault(left, []), damaged, self.bound)
 
-    def _put_fallback(self, segment: Segment, chooser: Chooser) -> None:
+    def _put_fallback(self, segment: Segment, chooser: ShardPlacer) -> None:
         stronger = _stronger(segment, chooser)
         if stronger is not None:
             self.total += 1
             _append(self.fallback, Reencoding(segment, stronger), self.bound)
 
-    def worst(self) -> Sequence[Damaged]:
+    def worst(self) -> Sequence[DamagedSegment]:
         """Return the most urgent segments, as many as fit in a plan."""
         ordered = (damaged for left in sorted(self.by_margin) for damaged in self.by_margin[left])
         return list(itertools.islice(ordered, self.bound))
 
 
-def plan_repairs(damaged: Iterable[Damaged], candidates: Iterable[Candidate], bound: int) -> RepairPlan:
+def plan_repairs(damaged: Iterable[DamagedSegment], candidates: Iterable[Candidate], bound: int) -> RepairPlan:
     """Plan repairs for at most `bound` segments.
 
     A candidate with weight 0 receives no shards, but its failure domain is taken into account.
     """
-    takers = Takers(candidates)
+    takers = TargetSelector(candidates)
     queues = _Queues(bound)
     for one in damaged:
         queues.put(one, takers)
@@ -132,18 +132,18 @@ def _append(queue: list[_Queued], entry: _Queued, bound: int) -> None:
         queue.append(entry)
 
 
-def _mendable(damaged: Damaged, takers: Takers) -> bool:
+def _mendable(damaged: DamagedSegment, takers: TargetSelector) -> bool:
     bricks = damaged.segment.bricks
     if any(takers.takes(bricks[index]) for index in damaged.bad):
         return True
     return takers.find(damaged.segment, _sound(damaged)) is not None
 
 
-def _sound(damaged: Damaged) -> set[BrickId]:
+def _sound(damaged: DamagedSegment) -> set[BrickId]:
     return {brick for index, brick in enumerate(damaged.segment.bricks) if index not in damaged.bad}
 
 
-def _repair(damaged: Damaged, takers: Takers) -> Repair:
+def _repair(damaged: DamagedSegment, takers: TargetSelector) -> Repair:
     segment = damaged.segment
     has = _sound(damaged) | set(filter(takers.takes, segment.bricks))
     mend = []
@@ -157,7 +157,7 @@ def _repair(damaged: Damaged, takers: Takers) -> Repair:
     return Repair(segment, tuple(mend), margin(segment, damaged.bad))
 
 
-def _stronger(segment: Segment, chooser: Chooser) -> Protection | None:
+def _stronger(segment: Segment, chooser: ShardPlacer) -> Protection | None:
     """Return the best fit for the segment's wanted protection, if that is stronger than its current one."""
     if segment.wanted is None or not chooser.bricks:
         return None

@@ -19,8 +19,8 @@ import xxhash
 from dwd.model.ids import NO_BRICK, BrickId, SegmentId
 from dwd.model.protection import Protection
 from dwd.model.segment import Segment
-from dwd.placement.capacity import Room
-from dwd.placement.rendezvous import Candidate, Chooser
+from dwd.placement.capacity import DeviceSpace
+from dwd.placement.rendezvous import Candidate, ShardPlacer
 from dwd.placement.usage import shard_bytes
 
 _KEY: Final = struct.Struct("<QQ")
@@ -30,7 +30,7 @@ _ALL_MAX: Final = 32  # with at most this many bricks, all are examined
 
 
 @attrs.frozen
-class _Wish:
+class _TargetQuery:
     """A shard that needs a target brick."""
 
     segment: SegmentId
@@ -39,7 +39,7 @@ class _Wish:
     size: int
 
 
-class Appetite(Protocol):
+class TargetPolicy(Protocol):
     """A policy that decides how much data each brick should receive."""
 
     @property
@@ -56,7 +56,7 @@ class Appetite(Protocol):
         """Record that `size` bytes were assigned to the brick."""
 
 
-class ByWeight:
+class WeightPolicy:
     """A policy that assigns data in proportion to weight, with no capacity limit."""
 
     def __init__(self, candidates: Iterable[Candidate]) -> None:
@@ -76,10 +76,10 @@ class ByWeight:
         self._given[brick] += size
 
 
-class WithinRoom(ByWeight):
+class FreeSpacePolicy(WeightPolicy):
     """A policy that assigns data by weight, limited by device free space where that is known."""
 
-    def __init__(self, candidates: Iterable[Candidate], rooms: Mapping[BrickId, Room]) -> None:
+    def __init__(self, candidates: Iterable[Candidate], rooms: Mapping[BrickId, DeviceSpace]) -> None:
         super().__init__(candidates)
         self._device = {brick: room.device for brick, room in rooms.items()}
         self._free = {room.device: room.free for room in rooms.values()}
@@ -95,14 +95,14 @@ class WithinRoom(ByWeight):
             self._free[self._device[brick]] -= size
 
 
-class Takers:
+class TargetSelector:
     """Selector of target bricks that tracks what the current plan has assigned to each."""
 
-    def __init__(self, candidates: Iterable[Candidate], appetite: Appetite | None = None) -> None:
+    def __init__(self, candidates: Iterable[Candidate], appetite: TargetPolicy | None = None) -> None:
         known = list(candidates)
-        self.chooser = Chooser(known)
+        self.chooser = ShardPlacer(known)
         self._domain = {candidate.brick: candidate.domain for candidate in known}
-        self._appetite = appetite or ByWeight(known)
+        self._appetite = appetite or WeightPolicy(known)
         self._gather(0)
         self._ceilings: dict[Protection, Sequence[int]] = {}
 
@@ -124,7 +124,7 @@ class Takers:
         """Return the brick that `take()` would choose, without recording an assignment."""
         there = frozenset(has) - {NO_BRICK}
         in_domain = Counter(self._domain.get(brick, f"unknown {brick}") for brick in there)
-        wish = _Wish(segment.id, there, in_domain, shard_bytes(segment))
+        wish = _TargetQuery(segment.id, there, in_domain, shard_bytes(segment))
         for ceiling in self._ceilings_of(segment.protection):
             found = self._search(wish, ceiling)
             if found is not None:
@@ -138,7 +138,7 @@ class Takers:
             ceilings = self._ceilings[protection] = sorted({min(limit, self.chooser.spread(protection.width)), limit})
         return ceilings
 
-    def _search(self, wish: _Wish, ceiling: int) -> BrickId | None:
+    def _search(self, wish: _TargetQuery, ceiling: int) -> BrickId | None:
         if sum(count >= ceiling for count in wish.in_domain.values()) >= self.chooser.domains:
             return None
         if len(self._bricks) <= _ALL_MAX:
@@ -147,7 +147,7 @@ class Takers:
         found = self._best([self._bricks[place] for place in places], wish, ceiling)
         return found if found is not None else self._walk(places[0], wish, ceiling)
 
-    def _walk(self, start: int, wish: _Wish, ceiling: int) -> BrickId | None:
+    def _walk(self, start: int, wish: _TargetQuery, ceiling: int) -> BrickId | None:
         """Scan for the next eligible brick. After a full list's worth of skips, drop the bricks that are full."""
         found = None
         for step in range(len(self._bricks)):
@@ -160,19 +160,19 @@ class Takers:
             self._gather(wish.size)
         return found
 
-    def _draw(self, wish: _Wish, turn: int) -> int:
+    def _draw(self, wish: _TargetQuery, turn: int) -> int:
         drawn = xxhash.xxh3_64_intdigest(_KEY.pack(wish.segment, turn)) / _HASH_SPAN
         at = bisect(self._sums, drawn * self._sums[-1])
         return min(at, len(self._bricks) - 1)
 
-    def _best(self, bricks: Iterable[BrickId], wish: _Wish, ceiling: int) -> BrickId | None:
+    def _best(self, bricks: Iterable[BrickId], wish: _TargetQuery, ceiling: int) -> BrickId | None:
         return min(
             (brick for brick in bricks if self._may_take(brick, wish, ceiling)),
             key=lambda brick: (self._appetite.sated(brick, wish.size), _tie(wish.segment, brick)),
             default=None,
         )
 
-    def _may_take(self, brick: BrickId, wish: _Wish, ceiling: int) -> bool:
+    def _may_take(self, brick: BrickId, wish: _TargetQuery, ceiling: int) -> bool:
         return (
             brick not in wish.has
             and wish.in_domain.get(self._domain[brick], 0) < ceiling

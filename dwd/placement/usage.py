@@ -11,7 +11,7 @@ from dwd.model.segment import Segment
 
 
 @attrs.frozen
-class Holdings:
+class BrickUsage:
     """Bytes of shard files on each brick."""
 
     by_brick: Mapping[BrickId, int]
@@ -23,7 +23,7 @@ def shard_bytes(segment: Segment) -> int:
     return HEADER_BYTES + segment.protection.shard_length(segment.length)
 
 
-def holdings(segments: Iterable[Segment]) -> Holdings:
+def holdings(segments: Iterable[Segment]) -> BrickUsage:
     """Sum the shard bytes that the segments occupy on each brick."""
     held: Counter[BrickId] = Counter()
     of_one = 0
@@ -33,4 +33,4 @@ def holdings(segments: Iterable[Segment]) -> Holdings:
         for brick in segment.bricks:
             held[brick] += size
     held.pop(NO_BRICK, None)
-    return Holdings(held, of_one)
+    return BrickUsage(held, of_one)

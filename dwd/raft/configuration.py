@@ -90,7 +90,7 @@ class Configuration(msgspec.Struct, frozen=True, array_like=True):
             NotSafe: no voter that can lead would remain, or witnesses alone would form a majority.
         """
         invariant(not self.is_joint, "R14", ("membership change during a joint configuration", self))
-        goal = _Goal(self)
+        goal = _TargetMembers(self)
         for change in changes:
             goal.take(change)
         voters, learners, witnesses = frozenset(goal.voters), frozenset(goal.learners), frozenset(goal.witnesses)
@@ -114,14 +114,14 @@ class Configuration(msgspec.Struct, frozen=True, array_like=True):
         return Configuration(self.voters, (), learners, (), tuple(n for n in self.witnesses if n in self.voters))
 
 
-class Placed(msgspec.Struct, frozen=True, array_like=True):
+class IndexedConfiguration(msgspec.Struct, frozen=True, array_like=True):
     """A configuration and the index of the entry that introduced it (0 for the initial configuration)."""
 
     index: LogIndex
     configuration: Configuration
 
 
-class _Goal:
+class _TargetMembers:
     """The member sets that result from a list of changes."""
 
     def __init__(self, start: Configuration) -> None:

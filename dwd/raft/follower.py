@@ -1,17 +1,17 @@
 """The follower's handling of appends, heartbeats and snapshots from the leader."""
 
 from dwd.model.ids import LogIndex, NodeId, Term
-from dwd.raft.follower_lease import GrantedLease
+from dwd.raft.follower_lease import FollowerLease
 from dwd.raft.lease import LeaseClock
 from dwd.raft.log import RaftLog
 from dwd.raft.types import Append, AppendReply, Heartbeat, HeartbeatReply, InstallSnapshot, Manifest, Message
 
 
-class Following:
+class RaftFollower:
     """The follower role. The caller has already checked that the sender is the current term's leader."""
 
     def __init__(
-        self, node: NodeId, log: RaftLog, clock: LeaseClock, lease: GrantedLease, outbox: list[Message]
+        self, node: NodeId, log: RaftLog, clock: LeaseClock, lease: FollowerLease, outbox: list[Message]
     ) -> None:
         self._id = node
         self._log = log

@@ -20,7 +20,7 @@ _INTEREST_TICKS_MIN: Final = 8
 _INTEREST_TICKS_MAX: Final = 24
 
 
-class GrantedLease:
+class FollowerLease:
     """The read lease that a follower holds from the leader of one term."""
 
     def __init__(self, clock: LeaseClock, question: int) -> None:

@@ -6,7 +6,7 @@ clock, in any unit.
 """
 
 
-class Nap:
+class IdleTicks:
     """The sleep from one tick that may have an effect to the next."""
 
     def __init__(self, tick: float) -> None:

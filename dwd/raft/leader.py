@@ -16,7 +16,7 @@ from dwd.model.units import MIB
 from dwd.raft.configuration import Configuration, MemberChange, encode_configuration
 from dwd.raft.elections import ELECTION_TICKS
 from dwd.raft.lease import Lease, LeaseClock
-from dwd.raft.lease_grants import Granting
+from dwd.raft.lease_grants import FollowerLeaseGrants
 from dwd.raft.log import RaftLog
 from dwd.raft.progress import Progress
 from dwd.raft.reads import ReadRounds
@@ -40,7 +40,7 @@ UNAPPLIED_BYTES_MAX: Final = 64 * MIB  # proposals are refused when this much is
 
 
 @attrs.frozen
-class Place:
+class LeaderContext:
     """The parts of a node's state that the leader role uses."""
 
     node: NodeId
@@ -64,14 +64,14 @@ class _Transfer:
 class Leadership:
     """The leader of one term. It starts by appending a no-op, so it can commit entries of earlier terms."""
 
-    def __init__(self, place: Place, *, excused: bool) -> None:
+    def __init__(self, place: LeaderContext, *, excused: bool) -> None:
         """Start the term. `excused` means that the previous leader gave up its lease for this one."""
         self._place = place
         self._log = place.log
         self._replication = Replication(place.node, place.term, place.log, place.outbox)
         self.reads = ReadRounds(place.node)
         self._lease = Lease(place.clock, excused=excused)
-        self._granting = Granting(place.clock)
+        self._granting = FollowerLeaseGrants(place.clock)
         self._transfer: _Transfer | None = None
         self._unapplied_bytes = 0
         self._elapsed = 0

@@ -26,7 +26,7 @@ _NOTHING: Final = LogIndex(0)
 
 
 @attrs.define
-class _Reader:
+class _LeaseHolder:
     """A follower that has requested a lease in this term."""
 
     question: int = 0  # the newest unanswered lease request; 0 if none
@@ -37,12 +37,12 @@ class _Reader:
     penalty_ticks: int = PENALTY_TICKS_MIN
 
 
-class Granting:
+class FollowerLeaseGrants:
     """The follower leases of one term, including those of removed members until they expire."""
 
     def __init__(self, clock: LeaseClock) -> None:
         self._clock = clock
-        self._readers: dict[NodeId, _Reader] = {}
+        self._readers: dict[NodeId, _LeaseHolder] = {}
         self._expected = _NOTHING  # the index that a quorum had reached at the last tick
         self._recalls = 0
 
@@ -63,7 +63,7 @@ class Granting:
 
     def asked(self, node: NodeId, question: int) -> None:
         """Record a follower's lease request."""
-        reader = self._readers.setdefault(node, _Reader())
+        reader = self._readers.setdefault(node, _LeaseHolder())
         reader.question = max(question, reader.question)
 
     @property
@@ -110,7 +110,7 @@ class Granting:
         self._expected = reached
         return grants
 
-    def _keeps_up(self, reader: _Reader, progress: Progress) -> bool:
+    def _keeps_up(self, reader: _LeaseHolder, progress: Progress) -> bool:
         if reader.barred_ticks:
             reader.barred_ticks -= 1
             return False
@@ -125,10 +125,10 @@ class Granting:
             reader.penalty_ticks = min(PENALTY_TICKS_MAX, 2 * reader.penalty_ticks)
         return False
 
-    def _recall(self, reader: _Reader) -> None:
+    def _recall(self, reader: _LeaseHolder) -> None:
         if self._holds(reader):
             self._recalls += 1
             reader.recall = self._recalls
 
-    def _holds(self, reader: _Reader) -> bool:
+    def _holds(self, reader: _LeaseHolder) -> bool:
         return 0 < reader.until >= self._clock.now

@@ -10,7 +10,7 @@ from typing import Final
 
 from dwd.model.ids import LogIndex, Term
 from dwd.model.invariants import invariant
-from dwd.raft.configuration import Placed
+from dwd.raft.configuration import IndexedConfiguration
 from dwd.raft.membership import Membership
 from dwd.raft.record import Recovery
 from dwd.raft.types import Entry, Manifest
@@ -129,7 +129,7 @@ class RaftLog:
         invariant(manifest.index > self.committed, "R16", (manifest.index, self.committed))
         self._base_index, self._base_term, self._entries = manifest.index, manifest.term, []
         self.written = self.committed = self.applied = manifest.index
-        self.membership.restored(Placed(manifest.index, manifest.configuration))
+        self.membership.restored(IndexedConfiguration(manifest.index, manifest.configuration))
 
     def compact(self, index: LogIndex) -> None:
         """Drop the entries up to `index` from memory."""

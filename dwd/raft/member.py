@@ -12,9 +12,9 @@ from dwd.model.errors import NotLeader
 from dwd.model.ids import LogIndex, NodeId, Term
 from dwd.model.invariants import invariant
 from dwd.raft.elections import Elections
-from dwd.raft.follower import Following
-from dwd.raft.follower_lease import GrantedLease
-from dwd.raft.leader import Leadership, Place
+from dwd.raft.follower import RaftFollower
+from dwd.raft.follower_lease import FollowerLease
+from dwd.raft.leader import LeaderContext, Leadership
 from dwd.raft.lease import LeaseClock
 from dwd.raft.log import RaftLog
 from dwd.raft.quorum import Outcome, Voters
@@ -81,8 +81,8 @@ class Member:
         self.leadership: Leadership | None = None
         self.messages: list[Message] = []
         self.answers: list[ReadAnswer] = []
-        self._granted = GrantedLease(self._clock, incarnation)
-        self.following = Following(group.node, log, self._clock, self._granted, self.messages)
+        self._granted = FollowerLease(self._clock, incarnation)
+        self.following = RaftFollower(group.node, log, self._clock, self._granted, self.messages)
 
     @property
     def term(self) -> Term:
@@ -213,7 +213,9 @@ class Member:
     def _become_leader(self) -> None:
         self.role = Role.LEADER
         self.leader = self._id
-        place = Place(self._id, self._group.witness, self.term, self._log, self._clock, self.messages, self.answers)
+        place = LeaderContext(
+            self._id, self._group.witness, self.term, self._log, self._clock, self.messages, self.answers
+        )
         self.leadership = Leadership(place, excused=self.term == self._excused_term)
 
     def _heed_resignation(self) -> None:

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 
 from dwd.model.ids import LogIndex, NodeId
 from dwd.model.invariants import invariant
-from dwd.raft.configuration import Configuration, Placed, decode_configuration
+from dwd.raft.configuration import Configuration, IndexedConfiguration, decode_configuration
 from dwd.raft.quorum import Voters
 from dwd.raft.types import Entry, EntryKind
 
@@ -18,7 +18,7 @@ NOBODY_YET = Configuration()  # the configuration of a new node that has not rec
 class Membership:
     """The configurations in a node's log."""
 
-    def __init__(self, node: NodeId, placed: list[Placed]) -> None:
+    def __init__(self, node: NodeId, placed: list[IndexedConfiguration]) -> None:
         """Start with the log's configurations, in order. The first must be in effect at the log's start."""
         invariant(bool(placed), "R15", "a log without a configuration")
         self._node = node
@@ -51,7 +51,7 @@ class Membership:
                 return placed.configuration
         return self._placed[0].configuration
 
-    def since(self, index: LogIndex) -> tuple[Placed, ...]:
+    def since(self, index: LogIndex) -> tuple[IndexedConfiguration, ...]:
         """Return the configuration in effect at an index and all later ones."""
         return tuple(self._placed[self._before(index) :])
 
@@ -60,7 +60,7 @@ class Membership:
         wanted = EntryKind.CONFIGURATION
         found = [entry for entry in entries if entry.kind is wanted]
         if found:
-            self._placed += [Placed(entry.index, decode_configuration(entry.data)) for entry in found]
+            self._placed += [IndexedConfiguration(entry.index, decode_configuration(entry.data)) for entry in found]
             self._settle()
 
     def truncated(self, index: LogIndex) -> None:
@@ -75,7 +75,7 @@ class Membership:
         """Discard superseded configurations after the committed entries up to `index` were compacted."""
         del self._placed[: self._before(index)]
 
-    def restored(self, placed: Placed) -> None:
+    def restored(self, placed: IndexedConfiguration) -> None:
         """Reset to the configuration of a snapshot that replaced the log."""
         self._placed = [placed]
         self._settle()

@@ -33,7 +33,7 @@ from dwd.model.errors import NotLeader
 from dwd.model.ids import LogIndex, NodeId, Term
 from dwd.model.invariants import invariant
 from dwd.model.units import MIB
-from dwd.raft.configuration import Configuration, MemberChange, Placed
+from dwd.raft.configuration import Configuration, IndexedConfiguration, MemberChange
 from dwd.raft.log import RaftLog
 from dwd.raft.member import Group, Member, Role
 from dwd.raft.membership import NOBODY_YET, Membership
@@ -356,7 +356,7 @@ class RaftNode:
         return messages
 
 
-def _configurations(group: Group, recovery: Recovery) -> list[Placed]:
+def _configurations(group: Group, recovery: Recovery) -> list[IndexedConfiguration]:
     """Return the log's configurations, preceded by the initial one if the log goes back that far."""
     known = recovery.configurations
     if known and known[0].index <= recovery.base_index:
@@ -364,4 +364,4 @@ def _configurations(group: Group, recovery: Recovery) -> list[Placed]:
     made = NOBODY_YET
     if group.voters is not None:
         made = Configuration(tuple(sorted(group.voters.incoming)), tuple(sorted(group.voters.outgoing)))
-    return [Placed(LogIndex(0), made), *known]
+    return [IndexedConfiguration(LogIndex(0), made), *known]

@@ -11,7 +11,7 @@ import msgspec
 
 from dwd.model.errors import CorruptWal
 from dwd.model.ids import LogIndex, NodeId, Term
-from dwd.raft.configuration import Configuration, Placed, decode_configuration
+from dwd.raft.configuration import Configuration, IndexedConfiguration, decode_configuration
 from dwd.raft.types import Entry, EntryKind, HardState, Manifest
 
 _MARK_EVERY: Final = 64  # records per mark; the WAL is trimmed by whole files, so a coarse map is enough
@@ -95,7 +95,7 @@ class Recovery:
         self.base_index = LogIndex(0)
         self.base_term = Term(0)
         self.entries: list[Entry] = []
-        self.configurations: list[Placed] = []
+        self.configurations: list[IndexedConfiguration] = []
         self.snapshot: Manifest | None = None
         self.positions = RecordPositions()
         self._empty = True
@@ -138,11 +138,11 @@ class Recovery:
 
     def _begin_behind(self, snapshot: Manifest) -> None:
         self.base_index, self.base_term, self.entries = snapshot.index, snapshot.term, []
-        self.configurations = [Placed(snapshot.index, snapshot.configuration)]
+        self.configurations = [IndexedConfiguration(snapshot.index, snapshot.configuration)]
         self.snapshot = snapshot
         self._empty = False
 
-    def _place(self, known: Sequence[Placed], entries: Sequence[Entry]) -> None:
+    def _place(self, known: Sequence[IndexedConfiguration], entries: Sequence[Entry]) -> None:
         """Add the configurations that precede these entries and that no remaining record has supplied."""
         first = entries[0].index if entries else None
         while first is not None and self.configurations and self.configurations[-1].index >= first:
@@ -157,7 +157,7 @@ class Recovery:
         if at > len(self.entries) and not self._empty:
             raise CorruptWal(f"record {sequence} of the log: entries before {entry.index} are missing")
         if entry.kind is EntryKind.CONFIGURATION:
-            self.configurations.append(Placed(entry.index, decode_configuration(entry.data)))
+            self.configurations.append(IndexedConfiguration(entry.index, decode_configuration(entry.data)))
         if (self._empty and entry.index > 1) or entry.index <= max(self.base_index, self._drop_to):
             # The preceding entries were trimmed or are not needed: the state store has them.
             self.base_index, self.base_term, self.entries = entry.index, entry.term, []

@@ -9,7 +9,7 @@ from typing import Final
 import msgspec
 
 from dwd.model.ids import LogIndex, NodeId, Term
-from dwd.raft.configuration import Configuration, Placed
+from dwd.raft.configuration import Configuration, IndexedConfiguration
 
 NOBODY: Final = NodeId(0)
 
@@ -44,7 +44,7 @@ class HardState(msgspec.Struct, frozen=True, array_like=True):
     term: Term
     vote: NodeId
     commit: LogIndex
-    configurations: tuple[Placed, ...] = ()
+    configurations: tuple[IndexedConfiguration, ...] = ()
     recovering: Term = Term(0)
 
 

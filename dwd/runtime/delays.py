@@ -10,7 +10,7 @@ from time import monotonic
 from types import TracebackType
 from typing import Final, Self
 
-from dwd.wire.admin.delays import PLACES, Delay, Place
+from dwd.wire.admin.delays import PLACES, Delay, DelaySource
 
 DELAY_S_MIN: Final = 0.005
 DELAYS_MAX: Final = 2048  # per place, about 0.3 MiB; the oldest are dropped
@@ -20,17 +20,17 @@ class Delays:
     """A thread-safe record of delays. Times are on the system-wide monotonic clock."""
 
     def __init__(self) -> None:
-        self._ended: Final[dict[Place, deque[Delay]]] = {place: deque(maxlen=DELAYS_MAX) for place in PLACES}
-        self._lasting: dict[Delaying, float] = {}
+        self._ended: Final[dict[DelaySource, deque[Delay]]] = {place: deque(maxlen=DELAYS_MAX) for place in PLACES}
+        self._lasting: dict[DelayTimer, float] = {}
 
-    def note(self, place: Place, seconds: float, subject: str = "") -> None:
+    def note(self, place: DelaySource, seconds: float, subject: str = "") -> None:
         """Record a delay of `seconds` that ends now."""
         if seconds >= DELAY_S_MIN:
             self._ended[place].append(Delay(place=place, subject=subject, ended=monotonic(), seconds=seconds))
 
-    def during(self, place: Place, subject: str = "") -> "Delaying":
+    def during(self, place: DelaySource, subject: str = "") -> "DelayTimer":
         """Return a context manager that records the duration of its block as a delay."""
-        return Delaying(self, place, subject)
+        return DelayTimer(self, place, subject)
 
     def since(self, moment: float) -> Sequence[Delay]:
         """Return the delays that ended after `moment`, oldest first for each place, and those in progress."""
@@ -47,23 +47,23 @@ class Delays:
         """The time after which the record is complete. Earlier delays may have been dropped."""
         return max((kept[0].ended for kept in self._ended.values() if len(kept) == DELAYS_MAX), default=0.0)
 
-    def begin(self, one: "Delaying") -> None:
+    def begin(self, one: "DelayTimer") -> None:
         """Mark a delay as in progress."""
         self._lasting[one] = monotonic()
 
-    def end(self, one: "Delaying") -> None:
+    def end(self, one: "DelayTimer") -> None:
         """Mark a delay as finished and record it."""
         self.note(one.place, monotonic() - self._lasting.pop(one), one.subject)
 
 
-class Delaying:
+class DelayTimer:
     """A context manager that times a wait for a disk or another node. Its overhead is about 1 µs."""
 
     __slots__ = ("_delays", "place", "subject")
 
-    def __init__(self, delays: Delays, place: Place, subject: str) -> None:
+    def __init__(self, delays: Delays, place: DelaySource, subject: str) -> None:
         self._delays = delays
-        self.place: Final[Place] = place
+        self.place: Final[DelaySource] = place
         self.subject: Final = subject
 
     def __enter__(self) -> Self:

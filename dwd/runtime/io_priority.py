@@ -13,7 +13,7 @@ _RECENT_S: Final = 0.1  # an application that syncs less often loses little
 _GIVEN_S_MAX: Final = 20.0
 
 
-class Haste:
+class SyncPressure:
     """An indicator of whether applications are currently waiting for syncs."""
 
     def __init__(self) -> None:
@@ -29,10 +29,10 @@ class Haste:
         return trio.current_time() < self._until
 
 
-class Courtesy:
+class YieldBudget:
     """The yield budget of one kind of background work."""
 
-    def __init__(self, haste: Haste) -> None:
+    def __init__(self, haste: SyncPressure) -> None:
         self._haste = haste
         self._given_s = 0.0
 

@@ -16,7 +16,7 @@ _STEP_S: Final = 0.25  # a suspension of any length counts as one step
 
 
 @attrs.define(eq=False)
-class Allowance:
+class PausableTimeout:
     """A running timeout. A change to `seconds` takes effect within one step."""
 
     seconds: float
@@ -25,13 +25,13 @@ class Allowance:
 
 
 @asynccontextmanager
-async def allowing(seconds: float, *, shield: bool = False) -> AsyncIterator[Allowance]:
+async def allowing(seconds: float, *, shield: bool = False) -> AsyncIterator[PausableTimeout]:
     """Cancel the block after `seconds` of event loop running time, like `trio.move_on_after`.
 
     The block runs in a nursery, so its exceptions are wrapped in an exception group.
     """
     with trio.CancelScope(shield=shield):
-        allowance = Allowance(seconds, trio.CancelScope())
+        allowance = PausableTimeout(seconds, trio.CancelScope())
         async with trio.open_nursery() as nursery:
             nursery.start_soon(_count, allowance)
             with allowance.scope:
@@ -39,7 +39,7 @@ async def allowing(seconds: float, *, shield: bool = False) -> AsyncIterator[All
             nursery.cancel_scope.cancel()
 
 
-async def _count(allowance: Allowance) -> None:
+async def _count(allowance: PausableTimeout) -> None:
     while (left := allowance.seconds - allowance.spent) > 0:
         await trio.sleep(min(_STEP_S, left))
         allowance.spent += _STEP_S

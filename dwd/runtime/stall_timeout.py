@@ -19,7 +19,7 @@ _LOOK_S: Final = 0.5
 _T = TypeVar("_T")
 
 
-class Patience:
+class StallTimeout:
     """The stall detector of one node."""
 
     def __init__(self, stalled: Callable[[], str]) -> None:

@@ -13,7 +13,7 @@ _PIECE_S: Final = 0.005  # CPU time after which a pause is worth its wakeup
 _REST_S_MAX: Final = 0.05  # cap, because a task that awaits I/O between slices is charged for other tasks' CPU time
 
 
-class Turns:
+class SliceSchedule:
     """The schedule of computation slices in one event loop."""
 
     def __init__(self) -> None:
@@ -26,17 +26,17 @@ class Turns:
         return begin
 
 
-_TURNS: Final = trio.lowlevel.RunVar[Turns]("turns")
+_TURNS: Final = trio.lowlevel.RunVar[SliceSchedule]("turns")
 
 
-class Leisure:
+class TimeSlicer:
     """One time-sliced computation. Its first slice starts on construction."""
 
     def __init__(self) -> None:
         try:
             self._turns = _TURNS.get()
         except LookupError:
-            self._turns = Turns()
+            self._turns = SliceSchedule()
             _TURNS.set(self._turns)
         self._worked = 0.0
         self._since = thread_time()  # CPU time: wall time would inflate pauses on a busy machine

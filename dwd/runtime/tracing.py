@@ -16,9 +16,9 @@ import attrs
 import trio
 
 from dwd.model.errors import DwError, Fault
-from dwd.model.trace import SPAN_BYTES, TRACE, Active, Span, SpanKind, Stretch, derived_context, span_of, trace_of
+from dwd.model.trace import SPAN_BYTES, TRACE, ActiveSpan, Span, SpanKind, SpanScope, derived_context, span_of, trace_of
 from dwd.ports import WallClock
-from dwd.wire.messages import TracingWanted
+from dwd.wire.messages import TracingPolicy
 from dwd.wire.otlp import encode_spans
 
 SPANS_MAX: Final = 4096
@@ -33,7 +33,7 @@ Send = Callable[[bytes], Awaitable[None]]
 
 
 @attrs.frozen
-class _Held:
+class _BufferedSpan:
     service: str
     instance: str
     span: Span
@@ -44,13 +44,13 @@ class Tracing:
     """A node's implementation of the `Sink` port. Tracing is disabled if `wanted` is None."""
 
     clock: WallClock
-    wanted: TracingWanted | None
+    wanted: TracingPolicy | None
     instance: str  # identifies the node
     exported: int = attrs.field(default=0, init=False)
     dropped: int = attrs.field(default=0, init=False)
     failed: int = attrs.field(default=0, init=False)  # failed export attempts
     _is_failing: bool = attrs.field(default=False, init=False)
-    _held: deque[_Held] = attrs.field(factory=deque, init=False)
+    _held: deque[_BufferedSpan] = attrs.field(factory=deque, init=False)
     _lock: threading.Lock = attrs.field(factory=threading.Lock, init=False)
 
     @property
@@ -75,7 +75,7 @@ class Tracing:
 
     def record(self, span: Span) -> None:
         """Buffer a span of this node."""
-        self._hold(_Held(_DAEMON, self.instance, span))
+        self._hold(_BufferedSpan(_DAEMON, self.instance, span))
 
     # -- Requests from other processes --
 
@@ -84,13 +84,13 @@ class Tracing:
         with self._lock:
             self.dropped += dropped
         for span in spans:
-            self._hold(_Held(_MOUNT, label, span))
+            self._hold(_BufferedSpan(_MOUNT, label, span))
 
-    def begin(self, context: bytes) -> Active:
+    def begin(self, context: bytes) -> ActiveSpan:
         """Start a span for another process's request, in the trace given by its context."""
-        return Active(trace_of(context), self.new_id(), self)
+        return ActiveSpan(trace_of(context), self.new_id(), self)
 
-    def end(self, active: Active, parent: bytes, name: str, took_s: float, failure: str) -> None:
+    def end(self, active: ActiveSpan, parent: bytes, name: str, took_s: float, failure: str) -> None:
         """Finish a span started by begin() and buffer it."""
         now = self.now_ns()
         begun = now - round(took_s * 1e9)
@@ -104,9 +104,9 @@ class Tracing:
 
     @contextmanager
     def _served(self, name: str, context: bytes) -> Iterator[None]:
-        token = TRACE.set(Active(trace_of(context), span_of(context), self))
+        token = TRACE.set(ActiveSpan(trace_of(context), span_of(context), self))
         try:
-            with Stretch(name, SpanKind.SERVER):
+            with SpanScope(name, SpanKind.SERVER):
                 yield
         finally:
             TRACE.reset(token)
@@ -114,7 +114,7 @@ class Tracing:
     def late(self, session: bytes, correlation: int, name: str, took_s: float, failure: str) -> None:
         """Record a span for a mount request that was not sampled but was slow or failed."""
         context = derived_context(session, correlation)
-        self.end(Active(trace_of(context), self.new_id(), self), span_of(context), name, took_s, failure)
+        self.end(ActiveSpan(trace_of(context), self.new_id(), self), span_of(context), name, took_s, failure)
 
     # -- Export --
 
@@ -150,7 +150,7 @@ class Tracing:
             self._is_failing = True
             log.warning(event, error)
 
-    def _batch(self) -> list[_Held]:
+    def _batch(self) -> list[_BufferedSpan]:
         with self._lock:
             return [self._held[index] for index in range(min(BATCH_MAX, len(self._held)))]
 
@@ -161,7 +161,7 @@ class Tracing:
             self.exported += count if taken else 0
             self.dropped += 0 if taken else count
 
-    def _hold(self, held: _Held) -> None:
+    def _hold(self, held: _BufferedSpan) -> None:
         with self._lock:
             if len(self._held) < SPANS_MAX:
                 self._held.append(held)
@@ -169,7 +169,7 @@ class Tracing:
                 self.dropped += 1
 
 
-def _by_resource(batch: Sequence[_Held]) -> list[tuple[Mapping[str, str], list[Span]]]:
+def _by_resource(batch: Sequence[_BufferedSpan]) -> list[tuple[Mapping[str, str], list[Span]]]:
     groups: dict[tuple[str, str], list[Span]] = {}
     for held in batch:
         groups.setdefault((held.service, held.instance), []).append(held.span)

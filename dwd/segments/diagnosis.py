@@ -13,10 +13,10 @@ import attrs
 import trio
 
 from dwd.bricks.bricks import Bricks
-from dwd.bricks.inventory import Census
+from dwd.bricks.inventory import ShardInventory
 from dwd.model.ids import NO_BRICK, BrickId, SegmentId, ShardIndex
 from dwd.model.segment import Segment
-from dwd.model.topology import Standing
+from dwd.model.topology import BrickAdminState
 from dwd.placement.rendezvous import Candidate
 from dwd.statemachine.schema.records import BrickRecord
 
@@ -24,7 +24,7 @@ LEAVING: Final = 1_000  # urgency of a complete segment on an ejected brick: aft
 FALLBACK: Final = 2_000  # urgency of a complete segment with weaker protection than wanted
 
 
-class Whereabouts(Enum):
+class ShardAvailability(Enum):
     """The availability of a shard, as implied by its brick."""
 
     HERE = "here"
@@ -79,24 +79,26 @@ class Diagnosis:
         return worse | frozenset(sorted(self.leaving)[:spare])
 
 
-class Diagnostician:
+class SegmentDiagnoser:
     """A classifier of segments based on the current state of the bricks."""
 
     def __init__(self, bricks: Bricks, grace_s: float) -> None:
         self._bricks = bricks
         self._grace_s = grace_s
-        self.censuses: dict[BrickId, Census] = {}  # inventories of bricks to compare with the records
+        self.censuses: dict[BrickId, ShardInventory] = {}  # inventories of bricks to compare with the records
 
-    def whereabouts(self) -> Mapping[BrickId, Whereabouts]:
+    def whereabouts(self) -> Mapping[BrickId, ShardAvailability]:
         """Return the availability of every known brick. An unknown brick counts as gone."""
         now = trio.current_time()
         return {number: self._where(number, record, now) for number, record in self._bricks.records().items()}
 
-    def _where(self, number: BrickId, record: BrickRecord, now: float) -> Whereabouts:
+    def _where(self, number: BrickId, record: BrickRecord, now: float) -> ShardAvailability:
         if self._bricks.find(number) is not None:
-            return Whereabouts.LEAVING if record.standing is Standing.EJECTED else Whereabouts.HERE
-        expected = record.standing is Standing.ACTIVE and now - self._bricks.condition(number).since < self._grace_s
-        return Whereabouts.AWAY if expected else Whereabouts.GONE
+            return ShardAvailability.LEAVING if record.standing is BrickAdminState.EJECTED else ShardAvailability.HERE
+        expected = (
+            record.standing is BrickAdminState.ACTIVE and now - self._bricks.condition(number).since < self._grace_s
+        )
+        return ShardAvailability.AWAY if expected else ShardAvailability.GONE
 
     def next_grace_s(self) -> float:
         """Return the seconds until the next offline brick's grace period ends, or infinity."""
@@ -104,27 +106,27 @@ class Diagnostician:
         ends = [
             self._bricks.condition(number).since + self._grace_s - now
             for number, where in self.whereabouts().items()
-            if where is Whereabouts.AWAY
+            if where is ShardAvailability.AWAY
         ]
         return min(ends, default=float("inf"))
 
-    def diagnose(self, segment: Segment, whereabouts: Mapping[BrickId, Whereabouts]) -> Diagnosis | None:
+    def diagnose(self, segment: Segment, whereabouts: Mapping[BrickId, ShardAvailability]) -> Diagnosis | None:
         """Return the segment's diagnosis, or None if it is healthy."""
-        places = [whereabouts.get(brick, Whereabouts.GONE) for brick in segment.bricks]
+        places = [whereabouts.get(brick, ShardAvailability.GONE) for brick in segment.bricks]
         suspects = self.suspects(segment) if self.censuses else frozenset()
-        if segment.wanted is None and not suspects and places.count(Whereabouts.HERE) == len(places):
+        if segment.wanted is None and not suspects and places.count(ShardAvailability.HERE) == len(places):
             return None
 
-        def those(where: Whereabouts) -> frozenset[ShardIndex]:
+        def those(where: ShardAvailability) -> frozenset[ShardIndex]:
             found = (ShardIndex(index) for index, place in enumerate(places) if place is where)
             return frozenset(index for index in found if index not in suspects)
 
         return Diagnosis(
             segment,
-            gone=those(Whereabouts.GONE),
-            away=those(Whereabouts.AWAY),
+            gone=those(ShardAvailability.GONE),
+            away=those(ShardAvailability.AWAY),
             suspects=suspects,
-            leaving=those(Whereabouts.LEAVING),
+            leaving=those(ShardAvailability.LEAVING),
         )
 
     def suspects(self, segment: Segment) -> frozenset[ShardIndex]:

@@ -38,7 +38,7 @@ class _Samples:
         return True
 
 
-class Hedging:
+class HedgePolicy:
     """The hedging threshold and budget, updated by every read that waited for a disk."""
 
     def __init__(self) -> None:

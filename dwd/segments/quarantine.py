@@ -11,10 +11,10 @@ from dwd.bricks.bricks import Bricks
 from dwd.bricks.calls import BrickCalls
 from dwd.model.ids import BrickId, SegmentId, ShardIndex
 from dwd.model.segment import Segment
-from dwd.runtime.time_slicing import Leisure
+from dwd.runtime.time_slicing import TimeSlicer
 
 
-class ShardsAside:
+class ShardQuarantine:
     """The shard quarantine of all bricks."""
 
     def __init__(self, bricks: Bricks, calls: BrickCalls) -> None:
@@ -31,7 +31,7 @@ class ShardsAside:
         brick = self._bricks.find(number)
         if brick is None:
             return
-        back, leisure = 0, Leisure()
+        back, leisure = 0, TimeSlicer()
         for id_, index in await self._calls.call(brick, lambda: list(brick.list_aside())):
             segment = record_of(id_)
             if segment is not None and segment.bricks[index : index + 1] == (number,):

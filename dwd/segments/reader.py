@@ -22,13 +22,13 @@ from dwd.ec.reed_solomon import Codec
 from dwd.model.errors import BrickFault, CorruptShard, FormatTooNew, SegmentLost, ShardMissing
 from dwd.model.ids import SegmentId, ShardIndex
 from dwd.model.segment import Segment
-from dwd.placement.locality import Reach, nearest_copy, nearest_first
+from dwd.placement.locality import ShardLocality, nearest_copy, nearest_first
 from dwd.ports import Brick
 from dwd.runtime.pausable_timeout import allowing
 from dwd.segments.counters import SegmentStatistics
-from dwd.segments.hedging import Hedging
+from dwd.segments.hedging import HedgePolicy
 from dwd.segments.partial_reconstruction import Problems, in_halves
-from dwd.segments.reconstruction_cache import ComputedShards
+from dwd.segments.reconstruction_cache import ReconstructedShardCache
 
 _ANSWER_S_MAX: Final = 5.0  # brick timeout when no hedge is possible
 _INLINE_BYTES_MAX: Final = 32 * 1024  # decoding a range this small is cheaper than a thread handoff
@@ -53,8 +53,8 @@ class SegmentReader:
         self._calls = calls
         self._counters = counters
         self._on_damage = on_damage
-        self._hedging = Hedging()
-        self._computed = ComputedShards()
+        self._hedging = HedgePolicy()
+        self._computed = ReconstructedShardCache()
         self._computing: dict[SegmentId, trio.Event] = {}
 
     def read_nowait(self, segment: Segment, at: int, length: int) -> Buffer | None:
@@ -140,10 +140,10 @@ class SegmentReader:
         index = nearest_copy(segment.protection, part.index, self._reaches(segment))
         return part if index == part.index else attrs.evolve(part, index=index)
 
-    def _reaches(self, segment: Segment) -> list[Reach]:
+    def _reaches(self, segment: Segment) -> list[ShardLocality]:
         bricks = self._bricks
         return [
-            Reach(ShardIndex(index), number in self._online, bricks.doubtful(number), bricks.distance(number))
+            ShardLocality(ShardIndex(index), number in self._online, bricks.doubtful(number), bricks.distance(number))
             for index, number in enumerate(segment.bricks)
         ]
 
@@ -270,7 +270,7 @@ class SegmentReader:
         self, segment: Segment, wanted: Collection[ShardIndex], offset: int, length: int, problems: Problems
     ) -> dict[ShardIndex, Buffer] | None:
         """Reconstruct like `compute`, but also return the source shards."""
-        computation = _Computation(segment, self._sources(segment, wanted, problems), wanted, offset, length)
+        computation = _Reconstruction(segment, self._sources(segment, wanted, problems), wanted, offset, length)
         await self._calls.compute(computation.from_memory)
         if computation.found is None:
             await self._gather(computation, problems)
@@ -296,7 +296,7 @@ class SegmentReader:
                 sources.append(_Source(reach.index, brick))
         return sources
 
-    async def _gather(self, computation: "_Computation", problems: Problems) -> None:
+    async def _gather(self, computation: "_Reconstruction", problems: Problems) -> None:
         """Read shards concurrently until k are available or no source is left."""
         sources, available = computation.sources, computation.available
         need = computation.segment.protection.k
@@ -334,7 +334,7 @@ async def _cancel_when_found(asked: ShardRead, race: trio.CancelScope) -> None:
         race.cancel()
 
 
-class _Computation:
+class _Reconstruction:
     """The reconstruction of one shard range from other shards, partly in threads."""
 
     def __init__(

@@ -13,7 +13,7 @@ from dwd.bricks.calls import BrickCalls, ShardWrite
 from dwd.codec.buffer_pool import REBUILT
 from dwd.model.ids import BrickId, SegmentId, ShardIndex
 from dwd.model.segment import Segment
-from dwd.segments.shard_builder import ShardMaking
+from dwd.segments.shard_builder import ShardBuilder
 
 
 @attrs.frozen
@@ -39,7 +39,7 @@ class QuickRebuild:
     """One segment of a batch: how its shards are produced, and the write for each."""
 
     rebuild: Rebuild
-    making: ShardMaking
+    making: ShardBuilder
     writes: Mapping[ShardIndex, ShardWrite]
 
     @property

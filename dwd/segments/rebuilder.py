@@ -24,7 +24,7 @@ from dwd.segments.counters import SegmentStatistics
 from dwd.segments.partial_reconstruction import Problems, in_halves
 from dwd.segments.reader import SegmentReader, lost
 from dwd.segments.rebuild_batch import QuickRebuild, Rebuild, RebuildBatch
-from dwd.segments.shard_builder import ShardMaking, Source, shard_image
+from dwd.segments.shard_builder import ShardBuilder, Source, shard_image
 
 _QUICK_S_MAX: Final = 5.0  # timeout for a sequential batch; the rest is then rebuilt singly, with parallel I/O
 _WRITE_S_MAX: Final = 60.0  # timeout for all shards of one segment; only background work waits for it
@@ -99,7 +99,7 @@ class Rebuilder:
         sources = [source for index, source in well.items() if index not in computed][: segment.protection.k]
         if computed and len(sources) < segment.protection.k:
             return None
-        making = ShardMaking(self._volume, segment, copied, computed, sources)
+        making = ShardBuilder(self._volume, segment, copied, computed, sources)
         try:
             writes = {index: self._replacing(segment, index, target) for index, target in targets.items()}
         except BrickFault:

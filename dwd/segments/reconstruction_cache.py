@@ -18,7 +18,7 @@ _STREAM_BYTES: Final = 64 * KIB  # a read of at least this size at the start of 
 _Key: TypeAlias = tuple[SegmentId, ShardIndex]
 
 
-class ComputedShards:
+class ReconstructedShardCache:
     """An LRU cache of complete shard bodies."""
 
     def __init__(self) -> None:

@@ -20,7 +20,7 @@ from dwd.model.segment import Segment
 from dwd.ports import Brick
 from dwd.segments.counters import SegmentStatistics
 from dwd.segments.partial_reconstruction import Problems
-from dwd.segments.quarantine import ShardsAside
+from dwd.segments.quarantine import ShardQuarantine
 from dwd.segments.reader import SegmentReader
 from dwd.segments.rebuilder import Rebuilder
 from dwd.segments.writer import SegmentWriter
@@ -40,7 +40,7 @@ class Segments:
         self.on_written: Callable[[SegmentId, Buffer], None] = lambda *_: None  # must not retain the buffer
         self._writing = trio.CapacityLimiter(FLIGHTS_MAX)  # each write holds its parity in memory
         self._calls = BrickCalls(bricks)
-        self.aside = ShardsAside(bricks, self._calls)
+        self.aside = ShardQuarantine(bricks, self._calls)
         self._writer = SegmentWriter(volume, bricks, self._calls, self.counters)
         self._reader = SegmentReader(bricks, self._calls, self.counters, self._damaged)
         self._rebuilder = Rebuilder(volume, bricks, self._calls, self._reader, self.counters)

@@ -45,7 +45,7 @@ def shard_image(volume: VolumeId, segment: Segment, index: ShardIndex, body: Buf
     return encode_shard_header(header), memoryview(body)
 
 
-class ShardMaking:
+class ShardBuilder:
     """The production of one segment's shards, each copied or reconstructed from k sources."""
 
     def __init__(

@@ -16,7 +16,7 @@ import trio
 from dwd.bricks.bricks import Bricks
 from dwd.bricks.calls import BrickCalls, ShardWrite
 from dwd.bricks.conditions import Condition
-from dwd.bricks.reprobe import FarSeeker
+from dwd.bricks.reprobe import RemoteBrickProber
 from dwd.codec.buffer_pool import Writable
 from dwd.ec.segment_image import SegmentImage, ShardImage, build_shards
 from dwd.model.errors import BrickFault, NoSpace
@@ -24,8 +24,8 @@ from dwd.model.ids import NO_BRICK, BrickId, LogIndex, SegmentId, ShardIndex, Vo
 from dwd.model.limits import FLIGHTS_MAX
 from dwd.model.protection import Protection
 from dwd.model.segment import Segment
-from dwd.placement.rendezvous import Chooser
-from dwd.runtime.pausable_timeout import Allowance, allowing
+from dwd.placement.rendezvous import ShardPlacer
+from dwd.runtime.pausable_timeout import PausableTimeout, allowing
 from dwd.segments.counters import SegmentStatistics
 
 _TRIES_MAX: Final = 6  # each attempt uses fewer bricks
@@ -45,7 +45,7 @@ class _Placement:
 
 
 @attrs.define(eq=False)
-class _Try:
+class _WriteAttempt:
     """One attempt to write a segment."""
 
     placement: _Placement
@@ -88,7 +88,7 @@ class SegmentWriter:
         self._bricks = bricks
         self._calls = calls
         self._counters = counters
-        self._seeker = FarSeeker(bricks)
+        self._seeker = RemoteBrickProber(bricks)
         # Segments written concurrently share flushes and so finish together. Admitting only half of them keeps encoded
         # segments ready so that the disks never idle (ADR 7). Time queued here does not count toward brick timeouts.
         self._at_disks = trio.CapacityLimiter(FLIGHTS_MAX // 2)
@@ -103,7 +103,7 @@ class SegmentWriter:
             await self._seeker.seek(avoided)
             placement = self._place(segment, wanted, margin, avoided, full=full)
             image = await self._encode(segment, placement.protection, buffer, length)
-            attempt = _Try(placement)
+            attempt = _WriteAttempt(placement)
             kept = False
             try:
                 async with self._at_disks:
@@ -142,7 +142,7 @@ class SegmentWriter:
                 for candidate in self._bricks.writable(within_reserve=within_reserve)
                 if candidate.brick not in avoided
             ]
-            chooser = Chooser(candidates)
+            chooser = ShardPlacer(candidates)
             if chooser.bricks > due:
                 protection = chooser.fitting(self._bricks.in_service.cap(wanted))
                 chosen = chooser.place(segment, protection)
@@ -166,8 +166,8 @@ class SegmentWriter:
         evidence = "; ".join(f"brick {n} is {s.condition}: {s.evidence}" for n, s in sorted(conditions.items()))
         return BrickFault(f"no brick accepts shards ({evidence}); bring a brick back or add one")
 
-    async def _store(self, segment: SegmentId, attempt: _Try, image: SegmentImage) -> None:
-        async def store(index: ShardIndex, brick: BrickId, shard: ShardImage, allowance: Allowance) -> None:
+    async def _store(self, segment: SegmentId, attempt: _WriteAttempt, image: SegmentImage) -> None:
+        async def store(index: ShardIndex, brick: BrickId, shard: ShardImage, allowance: PausableTimeout) -> None:
             target: BrickId | None = brick
             while target is not None:
                 if await self._store_shard(segment, index, target, shard, attempt):
@@ -182,7 +182,7 @@ class SegmentWriter:
                 nursery.start_soon(store, ShardIndex(index), brick, shard, allowance)
         await trio.lowlevel.checkpoint_if_cancelled()
 
-    def _take_spare(self, attempt: _Try) -> BrickId | None:
+    def _take_spare(self, attempt: _WriteAttempt) -> BrickId | None:
         """Pick an untried brick from the failure domain with the fewest tried bricks."""
         placement = attempt.placement
         tried = {*placement.bricks, *attempt.spares}
@@ -195,7 +195,7 @@ class SegmentWriter:
         return attempt.spares[-1]
 
     async def _store_shard(
-        self, segment: SegmentId, index: ShardIndex, number: BrickId, shard: ShardImage, attempt: _Try
+        self, segment: SegmentId, index: ShardIndex, number: BrickId, shard: ShardImage, attempt: _WriteAttempt
     ) -> bool:
         brick = self._bricks.find(number)
         if brick is None:
@@ -206,18 +206,18 @@ class SegmentWriter:
         return write.stored
 
     @staticmethod
-    def _hurry(attempt: _Try, allowance: Allowance) -> None:
+    def _hurry(attempt: _WriteAttempt, allowance: PausableTimeout) -> None:
         """Shorten the timeout for the remaining shards once k are stored."""
         if len(attempt.stored) >= attempt.placement.protection.k:
             more = max(_PATIENCE_S, _PATIENCE * allowance.spent)
             allowance.seconds = min(allowance.seconds, allowance.spent + more)
 
-    async def _abandon(self, attempt: _Try) -> set[BrickId]:
+    async def _abandon(self, attempt: _WriteAttempt) -> set[BrickId]:
         """Remove the shards of a failed or cancelled attempt, and return the bricks where that failed."""
         stored = [write.place for write in attempt.writes if write.stored]
         return await self._calls.abandon(stored)
 
-    def _count(self, attempt: _Try, length: int, wanted: Protection) -> None:
+    def _count(self, attempt: _WriteAttempt, length: int, wanted: Protection) -> None:
         self._counters.segments_written += 1
         self._counters.bytes_written += length
         self._counters.shards_failed += attempt.placement.protection.width - len(attempt.stored)

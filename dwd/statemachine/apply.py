@@ -31,7 +31,7 @@ from dwd.statemachine.geo import (
 )
 from dwd.statemachine.namespace import attributes, files, leases, policies, read_levels, sessions, tree
 from dwd.statemachine.schema import commands, merge_rows, region_commands
-from dwd.statemachine.schema.commands import Command, OfRegions, Operation
+from dwd.statemachine.schema.commands import Command, GeoOperation, Operation
 from dwd.statemachine.schema.lease_commands import RecallLeases, ReturnLeases, RevokeLeases, TakeLease
 from dwd.statemachine.schema.outcomes import Done, Outcome, Refused
 from dwd.statemachine.schema.state import State
@@ -125,7 +125,7 @@ def _dispatch(state: State, operation: Operation) -> Done:  # noqa: C901, PLR091
             return policies.set_protection(state, operation)
         case commands.SetPolicy():
             return policies.set_policy(state, operation)
-        case commands.Rehouse():
+        case commands.MigrateShards():
             return bricks.rehouse(state, operation)
         case commands.PutBrick():
             return bricks.put_brick(state, operation)
@@ -133,7 +133,7 @@ def _dispatch(state: State, operation: Operation) -> Done:  # noqa: C901, PLR091
             return policies.put_conversion(state, operation)
         case commands.DropConversion():
             return policies.drop_conversion(state, operation)
-        case commands.NoteScrub():
+        case commands.RecordScrub():
             return bricks.note_scrub(state, operation)
         case commands.PutNode():
             return nodes.put_node(state, operation)
@@ -160,21 +160,21 @@ def _dispatch(state: State, operation: Operation) -> Done:  # noqa: C901, PLR091
 
 
 # one line per command
-def _dispatch_regions(state: State, operation: OfRegions) -> Done:  # noqa: C901, PLR0911, PLR0912
+def _dispatch_regions(state: State, operation: GeoOperation) -> Done:  # noqa: C901, PLR0911, PLR0912
     match operation:
         case commands.Replicate():
             return replication.replicate(state, operation, _dispatch)
         case commands.Transfer():
             return resync_apply.transfer(state, operation)
-        case region_commands.FoundRegions():
+        case region_commands.CreateRegionGroup():
             return regions.found_regions(state, operation)
-        case region_commands.EnterRegions():
+        case region_commands.JoinRegionGroup():
             return regions.enter_regions(state, operation)
         case region_commands.PutRegion():
             return regions.put_region(state, operation)
         case region_commands.PutRealm():
             return realms.put_realm(state, operation)
-        case region_commands.TakeMixture():
+        case region_commands.PromotePartialResync():
             return partial_resync.take(state, operation)
         case region_commands.SpendToken():
             return nodes.spend_token(state, operation)
@@ -184,17 +184,17 @@ def _dispatch_regions(state: State, operation: OfRegions) -> Done:  # noqa: C901
             return outbox.acked(state, operation)
         case region_commands.AwaitSync():
             return pinned_segments.await_sync(state, operation)
-        case region_commands.CopyAnew():
+        case region_commands.ScheduleCopy():
             return stable_cut.copy_anew(state, operation)
-        case region_commands.PutOffCopy():
+        case region_commands.DeferCopy():
             return stable_cut.put_off(state, operation)
-        case region_commands.Uncover():
+        case region_commands.RestoreShadowed():
             return restore_shadowed.uncover(state, operation)
         case _:
             return _dispatch_agreement(state, operation)
 
 
-def _dispatch_agreement(state: State, operation: region_commands.OfAgreement) -> Done:  # noqa: PLR0911 - as above
+def _dispatch_agreement(state: State, operation: region_commands.AgreementOperation) -> Done:  # noqa: PLR0911 - as above
     match operation:
         case region_commands.Promise():
             return votes.promise(state, operation)
@@ -202,16 +202,16 @@ def _dispatch_agreement(state: State, operation: region_commands.OfAgreement) ->
             return votes.cast_vote(state, operation)
         case region_commands.EndVoting():
             return votes.end_voting(state, operation)
-        case region_commands.GiveWay():
+        case region_commands.YieldPrimary():
             return votes.give_way(state, operation)
         case region_commands.Confirm():
             return merge.confirm(state, operation)
-        case region_commands.SettleChanges():
+        case region_commands.PruneStableChanges():
             return Done(value=merge.settle(state))
         case region_commands.MergeByName():
             merge_rows.begin_by_name(state)
             return Done()
-        case region_commands.SettleConflict():
+        case region_commands.MarkConflictResolved():
             return resolution.settle_conflict(state, operation)
         case _:
             assert_never(operation)

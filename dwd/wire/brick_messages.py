@@ -86,7 +86,7 @@ class ListShards(msgspec.Struct, frozen=True, array_like=True, tag=7):
 
 
 class AskSpace(msgspec.Struct, frozen=True, array_like=True, tag=8):
-    """Get the capacity and free space of the brick's device. Reply: RoomThere."""
+    """Get the capacity and free space of the brick's device. Reply: BrickSpaceReply."""
 
     brick: BrickId
     uuid: bytes
@@ -109,7 +109,7 @@ class ListAside(msgspec.Struct, frozen=True, array_like=True, tag=10):
 
 
 class TakeBack(msgspec.Struct, frozen=True, array_like=True, tag=11):
-    """Restore a quarantined shard if it belongs to the segment with this digest. Reply: TakenBack."""
+    """Restore a quarantined shard if it belongs to the segment with this digest. Reply: ShardRestored."""
 
     brick: BrickId
     uuid: bytes
@@ -146,7 +146,7 @@ class ShardNames(msgspec.Struct, frozen=True, array_like=True, tag=65):
     complete: bool
 
 
-class RoomThere(msgspec.Struct, frozen=True, array_like=True, tag=66):
+class BrickSpaceReply(msgspec.Struct, frozen=True, array_like=True, tag=66):
     """The capacity and free bytes of a device, and the number that identifies it on its node."""
 
     total: int
@@ -154,13 +154,13 @@ class RoomThere(msgspec.Struct, frozen=True, array_like=True, tag=66):
     device: int
 
 
-class TakenBack(msgspec.Struct, frozen=True, array_like=True, tag=67):
+class ShardRestored(msgspec.Struct, frozen=True, array_like=True, tag=67):
     """Whether the shard was found in quarantine and restored."""
 
     is_back: bool
 
 
-BrickReply: TypeAlias = PeerDone | PeerFailed | ShardBytes | ShardNames | RoomThere | TakenBack
+BrickReply: TypeAlias = PeerDone | PeerFailed | ShardBytes | ShardNames | BrickSpaceReply | ShardRestored
 
 _encoder: Final = msgspec.msgpack.Encoder()
 _request_decoder: Final[msgspec.msgpack.Decoder[BrickRequest]] = msgspec.msgpack.Decoder(BrickRequest)

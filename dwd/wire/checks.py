@@ -54,7 +54,7 @@ from dwd.wire.messages import (
     Store,
 )
 from dwd.wire.metric import SECONDS_BOUNDS
-from dwd.wire.mount_counters import MountFigures
+from dwd.wire.mount_counters import MountCounters
 
 _SESSION_BYTES: Final = 16
 _OPERATIONS_MAX: Final = 64  # a newer mount may report operations unknown to this version
@@ -129,7 +129,7 @@ def _check_measured(request: Measured) -> None:
         for count in (*times.counts, times.failed):
             _within("count", count, 0, _NUMBER_MAX)
         _check_seconds(times.seconds)
-    figures: MountFigures = request.figures
+    figures: MountCounters = request.figures
     for number in (figures.read_bytes, figures.written_bytes, figures.dirty_bytes, figures.resident_bytes):
         _within("bytes:", number, 0, _NUMBER_MAX)
     looks = (figures.inode_hits, figures.inode_misses, figures.block_hits, figures.block_misses)

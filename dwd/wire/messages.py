@@ -14,7 +14,7 @@ from dwd.model.ids import Epoch, InodeNumber, LeaseId, RequestNumber, SessionId,
 from dwd.model.inode import Inode
 from dwd.model.limits import DIRECTORY_PAGE_ENTRIES_MAX
 from dwd.model.trace import CONTEXT_BYTES, Span
-from dwd.statemachine.namespace.queries import Listed, ListedRow
+from dwd.statemachine.namespace.queries import ListedEntry, ListedRow
 from dwd.statemachine.schema.commands import (
     FileData,
     Link,
@@ -30,7 +30,7 @@ from dwd.statemachine.schema.commands import (
 from dwd.statemachine.schema.lease_commands import ReturnLeases, TakeLease
 from dwd.statemachine.schema.outcomes import Done
 from dwd.statemachine.schema.whiteouts import LeaveWhiteout
-from dwd.wire.mount_counters import MountFigures, OperationTimes
+from dwd.wire.mount_counters import MountCounters, OperationTimes
 
 PROTOCOL_VERSION = 1
 
@@ -172,7 +172,7 @@ class Measured(msgspec.Struct, frozen=True, array_like=True, tag=15):
     """Report the mount's metrics, every Welcome.measure_s seconds. Reply: Acknowledged."""
 
     operations: tuple[OperationTimes, ...]
-    figures: MountFigures
+    figures: MountCounters
 
 
 class Traced(msgspec.Struct, frozen=True, array_like=True, tag=16):
@@ -199,7 +199,7 @@ class Renew(msgspec.Struct, frozen=True, array_like=True, tag=18):
     """
 
 
-class TracingWanted(msgspec.Struct, frozen=True, array_like=True):
+class TracingPolicy(msgspec.Struct, frozen=True, array_like=True):
     """A mount's tracing policy: a sampled fraction of operations, plus all that were slow or failed."""
 
     rate: float  # 0 to 1
@@ -245,7 +245,7 @@ class Welcome(msgspec.Struct, frozen=True, array_like=True, tag=32):
     available: int  # free space in bytes
     problems: tuple[str, ...] = ()  # some of the current problems from `dwd status`, truncated
     measure_s: float = 0.0
-    tracing: TracingWanted | None = None
+    tracing: TracingPolicy | None = None
     lends: bool = False  # the daemon supports TakeNumbers and stamps, and orders each request after all earlier ones
     seed: int | None = None  # seed of the name hashes that order a directory
     leaves_whiteouts: bool = False  # the daemon supports LeaveWhiteout
@@ -263,7 +263,7 @@ class Found(msgspec.Struct, frozen=True, array_like=True, tag=33):
 class Entries(msgspec.Struct, frozen=True, array_like=True, tag=34):
     """One page of directory entries; `complete` marks the last."""
 
-    entries: tuple[Listed, ...]
+    entries: tuple[ListedEntry, ...]
     complete: bool
 
 
@@ -341,21 +341,21 @@ class Leased(msgspec.Struct, frozen=True, array_like=True, tag=43):
     end: InodeNumber = InodeNumber(0)
 
 
-class Standing(msgspec.Struct, frozen=True, array_like=True, tag=44):
+class LeaseStatusReply(msgspec.Struct, frozen=True, array_like=True, tag=44):
     """The session's leases: those still held, and those that the mount must return."""
 
     held: tuple[LeaseId, ...]
     recalled: tuple[LeaseId, ...]
 
 
-class Lasting(msgspec.Struct, frozen=True, array_like=True, tag=45):
+class CacheableFound(msgspec.Struct, frozen=True, array_like=True, tag=45):
     """Like Found, but the mount may cache the result until the daemon sends Stirred."""
 
     inode: Inode | None
 
 
-_OfQueries: TypeAlias = Found | Lasting | Entries | Hashes | Value | Names | Bytes | Space | Standing
-Reply: TypeAlias = Welcome | _OfQueries | Changed | Stored | Leased | Acknowledged | Failed
+_QueryReply: TypeAlias = Found | CacheableFound | Entries | Hashes | Value | Names | Bytes | Space | LeaseStatusReply
+Reply: TypeAlias = Welcome | _QueryReply | Changed | Stored | Leased | Acknowledged | Failed
 
 
 class Recall(msgspec.Struct, frozen=True, array_like=True, tag=64):
@@ -393,12 +393,12 @@ class Logged(msgspec.Struct, frozen=True, array_like=True, tag=68):
     request: RequestNumber
 
 
-class Stirred(msgspec.Struct, frozen=True, array_like=True, tag=69):
+class CacheInvalidated(msgspec.Struct, frozen=True, array_like=True, tag=69):
     """Notice that all Lasting replies are invalidated."""
 
 
-News: TypeAlias = Recall | Orphaned | Granted | LeasesRecalled  # notifications unrelated to any request
-Push: TypeAlias = News | Logged | Stirred
+MountNotification: TypeAlias = Recall | Orphaned | Granted | LeasesRecalled  # notifications unrelated to any request
+Push: TypeAlias = MountNotification | Logged | CacheInvalidated
 
 _encoder = msgspec.msgpack.Encoder()
 _request_decoder: msgspec.msgpack.Decoder[Request] = msgspec.msgpack.Decoder(Request)

@@ -12,7 +12,7 @@ class OperationTimes(msgspec.Struct, frozen=True, array_like=True):
     failed: int
 
 
-class MountFigures(msgspec.Struct, frozen=True, array_like=True):
+class MountCounters(msgspec.Struct, frozen=True, array_like=True):
     """A mount's other counters and gauges. Fields may be added but never removed."""
 
     read_bytes: int = 0

@@ -16,15 +16,15 @@ from dwd.model.ids import SessionId
 from dwd.model.inode import Inode
 from dwd.statemachine.schema.commands import OpenSession, Operation, Replicate, Shipped, StoreData, Transfer
 from dwd.statemachine.schema.outcomes import Done
-from dwd.statemachine.schema.region_commands import TakeMixture
+from dwd.statemachine.schema.region_commands import PromotePartialResync
 from dwd.wire.checks import check_file, check_operation
 from dwd.wire.messages import Mutation
 from dwd.wire.peer_messages import Forward, PeerReply, PeerRequest
 from dwd.wire.region_messages import (
-    ChangedThere,
     ChangeThere,
     Feed,
     FetchFiles,
+    ForwardedChangeReply,
     RegionRequest,
     SegmentBytes,
     StoreThere,
@@ -73,7 +73,7 @@ def check_region_reply(reply: PeerReply) -> None:
             _check_numbers((reply.weight, replace(portion, files=())))
             for file in portion.files:
                 _check_numbers(replace(file, inode=_timeless(file.inode)))
-        case ChangedThere(outcome=Done() as done):
+        case ForwardedChangeReply(outcome=Done() as done):
             _check_numbers((reply.upto, replace(done, inodes=tuple(map(_timeless, done.inodes)))))
         case SegmentBytes():
             _check_numbers(reply.lacking)  # a checksum may be any number
@@ -113,7 +113,7 @@ def _check_operation(operation: Operation) -> None:
             if operation.data is not None:
                 _check_operation(operation.data)
             _check_numbers(replace(operation, data=None, inodes=tuple(map(_timeless, operation.inodes))))
-        case TakeMixture():
+        case PromotePartialResync():
             _check_numbers(replace(operation, inodes=tuple(map(_timeless, operation.inodes))))
         case _:
             _check_numbers(operation)

@@ -20,7 +20,7 @@ from dwd.codec.undecodable import UNDECODABLE
 from dwd.model.errors import BadRequest, ProtocolMismatch
 from dwd.model.ids import InodeNumber, LogIndex, NodeId, RequestNumber, SegmentId, SessionId, ShardIndex, VolumeId
 from dwd.model.protection import Protection
-from dwd.model.tiers import NOTHING_CHOSEN, Choices
+from dwd.model.tiers import NOTHING_CHOSEN, PlacementSettings
 from dwd.model.trace import CONTEXT_BYTES
 from dwd.raft.types import Message
 from dwd.statemachine.schema.commands import Operation
@@ -33,9 +33,9 @@ from dwd.wire.region_messages import (
     AskVote,
     AskWord,
     BeginComparing,
+    CompressedReply,
     ConfirmRead,
     JoinRegion,
-    PackedReply,
     PackedRequest,
     RegionAccepted,
     RegionReply,
@@ -86,7 +86,7 @@ class Forwarded(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Forward(msgspec.Struct, frozen=True, array_like=True, tag=2):
-    """Append operations to the log, in order. Reply: Accepted, or NotLeading if nothing was appended."""
+    """Append operations to the log, in order. Reply: Accepted, or NotLeaderReply if nothing was appended."""
 
     operations: tuple[Forwarded, ...]
     durable: bool = False  # reply once they are on the leader's disk; older leaders ignore this
@@ -164,7 +164,7 @@ class Traced(msgspec.Struct, frozen=True, array_like=True, tag=12):
 
 
 class AskAuthority(msgspec.Struct, frozen=True, array_like=True, tag=13):
-    """Ask which CAs the node trusts and which issued its certificate. Reply: AuthorityStanding."""
+    """Ask which CAs the node trusts and which issued its certificate. Reply: CaStatusReply."""
 
 
 class TakeAuthority(msgspec.Struct, frozen=True, array_like=True, tag=14):
@@ -218,7 +218,7 @@ class Accepted(msgspec.Struct, frozen=True, array_like=True, tag=35):
     durable: bool = False  # they reached the leader's disk while it was still the leader
 
 
-class NotLeading(msgspec.Struct, frozen=True, array_like=True, tag=36):
+class NotLeaderReply(msgspec.Struct, frozen=True, array_like=True, tag=36):
     """The operations were not appended because this node is not the leader. `leader` is 0 if unknown."""
 
     leader: NodeId
@@ -275,10 +275,10 @@ class JoinAccepted(msgspec.Struct, frozen=True, array_like=True, tag=42):
     authority: bytes  # PEM
     authority_key: bytes  # PEM; empty for a witness
     addresses: tuple[tuple[NodeId, str], ...]  # of the members
-    choices: Choices = NOTHING_CHOSEN  # since version 7
+    choices: PlacementSettings = NOTHING_CHOSEN  # since version 7
 
 
-class AuthorityStanding(msgspec.Struct, frozen=True, array_like=True, tag=43):
+class CaStatusReply(msgspec.Struct, frozen=True, array_like=True, tag=43):
     """A node's CA state. Each CA is identified by the SHA-256 fingerprint of its certificate."""
 
     trusted: tuple[bytes, ...]  # the first is the signing CA
@@ -292,17 +292,17 @@ PeerReply: TypeAlias = (
     | PeerFailed
     | PeerDone
     | Accepted
-    | NotLeading
+    | NotLeaderReply
     | SnapshotPiece
     | StateHash
     | AdminAnswer
     | Renewed
     | AuthorityAnswer
     | JoinAccepted
-    | AuthorityStanding
+    | CaStatusReply
     | RegionAccepted
     | RegionReply
-    | PackedReply
+    | CompressedReply
 )
 
 _encoder: Final = msgspec.msgpack.Encoder()

@@ -16,12 +16,12 @@ from dwd.codec.undecodable import UNDECODABLE
 from dwd.model.errors import BadRequest
 from dwd.model.ids import InodeNumber, LogIndex, RequestNumber, SessionId, VolumeId
 from dwd.model.limits import PEER_BODY_BYTES_MAX, SEGMENT_BYTES_MAX
-from dwd.model.region import NO_REGION, RealmId, RegionId, Seen
+from dwd.model.region import NO_REGION, RealmId, RegionId, VersionVector
 from dwd.model.units import KIB
-from dwd.statemachine.geo.comparison import Look, Moment
-from dwd.statemachine.geo.merkle import Span, Subtree
+from dwd.statemachine.geo.comparison import LeafSample, ReplicationPosition
+from dwd.statemachine.geo.merkle import InodeRange, Subtree
 from dwd.statemachine.geo.missing_data import Origin
-from dwd.statemachine.geo.resync_messages import Begun, Copied, Portion, Wanted
+from dwd.statemachine.geo.resync_messages import CopiedRanges, ResyncPage, ResyncQuery, ResyncSnapshot
 from dwd.statemachine.schema.commands import FileData, Shipped
 from dwd.statemachine.schema.outcomes import Outcome
 from dwd.statemachine.schema.region_commands import Ballot, PutRealm, PutRegion
@@ -95,9 +95,9 @@ class AskSync(msgspec.Struct, frozen=True, array_like=True, tag=21):
     """Read from the snapshot opened by BeginSync. Safe to retry. Reply: SyncAnswer."""
 
     sync: int
-    wanted: Wanted
+    wanted: ResyncQuery
     rate: int = 0
-    weigh: Copied | None = None  # also estimate the bytes that the full resync must transfer beyond these
+    weigh: CopiedRanges | None = None  # also estimate the bytes that the full resync must transfer beyond these
 
 
 class FetchFiles(msgspec.Struct, frozen=True, array_like=True, tag=22):
@@ -112,14 +112,14 @@ class FetchFiles(msgspec.Struct, frozen=True, array_like=True, tag=22):
 
 
 class CloseRealm(msgspec.Struct, frozen=True, array_like=True, tag=23):
-    """Ask the primary region to freeze a realm that the sender is about to take over. Reply: RealmClosed."""
+    """Ask the primary region to freeze a realm that the sender is about to take over. Reply: RealmFrozen."""
 
     realm: RealmId
     epoch: int
 
 
 class ChangeThere(msgspec.Struct, frozen=True, array_like=True, tag=24):
-    """Forward a mount's change to the primary region. Retries are applied once. Reply: ChangedThere."""
+    """Forward a mount's change to the primary region. Retries are applied once. Reply: ForwardedChangeReply."""
 
     session: SessionId  # the mount's session
     request: RequestNumber
@@ -128,7 +128,7 @@ class ChangeThere(msgspec.Struct, frozen=True, array_like=True, tag=24):
 
 
 class StoreThere(msgspec.Struct, frozen=True, array_like=True, tag=25):
-    """Forward a mount's file data, like ChangeThere. The ranges point into `data`. Reply: ChangedThere."""
+    """Forward a mount's file data, like ChangeThere. The ranges point into `data`. Reply: ForwardedChangeReply."""
 
     session: SessionId
     request: RequestNumber
@@ -157,7 +157,7 @@ class PackedRequest(msgspec.Struct, frozen=True, array_like=True, tag=28):
 
 
 class AskSessions(msgspec.Struct, frozen=True, array_like=True, tag=29):
-    """Ask which of these mount sessions, whose changes were forwarded, still exist. Reply: SessionsThere."""
+    """Ask which of these mount sessions, whose changes were forwarded, still exist. Reply: LiveSessionsReply."""
 
     sessions: tuple[SessionId, ...]
     orphans: tuple[InodeNumber, ...] = ()  # the sender's orphans that those mounts may still write to
@@ -169,7 +169,7 @@ class AskDigests(msgspec.Struct, frozen=True, array_like=True, tag=30):
     Refused unless both regions have applied the same changes. Only regions on protocol versions 6 and 7 send it.
     """
 
-    position: Seen  # the sender's position (dwd.statemachine.geo.comparison)
+    position: VersionVector  # the sender's position (dwd.statemachine.geo.comparison)
 
 
 class ConfirmRead(msgspec.Struct, frozen=True, array_like=True, tag=31):
@@ -184,14 +184,14 @@ class ConfirmRead(msgspec.Struct, frozen=True, array_like=True, tag=31):
 
 
 class BeginComparing(msgspec.Struct, frozen=True, array_like=True, tag=58):
-    """Open a snapshot for a Merkle tree diff of the receiver's primary realms. Reply: ComparingBegun."""
+    """Open a snapshot for a Merkle tree diff of the receiver's primary realms. Reply: ComparisonStarted."""
 
 
 class AskSubtrees(msgspec.Struct, frozen=True, array_like=True, tag=59):
     """Get Merkle subtrees from a comparison or full resync snapshot. Safe to retry. Reply: Subtrees."""
 
     snapshot: int  # the id of the comparison or resync
-    spans: tuple[Span, ...]  # empty: the sender has finished
+    spans: tuple[InodeRange, ...]  # empty: the sender has finished
     rate: int = 0
     single_home: bool = False  # use the tree without the realms that SyncBegun listed as merging
 
@@ -200,7 +200,7 @@ class AskLeaves(msgspec.Struct, frozen=True, array_like=True, tag=60):
     """Get inodes once the receiver has all of the sender's changes to them. Reply: Leaves."""
 
     numbers: tuple[InodeNumber, ...]
-    position: Seen  # the sender's position
+    position: VersionVector  # the sender's position
     with_paths: bool = False
 
 
@@ -251,23 +251,23 @@ class SyncBegun(msgspec.Struct, frozen=True, array_like=True, tag=48):
     """The reply to BeginSync: a full resync has started."""
 
     sync: int
-    begun: Begun
+    begun: ResyncSnapshot
 
 
-class RealmClosed(msgspec.Struct, frozen=True, array_like=True, tag=50):
+class RealmFrozen(msgspec.Struct, frozen=True, array_like=True, tag=50):
     """The realm is frozen in the replying region. All of its changes are in the log up to `upto`."""
 
     upto: LogIndex
 
 
-class ChangedThere(msgspec.Struct, frozen=True, array_like=True, tag=51):
+class ForwardedChangeReply(msgspec.Struct, frozen=True, array_like=True, tag=51):
     """The outcome of a forwarded change. A region that has the outbox up to `upto` has the change."""
 
     outcome: Outcome
     upto: LogIndex
 
 
-class Word(msgspec.Struct, frozen=True, array_like=True, tag=52):
+class PrimaryLeaseReply(msgspec.Struct, frozen=True, array_like=True, tag=52):
     """The epoch and primary that the replying region supports for each realm.
 
     Realms for which it cannot make that promise now are omitted.
@@ -286,18 +286,18 @@ class Vote(msgspec.Struct, frozen=True, array_like=True, tag=53):
 class SyncAnswer(msgspec.Struct, frozen=True, array_like=True, tag=49):
     """The requested part of a resync snapshot."""
 
-    portion: Portion
+    portion: ResyncPage
     weight: int = 0  # the estimated bytes, if requested
 
 
-class PackedReply(msgspec.Struct, frozen=True, array_like=True, tag=54):
+class CompressedReply(msgspec.Struct, frozen=True, array_like=True, tag=54):
     """A reply and its payload, concatenated and compressed."""
 
     body: int  # uncompressed length of the reply body
     packed: bytes  # dwd.codec.compression
 
 
-class SessionsThere(msgspec.Struct, frozen=True, array_like=True, tag=55):
+class LiveSessionsReply(msgspec.Struct, frozen=True, array_like=True, tag=55):
     """The requested sessions that still exist."""
 
     sessions: tuple[SessionId, ...]
@@ -320,12 +320,12 @@ class ReadConfirmed(msgspec.Struct, frozen=True, array_like=True, tag=57):
     upto: LogIndex
 
 
-class ComparingBegun(msgspec.Struct, frozen=True, array_like=True, tag=61):
+class ComparisonStarted(msgspec.Struct, frozen=True, array_like=True, tag=61):
     """The reply to BeginComparing: a snapshot is open."""
 
     comparison: int
     version: int  # version of the digest format (dwd.statemachine.geo.merkle)
-    moment: Moment
+    moment: ReplicationPosition
     lasts: tuple[InodeNumber, ...]  # the highest inode number created by each region
 
 
@@ -338,7 +338,7 @@ class Subtrees(msgspec.Struct, frozen=True, array_like=True, tag=62):
 class Leaves(msgspec.Struct, frozen=True, array_like=True, tag=63):
     """The requested inodes."""
 
-    look: Look
+    look: LeafSample
 
 
 RegionRequest: TypeAlias = (
@@ -367,14 +367,14 @@ RegionReply: TypeAlias = (
     | KnownRegions
     | SyncBegun
     | SyncAnswer
-    | RealmClosed
-    | ChangedThere
-    | Word
+    | RealmFrozen
+    | ForwardedChangeReply
+    | PrimaryLeaseReply
     | Vote
-    | SessionsThere
+    | LiveSessionsReply
     | RealmDigests
     | ReadConfirmed
-    | ComparingBegun
+    | ComparisonStarted
     | Subtrees
     | Leaves
 )
@@ -412,11 +412,11 @@ def pack_reply(body: bytes, payload: Buffer) -> bytes | None:
     packed = pack(b"".join((body, payload)) if payload else body)
     if packed is None:
         return None
-    reply = _encoder.encode(PackedReply(len(body), packed))
+    reply = _encoder.encode(CompressedReply(len(body), packed))
     return reply if len(reply) <= PEER_BODY_BYTES_MAX else None  # payloads have a higher limit than bodies
 
 
-def unpack_reply(reply: PackedReply) -> tuple[bytes, bytes]:
+def unpack_reply(reply: CompressedReply) -> tuple[bytes, bytes]:
     """Decompress a reply into its body and payload. Raises BadRequest if it is malformed or too large."""
     both = unpack(reply.packed, PEER_BODY_BYTES_MAX + SEGMENT_BYTES_MAX)
     return both[: reply.body], both[reply.body :]

@@ -1,10 +1,10 @@
 """The write-back buffer: data written to this mount and not yet stored, and how it is batched.
 
-Each file has queued ranges and in-flight writes (`Flight`). A read sees the stored data, overlaid by in-flight data,
+Each file has queued ranges and in-flight writes (`InflightWrite`). A read sees the stored data, overlaid by in-flight data,
 overlaid by queued data. In-flight data stays readable until its write completes. In-flight writes of one file never
 overlap, so they may complete in any order.
 
-`Dirty.plan` packs the ranges of many files, in the order in which they became dirty, into batches of at most one
+`WriteBuffer.plan` packs the ranges of many files, in the order in which they became dirty, into batches of at most one
 segment. Within a batch:
 
 - All data has the same protection.
@@ -37,7 +37,7 @@ _FILE_OVERHEAD_BYTES: Final = 1 * KIB  # memory cost of a file's own objects
 _JOINED_BYTES_MAX: Final = 64 * KIB
 
 
-class Cargo(msgspec.Struct, eq=False):
+class FileWrite(msgspec.Struct, eq=False):
     """One file's part of an in-flight write."""
 
     file: "DirtyFile"
@@ -46,10 +46,10 @@ class Cargo(msgspec.Struct, eq=False):
     atime: int | None
 
 
-class Flight(msgspec.Struct, eq=False):
+class InflightWrite(msgspec.Struct, eq=False):
     """One `Store` request in flight. `weight` is the amount counted against BYTES_MAX."""
 
-    cargo: list[Cargo]
+    cargo: list[FileWrite]
     bytes: int
     weight: int
     landed: bool = False
@@ -64,7 +64,7 @@ class DirtyFile(msgspec.Struct, eq=False):
 
     number: InodeNumber
     waiting: Ranges = msgspec.field(default_factory=Ranges)
-    flights: list[Flight] = msgspec.field(default_factory=list)
+    flights: list[InflightWrite] = msgspec.field(default_factory=list)
     flying: list[Ranges] = msgspec.field(default_factory=list)
     since: float | None = None
     mtime: int | None = None  # newer than the daemon's value, or in flight
@@ -119,7 +119,7 @@ class DirtyFile(msgspec.Struct, eq=False):
         self.waiting.overlay(target, offset)
 
 
-class Dirty:
+class WriteBuffer:
     """All files with unstored changes, in the order in which they became dirty."""
 
     def __init__(self) -> None:
@@ -233,20 +233,20 @@ class Dirty:
         file.held -= 1
         self._drop_if_idle(file)
 
-    def plan(self) -> Flight | None:
+    def plan(self) -> InflightWrite | None:
         """Build one batch from the files that are not held; return None if nothing can be sent now."""
         return self._pack(file for file in self._files.values() if not file.held)
 
-    def plan_file(self, file: DirtyFile) -> Flight | None:
+    def plan_file(self, file: DirtyFile) -> InflightWrite | None:
         """Build one batch from this file only."""
         return self._pack([file])
 
-    def plan_files(self, files: Sequence[DirtyFile]) -> list[Flight]:
+    def plan_files(self, files: Sequence[DirtyFile]) -> list[InflightWrite]:
         """Build batches for everything in these files that can be sent now."""
         return list(iter(lambda: self._pack(files), None))
 
-    def _pack(self, files: Iterable[DirtyFile]) -> Flight | None:
-        cargo: list[Cargo] = []
+    def _pack(self, files: Iterable[DirtyFile]) -> InflightWrite | None:
+        cargo: list[FileWrite] = []
         lead: DirtyFile | None = None  # the first file with data; it determines the batch's protection
         room, places = SEGMENT_BYTES_MAX, SEGMENT_RANGES_MAX
         for file in files:
@@ -264,14 +264,14 @@ class Dirty:
                 places -= max(1, len(load.ranges))
         return self._take_off(cargo) if cargo else None
 
-    def split(self, flight: Flight) -> list[Flight]:
+    def split(self, flight: InflightWrite) -> list[InflightWrite]:
         """Replace a batch with one batch per file. The caller marks the original as complete."""
         parts = [_flight_of([cargo]) for cargo in flight.cargo]
         for cargo, part in zip(flight.cargo, parts, strict=True):
             cargo.file.flights[cargo.file.flights.index(flight)] = part
         return parts
 
-    def land(self, flight: Flight, inodes: Sequence[Inode]) -> None:
+    def land(self, flight: InflightWrite, inodes: Sequence[Inode]) -> None:
         """Complete a batch that was stored or abandoned. `inodes` are the daemon's current versions."""
         flight.landed = True
         self.landings += 1
@@ -285,7 +285,7 @@ class Dirty:
             self._check_times(file, committed.get(file.number))
             self._drop_if_idle(file)
 
-    def _load(self, file: DirtyFile, room: int, places: int) -> Cargo | None:
+    def _load(self, file: DirtyFile, room: int, places: int) -> FileWrite | None:
         weight = file.waiting_weight
         pieces = file.waiting.take(room, places, file.flying)
         self.weight += file.waiting_weight - weight
@@ -298,9 +298,9 @@ class Dirty:
             file.since = None
         ranges = Ranges()
         ranges.add(pieces)
-        return Cargo(file, ranges, mtime, atime)
+        return FileWrite(file, ranges, mtime, atime)
 
-    def _take_off(self, cargo: list[Cargo]) -> Flight:
+    def _take_off(self, cargo: list[FileWrite]) -> InflightWrite:
         flight = _flight_of(cargo)
         for load in cargo:
             load.file.flights.append(flight)
@@ -334,12 +334,12 @@ class Dirty:
             self.weight -= _FILE_OVERHEAD_BYTES
 
 
-def _flight_of(cargo: list[Cargo]) -> Flight:
+def _flight_of(cargo: list[FileWrite]) -> InflightWrite:
     size = sum(load.ranges.bytes for load in cargo)
-    return Flight(cargo, size, size + _PIECE_OVERHEAD_BYTES * sum(len(load.ranges) for load in cargo))
+    return InflightWrite(cargo, size, size + _PIECE_OVERHEAD_BYTES * sum(len(load.ranges) for load in cargo))
 
 
-def shipment(flight: Flight) -> tuple[tuple[FileData, ...], list[bytes | memoryview]]:
+def shipment(flight: InflightWrite) -> tuple[tuple[FileData, ...], list[bytes | memoryview]]:
     """Return the files and payload of a batch's `Store`: inline if small, otherwise as one segment."""
     if flight.bytes <= INLINE_BYTES_MAX:
         return tuple(_inline(cargo) for cargo in flight.cargo), []
@@ -351,7 +351,7 @@ def shipment(flight: Flight) -> tuple[tuple[FileData, ...], list[bytes | memoryv
     return tuple(files), _gather(piece for cargo in flight.cargo for piece in cargo.ranges)
 
 
-def _inline(cargo: Cargo) -> FileData:
+def _inline(cargo: FileWrite) -> FileData:
     runs = tuple((run[0].start, b"".join(piece.view() for piece in run)) for run in _runs(cargo.ranges))
     return FileData(cargo.file.number, (), runs, cargo.mtime, cargo.atime)
 

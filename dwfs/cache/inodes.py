@@ -20,7 +20,7 @@ _SHED_PART: Final = 16  # evict 1/16 at once: finding a dict's first key is slow
 AHEAD: Final = 1 << 62  # greater than any real log index
 
 
-class Asked(msgspec.Struct, frozen=True, gc=False):
+class CacheCounters(msgspec.Struct, frozen=True, gc=False):
     """Counters sampled when a request is sent: completed writes, full invalidations and local changes."""
 
     landings: int

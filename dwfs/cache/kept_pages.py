@@ -30,7 +30,7 @@ class KeptPages:
         return is_known
 
 
-class RefusedPages:
+class UnstoredPages:
     """Files with writes that could not be stored but are still in the kernel's page cache."""
 
     def __init__(self) -> None:

@@ -29,7 +29,7 @@ _REMEMBERED_MAX: Final = 1 << 15
 _Value = TypeVar("_Value")
 
 
-class Wishes:
+class LeasePolicy:
     """Access history of unleased inodes, and the leases wanted as a result."""
 
     def __init__(self) -> None:

@@ -28,7 +28,7 @@ from dwd.statemachine.schema.commands import (
     SetXattr,
     Unlink,
 )
-from dwfs.cache.lease_policy import Wishes
+from dwfs.cache.lease_policy import LeasePolicy
 
 WRITE_IDLE_S: Final = 5.0  # an idle write lease is then returned, so that no mount waits for one that has finished
 IDLE_S: Final = 60.0  # all leases are returned if none is used for this long
@@ -65,7 +65,7 @@ class Leases:
         """Create an empty table. `clock` returns seconds and must keep running during suspend."""
         self.clock = clock
         self.wake: Callable[[], None] = lambda: None  # called when a lease request or renewal is due
-        self.wishes = Wishes()
+        self.wishes = LeasePolicy()
         self.changes_asked = 0  # outstanding mutations
         self.wants_renewal = False
         self._held: dict[LeaseId, Lease] = {}  # oldest first

@@ -6,7 +6,7 @@ from itertools import count, islice
 from operator import attrgetter
 
 from dwd.model.inode import Inode
-from dwd.statemachine.namespace.queries import Listed
+from dwd.statemachine.namespace.queries import ListedEntry
 from dwd.statemachine.schema import keys
 from dwd.wire.messages import Entries
 
@@ -29,12 +29,12 @@ class DirectoryPage:
         place = self._places.get(cookie)
         return place is not None and (place < len(self._entries) or self._complete)
 
-    def behind(self, cookie: int) -> Iterator[Listed]:
+    def behind(self, cookie: int) -> Iterator[ListedEntry]:
         """Iterate over the entries after a cookie, skipping removed ones."""
         entries = islice(self._entries, self._places[cookie], None)
         return filter(self._is_there, entries) if self._removed else entries
 
-    def _is_there(self, entry: Listed) -> bool:
+    def _is_there(self, entry: ListedEntry) -> bool:
         return entry.name not in self._removed
 
     @property
@@ -55,5 +55,5 @@ def whole_page(names: Collection[bytes], inodes: Sequence[Inode], cookie: int, s
     cookies = keys.first_cookies(names, seed)
     if len(set(cookies)) < len(names):
         return None
-    listed = sorted(map(Listed, names, cookies, inodes), key=_COOKIE)
+    listed = sorted(map(ListedEntry, names, cookies, inodes), key=_COOKIE)
     return DirectoryPage(cookie, Entries(tuple(listed[bisect_right(listed, cookie, key=_COOKIE) :]), complete=True))

@@ -11,7 +11,7 @@ CREDIT_MAX: Final = 8  # consecutive opens that may prefetch without a read
 _EARNED: Final = 2  # one for the prefetch that the read needed, one for a wasted prefetch
 
 
-class FirstReads:
+class PrefetchCredit:
     """The prefetch credit shared by all small files of a mount."""
 
     def __init__(self) -> None:

@@ -28,7 +28,7 @@ class Span(NamedTuple):
         return self.end - self.start
 
 
-class Pattern:
+class SequentialDetector:
     """Sequential read detector for one file handle."""
 
     def __init__(self) -> None:

@@ -1,24 +1,24 @@
-"""Cache of the replies that the daemon has marked cacheable (`Lasting`), keyed by request.
+"""Cache of the replies that the daemon has marked cacheable (`CacheableFound`), keyed by request.
 
 A cached reply is current only while this mount has no unanswered request and no unread message from the daemon.
 """
 
 from typing import Final
 
-from dwd.wire.messages import Found, GetInode, Lasting, Lookup, Request
+from dwd.wire.messages import CacheableFound, Found, GetInode, Lookup, Request
 
 ANSWERS_MAX: Final = 4096  # the cache is then cleared; a tree walk does not need old replies
 _FRAME_BYTES: Final = 2048  # upper bound on Linux's per-message overhead in a Unix socket buffer
 _ROOMY_BYTES: Final = 32 * 1024  # a socket holding this little is not full: its buffer is at least 208 KiB
 
 
-class LastingAnswers:
+class ReplyCache:
     """The cacheable replies received on one connection."""
 
     def __init__(self) -> None:
         self._found: dict[Request, Found] = {}
 
-    def keep(self, question: Request | None, answer: Lasting) -> Found:
+    def keep(self, question: Request | None, answer: CacheableFound) -> Found:
         """Cache a reply and return it as `Found`. `question` is None if the call was abandoned."""
         found = Found(answer.inode)
         if len(self._found) >= ANSWERS_MAX:
@@ -38,7 +38,7 @@ class LastingAnswers:
     def found_waiting(self, frames: int, size: int) -> None:
         """Clear the cache if this much pending input may have filled the socket buffer.
 
-        With a full buffer, a `Stirred` invalidation may be queued at the daemon, where this mount cannot see it.
+        With a full buffer, a `CacheInvalidated` invalidation may be queued at the daemon, where this mount cannot see it.
         """
         if frames * _FRAME_BYTES + size > _ROOMY_BYTES:
             self.clear()

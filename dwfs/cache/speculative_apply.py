@@ -1,7 +1,7 @@
 """Speculative execution of mutations: runs the state machine's `apply` on the mount's caches. Pure.
 
 With exclusive access or under a write lease, the mount made the latest changes, so its view of the namespace is newer
-than the daemon's. If `apply` needs something that is not cached, the attempt ends with `Unknown`. In that case, or if
+than the daemon's. If `apply` needs something that is not cached, the attempt ends with `NotCached`. In that case, or if
 `apply` refuses the command, the caches are unchanged and the daemon must answer.
 
 Policies and conversions are not cached, so a move into a directory with a different protection goes to the daemon. An
@@ -31,45 +31,45 @@ LISTED_MAX: Final = 8192  # entries; each handle that lists a directory builds a
 _XATTRS: Final = b"X"
 
 
-class Unknown(Exception):
+class NotCached(Exception):
     """The mutation depends on state that this mount has not cached."""
 
 
-class _Elsewhere:
+class _UncachedStore:
     """A `Store` (dwd.statemachine.schema.store) that stands in for the rows that only the daemon has."""
 
     def get(self, key: bytes) -> bytes | None:
-        """Return None for the volume record, since the daemon keeps the counters; otherwise raise `Unknown`."""
+        """Return None for the volume record, since the daemon keeps the counters; otherwise raise `NotCached`."""
         if key == keys.VOLUME:
             return None
-        raise Unknown
+        raise NotCached
 
     def get_once(self, keys: Sequence[bytes]) -> list[bytes | None]:
-        """Raise `Unknown`; used for the inodes of a listing."""
-        raise Unknown
+        """Raise `NotCached`; used for the inodes of a listing."""
+        raise NotCached
 
     def put(self, key: bytes, value: bytes) -> None:
-        """Raise `Unknown`; rows are never written here."""
-        raise Unknown
+        """Raise `NotCached`; rows are never written here."""
+        raise NotCached
 
     def delete(self, key: bytes) -> None:
-        """Raise `Unknown`; rows are never deleted here."""
-        raise Unknown
+        """Raise `NotCached`; rows are never deleted here."""
+        raise NotCached
 
     def range(self, start: bytes, end: bytes, limit: int = 0) -> Iterator[tuple[bytes, bytes]]:
-        """Raise `Unknown`; used mostly for extents."""
-        raise Unknown
+        """Raise `NotCached`; used mostly for extents."""
+        raise NotCached
 
     def last(self, start: bytes, end: bytes) -> tuple[bytes, bytes] | None:
-        """Raise `Unknown`; used mostly for extents."""
-        raise Unknown
+        """Raise `NotCached`; used mostly for extents."""
+        raise NotCached
 
 
-class Foresight(State):
+class SpeculativeState(State):
     """The namespace state as the daemon will have it, to the extent that it is cached."""
 
     def __init__(self, inodes: InodeCache, names: NameCache) -> None:
-        super().__init__(_Elsewhere())
+        super().__init__(_UncachedStore())
         self._converting = set()
         self._inodes = inodes
         self._names = names
@@ -85,7 +85,7 @@ class Foresight(State):
         change = self._inodes.changes + 1
         try:
             outcome = apply(self, LogIndex(AHEAD + change), command)
-        except Unknown:
+        except NotCached:
             return None
         if not isinstance(outcome, Done):
             return None
@@ -105,7 +105,7 @@ class Foresight(State):
                 moved = set(numbers) - {operation.parent, operation.new_parent}
                 if any(self.find_inode(number).is_directory for number in moved):
                     return None
-        except Unknown:
+        except NotCached:
             return None
         return numbers
 
@@ -167,7 +167,7 @@ class Foresight(State):
         """Return an inode. Raises Unknown if it is not cached, even if it does not exist."""
         inode = self._new_inodes.get(number) or self._inodes.get(number)
         if inode is None:
-            raise Unknown
+            raise NotCached
         return inode
 
     def find_entry(self, parent: InodeNumber, name: bytes) -> EntryRecord | None:
@@ -176,7 +176,7 @@ class Foresight(State):
         if number is None:
             number = self._names.get(parent, name)
         if number is None and not self._is_whole(parent):
-            raise Unknown
+            raise NotCached
         return EntryRecord(LogIndex(0), number, 0) if number else None
 
     def find_xattr(self, number: InodeNumber, name: bytes) -> bytes | None:
@@ -187,7 +187,7 @@ class Foresight(State):
         if not self.find_inode(number).xattr_bytes:
             return None
         if (number, name) not in self._xattrs:
-            raise Unknown
+            raise NotCached
         return self._xattrs[number, name]
 
     def policy(self, number: InodeNumber) -> PolicyRecord | None:
@@ -227,6 +227,6 @@ class Foresight(State):
     def delete(self, key: bytes) -> None:
         """Stage the removal of an extended attribute. Raises Unknown for any other kind of row."""
         if key[:1] != _XATTRS:
-            raise Unknown
+            raise NotCached
         self.writes += 1
         self._new_xattrs[InodeNumber(keys.number_of(key)), keys.xattr_name(key)] = None

@@ -23,7 +23,7 @@ _STEP_BYTES_FOR_EACH: Final = 128 * KIB
 RECORD_BYTES_MAX: Final = 1 * MIB  # the kernel's largest request
 
 
-class Stride:
+class StrideDetector:
     """Strided read detector for one file handle."""
 
     def __init__(self) -> None:

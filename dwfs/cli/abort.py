@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from dwd.model.errors import DwError
-from dwfs.cli.diagnostics_client import Silent, ask_mount, state_of
+from dwfs.cli.diagnostics_client import UnresponsiveMount, ask_mount, state_of
 from dwfs.mounts import MountPoint
 
 _CONNECTIONS: Final = Path("/sys/fs/fuse/connections")
@@ -26,7 +26,7 @@ def abort_if_killed(mount: MountPoint) -> None:
     """
     with suppress(DwError, OSError):  # the process is gone or belongs to another user; the unmount reports which
         asked = ask_mount(mount)
-        if isinstance(asked, Silent) and state_of(asked.pid) == "Z":
+        if isinstance(asked, UnresponsiveMount) and state_of(asked.pid) == "Z":
             _abort(mount)
 
 

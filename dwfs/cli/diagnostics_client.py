@@ -32,7 +32,7 @@ from dwd.wire.admin.protocol import (
     decode_report,
     encode_call,
 )
-from dwfs.diagnostics.reports import Look, Question, address_of, decode_look
+from dwfs.diagnostics.reports import DiagnosticsQuery, MountDiagnostics, address_of, decode_look
 from dwfs.diagnostics.root_cause import Evidence
 from dwfs.mounts import TYPES, MountPoint, NotMounted, list_mounts
 from dwfs.peers import connect_at, peer_of
@@ -50,17 +50,17 @@ _STATES: Final = {
     "D": ", which is waiting for disk I/O",
 }
 
-_Answer = TypeVar("_Answer")
+_QueryResult = TypeVar("_QueryResult")
 
 
-class NotAsked(Fault):
+class MountQueryFailed(Fault):
     """A mount cannot be queried."""
 
     code = "mount-not-asked"
 
 
 @attrs.frozen
-class Silent:
+class UnresponsiveMount:
     """A mount that did not reply before the timeout."""
 
     pid: int
@@ -116,13 +116,13 @@ def _mount_over(path: Path) -> tuple[MountPoint, tuple[bytes, ...]] | None:
     return found, tuple(map(os.fsencode, (found.root / path.relative_to(found.path)).parts[1:]))
 
 
-def of_each(mounts: Sequence[MountPoint], ask: Callable[[MountPoint], _Answer]) -> tuple[_Answer, ...]:
+def of_each(mounts: Sequence[MountPoint], ask: Callable[[MountPoint], _QueryResult]) -> tuple[_QueryResult, ...]:
     """Call `ask` for each mount and return the results, skipping mounts that cannot be queried.
 
     Raises:
         DwError: none of the mounts can be queried.
     """
-    found: list[_Answer] = []
+    found: list[_QueryResult] = []
     failure: DwError = NotMounted("no mount was selected")
     for mount in mounts:
         try:
@@ -139,12 +139,12 @@ def shown_mountpoint(mount: MountPoint) -> str:
     return shown_name(os.fsencode(mount.path))
 
 
-def ask_mount(mount: MountPoint, path: tuple[bytes, ...] = ()) -> Look | Silent:
-    """Request a diagnostic snapshot from a mount; return `Silent` on timeout.
+def ask_mount(mount: MountPoint, path: tuple[bytes, ...] = ()) -> MountDiagnostics | UnresponsiveMount:
+    """Request a diagnostic snapshot from a mount; return `UnresponsiveMount` on timeout.
 
     Raises:
         NotPermitted: the mount belongs to another user.
-        NotAsked: nothing is listening, another user's process is listening, or the reply is invalid.
+        MountQueryFailed: nothing is listening, another user's process is listening, or the reply is invalid.
     """
     if os.getuid() not in {0, mount.user}:
         raise NotPermitted(f"{mount.path}: only root and the user who mounted it may query this mount")
@@ -156,25 +156,25 @@ def ask_mount(mount: MountPoint, path: tuple[bytes, ...] = ()) -> Look | Silent:
             peer = peer_of(asking)
             pid = peer.pid
             if peer.user != mount.user:
-                raise NotAsked(f"{mount.path}: the diagnostics socket is held by process {pid} of another user")
-            asking.sendall(msgspec.msgpack.encode(Question(path)))
+                raise MountQueryFailed(f"{mount.path}: the diagnostics socket is held by process {pid} of another user")
+            asking.sendall(msgspec.msgpack.encode(DiagnosticsQuery(path)))
             asking.shutdown(socket.SHUT_WR)
             answer = _answer_of(asking, until)
         except (TimeoutError, BlockingIOError):
-            return Silent(pid)
+            return UnresponsiveMount(pid)
         except OSError as error:
-            raise NotAsked(f"{mount.path}: cannot query the mount: {error.strerror}") from error
+            raise MountQueryFailed(f"{mount.path}: cannot query the mount: {error.strerror}") from error
     if len(answer) > _LOOK_BYTES_MAX:
-        raise NotAsked(f"{mount.path}: the mount's reply is longer than {_LOOK_BYTES_MAX} bytes")
+        raise MountQueryFailed(f"{mount.path}: the mount's reply is longer than {_LOOK_BYTES_MAX} bytes")
     try:
         return decode_look(answer)
     except BadRequest as error:
-        raise NotAsked(f"{mount.path}: cannot decode the mount's reply: {error}") from error
+        raise MountQueryFailed(f"{mount.path}: cannot decode the mount's reply: {error}") from error
 
 
-def evidence_of(asked: Look | Silent, last_s: float) -> Evidence:
+def evidence_of(asked: MountDiagnostics | UnresponsiveMount, last_s: float) -> Evidence:
     """Combine a mount's snapshot with its daemon's delays over the last `last_s` seconds."""
-    if isinstance(asked, Silent):
+    if isinstance(asked, UnresponsiveMount):
         return Evidence(0.0, None, mount=shown_process(asked.pid))
     report = ask_daemon(Path(os.fsdecode(asked.data)), last_s)
     return Evidence(
@@ -185,7 +185,7 @@ def evidence_of(asked: Look | Silent, last_s: float) -> Evidence:
     )
 
 
-def _newest(look: Look) -> Look:
+def _newest(look: MountDiagnostics) -> MountDiagnostics:
     """Truncate an oversized snapshot: one from an untrusted process could take days to analyze."""
     return msgspec.structs.replace(
         look,

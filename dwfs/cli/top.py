@@ -16,9 +16,9 @@ from typing import Final
 import attrs
 import msgspec
 
-from dwfs.cli.diagnostics_client import Silent, ask_mount, evidence_of, of_each, shown_mountpoint
+from dwfs.cli.diagnostics_client import UnresponsiveMount, ask_mount, evidence_of, of_each, shown_mountpoint
 from dwfs.diagnostics.activity import Activity, activity_between, lines_of
-from dwfs.diagnostics.reports import Look
+from dwfs.diagnostics.reports import MountDiagnostics
 from dwfs.diagnostics.root_cause import judge
 from dwfs.mounts import MountPoint
 
@@ -47,11 +47,11 @@ class Top(msgspec.Struct, frozen=True):
 
 
 @attrs.define
-class Watching:
+class ActivitySampler:
     """The selected mounts, with the previous snapshot of each."""
 
     mounts: Sequence[MountPoint]
-    _looks: dict[str, Look] = attrs.field(factory=dict)
+    _looks: dict[str, MountDiagnostics] = attrs.field(factory=dict)
 
     def look(self) -> Top:
         """Return the activity since the previous call. Raises DwError if no mount can be queried."""
@@ -60,7 +60,7 @@ class Watching:
     def _look_at(self, mount: MountPoint) -> MountActivity:
         asked = ask_mount(mount)
         verdict, activity = judge(evidence_of(asked, _LAST_S)), None
-        if not isinstance(asked, Silent):
+        if not isinstance(asked, UnresponsiveMount):
             before, self._looks[mount.device] = self._looks.get(mount.device), asked
             if before is not None and before.pid == asked.pid and asked.clock - before.clock >= _BETWEEN_S:
                 activity = activity_between(before, asked)
@@ -69,7 +69,7 @@ class Watching:
 
 def top_once(mounts: Sequence[MountPoint]) -> Top:
     """Return the activity over one second."""
-    watching = Watching(mounts)
+    watching = ActivitySampler(mounts)
     watching.look()
     time.sleep(_EVERY_S)
     return watching.look()
@@ -77,7 +77,7 @@ def top_once(mounts: Sequence[MountPoint]) -> Top:
 
 def top_live(mounts: Sequence[MountPoint]) -> None:
     """Refresh the display until the user presses q or Escape."""
-    watching = Watching(mounts)
+    watching = ActivitySampler(mounts)
     with _screen() as typed:
         while True:
             size = shutil.get_terminal_size()

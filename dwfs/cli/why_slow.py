@@ -7,8 +7,8 @@ import attrs
 import msgspec
 
 from dwfs.cli.diagnostics_client import ask_mount, evidence_of, located, mounts_of, of_each, shown_mountpoint
-from dwfs.diagnostics.reports import Look
-from dwfs.diagnostics.root_cause import Example, Verdict, judge
+from dwfs.diagnostics.reports import MountDiagnostics
+from dwfs.diagnostics.root_cause import SlowExample, SlownessDiagnosis, judge
 from dwfs.mounts import MountPoint
 
 
@@ -21,7 +21,7 @@ class Subject:
     path: tuple[bytes, ...] = ()
 
 
-class MountVerdict(Verdict, frozen=True, kw_only=True):
+class MountDiagnosis(SlownessDiagnosis, frozen=True, kw_only=True):
     """The diagnosis of one mount. `of_all` means that the path was not resolved, so it covers the whole mount."""
 
     mountpoint: str
@@ -33,7 +33,7 @@ class WhySlow(msgspec.Struct, frozen=True):
 
     slow: bool
     last: float
-    mounts: tuple[MountVerdict, ...]
+    mounts: tuple[MountDiagnosis, ...]
 
 
 def subject_of(where: str | None) -> Subject:
@@ -54,11 +54,11 @@ def why_slow(subject: Subject, last_s: float) -> WhySlow:
     return WhySlow(any(one.slow for one in found), last_s, found)
 
 
-def _verdict(mount: MountPoint, subject: Subject, last_s: float) -> MountVerdict:
+def _verdict(mount: MountPoint, subject: Subject, last_s: float) -> MountDiagnosis:
     asked = ask_mount(mount, subject.path)
-    inode = asked.number if subject.path and isinstance(asked, Look) else 0
+    inode = asked.number if subject.path and isinstance(asked, MountDiagnostics) else 0
     verdict = msgspec.structs.asdict(judge(evidence_of(asked, last_s), subject.pid, inode))
-    return MountVerdict(mountpoint=shown_mountpoint(mount), of_all=bool(subject.path) and not inode, **verdict)
+    return MountDiagnosis(mountpoint=shown_mountpoint(mount), of_all=bool(subject.path) and not inode, **verdict)
 
 
 def lines_of(answer: WhySlow) -> Iterator[str]:
@@ -74,7 +74,7 @@ def lines_of(answer: WhySlow) -> Iterator[str]:
             yield from (f"  {_line(example)}" for example in one.examples)
 
 
-def _line(one: Example) -> str:
+def _line(one: SlowExample) -> str:
     about = f" {one.name}" if one.name else f" of inode {one.inode}" if one.inode else ""
     who = f" by {one.program or 'process'} ({one.pid})" if one.pid else ""
     when = "still in progress" if one.lasts else f"{one.ago:.0f} s ago"

@@ -34,14 +34,14 @@ class DaemonRefused(Refusal):
     code = "daemon-refused"
 
 
-class _Said(msgspec.Struct, frozen=True):
+class _ErrorDetail(msgspec.Struct, frozen=True):
     code: str
     message: str
     remedy: str
 
 
-class _SaidError(msgspec.Struct, frozen=True):
-    error: _Said
+class _ErrorOutput(msgspec.Struct, frozen=True):
+    error: _ErrorDetail
 
 
 class EmbeddedDaemon:
@@ -92,7 +92,7 @@ class EmbeddedDaemon:
 
 def _failure(done: "subprocess.CompletedProcess[bytes]") -> DaemonNotStarted | DaemonRefused | DaemonBusy:
     try:
-        said = msgspec.json.decode(done.stdout, type=_SaidError).error
+        said = msgspec.json.decode(done.stdout, type=_ErrorOutput).error
     except UNDECODABLE:
         text = (done.stderr or done.stdout)[-_SAID_BYTES_MAX:].decode(errors="replace").strip()
         return DaemonNotStarted(text or f"dwd serve exited with status {done.returncode}")

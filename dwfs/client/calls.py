@@ -17,7 +17,7 @@ from dwd.model.errors import DwError
 from dwd.model.ids import RequestNumber
 from dwd.wire.messages import Failed, Mutate, Reply, Request, Store, encode_message, encode_traced
 from dwfs.client.replies import failure_of
-from dwfs.client.timeout_policy import Silence
+from dwfs.client.timeout_policy import TimeoutPolicy
 from dwfs.diagnostics.slow_ops import LATELY
 
 EARLY_MAX: Final = 256  # outstanding mutations; beyond this, early acknowledgments are ignored
@@ -61,7 +61,7 @@ class Call(msgspec.Struct, eq=False):
 class Calls:
     """The outstanding calls of one session."""
 
-    def __init__(self, silence: Silence) -> None:
+    def __init__(self, silence: TimeoutPolicy) -> None:
         self._silence = silence
         silence.when_over(self._lengthen)
         self._calls: dict[int, Call] = {}

@@ -25,43 +25,45 @@ from dwd.model.ids import InodeNumber
 from dwd.statemachine.schema.commands import FileData
 from dwd.statemachine.schema.outcomes import Done
 from dwd.wire.messages import (
+    CacheableFound,
+    CacheInvalidated,
     Changed,
     Granted,
-    Lasting,
     LeasesRecalled,
     Logged,
+    MountNotification,
     Mutate,
     Mutation,
-    News,
     Orphaned,
     Push,
     Read,
     Recall,
     Reply,
     Request,
-    Stirred,
     Store,
     Stored,
     Welcome,
     decode_answer,
 )
-from dwfs.cache.replies import LastingAnswers
+from dwfs.cache.replies import ReplyCache
 from dwfs.cache.spin_policy import SpinPolicy
 from dwfs.client.calls import Call, Calls
-from dwfs.client.fd_poller import Watch
-from dwfs.client.handshake import ClientOptions, Connection, Connector, Greeting
+from dwfs.client.fd_poller import FdPoller
+from dwfs.client.handshake import ClientOptions, Connection, Connector, HelloState
 from dwfs.client.replies import ANEW_MAX, expect, is_to_be_asked_anew
-from dwfs.client.send_queue import Outbox
-from dwfs.client.timeout_policy import Silence
+from dwfs.client.send_queue import SendQueue
+from dwfs.client.timeout_policy import TimeoutPolicy
 from dwfs.client.tracing import KEPT, TRACER
 from dwfs.client.waits import Interrupted, Wait
 from dwfs.peers import peer_of
 
 _EXPIRY_PERIOD_S: Final = 0.25
-_PUSHES: Final = (Recall, Orphaned, Granted, LeasesRecalled, Logged, Stirred)
+_PUSHES: Final = (Recall, Orphaned, Granted, LeasesRecalled, Logged, CacheInvalidated)
 
 NamespaceOperation: TypeAlias = Mutation
-Early: TypeAlias = Callable[[], None] | None  # called on a store's early acknowledgment (Logged); must not block
+EarlyAckCallback: TypeAlias = (
+    Callable[[], None] | None
+)  # called on a store's early acknowledgment (Logged); must not block
 
 log = logging.getLogger("dwfs.client")
 
@@ -75,7 +77,7 @@ class Observer(Protocol):
     def welcomed(self, welcome: Welcome) -> None:
         """Handle a new connection."""
 
-    def pushed(self, push: News) -> None:
+    def pushed(self, push: MountNotification) -> None:
         """Handle a notification from the daemon."""
 
     def abandoned(self) -> None:
@@ -83,28 +85,28 @@ class Observer(Protocol):
 
 
 @attrs.frozen(eq=False)
-class _Line:
+class _ActiveConnection:
     """A connection on which requests may be sent."""
 
     socket: socket.socket
     reader: FrameReader
-    outbox: Outbox
+    outbox: SendQueue
 
 
 class Client:
     """The mount's client for the daemon protocol."""
 
-    def __init__(self, options: ClientOptions, observer: Observer, watch: Watch) -> None:
+    def __init__(self, options: ClientOptions, observer: Observer, watch: FdPoller) -> None:
         self._path = options.path
         self._observer = observer
         self._watch = watch
         self._answers = SpinPolicy()
-        self._lasting = LastingAnswers()
-        self.silence = Silence(options.timeout)  # timeout policy
+        self._lasting = ReplyCache()
+        self.silence = TimeoutPolicy(options.timeout)  # timeout policy
         self._calls = Calls(self.silence)
         self._connector = Connector(options, self._greeting)
         self._session = options.session
-        self._line: _Line | None = None
+        self._line: _ActiveConnection | None = None
         self.connections = 0  # connections made so far
         self.leaves_whiteouts = False  # whether the daemon supports whiteouts
         self.seed_of_hashes: int | None = None  # None unless the daemon supports ReadHashes
@@ -203,7 +205,12 @@ class Client:
                 self._lose(self._line)
 
     async def store(
-        self, files: tuple[FileData, ...], payload: Sequence[bytes | memoryview], *, durable: bool, logged: Early = None
+        self,
+        files: tuple[FileData, ...],
+        payload: Sequence[bytes | memoryview],
+        *,
+        durable: bool,
+        logged: EarlyAckCallback = None,
     ) -> Stored:
         """Store file data, with no timeout. Raises the same as `call`, except `Unreachable`."""
         request = Store(self._calls.number(logged), self._calls.answered(), files, durable)
@@ -220,7 +227,7 @@ class Client:
             if is_own:
                 TRACER.end("store", perf_counter() - began, failure)
 
-    def begin_store(self, files: tuple[FileData, ...], *, durable: bool, logged: Early = None) -> Call:
+    def begin_store(self, files: tuple[FileData, ...], *, durable: bool, logged: EarlyAckCallback = None) -> Call:
         """Send a small inline store and poll briefly for the reply, without yielding.
 
         If no reply has arrived, the caller must wait in `stored`, because nothing else keeps the data.
@@ -290,7 +297,7 @@ class Client:
                 break
         return call.reply is not None
 
-    def _take_in(self, line: _Line) -> bool:
+    def _take_in(self, line: _ActiveConnection) -> bool:
         """Deliver pending input; return False if the connection has closed, as the receive task will also see."""
         try:
             return self._receive_ready(line)
@@ -301,13 +308,13 @@ class Client:
             self._lose(line)
             return False
 
-    def _send(self, line: _Line, call: Call) -> None:
+    def _send(self, line: _ActiveConnection, call: Call) -> None:
         try:
             line.outbox.send(call.buffers)
         except OSError:
             self._lose(line)
 
-    def _lose(self, line: _Line) -> None:
+    def _lose(self, line: _ActiveConnection) -> None:
         """Drop a lost connection. Outstanding calls wait for the next one."""
         if self._line is not line:
             return
@@ -318,7 +325,7 @@ class Client:
 
     async def _serve(self, connection: Connection) -> None:
         """Resend outstanding requests, then deliver replies until the connection is lost."""
-        line = _Line(connection.socket, connection.reader, Outbox(connection.socket))
+        line = _ActiveConnection(connection.socket, connection.reader, SendQueue(connection.socket))
         self._line = line
         self._lasting.clear()
         self.connections += 1
@@ -342,13 +349,13 @@ class Client:
                 self._lose(line)
                 nursery.cancel_scope.cancel()
 
-    async def _drain(self, line: _Line, run: Callable[[], Awaitable[None]]) -> None:
+    async def _drain(self, line: _ActiveConnection, run: Callable[[], Awaitable[None]]) -> None:
         try:
             await run()
         except (OSError, trio.ClosedResourceError):
             self._lose(line)
 
-    async def _receive(self, line: _Line) -> None:
+    async def _receive(self, line: _ActiveConnection) -> None:
         while True:
             try:
                 await trio.lowlevel.wait_readable(line.socket)
@@ -360,7 +367,7 @@ class Client:
                 log.warning("connection to %s lost: %s", self._path, error)
                 return
 
-    def _receive_ready(self, line: _Line) -> bool:
+    def _receive_ready(self, line: _ActiveConnection) -> bool:
         """Read and deliver all available frames; return False at EOF. Raises BadRequest or OSError."""
         frames = size = 0
         while True:
@@ -378,7 +385,7 @@ class Client:
 
     def _deliver(self, frame: Frame) -> None:
         answer = decode_answer(frame.body)
-        if type(answer) is Lasting:
+        if type(answer) is CacheableFound:
             answer = self._lasting.keep(self._calls.question(frame.correlation), answer)
         if isinstance(answer, _PUSHES):
             self._pushed(answer)
@@ -386,7 +393,7 @@ class Client:
             self._observer.abandoned()
 
     def _pushed(self, push: Push) -> None:
-        if isinstance(push, Stirred):
+        if isinstance(push, CacheInvalidated):
             self._lasting.clear()
         elif isinstance(push, Logged):
             self._calls.logged(push.request)
@@ -409,8 +416,8 @@ class Client:
         if isinstance(call.request, Mutate):
             self._observer.abandoned()
 
-    def _greeting(self) -> Greeting:
-        return Greeting(self._calls.next_request, self._observer.holding())
+    def _greeting(self) -> HelloState:
+        return HelloState(self._calls.next_request, self._observer.holding())
 
 
 def _is_bulk(call: Call) -> bool:

@@ -18,7 +18,7 @@ SLEEP_MS: Final = 2  # sleep phase: the longest that trio's timers and threads a
 
 
 @attrs.define
-class Requests(SpinPolicy):
+class RequestSpinPolicy(SpinPolicy):
     """The process-wide spin policy for kernel requests, which knows when the last request arrived.
 
     The threshold checked on every request is stored here too. The wait has just touched this object, and any other
@@ -28,7 +28,7 @@ class Requests(SpinPolicy):
     plain_s: float = 0.0  # a faster request needs no work at its end; set by dwfs.client.tracing
 
 
-REQUESTS: Final = Requests()
+REQUESTS: Final = RequestSpinPolicy()
 
 
 @attrs.frozen
@@ -45,7 +45,7 @@ _DAEMON: Final = Ready(kernel=False, daemon=True)
 _BOTH: Final = Ready(kernel=True, daemon=True)
 
 
-class Watch:
+class FdPoller:
     """Poller for the FUSE descriptor and the daemon socket."""
 
     def __init__(self) -> None:

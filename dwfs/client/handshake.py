@@ -47,7 +47,7 @@ class ClientOptions:
 
 
 @attrs.frozen
-class Greeting:
+class HelloState:
     """The fields of `Hello` that vary between connections."""
 
     next_request: RequestNumber
@@ -67,7 +67,7 @@ class Connection:
 class Connector:
     """Factory for connections to the daemon of one volume."""
 
-    def __init__(self, options: ClientOptions, greeting: Callable[[], Greeting]) -> None:
+    def __init__(self, options: ClientOptions, greeting: Callable[[], HelloState]) -> None:
         self._options = options
         self._path = options.path
         self._greeting = greeting

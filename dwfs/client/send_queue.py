@@ -18,7 +18,7 @@ _GATHERED_MAX: Final = 32  # coalesced messages are sent at this count
 _GATHERING_S: Final = 0.002
 
 
-class Outbox:
+class SendQueue:
     """The send queue of one connection. Its size is bounded by the engine's limits on outstanding calls."""
 
     def __init__(self, connection: socket.socket) -> None:

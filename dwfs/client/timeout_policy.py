@@ -15,7 +15,7 @@ _GRACE_S: Final = 2.0
 _GRACE_S_MIN: Final = 0.1  # enough for a live daemon to reply
 
 
-class Silence:
+class TimeoutPolicy:
     """The daemon's responsiveness and the resulting deadlines. Times are on the caller's clock."""
 
     def __init__(self, timeout: float) -> None:

@@ -18,8 +18,8 @@ from contextvars import ContextVar
 from typing import Final
 
 from dwd.model.errors import DwError, NamespaceRefusal
-from dwd.model.trace import SPAN_BYTES, TRACE_BYTES, Active, Span, SpanKind, derived_context, span_of, trace_of
-from dwd.wire.messages import TracingWanted
+from dwd.model.trace import SPAN_BYTES, TRACE_BYTES, ActiveSpan, Span, SpanKind, derived_context, span_of, trace_of
+from dwd.wire.messages import TracingPolicy
 from dwfs.client.calls import Call
 from dwfs.client.fd_poller import REQUESTS
 
@@ -32,12 +32,12 @@ _NEVER: Final = 1 << 29  # operations
 _Call = tuple[int, type, float, float, DwError | None]
 
 
-class Kept:
+class OperationTrace:
     """The trace state of an operation in progress."""
 
     __slots__ = ("active", "calls")
 
-    def __init__(self, active: Active | None) -> None:
+    def __init__(self, active: ActiveSpan | None) -> None:
         self.active = active
         self.calls: list[_Call] = []
 
@@ -47,7 +47,7 @@ class Kept:
             self.calls.append((call.correlation, type(call.request), began, ended, call.failure))
 
 
-KEPT: Final[ContextVar[Kept | None]] = ContextVar("KEPT", default=None)
+KEPT: Final[ContextVar[OperationTrace | None]] = ContextVar("KEPT", default=None)
 
 
 class Tracer:
@@ -60,12 +60,12 @@ class Tracer:
         self.dropped = 0
         self._rate = 0.0
         self._plain_s_max = PLAIN_S
-        self._youngest: Kept | None = None
+        self._youngest: OperationTrace | None = None
         self._kept_at = self._kept_before_at = -math.inf  # creation times of the two newest records
         self._session = b""
         self._spans: deque[Span] = deque()
 
-    def welcomed(self, wanted: TracingWanted | None, session: bytes) -> None:
+    def welcomed(self, wanted: TracingPolicy | None, session: bytes) -> None:
         """Apply the tracing settings from the daemon's `Welcome`."""
         self.is_on = wanted is not None
         if wanted is None:
@@ -82,14 +82,14 @@ class Tracer:
         REQUESTS.plain_s = 0.0
         if self._rate and (is_drawn or random.random() < self._rate):  # noqa: S311  # not security-sensitive
             ids = random.randbytes(TRACE_BYTES + SPAN_BYTES)  # noqa: S311  # not security-sensitive
-            self._keep(Kept(Active(ids[:TRACE_BYTES], ids[TRACE_BYTES:], self)))
+            self._keep(OperationTrace(ActiveSpan(ids[:TRACE_BYTES], ids[TRACE_BYTES:], self)))
 
-    def kept(self) -> Kept | None:
+    def kept(self) -> OperationTrace | None:
         """Return the current operation's trace state, which new tasks inherit, or None if tracing is off."""
         if not self.is_on:
             return None
         REQUESTS.plain_s = 0.0
-        return KEPT.get() or self._keep(Kept(None))
+        return KEPT.get() or self._keep(OperationTrace(None))
 
     def end(self, name: str, took: float, failure: str) -> None:
         """End the current operation, which took `took` seconds."""
@@ -97,18 +97,18 @@ class Tracer:
         if kept is not None:
             KEPT.set(None)
         if self.is_on and (failure or took >= self.slow_s or (kept and kept.active)):
-            self._tell(kept or Kept(None), name, took, failure)
+            self._tell(kept or OperationTrace(None), name, took, failure)
         if kept is self._youngest:
             self._youngest, self._kept_at = None, self._kept_before_at
         # Another operation with trace state may still finish quickly enough to be mistaken for plain.
         REQUESTS.plain_s = 0.0 if time.perf_counter() < self._kept_at + PLAIN_S else self._plain_s_max
 
-    def _keep(self, kept: Kept) -> Kept:
+    def _keep(self, kept: OperationTrace) -> OperationTrace:
         KEPT.set(kept)
         self._youngest, self._kept_before_at, self._kept_at = kept, self._kept_at, time.perf_counter()
         return kept
 
-    def _tell(self, kept: Kept, name: str, took: float, failure: str) -> None:
+    def _tell(self, kept: OperationTrace, name: str, took: float, failure: str) -> None:
         now_ns, now = self.now_ns(), time.perf_counter()
         trace, own = self._ids(kept)
         self.record(Span(trace, own, b"", name, SpanKind.SERVER, now_ns - round(took * _NS), now_ns, failure))
@@ -117,7 +117,7 @@ class Tracer:
             times = (now_ns - round((now - began) * _NS), now_ns - round((now - ended) * _NS))
             self.record(Span(trace, span, own, kind.__name__, SpanKind.CLIENT, *times, _code(failed)))
 
-    def _ids(self, kept: Kept) -> tuple[bytes, bytes]:
+    def _ids(self, kept: OperationTrace) -> tuple[bytes, bytes]:
         if kept.active is not None:
             return kept.active.trace, kept.active.id
         if not kept.calls:
@@ -125,7 +125,7 @@ class Tracer:
         longest, *_ = max(kept.calls, key=lambda call: call[3] - call[2])  # the daemon has exported that call too
         return trace_of(derived_context(self._session, longest)), self.new_id()
 
-    def context(self, active: Active, correlation: int) -> bytes:
+    def context(self, active: ActiveSpan, correlation: int) -> bytes:
         """Return the trace context for a call of a sampled operation."""
         return active.trace + span_of(derived_context(self._session, correlation))
 

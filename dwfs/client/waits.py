@@ -12,7 +12,7 @@ import attrs
 import trio
 
 from dwd.model.errors import Fault, Unreachable
-from dwfs.client.timeout_policy import Silence
+from dwfs.client.timeout_policy import TimeoutPolicy
 from dwfs.diagnostics.slow_ops import LATELY
 
 
@@ -33,20 +33,20 @@ class Wait:
 
 
 @attrs.define(eq=False)
-class _Bounded:
+class _TimedWait:
     wait: Wait
     scope: trio.CancelScope
     interrupted: bool = False
 
 
-class Patience:
+class WaitRegistry:
     """Registry of the tasks that wait, with a timeout, for a condition within the mount."""
 
-    def __init__(self, silence: Silence) -> None:
+    def __init__(self, silence: TimeoutPolicy) -> None:
         """Create the registry. Every wait ultimately depends on the daemon, so `silence` sets the timeouts."""
         self.timeout = silence.timeout
         self._silence = silence
-        self._waits: dict[trio.lowlevel.Task, _Bounded] = {}
+        self._waits: dict[trio.lowlevel.Task, _TimedWait] = {}
         silence.when_over(self._lengthen)
 
     @contextmanager
@@ -64,7 +64,7 @@ class Patience:
             scope.cancel()
 
         with trio.CancelScope(deadline=self._silence.deadline(since)) as scope:
-            state = self._waits[task] = _Bounded(Wait(task, since, interrupt, awaited), scope)
+            state = self._waits[task] = _TimedWait(Wait(task, since, interrupt, awaited), scope)
             began = monotonic()
             try:
                 yield

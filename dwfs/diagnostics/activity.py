@@ -6,12 +6,12 @@ import msgspec
 
 from dwd.model.escaping import shown_text
 from dwd.model.units import MIB
-from dwfs.diagnostics.reports import Look
+from dwfs.diagnostics.reports import MountDiagnostics
 
 _ROWS_MAX = 10  # per table: operations and processes
 
 
-class Rate(msgspec.Struct, frozen=True):
+class RequestRate(msgspec.Struct, frozen=True):
     """Request rate and latency of one operation type or one process."""
 
     name: str
@@ -29,11 +29,11 @@ class Activity(msgspec.Struct, frozen=True):
     written_each_second: float
     unstored: int  # dirty bytes not yet stored
     cores: float  # CPU cores used by the mount process
-    operations: tuple[Rate, ...]
-    processes: tuple[Rate, ...]
+    operations: tuple[RequestRate, ...]
+    processes: tuple[RequestRate, ...]
 
 
-def activity_between(before: Look, now: Look) -> Activity:
+def activity_between(before: MountDiagnostics, now: MountDiagnostics) -> Activity:
     """Compute the activity between two snapshots of the same mount; `now` must be the later one."""
     seconds = now.clock - before.clock
     earlier = {one.operation: (sum(one.counts), one.seconds) for one in before.operations}
@@ -58,13 +58,13 @@ def activity_between(before: Look, now: Look) -> Activity:
     )
 
 
-def _rate(name: str, now: tuple[int, float], before: tuple[int, float], seconds: float, pid: int = 0) -> Rate:
+def _rate(name: str, now: tuple[int, float], before: tuple[int, float], seconds: float, pid: int = 0) -> RequestRate:
     count, took = now[0] - before[0], now[1] - before[1]
     each = 1000 * took / count if count > 0 else 0.0
-    return Rate(name, round(count / seconds, 1), round(each, 3), round(took / seconds, 3), pid)
+    return RequestRate(name, round(count / seconds, 1), round(each, 3), round(took / seconds, 3), pid)
 
 
-def _busiest(rates: Sequence[Rate]) -> tuple[Rate, ...]:
+def _busiest(rates: Sequence[RequestRate]) -> tuple[RequestRate, ...]:
     return tuple(sorted((one for one in rates if one.each_second > 0), key=lambda one: -one.waiting)[:_ROWS_MAX])
 
 
@@ -80,6 +80,6 @@ def lines_of(one: Activity) -> Iterator[str]:
             yield from map(_row, rates)
 
 
-def _row(one: Rate) -> str:
+def _row(one: RequestRate) -> str:
     name = f"{one.name or 'ended'} ({one.pid})" if one.pid else one.name or "kernel"
     return f"{name:<28.28}{one.each_second:>12.1f}{one.milliseconds:>10.2f}{one.waiting:>10.0%}"

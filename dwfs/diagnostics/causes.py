@@ -7,17 +7,17 @@ import attrs
 
 from dwd.model.escaping import shown_text
 from dwd.model.units import MIB
-from dwd.wire.admin.delays import Delay, Place
-from dwfs.diagnostics.intervals import Span, Spans
+from dwd.wire.admin.delays import Delay, DelaySource
+from dwfs.diagnostics.intervals import Interval, IntervalSet
 from dwfs.diagnostics.reports import Listing
 
-Awaited: TypeAlias = Literal["brick", "log", "region", "node", "recall"]  # the waits that a daemon can report
-Cause: TypeAlias = Awaited | Literal["buffer", "directory", "cpu", "queue", "dwfs", "dwd", "away"]
-Said: TypeAlias = tuple[str, str]  # description and remedy
+DaemonWaitCause: TypeAlias = Literal["brick", "log", "region", "node", "recall"]  # the waits that a daemon can report
+Cause: TypeAlias = DaemonWaitCause | Literal["buffer", "directory", "cpu", "queue", "dwfs", "dwd", "away"]
+CauseText: TypeAlias = tuple[str, str]  # description and remedy
 
 
 @attrs.frozen
-class Facts:
+class CauseMeasurements:
     """The measurements quoted in the descriptions."""
 
     delays: Sequence[Delay]
@@ -28,7 +28,7 @@ class Facts:
 
 
 @attrs.frozen
-class _Waited:
+class _SubjectWaits:
     """Waits for the slowest subject of one kind. Overlapping waits count once."""
 
     subject: str
@@ -49,27 +49,30 @@ def seconds_shown(seconds: float) -> str:
     return f"{1000 * seconds:.0f} ms" if seconds < 1 else f"{seconds:.1f} s"
 
 
-def _longest(facts: Facts, place: Place) -> _Waited:
-    found: dict[str, list[Span]] = {}
+def _longest(facts: CauseMeasurements, place: DelaySource) -> _SubjectWaits:
+    found: dict[str, list[Interval]] = {}
     for one in facts.delays:
         if one.place == place:
             found.setdefault(one.subject, []).append((one.ended - one.seconds, one.ended))
-    waited = [_Waited(subject, [ended - began for began, ended in Spans(spans)]) for subject, spans in found.items()]
-    return max(waited, key=lambda one: sum(one.times), default=_Waited("", ()))
+    waited = [
+        _SubjectWaits(subject, [ended - began for began, ended in IntervalSet(spans)])
+        for subject, spans in found.items()
+    ]
+    return max(waited, key=lambda one: sum(one.times), default=_SubjectWaits("", ()))
 
 
-def _brick(facts: Facts) -> Said:
+def _brick(facts: CauseMeasurements) -> CauseText:
     waited = _longest(facts, "brick")
     remedy = f"find its disk with `dwd brick ls` and check it; `dwd brick drain {waited.subject}` empties the brick"
     return f"brick {waited.subject} is slow{waited}", f"{remedy} while it still works"
 
 
-def _log(facts: Facts) -> Said:
+def _log(facts: CauseMeasurements) -> CauseText:
     text = f"the disk that holds the daemon's log is slow to sync{_longest(facts, 'log')}"
     return text, "move the data directory to a faster disk, or move other workloads off this one"
 
 
-def _region(facts: Facts) -> Said:
+def _region(facts: CauseMeasurements) -> CauseText:
     waited = _longest(facts, "region")
     text = f"changes are waiting for region {shown_text(waited.subject)}, which is slow or unreachable{waited}"
     return (
@@ -78,7 +81,7 @@ def _region(facts: Facts) -> Said:
     )
 
 
-def _node(facts: Facts) -> Said:
+def _node(facts: CauseMeasurements) -> CauseText:
     waited = _longest(facts, "node")
     if not waited.subject:
         return (
@@ -89,7 +92,7 @@ def _node(facts: Facts) -> Said:
     return text, "`dwd node ls` shows the state of each node; check that node's disk, load and network"
 
 
-def _recall(facts: Facts) -> Said:
+def _recall(facts: CauseMeasurements) -> CauseText:
     waited = _longest(facts, "recall")
     text = f"caching rights had to be recalled from {shown_text(waited.subject)}{waited}"
     return text, (
@@ -98,7 +101,7 @@ def _recall(facts: Facts) -> Said:
     )
 
 
-def _buffer(facts: Facts) -> Said:
+def _buffer(facts: CauseMeasurements) -> CauseText:
     left = f" ({facts.unstored_bytes / MIB:.0f} MiB dirty now)"
     text = (
         "the bricks could not keep up with writes, so the mount's write buffer was "
@@ -107,7 +110,7 @@ def _buffer(facts: Facts) -> Said:
     return text, "add bricks on more or faster disks with `dwd brick add`; `dwfs top` shows which processes are writing"
 
 
-def _directory(facts: Facts) -> Said:
+def _directory(facts: CauseMeasurements) -> CauseText:
     assert facts.listing is not None, "time was attributed to a listing"
     one = facts.listing
     who = f" by {shown_text(one.program) or 'process'} ({one.pid})" if one.pid else ""
@@ -119,20 +122,20 @@ def _directory(facts: Facts) -> Said:
     )
 
 
-def _cpu(facts: Facts) -> Said:
+def _cpu(facts: CauseMeasurements) -> CauseText:
     text = f"the mount or its daemon was starved of CPU for {seconds_shown(facts.starved_s)} in total"
     return text, "use `top` to find what else is using the CPUs; `nice` it or move it to another machine"
 
 
-def _queue(_: Facts) -> Said:
+def _queue(_: CauseMeasurements) -> CauseText:
     return "the mount process was busy, and requests waited in the kernel's queue", _BUSY
 
 
-def _dwfs(_: Facts) -> Said:
+def _dwfs(_: CauseMeasurements) -> CauseText:
     return "the time was spent in the mount process", _BUSY
 
 
-def _dwd(facts: Facts) -> Said:
+def _dwd(facts: CauseMeasurements) -> CauseText:
     if facts.silent_daemon:
         return (
             f"the daemon is not responding ({facts.silent_daemon})",
@@ -141,12 +144,12 @@ def _dwd(facts: Facts) -> Said:
     return f"the time was spent in the daemon{_longest(facts, 'loop')}", "`dwd top` shows what it is doing"
 
 
-def _away(_: Facts) -> Said:
+def _away(_: CauseMeasurements) -> CauseText:
     return "the daemon was offline", "to find out why it exited, see dwd.log in the data directory and run `dwd health`"
 
 
 _BUSY: Final = "`dwfs top` shows the busiest processes and operations"
-TEXTS: Final[Mapping[Cause, Callable[[Facts], Said]]] = {
+TEXTS: Final[Mapping[Cause, Callable[[CauseMeasurements], CauseText]]] = {
     "brick": _brick,
     "log": _log,
     "region": _region,

@@ -4,14 +4,14 @@ from bisect import bisect_left
 from collections.abc import Iterable, Iterator
 from typing import TypeAlias
 
-Span: TypeAlias = tuple[float, float]
+Interval: TypeAlias = tuple[float, float]
 
 
-class Spans:
+class IntervalSet:
     """A union of time intervals; overlaps count once."""
 
-    def __init__(self, spans: Iterable[Span]) -> None:
-        self._spans: list[Span] = []
+    def __init__(self, spans: Iterable[Interval]) -> None:
+        self._spans: list[Interval] = []
         for began, ended in sorted(spans):
             if self._spans and began <= self._spans[-1][1]:
                 self._spans[-1] = self._spans[-1][0], max(ended, self._spans[-1][1])
@@ -19,7 +19,7 @@ class Spans:
                 self._spans.append((began, ended))
         self._ends = [ended for _, ended in self._spans]
 
-    def __iter__(self) -> Iterator[Span]:
+    def __iter__(self) -> Iterator[Interval]:
         return iter(self._spans)
 
     @property
@@ -27,14 +27,14 @@ class Spans:
         """The total duration."""
         return sum(ended - began for began, ended in self._spans)
 
-    def behind(self, moment: float) -> Iterator[Span]:
+    def behind(self, moment: float) -> Iterator[Interval]:
         """Yield the intervals that end at or after `moment`, in order."""
         for place in range(bisect_left(self._ends, moment), len(self._spans)):
             yield self._spans[place]
 
-    def without(self, other: "Spans") -> "Spans":
+    def without(self, other: "IntervalSet") -> "IntervalSet":
         """Return this set minus `other`."""
-        left: list[Span] = []
+        left: list[Interval] = []
         for began, ended in self._spans:
             at = began
             for low, high in other.behind(began):
@@ -45,4 +45,4 @@ class Spans:
                 at = max(at, high)
             if at < ended:
                 left.append((at, ended))
-        return Spans(left)
+        return IntervalSet(left)

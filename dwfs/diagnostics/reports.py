@@ -10,14 +10,14 @@ import msgspec
 
 from dwd.codec.undecodable import UNDECODABLE
 from dwd.model.errors import BadRequest
-from dwd.wire.mount_counters import MountFigures, OperationTimes
+from dwd.wire.mount_counters import MountCounters, OperationTimes
 
 SLOW_S: Final = 0.005  # threshold for an operation or wait; faster ones appear only in the histograms
 Seconds: TypeAlias = Annotated[float, msgspec.Meta(ge=0.0, le=1e12)]  # an untrusted mount could send nan or inf
 ROOM: Final = "room"  # Stretch.what for a wait for write buffer space
 
 
-class Stretch(msgspec.Struct, frozen=True, array_like=True):
+class TimeInterval(msgspec.Struct, frozen=True, array_like=True):
     """A time interval. `what` is the awaited daemon request, ROOM, or empty."""
 
     began: Seconds
@@ -25,7 +25,7 @@ class Stretch(msgspec.Struct, frozen=True, array_like=True):
     what: str = ""
 
 
-class Slow(msgspec.Struct, frozen=True, array_like=True):
+class SlowOperation(msgspec.Struct, frozen=True, array_like=True):
     """A slow operation, finished or still in progress."""
 
     operation: str
@@ -36,7 +36,7 @@ class Slow(msgspec.Struct, frozen=True, array_like=True):
     number: int = 0  # the target inode, or the directory that contains `name`
     name: bytes = b""
     failure: str = ""
-    waits: tuple[Stretch, ...] = ()
+    waits: tuple[TimeInterval, ...] = ()
     lasts: bool = False
 
     @property
@@ -66,13 +66,13 @@ class Requester(msgspec.Struct, frozen=True, array_like=True):
     seconds: Seconds
 
 
-class Question(msgspec.Struct, frozen=True, array_like=True):
+class DiagnosticsQuery(msgspec.Struct, frozen=True, array_like=True):
     """A request for a diagnostic snapshot, with a path to resolve from the mount's root."""
 
     path: tuple[bytes, ...] = ()
 
 
-class Look(msgspec.Struct, frozen=True, array_like=True):
+class MountDiagnostics(msgspec.Struct, frozen=True, array_like=True):
     """A snapshot of a mount's diagnostics."""
 
     clock: Seconds
@@ -80,38 +80,38 @@ class Look(msgspec.Struct, frozen=True, array_like=True):
     data: bytes  # the daemon's data directory
     daemon: int  # the daemon's pid; 0 if disconnected
     number: int  # inode of the requested path; 0 if it does not exist or the lookup timed out
-    slow: tuple[Slow, ...]
+    slow: tuple[SlowOperation, ...]
     listings: tuple[Listing, ...]
-    late: tuple[Stretch, ...]  # scheduler lag in the mount, during which requests waited in the kernel
-    starved: tuple[Stretch, ...]  # the mount or its daemon spent longer waiting for a core than running
-    away: tuple[Stretch, ...]  # there was no connection to a daemon
+    late: tuple[TimeInterval, ...]  # scheduler lag in the mount, during which requests waited in the kernel
+    starved: tuple[TimeInterval, ...]  # the mount or its daemon spent longer waiting for a core than running
+    away: tuple[TimeInterval, ...]  # there was no connection to a daemon
     operations: tuple[OperationTimes, ...]
     requesters: tuple[Requester, ...]
-    figures: MountFigures
+    figures: MountCounters
     exclusive: bool
     tasks: int = 0  # live trio tasks
 
 
-def decode_question(body: bytes | bytearray) -> Question:
+def decode_question(body: bytes | bytearray) -> DiagnosticsQuery:
     """Decode a diagnostics request.
 
     Raises:
         BadRequest: the request is malformed.
     """
     try:
-        return msgspec.msgpack.decode(body, type=Question)
+        return msgspec.msgpack.decode(body, type=DiagnosticsQuery)
     except UNDECODABLE as error:
         raise BadRequest(f"invalid diagnostics request: {error}") from error
 
 
-def decode_look(body: bytes | bytearray) -> Look:
+def decode_look(body: bytes | bytearray) -> MountDiagnostics:
     """Decode a diagnostics reply.
 
     Raises:
         BadRequest: the reply is malformed.
     """
     try:
-        return msgspec.msgpack.decode(body, type=Look)
+        return msgspec.msgpack.decode(body, type=MountDiagnostics)
     except UNDECODABLE as error:
         raise BadRequest(f"invalid diagnostics reply: {error}") from error
 

@@ -9,22 +9,24 @@ from time import monotonic
 from typing import Final, TypeAlias
 
 from dwd.host.procfs import read_process_file
-from dwfs.diagnostics.slow_ops import Lately
+from dwfs.diagnostics.slow_ops import SlowOpHistory
 
 _STARVED_NS: Final = 50_000_000  # run queue wait between two samples; less is insignificant
 
-Turns: TypeAlias = tuple[int, int]  # nanoseconds running and waiting for a CPU since the process started
+SchedulerTimes: TypeAlias = tuple[int, int]  # nanoseconds running and waiting for a CPU since the process started
 
 
-class Lateness:
+class SchedulerLagMonitor:
     """The scheduler lag monitor of one mount."""
 
-    def __init__(self, lately: Lately, daemon: Callable[[], int], turns: Callable[[int], Turns]) -> None:
+    def __init__(
+        self, lately: SlowOpHistory, daemon: Callable[[], int], turns: Callable[[int], SchedulerTimes]
+    ) -> None:
         """`daemon` returns the daemon's current pid, or 0. `turns` returns a process's CPU times (turns_of)."""
         self._lately = lately
         self._daemon = daemon
         self._turns_of = turns
-        self._turns: dict[int, Turns] = {}
+        self._turns: dict[int, SchedulerTimes] = {}
         self._looked = monotonic()
 
     def came(self, late_s: float) -> None:
@@ -37,13 +39,13 @@ class Lateness:
         self._looked = now
 
 
-def is_starved(before: Turns, now: Turns) -> bool:
+def is_starved(before: SchedulerTimes, now: SchedulerTimes) -> bool:
     """Return whether a process waited significantly for a CPU between two samples, and longer than it ran."""
     ran, waited = now[0] - before[0], now[1] - before[1]
     return waited >= _STARVED_NS and waited > ran
 
 
-def turns_of(pid: int) -> Turns:
+def turns_of(pid: int) -> SchedulerTimes:
     """Return the run and wait times of a process's main (event loop) thread, or zeros if unavailable."""
     try:
         ran, waited, _ = read_process_file(pid, "schedstat").split()

@@ -12,7 +12,7 @@ from pathlib import Path
 from time import monotonic
 from typing import Final, Protocol
 
-from dwfs.diagnostics.reports import SLOW_S, Listing, Requester, Slow, Stretch
+from dwfs.diagnostics.reports import SLOW_S, Listing, Requester, SlowOperation, TimeInterval
 
 SLOW_MAX: Final = 2048  # operations, about 1 MiB
 _WAITS_MAX: Final = 2048
@@ -25,7 +25,7 @@ _NAME: Final = re.compile(r"^Name:\t(.*)$", re.MULTILINE)
 _PROCESS: Final = re.compile(r"^Tgid:\t(\d+)$", re.MULTILINE)
 
 
-class Opened(Protocol):
+class HandleLookup(Protocol):
     """The file handle queries needed here, implemented by dwfs.engine.handles."""
 
     def opener(self, fh: int) -> int:
@@ -35,7 +35,7 @@ class Opened(Protocol):
         """Return the inode number of a handle, or 0 if it is closed."""
 
 
-class _Nothing:
+class _NoHandles:
     def opener(self, _: int) -> int:
         return 0
 
@@ -53,18 +53,18 @@ class Load:
         self.seconds = 0.0
 
 
-class Lately:
+class SlowOpHistory:
     """Size-limited history of slow operations, waits, scheduler lag and daemon outages."""
 
     def __init__(self) -> None:
-        self.handles: Opened = _Nothing()
+        self.handles: HandleLookup = _NoHandles()
         self._loads: dict[int, Load] = {}  # by the thread id that the kernel reports
-        self._slow: deque[Slow] = deque(maxlen=SLOW_MAX)
-        self._waits: deque[tuple[int, Stretch]] = deque(maxlen=_WAITS_MAX)  # with the task that waited
-        self._late: deque[Stretch] = deque(maxlen=_GAPS_MAX)
-        self._away: deque[Stretch] = deque(maxlen=_GAPS_MAX)
+        self._slow: deque[SlowOperation] = deque(maxlen=SLOW_MAX)
+        self._waits: deque[tuple[int, TimeInterval]] = deque(maxlen=_WAITS_MAX)  # with the task that waited
+        self._late: deque[TimeInterval] = deque(maxlen=_GAPS_MAX)
+        self._away: deque[TimeInterval] = deque(maxlen=_GAPS_MAX)
         self._away_since: float | None = None
-        self._starved: deque[Stretch] = deque(maxlen=_GAPS_MAX)
+        self._starved: deque[TimeInterval] = deque(maxlen=_GAPS_MAX)
         self._listings: deque[Listing] = deque(maxlen=_LISTINGS_MAX)
 
     def asked(self, thread: int, operations: int, seconds: float) -> None:
@@ -82,9 +82,9 @@ class Lately:
         """Record a task's wait from `began` until now, if it was slow."""
         now = monotonic()
         if now - began >= SLOW_S:
-            self._waits.append((id(task), Stretch(began, now, what)))
+            self._waits.append((id(task), TimeInterval(began, now, what)))
 
-    def was_slow(self, task: object, operation: Slow) -> None:
+    def was_slow(self, task: object, operation: SlowOperation) -> None:
         """Record a finished slow operation together with its task's waits."""
         waits = []
         for waiter, wait in reversed(self._waits):
@@ -94,7 +94,7 @@ class Lately:
                 waits.append(wait)
         pid, program = program_of(operation.pid)
         self._slow.append(
-            Slow(
+            SlowOperation(
                 operation.operation, operation.began, operation.ended, pid, program, operation.number, operation.name,
                 operation.failure, tuple(reversed(waits)),
             )
@@ -104,13 +104,13 @@ class Lately:
         """Record that a timer fired `seconds` late."""
         if seconds >= _LATE_S:
             now = monotonic()
-            self._late.append(Stretch(now - seconds, now))
+            self._late.append(TimeInterval(now - seconds, now))
 
     def was_starved(self, since: float, now: float) -> None:
         """Record an interval in which this process or the daemon was starved of CPU."""
         if self._starved and self._starved[-1].ended >= since:
             since = self._starved.pop().began
-        self._starved.append(Stretch(since, now))
+        self._starved.append(TimeInterval(since, now))
 
     def lists(self, number: int, entries: int, thread: int) -> Listing | None:
         """Start and return a timing record for listing a large directory; return None for a small one."""
@@ -127,18 +127,18 @@ class Lately:
     def daemon_came(self) -> None:
         """Record that a connection was established."""
         if self._away_since is not None:
-            self._away.append(Stretch(self._away_since, monotonic()))
+            self._away.append(TimeInterval(self._away_since, monotonic()))
             self._away_since = None
 
-    def slow(self) -> Sequence[Slow]:
+    def slow(self) -> Sequence[SlowOperation]:
         """Return the finished slow operations."""
         return tuple(self._slow)
 
-    def late(self) -> Sequence[Stretch]:
+    def late(self) -> Sequence[TimeInterval]:
         """Return the intervals of scheduler lag in this process."""
         return tuple(self._late)
 
-    def starved(self) -> Sequence[Stretch]:
+    def starved(self) -> Sequence[TimeInterval]:
         """Return the intervals in which this process or the daemon was starved of CPU."""
         return tuple(self._starved)
 
@@ -146,9 +146,9 @@ class Lately:
         """Return the recent listings of large directories."""
         return tuple(self._listings)
 
-    def away(self) -> Sequence[Stretch]:
+    def away(self) -> Sequence[TimeInterval]:
         """Return the intervals without a daemon connection, including the current one."""
-        now = () if self._away_since is None else (Stretch(self._away_since, monotonic()),)
+        now = () if self._away_since is None else (TimeInterval(self._away_since, monotonic()),)
         return (*self._away, *now)
 
     def requesters(self) -> Sequence[Requester]:
@@ -183,4 +183,4 @@ def listed(listing: Listing, began: float) -> None:
     listing.quick += took if took < SLOW_S else 0.0
 
 
-LATELY: Final = Lately()
+LATELY: Final = SlowOpHistory()

@@ -6,12 +6,12 @@ import attrs
 import trio
 
 from dwfs.cache.coherence import Coherence
-from dwfs.cache.dirty import Dirty
+from dwfs.cache.dirty import WriteBuffer
 from dwfs.cache.names import NameCache
 from dwfs.cache.references import References
-from dwfs.cache.speculative_apply import Foresight
+from dwfs.cache.speculative_apply import SpeculativeState
 from dwfs.client.client import Client
-from dwfs.client.waits import Patience
+from dwfs.client.waits import WaitRegistry
 from dwfs.config import MountOptions
 from dwfs.engine.directories import Directories
 from dwfs.engine.disk_cache import DiskCache
@@ -19,13 +19,13 @@ from dwfs.engine.files import Files
 from dwfs.engine.flusher import Flusher
 from dwfs.engine.handles import Handles
 from dwfs.engine.inodes import Inodes
-from dwfs.engine.lease_manager import Leasing
+from dwfs.engine.lease_manager import LeaseManager
 from dwfs.engine.listener import Listener
-from dwfs.engine.metadata_writeback import Ahead
+from dwfs.engine.metadata_writeback import MetadataWriteback
 from dwfs.engine.namespace import Namespace
 from dwfs.engine.orphans import Orphans
-from dwfs.engine.page_cache_fill import Feeder, FeedPages
-from dwfs.engine.read_path import Reading
+from dwfs.engine.page_cache_fill import PageCacheFiller, PageCacheStore
+from dwfs.engine.read_path import ReadPath
 
 
 @attrs.frozen
@@ -36,13 +36,13 @@ class Engine:
     references: References
     names: NameCache
     handles: Handles
-    dirty: Dirty
+    dirty: WriteBuffer
     inodes: Inodes
     flusher: Flusher
-    feeder: Feeder
+    feeder: PageCacheFiller
     orphans: Orphans
     listener: Listener
-    leasing: Leasing
+    leasing: LeaseManager
     directories: Directories
     files: Files
     namespace: Namespace
@@ -62,19 +62,19 @@ class _Common(TypedDict):
 
 
 def assemble(
-    client: Client, listener: Listener, options: MountOptions, patience: Patience, feed_pages: FeedPages
+    client: Client, listener: Listener, options: MountOptions, patience: WaitRegistry, feed_pages: PageCacheStore
 ) -> Engine:
     """Create the engine's components and connect them to the existing client and listener."""
     coherence, references = listener.coherence, listener.references
-    names, handles, dirty = NameCache(), Handles(), Dirty()
+    names, handles, dirty = NameCache(), Handles(), WriteBuffer()
     inodes = Inodes(client, coherence, dirty)
     flusher = Flusher(client, dirty, inodes, handles, patience, options)
     disk = DiskCache(client, flusher.on_disk)
     orphans = Orphans(client, coherence, references, dirty, inodes, flusher.blocks)
-    foresight = Foresight(inodes.cache, names)
+    foresight = SpeculativeState(inodes.cache, names)
     common = _Common(client=client, coherence=coherence, inodes=inodes)
-    feeder = Feeder(**common, dirty=dirty, handles=handles, disk=disk, feed_pages=feed_pages)
-    ahead = Ahead(
+    feeder = PageCacheFiller(**common, dirty=dirty, handles=handles, disk=disk, feed_pages=feed_pages)
+    ahead = MetadataWriteback(
         **common, options=options, foresight=foresight, dirty=dirty, flusher=flusher, handles=handles, patience=patience
     )
     files = Files(
@@ -83,13 +83,13 @@ def assemble(
         dirty=dirty,
         flusher=flusher,
         feeder=feeder,
-        reading=Reading(**common, blocks=flusher.blocks, disk=disk, feeder=feeder, patience=patience),
+        reading=ReadPath(**common, blocks=flusher.blocks, disk=disk, feeder=feeder, patience=patience),
         orphans=orphans,
         references=references,
         handles=handles,
     )
     directories = Directories(**common, names=names, ahead=ahead, files=files, references=references, handles=handles)
-    leasing = Leasing(
+    leasing = LeaseManager(
         **common, options=options, names=names, foresight=foresight, flusher=flusher, directories=directories
     )
     listener.introduce(client, orphans, flusher, feeder, ahead, leasing)

@@ -7,12 +7,12 @@ from contextlib import contextmanager
 from dwd.model.ids import InodeNumber
 from dwd.model.inode import Inode
 from dwfs.cache.blocks import BLOCK_BYTES, BlockCache
-from dwfs.cache.dirty import Flight
+from dwfs.cache.dirty import InflightWrite
 from dwfs.cache.disk_index import DiskIndex
 from dwfs.engine.inodes import Inodes
 
 
-class Following:
+class CacheUpdater:
     """Updater of the block cache and the disk cache index."""
 
     def __init__(self, inodes: Inodes, blocks: BlockCache, on_disk: DiskIndex) -> None:
@@ -32,7 +32,7 @@ class Following:
             if not self._emptied[number]:
                 del self._emptied[number]
 
-    def update(self, flight: Flight, inodes: Sequence[Inode]) -> None:
+    def update(self, flight: InflightWrite, inodes: Sequence[Inode]) -> None:
         """Update the cached data of files that only this batch has changed since they were cached.
 
         The reply may already reflect another batch, or a truncate whose own reply has not been processed yet.
@@ -50,7 +50,7 @@ class Following:
             if not len(cargo.ranges) and self._inodes.known(after.number) is not None:
                 self._on_disk.follow(before, after)
 
-    def remember(self, flight: Flight, inodes: Sequence[Inode]) -> None:
+    def remember(self, flight: InflightWrite, inodes: Sequence[Inode]) -> None:
         """Cache small files that were written whole, since cp, compilers and linkers soon read them back."""
         stored = {inode.number: inode for inode in inodes if 0 < inode.size <= BLOCK_BYTES}
         for cargo in flight.cargo:

@@ -9,7 +9,7 @@ from dwd.model.inode import Inode
 from dwd.model.limits import DIRECTORY_PAGE_ENTRIES_MAX
 from dwd.wire.messages import Barrier, Entries, ReadDirectory
 from dwfs.cache.coherence import Coherence
-from dwfs.cache.inodes import Asked
+from dwfs.cache.inodes import CacheCounters
 from dwfs.cache.names import LEARNT_MAX, NameCache
 from dwfs.cache.pages import DOT_COOKIE, DOT_DOT_COOKIE, DirectoryPage
 from dwfs.cache.references import References
@@ -20,11 +20,13 @@ from dwfs.diagnostics.slow_ops import LATELY, listed
 from dwfs.engine.files import Files
 from dwfs.engine.handles import DirectoryHandle, Handles
 from dwfs.engine.inodes import Inodes
-from dwfs.engine.metadata_writeback import Ahead
+from dwfs.engine.metadata_writeback import MetadataWriteback
 
 _FIRST_ENTRIES: Final = 256  # first page: more than the kernel takes at once, which leaves time to prefetch the next
 
-Take: TypeAlias = Callable[[bytes, Inode, int], bool]  # name, inode, next cookie; returns False when the buffer is full
+DirectoryFiller: TypeAlias = Callable[
+    [bytes, Inode, int], bool
+]  # name, inode, next cookie; returns False when the buffer is full
 
 
 class Directories:
@@ -37,7 +39,7 @@ class Directories:
         coherence: Coherence,
         inodes: Inodes,
         names: NameCache,
-        ahead: Ahead,
+        ahead: MetadataWriteback,
         files: Files,
         references: References,
         handles: Handles,
@@ -60,14 +62,14 @@ class Directories:
         """Close a directory handle and return its inode number."""
         return self._handles.close_directory(fh).number
 
-    async def feed(self, fh: int, cookie: int, take: Take) -> None:
+    async def feed(self, fh: int, cookie: int, take: DirectoryFiller) -> None:
         """Pass the entries after a cookie to `take`, until it returns False or the directory ends."""
         handle, began = self._handles.directory(fh), monotonic()
         await self._feed(handle, cookie, take)
         if handle.listing is not None:
             listed(handle.listing, began)
 
-    async def _feed(self, handle: DirectoryHandle, cookie: int, take: Take) -> None:
+    async def _feed(self, handle: DirectoryHandle, cookie: int, take: DirectoryFiller) -> None:
         if cookie < DOT_DOT_COOKIE:
             dots = await self._dots(handle.number)
             handle.listing = LATELY.lists(handle.number, dots[0][1].size, handle.opener)
@@ -78,7 +80,7 @@ class Directories:
         while position is not None:
             position = await self._hand_over(await self._page(handle, position), position, take)
 
-    async def _hand_over(self, page: DirectoryPage, position: int, take: Take) -> int | None:
+    async def _hand_over(self, page: DirectoryPage, position: int, take: DirectoryFiller) -> int | None:
         """Pass a page's entries to `take`; return the cookie at which to continue, or None to stop.
 
         This returns early after any wait, because the page may have become stale.
@@ -161,16 +163,16 @@ class Directories:
         self._inodes.learn((entry.inode for entry in entries.entries), asked)
         self._learn_names(handle.number, entries, asked)
 
-    def _asked(self, handle: DirectoryHandle, position: int) -> tuple[Asked, Call]:
+    def _asked(self, handle: DirectoryHandle, position: int) -> tuple[CacheCounters, Call]:
         """Return the prefetch call if it is for this position; otherwise send a new request."""
         ahead, handle.ahead = handle.ahead, None
         wanted = _request(handle.number, position)
         return ahead if ahead is not None and ahead[1].request == wanted else self._ask(wanted)
 
-    def _ask(self, request: ReadDirectory) -> tuple[Asked, Call]:
+    def _ask(self, request: ReadDirectory) -> tuple[CacheCounters, Call]:
         return self._inodes.asking(), self._client.ask(request)
 
-    def _learn_names(self, number: InodeNumber, entries: Entries, asked: Asked) -> None:
+    def _learn_names(self, number: InodeNumber, entries: Entries, asked: CacheCounters) -> None:
         """Cache a page's names for negative lookups, unless the directory is so large that it would evict others."""
         directory = self._inodes.cache.get(number)
         if directory is not None and directory.size <= LEARNT_MAX and self._coherence.may_keep(number, asked.changes):

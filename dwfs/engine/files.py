@@ -21,7 +21,7 @@ from dwd.model.limits import FILE_BYTES_MAX
 from dwd.statemachine.schema.commands import RemoveXattr, SetAttributes
 from dwd.wire.messages import GetXattr
 from dwfs.cache.coherence import Coherence
-from dwfs.cache.dirty import Dirty
+from dwfs.cache.dirty import WriteBuffer
 from dwfs.cache.references import References
 from dwfs.cache.times import atime_is_due
 from dwfs.client.client import Client
@@ -31,8 +31,8 @@ from dwfs.engine.handles import FileHandle, Handles
 from dwfs.engine.inodes import Inodes
 from dwfs.engine.kernel_notify import drop_attributes
 from dwfs.engine.orphans import Orphans
-from dwfs.engine.page_cache_fill import Feeder
-from dwfs.engine.read_path import Reading
+from dwfs.engine.page_cache_fill import PageCacheFiller
+from dwfs.engine.read_path import ReadPath
 from dwfs.engine.timestamps import stamp
 
 _PRIVILEGES: Final = stat.S_ISUID | stat.S_ISGID
@@ -49,10 +49,10 @@ class Files:
         options: MountOptions,
         coherence: Coherence,
         inodes: Inodes,
-        dirty: Dirty,
+        dirty: WriteBuffer,
         flusher: Flusher,
-        feeder: Feeder,
-        reading: Reading,
+        feeder: PageCacheFiller,
+        reading: ReadPath,
         orphans: Orphans,
         references: References,
         handles: Handles,

@@ -37,17 +37,17 @@ from dwd.model.units import MIB
 from dwd.statemachine.namespace.leases import FENCED
 from dwd.wire.messages import Barrier, Space, Stored, VolumeSpace
 from dwfs.cache.blocks import BlockCache
-from dwfs.cache.dirty import BYTES_MAX, Dirty, DirtyFile, Flight, shipment
+from dwfs.cache.dirty import BYTES_MAX, DirtyFile, InflightWrite, WriteBuffer, shipment
 from dwfs.cache.disk_index import DiskIndex
-from dwfs.cache.inodes import Asked
+from dwfs.cache.inodes import CacheCounters
 from dwfs.client.calls import Call
 from dwfs.client.client import Client
 from dwfs.client.replies import ANEW_MAX, DaemonFault, expect, is_to_be_asked_anew
 from dwfs.client.tracing import TRACER
-from dwfs.client.waits import Patience
+from dwfs.client.waits import WaitRegistry
 from dwfs.config import MountOptions
 from dwfs.diagnostics.reports import ROOM
-from dwfs.engine.cache_update import Following
+from dwfs.engine.cache_update import CacheUpdater
 from dwfs.engine.handles import Handles
 from dwfs.engine.inodes import Inodes
 
@@ -73,7 +73,13 @@ class Flusher:
     """The owner of all in-flight writes."""
 
     def __init__(
-        self, client: Client, dirty: Dirty, inodes: Inodes, handles: Handles, patience: Patience, options: MountOptions
+        self,
+        client: Client,
+        dirty: WriteBuffer,
+        inodes: Inodes,
+        handles: Handles,
+        patience: WaitRegistry,
+        options: MountOptions,
     ) -> None:
         self._client = client
         self._dirty = dirty
@@ -91,7 +97,7 @@ class Flusher:
         self._times_sent = 0.0
         self.blocks = BlockCache(options.cache_memory)  # data recently read or stored
         self.on_disk = DiskIndex(options.cache_size)
-        self.following = Following(inodes, self.blocks, self.on_disk)
+        self.following = CacheUpdater(inodes, self.blocks, self.on_disk)
         self.available = 0  # free space of the volume, in bytes
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -270,7 +276,7 @@ class Flusher:
         """Send a file's dirty data; return whether that also made all earlier changes durable."""
         await self._landed(list(file.flights), early=early)
         fly = partial(self._fly, durable=durable)
-        flights: list[Flight] = []
+        flights: list[InflightWrite] = []
         while len(file.waiting) or file.mtime_waits:
             flight = self._dirty.plan_file(file)
             if flight is not None:
@@ -283,27 +289,27 @@ class Flusher:
         await self._landed(list(file.flights), early=early)  # a concurrent caller may have sent this data
         return durable and bool(flights)
 
-    async def _landed(self, flights: list[Flight], *, early: bool = False) -> None:
+    async def _landed(self, flights: list[InflightWrite], *, early: bool = False) -> None:
         while not all(flight.landed or (early and flight.logged) for flight in flights):
             await self._landing.wait()
 
-    def _logged(self, flight: Flight) -> None:
+    def _logged(self, flight: InflightWrite) -> None:
         flight.logged = True
         self._tell_landing()
 
-    def _start(self, fly: Callable[[Flight], Awaitable[None]], flight: Flight) -> None:
+    def _start(self, fly: Callable[[InflightWrite], Awaitable[None]], flight: InflightWrite) -> None:
         invariant(self._nursery is not None, "M1", "the flusher runs")
         if self._nursery is not None:
             self._nursery.start_soon(fly, flight)
 
-    async def _fly_in_slot(self, flight: Flight) -> None:
+    async def _fly_in_slot(self, flight: InflightWrite) -> None:
         """Store a batch and release the slot that the caller acquired for it."""
         try:
             await self._store(flight, durable=False)
         finally:
             self._slots.release()
 
-    async def _fly(self, flight: Flight, *, durable: bool) -> None:
+    async def _fly(self, flight: InflightWrite, *, durable: bool) -> None:
         """Store a batch that a caller waits for. Small fsyncs and leased data take no slot (`send_leased`)."""
         if (durable and flight.bytes <= INLINE_BYTES_MAX) or flight.cargo[0].file.lease:
             await self._store(flight, durable=durable)
@@ -311,7 +317,9 @@ class Flusher:
         async with self._slots:
             await self._store(flight, durable=durable)
 
-    async def _store(self, flight: Flight, *, durable: bool, begun: tuple[Call, Asked] | None = None) -> None:
+    async def _store(
+        self, flight: InflightWrite, *, durable: bool, begun: tuple[Call, CacheCounters] | None = None
+    ) -> None:
         """Store a batch, retrying until it completes or is abandoned.
 
         `begun` is a call already sent for the batch, with the counters sampled at that time.
@@ -346,7 +354,7 @@ class Flusher:
             self._stored(flight, stored, asked)
             return
 
-    async def _ends_by(self, error: DwError, flight: Flight, *, durable: bool) -> bool:
+    async def _ends_by(self, error: DwError, flight: InflightWrite, *, durable: bool) -> bool:
         """Handle an error that must not be retried for this batch; return whether it was one."""
         if len(flight.cargo) > 1 and _is_for_some(flight, error):
             await self._store_each(flight, durable=durable)
@@ -358,14 +366,14 @@ class Flusher:
             return False
         return True
 
-    async def _store_each(self, flight: Flight, *, durable: bool) -> None:
+    async def _store_each(self, flight: InflightWrite, *, durable: bool) -> None:
         """Store each file of a refused batch separately, so that the others are neither lost nor rewritten forever."""
         for part in self._dirty.split(flight):
             await self._store(part, durable=durable)
         flight.landed = True
         self._tell_landing()
 
-    def _stored(self, flight: Flight, stored: Stored, asked: Asked) -> None:
+    def _stored(self, flight: InflightWrite, stored: Stored, asked: CacheCounters) -> None:
         self.available = stored.available
         if len(stored.inodes) < len(flight.cargo):
             self._tell_vanished(flight, {inode.number for inode in stored.inodes})
@@ -377,7 +385,7 @@ class Flusher:
             self._inodes.forgotten += 1  # a directory page requested earlier would miss the closed file's changes
         self._land(flight, stored.inodes)
 
-    def _tell_vanished(self, flight: Flight, found: set[InodeNumber]) -> None:
+    def _tell_vanished(self, flight: InflightWrite, found: set[InodeNumber]) -> None:
         """Report an error for open files that the daemon does not have, since the log drops their data.
 
         A new primary region may never have received the file. If its creation was refused, that error is reported
@@ -395,7 +403,7 @@ class Flusher:
         reported = error.reported if isinstance(error, DaemonFault) else ""
         return {Overloaded.code: math.inf, BrickFault.code: self._patience.timeout}.get(reported, 0.0)
 
-    def _fail(self, flight: Flight, number: int) -> None:
+    def _fail(self, flight: InflightWrite, number: int) -> None:
         """Abandon a batch and report the error, except for lost timestamps and files deleted in the meantime."""
         for cargo in flight.cargo:
             is_loss = len(cargo.ranges) and not cargo.file.is_gone
@@ -408,7 +416,7 @@ class Flusher:
                 )
         self._land(flight, ())
 
-    def _land(self, flight: Flight, inodes: Sequence[Inode]) -> None:
+    def _land(self, flight: InflightWrite, inodes: Sequence[Inode]) -> None:
         self._dirty.land(flight, inodes)
         self._tell_landing()
         self._admit()
@@ -444,7 +452,7 @@ class Flusher:
             raise NoSpace("the volume is full")
 
 
-def _is_for_some(flight: Flight, error: DwError) -> bool:
+def _is_for_some(flight: InflightWrite, error: DwError) -> bool:
     """Return whether a refusal may apply to only some files: realms may have changed since batching."""
     is_of_a_realm = isinstance(error, NamespaceRefusal) and error.number in {errno.EROFS, errno.EAGAIN}
     return _is_fence(error) or (is_of_a_realm and bool(flight.bytes))

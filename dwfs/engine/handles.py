@@ -17,8 +17,8 @@ from typing import Final, TypeVar
 import msgspec
 
 from dwd.model.ids import InodeNumber
-from dwfs.cache.inodes import Asked
-from dwfs.cache.kept_pages import KeptPages, RefusedPages
+from dwfs.cache.inodes import CacheCounters
+from dwfs.cache.kept_pages import KeptPages, UnstoredPages
 from dwfs.cache.pages import DirectoryPage
 from dwfs.client.calls import Call
 from dwfs.diagnostics.reports import Listing
@@ -49,7 +49,7 @@ class DirectoryHandle(msgspec.Struct, eq=False):
     number: InodeNumber
     opener: int
     page: DirectoryPage | None = None
-    ahead: tuple[Asked, Call] | None = None
+    ahead: tuple[CacheCounters, Call] | None = None
     forgotten: int = 0  # count of full invalidations when the page was requested
     sheds: int = 0  # count of inode cache evictions when the page was built
     listing: Listing | None = None  # timing record, for a large directory
@@ -75,7 +75,7 @@ class Handles:
         self._next = 1
         self._closed: tuple[int, int] = (0, 0)  # the last handle closed, and its opener
         self._kept = KeptPages()
-        self.refused = RefusedPages()
+        self.refused = UnstoredPages()
         self._files: dict[int, FileHandle] = {}
         self._directories: dict[int, DirectoryHandle] = {}
         self._open: dict[InodeNumber, _OpenFile] = {}

@@ -18,8 +18,8 @@ from dwd.model.inode import Inode
 from dwd.statemachine.schema.outcomes import Done
 from dwd.wire.messages import Found, GetInode
 from dwfs.cache.coherence import Coherence
-from dwfs.cache.dirty import Dirty, DirtyFile
-from dwfs.cache.inodes import AHEAD, Asked, InodeCache
+from dwfs.cache.dirty import DirtyFile, WriteBuffer
+from dwfs.cache.inodes import AHEAD, CacheCounters, InodeCache
 from dwfs.client.client import Client, NamespaceOperation
 from dwfs.client.replies import expect
 from dwfs.engine.metrics import INODES
@@ -30,7 +30,7 @@ _TOLD_MAX: Final = 128  # the oldest is evicted; the kernel checks permissions r
 class Inodes:
     """Access to the daemon's inodes, cached under exclusive access or a lease."""
 
-    def __init__(self, client: Client, coherence: Coherence, dirty: Dirty) -> None:
+    def __init__(self, client: Client, coherence: Coherence, dirty: WriteBuffer) -> None:
         self._client = client
         self._coherence = coherence
         self._dirty = dirty
@@ -112,11 +112,11 @@ class Inodes:
             self.cache.drop(number)
         return inode
 
-    def asking(self) -> Asked:
+    def asking(self) -> CacheCounters:
         """Sample the staleness counters. Call this before any request whose reply contains inodes."""
-        return Asked(self._dirty.landings, self.forgotten, self.cache.changes)
+        return CacheCounters(self._dirty.landings, self.forgotten, self.cache.changes)
 
-    async def current(self, answer: Inode, asked: Asked) -> Inode:
+    async def current(self, answer: Inode, asked: CacheCounters) -> Inode:
         """Return the inode from a reply, refetching it if a write has completed since. Raises as `get` does."""
         self.learn((answer,), asked)
         if asked.landings == self._dirty.landings or not answer.is_regular:
@@ -132,7 +132,7 @@ class Inodes:
         file = self._dirty.get(number)
         return file is not None and bool(file.lease and file.flights) and not self._coherence.trusts(number)
 
-    def learn(self, inodes: Iterable[Inode], asked: Asked) -> None:
+    def learn(self, inodes: Iterable[Inode], asked: CacheCounters) -> None:
         """Cache inodes from a reply, where they are cacheable and not stale."""
         coherence = self._coherence
         for inode in inodes:
@@ -144,7 +144,7 @@ class Inodes:
             if not self.cache.is_older(inode.number, asked.changes):
                 self.cache.put(inode)
 
-    def learn_changed(self, inodes: Iterable[Inode], asked: Asked) -> None:
+    def learn_changed(self, inodes: Iterable[Inode], asked: CacheCounters) -> None:
         """Cache the inodes from the reply to a mutation.
 
         An inode with a later speculative change, which lacks this mutation, is dropped and refetched on demand.

@@ -17,7 +17,7 @@ from dwd.model.ids import InodeNumber
 log = logging.getLogger("dwfs.engine")
 
 
-class Notices:
+class KernelNotifier:
     """The kernel notifications in progress."""
 
     def __init__(self) -> None:
@@ -42,7 +42,7 @@ class Notices:
             await given.wait()
 
 
-NOTICES: Final = Notices()  # one mount per process
+NOTICES: Final = KernelNotifier()  # one mount per process
 
 
 async def drop_attributes(numbers: Sequence[InodeNumber]) -> None:

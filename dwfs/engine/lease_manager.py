@@ -21,12 +21,12 @@ from dwd.model.errors import DwError, Unreachable
 from dwd.model.ids import InodeNumber, LeaseId
 from dwd.model.limits import LEASE_IDS_MAX
 from dwd.statemachine.schema.lease_commands import ReturnLeases, TakeLease
-from dwd.wire.messages import Leased, Renew, Standing
+from dwd.wire.messages import Leased, LeaseStatusReply, Renew
 from dwfs.cache.coherence import Coherence
-from dwfs.cache.inodes import Asked
+from dwfs.cache.inodes import CacheCounters
 from dwfs.cache.leases import Lease
 from dwfs.cache.names import NameCache
-from dwfs.cache.speculative_apply import Foresight
+from dwfs.cache.speculative_apply import SpeculativeState
 from dwfs.client.calls import Call
 from dwfs.client.client import Client
 from dwfs.config import MountOptions
@@ -47,7 +47,7 @@ boot_clock: Final = partial(clock_gettime, CLOCK_BOOTTIME)
 
 
 @attrs.frozen
-class _Ended:
+class _EndedLease:
     """A lease that is to be returned."""
 
     id: LeaseId
@@ -55,7 +55,7 @@ class _Ended:
     shown: Sequence[InodeNumber] = ()  # inodes whose attributes the kernel may have cached
 
 
-class Leasing:
+class LeaseManager:
     """The lease manager: one task for requests, and one task per return."""
 
     def __init__(  # noqa: PLR0913  # connects the engine's components
@@ -66,7 +66,7 @@ class Leasing:
         coherence: Coherence,
         inodes: Inodes,
         names: NameCache,
-        foresight: Foresight,
+        foresight: SpeculativeState,
         flusher: Flusher,
         directories: Directories,
     ) -> None:
@@ -84,7 +84,7 @@ class Leasing:
         self._is_taking = False
         self._early: set[LeaseId] = set()  # recalled while a grant, possibly their own, was in transit
         self._returning: set[LeaseId] = set()
-        self._ended: list[_Ended] = []  # not yet handed to a task
+        self._ended: list[_EndedLease] = []  # not yet handed to a task
         self._to_ask, self._to_return = trio.Event(), trio.Event()
         self._leases.wake = lambda: self._to_ask.set()  # noqa: PLW0108  # the event is replaced after each use
 
@@ -130,7 +130,7 @@ class Leasing:
                 self._early.add(one)
             else:
                 self._leases.owe(one)
-                self._have_returned(_Ended(one))
+                self._have_returned(_EndedLease(one))
 
     # Requesting
 
@@ -167,7 +167,7 @@ class Leasing:
         self._leases.wants_renewal = False
 
     def _renewed(self, asked_at: float, call: Call) -> None:
-        if isinstance(call.reply, Standing):
+        if isinstance(call.reply, LeaseStatusReply):
             held = set(call.reply.held)
             self.recalled({lease.id for lease in self._leases.all()} - held)
             self.recalled((*call.reply.recalled, *(one for one in held if self._leases.find(one) is None)))
@@ -181,22 +181,22 @@ class Leasing:
             log.debug("no lease was granted: %s", call.failure)
             self._refused_until = self._leases.clock() + _REFUSED_S
 
-    def _granted(self, wish: TakeLease, asked_at: float, asked: Asked, call: Call) -> None:
+    def _granted(self, wish: TakeLease, asked_at: float, asked: CacheCounters, call: Call) -> None:
         self._is_taking = False
         if isinstance(call.reply, Leased):
             self._accept(wish, call.reply, asked_at, asked)
         early, self._early = self._early, set()
         self.recalled(sorted(early))
 
-    def _accept(self, wish: TakeLease, granted: Leased, asked_at: float, asked: Asked) -> None:
+    def _accept(self, wish: TakeLease, granted: Leased, asked_at: float, asked: CacheCounters) -> None:
         if wish.writes:
             self._leases.wishes.lost(set(wish.numbers) - set(granted.numbers), self._leases.clock())
         if granted.id and self._coherence.exclusive:
-            self._have_returned(_Ended(granted.id))
+            self._have_returned(_EndedLease(granted.id))
         elif granted.id:
             self._hold(granted, asked_at, asked, writes=wish.writes)
 
-    def _hold(self, granted: Leased, asked_at: float, asked: Asked, *, writes: bool) -> None:
+    def _hold(self, granted: Leased, asked_at: float, asked: CacheCounters, *, writes: bool) -> None:
         cache = self._inodes.cache
         cache.changes += 1  # distinguishes earlier requests from later ones
         lease = Lease(granted.id, writes, granted.numbers, cache.changes, asked_at, granted.first, granted.end)
@@ -213,7 +213,7 @@ class Leasing:
         self._forget(numbers)
         if lease.writes:
             self._inodes.forgotten += 1  # directory pages may predate changes made under the lease
-        self._have_returned(_Ended(lease.id, lease.writes, self._leases.take_shown(numbers)))
+        self._have_returned(_EndedLease(lease.id, lease.writes, self._leases.take_shown(numbers)))
 
     def _forget(self, numbers: list[InodeNumber]) -> None:
         self._inodes.cache.changes += 1
@@ -223,12 +223,12 @@ class Leasing:
             self._flusher.blocks.drop(number)
         self._foresight.forget_xattrs(set(numbers))
 
-    def _have_returned(self, ended: _Ended) -> None:
+    def _have_returned(self, ended: _EndedLease) -> None:
         self._returning.add(ended.id)
         self._ended.append(ended)
         self._to_return.set()
 
-    async def _send_and_return(self, ended: _Ended) -> None:
+    async def _send_and_return(self, ended: _EndedLease) -> None:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._say_still_sending)
             await self._flusher.send_leased(ended.id)
@@ -240,7 +240,7 @@ class Leasing:
             await trio.sleep(_SENDING_S)
             await _answer(partial(self._client.tell, ReturnLeases(()), 0), lambda _: None)
 
-    async def _return(self, ended: Sequence[_Ended]) -> None:
+    async def _return(self, ended: Sequence[_EndedLease]) -> None:
         """Return leases, retrying while the daemon is offline.
 
         A lease revoked in the meantime is never recalled again, and fences this mount until it is returned.

@@ -19,21 +19,21 @@ import trio
 from dwd.model.errors import DwError
 from dwd.model.ids import InodeNumber
 from dwd.model.invariants import invariant
-from dwd.wire.messages import Granted, LeasesRecalled, News, Orphaned, Recall, Recalled, Welcome
+from dwd.wire.messages import Granted, LeasesRecalled, MountNotification, Orphaned, Recall, Recalled, Welcome
 from dwfs.cache.coherence import Coherence
 from dwfs.cache.references import References
 from dwfs.client.client import Client
 from dwfs.client.tracing import KEPT
 from dwfs.engine.flusher import Flusher
-from dwfs.engine.lease_manager import Leasing
-from dwfs.engine.metadata_writeback import Ahead
+from dwfs.engine.lease_manager import LeaseManager
+from dwfs.engine.metadata_writeback import MetadataWriteback
 from dwfs.engine.orphans import Orphans
-from dwfs.engine.page_cache_fill import Feeder
+from dwfs.engine.page_cache_fill import PageCacheFiller
 
 _SETTLED_S: Final = 0.1  # delay before a grant takes effect
 _SENDING_MAX_S: Final = 14.0  # together with the cache lifetime, fits within the daemon's recall timeout
 
-_Parts: TypeAlias = tuple[Client, Orphans, Flusher, Feeder, Ahead, Leasing]
+_Parts: TypeAlias = tuple[Client, Orphans, Flusher, PageCacheFiller, MetadataWriteback, LeaseManager]
 
 log = logging.getLogger("dwfs.engine")
 
@@ -57,7 +57,13 @@ class Listener:
         self._parts: _Parts | None = None
 
     def introduce(
-        self, client: Client, orphans: Orphans, flusher: Flusher, feeder: Feeder, ahead: Ahead, leasing: Leasing
+        self,
+        client: Client,
+        orphans: Orphans,
+        flusher: Flusher,
+        feeder: PageCacheFiller,
+        ahead: MetadataWriteback,
+        leasing: LeaseManager,
     ) -> None:
         """Attach the components that depend on the client, which itself needs this observer first."""
         self._parts = client, orphans, flusher, feeder, ahead, leasing
@@ -89,7 +95,7 @@ class Listener:
         leasing.welcomed(grants=welcome.leases)
         orphans.add(welcome.orphans)
 
-    def pushed(self, push: News) -> None:
+    def pushed(self, push: MountNotification) -> None:
         """Handle a notification from the daemon."""
         match push:
             case Orphaned(numbers=numbers):

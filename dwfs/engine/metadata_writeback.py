@@ -42,12 +42,12 @@ from dwd.statemachine.schema.outcomes import Done
 from dwd.statemachine.schema.whiteouts import LeaveWhiteout
 from dwd.wire.messages import Changed, Mutate
 from dwfs.cache.coherence import Coherence
-from dwfs.cache.dirty import Dirty
+from dwfs.cache.dirty import WriteBuffer
 from dwfs.cache.pages import DirectoryPage
-from dwfs.cache.speculative_apply import Foresight
+from dwfs.cache.speculative_apply import SpeculativeState
 from dwfs.client.calls import Call
 from dwfs.client.client import Client, NamespaceOperation
-from dwfs.client.waits import Patience
+from dwfs.client.waits import WaitRegistry
 from dwfs.config import MountOptions
 from dwfs.engine.flusher import Flusher
 from dwfs.engine.handles import Handles
@@ -63,14 +63,14 @@ _FAILURES_MAX: Final = 1024  # unreported errors; the oldest is dropped, but has
 log = logging.getLogger("dwfs.engine")
 
 
-class _Foreseen(msgspec.Struct, frozen=True, gc=False):
+class _SpeculativeChange(msgspec.Struct, frozen=True, gc=False):
     operation: NamespaceOperation
     done: Done
     since: float
     unsent: tuple[InodeNumber, ...]  # removed files whose current or future dirty data is discarded as a result
 
 
-class Ahead:
+class MetadataWriteback:
     """Speculative namespace changes that the daemon has not yet acknowledged."""
 
     def __init__(  # noqa: PLR0913  # connects the engine's components
@@ -80,11 +80,11 @@ class Ahead:
         options: MountOptions,
         coherence: Coherence,
         inodes: Inodes,
-        foresight: Foresight,
-        dirty: Dirty,
+        foresight: SpeculativeState,
+        dirty: WriteBuffer,
         flusher: Flusher,
         handles: Handles,
-        patience: Patience,
+        patience: WaitRegistry,
     ) -> None:
         self._client = client
         self._is_sync = options.sync
@@ -95,7 +95,7 @@ class Ahead:
         self._flusher = flusher
         self._handles = handles
         self._patience = patience
-        self._unanswered: dict[int, _Foreseen] = {}  # by change number
+        self._unanswered: dict[int, _SpeculativeChange] = {}  # by change number
         self._answered: trio.Event | None = None  # present while a task waits for the next reply
         self._taking = trio.Lock()
         self._next_number = self._numbers_end = 0
@@ -204,7 +204,7 @@ class Ahead:
             return None
         change = self._inodes.cache.changes
         unsent = tuple(filter(self._may_have_unsent, done.orphans))
-        self._unanswered[change] = _Foreseen(operation, done, trio.current_time(), unsent)
+        self._unanswered[change] = _SpeculativeChange(operation, done, trio.current_time(), unsent)
         self._client.tell(operation, time, partial(self._heard, change))
         return done
 
@@ -238,7 +238,7 @@ class Ahead:
             self._answered.set()
             self._answered = None
 
-    def _declined(self, foreseen: _Foreseen, failure: DwError | None) -> None:
+    def _declined(self, foreseen: _SpeculativeChange, failure: DwError | None) -> None:
         number, now = _errno_of(failure), trio.current_time()
         if not isinstance(failure, NamespaceRefusal):
             self._fault, self._fault_until = number, now + _WARY_S

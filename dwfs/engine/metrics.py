@@ -83,7 +83,7 @@ class Traffic:
         self.written = 0
 
 
-class Looks:
+class CacheHitCounter:
     """Hit and miss counters of one cache."""
 
     __slots__ = ("hits", "misses")
@@ -93,7 +93,7 @@ class Looks:
         self.misses = 0
 
 
-INODES: Final = Looks()
-BLOCKS: Final = Looks()
-DISK: Final = Looks()
+INODES: Final = CacheHitCounter()
+BLOCKS: Final = CacheHitCounter()
+DISK: Final = CacheHitCounter()
 METERS: Final = {operation: Meter(operation) for operation in OPERATIONS}

@@ -15,8 +15,8 @@ from dwd.host.procfs import read_process_file
 from dwd.model.errors import DwError
 from dwd.wire.checks import SPANS_MAX
 from dwd.wire.messages import Measured, Spans
-from dwd.wire.mount_counters import MountFigures
-from dwfs.cache.dirty import Dirty
+from dwd.wire.mount_counters import MountCounters
+from dwfs.cache.dirty import WriteBuffer
 from dwfs.client.client import Client
 from dwfs.client.tracing import TRACER
 from dwfs.engine.metrics import BLOCKS, DISK, INODES, METERS, Traffic
@@ -29,7 +29,7 @@ _LOOK_S: Final = 10.0  # while disabled, how often to check whether a new daemon
 class Reporter:
     """The sender of one mount's metrics and trace spans."""
 
-    def __init__(self, client: Client, dirty: Dirty, traffic: Traffic) -> None:
+    def __init__(self, client: Client, dirty: WriteBuffer, traffic: Traffic) -> None:
         self._client = client
         self._dirty = dirty
         self._traffic = traffic
@@ -74,7 +74,7 @@ class Reporter:
 
     def measured(self) -> Measured:
         """Return the current metrics."""
-        figures = MountFigures(
+        figures = MountCounters(
             read_bytes=self._traffic.read,
             written_bytes=self._traffic.written,
             dirty_bytes=self._dirty.unstored_bytes,

@@ -18,7 +18,7 @@ from dwfs.client.client import Client
 from dwfs.engine.inodes import Inodes
 
 
-class Surveys:
+class NameFilterLoader:
     """The filter loader of a mount. It has no task: a lookup starts a load, and each reply continues it."""
 
     def __init__(self, *, client: Client, coherence: Coherence, inodes: Inodes, filters: NameFilters) -> None:

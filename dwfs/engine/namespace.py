@@ -25,10 +25,10 @@ from dwd.statemachine.schema.outcomes import Done
 from dwd.statemachine.schema.whiteouts import LeaveWhiteout
 from dwd.wire.messages import Barrier, Found, GetXattr, ListXattrs, Lookup, Names, Space, Value, VolumeSpace
 from dwfs.cache.coherence import Coherence
-from dwfs.cache.dirty import Dirty
+from dwfs.cache.dirty import WriteBuffer
 from dwfs.cache.names import FREE, NameCache
 from dwfs.cache.references import References
-from dwfs.cache.speculative_apply import Foresight
+from dwfs.cache.speculative_apply import SpeculativeState
 from dwfs.client.client import Client, NamespaceOperation
 from dwfs.client.replies import expect
 from dwfs.config import MountOptions
@@ -37,8 +37,8 @@ from dwfs.engine.files import CAPABILITIES, Files
 from dwfs.engine.flusher import Flusher
 from dwfs.engine.handles import Handles
 from dwfs.engine.inodes import Inodes
-from dwfs.engine.metadata_writeback import Ahead
-from dwfs.engine.name_filter_loader import Surveys
+from dwfs.engine.metadata_writeback import MetadataWriteback
+from dwfs.engine.name_filter_loader import NameFilterLoader
 from dwfs.engine.orphans import Orphans
 
 _XATTR_PREFIXES: Final = (b"user.", b"trusted.", b"security.")
@@ -58,9 +58,9 @@ class Namespace:
         coherence: Coherence,
         inodes: Inodes,
         names: NameCache,
-        foresight: Foresight,
-        ahead: Ahead,
-        dirty: Dirty,
+        foresight: SpeculativeState,
+        ahead: MetadataWriteback,
+        dirty: WriteBuffer,
         flusher: Flusher,
         orphans: Orphans,
         references: References,
@@ -82,7 +82,7 @@ class Namespace:
         self._torn = handles.torn
         self._files = files
         self._directories = directories
-        self._surveys = Surveys(client=client, coherence=coherence, inodes=inodes, filters=names.filters)
+        self._surveys = NameFilterLoader(client=client, coherence=coherence, inodes=inodes, filters=names.filters)
 
     async def lookup(self, parent: InodeNumber, name: bytes) -> Inode | None:
         """Look up a name and return its inode, or None. A hit increments the kernel's lookup count."""

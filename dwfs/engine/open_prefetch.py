@@ -17,7 +17,7 @@ from dwd.model.inode import Inode
 from dwd.wire.messages import Read
 from dwfs.cache.blocks import BLOCK_BYTES
 from dwfs.cache.inodes import AHEAD
-from dwfs.cache.prefetch_credit import FirstReads
+from dwfs.cache.prefetch_credit import PrefetchCredit
 from dwfs.client.calls import Call
 from dwfs.client.client import Client
 from dwfs.engine.inodes import Inodes
@@ -27,20 +27,20 @@ UNANSWERED_MAX: Final = 8  # a quarter of the daemon's concurrent requests per c
 
 
 @attrs.frozen
-class _Asked:
+class _Prefetch:
     changed: LogIndex
     forgotten: int
     call: Call
 
 
-class Openings:
+class OpenPrefetcher:
     """The open-time prefetches of a mount. It has no task: opens send requests and the client delivers replies."""
 
     def __init__(self, client: Client, inodes: Inodes) -> None:
         self._client = client
         self._inodes = inodes
-        self._first_reads = FirstReads()
-        self._asked: dict[int, _Asked] = {}  # by handle, oldest first
+        self._first_reads = PrefetchCredit()
+        self._asked: dict[int, _Prefetch] = {}  # by handle, oldest first
         self._unanswered: list[Call] = []
 
     def ask(self, fh: int, inode: Inode) -> None:
@@ -52,7 +52,7 @@ class Openings:
             return
         call = self._client.ask(Read(inode.number, 0, inode.size))
         self._unanswered.append(call)
-        self._asked[fh] = _Asked(inode.changed, self._inodes.forgotten, call)
+        self._asked[fh] = _Prefetch(inode.changed, self._inodes.forgotten, call)
         if len(self._asked) > HELD_MAX:
             del self._asked[next(iter(self._asked))]
 

@@ -10,7 +10,7 @@ from dwd.model.ids import InodeNumber
 from dwd.wire.messages import Release
 from dwfs.cache.blocks import BlockCache
 from dwfs.cache.coherence import Coherence
-from dwfs.cache.dirty import Dirty
+from dwfs.cache.dirty import WriteBuffer
 from dwfs.cache.references import References
 from dwfs.client.client import Client
 from dwfs.engine.inodes import Inodes
@@ -28,7 +28,7 @@ class Orphans:
         client: Client,
         coherence: Coherence,
         references: References,
-        dirty: Dirty,
+        dirty: WriteBuffer,
         inodes: Inodes,
         blocks: BlockCache,
     ) -> None:

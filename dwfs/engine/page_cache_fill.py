@@ -3,7 +3,7 @@
 The kernel receives only data that cannot have changed since it was read: the mount has exclusive access, the file is
 neither open for writing nor dirty, and its inode still has the revision that was read.
 
-Before changing a file, the caller calls `Feeder.settle` or `Feeder.stop`. Both return once no fill of the file is in
+Before changing a file, the caller calls `PageCacheFiller.settle` or `PageCacheFiller.stop`. Both return once no fill of the file is in
 progress. No new fill starts while the file is open for writing (`settle`) or until it has a new revision (`stop`).
 
 The kernel may block on a page held by a read in progress, so pages are pushed from a thread.
@@ -20,7 +20,7 @@ from dwd.model.errors import DwError
 from dwd.model.ids import InodeNumber, LogIndex
 from dwd.model.inode import Inode
 from dwfs.cache.coherence import Coherence
-from dwfs.cache.dirty import Dirty
+from dwfs.cache.dirty import WriteBuffer
 from dwfs.cache.readaround import FILE_BYTES_MAX, ReadAround, windows
 from dwfs.client.client import Client
 from dwfs.engine.disk_cache import DiskCache
@@ -31,14 +31,14 @@ _WAITING_MAX: Final = 8  # queued files; further files are not prefetched
 _MEMORY_SHARE: Final = 8  # a file may use at most 1/8 of physical memory
 _STOPPED_MAX: Final = 4096  # stopped files tracked, oldest evicted; the kernel has far fewer changes in progress
 
-FeedPages = Callable[[InodeNumber, int, bytes | memoryview], Awaitable[None]]
+PageCacheStore = Callable[[InodeNumber, int, bytes | memoryview], Awaitable[None]]
 
 
 def _file_bytes_max() -> int:
     return min(FILE_BYTES_MAX, os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") // _MEMORY_SHARE)
 
 
-class Feeder:
+class PageCacheFiller:
     """The task that fills the page cache, one window at a time."""
 
     def __init__(  # noqa: PLR0913  # connects the engine's components
@@ -47,10 +47,10 @@ class Feeder:
         client: Client,
         coherence: Coherence,
         inodes: Inodes,
-        dirty: Dirty,
+        dirty: WriteBuffer,
         handles: Handles,
         disk: DiskCache,
-        feed_pages: FeedPages,
+        feed_pages: PageCacheStore,
     ) -> None:
         self._client = client
         self._coherence = coherence

@@ -14,16 +14,16 @@ from dwfs.cache.blocks import BLOCK_BYTES, SMALL_BYTES_MAX, BlockCache
 from dwfs.cache.coherence import Coherence
 from dwfs.cache.readahead import Span
 from dwfs.client.client import Client
-from dwfs.client.waits import Patience
+from dwfs.client.waits import WaitRegistry
 from dwfs.engine.disk_cache import DiskCache
 from dwfs.engine.inodes import Inodes
 from dwfs.engine.metrics import BLOCKS
-from dwfs.engine.open_prefetch import Openings
-from dwfs.engine.page_cache_fill import Feeder
-from dwfs.engine.readahead import ReadingAhead
+from dwfs.engine.open_prefetch import OpenPrefetcher
+from dwfs.engine.page_cache_fill import PageCacheFiller
+from dwfs.engine.readahead import ReadAhead
 
 
-class Reading:
+class ReadPath:
     """The read path shared by all handles of a mount."""
 
     def __init__(  # noqa: PLR0913  # connects the engine's components
@@ -34,8 +34,8 @@ class Reading:
         inodes: Inodes,
         blocks: BlockCache,
         disk: DiskCache,
-        feeder: Feeder,
-        patience: Patience,
+        feeder: PageCacheFiller,
+        patience: WaitRegistry,
     ) -> None:
         self._client = client
         self._coherence = coherence
@@ -43,8 +43,8 @@ class Reading:
         self._blocks = blocks
         self._disk = disk
         self._feeder = feeder
-        self._openings = Openings(client, inodes)
-        self._ahead = ReadingAhead(client, inodes, patience)
+        self._openings = OpenPrefetcher(client, inodes)
+        self._ahead = ReadAhead(client, inodes, patience)
 
     def opened(self, fh: int, number: InodeNumber) -> None:
         """Start prefetching a file that was opened for reading, if it is small and not cached."""

@@ -20,11 +20,11 @@ from dwd.model.inode import Inode
 from dwd.model.limits import FILE_BYTES_MAX
 from dwd.model.units import MIB
 from dwd.wire.messages import Read
-from dwfs.cache.readahead import PIECE_BYTES, WINDOW_BYTES_MAX, Pattern, Span
-from dwfs.cache.strides import Stride
+from dwfs.cache.readahead import PIECE_BYTES, WINDOW_BYTES_MAX, SequentialDetector, Span
+from dwfs.cache.strides import StrideDetector
 from dwfs.client.calls import Call
 from dwfs.client.client import Client
-from dwfs.client.waits import Patience
+from dwfs.client.waits import WaitRegistry
 from dwfs.engine.inodes import Inodes
 
 HELD_BYTES_MAX: Final = 32 * MIB  # per mount; beyond this, nothing more is prefetched
@@ -51,18 +51,18 @@ class _Reader:
 
     changed: LogIndex
     forgotten: int
-    pattern: Pattern = attrs.field(factory=Pattern)
+    pattern: SequentialDetector = attrs.field(factory=SequentialDetector)
     pieces: deque[_Piece] = attrs.field(factory=deque)  # in file order
-    stride: Stride = attrs.field(factory=Stride)
+    stride: StrideDetector = attrs.field(factory=StrideDetector)
     records: dict[int, _Piece] = attrs.field(factory=dict)  # strided records, by number
     read_at: float = 0.0
     has_failed: bool = False
 
 
-class ReadingAhead:
+class ReadAhead:
     """The read-ahead of a mount. It has no task: reads send requests and the client delivers replies."""
 
-    def __init__(self, client: Client, inodes: Inodes, patience: Patience) -> None:
+    def __init__(self, client: Client, inodes: Inodes, patience: WaitRegistry) -> None:
         self._client = client
         self._inodes = inodes
         self._patience = patience

@@ -26,7 +26,7 @@ from dwfs.cache.coherence import Coherence
 from dwfs.cache.names import FREE, NameCache
 from dwfs.client.client import Client
 from dwfs.client.replies import expect
-from dwfs.diagnostics.reports import SLOW_S, Look, Slow, Stretch, address_of, decode_question
+from dwfs.diagnostics.reports import SLOW_S, MountDiagnostics, SlowOperation, TimeInterval, address_of, decode_question
 from dwfs.diagnostics.slow_ops import LATELY, program_of
 from dwfs.engine.metrics_push import Reporter
 from dwfs.fuse.errno_map import lasting
@@ -44,7 +44,7 @@ log = logging.getLogger("dwfs.fuse")
 
 
 @attrs.frozen(eq=False)
-class LookServer:
+class DiagnosticsServer:
     """The diagnostics server of one mount."""
 
     data: bytes
@@ -85,10 +85,10 @@ class LookServer:
         asked = decode_question(question)
         await stream.send_all(msgspec.msgpack.encode(self.look(await self._resolve(asked.path))))
 
-    def look(self, number: int) -> Look:
+    def look(self, number: int) -> MountDiagnostics:
         """Return a snapshot of the mount's current diagnostics."""
         measured = self.reporter.measured()
-        return Look(
+        return MountDiagnostics(
             clock=monotonic(),
             pid=os.getpid(),
             data=self.data,
@@ -106,7 +106,7 @@ class LookServer:
             tasks=trio.lowlevel.current_statistics().tasks_living,
         )
 
-    def _lasting(self) -> Iterable[Slow]:
+    def _lasting(self) -> Iterable[SlowOperation]:
         """Yield the slow operations that are still waiting."""
         seen = set[int]()
         for wait in self.interrupter.waits():
@@ -114,7 +114,7 @@ class LookServer:
             seen.add(id(wait.task))
             if operation is not None and operation.seconds >= SLOW_S:
                 began = max(operation.began, operation.ended - (trio.current_time() - wait.since))
-                waits = (Stretch(began, operation.ended, wait.what),)
+                waits = (TimeInterval(began, operation.ended, wait.what),)
                 pid, program = program_of(operation.pid)
                 yield msgspec.structs.replace(operation, waits=waits, lasts=True, pid=pid, program=program)
 

@@ -21,7 +21,7 @@ from dwfs.client.fd_poller import REQUESTS
 from dwfs.client.replies import DaemonFault
 from dwfs.client.tracing import KEPT, PLAIN_S, TRACER
 from dwfs.client.waits import Interrupted
-from dwfs.diagnostics.reports import SLOW_S, Slow
+from dwfs.diagnostics.reports import SLOW_S, SlowOperation
 from dwfs.diagnostics.slow_ops import LATELY
 from dwfs.engine.metrics import METERS, Meter
 
@@ -110,8 +110,8 @@ def _asker_of(handler: _Handler[_Parameters, _Result]) -> Callable[[_Arguments],
 
 def _told(
     operation: str, arguments: tuple[object, ...], thread: int, times: tuple[float, float], failure: str = ""
-) -> Slow:
-    """Build the `Slow` record of an operation. A handler without a context takes a file handle."""
+) -> SlowOperation:
+    """Build the `SlowOperation` record of an operation. A handler without a context takes a file handle."""
     number, name = 0, b""
     match arguments:
         case (_, int() as number, bytes() as name, *_, pyfuse3.RequestContext()):
@@ -122,10 +122,10 @@ def _told(
             number = LATELY.handles.number_of(fh)
         case _:
             pass
-    return Slow(operation, *times, pid=thread, number=number, name=name, failure=failure)
+    return SlowOperation(operation, *times, pid=thread, number=number, name=name, failure=failure)
 
 
-def lasting(task: trio.lowlevel.Task) -> Slow | None:
+def lasting(task: trio.lowlevel.Task) -> SlowOperation | None:
     """Return the operation in which a task is waiting, or None if it is not handling a request."""
     frame = _frame_of(task)
     if frame is None:

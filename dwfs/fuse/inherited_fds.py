@@ -29,7 +29,7 @@ _WORDS: Final = 9  # fields of `syscall`: number, six arguments, two pointers; f
 
 
 @attrs.frozen
-class Inherited:
+class InheritedFdRequest:
     """A request on a file handle whose opener has no pending signal."""
 
     opener: int
@@ -37,7 +37,7 @@ class Inherited:
     silent_s: float  # how long the daemon has been unresponsive during the request
 
 
-def given_up(requests: Collection[Inherited], mountpoint: Path) -> set[Inherited]:
+def given_up(requests: Collection[InheritedFdRequest], mountpoint: Path) -> set[InheritedFdRequest]:
     """Return the requests whose caller has a pending signal. Scans all processes: keep it off the event loop."""
     device = device_of_mount(mountpoint)
     if not device:
@@ -45,7 +45,7 @@ def given_up(requests: Collection[Inherited], mountpoint: Path) -> set[Inherited
     sought = {one for one in requests if (device, one.number) not in map(_file_of, _threads_of(one.opener))}
     longest_s = max((one.silent_s for one in sought), default=0.0)
     processes = list(islice(_numbers_in(Path("/proc")), _PROCESSES_MAX)) if sought else []
-    found: set[Inherited] = set()
+    found: set[InheritedFdRequest] = set()
     for thread in chain.from_iterable(_threads_of(pid) for pid in processes if gives_up(pid, longest_s)):
         file = _file_of(thread)
         found |= {one for one in sought if file == (device, one.number) and gives_up(thread, one.silent_s)}

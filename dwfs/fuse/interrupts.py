@@ -16,7 +16,7 @@ import trio
 from dwfs.client.waits import Wait
 from dwfs.engine.handles import Handles
 from dwfs.fuse.errno_map import arguments_of
-from dwfs.fuse.inherited_fds import Inherited
+from dwfs.fuse.inherited_fds import InheritedFdRequest
 
 LOOK_S: Final = 0.5  # polling interval; shorter waits are ignored
 _HEIRS_S: Final = 1.0  # the same for inherited descriptors
@@ -32,7 +32,7 @@ class Interrupter:
         handles: Handles,
         gives_up: Callable[[int, float], bool],
         came: Callable[[float], None],
-        heirs: Callable[[Collection[Inherited]], Collection[Inherited]],
+        heirs: Callable[[Collection[InheritedFdRequest]], Collection[InheritedFdRequest]],
         answers: Callable[[], int],
     ) -> None:
         """Create the interrupter from its callbacks.
@@ -67,7 +67,7 @@ class Interrupter:
         for source in self._sources:
             yield from source()
 
-    def _look(self, now: float) -> Mapping[Wait, Inherited]:
+    def _look(self, now: float) -> Mapping[Wait, InheritedFdRequest]:
         """Interrupt requesters with a pending signal; return the waits that may use an inherited descriptor."""
         inherited = {}
         if self._answers() != self._heard[0]:
@@ -81,10 +81,10 @@ class Interrupter:
             if pid > 0 and self._gives_up(pid, silent_s):
                 wait.interrupt()
             elif number and waited_s >= _HEIRS_S:
-                inherited[wait] = Inherited(pid, number, silent_s)
+                inherited[wait] = InheritedFdRequest(pid, number, silent_s)
         return inherited
 
-    async def _look_for_heirs(self, inherited: Mapping[Wait, Inherited]) -> None:
+    async def _look_for_heirs(self, inherited: Mapping[Wait, InheritedFdRequest]) -> None:
         began = trio.current_time()
         found = await trio.to_thread.run_sync(self._heirs, inherited.values())
         now = trio.current_time()

@@ -23,7 +23,7 @@ import pyfuse3
 import trio
 
 from dwfs.cache.spin_policy import SpinPolicy
-from dwfs.client.fd_poller import KERNEL, NOTHING, REQUESTS, Ready, Watch
+from dwfs.client.fd_poller import KERNEL, NOTHING, REQUESTS, FdPoller, Ready
 
 RUN_S_MAX: Final = 0.0025  # longest time without a checkpoint
 FUNCTION: Final = "_wait_fuse_readable"
@@ -33,7 +33,7 @@ _DEVICE: Final = "/dev/fuse"
 class RequestWait:
     """Replacement for pyfuse3's wait for a kernel request."""
 
-    def __init__(self, park: Callable[[], Awaitable[bool]], watch: Watch, policy: SpinPolicy) -> None:
+    def __init__(self, park: Callable[[], Awaitable[bool]], watch: FdPoller, policy: SpinPolicy) -> None:
         self._park = park
         self._watch = watch
         self._policy = policy
@@ -101,7 +101,7 @@ class RequestWait:
         return False
 
 
-def install(watch: Watch) -> int | None:
+def install(watch: FdPoller) -> int | None:
     """Replace pyfuse3's wait and return the FUSE descriptor, or None if pyfuse3 cannot be patched.
 
     Call this after `pyfuse3.init`.

@@ -22,7 +22,7 @@ from typing import Any, Final
 
 import attrs
 
-from dwd.cli.admin_client import AdminConnection, Process, open_admin
+from dwd.cli.admin_client import AdminConnection, ProcessHandle, open_admin
 from dwd.host.unix_socket import connect, peer_process
 from dwd.model.errors import DwError, Unreachable
 from dwd.wire.admin.protocol import SOCKET_NAME, Failed
@@ -202,7 +202,7 @@ class Machine:
     def stop(self) -> None:
         """Stop the daemon as `dwd stop` does it; one that does not end is killed, and that is a failure."""
         with contextlib.suppress(DwError), open_admin(self.data) as connection:
-            process = Process(connection.pid)
+            process = ProcessHandle(connection.pid)
             with contextlib.suppress(DwError):  # it may end before it has answered
                 connection.call(STOP, StopRequest(), lambda _: None)
             process.wait_ended(_STOP_S_MAX)

@@ -34,7 +34,7 @@ def test_a_certificate_that_does_not_fit_the_time_is_renewed(clusters: Callable[
 
 def _issue(machine: Machine, by: Machine, made_ns: int) -> None:
     own, theirs = machine.data / "cluster", by.data / "cluster"
-    authority = certificates.Authority((theirs / "ca.pem").read_bytes(), (theirs / "ca.key").read_bytes())
+    authority = certificates.CertificateAuthority((theirs / "ca.pem").read_bytes(), (theirs / "ca.key").read_bytes())
     old = certificates.certified_pem((own / "node.pem").read_bytes())
     request = certificates.make_request((own / "node.key").read_bytes())
     (own / "node.pem").write_bytes(certificates.issue(authority, request, old.volume, old.node, made_ns))

@@ -15,7 +15,7 @@ from dwd.cli.admin_client import AdminConnection
 from dwd.host.unix_socket import connect
 from dwd.model.errors import DwError, NotTrusted
 from dwd.model.ids import NodeId
-from dwd.net.peer_dialer import Whom, dial
+from dwd.net.peer_dialer import PeerEndpoint, dial
 from dwd.security.pki.credentials import Credentials
 from dwd.wire.admin.ca import CA_STATUS, AuthorityStatusRequest
 from dwd.wire.admin.protocol import SOCKET_NAME, Failed
@@ -38,7 +38,7 @@ def dialled(kept: Path, whom: Machine, number: int) -> DwError | None:
 
     async def call() -> None:
         with trio.fail_after(10):
-            (await dial(Whom(NodeId(number), whom.address), credentials, Purpose.CALLS)).close()
+            (await dial(PeerEndpoint(NodeId(number), whom.address), credentials, Purpose.CALLS)).close()
 
     try:
         trio.run(call)

@@ -11,7 +11,7 @@ import trio
 
 from dwd.bricks.io import quarantine
 from dwd.bricks.io.directory import BrickDirectory, create_brick
-from dwd.bricks.io.remote_brick import BrickLines, open_remote_brick
+from dwd.bricks.io.remote_brick import BrickConnectionPool, open_remote_brick
 from dwd.codec.shard_header import HEADER_BYTES, decode_shard_header
 from dwd.ec.segment_image import build_shards
 from dwd.gateways.peer import bricks
@@ -71,7 +71,7 @@ class Subject:
         if kind == "remote":
             self.cluster = Cluster(folder / "cluster", VOLUME)
             self.node = Node(self.cluster, self.directory)
-            self.lines = BrickLines(self.cluster.node(TWO), ONE, lambda: self.node.address)
+            self.lines = BrickConnectionPool(self.cluster.node(TWO), ONE, lambda: self.node.address)
             self.brick = open_remote_brick(self.lines, BRICK, self.directory.uuid)
 
     def close(self) -> None:
@@ -226,7 +226,9 @@ def test_without_room_it_is_deleted_instead(subject: Subject, monkeypatch: pytes
 def test_all_that_is_aside_is_listed(subject: Subject, monkeypatch: pytest.MonkeyPatch) -> None:
     """More than one page of them, too."""
     names = [(SegmentId(number), INDEX) for number in range(NAMES_MAX + 1)]
-    monkeypatch.setattr(quarantine.KeptStrays, "names", lambda _: [f"{one:016x}.{index}" for one, index in names])
+    monkeypatch.setattr(
+        quarantine.QuarantineDirectory, "names", lambda _: [f"{one:016x}.{index}" for one, index in names]
+    )
     assert list(subject.brick.list_aside()) == names
 
 

@@ -15,7 +15,7 @@ from dwd.model.inode import Inode
 from dwd.statemachine.schema.commands import FileData, MakeNode, SetAttributes, Unlink
 from dwd.wire.messages import Barrier, Found, GetInode, Lookup, Push, Release, Space, VolumeSpace, Welcome
 from dwfs.client.client import Client
-from dwfs.client.fd_poller import Watch
+from dwfs.client.fd_poller import FdPoller
 from dwfs.client.handshake import ClientOptions
 from dwfs.client.replies import expect
 from tests.integration.daemon import Daemon
@@ -52,7 +52,7 @@ async def connected(daemon: Daemon | None) -> AsyncIterator[Client]:
         yield FakeClient()
         return
     options = ClientOptions(daemon.data / "mount.sock", SessionId(b"c" * 16), "/m", _PATIENCE_S, _no_daemon)
-    client = Client(options, _Deaf(), Watch())
+    client = Client(options, _Deaf(), FdPoller())
     async with trio.open_nursery() as nursery:
         await nursery.start(client.run)
         yield client

@@ -3,7 +3,7 @@
 from pathlib import Path
 from typing import Final
 
-from dwd.host.data_dir import DataFolder, read_identity
+from dwd.host.data_dir import DataDirectory, read_identity
 from dwd.metastore.sqlite_file import SqliteFile
 from dwd.model.ids import BrickId, LogIndex, SegmentId
 from dwd.model.protection import Protection
@@ -15,7 +15,7 @@ LOST: Final = 100_000
 
 def lose_segments(data: Path, brick: BrickId) -> None:
     """Have the state store of a daemon that has ended name segments whose only brick never was."""
-    folder = DataFolder.open(data)
+    folder = DataDirectory.open(data)
     identity = read_identity(data)
     assert identity is not None
     store = SqliteFile.open(folder.store, identity.volume)

@@ -22,6 +22,7 @@ from dwd.wire.messages import (
     Acknowledged,
     Barrier,
     Bytes,
+    CacheInvalidated,
     Changed,
     Failed,
     Found,
@@ -40,7 +41,6 @@ from dwd.wire.messages import (
     Release,
     Reply,
     Request,
-    Stirred,
     Store,
     Stored,
     Welcome,
@@ -200,7 +200,7 @@ class MountClient:
             raise ConnectionError("the daemon hung up")
         for received in self._reader.received(count):
             answer = decode_answer(received.body)
-            if isinstance(answer, Recall | Orphaned | Granted | LeasesRecalled | Logged | Stirred):
+            if isinstance(answer, Recall | Orphaned | Granted | LeasesRecalled | Logged | CacheInvalidated):
                 self.pushes.append(answer)
             else:
                 payload = bytes(memoryview(received.payload)[: received.payload_length])

@@ -12,7 +12,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from dwd.wire.messages import Acknowledged, Goodbye, Measured
 from dwd.wire.metric import SECONDS_BOUNDS, Kind
 from dwd.wire.metrics import METRICS
-from dwd.wire.mount_counters import MountFigures, OperationTimes
+from dwd.wire.mount_counters import MountCounters, OperationTimes
 from tests.integration.conftest import MakeDaemon
 from tests.integration.daemon import Daemon, dwd
 
@@ -65,7 +65,7 @@ def test_a_mount_is_on_the_page_of_its_node(daemon: Daemon) -> None:
     """What it tells is there at once, and its sums stay when it goes."""
     client = daemon.client()
     counts = (3, *(0,) * len(SECONDS_BOUNDS))
-    report = Measured((OperationTimes("read", counts, 0.5, 1),), MountFigures(read_bytes=4096))
+    report = Measured((OperationTimes("read", counts, 0.5, 1),), MountCounters(read_bytes=4096))
     assert client.call(report).reply == Acknowledged()
     page = scrape(daemon.data)
     assert 'dwfs_fuse_operation_duration_seconds_bucket{le="5e-05",operation="read"} 3.0' in page

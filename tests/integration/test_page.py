@@ -15,7 +15,7 @@ import pytest
 
 from dwd.wire.messages import Measured
 from dwd.wire.metric import SECONDS_BOUNDS
-from dwd.wire.mount_counters import MountFigures, OperationTimes
+from dwd.wire.mount_counters import MountCounters, OperationTimes
 from tests.integration.conftest import MakeDaemon
 from tests.integration.daemon import Daemon, dwd, wait_until
 
@@ -91,7 +91,7 @@ def test_the_overview_is_what_status_says(daemon: Daemon) -> None:
     """Of room, bricks, protection and health; and what a mount told becomes figures."""
     client = daemon.client()
     counts = (0, 1000, *(0,) * (len(SECONDS_BOUNDS) - 1))
-    client.call(Measured((OperationTimes("read", counts, 0.1, 0),), MountFigures(read_bytes=1 << 20)))
+    client.call(Measured((OperationTimes("read", counts, 0.1, 0),), MountCounters(read_bytes=1 << 20)))
 
     def top() -> dict[str, object]:
         return dict(json.loads(dwd("top", "--data", daemon.data, "--json").out))
@@ -213,7 +213,7 @@ def test_a_thousand_connections(caller: Caller) -> None:
     slowest = 0.0
     while calling.is_alive():
         begun = time.monotonic()
-        client.call(Measured((), MountFigures()))
+        client.call(Measured((), MountCounters()))
         slowest = max(slowest, time.monotonic() - begun)
     calling.join()
     assert len(callers) == CALLERS

@@ -13,23 +13,23 @@ from typing import Any, Final, cast
 import attrs
 import trio
 
-from dwd.consensus.reply_batching import Telling
-from dwd.consensus.role import Part
-from dwd.files.apply_events import Watching
-from dwd.files.mount_metrics import MountMeasures
+from dwd.consensus.reply_batching import ReplyBatch
+from dwd.consensus.role import NodeRole
+from dwd.files.apply_events import ApplyEventDispatcher
+from dwd.files.mount_metrics import MountMetricsAggregator
 from dwd.files.mounts import Mounts
-from dwd.files.orphans import Orphanage
+from dwd.files.orphans import OrphanTracker
 from dwd.files.reader import FileReader
 from dwd.files.writer import FileWriter
 from dwd.gateways.mount.rpc import MountConnection
 from dwd.gateways.mount.services import MountServices
 from dwd.metadata.metadata import Metadata
-from dwd.metadata.read_consistency import Freshness
-from dwd.metadata.routing import Asked, Router
+from dwd.metadata.read_consistency import ReadConsistency
+from dwd.metadata.routing import Router, SessionOperation
 from dwd.model.errors import DwError, NotLeader, Unreachable
 from dwd.model.ids import LogIndex, NodeId, SessionId, Term, VolumeId
 from dwd.model.units import NS_PER_S
-from dwd.net.connection_slots import Place, Places
+from dwd.net.connection_slots import ConnectionSlot, ConnectionSlots
 from dwd.runtime.tracing import Tracing
 from dwd.statemachine.apply import apply
 from dwd.statemachine.schema.commands import Command, MakeVolume
@@ -115,7 +115,7 @@ class Daemon(Process):
     def __init__(self, log: Log, node: NodeId, disk: Disk, *, alone: bool) -> None:
         super().__init__()
         self.node_id, self.disk, self.alone = node, disk, alone
-        self.mailbox, self.telling = Mailbox(), Telling()
+        self.mailbox, self.telling = Mailbox(), ReplyBatch()
         self.reads = self
         self.is_behind = False
         self.applied_term = Term(0)  # nothing here is decided by a leader as such
@@ -129,16 +129,16 @@ class Daemon(Process):
         self._nursery: trio.Nursery | None = None
         self._services = self._connect_services()
         self.mounts = self._services.mounts
-        self._watching = Watching(self.mounts, self._services.orphans, *[_UNUSED] * 4)
+        self._watching = ApplyEventDispatcher(self.mounts, self._services.orphans, *[_UNUSED] * 4)
         log.daemons[node] = self
 
     def _connect_services(self) -> MountServices:
         metadata, clock = self.metadata, self._log.clock
-        orphans = Orphanage(metadata, _UNUSED)
-        part = Part(self.node_id, lambda: self.leads, lambda: self.alone)
-        mounts = Mounts(VolumeId(bytes(16)), metadata, orphans, _SPACE, MountMeasures(clock, 0.0), part)
+        orphans = OrphanTracker(metadata, _UNUSED)
+        part = NodeRole(self.node_id, lambda: self.leads, lambda: self.alone)
+        mounts = Mounts(VolumeId(bytes(16)), metadata, orphans, _SPACE, MountMetricsAggregator(clock, 0.0), part)
         files = (FileReader(self.state, _UNUSED), FileWriter(metadata, _UNUSED, _SPACE, mounts.recalling))
-        freshness, tracing = Freshness(self.state, self, self), Tracing(clock, None, "")
+        freshness, tracing = ReadConsistency(self.state, self, self), Tracing(clock, None, "")
         return MountServices(
             metadata, mounts, orphans, *files, _SPACE, freshness, lambda _: 0, tracing, *[_NO_REGIONS] * 4
         )
@@ -162,7 +162,9 @@ class Daemon(Process):
 
     def _serve(self, end: End) -> None:
         assert self._nursery is not None
-        self._nursery.start_soon(MountConnection(cast("Any", end), self._services, Place(Places(1), lambda: None)).run)
+        self._nursery.start_soon(
+            MountConnection(cast("Any", end), self._services, ConnectionSlot(ConnectionSlots(1), lambda: None)).run
+        )
 
     # As Consensus
 
@@ -243,7 +245,9 @@ class Daemon(Process):
 
     # As the way to the leader
 
-    def forward(self, leader: NodeId, asked: Sequence[Asked], done: Callable[[DwError | None], None]) -> None:
+    def forward(
+        self, leader: NodeId, asked: Sequence[SessionOperation], done: Callable[[DwError | None], None]
+    ) -> None:
         log, there = self._log, self._log.daemons[leader]
         if self.is_dead:
             return

@@ -23,7 +23,7 @@ from dwfs.client.calls import Call
 from dwfs.client.client import Client, NamespaceOperation
 from dwfs.client.fd_poller import NOTHING, Ready
 from dwfs.client.handshake import ClientOptions
-from dwfs.client.waits import Patience
+from dwfs.client.waits import WaitRegistry
 from dwfs.config import MountOptions
 from dwfs.engine.assembly import assemble
 from dwfs.engine.listener import Listener
@@ -78,7 +78,7 @@ class Mount(Process):
         self.client = _Client(whom, listener, cast("Any", self))
         self.client.deeds = {}
         cast("Any", self.client._connector)._try_connect = self._try_connect
-        self.engine = assemble(self.client, listener, options, Patience(self.client.silence), _nothing)
+        self.engine = assemble(self.client, listener, options, WaitRegistry(self.client.silence), _nothing)
 
     async def main(self) -> None:
         """For ever."""

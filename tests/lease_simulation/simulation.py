@@ -14,7 +14,7 @@ from dwd.model.ids import ROOT, InodeNumber, NodeId
 from dwd.statemachine.namespace.leases import FENCED, table
 from dwd.statemachine.schema.commands import MakeNode
 from dwd.statemachine.schema.lease_commands import RevokeLeases
-from dwd.statemachine.schema.records import LeaseRecord, LeaseStanding
+from dwd.statemachine.schema.records import InodeLeaseState, LeaseRecord
 from dwfs.cache.leases import WRITE_IDLE_S
 from dwfs.config import MountOptions
 from tests.lease_simulation.daemons import Daemon, Disk, Log
@@ -268,7 +268,7 @@ class Simulation:
 
     def _fences(self) -> list[LeaseRecord]:
         daemon = self.log.daemons[self._nodes[0]]
-        revoked = (one for one in table(daemon.state).by_id.values() if one.standing is LeaseStanding.REVOKED)
+        revoked = (one for one in table(daemon.state).by_id.values() if one.standing is InodeLeaseState.REVOKED)
         return [one for one in revoked if one.session not in self._history.killed]
 
     async def _ask_for_losses(self, mount: Mount) -> None:

@@ -10,7 +10,7 @@ import trio
 import xxhash
 
 from dwd.codec.node_settings import NodeSettings
-from dwd.gateways.peer.bricks import BrickServing
+from dwd.gateways.peer.bricks import BrickServer
 from dwd.gateways.peer.calls import CallServices
 from dwd.gateways.peer.geo import RegionServices
 from dwd.gateways.peer.server import PeerGateway, PeerServices
@@ -26,25 +26,25 @@ from dwd.raft.types import Message
 from dwd.runtime.tracing import Tracing
 from dwd.security.pki import certificates
 from dwd.security.pki.ca_files import Issuer
-from dwd.security.pki.certificates import Authority
-from dwd.security.pki.cluster_dir import ClusterFolder
+from dwd.security.pki.certificates import CertificateAuthority
+from dwd.security.pki.cluster_dir import ClusterDirectory
 from dwd.security.pki.credentials import Credentials
 from dwd.statemachine.schema.outcomes import Done
-from dwd.wire.messages import TracingWanted
+from dwd.wire.messages import TracingPolicy
 from dwd.wire.peer_messages import (
     Accepted,
-    AuthorityStanding,
+    CaStatusReply,
     Forward,
     JoinAccepted,
     JoinRequest,
-    NotLeading,
+    NotLeaderReply,
     TakeAuthority,
 )
 from dwd.wire.region_messages import (
     AskFeed,
-    ChangedThere,
     Feed,
     FetchSegment,
+    ForwardedChangeReply,
     JoinRegion,
     RegionAccepted,
     SegmentBytes,
@@ -63,14 +63,14 @@ class Cluster:
     def __init__(self, folder: Path, volume: VolumeId = VOLUME) -> None:
         self.folder = folder
         self.volume = volume
-        first = ClusterFolder(folder / "1")
+        first = ClusterDirectory(folder / "1")
         first.begin(volume, ONE, SETTINGS, SystemClock())
         self.folders = {ONE: first}
 
     def node(self, node: NodeId) -> Credentials:
         """The credentials of a node, which joins when it is asked for first."""
         if node not in self.folders:
-            made = ClusterFolder(self.folder / str(node))
+            made = ClusterDirectory(self.folder / str(node))
             made.adopt(self.accept(node, made.joining_request()), SETTINGS)
             self.folders[node] = made
         return self.folders[node].credentials()
@@ -90,7 +90,7 @@ class Cluster:
     def forged(self, node: NodeId, volume: VolumeId, now_ns: int, folder: Path) -> Credentials:
         """Credentials of this authority that say something else, or were made at another time."""
         key = certificates.make_key()
-        authority = Authority(self.issuer.ca, self.issuer.ca_key)
+        authority = CertificateAuthority(self.issuer.ca, self.issuer.ca_key)
         folder.mkdir()
         (folder / "ca.pem").write_bytes(authority.certificate)
         (folder / "node.key").write_bytes(key)
@@ -126,7 +126,7 @@ class Office:
     is_cut_off: bool = False  # from the other nodes of its region
     hangs: bool = False  # it answers no question for its feed
     news: trio.Event = attrs.field(factory=trio.Event)
-    tracing: Tracing = attrs.field(factory=lambda: Tracing(SystemClock(), TracingWanted(0.0, 1.0), "peer"))
+    tracing: Tracing = attrs.field(factory=lambda: Tracing(SystemClock(), TracingPolicy(0.0, 1.0), "peer"))
 
     def hear(self, messages: Sequence[Message]) -> None:
         """Raft's messages."""
@@ -144,10 +144,10 @@ class Office:
             while not condition():
                 await self.news.wait()
 
-    def forward(self, sender: NodeId, request: Forward) -> Accepted | NotLeading:
+    def forward(self, sender: NodeId, request: Forward) -> Accepted | NotLeaderReply:
         """Log operations, if this node leads."""
         if self.leader is not None:
-            return NotLeading(self.leader)
+            return NotLeaderReply(self.leader)
         self.forwarded.append((sender, request))
         return Accepted()
 
@@ -171,9 +171,9 @@ class Office:
             await self.hold.wait()
         return verb.encode() + b" " + arguments
 
-    async def standing(self) -> AuthorityStanding:
+    async def standing(self) -> CaStatusReply:
         """Which authorities count."""
-        return AuthorityStanding((b"a",), b"a", (), current=False)
+        return CaStatusReply((b"a",), b"a", (), current=False)
 
     async def take(self, _: NodeId, request: TakeAuthority) -> None:
         """One that is to come."""
@@ -206,9 +206,9 @@ class Office:
         async def segment(_: FetchSegment) -> tuple[SegmentBytes, bytes]:
             return SegmentBytes(xxhash.xxh3_64_intdigest(self.content)), self.content
 
-        async def store(_: RegionId, request: StoreThere) -> ChangedThere:
+        async def store(_: RegionId, request: StoreThere) -> ForwardedChangeReply:
             self.content = request.data
-            return ChangedThere(Done(), LogIndex(7))
+            return ForwardedChangeReply(Done(), LogIndex(7))
 
         async def at_once(region: RegionId, asked: int, count: int, *, of_files: bool) -> None:
             """Nothing has to wait."""
@@ -259,7 +259,7 @@ class Office:
             self.regions,
             cluster.issuer,
             calls,
-            BrickServing(cluster.volume, self.bricks.get, self.tracing),
+            BrickServer(cluster.volume, self.bricks.get, self.tracing),
         )
 
 

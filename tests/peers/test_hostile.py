@@ -18,8 +18,8 @@ from dwd.gateways.peer import server
 from dwd.model.errors import DwError, Overloaded, Unreachable
 from dwd.model.ids import LogIndex, Term
 from dwd.net import peer_connections, peer_dialer
-from dwd.net.blocking_connection import BlockingLine
-from dwd.net.peer_dialer import Whom, dial
+from dwd.net.blocking_connection import BlockingConnection
+from dwd.net.peer_dialer import PeerEndpoint, dial
 from dwd.raft.types import Heartbeat, Message
 from dwd.wire.peer_messages import AdminCall, AskStateHash, PeerHello, Purpose, StateHash, encode_peer
 from tests.peers.plant import ONE, TWO, VOLUME, Cluster, Linked, Served, failure_of, linking, serving
@@ -103,21 +103,21 @@ async def test_who_is_gone_before_tls_begins_costs_nothing(cluster: Cluster) -> 
         await trio.to_thread.run_sync(attack)
 
 
-def member(cluster: Cluster, served: Served, purpose: Purpose) -> BlockingLine:
+def member(cluster: Cluster, served: Served, purpose: Purpose) -> BlockingConnection:
     """A greeted connection of a member that has gone mad."""
-    line = BlockingLine(served.address, "it", cluster.node(TWO).client, lambda _: None)
+    line = BlockingConnection(served.address, "it", cluster.node(TWO).client, lambda _: None)
     line.send(encode_peer(PeerHello(1, 1, VOLUME, TWO, purpose)), (), 10)
     line.receive(4096, 0)
     return line
 
 
-def raw_send(line: BlockingLine, words: bytes) -> None:
+def raw_send(line: BlockingConnection, words: bytes) -> None:
     """Send bytes that are no frame."""
     line.allow(10)
     line._send(words)
 
 
-def until_it_ends(line: BlockingLine) -> int:
+def until_it_ends(line: BlockingConnection) -> int:
     """How many frames come before it hangs up."""
     count = 0
     line.allow(10)
@@ -210,7 +210,7 @@ async def test_strangers_push_out_only_each_other(cluster: Cluster, monkeypatch:
         for connection in crowd[:10]:
             connection.settimeout(2)  # far less than a greeting may take
             assert await trio.to_thread.run_sync(ends, connection)
-        (await dial(Whom(ONE, one.address), cluster.node(TWO), Purpose.RAFT)).close()
+        (await dial(PeerEndpoint(ONE, one.address), cluster.node(TWO), Purpose.RAFT)).close()
         assert ONE in two.links.connected()
         for connection in crowd[10:]:
             connection.close()
@@ -224,7 +224,7 @@ async def test_silence_before_the_greeting_is_bounded(cluster: Cluster, monkeypa
         assert await trio.to_thread.run_sync(ends, silent)
 
         def after_tls(words: bytes) -> int:
-            line = BlockingLine(one.address, "it", cluster.node(TWO).client, lambda _: None)
+            line = BlockingConnection(one.address, "it", cluster.node(TWO).client, lambda _: None)
             raw_send(line, words)
             return until_it_ends(line)
 

@@ -11,12 +11,12 @@ from dwd.gateways.peer import calls
 from dwd.host.wall_clock import SystemClock
 from dwd.model.errors import Fault, NotAMember, ProtocolMismatch, Unreachable
 from dwd.model.ids import InodeNumber, LogIndex, NodeId, RequestNumber, SegmentId, SessionId, ShardIndex, Term
-from dwd.model.trace import TRACE, Active
+from dwd.model.trace import TRACE, ActiveSpan
 from dwd.raft.types import Append, Entry, EntryKind, Heartbeat, Message
 from dwd.runtime.tracing import Tracing
 from dwd.statemachine.schema.commands import Unlink
 from dwd.wire import peer_messages
-from dwd.wire.messages import TracingWanted
+from dwd.wire.messages import TracingPolicy
 from dwd.wire.peer_messages import (
     Accepted,
     AdminAnswer,
@@ -28,7 +28,7 @@ from dwd.wire.peer_messages import (
     FoundDamaged,
     JudgedState,
     LetGo,
-    NotLeading,
+    NotLeaderReply,
     PeerDone,
     PeerReply,
     SnapshotPiece,
@@ -97,7 +97,7 @@ async def test_calls_are_answered_by_their_kind(cluster: Cluster) -> None:
         assert office.forwarded == [(TWO, Forward((operation, operation)))]
         assert office.turns == 1
         office.leader = THREE
-        assert await ask(Forward((operation,))) == (NotLeading(THREE), b"")
+        assert await ask(Forward((operation,))) == (NotLeaderReply(THREE), b"")
         assert await ask(LetGo((InodeNumber(9),))) == (PeerDone(), b"")
         assert office.let_go == [(TWO, (InodeNumber(9),))]
         assert await ask(FoundDamaged(((SegmentId(9), ShardIndex(1)),))) == (PeerDone(), b"")
@@ -257,8 +257,8 @@ async def test_a_call_that_is_traced(
             StateHash(b"hash of 6"),
             b"",
         )  # it is connected
-        collected = Tracing(SystemClock(), TracingWanted(1.0, 1.0), "two")
-        token = TRACE.set(Active(b"t" * 16, b"s" * 8, collected))
+        collected = Tracing(SystemClock(), TracingPolicy(1.0, 1.0), "two")
+        token = TRACE.set(ActiveSpan(b"t" * 16, b"s" * 8, collected))
         assert await two.links.ask(ONE, AskStateHash(LogIndex(7)), 5) == (StateHash(b"hash of 7"), b"")
         TRACE.reset(token)
         told: list[Seen] = []

@@ -16,8 +16,8 @@ from dwd.gateways.peer import geo
 from dwd.geo.io.region_links import RegionLinks
 from dwd.model.errors import BadRequest, DwError, Unreachable
 from dwd.model.ids import LogIndex, RequestNumber, SessionId, VolumeId
-from dwd.model.region import RegionId, RegionStanding
-from dwd.model.trace import TRACE, Active
+from dwd.model.region import RegionAdminState, RegionId
+from dwd.model.trace import TRACE, ActiveSpan
 from dwd.model.units import KIB, MIB
 from dwd.net import peer_dialer
 from dwd.statemachine.schema.records import RegionRecord
@@ -25,9 +25,9 @@ from dwd.wire import peer_messages
 from dwd.wire.peer_messages import encode_peer
 from dwd.wire.region_messages import (
     AskFeed,
-    ChangedThere,
+    CompressedReply,
     FetchSegment,
-    PackedReply,
+    ForwardedChangeReply,
     RegionRequest,
     SegmentBytes,
     StoreThere,
@@ -61,7 +61,7 @@ class Link:
         """Have these bytes go there; how many did."""
         before = self.wire.bytes
         request = StoreThere(SessionId(b"s" * 16), RequestNumber(1), RequestNumber(0), (), content)
-        assert isinstance((await self.links.ask(RegionId(1), request, 10))[0], ChangedThere)
+        assert isinstance((await self.links.ask(RegionId(1), request, 10))[0], ForwardedChangeReply)
         assert self.office.content == content
         return self.wire.bytes - before
 
@@ -75,7 +75,7 @@ async def linked(folder: Path) -> AsyncIterator[Link]:
     async with serving(here, ONE, credentials) as one, trio.open_nursery() as nursery:
         one.office.known_regions[OTHER] = RegionId(2)
         wire = Wire(int(one.address.rpartition(":")[2]))
-        about = (RegionId(1), "a", (f"127.0.0.1:{wire.port}",), VOLUME, here.issuer.ca, RegionStanding.ACTIVE)
+        about = (RegionId(1), "a", (f"127.0.0.1:{wire.port}",), VOLUME, here.issuer.ca, RegionAdminState.ACTIVE)
         record = RegionRecord(LogIndex(1), *about, witness=False, joined=0)
         links = RegionLinks(there.node(TWO), lambda _: record)
         nursery.start_soon(links.run)
@@ -103,7 +103,7 @@ async def test_a_segment_that_packs_to_more_than_a_body_comes(tmp_path: Path) ->
 
 async def test_noise_that_goes_along_waits_for_no_thread() -> None:
     """Another region's answer would overtake it meanwhile."""
-    connection = geo.RegionServing(Mock(), Mock(), OTHER, peer_messages.PEER_PROTOCOL_MOST)
+    connection = geo.RegionCallServer(Mock(), Mock(), OTHER, peer_messages.PEER_PROTOCOL_MOST)
     with assert_no_checkpoints():
         assert await connection._pack(NOISE, b"") is None
     assert await connection._pack(TEXT, b"") is not None
@@ -171,7 +171,7 @@ async def test_a_region_that_is_too_new_is_told_both_versions(tmp_path: Path, mo
 
 async def test_a_bomb_is_an_error_of_whoever_sent_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The caller is told; the connection goes on."""
-    bomb = encode_peer(PackedReply(3, zstandard.ZstdCompressor().compress(bytes(100 * MIB))))
+    bomb = encode_peer(CompressedReply(3, zstandard.ZstdCompressor().compress(bytes(100 * MIB))))
     async with linked(tmp_path) as link:
         monkeypatch.setattr(geo, "pack_reply", lambda *_: bomb)
         with pytest.raises(BadRequest, match="would come to"):
@@ -197,5 +197,5 @@ async def test_what_cannot_be_is_refused_on_both_sides(tmp_path: Path, monkeypat
 async def test_a_trace_stays_here(tmp_path: Path) -> None:
     """Another region takes requests of regions, and no envelopes."""
     async with linked(tmp_path) as link:
-        TRACE.set(Active(b"t" * 16, b"s" * 8, link.office.tracing))
+        TRACE.set(ActiveSpan(b"t" * 16, b"s" * 8, link.office.tracing))
         await link.fetch(b"x")

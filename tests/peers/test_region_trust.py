@@ -10,11 +10,11 @@ import trio
 
 from dwd.codec.join_token import JoinToken
 from dwd.geo.io.region_links import RegionLinks
-from dwd.model.errors import BadToken, DwError, NotTrusted, ShutOut, Unreachable
+from dwd.model.errors import BadToken, DwError, NotTrusted, RegionNotTrusted, Unreachable
 from dwd.model.ids import LogIndex, NodeId, VolumeId
-from dwd.model.region import RegionId, RegionStanding
+from dwd.model.region import RegionAdminState, RegionId
 from dwd.net.join_client import ask_to_enter
-from dwd.net.peer_dialer import Whom, dial
+from dwd.net.peer_dialer import PeerEndpoint, dial
 from dwd.security.pki import certificates
 from dwd.security.pki.credentials import Credentials, RegionCredentials
 from dwd.statemachine.schema.records import RegionRecord
@@ -48,14 +48,14 @@ def two(tmp_path: Path) -> Two:
 
 async def refusal(served: Served, shown: Credentials, purpose: Purpose) -> DwError:
     """Why somebody is not let in."""
-    return await failure_of(lambda: dial(Whom(ONE, served.address), shown, purpose))
+    return await failure_of(lambda: dial(PeerEndpoint(ONE, served.address), shown, purpose))
 
 
 async def test_a_region_is_let_in_to_what_regions_share(two: Two) -> None:
     """By a certificate of its own authority; of whichever of its nodes."""
     async with serving(two.here, ONE, two.credentials) as one:
         one.office.known_regions[OTHER] = RegionId(2)
-        stream = await dial(Whom(ANY, one.address), two.caller(), Purpose.REGION)
+        stream = await dial(PeerEndpoint(ANY, one.address), two.caller(), Purpose.REGION)
         stream.close()
         assert one.office.appeared == []  # it is no node of ours, whatever its number
 
@@ -119,7 +119,7 @@ async def test_a_removed_region_is_hung_up_on(two: Two) -> None:
     """Its connections stand on a trust that is over."""
     async with serving(two.here, ONE, two.credentials) as one:
         one.office.known_regions[OTHER] = RegionId(2)
-        stream = await dial(Whom(ANY, one.address), two.caller(), Purpose.REGION)
+        stream = await dial(PeerEndpoint(ANY, one.address), two.caller(), Purpose.REGION)
         one.gateway.hang_up_distrusted()
         two.credentials.trust_regions({})
         one.gateway.hang_up_distrusted()
@@ -138,7 +138,7 @@ async def test_whichever_node_of_a_region_answers_will_do(two: Two) -> None:
         one.office.known_regions[OTHER] = alone.office.known_regions[OTHER] = RegionId(2)
         alone.office.is_cut_off = True
         addresses = ("127.0.0.1:1", "127.0.0.1:1", alone.address, one.address)
-        about = (RegionId(1), "a", addresses, VOLUME, two.here.issuer.ca, RegionStanding.ACTIVE)
+        about = (RegionId(1), "a", addresses, VOLUME, two.here.issuer.ca, RegionAdminState.ACTIVE)
         record = RegionRecord(LogIndex(1), *about, witness=False, joined=0)
         links = RegionLinks(two.there.node(TWO), lambda _: record)
         nursery.start_soon(links.run)
@@ -184,5 +184,5 @@ async def test_a_region_that_was_removed_of_three_is_shut_out(two: Two, tmp_path
     two.credentials.trust_regions({third: Cluster(tmp_path / "third", third).issuer.ca})
     async with serving(two.here, ONE, two.credentials) as one:
         failure = await refusal(one, two.caller(), Purpose.REGION)
-    assert isinstance(failure, ShutOut)
+    assert isinstance(failure, RegionNotTrusted)
     assert "ca rotate" not in str(failure)

@@ -6,14 +6,14 @@ from pathlib import Path
 import pytest
 import trio
 
-from dwd.bricks.io.remote_brick import BrickLines
+from dwd.bricks.io.remote_brick import BrickConnectionPool
 from dwd.model.errors import BrickFault, NotTrusted, Unreachable
 from dwd.model.ids import LogIndex, NodeId
 from dwd.net import peer_connections
-from dwd.net.peer_dialer import Whom, _connected, _greet, dial
+from dwd.net.peer_dialer import PeerEndpoint, _connected, _greet, dial
 from dwd.net.tls_stream import TlsStream
 from dwd.security.pki import certificates
-from dwd.security.pki.certificates import Authority
+from dwd.security.pki.certificates import CertificateAuthority
 from dwd.security.pki.credentials import Credentials
 from dwd.wire.peer_messages import AdminAnswer, AdminCall, AskStateHash, PeerReply, Purpose, StateHash
 from tests.peers.plant import ONE, TWO, VOLUME, Cluster, Linked, linking, serving
@@ -25,7 +25,7 @@ def cluster(tmp_path: Path) -> Cluster:
     return Cluster(tmp_path)
 
 
-def another(cluster: Cluster, node: NodeId, credentials: Credentials) -> Authority:
+def another(cluster: Cluster, node: NodeId, credentials: Credentials) -> CertificateAuthority:
     """From now on a node takes a new authority's certificates only."""
     made = certificates.make_authority(VOLUME, time.time_ns())
     cluster.folders[node].authorities.trust_only(made.certificate)
@@ -95,7 +95,7 @@ async def test_a_link_that_was_being_dialled(cluster: Cluster, monkeypatch: pyte
     """With what was shown before: it is dialled once more."""
     credentials, dialled, go = cluster.node(TWO), list[Purpose](), trio.Event()
 
-    async def slow(whom: Whom, shown: Credentials, purpose: Purpose) -> TlsStream:
+    async def slow(whom: PeerEndpoint, shown: Credentials, purpose: Purpose) -> TlsStream:
         stream = await dial(whom, shown, purpose)
         dialled.append(purpose)
         await go.wait()
@@ -132,7 +132,7 @@ async def test_a_greeting_that_comes_after_the_change(cluster: Cluster) -> None:
     """The handshake was before it: that is not enough."""
     served, credentials = cluster.node(ONE), cluster.node(TWO)
     async with serving(cluster, ONE, served) as one:
-        stream = TlsStream(await _connected(Whom(ONE, one.address), "there"), credentials, "there", ONE)
+        stream = TlsStream(await _connected(PeerEndpoint(ONE, one.address), "there"), credentials, "there", ONE)
         await stream.secure()
         await trio.sleep(0.05)
         another(cluster, ONE, served)
@@ -145,7 +145,7 @@ async def test_connections_to_bricks(cluster: Cluster) -> None:
     """Those that nobody uses are closed at once, one in use when it is given back; nothing old is used again."""
     credentials = cluster.node(TWO)
     async with serving(cluster, ONE) as one:
-        lines = BrickLines(credentials, ONE, lambda: one.address)
+        lines = BrickConnectionPool(credentials, ONE, lambda: one.address)
         used, idle = [await trio.to_thread.run_sync(lines.borrow) for _ in range(2)]
         lines.give_back(idle)
         assert lines.are_current
@@ -160,7 +160,7 @@ async def test_connections_to_bricks(cluster: Cluster) -> None:
         assert await trio.to_thread.run_sync(lines.borrow) is fresh
         lines.give_back(fresh)
         lines.close()
-    away = BrickLines(credentials, ONE, lambda: one.address)
+    away = BrickConnectionPool(credentials, ONE, lambda: one.address)
     with pytest.raises(BrickFault):
         await trio.to_thread.run_sync(away.borrow)
     assert away.are_current

@@ -12,9 +12,9 @@ from dwd.codec.join_token import JoinToken
 from dwd.gateways.peer import server
 from dwd.model.errors import BadToken, DwError, NotAMember, NotTrusted, ProtocolMismatch, Unreachable, VolumeMismatch
 from dwd.model.ids import LogIndex, NodeId, VolumeId
-from dwd.net.blocking_connection import BlockingLine
+from dwd.net.blocking_connection import BlockingConnection
 from dwd.net.join_client import ask_to_join
-from dwd.net.peer_dialer import Whom, dial
+from dwd.net.peer_dialer import PeerEndpoint, dial
 from dwd.security.pki.credentials import Credentials, joining_context
 from dwd.wire import peer_messages
 from dwd.wire.failures import revived
@@ -49,7 +49,7 @@ def greeting(**fields: object) -> PeerHello:
 def told(served: Served, credentials: Credentials | None, hello: PeerHello) -> DwError | PeerWelcome:
     """In a thread: greet, and say what comes back."""
     context = joining_context(None) if credentials is None else credentials.client
-    line = BlockingLine(served.address, "it", context, lambda _: None)
+    line = BlockingConnection(served.address, "it", context, lambda _: None)
     try:
         line.send(encode_peer(hello), (), 5)
         answer = decode_peer_reply(line.receive(4096, 0)[0])
@@ -135,11 +135,11 @@ async def test_certificates_of_another_cluster_are_refused_by_both(cluster: Clus
     """Even one for the same volume and node number: its authority is another."""
     stranger = Cluster(tmp_path / "other").node(TWO)
     async with serving(cluster, ONE) as one:
-        failure = await failure_of(lambda: dial(Whom(ONE, one.address), stranger, Purpose.CALLS))
+        failure = await failure_of(lambda: dial(PeerEndpoint(ONE, one.address), stranger, Purpose.CALLS))
         assert isinstance(failure, NotTrusted)
         assert "its certificate is not of this cluster" in str(failure)
     async with serving(cluster, ONE, stranger) as wrong:
-        failure = await failure_of(lambda: dial(Whom(ONE, wrong.address), cluster.node(TWO), Purpose.CALLS))
+        failure = await failure_of(lambda: dial(PeerEndpoint(ONE, wrong.address), cluster.node(TWO), Purpose.CALLS))
         assert isinstance(failure, NotTrusted)
         assert not wrong.gateway.connected
 
@@ -151,7 +151,7 @@ async def test_a_server_refuses_a_client_of_another_cluster(cluster: Cluster, tm
     context.verify_mode = joining_context(None).verify_mode
 
     def intrude(address: str) -> None:
-        line = BlockingLine(address, "it", context, lambda _: None)
+        line = BlockingConnection(address, "it", context, lambda _: None)
         try:
             line.send(encode_peer(greeting()), (), 5)
             line.receive(4096, 0)
@@ -167,7 +167,7 @@ async def test_a_server_refuses_a_client_of_another_cluster(cluster: Cluster, tm
 async def test_an_address_that_changed_hands_is_noticed(cluster: Cluster) -> None:
     """Who dials node 3 does not talk to node 1, though both are of the cluster."""
     async with serving(cluster, ONE) as one:
-        failure = await failure_of(lambda: dial(Whom(THREE, one.address), cluster.node(TWO), Purpose.CALLS))
+        failure = await failure_of(lambda: dial(PeerEndpoint(THREE, one.address), cluster.node(TWO), Purpose.CALLS))
         assert isinstance(failure, NotTrusted)
         assert "node 1 answers there, not node 3" in str(failure)
 
@@ -180,7 +180,7 @@ async def test_clocks_may_differ_but_certificates_end(cluster: Cluster, tmp_path
         async def attempt(name: str, at: int, volume: VolumeId = VOLUME) -> DwError | None:
             shown = cluster.forged(TWO, volume, at, tmp_path / name)
             try:
-                (await dial(Whom(ONE, one.address), shown, Purpose.CALLS)).close()
+                (await dial(PeerEndpoint(ONE, one.address), shown, Purpose.CALLS)).close()
             except DwError as failure:
                 return failure
             return None
@@ -249,7 +249,7 @@ async def test_a_node_joins_with_a_token_and_is_known_from_then_on(cluster: Clus
         folder.adopt(accepted, cluster.folders[ONE].settings())
         credentials = folder.credentials()
         assert (credentials.node, credentials.volume) == (THREE, VOLUME)
-        (await dial(Whom(ONE, one.address), credentials, Purpose.RAFT)).close()
+        (await dial(PeerEndpoint(ONE, one.address), credentials, Purpose.RAFT)).close()
 
 
 async def test_a_joiner_gives_its_secret_to_nobody_but_the_tokens_cluster(cluster: Cluster, tmp_path: Path) -> None:
@@ -293,8 +293,8 @@ async def test_who_says_that_it_joins_and_does_not_keeps_nobody_out(
     csr = cluster.folders[ONE].joining_request()
     async with serving(cluster, ONE) as one:
 
-        def idle() -> BlockingLine:
-            line = BlockingLine(one.address, "it", joining_context(None), lambda _: None)
+        def idle() -> BlockingConnection:
+            line = BlockingConnection(one.address, "it", joining_context(None), lambda _: None)
             line.send(encode_peer(greeting(node=NodeId(0), purpose=Purpose.JOIN)), (), 5)
             assert isinstance(decode_peer_reply(line.receive(4096, 0)[0]), PeerWelcome)
             return line
@@ -311,7 +311,7 @@ async def test_without_a_certificate_one_may_only_join(cluster: Cluster) -> None
     async with serving(cluster, ONE) as one:
 
         def call() -> DwError:
-            line = BlockingLine(one.address, "it", joining_context(None), lambda _: None)
+            line = BlockingConnection(one.address, "it", joining_context(None), lambda _: None)
             line.send(encode_peer(greeting(node=NodeId(0), purpose=Purpose.JOIN)), (), 5)
             assert isinstance(decode_peer_reply(line.receive(4096, 0)[0]), PeerWelcome)
             line.send(encode_peer(AskStateHash(LogIndex(1))), (), 5)

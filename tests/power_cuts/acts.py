@@ -11,15 +11,15 @@ from typing import Final
 
 import attrs
 
-from dwd.host.data_dir import DataFolder
-from dwd.metastore.high_water_mark import ReachFile
+from dwd.host.data_dir import DataDirectory
+from dwd.metastore.high_water_mark import HighWaterMarkFile
 from dwd.metastore.snapshot_files import SnapshotFiles
 from dwd.model.errors import CorruptStore
 from dwd.model.ids import LogIndex, Term
 from dwd.ports import WalEnd
 from dwd.raft.types import NOBODY, Manifest
 from dwd.security.pki import certificates
-from dwd.security.pki.cluster_dir import ClusterFolder
+from dwd.security.pki.cluster_dir import ClusterDirectory
 from tests.power_cuts.recording import Recorder
 from tests.unit.metastore import replica_folder
 from tests.unit.metastore.mirrored import Rig
@@ -45,7 +45,7 @@ def _prepare_salvage(path: Path) -> None:
 
 
 def _salvage(path: Path, durable: Durable) -> None:
-    folder = DataFolder.open(path / "data")
+    folder = DataDirectory.open(path / "data")
     try:
         recovery = replica_folder.open_replica(folder)
     finally:
@@ -57,7 +57,7 @@ def _salvage(path: Path, durable: Durable) -> None:
 
 def _prepare_recovering(path: Path) -> None:
     folder = replica_folder.make_replica(path / "data", 20, replica_folder.THREE)
-    reach = ReachFile(folder.reach)
+    reach = HighWaterMarkFile(folder.reach)
     reach.want(Term(2), sole=False)
     reach.begin(WalEnd(1, 1 << 20))
     replica_folder.damage(folder, 30)
@@ -65,7 +65,7 @@ def _prepare_recovering(path: Path) -> None:
 
 
 def _recover(path: Path, durable: Durable) -> None:
-    folder = DataFolder.open(path / "data")
+    folder = DataDirectory.open(path / "data")
     try:
         recovery = replica_folder.open_replica(folder)
     finally:
@@ -160,7 +160,7 @@ def _id(path: Path) -> bytes:
 
 
 def _found_cluster(path: Path, durable: Durable) -> None:
-    folder = ClusterFolder(path / "1")
+    folder = ClusterDirectory(path / "1")
     if not folder.exists:
         folder.begin(VOLUME, ONE, SETTINGS, Clock())
     assert folder.settings() == SETTINGS
@@ -170,12 +170,12 @@ def _found_cluster(path: Path, durable: Durable) -> None:
 
 
 def _prepare_joining(path: Path) -> None:
-    ClusterFolder(path / "1").begin(VOLUME, ONE, SETTINGS, Clock())
+    ClusterDirectory(path / "1").begin(VOLUME, ONE, SETTINGS, Clock())
     (path / "2").mkdir()
 
 
 def _join_cluster(path: Path, durable: Durable) -> None:
-    first, folder = ClusterFolder(path / "1"), ClusterFolder(path / "2")
+    first, folder = ClusterDirectory(path / "1"), ClusterDirectory(path / "2")
     if not folder.exists:
         folder.adopt(accepted(first, folder.joining_request()), SETTINGS)
     assert folder.settings() == SETTINGS
@@ -185,14 +185,14 @@ def _join_cluster(path: Path, durable: Durable) -> None:
 
 
 def _prepare_rotating(path: Path) -> None:
-    ClusterFolder(path / "1").begin(VOLUME, ONE, SETTINGS, Clock())
+    ClusterDirectory(path / "1").begin(VOLUME, ONE, SETTINGS, Clock())
     made = certificates.make_authority(VOLUME, Clock().now_ns())
     (path / "made").write_bytes(made.certificate + made.key)
 
 
 def _rotate(path: Path, durable: Durable) -> None:
     """What a node does for the change of its cluster's authority, from wherever it is."""
-    folder, made = ClusterFolder(path / "1"), certificates.taken_apart((path / "made").read_bytes())
+    folder, made = ClusterDirectory(path / "1"), certificates.taken_apart((path / "made").read_bytes())
     files, new = folder.authorities, certificates.fingerprint(made.certificate)
     assert folder.credentials().node == ONE
     if files.find(made.certificate) is None:
@@ -215,7 +215,7 @@ def _rotate(path: Path, durable: Durable) -> None:
 
 def _judge_rotating(path: Path, durable: int) -> None:
     """What was acknowledged is so: others go on by it. What they may still show is taken."""
-    folder, made = ClusterFolder(path / "1"), certificates.taken_apart((path / "made").read_bytes())
+    folder, made = ClusterDirectory(path / "1"), certificates.taken_apart((path / "made").read_bytes())
     new, standing = certificates.fingerprint(made.certificate), folder.authorities.standing(current=True)
     assert standing.shows in standing.trusted
     assert new in standing.holds or durable < 1

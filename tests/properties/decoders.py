@@ -172,7 +172,7 @@ _WITH_KEY: Final = _AUTHORITY.certificate + _AUTHORITY.key
 
 
 def _offered(raw: bytes) -> object:
-    certificates.check_authority(certificates.Authority(raw, _AUTHORITY.key), _VOLUME)
+    certificates.check_authority(certificates.CertificateAuthority(raw, _AUTHORITY.key), _VOLUME)
     return raw
 
 
@@ -263,7 +263,7 @@ def _packed() -> list[Decoder]:
     frames = tuple(map(zstandard.ZstdCompressor().compress, _golden("peer_messages_v5.txt")))
     found: list[tuple[Callable[..., object], Callable[[bytes], object]]] = [
         (region_messages.unpack_request, region_messages.PackedRequest),
-        (region_messages.unpack_reply, partial(region_messages.PackedReply, 3)),
+        (region_messages.unpack_reply, partial(region_messages.CompressedReply, 3)),
     ]
     return [
         Decoder(

@@ -16,7 +16,7 @@ from dwd.model.units import KIB, MIB
 from dwd.security.pki import token_file
 from dwd.statemachine.geo import outbox, pinned_segments, witness_log
 from dwd.statemachine.schema import merge_rows, records
-from dwd.wire.mount_counters import MountFigures, OperationTimes
+from dwd.wire.mount_counters import MountCounters, OperationTimes
 from dwfs.cli import foreground
 from dwfs.diagnostics import reports
 from dwfs.diagnostics.activity import activity_between, lines_of
@@ -88,21 +88,21 @@ def _shown(raw: bytes) -> object:
     return verdict, list(lines_of(activity_between(before, look)))
 
 
-_WAITED: Final = reports.Stretch(98.1, 98.9, "Read")
-_LOOK: Final = reports.Look(
+_WAITED: Final = reports.TimeInterval(98.1, 98.9, "Read")
+_LOOK: Final = reports.MountDiagnostics(
     clock=100.0, pid=5, data=b"/d", daemon=7, number=3,
-    slow=(reports.Slow("readdir", 98.0, 99.0, 3, "ls", 7, b"x", "", (_WAITED, _WAITED), lasts=True),),
+    slow=(reports.SlowOperation("readdir", 98.0, 99.0, 3, "ls", 7, b"x", "", (_WAITED, _WAITED), lasts=True),),
     listings=(reports.Listing(7, 100_000, 3, "ls", 99.5, 1.0, 0.5),),
-    late=(reports.Stretch(97.0, 98.5),), starved=(reports.Stretch(97.5, 98.0),), away=(_WAITED,),
+    late=(reports.TimeInterval(97.0, 98.5),), starved=(reports.TimeInterval(97.5, 98.0),), away=(_WAITED,),
     operations=(OperationTimes("read", (1, 2, 3), 0.5, 0),), requesters=(reports.Requester(3, "ls", 5, 1.0),),
-    figures=MountFigures(1, 2, 3), exclusive=False,
+    figures=MountCounters(1, 2, 3), exclusive=False,
 )  # fmt: skip
 
 
 def looks() -> list[Decoder]:
     """What a mount is asked, and answers."""
-    asked = (encoded(reports.Question),)
-    told = (encoded(reports.Look), msgspec.msgpack.encode(_LOOK))
+    asked = (encoded(reports.DiagnosticsQuery),)
+    told = (encoded(reports.MountDiagnostics), msgspec.msgpack.encode(_LOOK))
     bad = (errors.BadRequest,)
     return [
         Decoder(

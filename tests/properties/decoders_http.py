@@ -6,14 +6,14 @@ import h11
 import trio
 from trio.testing import MemoryReceiveStream, MemorySendStream
 
-from dwd.gateways.web.dashboard import LOGIN_PATH, Dashboard
-from dwd.gateways.web.endpoints import Observation
+from dwd.gateways.web.dashboard import LOGIN_PATH, WebUi
+from dwd.gateways.web.endpoints import MonitoringEndpoints
 from dwd.gateways.web.http import _Connection
 from dwd.gateways.web.logins import Logins
 from dwd.gateways.web.metrics_page import metrics_page
 from dwd.model.units import MIB
 from dwd.monitoring.io.otlp_http import read_status
-from dwd.net.connection_slots import Places
+from dwd.net.connection_slots import ConnectionSlots
 from tests.properties.decoder import Decoder
 from tests.properties.seals import WORDS
 from tests.unit.gateways.web.overviews import overview
@@ -50,9 +50,9 @@ def _coming(raw: bytes) -> MemoryReceiveStream:
 
 
 async def _served(raw: bytes) -> bytes:
-    dashboard = Dashboard(lambda _: overview(), Logins(trio.current_time), "dwfs-1")
-    pages = Observation(list, list, is_local=True, token="word", dashboard=dashboard)
-    place, sent = Places(1).take(lambda: None), MemorySendStream()
+    dashboard = WebUi(lambda _: overview(), Logins(trio.current_time), "dwfs-1")
+    pages = MonitoringEndpoints(list, list, is_local=True, token="word", dashboard=dashboard)
+    place, sent = ConnectionSlots(1).take(lambda: None), MemorySendStream()
     assert place is not None
     await _Connection(trio.StapledStream(sent, _coming(raw)), place, pages.answer, (LOGIN_PATH,)).run()
     sent.close()

@@ -15,7 +15,7 @@ from dwd.statemachine.schema.commands import FileData
 from dwd.statemachine.schema.outcomes import Done
 from dwd.wire import messages as wire
 from dwfs.client.calls import Call
-from dwfs.client.client import Early, NamespaceOperation
+from dwfs.client.client import EarlyAckCallback, NamespaceOperation
 from dwfs.engine.listener import Listener
 from tests.properties.shared_client import SharedClient
 from tests.unit.dwfs.engine.conftest import World
@@ -81,12 +81,17 @@ class GrantingClient(SharedClient):
         return await super().read(number, offset, length)
 
     async def store(
-        self, files: tuple[FileData, ...], payload: Sequence[bytes | memoryview], *, durable: bool, logged: Early = None
+        self,
+        files: tuple[FileData, ...],
+        payload: Sequence[bytes | memoryview],
+        *,
+        durable: bool,
+        logged: EarlyAckCallback = None,
     ) -> wire.Stored:
         await self._come_back()
         return await super().store(files, payload, durable=durable, logged=logged)
 
-    def begin_store(self, files: tuple[FileData, ...], *, durable: bool, logged: Early = None) -> Call:
+    def begin_store(self, files: tuple[FileData, ...], *, durable: bool, logged: EarlyAckCallback = None) -> Call:
         if self.turn.holder in (None, self):
             return super().begin_store(files, durable=durable, logged=logged)
         return Call(0, wire.Store(RequestNumber(0), RequestNumber(0), files, durable), [], 0.0, 0.0, 0)

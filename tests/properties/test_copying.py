@@ -14,13 +14,20 @@ import pytest
 from msgspec.structs import replace
 
 from dwd.model.invariants import InvariantViolated
-from dwd.model.region import RealmMode, RegionId, RegionStanding
+from dwd.model.region import RealmMode, RegionAdminState, RegionId
 from dwd.statemachine.geo import merge, outbox, primary_change, realms, stable_cut
 from dwd.statemachine.geo.reconfiguration import for_joiner
 from dwd.statemachine.schema import merge_rows, region_rows
 from dwd.statemachine.schema.commands import FileData, Replicate, StoreData
 from dwd.statemachine.schema.outcomes import Done
-from dwd.statemachine.schema.region_commands import Acked, Confirm, CopyAnew, Cut, PutRealm, SettleChanges
+from dwd.statemachine.schema.region_commands import (
+    Acked,
+    Confirm,
+    PruneStableChanges,
+    PutRealm,
+    ScheduleCopy,
+    StableCut,
+)
 from dwd.statemachine.schema.state import State
 from tests.unit.statemachine.geo.merging_histories import TOKEN, Choose, History, entries_of
 from tests.unit.statemachine.geo.merging_sites import DIRECTORY, Site, drive, make, quieten, sites, write
@@ -64,7 +71,7 @@ class Copying(History):
         elif kind < 35:
             self._hear(site, other, (_WHOLE, self.choose(12))[self.choose(2)])
         elif kind < 37:
-            site.do(SettleChanges(), self.now)
+            site.do(PruneStableChanges(), self.now)
             site.housekeep(self.now, has_room=True)
         elif len(self.sites) == 3:
             self._join()
@@ -101,7 +108,7 @@ class Copying(History):
     def _join(self) -> None:
         first = self.sites[0]
         new = Site(4, 4, realms=tuple(map(for_joiner, region_rows.realms(first.state).values())))
-        first.do(first.about(new.number, RegionStanding.ACTIVE), self.now)
+        first.do(first.about(new.number, RegionAdminState.ACTIVE), self.now)
         new.group = first.group
         first.group[new.number] = new
         self.sites.append(new)
@@ -110,7 +117,7 @@ class Copying(History):
         """As daemons do."""
         for one, unknown in permutations((site, other)):
             if region_rows.find_region(one.state, unknown.number) is None:
-                one.do(one.about(unknown.number, RegionStanding.ACTIVE), self.now)
+                one.do(one.about(unknown.number, RegionAdminState.ACTIVE), self.now)
         if site.is_torn(other) or not outbox.reaches_back(other.state, site.cursor(other)):
             self._sync(site, other, steps)
         elif not site.fetch(other, self.now, 1 + min(steps, 999)) and outbox.last(other.state) <= site.cursor(other):
@@ -167,7 +174,7 @@ class _AtOnce(Copying):
         """Some regions do, each from some homes, whoever is copying already."""
         for site, other in permutations(self.sites, 2):
             if not self.choose(3):
-                site.outcome(CopyAnew(other.number), self.now)
+                site.outcome(ScheduleCopy(other.number), self.now)
 
 
 def _histories(homes: int, seeds: range, kind: type[Copying] = Copying) -> Counter[str]:
@@ -201,8 +208,8 @@ def test_any_number_copy_at_once(homes: int) -> None:
     assert not homes or counts["tries that gave way"] > _HISTORIES // 4
 
 
-def _as_it_is(state: State, _: RegionId) -> tuple[State, Cut]:
-    return state, Cut(state.volume.clock, state.volume.changed, ())
+def _as_it_is(state: State, _: RegionId) -> tuple[State, StableCut]:
+    return state, StableCut(state.volume.clock, state.volume.changed, ())
 
 
 @pytest.mark.parametrize(

@@ -24,7 +24,7 @@ _ELSEWHERE: Final = {
     "dwd.host.mountinfo._parse": "the kernel's, with names of anybody: tests/mount/test_shown.py",
     "dwfs.mount_helper.parse": "argparse; what it hands on are the mount options",
     "dwfs.cli.main._parser": "argparse; what it hands on are the mount options",
-    "dwd.maintenance.protection.Protecting._parse": "parse_protection",
+    "dwd.maintenance.protection.ProtectionOperations._parse": "parse_protection",
     "dwd.codec.join_token.encode_token": "bytes of our own encoder, into text",
     "dwd.security.pki.metrics_tls.MetricsTls._made": "a certificate that was made just now",
     "dwd.cli.daemonize.BackgroundDaemon.failure": "what our own process says of its end",
@@ -37,7 +37,7 @@ _ELSEWHERE: Final = {
     "dwd.cli.support_bundle._log_line": "a line that is no JSON is one of text: tests/integration/test_debug_bundle.py",
     "dwd.geo.conflicts.operations._compared": "a file of a user, which is text or is not shown",
     "dwd.segments.reader.SegmentReader._compute": "the erasure code, which has checksums before it",
-    "dwd.segments.reader._Computation.from_memory": "the erasure code, which has checksums before it",
+    "dwd.segments.reader._Reconstruction.from_memory": "the erasure code, which has checksums before it",
     "dwd.maintenance.conversion.Converter._run": "of another protection",
     "dwd.monitoring.history.History.since": "columns of our own",
 } | dict.fromkeys(

@@ -12,7 +12,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from dwd.geo.core.resync_target import Differing, Merge, Step
+from dwd.geo.core.resync_target import Merge, MerkleDiffResult, Step
 from dwd.model.errors import RegionRefused
 from dwd.model.ids import ROOT, InodeNumber
 from dwd.model.inode import Inode
@@ -20,7 +20,7 @@ from dwd.model.region import RealmMode
 from dwd.statemachine.geo import merkle
 from dwd.statemachine.geo.missing_data import has_missing
 from dwd.statemachine.geo.realms import next_realm, shown
-from dwd.statemachine.geo.resync_messages import Wanted
+from dwd.statemachine.geo.resync_messages import ResyncQuery
 from dwd.statemachine.schema import keys, records, region_rows
 from dwd.statemachine.schema.commands import FileData, MakeNode, Reap, StoreData, Unlink
 from dwd.statemachine.schema.region_commands import PutRealm
@@ -134,20 +134,20 @@ class _Mixed(History):
         if steps != _WHOLE or site.is_torn(origin):
             return
         self.counts["ended"] += 1
-        if found is None or not any(isinstance(step, Wanted) and step.differing is not None for step in told):
+        if found is None or not any(isinstance(step, ResyncQuery) and step.differing is not None for step in told):
             return
         self._drive(twin, origin, None, _WHOLE)
         assert _named(site) == _named(twin)
         has_merged = any(isinstance(step, Merge) and step.upto > cursor for step in told)
         self.counts.update({"by a descent": 1, "behind a merge": has_merged, "that differed": bool(found.numbers)})
 
-    def _descend(self, site: Site, origin: Site) -> Differing | None:
+    def _descend(self, site: Site, origin: Site) -> MerkleDiffResult | None:
         """Nothing differs in silence."""
         found = descended(origin.state, site)
         assert found is None or not found[1].doubts.rows
         return None if found is None else found[0]
 
-    def _drive(self, site: Site, origin: Site, differing: Differing | None, steps: int) -> list[Step]:
+    def _drive(self, site: Site, origin: Site, differing: MerkleDiffResult | None, steps: int) -> list[Step]:
         with suppress(RegionRefused):
             return drive(site, origin, self.now, differing, steps)
         return []

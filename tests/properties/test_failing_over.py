@@ -13,12 +13,12 @@ import attrs
 import pytest
 from msgspec.structs import replace
 
-from dwd.geo.core.leases import HELD_NS, LEASE_NS, Lease, Words, may_stand_by, why_not
+from dwd.geo.core.leases import HELD_NS, LEASE_NS, GrantTimers, PrimaryLease, may_stand_by, why_not
 from dwd.geo.core.quorum import is_kept, majority
 from dwd.model.ids import InodeNumber, LogIndex
 from dwd.model.limits import FILE_BYTES_MAX
 from dwd.model.region import ROOT_REALM, GeoLevel, RegionId
-from dwd.model.segment import Placed
+from dwd.model.segment import PackedRange
 from dwd.model.units import NS_PER_S
 from dwd.statemachine.geo import missing_data as missing
 from dwd.statemachine.geo import outbox, witness_log
@@ -30,7 +30,7 @@ from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.commands import Replicate, Shipped, StoreData
 from dwd.statemachine.schema.outcomes import Done
 from dwd.statemachine.schema.records import RealmRecord
-from dwd.statemachine.schema.region_commands import Acked, Ballot, CastVote, EndVoting, Promise, Uncover
+from dwd.statemachine.schema.region_commands import Acked, Ballot, CastVote, EndVoting, Promise, RestoreShadowed
 from tests.unit.geo.region_world import begin
 from tests.unit.statemachine.geo.sites import Site, enter, found, parcel, sync
 
@@ -45,8 +45,8 @@ class Region:
 
     site: Site
     pace: float
-    words: Words = attrs.field(factory=Words)
-    lease: Lease = attrs.field(factory=Lease)
+    words: GrantTimers = attrs.field(factory=GrantTimers)
+    lease: PrimaryLease = attrs.field(factory=PrimaryLease)
     votes: dict[int, set[RegionId]] = attrs.field(factory=dict)  # for us, by epoch
     with_bytes: LogIndex = NOTHING  # the last command that holds up others
     # Each: home since when, and of a write in which epoch; index; the last whose bytes it needs; name; content.
@@ -209,8 +209,8 @@ class World:
         for number in sorted(one.missing):
             for offset, extent in list(shadowed_extents.covered(site.state, number, 0, FILE_BYTES_MAX)):
                 copy = site.segment(site.written[extent.segment][extent.at : extent.at + extent.length])
-                pieces = (Placed(number, offset, extent.length, 0),)
-                self.uncovered += site.do(Uncover(ROOT_REALM, site.state.index, copy, pieces)).value
+                pieces = (PackedRange(number, offset, extent.length, 0),)
+                self.uncovered += site.do(RestoreShadowed(ROOT_REALM, site.state.index, copy, pieces)).value
 
     def inherit(self, one: Region, home: Region, *, passing: bool = False) -> None:
         """What witnesses have of the home's commands, up to the first that needs bytes, or that is not passable."""
@@ -336,7 +336,7 @@ class World:
     def restart(self, one: Region) -> None:
         """Its memory is gone."""
         one.site.restart()
-        one.words, one.lease = Words(), Lease()
+        one.words, one.lease = GrantTimers(), PrimaryLease()
         one.votes.clear()
         one.pending.clear()
         one.with_bytes = one.site.state.index  # there may be some in any of it
@@ -418,7 +418,7 @@ def test_missing_bytes_cost_none_that_were_acknowledged() -> None:
 @pytest.mark.parametrize(("after", "expected"), [(HELD_NS - 1, True), (HELD_NS, False)])
 def test_a_lease_ends_by_itself(after: int, *, expected: bool) -> None:
     """Counted from when it was asked for, with most of three regions."""
-    lease, others = Lease(), (RegionId(2), RegionId(3))
+    lease, others = PrimaryLease(), (RegionId(2), RegionId(3))
     assert not lease.holds(1, others, 5)
     lease.given(RegionId(2), 1, 5)
     assert lease.holds(1, others, 5 + after) == expected
@@ -427,7 +427,7 @@ def test_a_lease_ends_by_itself(after: int, *, expected: bool) -> None:
 
 def test_a_word_is_kept() -> None:
     """Also after a start, for what was promised before it is not known."""
-    words = Words()
+    words = GrantTimers()
     realm = replace(region_rows.realms(found().state)[ROOT_REALM], renewed=LogIndex(3))
     assert not words.is_free(realm, 7)
     assert not words.is_free(realm, 7 + LEASE_NS)

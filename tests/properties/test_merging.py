@@ -210,9 +210,9 @@ def _all_seen(*_: object) -> bool:
     [
         (merge, "_keep_ours", _nothing),  # what a region says for itself is lost
         (commutativity, "entangled", lambda *_: set()),  # what comes late goes behind all
-        (resolution.Turn, "_saw", _all_seen),  # nobody is ever taken by surprise
-        (resolution.Turn, "_has_news", _nothing),  # what is removed takes along what was written to it
-        (resolution.Turn, "_keep_beside", lambda *_: 0),  # what lost is not kept
+        (resolution.ChangeResolver, "_saw", _all_seen),  # nobody is ever taken by surprise
+        (resolution.ChangeResolver, "_has_news", _nothing),  # what is removed takes along what was written to it
+        (resolution.ChangeResolver, "_keep_beside", lambda *_: 0),  # what lost is not kept
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )

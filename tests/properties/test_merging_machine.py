@@ -22,7 +22,7 @@ from hypothesis.stateful import (
 
 from dwd.model.ids import LogIndex
 from dwd.statemachine.geo import commutativity, merge, outbox
-from dwd.statemachine.schema.region_commands import Confirm, SettleChanges
+from dwd.statemachine.schema.region_commands import Confirm, PruneStableChanges
 from tests.unit.statemachine.geo.merging_histories import HOUR, RoughHistory, digests
 from tests.unit.statemachine.geo.merging_sites import Site, sync
 
@@ -78,7 +78,7 @@ class Regions(RuleBasedStateMachine):
         site, now = self._site(at), self._world.now
         if merge.owes_word(site.state):
             site.do(Confirm(), now)
-        site.do(SettleChanges(), now)
+        site.do(PruneStableChanges(), now)
         site.housekeep(now)
 
     @rule(at=_REGION, other=_OTHER)

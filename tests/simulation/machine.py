@@ -5,7 +5,7 @@ from typing import Final
 
 from dwd.model.errors import CorruptWal
 from dwd.model.ids import NodeId
-from dwd.raft.idle_ticks import Nap
+from dwd.raft.idle_ticks import IdleTicks
 from dwd.raft.node import Group, RaftNode
 from dwd.raft.quorum import Voters
 from dwd.raft.types import Message
@@ -51,7 +51,7 @@ class Machine:
         self._backlog: list[Callable[[], None]] = []
         self._fetching: dict[bytes, int] = {}
         self._calm = False
-        self._nap = Nap(TICK)
+        self._nap = IdleTicks(TICK)
 
     @property
     def running(self) -> bool:
@@ -101,7 +101,7 @@ class Machine:
         self._fetching.clear()
         log = process.node.log
         self._world.say(f"n{self.id} starts: term {process.node.term}, log {log.base_index}..{log.last_index}")
-        self._nap = Nap(max(1, int(TICK / self._rate)))
+        self._nap = IdleTicks(max(1, int(TICK / self._rate)))
         self._world.after(1 + self._chance.randrange(TICK), self._tick, process)
 
     def kill(self, away: int) -> None:

@@ -11,7 +11,7 @@ from dwd.codec.buffer_pool import GIVE_BACK_S
 from dwd.model.errors import DwError
 from dwd.model.units import MIB
 from dwfs.cli.diagnostics_client import ask_mount, located
-from dwfs.diagnostics.reports import Look
+from dwfs.diagnostics.reports import MountDiagnostics
 from tests.mount.volume import Volume, rss_bytes
 from tests.soak.leaks import Limit, Sample
 
@@ -66,7 +66,7 @@ class Gauges:
         if program == "dwd":
             return int(self.volume.ask("statistics")["values"]["process.tasks"])
         look = ask_mount(located(str(self.volume.path))[0])
-        assert isinstance(look, Look), "the mount does not answer"
+        assert isinstance(look, MountDiagnostics), "the mount does not answer"
         return look.tasks
 
     def _add(self, name: str, at: float, value: float, life: int = 0) -> None:

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from dwd.bricks.io.faults import NO_SPACE, brick_errors, read_error
-from dwd.bricks.io.file_pool import SpareFiles
+from dwd.bricks.io.file_pool import ShardFilePool
 from dwd.bricks.io.identity import (
     SHARD_FOLDERS,
     SHARDS,
@@ -25,7 +25,7 @@ from dwd.bricks.io.identity import (
     probe_brick,
     shard_directory,
 )
-from dwd.bricks.io.quarantine import KeptStrays
+from dwd.bricks.io.quarantine import QuarantineDirectory
 from dwd.bricks.io.shard_files import OpenShard, OpenShards, OpenShardsStatistics
 from dwd.codec.blocks import covering_blocks, verify_blocks
 from dwd.codec.buffer_pool import Buffer
@@ -33,7 +33,7 @@ from dwd.codec.shard_header import HEADER_BYTES, ShardHeader, decode_shard_heade
 from dwd.codec.superblock import Superblock
 from dwd.host.cached_open import open_cached
 from dwd.host.direct_io import BLOCK_BYTES as DIRECT_BLOCK_BYTES
-from dwd.host.direct_io import DIRECT_BYTES_MIN, Staging, can_go_around, is_aligned
+from dwd.host.direct_io import DIRECT_BYTES_MIN, DirectIo, can_go_around, is_aligned
 from dwd.host.durable_files import create_file
 from dwd.model.errors import BrickFault, CorruptShard, FormatTooNew
 from dwd.model.ids import BrickId, SegmentId, ShardIndex, VolumeId
@@ -76,9 +76,9 @@ class BrickDirectory:
         self._open = OpenShards()
         with brick_errors(path, "access its directory"):
             self._folder = _folder_id(path)
-            self._staging = Staging() if can_go_around(path / SUPERBLOCK) else None
-            self._spares = SpareFiles(path / _SPARE)
-            self._strays = KeptStrays(path / _STRAYS)
+            self._staging = DirectIo() if can_go_around(path / SUPERBLOCK) else None
+            self._spares = ShardFilePool(path / _SPARE)
+            self._strays = QuarantineDirectory(path / _STRAYS)
 
     @property
     def id(self) -> BrickId:
@@ -213,7 +213,7 @@ class BrickDirectory:
         _prefetch_if_asked_often(shard)
         return data
 
-    def _stream(self, staging: Staging, shard: OpenShard, at: int, length: int) -> Buffer:
+    def _stream(self, staging: DirectIo, shard: OpenShard, at: int, length: int) -> Buffer:
         """Read with direct I/O, falling back to the open descriptor on failure.
 
         The fallback either reports the real error or succeeds because the file was only unlinked.

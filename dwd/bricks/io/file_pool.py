@@ -25,7 +25,7 @@ from pathlib import Path
 from time import monotonic
 from typing import Final
 
-from dwd.host.direct_io import BLOCK_BYTES, DIRECT_BYTES_MIN, Staging
+from dwd.host.direct_io import BLOCK_BYTES, DIRECT_BYTES_MIN, DirectIo
 from dwd.host.durable_files import sync_directory
 from dwd.model.units import MIB
 
@@ -36,7 +36,7 @@ _DIRECTORY_MODE: Final = 0o700
 _FILE_MODE: Final = 0o600
 
 
-class SpareFiles:
+class ShardFilePool:
     """One brick's pool of spare files, in its own directory."""
 
     def __init__(self, folder: Path) -> None:
@@ -77,7 +77,7 @@ class SpareFiles:
         self._kept_at = monotonic()
         return True
 
-    def write(self, path: Path, parts: Sequence[bytes | memoryview], staging: Staging) -> bool:
+    def write(self, path: Path, parts: Sequence[bytes | memoryview], staging: DirectIo) -> bool:
         """Create a file by overwriting a spare one. Its content and name are durable on return.
 
         Return False if no suitable spare file is available. A failure leaves neither file behind.
@@ -131,7 +131,7 @@ class SpareFiles:
         return path
 
 
-def _write_over(spare: Path, path: Path, parts: Sequence[bytes | memoryview], staging: Staging) -> bool:
+def _write_over(spare: Path, path: Path, parts: Sequence[bytes | memoryview], staging: DirectIo) -> bool:
     """Durably overwrite a spare file and rename it. Return False if it is open elsewhere or is gone."""
     try:
         fd = os.open(spare, os.O_WRONLY | os.O_DIRECT | os.O_NOFOLLOW | os.O_CLOEXEC)

@@ -12,19 +12,19 @@ import msgspec
 
 from dwd.bricks.io.directory import create_brick
 from dwd.bricks.io.identity import check_unused
-from dwd.codec.volume_identity import BrickPlace, VolumeIdentity, written_path
-from dwd.host.data_dir import DataFolder
+from dwd.codec.volume_identity import BrickLocation, VolumeIdentity, written_path
+from dwd.host.data_dir import DataDirectory
 from dwd.host.mountinfo import is_on_mount
 from dwd.model.errors import BadConfig
 from dwd.model.ids import BrickId
 
 
-class BrickPlaces:
+class BrickLocations:
     """The bricks listed in a data directory's identity."""
 
     def __init__(
         self,
-        folder: DataFolder,
+        folder: DataDirectory,
         identity: VolumeIdentity,
         changed: Callable[[VolumeIdentity], None],
         *,
@@ -50,7 +50,7 @@ class BrickPlaces:
         self._check_free(path)
         check_unused(path)
 
-    def add_place(self, path: Path, id_: BrickId) -> BrickPlace:
+    def add_place(self, path: Path, id_: BrickId) -> BrickLocation:
         """Create a brick in a missing or empty directory, with an ID that the volume has never used.
 
         Raises:
@@ -68,7 +68,7 @@ class BrickPlaces:
         self._check_free(path, unless=self._place(id_))
         check_unused(path)
 
-    def replace_place(self, id_: BrickId, path: Path) -> BrickPlace:
+    def replace_place(self, id_: BrickId, path: Path) -> BrickLocation:
         """Recreate a brick, initially without shards, in a missing or empty directory.
 
         Raises:
@@ -85,14 +85,14 @@ class BrickPlaces:
         self._place(id_)
         self._put(tuple(place for place in self._identity.bricks if place.id != id_))
 
-    def _make(self, path: Path, id_: BrickId, others: tuple[BrickPlace, ...]) -> BrickPlace:
+    def _make(self, path: Path, id_: BrickId, others: tuple[BrickLocation, ...]) -> BrickLocation:
         check_unused(path)
-        made = BrickPlace(id_, self._written(path))
+        made = BrickLocation(id_, self._written(path))
         create_brick(path, self._identity.volume, id_).close()
         self._put((*others, made))
         return made
 
-    def _put(self, places: tuple[BrickPlace, ...]) -> None:
+    def _put(self, places: tuple[BrickLocation, ...]) -> None:
         places = tuple(sorted(places, key=lambda place: place.id))
         identity = msgspec.structs.replace(self._identity, bricks=places)
         self._folder.put_identity(identity)
@@ -104,14 +104,14 @@ class BrickPlaces:
         here = self._folder.path
         return written_path(str(path.relative_to(here) if path.is_relative_to(here) else path))
 
-    def _place(self, id_: BrickId) -> BrickPlace:
+    def _place(self, id_: BrickId) -> BrickLocation:
         for place in self._identity.bricks:
             if place.id == id_:
                 return place
         known = ", ".join(str(place.id) for place in self._identity.bricks)
         raise BadConfig(f"there is no brick {id_}; this node's bricks are: {known}")
 
-    def _check_free(self, path: Path, unless: BrickPlace | None = None) -> None:
+    def _check_free(self, path: Path, unless: BrickLocation | None = None) -> None:
         """Check that the path does not overlap another brick, the metadata or a dwfs mount."""
         if self._witness:
             raise BadConfig(f"this node is a witness and cannot have bricks; add {path} on another node")

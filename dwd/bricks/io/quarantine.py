@@ -25,7 +25,7 @@ _EXPIRED_AT_ONCE: Final = 256  # deletions per brick probe, which must stay shor
 _RESERVES: Final = 2  # a disk with less free space than this many reserves is short; quarantine must not fill a volume
 
 
-class KeptStrays:
+class QuarantineDirectory:
     """One brick's quarantine directory."""
 
     def __init__(self, folder: Path) -> None:

@@ -19,8 +19,8 @@ from dwd.codec.buffer_pool import Buffer
 from dwd.model.errors import BadRequest, BrickFault, CorruptShard, DwError, Fault, NoSpace, Refusal
 from dwd.model.ids import BrickId, NodeId, SegmentId, ShardIndex
 from dwd.model.limits import SEGMENT_BYTES_MAX
-from dwd.model.trace import TRACE, SpanKind, Stretch
-from dwd.net.blocking_connection import BlockingLine
+from dwd.model.trace import TRACE, SpanKind, SpanScope
+from dwd.net.blocking_connection import BlockingConnection
 from dwd.net.peer_dialer import check_welcome, hello
 from dwd.ports import BrickSpace
 from dwd.security.pki.credentials import Credentials
@@ -30,18 +30,18 @@ from dwd.wire.brick_messages import (
     AskSpace,
     BrickReply,
     BrickRequest,
+    BrickSpaceReply,
     ListAside,
     ListShards,
     ProbeBrick,
     ReadBody,
     ReadShard,
     RemoveShard,
-    RoomThere,
     SetAside,
     ShardBytes,
     ShardNames,
+    ShardRestored,
     TakeBack,
-    TakenBack,
     VerifyShard,
     WriteShard,
     decode_brick_reply,
@@ -61,12 +61,12 @@ _DEVICE_BITS: Final = 64
 
 
 @attrs.frozen
-class _Idle:
-    line: BlockingLine
+class _IdleConnection:
+    line: BlockingConnection
     since: float
 
 
-class BrickLines:
+class BrickConnectionPool:
     """The pool of connections to one node, shared by the threads that access its bricks."""
 
     def __init__(self, credentials: Credentials, node: NodeId, address: Callable[[], str | None]) -> None:
@@ -76,7 +76,7 @@ class BrickLines:
         self._address = address
         self._places = threading.BoundedSemaphore(_LINES_MAX)
         self._lock = threading.Lock()
-        self._idle: list[_Idle] = []
+        self._idle: list[_IdleConnection] = []
         self._used: list[ssl.SSLContext] = []  # the TLS contexts of connections that are being opened or are in use
         self._shunned_until = 0.0
         self._problem = ""
@@ -103,7 +103,7 @@ class BrickLines:
             shown = [*self._used, *(one.line.context for one in self._idle)]
             return all(one is self._credentials.client for one in shown)
 
-    def borrow(self) -> BlockingLine:
+    def borrow(self) -> BlockingConnection:
         """Take a ready connection from the pool, or open one. The caller must return it with give_back().
 
         Raises:
@@ -118,17 +118,17 @@ class BrickLines:
             self._places.release()
             raise
 
-    def give_back(self, line: BlockingLine) -> None:
+    def give_back(self, line: BlockingConnection) -> None:
         """Return a connection to the pool, or close it if it is unusable or outdated."""
         with self._lock:
             self._used.remove(line.context)
             if line.is_usable and line.context is self._credentials.client:
-                self._idle.append(_Idle(line, monotonic()))
+                self._idle.append(_IdleConnection(line, monotonic()))
             else:
                 line.close()
         self._places.release()
 
-    def _take_idle(self) -> BlockingLine | None:
+    def _take_idle(self) -> BlockingConnection | None:
         while True:
             with self._lock:
                 if not self._idle:
@@ -139,7 +139,7 @@ class BrickLines:
                     return one.line
             one.line.close()
 
-    def _dial(self) -> BlockingLine:
+    def _dial(self) -> BlockingConnection:
         with self._lock:
             if self._problem and monotonic() < self._shunned_until:
                 raise BrickFault(self._problem) from _no_route(self._problem)
@@ -171,9 +171,9 @@ class BrickLines:
             self._problem = str(failure) if is_shunned else ""
             self._shunned_until = monotonic() + (_REFUSED_S if isinstance(failure, Refusal) else _SHUN_S)
 
-    def _greeted(self, address: str, where: str, context: ssl.SSLContext) -> BlockingLine:
+    def _greeted(self, address: str, where: str, context: ssl.SSLContext) -> BlockingConnection:
         credentials = self._credentials
-        line = BlockingLine(address, where, context, lambda s: credentials.check_peer(s, self.node))
+        line = BlockingConnection(address, where, context, lambda s: credentials.check_peer(s, self.node))
         try:
             line.send(encode_peer(hello(credentials, Purpose.BRICKS)), (), _PROBE_S_MAX)
             line.protocol = check_welcome(line.receive(BRICK_BODY_BYTES_MAX, 0)[0])
@@ -186,7 +186,7 @@ class BrickLines:
 class RemoteBrick:
     """The `Brick` implementation for a brick on another node, created by open_remote_brick."""
 
-    def __init__(self, lines: BrickLines, brick: BrickId, uuid: bytes) -> None:
+    def __init__(self, lines: BrickConnectionPool, brick: BrickId, uuid: bytes) -> None:
         self._lines = lines
         self._brick = brick
         self._uuid = uuid
@@ -274,14 +274,14 @@ class RemoteBrick:
         if not self._keeps_aside():
             return False
         reply, _ = self._exchange(TakeBack(self._brick, self._uuid, segment, index, digest), _ANSWER_S_MAX, (), None)
-        if not isinstance(reply, TakenBack):
+        if not isinstance(reply, ShardRestored):
             raise BrickFault(f"brick {self._brick} sent an unexpected reply: {type(reply).__name__}")
         return reply.is_back
 
     def space(self) -> BrickSpace:
         """Return the device's capacity and free space, with a cluster-wide device number. Raises BrickFault."""
         reply, _ = self._exchange(AskSpace(self._brick, self._uuid), _ANSWER_S_MAX, (), None)
-        if not isinstance(reply, RoomThere):
+        if not isinstance(reply, BrickSpaceReply):
             raise BrickFault(f"brick {self._brick} sent an unexpected reply: {type(reply).__name__}")
         return BrickSpace(reply.total, reply.free, self._lines.node << _DEVICE_BITS | reply.device)
 
@@ -337,7 +337,7 @@ class RemoteBrick:
         payload: Sequence[bytes | memoryview],
         into: memoryview | None,
     ) -> tuple[BrickReply, bytearray]:
-        with Stretch(type(request).__name__, SpanKind.CLIENT, {"node": self._lines.node, "brick": self._brick}):
+        with SpanScope(type(request).__name__, SpanKind.CLIENT, {"node": self._lines.node, "brick": self._brick}):
             line = self._lines.borrow()
             try:
                 self._ask(line, request, payload, within_s)
@@ -346,14 +346,14 @@ class RemoteBrick:
                 self._lines.give_back(line)
 
     def _ask(
-        self, line: BlockingLine, request: BrickRequest, payload: Sequence[bytes | memoryview], within_s: float
+        self, line: BlockingConnection, request: BrickRequest, payload: Sequence[bytes | memoryview], within_s: float
     ) -> None:
         try:
             line.send(_said(line, request), payload, within_s)
         except (Fault, Refusal) as failure:
             raise BrickFault(f"brick {self._brick}: {failure}") from _no_route(str(failure))
 
-    def _hear(self, line: BlockingLine, into: memoryview | None) -> tuple[BrickReply, bytearray]:
+    def _hear(self, line: BlockingConnection, into: memoryview | None) -> tuple[BrickReply, bytearray]:
         """Receive a reply and its payload. Raises the remote brick's error, or BrickFault if none arrives."""
         try:
             body, data = line.receive(BRICK_BODY_BYTES_MAX, SEGMENT_BYTES_MAX, into)
@@ -376,7 +376,7 @@ class RemoteBrick:
         return told
 
 
-def open_remote_brick(lines: BrickLines, brick: BrickId, uuid: bytes) -> RemoteBrick:
+def open_remote_brick(lines: BrickConnectionPool, brick: BrickId, uuid: bytes) -> RemoteBrick:
     """Open and probe a brick on another node. Blocks.
 
     Raises:
@@ -388,7 +388,7 @@ def open_remote_brick(lines: BrickLines, brick: BrickId, uuid: bytes) -> RemoteB
     return found
 
 
-def _said(line: BlockingLine, request: BrickRequest) -> bytes:
+def _said(line: BlockingConnection, request: BrickRequest) -> bytes:
     """Encode a request, in a trace envelope if it is traced and the peer supports tracing."""
     active, body = TRACE.get(), encode_brick(request)
     return body if active is None or line.protocol < TRACED_SINCE else in_envelope(body, active.context)

@@ -13,14 +13,14 @@ import attrs
 import msgspec
 import trio
 
-from dwd.cluster.ca_rotation import Rotating
+from dwd.cluster.ca_rotation import CaRotator
 from dwd.cluster.cluster import Cluster
 from dwd.cluster.node_operations import NodeOperations
 from dwd.cluster.ports import RaftGroup
-from dwd.gateways.admin.conflicts import BranchVerbs, with_branches, with_own_branches
-from dwd.gateways.admin.geo import Led, RegionVerbs, led, led_regions
-from dwd.gateways.admin.server import Served, ShowProgress, serve_verb
-from dwd.maintenance.read_levels import ReadLeveling
+from dwd.gateways.admin.conflicts import ConflictBranchHandlers, with_branches, with_own_branches
+from dwd.gateways.admin.geo import LeaderCommand, RegionHandlers, led, led_regions
+from dwd.gateways.admin.server import BoundAdminCommand, ShowProgress, serve_verb
+from dwd.maintenance.read_levels import ReadLevelOperations
 from dwd.model.errors import DwError, NotLeader, Unreachable
 from dwd.model.ids import NodeId
 from dwd.wire.admin import cluster as verbs_cluster
@@ -45,7 +45,7 @@ _SETTLED_LOOK_S: Final = 0.3
 _encoder: Final = msgspec.msgpack.Encoder()
 
 
-class ToLeader(Protocol):
+class LeaderClient(Protocol):
     """The interface for forwarding admin commands to the leader."""
 
     async def ask(self, verb: str, arguments: bytes) -> bytes:
@@ -59,14 +59,14 @@ class ClusterServices:
     group: RaftGroup
     cluster: Cluster
     nodes: NodeOperations
-    read_levels: ReadLeveling
-    authority: Rotating
-    to_leader: ToLeader
-    regions: RegionVerbs
-    branches: BranchVerbs
+    read_levels: ReadLevelOperations
+    authority: CaRotator
+    to_leader: LeaderClient
+    regions: RegionHandlers
+    branches: ConflictBranchHandlers
 
 
-def served_cluster(services: ClusterServices) -> list[Served]:
+def served_cluster(services: ClusterServices) -> list[BoundAdminCommand]:
     """Return the handlers for all cluster admin commands."""
     cluster, read_levels = services.cluster, services.read_levels
 
@@ -89,7 +89,9 @@ def served_cluster(services: ClusterServices) -> list[Served]:
     ]
 
 
-def served_for_peers(services: ClusterServices, more: Iterable[Led] = ()) -> Callable[[str, bytes], Awaitable[bytes]]:
+def served_for_peers(
+    services: ClusterServices, more: Iterable[LeaderCommand] = ()
+) -> Callable[[str, bytes], Awaitable[bytes]]:
     """Return the handler for commands forwarded by peers: leader commands and local branch commands.
 
     The handler returns the encoded report, or raises NotLeader.
@@ -106,7 +108,7 @@ def served_for_peers(services: ClusterServices, more: Iterable[Led] = ()) -> Cal
     return with_own_branches(services.branches, answer)
 
 
-def _leaders(services: ClusterServices) -> Mapping[str, Led]:
+def _leaders(services: ClusterServices) -> Mapping[str, LeaderCommand]:
     nodes = services.nodes
 
     async def node_ls(_: verbs_cluster.NodeListRequest) -> NodeListReport:
@@ -147,7 +149,7 @@ def _leaders(services: ClusterServices) -> Mapping[str, Led]:
     return {one.verb.name: one for one in every}
 
 
-def _until_settled(rotate: Served, status: Served) -> Served:
+def _until_settled(rotate: BoundAdminCommand, status: BoundAdminCommand) -> BoundAdminCommand:
     """Wrap the CA rotation command so that this node polls for its completion.
 
     The call to the leader returns as soon as the rotation starts, because rotation replaces the peer connections. If
@@ -163,7 +165,7 @@ def _until_settled(rotate: Served, status: Served) -> Served:
                 report = await status.perform(msgspec.Raw(_encoder.encode({})), show)
         return report
 
-    return Served(rotate.verb, perform)
+    return BoundAdminCommand(rotate.verb, perform)
 
 
 def _is_settled(report: Report, show: Callable[[Progress], None]) -> bool:
@@ -176,7 +178,7 @@ def _is_settled(report: Report, show: Callable[[Progress], None]) -> bool:
     return not (report.under_way or waits)
 
 
-def _passed_on_by_kind(services: ClusterServices, led: Led) -> Served:
+def _passed_on_by_kind(services: ClusterServices, led: LeaderCommand) -> BoundAdminCommand:
     """Forward a command to the leader, retrying node commands if the leader is unreachable.
 
     Node commands are typically issued while nodes are failing, and each is safe to repeat.
@@ -188,10 +190,10 @@ def _passed_on_by_kind(services: ClusterServices, led: Led) -> Served:
         came_about = partial(_came_about, services.nodes, led, arguments, services.group.leader)
         return await _through_elections(services, led, arguments, came_about)
 
-    return Served(led.verb, perform)
+    return BoundAdminCommand(led.verb, perform)
 
 
-def _came_about(nodes: NodeOperations, led: Led, arguments: msgspec.Raw, leader: NodeId) -> Report | None:
+def _came_about(nodes: NodeOperations, led: LeaderCommand, arguments: msgspec.Raw, leader: NodeId) -> Report | None:
     """Return the report of a command that succeeded but, by doing so, prevented its own reply."""
     if led.verb is verbs_cluster.NODE_TRANSFER:
         return nodes.transferred(decode_arguments(verbs_cluster.NODE_TRANSFER, arguments).node, leader)
@@ -200,17 +202,20 @@ def _came_about(nodes: NodeOperations, led: Led, arguments: msgspec.Raw, leader:
     return None
 
 
-def passed_on(services: ClusterServices, led: Led) -> Served:
+def passed_on(services: ClusterServices, led: LeaderCommand) -> BoundAdminCommand:
     """Forward a command to the leader, waiting if an election or leadership transfer is in progress."""
 
     async def perform(arguments: msgspec.Raw, _: Callable[[Progress], None]) -> Report:
         return await _through_elections(services, led, arguments, None)
 
-    return Served(led.verb, perform)
+    return BoundAdminCommand(led.verb, perform)
 
 
 async def _through_elections(
-    services: ClusterServices, led: Led, arguments: msgspec.Raw, came_about: Callable[[], Report | None] | None
+    services: ClusterServices,
+    led: LeaderCommand,
+    arguments: msgspec.Raw,
+    came_about: Callable[[], Report | None] | None,
 ) -> Report:
     """Run a command on the leader, retrying across elections.
 
@@ -245,7 +250,7 @@ async def _through_elections(
     )
 
 
-async def answered_by_leader(services: ClusterServices, led: Led, arguments: msgspec.Raw) -> Report:
+async def answered_by_leader(services: ClusterServices, led: LeaderCommand, arguments: msgspec.Raw) -> Report:
     """Run a command locally if this node is the leader, otherwise forward it.
 
     Raises NotLeader if there is no leader or the leader changes.

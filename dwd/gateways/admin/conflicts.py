@@ -15,12 +15,12 @@ import msgspec
 import trio
 from msgspec.structs import replace
 
-from dwd.gateways.admin.geo import Led, led
-from dwd.gateways.admin.server import Served, ShowProgress
-from dwd.geo.conflicts.branches import Branches, node_of
+from dwd.gateways.admin.geo import LeaderCommand, led
+from dwd.gateways.admin.server import BoundAdminCommand, ShowProgress
+from dwd.geo.conflicts.branches import ConflictBranches, node_of
 from dwd.model.errors import DwError, UnknownConflict
 from dwd.model.ids import NodeId
-from dwd.wire.admin.command import AnyVerb
+from dwd.wire.admin.command import AnyAdminCommand
 from dwd.wire.admin.conflicts import (
     CONFLICT_DIFF,
     CONFLICT_LS,
@@ -40,18 +40,18 @@ _LISTED_S_MAX: Final = 3.0  # after this, a node is reported as not responding
 _VERBS: Final = frozenset(one.name for one in (CONFLICT_LS, CONFLICT_SHOW, CONFLICT_DIFF, CONFLICT_RESOLVE))
 _encoder: Final = msgspec.msgpack.Encoder()
 
-_OfOne: TypeAlias = ConflictShowRequest | ConflictDiffRequest | ConflictResolveRequest
-Answer: TypeAlias = Callable[[str, bytes], Awaitable[bytes]]
+_SingleConflictRequest: TypeAlias = ConflictShowRequest | ConflictDiffRequest | ConflictResolveRequest
+PeerAdminHandler: TypeAlias = Callable[[str, bytes], Awaitable[bytes]]
 
 
 @attrs.frozen
-class BranchVerbs:
+class ConflictBranchHandlers:
     """Conflict branch commands, available on every node. `answer_of` runs a command on another node."""
 
-    own: Branches
+    own: ConflictBranches
     answer_of: Callable[[NodeId, str, bytes], Awaitable[bytes]]
 
-    def of_own(self) -> Mapping[str, Led]:
+    def of_own(self) -> Mapping[str, LeaderCommand]:
         """Return the handlers for this node's local branches, keyed by command name."""
 
         async def show_all(_: ConflictListRequest) -> ConflictListReport:
@@ -69,11 +69,11 @@ class BranchVerbs:
         every = (led(CONFLICT_LS, show_all), led(CONFLICT_SHOW, show), led(CONFLICT_DIFF, diff))
         return {one.verb.name: one for one in (*every, led(CONFLICT_RESOLVE, resolve))}
 
-    async def perform(self, served: Served, arguments: msgspec.Raw, show: ShowProgress) -> Report:
+    async def perform(self, served: BoundAdminCommand, arguments: msgspec.Raw, show: ShowProgress) -> Report:
         """Run a conflict command. `served` handles conflicts that are not branches."""
         if served.verb is CONFLICT_LS:
             return await self._list(served, arguments, show)
-        node = node_of(cast("_OfOne", decode_arguments(served.verb, arguments)).conflict)
+        node = node_of(cast("_SingleConflictRequest", decode_arguments(served.verb, arguments)).conflict)
         if node is None:
             return await served.perform(arguments, show)
         if node != self.own.node and node not in self._others():
@@ -86,12 +86,12 @@ class BranchVerbs:
         nodes = state.nodes() if state.volume.region else ()
         return [one.id for one in nodes if one.is_present and not one.witness and one.id != self.own.node]
 
-    async def _of(self, node: NodeId, verb: AnyVerb, arguments: msgspec.Raw) -> Report:
+    async def _of(self, node: NodeId, verb: AnyAdminCommand, arguments: msgspec.Raw) -> Report:
         if node == self.own.node:
             return await self.of_own()[verb.name].perform(arguments)
         return decode_report(verb, msgspec.Raw(await self.answer_of(node, _OWN + verb.name, bytes(arguments))))
 
-    async def _list(self, served: Served, arguments: msgspec.Raw, show: ShowProgress) -> Report:
+    async def _list(self, served: BoundAdminCommand, arguments: msgspec.Raw, show: ShowProgress) -> Report:
         """List conflicts. Branches come first, and only on the first page."""
         after = decode_arguments(CONFLICT_LS, arguments).after
         if node_of(after) is not None:
@@ -120,12 +120,15 @@ class BranchVerbs:
         )
 
 
-def with_branches(branches: BranchVerbs, served: Iterable[Served]) -> list[Served]:
+def with_branches(branches: ConflictBranchHandlers, served: Iterable[BoundAdminCommand]) -> list[BoundAdminCommand]:
     """Return the handlers with the conflict commands extended to cover branches."""
-    return [Served(one.verb, partial(branches.perform, one)) if one.verb.name in _VERBS else one for one in served]
+    return [
+        BoundAdminCommand(one.verb, partial(branches.perform, one)) if one.verb.name in _VERBS else one
+        for one in served
+    ]
 
 
-def with_own_branches(branches: BranchVerbs, others: Answer) -> Answer:
+def with_own_branches(branches: ConflictBranchHandlers, others: PeerAdminHandler) -> PeerAdminHandler:
     """Extend the peer command handler `others` with the commands for this node's local branches."""
 
     async def answer(verb: str, arguments: bytes) -> bytes:

@@ -1,4 +1,4 @@
-"""Region and realm admin commands, and the `Led` type for commands that run on the leader."""
+"""Region and realm admin commands, and the `LeaderCommand` type for commands that run on the leader."""
 
 from collections.abc import Awaitable, Callable, Iterator
 from typing import TypeVar
@@ -10,13 +10,13 @@ from dwd.geo.conflicts.operations import ConflictOperations, Keep
 from dwd.geo.failover.realm_settings import RealmSettings
 from dwd.geo.lag_report import RegionLag
 from dwd.geo.regions import Regions
-from dwd.geo.resync.anti_entropy import Comparing
-from dwd.geo.supervisor import Replicating
-from dwd.model.region import RegionStanding
+from dwd.geo.resync.anti_entropy import AntiEntropy
+from dwd.geo.supervisor import ReplicationSupervisor
+from dwd.model.region import RegionAdminState
 from dwd.wire.admin import conflicts as verbs_conflicts
 from dwd.wire.admin import geo
 from dwd.wire.admin import regions as verbs_regions
-from dwd.wire.admin.command import AnyVerb, Request, Verb
+from dwd.wire.admin.command import AdminCommand, AnyAdminCommand, Request
 from dwd.wire.admin.protocol import decode_arguments
 from dwd.wire.admin.reports import Report
 from dwd.wire.admin.reports_conflicts import (
@@ -39,30 +39,30 @@ ReportT = TypeVar("ReportT", bound=Report)
 
 
 @attrs.frozen
-class Led:
+class LeaderCommand:
     """An admin command that runs on the leader, with its handler."""
 
-    verb: AnyVerb
+    verb: AnyAdminCommand
     perform: Callable[[msgspec.Raw], Awaitable[Report]]
 
 
-def led(verb: Verb[RequestT, ReportT], handler: Callable[[RequestT], Awaitable[ReportT]]) -> Led:
+def led(verb: AdminCommand[RequestT, ReportT], handler: Callable[[RequestT], Awaitable[ReportT]]) -> LeaderCommand:
     """Wrap a handler as a leader command that decodes its arguments."""
 
     async def perform(arguments: msgspec.Raw) -> Report:
         return await handler(decode_arguments(verb, arguments))
 
-    return Led(verb, perform)
+    return LeaderCommand(verb, perform)
 
 
 @attrs.frozen
-class RegionVerbs:
+class RegionHandlers:
     """The services behind the region commands, and this node's implementation of `GeoReplication`."""
 
     regions: Regions
     lag: RegionLag
-    replicating: Replicating
-    comparing: Comparing
+    replicating: ReplicationSupervisor
+    comparing: AntiEntropy
     realms: RealmSettings
     conflicts: ConflictOperations
 
@@ -74,7 +74,7 @@ class RegionVerbs:
         """Remove a region from the group."""
         if not force:
             self.lag.check_removable(region)
-        return await self.regions.stand(region, RegionStanding.REMOVED, dry_run=dry_run)
+        return await self.regions.stand(region, RegionAdminState.REMOVED, dry_run=dry_run)
 
     def replication_status(self, region: str = "") -> RegionListReport:
         """Return the replication status of one region, or of all regions."""
@@ -101,7 +101,7 @@ class RegionVerbs:
         return await self.realms.set(path, None, level)
 
 
-def led_regions(services: RegionVerbs) -> Iterator[Led]:
+def led_regions(services: RegionHandlers) -> Iterator[LeaderCommand]:
     """Yield the region commands that run on the leader: all but token creation, which any node handles."""
     regions = services.regions
 
@@ -115,10 +115,10 @@ def led_regions(services: RegionVerbs) -> Iterator[Led]:
         return services.replication_status(request.region)
 
     async def pause(request: verbs_regions.RegionPauseRequest) -> RegionReport:
-        return await regions.stand(request.region, RegionStanding.PAUSED)
+        return await regions.stand(request.region, RegionAdminState.PAUSED)
 
     async def resume(request: verbs_regions.RegionResumeRequest) -> RegionReport:
-        return await regions.stand(request.region, RegionStanding.ACTIVE)
+        return await regions.stand(request.region, RegionAdminState.ACTIVE)
 
     async def remove(request: verbs_regions.RegionRemoveRequest) -> RegionReport:
         return await services.remove_region(request.region, force=request.force, dry_run=request.dry_run)
@@ -142,7 +142,7 @@ def led_regions(services: RegionVerbs) -> Iterator[Led]:
     yield from _led_conflicts(services)
 
 
-def _led_realms(services: RegionVerbs) -> Iterator[Led]:
+def _led_realms(services: RegionHandlers) -> Iterator[LeaderCommand]:
     realms = services.realms
 
     async def promote(request: geo.PromoteRequest) -> PromoteReport:
@@ -175,7 +175,7 @@ def _led_realms(services: RegionVerbs) -> Iterator[Led]:
     yield led(geo.GEO_FAILOVER, failover)
 
 
-def _led_conflicts(services: RegionVerbs) -> Iterator[Led]:
+def _led_conflicts(services: RegionHandlers) -> Iterator[LeaderCommand]:
     conflicts = services.conflicts
 
     async def show_all(request: verbs_conflicts.ConflictListRequest) -> ConflictListReport:

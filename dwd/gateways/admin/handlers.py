@@ -10,26 +10,26 @@ import attrs
 from dwd.codec.budget import Budget
 from dwd.gateways.admin.cluster import ClusterServices, served_cluster, served_for_peers
 from dwd.gateways.admin.leader_proxy import led_upkeep, with_the_leader
-from dwd.gateways.admin.server import Served, ShowProgress, serve_verb
+from dwd.gateways.admin.server import BoundAdminCommand, ShowProgress, serve_verb
 from dwd.gateways.web.logins import WORD_S, Logins
 from dwd.host.version import program_version
 from dwd.maintenance.brick_operations import BrickOperations
-from dwd.maintenance.brick_replacement import BrickReplacing
+from dwd.maintenance.brick_replacement import BrickReplacer
 from dwd.maintenance.fsck import Fsck
 from dwd.maintenance.healing import Healer
-from dwd.maintenance.placement_reports import Questions
-from dwd.maintenance.protection import Protecting
-from dwd.maintenance.rebalance import Mover
+from dwd.maintenance.placement_reports import PlacementReports
+from dwd.maintenance.protection import ProtectionOperations
+from dwd.maintenance.rebalance import Rebalancer
 from dwd.maintenance.scrub import Scrubber
-from dwd.maintenance.throttle import Pacer
+from dwd.maintenance.throttle import BackgroundThrottle
 from dwd.model.errors import NotServed, Refusal
 from dwd.model.escaping import read_name
 from dwd.model.ids import BrickId
 from dwd.model.units import NS_PER_S
-from dwd.monitoring.collector import Measuring
+from dwd.monitoring.collector import MetricsCollector
 from dwd.monitoring.health import Health
 from dwd.monitoring.overview import Overview
-from dwd.monitoring.status import Administration, shown_healing, shown_scrub
+from dwd.monitoring.status import StatusService, shown_healing, shown_scrub
 from dwd.runtime.delays import DELAYS
 from dwd.wire.admin import bricks as verbs_bricks
 from dwd.wire.admin import health as verbs_health
@@ -53,27 +53,27 @@ from dwd.wire.metric import SECONDS_BOUNDS, Distribution, Reading
 
 
 @attrs.frozen
-class Answering:
+class AdminServices:
     """The services used by the admin command handlers."""
 
-    administration: Administration
+    administration: StatusService
     fsck: Fsck
     bricks: BrickOperations
-    replacing: BrickReplacing
-    questions: Questions
-    protecting: Protecting
+    replacing: BrickReplacer
+    questions: PlacementReports
+    protecting: ProtectionOperations
     scrubber: Scrubber
     healer: Healer
-    mover: Mover
-    pacer: Pacer
+    mover: Rebalancer
+    pacer: BackgroundThrottle
     cluster: ClusterServices
-    measuring: Measuring
+    measuring: MetricsCollector
     health: Health
     overview: Overview
     logins: Logins
 
 
-def served(services: Answering, stop: Callable[[], None]) -> list[Served]:
+def served(services: AdminServices, stop: Callable[[], None]) -> list[BoundAdminCommand]:
     """Return the handlers for all admin commands. `stop` shuts the daemon down."""
     return [
         *_served_node(services, stop),
@@ -85,16 +85,16 @@ def served(services: Answering, stop: Callable[[], None]) -> list[Served]:
     ]
 
 
-def served_to_nodes(services: Answering) -> Callable[[str, bytes], Awaitable[bytes]]:
+def served_to_nodes(services: AdminServices) -> Callable[[str, bytes], Awaitable[bytes]]:
     """Return the handler for admin commands that peers forward to this node while it is the leader."""
     return served_for_peers(services.cluster, led_upkeep(_served_upkeep(services)))
 
 
-def _served_upkeep(services: Answering) -> list[Served]:
+def _served_upkeep(services: AdminServices) -> list[BoundAdminCommand]:
     return [*_served_bricks(services.bricks), *_served_replacing(services.replacing), *_served_protection(services)]
 
 
-def _served_node(services: Answering, stop: Callable[[], None]) -> list[Served]:
+def _served_node(services: AdminServices, stop: Callable[[], None]) -> list[BoundAdminCommand]:
     administration = services.administration
 
     async def status(_: registry.StatusRequest, __: ShowProgress) -> StatusReport:
@@ -126,7 +126,7 @@ def _served_node(services: Answering, stop: Callable[[], None]) -> list[Served]:
     ]
 
 
-def _served_health(health: Health) -> list[Served]:
+def _served_health(health: Health) -> list[BoundAdminCommand]:
     async def report(_: verbs_health.HealthRequest, __: ShowProgress) -> HealthReport:
         return health.report()
 
@@ -147,7 +147,7 @@ def _served_health(health: Health) -> list[Served]:
     ]
 
 
-def _served_overview(services: Answering) -> list[Served]:
+def _served_overview(services: AdminServices) -> list[BoundAdminCommand]:
     async def top(request: verbs_overview.TopRequest, _: ShowProgress) -> OverviewReport:
         return services.overview.report(request.since)
 
@@ -173,7 +173,7 @@ def _served_overview(services: Answering) -> list[Served]:
     ]
 
 
-def _served_metrics(measuring: Measuring) -> Served:
+def _served_metrics(measuring: MetricsCollector) -> BoundAdminCommand:
     async def show(_: metrics.MetricsShowRequest, __: ShowProgress) -> metrics.MetricsShowReport:
         rows = tuple(row for reading in measuring.readings() for row in _series(reading))
         return metrics.MetricsShowReport(bounds=SECONDS_BOUNDS, series=rows)
@@ -192,7 +192,7 @@ def _series(reading: Reading) -> Iterator[metrics.SeriesRow]:
         )
 
 
-def _served_bricks(bricks: BrickOperations) -> list[Served]:
+def _served_bricks(bricks: BrickOperations) -> list[BoundAdminCommand]:
     async def show_bricks(_: verbs_bricks.BrickListRequest, __: ShowProgress) -> BrickListReport:
         return await bricks.list()
 
@@ -227,7 +227,7 @@ def _served_bricks(bricks: BrickOperations) -> list[Served]:
     ]
 
 
-def _served_replacing(replacing: BrickReplacing) -> list[Served]:
+def _served_replacing(replacing: BrickReplacer) -> list[BoundAdminCommand]:
     async def replace(request: verbs_bricks.BrickReplaceRequest, show: ShowProgress) -> BrickReport:
         number = BrickId(request.id)
         folder = _folder(request.folder)
@@ -246,7 +246,7 @@ def _folder(shown: str) -> Path:
     return Path(os.fsdecode(read_name(shown)))
 
 
-def _served_protection(services: Answering) -> list[Served]:
+def _served_protection(services: AdminServices) -> list[BoundAdminCommand]:
     scrubber, questions = services.scrubber, services.questions
 
     async def protect(request: protection.ProtectRequest, show: ShowProgress) -> ProtectReport:
@@ -286,7 +286,9 @@ def _served_protection(services: Answering) -> list[Served]:
     ]
 
 
-async def _protect(protecting: Protecting, request: protection.ProtectRequest, show: ShowProgress) -> ProtectReport:
+async def _protect(
+    protecting: ProtectionOperations, request: protection.ProtectRequest, show: ShowProgress
+) -> ProtectReport:
     """Perform the single action that the request selects."""
     asked = [name for name in ("status", "pause", "resume", "revert") if getattr(request, name)]
     if request.mode:
@@ -312,7 +314,7 @@ def _budget(now: Budget, request: protection.HealSetRequest) -> Budget:
     )
 
 
-def _healing(services: Answering) -> HealReport:
+def _healing(services: AdminServices) -> HealReport:
     healing, moving, pace = services.healer.status(), services.mover.status(), services.pacer.status()
     return HealReport(
         healing=shown_healing(healing),

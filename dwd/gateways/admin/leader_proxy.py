@@ -12,8 +12,8 @@ import msgspec
 import trio
 
 from dwd.gateways.admin.cluster import ClusterServices, answered_by_leader, passed_on
-from dwd.gateways.admin.geo import Led
-from dwd.gateways.admin.server import Served, ShowProgress
+from dwd.gateways.admin.geo import LeaderCommand
+from dwd.gateways.admin.server import BoundAdminCommand, ShowProgress
 from dwd.model.errors import NotLeader, Stalled, Unreachable
 from dwd.wire.admin.bricks import BRICK_BALANCE
 from dwd.wire.admin.command import Request
@@ -33,16 +33,16 @@ _LOOK_S: Final = 0.5
 _VERBS: Final = frozenset(verb.name for verb in (BRICK_BALANCE, HEAL_STATUS, PROTECT, SCRUB_START, SCRUB_STATUS))
 
 
-def led_upkeep(served: Iterable[Served]) -> list[Led]:
+def led_upkeep(served: Iterable[BoundAdminCommand]) -> list[LeaderCommand]:
     """Return the maintenance handlers that this node offers to peers while it is the leader."""
     return [_led(one) for one in served if one.verb.name in _VERBS]
 
 
-def with_the_leader(services: ClusterServices, served: list[Served]) -> list[Served]:
+def with_the_leader(services: ClusterServices, served: list[BoundAdminCommand]) -> list[BoundAdminCommand]:
     """Return the handlers with the leader's maintenance commands wrapped to forward to it."""
     led = {one.verb.name: one for one in led_upkeep(served)}
 
-    def routed(own: Served) -> Served:
+    def routed(own: BoundAdminCommand) -> BoundAdminCommand:
         async def perform(arguments: msgspec.Raw, show: ShowProgress) -> Report:
             if services.group.leads:
                 return await own.perform(arguments, show)
@@ -55,13 +55,13 @@ def with_the_leader(services: ClusterServices, served: list[Served]) -> list[Ser
                     return await answered_by_leader(services, led[own.verb.name], arguments)
             return await own.perform(arguments, show)
 
-        return Served(own.verb, perform)
+        return BoundAdminCommand(own.verb, perform)
 
     return [routed(one) if one.verb.name in led else one for one in served]
 
 
-def _led(served: Served) -> Led:
-    return Led(served.verb, lambda arguments: served.perform(arguments, lambda _: None))
+def _led(served: BoundAdminCommand) -> LeaderCommand:
+    return LeaderCommand(served.verb, lambda arguments: served.perform(arguments, lambda _: None))
 
 
 def _only_shows(arguments: msgspec.Raw) -> bool:
@@ -74,7 +74,7 @@ def _only_shows(arguments: msgspec.Raw) -> bool:
 
 
 async def _scrub(
-    services: ClusterServices, led: Mapping[str, Led], arguments: msgspec.Raw, show: ShowProgress
+    services: ClusterServices, led: Mapping[str, LeaderCommand], arguments: msgspec.Raw, show: ShowProgress
 ) -> Report:
     """Start a scrub on the leader. Raises Stalled if the leader changes while the caller is waiting."""
 

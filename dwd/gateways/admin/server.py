@@ -23,13 +23,13 @@ from dwd.model.invariants import invariant
 from dwd.model.limits import CONNECTIONS_MAX
 from dwd.model.request_id import REQUEST_ID
 from dwd.net.accept_loop import attend
-from dwd.net.connection_slots import Place, Places
-from dwd.runtime.stall_timeout import Patience
-from dwd.wire.admin.command import AnyVerb, AuditClass, Permission, Request, Verb
+from dwd.net.connection_slots import ConnectionSlot, ConnectionSlots
+from dwd.runtime.stall_timeout import StallTimeout
+from dwd.wire.admin.command import AdminCommand, AnyAdminCommand, AuditClass, Permission, Request
 from dwd.wire.admin.protocol import (
     ANSWER_BYTES_MAX,
     CALL_BYTES_MAX,
-    Answer,
+    AdminReply,
     AuditRecord,
     Call,
     Failed,
@@ -37,7 +37,7 @@ from dwd.wire.admin.protocol import (
     Progress,
     ReplyTooLarge,
     Result,
-    UnknownVerb,
+    UnknownAdminCommand,
     decode_arguments,
     decode_call,
     encode_answer,
@@ -62,16 +62,16 @@ ReportT = TypeVar("ReportT", bound=Report)
 
 
 @attrs.frozen
-class Served:
+class BoundAdminCommand:
     """An admin command bound to its handler. Created by serve_verb(), which checks that the types match."""
 
-    verb: AnyVerb
+    verb: AnyAdminCommand
     perform: Callable[[msgspec.Raw, ShowProgress], Awaitable[Report]]
 
 
 def serve_verb(
-    verb: Verb[RequestT, ReportT], handler: Callable[[RequestT, ShowProgress], Awaitable[ReportT]]
-) -> Served:
+    verb: AdminCommand[RequestT, ReportT], handler: Callable[[RequestT, ShowProgress], Awaitable[ReportT]]
+) -> BoundAdminCommand:
     """Bind an admin command to its handler.
 
     The handler may raise a Refusal or Fault. It reports progress by calling its second argument.
@@ -80,11 +80,11 @@ def serve_verb(
     async def perform(arguments: msgspec.Raw, show: ShowProgress) -> Report:
         return await handler(decode_arguments(verb, arguments), show)
 
-    return Served(verb, perform)
+    return BoundAdminCommand(verb, perform)
 
 
 @attrs.define(eq=False)
-class _Latest:
+class _LatestProgress:
     """The most recent progress of a call. A new update replaces one that has not been sent yet."""
 
     _progress: Progress = attrs.field(factory=lambda: Progress(0, 0, "", ""))
@@ -121,7 +121,7 @@ class _Caller:
     peer: Peer
     permission: Permission
     changes: trio.Nursery  # runs changes, which may outlive the call that started them
-    place: Place
+    place: ConnectionSlot
     _stream: trio.SocketStream
     _reader: FrameReader = attrs.field(factory=lambda: FrameReader(body_max=CALL_BYTES_MAX, payload_max=0))
     _waiting: list[Frame] = attrs.field(factory=list)
@@ -145,7 +145,7 @@ class _Caller:
             return self._waiting.pop(0)
         return None
 
-    async def send(self, correlation: int, answer: Answer) -> bool:
+    async def send(self, correlation: int, answer: AdminReply) -> bool:
         """Send a reply. Return False if the caller has disconnected or does not read it."""
         body = encode_answer(answer)
         if len(body) > ANSWER_BYTES_MAX:
@@ -175,13 +175,13 @@ class AdminGateway:
 
     def __init__(
         self,
-        served: Iterable[Served],
+        served: Iterable[BoundAdminCommand],
         *,
         owner_uid: int,
         peer_of: Callable[[trio.SocketStream], Peer],
         audit: Callable[[AuditRecord], None],
         wall_clock_ns: Callable[[], int],
-        patience: Patience,
+        patience: StallTimeout,
     ) -> None:
         self._served = {one.verb.name: one for one in served}
         self._owner_uid = owner_uid
@@ -189,14 +189,17 @@ class AdminGateway:
         self._audit = audit
         self._wall_clock_ns = wall_clock_ns
         self._patience = patience
-        self._places = {Permission.OWN: Places(CONNECTIONS_MAX), Permission.OBSERVE: Places(OBSERVERS_MAX)}
+        self._places = {
+            Permission.OWN: ConnectionSlots(CONNECTIONS_MAX),
+            Permission.OBSERVE: ConnectionSlots(OBSERVERS_MAX),
+        }
         self._left = 0
 
     async def run(self, listener: trio.SocketListener) -> None:
         """Serve until cancelled. Closes the listener."""
         async with listener, trio.open_nursery() as changes:
 
-            async def serve(stream: trio.SocketStream, place: Place) -> None:
+            async def serve(stream: trio.SocketStream, place: ConnectionSlot) -> None:
                 peer = self._peer_of(stream)
                 try:
                     async with stream:
@@ -234,34 +237,36 @@ class AdminGateway:
             REQUEST_ID.set("")
         return answer is not None and await caller.send(correlation, answer)
 
-    def _record(self, peer: Peer, call: Call, served: Served | None, outcome: str) -> AuditRecord:
+    def _record(self, peer: Peer, call: Call, served: BoundAdminCommand | None, outcome: str) -> AuditRecord:
         known = VERBS.get(call.verb) if served is None else served.verb
         name = "unknown" if known is None else known.name  # never log text supplied by the caller
         audit_class = VERBS["status"].audit if known is None else known.audit
         return AuditRecord(self._wall_clock_ns(), peer.uid, peer.pid, name, audit_class, outcome)
 
     async def _perform(
-        self, caller: _Caller, correlation: int, call: Call, served: Served | None
+        self, caller: _Caller, correlation: int, call: Call, served: BoundAdminCommand | None
     ) -> Result | Failed | None:
         """Execute a call and return its reply, or None if the caller disconnected."""
         if served is None:
-            return failed(UnknownVerb(f"this daemon does not support the command {call.verb!r}"))
+            return failed(UnknownAdminCommand(f"this daemon does not support the command {call.verb!r}"))
         if caller.permission < served.verb.permission:
             return failed(_not_permitted(served.verb, caller))
         if served.verb.streams:
             return await self._stream(caller, correlation, served, call.arguments)
         if served.verb.audit in {AuditClass.CHANGE, AuditClass.DESTRUCTIVE}:
             return await self._change(caller, call, served)
-        return await self._patiently(served, call.arguments, _Latest())
+        return await self._patiently(served, call.arguments, _LatestProgress())
 
-    async def _patiently(self, served: Served, arguments: msgspec.Raw, latest: _Latest) -> Result | Failed:
+    async def _patiently(
+        self, served: BoundAdminCommand, arguments: msgspec.Raw, latest: _LatestProgress
+    ) -> Result | Failed:
         """Execute a call, cancelling it if the cluster cannot make progress."""
         try:
             return await self._patience.perform(lambda: _outcome_of(served, arguments, latest.show), latest.shown)
         except Unreachable as failure:
             return failed(_in_vain(served.verb, str(failure)))
 
-    async def _change(self, caller: _Caller, call: Call, served: Served) -> Result | Failed:
+    async def _change(self, caller: _Caller, call: Call, served: BoundAdminCommand) -> Result | Failed:
         """Execute a change that keeps running if the wait is abandoned. Its late outcome is audited too."""
         done, scope = trio.Event(), trio.CancelScope()
         outcomes: list[Result | Failed] = []
@@ -286,10 +291,10 @@ class AdminGateway:
         return failed(_in_vain(served.verb, why))
 
     async def _stream(
-        self, caller: _Caller, correlation: int, served: Served, arguments: msgspec.Raw
+        self, caller: _Caller, correlation: int, served: BoundAdminCommand, arguments: msgspec.Raw
     ) -> Result | Failed | None:
         """Execute a long-running call, streaming its progress. Cancel it if the caller disconnects."""
-        latest = _Latest()
+        latest = _LatestProgress()
         answer: Result | Failed | None = None
         async with trio.open_nursery() as nursery:
 
@@ -311,7 +316,7 @@ class AdminGateway:
         return answer
 
 
-async def _outcome_of(served: Served, arguments: msgspec.Raw, show: ShowProgress) -> Result | Failed:
+async def _outcome_of(served: BoundAdminCommand, arguments: msgspec.Raw, show: ShowProgress) -> Result | Failed:
     try:
         report = await served.perform(arguments, show)
     except DwError as error:
@@ -320,7 +325,7 @@ async def _outcome_of(served: Served, arguments: msgspec.Raw, show: ShowProgress
     return result(report)
 
 
-def _in_vain(verb: AnyVerb, why: str) -> Unreachable:
+def _in_vain(verb: AnyAdminCommand, why: str) -> Unreachable:
     may_be = "" if verb.audit in {AuditClass.NONE, AuditClass.READ} else "; the change may still take effect later"
     return Unreachable(f"{verb.name} cannot complete: {why}{may_be}")
 
@@ -331,7 +336,7 @@ def _outcome(answer: Result | Failed | None) -> str:
     return answer.code if isinstance(answer, Failed) else "ok"
 
 
-def _not_permitted(verb: AnyVerb, caller: _Caller) -> NotPermitted:
+def _not_permitted(verb: AnyAdminCommand, caller: _Caller) -> NotPermitted:
     return NotPermitted(
         f"user {caller.peer.uid} has permission '{caller.permission.name.lower()}'; {verb.name} requires "
         f"'{verb.permission.name.lower()}'"

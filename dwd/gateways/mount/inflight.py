@@ -13,7 +13,7 @@ _HELD_BYTES_MAX: Final = (FLIGHTS_MAX + 2) * FRAME_PAYLOAD_BYTES_MAX  # request 
 _OUTBOX_BYTES_MAX: Final = 4 * MIB  # unsent replies
 
 
-class InHand:
+class InflightLimiter:
     """The in-flight requests and bytes of one connection."""
 
     def __init__(self, unsent_bytes: Callable[[], int]) -> None:

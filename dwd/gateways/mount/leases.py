@@ -11,7 +11,7 @@ from dwd.model.errors import Overloaded
 from dwd.model.ids import NO_LEASE, InodeNumber, LeaseId, SessionId
 from dwd.model.limits import NAME_BYTES_MAX
 from dwd.statemachine.namespace import leases, queries
-from dwd.statemachine.schema.records import LeaseStanding
+from dwd.statemachine.schema.records import InodeLeaseState
 from dwd.statemachine.schema.state import State
 from dwd.wire import messages as wire
 
@@ -44,21 +44,23 @@ def granted(state: State, lease: LeaseId) -> wire.Leased:
     The outcome stored for a retry may be older than what the mount has seen since.
     """
     record = leases.table(state).by_id.get(lease)
-    if record is None or record.standing is not LeaseStanding.HELD:
+    if record is None or record.standing is not InodeLeaseState.HELD:
         return _NONE
     inodes = (inode for inode in map(state.find_inode, record.numbers) if inode is not None)
     short = tuple(inode for inode in inodes if len(inode.target) <= NAME_BYTES_MAX)  # so that the reply fits in a frame
     return wire.Leased(lease, record.numbers, short, record.first, record.end)
 
 
-def standing(state: State, session: SessionId) -> wire.Standing:
+def standing(state: State, session: SessionId) -> wire.LeaseStatusReply:
     """Return a session's held and recalled leases. The state must be up to date."""
     own = [record for record in leases.table(state).by_id.values() if record.session == session]
-    held = tuple(record.id for record in own if record.standing is LeaseStanding.HELD)
-    return wire.Standing(held, tuple(record.id for record in own if record.standing is not LeaseStanding.HELD))
+    held = tuple(record.id for record in own if record.standing is InodeLeaseState.HELD)
+    return wire.LeaseStatusReply(
+        held, tuple(record.id for record in own if record.standing is not InodeLeaseState.HELD)
+    )
 
 
-class Barred:
+class LeaseBlockedQueries:
     """The queries of one connection that are blocked by other sessions' leases.
 
     They do not count against the connection's in-flight limits, because the lease holders may be waiting for later
@@ -92,7 +94,7 @@ class Barred:
         self._count += 1
 
 
-class Foreseen:
+class PendingWritebacks:
     """The pending write-back changes of one connection. All other requests are ordered after them."""
 
     def __init__(self) -> None:

@@ -25,7 +25,7 @@ QUERIES: Final[dict[type[wire.Request], Callable[[wire.Request], InodeNumber]]] 
 }
 
 
-AtOnce: TypeAlias = (
+ImmediateQuery: TypeAlias = (
     wire.Lookup
     | wire.GetInode
     | wire.ReadDirectory
@@ -44,7 +44,7 @@ def level_of(services: MountServices, request: wire.Request) -> ReadLevel | None
     return ReadLevel.STRONG if type(request) is wire.Renew else None
 
 
-def answer_to(services: MountServices, query: AtOnce) -> wire.Reply | wire.EntryRows:  # noqa: PLR0911 - one per query
+def answer_to(services: MountServices, query: ImmediateQuery) -> wire.Reply | wire.EntryRows:  # noqa: PLR0911 - one per query
     """Return the reply to a query from the current state. Raises NamespaceRefusal."""
     state = services.metadata.state
     match query:

@@ -13,11 +13,13 @@ from typing import Final, TypeAlias
 from dwd.gateways.mount.queries import failed
 from dwd.model.errors import DwError, NamespaceRefusal
 from dwd.model.request_id import REQUEST_ID
-from dwd.model.trace import TRACE, Active, derived_context, span_of, trace_of
+from dwd.model.trace import TRACE, ActiveSpan, derived_context, span_of, trace_of
 from dwd.runtime.tracing import Tracing
 from dwd.wire import messages as wire
 
-_Begun: TypeAlias = tuple[type[wire.Request], float, bytes, Active | None]  # type, arrival time, parent span, own span
+_PendingRequest: TypeAlias = tuple[
+    type[wire.Request], float, bytes, ActiveSpan | None
+]  # type, arrival time, parent span, own span
 
 log = logging.getLogger("dwd.gateways")
 
@@ -29,7 +31,7 @@ class RequestTraces:
         """Create the tracer. `session` returns the mount's session id once it has one."""
         self._tracing = tracing
         self._session = session
-        self._begun: dict[int, _Begun] = {}
+        self._begun: dict[int, _PendingRequest] = {}
         self.traced = 0  # pending requests that carry a trace context
         self._slow_s = tracing.slow_s
         self.is_on: Final = tracing.is_on
@@ -42,12 +44,12 @@ class RequestTraces:
         self.traced += 1
         self._begun[correlation] = (type(request), perf_counter(), span_of(context), self._tracing.begin(context))
 
-    def enter(self, correlation: int) -> Token[Active | None] | None:
+    def enter(self, correlation: int) -> Token[ActiveSpan | None] | None:
         """Make the request's span current until leave() is called. Return None if it is not traced."""
         begun = self._begun.get(correlation)
         return None if begun is None or begun[3] is None else TRACE.set(begun[3])
 
-    def leave(self, token: Token[Active | None]) -> None:
+    def leave(self, token: Token[ActiveSpan | None]) -> None:
         """Restore the trace context that was current before enter()."""
         TRACE.reset(token)
 

@@ -16,21 +16,21 @@ from dwd.codec.buffer_pool import Buffer, joined
 from dwd.codec.frame import Frame, FrameReader, encode_header
 from dwd.consensus.leader_term import ANYBODYS
 from dwd.files.mounts import Mount
-from dwd.gateways.mount.inflight import InHand
-from dwd.gateways.mount.leases import Barred, Foreseen, granted, in_the_way, standing
+from dwd.gateways.mount.inflight import InflightLimiter
+from dwd.gateways.mount.leases import LeaseBlockedQueries, PendingWritebacks, granted, in_the_way, standing
 from dwd.gateways.mount.queries import answer_to, brings, changed, changed_later, changes, check_room, level_of
 from dwd.gateways.mount.request_traces import RequestTraces
 from dwd.gateways.mount.services import MountServices
-from dwd.gateways.mount.strong_queries import Answer, StrongQueries
+from dwd.gateways.mount.strong_queries import MountReplyMessage, StrongQueries
 from dwd.geo.replication.frozen_realms import NOT_AT_HOME
-from dwd.metadata.routing import Asked
+from dwd.metadata.routing import SessionOperation
 from dwd.model.cluster import ReadLevel
 from dwd.model.errors import BadRequest, DwError, NamespaceRefusal, Overloaded, Unreachable
 from dwd.model.ids import LeaseId
 from dwd.model.limits import CONNECTIONS_MAX, FRAME_PAYLOAD_BYTES_MAX
 from dwd.net.accept_loop import attend
 from dwd.net.channel import Channel
-from dwd.net.connection_slots import Place, Places
+from dwd.net.connection_slots import ConnectionSlot, ConnectionSlots
 from dwd.segments.segments import PAYLOAD_SLACK
 from dwd.statemachine.geo.realms import as_told
 from dwd.statemachine.schema.commands import Link, MakeNode, SetXattr, StoreData
@@ -50,16 +50,16 @@ _GROWING: Final = frozenset({MakeNode, Link, SetXattr, LeaveWhiteout})  # refuse
 
 async def serve_mounts(listener: trio.SocketListener, services: MountServices) -> None:
     """Serve every mount that connects, until cancelled."""
-    places = Places(CONNECTIONS_MAX)
+    places = ConnectionSlots(CONNECTIONS_MAX)
     await attend(listener, lambda stream, place: MountConnection(stream, services, place).run(), lambda _: places)
 
 
 class MountConnection:
     """The server side of one mount connection."""
 
-    def __init__(self, stream: trio.SocketStream, services: MountServices, place: Place) -> None:
+    def __init__(self, stream: trio.SocketStream, services: MountServices, place: ConnectionSlot) -> None:
         self._pid = services.pid_of(stream)
-        self._hand: InHand = InHand(lambda: self._channel.waiting_bytes)
+        self._hand: InflightLimiter = InflightLimiter(lambda: self._channel.waiting_bytes)
         self._channel = Channel(stream, self._hand.ease)
         self._services = services
         self._place = place  # held from Hello until close, so a mount is never evicted
@@ -69,8 +69,8 @@ class MountConnection:
         self._changes = False  # this turn contains a change for the log
         self._submitted = False  # a submitted change has not been applied yet
         self._is_awaited = False  # a request is waiting for that change to become durable
-        self._foreseen = Foreseen()
-        self._barred = Barred(services, is_full=self._hand.is_full, is_over=lambda: self._nursery is None)
+        self._foreseen = PendingWritebacks()
+        self._barred = LeaseBlockedQueries(services, is_full=self._hand.is_full, is_over=lambda: self._nursery is None)
         self._stale: dict[ReadLevel, list[_Query]] = {}  # this turn's queries that need a fresher state
         self._strong = StrongQueries(
             services.strong, services.recent, self._answer, self._refuse, self._hand.until_room
@@ -291,12 +291,12 @@ class MountConnection:
             case _:
                 self._answer(correlation, self._lasting(answer_to(services, request), mount))
 
-    def _lasting(self, answer: Answer, mount: Mount) -> Answer:
+    def _lasting(self, answer: MountReplyMessage, mount: Mount) -> MountReplyMessage:
         mounts = self._services.mounts
         if type(answer) is not wire.Found or not mounts.lets_last(mount):
             return answer
         mounts.lasting.give(self.push)
-        return wire.Lasting(answer.inode)
+        return wire.CacheableFound(answer.inode)
 
     async def _hello(self, hello: wire.Hello) -> wire.Reply:
         check_request(hello)
@@ -322,7 +322,7 @@ class MountConnection:
             return
         if kind in _GROWING:
             check_room(services, mount.session, request)
-        asked = Asked(operation, mount.session, request.request, request.answered, ANYBODYS, request.stamp)
+        asked = SessionOperation(operation, mount.session, request.request, request.answered, ANYBODYS, request.stamp)
         services.mounts.recalling.submit(asked, partial(self._mutated, frame, request))
         if request.stamp:
             self._foreseen.submitted()
@@ -423,7 +423,7 @@ class MountConnection:
     def _refuse(self, correlation: int, failure: DwError) -> None:
         self._answer(correlation, self._traces.failed(correlation, failure))
 
-    def _answer(self, correlation: int, message: Answer, *payload: Buffer) -> None:
+    def _answer(self, correlation: int, message: MountReplyMessage, *payload: Buffer) -> None:
         if correlation in self._strong.held:
             self._strong.hold(correlation, message, joined(payload))
             return

@@ -6,16 +6,16 @@ import attrs
 import trio
 
 from dwd.files.mounts import Mounts
-from dwd.files.orphans import Orphanage
+from dwd.files.orphans import OrphanTracker
 from dwd.files.reader import FileReader
-from dwd.files.space import SpaceKeeper
+from dwd.files.space import SpaceTracker
 from dwd.files.writer import FileWriter
-from dwd.geo.replication.bounded_staleness import RecentReads
+from dwd.geo.replication.bounded_staleness import BoundedStaleness
 from dwd.geo.replication.strong_reads import StrongReads
-from dwd.geo.replication.write_forwarding import Forwarding
-from dwd.geo.replication.write_quorum import Levels
+from dwd.geo.replication.write_forwarding import WriteForwarder
+from dwd.geo.replication.write_quorum import WriteQuorum
 from dwd.metadata.metadata import Metadata
-from dwd.metadata.read_consistency import Freshness
+from dwd.metadata.read_consistency import ReadConsistency
 from dwd.runtime.tracing import Tracing
 
 
@@ -25,14 +25,14 @@ class MountServices:
 
     metadata: Metadata
     mounts: Mounts
-    orphans: Orphanage
+    orphans: OrphanTracker
     reader: FileReader
     writer: FileWriter
-    space: SpaceKeeper
-    freshness: Freshness
+    space: SpaceTracker
+    freshness: ReadConsistency
     pid_of: Callable[[trio.SocketStream], int]
     tracing: Tracing
-    forwarding: Forwarding
-    levels: Levels
+    forwarding: WriteForwarder
+    levels: WriteQuorum
     strong: StrongReads
-    recent: RecentReads
+    recent: BoundedStaleness

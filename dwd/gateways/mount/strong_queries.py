@@ -13,7 +13,7 @@ import trio
 
 from dwd.codec.buffer_pool import Buffer
 from dwd.gateways.mount.queries import QUERIES, brings, failed
-from dwd.geo.replication.bounded_staleness import RecentReads
+from dwd.geo.replication.bounded_staleness import BoundedStaleness
 from dwd.geo.replication.strong_reads import StrongReads
 from dwd.model.errors import DwError, Overloaded
 from dwd.model.ids import ROOT
@@ -21,7 +21,7 @@ from dwd.model.region import RealmId
 from dwd.model.units import MIB
 from dwd.wire import messages as wire
 
-Answer: TypeAlias = wire.Reply | wire.EntryRows | wire.Push
+MountReplyMessage: TypeAlias = wire.Reply | wire.EntryRows | wire.Push
 _WAITING_MAX: Final = 256  # further queries are refused; a mount has at most 100 kernel requests in flight
 _WAITING_BYTES_MAX: Final = 128 * MIB  # limit on the payloads of waiting queries
 _OF_NAMES: Final = (wire.Lookup, wire.ReadDirectory, wire.ReadHashes)
@@ -32,7 +32,7 @@ class _Held:
     """A reply that is held back until the read is confirmed."""
 
     made: trio.Event = attrs.field(factory=trio.Event)
-    message: Answer = attrs.field(factory=wire.Acknowledged)
+    message: MountReplyMessage = attrs.field(factory=wire.Acknowledged)
     payload: Buffer = b""
 
 
@@ -41,8 +41,8 @@ class StrongQueries:
     """The strong queries of one connection."""
 
     reads: StrongReads
-    recent: RecentReads
-    answer: Callable[[int, Answer, Buffer], None]
+    recent: BoundedStaleness
+    answer: Callable[[int, MountReplyMessage, Buffer], None]
     refuse: Callable[[int, DwError], None]
     until_room: Callable[[], Awaitable[None]]  # waits until the connection is below its in-flight limits
     held: dict[int, _Held] = attrs.field(factory=dict, init=False)  # by correlation id; replies go to hold()
@@ -95,7 +95,7 @@ class StrongQueries:
             await held.made.wait()
         self.answer(correlation, held.message, held.payload)
 
-    def hold(self, correlation: int, message: Answer, payload: Buffer) -> None:
+    def hold(self, correlation: int, message: MountReplyMessage, payload: Buffer) -> None:
         """Store a query's reply until the read is confirmed."""
         held = self.held.pop(correlation)
         held.message, held.payload = message, payload

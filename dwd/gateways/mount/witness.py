@@ -14,7 +14,7 @@ from dwd.gateways.mount.queries import failed
 from dwd.model.errors import BadConfig, BadRequest
 from dwd.model.limits import CONNECTIONS_MAX
 from dwd.net.accept_loop import attend
-from dwd.net.connection_slots import Places
+from dwd.net.connection_slots import ConnectionSlots
 from dwd.wire.messages import encode_message
 
 _HELLO_S_MAX: Final = 10.0
@@ -25,7 +25,7 @@ async def refuse_mounts(listener: trio.SocketListener, data: Path) -> None:
     refusal = BadConfig(
         f"the node in {data} is a witness and does not serve mounts: mount through a node that has bricks"
     )
-    body, places = encode_message(failed(refusal)), Places(CONNECTIONS_MAX)
+    body, places = encode_message(failed(refusal)), ConnectionSlots(CONNECTIONS_MAX)
     await attend(listener, lambda stream, _: _answer_greeting(stream, body), lambda _: places)
 
 

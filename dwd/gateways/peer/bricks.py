@@ -30,18 +30,18 @@ from dwd.wire.brick_messages import (
     AskSpace,
     BrickReply,
     BrickRequest,
+    BrickSpaceReply,
     ListAside,
     ListShards,
     ProbeBrick,
     ReadBody,
     ReadShard,
     RemoveShard,
-    RoomThere,
     SetAside,
     ShardBytes,
     ShardNames,
+    ShardRestored,
     TakeBack,
-    TakenBack,
     VerifyShard,
     WriteShard,
     decode_traced_brick_request,
@@ -57,7 +57,7 @@ _T = TypeVar("_T")
 _Done: TypeAlias = WriteShard | VerifyShard | RemoveShard | SetAside | ProbeBrick  # answered by PeerDone
 
 
-class BrickServing:
+class BrickServer:
     """The request handler for local bricks. `find_brick` must never return another node's brick."""
 
     def __init__(self, volume: VolumeId, find_brick: Callable[[BrickId], Brick | None], tracing: Tracing) -> None:
@@ -131,10 +131,10 @@ class BrickServing:
             case ReadBody():
                 return _read_body(brick, request)
             case TakeBack():
-                return TakenBack(brick.take_back(request.segment, request.index, request.digest)), b""
+                return ShardRestored(brick.take_back(request.segment, request.index, request.digest)), b""
             case AskSpace():
                 space = brick.space()
-                return RoomThere(space.total, space.free, space.device), b""
+                return BrickSpaceReply(space.total, space.free, space.device), b""
             case ListShards() | ListAside():
                 raise BadRequest("a shard listing cannot be returned in a single reply")
             case _:

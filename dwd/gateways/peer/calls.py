@@ -26,13 +26,13 @@ from dwd.wire.peer_messages import (
     AdminCall,
     AskAuthority,
     AskStateHash,
-    AuthorityStanding,
+    CaStatusReply,
     FetchSnapshot,
     Forward,
     FoundDamaged,
     JudgedState,
     LetGo,
-    NotLeading,
+    NotLeaderReply,
     PeerDone,
     PeerReply,
     PeerRequest,
@@ -53,7 +53,7 @@ _AT_ONCE_MAX: Final = 64  # concurrent calls per connection
 class CallServices:
     """The handlers for peer calls. A Refusal or Fault that one raises is returned to the caller."""
 
-    forward: Callable[[NodeId, Forward], Accepted | NotLeading]
+    forward: Callable[[NodeId, Forward], Accepted | NotLeaderReply]
     end_turn: Callable[[], None]  # called after all requests of one socket read
     let_go: Callable[[NodeId, tuple[InodeNumber, ...]], None]
     found_damaged: Callable[[tuple[tuple[SegmentId, ShardIndex], ...]], None]
@@ -62,12 +62,12 @@ class CallServices:
     judge_state: Callable[[LogIndex, bytes, tuple[NodeId, ...]], None]
     admin: Callable[[str, bytes], Awaitable[bytes]]
     tracing: Tracing
-    authority_standing: Callable[[], Awaitable[AuthorityStanding]]
+    authority_standing: Callable[[], Awaitable[CaStatusReply]]
     take_authority: Callable[[NodeId, TakeAuthority], Awaitable[None]]
     when_written: Callable[[Callable[[bool], None]], None]  # reports whether all entries are on the leader's disk
 
 
-class CallServing:
+class PeerCallServer:
     """The server side of one peer RPC connection."""
 
     def __init__(self, services: CallServices, issuer: CertificateIssuer, frames: PeerFrames, node: NodeId) -> None:

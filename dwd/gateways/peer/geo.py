@@ -32,30 +32,30 @@ from dwd.wire.region_messages import (
     AskWord,
     BeginComparing,
     BeginSync,
-    ChangedThere,
     ChangeThere,
     CloseRealm,
-    ComparingBegun,
+    ComparisonStarted,
     ConfirmRead,
     Feed,
     FetchFiles,
     FetchSegment,
+    ForwardedChangeReply,
     KnownRegions,
     Leaves,
+    LiveSessionsReply,
     PackedRequest,
+    PrimaryLeaseReply,
     ReadConfirmed,
-    RealmClosed,
     RealmDigests,
+    RealmFrozen,
     RegionRequest,
     SegmentBytes,
-    SessionsThere,
     StoreThere,
     Subtrees,
     SyncAnswer,
     SyncBegun,
     TellAcked,
     Vote,
-    Word,
     decode_region_request,
     pack_reply,
     unpack_request,
@@ -64,7 +64,7 @@ from dwd.wire.region_messages import (
 _AT_ONCE_MAX: Final = 64  # concurrent calls per connection; reading then stops
 
 
-class Hold(Protocol):
+class ReplyThrottle(Protocol):
     """A bandwidth throttle for replies to a region."""
 
     async def __call__(self, region: RegionId, asked: int, count: int, *, of_files: bool) -> None:
@@ -82,22 +82,22 @@ class RegionServices:
     begin_sync: Callable[[RegionId, BeginSync], Awaitable[SyncBegun]]
     answer_sync: Callable[[RegionId, AskSync], Awaitable[SyncAnswer]]
     acked: Callable[[RegionId, TellAcked], Awaitable[None]]
-    close_realm: Callable[[RegionId, CloseRealm], Awaitable[RealmClosed]]
-    change: Callable[[RegionId, ChangeThere], Awaitable[ChangedThere]]
-    store: Callable[[RegionId, StoreThere], Awaitable[ChangedThere]]
+    close_realm: Callable[[RegionId, CloseRealm], Awaitable[RealmFrozen]]
+    change: Callable[[RegionId, ChangeThere], Awaitable[ForwardedChangeReply]]
+    store: Callable[[RegionId, StoreThere], Awaitable[ForwardedChangeReply]]
     tell: Callable[[RegionId, AskRegions], Awaitable[KnownRegions]]
-    sessions: Callable[[AskSessions], Awaitable[SessionsThere]]
-    word: Callable[[RegionId, AskWord], Awaitable[Word]]
+    sessions: Callable[[AskSessions], Awaitable[LiveSessionsReply]]
+    word: Callable[[RegionId, AskWord], Awaitable[PrimaryLeaseReply]]
     vote: Callable[[RegionId, AskVote], Awaitable[Vote]]
     digests: Callable[[RegionId, AskDigests], Awaitable[RealmDigests]]
-    begin_comparing: Callable[[RegionId], Awaitable[ComparingBegun]]
+    begin_comparing: Callable[[RegionId], Awaitable[ComparisonStarted]]
     subtrees: Callable[[RegionId, AskSubtrees], Awaitable[Subtrees]]
     leaves: Callable[[AskLeaves], Awaitable[Leaves]]
     confirm: Callable[[RegionId, ConfirmRead], Awaitable[ReadConfirmed]]
-    hold: Hold
+    hold: ReplyThrottle
 
 
-class RegionServing:
+class RegionCallServer:
     """The server side of one connection from another region."""
 
     def __init__(self, services: RegionServices, frames: PeerFrames, volume: VolumeId, protocol: int) -> None:

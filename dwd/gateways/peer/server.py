@@ -16,16 +16,16 @@ from typing import Final
 import attrs
 import trio
 
-from dwd.gateways.peer.bricks import BrickServing
-from dwd.gateways.peer.calls import CallServices, CallServing
+from dwd.gateways.peer.bricks import BrickServer
+from dwd.gateways.peer.calls import CallServices, PeerCallServer
 from dwd.gateways.peer.frames import PeerFrames
-from dwd.gateways.peer.geo import RegionServices, RegionServing
+from dwd.gateways.peer.geo import RegionCallServer, RegionServices
 from dwd.gateways.peer.ports import PeerListener, PeerStream
 from dwd.model.errors import BadRequest, DwError, NotAMember, NotTrusted, Overloaded, Unreachable, VolumeMismatch
 from dwd.model.ids import NodeId, VolumeId
 from dwd.model.limits import PEER_BODY_BYTES_MAX, PEER_CONNECTIONS_MAX, PEER_STRANGERS_MAX
 from dwd.model.units import KIB
-from dwd.net.connection_slots import Place, Places
+from dwd.net.connection_slots import ConnectionSlot, ConnectionSlots
 from dwd.ports import CertificateIssuer
 from dwd.raft.types import Message
 from dwd.wire.brick_messages import BRICK_BODY_BYTES_MAX, IMAGE_BYTES_MAX
@@ -81,7 +81,7 @@ class PeerServices:
     regions: RegionServices
     issuer: CertificateIssuer
     calls: CallServices
-    bricks: BrickServing
+    bricks: BrickServer
 
 
 @attrs.define(eq=False)
@@ -89,7 +89,7 @@ class _Connection:
     frames: PeerFrames
     scope: trio.CancelScope = attrs.field(factory=trio.CancelScope)
     node: NodeId | None = None  # set after the handshake
-    place: Place | None = None  # the slot of a joining peer
+    place: ConnectionSlot | None = None  # the slot of a joining peer
 
 
 class PeerGateway:
@@ -99,7 +99,7 @@ class PeerGateway:
         self._services = services
         self._strangers: dict[_Connection, None] = {}  # still in the handshake, oldest first
         self._greeted: dict[_Connection, Purpose] = {}
-        self._joining = Places(_JOINING_MAX)
+        self._joining = ConnectionSlots(_JOINING_MAX)
         self._told: dict[tuple[str, str], float] = {}  # when each refusal was last logged
 
     async def serve(self, listener: PeerListener) -> None:
@@ -160,12 +160,12 @@ class PeerGateway:
             case Purpose.RAFT:
                 await self._hear(frames, hello.node)
             case Purpose.CALLS:
-                await CallServing(self._services.calls, self._services.issuer, frames, hello.node).run()
+                await PeerCallServer(self._services.calls, self._services.issuer, frames, hello.node).run()
             case Purpose.BRICKS:
                 await self._services.bricks.serve(frames)
             case Purpose.REGION:
                 volume = frames.stream.volume or self._services.volume
-                await RegionServing(self._services.regions, frames, volume, agreed_protocol(hello)).run()
+                await RegionCallServer(self._services.regions, frames, volume, agreed_protocol(hello)).run()
             case Purpose.JOIN:
                 with trio.move_on_after(_JOINING_S_MAX):
                     await self._serve_joining(frames, connection.place)
@@ -266,7 +266,7 @@ class PeerGateway:
                 return
             self._services.hear(messages)
 
-    async def _serve_joining(self, frames: PeerFrames, place: Place | None) -> None:
+    async def _serve_joining(self, frames: PeerFrames, place: ConnectionSlot | None) -> None:
         while (received := await frames.receive()) and place is not None and place.hold():
             for frame in received:
                 try:

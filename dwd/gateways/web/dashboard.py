@@ -15,7 +15,7 @@ import attrs
 import msgspec
 import trio
 
-from dwd.gateways.web.http import Asked, Flow, Page, plain
+from dwd.gateways.web.http import HttpRequest, HttpResponse, HttpStreamingResponse, plain
 from dwd.gateways.web.logins import SESSION_S, Logins
 from dwd.wire.admin.reports_overview import OverviewReport
 
@@ -52,7 +52,7 @@ _STRICT: Final = (
 
 
 @attrs.define(eq=False)
-class Dashboard:
+class WebUi:
     """The handler for all paths under ROOT."""
 
     overview: Callable[[float], OverviewReport]  # includes the samples taken after the given time
@@ -60,12 +60,12 @@ class Dashboard:
     cookie: str  # cookie name; unique per node, because all ports of a host share cookies
     _listeners: int = attrs.field(default=0, init=False)
 
-    async def answer(self, asked: Asked) -> Page | Flow:
+    async def answer(self, asked: HttpRequest) -> HttpResponse | HttpStreamingResponse:
         """Return the response to a request."""
         if asked.path == LOGIN_PATH:
-            page: Page | Flow = self._login(asked)
+            page: HttpResponse | HttpStreamingResponse = self._login(asked)
         elif asked.path == SESSION_PATH:
-            page = Page(HTTPStatus.OK, msgspec.json.encode({"open": self._may_read(asked)}), "application/json")
+            page = HttpResponse(HTTPStatus.OK, msgspec.json.encode({"open": self._may_read(asked)}), "application/json")
         elif asked.path == EVENTS_PATH:
             page = self._events(asked)
         elif asked.path == ROOT.rstrip("/"):
@@ -74,13 +74,13 @@ class Dashboard:
             page = await self._file(asked.path.removeprefix(ROOT) or FILES[0])
         return attrs.evolve(page, headers=(*page.headers, *_STRICT))
 
-    async def _file(self, name: str) -> Page:
+    async def _file(self, name: str) -> HttpResponse:
         if name not in FILES:
             return plain(HTTPStatus.NOT_FOUND)
         body = await trio.to_thread.run_sync((resources.files("dwd.gateways.web") / "page" / name).read_bytes)
-        return Page(HTTPStatus.OK, body, _KINDS[name.rpartition(".")[2]])
+        return HttpResponse(HTTPStatus.OK, body, _KINDS[name.rpartition(".")[2]])
 
-    def _login(self, asked: Asked) -> Page:
+    def _login(self, asked: HttpRequest) -> HttpResponse:
         given = self.logins.enter(asked.headers.get(LOGIN_HEADER, "")) if _is_own(asked) else None
         if given is None:
             return plain(
@@ -89,7 +89,7 @@ class Dashboard:
         cookie = f"{self.cookie}={given}; Path={ROOT}; Max-Age={SESSION_S:.0f}; HttpOnly; SameSite=Strict"
         return attrs.evolve(plain(HTTPStatus.OK), headers=(("Set-Cookie", cookie),))
 
-    def _events(self, asked: Asked) -> Page | Flow:
+    def _events(self, asked: HttpRequest) -> HttpResponse | HttpStreamingResponse:
         if not self._may_read(asked):
             return plain(HTTPStatus.UNAUTHORIZED, "not logged in: run dwd ui to get a login link")
         if self._listeners >= LISTENERS_MAX:
@@ -97,18 +97,18 @@ class Dashboard:
                 HTTPStatus.SERVICE_UNAVAILABLE, f"the limit of {LISTENERS_MAX} connected browsers has been reached"
             )
         self._listeners += 1
-        telling = _Telling(self.overview, _since(asked))
-        return Flow(telling.part, "text/event-stream", self._left)
+        telling = _OverviewEventStream(self.overview, _since(asked))
+        return HttpStreamingResponse(telling.part, "text/event-stream", self._left)
 
     def _left(self) -> None:
         self._listeners -= 1
 
-    def _may_read(self, asked: Asked) -> bool:
+    def _may_read(self, asked: HttpRequest) -> bool:
         pairs = (pair.strip().partition("=") for pair in asked.headers.get("cookie", "").split(";"))
         return _is_own(asked) and any(name == self.cookie and self.logins.admits(value) for name, _, value in pairs)
 
 
-class _Telling:
+class _OverviewEventStream:
     """The event stream of one browser: each event has the current state and the samples not yet sent."""
 
     def __init__(self, overview: Callable[[float], OverviewReport], since: float) -> None:
@@ -127,13 +127,13 @@ class _Telling:
         return b"id: %r\ndata: %s\n\n" % (self._since, body)
 
 
-def _since(asked: Asked) -> float:
+def _since(asked: HttpRequest) -> float:
     try:
         return max(0.0, float(asked.headers.get("last-event-id", "0")))
     except ValueError:
         return 0.0
 
 
-def _is_own(asked: Asked) -> bool:
+def _is_own(asked: HttpRequest) -> bool:
     """Return whether the request is same-origin or user-initiated, by a header that pages cannot forge."""
     return asked.headers.get("sec-fetch-site", "none") in {"same-origin", "none"}

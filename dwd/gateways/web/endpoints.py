@@ -13,8 +13,8 @@ from typing import Final
 import attrs
 import trio
 
-from dwd.gateways.web.dashboard import ROOT, Dashboard
-from dwd.gateways.web.http import Asked, Flow, Page, plain
+from dwd.gateways.web.dashboard import ROOT, WebUi
+from dwd.gateways.web.http import HttpRequest, HttpResponse, HttpStreamingResponse, plain
 from dwd.model.cluster import Address
 from dwd.wire.metric import Reading
 
@@ -24,16 +24,16 @@ READY_PATH: Final = "/readyz"  # the node serves files
 
 
 @attrs.frozen
-class Observation:
-    """The request handler for the monitoring endpoints (see dwd.gateways.web.http.Answer)."""
+class MonitoringEndpoints:
+    """The request handler for the monitoring endpoints (see dwd.gateways.web.http.HttpHandler)."""
 
     readings: Callable[[], Sequence[Reading]]
     unready: Callable[[], Sequence[str]]  # the reasons why the node is not ready
     is_local: bool  # listening on loopback only
     token: str | None  # None: no authentication
-    dashboard: Dashboard | None = None  # None: the web UI is disabled
+    dashboard: WebUi | None = None  # None: the web UI is disabled
 
-    async def answer(self, asked: Asked) -> Page | Flow:
+    async def answer(self, asked: HttpRequest) -> HttpResponse | HttpStreamingResponse:
         """Return the response to a request."""
         if self.is_local and not Address(_host(asked), 0).is_loopback:
             return plain(HTTPStatus.MISDIRECTED_REQUEST, "invalid Host header: use localhost to reach this address")
@@ -47,25 +47,25 @@ class Observation:
             return plain(HTTPStatus.NOT_FOUND)
         return await self._metrics(asked)
 
-    def _ready(self) -> Page:
+    def _ready(self) -> HttpResponse:
         reasons = self.unready()
         if reasons:
             return plain(HTTPStatus.SERVICE_UNAVAILABLE, f"not ready: {'; '.join(reasons)}")
         return plain(HTTPStatus.OK, "ready")
 
-    def _may_read(self, asked: Asked) -> bool:
+    def _may_read(self, asked: HttpRequest) -> bool:
         if self.token is None:
             return True
         given = asked.headers.get("authorization", "").encode("latin-1")
         return compare_digest(given, f"Bearer {self.token}".encode())
 
-    async def _metrics(self, asked: Asked) -> Page:
+    async def _metrics(self, asked: HttpRequest) -> HttpResponse:
         """Collect the readings without yielding, then render them in a worker thread."""
         if not self._may_read(asked):
             return attrs.evolve(plain(HTTPStatus.UNAUTHORIZED), headers=(("WWW-Authenticate", "Bearer"),))
         readings, accept = self.readings(), asked.headers.get("accept", "")
         body, kind = await trio.to_thread.run_sync(_page, readings, accept)
-        return Page(HTTPStatus.OK, body, kind)
+        return HttpResponse(HTTPStatus.OK, body, kind)
 
 
 def _page(readings: Sequence[Reading], accept: str) -> tuple[bytes, str]:
@@ -74,7 +74,7 @@ def _page(readings: Sequence[Reading], accept: str) -> tuple[bytes, str]:
     return metrics_page(readings, accept)
 
 
-def _host(asked: Asked) -> str:
+def _host(asked: HttpRequest) -> str:
     """Return the Host header without the port."""
     host = asked.headers.get("host", "")
     return host[1:].partition("]")[0] if host.startswith("[") else host.partition(":")[0]

@@ -17,8 +17,8 @@ import trio
 
 from dwd.model.errors import DwError, Fault, NotTrusted, Unreachable
 from dwd.model.units import KIB
-from dwd.net.accept_loop import Accepting, attend
-from dwd.net.connection_slots import Place, Places
+from dwd.net.accept_loop import ConnectionAcceptor, attend
+from dwd.net.connection_slots import ConnectionSlot, ConnectionSlots
 
 _log = logging.getLogger("dwd.gateways")
 
@@ -32,7 +32,7 @@ _CHUNK_BYTES: Final = 16 * KIB
 _ALWAYS: Final = ((b"Cache-Control", b"no-store"), (b"X-Content-Type-Options", b"nosniff"))
 
 
-class Listener(Accepting, Protocol):
+class Listener(ConnectionAcceptor, Protocol):
     """A source of HTTP connections (dwd.net.http_listener)."""
 
     async def secure(self, stream: trio.SocketStream) -> trio.abc.Stream:
@@ -40,7 +40,7 @@ class Listener(Accepting, Protocol):
 
 
 @attrs.frozen
-class Asked:
+class HttpRequest:
     """An HTTP request. The path excludes the query string, and header names are in lower case."""
 
     path: str
@@ -49,7 +49,7 @@ class Asked:
 
 
 @attrs.frozen
-class Page:
+class HttpResponse:
     """A complete HTTP response."""
 
     status: HTTPStatus
@@ -59,7 +59,7 @@ class Page:
 
 
 @attrs.frozen
-class Flow:
+class HttpStreamingResponse:
     """A streaming HTTP response that continues until the client disconnects."""
 
     part: Callable[[], Awaitable[bytes]]  # waits for and returns the next chunk
@@ -68,19 +68,19 @@ class Flow:
     headers: tuple[tuple[str, str], ...] = ()
 
 
-def plain(status: HTTPStatus, text: str = "") -> Page:
+def plain(status: HTTPStatus, text: str = "") -> HttpResponse:
     """Return a response with one line of plain text."""
-    return Page(status, f"{text or status.phrase}\n".encode())
+    return HttpResponse(status, f"{text or status.phrase}\n".encode())
 
 
-Answer = Callable[[Asked], Awaitable[Page | Flow]]
+HttpHandler = Callable[[HttpRequest], Awaitable[HttpResponse | HttpStreamingResponse]]
 
 
-async def serve_http(listener: Listener, answer: Answer, posts: Collection[str] = ()) -> None:
+async def serve_http(listener: Listener, answer: HttpHandler, posts: Collection[str] = ()) -> None:
     """Serve HTTP until cancelled. The paths in `posts` accept only POST."""
-    places = Places(CONNECTIONS_MAX)
+    places = ConnectionSlots(CONNECTIONS_MAX)
 
-    async def serve_one(stream: trio.SocketStream, place: Place) -> None:
+    async def serve_one(stream: trio.SocketStream, place: ConnectionSlot) -> None:
         try:
             async with stream:
                 await _Connection(await listener.secure(stream), place, answer, posts).run()
@@ -93,7 +93,9 @@ async def serve_http(listener: Listener, answer: Answer, posts: Collection[str] 
 
 
 class _Connection:
-    def __init__(self, stream: trio.abc.Stream, place: Place, answer: Answer, posts: Collection[str]) -> None:
+    def __init__(
+        self, stream: trio.abc.Stream, place: ConnectionSlot, answer: HttpHandler, posts: Collection[str]
+    ) -> None:
         self._stream = stream
         self._place = place
         self._answer = answer
@@ -116,12 +118,12 @@ class _Connection:
         except h11.RemoteProtocolError as error:
             if self._http.our_state in {h11.IDLE, h11.SEND_RESPONSE}:
                 # the request may be a HEAD
-                await self._send(Page(HTTPStatus(error.error_status_hint), b""), with_body=False)
+                await self._send(HttpResponse(HTTPStatus(error.error_status_hint), b""), with_body=False)
             return False
         if request is None or not self._place.hold():
             return False
         page = await self._page(request)
-        if isinstance(page, Flow):
+        if isinstance(page, HttpStreamingResponse):
             await self._send_flow(page, with_body=request.method != b"HEAD")
         else:
             await self._send(page, with_body=request.method != b"HEAD")
@@ -154,7 +156,7 @@ class _Connection:
     async def _receive(self) -> None:
         self._http.receive_data(bytes(await self._stream.receive_some(_CHUNK_BYTES)))
 
-    async def _page(self, request: h11.Request) -> Page | Flow:
+    async def _page(self, request: h11.Request) -> HttpResponse | HttpStreamingResponse:
         path = request.target.decode("ascii", "backslashreplace").partition("?")[0]
         allowed = ("POST",) if path in self._posts else ("GET", "HEAD")
         method = request.method.decode("ascii")
@@ -162,19 +164,19 @@ class _Connection:
             return attrs.evolve(plain(HTTPStatus.METHOD_NOT_ALLOWED), headers=(("Allow", ", ".join(allowed)),))
         headers = {name.decode("ascii"): value.decode("latin-1") for name, value in request.headers}
         try:
-            return await self._answer(Asked(path, headers, method))
+            return await self._answer(HttpRequest(path, headers, method))
         except Fault as fault:
             _log.warning("cannot generate an HTTP response: %s", fault)
             return plain(HTTPStatus.INTERNAL_SERVER_ERROR, f"{fault.code}: see the daemon's log")
 
-    async def _send(self, page: Page, *, with_body: bool) -> None:
+    async def _send(self, page: HttpResponse, *, with_body: bool) -> None:
         length = ("Content-Length", str(len(page.body)))
         head = self._head(page.status, page.kind, (length, *page.headers))
         body = self._http.send(h11.Data(data=page.body)) if with_body else b""
         with trio.fail_after(_ANSWER_S_MAX):
             await self._stream.send_all(head + (body or b"") + (self._http.send(h11.EndOfMessage()) or b""))
 
-    async def _send_flow(self, flow: Flow, *, with_body: bool) -> None:
+    async def _send_flow(self, flow: HttpStreamingResponse, *, with_body: bool) -> None:
         """Send a streaming response until the client disconnects or reads too slowly."""
         try:
             head = self._head(HTTPStatus.OK, flow.kind, (("Connection", "close"), *flow.headers))

@@ -17,7 +17,7 @@ from dwd.metadata.metadata import Metadata
 from dwd.model.errors import NothingToDo, Refusal, UnknownConflict
 from dwd.model.ids import NodeId
 from dwd.model.region import RegionId
-from dwd.model.unshipped import KeptFolder
+from dwd.model.unshipped import UnshippedDirectory
 from dwd.statemachine.schema import region_rows
 from dwd.wire.admin.reports_conflicts import (
     ConflictBranch,
@@ -36,13 +36,13 @@ _PATHS_SHOWN: Final = 1000  # paths when a single branch is shown
 _PATHS_CHARACTERS_MAX: Final = 200_000  # per reply, which must fit in a frame
 
 
-class KeptFolders(Protocol):
+class BranchStore(Protocol):
     """Storage for this node's branch directories. All methods block."""
 
     def folders(self) -> Sequence[str]:
         """Return the names of the complete directories."""
 
-    def look(self, name: str) -> KeptFolder | None:
+    def look(self, name: str) -> UnshippedDirectory | None:
         """Return the contents of a directory, or None if it does not exist."""
 
     def remove(self, name: str) -> None:
@@ -56,12 +56,12 @@ def node_of(conflict: str) -> NodeId | None:
 
 
 @attrs.frozen
-class Branches:
+class ConflictBranches:
     """The conflict branches stored on this node."""
 
     node: NodeId
     metadata: Metadata
-    kept: KeptFolders
+    kept: BranchStore
 
     async def list(self) -> ConflictListReport:
         """List this node's branches."""
@@ -100,7 +100,7 @@ class Branches:
             await trio.to_thread.run_sync(self.kept.remove, name)
         return ConflictResolveReport(id=conflict, path="", removed=folder.path, dry_run=dry_run)
 
-    async def _find(self, conflict: str) -> tuple[str, KeptFolder]:
+    async def _find(self, conflict: str) -> tuple[str, UnshippedDirectory]:
         name = conflict.partition(":")[2]
         is_ours = node_of(conflict) == self.node and _NAME.fullmatch(name)
         folder = await trio.to_thread.run_sync(self.kept.look, name) if is_ours else None
@@ -108,7 +108,7 @@ class Branches:
             raise UnknownConflict(f"conflict {conflict!r} does not exist or is already resolved")
         return name, folder
 
-    def _row(self, name: str, folder: KeptFolder) -> ConflictRow:
+    def _row(self, name: str, folder: UnshippedDirectory) -> ConflictRow:
         named = _NAME.fullmatch(name)
         return ConflictRow(
             id=f"{self.node}:{name}",
@@ -124,7 +124,7 @@ class Branches:
         record = region_rows.find_region(self.metadata.state, region)
         return f"region {region}" if record is None else record.name
 
-    def _branch(self, name: str, folder: KeptFolder, count: int, characters: int) -> ConflictBranch:
+    def _branch(self, name: str, folder: UnshippedDirectory, count: int, characters: int) -> ConflictBranch:
         first = folder.files[:count]
         files = tuple(one for one, total in zip(first, accumulate(map(len, first)), strict=True) if total <= characters)
         return ConflictBranch(
@@ -135,7 +135,7 @@ class Branches:
             advice=self._advice(name, folder),
         )
 
-    def _advice(self, name: str, folder: KeptFolder) -> str:
+    def _advice(self, name: str, folder: UnshippedDirectory) -> str:
         notes = f" ({folder.notes} lists all local changes, including names and modes)" if folder.notes else ""
         return (
             f"review {folder.path} on node {self.node}{notes}, and copy the files you need to a mount in the "

@@ -25,14 +25,14 @@ from dwd.model.ids import InodeNumber
 from dwd.model.inode import Inode
 from dwd.model.region import ConflictKind, RegionId
 from dwd.model.units import KIB, MIB, NS_PER_S
-from dwd.statemachine.geo.conflict_clocks import Clock, clocks
+from dwd.statemachine.geo.conflict_clocks import ChangeClock, clocks
 from dwd.statemachine.geo.manual_conflicts import check_not_contested, is_manual
 from dwd.statemachine.namespace.locate import paths, resolve
 from dwd.statemachine.namespace.queries import extents_within, lookup
 from dwd.statemachine.schema import merge_rows, region_rows
 from dwd.statemachine.schema.commands import Operation, Rename, Unlink
 from dwd.statemachine.schema.merge_rows import ConflictRecord
-from dwd.statemachine.schema.region_commands import SettleConflict
+from dwd.statemachine.schema.region_commands import MarkConflictResolved
 from dwd.statemachine.schema.state import State
 from dwd.wire.admin.reports_conflicts import (
     ConflictClock,
@@ -61,11 +61,11 @@ _KINDS: Final[dict[ConflictKind, ConflictKindName]] = {
     ConflictKind.REMOVAL: "removal",
 }
 Keep: TypeAlias = Literal["winner", "loser", "both"]
-Place: TypeAlias = tuple[InodeNumber, bytes]
+ConflictLocation: TypeAlias = tuple[InodeNumber, bytes]
 
 
 @attrs.frozen
-class _Found:
+class _OpenConflict:
     """A conflict record with the current inodes of its files."""
 
     record: ConflictRecord
@@ -93,7 +93,7 @@ class ConflictOperations:
         rows = tuple(_fitting(self._rows(found[:_LISTED_MAX])))
         return ConflictListReport(conflicts=rows, more=len(found) > len(rows), lost_updates=lost)
 
-    def _open(self, last: InodeNumber) -> Iterator[_Found]:
+    def _open(self, last: InodeNumber) -> Iterator[_OpenConflict]:
         while rows := list(merge_rows.conflicts(self._state, last, _LOOKED_AT)):
             yield from (one for number, record in rows if (one := self._with_files(number, record)) is not None)
             last = rows[-1][0]
@@ -108,7 +108,7 @@ class ConflictOperations:
             later=self._clock(later),
         )
 
-    def _clock(self, clock: Clock) -> ConflictClock:
+    def _clock(self, clock: ChangeClock) -> ConflictClock:
         seen = None if clock.seen is None else tuple(f"{self._name(region)}:{index}" for region, index in clock.seen)
         return ConflictClock(time_ns=clock.time, region=self._name(clock.region), index=clock.index, seen=seen)
 
@@ -144,7 +144,7 @@ class ConflictOperations:
         """Return the offset of the next data at or after `offset`, skipping a hole that may span terabytes."""
         return next((start for start, _ in extents_within(self._state, file.number, offset, end)), end)
 
-    def _find(self, conflict: str) -> _Found:
+    def _find(self, conflict: str) -> _OpenConflict:
         number = _number(conflict)
         record = merge_rows.find_conflict(self._state, number)
         found = None if record is None else self._with_files(number, record)
@@ -152,24 +152,24 @@ class ConflictOperations:
             raise UnknownConflict(f"conflict {conflict} does not exist or is already resolved")
         return found
 
-    def _with_files(self, number: InodeNumber, record: ConflictRecord) -> _Found | None:
+    def _with_files(self, number: InodeNumber, record: ConflictRecord) -> _OpenConflict | None:
         """Look up a conflict's files. Return None if it was resolved or one of the files was removed."""
         kept = self._state.find_inode(number)
         if record.is_settled or kept is None or not kept.links:
             return None
         if not record.other:
-            return _Found(record, kept, None)
+            return _OpenConflict(record, kept, None)
         holders = (self._state.find_entry(*place) for place in self._wanted(number, record))
         other = next((one.number for one in holders if one is not None and one.number != number), record.other)
         winner = self._state.find_inode(other)
-        return None if winner is None or not winner.links else _Found(record, kept, winner)
+        return None if winner is None or not winner.links else _OpenConflict(record, kept, winner)
 
-    def _wanted(self, number: InodeNumber, record: ConflictRecord) -> tuple[Place, ...]:
+    def _wanted(self, number: InodeNumber, record: ConflictRecord) -> tuple[ConflictLocation, ...]:
         """Return the names that a file lost. The original winner may no longer hold them."""
         contest = merge_rows.contest(self._state, number) if record.kind is ConflictKind.NAME else None
         return () if contest is None else tuple((parent, wanted) for parent, _, wanted in contest.names)
 
-    def _rows(self, found: Iterable[_Found]) -> Iterable[ConflictRow]:
+    def _rows(self, found: Iterable[_OpenConflict]) -> Iterable[ConflictRow]:
         for one in found:
             kept, place = self._places(one)
             yield ConflictRow(
@@ -182,7 +182,7 @@ class ConflictOperations:
                 winner=None if one.winner is None else self._version(one.winner, place),
             )
 
-    def _version(self, inode: Inode, place: Place) -> ConflictVersion:
+    def _version(self, inode: Inode, place: ConflictLocation) -> ConflictVersion:
         parent, name = place
         folder = paths(self._state, [parent])[parent].rstrip(b"/")
         return ConflictVersion(
@@ -197,7 +197,7 @@ class ConflictOperations:
         record = region_rows.find_region(self._state, region)
         return f"region {region}" if record is None else record.name
 
-    def _places(self, found: _Found) -> tuple[Place, Place]:
+    def _places(self, found: _OpenConflict) -> tuple[ConflictLocation, ConflictLocation]:
         """Return the directory entries of the kept file and the winner, ignoring unrelated hard links."""
         kept = merge_rows.names(self._state, found.kept)
         winner = kept if found.winner is None else merge_rows.names(self._state, found.winner)
@@ -238,20 +238,20 @@ class ConflictOperations:
         removed = self._path(kept) if Unlink(*kept) in steps else ""
         return ConflictResolveReport(id=conflict, path=self._path(place), removed=removed, dry_run=dry_run)
 
-    async def _end(self, found: _Found, steps: Sequence[Rename | Unlink]) -> None:
+    async def _end(self, found: _OpenConflict, steps: Sequence[Rename | Unlink]) -> None:
         if not steps or is_manual(self._state, found.kept.number):
-            await self._perform(SettleConflict(found.kept.number))  # manual mode protects both files until then
+            await self._perform(MarkConflictResolved(found.kept.number))  # manual mode protects both files until then
         for step in steps:
             await self._perform(step)
         if self._is_open(found.kept.number):  # it has the name now, but the original winner remains
-            await self._perform(SettleConflict(found.kept.number))
+            await self._perform(MarkConflictResolved(found.kept.number))
         await self.metadata.barrier()
 
     def _is_open(self, number: InodeNumber) -> bool:
         record = merge_rows.find_conflict(self._state, number)
         return record is not None and self._with_files(number, record) is not None
 
-    def _check(self, step: Rename | Unlink, found: _Found) -> None:
+    def _check(self, step: Rename | Unlink, found: _OpenConflict) -> None:
         """Validate a step in advance, because a conflict that is settled before a failing step would be unlisted."""
         is_move = isinstance(step, Rename)
         moved = self._state.inode(self._state.entry(step.parent, step.name).number)
@@ -263,7 +263,7 @@ class ConflictOperations:
         except NamespaceRefusal as refusal:
             raise Refusal("this would also remove a version of another conflict: resolve that one first") from refusal
 
-    def _check_others_stay(self, step: Rename | Unlink, found: _Found) -> None:
+    def _check_others_stay(self, step: Rename | Unlink, found: _OpenConflict) -> None:
         """Raise Refusal if the step would end another conflict by removing its winner.
 
         Replacing the winner is allowed if that conflict is about the name being replaced.
@@ -279,7 +279,7 @@ class ConflictOperations:
                     "with --keep winner if its file is not needed, or otherwise with --keep both"
                 )
 
-    def _third(self, take: str, found: _Found) -> Place:
+    def _third(self, take: str, found: _OpenConflict) -> ConflictLocation:
         """Return the directory entry of the file that is to replace both versions. Raises Refusal."""
         folder, _, name = volume_path(take).rpartition(b"/")
         missing = Refusal(f"{take}: no such file in the volume; copy it to a mount first")
@@ -306,7 +306,7 @@ class ConflictOperations:
                 raise NothingToDo("these files were changed in the meantime: check the conflict again") from refusal
             raise
 
-    def _path(self, place: Place) -> str:
+    def _path(self, place: ConflictLocation) -> str:
         parent, name = place
         return shown_name(paths(self._state, [parent])[parent].rstrip(b"/") + b"/" + name)
 
@@ -330,7 +330,7 @@ def _fitting(rows: Iterable[ConflictRow]) -> Iterator[ConflictRow]:
             return
 
 
-class _Trial(SequenceMatcher[str]):
+class _BudgetedMatcher(SequenceMatcher[str]):
     """A trial run of unified_diff()'s matching with a step budget, since its cost can be quadratic or worse."""
 
     def __init__(self, mine: Sequence[str], theirs: Sequence[str]) -> None:
@@ -350,7 +350,7 @@ def _compared(one: bytes, other: bytes) -> tuple[str, ...]:
         mine, theirs = one.decode().splitlines(), other.decode().splitlines()
     except UnicodeDecodeError:
         return ()
-    trial = _Trial(mine, theirs)
+    trial = _BudgetedMatcher(mine, theirs)
     trial.get_matching_blocks()
     if trial.left < 0:
         return ()

@@ -36,7 +36,7 @@ _ROW_BYTES: Final = 256  # estimated size of each command, range or inline piece
 
 
 @attrs.frozen
-class Ask:
+class RequestEntries:
     """Effect: request the entries after `after`. The source replies as soon as there are any."""
 
     after: LogIndex
@@ -44,7 +44,7 @@ class Ask:
 
 
 @attrs.frozen
-class Page:
+class FeedPage:
     """A reply containing all entries after `after`, up to `upto`."""
 
     after: LogIndex
@@ -53,14 +53,14 @@ class Page:
 
 
 @attrs.frozen
-class Fetch:
+class FetchEntryData:
     """Effect: fetch a command's file data and store it durably in this region."""
 
     entry: Shipped
 
 
 @attrs.frozen
-class Log:
+class LogEntries:
     """Effect: log these entries, whose file data is already stored locally."""
 
     after: LogIndex
@@ -68,10 +68,10 @@ class Log:
     upto: LogIndex  # the cursor afterward
 
 
-Effect: TypeAlias = Ask | Fetch | Log
+Effect: TypeAlias = RequestEntries | FetchEntryData | LogEntries
 
 
-class _Bytes(Enum):
+class _DataState(Enum):
     """The fetch state of a command's file data. A command without data is HERE."""
 
     THERE = auto()
@@ -83,7 +83,7 @@ class _Bytes(Enum):
 class _Row:
     upto: LogIndex
     entry: Shipped | None  # None: advances the cursor over a range without entries
-    bytes: _Bytes = _Bytes.HERE
+    bytes: _DataState = _DataState.HERE
 
     @property
     def size(self) -> int:
@@ -91,7 +91,7 @@ class _Row:
         return 0 if self.entry is None else bytes_of(self.entry)
 
 
-class Pull:
+class FetchPlanner:
     """Fetch planner for one remote region, valid until the replicated cursor changes unexpectedly."""
 
     def __init__(self, cursor: LogIndex, *, without_bytes: bool = False, until: LogIndex | None = None) -> None:
@@ -106,8 +106,8 @@ class Pull:
         self.is_over = False  # the caller must start a new planner from the replicated state
         self.rest_s = 0.0  # backoff to wait after a failure before starting anything else
         self._rows: deque[_Row] = deque()
-        self._asked: list[Ask] = []
-        self._early: dict[LogIndex, Page] = {}  # replies received out of order, by start index
+        self._asked: list[RequestEntries] = []
+        self._early: dict[LogIndex, FeedPage] = {}  # replies received out of order, by start index
         self._stream = 0
         self._window = 1
         self._logging = False
@@ -123,7 +123,7 @@ class Pull:
         """The highest index received without a gap."""
         return self._rows[-1].upto if self._rows else self.cursor
 
-    def awaits(self, ask: Ask) -> bool:
+    def awaits(self, ask: RequestEntries) -> bool:
         """Return whether a reply to `ask` is still expected."""
         return ask in self._asked
 
@@ -140,25 +140,25 @@ class Pull:
         if rows and rows[-1].upto > self.cursor:
             self._logging = True
             entries = tuple(row.entry for row in rows if row.entry is not None)
-            effects.append(Log(self.cursor, entries, rows[-1].upto))
+            effects.append(LogEntries(self.cursor, entries, rows[-1].upto))
         if len(self._rows) < ROWS_MAX and self.last != self.until:
-            asks = [Ask(self.last, self._stream)] * (self._window - len(self._asked) - len(self._early))
+            asks = [RequestEntries(self.last, self._stream)] * (self._window - len(self._asked) - len(self._early))
             self._asked += asks
             effects += asks
         return effects
 
-    def _fetches(self) -> Iterator[Fetch]:
-        coming = [row.size for row in self._rows if row.bytes is _Bytes.COMING]
+    def _fetches(self) -> Iterator[FetchEntryData]:
+        coming = [row.size for row in self._rows if row.bytes is _DataState.COMING]
         count, total = len(coming), sum(coming)
         for row in self._rows:
-            if row.entry is None or row.bytes is not _Bytes.THERE:
+            if row.entry is None or row.bytes is not _DataState.THERE:
                 continue
             if count >= FETCHES_MAX or (count and total + row.size > FETCH_BYTES_MAX):
                 return
-            row.bytes, count, total = _Bytes.COMING, count + 1, total + row.size
-            yield Fetch(row.entry)
+            row.bytes, count, total = _DataState.COMING, count + 1, total + row.size
+            yield FetchEntryData(row.entry)
 
-    def fed(self, ask: Ask, page: Page, window: int = 1) -> None:
+    def fed(self, ask: RequestEntries, page: FeedPage, window: int = 1) -> None:
         """Handle a reply, ignoring it if unexpected. `window` is how many pending requests the source allows."""
         if not self.awaits(ask):
             return
@@ -176,7 +176,7 @@ class Pull:
     def _begin_stream(self) -> None:
         self._asked, self._early, self._stream, self._window = [], {}, self._stream + 1, 1
 
-    def _take(self, page: Page) -> None:
+    def _take(self, page: FeedPage) -> None:
         last, upto = self.last, page.upto
         entries = [entry for entry in page.entries if entry.index > last]
         if self.until is not None:
@@ -184,7 +184,7 @@ class Pull:
             entries = [entry for entry in entries if entry.meant is not None and entry.index <= upto]
         for entry in entries:
             is_there = bytes_of(entry) and not self._without_bytes
-            self._rows.append(_Row(entry.index, entry, _Bytes.THERE if is_there else _Bytes.HERE))
+            self._rows.append(_Row(entry.index, entry, _DataState.THERE if is_there else _DataState.HERE))
         if upto > self.last:
             self._rows.append(_Row(upto, None))
 
@@ -192,13 +192,13 @@ class Pull:
         """Record that the file data of the command at `index` is stored locally."""
         row = self._coming(index)
         if row is not None:
-            row.bytes, self._failures = _Bytes.HERE, 0
+            row.bytes, self._failures = _DataState.HERE, 0
 
     def _coming(self, index: LogIndex) -> _Row | None:
-        return next((row for row in self._rows if row.upto == index and row.bytes is _Bytes.COMING), None)
+        return next((row for row in self._rows if row.upto == index and row.bytes is _DataState.COMING), None)
 
     def logged(self, upto: LogIndex, cursor: LogIndex) -> None:
-        """Record that a `Log` effect was applied, had no effect or was refused, leaving the state at `cursor`."""
+        """Record that a `LogEntries` effect was applied, had no effect or was refused, leaving the state at `cursor`."""
         self._logging = False
         if cursor != upto:  # another leader got there first, or a full resync has started
             self.is_over = True
@@ -208,16 +208,16 @@ class Pull:
         self.cursor = cursor
         self.is_over |= cursor == self.until
 
-    def failed(self, effect: Ask | Fetch) -> None:
+    def failed(self, effect: RequestEntries | FetchEntryData) -> None:
         """Record a failed effect, which is retried with exponential backoff."""
-        if isinstance(effect, Ask):
+        if isinstance(effect, RequestEntries):
             if not self.awaits(effect):
                 return
             self._begin_stream()
         else:
             row = self._coming(effect.entry.index)
             if row is not None:
-                row.bytes = _Bytes.THERE
+                row.bytes = _DataState.THERE
         if not self.rest_s:  # concurrent failures count as one
             self.rest_s = min(REST_S_MIN * 2**self._failures, REST_S_MAX)
             self._failures = min(self._failures + 1, 16)
@@ -236,7 +236,7 @@ def bytes_of(entry: Shipped) -> int:
 def _ready(rows: Iterable[_Row], waits: Callable[[Shipped], bool]) -> Iterator[_Row]:
     """Yield the leading rows whose file data and other dependencies are available."""
     for row in rows:
-        if row.bytes is not _Bytes.HERE:
+        if row.bytes is not _DataState.HERE:
             return
         if row.entry is not None and waits(row.entry):
             yield _Row(LogIndex(row.upto - 1), None)  # the dependency may itself wait for this position

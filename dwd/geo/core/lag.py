@@ -29,7 +29,7 @@ class Staleness:
 
 
 @attrs.define
-class Arrivals:
+class ArrivalStats:
     """Counts of the changes received from a region, and of those that arrived within the lag target."""
 
     target_s: float
@@ -48,7 +48,7 @@ class Arrivals:
 
 
 @attrs.define
-class Load:
+class ResyncProgress:
     """The progress of one full resync, in bytes."""
 
     estimated: int  # estimated by the source region
@@ -62,7 +62,7 @@ class Load:
 
 
 @attrs.define
-class Probes:
+class LinkProbes:
     """Results of the most recent probes of a remote region. A probe is a request that is answered immediately."""
 
     is_one_way: bool = False  # the last two probes failed, but the region reached us between them

@@ -29,7 +29,7 @@ RENEW_S: Final = 2.0  # allows three renewals to be lost
 
 
 @attrs.define(eq=False)
-class Lease:
+class PrimaryLease:
     """The primary region's lease on one realm, as tracked by one of its nodes."""
 
     _given: dict[RegionId, tuple[int, int]] = attrs.field(factory=dict)  # epoch and time of the request
@@ -49,7 +49,7 @@ class Lease:
 
 
 @attrs.define(eq=False)
-class Words:
+class GrantTimers:
     """Expiry timers for the lease grants that this region has made, as tracked by one of its nodes.
 
     The latest grant is recorded in the replicated state. A node starts the timer when it first sees that grant, which
@@ -69,7 +69,7 @@ class Words:
         return now - self._seen[realm.id][1] > LEASE_NS
 
 
-def may_stand_by(words: Words, realm: RealmRecord, region: RegionId, now: int) -> bool:
+def may_stand_by(words: GrantTimers, realm: RealmRecord, region: RegionId, now: int) -> bool:
     """Return whether this region may grant a lease to the primary `region`.
 
     Another region may still hold a grant, and may learn of the new primary later than this region does.
@@ -77,7 +77,7 @@ def may_stand_by(words: Words, realm: RealmRecord, region: RegionId, now: int) -
     return realm.promised_to in {NO_REGION, region} or words.is_free(realm, now)
 
 
-def why_not(state: State, words: Words, asked: Ballot, now: int) -> str:
+def why_not(state: State, words: GrantTimers, asked: Ballot, now: int) -> str:
     """Return the reason why this region cannot grant the vote now, or an empty string if it can."""
     realm = region_rows.realms(state).get(asked.realm)
     if realm is not None and latest(realm)[1] != asked.region and not words.is_free(realm, now):

@@ -29,7 +29,7 @@ _RANGES_MAX: Final = 4096  # per command, plus the ranges of one more file copy,
 
 
 @attrs.define
-class Announcement:
+class PlaceholderBatch:
     """The inode rows and placeholders that one command writes for a group of file copies."""
 
     copies: list[FileCopy] = attrs.field(factory=list)
@@ -44,18 +44,18 @@ class Announcement:
 
 def announcements(
     state: State, home: RegionId, copies: Sequence[FileCopy], doubted: AbstractSet[InodeNumber]
-) -> Iterator[Announcement]:
+) -> Iterator[PlaceholderBatch]:
     """Split the file copies of one resync reply into command-sized announcements.
 
     `doubted` holds the files that have silently diverged. Their local data is kept, because the primary may be the one
     with the wrong data.
     """
     is_known, has_strays = all_nodes_are(state, WITH_MISSING_BYTES), divergence.has_any(state, home)
-    some, count = Announcement(), 0
+    some, count = PlaceholderBatch(), 0
     for copy in copies:
         if count >= _RANGES_MAX:
             yield some
-            some, count = Announcement(), 0
+            some, count = PlaceholderBatch(), 0
         some.copies.append(copy)
         if is_known and copy.inode.is_regular and not merge.merges(state, copy.inode.realm):
             row, ranges = _announced(state, copy, spares=has_strays or copy.inode.number in doubted)

@@ -14,27 +14,27 @@ from itertools import chain, islice
 import attrs
 
 from dwd.geo.core import divergence
-from dwd.geo.core.resync_target import Differing, footing
+from dwd.geo.core.resync_target import MerkleDiffResult, footing
 from dwd.model.ids import EVERY_INODE, ROOT, InodeNumber
-from dwd.model.region import RealmMode, RegionId, Seen
+from dwd.model.region import RealmMode, RegionId, VersionVector
 from dwd.statemachine.geo import comparison, merge, merkle, primary_change
-from dwd.statemachine.geo.merkle import Descent, Leaf
-from dwd.statemachine.geo.resync_messages import Begun, Doubts, Wanted
+from dwd.statemachine.geo.merkle import Leaf, MerkleDiff
+from dwd.statemachine.geo.resync_messages import ResyncQuery, ResyncSnapshot, SuspectInodes
 from dwd.statemachine.schema import keys, records, region_rows
 from dwd.statemachine.schema.records import RealmRecord
 from dwd.statemachine.schema.state import State
 
 
 @attrs.frozen
-class Silent:
+class SilentDivergence:
     """Silent divergence: differences that no change index reveals."""
 
-    doubts: Doubts  # what the resync must request
+    doubts: SuspectInodes  # what the resync must request
     overwritten: frozenset[InodeNumber]  # local files whose data will be replaced
     removed: frozenset[InodeNumber]  # absent at the source, although their directory is unchanged there
 
 
-def is_worth_it(state: State, region: RegionId, begun: Begun) -> bool:
+def is_worth_it(state: State, region: RegionId, begun: ResyncSnapshot) -> bool:
     """Return whether a Merkle tree diff can replace listing all inodes, and would save work.
 
     It saves nothing without a basis, because everything is then sent. Both trees must cover the same realms, and
@@ -48,7 +48,7 @@ def is_worth_it(state: State, region: RegionId, begun: Begun) -> bool:
     return is_alike and bool(_realms(state, region) and _basis(state, region)) and not dissolved
 
 
-def _is_apart_from_merging(state: State, begun: Begun) -> bool:
+def _is_apart_from_merging(state: State, begun: ResyncSnapshot) -> bool:
     """Return whether both regions exclude the same active-active realms, and those can safely be ignored.
 
     They cannot if their rows must be copied, or if their changes can affect another realm. That is the case for a realm
@@ -76,13 +76,13 @@ def _realms(state: State, region: RegionId) -> list[RealmRecord]:
     return [region_rows.realms(state)[one] for one in comparison.realms_of(state, region, single_home=True)]
 
 
-def _basis(state: State, region: RegionId) -> Seen:
+def _basis(state: State, region: RegionId) -> VersionVector:
     """Return the version vector that the resync will report as its basis."""
     record = region_rows.find_region(state, region)
     return record.basis if record is not None and record.torn else primary_change.seen(state)
 
 
-def differing(state: State, region: RegionId, descent: Descent) -> Differing | None:
+def differing(state: State, region: RegionId, descent: MerkleDiff) -> MerkleDiffResult | None:
     """Return the inodes found by the diff plus the locally divergent ones, or None if there are too many.
 
     Divergent files may have different data despite equal leaves.
@@ -93,11 +93,13 @@ def differing(state: State, region: RegionId, descent: Descent) -> Differing | N
     changed = chain.from_iterable(divergence.changed_since(state, one) for one in realms)
     ours = [inode.number for inode in islice(changed, merkle.FOUND_MAX + 1)]
     return (
-        None if len(ours) > merkle.FOUND_MAX else Differing(frozenset((*descent.found, *ours)), footing(state, region))
+        None
+        if len(ours) > merkle.FOUND_MAX
+        else MerkleDiffResult(frozenset((*descent.found, *ours)), footing(state, region))
     )
 
 
-def question(state: State, region: RegionId, descent: Descent, judged: Collection[InodeNumber]) -> Wanted:
+def question(state: State, region: RegionId, descent: MerkleDiff, judged: Collection[InodeNumber]) -> ResyncQuery:
     """Build the request that asks which differing inodes are unchanged at the source, except those in `judged`."""
     realms, record = _realms(state, region), region_rows.find_region(state, region)
     stray_after = {one.id: one.stray for one in realms}
@@ -115,10 +117,10 @@ def question(state: State, region: RegionId, descent: Descent, judged: Collectio
     there = (number for number, (_, theirs) in descent.found.items() if theirs != merkle.NOTHING)
     suspects = tuple(number for number in there if number not in judged and is_suspect(number))
     me, basis = state.volume.region, _basis(state, region)
-    return Wanted(me, tuple(stray_after), (), False, (ROOT, 0), EVERY_INODE, basis, suspects=suspects)  # noqa: FBT003
+    return ResyncQuery(me, tuple(stray_after), (), False, (ROOT, 0), EVERY_INODE, basis, suspects=suspects)  # noqa: FBT003
 
 
-def silent(state: State, descent: Descent, unchanged: Sequence[Leaf]) -> Silent:
+def silent(state: State, descent: MerkleDiff, unchanged: Sequence[Leaf]) -> SilentDivergence:
     """Determine the silent divergence from `unchanged`, the reply to question().
 
     An inode whose file type differs is skipped, because no command can change a type.
@@ -127,9 +129,9 @@ def silent(state: State, descent: Descent, unchanged: Sequence[Leaf]) -> Silent:
     mendable = [(leaf, inode) for leaf, inode in both if inode is None or inode.kind == leaf.kind]
     here = {inode.number: merkle.leaf(state, inode).content for _, inode in mendable if inode and inode.links}
     content = frozenset(leaf.number for leaf, _ in mendable if leaf.content != here.get(leaf.number, merkle.NOTHING))
-    doubts = Doubts(frozenset(leaf.number for leaf, _ in mendable), content)
+    doubts = SuspectInodes(frozenset(leaf.number for leaf, _ in mendable), content)
     absent = {number for number, (_, theirs) in descent.found.items() if theirs == merkle.NOTHING}
-    return Silent(doubts, content.intersection(here), frozenset(_below(state, here, absent)))
+    return SilentDivergence(doubts, content.intersection(here), frozenset(_below(state, here, absent)))
 
 
 def _below(state: State, inodes: Iterable[InodeNumber], among: set[InodeNumber]) -> Iterator[InodeNumber]:

@@ -14,7 +14,15 @@ from dwd.model.region import RealmId
 from dwd.model.segment import Extent
 from dwd.statemachine.geo import merge, merkle, primary_change
 from dwd.statemachine.geo.realms import shown
-from dwd.statemachine.geo.resync_messages import Begun, Copied, FileCopy, Listing, Place, Portion, Wanted
+from dwd.statemachine.geo.resync_messages import (
+    CopiedRanges,
+    FileCopy,
+    Listing,
+    ResyncPage,
+    ResyncPosition,
+    ResyncQuery,
+    ResyncSnapshot,
+)
 from dwd.statemachine.namespace.queries import extents_within
 from dwd.statemachine.schema import keys, merge_rows, records, region_rows
 from dwd.statemachine.schema.commands import FileData
@@ -28,17 +36,19 @@ _PIECE_ROWS: Final = 4096  # extents or entries of one inode per reply
 _ROW_BYTES: Final = 24
 _HASHES_END: Final = 1 << 55
 
-Laid: TypeAlias = Mapping[tuple[InodeNumber, int, int], Sequence[tuple[int, Extent]]]  # keyed by (file, offset, length)
+ExtentsByRange: TypeAlias = Mapping[
+    tuple[InodeNumber, int, int], Sequence[tuple[int, Extent]]
+]  # keyed by (file, offset, length)
 
 
-def begin(state: State) -> Begun:
+def begin(state: State) -> ResyncSnapshot:
     """Return the first reply of a resync, which describes the snapshot."""
     realms = tuple(map(shown, region_rows.realms(state).values()))
     tree, kinds = (merkle.VERSION, merkle.lasts(state)), (primary_change.doubted(state), merge.merging_realms(state))
-    return Begun(state.volume.changed, realms, primary_change.seen(state), *tree, *kinds)
+    return ResyncSnapshot(state.volume.changed, realms, primary_change.seen(state), *tree, *kinds)
 
 
-def answer(state: State, wanted: Wanted) -> Portion:
+def answer(state: State, wanted: ResyncQuery) -> ResyncPage:
     """Return the next page of rows changed since the requester had them.
 
     Raises:
@@ -49,9 +59,13 @@ def answer(state: State, wanted: Wanted) -> Portion:
     return _names(state, wanted) if wanted.names else _inodes(state, wanted)
 
 
-def weigh(state: State, wanted: Wanted, copied: Copied) -> int:
+def weigh(state: State, wanted: ResyncQuery, copied: CopiedRanges) -> int:
     """Estimate from change indexes how many bytes of file data the requester lacks, extrapolating if necessary."""
-    realms, since, earlier = _sent(state, wanted), _Since(state, replace(wanted, copied=LogIndex(0))), sorted(copied)
+    realms, since, earlier = (
+        _sent(state, wanted),
+        _ResyncBaseline(state, replace(wanted, copied=LogIndex(0))),
+        sorted(copied),
+    )
     named_at = None if merge.has_merging(state) else cache(state.named_at)
     lacking = looked_at = rows = 0
     for _, raw in state.store.range(keys.inode(InodeNumber(0)), keys.inode(EVERY_INODE), _PASSED_MAX):
@@ -72,7 +86,7 @@ def weigh(state: State, wanted: Wanted, copied: Copied) -> int:
     return lacking
 
 
-def laid(state: State, files: Iterable[FileData]) -> Laid:
+def laid(state: State, files: Iterable[FileData]) -> ExtentsByRange:
     """Return the extents that hold each range, omitting any range with locally missing data."""
     found: dict[tuple[InodeNumber, int, int], Sequence[tuple[int, Extent]]] = {}
     for file in files:
@@ -83,20 +97,20 @@ def laid(state: State, files: Iterable[FileData]) -> Laid:
     return found
 
 
-def _rows_max(wanted: Wanted) -> int:
+def _rows_max(wanted: ResyncQuery) -> int:
     return _ROWS_MAX if wanted.differing is None else _PASSED_MAX
 
 
-def _rows(state: State, wanted: Wanted) -> Iterator[Inode]:
+def _rows(state: State, wanted: ResyncQuery) -> Iterator[Inode]:
     start, end = keys.inode(wanted.place[0]), keys.inode(InodeNumber(wanted.until + 1))
     for _, raw in state.store.range(start, end, _rows_max(wanted)):
         yield records.INODE.decode(raw)
 
 
-class _Since:
+class _ResyncBaseline:
     """A per-realm cache of the local log index up to which the requester has the realm's inodes."""
 
-    def __init__(self, state: State, wanted: Wanted) -> None:
+    def __init__(self, state: State, wanted: ResyncQuery) -> None:
         self._state = state
         self._wanted = wanted
         self._known: dict[int, LogIndex] = {}
@@ -126,24 +140,24 @@ class _Since:
         return min(realm.reached, *(region_rows.moment(one, basis.get(one.id, LogIndex(0))) for one in others))
 
 
-def _sent(state: State, wanted: Wanted) -> dict[RealmId, RealmRecord]:
+def _sent(state: State, wanted: ResyncQuery) -> dict[RealmId, RealmRecord]:
     """Return the requested realms of which this region is the primary."""
     known = region_rows.realms(state)
     wished = (known[realm] for realm in wanted.realms if realm in known)
     return {one.id: one for one in wished if one.home == state.volume.region}
 
 
-def _unchanged(state: State, wanted: Wanted) -> Portion:
+def _unchanged(state: State, wanted: ResyncQuery) -> ResyncPage:
     if len(wanted.suspects) > merkle.FOUND_MAX:
         raise BadRequest(f"too many inodes in one request: {len(wanted.suspects)}")
-    realms, since = _sent(state, wanted), _Since(state, wanted)
+    realms, since = _sent(state, wanted), _ResyncBaseline(state, wanted)
     ours = (one for one in map(state.find_inode, wanted.suspects) if one and one.links and one.realm in realms)
     leaves = tuple(merkle.leaf(state, one) for one in ours if one.changed <= since(realms[one.realm]))
-    return Portion(wanted.place, unchanged=leaves)
+    return ResyncPage(wanted.place, unchanged=leaves)
 
 
-def _inodes(state: State, wanted: Wanted) -> Portion:
-    realms, since, doubtful = _sent(state, wanted), _Since(state, wanted), set(wanted.doubtful)
+def _inodes(state: State, wanted: ResyncQuery) -> ResyncPage:
+    realms, since, doubtful = _sent(state, wanted), _ResyncBaseline(state, wanted), set(wanted.doubtful)
     roots, again = set(wanted.roots), set(wanted.again)
     listed = None if wanted.differing is None else roots.union(wanted.differing)
     named_at = None if merge.has_merging(state) else cache(state.named_at)
@@ -156,7 +170,7 @@ def _inodes(state: State, wanted: Wanted) -> Portion:
         if inode.links == 0 or not (ours or number in roots):
             continue
         if room <= 0 or len(files) == _ROWS_MAX:
-            return Portion((number, 0), tuple(present), tuple(files))
+            return ResyncPage((number, 0), tuple(present), tuple(files))
         if listed is None or number in listed:
             present.append(number)
         whole = number in doubtful
@@ -168,8 +182,8 @@ def _inodes(state: State, wanted: Wanted) -> Portion:
         files.append(copy)
         room -= _weight(copy)
         if copy.end < FILE_BYTES_MAX:
-            return Portion((number, copy.end), tuple(present), tuple(files))
-    return Portion(_next(wanted, number, rows), tuple(present), tuple(files))
+            return ResyncPage((number, copy.end), tuple(present), tuple(files))
+    return ResyncPage(_next(wanted, number, rows), tuple(present), tuple(files))
 
 
 def _weight(copy: FileCopy) -> int:
@@ -179,7 +193,7 @@ def _weight(copy: FileCopy) -> int:
     return _ROW_BYTES * (4 + len(copy.extents)) + len(copy.inode.target) + texts
 
 
-def _next(wanted: Wanted, number: InodeNumber, rows: int) -> Place:
+def _next(wanted: ResyncQuery, number: InodeNumber, rows: int) -> ResyncPosition:
     """Return the resume position: after the last inode examined, or after the entire requested range."""
     last = number if rows == _rows_max(wanted) else wanted.until
     return InodeNumber(min(last + 1, EVERY_INODE)), 0
@@ -215,8 +229,8 @@ def _file(state: State, inode: Inode, begin: int, is_lacking: Callable[[Extent],
     return FileCopy(inode, xattrs, tuple(extents), begin, end, contest)
 
 
-def _names(state: State, wanted: Wanted) -> Portion:
-    realms, since, doubtful = _sent(state, wanted), _Since(state, wanted), set(wanted.doubtful)
+def _names(state: State, wanted: ResyncQuery) -> ResyncPage:
+    realms, since, doubtful = _sent(state, wanted), _ResyncBaseline(state, wanted), set(wanted.doubtful)
     listings: list[Listing] = []
     room, number, rows = _BYTES_MAX, wanted.place[0], 0
     for inode in _rows(state, wanted):
@@ -227,13 +241,13 @@ def _names(state: State, wanted: Wanted) -> Portion:
         if number not in doubtful and inode.changed <= since(realm):
             continue
         if room <= 0 or len(listings) == _ROWS_MAX:
-            return Portion((number, 0), listings=tuple(listings))
+            return ResyncPage((number, 0), listings=tuple(listings))
         listing = _listing(state, number, wanted.place[1] if number == wanted.place[0] else 0)
         listings.append(listing)
         room -= sum(_ROW_BYTES + len(name) for name, _ in listing.names)
         if listing.end < _HASHES_END:
-            return Portion((number, listing.end), listings=tuple(listings))
-    return Portion(_next(wanted, number, rows), listings=tuple(listings))
+            return ResyncPage((number, listing.end), listings=tuple(listings))
+    return ResyncPage(_next(wanted, number, rows), listings=tuple(listings))
 
 
 def _listing(state: State, number: InodeNumber, begin: int) -> Listing:

@@ -19,7 +19,7 @@ from typing import Final, TypeAlias
 import attrs
 from msgspec.structs import replace
 
-from dwd.geo.core.placeholders import Announcement, announcements
+from dwd.geo.core.placeholders import PlaceholderBatch, announcements
 from dwd.model.errors import BadRequest, Overloaded, RegionRefused
 from dwd.model.ids import EVERY_INODE, ROOT, InodeNumber, LogIndex
 from dwd.model.inode import Inode
@@ -28,7 +28,15 @@ from dwd.model.region import RealmId, RegionId
 from dwd.statemachine.geo import merge as merging
 from dwd.statemachine.geo.batching import in_parts
 from dwd.statemachine.geo.primary_change import abandoned, believed, given_up, left_over, whole
-from dwd.statemachine.geo.resync_messages import Begun, Doubts, FileCopy, Listing, Place, Portion, Wanted
+from dwd.statemachine.geo.resync_messages import (
+    FileCopy,
+    Listing,
+    ResyncPage,
+    ResyncPosition,
+    ResyncQuery,
+    ResyncSnapshot,
+    SuspectInodes,
+)
 from dwd.statemachine.schema import keys, records, region_rows
 from dwd.statemachine.schema.commands import StoreData, Transfer
 from dwd.statemachine.schema.records import RegionRecord
@@ -65,7 +73,7 @@ class Merge:
 
 
 @attrs.frozen
-class Footing:
+class ResyncPreconditions:
     """The preconditions of a resync: while unchanged, it copies the same realms and nothing else alters their rows."""
 
     cursor: LogIndex
@@ -74,30 +82,30 @@ class Footing:
     copied_from: frozenset[RegionId]
 
 
-def footing(state: State, region: RegionId) -> Footing:
+def footing(state: State, region: RegionId) -> ResyncPreconditions:
     """Return the current preconditions for a resync from `region`."""
     record, realms = region_rows.find_region(state, region), region_rows.realms(state).values()
     its = frozenset((one.id, one.root, one.epoch, one.stray) for one in realms if one.home == region)
     cursor = LogIndex(0) if record is None else record.applied
-    return Footing(cursor, its, merging.merging_realms(state), frozenset(merging.copied_from(state)))
+    return ResyncPreconditions(cursor, its, merging.merging_realms(state), frozenset(merging.copied_from(state)))
 
 
 @attrs.frozen
-class Differing:
+class MerkleDiffResult:
     """The result of a Merkle tree diff. Judging by the leaves, every other inode is the same in both regions."""
 
     numbers: frozenset[InodeNumber]
-    footing: Footing  # when the local tree was built; the result is invalid under any other
-    doubts: Doubts = attrs.field(factory=Doubts)  # silent divergence to repair
+    footing: ResyncPreconditions  # when the local tree was built; the result is invalid under any other
+    doubts: SuspectInodes = attrs.field(factory=SuspectInodes)  # silent divergence to repair
 
 
 Step: TypeAlias = (
-    Wanted | Fetch | Merge | Transfer
+    ResyncQuery | Fetch | Merge | Transfer
 )  # the caller sends back a Portion for a Wanted, and a StoreData for a Fetch
-Answer: TypeAlias = Portion | StoreData | None
+ResyncStepResult: TypeAlias = ResyncPage | StoreData | None
 
 
-def opening(state: State, region: RegionId, begun: Begun) -> Transfer:
+def opening(state: State, region: RegionId, begun: ResyncSnapshot) -> Transfer:
     """Return the first command of a resync. Logging it twice is harmless.
 
     The resync must not make this region the primary of a realm whose files it no longer has, skip changes to a realm,
@@ -127,18 +135,27 @@ def opening(state: State, region: RegionId, begun: Begun) -> Transfer:
 
 
 def catch_up(
-    state: State, region: RegionId, begun: Begun, doubts: Doubts | None = None, differing: Differing | None = None
-) -> Generator[Step, Answer, None]:
+    state: State,
+    region: RegionId,
+    begun: ResyncSnapshot,
+    doubts: SuspectInodes | None = None,
+    differing: MerkleDiffResult | None = None,
+) -> Generator[Step, ResyncStepResult, None]:
     """Generate the steps that bring the local copy of a region's realms to the state of its open snapshot."""
-    return _CatchUp(state, region, begun, doubts or Doubts(), differing).steps()
+    return _ResyncTarget(state, region, begun, doubts or SuspectInodes(), differing).steps()
 
 
-class _CatchUp:
+class _ResyncTarget:
     def __init__(
-        self, state: State, region: RegionId, begun: Begun, doubts: Doubts, differing: Differing | None
+        self,
+        state: State,
+        region: RegionId,
+        begun: ResyncSnapshot,
+        doubts: SuspectInodes,
+        differing: MerkleDiffResult | None,
     ) -> None:
-        found = Doubts() if differing is None else differing.doubts
-        self._doubts = Doubts(doubts.rows | found.rows, doubts.content | found.content, doubts.is_partial)
+        found = SuspectInodes() if differing is None else differing.doubts
+        self._doubts = SuspectInodes(doubts.rows | found.rows, doubts.content | found.content, doubts.is_partial)
         self._footing = None if differing is None or doubts.is_partial else differing.footing
         self._differing = [] if differing is None else sorted(differing.numbers | doubts.rows)
         self._begun = begun
@@ -147,12 +164,12 @@ class _CatchUp:
         self._upto = begun.moment
         self._gone: list[InodeNumber] = []
 
-    def steps(self) -> Generator[Step, Answer, None]:
+    def steps(self) -> Generator[Step, ResyncStepResult, None]:
         yield opening(self._state, self._region, self._begun)
         is_copy = self._region in merging.copied_from(self._state)
         if merging.has_merging(self._state) and not is_copy:
             yield from self._merge()
-        place: Place = (ROOT, 0)
+        place: ResyncPosition = (ROOT, 0)
         while place[0] < EVERY_INODE:
             place = yield from self._copy_some(place)
         place = (ROOT, 0)
@@ -165,7 +182,7 @@ class _CatchUp:
             yield opening(self._state, self._region, self._begun)
         yield replace(opening(self._state, self._region, self._begun), through=EVERY_INODE)
 
-    def _merge(self) -> Generator[Step, Answer, None]:
+    def _merge(self) -> Generator[Step, ResyncStepResult, None]:
         """Merge active-active changes. The cursor moves, but the Merkle tree diff remains valid.
 
         Merging never creates or removes an inode in a single-primary realm. A write that spans both kinds of realm may
@@ -177,7 +194,7 @@ class _CatchUp:
 
     # Inodes and data
 
-    def _copy_some(self, place: Place) -> Generator[Step, Answer, Place]:
+    def _copy_some(self, place: ResyncPosition) -> Generator[Step, ResyncStepResult, ResyncPosition]:
         mine, until, differing = self._own(place)
         copied, limit = self._copied(place[0])
         until = min(until, limit)
@@ -201,11 +218,13 @@ class _CatchUp:
             yield Transfer(self._region, self._upto, through)
         return portion.place
 
-    def _wanted(self, place: Place, until: InodeNumber, copied: LogIndex, doubtful: tuple[InodeNumber, ...]) -> Wanted:
+    def _wanted(
+        self, place: ResyncPosition, until: InodeNumber, copied: LogIndex, doubtful: tuple[InodeNumber, ...]
+    ) -> ResyncQuery:
         known, realms = region_rows.realms(self._state).values(), self._realms()
         roots = tuple(realm.root for realm in known if realm.root and realm.above in realms and realm.id not in realms)
         me, basis = self._state.volume.region, self._record.basis
-        return Wanted(me, tuple(realms), roots, False, place, until, basis, copied, doubtful)  # noqa: FBT003
+        return ResyncQuery(me, tuple(realms), roots, False, place, until, basis, copied, doubtful)  # noqa: FBT003
 
     def _realms(self) -> set[RealmId]:
         """Return the realms of which both sides consider the source the primary, and those dissolved into them."""
@@ -222,7 +241,7 @@ class _CatchUp:
             raise BadRequest(f"region {self._region} does not exist")
         return record
 
-    def _own(self, place: Place) -> tuple[list[Inode], InodeNumber, tuple[InodeNumber, ...] | None]:
+    def _own(self, place: ResyncPosition) -> tuple[list[Inode], InodeNumber, tuple[InodeNumber, ...] | None]:
         """Return the next local inodes of the source's realms and the last number examined.
 
         The third value lists all the numbers examined if they came from a Merkle tree diff, and is None otherwise.
@@ -259,13 +278,13 @@ class _CatchUp:
             and (inode.number in found or inode.changed > strays.get(inode.realm, inode.changed))
         )
 
-    def _lacking(self, portion: Portion) -> tuple[InodeNumber, ...]:
+    def _lacking(self, portion: ResyncPage) -> tuple[InodeNumber, ...]:
         """Return the inodes that the source assumes are here, entirely or in their unchanged data, but are absent."""
         came = {copy.inode.number for copy in portion.files if all(is_new for _, _, is_new in copy.extents)}
         found = ((number, self._state.find_inode(number)) for number in portion.present if number not in came)
         return tuple(number for number, inode in found if inode is None or inode.links == 0)
 
-    def _announce(self, some: Announcement) -> Generator[Step, Answer, None]:
+    def _announce(self, some: PlaceholderBatch) -> Generator[Step, ResyncStepResult, None]:
         state, files = self._state, some.copies
         rows = tuple(map(self._at_first, some.rows))
         xattrs = tuple(change for copy in files if not copy.begin for change in _xattrs(state, copy))
@@ -275,7 +294,7 @@ class _CatchUp:
             step = Transfer(self._region, self._upto, inodes=rows, xattrs=xattrs, holes=holes, contests=contests)
             yield from in_parts(state, replace(step, data=some.data))
 
-    def _take(self, files: Sequence[FileCopy]) -> Generator[Step, Answer, None]:
+    def _take(self, files: Sequence[FileCopy]) -> Generator[Step, ResyncStepResult, None]:
         for some in announcements(self._state, self._region, files, self._doubts.content):
             yield from self._announce(some)
         groups = _grouped(piece for copy in files for piece in _pieces(copy))
@@ -302,7 +321,7 @@ class _CatchUp:
 
     # Directory entries
 
-    def _name_some(self, place: Place) -> Generator[Step, Answer, Place]:
+    def _name_some(self, place: ResyncPosition) -> Generator[Step, ResyncStepResult, ResyncPosition]:
         mine, until, differing = self._own(place)
         directories = [inode for inode in mine if inode.is_directory]
         doubtful = self._doubtful(directories, until, set(self._doubts.rows_among(directories)))
@@ -312,12 +331,14 @@ class _CatchUp:
         yield from self._log_names(changes)
         return portion.place
 
-    def _log_names(self, changes: Sequence[tuple[InodeNumber, bytes, InodeNumber]]) -> Generator[Step, Answer, None]:
+    def _log_names(
+        self, changes: Sequence[tuple[InodeNumber, bytes, InodeNumber]]
+    ) -> Generator[Step, ResyncStepResult, None]:
         for first in range(0, len(changes), _LOGGED_AT_ONCE):
             some = tuple(changes[first : first + _LOGGED_AT_ONCE])
             yield Transfer(self._region, self._upto, entries=some)
 
-    def _remove(self) -> Generator[Step, Answer, None]:
+    def _remove(self) -> Generator[Step, ResyncStepResult, None]:
         """Remove the inodes that no longer exist at the source, starting with the entries of removed directories."""
         for number in self._gone:
             names = self._state.store.range(*keys.rows_of(b"D", number))
@@ -326,9 +347,9 @@ class _CatchUp:
             yield Transfer(self._region, self._upto, removed=tuple(self._gone[first : first + _LOGGED_AT_ONCE]))
 
 
-def _ask(wanted: Wanted) -> Generator[Step, Answer, Portion]:
+def _ask(wanted: ResyncQuery) -> Generator[Step, ResyncStepResult, ResyncPage]:
     portion = yield wanted
-    if not isinstance(portion, Portion):
+    if not isinstance(portion, ResyncPage):
         raise BadRequest(f"unexpected reply to a resync request: {type(portion).__name__}")
     return portion
 

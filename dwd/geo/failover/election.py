@@ -16,11 +16,11 @@ from typing import Final
 import trio
 from msgspec.structs import replace
 
-from dwd.geo.core.leases import RENEW_S, Words, may_stand_by, why_not
+from dwd.geo.core.leases import RENEW_S, GrantTimers, may_stand_by, why_not
 from dwd.geo.core.quorum import majority
-from dwd.geo.failover.witness_catchup import Heir
+from dwd.geo.failover.witness_catchup import WitnessCatchup
 from dwd.geo.replication.missing_data import may_be_elsewhere
-from dwd.geo.replication.write_quorum import Levels
+from dwd.geo.replication.write_quorum import WriteQuorum
 from dwd.metadata.metadata import Metadata
 from dwd.model.errors import BadRequest, DwError, NamespaceRefusal
 from dwd.model.ids import LogIndex
@@ -35,7 +35,7 @@ from dwd.statemachine.schema.outcomes import Outcome
 from dwd.statemachine.schema.records import RealmRecord
 from dwd.statemachine.schema.region_commands import Ballot, CastVote, EndVoting, Promise
 from dwd.statemachine.schema.region_rows import is_leased
-from dwd.wire.region_messages import AskVote, AskWord, Vote, Word
+from dwd.wire.region_messages import AskVote, AskWord, PrimaryLeaseReply, Vote
 
 _log = logging.getLogger("dwd.geo")
 _ANSWER_S_MAX: Final = 3.0
@@ -44,16 +44,16 @@ _ALL: Final = LogIndex(1 << 62)
 _BACK_S_MAX: Final = 2.0  # timeout for the reachability check of a requesting region
 
 
-class FailOver:
+class Failover:
     """The failover service, which runs on every node."""
 
-    def __init__(self, metadata: Metadata, calls: RegionCalls, clock: SteadyClock, levels: Levels) -> None:
+    def __init__(self, metadata: Metadata, calls: RegionCalls, clock: SteadyClock, levels: WriteQuorum) -> None:
         """Initialize the service. `levels` acknowledges writes and is notified of lease grants."""
         self._metadata = metadata
         self._calls = calls
         self._clock = clock
         self._levels = levels
-        self._words = Words()
+        self._words = GrantTimers()
         self._later: dict[RealmId, int] = {}  # the latest epoch reported by another region
         self._changed = trio.Event()
 
@@ -95,7 +95,7 @@ class FailOver:
         asked, request = self._clock.now_ns(), AskWord(tuple((one.id, one.epoch) for one in mine))
         with suppress(DwError):  # the replication client reports link errors
             reply, _ = await self._calls.ask(region, request, _ANSWER_S_MAX)
-            if not isinstance(reply, Word):
+            if not isinstance(reply, PrimaryLeaseReply):
                 raise BadRequest(f"unexpected reply {type(reply).__name__} from region {region}")
             for realm, epoch, home in reply.realms:
                 self._hear(realm, epoch)
@@ -107,7 +107,7 @@ class FailOver:
 
     # ---- voter ----
 
-    async def word(self, sender: RegionId, request: AskWord) -> Word:
+    async def word(self, sender: RegionId, request: AskWord) -> PrimaryLeaseReply:
         """Handle a primary's lease request. The reply confirms only the grants that were actually renewed.
 
         Raises DwError if this region cannot reach the primary. Its changes could not be replicated here, so it gets no
@@ -124,7 +124,7 @@ class FailOver:
             await self._metadata.barrier()
         now = [self._realms[number] for number in before]
         told = [one for one in now if latest(one)[1] != sender or one.renewed != before[one.id].renewed]
-        return Word(tuple((one.id, *latest(one)) for one in told))
+        return PrimaryLeaseReply(tuple((one.id, *latest(one)) for one in told))
 
     async def vote(self, sender: RegionId, request: AskVote) -> Vote:
         """Handle a candidate's vote request. Raises BadRequest if the ballot names another region."""
@@ -187,7 +187,7 @@ class FailOver:
         return self._words.is_free(realm, self._clock.now_ns())
 
     async def _stand(self, realm: RealmRecord) -> None:
-        heir, witnesses = Heir(self._metadata, self._calls, realm.home), self._others(realm)
+        heir, witnesses = WitnessCatchup(self._metadata, self._calls, realm.home), self._others(realm)
         has_rest = realm.home != self._me and await heir.inherit(witnesses, passing=False)
         if await may_be_elsewhere(self._metadata.state, realm):
             return

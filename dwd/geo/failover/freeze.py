@@ -16,23 +16,23 @@ from dwd.model.ids import NodeId
 from dwd.model.region import RegionId
 from dwd.statemachine.namespace.sessions import WITH_TURNS, all_nodes_are
 from dwd.wire.peer_messages import decode_peer_reply, encode_peer
-from dwd.wire.region_messages import CloseRealm, RealmClosed, decode_region_request
+from dwd.wire.region_messages import CloseRealm, RealmFrozen, decode_region_request
 
 _VERB: Final = "realm close"  # internal command; its arguments are the sender's region id byte and the request
 _CHANGING: Final = "the realm's primary region is changing its leader: try again"
 
-Answer: TypeAlias = Callable[[str, bytes], Awaitable[bytes]]
+PeerCommandHandler: TypeAlias = Callable[[str, bytes], Awaitable[bytes]]
 
 
 @attrs.frozen
-class Closing:
+class FreezeHandler:
     """The freeze request handler on each node. `ask` runs an admin command on another node."""
 
     realms: RealmSettings
     group: LeaderView
     ask: Callable[[NodeId, str, bytes], Awaitable[bytes]]
 
-    async def close(self, sender: RegionId, request: CloseRealm) -> RealmClosed:
+    async def close(self, sender: RegionId, request: CloseRealm) -> RealmFrozen:
         """Freeze a realm on the leader, or locally if the cluster has older nodes, which do not reconfigure.
 
         Raises the same errors as `RealmSettings.close()`, and Unreachable if this region has no leader.
@@ -47,11 +47,11 @@ class Closing:
             reply = decode_peer_reply(await self.ask(self.group.leader, _VERB, bytes([sender]) + encode_peer(request)))
         except (NotLeader, Unreachable) as failure:  # otherwise the requester would consider this region lost
             raise Overloaded(_CHANGING) from failure
-        if not isinstance(reply, RealmClosed):
+        if not isinstance(reply, RealmFrozen):
             raise BadRequest(f"unexpected reply {type(reply).__name__} from node {self.group.leader}")
         return reply
 
-    def beside(self, answer: Answer) -> Answer:
+    def beside(self, answer: PeerCommandHandler) -> PeerCommandHandler:
         """Wrap the handler for commands from other nodes so that it also serves freeze requests."""
 
         async def either(verb: str, arguments: bytes) -> bytes:

@@ -15,24 +15,24 @@ import trio
 from msgspec.structs import replace
 
 from dwd.geo.failover.reconfiguration import RECALLED_S_MAX
-from dwd.geo.failover.witness_catchup import Heir
+from dwd.geo.failover.witness_catchup import WitnessCatchup
 from dwd.geo.regions import Regions
 from dwd.geo.replication.missing_data import may_be_elsewhere
 from dwd.geo.resync.merkle_diff import ask
-from dwd.metadata.read_views import Snapshots
+from dwd.metadata.read_views import ReadViews
 from dwd.model.errors import DwError, NothingToDo, Overloaded, RegionRefused, Unreachable
 from dwd.model.ids import InodeNumber, LogIndex
-from dwd.model.region import GeoLevel, RegionId, RegionStanding
+from dwd.model.region import GeoLevel, RegionAdminState, RegionId
 from dwd.ports import RegionCalls
 from dwd.statemachine.geo import missing_data, partial_resync, primary_change
-from dwd.statemachine.geo.comparison import Moment
+from dwd.statemachine.geo.comparison import ReplicationPosition
 from dwd.statemachine.geo.realms import is_mixture, shown
 from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.records import RealmRecord
-from dwd.statemachine.schema.region_commands import PutRealm, TakeMixture
+from dwd.statemachine.schema.region_commands import PromotePartialResync, PutRealm
 from dwd.statemachine.schema.region_rows import is_leased
 from dwd.statemachine.schema.state import State
-from dwd.wire.region_messages import AskLeaves, CloseRealm, Leaves, RealmClosed
+from dwd.wire.region_messages import AskLeaves, CloseRealm, Leaves, RealmFrozen
 
 _log = logging.getLogger("dwd.geo")
 _ANSWER_S_MAX: Final = 5.0
@@ -51,11 +51,11 @@ class Promotion:
 
     regions: Regions
     calls: RegionCalls
-    snapshots: Snapshots
-    put: Callable[[PutRealm | TakeMixture], Awaitable[None]]
+    snapshots: ReadViews
+    put: Callable[[PutRealm | PromotePartialResync], Awaitable[None]]
     force: bool
     dry_run: bool
-    _moments: dict[RegionId, Moment | DwError] = attrs.field(factory=dict, init=False)  # cached replies
+    _moments: dict[RegionId, ReplicationPosition | DwError] = attrs.field(factory=dict, init=False)  # cached replies
 
     @property
     def _state(self) -> State:
@@ -98,7 +98,7 @@ class Promotion:
         homes = {one.home for one in mixed if not self._unfollowed(one.home)}
         for realm in mixed:
             there = await self._moment(realm.home) if realm.home in homes else None
-            if isinstance(there, Moment) and realm.id in there.realms:
+            if isinstance(there, ReplicationPosition) and realm.id in there.realms:
                 raise RegionRefused(
                     f"primary region {self._name(realm.home)} is reachable: wait until the full resync from it "
                     "completes. If it cannot complete, run `dwd region pause` on that region first, and `dwd "
@@ -109,7 +109,7 @@ class Promotion:
         async with AsyncExitStack() as stack:
             for home in homes:  # stop resyncs from writing rows meanwhile, even if the leader changes
                 stack.push_async_callback(self._resume, home)
-                await self.regions.stand(str(home), RegionStanding.PAUSED)
+                await self.regions.stand(str(home), RegionAdminState.PAUSED)
             await self.put(partial_resync.opening(mixed))
             for command in await self.snapshots.ask(lambda state, beat: partial_resync.commands(state, mixed, beat)):
                 await self.put(command)
@@ -120,7 +120,7 @@ class Promotion:
         """Resume the old primary, even if cancelled. While paused, it would never learn that it was replaced."""
         with trio.move_on_after(_ANSWER_S_MAX, shield=True):
             if self._unfollowed(home) == "paused":
-                await self.regions.stand(str(home), RegionStanding.ACTIVE)
+                await self.regions.stand(str(home), RegionAdminState.ACTIVE)
 
     async def _take_over(self, realm: RealmRecord) -> str:
         try:
@@ -164,9 +164,11 @@ class Promotion:
         if not self.dry_run:
             return await self._ask_to_close(realm)
         there = await self._moment(realm.home)
-        if isinstance(there, Moment) and realm.id not in there.realms:
+        if isinstance(there, ReplicationPosition) and realm.id not in there.realms:
             raise RegionRefused(f"region {realm.home} is not the primary of realm {realm.id}")
-        if not isinstance(there, Moment | NothingToDo):  # NothingToDo: that region is itself being resynced
+        if not isinstance(
+            there, ReplicationPosition | NothingToDo
+        ):  # NothingToDo: that region is itself being resynced
             raise there
         return LogIndex(0)
 
@@ -175,7 +177,7 @@ class Promotion:
         request, deadline = CloseRealm(realm.id, realm.epoch), trio.current_time() + RECALLED_S_MAX
         while True:
             try:
-                return (await ask(self.calls, realm.home, request, RealmClosed, _ANSWER_S_MAX)).upto
+                return (await ask(self.calls, realm.home, request, RealmFrozen, _ANSWER_S_MAX)).upto
             except Overloaded as refusal:
                 if trio.current_time() < deadline:
                     await trio.sleep(_AGAIN_S)
@@ -186,7 +188,7 @@ class Promotion:
                 else:
                     raise Overloaded(f"{refusal}. If this persists, --force takes over without it") from refusal
 
-    async def _moment(self, region: RegionId) -> Moment | DwError:
+    async def _moment(self, region: RegionId) -> ReplicationPosition | DwError:
         """Return another region's replication position, or the error that the request gave."""
         if region not in self._moments:
             try:
@@ -204,7 +206,7 @@ class Promotion:
         """
         state = self._state
         if any(one.home == realm.home and one.level >= GeoLevel.QUORUM for one in region_rows.realms(state).values()):
-            heir = Heir(self.regions.metadata, self.calls, realm.home)
+            heir = WitnessCatchup(self.regions.metadata, self.calls, realm.home)
             others = [one.id for one in region_rows.regions(state)]
             if self.dry_run:
                 return await heir.would_reach(others)
@@ -248,7 +250,7 @@ class Promotion:
     def _unfollowed(self, home: RegionId) -> str:
         """Return the admin state that stops replication from `home`, or an empty string if it is active."""
         record = region_rows.find_region(self._state, home)
-        return "" if record is None or record.standing is RegionStanding.ACTIVE else record.standing.name.lower()
+        return "" if record is None or record.standing is RegionAdminState.ACTIVE else record.standing.name.lower()
 
     async def _until_here(self, home: RegionId, upto: LogIndex) -> None:
         with trio.move_on_after(_COMES_S_MAX):

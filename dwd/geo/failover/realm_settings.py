@@ -17,10 +17,10 @@ import trio
 from msgspec.structs import replace
 
 from dwd.geo.failover.promotion import Promotion
-from dwd.geo.failover.reconfiguration import Agreeing
+from dwd.geo.failover.reconfiguration import RealmReconfigurer
 from dwd.geo.regions import Regions, told
 from dwd.maintenance.placement_reports import volume_path
-from dwd.metadata.read_views import Snapshots
+from dwd.metadata.read_views import ReadViews
 from dwd.model.errors import DwError, NamespaceRefusal, NothingToDo, Overloaded, Refusal, RegionRefused, Unreachable
 from dwd.model.escaping import shown_name
 from dwd.model.ids import ROOT, InodeNumber
@@ -37,10 +37,10 @@ from dwd.statemachine.geo.reconfiguration import needs_agreement
 from dwd.statemachine.namespace.locate import paths, resolve
 from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.records import RealmRecord
-from dwd.statemachine.schema.region_commands import PutRealm, TakeMixture
+from dwd.statemachine.schema.region_commands import PromotePartialResync, PutRealm
 from dwd.statemachine.schema.region_rows import is_leased
 from dwd.wire.admin.reports_regions import GeoLevelName, GeoModeName, PromoteReport, RealmReport, RealmRow
-from dwd.wire.region_messages import AskLeaves, AskRegions, CloseRealm, KnownRegions, Leaves, RealmClosed
+from dwd.wire.region_messages import AskLeaves, AskRegions, CloseRealm, KnownRegions, Leaves, RealmFrozen
 
 _log = logging.getLogger("dwd.geo")
 _ANSWER_S_MAX: Final = 5.0
@@ -65,8 +65,8 @@ class RealmSettings:
 
     regions: Regions
     calls: RegionCalls
-    snapshots: Snapshots
-    agreeing: Agreeing
+    snapshots: ReadViews
+    agreeing: RealmReconfigurer
     _closed: dict[RealmId, float] = attrs.field(factory=dict, init=False)  # when first seen frozen
 
     @property
@@ -214,7 +214,7 @@ class RealmSettings:
                 f"region {self._name(realm.home)} is the primary of this directory: run the command there"
             )
 
-    async def _put(self, realm: PutRealm | TakeMixture) -> None:
+    async def _put(self, realm: PutRealm | PromotePartialResync) -> None:
         try:
             await self.regions.metadata.perform(realm)
         except NamespaceRefusal as refusal:
@@ -304,7 +304,7 @@ class RealmSettings:
         rows = tuple(self._rows([self._realms[one.id] for one in wanted if self._realms[one.id].root]))
         return PromoteReport(realms=rows, dry_run=dry_run, warning=warning)
 
-    async def close(self, sender: RegionId, request: CloseRealm) -> RealmClosed:
+    async def close(self, sender: RegionId, request: CloseRealm) -> RealmFrozen:
         """Freeze a realm so that another region can take it over.
 
         Raises:
@@ -320,7 +320,7 @@ class RealmSettings:
                 return await self._close(sender, request)
         raise Unreachable("the primary region cannot write to its log")
 
-    async def _close(self, sender: RegionId, request: CloseRealm) -> RealmClosed:
+    async def _close(self, sender: RegionId, request: CloseRealm) -> RealmFrozen:
         realm = self._realms.get(request.realm)
         if realm is None or (realm.home, realm.epoch) != (self.regions.me, request.epoch):
             raise RegionRefused(f"region {self.regions.me} is not the primary of realm {request.realm}")
@@ -331,7 +331,7 @@ class RealmSettings:
             await self._put(replace(shown(realm), closed=True))
         state = self.regions.metadata.state
         last = outbox.last(state, self._realms[realm.id].changed)  # local-only commands also change the record
-        return RealmClosed(max(last, state.volume.outbox_after))
+        return RealmFrozen(max(last, state.volume.outbox_after))
 
     async def open_again(self) -> None:
         """Unfreeze realms that no region has taken over in time. Called periodically on the leader."""

@@ -14,15 +14,15 @@ import attrs
 import trio
 from msgspec.structs import replace
 
-from dwd.consensus.leader_term import Lead, under
+from dwd.consensus.leader_term import LeaderTerm, under
 from dwd.geo.resync.merkle_diff import ask
 from dwd.metadata.metadata import Metadata
 from dwd.metadata.routing import LeaderView
 from dwd.model.errors import DwError, Overloaded, RegionRefused
-from dwd.model.region import RealmId, RegionId, RegionStanding
+from dwd.model.region import RealmId, RegionAdminState, RegionId
 from dwd.ports import RegionCalls
 from dwd.statemachine.geo import comparison, reconfiguration, stable_cut
-from dwd.statemachine.geo.comparison import Moment
+from dwd.statemachine.geo.comparison import ReplicationPosition
 from dwd.statemachine.geo.realms import shown
 from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.records import RealmRecord
@@ -38,7 +38,7 @@ _AGAIN_S: Final = 0.1
 
 
 @attrs.define(eq=False)
-class Agreeing:
+class RealmReconfigurer:
     """Coordinator of realm reconfiguration on the leader. `recall` is `Mounts.end_exclusiveness()`."""
 
     metadata: Metadata
@@ -56,7 +56,7 @@ class Agreeing:
     async def turn(self) -> AsyncIterator[None]:
         """Serialize realm updates. Each rewrites the whole record, so concurrent ones would undo each other."""
         group, term = self.group, self.group.term
-        lead = Lead(term, lambda: group.leads and group.term == term)
+        lead = LeaderTerm(term, lambda: group.leads and group.term == term)
         with under(lead) if group.leads else nullcontext():  # with older nodes, followers freeze realms too
             async with self._turn:
                 yield
@@ -74,7 +74,7 @@ class Agreeing:
             RegionRefused: a region is paused, or is the realm's primary.
             Overloaded: a region is unresponsive or lagging, or the realm is frozen for another reason.
         """
-        if paused := [one.name for one in stable_cut.others(self._state) if one.standing is RegionStanding.PAUSED]:
+        if paused := [one.name for one in stable_cut.others(self._state) if one.standing is RegionAdminState.PAUSED]:
             raise RegionRefused(
                 f"all regions must agree on this change, but {paused[0]} is paused: resume or remove it"
             )
@@ -115,9 +115,9 @@ class Agreeing:
             while True:
                 answers = await self._moments(with_words=agreement is not None and agreement.awaits_words)
                 own = answers.pop(self._state.volume.region)
-                if agreement is None and isinstance(own, Moment):
+                if agreement is None and isinstance(own, ReplicationPosition):
                     agreement = reconfiguration.Agreement(realm, dict(own.position)[self._state.volume.region])
-                if agreement is None or not isinstance(own, Moment):
+                if agreement is None or not isinstance(own, ReplicationPosition):
                     hindrance = f"this region: {own}"
                 elif not (hindrance := self._hindrance(agreement, answers)):
                     return
@@ -129,7 +129,9 @@ class Agreeing:
             "that is lost"
         )
 
-    def _hindrance(self, agreement: reconfiguration.Agreement, answers: dict[RegionId, Moment | DwError]) -> str:
+    def _hindrance(
+        self, agreement: reconfiguration.Agreement, answers: dict[RegionId, ReplicationPosition | DwError]
+    ) -> str:
         for one in stable_cut.others(self._state):
             answer = answers.get(one.id, Overloaded("it has just joined"))
             if isinstance(answer, DwError):
@@ -137,9 +139,9 @@ class Agreeing:
             agreement.hear(self._state, one, answer)
         return agreement.hindrance(self._state)
 
-    async def _moments(self, *, with_words: bool) -> dict[RegionId, Moment | DwError]:
+    async def _moments(self, *, with_words: bool) -> dict[RegionId, ReplicationPosition | DwError]:
         """Return the replication position of each region, including this one, or the error that it gave."""
-        answers: dict[RegionId, Moment | DwError] = {}
+        answers: dict[RegionId, ReplicationPosition | DwError] = {}
         me = self._state.volume.region
 
         async def hear(region: RegionId) -> None:

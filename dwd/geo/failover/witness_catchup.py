@@ -23,7 +23,7 @@ _ANSWER_S_MAX: Final = 3.0
 
 
 @attrs.frozen
-class Heir:
+class WitnessCatchup:
     """The catch-up procedure for one lost primary region."""
 
     metadata: Metadata

@@ -18,8 +18,8 @@ from dwd.model.errors import DwError, Unreachable
 from dwd.model.ids import NodeId
 from dwd.model.limits import SEGMENT_BYTES_MAX
 from dwd.model.region import RegionId
-from dwd.net.peer_connections import CallLine
-from dwd.net.peer_dialer import Whom
+from dwd.net.peer_connections import RpcConnection
+from dwd.net.peer_dialer import PeerEndpoint
 from dwd.net.tls_stream import TlsStream
 from dwd.security.pki.credentials import Credentials, RegionCredentials
 from dwd.statemachine.schema.records import RegionRecord
@@ -30,9 +30,9 @@ from dwd.wire.region_messages import (
     PACKED_SINCE,
     AskFeed,
     BeginSync,
+    CompressedReply,
     FetchFiles,
     FetchSegment,
-    PackedReply,
     PackedRequest,
     RegionRequest,
     StoreThere,
@@ -43,7 +43,7 @@ from dwd.wire.region_messages import (
 _ANY: Final = NodeId(0)  # any node of the region
 
 
-class _NodeLine(CallLine):
+class _RegionNodeConnection(RpcConnection):
     """A connection to one node of a remote region."""
 
     purpose = Purpose.REGION
@@ -52,22 +52,22 @@ class _NodeLine(CallLine):
     tells_traces = False  # traces stay within a region: remote regions do not accept trace envelopes
 
 
-class _RegionLine(_NodeLine):
+class _RegionControlConnection(_RegionNodeConnection):
     """The control connection to a region. Each attempt uses the region's next address."""
 
     def __init__(self, addresses: Collection[str], credentials: RegionCredentials) -> None:
         self._addresses = cycle(addresses)
         self._has_others = len(addresses) > 1
-        self._beside: _NodeLine | None = None
+        self._beside: _RegionNodeConnection | None = None
         super().__init__(self._next(), credentials)
 
-    def _next(self) -> Whom:
-        return Whom(_ANY, next(self._addresses))
+    def _next(self) -> PeerEndpoint:
+        return PeerEndpoint(_ANY, next(self._addresses))
 
     async def _use_until_it_breaks(self, stream: TlsStream) -> None:
         """Run the bulk connection for as long as this one, whose short calls detect a dead link sooner."""
         async with trio.open_nursery() as nursery:
-            self._beside = _NodeLine(self.whom, self._credentials)
+            self._beside = _RegionNodeConnection(self.whom, self._credentials)
             nursery.start_soon(self._beside.run)
             await super()._use_until_it_breaks(stream)
             nursery.cancel_scope.cancel()
@@ -80,7 +80,7 @@ class _RegionLine(_NodeLine):
         """
         return max(super().heard, 0.0 if self._beside is None else self._beside.heard)
 
-    def carrier_of(self, request: RegionRequest) -> _NodeLine:
+    def carrier_of(self, request: RegionRequest) -> _RegionNodeConnection:
         """Return the connection for a request. Bulk requests use this one while the bulk connection is down."""
         beside = self._beside
         if (
@@ -99,7 +99,7 @@ class _RegionLine(_NodeLine):
 
 @attrs.define(eq=False)
 class _Link:
-    line: _RegionLine
+    line: _RegionControlConnection
     known_by: tuple[object, ...]
     shown: object  # this node's client TLS context when the link was created; renewal replaces the context
     scope: trio.CancelScope = attrs.field(factory=trio.CancelScope)
@@ -154,7 +154,7 @@ class RegionLinks:
         line.carrier_of(request).call(request if packed is None else packed, done, timeout_s)
         await answered.wait()
         answer, payload = answers[0]
-        if isinstance(answer, PackedReply):
+        if isinstance(answer, CompressedReply):
             body, payload = await _unpacked(answer)
             answer = line.checked(decode_peer_reply(body), payload)
         if isinstance(answer, Unreachable) and isinstance(request, AskFeed | BeginSync) and trio.current_time() < late:
@@ -164,7 +164,7 @@ class RegionLinks:
         check_region_reply(answer)
         return answer, payload
 
-    def _line(self, region: RegionId) -> _RegionLine:
+    def _line(self, region: RegionId) -> _RegionControlConnection:
         record = self._find(region)
         if record is None or not record.addresses or not record.authority or self._nursery is None:
             raise Unreachable(f"no address or CA certificate is known for region {region}")
@@ -174,7 +174,7 @@ class RegionLinks:
             if link is not None:
                 link.scope.cancel()
             shown = RegionCredentials(self._credentials, record.volume, record.authority)
-            link = _Link(_RegionLine(record.addresses, shown), known_by, self._credentials.client)
+            link = _Link(_RegionControlConnection(record.addresses, shown), known_by, self._credentials.client)
             self._links[region] = link
             self._nursery.start_soon(self._keep, link)
         return link.line
@@ -191,7 +191,7 @@ async def _packed(request: RegionRequest) -> PackedRequest | None:
     return await trio.to_thread.run_sync(pack_request, body)
 
 
-async def _unpacked(reply: PackedReply) -> tuple[bytes, bytes]:
+async def _unpacked(reply: CompressedReply) -> tuple[bytes, bytes]:
     if len(reply.packed) < PACKED_AT_ONCE_BYTES:
         return unpack_reply(reply)
     return await trio.to_thread.run_sync(unpack_reply, reply)

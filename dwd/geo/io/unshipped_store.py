@@ -27,7 +27,7 @@ from blake3 import blake3
 from dwd.host.durable_files import make_directories, sync_directory, sync_file
 from dwd.model.errors import StoreFailed
 from dwd.model.escaping import shown_name
-from dwd.model.unshipped import KeptFolder
+from dwd.model.unshipped import UnshippedDirectory
 
 FOLDER: Final = "unshipped"
 _NEW: Final = ".new"
@@ -37,7 +37,7 @@ _DEPTH_MAX: Final = 256  # creating, walking and removing directories recurses o
 _LOOKED_AT_MAX: Final = 10_000  # files listed per directory; beyond this, only the existence of more is reported
 
 
-class KeptFiles:
+class UnshippedStore:
     """The conflict branches in DATA/unshipped, one directory each. All methods block."""
 
     def __init__(self, data: Path) -> None:
@@ -60,7 +60,7 @@ class KeptFiles:
             return ()
         return sorted(one.name for one in found if one.suffix not in {_NEW, _NOTES})
 
-    def look(self, name: str) -> KeptFolder | None:
+    def look(self, name: str) -> UnshippedDirectory | None:
         """Describe a branch's contents, or return None if it does not exist."""
         top, notes = self._path / name, self._path / (name + _NOTES)
         try:
@@ -71,7 +71,9 @@ class KeptFiles:
             return None
         files = tuple(f"/{_shown(file.relative_to(top))}" for file, _ in found[:_LOOKED_AT_MAX])
         size = sum(size for _, size in found[:_LOOKED_AT_MAX])
-        return KeptFolder(_shown(top), int(status.st_mtime), status.st_uid, files, size, len(found) > len(files), noted)
+        return UnshippedDirectory(
+            _shown(top), int(status.st_mtime), status.st_uid, files, size, len(found) > len(files), noted
+        )
 
     def remove(self, name: str) -> None:
         """Delete a branch. An interrupted deletion leaves the remainder in place. Raises StoreFailed."""

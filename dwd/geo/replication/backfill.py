@@ -13,7 +13,7 @@ from typing import Final
 import trio
 from msgspec.structs import replace
 
-from dwd.geo.replication.feed_client import Way
+from dwd.geo.replication.feed_client import SourceRegion
 from dwd.geo.replication.missing_data import hold_up_word
 from dwd.model.errors import DwError, SegmentLost
 from dwd.model.ids import InodeNumber, LogIndex
@@ -30,10 +30,10 @@ _REST_S_MAX: Final = 60.0
 _ROWS: Final = 256  # files, or extents of one file, scanned per event loop turn
 
 
-class RegionMender:
+class Backfiller:
     """The backfill task for one source region."""
 
-    def __init__(self, way: Way) -> None:
+    def __init__(self, way: SourceRegion) -> None:
         self._way = way
         self._state = way.metadata.state
 
@@ -99,7 +99,7 @@ class RegionMender:
         return reply.is_lost
 
 
-def _given(move: Relocation, lacking: Sequence[missing_data.Span]) -> Iterator[Relocation]:
+def _given(move: Relocation, lacking: Sequence[missing_data.ByteSpan]) -> Iterator[Relocation]:
     """Yield the parts of a range that were received."""
     for offset, length, at in missing_data.parted([(move.offset, move.length, move.at)], sorted(lacking)):
         if at != NOWHERE:

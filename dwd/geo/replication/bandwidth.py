@@ -22,18 +22,18 @@ RATE_MIN: Final = 256 * 1024  # refuse: at a lower rate, concurrent fetches woul
 
 
 @attrs.define(eq=False)
-class _Sending:
+class _OutboundLink:
     throttle: Throttle = attrs.field(factory=Throttle)
     turn: trio.Lock = attrs.field(factory=trio.Lock)
 
 
 @attrs.define(eq=False)
-class Pacing:
+class BandwidthLimiter:
     """The outbound rate limiter of one node."""
 
     state: State
     clock: WallClock
-    _sending: defaultdict[RegionId, _Sending] = attrs.field(factory=lambda: defaultdict(_Sending), init=False)
+    _sending: defaultdict[RegionId, _OutboundLink] = attrs.field(factory=lambda: defaultdict(_OutboundLink), init=False)
 
     def rate(self, region: RegionId) -> int:
         """Return this region's current limit for the link to `region`, in bytes per second (0: unlimited)."""

@@ -17,7 +17,7 @@ from dwd.geo.core.lag import Staleness
 from dwd.metadata.metadata import Metadata
 from dwd.model.errors import DwError, Unreachable
 from dwd.model.ids import InodeNumber, LogIndex
-from dwd.model.region import GeoLevel, RealmId, RegionId, RegionStanding
+from dwd.model.region import GeoLevel, RealmId, RegionAdminState, RegionId
 from dwd.model.units import NS_PER_S
 from dwd.ports import RegionCalls, SteadyClock
 from dwd.statemachine.geo.realms import is_changed_here
@@ -34,7 +34,7 @@ _LOOK_S: Final = 0.05
 
 
 @attrs.define(eq=False)
-class _Home:
+class _PrimaryPoll:
     """This node's polling state for one primary region."""
 
     begun: float = attrs.field(factory=trio.current_time)
@@ -44,14 +44,14 @@ class _Home:
 
 
 @attrs.define(eq=False)
-class RecentReads:
+class BoundedStaleness:
     """The staleness check that each node applies to the reads of its mounts."""
 
     metadata: Metadata
     calls: RegionCalls
     clock: SteadyClock  # keeps running during suspend
     bound_s: float | None  # None: unlimited
-    _homes: defaultdict[RegionId, _Home] = attrs.field(factory=lambda: defaultdict(_Home), init=False)
+    _homes: defaultdict[RegionId, _PrimaryPoll] = attrs.field(factory=lambda: defaultdict(_PrimaryPoll), init=False)
 
     def realm_of(self, number: InodeNumber) -> RealmId | None:
         """Return the inode's realm if the local copy may be too stale, otherwise None. Called for each query."""
@@ -104,12 +104,12 @@ class RecentReads:
         async with trio.open_nursery() as nursery:
             while self.bound_s is not None:
                 for home in map(self._home_of, region_rows.realms(self.metadata.state).values()):
-                    if home and home.standing is RegionStanding.ACTIVE and not self._homes[home.id].is_asked:
+                    if home and home.standing is RegionAdminState.ACTIVE and not self._homes[home.id].is_asked:
                         self._homes[home.id].is_asked = True
                         nursery.start_soon(self._ask, home, self._homes[home.id])
                 await trio.sleep(min(self.bound_s / _ASKS_IN_BOUND, _PERIOD_S_MAX))
 
-    async def _ask(self, home: RegionRecord, known: _Home) -> None:
+    async def _ask(self, home: RegionRecord, known: _PrimaryPoll) -> None:
         """Find the end of a primary's outbox, skipping ahead so that a backlog is not transferred twice."""
         with suppress(DwError):  # the replication client reports link errors
             for _ in range(_PAGES_MAX):

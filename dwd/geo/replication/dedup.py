@@ -16,7 +16,7 @@ from dwd.model.errors import SegmentLost
 from dwd.model.ids import SegmentId
 from dwd.model.segment import Segment
 from dwd.model.units import KIB
-from dwd.runtime.time_slicing import Leisure
+from dwd.runtime.time_slicing import TimeSlicer
 from dwd.segments.segments import Segments
 from dwd.statemachine.schema import keys, records
 from dwd.statemachine.schema.state import State
@@ -26,7 +26,7 @@ _KNOWN_MAX: Final = 100_000  # the oldest entries are evicted; 20 MiB of memory 
 _ROWS: Final = 256  # rows scanned per event loop turn
 
 
-class KnownBytes:
+class DedupIndex:
     """An index of local segments by digest, shared by all replication sources."""
 
     def __init__(self, state: State, segments: Segments) -> None:
@@ -44,7 +44,7 @@ class KnownBytes:
 
     async def look_through(self) -> None:
         """Index all segments of the volume."""
-        leisure, first = Leisure(), SegmentId(0)
+        leisure, first = TimeSlicer(), SegmentId(0)
         while rows := list(self._state.store.range(keys.segment(first), keys.table(b"S")[1], _ROWS)):
             for _, raw in rows:
                 self.note(records.SEGMENT.decode(raw))

@@ -19,20 +19,20 @@ HELD_S: Final = 0.02  # by then the client has submitted its next change and is 
 
 
 @attrs.define(eq=False)
-class _Word:
+class _DeferredAck:
     index: LogIndex
     due: float  # trio time; inherited from the first acknowledgment that this one superseded
     replaced: trio.Event = attrs.field(factory=trio.Event)
 
 
-class HeldWords:
+class DeferredAcks:
     """The deferred acknowledgments, at most one per region."""
 
     def __init__(self, is_alone: Callable[[], bool], heard: Callable[[], None]) -> None:
         """Initialize the table. `heard` is called whenever an acknowledgment takes effect."""
         self._is_alone = is_alone
         self._heard = heard
-        self._held: dict[RegionId, _Word] = {}
+        self._held: dict[RegionId, _DeferredAck] = {}
 
     def reach(self, region: RegionRecord) -> LogIndex:
         """Return the outbox index that a region has acknowledged, including a deferred acknowledgment."""
@@ -48,7 +48,7 @@ class HeldWords:
             if before.index > index:
                 return False
             before.replaced.set()
-        word = self._held[region] = _Word(index, trio.current_time() + HELD_S if before is None else before.due)
+        word = self._held[region] = _DeferredAck(index, trio.current_time() + HELD_S if before is None else before.due)
         self._heard()
         try:
             with trio.move_on_at(word.due):

@@ -18,11 +18,19 @@ import trio
 from msgspec.structs import replace
 
 from dwd.codec.buffer_pool import Buffer
-from dwd.files.space import SpaceKeeper
-from dwd.geo.core.fetch_planner import Ask, Effect, Fetch, Log, Page, Pull, bytes_of
-from dwd.geo.replication.dedup import KnownBytes
+from dwd.files.space import SpaceTracker
+from dwd.geo.core.fetch_planner import (
+    Effect,
+    FeedPage,
+    FetchEntryData,
+    FetchPlanner,
+    LogEntries,
+    RequestEntries,
+    bytes_of,
+)
+from dwd.geo.replication.dedup import DedupIndex
 from dwd.geo.replication.missing_data import hold_up_word, may_count_elsewhere
-from dwd.geo.replication.progress import Progress, Unlogged
+from dwd.geo.replication.progress import ReplicationProgress, ReplicationStall
 from dwd.metadata.metadata import Metadata
 from dwd.model.errors import BadRequest, DwError, NamespaceRefusal, NoSpace, Unreachable
 from dwd.model.ids import LogIndex
@@ -62,11 +70,11 @@ _AHEAD: Final = (
 
 
 @attrs.frozen
-class Stored:
+class FetchedSegment:
     """A command's file data, stored on the local bricks."""
 
     segment: Segment
-    lacking: Sequence[missing_data.Span] = ()  # ranges that the source could not supply
+    lacking: Sequence[missing_data.ByteSpan] = ()  # ranges that the source could not supply
     beneath: tuple[FileData, ...] = ()  # newer data for those ranges, written first and shadowed by them
 
     def named_by(self, data: StoreData) -> StoreData:
@@ -75,19 +83,19 @@ class Stored:
 
 
 @attrs.frozen
-class Way:
+class SourceRegion:
     """A source region, with the local services needed to fetch and store its data."""
 
     region: RegionId
     metadata: Metadata
     segments: Segments
-    space: SpaceKeeper
+    space: SpaceTracker
     calls: RegionCalls
-    progress: Progress
+    progress: ReplicationProgress
     rate: Callable[[], int]  # inbound limit in bytes per second; 0: unlimited
-    known: KnownBytes
+    known: DedupIndex
 
-    async def store(self, length: int, wanted: Protection | None, request: FetchSegment | FetchFiles) -> Stored:
+    async def store(self, length: int, wanted: Protection | None, request: FetchSegment | FetchFiles) -> FetchedSegment:
         """Fetch `length` bytes and store them durably in a segment that is not referenced yet.
 
         Raises DwError if the data is unavailable or there is no free space. Nothing is left behind in that case.
@@ -100,10 +108,10 @@ class Way:
         beneath: tuple[FileData, ...] = ()
         if reply.lacking and isinstance(request, FetchFiles) and may_count_elsewhere(self.metadata.state, self.region):
             payload, beneath = await self._with_later(request, payload, reply.lacking)
-        return Stored(await self.keep(length, wanted, payload), reply.lacking or (), beneath)
+        return FetchedSegment(await self.keep(length, wanted, payload), reply.lacking or (), beneath)
 
     async def _with_later(
-        self, request: FetchFiles, payload: bytes, lacking: Sequence[missing_data.Span]
+        self, request: FetchFiles, payload: bytes, lacking: Sequence[missing_data.ByteSpan]
     ) -> tuple[bytes, tuple[FileData, ...]]:
         """Fill missing ranges with their current content, and return the new payload and the filled ranges.
 
@@ -146,16 +154,16 @@ class Way:
         return segment
 
 
-class RegionPuller:
+class FeedClient:
     """The replication feed client for one source region."""
 
-    def __init__(self, way: Way) -> None:
+    def __init__(self, way: SourceRegion) -> None:
         self._region = way.region
         self._metadata = way.metadata
         self._segments = way.segments
         self._way = way
         self._progress = way.progress
-        self._stored: dict[LogIndex, Stored] = {}  # stored but not yet referenced
+        self._stored: dict[LogIndex, FetchedSegment] = {}  # stored but not yet referenced
         self._along: dict[LogIndex, bytes] = {}  # data received inline with commands
         self._streams = random.getrandbits(62) + 1  # random base, distinct from other leaders' and earlier runs'
         self._told = LogIndex(0)  # highest index acknowledged or being acknowledged
@@ -169,11 +177,11 @@ class RegionPuller:
         return region_rows.find_region(self._metadata.state, self._region)
 
     async def run(self, until: LogIndex | None = None) -> None:
-        """Replicate until cancelled or the state changes unexpectedly. See `Pull` for `until`."""
+        """Replicate until cancelled or the state changes unexpectedly. See `FetchPlanner` for `until`."""
         record = self._record
         if record is None:
             return
-        pull = Pull(record.applied, without_bytes=region_rows.is_witness(self._metadata.state), until=until)
+        pull = FetchPlanner(record.applied, without_bytes=region_rows.is_witness(self._metadata.state), until=until)
         self._progress.pull = pull
         try:
             async with trio.open_nursery() as nursery:
@@ -187,14 +195,14 @@ class RegionPuller:
             self._land(unnamed)
         await trio.sleep(_ANEW_S)
 
-    def _is_wanted(self, pull: Pull) -> bool:
+    def _is_wanted(self, pull: FetchPlanner) -> bool:
         """Return whether to continue. A third region's changes may have made a full resync or copy necessary."""
         record = self._record
         if pull.until is not None and merge.held_up_by(self._metadata.state):
             return False
         return record is not None and record.torn == (pull.until is not None)
 
-    async def _turn(self, pull: Pull, nursery: trio.Nursery) -> None:
+    async def _turn(self, pull: FetchPlanner, nursery: trio.Nursery) -> None:
         self._wake, self._progress.awaited = trio.Event(), set()
         self._progress.staleness.reached(pull.cursor)
         for effect in pull.next(self._waits):
@@ -213,19 +221,19 @@ class RegionPuller:
         self._progress.awaited = merge.awaited(state, self._region, entry)
         return bool(self._progress.awaited)
 
-    async def _perform(self, pull: Pull, effect: Effect) -> None:
+    async def _perform(self, pull: FetchPlanner, effect: Effect) -> None:
         try:
             match effect:
-                case Ask():
+                case RequestEntries():
                     await self._ask(pull, effect)
-                case Fetch():
+                case FetchEntryData():
                     await self._fetch(pull, effect)
-                case Log():
+                case LogEntries():
                     await self._log(pull, effect)
         finally:
             self._wake.set()
 
-    async def _ask(self, pull: Pull, effect: Ask) -> None:
+    async def _ask(self, pull: FetchPlanner, effect: RequestEntries) -> None:
         asked = trio.current_time()
         try:
             wait_s = 0.0 if self._progress.problem or pull.until else _WAIT_S  # detect recovery immediately
@@ -242,7 +250,7 @@ class RegionPuller:
             is_slow = reply.more and trio.current_time() - asked > _QUICK_S
             await self._take(pull, effect, replace(reply, window=1) if is_slow else reply)
 
-    async def _take(self, pull: Pull, effect: Ask, reply: Feed) -> None:
+    async def _take(self, pull: FetchPlanner, effect: RequestEntries, reply: Feed) -> None:
         self._progress.told(reply, trio.current_time())
         self._acks_s = 0.0 if reply.awaited else _ACKS_S
         self._everywhere = reply.everywhere
@@ -258,7 +266,7 @@ class RegionPuller:
             pull.is_over = self._progress.whole = True
         else:
             self._hold(reply, pull.last)
-            page = Page(effect.after if reply.after is None else reply.after, reply.entries, reply.upto)
+            page = FeedPage(effect.after if reply.after is None else reply.after, reply.entries, reply.upto)
             pull.fed(effect, page, reply.window)
 
     def _hold(self, reply: Feed, last: LogIndex) -> None:
@@ -272,8 +280,10 @@ class RegionPuller:
         with suppress(DwError):
             await self._metadata.perform(Replicate(self._region, after, (), upto, everywhere=upto))
 
-    def _failed(self, pull: Pull, effect: Ask | Fetch, failure: DwError) -> None:
-        if isinstance(effect, Fetch) and not isinstance(failure, Unreachable):  # a feed reply must not clear this
+    def _failed(self, pull: FetchPlanner, effect: RequestEntries | FetchEntryData, failure: DwError) -> None:
+        if isinstance(effect, FetchEntryData) and not isinstance(
+            failure, Unreachable
+        ):  # a feed reply must not clear this
             self._stays_at(pull.cursor, f"changes from region {self._region} are waiting for their data: {failure}")
             pull.failed(effect)
             return
@@ -284,12 +294,12 @@ class RegionPuller:
 
     # ---- file data ----
 
-    async def _fetch(self, pull: Pull, effect: Fetch) -> None:
+    async def _fetch(self, pull: FetchPlanner, effect: FetchEntryData) -> None:
         index, length = effect.entry.index, bytes_of(effect.entry)
         try:
             wanted = self._protection_of(effect.entry)
             if (payload := await self._at_hand(effect.entry)) is not None:
-                self._stored[index] = Stored(await self._way.keep(length, wanted, payload))
+                self._stored[index] = FetchedSegment(await self._way.keep(length, wanted, payload))
             else:
                 self._stored[index] = await self._way.store(length, wanted, FetchSegment(index, exact=True))
         except DwError as failure:
@@ -313,12 +323,12 @@ class RegionPuller:
 
     # ---- the log ----
 
-    async def _log(self, pull: Pull, effect: Log) -> None:
+    async def _log(self, pull: FetchPlanner, effect: LogEntries) -> None:
         """Log the entries. Their segments stay in flight until the outcome is known, even if this is cancelled."""
         await self._metadata.catch_up()  # a backlog may arrive faster than the state store can flush
         entries = fitting([self._ours(entry) for entry in effect.entries])  # missing data adds ranges
         if len(entries) < len(effect.entries):
-            effect = Log(effect.after, effect.entries[: len(entries)], entries[-1].index)
+            effect = LogEntries(effect.after, effect.entries[: len(entries)], entries[-1].index)
         operation = Replicate(self._region, effect.after, entries, effect.upto, self._everywhere, says_passable=True)
         named = [self._stored.pop(entry.index).segment for entry in effect.entries if entry.index in self._stored]
         if not self._acks_s:  # a writer is waiting for the acknowledgment
@@ -353,7 +363,7 @@ class RegionPuller:
         """Record a stall. It is logged once and reported until the cursor moves."""
         known = self._progress.unlogged
         if known is None or (known.after, known.why) != (after, why):
-            self._progress.unlogged = Unlogged(after, trio.current_time(), why)
+            self._progress.unlogged = ReplicationStall(after, trio.current_time(), why)
             _log.warning("%s", why)
 
     def _ours(self, entry: Shipped) -> Shipped:

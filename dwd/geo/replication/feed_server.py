@@ -22,9 +22,9 @@ from msgspec.structs import replace
 from dwd.codec.buffer_pool import Buffer
 from dwd.files.reader import FileReader
 from dwd.geo.core.fetch_planner import ASKS_BEHIND, ASKS_MAX, bytes_of
-from dwd.geo.core.resync_source import Laid
-from dwd.geo.replication.deferred_acks import HeldWords
-from dwd.geo.replication.segment_cache import FreshBytes
+from dwd.geo.core.resync_source import ExtentsByRange
+from dwd.geo.replication.deferred_acks import DeferredAcks
+from dwd.geo.replication.segment_cache import RecentSegmentCache
 from dwd.metadata.metadata import Metadata
 from dwd.model.errors import (
     BadRequest,
@@ -40,7 +40,7 @@ from dwd.model.ids import InodeNumber, LogIndex, SegmentId
 from dwd.model.limits import SEGMENT_BYTES_MAX
 from dwd.model.region import NO_REGION, GeoLevel, RegionId
 from dwd.model.segment import Extent, Segment
-from dwd.model.topology import Standing
+from dwd.model.topology import BrickAdminState
 from dwd.model.units import MIB
 from dwd.segments.segments import Segments
 from dwd.statemachine.geo import merge, missing_data, outbox, witness_log, witness_quorum
@@ -53,7 +53,7 @@ from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.commands import Command, Operation, Shippable, Shipped, StoreData
 from dwd.statemachine.schema.outcomes import Outcome
 from dwd.statemachine.schema.records import RealmRecord
-from dwd.statemachine.schema.region_commands import Acked, GiveWay
+from dwd.statemachine.schema.region_commands import Acked, YieldPrimary
 from dwd.statemachine.schema.state import State
 from dwd.wire.region_messages import (
     FEED_BYTES_MAX,
@@ -82,7 +82,7 @@ _FRESH_S_MAX: Final = 4.0  # fail before the requester times out, so that it can
 
 
 @attrs.frozen
-class Lacking:
+class OutboxBacklog:
     """The part of the outbox that a region has not received yet."""
 
     commands: int
@@ -90,13 +90,13 @@ class Lacking:
     since_ns: int  # Unix time of the oldest command; 0 if there is none
 
 
-def lacking(state: State, after: LogIndex, rows_max: int = _COUNTED_MAX) -> Lacking:
+def lacking(state: State, after: LogIndex, rows_max: int = _COUNTED_MAX) -> OutboxBacklog:
     """Measure the outbox after an index. Beyond `rows_max` rows, the result is an extrapolated estimate."""
     rows = list(outbox.shipped(state, after, rows_max, _COUNTED_BYTES_MAX))
     if not rows:
-        return Lacking(0, 0, 0)
+        return OutboxBacklog(0, 0, 0)
     count = min(state.volume.outbox_rows, len(rows) + outbox.last(state) - rows[-1][0])
-    return Lacking(count, sum(_size(row) for _, row in rows) * count // len(rows), rows[0][1].time)
+    return OutboxBacklog(count, sum(_size(row) for _, row in rows) * count // len(rows), rows[0][1].time)
 
 
 def _size(row: OutboxRecord) -> int:
@@ -123,7 +123,7 @@ class _Stream:
     answered: trio.Event | None = None  # set when the latest reply is ready or has failed
 
 
-class Feeding:
+class FeedServer:
     """The replication feed server, which runs on every node."""
 
     def __init__(
@@ -133,7 +133,7 @@ class Feeding:
         reader: FileReader,
         rate: Callable[[RegionId], int],
         applied: Callable[[], LogIndex],
-        words: HeldWords,
+        words: DeferredAcks,
     ) -> None:
         """Initialize the server.
 
@@ -147,7 +147,7 @@ class Feeding:
         self._metadata = metadata
         self._segments = segments
         self._reader = reader
-        self._fresh = FreshBytes()
+        self._fresh = RecentSegmentCache()
         self._quickest = NO_REGION  # the data region that most recently acknowledged first
         self._news = trio.Event()
 
@@ -330,12 +330,12 @@ class Feeding:
                 "acknowledgments from a witness of that version count only once the data regions have caught up"
             )
 
-    def _other_homes(self, request: TellAcked) -> list[GiveWay]:
+    def _other_homes(self, request: TellAcked) -> list[YieldPrimary]:
         """Return the primary changes that an acknowledgment reports for realms that this region still claims."""
         state = self._metadata.state
         me, realms = state.volume.region, region_rows.realms(state).values()
         mine = {one.id: one.epoch for one in realms if one.home == me == latest(one)[1] and _counts_words(one)}
-        told = (GiveWay(*one) for one in request.homes if one[0] in mine)
+        told = (YieldPrimary(*one) for one in request.homes if one[0] in mine)
         return [one for one in told if one.home != me and (one.epoch, one.home) > (mine[one.realm], me)]
 
     async def segment(self, request: FetchSegment) -> tuple[SegmentBytes, Buffer]:
@@ -376,10 +376,10 @@ class Feeding:
         Dead segments are not healed, so waiting in any other case would stall the feed forever.
         """
         away = (self._metadata.state.find_brick(one) for one in dead.bricks if one not in self._segments.bricks)
-        return any(one is not None and one.standing is not Standing.REMOVED for one in away)
+        return any(one is not None and one.standing is not BrickAdminState.REMOVED for one in away)
 
     async def files(
-        self, request: FetchFiles, in_snapshot: Callable[[FetchFiles], Awaitable[Laid]] | None = None
+        self, request: FetchFiles, in_snapshot: Callable[[FetchFiles], Awaitable[ExtentsByRange]] | None = None
     ) -> tuple[SegmentBytes, Buffer]:
         """Return file ranges as of a point in time. Raises BadRequest, SegmentLost or Unreachable.
 
@@ -393,7 +393,7 @@ class Feeding:
         await self._metadata.refresh()  # the resync may have started on a node that was further ahead
         return await self._of_files(request, {} if in_snapshot is None else await in_snapshot(request))
 
-    async def _of_files(self, request: FetchFiles, laid: Laid) -> tuple[SegmentBytes, Buffer]:
+    async def _of_files(self, request: FetchFiles, laid: ExtentsByRange) -> tuple[SegmentBytes, Buffer]:
         """Assemble the requested ranges. An older region sends no `moment` and gets current data or zeros."""
         image, given, lost = bytearray(request.length), [], []
         for file in request.files:
@@ -428,7 +428,7 @@ class Feeding:
         return found
 
     async def _read(
-        self, number: InodeNumber, span: missing_data.Span, request: FetchFiles
+        self, number: InodeNumber, span: missing_data.ByteSpan, request: FetchFiles
     ) -> list[tuple[int, Buffer]]:
         """Read the available parts of a range, with offsets. Each is rechecked, as the file may change meanwhile."""
         found: list[tuple[int, Buffer]] = []
@@ -439,7 +439,9 @@ class Feeding:
                     found.append((part[0], data))
         return found
 
-    def _to_give(self, number: InodeNumber, span: missing_data.Span, request: FetchFiles) -> list[missing_data.Span]:
+    def _to_give(
+        self, number: InodeNumber, span: missing_data.ByteSpan, request: FetchFiles
+    ) -> list[missing_data.ByteSpan]:
         state, moment = self._metadata.state, request.moment
         if moment is None:
             return [span]

@@ -4,16 +4,16 @@ from collections.abc import Collection
 
 import attrs
 
-from dwd.geo.core.fetch_planner import Pull, bytes_of
-from dwd.geo.core.lag import Arrivals, Load, Staleness
+from dwd.geo.core.fetch_planner import FetchPlanner, bytes_of
+from dwd.geo.core.lag import ArrivalStats, ResyncProgress, Staleness
 from dwd.model.ids import InodeNumber, LogIndex
 from dwd.model.region import LagTarget, RealmId, RegionId
-from dwd.statemachine.geo.comparison import Verdict
+from dwd.statemachine.geo.comparison import ComparisonResult
 from dwd.wire.region_messages import Feed
 
 
 @attrs.frozen
-class Unlogged:
+class ReplicationStall:
     """A stall: received changes are refused by the local log, or their data cannot be fetched or stored."""
 
     after: LogIndex  # the stall ends when the cursor moves from here
@@ -22,17 +22,17 @@ class Unlogged:
 
 
 @attrs.frozen
-class Compared:
+class AntiEntropyResult:
     """The result of a completed comparison with a region."""
 
     when: float  # trio time
-    verdict: Verdict
+    verdict: ComparisonResult
     paths: tuple[str, ...]  # displayable paths of some differing inodes
     unmended: str = ""  # why local versions could not be preserved, which prevented a full resync
 
 
 @attrs.frozen
-class Unlike:
+class PrimaryDisagreement:
     """A disagreement with a region about which realms it is the primary of."""
 
     realms: frozenset[RealmId]
@@ -41,24 +41,24 @@ class Unlike:
 
 
 @attrs.define
-class Progress:
+class ReplicationProgress:
     """The status of replication from one region. Times are on trio's clock."""
 
     staleness: Staleness
-    arrivals: Arrivals = attrs.field(factory=lambda: Arrivals(LagTarget().seconds))
+    arrivals: ArrivalStats = attrs.field(factory=lambda: ArrivalStats(LagTarget().seconds))
     problem: str = ""  # why nothing is being received
-    unlogged: Unlogged | None = None  # the latest stall
+    unlogged: ReplicationStall | None = None  # the latest stall
     whole: bool = False  # a full resync is needed, although the state does not record that
     awaited: Collection[RegionId] = ()  # its next change depends on changes from these regions
-    compared: Compared | None = None  # the latest comparison
-    unlike: Unlike | None = None  # found by the latest attempt
+    compared: AntiEntropyResult | None = None  # the latest comparison
+    unlike: PrimaryDisagreement | None = None  # found by the latest attempt
     is_to_compare: bool = False  # it was offline or resynced since the last comparison
     is_just_synced: bool = False  # start the next comparison without the usual pause
     descents: int = 0  # Merkle tree diffs started since the last completed resync
     rest_s: float = 0.0  # backoff after the last failed resync
     uncompared: str = ""  # why the last comparison failed
-    pull: Pull | None = None  # the latest fetch planner
-    load: Load | None = None  # size of the current full resync, once estimated
+    pull: FetchPlanner | None = None  # the latest fetch planner
+    load: ResyncProgress | None = None  # size of the current full resync, once estimated
     lost_there: dict[InodeNumber, LogIndex] = attrs.field(factory=dict)  # see hold_up_word()
     _more: tuple[int, int] = (0, 0)  # commands and bytes remaining after its last reply
 

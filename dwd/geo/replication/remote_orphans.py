@@ -14,11 +14,11 @@ import trio
 from dwd.files.reaper import Reaper
 from dwd.model.errors import DwError
 from dwd.model.ids import InodeNumber
-from dwd.model.region import RealmMode, RegionId, RegionStanding
+from dwd.model.region import RealmMode, RegionAdminState, RegionId
 from dwd.ports import RegionCalls
 from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.state import State
-from dwd.wire.region_messages import AskSessions, SessionsThere
+from dwd.wire.region_messages import AskSessions, LiveSessionsReply
 
 _GRACE_S: Final = 90.0  # then the space is reclaimed, and remote writes get ESTALE
 _ASK_S: Final = 1.0
@@ -27,7 +27,7 @@ _ASKED_MAX: Final = 1024  # orphans per request
 
 
 @attrs.define(eq=False)
-class OrphansAbroad:
+class RemoteOrphans:
     """The leader task that tracks orphans held open in remote regions."""
 
     state: State
@@ -65,7 +65,7 @@ class OrphansAbroad:
         asked, held, doubted = list(self._waiting), set[InodeNumber](), set[InodeNumber]()
         async with trio.open_nursery() as nursery:
             for one in region_rows.regions(self.state):
-                if one.has_data and one.standing is RegionStanding.ACTIVE and one.id != self.state.volume.region:
+                if one.has_data and one.standing is RegionAdminState.ACTIVE and one.id != self.state.volume.region:
                     nursery.start_soon(self._ask, one.id, asked, held, doubted)
         now = trio.current_time()
         held = set(filter(self._is_changed_from_abroad, held))  # avoid a deadlock with a new primary
@@ -85,7 +85,7 @@ class OrphansAbroad:
                 reply, _ = await self.calls.ask(region, request, _ANSWER_S_MAX)
             except DwError:
                 reply = None
-            if not isinstance(reply, SessionsThere):
+            if not isinstance(reply, LiveSessionsReply):
                 doubted.update(asked[first:])
                 return
             held.update(reply.held)

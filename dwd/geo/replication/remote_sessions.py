@@ -18,7 +18,7 @@ from dwd.statemachine.namespace.sessions import find_session
 from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.commands import CloseSession, OpenSession
 from dwd.statemachine.schema.records import SessionRecord
-from dwd.wire.region_messages import AskSessions, SessionsThere
+from dwd.wire.region_messages import AskSessions, LiveSessionsReply
 
 _ANSWER_S_MAX: Final = 5.0
 _ASKED_MAX: Final = 4096  # sessions per request
@@ -26,7 +26,7 @@ _NOBODYS: Final = NodeId(0)
 
 
 @attrs.frozen
-class SessionsOfOthers:
+class RemoteSessions:
     """The manager of remote mounts' sessions. Any node opens them, and the leader closes them."""
 
     metadata: Metadata
@@ -37,12 +37,12 @@ class SessionsOfOthers:
         if find_session(self.metadata.state, session) is None:
             await self.metadata.perform(OpenSession(session, _label(region), _NOBODYS, daemon=True))
 
-    async def answer(self, request: AskSessions) -> SessionsThere:
+    async def answer(self, request: AskSessions) -> LiveSessionsReply:
         """Report which of the given sessions and orphans still exist in this region."""
         await self.metadata.refresh()
         state = self.metadata.state
         inodes = [one for one in map(state.find_inode, request.orphans[:_ASKED_MAX]) if one is not None]
-        return SessionsThere(
+        return LiveSessionsReply(
             tuple(one for one in request.sessions if find_session(state, one)),
             held=tuple(one.number for one in inodes if not one.links),
             named=tuple(one.number for one in inodes if one.links),
@@ -54,7 +54,7 @@ class SessionsOfOthers:
         for first in range(0, len(known), _ASKED_MAX):
             asked = known[first : first + _ASKED_MAX]
             reply, _ = await self.calls.ask(region, AskSessions(asked), _ANSWER_S_MAX)
-            if not isinstance(reply, SessionsThere):
+            if not isinstance(reply, LiveSessionsReply):
                 raise BadRequest(f"unexpected reply {type(reply).__name__} from region {region}")
             await self._end(set(asked) - set(reply.sessions))
 

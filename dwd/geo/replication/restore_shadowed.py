@@ -14,16 +14,16 @@ from typing import Final
 import attrs
 import trio
 
-from dwd.files.space import SpaceKeeper
-from dwd.geo.replication.backfill import RegionMender
-from dwd.geo.replication.feed_client import Way
+from dwd.files.space import SpaceTracker
+from dwd.geo.replication.backfill import Backfiller
+from dwd.geo.replication.feed_client import SourceRegion
 from dwd.maintenance.core.compaction_plan import bounded
 from dwd.metadata.metadata import Metadata
 from dwd.model.errors import DwError, SegmentLost
 from dwd.model.ids import InodeNumber
 from dwd.model.limits import FILE_BYTES_MAX
 from dwd.model.region import RealmId, RegionId
-from dwd.model.segment import Extent, Placed
+from dwd.model.segment import Extent, PackedRange
 from dwd.runtime.aligned_ticks import next_beat
 from dwd.segments.segments import Segments, new_buffer
 from dwd.statemachine.geo import missing_data
@@ -33,7 +33,7 @@ from dwd.statemachine.namespace.policies import effective, strongest
 from dwd.statemachine.namespace.queries import Move
 from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.records import RealmRecord
-from dwd.statemachine.schema.region_commands import Uncover
+from dwd.statemachine.schema.region_commands import RestoreShadowed
 
 _log = logging.getLogger("dwd.geo")
 _LOOK_S: Final = 1.0
@@ -42,13 +42,13 @@ _ROWS: Final = 256  # files, or extents of one file, scanned per event loop turn
 
 
 @attrs.frozen
-class Uncovering:
+class ShadowedExtentRestorer:
     """The task that restores shadowed extents. `ways` returns the regions being replicated from."""
 
     metadata: Metadata
     segments: Segments
-    space: SpaceKeeper
-    ways: Callable[[], Mapping[RegionId, Way]]
+    space: SpaceTracker
+    ways: Callable[[], Mapping[RegionId, SourceRegion]]
 
     async def run(self) -> None:
         """Restore extents until cancelled, with backoff on failure. Health checks report the files meanwhile."""
@@ -78,7 +78,7 @@ class Uncovering:
             for way in list(self.ways().values()):
                 record = region_rows.find_region(self.metadata.state, way.region)
                 if record is not None and record.has_data and not (way.region == realm.former and way.progress.problem):
-                    unreadable = await RegionMender(way).mend()
+                    unreadable = await Backfiller(way).mend()
                     if way.region != realm.former:
                         awaited |= unreadable
             place = (InodeNumber(0), 0)
@@ -121,14 +121,14 @@ class Uncovering:
         for move in moves:
             with suppress(SegmentLost):
                 buffer[at : at + move.extent.length] = await self._read(move.extent)
-                pieces.append(Placed(move.number, move.offset, move.extent.length, at))
+                pieces.append(PackedRange(move.number, move.offset, move.extent.length, at))
                 at += move.extent.length
         if not pieces:
             return
         with self.space.room_for(at):
             segment = await self.segments.write(self.metadata.new_segment_id(), buffer, at, wanted)
         named = partial(self.segments.in_flight.discard, segment.id)
-        done = await self.metadata.perform(Uncover(realm, seen, segment, tuple(pieces)), named)
+        done = await self.metadata.perform(RestoreShadowed(realm, seen, segment, tuple(pieces)), named)
         for number in sorted({inode.number for inode in done.inodes}):
             _log.warning(
                 "a write to inode %d never arrived from the lost primary region: the previous content was restored",

@@ -14,7 +14,7 @@ _BYTES_MAX: Final = 4 * MIB  # the oldest entries are evicted
 _SEGMENTS_MAX: Final = 64  # likewise
 
 
-class FreshBytes:
+class RecentSegmentCache:
     """This node's cache of recently written segments."""
 
     def __init__(self) -> None:

@@ -16,11 +16,11 @@ from typing import Final
 import attrs
 import trio
 
-from dwd.geo.replication.write_quorum import WAIT_S_MAX, Levels
+from dwd.geo.replication.write_quorum import WAIT_S_MAX, WriteQuorum
 from dwd.metadata.metadata import Metadata
 from dwd.model.errors import BadRequest, DwError, Overloaded, ProtocolMismatch, Unreachable
 from dwd.model.ids import InodeNumber, LogIndex
-from dwd.model.region import GeoLevel, RealmId, RealmMode, RegionId, RegionStanding
+from dwd.model.region import GeoLevel, RealmId, RealmMode, RegionAdminState, RegionId
 from dwd.ports import RegionCalls
 from dwd.runtime.delays import DELAYS
 from dwd.statemachine.geo import outbox
@@ -33,7 +33,7 @@ _AGAIN_S: Final = 0.2  # retry delay after a timeout or a disagreement about the
 
 
 @attrs.frozen
-class _Confirmed:
+class _ReadConfirmation:
     """The changes to a realm that all active regions are confirmed to have."""
 
     question: ConfirmRead
@@ -46,14 +46,14 @@ class _Rounds:
 
     turn: trio.Lock = attrs.field(factory=trio.Lock)
     begun: int = 0  # logical start time of the last successful round
-    confirmed: _Confirmed | None = None
+    confirmed: _ReadConfirmation | None = None
     problem: str = ""  # why the last round failed
 
 
 class StrongReads:
     """The Strong read service, which each node runs for its mounts and for remote regions."""
 
-    def __init__(self, metadata: Metadata, calls: RegionCalls, levels: Levels) -> None:
+    def __init__(self, metadata: Metadata, calls: RegionCalls, levels: WriteQuorum) -> None:
         self._metadata = metadata
         self._calls = calls
         self._levels = levels
@@ -87,13 +87,13 @@ class StrongReads:
         if after is not None and after.question != before.question:
             raise Unreachable("the primary region changed during the read: read again")
 
-    def _is_all(self, confirmed: _Confirmed) -> bool:
+    def _is_all(self, confirmed: _ReadConfirmation) -> bool:
         """Return whether the local state has no changes to the realm beyond the confirmed ones."""
         realm = self._realms[confirmed.question.realm]
         is_within = all(self._position(one) <= confirmed.upto.get(one, -1) for one in self._writers(realm))
         return is_within and self._stands(confirmed)
 
-    def _stands(self, confirmed: _Confirmed | None) -> bool:
+    def _stands(self, confirmed: _ReadConfirmation | None) -> bool:
         """Return whether the local state is still a consistent copy of the primary that confirmed the read."""
         if confirmed is None:
             return False
@@ -115,9 +115,9 @@ class StrongReads:
     def _with_data(self) -> list[RegionId]:
         """Return the active data regions. Witnesses never become primary and may not know the realm."""
         every = region_rows.regions(self._metadata.state)
-        return [one.id for one in every if one.standing is RegionStanding.ACTIVE and not one.witness]
+        return [one.id for one in every if one.standing is RegionAdminState.ACTIVE and not one.witness]
 
-    async def _confirmed(self, realm: RealmId, deadline: float) -> _Confirmed | None:
+    async def _confirmed(self, realm: RealmId, deadline: float) -> _ReadConfirmation | None:
         """Wait for a round that starts after this call. Return None if the level was lowered. Raises Unreachable."""
         rounds, came = self._rounds[realm], next(self._moments)
         with trio.move_on_at(deadline), DELAYS.during("region", self._name(self._realms[realm].home)):
@@ -148,7 +148,7 @@ class StrongReads:
         else:
             rounds.begun, rounds.problem = begun, ""
 
-    async def _round(self, realm: RealmRecord) -> _Confirmed:
+    async def _round(self, realm: RealmRecord) -> _ReadConfirmation:
         """Run one round, after which the local state includes everything confirmed. Raises DwError."""
         question, me = _question(realm), self._metadata.state.volume.region
 
@@ -159,7 +159,7 @@ class StrongReads:
         await self._metadata.refresh()
         if self._is_mixture(self._agreed(question)):
             raise Overloaded("the realm is being resynced in this region")
-        return _Confirmed(question, upto)
+        return _ReadConfirmation(question, upto)
 
     async def _ask(self, question: ConfirmRead, region: RegionId) -> ReadConfirmed:
         reply, _ = await self._calls.ask(region, question, WAIT_S_MAX)

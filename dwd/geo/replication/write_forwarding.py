@@ -17,10 +17,10 @@ from msgspec.structs import replace
 
 from dwd.files.writer import FileWriter
 from dwd.geo.replication.frozen_realms import ASK_ANEW, NOT_AT_HOME, when_open
-from dwd.geo.replication.remote_sessions import SessionsOfOthers
-from dwd.geo.replication.write_quorum import Levels
+from dwd.geo.replication.remote_sessions import RemoteSessions
+from dwd.geo.replication.write_quorum import WriteQuorum
 from dwd.metadata.metadata import Metadata
-from dwd.metadata.routing import Asked
+from dwd.metadata.routing import SessionOperation
 from dwd.model.errors import BadRequest, Unreachable
 from dwd.model.ids import LogIndex, SessionId
 from dwd.model.inode import Inode
@@ -47,16 +47,16 @@ from dwd.statemachine.schema.lease_commands import ReturnLeases, TakeLease
 from dwd.statemachine.schema.outcomes import Done, Outcome, Refused
 from dwd.statemachine.schema.whiteouts import LeaveWhiteout
 from dwd.wire.messages import Mutate, Store
-from dwd.wire.region_messages import ChangedThere, ChangeThere, StoreThere
+from dwd.wire.region_messages import ChangeThere, ForwardedChangeReply, StoreThere
 
 _ANSWER_S_MAX: Final = 30.0
 _COMES_S_MAX: Final = 30.0
 _AGAIN_S: Final = 0.2  # delay before looking for a new primary
 _FROM_ELSEWHERE: Final = frozenset({Replicate, Transfer})
-_OfHere = TakeNumbers | LeaveWhiteout | TakeLease | ReturnLeases
+_LocalOnlyOperation = TakeNumbers | LeaveWhiteout | TakeLease | ReturnLeases
 
 
-class Forwarding:
+class WriteForwarder:
     """The client side of write forwarding, which each node runs for its mounts."""
 
     def __init__(self, metadata: Metadata, calls: RegionCalls) -> None:
@@ -74,16 +74,16 @@ class Forwarding:
             came, self._came = self._came, trio.Event()
             came.set()
 
-    def is_sent(self, operation: Shippable | _OfHere) -> bool:
+    def is_sent(self, operation: Shippable | _LocalOnlyOperation) -> bool:
         """Return whether a change must be forwarded to its primary region instead of logged locally."""
-        if not self._metadata.state.volume.region or isinstance(operation, _OfHere):
+        if not self._metadata.state.volume.region or isinstance(operation, _LocalOnlyOperation):
             return False  # inode numbers and leases are local, and whiteouts are refused in every region
         realm = may_change(self._metadata.state, operation)
         return realm is not None and realm.forwards and realm.home != self._metadata.state.volume.region
 
     async def change(self, session: SessionId, request: Mutate) -> Outcome:
         """Forward a change to the primary. Raises Unreachable or the primary's Fault; retrying is safe."""
-        if isinstance(request.operation, _OfHere):
+        if isinstance(request.operation, _LocalOnlyOperation):
             raise BadRequest("a region grants inode numbers and leases only to its own mounts")
         there = ChangeThere(session, request.request, request.answered, request.operation)
         return await self._send(session, request.operation, there)
@@ -93,9 +93,9 @@ class Forwarding:
         there = StoreThere(session, request.request, request.answered, request.files, data)
         return await self._send(session, StoreData(None, request.files), there)
 
-    async def declined(self, operation: Shippable | _OfHere) -> Refused:
+    async def declined(self, operation: Shippable | _LocalOnlyOperation) -> Refused:
         """Return the reply for a change that the local log refused with EROFS. See `when_open()`."""
-        if isinstance(operation, _OfHere):
+        if isinstance(operation, _LocalOnlyOperation):
             return NOT_AT_HOME
         return await when_open(self._metadata.state, operation, may_forward=True)
 
@@ -108,7 +108,7 @@ class Forwarding:
                 with DELAYS.during("region", self._name_of(realm.home)):
                     async with self._turns.setdefault(session, trio.Lock()):
                         reply, _ = await self._calls.ask(realm.home, request, _ANSWER_S_MAX)
-                    if not isinstance(reply, ChangedThere):
+                    if not isinstance(reply, ForwardedChangeReply):
                         raise BadRequest(f"unexpected reply {type(reply).__name__} from region {realm.home}")
                     if reply.outcome != NOT_AT_HOME:
                         await self._until_here(realm.home, reply.upto)
@@ -155,24 +155,24 @@ class Forwarding:
 
 
 @attrs.frozen
-class ChangesOfOthers:
+class ForwardedWriteHandler:
     """The server side of write forwarding, which runs on every node of the primary region."""
 
     metadata: Metadata
     writer: FileWriter
-    sessions: SessionsOfOthers
-    levels: Levels
+    sessions: RemoteSessions
+    levels: WriteQuorum
     recall: Callable[[], Awaitable[None]]  # recalls a mount's exclusive lease on the volume
 
-    async def change(self, region: RegionId, request: ChangeThere) -> ChangedThere:
+    async def change(self, region: RegionId, request: ChangeThere) -> ForwardedChangeReply:
         """Apply a change forwarded from another region's mount."""
         await self.sessions.open(region, request.session)
         await self.recall()
-        asked = Asked(request.operation, request.session, request.request, request.answered)
+        asked = SessionOperation(request.operation, request.session, request.request, request.answered)
         outcome = await self._told(partial(self.metadata.ask, asked))
         return await self._answer(request.operation, as_told(self.metadata.state, request.operation, outcome))
 
-    async def store(self, region: RegionId, request: StoreThere) -> ChangedThere:
+    async def store(self, region: RegionId, request: StoreThere) -> ForwardedChangeReply:
         """Apply a data write forwarded from another region's mount."""
         await self.sessions.open(region, request.session)
         await self.recall()
@@ -199,12 +199,12 @@ class ChangesOfOthers:
         await answered.wait()
         return outcomes[0]
 
-    async def _answer(self, operation: Shippable | _OfHere, outcome: Outcome) -> ChangedThere:
+    async def _answer(self, operation: Shippable | _LocalOnlyOperation, outcome: Outcome) -> ForwardedChangeReply:
         """Wait until the change is durable at its level, and reply with an outbox index that includes it."""
-        if outcome == NOT_AT_HOME and not isinstance(operation, _OfHere):
+        if outcome == NOT_AT_HOME and not isinstance(operation, _LocalOnlyOperation):
             outcome = await when_open(self.metadata.state, operation, may_forward=False)
         if self.levels.is_far(outcome):
             await self.levels.reached(outcome)
         upto = outbox.last(self.metadata.state)
         await self.metadata.barrier()
-        return ChangedThere(outcome, upto)
+        return ForwardedChangeReply(outcome, upto)

@@ -15,12 +15,12 @@ from typing import Final, TypeGuard
 import attrs
 import trio
 
-from dwd.geo.core.leases import Lease
+from dwd.geo.core.leases import PrimaryLease
 from dwd.geo.core.quorum import is_kept
-from dwd.geo.replication.deferred_acks import HeldWords
+from dwd.geo.replication.deferred_acks import DeferredAcks
 from dwd.model.errors import Unreachable
 from dwd.model.ids import LogIndex
-from dwd.model.region import GeoLevel, LagTarget, RealmId, RegionId, RegionStanding
+from dwd.model.region import GeoLevel, LagTarget, RealmId, RegionAdminState, RegionId
 from dwd.model.units import NS_PER_S
 from dwd.ports import SteadyClock
 from dwd.runtime.delays import DELAYS
@@ -44,23 +44,23 @@ _LOOKED_AT_MAX: Final = 1000  # outbox rows scanned once, which takes some 10 ms
 
 
 @attrs.define(eq=False)
-class Levels:
+class WriteQuorum:
     """The write quorum tracker, which each node runs for its mounts."""
 
     state: State
     clock: SteadyClock
     target: LagTarget = attrs.field(factory=LagTarget)
     is_alone: Callable[[], bool] = lambda: True  # whether this is the region's only node
-    words: HeldWords = attrs.field(init=False)
+    words: DeferredAcks = attrs.field(init=False)
     _heard: trio.Event = attrs.field(factory=trio.Event, init=False)
     _with_bytes: LogIndex = attrs.field(default=LogIndex(0), init=False)  # last write that blocks later ones
     _followed: LogIndex = attrs.field(default=LogIndex(0), init=False)  # last command seen by applied()
     _missed: LogIndex = attrs.field(default=LogIndex(0), init=False)  # commands up to here may be unseen
     _changed: dict[RealmId, LogIndex] = attrs.field(factory=dict, init=False)  # last change seen per realm
-    _leases: dict[RealmId, Lease] = attrs.field(factory=dict, init=False)
+    _leases: dict[RealmId, PrimaryLease] = attrs.field(factory=dict, init=False)
 
     def __attrs_post_init__(self) -> None:
-        self.words = HeldWords(self.is_alone, self._look)
+        self.words = DeferredAcks(self.is_alone, self._look)
 
     def applied(self, command: Command, outcome: Outcome) -> None:
         """Track an applied command, and wake waiters if it is an acknowledgment or a region update."""
@@ -97,7 +97,7 @@ class Levels:
 
     def stood_by(self, realm: RealmId, region: RegionId, epoch: int, asked: int) -> None:
         """Record a lease grant from `region` in reply to a request sent at time `asked`."""
-        self._leases.setdefault(realm, Lease()).given(region, epoch, asked)
+        self._leases.setdefault(realm, PrimaryLease()).given(region, epoch, asked)
         self._look()
 
     def _look(self) -> None:
@@ -128,7 +128,7 @@ class Levels:
         """Return whether losing this region now would lose more than the lag limit allows."""
         if not self.target.is_bound:
             return False
-        copies = [one.acked for one in self._others() if one.standing is RegionStanding.ACTIVE and not one.witness]
+        copies = [one.acked for one in self._others() if one.standing is RegionAdminState.ACTIVE and not one.witness]
         oldest = outbox.shipped(self.state, max(copies, default=self.state.index), 1, 1)
         return any(self.state.logged - row.time > self.target.seconds * NS_PER_S for _, row in oldest)
 
@@ -214,7 +214,7 @@ class Levels:
 
     def _last(self) -> str:
         """Return the name of the active region that lags the most."""
-        active = [one for one in self._others() if one.standing is RegionStanding.ACTIVE]
+        active = [one for one in self._others() if one.standing is RegionAdminState.ACTIVE]
         last = min(active, key=lambda one: one.acked, default=None)
         return "" if last is None else last.name
 
@@ -238,7 +238,7 @@ class Levels:
                 return False
             if not is_strong:
                 return True
-        active = [one for one in others if one.standing is RegionStanding.ACTIVE]
+        active = [one for one in others if one.standing is RegionAdminState.ACTIVE]
         return self._have(active, index, with_bytes, strong=is_strong)
 
     def _have(self, others: Collection[RegionRecord], index: LogIndex, with_bytes: LogIndex, *, strong: bool) -> bool:

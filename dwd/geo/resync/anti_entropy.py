@@ -17,29 +17,29 @@ from typing import Final
 import attrs
 import trio
 
-from dwd.geo.replication.progress import Compared, Progress, Unlike
+from dwd.geo.replication.progress import AntiEntropyResult, PrimaryDisagreement, ReplicationProgress
 from dwd.geo.resync.client import first_failure
 from dwd.geo.resync.merkle_diff import READING_S_MAX, ask, descend
 from dwd.metadata.metadata import Metadata
-from dwd.metadata.read_views import Snapshots
+from dwd.metadata.read_views import ReadViews
 from dwd.model.errors import DwError, NothingToDo, Overloaded, ProtocolMismatch
 from dwd.model.escaping import shown_name
 from dwd.model.ids import ROOT, InodeNumber
-from dwd.model.region import RealmId, RegionId, Seen
+from dwd.model.region import RealmId, RegionId, VersionVector
 from dwd.ports import RegionCalls
 from dwd.runtime.aligned_ticks import next_beat
 from dwd.statemachine.geo import comparison, merkle
-from dwd.statemachine.geo.comparison import Look, Moment, Verdict
-from dwd.statemachine.geo.merkle import Descent
+from dwd.statemachine.geo.comparison import ComparisonResult, LeafSample, ReplicationPosition
+from dwd.statemachine.geo.merkle import MerkleDiff
 from dwd.statemachine.namespace.sessions import WITH_CUTS, all_apply_as
 from dwd.statemachine.schema import region_rows
-from dwd.statemachine.schema.region_commands import CopyAnew
+from dwd.statemachine.schema.region_commands import ScheduleCopy
 from dwd.wire.region_messages import (
     AskDigests,
     AskLeaves,
     AskSubtrees,
     BeginComparing,
-    ComparingBegun,
+    ComparisonStarted,
     Leaves,
     RealmDigests,
     Subtrees,
@@ -55,7 +55,7 @@ _UNLIKE_S_MAX: Final = 60.0  # grace period for disagreement about primaries, as
 _RESTS: Final = 9  # pause for this multiple of a comparison's duration, in case the link flaps
 
 
-class _OtherRealms(NothingToDo):
+class _PrimaryMismatch(NothingToDo):
     """The two regions disagree about whether the remote region is the primary of these realms."""
 
     def __init__(self, realms: frozenset[RealmId]) -> None:
@@ -64,16 +64,16 @@ class _OtherRealms(NothingToDo):
 
 
 @attrs.define(eq=False)
-class Comparing:
+class AntiEntropy:
     """The anti-entropy service. The leader starts comparisons, and any node replies to them.
 
     `mend` starts a full resync from a region. `keep` preserves copies of local files beforehand.
     """
 
     metadata: Metadata
-    snapshots: Snapshots
+    snapshots: ReadViews
     calls: RegionCalls
-    progress: Callable[[], Mapping[RegionId, Progress]]
+    progress: Callable[[], Mapping[RegionId, ReplicationProgress]]
     mend: Callable[[RegionId], None]
     keep: Callable[[RegionId, Collection[InodeNumber]], Awaitable[None]]
 
@@ -113,7 +113,7 @@ class Comparing:
             "region are read-only here until they have been copied again"
         )
 
-    async def _copy_anew(self, region: RegionId, verdict: Verdict) -> None:
+    async def _copy_anew(self, region: RegionId, verdict: ComparisonResult) -> None:
         if not all_apply_as(self.metadata.state, WITH_CUTS):
             raise NothingToDo("a node in this region is too old to copy them exactly: upgrade it to this version")
         if len(verdict.differing) + verdict.left_out >= merkle.FOUND_MAX:
@@ -121,7 +121,7 @@ class Comparing:
                 "there may be more differences than were found: save the local files you need, and rejoin this region"
             )
         await self.keep(region, verdict.merged)
-        await self.metadata.perform(CopyAnew(region))
+        await self.metadata.perform(ScheduleCopy(region))
 
     async def run(self) -> None:
         """Run comparisons as they become due, for as long as this node is the leader."""
@@ -141,29 +141,29 @@ class Comparing:
                 now = trio.current_time()
                 rests_until[region] = now + min(_EVERY_S, _RESTS * (now - began))
 
-    def _is_due(self, region: RegionId, progress: Progress) -> bool:
+    def _is_due(self, region: RegionId, progress: ReplicationProgress) -> bool:
         state, last = self.metadata.state, progress.compared
         record = region_rows.find_region(state, region)
         if progress.problem or progress.whole or region_rows.is_witness(state) or record is None or record.witness:
             return False
         return last is None or progress.is_to_compare or trio.current_time() - last.when >= _EVERY_S
 
-    async def _compare(self, region: RegionId, progress: Progress) -> None:
+    async def _compare(self, region: RegionId, progress: ReplicationProgress) -> None:
         if progress.lacking[0] > merkle.FOUND_MAX:
             raise Overloaded(f"{progress.lacking[0]} of its changes must be replicated first")
         try:
             await self._compare_trees(region, progress)
-        except _OtherRealms as unlike:
+        except _PrimaryMismatch as unlike:
             if not await self._mend_realms(region, progress, unlike.realms):
                 raise
         else:
             progress.unlike = None
 
-    async def _mend_realms(self, region: RegionId, progress: Progress, realms: frozenset[RealmId]) -> bool:
+    async def _mend_realms(self, region: RegionId, progress: ReplicationProgress, realms: frozenset[RealmId]) -> bool:
         """Start one full resync if a disagreement about primaries persists. Return whether it is now a finding."""
         now = trio.current_time()
         if progress.unlike is None or progress.unlike.realms != realms:
-            progress.unlike = Unlike(realms, now)
+            progress.unlike = PrimaryDisagreement(realms, now)
         if now - progress.unlike.since < _UNLIKE_S_MAX or progress.lacking[0]:
             return False
         if not progress.unlike.is_synced:
@@ -174,27 +174,34 @@ class Comparing:
         known = region_rows.realms(self.metadata.state)
         roots = frozenset(known[one].root if one in known and known[one].root else ROOT for one in realms)
         named = tuple(f"the primary region of realm {one}" for one in sorted(realms)[: comparison.NAMED_MAX])
-        progress.compared, progress.uncompared, progress.is_to_compare = Compared(now, Verdict(roots), named), "", True
+        progress.compared, progress.uncompared, progress.is_to_compare = (
+            AntiEntropyResult(now, ComparisonResult(roots), named),
+            "",
+            True,
+        )
         return True
 
-    async def _compare_trees(self, region: RegionId, progress: Progress) -> None:
+    async def _compare_trees(self, region: RegionId, progress: ReplicationProgress) -> None:
         if not comparison.realms_of(self.metadata.state, region):  # it may have become a primary unnoticed
             there = await ask(self.calls, region, AskLeaves((), ()), Leaves, _ANSWER_S_MAX)
             _check_same_realms(comparison.moment(self.metadata.state, region), there.look.moment)
-            progress.compared, progress.is_to_compare = Compared(trio.current_time(), Verdict(), ()), False
+            progress.compared, progress.is_to_compare = (
+                AntiEntropyResult(trio.current_time(), ComparisonResult(), ()),
+                False,
+            )
             return
         descent, began = await self._descend(region)
-        verdict = await self._judge(region, descent, began) if descent.found else Verdict()
+        verdict = await self._judge(region, descent, began) if descent.found else ComparisonResult()
         if descent.is_cut and not verdict.differing:
             raise Overloaded(f"more than {merkle.FOUND_MAX} files and directories changed during the comparison")
         paths = await self._paths(region, sorted(verdict.differing)[: comparison.NAMED_MAX])
-        tried = progress.compared.verdict if progress.compared else Verdict()
+        tried = progress.compared.verdict if progress.compared else ComparisonResult()
         # do not repeat a failed repair: each attempt stalls replication
         is_new = bool(verdict.mendable - tried.mendable)
         unmended = await self._prepare(region, verdict) if is_new else ""
         if unmended:
             verdict = attrs.evolve(verdict, mendable=tried.mendable)  # no repair was attempted
-        progress.compared, progress.uncompared = Compared(trio.current_time(), verdict, paths, unmended), ""
+        progress.compared, progress.uncompared = AntiEntropyResult(trio.current_time(), verdict, paths, unmended), ""
         progress.is_to_compare = False
         level, counts = logging.WARNING if paths else logging.INFO, (len(verdict.differing), verdict.left_out)
         told = "".join(f"; {path}" for path in paths)
@@ -202,7 +209,7 @@ class Comparing:
         if is_new and not unmended:
             self.mend(region)
 
-    async def _prepare(self, region: RegionId, verdict: Verdict) -> str:
+    async def _prepare(self, region: RegionId, verdict: ComparisonResult) -> str:
         """Preserve the files that a repair would overwrite, since the primary may be the side that is wrong.
 
         Returns the reason why that is not possible, or an empty string.
@@ -216,12 +223,12 @@ class Comparing:
             return str(failure)
         return ""
 
-    async def _descend(self, region: RegionId) -> tuple[Descent, tuple[Moment, Moment]]:
+    async def _descend(self, region: RegionId) -> tuple[MerkleDiff, tuple[ReplicationPosition, ReplicationPosition]]:
         """Diff a local and a remote snapshot, and return the differences and both snapshots' positions."""
         comparison.moment(self.metadata.state, region)  # fail before opening a snapshot
         async with self.snapshots.held() as state:
             ours = comparison.moment(state, region)
-            begun = await ask(self.calls, region, BeginComparing(), ComparingBegun, _ANSWER_S_MAX)
+            begun = await ask(self.calls, region, BeginComparing(), ComparisonStarted, _ANSWER_S_MAX)
             if begun.version != merkle.VERSION:
                 versions = f"it uses digest version {begun.version}, but this region uses version {merkle.VERSION}"
                 raise ProtocolMismatch(f"{versions}: upgrade the older region")
@@ -231,7 +238,9 @@ class Comparing:
             await ask(self.calls, region, AskSubtrees(begun.comparison, ()), Subtrees, _ANSWER_S_MAX)
         return descent, (ours, begun.moment)
 
-    async def _judge(self, region: RegionId, descent: Descent, began: tuple[Moment, Moment]) -> Verdict:
+    async def _judge(
+        self, region: RegionId, descent: MerkleDiff, began: tuple[ReplicationPosition, ReplicationPosition]
+    ) -> ComparisonResult:
         numbers = tuple(descent.found)
         before = await self._look(region, began[1].position, numbers)
         there = (await ask(self.calls, region, AskLeaves(numbers, before.moment.position), Leaves, READING_S_MAX)).look
@@ -250,8 +259,8 @@ class Comparing:
         return tuple(shown_name(found[number]) if number in found else f"inode {number}" for number in numbers)
 
     async def _look(
-        self, home: RegionId, other: Seen, numbers: Collection[InodeNumber], *, with_paths: bool = False
-    ) -> Look:
+        self, home: RegionId, other: VersionVector, numbers: Collection[InodeNumber], *, with_paths: bool = False
+    ) -> LeafSample:
         """Wait until this region has reached position `other`, then read the given inodes from a snapshot."""
         deadline = trio.current_time() + _ARRIVAL_S_MAX
         while names := comparison.lacking(self.metadata.state, home, other):
@@ -263,7 +272,7 @@ class Comparing:
         return await self.snapshots.ask(lambda state, _: comparison.look(state, home, numbers, with_paths=with_paths))
 
 
-def _check_same_realms(*moments: Moment) -> None:
+def _check_same_realms(*moments: ReplicationPosition) -> None:
     told = [frozenset(one.realms) for one in moments]
     if unlike := frozenset.union(*told) - frozenset.intersection(*told):
-        raise _OtherRealms(unlike)
+        raise _PrimaryMismatch(unlike)

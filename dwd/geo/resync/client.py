@@ -22,21 +22,30 @@ import trio
 from msgspec.structs import replace
 
 from dwd.geo.core import divergence
-from dwd.geo.core.lag import Load
-from dwd.geo.core.resync_target import AS_A_COPY, Answer, Differing, Fetch, Merge, Step, catch_up, opening
-from dwd.geo.replication.feed_client import RegionPuller, Stored, Way
-from dwd.geo.resync.divergent_export import StrayKeeping
+from dwd.geo.core.lag import ResyncProgress
+from dwd.geo.core.resync_target import (
+    AS_A_COPY,
+    Fetch,
+    Merge,
+    MerkleDiffResult,
+    ResyncStepResult,
+    Step,
+    catch_up,
+    opening,
+)
+from dwd.geo.replication.feed_client import FeedClient, FetchedSegment, SourceRegion
+from dwd.geo.resync.divergent_export import DivergentExporter
 from dwd.geo.resync.merkle_diff import ask
 from dwd.model.errors import BadRequest, DwError, NothingToDo, Overloaded, RegionRefused, Unreachable
 from dwd.model.ids import InodeNumber, LogIndex, SegmentId
 from dwd.model.protection import Protection
 from dwd.model.segment import Segment
 from dwd.statemachine.geo import merge, stable_cut
-from dwd.statemachine.geo.resync_messages import Portion, Wanted
+from dwd.statemachine.geo.resync_messages import ResyncPage, ResyncQuery
 from dwd.statemachine.namespace.sessions import WITH_CUTS, WITH_TURNS, all_apply_as, all_nodes_are
 from dwd.statemachine.schema import merge_rows, region_rows
 from dwd.statemachine.schema.commands import FileData, StoreData, Transfer
-from dwd.statemachine.schema.region_commands import PutOffCopy
+from dwd.statemachine.schema.region_commands import DeferCopy
 from dwd.wire.region_messages import (
     AskFeed,
     AskRegions,
@@ -70,22 +79,22 @@ _UNSETTLED: Final = (
 )
 _TO_COME: Final = Protection(1, 0)
 
-Descend: TypeAlias = Callable[[Way, SyncBegun], Awaitable[Differing | None]]
+ResyncScopeFinder: TypeAlias = Callable[[SourceRegion, SyncBegun], Awaitable[MerkleDiffResult | None]]
 
 
 @attrs.define(eq=False)
-class _Coming:
+class _PendingFetch:
     """Data being fetched for a command that references the placeholder `promised` until it is `stored`."""
 
     promised: SegmentId
     here: trio.Event = attrs.field(factory=trio.Event)
-    stored: Stored | None = None
+    stored: FetchedSegment | None = None
 
 
-class RegionSyncer:
+class ResyncClient:
     """One full resync from one region. `keeping` preserves divergent files, and `descend` finds differences."""
 
-    def __init__(self, way: Way, keeping: StrayKeeping, descend: Descend) -> None:
+    def __init__(self, way: SourceRegion, keeping: DivergentExporter, descend: ResyncScopeFinder) -> None:
         self._descend = descend
         self._way = way
         self._metadata = way.metadata
@@ -93,10 +102,10 @@ class RegionSyncer:
         self._progress = way.progress
         self._keeping = keeping
         self._kept: set[InodeNumber] = set()  # avoids preserving a large file once per segment
-        self._coming: dict[SegmentId, _Coming] = {}
+        self._coming: dict[SegmentId, _PendingFetch] = {}
         self._queue: deque[Transfer] = deque()  # commands to log, in order
         self._unnamed: dict[SegmentId, Segment] = {}
-        self._load = Load(0)
+        self._load = ResyncProgress(0)
 
     async def run(self) -> None:
         """Run the resync until it completes or is aborted."""
@@ -183,7 +192,7 @@ class RegionSyncer:
                 return _UNSETTLED
         return ""
 
-    async def _differing(self, begun: SyncBegun) -> Differing | None:
+    async def _differing(self, begun: SyncBegun) -> MerkleDiffResult | None:
         """Return the inodes that differ, or None if all inodes must be listed."""
         if self._progress.descents >= _DESCENTS_MAX:
             return None
@@ -213,15 +222,15 @@ class RegionSyncer:
     async def _put_off(self, *, is_put_off: bool) -> None:
         state, region = self._metadata.state, self._way.region
         if is_put_off != merge_rows.is_put_off(state, region) and all_nodes_are(state, WITH_TURNS):
-            await self._metadata.perform(PutOffCopy(region, is_put_off))
+            await self._metadata.perform(DeferCopy(region, is_put_off))
 
     async def _merge_on(self, upto: LogIndex) -> None:
         """Apply the source's active-active changes up to `upto`, unless a pending copy blocks them."""
         if self._cursor < upto and not merge.held_up_by(self._metadata.state):
-            await RegionPuller(self._way).run(upto)
+            await FeedClient(self._way).run(upto)
 
-    async def _perform(self, steps: Generator[Step, Answer, None], begun: SyncBegun) -> None:
-        answer: Answer = None
+    async def _perform(self, steps: Generator[Step, ResyncStepResult, None], begun: SyncBegun) -> None:
+        answer: ResyncStepResult = None
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._tell_what_is_left, begun.begun.upto)
             while True:
@@ -233,7 +242,7 @@ class RegionSyncer:
                     return
                 answer = None
                 match step:
-                    case Wanted():
+                    case ResyncQuery():
                         await self._log_all(0)  # the next request depends on them
                         answer = await self._portion(begun, step)
                     case Fetch():
@@ -246,13 +255,13 @@ class RegionSyncer:
                     case _:
                         assert_never(step)
 
-    async def _portion(self, begun: SyncBegun, wanted: Wanted) -> Portion:
+    async def _portion(self, begun: SyncBegun, wanted: ResyncQuery) -> ResyncPage:
         """Request the next portion. The first reply also carries the size estimate."""
         record = region_rows.find_region(self._metadata.state, self._way.region)
         weigh = None if record is None or self._progress.load is self._load else record.copied
         reply = await self._ask(AskSync(begun.sync, wanted, self._way.rate(), weigh), SyncAnswer)
         if weigh is not None:
-            self._progress.load = self._load = Load(reply.weight)
+            self._progress.load = self._load = ResyncProgress(reply.weight)
         return reply.portion
 
     async def _tell_what_is_left(self, upto: LogIndex) -> None:
@@ -286,13 +295,13 @@ class RegionSyncer:
             files.append(FileData(number, ((offset, count, length),)))
             length += count
         self._load.asked += length
-        coming = _Coming(self._metadata.new_segment_id())
+        coming = _PendingFetch(self._metadata.new_segment_id())
         self._coming[coming.promised] = coming
         nursery.start_soon(self._fetch, coming, FetchFiles(tuple(files), length, moment=moment))
         promised = Segment(LogIndex(0), coming.promised, _TO_COME, length, length, (), b"")
         return StoreData(promised, tuple(files))
 
-    async def _fetch(self, coming: _Coming, request: FetchFiles) -> None:
+    async def _fetch(self, coming: _PendingFetch, request: FetchFiles) -> None:
         try:
             stored = await self._patiently(partial(self._way.store, request.length, None, request))
         except DwError as failure:

@@ -18,7 +18,7 @@ from blake3 import blake3
 
 from dwd.files.reader import FileReader
 from dwd.geo.core.divergence import changed_since, to_keep
-from dwd.metadata.read_views import Snapshots
+from dwd.metadata.read_views import ReadViews
 from dwd.model.errors import NoSpace
 from dwd.model.escaping import shown_name
 from dwd.model.ids import InodeNumber
@@ -35,7 +35,7 @@ from dwd.statemachine.schema.state import State
 
 _log = logging.getLogger("dwd.geo")
 _INCOMPLETE: Final = b"/(incomplete)"  # directory for copies in which zeros replace data that never arrived
-_LIKE_OURS: Final = re.compile(rb"/\(+(incomplete\)|too long )")  # reserved: that directory and those of KeptFiles
+_LIKE_OURS: Final = re.compile(rb"/\(+(incomplete\)|too long )")  # reserved: that directory and those of ExportStore
 _PIECE_BYTES: Final = 4 * MIB
 _NOTES_MAX: Final = 100_000  # lines; the last one notes any truncation
 _HEADING: Final = (
@@ -44,7 +44,7 @@ _HEADING: Final = (
 _DIFFERING_BYTES_MAX: Final = 1024 * MIB  # refuse: the data directory also holds the log and the state store
 
 
-class KeptFiles(Protocol):
+class ExportStore(Protocol):
     """Storage for exported files on this node. All methods block and may raise StoreFailed."""
 
     def has(self, name: str) -> bool:
@@ -67,13 +67,13 @@ class KeptFiles(Protocol):
 
 
 @attrs.frozen
-class StrayKeeping:
+class DivergentExporter:
     """The exporter of divergent files. It exists on every node but runs on the leader."""
 
-    snapshots: Snapshots
+    snapshots: ReadViews
     reader: FileReader
     state: State
-    files: KeptFiles
+    files: ExportStore
 
     async def keep(self, region: RegionId) -> None:
         """Export the divergent changes in all realms of a primary region. Raises StoreFailed or SegmentLost."""

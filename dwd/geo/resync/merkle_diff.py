@@ -13,17 +13,17 @@ import trio
 from msgspec.structs import replace
 
 from dwd.geo.core import resync_scope
-from dwd.geo.core.resync_scope import Silent
-from dwd.geo.core.resync_target import Differing
-from dwd.geo.replication.feed_client import Way
-from dwd.metadata.read_views import Snapshots, in_thread
+from dwd.geo.core.resync_scope import SilentDivergence
+from dwd.geo.core.resync_target import MerkleDiffResult
+from dwd.geo.replication.feed_client import SourceRegion
+from dwd.metadata.read_views import ReadViews, in_thread
 from dwd.model.errors import BadRequest, DwError
 from dwd.model.ids import InodeNumber
 from dwd.model.region import RegionId
 from dwd.ports import RegionCalls
 from dwd.statemachine.geo import comparison, merge, merkle
-from dwd.statemachine.geo.comparison import Verdict
-from dwd.statemachine.geo.merkle import Descent, Subtree, Tree
+from dwd.statemachine.geo.comparison import ComparisonResult
+from dwd.statemachine.geo.merkle import MerkleDiff, MerkleTree, Subtree
 from dwd.statemachine.schema.state import State
 from dwd.wire.region_messages import AskSubtrees, AskSync, RegionReply, RegionRequest, Subtrees, SyncAnswer, SyncBegun
 
@@ -45,21 +45,21 @@ async def ask(
 
 async def descend(
     calls: RegionCalls, region: RegionId, state: State, asked: AskSubtrees, lasts: Sequence[InodeNumber]
-) -> Descent:
+) -> MerkleDiff:
     """Run a complete Merkle tree diff of a region's realms.
 
     `state` is a local snapshot, and `lasts` describes the remote one. `asked` is the template for each request, whose
     spans are filled in.
     """
-    tree = Tree(state, comparison.realms_of(state, region, single_home=asked.single_home))
-    descent = Descent((*merkle.lasts(state), *lasts))
+    tree = MerkleTree(state, comparison.realms_of(state, region, single_home=asked.single_home))
+    descent = MerkleDiff((*merkle.lasts(state), *lasts))
     while spans := descent.question:
         descent.take(*await _both(calls, region, tree, replace(asked, spans=spans)))
     return descent
 
 
 async def _both(
-    calls: RegionCalls, region: RegionId, tree: Tree, request: AskSubtrees
+    calls: RegionCalls, region: RegionId, tree: MerkleTree, request: AskSubtrees
 ) -> tuple[Sequence[Subtree], ...]:
     """Compute the local and the remote subtree digests concurrently, and return both."""
     ours: list[Subtree] = []
@@ -80,16 +80,16 @@ async def _both(
 
 
 @attrs.frozen
-class Descending:
+class ResyncScoper:
     """The Merkle tree diff that precedes a full resync. `keep` preserves files that are to be overwritten."""
 
-    snapshots: Snapshots
+    snapshots: ReadViews
     keep: Callable[[RegionId, Collection[InodeNumber]], Awaitable[None]]
 
-    async def differing(self, way: Way, begun: SyncBegun) -> Differing | None:
+    async def differing(self, way: SourceRegion, begun: SyncBegun) -> MerkleDiffResult | None:
         """Return the inodes that the resync must cover, or None if it must cover all."""
         region, last = way.region, way.progress.compared
-        judged = (last.verdict if last else Verdict()).differing
+        judged = (last.verdict if last else ComparisonResult()).differing
         async with self.snapshots.held() as state:
             if not resync_scope.is_worth_it(state, region, begun.begun):
                 return None
@@ -107,7 +107,7 @@ class Descending:
             silent = await in_thread(lambda _: resync_scope.silent(state, descent, answer.portion.unchanged))
         return await self._mending(region, found, silent) if silent.doubts.rows else found
 
-    async def _mending(self, region: RegionId, found: Differing, silent: Silent) -> Differing:
+    async def _mending(self, region: RegionId, found: MerkleDiffResult, silent: SilentDivergence) -> MerkleDiffResult:
         """Preserve silently diverged files, as the primary may be wrong, and add them to the resync.
 
         If they cannot be preserved they are left alone, and the comparison after the resync reports them.

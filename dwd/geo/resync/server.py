@@ -15,9 +15,9 @@ import trio
 from msgspec.structs import replace
 
 from dwd.consensus.consensus import Consensus
-from dwd.geo.core.resync_source import Laid, answer, begin, laid, weigh
+from dwd.geo.core.resync_source import ExtentsByRange, answer, begin, laid, weigh
 from dwd.metadata.metadata import Metadata
-from dwd.metadata.read_views import Beat, in_thread
+from dwd.metadata.read_views import QueryProgressCallback, in_thread
 from dwd.model.errors import NothingToDo
 from dwd.model.ids import LogIndex
 from dwd.model.region import RegionId
@@ -30,7 +30,7 @@ from dwd.wire.region_messages import (
     AskSubtrees,
     AskSync,
     BeginSync,
-    ComparingBegun,
+    ComparisonStarted,
     FetchFiles,
     Subtrees,
     SyncAnswer,
@@ -44,19 +44,19 @@ _GIVEN_UP: Final = "the source region has released that snapshot: starting again
 
 
 @attrs.define(eq=False)
-class _Sync:
+class _ResyncSession:
     id: int
     stack: ExitStack
     state: State
-    tree: merkle.Tree
-    single_home_tree: merkle.Tree
+    tree: merkle.MerkleTree
+    single_home_tree: merkle.MerkleTree
     asked: float
     moment: LogIndex  # as reported in Begun
     lock: trio.Lock = attrs.field(factory=trio.Lock)
     is_over: bool = False  # aborts a long scan, so that it does not delay the next resync
 
 
-class Telling:
+class ResyncServer:
     """The resync and comparison server, which runs on every node."""
 
     def __init__(
@@ -65,7 +65,7 @@ class Telling:
         self._consensus = consensus
         self._metadata = metadata
         self._open_snapshot = open_snapshot
-        self._syncs: dict[RegionId, _Sync] = {}
+        self._syncs: dict[RegionId, _ResyncSession] = {}
 
     async def begin(self, region: RegionId, request: BeginSync) -> SyncBegun:
         """Start a resync, replacing the region's previous one. Raises Unreachable if the state may be stale."""
@@ -78,7 +78,7 @@ class Telling:
             begun, sync.moment = replace(begun, cut=cut), cut.steady
         return SyncBegun(sync.id, begun)
 
-    async def begin_comparing(self, region: RegionId) -> ComparingBegun:
+    async def begin_comparing(self, region: RegionId) -> ComparisonStarted:
         """Start a comparison, like `begin()`. Also raises NothingToDo while this region is being resynced."""
         sync = await self._open(region)
         try:
@@ -86,30 +86,32 @@ class Telling:
         except NothingToDo:
             await self._end(region)
             raise
-        return ComparingBegun(sync.id, merkle.VERSION, moment, merkle.lasts(sync.state))
+        return ComparisonStarted(sync.id, merkle.VERSION, moment, merkle.lasts(sync.state))
 
-    async def _open(self, region: RegionId) -> _Sync:
+    async def _open(self, region: RegionId) -> _ResyncSession:
         await self._consensus.reads.barrier()
         await self._consensus.flush()
         await self._end(region)
         stack = ExitStack()
         state = await trio.to_thread.run_sync(lambda: State(stack.enter_context(self._open_snapshot())))
         me = state.volume.region
-        tree, part = (merkle.Tree(state, comparison.realms_of(state, me, single_home=one)) for one in (False, True))
+        tree, part = (
+            merkle.MerkleTree(state, comparison.realms_of(state, me, single_home=one)) for one in (False, True)
+        )
         number, now = secrets.randbits(_SYNC_BITS), trio.current_time()
-        self._syncs[region] = sync = _Sync(number, stack, state, tree, part, now, state.volume.changed)
+        self._syncs[region] = sync = _ResyncSession(number, stack, state, tree, part, now, state.volume.changed)
         return sync
 
     async def answer(self, region: RegionId, request: AskSync) -> SyncAnswer:
         """Return what has changed since the region's copy. Raises NothingToDo if the resync is not open."""
 
-        def question(sync: _Sync, _: Beat) -> SyncAnswer:
+        def question(sync: _ResyncSession, _: QueryProgressCallback) -> SyncAnswer:
             weight = 0 if request.weigh is None else weigh(sync.state, request.wanted, request.weigh)
             return SyncAnswer(answer(sync.state, request.wanted), weight)
 
         return await self._ask(region, request.sync, question)
 
-    async def laid(self, region: RegionId, request: FetchFiles) -> Laid:
+    async def laid(self, region: RegionId, request: FetchFiles) -> ExtentsByRange:
         """Return the extents of the requested ranges, if the request refers to the region's open snapshot."""
         sync = self._syncs.get(region)
         if sync is None or request.origin is not None or request.moment != sync.moment:
@@ -124,7 +126,7 @@ class Telling:
         Raises NothingToDo if the snapshot is not open, or BadRequest.
         """
 
-        def question(sync: _Sync, beat: Beat) -> tuple[merkle.Subtree, ...]:
+        def question(sync: _ResyncSession, beat: QueryProgressCallback) -> tuple[merkle.Subtree, ...]:
             def go_on(done: int) -> None:
                 beat(done)
                 if sync.is_over:
@@ -140,7 +142,9 @@ class Telling:
     def _is_open(self, region: RegionId, number: int) -> bool:
         return region in self._syncs and self._syncs[region].id == number
 
-    async def _ask(self, region: RegionId, number: int, question: Callable[[_Sync, Beat], _T]) -> _T:
+    async def _ask(
+        self, region: RegionId, number: int, question: Callable[[_ResyncSession, QueryProgressCallback], _T]
+    ) -> _T:
         if not self._is_open(region, number):
             raise NothingToDo(_GIVEN_UP)
         sync = self._syncs[region]

@@ -26,7 +26,7 @@ _GAP_BYTES_MAX: Final = 64 * KIB  # reading a dead gap up to this size is cheape
 
 
 @attrs.frozen
-class RepackPlan:
+class CompactionPlan:
     """The moves for at most one new segment, and that segment's protection."""
 
     moves: tuple[Move, ...]
@@ -54,7 +54,7 @@ def _is_close_behind(before: Extent, extent: Extent) -> bool:
     return not extent.inline and extent.segment == before.segment and 0 <= gap <= _GAP_BYTES_MAX
 
 
-def bounded(moves: Iterable[Move], protection: Protection) -> RepackPlan:
+def bounded(moves: Iterable[Move], protection: Protection) -> CompactionPlan:
     """Return a plan with the longest prefix of `moves` that fits in one segment."""
     chosen: list[Move] = []
     total = 0
@@ -63,10 +63,10 @@ def bounded(moves: Iterable[Move], protection: Protection) -> RepackPlan:
         if total > SEGMENT_BYTES_MAX or len(chosen) == SEGMENT_RANGES_MAX:
             break
         chosen.append(move)
-    return RepackPlan(tuple(chosen), protection)
+    return CompactionPlan(tuple(chosen), protection)
 
 
-def planning_inline(state: State, default: Protection) -> Generator[None, None, RepackPlan]:
+def planning_inline(state: State, default: Protection) -> Generator[None, None, CompactionPlan]:
     """Plan to pack inline data, file by file, for the files that have the same protection as the first.
 
     This generator yields as planning_compaction() does, because a file may have a million other extents.
@@ -95,7 +95,7 @@ def planning_inline(state: State, default: Protection) -> Generator[None, None, 
 
 def planning_compaction(
     state: State, after: SegmentId, default: Protection
-) -> Generator[None, None, tuple[RepackPlan, SegmentId]]:
+) -> Generator[None, None, tuple[CompactionPlan, SegmentId]]:
     """Plan to move the live data of mostly dead segments with ids above `after`.
 
     Return the plan and the id to resume after (0: from the start). The plan covers the first protection found; data
@@ -106,7 +106,7 @@ def planning_compaction(
     """
     start = keys.segment(SegmentId(after + 1))
     rows = list(state.store.range(start, keys.table(b"S")[1], _SCAN_ROWS))
-    packing = _Packing(state, default)
+    packing = _CompactionPlanBuilder(state, default)
     seen = after
     left: SegmentId | None = None  # resume position before the first segment with data left over
     for _, raw in rows:
@@ -131,7 +131,7 @@ def planning_compaction(
     return packing.plan(), following if left is None else left
 
 
-class _Packing:
+class _CompactionPlanBuilder:
     """A builder for the moves into one segment, all with the protection of the first."""
 
     def __init__(self, state: State, default: Protection) -> None:
@@ -158,9 +158,9 @@ class _Packing:
         self.moves += moves
         self._bytes += sum(move.extent.length for move in moves)
 
-    def plan(self) -> RepackPlan:
+    def plan(self) -> CompactionPlan:
         """Return the plan built so far."""
-        return RepackPlan(tuple(self.moves), self.protection)
+        return CompactionPlan(tuple(self.moves), self.protection)
 
     def _of(self, number: InodeNumber) -> Protection:
         known = self._wanted.get(number)

@@ -12,7 +12,7 @@ from typing import Final, TypeAlias
 
 import attrs
 
-from dwd.maintenance.core.compaction_plan import RepackPlan, bounded
+from dwd.maintenance.core.compaction_plan import CompactionPlan, bounded
 from dwd.model.ids import ROOT, InodeNumber, SegmentId
 from dwd.model.inode import Inode
 from dwd.model.limits import FILE_BYTES_MAX, SEGMENT_BYTES_MAX, SEGMENT_RANGES_MAX
@@ -28,7 +28,9 @@ _SCAN_EXTENTS: Final = 4096  # extents examined per plan
 _ESTIMATE_EVERY: Final = 1024  # extents of one file between two running totals
 _SEGMENTS_KNOWN_MAX: Final = 1 << 16  # segment protections cached by an estimate before the cache is cleared
 
-Pending: TypeAlias = tuple[tuple[InodeNumber, int], ...]  # directories still to list, each with its resume cookie
+PendingDirectories: TypeAlias = tuple[
+    tuple[InodeNumber, int], ...
+]  # directories still to list, each with its resume cookie
 Position: TypeAlias = tuple[int, int]  # (index in the file list, file offset)
 
 
@@ -38,14 +40,14 @@ class PolicyWalk:
 
     changes: tuple[SetProtection, ...]
     files: tuple[InodeNumber, ...]
-    pending: Pending  # empty when the pass is complete
+    pending: PendingDirectories  # empty when the pass is complete
 
 
 @attrs.frozen
 class ConversionStep:
     """A plan for one segment. `following` is the position to resume at, or None at the end."""
 
-    plan: RepackPlan
+    plan: CompactionPlan
     following: Position | None
 
 
@@ -61,12 +63,14 @@ class Estimate:
     stored_after: int
 
 
-def begin(root: InodeNumber) -> Pending:
+def begin(root: InodeNumber) -> PendingDirectories:
     """Return the initial position of a pass."""
     return ((root, 0),)
 
 
-def plan_policy_walk(state: State, root: InodeNumber, pending: Pending, limit: int, default: Protection) -> PolicyWalk:
+def plan_policy_walk(
+    state: State, root: InodeNumber, pending: PendingDirectories, limit: int, default: Protection
+) -> PolicyWalk:
     """Visit about `limit` inodes below `root` and plan the changes that give them the root's protection.
 
     Inodes with their own policy are skipped, along with everything below them.
@@ -89,7 +93,7 @@ def _keeps(inode: Inode, offered: Protection | None, default: Protection) -> boo
     return has_other_names(inode) and is_weaker(offered, inode.protection, default)
 
 
-def _walk(state: State, top: Inode, pending: Pending, limit: int) -> tuple[list[Inode], Pending]:
+def _walk(state: State, top: Inode, pending: PendingDirectories, limit: int) -> tuple[list[Inode], PendingDirectories]:
     """Return the next inodes that a policy on `top` covers. `top` itself is included only if it is a file."""
     if not top.is_directory:
         return [top], ()
@@ -144,16 +148,16 @@ def plan_conversion(state: State, files: Sequence[InodeNumber], at: Position, de
         for start, extent in state.extents(number, offset, FILE_BYTES_MAX, budget):
             if not extent.inline and _meant(state, extent.segment, meant) != protection:
                 if extent.length > room or len(moves) == SEGMENT_RANGES_MAX:
-                    return ConversionStep(RepackPlan(tuple(moves), protection), (index, start))
+                    return ConversionStep(CompactionPlan(tuple(moves), protection), (index, start))
                 moves.append(Move(number, start, extent))
                 room -= extent.length
             budget -= 1
             offset = start + 1
         if budget <= 0:
-            return ConversionStep(RepackPlan(tuple(moves), protection), (index, offset))
+            return ConversionStep(CompactionPlan(tuple(moves), protection), (index, offset))
         index, offset = index + 1, 0
     following = (index, offset) if index < len(files) else None
-    return ConversionStep(RepackPlan(tuple(moves), protection), following)
+    return ConversionStep(CompactionPlan(tuple(moves), protection), following)
 
 
 def conversion_steps(state: State, files: Sequence[InodeNumber], default: Protection) -> Iterator[ConversionStep]:
@@ -173,7 +177,7 @@ def _meant(state: State, number: SegmentId, known: dict[SegmentId, Protection | 
     return known[number]
 
 
-def plan_upgrade(state: State, segment: Segment) -> RepackPlan:
+def plan_upgrade(state: State, segment: Segment) -> CompactionPlan:
     """Plan to rewrite the live data of a fallback segment at its intended protection.
 
     If the data has more ranges than one segment allows, call this again until the segment's record is gone.
@@ -181,7 +185,7 @@ def plan_upgrade(state: State, segment: Segment) -> RepackPlan:
     return bounded(living_in(state, segment), segment.meant)
 
 
-def plan_misfits(state: State, segment: Segment, default: Protection) -> RepackPlan:
+def plan_misfits(state: State, segment: Segment, default: Protection) -> CompactionPlan:
     """Plan to rewrite a segment's live data for files that need another protection, one protection per plan."""
     chosen: list[Move] = []
     protection = segment.meant
@@ -196,7 +200,7 @@ def plan_misfits(state: State, segment: Segment, default: Protection) -> RepackP
 def estimate(state: State, root: InodeNumber, wanted: Protection, default: Protection) -> Iterator[Estimate]:
     """Estimate the effect of a policy on `root`. Yield running totals; the last one is the result."""
     top = state.find_inode(root)
-    counting = _Counting(state)
+    counting = _EstimateTotals(state)
     pending = begin(root) if top is not None else ()
     while top is not None and pending:
         reached, pending = _walk(state, top, pending, _PAGE_ENTRIES)
@@ -209,7 +213,7 @@ def estimate(state: State, root: InodeNumber, wanted: Protection, default: Prote
         yield counting.total()
 
 
-class _Counting:
+class _EstimateTotals:
     """Running totals of an estimate."""
 
     def __init__(self, state: State) -> None:

@@ -11,7 +11,7 @@ import attrs
 from dwd.model.ids import NO_BRICK, ROOT, BrickId, InodeNumber, SegmentId
 from dwd.model.inode import Inode
 from dwd.model.segment import Segment
-from dwd.model.topology import Standing
+from dwd.model.topology import BrickAdminState
 from dwd.statemachine.cluster.bricks import has_twice
 from dwd.statemachine.schema import keys, merge_rows, records
 from dwd.statemachine.schema.state import State
@@ -29,7 +29,7 @@ class Defect:
 
 
 @attrs.define
-class Survey:
+class MetadataCheckResult:
     """The counts and defects collected by a metadata check."""
 
     inodes: int = 0
@@ -52,9 +52,9 @@ class Survey:
         self.defects.append(Defect(code, subject, detail))
 
 
-def survey(state: State, progress: Callable[[int], None]) -> Survey:
+def survey(state: State, progress: Callable[[int], None]) -> MetadataCheckResult:
     """Cross-check the rows of all tables. `progress` is called periodically with the number of rows checked."""
-    result = Survey()
+    result = MetadataCheckResult()
     seen = 0
     for step in (_bricks, _entries, _extents, _missing, _held, _inodes, _segments, _policies, _conversions):
         for _ in step(state, result):
@@ -65,7 +65,7 @@ def survey(state: State, progress: Callable[[int], None]) -> Survey:
     return result
 
 
-def _bricks(state: State, result: Survey) -> Iterator[None]:
+def _bricks(state: State, result: MetadataCheckResult) -> Iterator[None]:
     uuids: dict[bytes, BrickId] = {}
     for key, raw in state.store.range(*keys.table(b"K")):
         brick = records.BRICK.decode(raw)
@@ -73,12 +73,12 @@ def _bricks(state: State, result: Survey) -> Iterator[None]:
         subject = f"brick {brick.id}"
         if keys.number_of(key) != brick.id:
             result.found("wrong-number", subject, f"is stored under key {keys.number_of(key)}")
-        if brick.standing is not Standing.REMOVED and uuids.setdefault(brick.uuid, brick.id) != brick.id:
+        if brick.standing is not BrickAdminState.REMOVED and uuids.setdefault(brick.uuid, brick.id) != brick.id:
             result.found("repeated-brick", subject, f"is the same directory as brick {uuids[brick.uuid]}")
         yield
 
 
-def _entries(state: State, result: Survey) -> Iterator[None]:
+def _entries(state: State, result: MetadataCheckResult) -> Iterator[None]:
     for key, raw in state.store.range(*keys.table(b"D")):
         parent, name = InodeNumber(keys.number_of(key)), keys.entry_name(key)
         record = records.ENTRY.decode(raw)
@@ -96,7 +96,7 @@ def _entries(state: State, result: Survey) -> Iterator[None]:
         yield
 
 
-def _entry_fits(result: Survey, subject: str, parent: InodeNumber, kind: int, inode: Inode) -> None:
+def _entry_fits(result: MetadataCheckResult, subject: str, parent: InodeNumber, kind: int, inode: Inode) -> None:
     if inode.kind != kind:
         result.found("wrong-kind", subject, f"has type {kind:o}, but its inode has type {inode.kind:o}")
     if inode.is_directory:
@@ -105,7 +105,7 @@ def _entry_fits(result: Survey, subject: str, parent: InodeNumber, kind: int, in
             result.found("wrong-parent", subject, f"the directory records {inode.parent} as its parent")
 
 
-def _extents(state: State, result: Survey) -> Iterator[None]:
+def _extents(state: State, result: MetadataCheckResult) -> Iterator[None]:
     previous, end = InodeNumber(0), 0
     for key, raw in state.store.range(*keys.table(b"E")):
         number, offset = InodeNumber(keys.number_of(key)), keys.extent_offset(key)
@@ -128,7 +128,7 @@ def _extents(state: State, result: Survey) -> Iterator[None]:
         yield
 
 
-def _missing(state: State, result: Survey) -> Iterator[None]:
+def _missing(state: State, result: MetadataCheckResult) -> Iterator[None]:
     rows = state.store.range(*keys.table(b"b"))
     said = {InodeNumber(keys.number_of(key)): records.INLINE.decode(raw).bytes for key, raw in rows}
     for number in sorted(said.keys() | result.missing.keys()):
@@ -137,7 +137,7 @@ def _missing(state: State, result: Survey) -> Iterator[None]:
         yield
 
 
-def _held(state: State, result: Survey) -> Iterator[None]:
+def _held(state: State, result: MetadataCheckResult) -> Iterator[None]:
     """Count the data kept live without a file reference: shadowed extents, and extents held for rollback."""
     for _, raw in state.store.range(*keys.table(b"c")):
         extent = records.EXTENT.decode(raw)
@@ -150,7 +150,7 @@ def _held(state: State, result: Survey) -> Iterator[None]:
         yield
 
 
-def _extent_fits(state: State, result: Survey, subject: str, number: SegmentId, end: int) -> None:
+def _extent_fits(state: State, result: MetadataCheckResult, subject: str, number: SegmentId, end: int) -> None:
     if number not in result.lengths:  # a record lists up to 4096 ranges, so read it only once
         segment = state.find_segment(number)
         result.lengths[number] = -1 if segment is None else segment.length
@@ -161,7 +161,7 @@ def _extent_fits(state: State, result: Survey, subject: str, number: SegmentId, 
         result.found("extent-beyond-segment", subject, f"ends at {end}, but segment {number:016x} has {length} bytes")
 
 
-def _inodes(state: State, result: Survey) -> Iterator[None]:
+def _inodes(state: State, result: MetadataCheckResult) -> Iterator[None]:
     for key, raw in state.store.range(*keys.table(b"I")):
         inode = records.INODE.decode(raw)
         result.inodes += 1
@@ -181,7 +181,7 @@ def _inodes(state: State, result: Survey) -> Iterator[None]:
         yield
 
 
-def _expectations(result: Survey, inode: Inode) -> Iterator[tuple[str, int, int]]:
+def _expectations(result: MetadataCheckResult, inode: Inode) -> Iterator[tuple[str, int, int]]:
     number = inode.number
     named = result.links[number]
     if inode.is_directory:
@@ -193,7 +193,7 @@ def _expectations(result: Survey, inode: Inode) -> Iterator[tuple[str, int, int]
     yield "wrong-allocation", inode.allocated, result.allocated[number]
 
 
-def _segments(state: State, result: Survey) -> Iterator[None]:
+def _segments(state: State, result: MetadataCheckResult) -> Iterator[None]:
     for letter in (b"S", b"G"):
         for segment in state.segments(letter):
             result.segments += 1
@@ -210,7 +210,7 @@ def _segments(state: State, result: Survey) -> Iterator[None]:
             yield
 
 
-def _shards_fit(result: Survey, segment: Segment) -> None:
+def _shards_fit(result: MetadataCheckResult, segment: Segment) -> None:
     """Check a segment's brick list. A volume that predates the brick registry has no bricks to check against."""
     subject = f"segment {segment.id:016x}"
     if len(segment.bricks) != segment.protection.width:
@@ -223,7 +223,7 @@ def _shards_fit(result: Survey, segment: Segment) -> None:
         result.found("unknown-brick", subject, f"has shards on unregistered bricks: {sorted(unknown)}")
 
 
-def _policies(state: State, result: Survey) -> Iterator[None]:
+def _policies(state: State, result: MetadataCheckResult) -> Iterator[None]:
     for number, policy in state.policies():
         inode = state.find_inode(number)
         subject = f"policy of inode {number}"
@@ -234,7 +234,7 @@ def _policies(state: State, result: Survey) -> Iterator[None]:
         yield
 
 
-def _conversions(state: State, result: Survey) -> Iterator[None]:
+def _conversions(state: State, result: MetadataCheckResult) -> Iterator[None]:
     for key, raw in state.store.range(*keys.table(b"J")):
         conversion = records.CONVERSION.decode(raw)
         subject = f"conversion of inode {conversion.number}"
@@ -246,7 +246,7 @@ def _conversions(state: State, result: Survey) -> Iterator[None]:
         yield
 
 
-def _counters(state: State, result: Survey) -> None:
+def _counters(state: State, result: MetadataCheckResult) -> None:
     volume = state.volume
     for code, have, want in (
         ("wrong-inode-total", volume.inodes, result.inodes),

@@ -24,7 +24,7 @@ _BYTES, _RATE, _SECONDS, _PER_S, _COUNT = "bytes", "Bps", "s", "ops", "short"  #
 
 
 @attrs.frozen
-class Question:
+class PanelQuery:
     """A PromQL expression and its legend format."""
 
     expression: str
@@ -37,7 +37,7 @@ class Panel:
 
     title: str
     unit: str
-    questions: tuple[Question, ...]
+    questions: tuple[PanelQuery, ...]
     stat: bool = False
 
 
@@ -52,17 +52,17 @@ class Dashboard:
 
 def _now(title: str, unit: str, *metrics: Metric, stat: bool = False) -> Panel:
     """Return a panel of gauges, with one line per series."""
-    return Panel(title, unit, tuple(Question(BOARD.now(one), _legend(one)) for one in metrics), stat=stat)
+    return Panel(title, unit, tuple(PanelQuery(BOARD.now(one), _legend(one)) for one in metrics), stat=stat)
 
 
 def _rates(title: str, unit: str, *metrics: Metric) -> Panel:
     """Return a panel of per-node counter rates."""
-    return Panel(title, unit, tuple(Question(BOARD.rate(one, ("instance",)), _legend(one)) for one in metrics))
+    return Panel(title, unit, tuple(PanelQuery(BOARD.rate(one, ("instance",)), _legend(one)) for one in metrics))
 
 
-def _quantiles(metric: Metric) -> tuple[Question, ...]:
+def _quantiles(metric: Metric) -> tuple[PanelQuery, ...]:
     """Return queries for the 50th, 90th and 99th percentiles of a histogram."""
-    return tuple(Question(BOARD.quantile(part, metric), f"{part:.0%}") for part in (0.5, 0.9, 0.99))
+    return tuple(PanelQuery(BOARD.quantile(part, metric), f"{part:.0%}") for part in (0.5, 0.9, 0.99))
 
 
 def _legend(metric: Metric) -> str:
@@ -83,7 +83,7 @@ OVERVIEW: Final = Dashboard(
                 Panel(
                     "Active health codes",
                     _COUNT,
-                    (Question(f"{BOARD.now(node.FINDING)} > 0", "{{code}} {{instance}}"),),
+                    (PanelQuery(f"{BOARD.now(node.FINDING)} > 0", "{{code}} {{instance}}"),),
                 ),
                 _now(
                     "Leader and node connectivity", _COUNT, node.RAFT_HAS_LEADER, node.RAFT_LEADERLESS, node.NODE_HEARD
@@ -125,7 +125,7 @@ PERFORMANCE: Final = Dashboard(
                 Panel(
                     "FUSE requests",
                     _PER_S,
-                    (Question(BOARD.calls(mount.FUSE_SECONDS, ("operation",)), "{{operation}}"),),
+                    (PanelQuery(BOARD.calls(mount.FUSE_SECONDS, ("operation",)), "{{operation}}"),),
                 ),
                 Panel(
                     "Latency",
@@ -135,7 +135,7 @@ PERFORMANCE: Final = Dashboard(
                 Panel(
                     "p99 latency by operation",
                     _SECONDS,
-                    (Question(BOARD.quantile(0.99, mount.FUSE_SECONDS, ("operation",)), "{{operation}}"),),
+                    (PanelQuery(BOARD.quantile(0.99, mount.FUSE_SECONDS, ("operation",)), "{{operation}}"),),
                 ),
                 _rates("Throughput", _RATE, mount.FUSE_READ, mount.FUSE_WRITTEN),
                 _rates("Failures", _PER_S, mount.FUSE_ERRORS),
@@ -154,7 +154,7 @@ PERFORMANCE: Final = Dashboard(
                     *(node.SEGMENT_COMPUTED, node.HEDGES, node.HEDGES_WON, node.SHARDS_DAMAGED, node.SHARDS_MISSING),
                 ),
                 Panel(
-                    "Brick faults", _PER_S, (Question(BOARD.rate(node.BRICK_FAULTS, ("brick",)), "brick {{brick}}"),)
+                    "Brick faults", _PER_S, (PanelQuery(BOARD.rate(node.BRICK_FAULTS, ("brick",)), "brick {{brick}}"),)
                 ),
                 _now("Brick latency", _SECONDS, node.BRICK_LATENCY),
                 _rates("Busy erasure coding threads", _COUNT, node.ENCODING_SECONDS, node.DECODING_SECONDS),
@@ -166,12 +166,12 @@ PERFORMANCE: Final = Dashboard(
                 Panel(
                     "Mount cache lookups",
                     _PER_S,
-                    (Question(BOARD.rate(mount.CACHE_LOOKUPS, ("cache", "result")), "{{cache}}: {{result}}"),),
+                    (PanelQuery(BOARD.rate(mount.CACHE_LOOKUPS, ("cache", "result")), "{{cache}}: {{result}}"),),
                 ),
                 Panel(
                     "Linearizable reads",
                     _PER_S,
-                    (Question(BOARD.rate(node.FRESH_READS, ("by",)), "{{by}}"),),
+                    (PanelQuery(BOARD.rate(node.FRESH_READS, ("by",)), "{{by}}"),),
                 ),
                 _rates("Lease recalls", _PER_S, node.LEASE_RECALLS),
             ),

@@ -16,7 +16,7 @@ SELECTED: Final = 'job=~"$job",instance=~"$instance"'
 
 
 @attrs.frozen
-class Scope:
+class PromqlScope:
     """A label selector and the time window for rates."""
 
     selector: str
@@ -55,5 +55,5 @@ def _by(labels: Sequence[str]) -> str:
     return f" by ({', '.join(labels)})" if labels else ""
 
 
-BOARD: Final = Scope(SELECTED, RATE_WINDOW)
-RULE: Final = Scope("", "5m")
+BOARD: Final = PromqlScope(SELECTED, RATE_WINDOW)
+RULE: Final = PromqlScope("", "5m")

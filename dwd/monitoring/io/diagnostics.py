@@ -19,7 +19,7 @@ from dwd.model.escaping import shown_name
 from dwd.model.units import MIB, NS_PER_S
 from dwd.monitoring.core.redaction import Json
 from dwd.security.pki.certificates import certified_pem
-from dwd.security.pki.cluster_dir import CLUSTER, ClusterFolder
+from dwd.security.pki.cluster_dir import CLUSTER, ClusterDirectory
 
 LOG_BYTES: Final = MIB  # read from the end of each log
 LOGS: Final = ("dwd.log", "dwfs.log")
@@ -127,7 +127,7 @@ def _identity(data: Path) -> dict[str, Json]:
 
 def _cluster(data: Path) -> dict[str, Json]:
     """Return the node's cluster settings, excluding all keys."""
-    folder = ClusterFolder(data)
+    folder = ClusterDirectory(data)
     if not folder.exists:
         return {"member": False}
     found: dict[str, Json] = {"member": True}

@@ -13,12 +13,12 @@ from dwd.model.errors import CorruptIdentity, NotPermitted
 from dwd.model.ids import NodeId, VolumeId
 from dwd.ports import WallClock
 from dwd.security.pki import certificates
-from dwd.security.pki.certificates import Authority
+from dwd.security.pki.certificates import CertificateAuthority
 from dwd.security.pki.cluster_files import CA, CA_KEY, CA_NEXT, NODE, reading, storing
-from dwd.wire.peer_messages import AuthorityStanding
+from dwd.wire.peer_messages import CaStatusReply
 
 
-class AuthorityFiles:
+class CaFiles:
     """The CA files of one node. All methods block."""
 
     def __init__(self, folder: Path) -> None:
@@ -32,34 +32,34 @@ class AuthorityFiles:
         with reading(self._folder / CA) as raw:
             return certificates.each_of(raw)
 
-    def signing(self) -> Authority:
+    def signing(self) -> CertificateAuthority:
         """Return the signing CA, with an empty key if this node does not hold it. Raises CorruptIdentity."""
         certificate = self.trusted()[0]
-        return self.find(certificate) or Authority(certificate, b"")
+        return self.find(certificate) or CertificateAuthority(certificate, b"")
 
-    def find(self, certificate: bytes) -> Authority | None:
+    def find(self, certificate: bytes) -> CertificateAuthority | None:
         """Return the CA with this certificate, or None if this node lacks its key. Raises CorruptIdentity."""
         found = certificates.fingerprint(certificate)
         return next((one for one in self._held() if certificates.fingerprint(one.certificate) == found), None)
 
-    def _held(self) -> list[Authority]:
+    def _held(self) -> list[CertificateAuthority]:
         """Return all CAs whose key this node holds."""
-        held: list[Authority] = []
+        held: list[CertificateAuthority] = []
         if (self._folder / CA_KEY).exists():
             with reading(self._folder / CA_KEY) as key:
                 every = self.trusted()
-                held += [Authority(one, key) for one in every if certificates.belong_together(one, key)]
+                held += [CertificateAuthority(one, key) for one in every if certificates.belong_together(one, key)]
         offered = self._offered()
         return held if offered is None else [*held, offered]
 
-    def _offered(self) -> Authority | None:
+    def _offered(self) -> CertificateAuthority | None:
         path = self._folder / CA_NEXT
         if not path.exists():
             return None
         with reading(path) as raw:
             return certificates.taken_apart(raw)
 
-    def standing(self, *, current: bool) -> AuthorityStanding:
+    def standing(self, *, current: bool) -> CaStatusReply:
         """Report which CAs this node trusts, holds keys for, and has its certificate from.
 
         `current` says whether all connections present the node's current certificate. Raises CorruptIdentity.
@@ -67,7 +67,7 @@ class AuthorityFiles:
         trusted = self.trusted()
         with reading(self._folder / NODE) as raw:
             issuers = [one for one in trusted if certificates.is_issued_by(certificates.der_of(raw), one)]
-        return AuthorityStanding(
+        return CaStatusReply(
             trusted=tuple(map(certificates.fingerprint, trusted)),
             shows=certificates.fingerprint(issuers[0]) if issuers else b"",
             holds=tuple(certificates.fingerprint(one.certificate) for one in self._held()),
@@ -76,7 +76,7 @@ class AuthorityFiles:
 
     # -- Updates -------------------------------------------------------------------------------------------------------
 
-    def offer(self, authority: Authority) -> None:
+    def offer(self, authority: CertificateAuthority) -> None:
         """Durably store the next CA, replacing any pending one. Raises StoreFailed."""
         with storing(self._folder / CA_NEXT):
             replace_file(self._folder / CA_NEXT, authority.certificate + authority.key)
@@ -110,7 +110,7 @@ class AuthorityFiles:
 class Issuer:
     """The `CertificateIssuer` implementation, which uses the signing CA as of the last reload()."""
 
-    def __init__(self, volume: VolumeId, files: AuthorityFiles, clock: WallClock) -> None:
+    def __init__(self, volume: VolumeId, files: CaFiles, clock: WallClock) -> None:
         """Load the signing CA. Raises CorruptIdentity."""
         self._volume = volume
         self._files = files

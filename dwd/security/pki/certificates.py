@@ -39,7 +39,7 @@ _UNREADABLE: Final = (ValueError, TypeError, UnsupportedAlgorithm, x509.InvalidV
 
 
 @attrs.frozen
-class Authority:
+class CertificateAuthority:
     """A certificate authority: its certificate and private key."""
 
     certificate: bytes  # PEM
@@ -47,7 +47,7 @@ class Authority:
 
 
 @attrs.frozen
-class Certified:
+class CertificateIdentity:
     """The identity and expiry time stated in a node certificate."""
 
     volume: VolumeId
@@ -60,7 +60,7 @@ def make_key() -> bytes:
     return _private(ec.generate_private_key(_CURVE()))
 
 
-def make_authority(volume: VolumeId, now_ns: int) -> Authority:
+def make_authority(volume: VolumeId, now_ns: int) -> CertificateAuthority:
     """Generate a new self-signed CA for a volume."""
     key = ec.generate_private_key(_CURVE())
     name = _authority_name(volume)
@@ -71,7 +71,7 @@ def make_authority(volume: VolumeId, now_ns: int) -> Authority:
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
         .sign(key, hashes.SHA256())
     )
-    return Authority(made.public_bytes(Encoding.PEM), _private(key))
+    return CertificateAuthority(made.public_bytes(Encoding.PEM), _private(key))
 
 
 def make_request(key: bytes) -> bytes:
@@ -91,7 +91,7 @@ def key_of(csr: bytes) -> bytes:
     return blake3(found.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)).digest()
 
 
-def issue(authority: Authority, csr: bytes, volume: VolumeId, node: NodeId, now_ns: int) -> bytes:
+def issue(authority: CertificateAuthority, csr: bytes, volume: VolumeId, node: NodeId, now_ns: int) -> bytes:
     """Issue a certificate (PEM) for a node.
 
     Raises:
@@ -116,7 +116,7 @@ def issue(authority: Authority, csr: bytes, volume: VolumeId, node: NodeId, now_
 
 
 def issue_metrics(
-    authority: Authority, volume: VolumeId, now_ns: int, days: int, *, server_name: str | None
+    authority: CertificateAuthority, volume: VolumeId, now_ns: int, days: int, *, server_name: str | None
 ) -> tuple[bytes, bytes]:
     """Issue a certificate and key (PEM) for a metrics client, or for a server if `server_name` is given.
 
@@ -158,7 +158,7 @@ def _metrics_name(volume: VolumeId) -> str:
     return f"dwfs://{volume.hex()}/metrics"
 
 
-def check_authority(authority: Authority, volume: VolumeId) -> None:
+def check_authority(authority: CertificateAuthority, volume: VolumeId) -> None:
     """Check that this is a CA of the volume and that its key matches. Raises BadRequest."""
     try:
         found = _load_certificate(authority.certificate)
@@ -179,10 +179,10 @@ def each_of(pem: bytes) -> tuple[bytes, ...]:
         raise CorruptIdentity(f"certificates cannot be read: {error}") from error
 
 
-def taken_apart(pem: bytes) -> Authority:
+def taken_apart(pem: bytes) -> CertificateAuthority:
     """Parse a CA from a file that holds both its certificate and its key. Raises CorruptIdentity."""
     key = pem[max(pem.find(_PRIVATE), 0) :]
-    return Authority(each_of(pem)[0], _private(_load_key(key)))
+    return CertificateAuthority(each_of(pem)[0], _private(_load_key(key)))
 
 
 def is_issued_by(der: bytes, authority: bytes) -> bool:
@@ -204,7 +204,7 @@ def fingerprint(certificate: bytes) -> bytes:
     return _load_certificate(certificate).fingerprint(hashes.SHA256())
 
 
-def certified(der: bytes) -> Certified:
+def certified(der: bytes) -> CertificateIdentity:
     """Return the identity in a certificate (DER) whose signature has already been verified.
 
     Raises:
@@ -219,10 +219,10 @@ def certified(der: bytes) -> Certified:
     match = _NAME.fullmatch(uris[0]) if len(uris) == 1 else None
     if match is None:
         raise NotTrusted(f"not a node certificate: it names {uris}")
-    return Certified(VolumeId(bytes.fromhex(match[1])), NodeId(int(match[2])), _ns(found.not_valid_after_utc))
+    return CertificateIdentity(VolumeId(bytes.fromhex(match[1])), NodeId(int(match[2])), _ns(found.not_valid_after_utc))
 
 
-def certified_pem(certificate: bytes) -> Certified:
+def certified_pem(certificate: bytes) -> CertificateIdentity:
     """Like certified(), but for a PEM certificate. Raises NotTrusted, CorruptIdentity."""
     return certified(der_of(certificate))
 

@@ -25,7 +25,7 @@ from dwd.model.errors import CorruptIdentity
 from dwd.model.ids import NodeId, VolumeId
 from dwd.ports import WallClock
 from dwd.security.pki import certificates
-from dwd.security.pki.ca_files import AuthorityFiles, Issuer
+from dwd.security.pki.ca_files import CaFiles, Issuer
 from dwd.security.pki.cluster_files import CA, CA_KEY, NODE, NODE_KEY, reading, storing
 from dwd.security.pki.credentials import Credentials
 from dwd.wire.peer_messages import JoinAccepted
@@ -35,7 +35,7 @@ CLUSTER_NEW: Final = "cluster.new"
 _SETTINGS, _ADDRESSES = "node", "addresses"
 
 
-class ClusterFolder:
+class ClusterDirectory:
     """The DATA/cluster directory, which may not exist yet."""
 
     def __init__(self, data: Path) -> None:
@@ -124,9 +124,9 @@ class ClusterFolder:
                 replace_file(path, content)
 
     @property
-    def authorities(self) -> AuthorityFiles:
+    def authorities(self) -> CaFiles:
         """The files that record the trusted CAs."""
-        return AuthorityFiles(self.path)
+        return CaFiles(self.path)
 
     def issuer(self, volume: VolumeId, clock: WallClock) -> Issuer:
         """Return an issuer for the signing CA, which has no key on a witness. Raises CorruptIdentity."""

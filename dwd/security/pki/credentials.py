@@ -15,9 +15,9 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from dwd.host.durable_files import read_small
-from dwd.model.errors import CorruptIdentity, NotTrusted, ShutOut
+from dwd.model.errors import CorruptIdentity, NotTrusted, RegionNotTrusted
 from dwd.model.ids import NodeId, VolumeId
-from dwd.security.pki.certificates import Certified, certified, certified_pem, each_of, is_issued_by
+from dwd.security.pki.certificates import CertificateIdentity, certified, certified_pem, each_of, is_issued_by
 
 _CHANGED: Final = (
     "; a node that was removed before the cluster's CA was rotated (`dwd ca rotate`) must rejoin with an empty "
@@ -99,7 +99,7 @@ class Credentials:
         """The TLS context for outgoing connections."""
         return self._client
 
-    def peer_of(self, connection: ssl.SSLSocket) -> Certified | None:
+    def peer_of(self, connection: ssl.SSLSocket) -> CertificateIdentity | None:
         """Return the identity in the peer's certificate, or None if it presented none.
 
         Raises:
@@ -214,10 +214,10 @@ def trust_error(where: str, error: OSError, server_name: str | None = None) -> N
         )
     reason = error.reason or ""
     if "UNRECOGNIZED_NAME" in reason:
-        return ShutOut(f"{where} has no remote regions configured{_UNKNOWN}")
+        return RegionNotTrusted(f"{where} has no remote regions configured{_UNKNOWN}")
     is_unknown = "ALERT" in reason and ("UNKNOWN_CA" in reason or "DECRYPT" in reason)
     if is_unknown and is_region:
-        return ShutOut(f"{where} does not trust this region's CA{_UNKNOWN}")
+        return RegionNotTrusted(f"{where} does not trust this region's CA{_UNKNOWN}")
     if is_unknown or ("ALERT" in reason and "CERTIFICATE" in reason):
         said = reason.replace("_", " ").lower()
         return NotTrusted(f"{where} does not accept this node's certificate: {said}{hint}")

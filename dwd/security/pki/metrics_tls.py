@@ -21,8 +21,8 @@ from dwd.model.errors import BadConfig, CorruptIdentity, NotTrusted, StoreFailed
 from dwd.model.ids import VolumeId
 from dwd.ports import WallClock
 from dwd.security.pki import certificates
-from dwd.security.pki.certificates import SERVER_NAME, Authority
-from dwd.security.pki.cluster_dir import ClusterFolder
+from dwd.security.pki.certificates import SERVER_NAME, CertificateAuthority
+from dwd.security.pki.cluster_dir import ClusterDirectory
 
 SHAKE_S_MAX: Final = 10.0
 RENEW_S: Final = 30 * 86400.0
@@ -81,7 +81,7 @@ class MetricsTls:
         if authority != self._authority or monotonic() - self._made_at > RENEW_S:
             self._context, self._authority, self._made_at = self._made(authority), authority, monotonic()
 
-    def _made(self, authority: Authority) -> ssl.SSLContext:
+    def _made(self, authority: CertificateAuthority) -> ssl.SSLContext:
         certificate, key = certificates.issue_metrics(
             authority, self._volume, self._clock.now_ns(), _SERVER_DAYS, server_name=SERVER_NAME
         )
@@ -95,20 +95,20 @@ class MetricsTls:
         return context
 
 
-def authority_of(data: Path, volume: VolumeId, clock: WallClock) -> Authority:
+def authority_of(data: Path, volume: VolumeId, clock: WallClock) -> CertificateAuthority:
     """Return the cluster's signing CA, including its key.
 
     Raises:
         BadConfig: the node does not belong to a cluster, or is a witness.
         CorruptIdentity: the CA files cannot be read.
     """
-    folder = ClusterFolder(data)
+    folder = ClusterDirectory(data)
     if not folder.exists:
         raise BadConfig(f"{data} is not a cluster node and has no certificates; run `dwd token create` to make it one")
     issuer = folder.issuer(volume, clock)
     if not issuer.ca_key:
         raise BadConfig(f"{data} is a witness and cannot issue certificates; use another node")
-    return Authority(issuer.ca, issuer.ca_key)
+    return CertificateAuthority(issuer.ca, issuer.ca_key)
 
 
 def write_reader(data: Path, volume: VolumeId, clock: WallClock, folder: Path) -> list[Path]:

@@ -7,8 +7,8 @@ from msgspec.structs import replace
 
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import NO_BRICK, BrickId
-from dwd.model.topology import Standing
-from dwd.statemachine.schema.commands import NoteScrub, PutBrick, Rehouse
+from dwd.model.topology import BrickAdminState
+from dwd.statemachine.schema.commands import MigrateShards, PutBrick, RecordScrub
 from dwd.statemachine.schema.outcomes import Done
 from dwd.statemachine.schema.records import BrickRecord, ScrubRecord
 from dwd.statemachine.schema.state import State
@@ -20,7 +20,7 @@ def put_brick(state: State, op: PutBrick) -> Done:
     if op.id <= NO_BRICK or not (math.isfinite(op.weight) and op.weight >= 0):
         raise NamespaceRefusal(errno.EINVAL)
     known = state.find_brick(op.id)
-    if known is not None and known.standing is Standing.REMOVED:
+    if known is not None and known.standing is BrickAdminState.REMOVED:
         raise NamespaceRefusal(errno.EEXIST)
     check_seen(op.seen, known)
     if known is not None and known.node != op.node and known.uuid not in {b"", op.uuid}:
@@ -32,7 +32,7 @@ def put_brick(state: State, op: PutBrick) -> Done:
     return Done()
 
 
-def rehouse(state: State, op: Rehouse) -> Done:
+def rehouse(state: State, op: MigrateShards) -> Done:
     """Record the bricks that now hold a segment's shards."""
     if len(op.new) != len(op.old) or has_twice(op.new):
         raise NamespaceRefusal(errno.EINVAL)
@@ -49,7 +49,7 @@ def rehouse(state: State, op: Rehouse) -> Done:
 
 def _is_removed(state: State, number: BrickId) -> bool:
     found = state.find_brick(number)
-    return found is not None and found.standing is Standing.REMOVED
+    return found is not None and found.standing is BrickAdminState.REMOVED
 
 
 def has_twice(bricks: tuple[BrickId, ...]) -> bool:
@@ -58,7 +58,7 @@ def has_twice(bricks: tuple[BrickId, ...]) -> bool:
     return len(set(placed)) < len(placed)
 
 
-def note_scrub(state: State, op: NoteScrub) -> Done:
+def note_scrub(state: State, op: RecordScrub) -> Done:
     """Record scrub progress."""
     state.put_scrub(ScrubRecord(state.index, op.started, op.cursor, op.finished, op.segments, op.bytes, op.damaged))
     return Done()

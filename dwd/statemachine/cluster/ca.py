@@ -15,7 +15,7 @@ from dwd.model.errors import NamespaceRefusal
 from dwd.model.limits import AUTHORITY_BYTES_MAX, NODES_MAX
 from dwd.statemachine.schema.commands import AdvanceRotation, BeginRotation
 from dwd.statemachine.schema.outcomes import Done
-from dwd.statemachine.schema.records import AuthorityRecord
+from dwd.statemachine.schema.records import CaRotationRecord
 from dwd.statemachine.schema.state import State
 from dwd.statemachine.schema.version_check import check_seen
 
@@ -32,7 +32,7 @@ def begin_rotation(state: State, op: BeginRotation) -> Done:
         raise NamespaceRefusal(errno.ESTALE)  # a node has joined since and does not have the key
     for key, _ in list(state.tokens()):
         state.delete(key)
-    state.put_authority(AuthorityRecord(state.index, RotationStage.TRUST, op.old, op.new, state.time, state.time))
+    state.put_authority(CaRotationRecord(state.index, RotationStage.TRUST, op.old, op.new, state.time, state.time))
     return Done()
 
 

@@ -9,7 +9,7 @@ import errno
 
 from msgspec.structs import replace
 
-from dwd.model.cluster import NodeStanding
+from dwd.model.cluster import NodeAdminState
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import NodeId
 from dwd.model.limits import NODES_MAX, TOKENS_MAX
@@ -38,7 +38,7 @@ def put_node(state: State, op: PutNode) -> Done:
     if known is not None and not known.is_present:
         raise NamespaceRefusal(errno.EEXIST)
     check_seen(op.seen, known)
-    if known is not None and known.standing is NodeStanding.LEAVING and op.standing < NodeStanding.LEAVING:
+    if known is not None and known.standing is NodeAdminState.LEAVING and op.standing < NodeAdminState.LEAVING:
         raise NamespaceRefusal(errno.EBUSY)  # an update based on an earlier read must not bring the node back
     _check_name(state, op.name, op.id)
     joined = state.time if known is None else known.joined
@@ -90,7 +90,7 @@ def use_token(state: State, op: UseToken) -> Done:
         raise NamespaceRefusal(errno.EOVERFLOW)
     number = _next_id(state)
     place = (op.name, op.address, op.region, op.zone, op.rack)
-    active = NodeStanding.ACTIVE
+    active = NodeAdminState.ACTIVE
     state.put_node(NodeRecord(state.index, number, *place, active, op.witness, state.time, state.time))
     state.put_token(op.hash, TokenRecord(state.index, token.expires, number, op.key))
     return Done(value=number)

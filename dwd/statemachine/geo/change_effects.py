@@ -27,13 +27,13 @@ from dwd.statemachine.schema.outcomes import Done
 from dwd.statemachine.schema.state import State
 
 Dispatch: TypeAlias = Callable[[State, Operation], Done]
-Place: TypeAlias = tuple[InodeNumber, bytes]  # (directory, entry name)
+EntryLocation: TypeAlias = tuple[InodeNumber, bytes]  # (directory, entry name)
 
 POLICY: Final = b"user.dwd.conflicts"  # xattr on a realm's root; replicated like any change, so all regions agree
 LAST_WRITE_WINS: Final = b"last-write-wins"
 
 
-class Effects:
+class ChangeEffects:
     """The effects of one change, applied at its position in the total order."""
 
     def __init__(self, state: State, change: Change, dispatch: Dispatch) -> None:
@@ -56,7 +56,7 @@ class Effects:
 
     def _note(self, operation: Operation, done: Done) -> None:
         """Record how an operation affected each inode, for concurrent changes to check."""
-        place: Place = (NOBODY, b"")
+        place: EntryLocation = (NOBODY, b"")
         match operation:
             case MakeNode():
                 self._touch(operation.number, Touch.FILLED)
@@ -101,7 +101,7 @@ class Effects:
         else:
             self.touches[number] = replace(known, what=known.what | what)
 
-    def _removed(self, number: InodeNumber, place: Place) -> None:
+    def _removed(self, number: InodeNumber, place: EntryLocation) -> None:
         """Record that an inode lost its last link, and where that link was, for concurrent changes."""
         self.orphans.append(number)
         self._touch(number, Touch.REMOVED)

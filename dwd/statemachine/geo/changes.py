@@ -6,7 +6,7 @@ from typing import Final
 import attrs
 
 from dwd.model.ids import InodeNumber, LogIndex, inode_bucket
-from dwd.model.region import RegionId, Seen, Stamp
+from dwd.model.region import RegionId, Stamp, VersionVector
 from dwd.model.segment import NOWHERE, Extent
 from dwd.statemachine.geo import realms
 from dwd.statemachine.namespace import files
@@ -35,7 +35,7 @@ class Change:
 
     stamp: Stamp
     operation: Shippable
-    seen: Seen
+    seen: VersionVector
     meant: tuple[InodeNumber, ...]
     source: Extent | None = None
     pieces: tuple[files.Pieces, ...] | None = None  # for a rolled-back StoreData: the location of each file's data

@@ -16,10 +16,10 @@ from blake3 import blake3
 
 from dwd.model.errors import BadRequest, NamespaceRefusal, NothingToDo
 from dwd.model.ids import InodeNumber, LogIndex
-from dwd.model.region import RealmId, RegionId, Seen
+from dwd.model.region import RealmId, RegionId, VersionVector
 from dwd.statemachine.geo import merge, merkle, outbox, primary_change
-from dwd.statemachine.geo.merkle import Beat, Leaf
-from dwd.statemachine.geo.resync_messages import Doubts
+from dwd.statemachine.geo.merkle import Leaf, ProgressCallback
+from dwd.statemachine.geo.resync_messages import SuspectInodes
 from dwd.statemachine.namespace import locate
 from dwd.statemachine.schema import keys, region_rows
 from dwd.statemachine.schema.state import State
@@ -29,35 +29,35 @@ _PATH_BYTES_MAX: Final = 1024  # a longer path is reported by its tail
 Digests: TypeAlias = tuple[tuple[RealmId, bytes], ...]
 
 
-class Moment(msgspec.Struct, frozen=True, array_like=True):
+class ReplicationPosition(msgspec.Struct, frozen=True, array_like=True):
     """A region's replication position at the time of a snapshot."""
 
     index: LogIndex  # in its own log
-    position: Seen  # its cursor for each other region; for itself, its last change
+    position: VersionVector  # its cursor for each other region; for itself, its last change
     realms: tuple[RealmId, ...]  # the realms being compared, which all have the same primary
 
 
-class Look(msgspec.Struct, frozen=True, array_like=True):
+class LeafSample(msgspec.Struct, frozen=True, array_like=True):
     """The Merkle leaves of some inodes in one snapshot. Absent and unlinked inodes are omitted."""
 
-    moment: Moment
+    moment: ReplicationPosition
     leaves: tuple[Leaf, ...]
     paths: tuple[tuple[InodeNumber, bytes], ...] = ()
 
 
 @attrs.frozen
-class Verdict:
+class ComparisonResult:
     """The result of a comparison."""
 
     differing: frozenset[InodeNumber] = frozenset()
     mendable: frozenset[InodeNumber] = frozenset()  # subset that a full resync can replace from the primary
-    doubts: Doubts = attrs.field(factory=Doubts)  # what that resync must request
+    doubts: SuspectInodes = attrs.field(factory=SuspectInodes)  # what that resync must request
     left_out: int = 0  # number of inodes that changed during the comparison
     at_stake: frozenset[InodeNumber] = frozenset()  # repairable inodes that would be removed or get other data
     merged: frozenset[InodeNumber] = frozenset()  # differing inodes that only an active-active copy can repair
 
 
-def moment(state: State, home: RegionId) -> Moment:
+def moment(state: State, home: RegionId) -> ReplicationPosition:
     """Return the current replication position for comparing the realms of `home`.
 
     Raises:
@@ -67,7 +67,7 @@ def moment(state: State, home: RegionId) -> Moment:
     if (record is not None and record.torn) or any(one.root and region_rows.is_copied(state, one) for one in realms):
         raise NothingToDo("a full resync is in progress")
     last = max(outbox.last(state), state.volume.outbox_after)
-    return Moment(
+    return ReplicationPosition(
         state.volume.changed, (*primary_change.seen(state), (state.volume.region, last)), realms_of(state, home)
     )
 
@@ -78,7 +78,7 @@ def realms_of(state: State, home: RegionId, *, single_home: bool = False) -> tup
     return tuple(sorted(one.id for one in its if not (single_home and one.merges)))
 
 
-def lacking(state: State, home: RegionId, other: Seen) -> list[str]:
+def lacking(state: State, home: RegionId, other: VersionVector) -> list[str]:
     """Return the names of the regions whose changes to `home`'s realms are included in `other` but not here."""
     all_write = any(merge.merges(state, realm) for realm in realms_of(state, home))
     its, others = dict(other), (one for one in region_rows.regions(state) if one.id != state.volume.region)
@@ -86,7 +86,7 @@ def lacking(state: State, home: RegionId, other: Seen) -> list[str]:
     return [one.name for one in writers if one.applied < its.get(one.id, 0)]
 
 
-def look(state: State, home: RegionId, numbers: Collection[InodeNumber], *, with_paths: bool) -> Look:
+def look(state: State, home: RegionId, numbers: Collection[InodeNumber], *, with_paths: bool) -> LeafSample:
     """Return the current leaves of some inodes. `state` must be a snapshot.
 
     Raises:
@@ -97,7 +97,7 @@ def look(state: State, home: RegionId, numbers: Collection[InodeNumber], *, with
         raise BadRequest(f"too many inodes in one request: {len(numbers)}")
     now, found = moment(state, home), map(state.find_inode, numbers)
     leaves = tuple(merkle.leaf(state, one) for one in found if one and one.links and one.realm in now.realms)
-    return Look(now, leaves, _paths(state, numbers) if with_paths else ())
+    return LeafSample(now, leaves, _paths(state, numbers) if with_paths else ())
 
 
 def _paths(state: State, numbers: Collection[InodeNumber]) -> tuple[tuple[InodeNumber, bytes], ...]:
@@ -108,8 +108,11 @@ def _paths(state: State, numbers: Collection[InodeNumber]) -> tuple[tuple[InodeN
 
 
 def judge(
-    state: State, found: Mapping[InodeNumber, tuple[bytes, bytes]], began: tuple[Moment, Moment], looks: Sequence[Look]
-) -> Verdict:
+    state: State,
+    found: Mapping[InodeNumber, tuple[bytes, bytes]],
+    began: tuple[ReplicationPosition, ReplicationPosition],
+    looks: Sequence[LeafSample],
+) -> ComparisonResult:
     """Decide which of the inodes found by a Merkle tree diff really differ.
 
     `found` maps each inode to its local and remote digests, taken at the positions in `began`. `looks` holds the three
@@ -131,10 +134,12 @@ def judge(
     unlike = {one.number for one in there.values() if one.content != here.get(one.number, merkle.NOTHING)}
     # Also fetch the rows of skipped inodes: a busy directory may lack an entry, or hold one for an inode to be removed.
     # But never fetch a file's row without its data, because size and mtime are the only evidence of wrong data.
-    doubts = Doubts(mendable | (replaceable - unlike), mendable & unlike, len(found) >= merkle.FOUND_MAX)
+    doubts = SuspectInodes(mendable | (replaceable - unlike), mendable & unlike, len(found) >= merkle.FOUND_MAX)
     at_stake = frozenset(one for one in mendable if one in after and (one in unlike or one not in there))
     merged = frozenset(one for one in differing if _is_merged(state, (after.get(one), there.get(one))))
-    return Verdict(differing, mendable, doubts if mendable else Doubts(), len(found) - len(differing), at_stake, merged)
+    return ComparisonResult(
+        differing, mendable, doubts if mendable else SuspectInodes(), len(found) - len(differing), at_stake, merged
+    )
 
 
 def _has_stayed(now: Leaf | None, digest: bytes, since: LogIndex) -> bool:
@@ -155,7 +160,7 @@ def _are_of_one_kind(leaves: Iterable[Leaf | None]) -> bool:
     return len({one.kind for one in leaves if one is not None}) == 1
 
 
-def flat_digests(state: State, other: RegionId, its: Seen, beat: Beat) -> Digests:
+def flat_digests(state: State, other: RegionId, its: VersionVector, beat: ProgressCallback) -> Digests:
     """Return one digest per local primary realm, for a region that speaks protocol 6 or 7 and is at `its`.
 
     `state` must be a snapshot.
@@ -172,7 +177,7 @@ def flat_digests(state: State, other: RegionId, its: Seen, beat: Beat) -> Digest
     return tuple((realm, hashes[realm].digest()) for realm in realms)
 
 
-def check_even(state: State, other: RegionId, its: Seen) -> None:
+def check_even(state: State, other: RegionId, its: VersionVector) -> None:
     """Check that another region, at position `its`, has exactly the local changes to this region's realms.
 
     Raises:

@@ -9,9 +9,9 @@ from dwd.model.ids import InodeNumber, SegmentId
 from dwd.model.inode import Inode
 from dwd.model.limits import FILE_BYTES_MAX
 from dwd.model.region import ConflictKind, Stamp
-from dwd.model.segment import Placed
+from dwd.model.segment import PackedRange
 from dwd.statemachine.geo.changes import NOBODY, is_kept, kept_number, maker
-from dwd.statemachine.geo.name_resolution import Naming
+from dwd.statemachine.geo.name_resolution import NameResolver
 from dwd.statemachine.namespace import files, tree
 from dwd.statemachine.schema import keys, merge_rows, records
 from dwd.statemachine.schema.commands import FileData, SetAttributes, StoreData
@@ -19,7 +19,7 @@ from dwd.statemachine.schema.merge_rows import Touch, touches
 from dwd.statemachine.schema.outcomes import Done
 
 
-class Writing(Naming):
+class ContentResolver(NameResolver):
     """Content conflict resolution: a file is restored to what the writer saw before its write is applied."""
 
     def _store(self, op: StoreData) -> None:
@@ -115,11 +115,11 @@ class Writing(Naming):
         """Make a conflict copy refer to the same segment data as its source, until that data is compacted."""
         state = self._state
         edit = files.ExtentEdit(state)
-        placed: dict[SegmentId, list[Placed]] = {}
+        placed: dict[SegmentId, list[PackedRange]] = {}
         for offset, extent in list(state.extents(source, 0, FILE_BYTES_MAX)):
             edit.share(number, offset, extent)
             if not extent.inline:
-                placed.setdefault(extent.segment, []).append(Placed(number, offset, extent.length, extent.at))
+                placed.setdefault(extent.segment, []).append(PackedRange(number, offset, extent.length, extent.at))
         edit.finish()
         for segment, more in placed.items():
             known = state.contents(segment)

@@ -5,7 +5,7 @@ from collections.abc import Set as AbstractSet
 from msgspec.structs import replace
 
 from dwd.model.ids import InodeNumber, LogIndex
-from dwd.model.region import RealmId, RegionId, Seen
+from dwd.model.region import RealmId, RegionId, VersionVector
 from dwd.statemachine.geo import merge, primary_change, realms
 from dwd.statemachine.namespace import files
 from dwd.statemachine.namespace.sessions import WITH_MIXTURES, all_apply_as
@@ -16,7 +16,7 @@ from dwd.statemachine.schema.records import RegionRecord
 from dwd.statemachine.schema.state import State
 
 
-def begin_anew(state: State, origin: RegionId, its: Seen) -> None:
+def begin_anew(state: State, origin: RegionId, its: VersionVector) -> None:
     """Drop all change history and move the cursors to the source's position, which the copied rows reflect.
 
     This ends a copy without a cut (dwd.statemachine.geo.stable_cut), used when either region runs an older version. It is correct

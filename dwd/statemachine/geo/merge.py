@@ -23,17 +23,17 @@ from msgspec.structs import replace
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import InodeNumber, LogIndex, SegmentId
 from dwd.model.inode import Inode
-from dwd.model.region import NO_REGION, REGIONS_MAX, ROOT_REALM, RealmId, RegionId, Seen, Stamp
+from dwd.model.region import NO_REGION, REGIONS_MAX, ROOT_REALM, RealmId, RegionId, Stamp, VersionVector
 from dwd.statemachine.geo import commutativity, outbox, primary_change
 from dwd.statemachine.geo.admission import Admission
 from dwd.statemachine.geo.change_effects import Dispatch
 from dwd.statemachine.geo.changes import Change, meant, pieces_of, source_of, stripped
-from dwd.statemachine.geo.resolution import Turn
+from dwd.statemachine.geo.resolution import ChangeResolver
 from dwd.statemachine.namespace import files, policies
 from dwd.statemachine.namespace.sessions import WITH_CUTS, WITH_MIXTURES, all_apply_as
 from dwd.statemachine.schema import keys, merge_rows, records, region_rows
 from dwd.statemachine.schema.commands import FileData, MakeNode, Reap, Shippable, Shipped, StoreData
-from dwd.statemachine.schema.merge_rows import ChangeRecord, HeardRecord, change_at
+from dwd.statemachine.schema.merge_rows import ChangeRecord, PeerPositionRecord, change_at
 from dwd.statemachine.schema.outcomes import Done
 from dwd.statemachine.schema.region_commands import Confirm
 from dwd.statemachine.schema.state import State
@@ -121,7 +121,7 @@ def change(state: State, operation: Shippable, realm: RealmId, dispatch: Dispatc
     freed: Counter[SegmentId] = Counter()
     writes = state.writes
     state.undo = Undo(freed)
-    turn = Turn(state, one, dispatch)
+    turn = ChangeResolver(state, one, dispatch)
     try:
         done = turn.as_it_is()
         if state.writes == writes or not done.inodes:
@@ -135,7 +135,7 @@ def change(state: State, operation: Shippable, realm: RealmId, dispatch: Dispatc
 
 
 @attrs.define(eq=False)
-class Merged:
+class MergeResult:
     """The result of merging changes from another region."""
 
     inodes: dict[InodeNumber, Inode] = attrs.field(factory=dict)
@@ -143,9 +143,9 @@ class Merged:
     reached: dict[RealmId, LogIndex] = attrs.field(factory=dict)  # per single-primary realm: its last change
 
 
-def merge(state: State, origin: RegionId, entries: Sequence[Shipped], dispatch: Dispatch) -> Merged:
+def merge(state: State, origin: RegionId, entries: Sequence[Shipped], dispatch: Dispatch) -> MergeResult:
     """Insert the admissible changes from another region at their positions in the total order."""
-    merged, freed = Merged(), Counter[SegmentId]()
+    merged, freed = MergeResult(), Counter[SegmentId]()
     if not entries:
         return merged
     admitted, known = entries, region_rows.find_region(state, origin)
@@ -174,7 +174,7 @@ def _as_change(origin: RegionId, entry: Shipped) -> Change:
 
 
 def _put_in_place(
-    state: State, came: list[Change], merged: Merged, freed: Counter[SegmentId], dispatch: Dispatch
+    state: State, came: list[Change], merged: MergeResult, freed: Counter[SegmentId], dispatch: Dispatch
 ) -> None:
     """Roll back the later changes that overlap the new ones, then apply all of them in order.
 
@@ -200,12 +200,12 @@ def _put_in_place(
 
 
 def _apply_again(
-    state: State, one: Change, merged: Merged, freed: Counter[SegmentId], dispatch: Dispatch
+    state: State, one: Change, merged: MergeResult, freed: Counter[SegmentId], dispatch: Dispatch
 ) -> tuple[InodeNumber, ...]:
     """Apply a change after all that precede it, and return the numbers that it touched."""
     state.time = one.stamp.time
     state.undo = Undo(freed)
-    turn = Turn(state, one, dispatch)
+    turn = ChangeResolver(state, one, dispatch)
     try:
         turn.resolve()
         touched = _keep(state, one, turn, state.undo)
@@ -216,7 +216,7 @@ def _apply_again(
     return touched
 
 
-def _keep(state: State, one: Change, turn: Turn, undo: Undo) -> tuple[InodeNumber, ...]:
+def _keep(state: State, one: Change, turn: ChangeResolver, undo: Undo) -> tuple[InodeNumber, ...]:
     """Record a change for rollback, keeping overwritten data live, and return the numbers that it touched."""
     operation = stripped(one.operation)
     if isinstance(operation, StoreData):
@@ -306,7 +306,7 @@ def _keep_ours(state: State, before: dict[InodeNumber, Inode]) -> None:
         state.change(inode, protection=protection, read_level=was.read_level)
 
 
-def confirm(state: State, op: Confirm, pledged: Seen = ()) -> Done:
+def confirm(state: State, op: Confirm, pledged: VersionVector = ()) -> Done:
     """Report this region's version vector to the others.
 
     `pledged` adds positions that this region will reach before its next change (dwd.statemachine.geo.stable_cut).
@@ -318,7 +318,7 @@ def confirm(state: State, op: Confirm, pledged: Seen = ()) -> Done:
         present = {one.id for one in region_rows.regions(state) if one.is_present}
         said = (one for one in merge_rows.heard(state, stamp.region).seen if one[0] in present)
         its = tuple(dict(sorted((*its, *pledged, *said))).items())
-    merge_rows.put_heard(state, HeardRecord(state.index, stamp, its, state.index))
+    merge_rows.put_heard(state, PeerPositionRecord(state.index, stamp, its, state.index))
     outbox.append(state, op, ROOT_REALM, its, ())
     return Done()
 
@@ -335,7 +335,7 @@ def _hear(state: State, origin: RegionId, entries: Sequence[Shipped]) -> None:
     last = _as_change(origin, entries[-1])
     changes = (entry.index for entry in entries if not isinstance(entry.operation, Confirm))
     newest = max(changes, default=merge_rows.heard(state, origin).newest)
-    merge_rows.put_heard(state, HeardRecord(state.index, last.stamp, last.seen, newest))
+    merge_rows.put_heard(state, PeerPositionRecord(state.index, last.stamp, last.seen, newest))
     settle(state)
 
 

@@ -32,9 +32,9 @@ _DIGEST_BYTES: Final = 16
 _BEAT_EVERY: Final = 1024  # inodes
 _encode: Final = msgspec.msgpack.Encoder().encode
 
-Span: TypeAlias = tuple[InodeNumber, int]  # (first inode, height): covers FAN_OUT ** height numbers
+InodeRange: TypeAlias = tuple[InodeNumber, int]  # (first inode, height): covers FAN_OUT ** height numbers
 Subtree: TypeAlias = tuple[bytes, ...]  # the digests of the children of a span
-Beat: TypeAlias = Callable[[int], None]
+ProgressCallback: TypeAlias = Callable[[int], None]
 
 
 class Leaf(msgspec.Struct, frozen=True, array_like=True):
@@ -87,7 +87,9 @@ def _hashed(*sources: Iterable[object]) -> bytes:
     return hashing.digest(_DIGEST_BYTES)
 
 
-def named(state: State, realms: Collection[RealmId], bounds: tuple[bytes, bytes], beat: Beat) -> Iterator[Inode]:
+def named(
+    state: State, realms: Collection[RealmId], bounds: tuple[bytes, bytes], beat: ProgressCallback
+) -> Iterator[Inode]:
     """Yield the linked inodes of some realms within a key range."""
     for count, (_, raw) in enumerate(state.store.range(*bounds)):
         if count % _BEAT_EVERY == 0:
@@ -117,22 +119,22 @@ def _width(height: int) -> int:
     return width
 
 
-def _child(span: Span, place: int) -> Span:
+def _child(span: InodeRange, place: int) -> InodeRange:
     first, height = span
     return InodeNumber(first + place * _width(height - 1)), height - 1
 
 
-class Tree:
+class MerkleTree:
     """The Merkle tree of some realms in a snapshot. The first request reads all their rows."""
 
     def __init__(self, state: State, realms: Collection[RealmId]) -> None:
         self._state = state
         self._realms = frozenset(realms)
-        self._kept: dict[Span, Subtree] = {}
+        self._kept: dict[InodeRange, Subtree] = {}
         # minimum number of inodes in a cached span
         self._kept_from = max(FAN_OUT, state.volume.inodes // _KEPT_MAX) + 1
 
-    def subtrees(self, spans: Sequence[Span], beat: Beat) -> tuple[Subtree, ...]:
+    def subtrees(self, spans: Sequence[InodeRange], beat: ProgressCallback) -> tuple[Subtree, ...]:
         """Return the child digests of each span.
 
         Raises:
@@ -142,7 +144,7 @@ class Tree:
             raise BadRequest(f"too many inode ranges in one request: {len(spans)} (limit {SPANS_MAX})")
         return tuple(self._kept.get(span) or self._read(span, beat) for span in spans)
 
-    def _read(self, span: Span, beat: Beat) -> Subtree:
+    def _read(self, span: InodeRange, beat: ProgressCallback) -> Subtree:
         first, height = span
         if not 0 < height <= _HEIGHT_MAX or (first - _first(first)) % _width(height):
             raise BadRequest(f"no Merkle subtree of height {height} begins at inode {first}")
@@ -150,7 +152,7 @@ class Tree:
         inodes = named(self._state, self._realms, bounds, beat)
         return self._grow(span, (leaf(self._state, inode) for inode in inodes))[0]
 
-    def _grow(self, span: Span, leaves: Iterator[Leaf]) -> tuple[Subtree, int]:
+    def _grow(self, span: InodeRange, leaves: Iterator[Leaf]) -> tuple[Subtree, int]:
         """Build the subtree of a span from its leaves, and return it with the number of leaves."""
         (first, height), width = span, _width(span[1] - 1)
         digests, count = [NOTHING] * FAN_OUT, 0
@@ -166,7 +168,7 @@ class Tree:
         return tuple(digests), count
 
 
-class Descent:
+class MerkleDiff:
     """A top-down diff of two Merkle trees, visiting low inode numbers first to keep the queue short.
 
     `question` stays the same until its replies are passed to take().
@@ -175,13 +177,13 @@ class Descent:
     def __init__(self, highest: Iterable[InodeNumber]) -> None:
         """Start a diff. `highest` holds the lasts() of both regions."""
         tops = {_first(number): number for number in sorted(highest)}
-        self._waiting: list[Span] = [(first, _height(last - first)) for first, last in tops.items()]
+        self._waiting: list[InodeRange] = [(first, _height(last - first)) for first, last in tops.items()]
         self._tops = frozenset(self._waiting)  # every other span is requested because it differs
         self.found: dict[InodeNumber, tuple[bytes, bytes]] = {}  # (local digest, remote digest)
         self.is_cut = False  # the diff stopped early, so more inodes may differ
 
     @property
-    def question(self) -> tuple[Span, ...]:
+    def question(self) -> tuple[InodeRange, ...]:
         """The spans whose subtrees are needed from both regions; empty when the diff is complete."""
         return () if self.is_cut else tuple(self._waiting[:SPANS_MAX])
 
@@ -198,7 +200,7 @@ class Descent:
             )
         if any(len(digest) > _DIGEST_BYTES for subtree in theirs for digest in subtree):
             raise BadRequest(f"a digest in the reply is longer than {_DIGEST_BYTES} bytes")
-        below: list[Span] = []
+        below: list[InodeRange] = []
         for span, here, there in zip(asked, ours, theirs, strict=True):
             if here == there and span not in self._tops:  # otherwise a diff could run forever and find nothing
                 raise BadRequest(

@@ -28,7 +28,7 @@ SETTLED: Final = LogIndex(0)  # point in time: active-active files whose changes
 NOW: Final = LogIndex(1 << 62)  # point in time: the current contents
 _LACKING_MAX: Final = 256  # gaps per segment; each may add two ranges to the logged command
 
-Span: TypeAlias = tuple[int, int]  # (start, length)
+ByteSpan: TypeAlias = tuple[int, int]  # (start, length)
 
 
 class Origin(msgspec.Struct, frozen=True, array_like=True):
@@ -99,18 +99,18 @@ def our_moment(state: State, number: InodeNumber, moment: LogIndex, origin: Orig
     return region_rows.moment(record, moment) if is_as_far else None
 
 
-def missing_within(state: State, number: InodeNumber, span: Span) -> list[Span]:
+def missing_within(state: State, number: InodeNumber, span: ByteSpan) -> list[ByteSpan]:
     """Return the parts of a file range that are missing locally."""
     return [(offset, one.length) for offset, one in extents_within(state, number, span[0], sum(span)) if one.missing]
 
 
-def as_of(state: State, number: InodeNumber, span: Span, moment: LogIndex) -> list[Span]:
+def as_of(state: State, number: InodeNumber, span: ByteSpan, moment: LogIndex) -> list[ByteSpan]:
     """Return the parts of a file range whose data is present and unchanged since local log index `moment`."""
     inode = state.find_inode(number)
     if inode is None or (moment == SETTLED and is_being_copied(state, inode)):
         return []
     upto = _same_upto(state, inode, moment)
-    parts: list[Span] = []
+    parts: list[ByteSpan] = []
     for offset, extent in extents_within(state, number, span[0], sum(span)):
         if extent.missing or extent.changed > upto:
             continue
@@ -132,9 +132,9 @@ def _same_upto(state: State, inode: Inode, moment: LogIndex) -> LogIndex:
     return next((LogIndex(index - 1) for index, _ in outbox.shipped(state, moment, 1, 1)), state.volume.changed)
 
 
-def rest(parts: Iterable[Span], length: int) -> tuple[Span, ...]:
+def rest(parts: Iterable[ByteSpan], length: int) -> tuple[ByteSpan, ...]:
     """Return the gaps between `parts` in [0, length). If there are too many, the last one extends to the end."""
-    lacking: list[Span] = []
+    lacking: list[ByteSpan] = []
     position = 0
     for start, count in (*sorted(parts), (length, 0)):
         if position < start and len(lacking) == _LACKING_MAX - 1:
@@ -148,24 +148,24 @@ def rest(parts: Iterable[Span], length: int) -> tuple[Span, ...]:
 # ---- the receiving region ----
 
 
-def without(data: StoreData, lacking: Sequence[Span]) -> StoreData:
+def without(data: StoreData, lacking: Sequence[ByteSpan]) -> StoreData:
     """Return the command with placeholders for the parts of its segment that were not received."""
     ordered = sorted(lacking)
     files = (replace(file, ranges=tuple(parted(file.ranges, ordered))) for file in data.files)
     return replace(data, files=tuple(files)) if lacking else data
 
 
-def given(files: Iterable[FileData], lacking: Sequence[Span]) -> tuple[FileData, ...]:
+def given(files: Iterable[FileData], lacking: Sequence[ByteSpan]) -> tuple[FileData, ...]:
     """Return the file ranges that were received, given the parts of the segment that were not."""
     return _parts(files, sorted(lacking), came=True)
 
 
-def not_given(files: Iterable[FileData], lacking: Sequence[Span]) -> tuple[FileData, ...]:
+def not_given(files: Iterable[FileData], lacking: Sequence[ByteSpan]) -> tuple[FileData, ...]:
     """Return the file ranges that were not received, each with its offset in the segment."""
     return _parts(files, sorted(lacking), came=False)
 
 
-def _parts(files: Iterable[FileData], lacking: Sequence[Span], *, came: bool) -> tuple[FileData, ...]:
+def _parts(files: Iterable[FileData], lacking: Sequence[ByteSpan], *, came: bool) -> tuple[FileData, ...]:
     return tuple(
         FileData(file.number, ((offset, length, whole[2] + offset - whole[0]),))
         for file in files
@@ -175,7 +175,7 @@ def _parts(files: Iterable[FileData], lacking: Sequence[Span], *, came: bool) ->
     )
 
 
-def parted(ranges: Iterable[tuple[int, int, int]], lacking: Sequence[Span]) -> Iterator[tuple[int, int, int]]:
+def parted(ranges: Iterable[tuple[int, int, int]], lacking: Sequence[ByteSpan]) -> Iterator[tuple[int, int, int]]:
     """Split file ranges at the sorted `lacking` parts of their segment, marking those parts NOWHERE."""
     for offset, length, at in ranges:
         position, end = at, at + length

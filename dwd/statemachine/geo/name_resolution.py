@@ -9,7 +9,7 @@ from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import InodeNumber
 from dwd.model.inode import Inode
 from dwd.model.region import ConflictKind, RegionId
-from dwd.statemachine.geo.change_effects import Effects, Place
+from dwd.statemachine.geo.change_effects import ChangeEffects, EntryLocation
 from dwd.statemachine.geo.changes import NOBODY, maker
 from dwd.statemachine.geo.conflict_names import conflict_names
 from dwd.statemachine.namespace import tree
@@ -18,7 +18,7 @@ from dwd.statemachine.schema.commands import Link, MakeNode, RemoveDirectory, Re
 from dwd.statemachine.schema.merge_rows import Touch, touches
 
 
-class Naming(Effects):
+class NameResolver(ChangeEffects):
     """Name conflict resolution: a change never removes anything that its region had not seen."""
 
     def _living(self, number: InodeNumber) -> InodeNumber:
@@ -48,12 +48,12 @@ class Naming(Effects):
         self._attach(directory, parent, name)
         return number
 
-    def _last_place(self, inode: Inode) -> Place:
+    def _last_place(self, inode: Inode) -> EntryLocation:
         """Return the directory and name that an unlinked inode last had."""
         parent, name = self._removed_from(inode)
         return self._living(parent), name
 
-    def _removed_from(self, inode: Inode) -> Place:
+    def _removed_from(self, inode: Inode) -> EntryLocation:
         for _, touch in reversed(touches(self._state, inode.number)):
             if touch.what & Touch.REMOVED:
                 return touch.parent, touch.name
@@ -116,7 +116,7 @@ class Naming(Effects):
         self._touch(there.number, Touch.OTHER)
         self._conflict(ConflictKind.NAME, there.number, maker(there.number), winner)
 
-    def _where(self, parent: InodeNumber, name: bytes, number: InodeNumber) -> Place | None:
+    def _where(self, parent: InodeNumber, name: bytes, number: InodeNumber) -> EntryLocation | None:
         """Return the current location of the entry that linked `name` to this inode, or None if it is gone."""
         there = self._state.find_entry(parent, name)
         if there is not None and there.number == number:
@@ -149,7 +149,7 @@ class Naming(Effects):
         if place is not None:
             self._remove_at(place, self._state.inode(number))
 
-    def _remove_at(self, place: Place, inode: Inode) -> None:
+    def _remove_at(self, place: EntryLocation, inode: Inode) -> None:
         """Remove an entry, unless its inode has changes that this change's region had not seen."""
         if self._has_news(inode):
             if inode.is_regular:
@@ -202,7 +202,7 @@ class Naming(Effects):
             if not self._has_news(inode):
                 self._do((RemoveDirectory if inode.is_directory else Unlink)(*place))
 
-    def _only_place(self, inode: Inode) -> Place | None:
+    def _only_place(self, inode: Inode) -> EntryLocation | None:
         """Return the only link of a concurrently moved inode, or None, in which case the caller adds a link."""
         places = [(parent, name) for parent, name, _ in merge_rows.names(self._state, inode)]
         return places[0] if len(places) == 1 else None

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import InodeNumber, LogIndex
 from dwd.model.limits import OUTBOX_BYTES_MAX, OUTBOX_DROPPED_MAX, OUTBOX_ROWS_MAX
-from dwd.model.region import RealmId, Seen
+from dwd.model.region import RealmId, VersionVector
 from dwd.statemachine.namespace.sessions import WITH_MIXTURES, all_apply_as
 from dwd.statemachine.schema import keys, records, region_rows
 from dwd.statemachine.schema.commands import Shippable
@@ -32,7 +32,7 @@ class OutboxRecord(msgspec.Struct, frozen=True, array_like=True):
     time: int  # ns since 1970
     realm: RealmId
     operation: Shippable
-    seen: Seen = ()  # the local version vector; active-active realms only
+    seen: VersionVector = ()  # the local version vector; active-active realms only
     meant: tuple[InodeNumber, ...] | None = None  # the inodes its names resolved to; None: single-primary realm
     passable: bool = False  # later commands may commit without its data: see dwd.statemachine.geo.witness_quorum
 
@@ -44,7 +44,7 @@ def append(
     state: State,
     operation: Shippable,
     realm: RealmId,
-    seen: Seen = (),
+    seen: VersionVector = (),
     meant: tuple[InodeNumber, ...] | None = None,
     *,
     passable: bool = False,

@@ -21,7 +21,7 @@ from msgspec.structs import replace
 from dwd.model.errors import NamespaceRefusal, RegionRefused
 from dwd.model.ids import ROOT, InodeNumber, LogIndex
 from dwd.model.inode import Inode
-from dwd.model.region import ROOT_REALM, RealmId, RegionId, RegionStanding
+from dwd.model.region import ROOT_REALM, RealmId, RegionAdminState, RegionId
 from dwd.statemachine.geo import outbox, resync_apply
 from dwd.statemachine.geo.batching import fitting
 from dwd.statemachine.geo.primary_change import dissolve, outwards, tear, whole
@@ -30,7 +30,7 @@ from dwd.statemachine.namespace.sessions import WITH_CUTS, WITH_MIXTURES, all_ap
 from dwd.statemachine.schema import keys, records, region_rows
 from dwd.statemachine.schema.outcomes import Done
 from dwd.statemachine.schema.records import RealmRecord
-from dwd.statemachine.schema.region_commands import TakeMixture
+from dwd.statemachine.schema.region_commands import PromotePartialResync
 from dwd.statemachine.schema.state import State
 
 NAMELESS: Final = "lost+found-"  # prefix; the inode number follows
@@ -39,7 +39,7 @@ _OF_OTHERS: Final = stat.S_IRWXG | stat.S_IRWXO
 _NO_NAME: Final = InodeNumber(0)
 
 
-def take(state: State, op: TakeMixture) -> Done:
+def take(state: State, op: PromotePartialResync) -> Done:
     """Apply one step of a forced promotion.
 
     Raises:
@@ -77,7 +77,7 @@ def _may_be_taken(state: State, realm: RealmRecord | None, epoch: int) -> bool:
     if realm is None or not realm.root or realm.epoch != epoch or realm.merges or region_rows.is_witness(state):
         return False
     home = region_rows.find_region(state, realm.home)
-    return home is not None and home.standing is not RegionStanding.ACTIVE and is_mixture(state, realm)
+    return home is not None and home.standing is not RegionAdminState.ACTIVE and is_mixture(state, realm)
 
 
 def _void(state: State, taken: Collection[RealmId]) -> set[RealmId]:
@@ -105,9 +105,9 @@ def _has_come(state: State, realm: RealmRecord) -> bool:
     return root is not None and root.links > 0
 
 
-def opening(realms: Sequence[RealmRecord]) -> TakeMixture:
+def opening(realms: Sequence[RealmRecord]) -> PromotePartialResync:
     """Return the first command of a forced promotion, which may dissolve some of the realms."""
-    return TakeMixture(tuple((one.id, one.epoch) for one in realms))
+    return PromotePartialResync(tuple((one.id, one.epoch) for one in realms))
 
 
 def _realm_of(state: State, inode: Inode) -> RealmId:
@@ -159,17 +159,17 @@ def _above(state: State, realm: RealmRecord) -> RealmId:
     return whole(state, known.get(realm.above, known[ROOT_REALM]))
 
 
-def commands(state: State, realms: Sequence[RealmRecord], beat: Callable[[int], None]) -> list[TakeMixture]:
+def commands(state: State, realms: Sequence[RealmRecord], beat: Callable[[int], None]) -> list[PromotePartialResync]:
     """Return the commands to log after opening(). `state` must be a snapshot; memory grows with the inode count."""
     realms = [one for one in realms if region_rows.realms(state)[one.id].root]
-    tree = _Tree(state, realms, beat)
+    tree = _TreeRepair(state, realms, beat)
     tree.grow()
     empty, step = opening(realms), _LOGGED_AT_ONCE
     rows, names = list(tree.rows()), tree.names
     return [
         *(replace(empty, inodes=some) for some in _at_once(rows)),
         *(replace(empty, entries=tuple(names[at : at + step])) for at in range(0, len(names), step)),
-        *(TakeMixture((one,), takes=True) for one in empty.realms),
+        *(PromotePartialResync((one,), takes=True) for one in empty.realms),
     ]
 
 
@@ -181,7 +181,7 @@ def _at_once(rows: Sequence[Inode]) -> Iterator[tuple[Inode, ...]]:
         at += len(some)
 
 
-class _Tree:
+class _TreeRepair:
     """A repair of the directory tree: walk from the realm roots, once per directory, then attach the rest."""
 
     def __init__(self, state: State, realms: Sequence[RealmRecord], beat: Callable[[int], None]) -> None:

@@ -68,13 +68,13 @@ def awaited_on(state: State, brick: BrickId, beat: Callable[[int], None]) -> int
     """Count the pinned dead segments that have a shard on `brick`. `state` must be a snapshot."""
     if not (state.volume.region and state.has_garbage):
         return 0
-    awaited = AwaitedSegments(state)
+    awaited = PinnedSegments(state)
     while awaited.read_on():
         beat(0)
     return sum(brick in dead.bricks and awaited.is_awaited(dead) for dead in state.segments(b"G"))
 
 
-class AwaitedSegments:
+class PinnedSegments:
     """One node's view of the pinned segments. It remains safe even if it has not been refreshed for a long time."""
 
     def __init__(self, state: State) -> None:

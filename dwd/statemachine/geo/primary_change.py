@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import InodeNumber, LogIndex
-from dwd.model.region import ROOT_REALM, RealmId, RealmMode, RegionId, Seen, realm_maker
+from dwd.model.region import ROOT_REALM, RealmId, RealmMode, RegionId, VersionVector, realm_maker
 from dwd.statemachine.geo import outbox
 from dwd.statemachine.geo.realms import goes_on, inhabitants, recorded, settle, with_settings
 from dwd.statemachine.namespace.sessions import WITH_AWAITED_SYNCS, WITH_MIXTURES, all_apply_as, forget_undone
@@ -269,7 +269,7 @@ def _begin(state: State, index: LogIndex, op: PutRealm) -> None:
     region_rows.put_realm(state, replace(recorded(state, op), reached=index))
 
 
-def _change(state: State, index: LogIndex, op: PutRealm, known: RealmRecord, basis: Seen) -> bool:
+def _change(state: State, index: LogIndex, op: PutRealm, known: RealmRecord, basis: VersionVector) -> bool:
     """Switch a realm to a new primary. Return False if a full resync is needed.
 
     `basis` is what this region certainly has of the new primary, provided that both followed the same former primary.
@@ -384,7 +384,7 @@ def _is_change(state: State, row: outbox.OutboxRecord, realm: RealmId) -> bool:
     return row.realm == realm
 
 
-def tear(state: State, region: RegionId, basis: Seen) -> None:
+def tear(state: State, region: RegionId, basis: VersionVector) -> None:
     """Mark a region as needing a full resync. `basis` is what is certainly present locally; empty means nothing."""
     known = region_rows.find_region(state, region)
     if known is not None and not (known.torn and basis):
@@ -401,6 +401,6 @@ def copy_all(state: State, region: RegionId) -> None:
         region_rows.put_region(state, replace(known, changed=state.index, basis=(), copied=(), merging=False))
 
 
-def seen(state: State) -> Seen:
+def seen(state: State) -> VersionVector:
     """Return the local version vector: the cursor in every other region's outbox."""
     return tuple((region.id, region.applied) for region in region_rows.regions(state) if region.applied)

@@ -39,7 +39,7 @@ from dwd.statemachine.schema.commands import (
 )
 from dwd.statemachine.schema.outcomes import Done, Outcome, Refused
 from dwd.statemachine.schema.records import RealmRecord, RegionRecord
-from dwd.statemachine.schema.region_commands import Confirm, PutRealm, SettleConflict
+from dwd.statemachine.schema.region_commands import Confirm, MarkConflictResolved, PutRealm
 from dwd.statemachine.schema.region_rows import is_leased
 from dwd.statemachine.schema.state import State
 
@@ -59,7 +59,7 @@ def touched(operation: Shippable) -> tuple[InodeNumber, ...]:  # noqa: PLR0911  
             SetAttributes(number=number)
             | SetXattr(number=number)
             | RemoveXattr(number=number)
-            | SettleConflict(number=number)
+            | MarkConflictResolved(number=number)
         ):
             return (number,)
         case StoreData(files=files):

@@ -14,7 +14,7 @@ from dwd.model.errors import RegionRefused
 from dwd.model.ids import LogIndex
 from dwd.model.region import RealmId, RealmMode, RegionId
 from dwd.statemachine.geo import stable_cut
-from dwd.statemachine.geo.comparison import Moment
+from dwd.statemachine.geo.comparison import ReplicationPosition
 from dwd.statemachine.geo.realms import shown
 from dwd.statemachine.schema import keys
 from dwd.statemachine.schema.records import RealmRecord, RegionRecord
@@ -51,7 +51,7 @@ class Agreement:
     _positions: dict[RegionId, dict[RegionId, LogIndex]] = attrs.field(factory=dict, init=False)
     _all_here: int | None = attrs.field(default=None, init=False)  # local clock (ns) when all had arrived
 
-    def hear(self, state: State, region: RegionRecord, moment: Moment) -> None:
+    def hear(self, state: State, region: RegionRecord, moment: ReplicationPosition) -> None:
         """Record another region's position.
 
         Raises:

@@ -14,8 +14,8 @@ from dwd.model.region import (
     ROOT_REALM,
     GeoLevel,
     RealmMode,
+    RegionAdminState,
     RegionId,
-    RegionStanding,
     region_bucket,
 )
 from dwd.model.schedule import DAY_MINUTES, with_rate
@@ -23,14 +23,14 @@ from dwd.statemachine.geo import realms
 from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.outcomes import Done
 from dwd.statemachine.schema.records import RealmRecord, RegionRecord
-from dwd.statemachine.schema.region_commands import EnterRegions, FoundRegions, LimitRegion, PutRegion
+from dwd.statemachine.schema.region_commands import CreateRegionGroup, JoinRegionGroup, LimitRegion, PutRegion
 from dwd.statemachine.schema.state import State
 from dwd.statemachine.schema.version_check import check_seen
 
 _GROUP_BYTES: Final = 16
 
 
-def found_regions(state: State, op: FoundRegions) -> Done:
+def found_regions(state: State, op: CreateRegionGroup) -> Done:
     """Make this volume the first region and the root's primary. Others get its existing contents by full resync."""
     _check_alone(state, op.group)
     _check_name(state, FOUNDER, op.name)
@@ -39,7 +39,7 @@ def found_regions(state: State, op: FoundRegions) -> Done:
     state.volume.clock = state.logged
     nobody = VolumeId(b"")
     record = RegionRecord(
-        state.index, FOUNDER, op.name, (), nobody, b"", RegionStanding.ACTIVE, witness=False, joined=state.time
+        state.index, FOUNDER, op.name, (), nobody, b"", RegionAdminState.ACTIVE, witness=False, joined=state.time
     )
     region_rows.put_region(state, record)
     what = (RealmMode.HOME, GeoLevel.LOCAL)
@@ -55,7 +55,7 @@ def _check_alone(state: State, group: bytes) -> None:
         raise NamespaceRefusal(errno.EINVAL)
 
 
-def enter_regions(state: State, op: EnterRegions) -> Done:
+def enter_regions(state: State, op: JoinRegionGroup) -> Done:
     """Add this empty volume to a group as a region. It then needs a full resync from each primary."""
     _check_alone(state, op.group)
     if state.inode(ROOT).size or state.volume.inodes > 1:

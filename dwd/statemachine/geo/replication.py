@@ -42,7 +42,7 @@ _MARKS_MAX: Final = 32  # cursor marks per region; older ones are spaced further
 
 
 @attrs.define(eq=False)
-class _Came:
+class _BatchEffects:
     """The changes made so far by one Replicate."""
 
     inodes: dict[InodeNumber, Inode] = attrs.field(factory=dict)
@@ -64,7 +64,7 @@ def replicate(state: State, op: Replicate, dispatch: Dispatch) -> Done:
     if (origin.torn and not _only_merges(state, op)) or op.after != origin.applied or op.upto <= op.after:
         return Done(value=origin.applied)
     _check(state, op)
-    came, now = _Came(), state.time
+    came, now = _BatchEffects(), state.time
     at, state.origin = op.upto, op.region
     merged: list[Shipped] = []  # consecutive active-active changes waiting to be merged
     for entry in op.entries:
@@ -100,7 +100,7 @@ def _only_merges(state: State, op: Replicate) -> bool:
     return is_taken and all(entry.meant is not None for entry in op.entries)
 
 
-def _merge(state: State, origin: RegionId, entries: list[Shipped], dispatch: Dispatch, came: _Came) -> None:
+def _merge(state: State, origin: RegionId, entries: list[Shipped], dispatch: Dispatch, came: _BatchEffects) -> None:
     """Merge the collected active-active changes and clear the list."""
     merged = merge.merge(state, origin, entries, dispatch)
     came.inodes.update(merged.inodes)
@@ -133,7 +133,7 @@ def _check(state: State, op: Replicate) -> None:
             segments.add(operation.segment.id)
 
 
-def _apply(state: State, origin: RegionId, entry: Shipped, dispatch: Dispatch, came: _Came) -> bool:
+def _apply(state: State, origin: RegionId, entry: Shipped, dispatch: Dispatch, came: _BatchEffects) -> bool:
     """Apply one command, and return whether it had the same result as on its primary."""
     operation = _its_own(state, origin, entry)
     if operation is None:
@@ -187,7 +187,7 @@ def _is_home(state: State, origin: RegionId, index: LogIndex) -> Callable[[Inode
     return answer
 
 
-def _arrive(state: State, region: RegionId, at: LogIndex, came: _Came) -> None:
+def _arrive(state: State, region: RegionId, at: LogIndex, came: _BatchEffects) -> None:
     """Advance the cursor."""
     for number, index in came.reached.items():
         realm = region_rows.realms(state)[number]

@@ -13,7 +13,7 @@ import errno
 from msgspec.structs import replace
 
 from dwd.model.errors import NamespaceRefusal
-from dwd.statemachine.geo.content_resolution import Writing
+from dwd.statemachine.geo.content_resolution import ContentResolver
 from dwd.statemachine.schema import merge_rows
 from dwd.statemachine.schema.commands import (
     Link,
@@ -29,11 +29,11 @@ from dwd.statemachine.schema.commands import (
 )
 from dwd.statemachine.schema.merge_rows import Touch
 from dwd.statemachine.schema.outcomes import Done
-from dwd.statemachine.schema.region_commands import SettleConflict
+from dwd.statemachine.schema.region_commands import MarkConflictResolved
 from dwd.statemachine.schema.state import State
 
 
-def settle_conflict(state: State, op: SettleConflict) -> Done:
+def settle_conflict(state: State, op: MarkConflictResolved) -> Done:
     """Mark a conflict as resolved, keeping both files.
 
     Raises:
@@ -46,7 +46,7 @@ def settle_conflict(state: State, op: SettleConflict) -> Done:
     return Done((state.inode(op.number),))
 
 
-class Turn(Writing):
+class ChangeResolver(ContentResolver):
     """The application of one change at its position in the total order."""
 
     def as_it_is(self) -> Done:

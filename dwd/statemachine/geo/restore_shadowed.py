@@ -7,14 +7,14 @@ wait for it.
 
 from msgspec.structs import replace
 
-from dwd.model.segment import Placed
+from dwd.model.segment import PackedRange
 from dwd.statemachine.geo import outbox
 from dwd.statemachine.namespace import files, shadowed_extents
 from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.commands import FileData, StoreData
 from dwd.statemachine.schema.outcomes import Done
 from dwd.statemachine.schema.records import RealmRecord
-from dwd.statemachine.schema.region_commands import Uncover
+from dwd.statemachine.schema.region_commands import RestoreShadowed
 from dwd.statemachine.schema.state import State
 
 
@@ -27,7 +27,7 @@ def _is_only_writer(state: State, realm: RealmRecord) -> bool:
     return realm.home == state.volume.region and not realm.merges
 
 
-def uncover(state: State, op: Uncover) -> Done:
+def uncover(state: State, op: RestoreShadowed) -> Done:
     """Restore the shadowed extents that are unchanged since they were read. The outcome's value is their number."""
     realm = region_rows.realms(state).get(op.realm)
     pieces = op.pieces if realm is not None and may_uncover(state, realm) else ()
@@ -39,7 +39,7 @@ def uncover(state: State, op: Uncover) -> Done:
     return replace(done, value=len(data.files))
 
 
-def _is_as_read(state: State, op: Uncover, piece: Placed) -> bool:
+def _is_as_read(state: State, op: RestoreShadowed, piece: PackedRange) -> bool:
     found = shadowed_extents.covered(state, piece.inode, piece.offset, piece.offset + 1)
     is_same = any(one.length == piece.length and one.changed <= op.seen for _, one in found)
     return is_same and region_rows.realm_of(state, piece.inode) == op.realm

@@ -17,7 +17,7 @@ from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import EVERY_INODE, InodeNumber, LogIndex
 from dwd.model.inode import Inode
 from dwd.model.limits import FILE_BYTES_MAX
-from dwd.model.region import RegionStanding
+from dwd.model.region import RegionAdminState
 from dwd.statemachine.cluster.epochs import check_epoch
 from dwd.statemachine.geo import history_reset, merge, primary_change, stable_cut
 from dwd.statemachine.namespace import files, policies
@@ -27,7 +27,7 @@ from dwd.statemachine.schema import keys, merge_rows, region_rows
 from dwd.statemachine.schema.commands import Transfer
 from dwd.statemachine.schema.outcomes import Done
 from dwd.statemachine.schema.records import RegionRecord
-from dwd.statemachine.schema.region_commands import TakeMixture
+from dwd.statemachine.schema.region_commands import PromotePartialResync
 from dwd.statemachine.schema.state import State
 
 _COPIED_MAX: Final = 16  # a resync interrupted more often than this repeats some work
@@ -60,7 +60,7 @@ def transfer(state: State, op: Transfer) -> Done:
 
 def _admit(state: State, origin: RegionRecord, op: Transfer) -> None:
     """Validate a Transfer, or raise NamespaceRefusal. After a fenced resync, only the start of a new one passes."""
-    reopens = origin.copied == CUT_OFF and origin.standing is RegionStanding.ACTIVE and op.realms and not op.through
+    reopens = origin.copied == CUT_OFF and origin.standing is RegionAdminState.ACTIVE and op.realms and not op.through
     if not reopens and any(moment > op.upto for _, moment in origin.copied):
         raise NamespaceRefusal(errno.ESTALE)  # a later resync has begun, or this one was fenced off
     _check(state, op)
@@ -108,7 +108,7 @@ def _check(state: State, op: Transfer) -> None:
     check_rows(state, op)
 
 
-def check_rows(state: State, op: Transfer | TakeMixture) -> None:
+def check_rows(state: State, op: Transfer | PromotePartialResync) -> None:
     """Check that the inodes are valid and that every entry refers to an existing or accompanying inode.
 
     Raises:

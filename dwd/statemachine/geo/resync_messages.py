@@ -13,25 +13,25 @@ import msgspec
 
 from dwd.model.ids import InodeNumber, LogIndex
 from dwd.model.inode import Inode
-from dwd.model.region import RealmId, RegionId, Seen
+from dwd.model.region import RealmId, RegionId, VersionVector
 from dwd.statemachine.geo.merkle import Leaf
-from dwd.statemachine.schema.region_commands import Contest, Cut, PutRealm
+from dwd.statemachine.schema.region_commands import InodeConflictState, PutRealm, StableCut
 
-Place: TypeAlias = tuple[InodeNumber, int]  # resume position: (inode, name hash or byte offset within it)
-Copied: TypeAlias = tuple[tuple[InodeNumber, LogIndex], ...]  # progress of earlier resyncs, as in RegionRecord
+ResyncPosition: TypeAlias = tuple[InodeNumber, int]  # resume position: (inode, name hash or byte offset within it)
+CopiedRanges: TypeAlias = tuple[tuple[InodeNumber, LogIndex], ...]  # progress of earlier resyncs, as in RegionRecord
 
 
-class Begun(msgspec.Struct, frozen=True, array_like=True):
+class ResyncSnapshot(msgspec.Struct, frozen=True, array_like=True):
     """The source's description of the snapshot that it has opened."""
 
     upto: LogIndex  # the snapshot's index in the source's log
     realms: tuple[PutRealm, ...]  # all realms known to the source
-    seen: Seen = ()  # the source's version vector
+    seen: VersionVector = ()  # the source's version vector
     tree: int = 0  # merkle.VERSION of its tree; 0: an older source, which always lists every inode
     lasts: tuple[InodeNumber, ...] = ()  # the highest inode number created by each region
     doubted: tuple[RealmId, ...] = ()  # realms that the new primary of an enclosing realm may not know
     merging: tuple[RealmId, ...] | None = None  # realms that are or were active-active; None: no tree excludes them
-    cut: Cut | None = None  # None: not requested, or the source is older
+    cut: StableCut | None = None  # None: not requested, or the source is older
 
     @property
     def moment(self) -> LogIndex:
@@ -39,16 +39,16 @@ class Begun(msgspec.Struct, frozen=True, array_like=True):
         return self.upto if self.cut is None else self.cut.steady
 
 
-class Wanted(msgspec.Struct, frozen=True, array_like=True):
+class ResyncQuery(msgspec.Struct, frozen=True, array_like=True):
     """A request for the inodes or directory entries from `place` through inode `until`."""
 
     region: RegionId  # the requesting region
     realms: tuple[RealmId, ...]  # the realms that it takes from the source
     roots: tuple[InodeNumber, ...]  # roots of nested realms, whose entries belong to the source
     names: bool  # True: directory entries; False: inodes with their attributes and data ranges
-    place: Place
+    place: ResyncPosition
     until: InodeNumber
-    basis: Seen  # the requester's version vector
+    basis: VersionVector  # the requester's version vector
     copied: LogIndex = LogIndex(0)  # an earlier resync brought these inodes up to this source index
     doubtful: tuple[InodeNumber, ...] = ()  # send in full: they differ or are absent at the requester
     again: tuple[InodeNumber, ...] = ()  # send even if unchanged, but with changed data only
@@ -64,7 +64,7 @@ class FileCopy(msgspec.Struct, frozen=True, array_like=True):
     extents: tuple[tuple[int, int, bool], ...] = ()  # (offset, length, whether the requester lacks the data)
     begin: int = 0
     end: int = 0
-    contest: Contest | None = None
+    contest: InodeConflictState | None = None
 
 
 class Listing(msgspec.Struct, frozen=True, array_like=True):
@@ -76,18 +76,18 @@ class Listing(msgspec.Struct, frozen=True, array_like=True):
     end: int
 
 
-class Portion(msgspec.Struct, frozen=True, array_like=True):
+class ResyncPage(msgspec.Struct, frozen=True, array_like=True):
     """One page of changed rows. `place` is the position at which to resume."""
 
-    place: Place
+    place: ResyncPosition
     present: tuple[InodeNumber, ...] = ()  # every requested inode that exists, changed or not
     files: tuple[FileCopy, ...] = ()
     listings: tuple[Listing, ...] = ()
-    unchanged: tuple[Leaf, ...] = ()  # the unchanged ones among `Wanted.suspects`
+    unchanged: tuple[Leaf, ...] = ()  # the unchanged ones among `ResyncQuery.suspects`
 
 
 @attrs.frozen
-class Doubts:
+class SuspectInodes:
     """The inodes to transfer even though no change index marks them as changed (dwd.statemachine.geo.comparison)."""
 
     rows: frozenset[InodeNumber] = frozenset()  # attributes, and the entries of a directory
@@ -98,6 +98,6 @@ class Doubts:
         """Return the numbers of those `inodes` whose rows must be transferred."""
         return tuple(one.number for one in inodes if one.number in self.rows or (self.is_partial and one.is_directory))
 
-    def without_files(self) -> "Doubts":
+    def without_files(self) -> "SuspectInodes":
         """Return a copy without the files that need data. With only the primary's rows, they would appear correct."""
-        return Doubts(self.rows - self.content, is_partial=self.is_partial)
+        return SuspectInodes(self.rows - self.content, is_partial=self.is_partial)

@@ -28,13 +28,24 @@ from dwd.statemachine.schema.commands import (
     Unlink,
 )
 from dwd.statemachine.schema.outcomes import Done
-from dwd.statemachine.schema.region_commands import SettleConflict
+from dwd.statemachine.schema.region_commands import MarkConflictResolved
 from dwd.statemachine.schema.state import State
 
 Dispatch: TypeAlias = Callable[[State, Operation], Done]
 
 CHANGES: Final = frozenset(
-    {MakeNode, Link, Unlink, RemoveDirectory, Rename, SetAttributes, SetXattr, RemoveXattr, StoreData, SettleConflict}
+    {
+        MakeNode,
+        Link,
+        Unlink,
+        RemoveDirectory,
+        Rename,
+        SetAttributes,
+        SetXattr,
+        RemoveXattr,
+        StoreData,
+        MarkConflictResolved,
+    }
 )
 
 

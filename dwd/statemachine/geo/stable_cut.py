@@ -22,14 +22,14 @@ from msgspec.structs import replace
 
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import InodeNumber, LogIndex
-from dwd.model.region import RealmId, RegionId, Seen, Stamp
+from dwd.model.region import RealmId, RegionId, Stamp, VersionVector
 from dwd.statemachine.geo import commutativity, history_reset, merge, outbox, primary_change, realms
 from dwd.statemachine.namespace.sessions import WITH_TURNS, all_apply_as
 from dwd.statemachine.schema import keys, merge_rows, records, region_rows
 from dwd.statemachine.schema.commands import Transfer
 from dwd.statemachine.schema.outcomes import Done
 from dwd.statemachine.schema.records import RegionRecord
-from dwd.statemachine.schema.region_commands import Confirm, CopyAnew, Cut, PutOffCopy
+from dwd.statemachine.schema.region_commands import Confirm, DeferCopy, ScheduleCopy, StableCut
 from dwd.statemachine.schema.state import State
 from dwd.statemachine.schema.store_layered import LayeredStore
 
@@ -40,36 +40,36 @@ _FIRST_TURN: Final = 1
 # ---- the primary ----
 
 
-def cut(state: State, asker: RegionId) -> tuple[State, Cut]:
+def cut(state: State, asker: RegionId) -> tuple[State, StableCut]:
     """Return a read-only view of a snapshot with its latest changes rolled back, and a description of the cut."""
     rows = state.store.range(*keys.table(b"L"), REMEMBERED_MAX + 1)
-    changes = [_Remembered.of(key, raw) for key, raw in rows]
+    changes = [_RetainedChange.of(key, raw) for key, raw in rows]
     is_possible = len(changes) <= REMEMBERED_MAX and not _is_ahead_of_cursors(state)
     count = _place(state, asker, changes) if is_possible else None
     if count is None:
-        return state, Cut(state.volume.clock, state.volume.changed, None)
+        return state, StableCut(state.volume.clock, state.volume.changed, None)
     stamps, store = [one.stamp for one in changes[count:]], LayeredStore(state.store)
     before = State(store)
     before.index = state.volume.changed
     merge.take_back_all(before, stamps)
     first = {stamp.region: stamp.index for stamp in reversed(stamps)}
     steady = min((LogIndex(index - 1) for index in _changed(state, store.hidden)), default=state.volume.changed)
-    return before, Cut(state.volume.clock, steady, tuple(sorted(first.items())))
+    return before, StableCut(state.volume.clock, steady, tuple(sorted(first.items())))
 
 
 @attrs.frozen
-class _Remembered:
+class _RetainedChange:
     stamp: Stamp
     seen: dict[RegionId, LogIndex]  # for its own region: its own index
     touched: tuple[InodeNumber, ...]
 
     @classmethod
-    def of(cls, key: bytes, raw: bytes) -> "_Remembered":
+    def of(cls, key: bytes, raw: bytes) -> "_RetainedChange":
         stamp, record = keys.stamp_of(key), merge_rows.CHANGE.decode(raw)
         return cls(stamp, dict(record.seen) | {stamp.region: stamp.index}, record.touched)
 
 
-def _place(state: State, asker: RegionId, changes: Sequence[_Remembered]) -> int | None:
+def _place(state: State, asker: RegionId, changes: Sequence[_RetainedChange]) -> int | None:
     """Return how many of `changes` the largest valid cut includes, or None if no cut is possible now.
 
     The cut includes only changes that are stable when `asker` is disregarded. It must include all that were final when
@@ -85,7 +85,7 @@ def _place(state: State, asker: RegionId, changes: Sequence[_Remembered]) -> int
     return count if count >= least else None
 
 
-def _conflicts(changes: Sequence[_Remembered]) -> Iterator[tuple[int, int]]:
+def _conflicts(changes: Sequence[_RetainedChange]) -> Iterator[tuple[int, int]]:
     """Yield the positions of each pair of changes that may conflict, ordered by the later change.
 
     The result of the later change depends on the record of the earlier one, so no cut may separate them.
@@ -123,7 +123,7 @@ def _changed(state: State, rows: Iterable[bytes]) -> Iterable[LogIndex]:
 # ---- the copying region ----
 
 
-def copy_anew(state: State, op: CopyAnew) -> Done:
+def copy_anew(state: State, op: ScheduleCopy) -> Done:
     """Schedule a fresh copy of a region's active-active realms.
 
     Raises:
@@ -163,7 +163,7 @@ def is_behind(state: State, turns: Iterable[int]) -> bool:
     return any(0 < one < turn(state) for one in turns)
 
 
-def put_off(state: State, op: PutOffCopy) -> Done:
+def put_off(state: State, op: DeferCopy) -> Done:
     """Defer or resume the copy from a region.
 
     Raises:
@@ -172,7 +172,7 @@ def put_off(state: State, op: PutOffCopy) -> Done:
     if op.region not in {one.id for one in others(state)}:
         raise NamespaceRefusal(errno.ENOENT)
     if op.is_put_off:
-        state.put(keys.put_off(op.region), merge_rows.PUT_OFF.encode(merge_rows.PutOffRecord(state.index)))
+        state.put(keys.put_off(op.region), merge_rows.PUT_OFF.encode(merge_rows.DeferredCopyRecord(state.index)))
     else:
         state.delete(keys.put_off(op.region))
     return Done()
@@ -222,7 +222,7 @@ def _had(state: State, region: RegionRecord) -> LogIndex:
     return max(merge_rows.heard(state, region.id).newest, min(passed, region.applied))
 
 
-def to_ask(state: State, opening: Transfer) -> Seen:
+def to_ask(state: State, opening: Transfer) -> VersionVector:
     """Return the regions that must confirm that their outbox is complete after an index, with that index.
 
     A region retains nothing for this one until it learns that this one exists.
@@ -231,11 +231,11 @@ def to_ask(state: State, opening: Transfer) -> Seen:
     return tuple((one.id, upto.get(one.id, LogIndex(0))) for one in others(state) if not one.applied)
 
 
-def _told(op: Transfer) -> Seen:
+def _told(op: Transfer) -> VersionVector:
     return (*op.seen, (op.region, op.upto))
 
 
-def _settled(op: Transfer) -> Seen:
+def _settled(op: Transfer) -> VersionVector:
     """Return, for each region, the index up to which the cut includes its changes."""
     unsettled = dict(() if op.cut is None else op.cut.unsettled or ())
     return tuple((one, LogIndex(unsettled[one] - 1) if one in unsettled else upto) for one, upto in _told(op))
@@ -272,7 +272,7 @@ def to_be_copied(state: State) -> set[tuple[RealmId, RegionId]]:
     return {(one.id, one.home) for one in live if region_rows.is_copied(state, one)}
 
 
-def begin(state: State, op: Transfer, told: Cut) -> None:
+def begin(state: State, op: Transfer, told: StableCut) -> None:
     """Start a copy: drop the change history of its realms, and pledge to order local changes after the cut."""
     history_reset.forget_realms(state, _merging_of(state, op.region))
     said = merge_rows.heard(state, state.volume.region)

@@ -17,7 +17,7 @@ from dwd.statemachine.geo import witness_log
 from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.outcomes import Done
 from dwd.statemachine.schema.records import RealmRecord
-from dwd.statemachine.schema.region_commands import Ballot, CastVote, EndVoting, GiveWay, Promise
+from dwd.statemachine.schema.region_commands import Ballot, CastVote, EndVoting, Promise, YieldPrimary
 from dwd.statemachine.schema.state import State
 
 
@@ -116,7 +116,7 @@ def cast_vote(state: State, op: CastVote) -> Done:
     return Done()
 
 
-def give_way(state: State, op: GiveWay) -> Done:
+def give_way(state: State, op: YieldPrimary) -> Done:
     """Accept the primary that has replaced this region, unless a later one is known."""
     realm = region_rows.realms(state).get(op.realm)
     if realm is not None and realm.home == state.volume.region != op.home and (op.epoch, op.home) > latest(realm):

@@ -13,7 +13,7 @@ from dwd.model.ids import NO_BRICK, InodeNumber, SegmentId
 from dwd.model.inode import Inode
 from dwd.model.invariants import invariant
 from dwd.model.limits import FILE_BYTES_MAX
-from dwd.model.segment import NOWHERE, Extent, Placed, Segment
+from dwd.model.segment import NOWHERE, Extent, PackedRange, Segment
 from dwd.statemachine.cluster.epochs import check_epoch
 from dwd.statemachine.namespace import shadowed_extents
 from dwd.statemachine.namespace.queries import extents_within
@@ -194,20 +194,22 @@ def store_data(state: State, op: StoreData) -> Done:
     """Write data into files. Data for a file that no longer exists is dead on arrival."""
     check_epoch(state, op.segment)
     edit = ExtentEdit(state)
-    placed: list[Placed] = []
+    placed: list[PackedRange] = []
     touched: list[Inode] = []
     for data in op.files:
         inode = state.find_inode(data.number)
         if inode is None or not inode.is_regular:
             continue
         touched.append(lay(state, edit, inode, data, _pieces(state, data, op.segment)))
-        placed.extend(Placed(data.number, offset, length, at) for offset, length, at in data.ranges if at != NOWHERE)
+        placed.extend(
+            PackedRange(data.number, offset, length, at) for offset, length, at in data.ranges if at != NOWHERE
+        )
     _keep_new_segment(state, op.segment, placed)
     edit.finish()
     return Done(tuple(touched))
 
 
-def _keep_new_segment(state: State, segment: Segment | None, placed: list[Placed]) -> None:
+def _keep_new_segment(state: State, segment: Segment | None, placed: list[PackedRange]) -> None:
     """Record the new segment. Call this before finish(): ranges of one command may overwrite each other."""
     if segment is not None:
         live = sum(p.length for p in placed)
@@ -264,7 +266,7 @@ def relocate(state: State, op: Relocate) -> Done:
     """Point extents at their relocated data, skipping any extent that has changed since it was copied."""
     check_epoch(state, op.segment)
     edit = ExtentEdit(state)
-    placed: list[Placed] = []
+    placed: list[PackedRange] = []
     lacking = {number for number in {move.number for move in op.moves} if state.store.get(keys.missing(number))}
     # Decide this first: writing one part of a placeholder changes the rest.
     filling = {move for move in op.moves if move.number in lacking and _fills(state, move)}
@@ -277,7 +279,7 @@ def relocate(state: State, op: Relocate) -> Done:
         else:
             continue
         edit.put(move.number, move.offset, Extent(state.index, move.length, op.segment.id, move.at))
-        placed.append(Placed(move.number, move.offset, move.length, move.at))
+        placed.append(PackedRange(move.number, move.offset, move.length, move.at))
     _keep_new_segment(state, op.segment, placed)
     edit.finish()
     return Done(value=len(placed))

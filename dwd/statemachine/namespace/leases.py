@@ -34,10 +34,10 @@ from dwd.statemachine.schema.commands import (
     StoreData,
     Unlink,
 )
-from dwd.statemachine.schema.lease_commands import OfLeases, RecallLeases, ReturnLeases, RevokeLeases, TakeLease
+from dwd.statemachine.schema.lease_commands import LeaseOperation, RecallLeases, ReturnLeases, RevokeLeases, TakeLease
 from dwd.statemachine.schema.lease_table import LeaseTable
 from dwd.statemachine.schema.outcomes import Done, Outcome, Refused
-from dwd.statemachine.schema.records import LeaseRecord, LeaseStanding
+from dwd.statemachine.schema.records import InodeLeaseState, LeaseRecord
 from dwd.statemachine.schema.state import State
 from dwd.statemachine.schema.whiteouts import LeaveWhiteout
 
@@ -89,7 +89,7 @@ def obstacles(state: State, session: SessionId, numbers: Iterable[InodeNumber], 
 
 
 def _bars(lease: LeaseRecord, session: SessionId, *, to_write: bool) -> bool:
-    return lease.session != session and lease.standing is not LeaseStanding.REVOKED and (to_write or lease.writes)
+    return lease.session != session and lease.standing is not InodeLeaseState.REVOKED and (to_write or lease.writes)
 
 
 def hindrance(state: State, command: Command) -> Refused | None:
@@ -128,7 +128,7 @@ def note_overtaking(state: State, command: Command, outcome: Outcome) -> None:
         for one in leases.covering(number):
             is_lost = _is_lost(one, command.session, is_own=is_own)
             if is_lost and not _is_overtaken([one], [number]) and _is_file(state, number):
-                standing = max(one.standing, LeaseStanding.RECALLED)
+                standing = max(one.standing, InodeLeaseState.RECALLED)
                 _put(state, replace(one, overtaken=(*one.overtaken, number), standing=standing))
 
 
@@ -136,7 +136,7 @@ def _is_lost(lease: LeaseRecord, session: SessionId, *, is_own: bool) -> bool:
     """Return whether a lease must record a change: its holder's refused change, or another session's applied one."""
     if is_own:
         return lease.session == session and lease.writes
-    return lease.session != session and lease.standing is LeaseStanding.REVOKED
+    return lease.session != session and lease.standing is InodeLeaseState.REVOKED
 
 
 def _written(state: State, operation: Operation, outcome: Outcome) -> Iterable[InodeNumber]:
@@ -168,7 +168,7 @@ def end_those_of(state: State, session: SessionId) -> None:
         _remove(state, lease)
 
 
-def perform(state: State, op: OfLeases) -> Done:
+def perform(state: State, op: LeaseOperation) -> Done:
     """Apply a lease command, skipping leases that no longer exist or are not in the expected state."""
     if isinstance(op, TakeLease):
         return _take(state, op)
@@ -185,12 +185,12 @@ def _end(state: State, op: ReturnLeases | RecallLeases | RevokeLeases, record: L
             if record.session == state.session:
                 _remove(state, record.id)
         case RecallLeases():
-            if record.standing is LeaseStanding.HELD:
-                _put(state, replace(record, standing=LeaseStanding.RECALLED))
+            if record.standing is InodeLeaseState.HELD:
+                _put(state, replace(record, standing=InodeLeaseState.RECALLED))
         case RevokeLeases():
-            if record.standing is LeaseStanding.RECALLED and record.writes:
-                _put(state, replace(record, standing=LeaseStanding.REVOKED))  # acts as a fence until it is returned
-            elif record.standing is LeaseStanding.RECALLED:
+            if record.standing is InodeLeaseState.RECALLED and record.writes:
+                _put(state, replace(record, standing=InodeLeaseState.REVOKED))  # acts as a fence until it is returned
+            elif record.standing is InodeLeaseState.RECALLED:
                 _remove(state, record.id)
         case _:
             assert_never(op)
@@ -204,7 +204,7 @@ def _take(state: State, op: TakeLease) -> Done:
     is_full = len(leases.by_id) >= LEASES_MAX or leases.named + len(numbers) > LEASED_INODES_MAX
     if not numbers or is_full or state.volume.region:
         return Done()
-    record = LeaseRecord(state.index, LeaseId(state.index), state.session, op.writes, LeaseStanding.HELD, numbers)
+    record = LeaseRecord(state.index, LeaseId(state.index), state.session, op.writes, InodeLeaseState.HELD, numbers)
     if op.count:
         invariant(op.first >= state.volume.next_number, "N1", op.first)
         state.volume.next_number = end = InodeNumber(op.first + op.count)
@@ -221,9 +221,11 @@ def _is_free(state: State, number: InodeNumber, *, to_write: bool) -> bool:
     """
     covering = table(state).covering(number)
     own = [one for one in covering if one.session == state.session]
-    if len(own) >= _OWN_MAX or any(one.standing is LeaseStanding.REVOKED for one in own):
+    if len(own) >= _OWN_MAX or any(one.standing is InodeLeaseState.REVOKED for one in own):
         return False
-    if any(one.standing is LeaseStanding.RECALLED or _bars(one, state.session, to_write=to_write) for one in covering):
+    if any(
+        one.standing is InodeLeaseState.RECALLED or _bars(one, state.session, to_write=to_write) for one in covering
+    ):
         return False
     return state.find_inode(number) is not None
 

@@ -26,7 +26,7 @@ _SEGMENTS_KNOWN_MAX: Final = 1 << 16  # segment classifications cached before th
 
 
 @attrs.frozen
-class Portion:
+class SegmentUsage:
     """The part of a file stored in one segment, or inline if `segment` is None."""
 
     segment: Segment | None
@@ -77,7 +77,7 @@ def resolve(state: State, path: bytes) -> Inode:
     return here
 
 
-def portions(state: State, number: InodeNumber, start: int, limit: int) -> tuple[list[Portion], int | None]:
+def portions(state: State, number: InodeNumber, start: int, limit: int) -> tuple[list[SegmentUsage], int | None]:
     """Group up to `limit` extents from offset `start` by segment. Also return the next offset (None at the end)."""
     page = list(state.extents(number, start, FILE_BYTES_MAX, limit))
     held: Counter[SegmentId] = Counter()
@@ -85,7 +85,7 @@ def portions(state: State, number: InodeNumber, start: int, limit: int) -> tuple
     for extent in (extent for _, extent in page if not extent.missing):
         held[extent.segment] += extent.length
         pieces[extent.segment] += 1
-    found = [Portion(state.find_segment(segment), size, pieces[segment]) for segment, size in held.items()]
+    found = [SegmentUsage(state.find_segment(segment), size, pieces[segment]) for segment, size in held.items()]
     return found, page[-1][0] + 1 if len(page) == limit else None
 
 
@@ -140,7 +140,7 @@ def paths(state: State, numbers: Collection[InodeNumber]) -> dict[InodeNumber, b
 
     Only directories record their parent, so table D is scanned until all other inodes have been found.
     """
-    trails = _Trails(state)
+    trails = _DirectoryPaths(state)
     found: dict[InodeNumber, bytes] = {}
     sought: set[InodeNumber] = set()
     for number in numbers:
@@ -163,7 +163,7 @@ def _entries(state: State, bounds: tuple[bytes, bytes]) -> Iterator[tuple[InodeN
         yield InodeNumber(keys.number_of(key)), keys.entry_name(key), records.ENTRY.decode(raw).number
 
 
-class _Trails:
+class _DirectoryPaths:
     """A cache of directory paths. Each directory's name is found once, by scanning its parent."""
 
     def __init__(self, state: State) -> None:

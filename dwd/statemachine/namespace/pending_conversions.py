@@ -8,7 +8,7 @@ the same outcomes.
 from dwd.model.ids import InodeNumber, LogIndex
 from dwd.model.protection import Protection
 from dwd.statemachine.schema import keys, records
-from dwd.statemachine.schema.records import ArrivalRecord
+from dwd.statemachine.schema.records import PendingConversionRecord
 from dwd.statemachine.schema.state import State
 
 
@@ -19,17 +19,17 @@ def note(state: State, number: InodeNumber, parent: InodeNumber, *others: Protec
     """
     known = find(state, number) if others else None
     asked = tuple(dict.fromkeys(others if known is None else known.others + others))
-    record = ArrivalRecord(state.index, number, parent, state.time, asked)
+    record = PendingConversionRecord(state.index, number, parent, state.time, asked)
     state.put(keys.arrival(number), records.ARRIVAL.encode(record))
 
 
-def find(state: State, number: InodeNumber) -> ArrivalRecord | None:
+def find(state: State, number: InodeNumber) -> PendingConversionRecord | None:
     """Return the row for an inode, or None."""
     raw = state.store.get(keys.arrival(number))
     return None if raw is None else records.ARRIVAL.decode(raw)
 
 
-def waiting(state: State, first: InodeNumber, limit: int) -> list[ArrivalRecord]:
+def waiting(state: State, first: InodeNumber, limit: int) -> list[PendingConversionRecord]:
     """Return up to `limit` rows, starting at inode `first`. The inodes may be gone: unlink ignores this table."""
     rows = state.store.range(keys.arrival(first), keys.table(b"j")[1], limit)
     return [records.ARRIVAL.decode(raw) for _, raw in rows]

@@ -11,7 +11,7 @@ from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import InodeNumber
 from dwd.model.inode import Inode
 from dwd.model.limits import DIRECTORY_PAGE_BYTES_MAX, XATTR_LIST_BYTES_MAX
-from dwd.model.segment import Extent, Placed, Segment
+from dwd.model.segment import Extent, PackedRange, Segment
 from dwd.statemachine.schema import keys, records
 from dwd.statemachine.schema.commands import Relocation
 from dwd.statemachine.schema.state import State
@@ -29,7 +29,7 @@ def lookup(state: State, parent: InodeNumber, name: bytes) -> Inode | None:
     return None if entry is None else state.inode(entry.number)
 
 
-class Listed(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class ListedEntry(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """One directory entry in a listing, which resumes after `cookie`. Also part of the wire format."""
 
     name: bytes
@@ -38,14 +38,14 @@ class Listed(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class ListedRow(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A `Listed` with its inode still encoded, because decoding and re-encoding it doubles the cost of a listing."""
+    """A `ListedEntry` with its inode still encoded, because decoding and re-encoding it doubles the cost of a listing."""
 
     name: bytes
     cookie: int
     inode: msgspec.Raw
 
 
-def list_directory(state: State, number: InodeNumber, cookie: int, limit: int) -> tuple[list[Listed], bool]:
+def list_directory(state: State, number: InodeNumber, cookie: int, limit: int) -> tuple[list[ListedEntry], bool]:
     """Return up to `limit` entries after `cookie` (0: from the start), and whether the listing is complete.
 
     Fewer are returned if names and link targets are long, because a page must fit in a frame. A cookie consists of a
@@ -53,7 +53,7 @@ def list_directory(state: State, number: InodeNumber, cookie: int, limit: int) -
     removed.
     """
     rows, complete = list_rows(state, number, cookie, limit)
-    return [Listed(row.name, row.cookie, records.INODE.decode(row.inode)) for row in rows], complete
+    return [ListedEntry(row.name, row.cookie, records.INODE.decode(row.inode)) for row in rows], complete
 
 
 def list_rows(state: State, number: InodeNumber, cookie: int, limit: int) -> tuple[list[ListedRow], bool]:
@@ -162,7 +162,7 @@ def living_in(state: State, segment: Segment) -> Iterator[Move]:
     return living_of(state, segment, state.contents(segment.id))
 
 
-def living_of(state: State, segment: Segment, contents: Iterable[Placed]) -> Iterator[Move]:
+def living_of(state: State, segment: Segment, contents: Iterable[PackedRange]) -> Iterator[Move]:
     """Yield the live extents of a segment that lie within the given packed ranges."""
     for placed in contents:
         for offset, extent in _extents_within(state, placed):
@@ -170,7 +170,7 @@ def living_of(state: State, segment: Segment, contents: Iterable[Placed]) -> Ite
                 yield Move(placed.inode, offset, extent)
 
 
-def _extents_within(state: State, placed: Placed) -> Iterable[tuple[int, Extent]]:
+def _extents_within(state: State, placed: PackedRange) -> Iterable[tuple[int, Extent]]:
     """Return the extents in a packed range, trying an exact lookup first: it usually hits and is much faster."""
     first = state.find_extent(placed.inode, placed.offset)
     if first is not None and first.length >= placed.length:

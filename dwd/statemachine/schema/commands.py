@@ -9,16 +9,23 @@ from typing import TypeAlias
 import msgspec
 
 from dwd.model.ca import RotationStage
-from dwd.model.cluster import NodeStanding, ReadLevel
+from dwd.model.cluster import NodeAdminState, ReadLevel
 from dwd.model.ids import BrickId, InodeNumber, LogIndex, NodeId, RequestNumber, SegmentId, SessionId
 from dwd.model.inode import Inode
 from dwd.model.protection import Protection
-from dwd.model.region import RegionId, Seen
+from dwd.model.region import RegionId, VersionVector
 from dwd.model.segment import Segment
-from dwd.model.topology import Standing
-from dwd.statemachine.schema.lease_commands import OfLeases
+from dwd.model.topology import BrickAdminState
+from dwd.statemachine.schema.lease_commands import LeaseOperation
 from dwd.statemachine.schema.records import ConversionState
-from dwd.statemachine.schema.region_commands import AboutRegions, Confirm, Contest, Cut, PutRealm, SettleConflict
+from dwd.statemachine.schema.region_commands import (
+    Confirm,
+    InodeConflictState,
+    MarkConflictResolved,
+    PutRealm,
+    RegionControlOperation,
+    StableCut,
+)
 from dwd.statemachine.schema.whiteouts import LeaveWhiteout
 
 
@@ -196,7 +203,7 @@ class SetPolicy(msgspec.Struct, frozen=True, array_like=True, tag=18):
     reverts: bool = False  # restores the previous policy; the current one does not become a revert target
 
 
-class Rehouse(msgspec.Struct, frozen=True, array_like=True, tag=19):
+class MigrateShards(msgspec.Struct, frozen=True, array_like=True, tag=19):
     """Record that shards of a segment have migrated. Refused if the segment's bricks are no longer `old`."""
 
     segment: SegmentId
@@ -211,7 +218,7 @@ class PutBrick(msgspec.Struct, frozen=True, array_like=True, tag=20):
     uuid: bytes
     node: NodeId
     weight: float
-    standing: Standing
+    standing: BrickAdminState
     domain: str
     note: str
     seen: LogIndex | None = None
@@ -237,7 +244,7 @@ class DropConversion(msgspec.Struct, frozen=True, array_like=True, tag=22):
     seen: LogIndex | None = None
 
 
-class NoteScrub(msgspec.Struct, frozen=True, array_like=True, tag=23):
+class RecordScrub(msgspec.Struct, frozen=True, array_like=True, tag=23):
     """Record scrub progress."""
 
     started: int  # ns since 1970
@@ -257,7 +264,7 @@ class PutNode(msgspec.Struct, frozen=True, array_like=True, tag=24):
     region: str
     zone: str
     rack: str
-    standing: NodeStanding
+    standing: NodeAdminState
     witness: bool
     seen: LogIndex | None = None
 
@@ -337,7 +344,7 @@ Shippable: TypeAlias = (
     | StoreData
     | PutRealm
     | Confirm
-    | SettleConflict
+    | MarkConflictResolved
 )
 
 
@@ -347,7 +354,7 @@ class Shipped(msgspec.Struct, frozen=True, array_like=True):
     index: LogIndex  # in the origin's log
     time: int  # ns since 1970, from the origin's log
     operation: Shippable
-    seen: Seen = ()  # the origin's version vector; active-active realms only
+    seen: VersionVector = ()  # the origin's version vector; active-active realms only
     meant: tuple[InodeNumber, ...] | None = None  # the inodes its names resolved to; None: single-primary realm
     passable: bool = False  # later commands may commit without its data: see dwd.statemachine.geo.witness_quorum
 
@@ -382,12 +389,12 @@ class Transfer(msgspec.Struct, frozen=True, array_like=True, tag=36):
     holes: tuple[tuple[InodeNumber, int, int], ...] = ()  # (file, start, end), punched before `data` is written
     data: StoreData | None = None  # in a local segment
     realms: tuple[PutRealm, ...] = ()  # first and last command only: all realms known to the source
-    seen: Seen = ()  # first and last command only: the source's version vector
-    contests: tuple[Contest, ...] = ()  # conflict state of `inodes`
-    cut: Cut | None = None  # first and last command of a copy of active-active realms only
+    seen: VersionVector = ()  # first and last command only: the source's version vector
+    contests: tuple[InodeConflictState, ...] = ()  # conflict state of `inodes`
+    cut: StableCut | None = None  # first and last command of a copy of active-active realms only
 
 
-OfRegions: TypeAlias = Replicate | Transfer | AboutRegions
+GeoOperation: TypeAlias = Replicate | Transfer | RegionControlOperation
 Operation: TypeAlias = (
     MakeNode
     | Link
@@ -407,11 +414,11 @@ Operation: TypeAlias = (
     | MakeVolume
     | SetProtection
     | SetPolicy
-    | Rehouse
+    | MigrateShards
     | PutBrick
     | PutConversion
     | DropConversion
-    | NoteScrub
+    | RecordScrub
     | PutNode
     | PutToken
     | UseToken
@@ -421,8 +428,8 @@ Operation: TypeAlias = (
     | AdvanceRotation
     | TakeNumbers
     | LeaveWhiteout
-    | OfLeases
-    | OfRegions
+    | LeaseOperation
+    | GeoOperation
 )
 
 

@@ -38,4 +38,4 @@ class RevokeLeases(msgspec.Struct, frozen=True, array_like=True, tag=63):
     ids: tuple[LeaseId, ...]
 
 
-OfLeases: TypeAlias = TakeLease | ReturnLeases | RecallLeases | RevokeLeases
+LeaseOperation: TypeAlias = TakeLease | ReturnLeases | RecallLeases | RevokeLeases

@@ -5,7 +5,7 @@ from collections import Counter
 from collections.abc import Iterable
 
 from dwd.model.ids import InodeNumber, LeaseId, SessionId
-from dwd.statemachine.schema.records import LeaseRecord, LeaseStanding
+from dwd.statemachine.schema.records import InodeLeaseState, LeaseRecord
 
 
 class LeaseTable:
@@ -47,11 +47,11 @@ class LeaseTable:
         if record.id not in self.by_id:
             self._index(record)
         self.by_id[record.id] = record
-        if record.standing is LeaseStanding.RECALLED:
+        if record.standing is InodeLeaseState.RECALLED:
             self.recalled.add(record.id)
         else:
             self.recalled.discard(record.id)
-        if record.standing is LeaseStanding.REVOKED:
+        if record.standing is InodeLeaseState.REVOKED:
             self.revoked[record.id] = record.session
 
     def _index(self, record: LeaseRecord) -> None:

@@ -18,12 +18,12 @@ import msgspec
 from dwd.model.ids import InodeNumber, LogIndex
 from dwd.model.inode import Inode
 from dwd.model.invariants import invariant
-from dwd.model.region import ConflictKind, RegionId, Seen, Stamp
+from dwd.model.region import ConflictKind, RegionId, Stamp, VersionVector
 from dwd.model.segment import Extent
 from dwd.statemachine.schema import keys, records
 from dwd.statemachine.schema.commands import Shippable
 from dwd.statemachine.schema.records import MergedRecord, NameRecord
-from dwd.statemachine.schema.region_commands import Contest
+from dwd.statemachine.schema.region_commands import InodeConflictState
 from dwd.statemachine.schema.state import State
 
 
@@ -32,7 +32,7 @@ class ChangeRecord(msgspec.Struct, frozen=True, array_like=True):
 
     changed: LogIndex
     operation: Shippable  # without its data, which remains in the extents
-    seen: Seen  # its region's version vector
+    seen: VersionVector  # its region's version vector
     meant: tuple[InodeNumber, ...]  # the inodes that its names resolved to when it was made
     touched: tuple[InodeNumber, ...]
     before: tuple[tuple[bytes, bytes | None], ...]
@@ -60,12 +60,12 @@ class TouchRecord(msgspec.Struct, frozen=True, array_like=True):
     beside: InodeNumber = InodeNumber(0)  # conflict copy of the previous content, which the writer had not seen
 
 
-class HeardRecord(msgspec.Struct, frozen=True, array_like=True):
+class PeerPositionRecord(msgspec.Struct, frozen=True, array_like=True):
     """Table h: the last message from a region. Every later one has a later stamp and has seen at least as much."""
 
     changed: LogIndex
     stamp: Stamp
-    seen: Seen
+    seen: VersionVector
     newest: LogIndex  # index of its last change, not counting Confirm
 
 
@@ -92,7 +92,7 @@ def held(change: ChangeRecord) -> Iterator[Extent]:
                 yield extent
 
 
-class LostRecord(msgspec.Struct, frozen=True, array_like=True):
+class LostUpdatesRecord(msgspec.Struct, frozen=True, array_like=True):
     """Table l: the number of discarded updates, counted as changes are applied and so equal in every region."""
 
     changed: LogIndex
@@ -105,7 +105,7 @@ class SharingRecord(msgspec.Struct, frozen=True, array_like=True):
     changed: LogIndex
 
 
-class PutOffRecord(msgspec.Struct, frozen=True, array_like=True):
+class DeferredCopyRecord(msgspec.Struct, frozen=True, array_like=True):
     """Table p: a deferred copy. No rows of that primary's active-active realms are written; changes are skipped."""
 
     changed: LogIndex
@@ -113,11 +113,11 @@ class PutOffRecord(msgspec.Struct, frozen=True, array_like=True):
 
 CHANGE = records.Format(ChangeRecord)
 TOUCH = records.Format(TouchRecord)
-HEARD = records.Format(HeardRecord)
+HEARD = records.Format(PeerPositionRecord)
 CONFLICT = records.Format(ConflictRecord)
-LOST = records.Format(LostRecord)
+LOST = records.Format(LostUpdatesRecord)
 SHARING = records.Format(SharingRecord)
-PUT_OFF = records.Format(PutOffRecord)
+PUT_OFF = records.Format(DeferredCopyRecord)
 
 
 def is_by_name(state: State) -> bool:
@@ -209,14 +209,14 @@ def put_merged(state: State, number: InodeNumber, into: InodeNumber) -> None:
     state.put(keys.merged(number), records.MERGED.encode(MergedRecord(state.index, into)))
 
 
-def heard(state: State, region: RegionId) -> HeardRecord:
+def heard(state: State, region: RegionId) -> PeerPositionRecord:
     """Return a region's last reported position."""
     raw = state.store.get(keys.heard(region))
     never = Stamp(0, region, LogIndex(0))
-    return HeardRecord(LogIndex(0), never, (), LogIndex(0)) if raw is None else HEARD.decode(raw)
+    return PeerPositionRecord(LogIndex(0), never, (), LogIndex(0)) if raw is None else HEARD.decode(raw)
 
 
-def put_heard(state: State, record: HeardRecord) -> None:
+def put_heard(state: State, record: PeerPositionRecord) -> None:
     """Store the last reported position of a region, which may be the local one."""
     state.put(keys.heard(record.stamp.region), HEARD.encode(record))
 
@@ -232,15 +232,17 @@ def put_conflict(state: State, number: InodeNumber, record: ConflictRecord) -> N
     state.put(keys.conflict(number), CONFLICT.encode(record))
 
 
-def contest(state: State, number: InodeNumber) -> Contest | None:
+def contest(state: State, number: InodeNumber) -> InodeConflictState | None:
     """Return an inode's conflict state, or None if it has none."""
     found, beside = find_conflict(state, number), tuple(one for one in _named(state, number) if one[2])
     if found is None:
-        return Contest(number, None, beside) if beside else None
-    return Contest(number, (found.kind, found.time, found.region, found.loser, found.other, found.is_settled), beside)
+        return InodeConflictState(number, None, beside) if beside else None
+    return InodeConflictState(
+        number, (found.kind, found.time, found.region, found.loser, found.other, found.is_settled), beside
+    )
 
 
-def put_contest(state: State, told: Contest) -> None:
+def put_contest(state: State, told: InodeConflictState) -> None:
     """Store an inode's conflict state as received from another region."""
     if told.conflict is not None:
         put_conflict(state, told.number, ConflictRecord(state.index, *told.conflict))
@@ -248,7 +250,7 @@ def put_contest(state: State, told: Contest) -> None:
         put_name(state, told.number, parent, name, wanted)
 
 
-def end_contest(state: State, had: Contest) -> None:
+def end_contest(state: State, had: InodeConflictState) -> None:
     """Clear an inode's conflict state."""
     state.delete(keys.conflict(had.number))
     for parent, name, _ in had.names:
@@ -263,7 +265,7 @@ def lost_updates(state: State) -> int:
 
 def count_lost(state: State) -> None:
     """Increment the number of lost updates."""
-    state.put(keys.LOST, LOST.encode(LostRecord(state.index, lost_updates(state) + 1)))
+    state.put(keys.LOST, LOST.encode(LostUpdatesRecord(state.index, lost_updates(state) + 1)))
 
 
 def conflicts(state: State, after: InodeNumber, limit: int) -> Iterator[tuple[InodeNumber, ConflictRecord]]:

@@ -9,7 +9,7 @@ from typing import Generic, TypeVar
 import msgspec
 
 from dwd.model.ca import RotationStage
-from dwd.model.cluster import Labels, NodeStanding, ReadLevel
+from dwd.model.cluster import Labels, NodeAdminState, ReadLevel
 from dwd.model.ids import (
     BrickId,
     Epoch,
@@ -24,10 +24,19 @@ from dwd.model.ids import (
 )
 from dwd.model.inode import Inode
 from dwd.model.protection import Protection
-from dwd.model.region import NO_REGION, ROOT_REALM, GeoLevel, RealmId, RealmMode, RegionId, RegionStanding, Seen
+from dwd.model.region import (
+    NO_REGION,
+    ROOT_REALM,
+    GeoLevel,
+    RealmId,
+    RealmMode,
+    RegionAdminState,
+    RegionId,
+    VersionVector,
+)
 from dwd.model.schedule import Schedule
-from dwd.model.segment import Extent, Placed, Segment
-from dwd.model.topology import Domain, Standing
+from dwd.model.segment import Extent, PackedRange, Segment
+from dwd.model.topology import BrickAdminState, Domain
 
 
 class VolumeRecord(msgspec.Struct, array_like=True):
@@ -85,7 +94,7 @@ class ContentsRecord(msgspec.Struct, frozen=True, array_like=True):
     """
 
     changed: LogIndex
-    placed: tuple[Placed, ...]
+    placed: tuple[PackedRange, ...]
 
 
 class OrphanRecord(msgspec.Struct, frozen=True, array_like=True):
@@ -107,7 +116,7 @@ class SessionRecord(msgspec.Struct, frozen=True, array_like=True):
     numbers_end: InodeNumber = InodeNumber(0)  # end of the reserved range (exclusive)
 
 
-class LeaseStanding(IntEnum):
+class InodeLeaseState(IntEnum):
     """The state of a lease."""
 
     HELD = 1
@@ -122,7 +131,7 @@ class LeaseRecord(msgspec.Struct, frozen=True, array_like=True):
     id: LeaseId
     session: SessionId
     writes: bool
-    standing: LeaseStanding
+    standing: InodeLeaseState
     numbers: tuple[InodeNumber, ...]
     first: InodeNumber = InodeNumber(0)  # first inode number reserved with the lease
     end: InodeNumber = InodeNumber(0)  # end of the reserved range (exclusive); 0: none reserved
@@ -154,7 +163,7 @@ class NodeRecord(msgspec.Struct, frozen=True, array_like=True):
     region: str
     zone: str
     rack: str
-    standing: NodeStanding
+    standing: NodeAdminState
     witness: bool
     joined: int  # ns since 1970
     since: int  # ns since 1970: when it entered this state
@@ -162,7 +171,7 @@ class NodeRecord(msgspec.Struct, frozen=True, array_like=True):
     @property
     def is_present(self) -> bool:
         """Whether the node has not been removed."""
-        return self.standing is not NodeStanding.REMOVED
+        return self.standing is not NodeAdminState.REMOVED
 
     @property
     def labels(self) -> Labels:
@@ -184,7 +193,7 @@ class TokenRecord(msgspec.Struct, frozen=True, array_like=True):
     key: bytes = b""  # hash of that node's public key
 
 
-class AuthorityRecord(msgspec.Struct, frozen=True, array_like=True):
+class CaRotationRecord(msgspec.Struct, frozen=True, array_like=True):
     """Table A: the latest rotation of the cluster's certificate authority. Absent before the first rotation."""
 
     changed: LogIndex
@@ -211,7 +220,7 @@ class BrickRecord(msgspec.Struct, frozen=True, array_like=True):
     uuid: bytes  # from its superblock
     node: NodeId
     weight: float  # its relative share of placements
-    standing: Standing
+    standing: BrickAdminState
     domain: str  # failure domain
     note: str  # reason for its admin state
     since: int  # ns since 1970: when it entered this state
@@ -235,7 +244,7 @@ class ConversionRecord(msgspec.Struct, frozen=True, array_like=True):
     started: int  # ns since 1970
 
 
-class ArrivalRecord(msgspec.Struct, frozen=True, array_like=True):
+class PendingConversionRecord(msgspec.Struct, frozen=True, array_like=True):
     """Table j: a moved file or directory whose data may not have the protection of its new directory."""
 
     changed: LogIndex
@@ -266,13 +275,13 @@ class RegionRecord(msgspec.Struct, frozen=True, array_like=True):
     addresses: tuple[str, ...]  # listen addresses of its nodes
     volume: VolumeId
     authority: bytes  # PEM certificates, never a private key
-    standing: RegionStanding
+    standing: RegionAdminState
     witness: bool
     joined: int  # ns since 1970
     applied: LogIndex = LogIndex(0)  # the local cursor in its outbox
     acked: LogIndex = LogIndex(0)  # its acknowledged cursor in the local outbox
     torn: bool = False  # partially resynced from it: a full resync must start or finish
-    basis: Seen = ()  # the local version vector when that began
+    basis: VersionVector = ()  # the local version vector when that began
     copied: tuple[tuple[InodeNumber, LogIndex], ...] = ()  # (inode, index): inodes up to it are as of that index
     marks: tuple[tuple[LogIndex, LogIndex], ...] = ()  # (its index, local index): history of the cursor
     limits: Schedule = ()  # bandwidth limits for the link to it
@@ -283,7 +292,7 @@ class RegionRecord(msgspec.Struct, frozen=True, array_like=True):
     @property
     def is_present(self) -> bool:
         """Whether the region has not been removed."""
-        return self.standing is not RegionStanding.REMOVED
+        return self.standing is not RegionAdminState.REMOVED
 
     @property
     def has_data(self) -> bool:
@@ -362,11 +371,11 @@ EPOCH = Format(EpochRecord)
 NEWEST_EPOCH = Format(NewestEpochRecord)
 NODE = Format(NodeRecord)
 TOKEN = Format(TokenRecord)
-AUTHORITY = Format(AuthorityRecord)
+AUTHORITY = Format(CaRotationRecord)
 POLICY = Format(PolicyRecord)
 BRICK = Format(BrickRecord)
 CONVERSION = Format(ConversionRecord)
-ARRIVAL = Format(ArrivalRecord)
+ARRIVAL = Format(PendingConversionRecord)
 SCRUB = Format(ScrubRecord)
 REGION = Format(RegionRecord)
 REALM = Format(RealmRecord)

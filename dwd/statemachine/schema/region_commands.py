@@ -13,14 +13,14 @@ from dwd.model.region import (
     GeoLevel,
     RealmId,
     RealmMode,
+    RegionAdminState,
     RegionId,
-    RegionStanding,
-    Seen,
+    VersionVector,
 )
-from dwd.model.segment import Placed, Segment
+from dwd.model.segment import PackedRange, Segment
 
 
-class FoundRegions(msgspec.Struct, frozen=True, array_like=True, tag=31):
+class CreateRegionGroup(msgspec.Struct, frozen=True, array_like=True, tag=31):
     """Make this volume the first region of a new group, and the primary of all its contents."""
 
     group: bytes  # 16 random bytes
@@ -35,7 +35,7 @@ class PutRegion(msgspec.Struct, frozen=True, array_like=True, tag=33):
     addresses: tuple[str, ...]  # listen addresses of its nodes
     volume: VolumeId
     authority: bytes  # PEM certificates of its cluster's CA
-    standing: RegionStanding
+    standing: RegionAdminState
     witness: bool = False  # votes but stores no data
     seen: LogIndex | None = None
 
@@ -61,7 +61,7 @@ class PutRealm(msgspec.Struct, frozen=True, array_like=True, tag=34):
     never_merged: bool = False  # it was never active-active for the sender; older regions leave this unset
 
 
-class EnterRegions(msgspec.Struct, frozen=True, array_like=True, tag=32):
+class JoinRegionGroup(msgspec.Struct, frozen=True, array_like=True, tag=32):
     """Make this empty volume a region of an existing group. A full resync then delivers the contents."""
 
     group: bytes
@@ -78,7 +78,7 @@ class Confirm(msgspec.Struct, frozen=True, array_like=True, tag=40):
     """
 
 
-class SettleChanges(msgspec.Struct, frozen=True, array_like=True, tag=49):
+class PruneStableChanges(msgspec.Struct, frozen=True, array_like=True, tag=49):
     """Prune a batch of active-active changes that all regions have seen. The outcome's value is their number."""
 
 
@@ -89,22 +89,22 @@ class MergeByName(msgspec.Struct, frozen=True, array_like=True, tag=50):
     """
 
 
-class Uncover(msgspec.Struct, frozen=True, array_like=True, tag=51):
+class RestoreShadowed(msgspec.Struct, frozen=True, array_like=True, tag=51):
     """Restore shadowed extents, already copied to a new segment, as the data of their files."""
 
     realm: RealmId
     seen: LogIndex  # index at which they were read; any that changed since is skipped
     segment: Segment
-    pieces: tuple[Placed, ...]
+    pieces: tuple[PackedRange, ...]
 
 
-class SettleConflict(msgspec.Struct, frozen=True, array_like=True, tag=41):
+class MarkConflictResolved(msgspec.Struct, frozen=True, array_like=True, tag=41):
     """Mark a conflict as resolved, keeping both files."""
 
     number: InodeNumber  # the preserved inode
 
 
-class Contest(msgspec.Struct, frozen=True, array_like=True):
+class InodeConflictState(msgspec.Struct, frozen=True, array_like=True):
     """The conflict state of an inode, as sent in a full resync."""
 
     number: InodeNumber
@@ -112,12 +112,12 @@ class Contest(msgspec.Struct, frozen=True, array_like=True):
     names: tuple[tuple[InodeNumber, bytes, bytes], ...]  # (directory, name, intended name)
 
 
-class Cut(msgspec.Struct, frozen=True, array_like=True):
+class StableCut(msgspec.Struct, frozen=True, array_like=True):
     """A stable cut: a resync snapshot without the unstable active-active changes (dwd.statemachine.geo.stable_cut)."""
 
     clock: int  # ns since 1970: later than every change that the primary had
     steady: LogIndex  # rows last written up to this index of the primary's log are unaffected by the cut
-    unsettled: Seen | None  # each region's first excluded change; None: no cut is possible now
+    unsettled: VersionVector | None  # each region's first excluded change; None: no cut is possible now
 
 
 class Acked(msgspec.Struct, frozen=True, array_like=True, tag=37):
@@ -136,20 +136,20 @@ class AwaitSync(msgspec.Struct, frozen=True, array_like=True, tag=52):
     region: RegionId
 
 
-class CopyAnew(msgspec.Struct, frozen=True, array_like=True, tag=54):
+class ScheduleCopy(msgspec.Struct, frozen=True, array_like=True, tag=54):
     """Schedule a fresh copy of a region's active-active realms, because no change can reconcile them."""
 
     region: RegionId
 
 
-class PutOffCopy(msgspec.Struct, frozen=True, array_like=True, tag=55):
+class DeferCopy(msgspec.Struct, frozen=True, array_like=True, tag=55):
     """Defer or resume the copy from a primary. While it is deferred, other realms keep merging changes."""
 
     region: RegionId
     is_put_off: bool
 
 
-class TakeMixture(msgspec.Struct, frozen=True, array_like=True, tag=53):
+class PromotePartialResync(msgspec.Struct, frozen=True, array_like=True, tag=53):
     """One step of a forced promotion: repair the tree of partially resynced realms, or become primary of one."""
 
     realms: tuple[tuple[RealmId, int], ...]  # (realm, its known epoch)
@@ -193,7 +193,7 @@ class EndVoting(msgspec.Struct, frozen=True, array_like=True, tag=45):
     epoch: int
 
 
-class GiveWay(msgspec.Struct, frozen=True, array_like=True, tag=48):
+class YieldPrimary(msgspec.Struct, frozen=True, array_like=True, tag=48):
     """Step down for a new primary reported by a third region, until that primary's own update arrives."""
 
     realm: RealmId
@@ -218,22 +218,22 @@ class SpendToken(msgspec.Struct, frozen=True, array_like=True, tag=39):
 
 
 # Commands that are part of an agreement between regions.
-OfAgreement: TypeAlias = (
-    Promise | CastVote | EndVoting | GiveWay | Confirm | SettleChanges | MergeByName | SettleConflict
+AgreementOperation: TypeAlias = (
+    Promise | CastVote | EndVoting | YieldPrimary | Confirm | PruneStableChanges | MergeByName | MarkConflictResolved
 )
 # All region commands except those that carry another region's changes or rows.
-AboutRegions: TypeAlias = (
-    FoundRegions
-    | EnterRegions
+RegionControlOperation: TypeAlias = (
+    CreateRegionGroup
+    | JoinRegionGroup
     | PutRegion
     | LimitRegion
     | PutRealm
-    | TakeMixture
+    | PromotePartialResync
     | Acked
     | AwaitSync
-    | CopyAnew
-    | PutOffCopy
+    | ScheduleCopy
+    | DeferCopy
     | SpendToken
-    | Uncover
-    | OfAgreement
+    | RestoreShadowed
+    | AgreementOperation
 )

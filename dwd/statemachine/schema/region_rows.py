@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from msgspec.structs import replace
 
 from dwd.model.ids import InodeNumber, LogIndex
-from dwd.model.region import ROOT_REALM, GeoLevel, RealmId, RealmMode, RegionId, RegionStanding
+from dwd.model.region import ROOT_REALM, GeoLevel, RealmId, RealmMode, RegionAdminState, RegionId
 from dwd.statemachine.schema import keys, records
 from dwd.statemachine.schema.records import RealmRecord, RegionRecord
 from dwd.statemachine.schema.state import State
@@ -38,7 +38,7 @@ def is_witness(state: State) -> bool:
 def has_copy_abroad(state: State) -> bool:
     """Return whether another region also stores the data."""
     others = (one for one in regions(state) if one.id != state.volume.region)
-    return any(not one.witness and one.standing is not RegionStanding.REMOVED for one in others)
+    return any(not one.witness and one.standing is not RegionAdminState.REMOVED for one in others)
 
 
 def put_region(state: State, record: RegionRecord) -> None:

@@ -15,12 +15,12 @@ from dwd.model.inode import Inode
 from dwd.model.invariants import invariant
 from dwd.model.limits import FILE_BYTES_MAX, SEGMENT_BYTES_MAX
 from dwd.model.region import NO_REGION, RealmId, RegionId
-from dwd.model.segment import Extent, Placed, Segment
+from dwd.model.segment import Extent, PackedRange, Segment
 from dwd.statemachine.schema import keys, records
 from dwd.statemachine.schema.lease_table import LeaseTable
 from dwd.statemachine.schema.records import (
-    AuthorityRecord,
     BrickRecord,
+    CaRotationRecord,
     ContentsRecord,
     ConversionRecord,
     EntryRecord,
@@ -269,11 +269,11 @@ class State:
             self.delete(keys.segment(segment.id))
             self.delete(keys.contents(segment.id))
 
-    def put_contents(self, number: SegmentId, placed: tuple[Placed, ...]) -> None:
+    def put_contents(self, number: SegmentId, placed: tuple[PackedRange, ...]) -> None:
         """Store the file ranges packed into a segment."""
         self.put(keys.contents(number), records.CONTENTS.encode(ContentsRecord(self.index, placed)))
 
-    def contents(self, number: SegmentId) -> tuple[Placed, ...]:
+    def contents(self, number: SegmentId) -> tuple[PackedRange, ...]:
         """Return the file ranges packed into a segment that is in use."""
         raw = self.store.get(keys.contents(number))
         return () if raw is None else records.CONTENTS.decode(raw).placed
@@ -412,12 +412,12 @@ class State:
         """Store a token."""
         self.put(keys.token(hashed), records.TOKEN.encode(record))
 
-    def authority(self) -> AuthorityRecord | None:
+    def authority(self) -> CaRotationRecord | None:
         """Return the state of the latest CA rotation, or None if the CA has never been rotated."""
         raw = self.store.get(keys.AUTHORITY)
         return None if raw is None else records.AUTHORITY.decode(raw)
 
-    def put_authority(self, record: AuthorityRecord) -> None:
+    def put_authority(self, record: CaRotationRecord) -> None:
         """Store the state of a CA rotation."""
         self.put(keys.AUTHORITY, records.AUTHORITY.encode(record))
 

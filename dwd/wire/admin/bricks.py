@@ -4,7 +4,7 @@ from typing import Annotated, Final
 
 import msgspec
 
-from dwd.wire.admin.command import AuditClass, PathKind, Permission, Request, Verb, argument, option
+from dwd.wire.admin.command import AdminCommand, AuditClass, PathKind, Permission, Request, argument, option
 from dwd.wire.admin.reports_bricks import BalanceReport, BrickListReport, BrickReport
 
 _ID: Final = msgspec.Meta(ge=0, le=(1 << 63) - 1)  # the range that fits in a state store key
@@ -85,31 +85,31 @@ class BrickBalanceRequest(Request, frozen=True, kw_only=True):
     dry_run: Annotated[bool, option(_DRY_RUN)] = False
 
 
-BRICK_LS: Final = Verb(
+BRICK_LS: Final = AdminCommand(
     "brick ls", "list bricks with their health, admin state, capacity and usage",
     BrickListRequest, BrickListReport, Permission.OBSERVE, AuditClass.NONE,
 )  # fmt: skip
-BRICK_ADD: Final = Verb(
+BRICK_ADD: Final = AdminCommand(
     "brick add", "add an empty directory as a brick; existing data is rebalanced in the background",
     BrickAddRequest, BrickReport, Permission.OWN, AuditClass.CHANGE,
 )  # fmt: skip
-BRICK_DRAIN: Final = Verb(
+BRICK_DRAIN: Final = AdminCommand(
     "brick drain", "move all data off a brick so that it can be removed",
     BrickDrainRequest, BrickReport, Permission.OWN, AuditClass.DESTRUCTIVE, streams=True,
 )  # fmt: skip
-BRICK_REPLACE: Final = Verb(
+BRICK_REPLACE: Final = AdminCommand(
     "brick replace", "replace a lost or failing brick with an empty directory and rebuild its shards",
     BrickReplaceRequest, BrickReport, Permission.OWN, AuditClass.DESTRUCTIVE, streams=True,
 )  # fmt: skip
-BRICK_REMOVE: Final = Verb(
+BRICK_REMOVE: Final = AdminCommand(
     "brick remove", "remove a drained brick; its id is never reused",
     BrickRemoveRequest, BrickReport, Permission.OWN, AuditClass.DESTRUCTIVE,
 )  # fmt: skip
-BRICK_WEIGH: Final = Verb(
+BRICK_WEIGH: Final = AdminCommand(
     "brick weigh", "change a brick's placement weight",
     BrickWeighRequest, BrickReport, Permission.OWN, AuditClass.CHANGE,
 )  # fmt: skip
-BRICK_BALANCE: Final = Verb(
+BRICK_BALANCE: Final = AdminCommand(
     "brick balance", "rebalance data to match the brick weights, moving as little as possible",
     BrickBalanceRequest, BalanceReport, Permission.OWN, AuditClass.CHANGE, streams=True,
 )  # fmt: skip

@@ -2,7 +2,7 @@
 
 from typing import Annotated, Final
 
-from dwd.wire.admin.command import AuditClass, Permission, Request, Verb, option
+from dwd.wire.admin.command import AdminCommand, AuditClass, Permission, Request, option
 from dwd.wire.admin.reports_ca import AuthorityReport
 
 
@@ -26,11 +26,11 @@ class AuthorityStatusRequest(Request, frozen=True, kw_only=True):
     """Arguments of `dwd ca status`."""
 
 
-CA_ROTATE: Final = Verb(
+CA_ROTATE: Final = AdminCommand(
     "ca rotate", "replace the cluster's certificate authority (CA) and wait until the old one is no longer trusted",
     AuthorityRotateRequest, AuthorityReport, Permission.OWN, AuditClass.DESTRUCTIVE, streams=True,
 )  # fmt: skip
-CA_STATUS: Final = Verb(
+CA_STATUS: Final = AdminCommand(
     "ca status", "show the current certificate authority and the nodes that a rotation is waiting for",
     AuthorityStatusRequest, AuthorityReport, Permission.OBSERVE, AuditClass.NONE,
 )  # fmt: skip

@@ -3,7 +3,7 @@
 from typing import Annotated, Final, Literal
 
 from dwd.model.tiers import Availability, Tier
-from dwd.wire.admin.command import AuditClass, PathKind, Permission, Request, Verb, argument, option
+from dwd.wire.admin.command import AdminCommand, AuditClass, PathKind, Permission, Request, argument, option
 from dwd.wire.admin.reports_cluster import (
     InitReport,
     JoinReport,
@@ -38,7 +38,7 @@ class InitRequest(Request, frozen=True, kw_only=True):
     availability: Annotated[str, option(", ".join(Availability))] = ""
 
 
-class JoinCommand(Request, frozen=True, kw_only=True):
+class NodeJoinRequest(Request, frozen=True, kw_only=True):
     """Arguments of `dwd join`."""
 
     name: Annotated[str, option(_NAME)]
@@ -129,43 +129,43 @@ class ReadLevelRequest(Request, frozen=True, kw_only=True):
     ] = ""
 
 
-INIT: Final = Verb(
+INIT: Final = AdminCommand(
     "init", "create a volume on the first node of a cluster; start it with `dwd serve`",
     InitRequest, InitReport, Permission.OWN, AuditClass.CHANGE,
 )  # fmt: skip
-JOIN: Final = Verb(
+JOIN: Final = AdminCommand(
     "join", "join a running cluster as a new node, using an empty data directory; start it with `dwd serve`",
-    JoinCommand, JoinReport, Permission.OWN, AuditClass.CHANGE,
+    NodeJoinRequest, JoinReport, Permission.OWN, AuditClass.CHANGE,
 )  # fmt: skip
-TOKEN_CREATE: Final = Verb(
+TOKEN_CREATE: Final = AdminCommand(
     "token create", "print a token that lets one node join; starts listening for peers if necessary",
     TokenCreateRequest, TokenReport, Permission.OWN, AuditClass.CHANGE,
 )  # fmt: skip
-NODE_LS: Final = Verb(
+NODE_LS: Final = AdminCommand(
     "node ls", "list nodes with their admin state, role and lag, and show the leader, term and log position",
     NodeListRequest, NodeListReport, Permission.OBSERVE, AuditClass.NONE,
 )  # fmt: skip
-NODE_DRAIN: Final = Verb(
+NODE_DRAIN: Final = AdminCommand(
     "node drain", "move all data off a node's bricks and transfer leadership away from it",
     NodeDrainRequest, NodeReport, Permission.OWN, AuditClass.DESTRUCTIVE,
 )  # fmt: skip
-NODE_UNDRAIN: Final = Verb(
+NODE_UNDRAIN: Final = AdminCommand(
     "node undrain", "return a draining node to service",
     NodeUndrainRequest, NodeReport, Permission.OWN, AuditClass.CHANGE,
 )  # fmt: skip
-NODE_REMOVE: Final = Verb(
+NODE_REMOVE: Final = AdminCommand(
     "node remove", "remove a drained or lost node from the cluster; its id is never reused",
     NodeRemoveRequest, NodeReport, Permission.OWN, AuditClass.DESTRUCTIVE,
 )  # fmt: skip
-NODE_TRANSFER: Final = Verb(
+NODE_TRANSFER: Final = AdminCommand(
     "node transfer", "transfer leadership to a node",
     NodeTransferRequest, TransferReport, Permission.OWN, AuditClass.CHANGE,
 )  # fmt: skip
-NODE_OK_TO_STOP: Final = Verb(
+NODE_OK_TO_STOP: Final = AdminCommand(
     "node ok-to-stop", "check whether nodes can be stopped safely; exit code 1 if not",
     OkToStopRequest, OkToStopReport, Permission.OBSERVE, AuditClass.NONE,
 )  # fmt: skip
-READ_LEVEL: Final = Verb(
+READ_LEVEL: Final = AdminCommand(
     "read-level", "show or set the read consistency level of a file or directory tree",
     ReadLevelRequest, ReadLevelReport, Permission.OWN, AuditClass.CHANGE, streams=True,
 )  # fmt: skip

@@ -66,7 +66,7 @@ ReportT_co = TypeVar("ReportT_co", bound=Report, covariant=True)
 
 
 @attrs.frozen
-class Verb(Generic[RequestT_co, ReportT_co]):
+class AdminCommand(Generic[RequestT_co, ReportT_co]):
     """The definition of one admin command."""
 
     name: str  # as typed on the command line, such as "volume show"
@@ -83,4 +83,4 @@ class Verb(Generic[RequestT_co, ReportT_co]):
         return tuple(self.name.split())
 
 
-AnyVerb: TypeAlias = Verb[Request, Report]
+AnyAdminCommand: TypeAlias = AdminCommand[Request, Report]

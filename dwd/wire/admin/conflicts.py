@@ -2,7 +2,7 @@
 
 from typing import Annotated, Final, Literal
 
-from dwd.wire.admin.command import AuditClass, PathKind, Permission, Request, Verb, argument, option
+from dwd.wire.admin.command import AdminCommand, AuditClass, PathKind, Permission, Request, argument, option
 from dwd.wire.admin.reports_conflicts import (
     ConflictDiffReport,
     ConflictListReport,
@@ -58,19 +58,19 @@ class ConflictResolveRequest(Request, frozen=True, kw_only=True, omit_defaults=T
         return "permanently deletes all files in that branch"
 
 
-CONFLICT_LS: Final = Verb(
+CONFLICT_LS: Final = AdminCommand(
     "conflict ls", "list conflicts between regions, and changes that a former primary region had not replicated",
     ConflictListRequest, ConflictListReport, Permission.OBSERVE, AuditClass.NONE,
 )  # fmt: skip
-CONFLICT_SHOW: Final = Verb(
+CONFLICT_SHOW: Final = AdminCommand(
     "conflict show", "show a conflict: both files, their origins and when it occurred",
     ConflictShowRequest, ConflictReport, Permission.OBSERVE, AuditClass.NONE,
 )  # fmt: skip
-CONFLICT_DIFF: Final = Verb(
+CONFLICT_DIFF: Final = AdminCommand(
     "conflict diff", "show the differences between the two files of a conflict",
     ConflictDiffRequest, ConflictDiffReport, Permission.OPERATE, AuditClass.READ,
 )  # fmt: skip
-CONFLICT_RESOLVE: Final = Verb(
+CONFLICT_RESOLVE: Final = AdminCommand(
     "conflict resolve", "resolve a conflict by keeping one file, keeping both, or substituting a third",
     ConflictResolveRequest, ConflictResolveReport, Permission.OWN, AuditClass.DESTRUCTIVE,
 )  # fmt: skip

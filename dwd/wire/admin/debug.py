@@ -2,7 +2,7 @@
 
 from typing import Annotated, Final
 
-from dwd.wire.admin.command import AuditClass, PathKind, Permission, Request, Verb, option
+from dwd.wire.admin.command import AdminCommand, AuditClass, PathKind, Permission, Request, option
 from dwd.wire.admin.reports import ByteCount, Report
 
 
@@ -25,7 +25,7 @@ class DebugBundleReport(Report, frozen=True, kw_only=True):
     missing: tuple[str, ...]  # each item with the reason
 
 
-DEBUG_BUNDLE: Final = Verb(
+DEBUG_BUNDLE: Final = AdminCommand(
     "debug bundle", "collect diagnostics for a bug report into one file, without secrets; needs no daemon",
     DebugBundleRequest, DebugBundleReport, Permission.OWN, AuditClass.READ,
 )  # fmt: skip

@@ -8,15 +8,15 @@ from dwd.wire.admin.reports import Report, Seconds
 
 # log: a WAL sync; brick: a shard read or write; node: an acknowledgment from another node; region: a change forwarded
 # to the primary region; recall: a mount returning its lease; loop: scheduling lag in the daemon's event loop.
-Place: TypeAlias = Literal["log", "brick", "node", "region", "recall", "loop"]
+DelaySource: TypeAlias = Literal["log", "brick", "node", "region", "recall", "loop"]
 
-PLACES: Final[tuple[Place, ...]] = get_args(Place)
+PLACES: Final[tuple[DelaySource, ...]] = get_args(DelaySource)
 
 
 class Delay(msgspec.Struct, frozen=True, kw_only=True):
     """One wait that the daemon recorded."""
 
-    place: Place
+    place: DelaySource
     subject: str  # the brick, node, region or mount point; empty if there is only one, or no leader
     ended: float  # on the clock of DelaysReport.clock; equal to it if the wait is ongoing
     seconds: Seconds

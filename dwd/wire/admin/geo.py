@@ -2,7 +2,7 @@
 
 from typing import Annotated, Final, Literal
 
-from dwd.wire.admin.command import AuditClass, PathKind, Permission, Request, Verb, argument, option
+from dwd.wire.admin.command import AdminCommand, AuditClass, PathKind, Permission, Request, argument, option
 from dwd.wire.admin.reports_regions import GeoLevelName, GeoModeName, PromoteReport, RealmListReport, RealmReport
 
 _PATH: Final = "a directory tree; / is the whole volume"
@@ -77,27 +77,27 @@ class GeoFailoverRequest(Request, frozen=True, kw_only=True):
     ] = None
 
 
-REGION_PROMOTE: Final = Verb(
+REGION_PROMOTE: Final = AdminCommand(
     "region promote", "make this region the primary for the whole volume or for a directory",
     PromoteRequest, PromoteReport, Permission.OWN, AuditClass.CHANGE, streams=True,
 )  # fmt: skip
-GEO_LS: Final = Verb(
+GEO_LS: Final = AdminCommand(
     "geo ls", "list the directories that have their own primary region, mode or level",
     GeoListRequest, RealmListReport, Permission.OBSERVE, AuditClass.NONE,
 )  # fmt: skip
-GEO_MODE: Final = Verb(
+GEO_MODE: Final = AdminCommand(
     "geo mode", "show or set which regions accept writes to a directory: the primary only, or all",
     GeoModeRequest, RealmReport, Permission.OWN, AuditClass.CHANGE,
 )  # fmt: skip
-GEO_LEVEL: Final = Verb(
+GEO_LEVEL: Final = AdminCommand(
     "geo level", "show or set how many regions must have a write before it is acknowledged",
     GeoLevelRequest, RealmReport, Permission.OWN, AuditClass.CHANGE,
 )  # fmt: skip
-GEO_WRITES: Final = Verb(
+GEO_WRITES: Final = AdminCommand(
     "geo writes", "show or set whether writes outside the primary region are refused or forwarded",
     GeoWritesRequest, RealmReport, Permission.OWN, AuditClass.CHANGE,
 )  # fmt: skip
-GEO_FAILOVER: Final = Verb(
+GEO_FAILOVER: Final = AdminCommand(
     "geo failover", "show or set automatic failover to another region when the primary is lost",
     GeoFailoverRequest, RealmReport, Permission.OWN, AuditClass.CHANGE,
 )  # fmt: skip

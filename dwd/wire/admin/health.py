@@ -2,7 +2,7 @@
 
 from typing import Annotated, Final
 
-from dwd.wire.admin.command import AuditClass, Permission, Request, Verb, argument, option
+from dwd.wire.admin.command import AdminCommand, AuditClass, Permission, Request, argument, option
 from dwd.wire.admin.reports_health import HealthDetailReport, HealthReport, MuteReport
 
 
@@ -27,19 +27,19 @@ class HealthUnmuteRequest(Request, frozen=True, kw_only=True):
     code: Annotated[str, argument("the health code to unmute")]
 
 
-HEALTH: Final = Verb(
+HEALTH: Final = AdminCommand(
     "health", "show active health codes and their remedies; exit code 1 if action is needed",
     HealthRequest, HealthReport, Permission.OBSERVE, AuditClass.NONE,
 )  # fmt: skip
-HEALTH_DETAIL: Final = Verb(
+HEALTH_DETAIL: Final = AdminCommand(
     "health detail", "show each health finding with its evidence; exit code 1 if action is needed",
     HealthDetailRequest, HealthDetailReport, Permission.OBSERVE, AuditClass.NONE,
 )  # fmt: skip
-HEALTH_MUTE: Final = Verb(
+HEALTH_MUTE: Final = AdminCommand(
     "health mute", "mute a health code on this node for a period, or until it gets worse",
     HealthMuteRequest, MuteReport, Permission.OPERATE, AuditClass.CHANGE,
 )  # fmt: skip
-HEALTH_UNMUTE: Final = Verb(
+HEALTH_UNMUTE: Final = AdminCommand(
     "health unmute", "unmute a health code",
     HealthUnmuteRequest, MuteReport, Permission.OPERATE, AuditClass.CHANGE,
 )  # fmt: skip

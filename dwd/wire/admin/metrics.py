@@ -4,7 +4,7 @@ from typing import Annotated, Final
 
 import msgspec
 
-from dwd.wire.admin.command import AuditClass, PathKind, Permission, Request, Verb, argument
+from dwd.wire.admin.command import AdminCommand, AuditClass, PathKind, Permission, Request, argument
 from dwd.wire.admin.reports import Report
 
 
@@ -54,15 +54,15 @@ class MetricsCertificateReport(Report, frozen=True, kw_only=True):
     days: int
 
 
-METRICS_CERTIFICATE: Final = Verb(
+METRICS_CERTIFICATE: Final = AdminCommand(
     "metrics certificate", "write a TLS client certificate for Prometheus to scrape `/metrics`; needs no daemon",
     MetricsCertificateRequest, MetricsCertificateReport, Permission.OWN, AuditClass.CHANGE,
 )  # fmt: skip
-METRICS_SHOW: Final = Verb(
+METRICS_SHOW: Final = AdminCommand(
     "metrics show", "show the current value of every metric, as served at `/metrics`",
     MetricsShowRequest, MetricsShowReport, Permission.OBSERVE, AuditClass.NONE,
 )  # fmt: skip
-METRICS_WRITE: Final = Verb(
+METRICS_WRITE: Final = AdminCommand(
     "metrics write", "write the Grafana dashboards and Prometheus alerting rules; needs no daemon",
     MetricsWriteRequest, MetricsWriteReport, Permission.OBSERVE, AuditClass.NONE,
 )  # fmt: skip

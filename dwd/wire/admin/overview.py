@@ -4,7 +4,7 @@ from typing import Annotated, Final
 
 import msgspec
 
-from dwd.wire.admin.command import AuditClass, Permission, Request, Verb, option
+from dwd.wire.admin.command import AdminCommand, AuditClass, Permission, Request, option
 from dwd.wire.admin.delays import DelaysReport
 from dwd.wire.admin.reports_overview import OverviewReport, UiReport
 
@@ -28,15 +28,15 @@ class UiRequest(Request, frozen=True, kw_only=True):
     """Arguments of `dwd ui`."""
 
 
-TOP: Final = Verb(
+TOP: Final = AdminCommand(
     "top", "show a live view of health, capacity, bricks, performance and repair",
     TopRequest, OverviewReport, Permission.OBSERVE, AuditClass.NONE,
 )  # fmt: skip
-DELAYS: Final = Verb(
+DELAYS: Final = AdminCommand(
     "delays", "show this node's recent waits for its log, bricks, other nodes, regions and mounts",
     DelaysRequest, DelaysReport, Permission.OBSERVE, AuditClass.NONE,
 )  # fmt: skip
-UI: Final = Verb(
+UI: Final = AdminCommand(
     "ui", "print a one-time login URL for this node's web UI",
     UiRequest, UiReport, Permission.OBSERVE, AuditClass.READ,
 )  # fmt: skip

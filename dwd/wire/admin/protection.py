@@ -4,7 +4,7 @@ from typing import Annotated, Final, TypeAlias
 
 import msgspec
 
-from dwd.wire.admin.command import AuditClass, PathKind, Permission, Request, Verb, argument, option
+from dwd.wire.admin.command import AdminCommand, AuditClass, PathKind, Permission, Request, argument, option
 from dwd.wire.admin.reports_protection import HealReport, ProtectReport, ScrubReport, WhatIfReport, WhereReport
 
 ROWS_MAX: Final = 10_000  # larger limits are refused, because the rows would not fit in a reply
@@ -80,31 +80,31 @@ class HealSetRequest(Request, frozen=True, kw_only=True):
     ] = None
 
 
-PROTECT: Final = Verb(
+PROTECT: Final = AdminCommand(
     "protect", "set the protection mode of a directory or file; existing data is converted in the background",
     ProtectRequest, ProtectReport, Permission.OWN, AuditClass.CHANGE, streams=True,
 )  # fmt: skip
-WHERE: Final = Verb(
+WHERE: Final = AdminCommand(
     "where", "show the segments, bricks, raw space and remaining redundancy of a file or directory",
     WhereRequest, WhereReport, Permission.OPERATE, AuditClass.READ, streams=True,
 )  # fmt: skip
-WHAT_IF_LOSE: Final = Verb(
+WHAT_IF_LOSE: Final = AdminCommand(
     "what-if lose", "show which files would become unreadable or lose all redundancy if the given bricks failed",
     WhatIfLoseRequest, WhatIfReport, Permission.OPERATE, AuditClass.READ, streams=True,
 )  # fmt: skip
-SCRUB_START: Final = Verb(
+SCRUB_START: Final = AdminCommand(
     "scrub start", "verify every shard now, as fast as the background I/O limit allows, and repair any damage",
     ScrubStartRequest, ScrubReport, Permission.OPERATE, AuditClass.CHANGE, streams=True,
 )  # fmt: skip
-SCRUB_STATUS: Final = Verb(
+SCRUB_STATUS: Final = AdminCommand(
     "scrub status", "show the scrub's progress, its findings and whether it will meet its deadline",
     ScrubStatusRequest, ScrubReport, Permission.OBSERVE, AuditClass.NONE,
 )  # fmt: skip
-HEAL_STATUS: Final = Verb(
+HEAL_STATUS: Final = AdminCommand(
     "heal status", "show what is being repaired or moved, what is waiting for a brick, and the estimated time left",
     HealStatusRequest, HealReport, Permission.OBSERVE, AuditClass.NONE,
 )  # fmt: skip
-HEAL_SET: Final = Verb(
+HEAL_SET: Final = AdminCommand(
     "heal set", "limit the I/O rate of healing, scrub, rebalancing and conversion, or set a healing deadline",
     HealSetRequest, HealReport, Permission.OWN, AuditClass.CHANGE,
 )  # fmt: skip

@@ -15,7 +15,7 @@ from dwd.model.errors import BadRequest, DwError, Fault, Refusal
 from dwd.model.escaping import shown_error
 from dwd.model.limits import FRAME_BODY_BYTES_MAX
 from dwd.model.units import KIB
-from dwd.wire.admin.command import AnyVerb, AuditClass, Request, Verb
+from dwd.wire.admin.command import AdminCommand, AnyAdminCommand, AuditClass, Request
 from dwd.wire.admin.remedies import REMEDIES
 from dwd.wire.admin.reports import Report
 
@@ -28,7 +28,7 @@ RequestT = TypeVar("RequestT", bound=Request)
 ReportT = TypeVar("ReportT", bound=Report)
 
 
-class UnknownVerb(BadRequest):
+class UnknownAdminCommand(BadRequest):
     """The daemon does not support this admin command."""
 
     code = "unknown-verb"
@@ -72,7 +72,7 @@ class Failed(msgspec.Struct, frozen=True, array_like=True, tag=34):
     fault: bool
 
 
-Answer: TypeAlias = Progress | Result | Failed
+AdminReply: TypeAlias = Progress | Result | Failed
 
 
 @attrs.frozen
@@ -97,10 +97,10 @@ class AuditRecord(msgspec.Struct, frozen=True, array_like=True):
 
 _encoder = msgspec.msgpack.Encoder()
 _call_decoder = msgspec.msgpack.Decoder(Call)
-_answer_decoder: msgspec.msgpack.Decoder[Answer] = msgspec.msgpack.Decoder(Answer)
+_answer_decoder: msgspec.msgpack.Decoder[AdminReply] = msgspec.msgpack.Decoder(AdminReply)
 
 
-def encode_call(verb: AnyVerb, request: Request) -> bytes:
+def encode_call(verb: AnyAdminCommand, request: Request) -> bytes:
     """Encode a call as a frame body.
 
     Raises:
@@ -128,7 +128,7 @@ def decode_call(body: bytes) -> Call:
     return call
 
 
-def decode_arguments(verb: Verb[RequestT, Report], arguments: msgspec.Raw) -> RequestT:
+def decode_arguments(verb: AdminCommand[RequestT, Report], arguments: msgspec.Raw) -> RequestT:
     """Decode the arguments of an admin command.
 
     Raises:
@@ -140,7 +140,7 @@ def decode_arguments(verb: Verb[RequestT, Report], arguments: msgspec.Raw) -> Re
         raise BadRequest(f"{verb.name}: {error}") from error
 
 
-def decode_report(verb: Verb[Request, ReportT], raw: msgspec.Raw) -> ReportT:
+def decode_report(verb: AdminCommand[Request, ReportT], raw: msgspec.Raw) -> ReportT:
     """Decode the response of an admin command, ignoring fields added by a newer daemon.
 
     Raises:
@@ -152,12 +152,12 @@ def decode_report(verb: Verb[Request, ReportT], raw: msgspec.Raw) -> ReportT:
         raise BadRequest(f"{verb.name}: malformed response: {error}") from error
 
 
-def encode_answer(answer: Answer) -> bytes:
+def encode_answer(answer: AdminReply) -> bytes:
     """Encode a reply as a frame body."""
     return _encoder.encode(answer)
 
 
-def decode_answer(body: bytes) -> Answer:
+def decode_answer(body: bytes) -> AdminReply:
     """Decode a reply.
 
     Raises:

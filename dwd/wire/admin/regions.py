@@ -4,7 +4,7 @@ from typing import Annotated, Final
 
 import msgspec
 
-from dwd.wire.admin.command import AuditClass, Permission, Request, Verb, argument, option
+from dwd.wire.admin.command import AdminCommand, AuditClass, Permission, Request, argument, option
 from dwd.wire.admin.reports_cluster import TokenReport
 from dwd.wire.admin.reports_regions import RegionListReport, RegionReport
 
@@ -89,39 +89,39 @@ class RegionRemoveRequest(Request, frozen=True, kw_only=True):
         return self.force and not self.dry_run
 
 
-REGION_TOKEN: Final = Verb(
+REGION_TOKEN: Final = AdminCommand(
     "region token create", "print a token that lets one region join; a standalone volume becomes the first region",
     RegionTokenRequest, TokenReport, Permission.OWN, AuditClass.CHANGE,
 )  # fmt: skip
-REGION_ADD: Final = Verb(
+REGION_ADD: Final = AdminCommand(
     "region add", "join this volume, which must be empty, to a group of regions using a token",
     RegionAddRequest, RegionReport, Permission.OWN, AuditClass.CHANGE,
 )  # fmt: skip
-REGION_LS: Final = Verb(
+REGION_LS: Final = AdminCommand(
     "region ls", "list regions with their state and replication lag in seconds, bytes and commands",
     RegionListRequest, RegionListReport, Permission.OBSERVE, AuditClass.NONE,
 )  # fmt: skip
-REGION_STATUS: Final = Verb(
+REGION_STATUS: Final = AdminCommand(
     "region status", "show one region in the format of `dwd region ls`",
     RegionStatusRequest, RegionListReport, Permission.OBSERVE, AuditClass.NONE,
 )  # fmt: skip
-REGION_PAUSE: Final = Verb(
+REGION_PAUSE: Final = AdminCommand(
     "region pause", "pause replication to and from a region",
     RegionPauseRequest, RegionReport, Permission.OWN, AuditClass.CHANGE,
 )  # fmt: skip
-REGION_RESUME: Final = Verb(
+REGION_RESUME: Final = AdminCommand(
     "region resume", "resume replication with a paused region",
     RegionResumeRequest, RegionReport, Permission.OWN, AuditClass.CHANGE,
 )  # fmt: skip
-REGION_LIMIT: Final = Verb(
+REGION_LIMIT: Final = AdminCommand(
     "region limit", "limit the replication bandwidth to and from a region, all day or for a daily period",
     RegionLimitRequest, RegionListReport, Permission.OWN, AuditClass.CHANGE,
 )  # fmt: skip
-REGION_SYNC: Final = Verb(
+REGION_SYNC: Final = AdminCommand(
     "region sync", "compare with a remote region and resync any differences",
     RegionSyncRequest, RegionReport, Permission.OPERATE, AuditClass.CHANGE,
 )  # fmt: skip
-REGION_REMOVE: Final = Verb(
+REGION_REMOVE: Final = AdminCommand(
     "region remove", "permanently remove a region from the group; its volume keeps its data",
     RegionRemoveRequest, RegionReport, Permission.OWN, AuditClass.DESTRUCTIVE,
 )  # fmt: skip

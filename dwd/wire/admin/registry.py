@@ -31,7 +31,7 @@ from dwd.wire.admin.cluster import (
     READ_LEVEL,
     TOKEN_CREATE,
 )
-from dwd.wire.admin.command import AnyVerb, AuditClass, Permission, Request, Verb, argument, option
+from dwd.wire.admin.command import AdminCommand, AnyAdminCommand, AuditClass, Permission, Request, argument, option
 from dwd.wire.admin.conflicts import CONFLICT_DIFF, CONFLICT_LS, CONFLICT_RESOLVE, CONFLICT_SHOW
 from dwd.wire.admin.debug import DEBUG_BUNDLE
 from dwd.wire.admin.geo import GEO_FAILOVER, GEO_LEVEL, GEO_LS, GEO_MODE, GEO_WRITES, REGION_PROMOTE
@@ -93,37 +93,37 @@ class VolumeShowRequest(Request, frozen=True, kw_only=True):
     """Arguments of `dwd volume show`."""
 
 
-STATUS: Final = Verb(
+STATUS: Final = AdminCommand(
     "status", "show the status of the daemon, bricks, mounts, capacity and log",
     StatusRequest, StatusReport, Permission.OBSERVE, AuditClass.NONE,
 )  # fmt: skip
-STATISTICS: Final = Verb(
+STATISTICS: Final = AdminCommand(
     "statistics", "show internal counters and gauges by component",
     StatisticsRequest, StatisticsReport, Permission.OBSERVE, AuditClass.NONE,
 )  # fmt: skip
-VERSION: Final = Verb(
+VERSION: Final = AdminCommand(
     "version", "show the versions of this program and the running daemon",
     VersionRequest, VersionReport, Permission.OBSERVE, AuditClass.NONE,
 )  # fmt: skip
-STOP: Final = Verb(
+STOP: Final = AdminCommand(
     "stop", "shut down the daemon cleanly and wait for it to exit",
     StopRequest, StopReport, Permission.OWN, AuditClass.CHANGE,
 )  # fmt: skip
-CONFIG_CHECK: Final = Verb(
+CONFIG_CHECK: Final = AdminCommand(
     "config check", "validate the settings and the data directory; needs no daemon",
     ConfigCheckRequest, ConfigReport, Permission.OBSERVE, AuditClass.READ,
 )  # fmt: skip
-FSCK: Final = Verb(
+FSCK: Final = AdminCommand(
     "fsck", "check every inode, extent, segment and shard; exit code 1 if problems are found",
     FsckRequest, FsckReport, Permission.OPERATE, AuditClass.READ, streams=True,
 )  # fmt: skip
-VOLUME_SHOW: Final = Verb(
+VOLUME_SHOW: Final = AdminCommand(
     "volume show", "show the volume's id, protection mode and format versions",
     VolumeShowRequest, VolumeReport, Permission.OBSERVE, AuditClass.READ,
 )  # fmt: skip
 
 
-def _registry(*verbs: AnyVerb) -> Mapping[str, AnyVerb]:
+def _registry(*verbs: AnyAdminCommand) -> Mapping[str, AnyAdminCommand]:
     named = {verb.name: verb for verb in verbs}
     invariant(len(named) == len(verbs), "V1", "duplicate admin command name")
     return MappingProxyType(named)

@@ -6,7 +6,7 @@ import msgspec
 
 from dwd.wire.admin.reports import ByteCount, Report, Seconds, UnixTime
 
-StandingName: TypeAlias = Literal["active", "draining", "ejected", "removed"]
+BrickAdminStateName: TypeAlias = Literal["active", "draining", "ejected", "removed"]
 ConditionName: TypeAlias = Literal["online", "suspected", "missing", "faulted", "other-volume"]
 
 
@@ -16,7 +16,7 @@ class BrickRow(msgspec.Struct, frozen=True, kw_only=True):
     id: int
     path: str
     state: ConditionName
-    standing: StandingName
+    standing: BrickAdminStateName
     weight: float
     domain: str
     total: ByteCount  # capacity of its device
@@ -49,7 +49,7 @@ class BrickReport(Report, frozen=True, kw_only=True):
 
     id: int
     path: str
-    standing: StandingName
+    standing: BrickAdminStateName
     weight: float
     dry_run: bool
     shards: int  # shards that are or were on the brick

@@ -7,7 +7,7 @@ import msgspec
 from dwd.wire.admin.reports import Report, UnixTime
 from dwd.wire.admin.reports_bricks import ExposureRow
 
-NodeStandingName: TypeAlias = Literal["active", "draining", "leaving", "removed"]
+NodeAdminStateName: TypeAlias = Literal["active", "draining", "leaving", "removed"]
 ReadLevelName: TypeAlias = Literal["strong", "quorum", "local", "eventual"]
 RoleName: TypeAlias = Literal["leader", "voter", "learner", "witness", "none"]
 
@@ -52,7 +52,7 @@ class NodeRow(msgspec.Struct, frozen=True, kw_only=True):
     region: str
     zone: str
     rack: str
-    standing: NodeStandingName
+    standing: NodeAdminStateName
     role: RoleName
     connected: bool  # connected to the responding node
     lag: int | None  # log entries it is behind by; None if unknown
@@ -78,7 +78,7 @@ class NodeReport(Report, frozen=True, kw_only=True):
 
     id: int
     name: str
-    standing: NodeStandingName
+    standing: NodeAdminStateName
     dry_run: bool
     bricks: tuple[int, ...]  # the node's affected bricks
     warning: str = ""

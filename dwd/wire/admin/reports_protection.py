@@ -5,7 +5,7 @@ from typing import Literal
 import msgspec
 
 from dwd.wire.admin.reports import ByteCount, ConversionProgress, HealingStatus, Report, Seconds, UnixTime
-from dwd.wire.admin.reports_bricks import ConditionName, ExposureRow, StandingName
+from dwd.wire.admin.reports_bricks import BrickAdminStateName, ConditionName, ExposureRow
 
 
 class ConversionEstimate(msgspec.Struct, frozen=True, kw_only=True):
@@ -34,7 +34,7 @@ class ProtectReport(Report, frozen=True, kw_only=True):
     warning: str = ""  # for a dry run: why the conversion would not complete
 
 
-class SegmentPlace(msgspec.Struct, frozen=True, kw_only=True):
+class SegmentPlacementRow(msgspec.Struct, frozen=True, kw_only=True):
     """The part of a file that is stored in one segment."""
 
     segment: str  # hex
@@ -53,7 +53,7 @@ class BrickShare(msgspec.Struct, frozen=True, kw_only=True):
     id: int
     path: str
     state: ConditionName
-    standing: StandingName
+    standing: BrickAdminStateName
     shards: int
     used: ByteCount
 
@@ -72,7 +72,7 @@ class WhereReport(Report, frozen=True, kw_only=True):
     unreadable: ByteCount
     zero_margin: ByteCount
     bricks: tuple[BrickShare, ...]
-    segments: tuple[SegmentPlace, ...]
+    segments: tuple[SegmentPlacementRow, ...]
 
 
 class WhatIfReport(Report, frozen=True, kw_only=True):

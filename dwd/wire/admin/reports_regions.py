@@ -10,7 +10,7 @@ RegionState: TypeAlias = Literal["active", "syncing", "away", "paused", "removed
 
 GeoModeName: TypeAlias = Literal["home", "active-active"]
 GeoLevelName: TypeAlias = Literal["eventual", "local", "quorum", "strong"]
-StandingName: TypeAlias = Literal["active", "paused", "removed"]
+RegionAdminStateName: TypeAlias = Literal["active", "paused", "removed"]
 
 
 class RegionRow(msgspec.Struct, frozen=True, kw_only=True):
@@ -55,7 +55,7 @@ class RegionReport(Report, frozen=True, kw_only=True):
 
     id: int
     name: str
-    standing: StandingName
+    standing: RegionAdminStateName
     addresses: tuple[str, ...]
     dry_run: bool = False
     warning: str = ""

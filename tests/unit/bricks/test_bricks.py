@@ -15,8 +15,8 @@ from dwd.bricks.conditions import Condition
 from dwd.bricks.io.directory import create_brick, open_brick
 from dwd.model.errors import BrickFault, CorruptShard, NoSpace, ShardMissing
 from dwd.model.ids import BrickId, NodeId
-from dwd.model.topology import Standing
-from dwd.placement.health import ERRORS_SUSPECTED, Verdict
+from dwd.model.topology import BrickAdminState
+from dwd.placement.health import ERRORS_SUSPECTED, BrickHealthState
 from tests.unit.fixtures.brick_set import VOLUME, make, record, reopener, vanished
 from tests.unit.fixtures.plant import until
 
@@ -176,17 +176,17 @@ async def test_expected_brick_is_taken_when_it_comes(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(
     ("standing", "readable", "takes"),
-    [(Standing.ACTIVE, True, True), (Standing.DRAINING, True, False), (Standing.EJECTED, True, False),
-     (Standing.REMOVED, False, False)],
+    [(BrickAdminState.ACTIVE, True, True), (BrickAdminState.DRAINING, True, False), (BrickAdminState.EJECTED, True, False),
+     (BrickAdminState.REMOVED, False, False)],
 )  # fmt: skip
 async def test_standing_says_what_a_brick_is_used_for(
-    tmp_path: Path, standing: Standing, readable: bool, takes: bool
+    tmp_path: Path, standing: BrickAdminState, readable: bool, takes: bool
 ) -> None:
     """Draining and ejected bricks are read and not written, removed ones neither; ejected ones are read last."""
     bricks, made = make(tmp_path, 1)
     bricks.update(record(1, made[1].uuid, standing=standing))
     assert (bricks.find(ONE) is not None, bool(bricks.writable())) == (readable, takes)
-    assert bricks.doubtful(ONE) is (standing is Standing.EJECTED)
+    assert bricks.doubtful(ONE) is (standing is BrickAdminState.EJECTED)
 
 
 async def test_errors_make_a_suspect(tmp_path: Path) -> None:
@@ -209,7 +209,7 @@ async def test_errors_make_a_suspect(tmp_path: Path) -> None:
     assert takers(bricks) == [1, 3]
     verdict = bricks.verdict(BrickId(2))
     assert verdict is not None
-    assert verdict.verdict is Verdict.SUSPECTED
+    assert verdict.verdict is BrickHealthState.SUSPECTED
 
 
 async def test_full_device_takes_nothing_until_it_is_measured(tmp_path: Path) -> None:
@@ -293,7 +293,7 @@ async def test_a_suspect_is_looked_at_each_second_also_at_rest(tmp_path: Path, m
     """Only so many looks that went well clear it: with fewer it would be ejected for being idle."""
     bricks, made = make(tmp_path, 3)
     monkeypatch.setattr(module, "_PERIOD_S", 0.01)
-    monkeypatch.setattr("dwd.bricks.probe_interval.LookPeriods.is_due", lambda *_, **__: False)
+    monkeypatch.setattr("dwd.bricks.probe_interval.ProbeIntervals.is_due", lambda *_, **__: False)
     looks: list[int] = []
     for number, brick in made.items():
         monkeypatch.setattr(brick, "probe", partial(looks.append, number))

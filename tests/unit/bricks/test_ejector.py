@@ -10,7 +10,7 @@ from dwd.bricks.conditions import Condition
 from dwd.bricks.ejector import Ejector
 from dwd.model.errors import BrickFault
 from dwd.model.ids import BrickId
-from dwd.model.topology import Standing
+from dwd.model.topology import BrickAdminState
 from dwd.placement import health
 from tests.unit.fixtures.plant import FOUR_TWO, Plant
 
@@ -27,9 +27,9 @@ async def _fail(plant: Plant, *numbers: int, rounds: int) -> None:
         nursery.cancel_scope.cancel()
 
 
-def _standings(plant: Plant) -> dict[int, Standing]:
+def _standings(plant: Plant) -> dict[int, BrickAdminState]:
     found = {record.id: record.standing for record in plant.state.bricks()}
-    return {number: standing for number, standing in found.items() if standing is not Standing.ACTIVE}
+    return {number: standing for number, standing in found.items() if standing is not BrickAdminState.ACTIVE}
 
 
 async def test_a_brick_that_goes_on_failing_is_ejected(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -42,12 +42,12 @@ async def test_a_brick_that_goes_on_failing_is_ejected(tmp_path: Path, monkeypat
     monkeypatch.setattr(health, "SUSPECT_S_MAX", 0.4)
     plant = Plant(tmp_path / "other")
     await _fail(plant, 3, rounds=16)
-    assert _standings(plant) == {3: Standing.EJECTED}
+    assert _standings(plant) == {3: BrickAdminState.EJECTED}
     record = plant.state.find_brick(BrickId(3))
     assert record is not None
     assert "3 errors within" in record.note
     assert "Input/output error" in record.note
-    assert plant.bricks.records()[BrickId(3)].standing is Standing.EJECTED
+    assert plant.bricks.records()[BrickId(3)].standing is BrickAdminState.EJECTED
 
 
 async def test_no_more_are_ejected_than_can_be_lost(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -65,7 +65,7 @@ async def test_a_brick_that_is_taken_back_is_judged_anew(tmp_path: Path, monkeyp
     monkeypatch.setattr(health, "SUSPECT_S_MAX", 0.2)
     plant = Plant(tmp_path)
     await _fail(plant, 3, rounds=16)
-    assert _standings(plant)[3] is Standing.EJECTED
-    plant.stand(3, Standing.ACTIVE)
+    assert _standings(plant)[3] is BrickAdminState.EJECTED
+    plant.stand(3, BrickAdminState.ACTIVE)
     await _fail(plant, rounds=1)
     assert 3 not in _standings(plant)

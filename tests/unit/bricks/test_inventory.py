@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from dwd.bricks.inventory import Census, shards_on
+from dwd.bricks.inventory import ShardInventory, shards_on
 from dwd.model.ids import BrickId, SegmentId, ShardIndex
 from tests.unit.fixtures.plant import Plant
 
@@ -14,7 +14,7 @@ async def test_a_census_knows_every_shard_and_no_other(tmp_path: Path) -> None:
     brick = plant.bricks.find(BrickId(2))
     assert brick is not None
     here = set(brick.list_shards())
-    census = Census(SegmentId(1 << 62))
+    census = ShardInventory(SegmentId(1 << 62))
     await census.take(brick)
     assert len(census) == len(here) == 5
     for segment in segments:

@@ -8,7 +8,7 @@ import pytest
 
 from dwd.cli import init_join, main
 from dwd.daemon.config import ServeOptions
-from dwd.wire.admin.cluster import InitRequest, JoinCommand, OkToStopRequest, ReadLevelRequest
+from dwd.wire.admin.cluster import InitRequest, NodeJoinRequest, OkToStopRequest, ReadLevelRequest
 from dwd.wire.admin.reports import Report
 from dwd.wire.admin.reports_cluster import InitReport, JoinReport, OkToStopReport, TokenReport
 
@@ -59,7 +59,7 @@ def test_init_and_join_ask_no_daemon(tmp_path: Path, monkeypatch: pytest.MonkeyP
         seen.extend((options.data, options.brick_paths, options.protection, request.rack))
         return InitReport(data="d", volume="v", name="a", address="h:1", bricks=(), protection="4+2")
 
-    def join(data: Path, bricks: Sequence[Path], request: JoinCommand) -> JoinReport:
+    def join(data: Path, bricks: Sequence[Path], request: NodeJoinRequest) -> JoinReport:
         seen.extend((data, tuple(bricks), request.token, request.zone))
         return JoinReport(data="d", volume="v", id=2, name="b", address="h:1", bricks=())
 

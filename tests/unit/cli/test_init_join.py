@@ -11,16 +11,16 @@ from dwd.codec.join_token import JoinToken, encode_token
 from dwd.codec.node_settings import NodeSettings
 from dwd.codec.volume_identity import VolumeIdentity
 from dwd.daemon.config import ServeOptions, with_config
-from dwd.host.data_dir import DataFolder, read_identity
+from dwd.host.data_dir import DataDirectory, read_identity
 from dwd.host.wall_clock import SystemClock
 from dwd.model.errors import BadConfig, BadToken, DataBusy, NothingToDo, Unreachable, VolumeMismatch
 from dwd.model.ids import NodeId, VolumeId
 from dwd.model.protection import Protection
-from dwd.model.tiers import Availability, Choices, Tier
+from dwd.model.tiers import Availability, PlacementSettings, Tier
 from dwd.model.topology import Level
 from dwd.security.pki.certificates import certified_pem
-from dwd.security.pki.cluster_dir import ClusterFolder
-from dwd.wire.admin.cluster import InitRequest, JoinCommand
+from dwd.security.pki.cluster_dir import ClusterDirectory
+from dwd.wire.admin.cluster import InitRequest, NodeJoinRequest
 from dwd.wire.peer_messages import JoinAccepted, JoinRequest
 
 VOLUME = VolumeId(b"v" * 16)
@@ -33,13 +33,13 @@ class FakeCluster:
     """A cluster that takes in who has its secret; its authority is real."""
 
     def __init__(self, folder: Path) -> None:
-        first = ClusterFolder(folder)
+        first = ClusterDirectory(folder)
         first.begin(VOLUME, NodeId(1), FIRST, SystemClock())
         self.issuer = first.issuer(VOLUME, SystemClock())
         self.token = encode_token(JoinToken(VOLUME, self.issuer.fingerprint, b"s" * 32, ("h:1",)))
         self.requests: list[JoinRequest] = []
         self.failures: list[Exception] = []
-        self.choices = Choices()
+        self.choices = PlacementSettings()
 
     def ask(self, token: JoinToken, request: JoinRequest) -> JoinAccepted:
         """In the place of ask_to_join."""
@@ -59,10 +59,10 @@ class FakeCluster:
             self.choices,
         )
 
-    def command(self, **fields: object) -> JoinCommand:
+    def command(self, **fields: object) -> NodeJoinRequest:
         """What is typed."""
         typed = {"name": "c", "listen": "10.0.0.3:7420", "token": self.token} | fields
-        return msgspec.convert(typed, JoinCommand)
+        return msgspec.convert(typed, NodeJoinRequest)
 
 
 @pytest.fixture
@@ -91,7 +91,7 @@ def test_init(tmp_path: Path) -> None:
     """The folder is what serve makes a volume of, with certificates and settings of a node that listens."""
     data, bricks = tmp_path / "data", (tmp_path / "one", tmp_path / "two")
     report = init_join.init(ServeOptions(data, brick_paths=bricks, protection="Replica2"), INIT)
-    identity, folder = held(data), ClusterFolder(data)
+    identity, folder = held(data), ClusterDirectory(data)
     assert (identity.node, identity.made, identity.protection) == (1, False, Protection(1, 1))
     assert [(place.id, place.path) for place in identity.bricks] == [(1, str(bricks[0])), (2, str(bricks[1]))]
     assert folder.settings() == NodeSettings(
@@ -108,18 +108,18 @@ def test_init_again(tmp_path: Path) -> None:
     """Before it was served: the same volume, with what is said now. It is finished where it was broken off."""
     options = ServeOptions(tmp_path / "data")
     first = init_join.init(options, INIT)
-    ClusterFolder(tmp_path / "data").path.rename(tmp_path / "elsewhere")
+    ClusterDirectory(tmp_path / "data").path.rename(tmp_path / "elsewhere")
     second = init_join.init(options, msgspec.structs.replace(INIT, name="b"))
     third = init_join.init(options, msgspec.structs.replace(INIT, name="c"))
     assert first.volume == second.volume == third.volume
-    assert ClusterFolder(tmp_path / "data").settings().name == "c"
+    assert ClusterDirectory(tmp_path / "data").settings().name == "c"
 
 
 def test_init_over_a_volume(tmp_path: Path) -> None:
     """A volume that was served is never made anew; the refusal says how it becomes a cluster's."""
     options = ServeOptions(tmp_path / "data")
     init_join.init(options, INIT)
-    folder = DataFolder.open(tmp_path / "data")
+    folder = DataDirectory.open(tmp_path / "data")
     folder.put_identity(msgspec.structs.replace(held(tmp_path / "data"), made=True))
     folder.close()
     before = files(tmp_path / "data")
@@ -159,21 +159,21 @@ def test_listening_everywhere(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -
     assert init_join.init(ServeOptions(tmp_path / "one"), anywhere).address == "10.1.2.3:7420"
     said = msgspec.structs.replace(anywhere, address="name.example:9")
     assert init_join.init(ServeOptions(tmp_path / "two"), said).address == "name.example:9"
-    assert ClusterFolder(tmp_path / "two").settings().listen == "0.0.0.0:7420"
+    assert ClusterDirectory(tmp_path / "two").settings().listen == "0.0.0.0:7420"
 
 
 @pytest.mark.parametrize(
     ("choices", "level"),
     [
-        (Choices(), Level.NODE),
-        (Choices(availability=Availability.SINGLE), Level.NODE),
-        (Choices(availability=Availability.GEO_REDUNDANT), Level.RACK),
-        (Choices(Tier.HYPERSCALE), Level.RACK),
-        (Choices(Tier.SMB, Availability.GLOBAL, Level.BRICK), Level.BRICK),
+        (PlacementSettings(), Level.NODE),
+        (PlacementSettings(availability=Availability.SINGLE), Level.NODE),
+        (PlacementSettings(availability=Availability.GEO_REDUNDANT), Level.RACK),
+        (PlacementSettings(Tier.HYPERSCALE), Level.RACK),
+        (PlacementSettings(Tier.SMB, Availability.GLOBAL, Level.BRICK), Level.BRICK),
     ],
 )
 def test_who_joins_spreads_shards_as_the_cluster_does(
-    tmp_path: Path, cluster: FakeCluster, choices: Choices, level: Level
+    tmp_path: Path, cluster: FakeCluster, choices: PlacementSettings, level: Level
 ) -> None:
     """At every start; a tier that the volume's protection goes before is no finding there either."""
     cluster.choices = choices
@@ -186,7 +186,7 @@ def test_join(tmp_path: Path, cluster: FakeCluster) -> None:
     """The folder is a node of the cluster: its id, its bricks under ids of its own, its certificate, whom it knows."""
     data, bricks = tmp_path / "data", [tmp_path / "one", tmp_path / "two"]
     report = init_join.join(data, bricks, cluster.command(region="eu"))
-    identity, folder = held(data), ClusterFolder(data)
+    identity, folder = held(data), ClusterDirectory(data)
     assert identity == VolumeIdentity(VOLUME, THREE, 5, Protection(4, 2), identity.bricks, made=False)
     assert [(place.id, place.path) for place in identity.bricks] == [(3001, str(bricks[0])), (3002, str(bricks[1]))]
     assert certified_pem((folder.path / "node.pem").read_bytes()).node == THREE
@@ -212,7 +212,7 @@ def test_join_that_is_broken_off(tmp_path: Path, cluster: FakeCluster, monkeypat
         def power_cut(*_: object) -> None:
             raise KeyboardInterrupt
 
-        patch.setattr(ClusterFolder, "adopt", power_cut)
+        patch.setattr(ClusterDirectory, "adopt", power_cut)
         with pytest.raises(KeyboardInterrupt):
             init_join.join(data, [], cluster.command())
     assert init_join.join(data, [], cluster.command()).id == 3
@@ -236,7 +236,7 @@ def test_join_with_data_of_another_cluster(tmp_path: Path, cluster: FakeCluster)
 
 def test_join_with_a_folder_in_use(tmp_path: Path, cluster: FakeCluster) -> None:
     """A daemon's folder is not touched, and a brick of another volume is none of ours."""
-    folder = DataFolder.open(tmp_path / "data")
+    folder = DataDirectory.open(tmp_path / "data")
     with pytest.raises(DataBusy):
         init_join.join(tmp_path / "data", [], cluster.command())
     folder.close()
@@ -278,5 +278,5 @@ def test_join_as_a_witness(tmp_path: Path, cluster: FakeCluster) -> None:
     report = init_join.join(data, [], cluster.command(witness=True))
     assert (report.bricks, held(data).bricks) == ((), ())
     assert cluster.requests[0].witness
-    assert ClusterFolder(data).settings().witness
+    assert ClusterDirectory(data).settings().witness
     assert "cluster/ca.key" not in files(data)

@@ -20,12 +20,12 @@ from dwd.cli.admin_client import open_admin
 from dwd.cli.arguments import Usage, request_of
 from dwd.codec.volume_identity import VolumeIdentity
 from dwd.daemon.config import ServeOptions
-from dwd.gateways.admin.server import AdminGateway, Served, ShowProgress, serve_verb
+from dwd.gateways.admin.server import AdminGateway, BoundAdminCommand, ShowProgress, serve_verb
 from dwd.model.errors import BrickFault, DataBusy
 from dwd.model.ids import NodeId, VolumeId
 from dwd.model.protection import Protection
 from dwd.net.unix_listener import open_listener, peer_of
-from dwd.runtime.stall_timeout import Patience
+from dwd.runtime.stall_timeout import StallTimeout
 from dwd.wire.admin.cluster import READ_LEVEL
 from dwd.wire.admin.geo import REGION_PROMOTE, PromoteRequest
 from dwd.wire.admin.protocol import Progress
@@ -44,7 +44,7 @@ from dwd.wire.admin.reports import Finding, FsckReport, StatisticsReport, StopRe
 from dwd.wire.admin.reports_regions import PromoteReport
 
 TOP = Path(__file__).parents[3]
-PATIENCE = Patience(lambda: "")
+PATIENCE = StallTimeout(lambda: "")
 FINDING = Finding(code="lost-segment", severity="error", subject="segment 5", detail="gone", remedy="restore")
 BAD = FsckReport(
     inodes=1, entries=1, extents=1, segments=1, shards=5, bytes_verified=9, findings_total=1, findings=(FINDING,)
@@ -75,7 +75,7 @@ SERVED = (serve_verb(STATISTICS, statistics), serve_verb(FSCK, fsck), serve_verb
 
 
 @contextmanager
-def daemon(folder: Path, served: tuple[Served, ...] = SERVED) -> Iterator[None]:
+def daemon(folder: Path, served: tuple[BoundAdminCommand, ...] = SERVED) -> Iterator[None]:
     """An admin socket that is served in a thread."""
     ready = threading.Event()
     tokens: list[tuple[trio.lowlevel.TrioToken, trio.CancelScope]] = []

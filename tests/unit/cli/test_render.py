@@ -25,7 +25,7 @@ from dwd.wire.admin.reports import (
 from dwd.wire.admin.reports_bricks import BalanceReport
 from dwd.wire.admin.reports_conflicts import ConflictListReport, ConflictRow, ConflictVersion
 from dwd.wire.admin.reports_health import HealthReport, HealthRow
-from dwd.wire.admin.reports_protection import SegmentPlace
+from dwd.wire.admin.reports_protection import SegmentPlacementRow
 from dwd.wire.health import CODES
 
 NASTY = "\x1b[2J[red]x\n\u202e"
@@ -125,12 +125,12 @@ class Listing(Report, frozen=True, kw_only=True):
     """Rows that have lists in them."""
 
     rows: tuple[Finding, ...] = ()
-    places: tuple[SegmentPlace, ...] = ()
+    places: tuple[SegmentPlacementRow, ...] = ()
 
 
 def test_lists_in_a_row_are_words() -> None:
     """Ids of bricks stand behind each other; none are a dash."""
-    place = SegmentPlace(
+    place = SegmentPlacementRow(
         segment="05", bytes=1024, extents=1, protection="4+2", wanted="4+2", margin=1, bricks=(1, 2, 0), missing=()
     )
     assert ["05", "1.0", "KiB", "1", "4+2", "4+2", "1", "1", "2", "0", "-"] in [

@@ -9,16 +9,16 @@ import trio
 from msgspec.structs import replace
 
 from dwd.cluster import ca_rotation
-from dwd.cluster.ca_rotation import Rotating
-from dwd.cluster.rotation_plan import Step
+from dwd.cluster.ca_rotation import CaRotator
+from dwd.cluster.rotation_plan import RotationStep
 from dwd.consensus.leader_term import deciding_term
 from dwd.metadata.metadata import Metadata
 from dwd.model.ca import RotationStage
-from dwd.model.cluster import NodeStanding
+from dwd.model.cluster import NodeAdminState
 from dwd.model.errors import (
     BadRequest,
     CorruptIdentity,
-    NodesAway,
+    NodesUnavailable,
     NothingToDo,
     Overloaded,
     ProtocolMismatch,
@@ -29,7 +29,7 @@ from dwd.raft.configuration import Configuration
 from dwd.statemachine.schema.commands import AdvanceRotation, BeginRotation, PutToken
 from dwd.wire.peer_messages import (
     AskAuthority,
-    AuthorityStanding,
+    CaStatusReply,
     PeerDone,
     PeerReply,
     PeerRequest,
@@ -41,9 +41,9 @@ from tests.unit.fixtures.cluster_group import ONE, TERM, THREE, TWO, FakeGroup, 
 from tests.unit.statemachine.volume import Volume
 
 OLD, NEW = b"f" * 32, b"new"  # by their fingerprints; FakeIssuer's is the first
-SETTLED = AuthorityStanding((OLD,), OLD, (OLD,), current=True)
-TRUSTING = AuthorityStanding((OLD, NEW), OLD, (OLD, NEW), current=True)
-SHOWING = AuthorityStanding((NEW, OLD), NEW, (NEW,), current=True)
+SETTLED = CaStatusReply((OLD,), OLD, (OLD,), current=True)
+TRUSTING = CaStatusReply((OLD, NEW), OLD, (OLD, NEW), current=True)
+SHOWING = CaStatusReply((NEW, OLD), NEW, (NEW,), current=True)
 
 
 class Own:
@@ -60,7 +60,7 @@ class Own:
             raise CorruptIdentity("a certificate cannot be read")
         return OLD if certificate == b"ca" else certificate
 
-    async def standing(self) -> AuthorityStanding:
+    async def standing(self) -> CaStatusReply:
         """As the test says."""
         return self.now
 
@@ -72,7 +72,7 @@ class Own:
         """If it is here."""
         return self.key if certificate == NEW else b""
 
-    async def do(self, step: Step, certificate: bytes) -> None:
+    async def do(self, step: RotationStep, certificate: bytes) -> None:
         """The leader asks nobody to."""
         raise AssertionError(step)
 
@@ -114,11 +114,11 @@ class Scene:
             self.volume.do(node(number))
         self.listening = ListeningWithAuthority(address)
         self.metadata = Fencing(self.volume)
-        self.others: dict[NodeId, AuthorityStanding | Exception] = {TWO: SETTLED, THREE: SETTLED}
+        self.others: dict[NodeId, CaStatusReply | Exception] = {TWO: SETTLED, THREE: SETTLED}
         self.refuses: dict[NodeId, Exception] = {}
         self.taken: list[tuple[NodeId, TakeAuthority]] = []
         group = FakeGroup(Configuration((ONE, TWO, THREE)))
-        self.service = Rotating(group, cast("Metadata", self.metadata), self.listening, self.ask)
+        self.service = CaRotator(group, cast("Metadata", self.metadata), self.listening, self.ask)
 
     async def ask(self, to: NodeId, request: PeerRequest, _: float) -> tuple[PeerReply, bytes]:
         """As other nodes answer."""
@@ -134,7 +134,7 @@ class Scene:
         assert request == AskAuthority()
         return answer, b""
 
-    def everybody(self, standing: AuthorityStanding) -> None:
+    def everybody(self, standing: CaStatusReply) -> None:
         """All stand so."""
         self.listening.own.now = standing
         self.others = dict.fromkeys(self.others, standing)
@@ -172,7 +172,7 @@ async def test_a_dry_run_changes_nothing() -> None:
     report = await scene.service.rotate(dry_run=True)
     assert (report.dry_run, report.stage, [row.done for row in report.nodes]) == (True, "settled", [True] * 3)
     scene.others[TWO] = Unreachable("gone")
-    with pytest.raises(NodesAway):
+    with pytest.raises(NodesUnavailable):
         await scene.service.rotate(dry_run=True)
     assert (scene.taken, scene.volume.rows()) == ([], before)
 
@@ -186,11 +186,11 @@ async def test_a_dry_run_changes_nothing() -> None:
         (replace(SETTLED, trusted=(b"x",)), "node n2"),
     ],
 )
-async def test_every_node_must_be_able_to_follow(answer: AuthorityStanding | Exception, says: str) -> None:
+async def test_every_node_must_be_able_to_follow(answer: CaStatusReply | Exception, says: str) -> None:
     """One that is away, too old, or still at the last rotation is named; nothing was handed out."""
     scene = Scene()
     scene.others[TWO] = answer
-    with pytest.raises(NodesAway, match=says):
+    with pytest.raises(NodesUnavailable, match=says):
         await scene.service.rotate(dry_run=False)
     assert (scene.taken, scene.stage()) == ([], None)
 
@@ -199,7 +199,7 @@ async def test_a_node_that_does_not_take_the_key() -> None:
     """The log says nothing then."""
     scene = Scene()
     scene.refuses[THREE] = BadRequest("no room")
-    with pytest.raises(NodesAway, match="node n3 could not be given the new authority: no room"):
+    with pytest.raises(NodesUnavailable, match="node n3 could not be given the new authority: no room"):
         await scene.service.rotate(dry_run=False)
     assert scene.stage() is None
 
@@ -268,10 +268,10 @@ async def test_stages_are_over_when_all_have_done_their_part() -> None:
     scene.others[THREE] = Unreachable("gone")
     await scene.look()
     assert scene.stage() is RotationStage.TRUST
-    scene.volume.do(node(3, NodeStanding.LEAVING))
+    scene.volume.do(node(3, NodeAdminState.LEAVING))
     await scene.look()
     assert scene.stage() is RotationStage.TRUST
-    scene.volume.do(node(3, NodeStanding.REMOVED))
+    scene.volume.do(node(3, NodeAdminState.REMOVED))
     await scene.look()
     assert scene.stage() is RotationStage.ISSUE
     scene.everybody(SHOWING)
@@ -353,7 +353,7 @@ async def test_an_answer_of_another_kind() -> None:
         return StateHash(b""), b""
 
     scene.service.ask = nonsense
-    with pytest.raises(NodesAway, match="it answers StateHash"):
+    with pytest.raises(NodesUnavailable, match="it answers StateHash"):
         await scene.service.rotate(dry_run=False)
 
 

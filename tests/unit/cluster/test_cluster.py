@@ -11,7 +11,7 @@ from dwd.codec.join_token import SECRET_BYTES, decode_token, token_hash
 from dwd.codec.node_settings import NodeSettings
 from dwd.metadata.metadata import Metadata
 from dwd.model.ca import RotationStage
-from dwd.model.cluster import NodeStanding
+from dwd.model.cluster import NodeAdminState
 from dwd.model.errors import (
     BadConfig,
     BadRequest,
@@ -317,11 +317,11 @@ async def test_announcing() -> None:
     logged = len(scene.volume.log)
     await scene.cluster.announce(SETTINGS)
     assert len(scene.volume.log) == logged
-    scene.volume.do(replace(node(1, NodeStanding.DRAINING), name="a"))
+    scene.volume.do(replace(node(1, NodeAdminState.DRAINING), name="a"))
     await scene.cluster.announce(replace(SETTINGS, address="elsewhere:1"))
     found = scene.volume.state.find_node(ONE)
     assert found is not None
-    assert (found.address, found.rack, found.standing) == ("elsewhere:1", "r1", NodeStanding.DRAINING)
+    assert (found.address, found.rack, found.standing) == ("elsewhere:1", "r1", NodeAdminState.DRAINING)
     assert scene.cluster.addresses() == {ONE: "elsewhere:1"}
 
 
@@ -330,7 +330,7 @@ async def test_removed_node() -> None:
     scene = Scene()
     await scene.cluster.announce(SETTINGS)
     assert scene.cluster.addresses()
-    scene.volume.do(replace(node(1, NodeStanding.REMOVED), name="a"))
+    scene.volume.do(replace(node(1, NodeAdminState.REMOVED), name="a"))
     assert scene.cluster.addresses() == {}
     with pytest.raises(NotAMember, match="removed"):
         await scene.cluster.announce(SETTINGS)

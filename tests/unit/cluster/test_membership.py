@@ -9,17 +9,17 @@ from msgspec.structs import replace
 
 from dwd.cluster.membership import Membership
 from dwd.metadata.metadata import Metadata
-from dwd.model.cluster import NodeStanding, parse_area
+from dwd.model.cluster import NodeAdminState, parse_area
 from dwd.model.errors import NotSafe, Overloaded
 from dwd.model.ids import BrickId, NodeId, SessionId
-from dwd.model.topology import Standing
+from dwd.model.topology import BrickAdminState
 from dwd.raft.configuration import ChangeKind, Configuration, MemberChange
 from dwd.statemachine.schema.commands import OpenSession, PutBrick
 from tests.unit.fixtures.cluster_group import ONE, THREE, TWO, FakeGroup, node
 from tests.unit.fixtures.fakes import DirectMetadata
 from tests.unit.statemachine.volume import Volume
 
-LEAVING, DRAINING, REMOVED = NodeStanding.LEAVING, NodeStanding.DRAINING, NodeStanding.REMOVED
+LEAVING, DRAINING, REMOVED = NodeAdminState.LEAVING, NodeAdminState.DRAINING, NodeAdminState.REMOVED
 
 
 class Stage:
@@ -43,7 +43,7 @@ class Stage:
         self.grown.append(self.group.members)
         await trio.lowlevel.checkpoint()
 
-    def standing(self, number: NodeId) -> NodeStanding:
+    def standing(self, number: NodeId) -> NodeAdminState:
         """How a node stands."""
         found = self.volume.state.find_node(number)
         assert found is not None
@@ -104,7 +104,7 @@ async def test_removal_is_finished_by_whoever_leads() -> None:
     """Out of the group, then its bricks and its session, then its record: each step may be the last of a leader."""
     stage = Stage(ONE, TWO, THREE, nodes=3)
     for number, of in ((1, ONE), (2001, TWO), (3001, THREE)):
-        stage.volume.do(PutBrick(BrickId(number), b"u" * 16, of, 1.0, Standing.DRAINING, "d", ""))
+        stage.volume.do(PutBrick(BrickId(number), b"u" * 16, of, 1.0, BrickAdminState.DRAINING, "d", ""))
     mine, theirs = SessionId(b"m" * 16), SessionId(b"t" * 16)
     stage.volume.do(OpenSession(mine, "daemon", ONE, daemon=True))
     stage.volume.do(OpenSession(theirs, "daemon", THREE, daemon=True))
@@ -114,9 +114,9 @@ async def test_removal_is_finished_by_whoever_leads() -> None:
     await stage.started().step()
     assert stage.standing(THREE) is REMOVED
     assert [(brick.id, brick.standing) for brick in stage.volume.state.bricks()] == [
-        (1, Standing.DRAINING),
-        (2001, Standing.DRAINING),
-        (3001, Standing.REMOVED),
+        (1, BrickAdminState.DRAINING),
+        (2001, BrickAdminState.DRAINING),
+        (3001, BrickAdminState.REMOVED),
     ]
     assert [session for session, _ in stage.volume.state.sessions()] == [mine]
     assert not await stage.started().step()

@@ -13,12 +13,12 @@ from dwd.cluster import node_operations, quorum_check
 from dwd.cluster.membership import Membership
 from dwd.cluster.node_operations import NodeOperations
 from dwd.consensus.consensus import Consensus
-from dwd.metadata.read_views import Snapshots
-from dwd.model.cluster import NodeStanding
+from dwd.metadata.read_views import ReadViews
+from dwd.model.cluster import NodeAdminState
 from dwd.model.errors import BrickInUse, NothingToDo, NotLeader, NotSafe, Overloaded, QuorumAtRisk, UnknownNode
 from dwd.model.ids import BrickId, NodeId
 from dwd.model.protection import Protection
-from dwd.model.topology import Domain, Level, Standing
+from dwd.model.topology import BrickAdminState, Domain, Level
 from dwd.raft.configuration import Configuration
 from dwd.statemachine.schema.commands import PutBrick
 from tests.unit.fixtures.cluster_group import FOUR, ONE, THREE, TWO, FakeGroup, node
@@ -36,12 +36,12 @@ class Yard:
             plant.do(node(number))
             brick = create_brick(plant.path(number), VOLUME, BrickId(number))
             domain = Domain("default", "default", f"n{number}").text
-            plant.do(PutBrick(brick.id, brick.uuid, NodeId(number), 1.0, Standing.ACTIVE, domain, ""))
+            plant.do(PutBrick(brick.id, brick.uuid, NodeId(number), 1.0, BrickAdminState.ACTIVE, domain, ""))
             plant._attach(brick)
         self.group = FakeGroup(Configuration(tuple(map(NodeId, range(1, nodes + 1)))))
         self.grown = 0
         self.membership = Membership(self.group, self.group, plant.metadata, trio.lowlevel.checkpoint)
-        snapshots = Snapshots(cast("Consensus", FlushedConsensus()), plant.snapshot)
+        snapshots = ReadViews(cast("Consensus", FlushedConsensus()), plant.snapshot)
         self.nodes = NodeOperations(
             *(
                 self.group,
@@ -55,13 +55,13 @@ class Yard:
             )
         )
 
-    def standing(self, number: int) -> NodeStanding:
+    def standing(self, number: int) -> NodeAdminState:
         """Of a node."""
         found = self.plant.state.find_node(NodeId(number))
         assert found is not None
         return found.standing
 
-    def bricks(self) -> dict[int, Standing]:
+    def bricks(self) -> dict[int, BrickAdminState]:
         """How each stands."""
         return {brick.id: brick.standing for brick in self.plant.state.bricks()}
 
@@ -107,15 +107,15 @@ async def test_drain_and_undrain(yard: Yard) -> None:
     yard.plant.add_brick(20)
     record = yard.plant.state.find_brick(BrickId(20))
     assert record is not None
-    yard.plant.do(PutBrick(record.id, record.uuid, TWO, 1.0, Standing.DRAINING, record.domain, "by hand"))
+    yard.plant.do(PutBrick(record.id, record.uuid, TWO, 1.0, BrickAdminState.DRAINING, record.domain, "by hand"))
     assert (await yard.nodes.drain("n2", force=False, dry_run=True)).dry_run
-    assert yard.standing(2) is NodeStanding.ACTIVE
+    assert yard.standing(2) is NodeAdminState.ACTIVE
     report = await yard.nodes.drain("n2", force=False, dry_run=False)
     assert (report.standing, report.bricks) == ("draining", (2, 20))
-    assert [number for number, standing in yard.bricks().items() if standing is Standing.DRAINING] == [2, 20]
+    assert [number for number, standing in yard.bricks().items() if standing is BrickAdminState.DRAINING] == [2, 20]
     assert (await yard.nodes.undrain("2")).bricks == (2,)
-    assert yard.bricks()[20] is Standing.DRAINING
-    assert yard.standing(2) is NodeStanding.ACTIVE
+    assert yard.bricks()[20] is BrickAdminState.DRAINING
+    assert yard.standing(2) is NodeAdminState.ACTIVE
     with pytest.raises(NothingToDo, match="active"):
         await yard.nodes.undrain("n2")
 
@@ -126,10 +126,10 @@ async def test_drain_that_has_no_place_to_go(tmp_path: Path) -> None:
     await yard.plant.fill(2)
     with pytest.raises(NotSafe, match="too few for"):
         await yard.nodes.drain("n2", force=False, dry_run=False)
-    assert yard.standing(2) is NodeStanding.ACTIVE
+    assert yard.standing(2) is NodeAdminState.ACTIVE
     report = await yard.nodes.drain("n2", force=True, dry_run=False)
     assert "cannot be emptied" in report.warning
-    yard.plant.stand(2, Standing.DRAINING)
+    yard.plant.stand(2, BrickAdminState.DRAINING)
     with pytest.raises(NotSafe, match="last bricks"):
         await yard.nodes.drain("n1", force=False, dry_run=False)
 
@@ -145,9 +145,9 @@ async def test_removal_of_what_holds_something(yard: Yard) -> None:
     """Refused, with what it holds; so is one that is empty and may be written at any moment."""
     with pytest.raises(BrickInUse, match=r"hold . shards"):
         await yard.nodes.remove("n2", force=False, dry_run=False)
-    assert yard.standing(2) is NodeStanding.ACTIVE
+    assert yard.standing(2) is NodeAdminState.ACTIVE
     yard.plant.do(node(5))
-    yard.plant.do(PutBrick(BrickId(5001), b"u" * 16, NodeId(5), 1.0, Standing.ACTIVE, "d/d/n5", ""))
+    yard.plant.do(PutBrick(BrickId(5001), b"u" * 16, NodeId(5), 1.0, BrickAdminState.ACTIVE, "d/d/n5", ""))
     with pytest.raises(BrickInUse, match="in service"):
         await yard.nodes.remove("n5", force=False, dry_run=False)
 
@@ -162,7 +162,7 @@ async def test_removal_of_a_lost_node(yard: Yard) -> None:
     done = await yard.nodes.remove("n2", force=True, dry_run=False)
     assert (done.standing, done.warning) == ("removed", "")
     assert yard.group.members.voters == (ONE, THREE, FOUR)
-    assert yard.bricks()[2] is Standing.REMOVED
+    assert yard.bricks()[2] is BrickAdminState.REMOVED
     with pytest.raises(UnknownNode, match="'n2'; there are n1"):
         await yard.nodes.remove("n2", force=True, dry_run=False)
 
@@ -178,7 +178,7 @@ async def test_removal_that_would_break_the_quorum(tmp_path: Path, nursery: trio
     with pytest.raises(QuorumAtRisk, match=r"as it is, .* 2 cannot be reached \(n2, n3\)"):
         await yard.nodes.remove("n3", force=True, dry_run=False)
     assert yard.group.changes == []
-    assert yard.standing(2) is yard.standing(3) is NodeStanding.ACTIVE
+    assert yard.standing(2) is yard.standing(3) is NodeAdminState.ACTIVE
 
 
 async def test_removal_of_the_last_node_that_can_lead(yard: Yard) -> None:
@@ -196,7 +196,7 @@ async def test_removal_that_would_leave_most_votes_to_witnesses(yard: Yard) -> N
     yard.group.members = Configuration((ONE, TWO, THREE, FOUR), witnesses=(THREE, FOUR))
     with pytest.raises(QuorumAtRisk, match="most voters would be witnesses"):
         await yard.nodes.remove("n2", force=True, dry_run=False)
-    assert yard.standing(2) is NodeStanding.ACTIVE
+    assert yard.standing(2) is NodeAdminState.ACTIVE
 
 
 async def test_removal_of_a_node_that_works_and_is_needed(yard: Yard) -> None:
@@ -205,7 +205,7 @@ async def test_removal_of_a_node_that_works_and_is_needed(yard: Yard) -> None:
         await yard.plant.hide(number)
     with pytest.raises(NotSafe, match="and it works: drain it first"):
         await yard.nodes.remove("n2", force=True, dry_run=False)
-    assert yard.standing(2) is NodeStanding.ACTIVE
+    assert yard.standing(2) is NodeAdminState.ACTIVE
     yard.group.away = {TWO}
     report = await yard.nodes.remove("n2", force=True, dry_run=False)
     assert "unreadable" in {row.fate for row in report.exposed}
@@ -215,7 +215,7 @@ async def test_removal_of_the_leader(yard: Yard) -> None:
     """It hands over, and whoever leads then is to be asked; by the record nothing has begun yet."""
     with pytest.raises(NotLeader, match="leads no more"):
         await yard.nodes.remove("n1", force=True, dry_run=False)
-    assert (yard.group.leader, yard.standing(1)) == (TWO, NodeStanding.ACTIVE)
+    assert (yard.group.leader, yard.standing(1)) == (TWO, NodeAdminState.ACTIVE)
 
 
 async def test_removal_that_takes_long(yard: Yard, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -366,7 +366,7 @@ async def test_what_came_about_without_an_answer(yard: Yard) -> None:
     yard.group.leader = TWO
     assert [bool(yard.nodes.transferred(name, ONE)) for name in ("", "n2", "2", "n3")] == [True, True, True, False]
     assert yard.nodes.own_removal("n1") is None
-    await yard.nodes._stand(yard.nodes._node("n1"), NodeStanding.LEAVING)
+    await yard.nodes._stand(yard.nodes._node("n1"), NodeAdminState.LEAVING)
     assert yard.nodes.own_removal("n2") is None
     report = yard.nodes.own_removal("n1")
     assert report is not None

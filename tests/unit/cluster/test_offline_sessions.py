@@ -5,9 +5,9 @@ from typing import cast
 import trio
 import trio.testing
 
-from dwd.cluster.offline_sessions import AwaySessions
+from dwd.cluster.offline_sessions import OfflineSessions
 from dwd.metadata.metadata import Metadata
-from dwd.model.cluster import NodeStanding
+from dwd.model.cluster import NodeAdminState
 from dwd.model.ids import SessionId
 from dwd.raft.configuration import Configuration
 from dwd.statemachine.schema.commands import OpenSession
@@ -22,7 +22,7 @@ async def test_who_is_away_keeps_its_sessions_and_holds_no_orphans(autojump_cloc
     for number in (ONE, TWO, THREE):
         volume.do(node(number))
         volume.do(OpenSession(SessionId(bytes([number]) * 16), "mount", number))
-    away = AwaySessions(ONE, cast("Metadata", DirectMetadata(volume)), group.silence_s)
+    away = OfflineSessions(ONE, cast("Metadata", DirectMetadata(volume)), group.silence_s)
 
     def with_sessions() -> set[int]:
         return {record.node for _, record in volume.state.sessions() if record.label == "mount"}
@@ -34,7 +34,7 @@ async def test_who_is_away_keeps_its_sessions_and_holds_no_orphans(autojump_cloc
         assert away.holding() == {ONE, THREE}
         group.away = set()
         assert away.holding() == {ONE, TWO, THREE}
-        volume.do(node(THREE, NodeStanding.REMOVED))
+        volume.do(node(THREE, NodeAdminState.REMOVED))
         await trio.sleep(5)
         assert with_sessions() == {ONE, TWO}
         nursery.cancel_scope.cancel()

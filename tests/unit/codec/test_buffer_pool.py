@@ -5,12 +5,12 @@ import mmap
 import subprocess
 import sys
 
-from dwd.codec.buffer_pool import STAGED, Scratches, give_back_freed_memory, held_by, joined
+from dwd.codec.buffer_pool import STAGED, BufferPool, give_back_freed_memory, held_by, joined
 
 
 def test_memory_to_work_in_is_used_again() -> None:
     """What was given back is taken next, if it is long enough; two never have the same; few are kept."""
-    scratches = Scratches()
+    scratches = BufferPool()
     first, second = scratches.take(100), scratches.take(100)
     assert first.obj is not second.obj
     scratches.give_back(first)
@@ -32,13 +32,13 @@ def test_one_piece_is_handed_on() -> None:
 
 def test_it_begins_at_a_page() -> None:
     """A disk would refuse it otherwise."""
-    scratch = Scratches().take(5000)
+    scratch = BufferPool().take(5000)
     assert ctypes.addressof(ctypes.c_char.from_buffer(scratch)) % mmap.PAGESIZE == 0
 
 
 def test_what_is_large_begins_at_a_huge_page() -> None:
     """And is given back with all else that is not used."""
-    scratch = Scratches().take((2 << 20) + 4096)
+    scratch = BufferPool().take((2 << 20) + 4096)
     assert ctypes.addressof(ctypes.c_char.from_buffer(scratch)) % (2 << 20) == 0
     assert len(scratch) == (2 << 20) + 4096
     STAGED.give_back(scratch)
@@ -48,7 +48,7 @@ def test_what_is_large_begins_at_a_huge_page() -> None:
 
 def test_what_is_lent_comes_back_with_its_last_view() -> None:
     """Not before: the next read would write over bytes that wait for a socket."""
-    scratches = Scratches()
+    scratches = BufferPool()
     part = memoryview(scratches.lend(8192))[100:200]
     assert (len(scratches), held_by(part)) == (0, 8192)
     del part

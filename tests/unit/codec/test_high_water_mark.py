@@ -4,11 +4,11 @@ from pathlib import Path
 
 import pytest
 
-from dwd.codec.high_water_mark import Reach, decode_reach, encode_reach
+from dwd.codec.high_water_mark import HighWaterMark, decode_reach, encode_reach
 from dwd.model.errors import CorruptIdentity
 from dwd.model.ids import Term
 
-REACH = Reach(Term(70_000), 3, 5 << 20)
+REACH = HighWaterMark(Term(70_000), 3, 5 << 20)
 GOLDEN = Path(__file__).parents[2] / "golden" / "reach_v1.bin"
 
 

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from dwd.codec.mirror_set import MirrorSet, decode_mirror_set, encode_mirror_set
 from dwd.codec.snapshot_seal import SnapshotSeal, decode_snapshot_seal, encode_snapshot_seal
-from dwd.codec.volume_identity import BrickPlace, VolumeIdentity
+from dwd.codec.volume_identity import BrickLocation, VolumeIdentity
 from dwd.model.errors import CorruptIdentity, CorruptStore
 from dwd.model.ids import BrickId, LogIndex, NodeId, VolumeId
 from dwd.model.protection import Protection
@@ -16,7 +16,7 @@ from dwd.model.protection import Protection
 GOLDEN = Path(__file__).parents[2] / "golden"
 IDENTITY = VolumeIdentity(
     VolumeId(bytes(range(16))), NodeId(1), 1_700_000_000_000_000_000, Protection(4, 2),
-    (BrickPlace(BrickId(1), "bricks/1"), BrickPlace(BrickId(2), "/mnt/two")), made=True,
+    (BrickLocation(BrickId(1), "bricks/1"), BrickLocation(BrickId(2), "/mnt/two")), made=True,
 )  # fmt: skip
 SET = MirrorSet(7, (BrickId(1), BrickId(2)), None, IDENTITY)
 SEAL = SnapshotSeal(VolumeId(bytes(range(16))), LogIndex(1234), 12288, bytes(range(32)))

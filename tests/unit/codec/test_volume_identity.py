@@ -8,7 +8,7 @@ import xxhash
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dwd.codec.volume_identity import BrickPlace, VolumeIdentity, decode_identity, encode_identity
+from dwd.codec.volume_identity import BrickLocation, VolumeIdentity, decode_identity, encode_identity
 from dwd.model.errors import CorruptIdentity, FormatTooNew
 from dwd.model.ids import BrickId, NodeId, VolumeId
 from dwd.model.protection import Protection
@@ -19,7 +19,7 @@ IDENTITY = VolumeIdentity(
     NodeId(1),
     1_700_000_000_000_000_000,
     Protection(4, 2),
-    (BrickPlace(BrickId(1), "bricks/1"), BrickPlace(BrickId(2), "/mnt/two")),
+    (BrickLocation(BrickId(1), "bricks/1"), BrickLocation(BrickId(2), "/mnt/two")),
     made=True,
 )
 # msgpack by hand: an array of volume, node, created, [k, m], [[id, path], ...], made

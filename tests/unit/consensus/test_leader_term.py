@@ -8,13 +8,13 @@ from typing import Final
 import pytest
 import trio
 
-from dwd.consensus.leader_term import Lead, deciding_term, still_holds, under
-from dwd.metadata.routing import Asked, Router
+from dwd.consensus.leader_term import LeaderTerm, deciding_term, still_holds, under
+from dwd.metadata.routing import Router, SessionOperation
 from dwd.model.errors import DwError, NamespaceRefusal
 from dwd.model.ids import BrickId, Epoch, NodeId, RequestNumber, SessionId, ShardIndex, Term
 from dwd.model.segment import Segment
 from dwd.segments.rebuild_batch import Rebuild
-from dwd.statemachine.schema.commands import Command, OpenEpoch, Rehouse
+from dwd.statemachine.schema.commands import Command, MigrateShards, OpenEpoch
 from dwd.statemachine.schema.outcomes import Outcome, Refused
 from tests.unit.fixtures.ensemble import Ensemble
 from tests.unit.fixtures.plant import Plant
@@ -28,9 +28,9 @@ class Reign:
     def __init__(self) -> None:
         self.lasts = True
 
-    def lead(self) -> Lead:
+    def lead(self) -> LeaderTerm:
         """Of the first term."""
-        return Lead(Term(1), lambda: self.lasts)
+        return LeaderTerm(Term(1), lambda: self.lasts)
 
 
 async def _plant(folder: Path) -> tuple[Plant, Segment, BrickId]:
@@ -48,7 +48,7 @@ async def test_what_was_written_and_not_named_goes_only_while_the_lead_holds(tmp
     reign = Reign()
 
     def refuse(command: Command) -> None:
-        if isinstance(command.operation, Rehouse):
+        if isinstance(command.operation, MigrateShards):
             reign.lasts = lasts
             raise NamespaceRefusal(errno.ESTALE)
 
@@ -120,7 +120,9 @@ async def test_tasks_that_run_while_leading_have_the_lead_of_their_term(tmp_path
 class NoWire:
     """To nobody."""
 
-    def forward(self, leader: NodeId, asked: Sequence[Asked], done: Callable[[DwError | None], None]) -> None:
+    def forward(
+        self, leader: NodeId, asked: Sequence[SessionOperation], done: Callable[[DwError | None], None]
+    ) -> None:
         """Fails the test."""
         raise AssertionError((leader, asked, done))
 
@@ -136,7 +138,7 @@ async def test_a_deposed_leaders_late_decision_is_never_applied(tmp_path: Path, 
     outcomes: list[Outcome] = []
 
     def ask(number: int) -> None:
-        asked = Asked(OpenEpoch(), SessionId(b"d" * 16), RequestNumber(number), RequestNumber(0), decided)
+        asked = SessionOperation(OpenEpoch(), SessionId(b"d" * 16), RequestNumber(number), RequestNumber(0), decided)
         router.submit(asked, outcomes.append)
         router.pump()
 

@@ -17,7 +17,7 @@ from dwd.model.errors import CorruptWal, StoreFailed
 from dwd.model.ids import LogIndex, NodeId, Term
 from dwd.model.snapshot_policy import SnapshotPolicy
 from dwd.model.units import KIB
-from dwd.ports import ReplicaCalls, SnapshotDraft, SnapshotShelf
+from dwd.ports import ReplicaCalls, SnapshotDraft, SnapshotRepository
 from dwd.raft.configuration import Configuration
 from dwd.raft.record import goes_on_from
 from dwd.raft.types import InstallSnapshot, Manifest
@@ -89,7 +89,7 @@ async def test_a_shelf_has_one_thread_at_a_time(tmp_path: Path, nursery: trio.Nu
     message = InstallSnapshot(NodeId(2), FIRST, Term(1), manifest)
     for behind_s in (0.0, 0.002, 0.004):
         watched = WatchedShelf(applied)
-        shelf = cast("SnapshotShelf", watched)
+        shelf = cast("SnapshotRepository", watched)
         async with trio.open_nursery() as both:
             both.start_soon(snapshots._fetch_content, shelf, message)
             await trio.sleep(behind_s)

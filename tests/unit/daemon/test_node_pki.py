@@ -10,18 +10,18 @@ from typing import Any, cast
 
 import pytest
 
-from dwd.cluster.ca_sync import AuthorityFollowing
-from dwd.cluster.rotation_plan import NEXT, Answer, Rotation, find_lacking
+from dwd.cluster.ca_sync import CaSync
+from dwd.cluster.rotation_plan import NEXT, CaStatusResult, Rotation, find_lacking
 from dwd.codec.node_settings import NodeSettings
-from dwd.daemon.node_pki import NodeAuthority
+from dwd.daemon.node_pki import NodePki
 from dwd.host.durable_files import replace_file
 from dwd.metadata.metadata import Metadata
 from dwd.model.ca import RotationStage
-from dwd.model.errors import BadRequest, NodesAway, NotLeader, Unreachable
+from dwd.model.errors import BadRequest, NodesUnavailable, NotLeader, Unreachable
 from dwd.model.ids import LogIndex, NodeId
 from dwd.model.protection import Protection
 from dwd.security.pki import ca_files, certificates, cluster_dir
-from dwd.security.pki.cluster_dir import ClusterFolder
+from dwd.security.pki.cluster_dir import ClusterDirectory
 from dwd.statemachine.schema.commands import AdvanceRotation, BeginRotation, Operation
 from dwd.statemachine.schema.state import State
 from dwd.wire.peer_messages import JoinAccepted, TakeAuthority
@@ -52,7 +52,7 @@ class Log:
 class Node:
     """One, which has applied the log up to some entry; it dies where it is told to, and starts again."""
 
-    def __init__(self, number: NodeId, folder: ClusterFolder, log: Log) -> None:
+    def __init__(self, number: NodeId, folder: ClusterDirectory, log: Log) -> None:
         self.number = number
         self.folder = folder
         self.log = log
@@ -70,7 +70,7 @@ class Node:
         self.issuer = self.folder.issuer(VOLUME, Clock())
         links = SimpleNamespace(are_current=True, renew=self._renew_links)
         gateway = SimpleNamespace(hang_up_distrusted=self._hang_up)
-        self.own = NodeAuthority(
+        self.own = NodePki(
             VOLUME,
             Clock(),
             self.volume.state,
@@ -83,7 +83,7 @@ class Node:
             self._renew,
             cast("Any", gateway),
         )
-        self.following = AuthorityFollowing(cast("Metadata", self), self.own)
+        self.following = CaSync(cast("Metadata", self), self.own)
 
     def _renew_links(self) -> None:
         self.renewed += 1
@@ -118,12 +118,12 @@ class Group:
 
     def __init__(self, tmp_path: Path) -> None:
         self.log = Log()
-        first = ClusterFolder(tmp_path / "1")
+        first = ClusterDirectory(tmp_path / "1")
         first.begin(VOLUME, ONE, SETTINGS, Clock())
         issuer = first.issuer(VOLUME, Clock())
         folders = {ONE: first}
         for number in (TWO, THREE):
-            folders[number] = ClusterFolder(tmp_path / str(number))
+            folders[number] = ClusterDirectory(tmp_path / str(number))
             made = issuer.issue(number, folders[number].joining_request())
             accepted = JoinAccepted(number, VOLUME, 7, Protection(4, 2), made, issuer.ca, issuer.ca_key, ())
             folders[number].adopt(accepted, SETTINGS)
@@ -152,7 +152,7 @@ class Group:
         if record is None or not record.stage.is_under_way:
             return False
         names = map(certificates.fingerprint, (record.old, record.new))
-        answers: dict[NodeId, Answer] = {number: await one.own.standing() for number, one in self.nodes.items()}
+        answers: dict[NodeId, CaStatusResult] = {number: await one.own.standing() for number, one in self.nodes.items()}
         if find_lacking(Rotation(record.stage, *names), list(leader.state.nodes()), answers):
             return False
         self.log.add(AdvanceRotation(NEXT[record.stage], record.changed))
@@ -324,7 +324,7 @@ async def test_what_is_kept_of_an_offer(group: Group) -> None:
     assert await two.own.key_of(made.certificate) == made.key
     _, new = await group.begin()
     two.catch_up()
-    with pytest.raises(NodesAway):
+    with pytest.raises(NodesUnavailable):
         await two.own.keep(ONE, offer)
     key = await two.own.key_of(new)
     await two.own.keep(ONE, TakeAuthority(new, key))

@@ -7,16 +7,16 @@ from typing import cast
 import pytest
 
 from dwd.codec.node_settings import NodeSettings
-from dwd.daemon.peer_services import Ours
-from dwd.daemon.peer_wiring import PeerSide
-from dwd.daemon.remote_calls import OtherRegions, Others
+from dwd.daemon.peer_services import LocalServices
+from dwd.daemon.peer_wiring import PeerStack
+from dwd.daemon.remote_calls import RemoteNodeCalls, RemoteRegionCalls
 from dwd.host.wall_clock import SystemClock
-from dwd.model.cluster import NodeStanding
+from dwd.model.cluster import NodeAdminState
 from dwd.model.ids import NodeId, VolumeId
 from dwd.model.protection import Protection
-from dwd.model.region import RegionId, RegionStanding
-from dwd.security.pki.cluster_dir import ClusterFolder
-from dwd.statemachine.schema.region_commands import FoundRegions, PutRegion
+from dwd.model.region import RegionAdminState, RegionId
+from dwd.security.pki.cluster_dir import ClusterDirectory
+from dwd.statemachine.schema.region_commands import CreateRegionGroup, PutRegion
 from dwd.wire.peer_messages import JoinAccepted, PeerReply, PeerRequest, Renewed, RenewRequest
 from tests.unit.fixtures.cluster_group import ONE, THREE, TWO, VOLUME, node
 from tests.unit.statemachine.volume import Volume
@@ -42,7 +42,7 @@ class Scene:
     """Node 2, which joined; with a witness's folder or a full member's."""
 
     def __init__(self, tmp_path: Path, *, witness: bool) -> None:
-        first, folder = ClusterFolder(tmp_path / "1"), ClusterFolder(tmp_path / "2")
+        first, folder = ClusterDirectory(tmp_path / "1"), ClusterDirectory(tmp_path / "2")
         first.begin(VolumeId(VOLUME), ONE, SETTINGS, SystemClock())
         issuer = first.issuer(VOLUME, SystemClock())
         self.request = folder.joining_request()
@@ -53,8 +53,8 @@ class Scene:
         consensus = SimpleNamespace(unreachable=None, on_applied=[], on_replaced=[], leader=ONE)
         metadata = SimpleNamespace(route=lambda _: None, log=None, recalled=None, early=None)
         ours = SimpleNamespace(consensus=consensus, metadata=metadata, state=self.volume.state)
-        clock, others = SystemClock(), cast("Others", self.others)
-        self.side = PeerSide(folder, VOLUME, clock, cast("Ours", ours), others, OtherRegions())
+        clock, others = SystemClock(), cast("RemoteNodeCalls", self.others)
+        self.side = PeerStack(folder, VOLUME, clock, cast("LocalServices", ours), others, RemoteRegionCalls())
 
 
 @pytest.mark.parametrize("witness", [False, True])
@@ -78,17 +78,17 @@ def test_a_node_without_a_record_is_not_known(tmp_path: Path) -> None:
     assert side._is_member(THREE)
     volume.do(node(3))
     assert side._is_known(THREE)
-    volume.do(node(1, standing=NodeStanding.REMOVED))
+    volume.do(node(1, standing=NodeAdminState.REMOVED))
     assert not side._is_member(ONE)
 
 
 def test_what_another_region_says_of_its_authority_does_not_end_a_daemon(tmp_path: Path) -> None:
     """It is not let in, and that is all; a region that can be read is."""
     scene = Scene(tmp_path, witness=False)
-    scene.volume.do(FoundRegions(b"g" * 16, "here"))
+    scene.volume.do(CreateRegionGroup(b"g" * 16, "here"))
     for number, authority in ((2, b"no certificate"), (3, scene.side.authorities)):
         name, volume = f"r{number}", VolumeId(bytes([number]) * 16)
-        about = PutRegion(RegionId(number), name, ("h:1",), volume, authority, RegionStanding.ACTIVE)
+        about = PutRegion(RegionId(number), name, ("h:1",), volume, authority, RegionAdminState.ACTIVE)
         scene.volume.do(about)
     scene.side.regions_changed()
     assert scene.side._credentials._regions.keys() == {VolumeId(bytes([3]) * 16)}

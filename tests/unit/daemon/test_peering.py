@@ -7,7 +7,7 @@ from typing import cast
 import trio
 
 from dwd.codec.volume_identity import VolumeIdentity
-from dwd.daemon.peer_services import Ours
+from dwd.daemon.peer_services import LocalServices
 from dwd.daemon.peering import Peering
 from dwd.model.ids import NodeId
 from dwd.model.protection import Protection
@@ -22,7 +22,7 @@ async def test_nobody_leads_yet(tmp_path: Path, autojump_clock: trio.testing.Moc
     consensus = SimpleNamespace(alone=False, leader=0, recovering=0, standing=standing, hashes=quiet, snapshots=quiet)
     identity = VolumeIdentity(VOLUME, NodeId(2), 1, Protection(4, 2), (), made=True)
     peering = Peering(tmp_path, identity, cast("WallClock", None))
-    peering.bind(cast("Ours", SimpleNamespace(consensus=consensus)))
+    peering.bind(cast("LocalServices", SimpleNamespace(consensus=consensus)))
     assert list(peering.symptoms()) == []
     await trio.sleep(10)
     assert [symptom.code.name for symptom in peering.symptoms()] == ["DWFS_NO_LEADER"]

@@ -9,9 +9,9 @@ import trio
 import trio.testing
 
 from dwd.files import lease_recall
-from dwd.files.lease_recall import Recalling
+from dwd.files.lease_recall import LeaseRecaller
 from dwd.metadata.metadata import Metadata
-from dwd.metadata.routing import Asked
+from dwd.metadata.routing import SessionOperation
 from dwd.model.errors import Overloaded, Unreachable
 from dwd.model.ids import LeaseId, RequestNumber, SessionId
 from dwd.model.limits import LEASE_TERM_S
@@ -19,7 +19,7 @@ from dwd.statemachine.namespace import leases
 from dwd.statemachine.schema.commands import Operation, Unlink
 from dwd.statemachine.schema.lease_commands import ReturnLeases
 from dwd.statemachine.schema.outcomes import Done, Outcome
-from dwd.statemachine.schema.region_commands import FoundRegions
+from dwd.statemachine.schema.region_commands import CreateRegionGroup
 from dwd.wire.messages import LeasesRecalled, Push
 from tests.unit.statemachine.namespace.test_leases import A, B, Shared
 
@@ -35,7 +35,7 @@ class Node:
         self.has_leader = True
         self.before_next: Callable[[], object] = lambda: None  # comes into the log first
         self.outcomes: list[Outcome] = []
-        self.recalling = Recalling(cast("Metadata", self), self)
+        self.recalling = LeaseRecaller(cast("Metadata", self), self)
 
     def submit(self, operation: Operation, done: Callable[[Outcome], None], session: bytes = b"", **asked: int) -> None:
         """Apply."""
@@ -44,7 +44,7 @@ class Node:
         done(self.volume.outcome(operation, session, **asked))
         self.recalling.look()
 
-    def ask(self, asked: Asked, done: Callable[[Outcome], None]) -> None:
+    def ask(self, asked: SessionOperation, done: Callable[[Outcome], None]) -> None:
         """Apply."""
         self.submit(asked.operation, done, asked.session, request=asked.request, answered=asked.answered)
 
@@ -71,7 +71,7 @@ class Node:
 
     def remove(self) -> None:
         """B asks."""
-        asked = Asked(Unlink(self.volume.folder, b"f"), B, RequestNumber(1000), RequestNumber(0))
+        asked = SessionOperation(Unlink(self.volume.folder, b"f"), B, RequestNumber(1000), RequestNumber(0))
         self.recalling.submit(asked, self.outcomes.append)
 
     def says(self, *returned: LeaseId) -> None:
@@ -168,7 +168,7 @@ async def test_time_without_a_leader_does_not_count(autojump_clock: trio.testing
 async def test_no_lease_stands_among_regions(autojump_clock: trio.testing.MockClock, node: Node) -> None:
     """What they ship waits for nobody."""
     lease = node.hold(writes=False)
-    node.volume.do(FoundRegions(b"g" * 16, "home"))
+    node.volume.do(CreateRegionGroup(b"g" * 16, "home"))
     node.recalling.look()
     await trio.sleep(0.01)
     assert (A, LeasesRecalled((lease,))) in node.told
@@ -184,7 +184,9 @@ async def test_those_who_wait_are_bounded(
     node.remove()
     with pytest.raises(Overloaded):
         node.remove()
-    node.recalling.submit(Asked(ReturnLeases((lease,)), A, RequestNumber(999), RequestNumber(0)), lambda _: None)
+    node.recalling.submit(
+        SessionOperation(ReturnLeases((lease,)), A, RequestNumber(999), RequestNumber(0)), lambda _: None
+    )
     assert await node.removed_after() < 0.05
 
 
@@ -195,6 +197,8 @@ def test_a_change_that_has_its_outcome_is_freed_without_the_collector() -> None:
         """As a connection's: it holds the request."""
 
     node, kept = Node(), weakref.ref(done)
-    node.recalling.submit(Asked(Unlink(node.volume.folder, b"f"), B, RequestNumber(1000), RequestNumber(0)), done)
+    node.recalling.submit(
+        SessionOperation(Unlink(node.volume.folder, b"f"), B, RequestNumber(1000), RequestNumber(0)), done
+    )
     del done
     assert kept() is None

@@ -9,20 +9,20 @@ import trio
 import trio.testing
 
 from dwd.bricks.roster import BrickRoster
-from dwd.consensus.role import Part
+from dwd.consensus.role import NodeRole
 from dwd.files import mounts as mounts_module
-from dwd.files.apply_events import Watching
-from dwd.files.mount_metrics import MountMeasures
+from dwd.files.apply_events import ApplyEventDispatcher
+from dwd.files.mount_metrics import MountMetricsAggregator
 from dwd.files.mounts import Mounts, _cut, _is_all_ours
-from dwd.files.orphans import Orphanage
-from dwd.files.space import SpaceKeeper
+from dwd.files.orphans import OrphanTracker
+from dwd.files.space import SpaceTracker
 from dwd.host.wall_clock import SystemClock
 from dwd.metadata.metadata import Metadata
 from dwd.model.ids import ROOT, InodeNumber, NodeId, SessionId, VolumeId
 from dwd.model.limits import WELCOME_PROBLEM_CHARACTERS_MAX, WELCOME_PROBLEMS_MAX
 from dwd.statemachine.geo.realms import next_realm
 from dwd.statemachine.schema.commands import OpenSession, Unlink
-from dwd.statemachine.schema.region_commands import FoundRegions, PutRealm
+from dwd.statemachine.schema.region_commands import CreateRegionGroup, PutRealm
 from dwd.wire.messages import Orphaned, Push
 from tests.unit.fixtures.fakes import DirectMetadata
 from tests.unit.statemachine.volume import Volume
@@ -52,17 +52,17 @@ class Place:
         self.volume = volume
         self.let_go: list[InodeNumber] = []
         metadata = cast("Metadata", DirectMetadata(volume))
-        self.orphans = Orphanage(metadata, self._tell)
-        part = Part(node, lambda: False, lambda: False)
+        self.orphans = OrphanTracker(metadata, self._tell)
+        part = NodeRole(node, lambda: False, lambda: False)
         self.mounts = Mounts(
             VolumeId(bytes(16)),
             metadata,
             self.orphans,
-            cast("SpaceKeeper", None),
-            MountMeasures(SystemClock(), 5.0),
+            cast("SpaceTracker", None),
+            MountMetricsAggregator(SystemClock(), 5.0),
             part,
         )
-        self.watching = Watching(self.mounts, self.orphans, cast("BrickRoster", None), *[lambda: None] * 3)
+        self.watching = ApplyEventDispatcher(self.mounts, self.orphans, cast("BrickRoster", None), *[lambda: None] * 3)
 
     async def _tell(self, numbers: Sequence[InodeNumber]) -> None:
         self.let_go += numbers
@@ -153,7 +153,7 @@ def test_borders_of_realms_end_caching() -> None:
     """A mount that answers changes itself would let files be renamed over them."""
     volume = Volume()
     assert _is_all_ours(volume.state)
-    volume.do(FoundRegions(b"g" * 16, "here"))
+    volume.do(CreateRegionGroup(b"g" * 16, "here"))
     assert _is_all_ours(volume.state)
     directory = volume.make(b"d", 0o040755)
     ours = volume.state.volume.region

@@ -8,7 +8,7 @@ import trio.testing
 from dwd.files.reaper import Reaper
 from dwd.metadata.metadata import Metadata
 from dwd.model.ids import InodeNumber, NodeId
-from dwd.runtime.io_priority import Haste
+from dwd.runtime.io_priority import SyncPressure
 from dwd.statemachine.schema.commands import Reap
 from dwd.statemachine.schema.outcomes import Done
 from tests.unit.fixtures.fakes import keep_syncing
@@ -23,7 +23,7 @@ class Orphans:
     def __init__(self) -> None:
         self.left = {ORPHAN, InodeNumber(8)}
         self.state = self
-        self.haste = Haste()
+        self.haste = SyncPressure()
         self.parts = 0  # that are still to go before any is finished
 
     def is_orphan(self, number: InodeNumber) -> bool:

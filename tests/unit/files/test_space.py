@@ -13,7 +13,7 @@ from dwd.bricks import bricks as module
 from dwd.bricks.bricks import Bricks
 from dwd.bricks.conditions import Condition
 from dwd.bricks.io.directory import BrickDirectory
-from dwd.files.space import SpaceKeeper
+from dwd.files.space import SpaceTracker
 from dwd.model.errors import NoSpace
 from dwd.model.ids import BrickId
 from dwd.model.protection import Protection
@@ -67,12 +67,12 @@ class Files:
         return self
 
 
-async def keeper(bricks: Bricks, disks: Disks, files: Files | None = None) -> SpaceKeeper:
+async def keeper(bricks: Bricks, disks: Disks, files: Files | None = None) -> SpaceTracker:
     """Mirrored on two bricks; who asked before is forgotten."""
     disks.asked.clear()
     disks.asked_by_the_loop.clear()
     await bricks.measure()
-    return SpaceKeeper(bricks, Protection(1, 1), cast("State", files or Files()), lambda: METADATA, lambda: 0)
+    return SpaceTracker(bricks, Protection(1, 1), cast("State", files or Files()), lambda: METADATA, lambda: 0)
 
 
 async def test_nothing_asks_a_disk_on_the_loop(tmp_path: Path, disks: Disks) -> None:
@@ -253,7 +253,7 @@ async def test_room_is_won_back_later_only_where_there_is_much(
     disks.free = {1: bricks_free * GIB, 2: bricks_free * GIB}
     await bricks.measure()
     metadata = BrickSpace(8 * GIB, metadata_free * GIB, 7)
-    space = SpaceKeeper(bricks, Protection(1, 1), cast("State", Files()), lambda: metadata, lambda: 0)
+    space = SpaceTracker(bricks, Protection(1, 1), cast("State", Files()), lambda: metadata, lambda: 0)
     assert space.is_roomy == is_roomy
 
 

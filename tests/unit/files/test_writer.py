@@ -5,7 +5,7 @@ from typing import cast
 
 import pytest
 
-from dwd.files.space import SpaceKeeper
+from dwd.files.space import SpaceTracker
 from dwd.files.writer import FileWriter
 from dwd.metadata.metadata import Metadata
 from dwd.model.ids import RequestNumber, SessionId
@@ -49,7 +49,7 @@ async def test_strongest_of_the_files(files: list[Protection | None], expected: 
     data.append(FileData(late, mtime=5))  # it has no bytes in the segment
     segments = MemorySegments(volume, MIRROR)
     writer = FileWriter(
-        cast("Metadata", DirectMetadata(volume)), cast("Segments", segments), cast("SpaceKeeper", RoomySpace())
+        cast("Metadata", DirectMetadata(volume)), cast("Segments", segments), cast("SpaceTracker", RoomySpace())
     )
     request = Store(RequestNumber(1), RequestNumber(0), tuple(data), durable=False)
     await writer.store(SessionId(b""), request, bytearray(b"bytes" * len(files)), 5 * len(files))

@@ -5,20 +5,20 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING, cast
 
 from dwd.geo.failover.realm_settings import RealmSettings
-from dwd.geo.failover.reconfiguration import Agreeing
+from dwd.geo.failover.reconfiguration import RealmReconfigurer
 from dwd.geo.regions import Regions
 from dwd.metadata.metadata import Metadata
 from dwd.model.ids import VolumeId
-from dwd.model.region import RegionId, RegionStanding
+from dwd.model.region import RegionAdminState, RegionId
 from dwd.ports import RegionCalls
-from dwd.statemachine.schema.region_commands import FoundRegions, PutRegion
+from dwd.statemachine.schema.region_commands import CreateRegionGroup, PutRegion
 from dwd.statemachine.schema.state import State
 from tests.unit.fixtures.cluster_group import IDENTITY, FakeListening
 from tests.unit.fixtures.fakes import DirectMetadata
 from tests.unit.statemachine.volume import Volume
 
 if TYPE_CHECKING:
-    from dwd.metadata.read_views import Snapshots
+    from dwd.metadata.read_views import ReadViews
     from dwd.metadata.routing import LeaderView
 
 ONE, TWO, THREE = RegionId(1), RegionId(2), RegionId(3)
@@ -27,13 +27,13 @@ ONE, TWO, THREE = RegionId(1), RegionId(2), RegionId(3)
 def about(number: RegionId, name: str = "") -> PutRegion:
     """As a region is told of."""
     volume = VolumeId(bytes([number]) * 16)
-    return PutRegion(number, name or f"r{number}", ("h:1",), volume, b"pem", RegionStanding.ACTIVE)
+    return PutRegion(number, name or f"r{number}", ("h:1",), volume, b"pem", RegionAdminState.ACTIVE)
 
 
 def group(*others: RegionId) -> Volume:
     """The first region, which knows these."""
     volume = Volume()
-    volume.do(FoundRegions(b"g" * 16, "r1"))
+    volume.do(CreateRegionGroup(b"g" * 16, "r1"))
     for number in others:
         volume.do(about(number))
     return volume
@@ -67,5 +67,5 @@ def settings_of(volume: Volume, calls: RegionCalls) -> RealmSettings:
 
     regions = regions_of(volume)
     alone = cast("LeaderView", SimpleNamespace(term=1, leads=True))
-    agreeing = Agreeing(regions.metadata, calls, alone, lambda _: nothing())
-    return RealmSettings(regions, calls, cast("Snapshots", SimpleNamespace(ask=ask)), agreeing)
+    agreeing = RealmReconfigurer(regions.metadata, calls, alone, lambda _: nothing())
+    return RealmSettings(regions, calls, cast("ReadViews", SimpleNamespace(ask=ask)), agreeing)

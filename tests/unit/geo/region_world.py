@@ -12,23 +12,23 @@ import trio
 from msgspec.structs import replace
 
 from dwd.files.reader import FileReader
-from dwd.files.space import SpaceKeeper
+from dwd.files.space import SpaceTracker
 from dwd.geo.core import resync_source
 from dwd.geo.core.lag import Staleness
-from dwd.geo.failover.election import FailOver
+from dwd.geo.failover.election import Failover
 from dwd.geo.regions import standing_so
-from dwd.geo.replication.dedup import KnownBytes
-from dwd.geo.replication.feed_client import RegionPuller, Way
-from dwd.geo.replication.feed_server import Feeding
-from dwd.geo.replication.progress import Progress
+from dwd.geo.replication.dedup import DedupIndex
+from dwd.geo.replication.feed_client import FeedClient, SourceRegion
+from dwd.geo.replication.feed_server import FeedServer
+from dwd.geo.replication.progress import ReplicationProgress
 from dwd.geo.replication.strong_reads import StrongReads
-from dwd.geo.replication.write_quorum import Levels
-from dwd.geo.supervisor import Replicating
+from dwd.geo.replication.write_quorum import WriteQuorum
+from dwd.geo.supervisor import ReplicationSupervisor
 from dwd.metadata.metadata import Metadata
 from dwd.model.errors import NotAMember, Unreachable
 from dwd.model.ids import ROOT, LogIndex
 from dwd.model.protection import Protection
-from dwd.model.region import ROOT_REALM, GeoLevel, LagTarget, RegionId, RegionStanding
+from dwd.model.region import ROOT_REALM, GeoLevel, LagTarget, RegionAdminState, RegionId
 from dwd.model.units import NS_PER_S
 from dwd.ports import RegionCalls
 from dwd.segments.segments import Segments
@@ -113,12 +113,12 @@ class Region:
     site: Site
     world: "World"
     rate: int = 0  # as `dwd region limit` says
-    levels: Levels = attrs.field(init=False)
-    fail_over: FailOver = attrs.field(init=False)
+    levels: WriteQuorum = attrs.field(init=False)
+    fail_over: Failover = attrs.field(init=False)
     metadata: Metadata = attrs.field(init=False)
     calls: RegionCalls = attrs.field(init=False)
     segments: Segments = attrs.field(init=False)
-    feeding: Feeding = attrs.field(init=False)
+    feeding: FeedServer = attrs.field(init=False)
     strong: StrongReads = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -126,30 +126,32 @@ class Region:
         metadata.region, self.metadata = self, cast("Metadata", metadata)
         self.calls = cast("RegionCalls", Calls(self.site.region, self.world))
         self.segments = cast("Segments", MemorySegments(self.site, Protection(1, 0)))
-        self.levels = Levels(self.site.state, TrioClock())
-        self.fail_over = FailOver(self.metadata, self.calls, TrioClock(), self.levels)
+        self.levels = WriteQuorum(self.site.state, TrioClock())
+        self.fail_over = Failover(self.metadata, self.calls, TrioClock(), self.levels)
         reader = FileReader(self.site.state, self.segments)
         parts = (self.metadata, self.segments, reader)
-        self.feeding = Feeding(*parts, lambda _: self.rate, lambda: LogIndex(len(self.site.log)), self.levels.words)
+        self.feeding = FeedServer(*parts, lambda _: self.rate, lambda: LogIndex(len(self.site.log)), self.levels.words)
         self.strong = StrongReads(self.metadata, self.calls, self.levels)
 
     async def pull(self, other: RegionId) -> None:
         """Follow another region as a daemon does, until a whole sync would have to come."""
-        await RegionPuller(self.way(other)).run()
+        await FeedClient(self.way(other)).run()
 
-    def way(self, other: RegionId) -> Way:
+    def way(self, other: RegionId) -> SourceRegion:
         """To another region."""
-        parts = (self.metadata, self.segments, cast("SpaceKeeper", Roomy()), self.calls)
-        return Way(other, *parts, Progress(Staleness(0.0)), lambda: 0, KnownBytes(self.site.state, self.segments))
+        parts = (self.metadata, self.segments, cast("SpaceTracker", Roomy()), self.calls)
+        return SourceRegion(
+            other, *parts, ReplicationProgress(Staleness(0.0)), lambda: 0, DedupIndex(self.site.state, self.segments)
+        )
 
-    def replicating(self) -> Replicating:
+    def replicating(self) -> ReplicationSupervisor:
         """What follows all others, as long as no whole sync has to come."""
 
         async def never(*_: object) -> NoReturn:
             raise AssertionError
 
-        parts = (self.metadata, self.segments, cast("SpaceKeeper", Roomy()), self.calls)
-        return Replicating(*parts, AsyncMock(keep=never), never, lambda _: 0, LagTarget().seconds)
+        parts = (self.metadata, self.segments, cast("SpaceTracker", Roomy()), self.calls)
+        return ReplicationSupervisor(*parts, AsyncMock(keep=never), never, lambda _: 0, LagTarget().seconds)
 
     async def change(self, operation: Operation) -> bool:
         """Change something as a mount does; says whether that was acknowledged."""
@@ -174,7 +176,7 @@ class Region:
         except Unreachable:
             return None
 
-    async def stand(self, other: "Region", standing: RegionStanding) -> None:
+    async def stand(self, other: "Region", standing: RegionAdminState) -> None:
         """Pause another region, or resume it."""
         record = region_rows.find_region(self.site.state, other.site.region)
         assert record is not None
@@ -239,7 +241,7 @@ class Calls:
         if not self.world.reaches(self.sender, region):
             raise Unreachable("it is lost")
         caller = region_rows.find_region(self.world.regions[region].site.state, self.sender)
-        if caller is not None and caller.standing is RegionStanding.PAUSED:
+        if caller is not None and caller.standing is RegionAdminState.PAUSED:
             raise NotAMember("it is paused there")
 
     async def _answer(self, other: Region, request: RegionRequest) -> tuple[PeerReply, bytes]:  # noqa: C901, PLR0911, PLR0912 - one line a request

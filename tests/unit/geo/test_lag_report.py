@@ -9,14 +9,14 @@ from msgspec.structs import replace
 from trio.testing import MockClock
 
 from dwd.geo.core.lag import Staleness
-from dwd.geo.gossip import RegionNews
+from dwd.geo.gossip import RegionGossip
 from dwd.geo.lag_report import RegionLag
 from dwd.geo.regions import Regions
-from dwd.geo.replication.progress import Progress
-from dwd.geo.supervisor import Replicating
-from dwd.model.errors import ShutOut, Unreachable
+from dwd.geo.replication.progress import ReplicationProgress
+from dwd.geo.supervisor import ReplicationSupervisor
+from dwd.model.errors import RegionNotTrusted, Unreachable
 from dwd.model.ids import LogIndex, SessionId
-from dwd.model.region import ROOT_REALM, GeoLevel, LagTarget, RealmMode, RegionId, RegionStanding
+from dwd.model.region import ROOT_REALM, GeoLevel, LagTarget, RealmMode, RegionAdminState, RegionId
 from dwd.model.units import NS_PER_S
 from dwd.ports import RegionCalls
 from dwd.statemachine.geo import merge
@@ -109,16 +109,16 @@ async def test_the_share_of_changes_that_came_in_time(
 
 async def test_a_region_that_seems_to_have_been_removed(autojump_clock: MockClock) -> None:
     """Not while another answers: one that has just joined is not known everywhere at once."""
-    progress = {one: Progress(Staleness(trio.current_time())) for one in (TWO, THREE)}
-    replicating = cast("Replicating", SimpleNamespace(progress=progress))
-    regions, failures = regions_of(group(TWO, THREE)), {TWO: ShutOut("unknown"), THREE: Unreachable("silent")}
+    progress = {one: ReplicationProgress(Staleness(trio.current_time())) for one in (TWO, THREE)}
+    replicating = cast("ReplicationSupervisor", SimpleNamespace(progress=progress))
+    regions, failures = regions_of(group(TWO, THREE)), {TWO: RegionNotTrusted("unknown"), THREE: Unreachable("silent")}
 
     async def ask(region: RegionId, *_: object) -> tuple[KnownRegions, bytes]:
         if region in failures:
             raise failures[region]
         return KnownRegions(()), b""
 
-    news = RegionNews(regions, cast("RegionCalls", SimpleNamespace(ask=ask)), nothing, lambda _: nothing())
+    news = RegionGossip(regions, cast("RegionCalls", SimpleNamespace(ask=ask)), nothing, lambda _: nothing())
     lag = RegionLag(regions, replicating, TrioClock(), lambda: True, tuple, news.probes, LagTarget())
     progress[TWO].problem = "unknown"
     with trio.move_on_after(16):
@@ -142,7 +142,7 @@ async def test_it_is_shown_which_region_has_more_of_a_home() -> None:
     assert sync(one, three)
     one.make(b"acknowledged")
     ship(one, three)
-    idle = cast("Replicating", SimpleNamespace(progress={}))
+    idle = cast("ReplicationSupervisor", SimpleNamespace(progress={}))
     lags = (
         RegionLag(regions_of(site), idle, TrioClock(), lambda: True, tuple, {}, LagTarget()) for site in (two, three)
     )
@@ -173,8 +173,8 @@ async def test_a_region_that_was_put_back_from_a_copy_is_not_called_even(autojum
 
 
 def _problems(site: Site) -> dict[str, str]:
-    waiting = {one: Progress(Staleness(0.0)) for one in site.group}
-    replicating = cast("Replicating", SimpleNamespace(progress=waiting))
+    waiting = {one: ReplicationProgress(Staleness(0.0)) for one in site.group}
+    replicating = cast("ReplicationSupervisor", SimpleNamespace(progress=waiting))
     regions = cast("Regions", SimpleNamespace(me=site.number, metadata=site))
     lag = RegionLag(regions, replicating, TrioClock(), lambda: True, tuple, {}, LagTarget())
     return {row.name: row.problem for row in lag.rows() if row.problem}
@@ -189,7 +189,7 @@ async def test_what_only_the_home_has_of_a_removed_region_is_told() -> None:
     us.fetch(eu, 3)
     assert not _problems(us)
     for site in (eu, us):
-        site.do(site.about(asia.number, RegionStanding.REMOVED), 4)
+        site.do(site.about(asia.number, RegionAdminState.REMOVED), 4)
     assert "`dwd region sync eu`" in _problems(us)["eu"]
     copy_rows(us, eu, 5)
     assert not _problems(us)
@@ -201,7 +201,7 @@ async def test_who_is_read_only_by_its_word_says_for_whom_it_waits() -> None:
     merge.confirm(eu.state, Confirm(), ((asia.number, LogIndex(99)),))
     assert "read-only here until changes of region asia" in _problems(eu)["eu"]
     for site in (eu, us):
-        site.do(site.about(asia.number, RegionStanding.REMOVED), 4)
+        site.do(site.about(asia.number, RegionAdminState.REMOVED), 4)
     eu.do(Confirm(), 5)
     us.fetch(eu, 6)
     assert _problems(eu) == _problems(us) == {}
@@ -213,7 +213,7 @@ async def test_a_region_lags_until_its_whole_sync_has_ended(autojump_clock: Mock
     one.make(b"early")
     two = enter("two", [one])
     assert not sync(one, two, steps=1)
-    idle = cast("Replicating", SimpleNamespace(progress={}))
+    idle = cast("ReplicationSupervisor", SimpleNamespace(progress={}))
     home, late = (
         RegionLag(regions_of(site), idle, TrioClock(), lambda: True, tuple, {}, LagTarget()) for site in (one, two)
     )
@@ -241,8 +241,8 @@ async def test_the_home_estimates_what_a_whole_sync_has_left(autojump_clock: Moc
     async def ask(*_: object) -> tuple[KnownRegions, bytes]:
         return KnownRegions((), used=500), b""
 
-    news = RegionNews(regions_of(one), cast("RegionCalls", SimpleNamespace(ask=ask)), nothing, lambda _: nothing())
-    idle = cast("Replicating", SimpleNamespace(progress={}))
+    news = RegionGossip(regions_of(one), cast("RegionCalls", SimpleNamespace(ask=ask)), nothing, lambda _: nothing())
+    idle = cast("ReplicationSupervisor", SimpleNamespace(progress={}))
     lag = RegionLag(regions_of(one), idle, TrioClock(), lambda: True, tuple, news.probes, LagTarget())
     assert lag.report("two").regions[0].lag_bytes == 2000
     with trio.move_on_after(1):

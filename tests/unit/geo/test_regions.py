@@ -10,17 +10,17 @@ from msgspec.structs import replace
 from trio.testing import MockClock
 
 from dwd.codec.join_token import JoinToken, TokenKind, encode_token
-from dwd.files.space import SpaceKeeper
+from dwd.files.space import SpaceTracker
 from dwd.geo.core.lag import Staleness
-from dwd.geo.gossip import RegionNews
-from dwd.geo.replication.feed_client import RegionPuller, Way
-from dwd.geo.replication.progress import Progress
-from dwd.geo.replication.write_quorum import Levels
+from dwd.geo.gossip import RegionGossip
+from dwd.geo.replication.feed_client import FeedClient, SourceRegion
+from dwd.geo.replication.progress import ReplicationProgress
+from dwd.geo.replication.write_quorum import WriteQuorum
 from dwd.host.wall_clock import BootClock
 from dwd.metadata.metadata import Metadata
 from dwd.model.errors import Refusal, RegionRefused, UnknownRegion, Unreachable
 from dwd.model.ids import ROOT, LogIndex, VolumeId
-from dwd.model.region import ROOT_REALM, GeoLevel, RegionId, RegionStanding
+from dwd.model.region import ROOT_REALM, GeoLevel, RegionAdminState, RegionId
 from dwd.ports import RegionCalls
 from dwd.segments.segments import Segments
 from dwd.statemachine.geo.realms import shown
@@ -51,7 +51,7 @@ async def test_what_is_said_of_a_region_that_is_none_or_this_one() -> None:
     """The answer is how to list those there are, or what is wrong with the words; never that a program is too old."""
     regions = regions_of(group(TWO))
     with pytest.raises(UnknownRegion, match="there are: r1, r2") as refused:
-        await regions.stand("5", RegionStanding.PAUSED)
+        await regions.stand("5", RegionAdminState.PAUSED)
     assert "`dwd region ls`" in failed(refused.value).remedy
     with pytest.raises(Refusal, match="is this one") as refused_here:
         regions.other("r1")
@@ -95,13 +95,13 @@ async def test_who_joins_waits_for_what_was_removed(autojump_clock: MockClock) -
         assert (await regions.enter(token, "")).id == TWO
 
 
-def news(volume: Volume) -> RegionNews:
+def news(volume: Volume) -> RegionGossip:
     """Of the first region."""
 
     async def visit(_: RegionId) -> None:
         """There is nothing else to ask."""
 
-    return RegionNews(regions_of(volume), cast("RegionCalls", None), nothing, visit)
+    return RegionGossip(regions_of(volume), cast("RegionCalls", None), nothing, visit)
 
 
 async def test_of_itself_a_region_is_believed_and_of_others_what_is_new() -> None:
@@ -118,11 +118,11 @@ async def test_of_itself_a_region_is_believed_and_of_others_what_is_new() -> Non
     two = region_rows.find_region(volume.state, TWO)
     assert two is not None
     assert (two.addresses, two.authority) == (("elsewhere:1",), b"other")
-    await told.answer(TWO, AskRegions((replace(about(THREE), standing=RegionStanding.REMOVED),)))
+    await told.answer(TWO, AskRegions((replace(about(THREE), standing=RegionAdminState.REMOVED),)))
     three = region_rows.find_region(volume.state, THREE)
     assert three is not None
     assert not three.is_present
-    await told.answer(TWO, AskRegions((replace(about(ONE), standing=RegionStanding.REMOVED),)))
+    await told.answer(TWO, AskRegions((replace(about(ONE), standing=RegionAdminState.REMOVED),)))
     one = region_rows.find_region(volume.state, ONE)
     assert one is not None
     assert one.is_present
@@ -134,7 +134,7 @@ async def test_a_change_is_answered_when_enough_regions_have_it(level: GeoLevel,
     volume = group(TWO, THREE)
     volume.do(replace(shown(region_rows.realms(volume.state)[ROOT_REALM]), level=level))
     made = volume.make(b"x")
-    done, levels = Done((volume.state.inode(made.number),)), Levels(volume.state, BootClock())
+    done, levels = Done((volume.state.inode(made.number),)), WriteQuorum(volume.state, BootClock())
     assert levels.is_far(done) == (needed > 0)
     assert not levels.is_far(Refused(errno.EEXIST))
     for count, region in enumerate((TWO, THREE)):
@@ -155,15 +155,15 @@ async def test_a_new_home_waits_only_for_what_has_bytes(autojump_clock: MockCloc
     made = volume.make(b"x")
     volume.do(Acked(THREE, LogIndex(10**6)))
     done = Done((volume.state.inode(made.number),))
-    await Levels(volume.state, TrioClock()).reached(done)
+    await WriteQuorum(volume.state, TrioClock()).reached(done)
     volume.write(made.number, 0, b"small", inline=True)
-    await Levels(volume.state, TrioClock()).reached(done)
+    await WriteQuorum(volume.state, TrioClock()).reached(done)
     volume.write(made.number, 0, b"large")
     volume.make(b"y")
     with pytest.raises(Unreachable):
-        await Levels(volume.state, TrioClock()).reached(done)
+        await WriteQuorum(volume.state, TrioClock()).reached(done)
     volume.do(Acked(TWO, LogIndex(10**6)))
-    await Levels(volume.state, TrioClock()).reached(done)
+    await WriteQuorum(volume.state, TrioClock()).reached(done)
 
 
 async def test_what_was_here_before_is_acknowledged_at_once() -> None:
@@ -186,16 +186,16 @@ async def test_what_was_here_before_is_acknowledged_at_once() -> None:
     parts = (
         cast("Metadata", AloneMetadata(volume)),
         cast("Segments", MemorySegments(volume, MIRROR)),
-        cast("SpaceKeeper", None),
+        cast("SpaceTracker", None),
     )
-    way = Way(
+    way = SourceRegion(
         TWO,
         *parts,
         cast("RegionCalls", Calls()),
-        Progress(Staleness(0.0)),
+        ReplicationProgress(Staleness(0.0)),
         lambda: 0,
         AsyncMock(read=AsyncMock(return_value=None), note=Mock()),
     )
     with trio.move_on_after(0.3):
-        await RegionPuller(way).run()
+        await FeedClient(way).run()
     assert told == [TellAcked(LogIndex(7))]

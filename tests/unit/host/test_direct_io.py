@@ -11,7 +11,7 @@ import pytest
 
 from dwd.bricks.io import directory
 from dwd.bricks.io.directory import BrickDirectory
-from dwd.host.direct_io import DIRECT_BYTES_MIN, Staging, can_go_around
+from dwd.host.direct_io import DIRECT_BYTES_MIN, DirectIo, can_go_around
 from dwd.host.durable_files import create_file
 from dwd.model.errors import BrickFault, CorruptShard, NoSpace
 from dwd.model.ids import SegmentId, ShardIndex
@@ -27,7 +27,7 @@ def contents(length: int) -> bytes:
 
 def test_the_bytes_are_those_that_were_given(tmp_path: Path) -> None:
     """Of any length, of parts at any address, also in a buffer that a longer file has used."""
-    staging = Staging()
+    staging = DirectIo()
     for number, length in enumerate(sorted(LENGTHS, reverse=True)):
         data = contents(length)
         cut = length // 3
@@ -37,7 +37,7 @@ def test_the_bytes_are_those_that_were_given(tmp_path: Path) -> None:
 
 def test_nothing_stays_in_the_page_cache(tmp_path: Path) -> None:
     """Which is what it is for."""
-    create_file(tmp_path / "around", [contents(1 << 20)], Staging())
+    create_file(tmp_path / "around", [contents(1 << 20)], DirectIo())
     create_file(tmp_path / "through", [contents(1 << 20)])
     assert cached_pages(tmp_path / "around") == 0
     assert cached_pages(tmp_path / "through") == 256
@@ -54,7 +54,7 @@ def test_a_failure_leaves_no_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
 
     monkeypatch.setattr(os, "pwritev", half)
     with pytest.raises(OSError, match="full"):
-        create_file(tmp_path / "file", [contents(1 << 20)], Staging())
+        create_file(tmp_path / "file", [contents(1 << 20)], DirectIo())
     assert not list(tmp_path.iterdir())
 
 
@@ -72,7 +72,7 @@ def test_a_short_write_goes_on_at_a_block(
         return real(fd, [views[0][:8192]], at) - (100 if len(views[0]) > 8192 else 0)
 
     monkeypatch.setattr(os, "pwritev", short)
-    create_file(tmp_path / "file", [contents(4096), body], Staging())
+    create_file(tmp_path / "file", [contents(4096), body], DirectIo())
     assert (tmp_path / "file").read_bytes() == contents(4096) + contents(length)
     assert (sources[0] is body.obj) == (start == length % 4096 == 0)
 
@@ -87,7 +87,7 @@ def test_where_there_is_no_such_way_the_cache_is_used(brick: BrickDirectory, mon
             asked.append(code)
             raise OSError(code, os.strerror(code))
 
-        monkeypatch.setattr(Staging, "write", write)
+        monkeypatch.setattr(DirectIo, "write", write)
 
     refuse(errno.ENOSPC)
     with pytest.raises(NoSpace):
@@ -103,13 +103,13 @@ def test_only_long_shards_go_around(brick: BrickDirectory, monkeypatch: pytest.M
     """Short ones are read soon, and cost little."""
     monkeypatch.setattr(directory, "DIRECT_BYTES_MIN", 100)
     seen: list[int] = []
-    real = Staging.write
+    real = DirectIo.write
 
-    def write(self: Staging, fd: int, parts: Sequence[bytes]) -> None:
+    def write(self: DirectIo, fd: int, parts: Sequence[bytes]) -> None:
         seen.append(len(parts[0]))
         real(self, fd, parts)
 
-    monkeypatch.setattr(Staging, "write", write)
+    monkeypatch.setattr(DirectIo, "write", write)
     for number, length in ((1, 99), (2, 100)):
         brick.write_shard(SegmentId(number), ShardIndex(0), [contents(length)])
     assert seen == [100]

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from dwd.host import log_format
-from dwd.host.log_format import BURST, EVENTS_MAX, FIELDS, NEVER_DROPPED, ConsoleLines, JsonLines, RateLimit
+from dwd.host.log_format import BURST, EVENTS_MAX, FIELDS, NEVER_DROPPED, ConsoleFormatter, JsonFormatter, RateLimit
 from dwd.model.request_id import REQUEST_ID
 
 
@@ -47,7 +47,7 @@ def request_id() -> Iterator[str]:
 
 def test_an_object_for_each_event(request_id: str) -> None:
     """The event is what the code says, whatever is filled in; a record's own fields are there by name."""
-    log = Log(JsonLines())
+    log = Log(JsonFormatter())
     log.logger.warning("brick %d is away: %s", 3, "gone", extra={FIELDS: {"brick": 3}})
     (said,) = log.objects
     assert said.pop("time").endswith("+00:00")
@@ -59,7 +59,7 @@ def test_an_object_for_each_event(request_id: str) -> None:
 
 def test_a_trace_is_in_its_object() -> None:
     """A bug is one line, too."""
-    log = Log(JsonLines())
+    log = Log(JsonFormatter())
     try:
         int("two\nlines")
     except ValueError:
@@ -71,24 +71,24 @@ def test_a_trace_is_in_its_object() -> None:
 @pytest.mark.parametrize("text", ["a\nERROR forged", "\x1b[2J", "\udcff", "\u202e"])
 def test_no_text_makes_two_lines(text: str) -> None:
     """Line ends, colours and bytes that are no Unicode are escaped."""
-    for lines in (ConsoleLines(), JsonLines()):
+    for lines in (ConsoleFormatter(), JsonFormatter()):
         log = Log(lines)
         log.logger.info("it said %s", text)
         assert len(log.lines) == 1
-        assert log.lines[0].isprintable() or isinstance(lines, JsonLines)
+        assert log.lines[0].isprintable() or isinstance(lines, JsonFormatter)
         assert "\x1b" not in log.lines[0]
 
 
 def test_a_line_for_people(request_id: str) -> None:
     """Time, level, text, and whose request it is of."""
-    log = Log(ConsoleLines())
+    log = Log(ConsoleFormatter())
     log.logger.error("no room")
     assert log.lines[0].endswith(f" ERROR no room [request {request_id}]")
 
 
 def test_what_is_repeated_is_left_out() -> None:
     """So many a minute of one event; the next minute says how many there were, and others are not held up by it."""
-    log = Log(JsonLines())
+    log = Log(JsonFormatter())
     for number in range(BURST + 5):
         log.logger.info("peer %d is away", number)
     log.logger.info("something else")
@@ -102,7 +102,7 @@ def test_what_is_repeated_is_left_out() -> None:
 
 def test_texts_without_a_template_are_events_of_their_own() -> None:
     """A problem that is told as it is does not hide another."""
-    log = Log(ConsoleLines())
+    log = Log(ConsoleFormatter())
     for number in range(BURST + 5):
         log.logger.info("%s", f"problem {number}")
     assert len(log.lines) == BURST + 5
@@ -110,7 +110,7 @@ def test_texts_without_a_template_are_events_of_their_own() -> None:
 
 def test_what_must_be_told_is() -> None:
     """An audit has every call, however many there are."""
-    log = Log(ConsoleLines())
+    log = Log(ConsoleFormatter())
     for number in range(3 * BURST):
         log.logger.info("audit %d", number, extra={NEVER_DROPPED: True})
     assert len(log.lines) == 3 * BURST
@@ -118,7 +118,7 @@ def test_what_must_be_told_is() -> None:
 
 def test_counting_is_bounded() -> None:
     """However many events there are, so many are remembered."""
-    log = Log(ConsoleLines())
+    log = Log(ConsoleFormatter())
     for number in range(2 * EVENTS_MAX):
         log.logger.info("%s", f"problem {number}")
     assert len(log.limit._windows) == EVENTS_MAX

@@ -7,13 +7,13 @@ from pathlib import Path
 
 import pytest
 
-from dwd.host.timed_subprocess import Said, perform_bounded
+from dwd.host.timed_subprocess import SubprocessOutput, perform_bounded
 
 
 def test_what_is_said_comes_back() -> None:
     """Each line, of each work."""
     found = perform_bounded({"a": lambda: [b"1", b"2"], "b": list}, seconds=5, bytes_most=100)
-    assert found == {"a": Said((b"1", b"2"), ""), "b": Said((), "")}
+    assert found == {"a": SubprocessOutput((b"1", b"2"), ""), "b": SubprocessOutput((), "")}
 
 
 def test_one_that_hangs_costs_its_time_and_no_more() -> None:
@@ -28,7 +28,10 @@ def test_one_that_hangs_costs_its_time_and_no_more() -> None:
     begun = time.monotonic()
     found = perform_bounded({"hangs": hang, "other": lambda: [b"x"] * 3}, seconds=0.5, bytes_most=100)
     assert time.monotonic() - begun < 3
-    assert found == {"hangs": Said((b"first",), "it has not ended within 0.5 s"), "other": Said((b"x",) * 3, "")}
+    assert found == {
+        "hangs": SubprocessOutput((b"first",), "it has not ended within 0.5 s"),
+        "other": SubprocessOutput((b"x",) * 3, ""),
+    }
     pid = int(os.read(pids[0], 20))
     for end in pids:
         os.close(end)
@@ -56,6 +59,6 @@ def test_one_that_fails_says_so(capfd: pytest.CaptureFixture[str]) -> None:
         raise ValueError("a bug")
 
     assert perform_bounded({"fails": fail}, seconds=5, bytes_most=100) == {
-        "fails": Said((b"before",), "it ended with 1")
+        "fails": SubprocessOutput((b"before",), "it ended with 1")
     }
     assert "a bug" in capfd.readouterr().err

@@ -9,7 +9,7 @@ import trio
 from dwd.model.errors import BadConfig, NothingToDo, NotSafe, UnknownBrick, VolumeMismatch
 from dwd.model.ids import BrickId
 from dwd.model.protection import Protection
-from dwd.model.topology import Standing
+from dwd.model.topology import BrickAdminState
 from dwd.wire.admin.bricks import BrickAddRequest, BrickDrainRequest, BrickWeighRequest
 from dwd.wire.admin.reports_bricks import BrickReport
 from tests.unit.fixtures.office import Office
@@ -46,7 +46,7 @@ async def test_list_tells_all_of_every_brick(office: Office) -> None:
     """Path, condition, standing, weight, room, and exactly the shards and bytes that lie there."""
     segments = await office.plant.fill(3)
     await office.plant.hide(2)
-    office.plant.stand(3, Standing.DRAINING, 0.5)
+    office.plant.stand(3, BrickAdminState.DRAINING, 0.5)
     rows = {row.id: row for row in (await office.bricks.list()).bricks}
     assert list(rows) == [1, 2, 3, 4, 5, 6]
     assert (rows[1].state, rows[1].standing, rows[1].path) == ("online", "active", str(office.plant.path(1)))
@@ -125,7 +125,7 @@ async def test_add_again_finishes_what_was_interrupted(office: Office, tmp_path:
     report = await office.bricks.add(tmp_path / "new", 1.0, "")
     assert report.id == 7
     assert office.register.bricks.find(SEVEN) is not None
-    office.plant.stand(7, Standing.REMOVED)
+    office.plant.stand(7, BrickAdminState.REMOVED)
     await office.register.forget(SEVEN)
     assert (await office.bricks.add(tmp_path / "other", 1.0, "")).id == 8
 
@@ -175,7 +175,7 @@ async def test_the_last_brick_is_not_drained(tmp_path: Path) -> None:
 
 async def test_a_brick_is_taken_back(office: Office) -> None:
     """One that drains or was ejected is in service again; one that is in service cannot be."""
-    for standing in (Standing.DRAINING, Standing.EJECTED):
+    for standing in (BrickAdminState.DRAINING, BrickAdminState.EJECTED):
         office.plant.stand(2, standing)
         report = await office.ask(BrickReport, "brick drain", BrickDrainRequest(id=2, cancel=True))
         assert report.standing == "active"
@@ -186,7 +186,7 @@ async def test_a_brick_is_taken_back(office: Office) -> None:
 
 async def test_unknown_bricks(office: Office) -> None:
     """An id that never was, or was removed, is named together with those that there are."""
-    office.plant.stand(6, Standing.REMOVED)
+    office.plant.stand(6, BrickAdminState.REMOVED)
     for number in (0, 6, 99):
         with pytest.raises(UnknownBrick, match="there are 1, 2, 3, 4, 5"):
             await office.bricks.drain(BrickId(number), force=True, dry_run=False)

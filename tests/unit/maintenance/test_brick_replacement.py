@@ -17,7 +17,7 @@ from dwd.maintenance import brick_replacement
 from dwd.model.errors import BadConfig, BrickInUse, NotSafe, Overloaded, Stalled, TooSmall, UnknownBrick, VolumeMismatch
 from dwd.model.ids import BrickId, SegmentId, ShardIndex
 from dwd.model.protection import Protection
-from dwd.model.topology import Standing
+from dwd.model.topology import BrickAdminState
 from dwd.statemachine.schema.commands import SetPolicy
 from dwd.wire.admin.bricks import BrickRemoveRequest, BrickReplaceRequest
 from dwd.wire.admin.reports_bricks import BrickReport
@@ -254,7 +254,7 @@ async def test_a_forced_removal_names_what_it_costs(office: Office) -> None:
 
 async def test_remove_again_finishes_what_was_interrupted(office: Office) -> None:
     """The record knew of the removal and the data folder did not."""
-    office.plant.stand(2, Standing.REMOVED)
+    office.plant.stand(2, BrickAdminState.REMOVED)
     report = await office.replacing.remove(TWO, force=False, dry_run=False)
     assert report.standing == "removed"
     assert TWO not in {place.id for place in office.places.identity.bricks}

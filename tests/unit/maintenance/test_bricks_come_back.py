@@ -7,7 +7,7 @@ import trio
 
 from dwd.model.errors import SegmentLost
 from dwd.model.ids import BrickId
-from dwd.model.topology import Standing
+from dwd.model.topology import BrickAdminState
 from tests.unit.fixtures.plant import LENGTH, Plant
 
 
@@ -69,11 +69,11 @@ async def test_what_an_emptied_brick_cannot_take_is_not_forgotten(tmp_path: Path
     await plant.fill(2)
     for path in plant.path(2).rglob("shards/*/*"):
         path.unlink()
-    plant.stand(2, Standing.ACTIVE, weight=0.0)
+    plant.stand(2, BrickAdminState.ACTIVE, weight=0.0)
     for _ in range(3):
         await plant.healer.heal()
         assert (plant.healer.status().state, plant.healer.status().no_brick) == ("waiting", 2)
     assert [len(plant.healer.bad_shards()(segment)) for segment in plant.state.segments(b"S")] == [1, 1]
-    plant.stand(2, Standing.ACTIVE)
+    plant.stand(2, BrickAdminState.ACTIVE)
     await plant.healer.heal()
     await plant.check_whole()

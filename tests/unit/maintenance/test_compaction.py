@@ -5,8 +5,8 @@ from typing import cast
 import pytest
 import trio
 
-from dwd.maintenance.compaction import Repacker
-from dwd.maintenance.core.compaction_plan import RepackPlan
+from dwd.maintenance.compaction import Compactor
+from dwd.maintenance.core.compaction_plan import CompactionPlan
 from dwd.metadata.metadata import Metadata
 from dwd.model.errors import SegmentLost
 from dwd.model.ids import InodeNumber, SegmentId
@@ -30,7 +30,7 @@ def mostly_dead(volume: Volume, count: int) -> list[tuple[InodeNumber, SegmentId
     return made
 
 
-async def run_for(repacker: Repacker, seconds: float) -> None:
+async def run_for(repacker: Compactor, seconds: float) -> None:
     """Let it work."""
     with trio.move_on_after(seconds):
         await repacker.run()
@@ -45,7 +45,7 @@ async def test_each_protection_has_its_segments(autojump_clock: trio.testing.Moc
         volume.do(SetPolicy(number, wanted))
         volume.write(number, 0, b"inline", inline=True)
     segments = MemorySegments(volume, MIRROR)
-    repacker = Repacker(cast("Metadata", DirectMetadata(volume)), cast("Segments", segments))
+    repacker = Compactor(cast("Metadata", DirectMetadata(volume)), cast("Segments", segments))
     await run_for(repacker, 60)
     assert sorted(segments.wanted, key=lambda p: p.m) == [MIRROR, MIRROR, RS, RS]
     assert not {segment.id for segment in volume.state.segments(b"S")} & {segment for _, segment in old}
@@ -61,7 +61,7 @@ async def test_lost_segment_does_not_hold_up_others(autojump_clock: trio.testing
     lost = old[0][1]
     segments = MemorySegments(volume, MIRROR)
     segments.lost.add(lost)
-    await run_for(Repacker(cast("Metadata", DirectMetadata(volume)), cast("Segments", segments)), 60)
+    await run_for(Compactor(cast("Metadata", DirectMetadata(volume)), cast("Segments", segments)), 60)
     assert {segment.id for segment in volume.state.segments(b"S")} & {segment for _, segment in old} == {lost}
     assert segments.wanted == [MIRROR, RS]
     volume.check()
@@ -73,7 +73,7 @@ async def test_plan_of_which_nothing_can_be_read() -> None:
     ((_, lost),) = mostly_dead(volume, 1)
     segments = MemorySegments(volume, MIRROR)
     segments.lost.add(lost)
-    repacker = Repacker(cast("Metadata", DirectMetadata(volume)), cast("Segments", segments))
+    repacker = Compactor(cast("Metadata", DirectMetadata(volume)), cast("Segments", segments))
     plan, _ = plan_compaction(volume.state, SegmentId(0), MIRROR)
     assert plan.moves
     assert await repacker.perform(plan) == 0
@@ -106,7 +106,7 @@ async def test_small_pieces_are_read_together(rotten: int, moved: int, reads: in
     before = volume.read(number)
     segments = RottenSegments(volume, MIRROR)
     segments.rotten = rotten
-    repacker = Repacker(cast("Metadata", DirectMetadata(volume)), cast("Segments", segments))
+    repacker = Compactor(cast("Metadata", DirectMetadata(volume)), cast("Segments", segments))
     plan, _ = plan_compaction(volume.state, SegmentId(0), MIRROR)
     assert (await repacker.perform(plan), segments.reads) == (moved, reads)
     assert volume.read(number) == before
@@ -118,7 +118,7 @@ async def test_compaction_gives_way_to_syncs_for_a_while(autojump_clock: trio.te
     volume = Volume()
     metadata, segments = DirectMetadata(volume), MemorySegments(volume, MIRROR)
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(Repacker(cast("Metadata", metadata), cast("Segments", segments)).run)
+        nursery.start_soon(Compactor(cast("Metadata", metadata), cast("Segments", segments)).run)
         nursery.start_soon(keep_syncing, metadata.haste)
         for name in (b"first", b"second"):
             segment = volume.segment(bytes(100))
@@ -137,8 +137,8 @@ async def test_inline_bytes_that_keep_coming_make_no_tiny_segments(autojump_cloc
     volume.write(number, 0, b"first", inline=True)
     metadata, segments = DirectMetadata(volume), MemorySegments(volume, MIRROR)
 
-    class Followed(Repacker):
-        async def perform(self, plan: RepackPlan) -> int:
+    class Followed(Compactor):
+        async def perform(self, plan: CompactionPlan) -> int:
             moved = await super().perform(plan)
             volume.write(number, 10 * self.segments_written, b"more", inline=True)
             return moved

@@ -10,7 +10,7 @@ from dwd.consensus.consensus import Consensus
 from dwd.maintenance.fsck import Findings, Fsck
 from dwd.model.ids import NO_BRICK, BrickId, SegmentId, segment_id
 from dwd.ports import DurableStore
-from dwd.statemachine.schema.commands import Rehouse
+from dwd.statemachine.schema.commands import MigrateShards
 from dwd.wire.admin.reports import FINDINGS_MAX
 from tests.unit.fixtures.plant import Plant, flip
 
@@ -90,7 +90,7 @@ async def test_a_shard_that_never_had_a_brick(tmp_path: Path) -> None:
     segment = (await plant.fill(1))[0]
     record = plant.state.find_segment(segment)
     assert record is not None
-    plant.do(Rehouse(segment, record.bricks, (NO_BRICK, *record.bricks[1:])))
+    plant.do(MigrateShards(segment, record.bricks, (NO_BRICK, *record.bricks[1:])))
     (row,) = [row for row in (await _check(plant))[0].rows() if row.code == "degraded-segment"]
     assert (row.subject, row.detail) == ("no brick", f"1 shard never had a brick; of segments {segment:016x}")
 

@@ -10,11 +10,11 @@ import pytest
 import trio
 
 from dwd.bricks.io.directory import BrickDirectory
-from dwd.consensus.role import Part
-from dwd.files.space import SpaceKeeper
+from dwd.consensus.role import NodeRole
+from dwd.files.space import SpaceTracker
 from dwd.files.writer import FileWriter
 from dwd.maintenance.gc import GarbageCollector, ShardFile
-from dwd.model.cluster import NodeStanding
+from dwd.model.cluster import NodeAdminState
 from dwd.model.errors import BrickFault, Unreachable
 from dwd.model.ids import (
     BrickId,
@@ -198,8 +198,8 @@ def _indices_on(plant: Plant, segment: SegmentId, brick: int) -> list[ShardIndex
 
 def _in_a_cluster(plant: Plant, *, leads: bool) -> GarbageCollector:
     """The collector of node 1, which is not alone."""
-    space = cast("SpaceKeeper", NoSpaceKeeper())
-    part = Part(NodeId(1), lambda: leads, lambda: False)
+    space = cast("SpaceTracker", NoSpaceKeeper())
+    part = NodeRole(NodeId(1), lambda: leads, lambda: False)
     return GarbageCollector(plant.metadata, plant.segments, space, plant.claims, part)
 
 
@@ -212,7 +212,7 @@ async def test_a_node_sweeps_what_its_own_epochs_left(tmp_path: Path) -> None:
     plant.do(OpenEpoch(NodeId(1)))
     theirs, ours = (ShardFile(BrickId(1), segment_id(Epoch(epoch), 99), ShardIndex(0)) for epoch in (2, 3))
     before = ShardFile(BrickId(1), segment_id(Epoch(1), 99), ShardIndex(0))
-    _register(plant, NodeStanding.ACTIVE)
+    _register(plant, NodeAdminState.ACTIVE)
     for leads in (False, True):
         collector = _in_a_cluster(plant, leads=leads)
         assert [collector.is_stray(one) for one in (before, ours, theirs)] == [True, True, False]
@@ -221,7 +221,7 @@ async def test_a_node_sweeps_what_its_own_epochs_left(tmp_path: Path) -> None:
     assert _in_a_cluster(plant, leads=True).is_stray(theirs)
     theirs = ShardFile(BrickId(1), segment_id(Epoch(4), 99), ShardIndex(0))
     assert not _in_a_cluster(plant, leads=True).is_stray(theirs)
-    _register(plant, NodeStanding.REMOVED)
+    _register(plant, NodeAdminState.REMOVED)
     assert not _in_a_cluster(plant, leads=False).is_stray(theirs)
     assert _in_a_cluster(plant, leads=True).is_stray(theirs)
     assert plant.state.find_segment(source) is not None
@@ -252,8 +252,8 @@ async def test_a_new_leader_sweeps_what_the_last_one_left(tmp_path: Path, mock_c
     other = next(brick for brick in range(1, 8) if brick not in segment.bricks)
     path = _stray(plant, segment.id, other, 0, segment.id)
     leads = [False]
-    space = cast("SpaceKeeper", NoSpaceKeeper())
-    part = Part(NodeId(1), lambda: leads[0], lambda: False)
+    space = cast("SpaceTracker", NoSpaceKeeper())
+    part = NodeRole(NodeId(1), lambda: leads[0], lambda: False)
     collector = GarbageCollector(plant.metadata, plant.segments, space, plant.claims, part)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(collector.run_sweeps)
@@ -322,7 +322,7 @@ async def test_a_refused_store_of_a_mount_that_has_gone_leaves_nothing_for_long(
     mock_clock.rate = 100
     plant = Plant(tmp_path)
     (kept,) = await plant.fill(1)
-    writer, logged = FileWriter(plant.metadata, plant.segments, cast("SpaceKeeper", NoSpaceKeeper())), trio.Event()
+    writer, logged = FileWriter(plant.metadata, plant.segments, cast("SpaceTracker", NoSpaceKeeper())), trio.Event()
     ended = SessionId(b"a session that ended")
     request = Store(RequestNumber(1), RequestNumber(0), (FileData(InodeNumber(99), ((0, LENGTH, 0),)),), durable=False)
     async with trio.open_nursery() as nursery:
@@ -397,7 +397,7 @@ async def test_nobody_to_ask_postpones_it(tmp_path: Path, monkeypatch: pytest.Mo
     (source,) = plant.state.segments(b"S")
     unnamed = segment_id(plant.metadata.epoch, 99)
     path = _stray(plant, unnamed, 1, 0, source.id)
-    _register(plant, NodeStanding.ACTIVE)
+    _register(plant, NodeAdminState.ACTIVE)
     plant.do(OpenEpoch(NodeId(1)))
     collector = _in_a_cluster(plant, leads=True)
 
@@ -417,7 +417,7 @@ async def test_nobody_to_ask_postpones_it(tmp_path: Path, monkeypatch: pytest.Mo
 async def test_a_leader_removes_later_what_it_could_not(tmp_path: Path) -> None:
     """Whoever opened the epoch does not: it need not have missed the brick."""
     plant = Plant(tmp_path)
-    _register(plant, NodeStanding.ACTIVE)
+    _register(plant, NodeAdminState.ACTIVE)
     plant.do(OpenEpoch(NodeId(2)))
     plant.metadata.epoch = Epoch(2)
     await plant.fill(1)
@@ -435,8 +435,8 @@ async def test_a_leader_removes_later_what_it_could_not(tmp_path: Path) -> None:
     assert plant.files() == set()
 
 
-def _register(plant: Plant, standing: NodeStanding) -> None:
+def _register(plant: Plant, standing: NodeAdminState) -> None:
     place = ("127.0.0.1:1", "default", "default", "default")
     if plant.state.find_node(NodeId(1)) is None:
-        plant.do(PutNode(NodeId(1), "one", *place, NodeStanding.ACTIVE, witness=False))
+        plant.do(PutNode(NodeId(1), "one", *place, NodeAdminState.ACTIVE, witness=False))
     plant.do(PutNode(NodeId(2), "two", *place, standing, witness=False))

@@ -11,8 +11,8 @@ from dwd.maintenance.healing import Healer
 from dwd.model.errors import NoSpace
 from dwd.model.ids import NO_BRICK, BrickId, ShardIndex
 from dwd.model.protection import Protection
-from dwd.model.topology import Standing
-from dwd.statemachine.schema.commands import Command, Rehouse, SetAttributes
+from dwd.model.topology import BrickAdminState
+from dwd.statemachine.schema.commands import Command, MigrateShards, SetAttributes
 from tests.unit.fixtures.plant import GRACE_S, LENGTH, Plant, flip, until
 
 
@@ -62,7 +62,7 @@ async def test_the_worst_protected_go_first(tmp_path: Path) -> None:
     order: list[int] = []
 
     def note(command: Command) -> None:
-        if isinstance(command.operation, Rehouse):
+        if isinstance(command.operation, MigrateShards):
             order.append(missing[command.operation.segment])
 
     plant.log.before = note
@@ -95,7 +95,7 @@ async def test_shards_that_were_never_placed_are_completed(tmp_path: Path) -> No
     assert record is not None
     plant.shard(segment, 3).unlink()
     new = tuple(NO_BRICK if i == 3 else brick for i, brick in enumerate(record.bricks))
-    plant.do(Rehouse(segment, record.bricks, new))
+    plant.do(MigrateShards(segment, record.bricks, new))
     await plant.healer.heal()
     await plant.check_whole()
 
@@ -283,7 +283,7 @@ async def test_a_kill_before_the_record_leaves_a_stray_and_no_more(tmp_path: Pat
         pass
 
     def kill(command: Command) -> None:
-        if isinstance(command.operation, Rehouse):
+        if isinstance(command.operation, MigrateShards):
             raise Killed
 
     plant.log.before = kill
@@ -308,7 +308,7 @@ async def test_who_loses_the_race_removes_what_it_wrote(tmp_path: Path) -> None:
     overtaken: list[int] = []
 
     def overtake(command: Command) -> None:
-        if isinstance(command.operation, Rehouse) and not overtaken:
+        if isinstance(command.operation, MigrateShards) and not overtaken:
             overtaken.append(command.operation.segment)
             plant.log.before = lambda _: None
             victim = next(n for n in plant.model if _segment_of(plant, n) == command.operation.segment)
@@ -331,7 +331,7 @@ async def test_an_ejected_brick_is_emptied_by_copying(tmp_path: Path) -> None:
     """Its shards are sound: each is copied elsewhere, and the old file goes once the record names the new one."""
     plant = Plant(tmp_path, bricks=7)
     await plant.fill(8)
-    plant.stand(3, Standing.EJECTED)
+    plant.stand(3, BrickAdminState.EJECTED)
     await plant.healer.heal()
     assert not any(3 in segment.bricks for segment in plant.state.segments(b"S"))
     assert not any(number == 3 for number, _, _ in plant.files())
@@ -343,7 +343,7 @@ async def test_more_ejected_bricks_than_m_lose_nothing(tmp_path: Path) -> None:
     plant = Plant(tmp_path, bricks=9)
     await plant.fill(8)
     for number in (1, 2, 3):
-        plant.stand(number, Standing.EJECTED)
+        plant.stand(number, BrickAdminState.EJECTED)
     for _ in range(3):
         await plant.healer.heal()
     assert not any({1, 2, 3} & set(segment.bricks) for segment in plant.state.segments(b"S"))
@@ -394,7 +394,7 @@ async def test_a_brick_that_vanishes_meanwhile_ends_the_round(tmp_path: Path) ->
     done: list[int] = []
 
     def lose(command: Command) -> None:
-        if isinstance(command.operation, Rehouse):
+        if isinstance(command.operation, MigrateShards):
             done.append(command.operation.segment)
             if len(done) == 1:
                 plant.bricks.detach(BrickId(2))

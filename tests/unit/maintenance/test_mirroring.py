@@ -7,11 +7,11 @@ import pytest
 import trio
 import trio.testing
 
-from dwd.maintenance.mirroring import Mirroring
+from dwd.maintenance.mirroring import MirrorMaintainer
 from dwd.model.ids import SegmentId
 from dwd.model.protection import Protection
 from dwd.ports import MirrorPlan, Mirrors
-from dwd.statemachine.schema.commands import NoteScrub, SetPolicy
+from dwd.statemachine.schema.commands import RecordScrub, SetPolicy
 from tests.unit.fixtures.plant import Plant, without_thread
 
 
@@ -28,9 +28,9 @@ async def test_a_follower_verifies_when_a_scrub_has_ended(
 ) -> None:
     """Once for each pass; the leader has done so as a part of it."""
     plant = Plant(tmp_path, bricks=0)
-    nursery.start_soon(Mirroring(Mock(leads=leads), plant.state, mirrors).run)
+    nursery.start_soon(MirrorMaintainer(Mock(leads=leads), plant.state, mirrors).run)
     for finished, passes in ((0, 0), (7, 1), (0, 1), (9, 2)):
-        plant.do(NoteScrub(1, SegmentId(0), finished, 0, 0, 0))
+        plant.do(RecordScrub(1, SegmentId(0), finished, 0, 0, 0))
         await trio.sleep(10)
         assert mirrors.verify.call_args_list == [call(mend=True)] * (0 if leads else passes)
 
@@ -43,7 +43,7 @@ async def test_the_strongest_policy_says_how_many_there_are(
     first, second = plant.make(b"first"), plant.make(b"second")
     plant.do(SetPolicy(first, Protection(6, 3)))
     plant.state.policies_set = 0
-    nursery.start_soon(Mirroring(Mock(), plant.state, mirrors).run)
+    nursery.start_soon(MirrorMaintainer(Mock(), plant.state, mirrors).run)
     await trio.sleep(1)
     assert mirrors.survey.call_args_list == [call(3)]
     plant.do(SetPolicy(second, Protection(8, 4)))

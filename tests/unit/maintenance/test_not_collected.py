@@ -13,21 +13,21 @@ import pytest
 from dwd.bricks.io.directory import BrickDirectory
 from dwd.consensus.consensus import Consensus
 from dwd.files.reader import FileReader
-from dwd.files.space import Room
+from dwd.files.space import AvailableSpace
 from dwd.geo.core.resync_source import laid
-from dwd.geo.replication.deferred_acks import HeldWords
-from dwd.geo.replication.feed_server import Feeding
+from dwd.geo.replication.deferred_acks import DeferredAcks
+from dwd.geo.replication.feed_server import FeedServer
 from dwd.maintenance.brick_checks import drain_cost, loss_cost, with_awaited
 from dwd.maintenance.core.conversion_plan import plan_upgrade
 from dwd.maintenance.fsck import Findings, Fsck
 from dwd.model.errors import SegmentLost
 from dwd.model.ids import ROOT, BrickId, InodeNumber, SegmentId
-from dwd.model.topology import Standing
+from dwd.model.topology import BrickAdminState
 from dwd.ports import DurableStore
 from dwd.segments.segments import new_buffer
-from dwd.statemachine.geo.pinned_segments import AwaitedSegments, find_dead
+from dwd.statemachine.geo.pinned_segments import PinnedSegments, find_dead
 from dwd.statemachine.schema.commands import FileData, ForgetSegments, Reap, Unlink
-from dwd.statemachine.schema.region_commands import Acked, AwaitSync, FoundRegions
+from dwd.statemachine.schema.region_commands import Acked, AwaitSync, CreateRegionGroup
 from dwd.wire.region_messages import FetchFiles, FetchSegment
 from tests.unit.fixtures.plant import LENGTH, NoSpaceKeeper, Plant
 from tests.unit.geo.groups import TWO, about
@@ -66,13 +66,13 @@ async def test_fsck_misses_nothing_that_its_snapshot_named(tmp_path: Path) -> No
     assert findings.total == 0
 
 
-def _with_a_region(folder: Path) -> tuple[Plant, Feeding]:
+def _with_a_region(folder: Path) -> tuple[Plant, FeedServer]:
     plant = Plant(folder)
-    plant.do(FoundRegions(b"g" * 16, "r1"))
+    plant.do(CreateRegionGroup(b"g" * 16, "r1"))
     plant.do(about(TWO))
     reader = FileReader(plant.state, plant.segments)
-    words = HeldWords(lambda: True, lambda: None)
-    return plant, Feeding(plant.metadata, plant.segments, reader, lambda _: 0, lambda: plant.state.index, words)
+    words = DeferredAcks(lambda: True, lambda: None)
+    return plant, FeedServer(plant.metadata, plant.segments, reader, lambda _: 0, lambda: plant.state.index, words)
 
 
 def _remove(plant: Plant, name: bytes, number: InodeNumber) -> None:
@@ -139,7 +139,7 @@ async def test_a_region_waits_for_bricks_that_are_away_but_not_for_ever(tmp_path
     with pytest.raises(SegmentLost):
         await fetch()
     for brick in (1, 2, 3):
-        plant.stand(brick, Standing.REMOVED)
+        plant.stand(brick, BrickAdminState.REMOVED)
     assert (await fetch())[0].lacking == ((0, LENGTH),)
 
 
@@ -160,7 +160,7 @@ async def test_a_brick_that_goes_says_what_is_awaited(tmp_path: Path) -> None:
 async def test_what_was_written_while_garbage_is_collected_is_awaited(tmp_path: Path) -> None:
     """The outbox was read before its command."""
     plant, _ = _with_a_region(tmp_path)
-    awaited = AwaitedSegments(plant.state)
+    awaited = PinnedSegments(plant.state)
     while awaited.read_on():
         pass
     number = plant.make(b"file")
@@ -180,7 +180,7 @@ async def test_a_volume_without_room_keeps_nothing_for_a_region(
     segment = await plant.write(number)
     by_command = FetchSegment(plant.state.index, exact=True)
     by_ranges = FetchFiles((FileData(number, ((0, LENGTH, 0),)),), LENGTH, moment=plant.state.index)
-    monkeypatch.setattr(NoSpaceKeeper, "room", lambda _: Room(LENGTH - 1, 1 << 30))
+    monkeypatch.setattr(NoSpaceKeeper, "room", lambda _: AvailableSpace(LENGTH - 1, 1 << 30))
     await _repack_and_collect(plant, segment.id)
     assert "for want of room, 1 segments" in caplog.text
     assert (await feeding.segment(by_command))[1] == (await feeding.files(by_ranges))[1] == plant.model[number]
@@ -197,7 +197,7 @@ async def test_bricks_that_are_away_are_no_want_of_room(tmp_path: Path, monkeypa
     await plant.write(number)
     asked = FetchSegment(plant.state.index)
     _remove(plant, b"file", number)
-    monkeypatch.setattr(NoSpaceKeeper, "room", lambda _: Room(0, 1 << 30))
+    monkeypatch.setattr(NoSpaceKeeper, "room", lambda _: AvailableSpace(0, 1 << 30))
     for brick in range(1, 4):
         await plant.hide(brick)
     assert await plant.garbage.collect() == 1

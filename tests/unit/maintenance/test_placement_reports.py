@@ -9,11 +9,11 @@ import trio
 from msgspec.structs import replace
 
 from dwd.codec.budget import Budget
-from dwd.model.cluster import NodeStanding
+from dwd.model.cluster import NodeAdminState
 from dwd.model.errors import NamespaceRefusal, Refusal, UnknownBrick
 from dwd.model.ids import ROOT, NodeId, ShardIndex
 from dwd.model.protection import Protection
-from dwd.model.topology import Standing
+from dwd.model.topology import BrickAdminState
 from dwd.statemachine.schema.commands import FileData, Link, PutNode, SetPolicy, StoreData, Unlink
 from dwd.wire.admin.protection import WhatIfLoseRequest, WhereRequest
 from dwd.wire.admin.reports_bricks import ExposureRow
@@ -175,12 +175,12 @@ async def test_the_metadata_have_the_margin_of_the_voters(
 async def test_a_witness_can_be_lost(office: Office) -> None:
     """It has no bricks, and a vote; one that was removed has neither."""
     await office.plant.fill(1)
-    first = PutNode(NodeId(1), "one", "10.0.0.1:7420", "eu", "z", "r", NodeStanding.ACTIVE, witness=False)
+    first = PutNode(NodeId(1), "one", "10.0.0.1:7420", "eu", "z", "r", NodeAdminState.ACTIVE, witness=False)
     office.plant.do(first)
     record = office.plant.state.find_node(NodeId(1))
     assert record is not None
     office.plant.state.put_node(replace(record, id=NodeId(3), name="three", witness=True))
-    office.plant.state.put_node(replace(record, id=NodeId(4), name="four", standing=NodeStanding.REMOVED))
+    office.plant.state.put_node(replace(record, id=NodeId(4), name="four", standing=NodeAdminState.REMOVED))
     found = await what_if(office, "node:3")
     assert (found.lost, "too few voters" in found.warning) == ((), True)
     with pytest.raises(UnknownBrick):
@@ -229,13 +229,13 @@ async def test_what_has_no_brick_to_be_rebuilt_on_never_is(office: Office) -> No
     assert (await what_if(office, 1)).waiting == 0
     found = await what_if(office, 1, 2)
     assert (found.seconds, found.waiting) == (None, 3)
-    office.plant.stand(7, Standing.DRAINING)
+    office.plant.stand(7, BrickAdminState.DRAINING)
     assert (await what_if(office, 1)).waiting == 3
 
 
 async def test_what_if_refuses_what_it_does_not_know(office: Office) -> None:
     """Unknown and removed bricks, unknown nodes, and nothing at all."""
-    office.plant.stand(6, Standing.REMOVED)
+    office.plant.stand(6, BrickAdminState.REMOVED)
     for name in ("7", "6", "node:2", "x", "-1", "9" * 20):
         with pytest.raises(UnknownBrick):
             await what_if(office, 1, name)

@@ -12,7 +12,7 @@ from dwd.metadata.cas_retry import put
 from dwd.model.errors import BadConfig, NamespaceRefusal, NothingToDo, Refusal
 from dwd.model.ids import ROOT
 from dwd.model.protection import Protection
-from dwd.model.topology import Level, Standing
+from dwd.model.topology import BrickAdminState, Level
 from dwd.model.units import MIB
 from dwd.ports import BrickSpace
 from dwd.statemachine.namespace.locate import paths
@@ -164,7 +164,7 @@ async def test_what_does_not_fit_is_refused(office: Office) -> None:
     await office.plant.hide(6)
     report = await protect(office, "/top", "4+2", dry_run=True)
     assert (report.protection, report.now) == ("4+2", "3+2")
-    office.plant.stand(5, Standing.DRAINING)
+    office.plant.stand(5, BrickAdminState.DRAINING)
     for dry_run in (False, True):
         with pytest.raises(BadConfig, match="and there are 5"):
             await protect(office, "/top", "4+2", dry_run=dry_run)

@@ -6,14 +6,14 @@ from pathlib import Path
 import pytest
 
 from dwd.bricks import calls
-from dwd.bricks.inventory import Census
+from dwd.bricks.inventory import ShardInventory
 from dwd.bricks.io.directory import open_brick
 from dwd.codec.shard_header import HEADER_BYTES
 from dwd.model.errors import BrickFault, NoSpace
 from dwd.model.ids import BrickId, SegmentId, ShardIndex
 from dwd.model.limits import BLOCK_BYTES
 from dwd.model.protection import Protection
-from dwd.model.topology import Standing
+from dwd.model.topology import BrickAdminState
 from dwd.model.units import GIB, MIB
 from dwd.ports import Brick, BrickSpace
 from tests.unit.fixtures.plant import FOUR_TWO, LENGTH, VOLUME, Plant, flip, until
@@ -33,11 +33,11 @@ async def test_compaction_never_weakens_what_is_safe(plant: Plant) -> None:
     await plant.write(number, LENGTH - 100, offset=100)
     plan, _ = plan_compaction(plant.state, SegmentId(0), FOUR_TWO)
     for brick in range(1, 6):
-        plant.stand(brick, Standing.DRAINING)
+        plant.stand(brick, BrickAdminState.DRAINING)
     with pytest.raises(NoSpace):
         await plant.repacker.perform(plan)
     for brick in range(1, 6):
-        plant.stand(brick, Standing.ACTIVE)
+        plant.stand(brick, BrickAdminState.ACTIVE)
         plant.bricks._places[BrickId(brick)].room = BrickSpace(100 * GIB, MIB, brick)
     assert await plant.repacker.perform(plan) == 1
     assert {segment.protection for segment in plant.state.segments(b"S")} == {FOUR_TWO}
@@ -106,14 +106,14 @@ async def test_rot_at_one_place_of_three_shards_is_a_loss_and_nothing_is_touched
 
 async def test_a_brick_is_removed_while_another_is_listed(plant: Plant, monkeypatch: pytest.MonkeyPatch) -> None:
     """That used to end the daemon."""
-    take = Census.take
+    take = ShardInventory.take
 
-    async def take_and_remove(census: Census, brick: Brick) -> None:
+    async def take_and_remove(census: ShardInventory, brick: Brick) -> None:
         await take(census, brick)
         if brick.id == 1:
             plant.bricks.detach(BrickId(6))
 
-    monkeypatch.setattr(Census, "take", take_and_remove)
+    monkeypatch.setattr(ShardInventory, "take", take_and_remove)
     await plant.healer.heal()
     assert plant.healer.status().surveyed
 
@@ -153,7 +153,7 @@ async def test_the_only_copy_leaves_an_ejected_brick(tmp_path: Path) -> None:
     """Protection None: it cannot be computed, and used to stay on the failing disk."""
     plant = Plant(tmp_path, bricks=2, protection=Protection(1, 0))
     (failing,) = (await plant.write(plant.make(b"file"))).bricks
-    plant.stand(failing, Standing.EJECTED)
+    plant.stand(failing, BrickAdminState.EJECTED)
     await plant.healer.heal()
     await plant.destroy(failing)
     await plant.check_whole()

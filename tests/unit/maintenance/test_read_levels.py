@@ -4,7 +4,7 @@ from typing import cast
 
 import pytest
 
-from dwd.maintenance.read_levels import ReadLeveling
+from dwd.maintenance.read_levels import ReadLevelOperations
 from dwd.metadata.metadata import Metadata
 from dwd.model.cluster import ReadLevel
 from dwd.model.errors import NamespaceRefusal, Refusal
@@ -18,9 +18,9 @@ from tests.unit.fixtures.fakes import DirectMetadata
 from tests.unit.statemachine.volume import DIRECTORY, Volume
 
 
-def leveling(volume: Volume) -> ReadLeveling:
+def leveling(volume: Volume) -> ReadLevelOperations:
     """Over a volume in memory."""
-    return ReadLeveling(cast("Metadata", DirectMetadata(volume)))
+    return ReadLevelOperations(cast("Metadata", DirectMetadata(volume)))
 
 
 async def said(volume: Volume, path: str, level: str = "") -> tuple[str, bool, int]:

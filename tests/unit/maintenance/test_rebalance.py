@@ -9,9 +9,9 @@ import trio
 from dwd.model.errors import NoSpace
 from dwd.model.ids import BrickId, NodeId
 from dwd.model.protection import Protection
-from dwd.model.topology import Level, Standing, default_domain
+from dwd.model.topology import BrickAdminState, Level, default_domain
 from dwd.placement.usage import holdings, shard_bytes
-from dwd.statemachine.schema.commands import Command, PutBrick, Rehouse
+from dwd.statemachine.schema.commands import Command, MigrateShards, PutBrick
 from tests.unit.fixtures.plant import GRACE_S, Plant, flip, until
 
 
@@ -26,7 +26,7 @@ async def test_a_drained_brick_holds_nothing(tmp_path: Path) -> None:
     await plant.fill(5)
     victim = next(s for s in plant.state.segments(b"S") if 3 in s.bricks)
     flip(plant.shard(victim.id, victim.bricks.index(BrickId(3))))
-    plant.stand(3, Standing.DRAINING)
+    plant.stand(3, BrickAdminState.DRAINING)
     await plant.mover.drain()
     assert _on(plant, 3) == 0
     assert plant.mover.status().draining == {3: 0}
@@ -38,7 +38,7 @@ async def test_a_drain_that_has_nowhere_to_go_waits(tmp_path: Path) -> None:
     """Six bricks and 4+2: nothing is moved, the bytes left stay, and a new brick lets it go on."""
     plant = Plant(tmp_path)
     await plant.fill(3)
-    plant.stand(3, Standing.DRAINING)
+    plant.stand(3, BrickAdminState.DRAINING)
     await plant.mover.drain()
     left = plant.mover.status().draining[BrickId(3)]
     assert left == sum(shard_bytes(segment) for segment in plant.state.segments(b"S"))
@@ -55,12 +55,12 @@ async def test_a_standing_that_changes_stops_a_drain(tmp_path: Path, monkeypatch
     plant = Plant(tmp_path, bricks=7)
     await plant.fill(6)
     before = _on(plant, 3)
-    plant.stand(3, Standing.DRAINING)
+    plant.stand(3, BrickAdminState.DRAINING)
 
     def relent(command: Command) -> None:
-        if isinstance(command.operation, Rehouse):
+        if isinstance(command.operation, MigrateShards):
             plant.log.before = lambda _: None
-            plant.stand(3, Standing.ACTIVE)
+            plant.stand(3, BrickAdminState.ACTIVE)
 
     plant.log.before = relent
     await plant.mover.drain()
@@ -74,7 +74,7 @@ async def test_a_full_brick_is_told_and_tried_again(tmp_path: Path, monkeypatch:
     plant = Plant(tmp_path, bricks=6)
     await plant.fill(2)
     plant.add_brick(7)
-    plant.stand(3, Standing.DRAINING)
+    plant.stand(3, BrickAdminState.DRAINING)
 
     def full(*_: object) -> None:
         raise NoSpace("brick 7 is full")
@@ -115,7 +115,7 @@ async def test_a_weight_is_heeded(tmp_path: Path) -> None:
     plant = Plant(tmp_path, 4, Protection(1, 1))
     await plant.fill(24, 4096)
     before = _on(plant, 2)
-    plant.stand(2, Standing.ACTIVE, weight=0.25)
+    plant.stand(2, BrickAdminState.ACTIVE, weight=0.25)
     await plant.mover.rebalance()
     assert _on(plant, 2) < before - 3
     assert _on(plant, 2) == pytest.approx(48 * 0.25 / 3.25, abs=3)  # the others have less than a shard's room each
@@ -177,7 +177,7 @@ async def test_domains_that_are_new_are_used(tmp_path: Path) -> None:
         record = plant.state.find_brick(BrickId(number))
         assert record is not None
         domain = default_domain(NodeId(2 + number % 2)).text
-        plant.do(PutBrick(record.id, record.uuid, NodeId(1), 1.0, Standing.ACTIVE, domain, ""))
+        plant.do(PutBrick(record.id, record.uuid, NodeId(1), 1.0, BrickAdminState.ACTIVE, domain, ""))
         changed = plant.state.find_brick(record.id)
         assert changed is not None
         plant.bricks.update(changed)
@@ -192,18 +192,18 @@ async def test_it_runs_by_itself(tmp_path: Path, mock_clock: trio.testing.MockCl
     mock_clock.rate = 20
     plant = Plant(tmp_path, bricks=7)
     await plant.fill(14, 4096)
-    plant.stand(5, Standing.DRAINING)
+    plant.stand(5, BrickAdminState.DRAINING)
     for _ in range(2):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(plant.mover.run)
             await until(lambda: not _on(plant, 5))
-            plant.stand(5, Standing.ACTIVE)
+            plant.stand(5, BrickAdminState.ACTIVE)
             plant.mover.balance()
             await until(lambda: _on(plant, 5) > 0)
             nursery.cancel_scope.cancel()
         plant.restart()
-        plant.stand(5, Standing.DRAINING)
-    plant.stand(5, Standing.ACTIVE)
+        plant.stand(5, BrickAdminState.DRAINING)
+    plant.stand(5, BrickAdminState.ACTIVE)
     for number in plant.bricks.online():
         await plant.garbage.sweep(number, at_once=True)
     await plant.check_whole()
@@ -220,9 +220,9 @@ async def test_what_was_said_to_another_node_is_begun_at_once(
         nursery.start_soon(plant.mover.run)
         await trio.testing.wait_all_tasks_blocked()
         with trio.fail_after(100):
-            plant.stand(5, Standing.DRAINING)
+            plant.stand(5, BrickAdminState.DRAINING)
             await until(lambda: not _on(plant, 5))
             before = _on(plant, 1)
-            plant.stand(1, Standing.ACTIVE, 0.01)
+            plant.stand(1, BrickAdminState.ACTIVE, 0.01)
             await until(lambda: _on(plant, 1) < before)
         nursery.cancel_scope.cancel()

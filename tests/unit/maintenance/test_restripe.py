@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from dwd.model.protection import Protection
-from dwd.model.topology import Standing
+from dwd.model.topology import BrickAdminState
 from dwd.model.units import GIB
 from dwd.placement.capacity import reserve_bytes
 from dwd.ports import BrickSpace
@@ -44,7 +44,7 @@ async def test_an_ejected_brick_is_emptied_without_a_spare(tmp_path: Path) -> No
     """Its shards can still be read, and are not counted on."""
     plant = Plant(tmp_path)
     await plant.fill(2)
-    plant.stand(3, Standing.EJECTED)
+    plant.stand(3, BrickAdminState.EJECTED)
     assert await _healed(plant) == {(Protection(3, 2), FOUR_TWO)}
     assert 3 not in {number for number, _, _ in plant.files()}
     await plant.check_bytes()

@@ -10,10 +10,10 @@ from dwd.cluster.membership import with_standing
 from dwd.codec.node_settings import NodeSettings
 from dwd.metadata.cas_retry import change_record, put
 from dwd.metadata.metadata import Metadata
-from dwd.model.cluster import NodeStanding
+from dwd.model.cluster import NodeAdminState
 from dwd.model.errors import NamespaceRefusal, Overloaded
 from dwd.model.ids import BrickId, LogIndex
-from dwd.model.topology import Standing
+from dwd.model.topology import BrickAdminState
 from dwd.statemachine.schema.commands import Operation, PutBrick
 from dwd.statemachine.schema.outcomes import Done
 from tests.unit.cluster.test_cluster import SETTINGS, Clock, RefusingMetadata
@@ -38,13 +38,13 @@ class Contended(RefusingMetadata):
 
 
 def _registered(volume: Volume) -> None:
-    volume.do(PutBrick(FIRST, b"u" * 16, ONE, 1.0, Standing.ACTIVE, "d", ""))
+    volume.do(PutBrick(FIRST, b"u" * 16, ONE, 1.0, BrickAdminState.ACTIVE, "d", ""))
 
 
 def _drained(volume: Volume) -> PutBrick:
     known = volume.state.find_brick(FIRST)
     assert known is not None
-    return replace(put(known), standing=Standing.DRAINING, seen=None)
+    return replace(put(known), standing=BrickAdminState.DRAINING, seen=None)
 
 
 async def test_who_is_late_looks_again() -> None:
@@ -61,7 +61,7 @@ async def test_who_is_late_looks_again() -> None:
     await change_record(cast("Metadata", metadata), weigh)
     found = volume.state.find_brick(FIRST)
     assert found is not None
-    assert (found.standing, found.weight) == (Standing.DRAINING, 3.0)
+    assert (found.standing, found.weight) == (BrickAdminState.DRAINING, 3.0)
 
 
 async def test_it_is_not_tried_for_ever() -> None:
@@ -88,14 +88,14 @@ async def test_a_node_that_announces_itself_goes_on_draining() -> None:
     volume.do(node(1))
     known = volume.state.find_node(ONE)
     assert known is not None
-    drain = with_standing(known, NodeStanding.DRAINING)
+    drain = with_standing(known, NodeAdminState.DRAINING)
     metadata = Contended(volume, drain)
     cluster = Cluster(IDENTITY, cast("Metadata", metadata), Clock(volume), FakeListening("a:1"))
     moved: NodeSettings = replace(SETTINGS, address="elsewhere:1")
     await cluster.announce(moved)
     found = volume.state.find_node(ONE)
     assert found is not None
-    assert (found.standing, found.address) == (NodeStanding.DRAINING, "elsewhere:1")
+    assert (found.standing, found.address) == (NodeAdminState.DRAINING, "elsewhere:1")
     performed = len(metadata.performed)
     await cluster.announce(moved)
     assert len(metadata.performed) == performed

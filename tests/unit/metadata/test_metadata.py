@@ -4,7 +4,7 @@ import attrs
 import pytest
 
 from dwd.metadata.metadata import Metadata
-from dwd.metadata.routing import Asked
+from dwd.metadata.routing import SessionOperation
 from dwd.model.ids import RequestNumber, SessionId
 from dwd.model.units import NS_PER_S
 from dwd.statemachine.schema.commands import Command, OpenEpoch
@@ -68,7 +68,7 @@ async def test_commands_that_are_logged_together_cost_two_looks_at_the_clock(
     assert first.state is not None
     times: list[int] = []
     first.running.on_applied.append(lambda command, _: times.append(command.time - NOW))
-    asked = Asked(OpenEpoch(), SessionId(b""), RequestNumber(0), RequestNumber(0))
+    asked = SessionOperation(OpenEpoch(), SessionId(b""), RequestNumber(0), RequestNumber(0))
     Metadata(first.running, first.state, clock).log([asked] * 4)
     assert (times, clock.looks) == (offsets, 2)
 
@@ -80,7 +80,7 @@ async def test_what_is_awaited_abroad_is_hurried(ensemble: Ensemble, monkeypatch
     assert first.state is not None
     metadata = Metadata(first.running, first.state, Clock())
     monkeypatch.setattr(metadata.syncs, "hurry", lambda: hurried.append(first.running.applied))
-    asked = [Asked(OpenEpoch(), SessionId(b""), RequestNumber(0), RequestNumber(0))]
+    asked = [SessionOperation(OpenEpoch(), SessionId(b""), RequestNumber(0), RequestNumber(0))]
     metadata.log(asked)
     metadata.is_awaited_abroad, before = lambda operations: OpenEpoch() in operations, first.running.applied
     metadata.log(asked)

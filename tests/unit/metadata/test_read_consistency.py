@@ -7,7 +7,7 @@ import pytest
 import trio
 import trio.testing
 
-from dwd.metadata.read_consistency import Freshness
+from dwd.metadata.read_consistency import ReadConsistency
 from dwd.model.cluster import ReadLevel
 from dwd.model.ids import ROOT
 from dwd.raft.types import Append, ReadReply
@@ -31,8 +31,8 @@ class Group:
         self.leases.append(lease)
 
 
-def _freshness(volume: Volume, group: Group) -> Freshness:
-    return Freshness(volume.state, group, group)
+def _freshness(volume: Volume, group: Group) -> ReadConsistency:
+    return ReadConsistency(volume.state, group, group)
 
 
 def test_a_node_that_is_alone_waits_for_nothing() -> None:
@@ -81,7 +81,7 @@ async def test_a_follower_that_hears_its_leader_and_lags(ensemble: Ensemble, mon
     deliver = third.deliver
     monkeypatch.setattr(third, "deliver", lambda message: isinstance(message, Append) or deliver(message))
     await ensemble.write(10)
-    freshness = Freshness(third.state, third.running.reads, third.running.standing)
+    freshness = ReadConsistency(third.state, third.running.reads, third.running.standing)
     assert freshness.level(ROOT) is ReadLevel.STRONG
     await ensemble.until(lambda: any(isinstance(message, ReadReply) for message in ensemble.seen))
     assert freshness.level(ROOT) is ReadLevel.STRONG

@@ -1,11 +1,11 @@
 """The numbers of a daemon's own requests."""
 
-from dwd.metadata.request_numbers import Numbering
+from dwd.metadata.request_numbers import RequestSequence
 
 
 def test_answered_is_up_to_the_first_that_is_not() -> None:
     """An outcome that comes early does not let the state forget one that has not come."""
-    numbering = Numbering()
+    numbering = RequestSequence()
     first, second, third = (numbering.take() for _ in range(3))
     assert (first, second, third) == (1, 2, 3)
     numbering.finish(second)

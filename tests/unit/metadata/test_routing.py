@@ -12,7 +12,7 @@ import trio.testing
 
 from dwd.consensus.leader_term import ANYBODYS
 from dwd.metadata import routing
-from dwd.metadata.routing import Asked, Router
+from dwd.metadata.routing import Router, SessionOperation
 from dwd.model.errors import DwError, NotLeader, Overloaded, Unreachable
 from dwd.model.ids import ROOT, NodeId, RequestNumber, SessionId, Term
 from dwd.statemachine.schema.commands import Command, FileData, OpenSession, StoreData, Unlink
@@ -42,10 +42,12 @@ class Group:
 class Wire:
     """What was sent, and to whom; nothing is answered unless a test does."""
 
-    sent: list[tuple[NodeId, list[Asked]]] = attrs.Factory(list)
+    sent: list[tuple[NodeId, list[SessionOperation]]] = attrs.Factory(list)
     answers: list[Callable[[DwError | None], None]] = attrs.Factory(list)
 
-    def forward(self, leader: NodeId, asked: Sequence[Asked], done: Callable[[DwError | None], None]) -> None:
+    def forward(
+        self, leader: NodeId, asked: Sequence[SessionOperation], done: Callable[[DwError | None], None]
+    ) -> None:
         """Note it."""
         self.sent.append((leader, list(asked)))
         self.answers.append(done)
@@ -57,13 +59,13 @@ class Plant:
     def __init__(self) -> None:
         self.group = Group(NodeId(1), NodeId(2), Term(1))
         self.wire = Wire()
-        self.logged: list[Asked] = []
+        self.logged: list[SessionOperation] = []
         self.refusal: DwError | None = None
         self.outcomes: list[Outcome] = []
         self.kept: dict[tuple[SessionId, RequestNumber], Outcome] = {}
         self.router = Router(self.group, self.wire, self._propose, lambda *key: self.kept.get(key))
 
-    def _propose(self, asked: Sequence[Asked]) -> None:
+    def _propose(self, asked: Sequence[SessionOperation]) -> None:
         if self.refusal is not None:
             raise self.refusal
         self.logged += asked
@@ -73,20 +75,20 @@ class Plant:
         self.group.leader, self.group.leads = self.group.node_id, True
         self.group.term = self.group.applied_term = Term(term)
 
-    def ask(self, number: int, decided: int = 0) -> Asked:
+    def ask(self, number: int, decided: int = 0) -> SessionOperation:
         """Ask for something, and send it."""
         asked = msgspec.structs.replace(_asked(number), decided=Term(decided))
         self.router.submit(asked, self.outcomes.append)
         self.router.pump()
         return asked
 
-    def apply(self, asked: Asked, value: int = 0) -> None:
+    def apply(self, asked: SessionOperation, value: int = 0) -> None:
         """Our own apply has come to it."""
         self.router.applied(Command(1, asked.operation, asked.session, asked.request), Done(value=value))
 
 
-def _asked(number: int) -> Asked:
-    return Asked(Unlink(ROOT, b"%d" % number), SESSION, RequestNumber(number), RequestNumber(0))
+def _asked(number: int) -> SessionOperation:
+    return SessionOperation(Unlink(ROOT, b"%d" % number), SESSION, RequestNumber(number), RequestNumber(0))
 
 
 @asynccontextmanager
@@ -266,9 +268,9 @@ async def test_how_long_the_oldest_waits_is_known(autojump_clock: trio.testing.M
     assert not plant.router.oldest_s
 
 
-def _long(number: int) -> Asked:
+def _long(number: int) -> SessionOperation:
     data = StoreData(None, (FileData(ROOT, inline=((0, bytes(1 << 20)),)),))
-    return Asked(data, SESSION, RequestNumber(number), RequestNumber(0))
+    return SessionOperation(data, SESSION, RequestNumber(number), RequestNumber(0))
 
 
 async def test_long_operations_go_in_several_messages() -> None:
@@ -283,7 +285,7 @@ async def test_long_operations_go_in_several_messages() -> None:
 async def test_the_opening_of_a_session_is_known_by_it() -> None:
     """It belongs to no session yet, and still its outcome finds who asked."""
     plant = Plant()
-    opening = Asked(
+    opening = SessionOperation(
         OpenSession(SESSION, "daemon", NodeId(1), daemon=True), SessionId(b""), RequestNumber(0), RequestNumber(0)
     )
     plant.router.submit(opening, plant.outcomes.append)
@@ -357,7 +359,7 @@ async def test_what_a_mount_has_answered_itself_keeps_its_order(autojump_clock: 
 async def test_of_waits_that_end_together_the_longest_is_told(autojump_clock: trio.testing.MockClock) -> None:
     """Hundreds end in one turn, and each would push an older delay out of what is kept for `dwfs why-slow`."""
     plant = Plant()
-    asked: list[Asked] = []
+    asked: list[SessionOperation] = []
     for number in range(1, 5):
         asked.append(plant.ask(number))
         await trio.sleep(1)

@@ -7,11 +7,11 @@ from pathlib import Path
 import attrs
 
 from dwd.codec.superblock import Superblock, encode_superblock
-from dwd.codec.volume_identity import BrickPlace, VolumeIdentity
-from dwd.host.data_dir import DataFolder
-from dwd.metastore.discovery import Found, find_volume
+from dwd.codec.volume_identity import BrickLocation, VolumeIdentity
+from dwd.host.data_dir import DataDirectory
+from dwd.metastore.discovery import DiscoveredVolume, find_volume
 from dwd.metastore.loader import OpenMetadata, open_metadata
-from dwd.metastore.mirror import MirrorFolder
+from dwd.metastore.mirror import MirrorDirectory
 from dwd.metastore.sqlite_store import SqliteStore
 from dwd.model.ids import BrickId, LogIndex, NodeId, Term, VolumeId
 from dwd.model.protection import Protection
@@ -33,23 +33,23 @@ class Rig:
     data: Path
     last: int = 0
     opened: OpenMetadata | None = None
-    folder: DataFolder | None = None
+    folder: DataDirectory | None = None
     _stack: ExitStack = attrs.field(factory=ExitStack)
 
     @classmethod
     def make(cls, root: Path, wanted: int = 2) -> "Rig":
         """Make it, and open it."""
         rig = cls(root, root / "data")
-        places = tuple(BrickPlace(BrickId(i), str(rig.brick(i))) for i in (1, 2, 3))
+        places = tuple(BrickLocation(BrickId(i), str(rig.brick(i))) for i in (1, 2, 3))
         for place in places:
             make_superblock(Path(place.path), place.id)
         identity = VolumeIdentity(VOLUME, NodeId(1), 1, Protection(1, 2), places, made=True)
-        folder = DataFolder.open(rig.data)
+        folder = DataDirectory.open(rig.data)
         folder.store.parent.mkdir()
         SqliteStore.create(folder.store, VOLUME)
         folder.put_identity(identity)
         unmade = VolumeIdentity(VOLUME, NodeId(1), 1, Protection(1, 2), places, made=False)
-        with open_metadata(folder, Found(unmade, None, None, unmade), None):
+        with open_metadata(folder, DiscoveredVolume(unmade, None, None, unmade), None):
             pass
         folder.close()
         folder.put_identity(identity)
@@ -59,13 +59,13 @@ class Rig:
         """A brick's folder."""
         return self.root / f"b{number}"
 
-    def mirror(self, number: int) -> MirrorFolder:
+    def mirror(self, number: int) -> MirrorDirectory:
         """The metadata on it."""
-        return MirrorFolder.of(self.brick(number))
+        return MirrorDirectory.of(self.brick(number))
 
     def open(self, wanted: int | None = None, named: tuple[Path, ...] = ()) -> "Rig":
         """As a daemon opens it."""
-        self.folder = DataFolder.open(self.data)
+        self.folder = DataDirectory.open(self.data)
         try:
             found = find_volume(self.data, named)
             assert found is not None

@@ -7,14 +7,14 @@ from pathlib import Path
 import pytest
 
 from dwd.codec.volume_identity import VolumeIdentity
-from dwd.host.data_dir import DataFolder
-from dwd.metastore.discovery import Found
+from dwd.host.data_dir import DataDirectory
+from dwd.metastore.discovery import DiscoveredVolume
 from dwd.metastore.loader import open_metadata
 from dwd.metastore.sqlite_store import SqliteStore
 from dwd.metastore.wal_file import open_wal
 from dwd.model.ids import LogIndex, NodeId, Term, VolumeId
 from dwd.model.protection import Protection
-from dwd.raft.configuration import Configuration, Placed
+from dwd.raft.configuration import Configuration, IndexedConfiguration
 from dwd.raft.record import Recovery, encode_record
 from dwd.raft.types import Entry, EntryKind, HardState
 from tests.unit.metastore.mirrored import Killed
@@ -30,9 +30,9 @@ def _data(index: int) -> bytes:
     return b"command %d " % index * 20
 
 
-def make_replica(path: Path, applied: int, members: Configuration) -> DataFolder:
+def make_replica(path: Path, applied: int, members: Configuration) -> DataDirectory:
     """A data folder whose log has entries 1 to RECORDS and whose state store has applied some of them."""
-    folder = DataFolder.open(path)
+    folder = DataDirectory.open(path)
     folder.put_identity(IDENTITY)
     (path / "cluster").mkdir()
     folder.store.parent.mkdir()
@@ -44,14 +44,14 @@ def make_replica(path: Path, applied: int, members: Configuration) -> DataFolder
     store.close()
     wal, _ = open_wal(folder.wal, VOLUME)
     for index in range(1, RECORDS + 1):
-        state = HardState(Term(2), VOTE, LogIndex(index - 1), (Placed(LogIndex(0), members),))
+        state = HardState(Term(2), VOTE, LogIndex(index - 1), (IndexedConfiguration(LogIndex(0), members),))
         wal.append(encode_record(state, [Entry(Term(2), LogIndex(index), EntryKind.COMMAND, _data(index))]))
         wal.sync()
     wal.close()
     return folder
 
 
-def damage(folder: DataFolder, index: int) -> None:
+def damage(folder: DataDirectory, index: int) -> None:
     """Change a bit of the record that brought an entry."""
     (path,) = folder.wal.glob("*.wal")
     raw = bytearray(path.read_bytes())
@@ -59,9 +59,9 @@ def damage(folder: DataFolder, index: int) -> None:
     path.write_bytes(raw)
 
 
-def open_replica(folder: DataFolder) -> Recovery:
+def open_replica(folder: DataDirectory) -> Recovery:
     """As a daemon opens it."""
-    with open_metadata(folder, Found(IDENTITY, None, None, IDENTITY), None) as opened:
+    with open_metadata(folder, DiscoveredVolume(IDENTITY, None, None, IDENTITY), None) as opened:
         return opened.recovery
 
 

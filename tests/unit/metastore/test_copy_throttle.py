@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from dwd.metastore.copy_throttle import SYNC_BYTES, CopyPace
+from dwd.metastore.copy_throttle import SYNC_BYTES, CopyThrottle
 from dwd.metastore.sqlite_snapshot import copy_state
 from dwd.metastore.sqlite_store import SqliteStore
 from dwd.model.errors import CorruptStore
@@ -41,15 +41,15 @@ def test_a_copy_takes_as_long_as_its_bytes_are_given(
 ) -> None:
     """It is whole, and what is written is synced as it goes."""
     target, synced = tmp_path / "copy", []
-    sync = CopyPace._sync
+    sync = CopyThrottle._sync
 
-    def note(pace: CopyPace) -> None:
+    def note(pace: CopyThrottle) -> None:
         synced.append(target.stat().st_size)
         sync(pace)
 
-    monkeypatch.setattr(CopyPace, "_sync", note)
+    monkeypatch.setattr(CopyThrottle, "_sync", note)
     before = time.monotonic()
-    assert copy_state(store, target, CopyPace(target, lambda: False, 32 * MIB)) == 7
+    assert copy_state(store, target, CopyThrottle(target, lambda: False, 32 * MIB)) == 7
     assert time.monotonic() - before > (ROWS * ROW_BYTES - SYNC_BYTES) / (32 * MIB)
     assert len(synced) >= ROWS * ROW_BYTES // (2 * SYNC_BYTES)
     with sqlite3.connect(target) as copy:
@@ -63,6 +63,6 @@ def test_a_copy_that_nobody_wants_ends(store: Path, tmp_path: Path) -> None:
     timer.start()
     before = time.monotonic()
     with pytest.raises(CorruptStore, match="interrupted"):
-        copy_state(store, target, CopyPace(target, over.is_set, 2 * MIB))
+        copy_state(store, target, CopyThrottle(target, over.is_set, 2 * MIB))
     timer.join()
     assert time.monotonic() - before < ROWS * ROW_BYTES / (2 * MIB) / 2

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from dwd.codec.wal_frame import PAGE_BYTES
-from dwd.host.data_dir import DataFolder
+from dwd.host.data_dir import DataDirectory
 from dwd.metastore.wal_file import open_wal
 from dwd.model.errors import CorruptWal
 from dwd.model.ids import LogIndex, NodeId, Term
@@ -17,18 +17,18 @@ from tests.unit.metastore.replica_folder import RECORDS, THREE, VOLUME, VOTE, da
 ALONE = Configuration((NodeId(1),))
 
 
-def _lone(path: Path, applied: int) -> DataFolder:
+def _lone(path: Path, applied: int) -> DataDirectory:
     folder = make_replica(path / "data", applied, ALONE)
     (folder.path / "cluster").rmdir()
     return folder
 
 
-def _log_of(folder: DataFolder) -> Path:
+def _log_of(folder: DataDirectory) -> Path:
     (path,) = folder.wal.glob("*.wal")
     return path
 
 
-def _cut(folder: DataFolder, left: int | None = None) -> None:
+def _cut(folder: DataDirectory, left: int | None = None) -> None:
     """Zero what is behind so many bytes of the log, or the end of its last record."""
     path = _log_of(folder)
     raw = path.read_bytes()
@@ -36,7 +36,7 @@ def _cut(folder: DataFolder, left: int | None = None) -> None:
     path.write_bytes(raw[:left].ljust(len(raw), b"\0"))
 
 
-def _append(folder: DataFolder, index: int) -> None:
+def _append(folder: DataDirectory, index: int) -> None:
     wal, _ = open_wal(folder.wal, VOLUME)
     entry = Entry(Term(2), LogIndex(index), EntryKind.COMMAND, b"new")
     wal.append(encode_record(HardState(Term(2), VOTE, LogIndex(index - 1)), [entry]))

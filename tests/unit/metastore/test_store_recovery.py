@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from dwd.host.data_dir import DataFolder
+from dwd.host.data_dir import DataDirectory
 from dwd.metastore.wal_file import records_after
 from dwd.metastore.wal_salvage import begin_anew
 from dwd.model.ids import LogIndex, Term
@@ -15,7 +15,7 @@ from tests.unit.metastore.test_snapshot_files import Source, rot, spoil_row
 from tests.unit.metastore.test_wal_recovery import FLOOR, applied, replica
 
 
-def damaged_replica(path: Path, begins: int, snapshots: dict[int, int], rotten: int = 0) -> DataFolder:
+def damaged_replica(path: Path, begins: int, snapshots: dict[int, int], rotten: int = 0) -> DataDirectory:
     """Its log begins with this entry and is of term 2; `snapshots` has the term of each by its index.
 
     The one with the index `rotten` was taken of a store in which a row had rotted.
@@ -37,7 +37,7 @@ def damaged_replica(path: Path, begins: int, snapshots: dict[int, int], rotten: 
     return folder
 
 
-def goes_on_from(folder: DataFolder) -> LogIndex:
+def goes_on_from(folder: DataDirectory) -> LogIndex:
     """Open it: all of the log is there, and what it promised. Returns what its state store has."""
     recovery = open_replica(folder)
     assert (recovery.last_index, recovery.hard_state.vote, recovery.hard_state.recovering) == (RECORDS, VOTE, 0)

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from dwd.host.data_dir import DataFolder
-from dwd.metastore.high_water_mark import ReachFile
+from dwd.host.data_dir import DataDirectory
+from dwd.metastore.high_water_mark import HighWaterMarkFile
 from dwd.metastore.sqlite_store import SqliteStore
 from dwd.metastore.wal_file import open_wal
 from dwd.model.errors import CorruptWal
@@ -31,16 +31,16 @@ APPLIED = 20
 FLOOR = 2 + TERMS_RESERVED + 1  # the term after all in which the node may have spoken
 
 
-def replica(path: Path) -> DataFolder:
+def replica(path: Path) -> DataDirectory:
     """One of three, which has spoken in term 2."""
     folder = make_replica(path / "data", APPLIED, THREE)
-    reach = ReachFile(folder.reach)
+    reach = HighWaterMarkFile(folder.reach)
     reach.want(Term(2), sole=False)
     reach.begin(WalEnd(1, 1 << 20))
     return folder
 
 
-def applied(folder: DataFolder) -> LogIndex:
+def applied(folder: DataDirectory) -> LogIndex:
     """What its state store has."""
     store = SqliteStore.open(folder.store, VOLUME)
     store.close()
@@ -60,7 +60,7 @@ def test_what_is_whole_before_the_damage_is_kept(tmp_path: Path, damaged: int) -
         assert state.configurations[-1].configuration == THREE
     assert applied(folder) == APPLIED
     assert (folder.path / "damaged" / "wal").is_dir()
-    assert ReachFile(folder.reach).kept.bound >= FLOOR
+    assert HighWaterMarkFile(folder.reach).kept.bound >= FLOOR
 
 
 def test_of_several_damages_the_part_around_the_state_counts(tmp_path: Path) -> None:
@@ -98,7 +98,7 @@ def test_a_log_that_was_cut(tmp_path: Path, cut: int, left: int) -> None:
         assert recovery.base_index + len(recovery.entries) == left
 
 
-def with_last_record(path: Path, data: bytes) -> tuple[DataFolder, Path, int]:
+def with_last_record(path: Path, data: bytes) -> tuple[DataDirectory, Path, int]:
     """A replica that has acknowledged one more command: its folder, its log's file, and where that record begins."""
     folder = replica(path)
     wal, _ = open_wal(folder.wal, VOLUME)
@@ -171,7 +171,7 @@ def test_without_a_known_term_the_start_is_refused(tmp_path: Path, kept: bytes |
     if isinstance(kept, bytes):
         folder.reach.write_bytes(kept)
     elif kept is not None:
-        reach = ReachFile(folder.reach)
+        reach = HighWaterMarkFile(folder.reach)
         for sole in (False, True):
             reach.want(Term(2), sole=sole)
             reach.begin(WalEnd(1, 1 << 20))

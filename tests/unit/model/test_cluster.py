@@ -2,7 +2,15 @@
 
 import pytest
 
-from dwd.model.cluster import Address, Labels, NodeStanding, ReadLevel, check_node_name, parse_address, parse_read_level
+from dwd.model.cluster import (
+    Address,
+    Labels,
+    NodeAdminState,
+    ReadLevel,
+    check_node_name,
+    parse_address,
+    parse_read_level,
+)
 from dwd.model.errors import BadConfig
 from dwd.model.ids import BRICKS_PER_NODE_MAX, NodeId, brick_range
 from dwd.wire.otlp import parse_endpoint
@@ -65,7 +73,7 @@ def test_read_levels() -> None:
     assert parse_read_level("Local") is ReadLevel.LOCAL
     with pytest.raises(BadConfig, match="strong, quorum, local, eventual"):
         parse_read_level("fast")
-    assert [int(standing) for standing in NodeStanding] == [1, 2, 3, 4]
+    assert [int(standing) for standing in NodeAdminState] == [1, 2, 3, 4]
 
 
 def test_brick_ids_of_nodes() -> None:

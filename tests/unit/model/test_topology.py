@@ -2,7 +2,7 @@ import pytest
 
 from dwd.model.errors import BadConfig
 from dwd.model.ids import BrickId, NodeId
-from dwd.model.topology import Domain, Level, Standing, default_domain, parse_domain
+from dwd.model.topology import BrickAdminState, Domain, Level, default_domain, parse_domain
 
 
 def test_domains_are_read_back() -> None:
@@ -51,6 +51,6 @@ def test_distance() -> None:
 
 def test_standings() -> None:
     """Only active bricks take new shards, and all but removed ones are read. The numbers are on disk."""
-    assert [int(standing) for standing in Standing] == [1, 2, 3, 4]
-    assert [standing for standing in Standing if standing.takes_new] == [Standing.ACTIVE]
-    assert [standing for standing in Standing if not standing.readable] == [Standing.REMOVED]
+    assert [int(standing) for standing in BrickAdminState] == [1, 2, 3, 4]
+    assert [standing for standing in BrickAdminState if standing.takes_new] == [BrickAdminState.ACTIVE]
+    assert [standing for standing in BrickAdminState if not standing.readable] == [BrickAdminState.REMOVED]

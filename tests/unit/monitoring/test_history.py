@@ -4,12 +4,12 @@ import attrs
 import pytest
 
 from dwd.monitoring import history
-from dwd.monitoring.history import ROOM_MAX, SAMPLES_MAX, Counted, History, quantile, slope
+from dwd.monitoring.history import ROOM_MAX, SAMPLES_MAX, CounterSnapshot, History, quantile, slope
 from dwd.wire.admin.reports_overview import Samples
 from dwd.wire.metric import SECONDS_BOUNDS
 
 NONE = (0,) * (len(SECONDS_BOUNDS) + 1)
-START = Counted(1e9, 0.0, 0, 0, 0, NONE, NONE, NONE, 0, 0, 0)
+START = CounterSnapshot(1e9, 0.0, 0, 0, 0, NONE, NONE, NONE, 0, 0, 0)
 
 
 def all_in(bucket: int, count: int) -> tuple[int, ...]:
@@ -17,7 +17,7 @@ def all_in(bucket: int, count: int) -> tuple[int, ...]:
     return (*NONE[:bucket], count, *NONE[bucket + 1 :])
 
 
-def later(seconds: float, **counters: int | tuple[int, ...]) -> Counted:
+def later(seconds: float, **counters: int | tuple[int, ...]) -> CounterSnapshot:
     """What was counted so long after the start."""
     return attrs.evolve(START, time=START.time + seconds, steady=seconds, **counters)  # type: ignore[arg-type]
 

@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from dwd.files.space import Room
+from dwd.files.space import AvailableSpace
 from dwd.model.protection import Protection
 from dwd.model.topology import Level
 from dwd.monitoring.symptoms import brick_symptoms, domain_symptoms, healing_symptoms, room_symptoms
@@ -52,7 +52,7 @@ def test_room_is_told_before_it_is_gone(
 ) -> None:
     """By what is left, or by the pace of some hours; not by that of minutes."""
     forecast = Forecast(growth=1.0, over=over, full_in=full_in)
-    found = list(room_symptoms(Room(available, 10), 100 - available, forecast, 5))
+    found = list(room_symptoms(AvailableSpace(available, 10), 100 - available, forecast, 5))
     assert [symptom.code.name for symptom in found] == code
     assert all(words in symptom.text for symptom in found)
 

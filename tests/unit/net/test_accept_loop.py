@@ -8,7 +8,7 @@ import trio
 import trio.testing
 
 from dwd.net.accept_loop import attend
-from dwd.net.connection_slots import Place, Places
+from dwd.net.connection_slots import ConnectionSlot, ConnectionSlots
 
 
 class Port:
@@ -35,10 +35,10 @@ class Port:
 @pytest.mark.parametrize("number", [errno.EMFILE, errno.ENFILE])
 async def test_no_more_descriptors(number: int, autojump_clock: trio.testing.MockClock) -> None:
     """Whoever comes waits until there are some again."""
-    port, places = Port(number), Places(1)
+    port, places = Port(number), ConnectionSlots(1)
     served = trio.Event()
 
-    async def serve(stream: trio.SocketStream, _: Place) -> None:
+    async def serve(stream: trio.SocketStream, _: ConnectionSlot) -> None:
         await stream.aclose()
         served.set()
 

@@ -1,16 +1,16 @@
 """Who makes room for whom."""
 
-from dwd.net.connection_slots import Place, Places
+from dwd.net.connection_slots import ConnectionSlot, ConnectionSlots
 
 
 class Room:
     """Three places, and who had to go."""
 
     def __init__(self) -> None:
-        self.places = Places(3)
+        self.places = ConnectionSlots(3)
         self.gone: list[str] = []
 
-    def enter(self, name: str) -> Place:
+    def enter(self, name: str) -> ConnectionSlot:
         """It must get one."""
         place = self.places.take(lambda: self.gone.append(name))
         assert place is not None

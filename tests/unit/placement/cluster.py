@@ -9,7 +9,7 @@ from dwd.model.ids import NO_BRICK, BrickId, LogIndex, SegmentId
 from dwd.model.limits import SEGMENT_BYTES_MAX
 from dwd.model.protection import Protection
 from dwd.model.segment import Segment
-from dwd.placement.rendezvous import Candidate, Chooser
+from dwd.placement.rendezvous import Candidate, ShardPlacer
 
 FOUR_TWO = Protection(4, 2)
 
@@ -38,7 +38,7 @@ def segment(
 
 def stored(count: int, candidates: Iterable[Candidate], protection: Protection = FOUR_TWO) -> list[Segment]:
     """Segments where the chooser puts them."""
-    chooser = Chooser(candidates)
+    chooser = ShardPlacer(candidates)
     return [segment(i, chooser.place(SegmentId(i), protection), protection) for i in range(1, count + 1)]
 
 

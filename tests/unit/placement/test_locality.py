@@ -6,12 +6,12 @@ import pytest
 
 from dwd.model.ids import ShardIndex
 from dwd.model.protection import NO_PROTECTION, Protection
-from dwd.placement.locality import Reach, nearest_copy, nearest_first
+from dwd.placement.locality import ShardLocality, nearest_copy, nearest_first
 
 
-def reach(index: int, distance: int, *, here: bool = True, doubtful: bool = False) -> Reach:
+def reach(index: int, distance: int, *, here: bool = True, doubtful: bool = False) -> ShardLocality:
     """A shard."""
-    return Reach(ShardIndex(index), here, doubtful, distance)
+    return ShardLocality(ShardIndex(index), here, doubtful, distance)
 
 
 HERE, RACK, ZONE, REGION, AWAY = range(5)

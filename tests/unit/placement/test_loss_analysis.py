@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 from dwd.model.ids import NO_BRICK, BrickId, SegmentId, ShardIndex
 from dwd.model.limits import SEGMENT_BYTES_MAX
 from dwd.model.protection import Protection
-from dwd.placement.loss_analysis import Fate, Tally, margin, missing_shards, what_if
+from dwd.placement.loss_analysis import LossTotals, SegmentCondition, margin, missing_shards, what_if
 from dwd.placement.usage import shard_bytes
 from tests.unit.placement.cluster import bricks, segment, stored
 
@@ -26,16 +26,16 @@ def test_fates() -> None:
     ]
     found = what_if(segments, [BrickId(1), BrickId(2)])
     assert found.fates == {
-        1: Fate.ZERO_MARGIN,
-        2: Fate.DEGRADED,
-        4: Fate.UNREADABLE,
-        6: Fate.UNREADABLE,
-        7: Fate.UNREADABLE,
+        1: SegmentCondition.ZERO_MARGIN,
+        2: SegmentCondition.DEGRADED,
+        4: SegmentCondition.UNREADABLE,
+        6: SegmentCondition.UNREADABLE,
+        7: SegmentCondition.UNREADABLE,
     }
     assert found.tallies == {
-        Fate.ZERO_MARGIN: Tally(1, SEGMENT_BYTES_MAX),
-        Fate.DEGRADED: Tally(1, 1000),
-        Fate.UNREADABLE: Tally(3, 90),
+        SegmentCondition.ZERO_MARGIN: LossTotals(1, SEGMENT_BYTES_MAX),
+        SegmentCondition.DEGRADED: LossTotals(1, 1000),
+        SegmentCondition.UNREADABLE: LossTotals(3, 90),
     }
     assert found.rebuild_bytes == 2 * shard_bytes(segments[0]) + shard_bytes(segments[1])
     assert found.seconds_at(found.rebuild_bytes / 10) == 10
@@ -45,15 +45,15 @@ def test_nothing_lost() -> None:
     """A whole volume has no fates."""
     found = what_if(stored(20, bricks(8)), [])
     assert found.fates == {}
-    assert set(found.tallies.values()) == {Tally()}
+    assert set(found.tallies.values()) == {LossTotals()}
 
 
 def test_bad_shards_count_once() -> None:
     """A shard that is damaged already, on a brick that goes too, is one loss."""
     one = segment(1, [1, 2, 3, 4, 5, 6])
     bad = {SegmentId(1): [ShardIndex(0), ShardIndex(3)]}
-    assert what_if([one], [BrickId(1)], bad).fates == {1: Fate.ZERO_MARGIN}
-    assert what_if([one], [BrickId(2)], bad).fates == {1: Fate.UNREADABLE}
+    assert what_if([one], [BrickId(1)], bad).fates == {1: SegmentCondition.ZERO_MARGIN}
+    assert what_if([one], [BrickId(2)], bad).fates == {1: SegmentCondition.UNREADABLE}
     assert missing_shards(one, {BrickId(1)}, bad[SegmentId(1)]) == {0, 3}
 
 
@@ -63,5 +63,5 @@ def test_any_m_bricks_may_go(profile: tuple[int, int], number: int) -> None:
     protection = Protection(*profile)
     (one,) = stored(1, bricks(8), protection)
     for lost in itertools.combinations(range(1, 9), protection.m):
-        assert Fate.UNREADABLE not in what_if([one], [BrickId(i) for i in lost]).fates.values()
+        assert SegmentCondition.UNREADABLE not in what_if([one], [BrickId(i) for i in lost]).fates.values()
     assert margin(one, missing_shards(one, one.bricks[: protection.m + 1])) == -1

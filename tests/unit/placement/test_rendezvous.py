@@ -8,14 +8,14 @@ from hypothesis import strategies as st
 from dwd.model.errors import BadConfig, NoSpace
 from dwd.model.ids import BrickId, SegmentId
 from dwd.model.protection import Protection
-from dwd.placement.rendezvous import Candidate, Chooser
+from dwd.placement.rendezvous import Candidate, ShardPlacer
 
 DOMAINS = st.lists(st.tuples(st.floats(0.1, 10), st.sampled_from("abcde")), min_size=1, max_size=12)
 
 
 def choose_bricks(segment: SegmentId, candidates: Iterable[Candidate], width: int) -> list[BrickId]:
     """One choice among these bricks."""
-    return Chooser(candidates).choose(segment, width)
+    return ShardPlacer(candidates).choose(segment, width)
 
 
 def bricks(count: int, weight: float = 1.0) -> list[Candidate]:
@@ -83,7 +83,7 @@ def test_brick_without_weight_is_never_chosen() -> None:
 
 def spread_error(candidates: list[Candidate], segments: int, width: int) -> float:
     """How far the brick that is farthest from its share by weight is off, as a part of that."""
-    chooser = Chooser(candidates)
+    chooser = ShardPlacer(candidates)
     counts = Counter(brick for s in range(segments) for brick in chooser.choose(SegmentId(s), width))
     rate = segments * width / sum(candidate.weight for candidate in candidates)
     return max(abs(counts[c.brick] / (rate * c.weight) - 1) for c in candidates)
@@ -119,7 +119,7 @@ def test_domain_rule_is_held_or_the_segment_refused(
     """Never more than m shards in a domain; where that cannot be, NoSpace, and it really could not."""
     candidates = [Candidate(BrickId(i), weight, domain) for i, (weight, domain) in enumerate(specs, 1)]
     sizes = Counter(candidate.domain for candidate in candidates)
-    protection, chooser = Protection(k, m), Chooser(candidates)
+    protection, chooser = Protection(k, m), ShardPlacer(candidates)
     most = m if m and len(sizes) > 1 else len(candidates)
     fits = sum(min(size, most) for size in sizes.values()) >= protection.width
     assert chooser.holds(protection) == fits
@@ -136,7 +136,7 @@ def test_domain_rule_is_held_or_the_segment_refused(
 @given(specs=DOMAINS, k=st.integers(1, 16), m=st.integers(0, 8))
 def test_fitting_mode_can_be_placed(specs: list[tuple[float, str]], k: int, m: int) -> None:
     """The fallback keeps the domain rule too, and a mode that fits is not weakened."""
-    chooser = Chooser(Candidate(BrickId(i), weight, domain) for i, (weight, domain) in enumerate(specs, 1))
+    chooser = ShardPlacer(Candidate(BrickId(i), weight, domain) for i, (weight, domain) in enumerate(specs, 1))
     wanted = Protection(k, m)
     got = chooser.fitting(wanted)
     assert len(chooser.place(SegmentId(1), got)) == got.width
@@ -148,14 +148,14 @@ def test_fitting_mode_can_be_placed(specs: list[tuple[float, str]], k: int, m: i
 
 def test_refusal_says_what_there_is() -> None:
     """Two nodes of three bricks cannot hold 4+2 so that one may be lost."""
-    two_nodes = Chooser(Candidate(BrickId(i), 1.0, str(i % 2)) for i in range(1, 7))
+    two_nodes = ShardPlacer(Candidate(BrickId(i), 1.0, str(i % 2)) for i in range(1, 7))
     with pytest.raises(NoSpace, match=r"6 shards, at most 2 in a failure domain do not fit on 6 bricks in 2 domains"):
         two_nodes.place(SegmentId(1), Protection(4, 2))
 
 
 def test_no_bricks() -> None:
     """Without a brick nothing is chosen, placed or fitting."""
-    empty = Chooser([Candidate(BrickId(1), 0.0, "a")])
+    empty = ShardPlacer([Candidate(BrickId(1), 0.0, "a")])
     assert empty.choose(SegmentId(1), 6) == []
     with pytest.raises(NoSpace):
         empty.place(SegmentId(1), Protection(1, 0))
@@ -171,8 +171,8 @@ def test_data_shards_are_as_spread_as_parity() -> None:
 
 def test_new_brick_in_a_big_cluster_moves_only_what_it_wins() -> None:
     """In nodes of many bricks, too: most choices stay, and none loses more than two bricks."""
-    before = Chooser(Candidate(BrickId(i), 1.0, str(i // 10)) for i in range(200))
-    after = Chooser(Candidate(BrickId(i), 1.0, str(i // 10)) for i in range(201))
+    before = ShardPlacer(Candidate(BrickId(i), 1.0, str(i // 10)) for i in range(200))
+    after = ShardPlacer(Candidate(BrickId(i), 1.0, str(i // 10)) for i in range(201))
     moved = [len(set(before.choose(SegmentId(s), 6)) - set(after.choose(SegmentId(s), 6))) for s in range(1000)]
     assert sum(moved) < 1000 * 6 * 2 / 201
     assert max(moved) <= 2

@@ -13,9 +13,9 @@ from dwd.model.ids import NO_BRICK, BrickId, SegmentId, ShardIndex
 from dwd.model.protection import Protection
 from dwd.model.segment import Segment
 from dwd.placement.balance import plan_balance, plan_drain
-from dwd.placement.loss_analysis import Fate, what_if
-from dwd.placement.rendezvous import Candidate, Chooser
-from dwd.placement.repair import Damaged, plan_repairs
+from dwd.placement.loss_analysis import SegmentCondition, what_if
+from dwd.placement.rendezvous import Candidate, ShardPlacer
+from dwd.placement.repair import DamagedSegment, plan_repairs
 from dwd.placement.usage import holdings
 from tests.unit.placement.cluster import most_in_a_domain, segment, weighed
 
@@ -56,28 +56,28 @@ def cost(work: Callable[[], object]) -> tuple[float, int]:
     return seconds, peak
 
 
-def beheaded(segments: list[Segment]) -> list[Damaged]:
+def beheaded(segments: list[Segment]) -> list[DamagedSegment]:
     """Every segment misses its first shard, which was never placed."""
     return [
-        Damaged(msgspec.structs.replace(one, bricks=(NO_BRICK, *one.bricks[1:])), frozenset({ShardIndex(0)}))
+        DamagedSegment(msgspec.structs.replace(one, bricks=(NO_BRICK, *one.bricks[1:])), frozenset({ShardIndex(0)}))
         for one in segments
     ]
 
 
-def lost_node(segments: list[Segment]) -> list[Damaged]:
+def lost_node(segments: list[Segment]) -> list[DamagedSegment]:
     """What misses shards without the first node."""
     found = []
     for one in segments:
         bad = frozenset(ShardIndex(i) for i, brick in enumerate(one.bricks) if brick in NODE_ONE)
         if bad:
-            found.append(Damaged(one, bad))
+            found.append(DamagedSegment(one, bad))
     return found
 
 
 def test_choice_in_a_big_cluster_is_cheap_and_keeps_nodes_apart() -> None:
     """Twelve of 20,000 bricks on twelve nodes, in milliseconds: the cost is that of the nodes."""
     there = cluster()
-    chooser = Chooser(there)
+    chooser = ShardPlacer(there)
     chooser.place(SegmentId(0), PROTECTION)
     start = time.process_time()
     chosen = [chooser.place(SegmentId(i), PROTECTION) for i in range(100)]
@@ -122,7 +122,7 @@ def test_plans_are_linear_in_the_bricks() -> None:
         "repair": lambda there: plan_repairs(beheaded(segments), there, BOUND),
         "balance": lambda there: plan_balance(segments, holdings(segments), there, BOUND),
         "drain": lambda there: plan_drain(segments, NODE_ONE, there, BOUND),
-        "choice": lambda there: [Chooser(there).place(SegmentId(i), PROTECTION) for i in range(3)],
+        "choice": lambda there: [ShardPlacer(there).place(SegmentId(i), PROTECTION) for i in range(3)],
     }.items():
         once, twice = cost(lambda work=work: work(half)), cost(lambda work=work: work(whole))  # type: ignore[misc]
         assert twice[0] <= GROWTH_MAX * once[0] + 0.5, name
@@ -134,7 +134,7 @@ def test_a_node_is_lost_repaired_and_drained() -> None:
     """The whole round at full size: a lost node leaves all readable, its repair is spread, its drain complete."""
     there, segments = cluster(), spread_over(40_000)
     found = what_if(segments, NODE_ONE)
-    assert set(found.fates.values()) == {Fate.DEGRADED}
+    assert set(found.fates.values()) == {SegmentCondition.DEGRADED}
     damaged = lost_node(segments)
     assert len(damaged) == len(found.fates)
     plan = plan_repairs(damaged, weighed(there, dict.fromkeys(NODE_ONE, 0.0)), BOUND)

@@ -1,9 +1,9 @@
 """What a follower that was lent the lease may do with it, and until when by its own clock."""
 
 from dwd.model.ids import LogIndex, NodeId, Term
-from dwd.raft.follower_lease import QUESTIONS_MAX, GrantedLease
+from dwd.raft.follower_lease import QUESTIONS_MAX, FollowerLease
 from dwd.raft.lease import Lease, LeaseClock
-from dwd.raft.lease_grants import Granting
+from dwd.raft.lease_grants import FollowerLeaseGrants
 from dwd.raft.progress import Progress
 from dwd.raft.types import Grant
 
@@ -11,9 +11,9 @@ LEASE = 1000
 FOLLOWER = NodeId(3)
 
 
-def asking(clock: LeaseClock, question: int = 0) -> GrantedLease:
+def asking(clock: LeaseClock, question: int = 0) -> FollowerLease:
     """A follower at which somebody reads."""
-    lease = GrantedLease(clock, question)
+    lease = FollowerLease(clock, question)
     for _ in range(3):
         lease.read(clock.now, Term(1))
     return lease
@@ -83,7 +83,7 @@ def test_clocks_that_part_by_a_tenth_do_no_harm() -> None:
     reader.tick(0)
     own = Lease(leader, excused=False)
     own.committed(LogIndex(1))
-    granting, lease = Granting(leader), asking(reader)
+    granting, lease = FollowerLeaseGrants(leader), asking(reader)
     granting.asked(FOLLOWER, lease.ask())
     progress = {FOLLOWER: Progress(LogIndex(1))}
     (grant,) = granting.tick(own.remaining_ns, LogIndex(0), LogIndex(0), progress).values()

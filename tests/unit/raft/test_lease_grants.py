@@ -5,7 +5,7 @@ from dwd.raft.configuration import ChangeKind, Configuration, MemberChange
 from dwd.raft.elections import ELECTION_TICKS
 from dwd.raft.leader import RECALL_TICKS
 from dwd.raft.lease import LeaseClock
-from dwd.raft.lease_grants import PENALTY_TICKS_MAX, Granting
+from dwd.raft.lease_grants import PENALTY_TICKS_MAX, FollowerLeaseGrants
 from dwd.raft.node import Role
 from dwd.raft.progress import Progress
 from dwd.raft.types import Append, AppendReply, Heartbeat, TimeoutNow
@@ -184,7 +184,7 @@ def test_slow_reader_gives_back_what_it_was_lent() -> None:
 def test_penalty_is_doubled_and_bounded() -> None:
     """Whoever is late again and again is barred for longer each time."""
     clock, progress = LeaseClock(LEASE), Progress(LogIndex(1))
-    granting = Granting(clock)
+    granting = FollowerLeaseGrants(clock)
     pauses: list[int] = []
     pause = reached = 0
     for tick in range(1, 12 * PENALTY_TICKS_MAX):
@@ -323,7 +323,7 @@ def test_answer_to_an_older_recall_says_nothing() -> None:
     """It was lent the lease again since."""
     clock = LeaseClock(LEASE)
     clock.tick(TICK)
-    granting, progress = Granting(clock), {FOLLOWER: Progress(LogIndex(1))}
+    granting, progress = FollowerLeaseGrants(clock), {FOLLOWER: Progress(LogIndex(1))}
 
     def lend() -> None:
         granting.asked(FOLLOWER, 1)

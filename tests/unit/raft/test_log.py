@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 
 from dwd.model.ids import LogIndex, NodeId, Term
 from dwd.model.invariants import InvariantViolated
-from dwd.raft.configuration import Configuration, Placed
+from dwd.raft.configuration import Configuration, IndexedConfiguration
 from dwd.raft.log import ENTRY_OVERHEAD_BYTES, RaftLog
 from dwd.raft.membership import Membership
 from dwd.raft.record import Recovery
@@ -23,7 +23,7 @@ def log(*terms: int, base: int = 0) -> RaftLog:
     entries = [entry(term, index) for index, term in enumerate(terms, base + 1)]
     recovery = Recovery(drop_to=LogIndex(0))
     recovery.base_index, recovery.entries = LogIndex(base), entries
-    made = Placed(LogIndex(0), Configuration((NodeId(1),)))
+    made = IndexedConfiguration(LogIndex(0), Configuration((NodeId(1),)))
     return RaftLog(recovery, Membership(NodeId(1), [made]), LogIndex(base))
 
 

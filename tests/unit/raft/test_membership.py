@@ -5,7 +5,7 @@ import pytest
 from dwd.model.errors import NotLeader, Overloaded
 from dwd.model.ids import LogIndex, NodeId, Term
 from dwd.model.invariants import InvariantViolated
-from dwd.raft.configuration import ChangeKind, Configuration, MemberChange, Placed, encode_configuration
+from dwd.raft.configuration import ChangeKind, Configuration, IndexedConfiguration, MemberChange, encode_configuration
 from dwd.raft.elections import ELECTION_TICKS
 from dwd.raft.membership import Membership
 from dwd.raft.node import Role
@@ -355,7 +355,7 @@ def test_follower_takes_the_members_word_from_a_leader_it_does_not_know() -> Non
 def test_membership_keeps_what_may_be_asked_for() -> None:
     """Configurations before the log's start go, but for the one in force there."""
     one, two, three = (Configuration(tuple(NodeId(n) for n in range(1, size + 1))) for size in (1, 2, 3))
-    membership = Membership(NodeId(1), [Placed(LogIndex(0), one)])
+    membership = Membership(NodeId(1), [IndexedConfiguration(LogIndex(0), one)])
     assert membership.alone
     for index, configuration in ((5, two), (9, three)):
         data = encode_configuration(configuration)

@@ -6,7 +6,7 @@ import pytest
 
 from dwd.model.errors import CorruptWal
 from dwd.model.ids import LogIndex, NodeId, Term
-from dwd.raft.configuration import Configuration, Placed
+from dwd.raft.configuration import Configuration, IndexedConfiguration
 from dwd.raft.record import RecordPositions, Recovery, encode_record
 from dwd.raft.types import Entry, EntryKind, HardState, Manifest
 
@@ -38,7 +38,7 @@ def test_golden_record() -> None:
 def test_golden_record_of_a_group_that_changed() -> None:
     """The bytes of a record with configurations and a snapshot are what version 1.1 wrote."""
     members = Configuration((NodeId(1), NodeId(2)), (NodeId(1),), (NodeId(5),), (), (NodeId(2),))
-    state = HardState(Term(3), NodeId(2), LogIndex(70_000), (Placed(LogIndex(9), members),))
+    state = HardState(Term(3), NodeId(2), LogIndex(70_000), (IndexedConfiguration(LogIndex(9), members),))
     snapshot = Manifest(LogIndex(70_000), Term(2), members, b"name")
     assert encode_record(state, entries(3, 70_001, 70_001), snapshot) == GOLDEN_CHANGED.read_bytes()
 
@@ -46,7 +46,7 @@ def test_golden_record_of_a_group_that_changed() -> None:
 def test_golden_record_of_a_node_that_recovers() -> None:
     """The bytes of a record that says so are what version 1.2 wrote, and it is read back."""
     members = Configuration((NodeId(1), NodeId(2)), (NodeId(1),), (NodeId(5),), (), (NodeId(2),))
-    state = HardState(Term(300), NodeId(0), LogIndex(70_000), (Placed(LogIndex(9), members),), Term(300))
+    state = HardState(Term(300), NodeId(0), LogIndex(70_000), (IndexedConfiguration(LogIndex(9), members),), Term(300))
     assert encode_record(state, entries(3, 70_001, 70_001)) == GOLDEN_RECOVERING.read_bytes()
     recovery = Recovery(drop_to=LogIndex(0))
     recovery.add(1, GOLDEN_RECOVERING.read_bytes())

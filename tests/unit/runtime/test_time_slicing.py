@@ -3,14 +3,14 @@ import time
 import pytest
 import trio
 
-from dwd.runtime.time_slicing import Leisure, Turns
+from dwd.runtime.time_slicing import SliceSchedule, TimeSlicer
 
 _PIECE_S = 0.004
 
 
 def test_pieces_leave_half_of_the_time() -> None:
     """Of three who compute all the time, by the moments at which they may."""
-    turns, now, worked = Turns(), 0.0, 0.01
+    turns, now, worked = SliceSchedule(), 0.0, 0.01
     begins = [turns.after(now, worked) for _ in range(3)]
     for _ in range(30):
         now = begins.pop(0) + worked
@@ -20,7 +20,7 @@ def test_pieces_leave_half_of_the_time() -> None:
 
 
 async def _compute(pieces: int) -> None:
-    leisure = Leisure()
+    leisure = TimeSlicer()
     for _ in range(pieces):
         ends = time.monotonic() + _PIECE_S
         while time.monotonic() < ends:

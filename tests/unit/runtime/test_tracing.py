@@ -10,9 +10,9 @@ from trio.testing import MockClock
 
 from dwd.host.wall_clock import SystemClock
 from dwd.model.errors import BadRequest, ShardMissing, Unreachable
-from dwd.model.trace import TRACE, Span, SpanKind, Stretch, derived_context, span_of, trace_of
+from dwd.model.trace import TRACE, Span, SpanKind, SpanScope, derived_context, span_of, trace_of
 from dwd.runtime.tracing import BATCH_MAX, SPANS_MAX, Tracing
-from dwd.wire.messages import TracingWanted
+from dwd.wire.messages import TracingPolicy
 from tests.tracing.collector import Seen, read_spans
 
 CONTEXT = b"t" * 16 + b"p" * 8
@@ -20,7 +20,7 @@ CONTEXT = b"t" * 16 + b"p" * 8
 
 def tracing(*, on: bool = True) -> Tracing:
     """Of a node."""
-    return Tracing(SystemClock(), TracingWanted(0.0, 1.0) if on else None, "volume-1")
+    return Tracing(SystemClock(), TracingPolicy(0.0, 1.0) if on else None, "volume-1")
 
 
 def span(number: int = 0) -> Span:
@@ -46,13 +46,13 @@ async def test_what_is_done_for_another_is_below_it(autojump_clock: MockClock) -
     one = tracing()
 
     def in_thread() -> None:
-        with Stretch("inner", SpanKind.CLIENT, {"brick": 3}):
+        with SpanScope("inner", SpanKind.CLIENT, {"brick": 3}):
             raise ShardMissing("gone")
 
     with one.serving("ReadShard", CONTEXT), pytest.raises(ShardMissing):
         await trio.to_thread.run_sync(in_thread)
     assert TRACE.get() is None
-    with Stretch("nothing"):
+    with SpanScope("nothing"):
         pass
     inner, outer = await given(one)
     assert (outer.service, outer.instance, outer.name, outer.kind) == ("dwd", "volume-1", "ReadShard", 2)

@@ -8,12 +8,12 @@ import msgspec
 import pytest
 
 from dwd.model.ca import RotationStage
-from dwd.model.cluster import NodeStanding, ReadLevel
+from dwd.model.cluster import NodeAdminState, ReadLevel
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import ROOT, BrickId, InodeNumber, LeaseId, LogIndex, NodeId, RequestNumber, SegmentId, SessionId
 from dwd.model.invariants import InvariantViolated
 from dwd.model.protection import Protection
-from dwd.model.topology import Standing
+from dwd.model.topology import BrickAdminState
 from dwd.statemachine.apply import apply
 from dwd.statemachine.namespace import leases, tree
 from dwd.statemachine.schema.commands import (
@@ -27,7 +27,7 @@ from dwd.statemachine.schema.commands import (
     Link,
     MakeNode,
     MakeVolume,
-    NoteScrub,
+    MigrateShards,
     OpenEpoch,
     OpenSession,
     Operation,
@@ -36,7 +36,7 @@ from dwd.statemachine.schema.commands import (
     PutNode,
     PutToken,
     Reap,
-    Rehouse,
+    RecordScrub,
     Relocate,
     Relocation,
     RemoveDirectory,
@@ -106,12 +106,14 @@ def random_operation(volume: Volume, draw: random.Random) -> Operation:
         MakeVolume(1, 2, 3, 4),
         SetProtection(number, protection, LogIndex(draw.choice([0, 0, 7]))),
         SetPolicy(number, protection),
-        Rehouse(segment.id, draw.choice([segment.bricks, (BrickId(9),)]), (BrickId(draw.randint(0, 5)),)),
-        PutBrick(brick, uuid, NodeId(1), draw.choice([1.0, 0.5, -1.0]), draw.choice(list(Standing)), "d", "n"),
+        MigrateShards(segment.id, draw.choice([segment.bricks, (BrickId(9),)]), (BrickId(draw.randint(0, 5)),)),
+        PutBrick(brick, uuid, NodeId(1), draw.choice([1.0, 0.5, -1.0]), draw.choice(list(BrickAdminState)), "d", "n"),
         PutConversion(number, protection, None, draw.choice(list(ConversionState))),
         DropConversion(number),
-        NoteScrub(1, SegmentId(2), 3, 4, 5, 6),
-        PutNode(NodeId(draw.randint(0, 5)), word, "h:1", "r", "z", "k", draw.choice(list(NodeStanding)), witness=False),
+        RecordScrub(1, SegmentId(2), 3, 4, 5, 6),
+        PutNode(
+            NodeId(draw.randint(0, 5)), word, "h:1", "r", "z", "k", draw.choice(list(NodeAdminState)), witness=False
+        ),
         PutToken(secret, volume.now + draw.choice([-1, 10_000, 100_000])),
         UseToken(secret, word, "h:1", "r", "z", "k", False, draw.choice([b"a", b"b"])),
         SetReadLevel((number, InodeNumber(1)), draw.choice([None, *ReadLevel])),
@@ -133,7 +135,7 @@ def history(seed: int, length: int = 400) -> tuple[Volume, list[Outcome]]:
     volume, draw = Volume(), random.Random(seed)
     outcomes = [volume.outcome(OpenSession(SESSION, "/mnt")), volume.outcome(OpenEpoch())]
     for brick in range(1, 6):
-        put = PutBrick(BrickId(brick), bytes([brick]) * 16, NodeId(1), 1.0, Standing.ACTIVE, "d", "")
+        put = PutBrick(BrickId(brick), bytes([brick]) * 16, NodeId(1), 1.0, BrickAdminState.ACTIVE, "d", "")
         outcomes.append(volume.outcome(put))
     for request in range(1, length):
         operation = random_operation(volume, draw)

@@ -3,7 +3,7 @@
 import errno
 import stat
 
-from dwd.maintenance.core.metadata_check import Survey, survey
+from dwd.maintenance.core.metadata_check import MetadataCheckResult, survey
 from dwd.model.ids import ROOT, BrickId, InodeNumber, LogIndex, RequestNumber, SegmentId, SessionId
 from dwd.model.inode import Inode
 from dwd.model.protection import Protection
@@ -111,7 +111,7 @@ class Volume:
             content[start - offset : start - offset + extent.length] = raw
         return bytes(content)
 
-    def survey(self) -> Survey:
+    def survey(self) -> MetadataCheckResult:
         """Walk everything."""
         return survey(self.state, lambda _: None)
 

@@ -4,10 +4,10 @@ from typing import Final
 
 from dwd.model.ids import InodeNumber, LogIndex, RequestNumber, SessionId, VolumeId
 from dwd.model.inode import Inode
-from dwd.model.region import RealmId, RegionId, RegionStanding
-from dwd.statemachine.geo.comparison import Look, Moment
+from dwd.model.region import RealmId, RegionAdminState, RegionId
+from dwd.statemachine.geo.comparison import LeafSample, ReplicationPosition
 from dwd.statemachine.geo.merkle import Leaf
-from dwd.statemachine.geo.resync_messages import Begun, FileCopy, Listing, Portion, Wanted
+from dwd.statemachine.geo.resync_messages import FileCopy, Listing, ResyncPage, ResyncQuery, ResyncSnapshot
 from dwd.statemachine.schema.commands import FileData, Shipped, Unlink
 from dwd.statemachine.schema.outcomes import Refused
 from dwd.statemachine.schema.region_commands import Ballot, PutRealm, PutRegion
@@ -16,10 +16,10 @@ from dwd.wire.peer_messages import PeerReply, PeerRequest
 
 _ROOT: Final = InodeNumber(1)
 _VOLUME: Final = VolumeId(b"w" * 16)
-_REGION: Final = PutRegion(RegionId(2), "b", ("10.1.0.1:7420",), _VOLUME, b"authority", RegionStanding.ACTIVE)
+_REGION: Final = PutRegion(RegionId(2), "b", ("10.1.0.1:7420",), _VOLUME, b"authority", RegionAdminState.ACTIVE)
 _REALM: Final = PutRealm(RealmId(0), _ROOT, RegionId(1), 1)
 _INODE: Final = Inode(LogIndex(5), InodeNumber(2), 0o100644, 1, 3, 4, 5, 6, 7, parent=_ROOT)
-_WANTED: Final = Wanted(
+_WANTED: Final = ResyncQuery(
     region=RegionId(2),
     realms=(RealmId(0),),
     roots=(),
@@ -30,13 +30,13 @@ _WANTED: Final = Wanted(
     copied=LogIndex(4),
     doubtful=(_ROOT,),
 )
-_PORTION: Final = Portion(
+_PORTION: Final = ResyncPage(
     (InodeNumber(3), 0),
     (_ROOT,),
     (FileCopy(_INODE, ((b"user.x", b"y"),), ((0, 5, True),), 0, 5),),
     (Listing(_ROOT, ((b"n", InodeNumber(2)),), 0, 7),),
 )
-_MOMENT: Final = Moment(LogIndex(9), ((RegionId(1), LogIndex(3)),), (RealmId(0),))
+_MOMENT: Final = ReplicationPosition(LogIndex(9), ((RegionId(1), LogIndex(3)),), (RealmId(0),))
 
 REGION_REQUESTS: Final[list[PeerRequest]] = [
     wire.JoinRegion(b"s" * 32, _VOLUME, "b", ("10.1.0.1:7420",), b"authority", witness=True),
@@ -76,17 +76,17 @@ REGION_REPLIES: Final[list[PeerReply]] = [
     ),
     wire.SegmentBytes((1 << 64) - 1),
     wire.KnownRegions((_REGION,)),
-    wire.SyncBegun(1 << 60, Begun(LogIndex(9), (_REALM,))),
-    wire.RealmClosed(LogIndex(7)),
-    wire.ChangedThere(Refused(17), LogIndex(7)),
+    wire.SyncBegun(1 << 60, ResyncSnapshot(LogIndex(9), (_REALM,))),
+    wire.RealmFrozen(LogIndex(7)),
+    wire.ForwardedChangeReply(Refused(17), LogIndex(7)),
     wire.SyncAnswer(_PORTION),
-    wire.Word(((RealmId(0), 3, RegionId(1)),)),
+    wire.PrimaryLeaseReply(((RealmId(0), 3, RegionId(1)),)),
     wire.Vote("it has more of the last home", 3),
-    wire.PackedReply(3, b"packed"),
-    wire.SessionsThere((SessionId(b"s" * 16),)),
+    wire.CompressedReply(3, b"packed"),
+    wire.LiveSessionsReply((SessionId(b"s" * 16),)),
     wire.RealmDigests(((RealmId(0), b"d"),)),
     wire.ReadConfirmed(LogIndex(7)),
-    wire.ComparingBegun(1 << 60, 1, _MOMENT, (InodeNumber(9),)),
+    wire.ComparisonStarted(1 << 60, 1, _MOMENT, (InodeNumber(9),)),
     wire.Subtrees(((b"d", b""),)),
-    wire.Leaves(Look(_MOMENT, (Leaf(_ROOT, LogIndex(5), 0o100000, RealmId(0), b"d", b"c"),), ((_ROOT, b"/"),))),
+    wire.Leaves(LeafSample(_MOMENT, (Leaf(_ROOT, LogIndex(5), 0o100000, RealmId(0), b"d", b"c"),), ((_ROOT, b"/"),))),
 ]

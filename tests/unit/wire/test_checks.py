@@ -35,7 +35,7 @@ from dwd.statemachine.schema.commands import (
 from dwd.statemachine.schema.whiteouts import LeaveWhiteout
 from dwd.wire import messages as wire
 from dwd.wire.checks import check_request, check_store
-from dwd.wire.mount_counters import MountFigures, OperationTimes
+from dwd.wire.mount_counters import MountCounters, OperationTimes
 from tests.unit.statemachine.volume import Volume
 
 SESSION = SessionId(b"s" * 16)
@@ -297,7 +297,7 @@ def test_largest_requests_fit_in_a_log_entry() -> None:
 def measured(**changed: object) -> wire.Measured:
     """A report of one operation, changed so."""
     told: dict[str, object] = {"operation": "read", "counts": (1,) * 18, "seconds": 1.0, "failed": 0}
-    return wire.Measured((OperationTimes(**(told | changed)),), MountFigures())  # type: ignore[arg-type]
+    return wire.Measured((OperationTimes(**(told | changed)),), MountCounters())  # type: ignore[arg-type]
 
 
 def test_figures_that_nothing_counts() -> None:
@@ -310,9 +310,9 @@ def test_figures_that_nothing_counts() -> None:
         measured(seconds=float("inf")),
         measured(seconds=-1.0),
         measured(failed=-1),
-        wire.Measured(measured().operations * 65, MountFigures()),
-        wire.Measured((), MountFigures(dirty_bytes=-1)),
-        wire.Measured((), MountFigures(cpu_s=float("nan"))),
+        wire.Measured(measured().operations * 65, MountCounters()),
+        wire.Measured((), MountCounters(dirty_bytes=-1)),
+        wire.Measured((), MountCounters(cpu_s=float("nan"))),
     ]
     for request in wrong:
         with pytest.raises(BadRequest):

@@ -16,13 +16,13 @@ from dwd.model.ids import Epoch, InodeNumber, LeaseId, LogIndex, RequestNumber, 
 from dwd.model.inode import Inode
 from dwd.model.protection import Protection
 from dwd.model.trace import Span
-from dwd.statemachine.namespace.queries import Listed
+from dwd.statemachine.namespace.queries import ListedEntry
 from dwd.statemachine.schema.commands import FileData, MakeNode, Rename
 from dwd.statemachine.schema.lease_commands import ReturnLeases, TakeLease
 from dwd.statemachine.schema.outcomes import Done
 from dwd.statemachine.schema.whiteouts import LeaveWhiteout
 from dwd.wire import messages as wire
-from dwd.wire.mount_counters import MountFigures, OperationTimes
+from dwd.wire.mount_counters import MountCounters, OperationTimes
 
 GOLDEN = Path(__file__).parents[2] / "golden"
 INODE: Final = Inode(
@@ -50,7 +50,7 @@ REQUESTS: list[wire.Request] = [
 REQUESTS_OF_1_3: Final = len(REQUESTS)
 REQUESTS.append(
     wire.Measured(
-        (OperationTimes("read", (0, 2, 1), 0.5, 1),), MountFigures(1, 2, 3, 4, 5, 0.5, 6, 7, 8, 9, 10, 11, 12)
+        (OperationTimes("read", (0, 2, 1), 0.5, 1),), MountCounters(1, 2, 3, 4, 5, 0.5, 6, 7, 8, 9, 10, 11, 12)
     ),
 )
 SPAN: Final = Span(b"t" * 16, b"s" * 8, b"p" * 8, "read", 2, 1 << 60, (1 << 60) + 5, "unreachable", {"brick": 3})
@@ -76,7 +76,7 @@ ANSWERS: list[wire.Reply | wire.Push] = [
         1 << 40,
         ("brick 3 is missing",),
         5.0,
-        wire.TracingWanted(0.25, 1.0),
+        wire.TracingPolicy(0.25, 1.0),
         lends=True,
         seed=1 << 60,
         leaves_whiteouts=True,
@@ -85,7 +85,7 @@ ANSWERS: list[wire.Reply | wire.Push] = [
     ),
     wire.Found(INODE),
     wire.Found(None),
-    wire.Entries((Listed(b"\xff", 4, INODE),), complete=True),
+    wire.Entries((ListedEntry(b"\xff", 4, INODE),), complete=True),
     wire.Value(b"value"),
     wire.Names((b"user.a", b"user.b")),
     wire.Bytes(),
@@ -100,10 +100,14 @@ ANSWERS: list[wire.Reply | wire.Push] = [
 ANSWERS_OF_1_8: Final = len(ANSWERS)
 ANSWERS.append(wire.Granted())
 ANSWERS.append(wire.Leased(LeaseId(300), (NUMBER,), (INODE,), InodeNumber(20), InodeNumber(36)))
-ANSWERS.append(wire.Standing((LeaseId(300),), (LeaseId(301),)))
+ANSWERS.append(wire.LeaseStatusReply((LeaseId(300),), (LeaseId(301),)))
 ANSWERS.append(wire.LeasesRecalled((LeaseId(301),)))
 ANSWERS.append(wire.Logged(RequestNumber(6)))
-ANSWERS += [wire.Lasting(INODE), wire.Stirred(), wire.Hashes((5, 1 << 54), complete=False, seed=1 << 60)]
+ANSWERS += [
+    wire.CacheableFound(INODE),
+    wire.CacheInvalidated(),
+    wire.Hashes((5, 1 << 54), complete=False, seed=1 << 60),
+]
 
 
 def test_every_message_has_an_example() -> None:
@@ -199,7 +203,7 @@ def _as_before(message: object) -> object:
         case wire.Welcome():
             return replace(message, lends=False, seed=None, leaves_whiteouts=False, leases=False, tells_hashes=False)
         case wire.Measured():
-            return replace(message, figures=MountFigures(1, 2, 3, 4, 5, 0.5, 6))
+            return replace(message, figures=MountCounters(1, 2, 3, 4, 5, 0.5, 6))
         case _:
             return message
 

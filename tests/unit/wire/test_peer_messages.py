@@ -23,7 +23,7 @@ from dwd.model.ids import (
     VolumeId,
 )
 from dwd.model.protection import Protection
-from dwd.model.tiers import Availability, Choices, Tier
+from dwd.model.tiers import Availability, PlacementSettings, Tier
 from dwd.model.topology import Level
 from dwd.raft.types import Append, Entry, EntryKind, Grant, Heartbeat, HeartbeatReply, Message
 from dwd.statemachine.schema.commands import Unlink
@@ -70,7 +70,7 @@ REPLIES: list[wire.PeerReply] = [
     wire.PeerFailed("overloaded", 11, "ask later"),
     wire.PeerDone(),
     wire.Accepted(),
-    wire.NotLeading(NodeId(2)),
+    wire.NotLeaderReply(NodeId(2)),
     wire.SnapshotPiece((1 << 64) - 1),
     wire.StateHash(b"d" * 32, rows=b"r" * 24),
     wire.AdminAnswer(b"\x80"),
@@ -85,9 +85,9 @@ REPLIES: list[wire.PeerReply] = [
         b"ca",
         b"key",
         ((NodeId(1), "10.0.0.1:7420"),),
-        Choices(Tier.SMB, Availability.GEO_REDUNDANT, Level.ZONE),
+        PlacementSettings(Tier.SMB, Availability.GEO_REDUNDANT, Level.ZONE),
     ),
-    wire.AuthorityStanding((b"a" * 32, b"b" * 32), b"b" * 32, (b"a" * 32,), current=True),
+    wire.CaStatusReply((b"a" * 32, b"b" * 32), b"b" * 32, (b"a" * 32,), current=True),
     *REGION_REPLIES,
 ]
 PLACE = (BrickId(3), b"u" * 16, SegmentId(1 << 40 | 5), ShardIndex(2))
@@ -109,8 +109,8 @@ BRICK_REPLIES: list[brick.BrickReply] = [
     wire.PeerFailed("brick-fault", 5, "broken"),
     brick.ShardBytes((1 << 64) - 1),
     brick.ShardNames(((SegmentId(1 << 40 | 5), ShardIndex(2)),), complete=True),
-    brick.RoomThere(3, 2, 1),
-    brick.TakenBack(is_back=True),
+    brick.BrickSpaceReply(3, 2, 1),
+    brick.ShardRestored(is_back=True),
 ]
 CONTEXT = b"t" * 16 + b"s" * 8
 TRACED = (wire.encode_peer(REQUESTS[0]), brick.encode_brick(BRICK_REQUESTS[2]))
@@ -165,7 +165,7 @@ def test_bytes_have_not_changed() -> None:
     older = dict(line.split() for line in (GOLDEN / "peer_messages_v6.1.txt").read_text().splitlines())
     assert wire.decode_peer_request(bytes.fromhex(older["Forward"])) == REQUESTS[0]
     accepted = next(reply for reply in REPLIES if isinstance(reply, wire.JoinAccepted))
-    unchosen = msgspec.structs.replace(accepted, choices=Choices())
+    unchosen = msgspec.structs.replace(accepted, choices=PlacementSettings())
     assert wire.decode_peer_reply(bytes.fromhex(older["JoinAccepted"])) == unchosen
     before = (GOLDEN / "peer_messages_v6.txt").read_text().splitlines()
     (grown,) = set((GOLDEN / "peer_messages_v5.txt").read_text().splitlines()) - set(before)

@@ -8,8 +8,8 @@ from msgspec.structs import replace
 from dwd.model.errors import BadRequest
 from dwd.model.ids import InodeNumber, LogIndex, RequestNumber, SessionId, VolumeId
 from dwd.model.inode import Inode
-from dwd.model.region import RegionId, RegionStanding
-from dwd.statemachine.geo.resync_messages import FileCopy, Portion
+from dwd.model.region import RegionAdminState, RegionId
+from dwd.statemachine.geo.resync_messages import FileCopy, ResyncPage
 from dwd.statemachine.schema.commands import FileData, Shipped, Unlink
 from dwd.statemachine.schema.outcomes import Done
 from dwd.statemachine.schema.region_commands import PutRegion
@@ -18,11 +18,11 @@ from dwd.wire.peer_messages import PeerReply
 from dwd.wire.region_messages import (
     AskFeed,
     AskRegions,
-    ChangedThere,
     ChangeThere,
     Feed,
     FetchFiles,
     FetchSegment,
+    ForwardedChangeReply,
     KnownRegions,
     RegionRequest,
     StoreThere,
@@ -34,9 +34,9 @@ NOWHERE = InodeNumber(-1)
 SESSION = SessionId(b"s" * 16)
 CHANGE = ChangeThere(SESSION, RequestNumber(5), RequestNumber(4), Unlink(InodeNumber(1), b"n"))
 STORE = StoreThere(SESSION, RequestNumber(5), RequestNumber(4), (), b"")
-WILD = PutRegion(RegionId(-1), "b", (), VolumeId(b""), b"", RegionStanding.ACTIVE)
+WILD = PutRegion(RegionId(-1), "b", (), VolumeId(b""), b"", RegionAdminState.ACTIVE)
 INODE = Inode(LogIndex(5), InodeNumber(2), 0o100644, 1, 3, 4, -5, -6, -7)  # of before 1970
-PORTION = Portion((InodeNumber(3), 0), (), (FileCopy(INODE, ()),))
+PORTION = ResyncPage((InodeNumber(3), 0), (), (FileCopy(INODE, ()),))
 
 
 @pytest.mark.parametrize(
@@ -67,7 +67,7 @@ def test_what_no_region_can_ask(request_: RegionRequest) -> None:
         Feed((Shipped(LogIndex(8), 9, Unlink(NOWHERE, b"n")),), LogIndex(8), 0, 0),
         Feed((Shipped(LogIndex(8), -9, Unlink(InodeNumber(1), b"n")),), LogIndex(8), 0, 0),
         KnownRegions((WILD,)),
-        ChangedThere(Done((replace(INODE, number=NOWHERE),)), LogIndex(7)),
+        ForwardedChangeReply(Done((replace(INODE, number=NOWHERE),)), LogIndex(7)),
         SyncAnswer(replace(PORTION, files=(FileCopy(replace(INODE, parent=NOWHERE), ()),))),
         SyncAnswer(replace(PORTION, present=(NOWHERE,))),
     ],
@@ -83,5 +83,5 @@ def test_what_regions_say() -> None:
     for request in REGION_REQUESTS:
         if isinstance(request, get_args(RegionRequest)):
             check_region_request(request)
-    for reply in (*REGION_REPLIES, SyncAnswer(PORTION), ChangedThere(Done((INODE,)), LogIndex(7))):
+    for reply in (*REGION_REPLIES, SyncAnswer(PORTION), ForwardedChangeReply(Done((INODE,)), LogIndex(7))):
         check_region_reply(reply)

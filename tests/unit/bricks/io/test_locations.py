@@ -5,10 +5,10 @@ from pathlib import Path
 import pytest
 
 from dwd.bricks.io.directory import open_brick
-from dwd.bricks.io.locations import BrickPlaces
-from dwd.codec.volume_identity import BrickPlace, VolumeIdentity
+from dwd.bricks.io.locations import BrickLocations
+from dwd.codec.volume_identity import BrickLocation, VolumeIdentity
 from dwd.daemon.create_volume import make_bricks, plan_volume
-from dwd.host.data_dir import DataFolder, read_identity
+from dwd.host.data_dir import DataDirectory, read_identity
 from dwd.model.errors import BadConfig, VolumeMismatch
 from dwd.model.ids import BrickId
 
@@ -20,25 +20,25 @@ def told() -> list[VolumeIdentity]:
 
 
 @pytest.fixture
-def places(tmp_path: Path, told: list[VolumeIdentity]) -> BrickPlaces:
+def places(tmp_path: Path, told: list[VolumeIdentity]) -> BrickLocations:
     """Two bricks below a data folder."""
     planned = plan_volume(tmp_path / "data", 2, (), None)
-    folder = DataFolder.open(tmp_path / "data")
+    folder = DataDirectory.open(tmp_path / "data")
     folder.put_identity(planned)
     make_bricks(folder, planned)
-    return BrickPlaces(folder, planned, told.append)
+    return BrickLocations(folder, planned, told.append)
 
 
-def test_a_brick_is_added(places: BrickPlaces, told: list[VolumeIdentity], tmp_path: Path) -> None:
+def test_a_brick_is_added(places: BrickLocations, told: list[VolumeIdentity], tmp_path: Path) -> None:
     """The folder is a brick, the identity names it, and the mirrors hear of it."""
-    assert places.add_place(tmp_path / "new", BrickId(7)) == BrickPlace(BrickId(7), str(tmp_path / "new"))
+    assert places.add_place(tmp_path / "new", BrickId(7)) == BrickLocation(BrickId(7), str(tmp_path / "new"))
     open_brick(tmp_path / "new", places.identity.volume, BrickId(7)).close()
     assert read_identity(tmp_path / "data") == places.identity == told[-1]
     assert [place.id for place in places.identity.bricks] == [1, 2, 7]
     assert places.add_place(tmp_path / "data" / "bricks" / "8", BrickId(8)).path == "bricks/8"
 
 
-def test_a_brick_is_replaced(places: BrickPlaces, tmp_path: Path) -> None:
+def test_a_brick_is_replaced(places: BrickLocations, tmp_path: Path) -> None:
     """The same id in another folder, with a uuid of its own."""
     volume = places.identity.volume
     before = open_brick(places.path(BrickId(1)), volume, BrickId(1))
@@ -50,7 +50,7 @@ def test_a_brick_is_replaced(places: BrickPlaces, tmp_path: Path) -> None:
     after.close()
 
 
-def test_a_brick_is_dropped(places: BrickPlaces, tmp_path: Path) -> None:
+def test_a_brick_is_dropped(places: BrickLocations, tmp_path: Path) -> None:
     """It is listed no longer, and its folder stays."""
     path = places.path(BrickId(2))
     places.drop_place(BrickId(2))
@@ -62,7 +62,7 @@ def test_a_brick_is_dropped(places: BrickPlaces, tmp_path: Path) -> None:
         places.drop_place(BrickId(2))
 
 
-def test_what_cannot_be_changes_nothing(places: BrickPlaces, told: list[VolumeIdentity], tmp_path: Path) -> None:
+def test_what_cannot_be_changes_nothing(places: BrickLocations, told: list[VolumeIdentity], tmp_path: Path) -> None:
     """A folder that is not empty, is a brick already, or an id that is taken."""
     before = places.identity
     (tmp_path / "full").mkdir()
@@ -89,7 +89,7 @@ def test_what_cannot_be_changes_nothing(places: BrickPlaces, told: list[VolumeId
     "folder",
     ["data/bricks/0/in", "data/bricks/0/shards/in", "data/bricks", "data/wal/in", "data/store/in", "data", "."],
 )
-def test_nothing_of_ours_is_lost_together_with_a_brick(folder: str, places: BrickPlaces, tmp_path: Path) -> None:
+def test_nothing_of_ours_is_lost_together_with_a_brick(folder: str, places: BrickLocations, tmp_path: Path) -> None:
     """A brick lies in no other, holds no other, and is not among the metadata."""
     (tmp_path / "data" / "wal").mkdir()
     (tmp_path / "data" / "store").mkdir()
@@ -99,7 +99,7 @@ def test_nothing_of_ours_is_lost_together_with_a_brick(folder: str, places: Bric
     assert places.identity == before
 
 
-def test_a_disk_that_is_not_mounted_is_noticed(places: BrickPlaces, tmp_path: Path) -> None:
+def test_a_disk_that_is_not_mounted_is_noticed(places: BrickLocations, tmp_path: Path) -> None:
     """The folders above a brick are not made, but for those below the data folder, which are ours."""
     away = tmp_path / "disks" / "seven" / "brick"
     said = "there is no folder .*/disks/seven: mount the disk that belongs there, or make the folder"

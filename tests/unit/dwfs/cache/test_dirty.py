@@ -10,7 +10,7 @@ from dwd.model.inode import Inode
 from dwd.model.limits import INLINE_BYTES_MAX, SEGMENT_BYTES_MAX, SEGMENT_RANGES_MAX
 from dwd.model.protection import Protection
 from dwd.model.units import KIB, MIB
-from dwfs.cache.dirty import Dirty, Flight, shipment
+from dwfs.cache.dirty import InflightWrite, WriteBuffer, shipment
 
 ONE = InodeNumber(1)
 TWO = InodeNumber(2)
@@ -21,7 +21,7 @@ def inode(number: InodeNumber, *, size: int = 0, mtime: int = 0) -> Inode:
     return Inode(LogIndex(1), number, 0o100644, 1, 0, 0, atime=0, mtime=mtime, ctime=0, size=size)
 
 
-def stored_bytes(flight: Flight) -> dict[int, dict[int, int]]:
+def stored_bytes(flight: InflightWrite) -> dict[int, dict[int, int]]:
     """What a Store of this flight lays into each file, byte by byte."""
     files, payload = shipment(flight)
     raw = b"".join(payload)
@@ -39,10 +39,10 @@ class World:
     """A mount's dirty data, the daemon's files, and what applications must read."""
 
     def __init__(self) -> None:
-        self.dirty = Dirty()
+        self.dirty = WriteBuffer()
         self.stored: dict[int, dict[int, int]] = {1: {}, 2: {}}
         self.expected: dict[int, dict[int, int]] = {1: {}, 2: {}}
-        self.air: list[Flight] = []
+        self.air: list[InflightWrite] = []
 
     def step(self, step: "Step") -> None:
         if step.kind == "write":
@@ -117,7 +117,7 @@ def test_what_was_written_is_read_whenever_flights_land(steps: list[Step]) -> No
 
 def test_a_flight_is_at_most_a_segment() -> None:
     """Eighteen MiB go in three flights, the first two of them whole segments."""
-    dirty = Dirty()
+    dirty = WriteBuffer()
     for at in range(18):
         dirty.write(ONE, at * MIB, bytes(MIB), now=0.0, mtime=1)
     flights = [dirty.plan(), dirty.plan(), dirty.plan()]
@@ -127,7 +127,7 @@ def test_a_flight_is_at_most_a_segment() -> None:
 
 def test_ranges_that_touch_are_sent_as_one() -> None:
     """A file that was written in a row is one extent, however it was buffered."""
-    dirty = Dirty()
+    dirty = WriteBuffer()
     for at in range(0, MIB, 4 * KIB):
         dirty.write(ONE, at, bytes(4 * KIB), now=0.0, mtime=1)
     flight = dirty.plan()
@@ -139,7 +139,7 @@ def test_ranges_that_touch_are_sent_as_one() -> None:
 
 def test_small_files_share_a_flight_inline() -> None:
     """A little of several files goes in one message, without a segment."""
-    dirty = Dirty()
+    dirty = WriteBuffer()
     dirty.write(ONE, 5, b"one", now=0.0, mtime=7)
     dirty.write(TWO, 0, b"two", now=0.0, mtime=8)
     flight = dirty.plan()
@@ -154,7 +154,7 @@ def test_small_files_share_a_flight_inline() -> None:
 
 def test_a_flight_has_a_bounded_number_of_ranges() -> None:
     """Scattered bytes fill a flight by their number, and nothing is forgotten."""
-    dirty = Dirty()
+    dirty = WriteBuffer()
     for at in range(SEGMENT_RANGES_MAX + 10):
         dirty.write(ONE, 2 * at, b"x", now=0.0, mtime=1)
     first, second = dirty.plan(), dirty.plan()
@@ -165,7 +165,7 @@ def test_a_flight_has_a_bounded_number_of_ranges() -> None:
 
 def test_payload_has_few_buffers() -> None:
     """Pieces of 4 KiB are joined, so that one gathering write can take them."""
-    dirty = Dirty()
+    dirty = WriteBuffer()
     for at in range(1000):
         dirty.write(ONE, at * 8 * KIB, bytes(4 * KIB), now=0.0, mtime=1)
     flight = dirty.plan()
@@ -176,7 +176,7 @@ def test_payload_has_few_buffers() -> None:
 
 def test_bytes_behind_a_truncate_are_not_sent() -> None:
     """What waits behind the new end is void; what lies before it is not."""
-    dirty = Dirty()
+    dirty = WriteBuffer()
     dirty.write(ONE, 0, b"0123456789", now=0.0, mtime=1)
     dirty.truncate(ONE, 4)
     flight = dirty.plan()
@@ -186,7 +186,7 @@ def test_bytes_behind_a_truncate_are_not_sent() -> None:
 
 def test_an_explicit_time_wins_over_a_late_one() -> None:
     """After utimens no flight carries the time of an earlier write."""
-    dirty = Dirty()
+    dirty = WriteBuffer()
     dirty.write(ONE, 0, b"x", now=0.0, mtime=5)
     dirty.settle_times(ONE, atime=False, mtime=True)
     flight = dirty.plan()
@@ -196,7 +196,7 @@ def test_an_explicit_time_wins_over_a_late_one() -> None:
 
 def test_a_time_that_an_earlier_flight_overwrote_goes_again() -> None:
     """Flights may land in any order, and the time that stays is the latest."""
-    dirty = Dirty()
+    dirty = WriteBuffer()
     dirty.write(ONE, 0, b"x", now=0.0, mtime=5)
     first = dirty.plan()
     dirty.write(ONE, 10, b"y", now=0.0, mtime=9)
@@ -212,7 +212,7 @@ def test_a_time_that_an_earlier_flight_overwrote_goes_again() -> None:
 
 def test_a_file_that_is_held_is_not_planned() -> None:
     """An fsync sends its file itself; the others go on."""
-    dirty = Dirty()
+    dirty = WriteBuffer()
     dirty.write(ONE, 0, b"x", now=0.0, mtime=1)
     dirty.write(TWO, 0, b"y", now=0.0, mtime=1)
     held = dirty.hold(ONE)
@@ -226,7 +226,7 @@ def test_a_file_that_is_held_is_not_planned() -> None:
 
 def test_a_file_that_is_gone_costs_nothing() -> None:
     """The bytes of an orphan that nobody reads are dropped, and their weight with them."""
-    dirty = Dirty()
+    dirty = WriteBuffer()
     dirty.write(ONE, 0, bytes(MIB), now=0.0, mtime=1)
     dirty.forget(ONE)
     assert (len(dirty), dirty.weight, dirty.waiting_bytes) == (0, 0, 0)
@@ -234,7 +234,7 @@ def test_a_file_that_is_gone_costs_nothing() -> None:
 
 def test_flights_have_one_protection() -> None:
     """Files that are stored differently never share a segment; late times go along with anybody."""
-    dirty, other = Dirty(), Protection(4, 2)
+    dirty, other = WriteBuffer(), Protection(4, 2)
     dirty.touch(InodeNumber(9), atime=1)
     for number, protection in enumerate((None, other, None, other), 1):
         dirty.write(InodeNumber(number), 0, b"bytes", now=0.0, mtime=1, protection=protection)
@@ -247,7 +247,7 @@ def test_flights_have_one_protection() -> None:
 
 def test_file_that_was_moved_to_another_protection() -> None:
     """What the last write was told counts for all that waits."""
-    dirty = Dirty()
+    dirty = WriteBuffer()
     dirty.write(ONE, 0, b"x", now=0.0, mtime=1)
     dirty.write(TWO, 0, b"y", now=0.0, mtime=1, protection=Protection(1, 1))
     dirty.write(ONE, 9, b"z", now=0.0, mtime=1, protection=Protection(1, 1))

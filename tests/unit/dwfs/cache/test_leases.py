@@ -8,7 +8,7 @@ from dwd.model.ids import ROOT, InodeNumber, LeaseId, LogIndex
 from dwd.model.inode import Inode
 from dwd.model.limits import LEASE_TERM_S
 from dwd.statemachine.schema.commands import MakeNode, Unlink
-from dwfs.cache.lease_policy import BUSY_S, PAUSE_S_MAX, PAUSE_S_MIN, UNCHANGED_S, Wishes
+from dwfs.cache.lease_policy import BUSY_S, PAUSE_S_MAX, PAUSE_S_MIN, UNCHANGED_S, LeasePolicy
 from dwfs.cache.leases import IDLE_S, WRITE_IDLE_S, Lease, Leases
 
 FILE = InodeNumber(2)
@@ -108,7 +108,7 @@ def test_the_oldest_go_when_there_are_too_many() -> None:
 
 def test_a_read_lease_is_wished_for_what_stays_as_it_is() -> None:
     """Not for what is looked at once, and not for what another mount is at."""
-    wishes = Wishes()
+    wishes = LeasePolicy()
     for revision in range(1, 10):
         wishes.seen(inode(revision), revision)
         wishes.seen(inode(revision), revision + UNCHANGED_S / 2)
@@ -136,7 +136,7 @@ def test_a_write_lease_is_wished_for_where_work_goes_on() -> None:
 
 def test_who_fights_over_a_directory_backs_off() -> None:
     """Each pause is twice the last, up to a bound; after a calm time it is the shortest again."""
-    wishes, asked = Wishes(), []
+    wishes, asked = LeasePolicy(), []
 
     def fight(moments: range) -> None:
         for now in (moment * BUSY_S for moment in moments):

@@ -2,7 +2,7 @@
 
 from dwd.model.ids import InodeNumber, LogIndex
 from dwd.model.inode import Inode
-from dwd.statemachine.namespace.queries import Listed
+from dwd.statemachine.namespace.queries import ListedEntry
 from dwd.wire.messages import Entries
 from dwfs.cache.pages import DirectoryPage
 
@@ -10,7 +10,7 @@ from dwfs.cache.pages import DirectoryPage
 def entries(*cookies: int, complete: bool) -> Entries:
     """Entries whose names are their cookies."""
     inode = Inode(LogIndex(1), InodeNumber(9), 0o100644, 1, 0, 0, atime=0, mtime=0, ctime=0)
-    return Entries(tuple(Listed(str(cookie).encode(), cookie, inode) for cookie in cookies), complete)
+    return Entries(tuple(ListedEntry(str(cookie).encode(), cookie, inode) for cookie in cookies), complete)
 
 
 def names(page: DirectoryPage, cookie: int) -> list[bytes]:

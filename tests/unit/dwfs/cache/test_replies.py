@@ -11,7 +11,7 @@ from dwd.model.ids import ROOT, InodeNumber, LogIndex
 from dwd.model.inode import Inode
 from dwd.statemachine.schema.commands import RemoveDirectory
 from dwd.wire import messages as wire
-from dwfs.cache.replies import ANSWERS_MAX, LastingAnswers
+from dwfs.cache.replies import ANSWERS_MAX, ReplyCache
 from tests.unit.dwfs.client.test_client import World, connected
 
 _INODE = Inode(LogIndex(5), InodeNumber(9), 0o100644, 1, 0, 0, 1, 1, 1)
@@ -36,18 +36,18 @@ async def test_only_what_lasts_is_not_asked_again(tmp_path: Path) -> None:
     async with connected(tmp_path / "s") as world:
         world.daemon.reply = lambda _: wire.Found(_INODE)
         assert [await _is_asked(world) for _ in range(2)] == [True, True]
-        world.daemon.reply = lambda _: wire.Lasting(_INODE)
+        world.daemon.reply = lambda _: wire.CacheableFound(_INODE)
         assert [await _is_asked(world) for _ in range(2)] == [True, False]
         assert not await _is_asked(world, wire.GetInode(_INODE.number))
         assert await _is_asked(world, wire.Lookup(ROOT, b"other"))
 
 
 @pytest.mark.parametrize("is_read", [False, True])
-@pytest.mark.parametrize("said", [[wire.Stirred()], [wire.Orphaned(())] * 40], ids=["stirred", "perhaps full"])
+@pytest.mark.parametrize("said", [[wire.CacheInvalidated()], [wire.Orphaned(())] * 40], ids=["stirred", "perhaps full"])
 async def test_it_ends_with_the_daemons_word(tmp_path: Path, said: list[wire.Push], *, is_read: bool) -> None:
     """Also before that is read; and with so much else that the word may not have had room in the socket."""
     async with connected(tmp_path / "s") as world:
-        world.daemon.reply = lambda _: wire.Lasting(_INODE)
+        world.daemon.reply = lambda _: wire.CacheableFound(_INODE)
         await _is_asked(world)
         _say(world, *said)
         if is_read:
@@ -58,7 +58,7 @@ async def test_it_ends_with_the_daemons_word(tmp_path: Path, said: list[wire.Pus
 async def test_it_ends_with_the_connection(tmp_path: Path) -> None:
     """The next daemon knows of no promise."""
     async with connected(tmp_path / "s") as world:
-        world.daemon.reply = lambda _: wire.Lasting(_INODE)
+        world.daemon.reply = lambda _: wire.CacheableFound(_INODE)
         await _is_asked(world)
         await world.daemon.lose()
         await world.client.call(wire.GetInode(ROOT))
@@ -68,7 +68,7 @@ async def test_it_ends_with_the_connection(tmp_path: Path) -> None:
 async def test_a_question_comes_behind_the_mounts_own_changes(tmp_path: Path) -> None:
     """The daemon may not have heard of them yet."""
     async with connected(tmp_path / "s") as world:
-        world.daemon.reply = lambda _: wire.Lasting(_INODE)
+        world.daemon.reply = lambda _: wire.CacheableFound(_INODE)
         await _is_asked(world)
         world.client.tell(RemoveDirectory(ROOT, b"name"), 1, lambda _: None)
         assert await _is_asked(world)
@@ -76,8 +76,8 @@ async def test_a_question_comes_behind_the_mounts_own_changes(tmp_path: Path) ->
 
 def test_not_more_than_so_many_are_kept() -> None:
     """However many files are looked at while nothing changes."""
-    answers = LastingAnswers()
+    answers = ReplyCache()
     questions = [wire.Lookup(ROOT, b"%d" % number) for number in range(3 * ANSWERS_MAX)]
     for question in questions:
-        answers.keep(question, wire.Lasting(None))
+        answers.keep(question, wire.CacheableFound(None))
     assert 0 < sum(answers.recall(question) is not None for question in questions) <= ANSWERS_MAX

@@ -20,7 +20,7 @@ from dwd.statemachine.schema.commands import (
 )
 from dwfs.cache.inodes import AHEAD, InodeCache
 from dwfs.cache.names import FREE, NameCache
-from dwfs.cache.speculative_apply import XATTRS_MAX, Foresight
+from dwfs.cache.speculative_apply import XATTRS_MAX, SpeculativeState
 from dwfs.client.client import NamespaceOperation
 
 FILE, DIRECTORY = stat.S_IFREG | 0o644, stat.S_IFDIR | 0o755
@@ -31,7 +31,7 @@ class Known:
 
     def __init__(self, entries: int = 0) -> None:
         self.inodes, self.names = InodeCache(), NameCache()
-        self.foresight = Foresight(self.inodes, self.names)
+        self.foresight = SpeculativeState(self.inodes, self.names)
         root = Inode(LogIndex(5), ROOT, DIRECTORY, 2, 0, 0, 1, 1, 1, size=entries)
         self.inodes.put(root)
 

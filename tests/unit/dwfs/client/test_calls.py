@@ -6,7 +6,7 @@ from trio.testing import MockClock
 
 from dwd.wire.messages import Acknowledged, Barrier
 from dwfs.client.calls import Call, Calls
-from dwfs.client.timeout_policy import Silence
+from dwfs.client.timeout_policy import TimeoutPolicy
 
 _TIMEOUT_S = 30.0
 
@@ -18,7 +18,7 @@ def _add(calls: Calls) -> tuple[Call, float]:
 
 async def test_after_a_silence_nobody_waits_for_as_long_again(autojump_clock: MockClock) -> None:
     """A call was given up, nothing was heard all its time: those behind it wait a little, until there is an answer."""
-    calls = Calls(Silence(_TIMEOUT_S))
+    calls = Calls(TimeoutPolicy(_TIMEOUT_S))
     first, _ = _add(calls)
     await trio.sleep(_TIMEOUT_S)
     assert calls.overdue(trio.current_time()) == [first]
@@ -34,7 +34,7 @@ async def test_after_a_silence_nobody_waits_for_as_long_again(autojump_clock: Mo
 
 async def test_one_that_takes_long_is_no_silence(autojump_clock: MockClock) -> None:
     """Others were answered meanwhile, so the daemon lives: whoever comes has the whole bound."""
-    calls = Calls(Silence(_TIMEOUT_S))
+    calls = Calls(TimeoutPolicy(_TIMEOUT_S))
     first, _ = _add(calls)
     other, _ = _add(calls)
     calls.answer(other.correlation, Acknowledged(), memoryview(b""))

@@ -19,7 +19,7 @@ from dwd.wire import messages as wire
 from dwfs.cache import spin_policy
 from dwfs.client.calls import EARLY_MAX
 from dwfs.client.client import Client
-from dwfs.client.fd_poller import Watch
+from dwfs.client.fd_poller import FdPoller
 from dwfs.client.handshake import ClientOptions
 from dwfs.client.replies import DaemonFault
 from dwfs.client.waits import Interrupted
@@ -116,7 +116,7 @@ class World:
 async def connected(path: Path, *, bound: float = 5.0) -> AsyncIterator[World]:
     """A client that has been welcomed."""
     serving, heard = Daemon(path), Heard()
-    client = Client(_options(path, bound), heard, Watch())
+    client = Client(_options(path, bound), heard, FdPoller())
     async with trio.open_nursery() as nursery:
         await nursery.start(serving.run)
         await nursery.start(client.run)
@@ -305,7 +305,7 @@ async def test_what_comes_right_behind_the_welcome_is_heard(tmp_path: Path) -> N
 
 async def _hear(path: Path, listening: trio.socket.SocketType, frames: bytes, heard: Heard) -> None:
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(nursery.start, Client(_options(path), heard, Watch()).run)
+        nursery.start_soon(nursery.start, Client(_options(path), heard, FdPoller()).run)
         async with trio.SocketStream((await listening.accept())[0]) as stream:
             await stream.send_all(frames)
             await _until(lambda: heard.pushes == [wire.Recall()])
@@ -336,7 +336,7 @@ async def test_another_volume_is_not_taken_for_ours(tmp_path: Path) -> None:
 
 async def test_without_a_daemon_the_first_connection_fails(tmp_path: Path) -> None:
     """The reason is that of whoever tried to start one."""
-    client = Client(_options(tmp_path / "none"), Heard(), Watch())
+    client = Client(_options(tmp_path / "none"), Heard(), FdPoller())
     with pytest.RaisesGroup(pytest.RaisesExc(Unreachable, match="nothing to start"), flatten_subgroups=True):
         await client.run()
 
@@ -345,13 +345,13 @@ async def test_slow_answers_do_not_end_the_looking_for_good(tmp_path: Path, monk
     """This daemon answers only when the client has parked: each look misses, and each answer is soon there."""
     monkeypatch.setattr(spin_policy, "GAP_S_MAX", 60.0)
     looks: list[bool] = []
-    real = Watch.wait
+    real = FdPoller.wait
 
-    def wait(watch: Watch, policy: spin_policy.SpinPolicy) -> object:
+    def wait(watch: FdPoller, policy: spin_policy.SpinPolicy) -> object:
         looks.append(policy.spins)
         return real(watch, policy)
 
-    monkeypatch.setattr(Watch, "wait", wait)
+    monkeypatch.setattr(FdPoller, "wait", wait)
     async with connected(tmp_path / "socket") as world:
         for _ in range(4 * spin_policy.MISSES_MAX):
             await world.client.call(wire.Barrier())

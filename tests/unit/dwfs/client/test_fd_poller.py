@@ -9,7 +9,7 @@ import attrs
 import pytest
 
 from dwfs.cache.spin_policy import MISSES_MAX, SpinPolicy
-from dwfs.client.fd_poller import Ready, Watch
+from dwfs.client.fd_poller import FdPoller, Ready
 
 NOTHING = Ready(kernel=False, daemon=False)
 _LONG_S = 0.5  # what a wait must never take, however slow this machine is
@@ -19,7 +19,7 @@ _LONG_S = 0.5  # what a wait must never take, however slow this machine is
 class Ends:
     """A watch, and the other ends of what it looks at."""
 
-    watch: Watch
+    watch: FdPoller
     kernel: socket.socket
     daemon: socket.socket
 
@@ -30,7 +30,7 @@ def watched() -> Iterator[Ends]:
     kernel, kernel_end = socket.socketpair()
     daemon, daemon_end = socket.socketpair()
     with kernel, kernel_end, daemon, daemon_end:
-        watch = Watch()
+        watch = FdPoller()
         watch.set_kernel(kernel.fileno())
         watch.set_daemon(daemon.fileno())
         yield Ends(watch, kernel_end, daemon_end)

@@ -7,9 +7,9 @@ import pytest
 from dwd.model.errors import NamespaceRefusal, Unreachable
 from dwd.model.ids import InodeNumber
 from dwd.model.trace import derived_context, span_of, trace_of
-from dwd.wire.messages import GetInode, Read, Request, TracingWanted
+from dwd.wire.messages import GetInode, Read, Request, TracingPolicy
 from dwfs.client.calls import Call
-from dwfs.client.tracing import KEPT, SPANS_MAX, Kept, Tracer
+from dwfs.client.tracing import KEPT, SPANS_MAX, OperationTrace, Tracer
 
 SESSION = b"s" * 16
 
@@ -18,11 +18,11 @@ def tracer(rate: float, slow_s: float = 1.0, own_rate: float | None = None) -> T
     """One that a daemon has welcomed."""
     made = Tracer()
     made.own_rate = own_rate
-    made.welcomed(TracingWanted(rate, slow_s), SESSION)
+    made.welcomed(TracingPolicy(rate, slow_s), SESSION)
     return made
 
 
-def begun(one: Tracer) -> Kept:
+def begun(one: Tracer) -> OperationTrace:
     """What is kept of a new operation that makes a call."""
     KEPT.set(None)
     one.begin()
@@ -32,7 +32,7 @@ def begun(one: Tracer) -> Kept:
 
 
 def called(
-    kept: Kept, correlation: int, seconds: float, request: Request, failure: NamespaceRefusal | None = None
+    kept: OperationTrace, correlation: int, seconds: float, request: Request, failure: NamespaceRefusal | None = None
 ) -> None:
     """An operation made a call."""
     call = Call(correlation, request, [], 0.0, math.inf, 0, failure=failure)
@@ -43,7 +43,7 @@ def test_it_is_off_until_a_daemon_wants_it() -> None:
     """And again when another daemon comes that does not."""
     one = Tracer()
     assert not one.is_on
-    one.welcomed(TracingWanted(1.0, 1.0), SESSION)
+    one.welcomed(TracingPolicy(1.0, 1.0), SESSION)
     assert one.is_on
     one.welcomed(None, SESSION)
     assert not one.is_on

@@ -3,7 +3,7 @@
 import msgspec
 
 from dwd.model.units import MIB
-from dwd.wire.mount_counters import MountFigures, OperationTimes
+from dwd.wire.mount_counters import MountCounters, OperationTimes
 from dwfs.diagnostics.activity import activity_between, lines_of
 from dwfs.diagnostics.reports import Requester
 from dwfs.diagnostics.root_cause import Evidence, judge
@@ -16,14 +16,14 @@ def test_rates_are_those_of_the_time_between() -> None:
         look(),
         operations=(OperationTimes("read", (10, 5), 3.0, 0), OperationTimes("stat", (7,), 1.0, 0)),
         requesters=(Requester(5, "cat", 15, 3.0), Requester(6, "idle", 7, 1.0)),
-        figures=MountFigures(read_bytes=MIB, cpu_s=1.0),
+        figures=MountCounters(read_bytes=MIB, cpu_s=1.0),
     )
     now = msgspec.structs.replace(
         before,
         clock=before.clock + 2,
         operations=(OperationTimes("read", (20, 15), 4.0, 0), OperationTimes("stat", (7,), 1.0, 0)),
         requesters=(Requester(5, "cat", 31, 3.5), Requester(6, "idle", 7, 1.0), Requester(0, "", 4, 0.5)),
-        figures=MountFigures(read_bytes=5 * MIB, cpu_s=2.0, dirty_bytes=MIB),
+        figures=MountCounters(read_bytes=5 * MIB, cpu_s=2.0, dirty_bytes=MIB),
     )
     told = activity_between(before, now)
     assert (told.each_second, told.read_each_second, told.cores) == (10.0, 2 * MIB, 0.5)

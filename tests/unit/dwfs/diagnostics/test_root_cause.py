@@ -4,24 +4,24 @@ import msgspec
 import pytest
 
 from dwd.model.units import MIB
-from dwd.wire.admin.delays import Delay, Place
-from dwd.wire.mount_counters import MountFigures
+from dwd.wire.admin.delays import Delay, DelaySource
+from dwd.wire.mount_counters import MountCounters
 from dwfs.diagnostics.causes import TEXTS, Cause
-from dwfs.diagnostics.reports import ROOM, Listing, Look, Slow, Stretch
+from dwfs.diagnostics.reports import ROOM, Listing, MountDiagnostics, SlowOperation, TimeInterval
 from dwfs.diagnostics.root_cause import Evidence, judge
 
 NOW = 1000.0
 
 
 def look(
-    *slow: Slow,
-    late: tuple[Stretch, ...] = (),
-    starved: tuple[Stretch, ...] = (),
-    away: tuple[Stretch, ...] = (),
+    *slow: SlowOperation,
+    late: tuple[TimeInterval, ...] = (),
+    starved: tuple[TimeInterval, ...] = (),
+    away: tuple[TimeInterval, ...] = (),
     listings: tuple[Listing, ...] = (),
-) -> Look:
+) -> MountDiagnostics:
     """A mount that has been slow so."""
-    return Look(
+    return MountDiagnostics(
         clock=NOW,
         pid=7,
         data=b"/data",
@@ -34,22 +34,24 @@ def look(
         away=away,
         operations=(),
         requesters=(),
-        figures=MountFigures(dirty_bytes=64 * MIB),
+        figures=MountCounters(dirty_bytes=64 * MIB),
         exclusive=True,
     )
 
 
-def operation(*waits: Stretch, began: float = 900.0, ended: float = 901.0, pid: int = 5, number: int = 9) -> Slow:
+def operation(
+    *waits: TimeInterval, began: float = 900.0, ended: float = 901.0, pid: int = 5, number: int = 9
+) -> SlowOperation:
     """One of a second."""
-    return Slow("read", began, ended, pid, "cat", number, b"name", waits=waits)
+    return SlowOperation("read", began, ended, pid, "cat", number, b"name", waits=waits)
 
 
-def waiting(what: str) -> Look:
+def waiting(what: str) -> MountDiagnostics:
     """A mount that waited for one thing, for a second."""
-    return look(operation(Stretch(900.0, 901.0, what)))
+    return look(operation(TimeInterval(900.0, 901.0, what)))
 
 
-def delay(place: Place, subject: str = "", began: float = 900.0, ended: float = 901.0) -> Delay:
+def delay(place: DelaySource, subject: str = "", began: float = 900.0, ended: float = 901.0) -> Delay:
     """Something the daemon waited for."""
     return Delay(place=place, subject=subject, ended=ended, seconds=ended - began)
 
@@ -66,11 +68,11 @@ CASES: dict[Cause, tuple[Evidence, str]] = {
         "write buffer was full (64 MiB wait now)",
     ),
     "directory": (Evidence(700.0, look(listings=(LISTING,))), "by ls (5): inode 42, 1,200,000 entries, 12.5 s"),
-    "cpu": (Evidence(700.0, look(operation(), starved=(Stretch(900.0, 903.0),))), "for 3.0 s in all"),
-    "queue": (Evidence(700.0, look(late=(Stretch(900.0, 902.0),))), "in the kernel's queue"),
+    "cpu": (Evidence(700.0, look(operation(), starved=(TimeInterval(900.0, 903.0),))), "for 3.0 s in all"),
+    "queue": (Evidence(700.0, look(late=(TimeInterval(900.0, 902.0),))), "in the kernel's queue"),
     "dwfs": (Evidence(700.0, look(operation())), "the mount's own process took the time"),
     "dwd": (Evidence(700.0, waiting("Mutate"), delays=(delay("loop"),)), "the daemon itself took the time (once"),
-    "away": (Evidence(700.0, look(waiting("Read").slow[0], away=(Stretch(890.0, 902.0),))), "no daemon to ask"),
+    "away": (Evidence(700.0, look(waiting("Read").slow[0], away=(TimeInterval(890.0, 902.0),))), "no daemon to ask"),
 }
 
 
@@ -107,8 +109,8 @@ def test_a_cluster_without_a_leader_is_said_to_have_none() -> None:
 
 def test_nothing_counts_twice() -> None:
     """The shares are the whole; what is not waited for is the mount's own."""
-    slow = operation(Stretch(900.0, 900.3, "Read"))
-    starved = (Stretch(900.3, 900.5),)
+    slow = operation(TimeInterval(900.0, 900.3, "Read"))
+    starved = (TimeInterval(900.3, 900.5),)
     verdict = judge(Evidence(700.0, look(slow, starved=starved), delays=(delay("brick", "3", 900.1, 950.0),)))
     assert {share.cause: share.seconds for share in verdict.shares} == {
         "dwfs": 0.5,
@@ -119,10 +121,10 @@ def test_nothing_counts_twice() -> None:
 
 
 @pytest.mark.parametrize("place", ["log", "brick"])
-def test_a_disk_is_not_blamed_for_the_core_that_its_thread_waited_for(place: Place) -> None:
+def test_a_disk_is_not_blamed_for_the_core_that_its_thread_waited_for(place: DelaySource) -> None:
     """Calls of 10 ms are the disk's fault if there were cores; one of a second is in any case."""
     short = tuple(delay(place, "1", 900 + step / 100, 900 + (step + 1) / 100) for step in range(100))
-    busy = msgspec.structs.replace(waiting("Store"), starved=(Stretch(890.0, 910.0),))
+    busy = msgspec.structs.replace(waiting("Store"), starved=(TimeInterval(890.0, 910.0),))
     assert judge(Evidence(700.0, busy, delays=short)).cause == "cpu"
     assert judge(Evidence(700.0, waiting("Store"), delays=short)).cause == place
     assert judge(Evidence(700.0, busy, delays=(delay(place, "1"),))).cause == place
@@ -130,7 +132,9 @@ def test_a_disk_is_not_blamed_for_the_core_that_its_thread_waited_for(place: Pla
 
 def test_slow_pieces_of_a_large_listing_belong_to_it() -> None:
     """But for what explains them: a node that is far is slow for any directory."""
-    page = msgspec.structs.replace(operation(Stretch(900.0, 900.4, "ReadDirectory"), number=42), operation="readdir")
+    page = msgspec.structs.replace(
+        operation(TimeInterval(900.0, 900.4, "ReadDirectory"), number=42), operation="readdir"
+    )
     listing = msgspec.structs.replace(LISTING, quick=0.0)
     evidence = Evidence(700.0, look(page, listings=(listing,)), delays=(delay("node", "2", 900.0, 900.2),))
     shares = {share.cause: share.seconds for share in judge(evidence).shares}
@@ -139,14 +143,14 @@ def test_slow_pieces_of_a_large_listing_belong_to_it() -> None:
 
 def test_late_requests_wait_for_a_core_or_for_the_mount() -> None:
     """Both are told apart."""
-    late = look(late=(Stretch(900.0, 902.0),), starved=(Stretch(900.0, 901.5),))
+    late = look(late=(TimeInterval(900.0, 902.0),), starved=(TimeInterval(900.0, 901.5),))
     assert {share.cause: share.seconds for share in judge(Evidence(700.0, late)).shares} == {"cpu": 1.5, "queue": 0.5}
 
 
 def test_who_does_not_answer_is_named() -> None:
     """The mount, or its daemon."""
     assert judge(Evidence(0.0, None, mount="process 7, which is stopped")).cause == "dwfs"
-    busy = msgspec.structs.replace(waiting("Mutate"), starved=(Stretch(890.0, 910.0),))
+    busy = msgspec.structs.replace(waiting("Mutate"), starved=(TimeInterval(890.0, 910.0),))
     daemon = judge(Evidence(700.0, busy, daemon="process 8, which is stopped"))
     assert daemon.cause == "dwd"
     assert "process 8, which is stopped" in daemon.summary

@@ -4,8 +4,8 @@ import os
 
 import pytest
 
-from dwfs.diagnostics.scheduler_lag import Lateness, is_starved, turns_of
-from dwfs.diagnostics.slow_ops import LARGE_ENTRIES, Lately, listed
+from dwfs.diagnostics.scheduler_lag import SchedulerLagMonitor, is_starved, turns_of
+from dwfs.diagnostics.slow_ops import LARGE_ENTRIES, SlowOpHistory, listed
 
 _MS = 1_000_000
 
@@ -20,8 +20,8 @@ def test_only_who_waits_longer_than_it_runs_is_starved() -> None:
 
 def test_looks_that_follow_each_other_make_one_stretch() -> None:
     """Of the daemon, too; and how late a look was is kept."""
-    lately, turns = Lately(), iter([(0, 0), (0, 100 * _MS), (0, 200 * _MS), (0, 200 * _MS)])
-    lateness = Lateness(lately, lambda: 5, lambda pid: next(turns) if pid == 5 else (0, 0))
+    lately, turns = SlowOpHistory(), iter([(0, 0), (0, 100 * _MS), (0, 200 * _MS), (0, 200 * _MS)])
+    lateness = SchedulerLagMonitor(lately, lambda: 5, lambda pid: next(turns) if pid == 5 else (0, 0))
     for late in (0.0, 0.3, 0.0, 0.0):
         lateness.came(late)
     (starved,) = lately.starved()
@@ -38,7 +38,7 @@ def test_the_kernel_counts_turns() -> None:
 
 def test_large_directories_are_noted_while_they_are_listed() -> None:
     """Pages that are slow each stand among slow operations."""
-    lately = Lately()
+    lately = SlowOpHistory()
     assert lately.lists(7, LARGE_ENTRIES - 1, os.getpid()) is None
     listing = lately.lists(8, LARGE_ENTRIES, os.getpid())
     assert listing is not None

@@ -7,8 +7,8 @@ import trio
 import trio.testing
 
 from dwd.model.ids import InodeNumber
-from dwfs.client.timeout_policy import Silence
-from dwfs.client.waits import Patience
+from dwfs.client.timeout_policy import TimeoutPolicy
+from dwfs.client.waits import WaitRegistry
 from dwfs.diagnostics.reports import ROOM, SLOW_S
 from dwfs.diagnostics.slow_ops import LATELY
 from dwfs.engine.handles import Handles
@@ -20,7 +20,7 @@ class _Mount:
     """A handler that waits for so long as it is told to read."""
 
     def __init__(self) -> None:
-        self.patience = Patience(Silence(30.0))
+        self.patience = WaitRegistry(TimeoutPolicy(30.0))
 
     @answering
     async def read(self, fh: int, offset: int, size: int) -> bytes:

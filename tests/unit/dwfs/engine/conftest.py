@@ -12,11 +12,11 @@ from dwd.model.inode import Inode
 from dwd.statemachine.schema.commands import MakeNode
 from dwd.wire.messages import PROTOCOL_VERSION, Welcome
 from dwfs.cache.coherence import Coherence
-from dwfs.cache.dirty import Dirty
+from dwfs.cache.dirty import WriteBuffer
 from dwfs.cache.leases import Leases
 from dwfs.cache.references import References
-from dwfs.client.timeout_policy import Silence
-from dwfs.client.waits import Patience
+from dwfs.client.timeout_policy import TimeoutPolicy
+from dwfs.client.waits import WaitRegistry
 from dwfs.config import MountOptions
 from dwfs.engine.assembly import assemble
 from dwfs.engine.files import Files
@@ -26,7 +26,7 @@ from dwfs.engine.inodes import Inodes
 from dwfs.engine.listener import Listener
 from dwfs.engine.namespace import Namespace
 from dwfs.engine.orphans import Orphans
-from dwfs.engine.page_cache_fill import Feeder
+from dwfs.engine.page_cache_fill import PageCacheFiller
 from tests.unit.dwfs.engine.fake_client import GIB, FakeClient
 
 TIMEOUT_S = 5.0
@@ -39,12 +39,12 @@ class World:
     options: MountOptions
     client: FakeClient
     coherence: Coherence
-    dirty: Dirty
+    dirty: WriteBuffer
     references: References
     handles: Handles
     inodes: Inodes
     flusher: Flusher
-    feeder: Feeder
+    feeder: PageCacheFiller
     orphans: Orphans
     files: Files
     namespace: Namespace
@@ -92,7 +92,7 @@ async def _introduced(client: FakeClient, options: MountOptions, nursery: trio.N
         fed.append((number, offset, bytes(data)))
 
     listener = Listener(Coherence(Leases(trio.current_time)), References(), drop_pages)
-    made = assemble(client, listener, options, Patience(Silence(options.timeout)), feed_pages)
+    made = assemble(client, listener, options, WaitRegistry(TimeoutPolicy(options.timeout)), feed_pages)
     await made.start(nursery)
     parts = (options, client, made.coherence, made.dirty, made.references, made.handles, made.inodes, made.flusher)
     return World(*parts, made.feeder, made.orphans, made.files, made.namespace, listener, nursery, dropped, fed)

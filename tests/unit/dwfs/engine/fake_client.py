@@ -22,7 +22,7 @@ from dwd.statemachine.schema.outcomes import Done, Refused
 from dwd.statemachine.schema.whiteouts import LeaveWhiteout
 from dwd.wire import messages as wire
 from dwfs.client.calls import Call
-from dwfs.client.client import Client, Early, NamespaceOperation
+from dwfs.client.client import Client, EarlyAckCallback, NamespaceOperation
 from tests.unit.statemachine.volume import Volume
 
 GIB = 1 << 30
@@ -138,7 +138,12 @@ class FakeClient(Client):
         return outcome
 
     async def store(
-        self, files: tuple[FileData, ...], payload: Sequence[bytes | memoryview], *, durable: bool, logged: Early = None
+        self,
+        files: tuple[FileData, ...],
+        payload: Sequence[bytes | memoryview],
+        *,
+        durable: bool,
+        logged: EarlyAckCallback = None,
     ) -> wire.Stored:
         self.catch_up()
         self._say(logged)
@@ -155,7 +160,7 @@ class FakeClient(Client):
         inodes = (self._inode(file.number) for file in files)
         return wire.Stored(tuple(inode for inode in inodes if inode is not None), self.available)
 
-    def begin_store(self, files: tuple[FileData, ...], *, durable: bool, logged: Early = None) -> Call:
+    def begin_store(self, files: tuple[FileData, ...], *, durable: bool, logged: EarlyAckCallback = None) -> Call:
         """Answered at once, whenever nothing holds stores back."""
         call = Call(0, wire.Store(RequestNumber(0), RequestNumber(0), files, durable), [], 0.0, 0.0, 0)
         if self.open.is_set() and not self.failures:
@@ -165,7 +170,7 @@ class FakeClient(Client):
             self._say(logged)
         return call
 
-    def _say(self, logged: Early) -> None:
+    def _say(self, logged: EarlyAckCallback) -> None:
         if self.is_eventual and logged is not None:
             logged()
 

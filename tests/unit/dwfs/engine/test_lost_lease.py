@@ -12,7 +12,7 @@ from dwd.model.limits import LEASE_TERM_S
 from dwd.statemachine.schema.commands import FileData, SetAttributes
 from dwd.wire.messages import Stored
 from dwfs.cache.leases import Lease
-from dwfs.client.client import Early
+from dwfs.client.client import EarlyAckCallback
 from tests.unit.dwfs.engine.conftest import World
 from tests.unit.dwfs.engine.test_directories import listed
 
@@ -61,7 +61,7 @@ async def test_the_file_is_as_long_as_the_other_left_it(
     store, is_stored = world.client.store, trio.Event()
 
     async def late(
-        files: tuple[FileData, ...], payload: Sequence[bytes | memoryview], *, durable: bool, logged: Early
+        files: tuple[FileData, ...], payload: Sequence[bytes | memoryview], *, durable: bool, logged: EarlyAckCallback
     ) -> Stored:
         stored = await store(files, payload, durable=durable, logged=logged)
         is_stored.set()

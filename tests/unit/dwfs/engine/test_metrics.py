@@ -9,10 +9,10 @@ import pytest
 import trio
 import trio.testing
 
-from dwd.wire.messages import TracingWanted
+from dwd.wire.messages import TracingPolicy
 from dwfs.client.fd_poller import REQUESTS
 from dwfs.client.tracing import KEPT, SPANS_MAX, Tracer
-from dwfs.diagnostics.slow_ops import Lately
+from dwfs.diagnostics.slow_ops import SlowOpHistory
 from dwfs.engine import metrics
 from dwfs.engine.metrics import METERS, Meter
 from dwfs.fuse import errno_map
@@ -25,7 +25,7 @@ class _Mount:
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.now = 0.0
-        self.meter, self.tracer, self.lately = Meter("statfs"), Tracer(), Lately()
+        self.meter, self.tracer, self.lately = Meter("statfs"), Tracer(), SlowOpHistory()
         monkeypatch.setitem(METERS, "statfs", self.meter)
         monkeypatch.setattr(REQUESTS, "last", 0.0)
         for module in (errno_map, metrics):
@@ -80,7 +80,7 @@ async def test_requests_that_come_at_leisure_are_all_exact(mount: _Mount) -> Non
 @pytest.mark.parametrize("rate", [0.0, 0.01, 0.3, 1.0])
 async def test_the_share_that_is_traced_is_the_one_that_was_asked_for(mount: _Mount, rate: float) -> None:
     """However long runs are, and whoever reads meanwhile."""
-    mount.tracer.welcomed(TracingWanted(rate, 0.5), bytes(16))
+    mount.tracer.welcomed(TracingPolicy(rate, 0.5), bytes(16))
     traced = 0
     for _ in range(100):
         for _ in range(500):
@@ -93,7 +93,7 @@ async def test_the_share_that_is_traced_is_the_one_that_was_asked_for(mount: _Mo
 @pytest.mark.parametrize("rate", [0.0, 0.1, 1.0])
 async def test_quick_requests_that_overlap_are_all_counted_and_ended(mount: _Mount, rate: float) -> None:
     """The end of one must not let another pass for plain, whose task would keep its trace for the next request."""
-    mount.tracer.welcomed(TracingWanted(rate, 0.5), bytes(16))
+    mount.tracer.welcomed(TracingPolicy(rate, 0.5), bytes(16))
     for _ in range(30):
         answer = trio.Event()
         async with trio.open_nursery() as nursery:

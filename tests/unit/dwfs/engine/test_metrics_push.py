@@ -12,7 +12,7 @@ from dwd.model.errors import Unreachable
 from dwd.wire.checks import check_request
 from dwd.wire.messages import Acknowledged, Measured, Reply, Request
 from dwd.wire.metrics_mount import OPERATIONS
-from dwfs.cache.dirty import Dirty
+from dwfs.cache.dirty import WriteBuffer
 from dwfs.client.client import Client
 from dwfs.engine.metrics import METERS, Traffic
 from dwfs.engine.metrics_push import Reporter
@@ -42,7 +42,7 @@ def reporter(daemon: Daemon) -> Reporter:
     """Of a mount that has read ten bytes."""
     traffic = Traffic()
     traffic.read = 10
-    return Reporter(cast("Client", daemon), Dirty(), traffic)
+    return Reporter(cast("Client", daemon), WriteBuffer(), traffic)
 
 
 async def run(daemon: Daemon, seconds: float) -> None:

@@ -22,17 +22,17 @@ from dwd.model.units import MIB
 from dwd.wire.admin.protocol import Progress, encode_answer
 from dwd.wire.messages import Found, Lookup
 from dwfs.cache.coherence import Coherence
-from dwfs.cache.dirty import Dirty
+from dwfs.cache.dirty import WriteBuffer
 from dwfs.cache.leases import Leases
 from dwfs.cache.names import NameCache
 from dwfs.cli import diagnostics_client
-from dwfs.cli.diagnostics_client import NotAsked, Silent, ask_daemon, ask_mount, evidence_of, located
+from dwfs.cli.diagnostics_client import MountQueryFailed, UnresponsiveMount, ask_daemon, ask_mount, evidence_of, located
 from dwfs.client.client import Client
-from dwfs.diagnostics.reports import Look, Slow, Stretch, address_of
+from dwfs.diagnostics.reports import MountDiagnostics, SlowOperation, TimeInterval, address_of
 from dwfs.engine.handles import Handles
 from dwfs.engine.metrics import Traffic
 from dwfs.engine.metrics_push import Reporter
-from dwfs.fuse.diagnostics_server import LookServer
+from dwfs.fuse.diagnostics_server import DiagnosticsServer
 from dwfs.fuse.interrupts import Interrupter
 from dwfs.mounts import MountPoint, NotMounted
 
@@ -65,14 +65,16 @@ async def serve(tmp_path: Path, nursery: trio.Nursery) -> Daemon:
     client = cast("Client", daemon)
     names.put(ROOT, b"known", InodeNumber(7), 1)
     interrupter = Interrupter((), handles, lambda _, __: False, lambda _: None, lambda _: (), lambda: 0)
-    reporter = Reporter(client, Dirty(), Traffic())
-    server = LookServer(os.fsencode(tmp_path), client, names, Coherence(Leases(lambda: 0.0)), reporter, interrupter)
+    reporter = Reporter(client, WriteBuffer(), Traffic())
+    server = DiagnosticsServer(
+        os.fsencode(tmp_path), client, names, Coherence(Leases(lambda: 0.0)), reporter, interrupter
+    )
     nursery.start_soon(server.run, _DEVICE)
     await trio.testing.wait_all_tasks_blocked()
     return daemon
 
 
-async def look(*path: bytes, mount: MountPoint = _MOUNT) -> Look | Silent:
+async def look(*path: bytes, mount: MountPoint = _MOUNT) -> MountDiagnostics | UnresponsiveMount:
     """As `dwfs why-slow` asks."""
     return await trio.to_thread.run_sync(ask_mount, mount, path)
 
@@ -80,11 +82,11 @@ async def look(*path: bytes, mount: MountPoint = _MOUNT) -> Look | Silent:
 async def test_a_path_is_followed_as_far_as_it_is_known(daemon: Daemon) -> None:
     """By what the mount remembers, and then by what the daemon says."""
     found = await look(b"known")
-    assert isinstance(found, Look)
+    assert isinstance(found, MountDiagnostics)
     assert (found.pid, found.number, daemon.asked) == (os.getpid(), 7, [])
     for name in (b"none", b"unknown"):
         found = await look(b"known", name)
-        assert isinstance(found, Look)
+        assert isinstance(found, MountDiagnostics)
         assert found.number == 0
     assert daemon.asked == [Lookup(InodeNumber(7), b"none"), Lookup(InodeNumber(7), b"unknown")]
     assert evidence_of(found, 10.0).since == found.clock - 10.0  # without a daemon nothing is known of its delays
@@ -98,7 +100,7 @@ async def test_what_is_no_question_gets_no_answer(daemon: Daemon) -> None:
             await asks.send(question)
             asks.shutdown(trio.socket.SHUT_WR)
             assert await asks.recv(1) == b"", question[:8]
-    assert isinstance(await look(), Look)
+    assert isinstance(await look(), MountDiagnostics)
     assert not daemon.asked
 
 
@@ -125,7 +127,7 @@ async def test_another_user_is_refused(daemon: Daemon, monkeypatch: pytest.Monke
     """And nobody is taken for a mount who is not the user that mounted it."""
     theirs = attrs.evolve(_MOUNT, user=os.getuid() + 1)
     monkeypatch.setattr(os, "getuid", lambda: 0)
-    with pytest.raises(NotAsked, match="of another user answers in its place"):
+    with pytest.raises(MountQueryFailed, match="of another user answers in its place"):
         await look(mount=theirs)
     monkeypatch.setattr(os, "getuid", lambda: 12345)
     with pytest.raises(NotPermitted):
@@ -136,13 +138,13 @@ async def test_another_user_is_refused(daemon: Daemon, monkeypatch: pytest.Monke
 async def test_who_does_not_answer_is_silent(monkeypatch: pytest.MonkeyPatch) -> None:
     """It listens, and that is all; where nobody listens there is no mount to ask."""
     monkeypatch.setattr(diagnostics_client, "_MOUNT_S", 0.1)
-    with pytest.raises(NotAsked):
+    with pytest.raises(MountQueryFailed):
         await look()
     with trio.socket.socket(trio.socket.AF_UNIX) as hanging:
         await hanging.bind(address_of(_DEVICE))
         hanging.listen()
         found = await look()
-    assert found == Silent(os.getpid())
+    assert found == UnresponsiveMount(os.getpid())
     assert f"process {os.getpid()}" in evidence_of(found, 10.0).mount
 
 
@@ -172,11 +174,14 @@ def drip(asked: socket.socket) -> None:
 
 def test_an_answer_that_never_ends_is_given_up(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     """However it goes on: much at once, or now and then a little. Root asks mounts of strangers, too."""
-    with a_stranger(lambda asked: asked.sendall(bytes(MIB))), pytest.raises(NotAsked, match=r"^/m: .* is longer than"):
+    with (
+        a_stranger(lambda asked: asked.sendall(bytes(MIB))),
+        pytest.raises(MountQueryFailed, match=r"^/m: .* is longer than"),
+    ):
         ask_mount(_MOUNT)
     monkeypatch.setattr(diagnostics_client, "_MOUNT_S", 0.2)
     with a_stranger(drip):
-        assert ask_mount(_MOUNT) == Silent(os.getpid())
+        assert ask_mount(_MOUNT) == UnresponsiveMount(os.getpid())
     monkeypatch.setattr(diagnostics_client, "_DAEMON_S", 0.2)
     monkeypatch.setattr(diagnostics_client, "connect_at", lambda made, _: made.connect(address_of(_DEVICE)))
     progress = encode_answer(Progress(0, 0, "", ""))
@@ -187,10 +192,10 @@ def test_an_answer_that_never_ends_is_given_up(monkeypatch: pytest.MonkeyPatch, 
 async def test_no_more_is_judged_than_a_mount_remembers(daemon: Daemon) -> None:
     """The newest: of what a stranger's mount says, the time to judge it would have no end."""
     found = await look()
-    assert isinstance(found, Look)
+    assert isinstance(found, MountDiagnostics)
     assert daemon.asked == []
-    gaps = tuple(Stretch(float(at), at + 0.5) for at in range(100_000))
-    slow = tuple(Slow("read", 0.0, float(at)) for at in range(100_000))
+    gaps = tuple(TimeInterval(float(at), at + 0.5) for at in range(100_000))
+    slow = tuple(SlowOperation("read", 0.0, float(at)) for at in range(100_000))
     much = msgspec.structs.replace(found, slow=slow, late=gaps, starved=gaps, away=gaps)
     judged = evidence_of(much, 10.0).look
     assert judged is not None

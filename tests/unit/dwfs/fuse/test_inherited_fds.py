@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from dwfs.fuse import inherited_fds
-from dwfs.fuse.inherited_fds import Inherited, given_up
+from dwfs.fuse.inherited_fds import InheritedFdRequest, given_up
 
 _MOUNT = Path("/m")
 
@@ -39,11 +39,13 @@ def start_heir(pipe: int) -> Iterator[int]:
 
 def test_an_heir_with_a_signal_is_found(pipe: int, heir: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """By the file that its system call is about; without a signal it is left alone."""
-    request = Inherited(os.getpid(), os.fstat(pipe).st_ino, 1.0)
+    request = InheritedFdRequest(os.getpid(), os.fstat(pipe).st_ino, 1.0)
     assert given_up([request], _MOUNT) == set()
     monkeypatch.setattr(inherited_fds, "gives_up", lambda pid, _: pid == heir)
     assert given_up([request], _MOUNT) == {request}
-    assert given_up([Inherited(os.getpid(), request.number + 1, 1.0)], _MOUNT) == set(), "it waits for another file"
+    assert given_up([InheritedFdRequest(os.getpid(), request.number + 1, 1.0)], _MOUNT) == set(), (
+        "it waits for another file"
+    )
 
 
 def test_who_has_opened_it_and_waits_himself_is_who_asked(
@@ -51,14 +53,14 @@ def test_who_has_opened_it_and_waits_himself_is_who_asked(
 ) -> None:
     """Somebody else's signal is no reason to let his call fail."""
     monkeypatch.setattr(inherited_fds, "gives_up", lambda pid, _: pid == heir)
-    his, another = (Inherited(opener, os.fstat(pipe).st_ino, 1.0) for opener in (heir, os.getpid()))
+    his, another = (InheritedFdRequest(opener, os.fstat(pipe).st_ino, 1.0) for opener in (heir, os.getpid()))
     assert given_up([his, another], _MOUNT) == {another}
 
 
 def test_who_waits_without_a_signal_may_be_who_asked(pipe: int, heir: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Two have inherited it, and the kernel lets one in: whose call it is nobody can tell, so it is left alone."""
     monkeypatch.setattr(inherited_fds, "gives_up", lambda pid, _: pid == heir)
-    request = Inherited(os.getpid(), os.fstat(pipe).st_ino, 1.0)
+    request = InheritedFdRequest(os.getpid(), os.fstat(pipe).st_ino, 1.0)
     with subprocess.Popen(["cat"], stdin=pipe, stdout=subprocess.DEVNULL) as other:
         deadline = time.monotonic() + 20
         while inherited_fds._file_of(other.pid)[1] != request.number:
@@ -72,4 +74,4 @@ def test_who_waits_without_a_signal_may_be_who_asked(pipe: int, heir: int, monke
 def test_nothing_is_found_where_nothing_is_mounted(monkeypatch: pytest.MonkeyPatch) -> None:
     """A mount that was taken away with --lazy."""
     monkeypatch.setattr(inherited_fds, "gives_up", lambda *_: True)
-    assert given_up([Inherited(1, 5, 1.0)], Path("/nowhere")) == set()
+    assert given_up([InheritedFdRequest(1, 5, 1.0)], Path("/nowhere")) == set()

@@ -11,11 +11,11 @@ from trio.testing import MockClock
 
 from dwd.model.errors import Unreachable
 from dwd.model.ids import InodeNumber
-from dwfs.client.timeout_policy import Silence
-from dwfs.client.waits import Interrupted, Patience
+from dwfs.client.timeout_policy import TimeoutPolicy
+from dwfs.client.waits import Interrupted, WaitRegistry
 from dwfs.engine.handles import Handles
 from dwfs.fuse.errno_map import answering, arguments_of
-from dwfs.fuse.inherited_fds import Inherited
+from dwfs.fuse.inherited_fds import InheritedFdRequest
 from dwfs.fuse.interrupts import LOOK_S, Interrupter
 
 _TIMEOUT_S: Final = 30.0
@@ -26,7 +26,7 @@ class _Mount:
     """Handlers that wait for what never comes."""
 
     def __init__(self) -> None:
-        self.patience = Patience(Silence(_TIMEOUT_S))
+        self.patience = WaitRegistry(TimeoutPolicy(_TIMEOUT_S))
         self.handles = Handles()
         self.seen: list[tuple[object, ...]] = []
 
@@ -45,7 +45,7 @@ def _unheard(_: float) -> None:
     """How late a look was is nothing to these tests."""
 
 
-def _nobody(_: Collection[Inherited]) -> Collection[Inherited]:
+def _nobody(_: Collection[InheritedFdRequest]) -> Collection[InheritedFdRequest]:
     """Has inherited anything."""
     return ()
 
@@ -90,10 +90,10 @@ async def test_an_heir_of_the_descriptor_has_a_signal(
 ) -> None:
     """It is looked for once a second, among those whose opener has none; others who wait go on."""
     monkeypatch.setattr(trio.to_thread, "run_sync", _at_once)
-    mount, sought = _Mount(), list[list[Inherited]]()
+    mount, sought = _Mount(), list[list[InheritedFdRequest]]()
     fh, other = (mount.handles.open_file(InodeNumber(each), 0, durable=False, opener=78) for each in (5, 6))
 
-    def heirs(requests: Collection[Inherited]) -> Collection[Inherited]:
+    def heirs(requests: Collection[InheritedFdRequest]) -> Collection[InheritedFdRequest]:
         sought.append(sorted(requests, key=lambda request: request.number))
         return sought[-1][:1] if len(sought) == 3 else ()
 
@@ -152,7 +152,7 @@ async def test_what_nobody_asked_for_goes_on(autojump_clock: MockClock) -> None:
 
 async def test_who_is_interrupted_is_told_so(autojump_clock: MockClock) -> None:
     """And what it waited for; a wait that is over is not listed."""
-    patience = Patience(Silence(_TIMEOUT_S))
+    patience = WaitRegistry(TimeoutPolicy(_TIMEOUT_S))
     async with trio.open_nursery() as nursery:
 
         @nursery.start_soon

@@ -13,7 +13,7 @@ import trio
 import trio.testing
 
 from dwfs.cache.spin_policy import MISSES_MAX, SpinPolicy
-from dwfs.client.fd_poller import Watch
+from dwfs.client.fd_poller import FdPoller
 from dwfs.fuse import request_wait
 from dwfs.fuse.request_wait import RUN_S_MAX, RequestWait
 
@@ -26,7 +26,7 @@ class Kernel:
 
     reading: int
     writing: int
-    watch: Watch = attrs.field(factory=Watch)
+    watch: FdPoller = attrs.field(factory=FdPoller)
     answers: list[bool] = attrs.field(factory=list)
     parked: int = 0
 
@@ -214,12 +214,12 @@ async def _gaps_beside_requests(other_task: Callable[[list[float]], Awaitable[No
 def test_a_pyfuse3_without_the_name_is_left_as_it_is(monkeypatch: pytest.MonkeyPatch) -> None:
     """The mount then works as pyfuse3 made it."""
     monkeypatch.delattr(pyfuse3, "_wait_fuse_readable")
-    assert not request_wait.install(Watch())
+    assert not request_wait.install(FdPoller())
     assert not hasattr(pyfuse3, "_wait_fuse_readable")
 
 
 def test_without_a_session_nothing_is_replaced(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     """Nor with two: which one is ours could not be told."""
     theirs = pyfuse3._wait_fuse_readable  # type: ignore[attr-defined]  # not public: that is the point
-    assert not request_wait.install(Watch())
+    assert not request_wait.install(FdPoller())
     assert pyfuse3._wait_fuse_readable is theirs  # type: ignore[attr-defined]

@@ -8,7 +8,7 @@ import msgspec
 import pytest
 import trio.testing
 
-from dwd.cluster.ca_rotation import Rotating
+from dwd.cluster.ca_rotation import CaRotator
 from dwd.cluster.node_operations import NodeOperations
 from dwd.gateways.admin.cluster import ClusterServices, served_cluster, served_for_peers
 from dwd.model.errors import BadRequest, NotLeader, QuorumAtRisk, Unreachable
@@ -199,7 +199,7 @@ async def test_a_rotation_is_awaited_where_it_was_asked_for(autojump_clock: trio
     """Until every node has done all; a leader that dies meanwhile is passed over, and there is an end to waiting."""
     for looks, asked in ((3, 4), (1_000_000, 201)):
         rotation = Rotation(looks)
-        one = attrs.evolve(services(ONE, Link()), authority=cast("Rotating", rotation))
+        one = attrs.evolve(services(ONE, Link()), authority=cast("CaRotator", rotation))
         began = trio.current_time()
         report = await ask(one, "ca rotate", AuthorityRotateRequest())
         assert isinstance(report, AuthorityReport)
@@ -208,6 +208,6 @@ async def test_a_rotation_is_awaited_where_it_was_asked_for(autojump_clock: trio
         assert len(rotation.asked) - 1 == pytest.approx(asked, abs=1)
         assert report.under_way is (looks > 3)
     rotation = Rotation(3)
-    one = attrs.evolve(services(ONE, Link()), authority=cast("Rotating", rotation))
+    one = attrs.evolve(services(ONE, Link()), authority=cast("CaRotator", rotation))
     assert (await ask(one, "ca rotate", AuthorityRotateRequest(dry_run=True))) == rotation._report(dry_run=True)
     assert rotation.asked == ["rotate"]

@@ -10,14 +10,14 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from dwd.gateways.admin.conflicts import BranchVerbs, with_branches, with_own_branches
+from dwd.gateways.admin.conflicts import ConflictBranchHandlers, with_branches, with_own_branches
 from dwd.gateways.admin.geo import ReportT
-from dwd.gateways.admin.server import Served
-from dwd.geo.conflicts.branches import Branches
-from dwd.geo.io.unshipped_store import KeptFiles
+from dwd.gateways.admin.server import BoundAdminCommand
+from dwd.geo.conflicts.branches import ConflictBranches
+from dwd.geo.io.unshipped_store import UnshippedStore
 from dwd.model.errors import NothingToDo, NotLeader, Refusal, UnknownConflict
 from dwd.model.ids import NodeId
-from dwd.wire.admin.command import Request, Verb
+from dwd.wire.admin.command import AdminCommand, Request
 from dwd.wire.admin.conflicts import (
     CONFLICT_DIFF,
     CONFLICT_LS,
@@ -53,9 +53,9 @@ class Nodes:
         metadata = cast("Metadata", SimpleNamespace(state=state))
         self.hangs = False
         self.folder = root / "2/unshipped" / NAME
-        kept = [KeptFiles(root / str(number)) for number in (1, 2)]
+        kept = [UnshippedStore(root / str(number)) for number in (1, 2)]
         self._one, self._two = (
-            BranchVerbs(Branches(NodeId(number), metadata, files), self._answer_of)
+            ConflictBranchHandlers(ConflictBranches(NodeId(number), metadata, files), self._answer_of)
             for number, files in enumerate(kept, 1)
         )
         kept[1].begin(NAME)
@@ -73,13 +73,13 @@ class Nodes:
 
         return await (with_own_branches(self._two, as_leader) if node == 2 else as_leader)(verb, arguments)
 
-    async def ask(self, verb: Verb[Request, ReportT], request: Request) -> ReportT:
+    async def ask(self, verb: AdminCommand[Request, ReportT], request: Request) -> ReportT:
         """As the command line does."""
 
         async def of_the_leader(*_: object) -> ConflictListReport:
             return ConflictListReport(conflicts=(OTHER,), more=False, lost_updates=0)
 
-        (served,) = with_branches(self._one, [Served(verb, of_the_leader)])
+        (served,) = with_branches(self._one, [BoundAdminCommand(verb, of_the_leader)])
         return cast("ReportT", await served.perform(msgspec.Raw(msgspec.msgpack.encode(request)), lambda _: None))
 
 

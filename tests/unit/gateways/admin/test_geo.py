@@ -6,14 +6,14 @@ import msgspec
 import pytest
 
 from dwd.files.reader import FileReader
-from dwd.gateways.admin.geo import RegionVerbs, led_regions
+from dwd.gateways.admin.geo import RegionHandlers, led_regions
 from dwd.geo.api import GeoReplication
 from dwd.geo.conflicts.operations import ConflictOperations, Keep
 from dwd.geo.failover.realm_settings import RealmSettings
 from dwd.geo.lag_report import RegionLag
 from dwd.geo.regions import Regions
-from dwd.geo.resync.anti_entropy import Comparing
-from dwd.geo.supervisor import Replicating
+from dwd.geo.resync.anti_entropy import AntiEntropy
+from dwd.geo.supervisor import ReplicationSupervisor
 from dwd.metadata.metadata import Metadata
 from dwd.model.errors import NamespaceRefusal, Refusal, UnknownConflict
 from dwd.statemachine.schema.commands import Operation
@@ -55,16 +55,16 @@ def parted() -> list[Site]:
     return both
 
 
-def verbs(site: Site) -> RegionVerbs:
+def verbs(site: Site) -> RegionHandlers:
     """What answers in a region, as far as it is about conflicts."""
     others = (
         cast("Regions", None),
         cast("RegionLag", None),
-        cast("Replicating", None),
-        cast("Comparing", None),
+        cast("ReplicationSupervisor", None),
+        cast("AntiEntropy", None),
         cast("RealmSettings", None),
     )
-    return RegionVerbs(*others, ConflictOperations(cast("Metadata", SiteMetadata(site)), cast("FileReader", None)))
+    return RegionHandlers(*others, ConflictOperations(cast("Metadata", SiteMetadata(site)), cast("FileReader", None)))
 
 
 @pytest.mark.parametrize(

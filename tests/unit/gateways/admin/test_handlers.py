@@ -7,7 +7,7 @@ import pytest
 import trio
 
 from dwd.codec.budget import Budget
-from dwd.model.topology import Standing
+from dwd.model.topology import BrickAdminState
 from dwd.wire.admin.protection import HealSetRequest, HealStatusRequest, ScrubStartRequest, ScrubStatusRequest
 from dwd.wire.admin.registry import VERBS, StopRequest, VersionRequest
 from dwd.wire.admin.reports import StopReport, VersionReport
@@ -54,7 +54,7 @@ async def test_scrub_tells_of_damage(office: Office) -> None:
 async def test_heal_status_counts_what_is_wrong(office: Office) -> None:
     """Degraded segments by margin, what waits for a brick, and what drains."""
     await office.plant.destroy(1)
-    office.plant.stand(2, Standing.DRAINING)
+    office.plant.stand(2, BrickAdminState.DRAINING)
     await office.plant.healer.heal()
     await office.plant.mover.drain()
     report = await office.ask(HealReport, "heal status", HealStatusRequest())

@@ -16,13 +16,13 @@ import trio.testing
 from dwd.cli.admin_client import NotRunning, open_admin
 from dwd.codec.frame import FrameReader, encode_header
 from dwd.gateways.admin import server
-from dwd.gateways.admin.server import AdminGateway, Served, ShowProgress, serve_verb
+from dwd.gateways.admin.server import AdminGateway, BoundAdminCommand, ShowProgress, serve_verb
 from dwd.model.errors import BrickFault, DataBusy
 from dwd.net.unix_listener import open_listener, peer_of
-from dwd.runtime.stall_timeout import PATIENCE_S, Patience
+from dwd.runtime.stall_timeout import PATIENCE_S, StallTimeout
 from dwd.wire.admin.protocol import (
     CALL_BYTES_MAX,
-    Answer,
+    AdminReply,
     AuditRecord,
     Failed,
     Peer,
@@ -56,7 +56,7 @@ class Node:
     cancelled: trio.Event
     stalled: str = ""
 
-    def serve(self) -> tuple[Served, ...]:
+    def serve(self) -> tuple[BoundAdminCommand, ...]:
         return (
             serve_verb(STATISTICS, self.statistics),
             serve_verb(STOP, self.stop),
@@ -100,7 +100,7 @@ async def running(
         peer_of=peer,
         audit=node.audit.append,
         wall_clock_ns=lambda: 42,
-        patience=Patience(lambda: node.stalled),
+        patience=StallTimeout(lambda: node.stalled),
     )
     async with open_listener(folder, SOCKET) as listener, trio.open_nursery() as nursery:
         nursery.start_soon(gateway.run, listener)
@@ -118,8 +118,8 @@ class Client:
     async def send(self, correlation: int, body: bytes, claimed: int | None = None) -> None:
         await self.stream.send_all(encode_header(correlation, len(body) if claimed is None else claimed, 0) + body)
 
-    async def answers(self, count: int) -> list[tuple[int, Answer]]:
-        found: list[tuple[int, Answer]] = []
+    async def answers(self, count: int) -> list[tuple[int, AdminReply]]:
+        found: list[tuple[int, AdminReply]] = []
         while len(found) < count:
             received = await self.stream.socket.recv_into(self.reader.space())
             assert received, "the daemon hung up"
@@ -344,7 +344,7 @@ async def test_a_bug_is_not_answered_but_raised(tmp_path: Path) -> None:
         peer_of=peer_of,
         audit=lambda _: None,
         wall_clock_ns=lambda: 0,
-        patience=Patience(lambda: ""),
+        patience=StallTimeout(lambda: ""),
     )
     with pytest.RaisesGroup(ZeroDivisionError, flatten_subgroups=True):
         async with open_listener(tmp_path, SOCKET) as listener, trio.open_nursery() as nursery:

@@ -6,7 +6,7 @@ import logging
 import pytest
 
 from dwd.gateways.mount.request_traces import RequestTraces
-from dwd.host.log_format import ConsoleLines
+from dwd.host.log_format import ConsoleFormatter
 from dwd.host.wall_clock import SystemClock
 from dwd.model.errors import NamespaceRefusal, SegmentLost
 from dwd.runtime.tracing import Tracing
@@ -20,8 +20,8 @@ def test_a_failure_has_one_id(
 ) -> None:
     """Whether it was drawn or not; an answer of POSIX is none."""
     caplog.set_level(logging.INFO)
-    monkeypatch.setattr(caplog.handler, "formatter", ConsoleLines())
-    tracing = Tracing(SystemClock(), wire.TracingWanted(0.0, 1.0), "node")
+    monkeypatch.setattr(caplog.handler, "formatter", ConsoleFormatter())
+    tracing = Tracing(SystemClock(), wire.TracingPolicy(0.0, 1.0), "node")
     traces = RequestTraces(tracing, lambda: bytes(16))
     traces.failed(6, NamespaceRefusal(errno.ENOENT))
     assert not caplog.text

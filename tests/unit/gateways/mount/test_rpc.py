@@ -12,30 +12,30 @@ import trio
 import trio.testing
 
 from dwd.codec.frame import Frame, FrameReader, encode_header
-from dwd.files.cache_invalidation import LastingAnswers
+from dwd.files.cache_invalidation import ReplyInvalidator
 from dwd.files.mounts import Mount, Mounts
-from dwd.files.orphans import Orphanage
+from dwd.files.orphans import OrphanTracker
 from dwd.files.reader import FileReader
-from dwd.files.space import SpaceKeeper
+from dwd.files.space import SpaceTracker
 from dwd.files.writer import FileWriter
 from dwd.gateways.mount.rpc import MountConnection
 from dwd.gateways.mount.services import MountServices
-from dwd.geo.replication.bounded_staleness import RecentReads
+from dwd.geo.replication.bounded_staleness import BoundedStaleness
 from dwd.geo.replication.strong_reads import StrongReads
-from dwd.geo.replication.write_forwarding import Forwarding
-from dwd.geo.replication.write_quorum import Levels
+from dwd.geo.replication.write_forwarding import WriteForwarder
+from dwd.geo.replication.write_quorum import WriteQuorum
 from dwd.host.wall_clock import BootClock, SystemClock
 from dwd.metadata.metadata import Metadata
-from dwd.metadata.read_consistency import Freshness
+from dwd.metadata.read_consistency import ReadConsistency
 from dwd.model.cluster import ReadLevel
 from dwd.model.errors import Overloaded, Unreachable
 from dwd.model.ids import Epoch, InodeNumber, RequestNumber, SessionId, VolumeId
 from dwd.model.limits import FRAME_PAYLOAD_BYTES_MAX
 from dwd.model.region import ROOT_REALM, RealmId
 from dwd.model.units import MIB
-from dwd.net.connection_slots import Place, Places
+from dwd.net.connection_slots import ConnectionSlot, ConnectionSlots
 from dwd.ports import RegionCalls
-from dwd.runtime.io_priority import Haste
+from dwd.runtime.io_priority import SyncPressure
 from dwd.runtime.tracing import Tracing
 from dwd.statemachine.schema.commands import FileData, RemoveXattr
 from dwd.statemachine.schema.state import State
@@ -51,9 +51,9 @@ MANY = 1000  # they fit in one read of the socket
 _S_MAX = 5.0  # a connection that makes no room again waits for ever
 
 
-def a_place() -> Place:
+def a_place() -> ConnectionSlot:
     """Nobody wants it."""
-    return Place(Places(1), lambda: None)
+    return ConnectionSlot(ConnectionSlots(1), lambda: None)
 
 
 @attrs.define
@@ -89,13 +89,13 @@ class Services:
     is_given: bool = False
     is_behind: bool = False
     keeps_order: bool = False
-    lasting: LastingAnswers = attrs.Factory(LastingAnswers)
+    lasting: ReplyInvalidator = attrs.Factory(ReplyInvalidator)
     syncs: NoSyncs = attrs.Factory(NoSyncs)
     caught_up: trio.Event = attrs.Factory(trio.Event)
     changes: int = 0
     state: State = attrs.Factory(lambda: Volume().state)
     abroad: Abroad = attrs.Factory(Abroad)
-    haste: Haste = attrs.Factory(Haste)
+    haste: SyncPressure = attrs.Factory(SyncPressure)
     is_roomy: bool = True
 
     def level(self, _: InodeNumber) -> ReadLevel:
@@ -170,17 +170,17 @@ class Services:
         return MountServices(
             cast("Metadata", self),
             cast("Mounts", self),
-            cast("Orphanage", None),
+            cast("OrphanTracker", None),
             cast("FileReader", self),
             cast("FileWriter", self),
-            cast("SpaceKeeper", self),
-            cast("Freshness", self),
+            cast("SpaceTracker", self),
+            cast("ReadConsistency", self),
             lambda _: 1,
             Tracing(SystemClock(), None, ""),
-            cast("Forwarding", self),
-            cast("Levels", self),
+            cast("WriteForwarder", self),
+            cast("WriteQuorum", self),
             cast("StrongReads", self.abroad),
-            RecentReads(cast("Metadata", self), cast("RegionCalls", None), BootClock(), None),
+            BoundedStaleness(cast("Metadata", self), cast("RegionCalls", None), BootClock(), None),
         )
 
     async def answer(self, *, is_fresh: bool) -> None:

@@ -7,8 +7,8 @@ import pytest
 import trio
 import trio.testing
 
-from dwd.gateways.web.dashboard import FILES, LISTENERS_MAX, Dashboard
-from dwd.gateways.web.http import Asked, Flow, Page
+from dwd.gateways.web.dashboard import FILES, LISTENERS_MAX, WebUi
+from dwd.gateways.web.http import HttpRequest, HttpResponse, HttpStreamingResponse
 from dwd.gateways.web.logins import Logins
 from dwd.wire.admin.reports_overview import OverviewReport, Samples
 from tests.unit.gateways.web.overviews import overview, samples
@@ -37,19 +37,19 @@ def told() -> Told:
 
 
 @pytest.fixture
-def dashboard(told: Told) -> Dashboard:
+def dashboard(told: Told) -> WebUi:
     """Nobody is in."""
-    return Dashboard(told, Logins(trio.current_time), NAME)
+    return WebUi(told, Logins(trio.current_time), NAME)
 
 
-async def ask(dashboard: Dashboard, path: str, **headers: str) -> Page:
+async def ask(dashboard: WebUi, path: str, **headers: str) -> HttpResponse:
     """A page that ends."""
-    page = await dashboard.answer(Asked(path, headers))
-    assert isinstance(page, Page)
+    page = await dashboard.answer(HttpRequest(path, headers))
+    assert isinstance(page, HttpResponse)
     return page
 
 
-async def enter(dashboard: Dashboard, **headers: str) -> str:
+async def enter(dashboard: WebUi, **headers: str) -> str:
     """Let a browser in; its cookie."""
     login = {"x-dwfs-login": dashboard.logins.offer()}
     page = await ask(dashboard, "/ui/login", **login, **headers)
@@ -58,7 +58,7 @@ async def enter(dashboard: Dashboard, **headers: str) -> str:
 
 
 @pytest.mark.parametrize("name", ["", *FILES])
-async def test_the_files(dashboard: Dashboard, name: str) -> None:
+async def test_the_files(dashboard: WebUi, name: str) -> None:
     """Each is in the package, and none has a script or a style within, or names another place."""
     page = await ask(dashboard, f"/ui/{name}")
     assert page.status is HTTPStatus.OK
@@ -81,13 +81,13 @@ async def test_the_files(dashboard: Dashboard, name: str) -> None:
 @pytest.mark.parametrize(
     "path", ["/ui/../app.py", "/ui/%2e%2e/app.py", "/ui//etc/passwd", "/ui/page", "/ui/app.js/", "/ui/.."]
 )
-async def test_no_other_file(dashboard: Dashboard, path: str) -> None:
+async def test_no_other_file(dashboard: WebUi, path: str) -> None:
     """Whatever is asked for."""
     assert (await ask(dashboard, path)).status is HTTPStatus.NOT_FOUND
 
 
 @pytest.mark.parametrize("path", ["/ui", "/ui/", "/ui/app.js", "/ui/none", "/ui/session", "/ui/login", "/ui/events"])
-async def test_every_answer_is_strict(dashboard: Dashboard, path: str) -> None:
+async def test_every_answer_is_strict(dashboard: WebUi, path: str) -> None:
     """Also one that refuses."""
     headers = dict((await ask(dashboard, path)).headers)
     assert "default-src 'none'" in headers["Content-Security-Policy"]
@@ -96,7 +96,7 @@ async def test_every_answer_is_strict(dashboard: Dashboard, path: str) -> None:
     assert headers["Referrer-Policy"] == "no-referrer"
 
 
-async def test_a_login_works_once(dashboard: Dashboard) -> None:
+async def test_a_login_works_once(dashboard: WebUi) -> None:
     """The cookie that it gives is out of reach of scripts and of other sites."""
     word = dashboard.logins.offer()
     page = await ask(dashboard, "/ui/login", **{"x-dwfs-login": word})
@@ -109,7 +109,7 @@ async def test_a_login_works_once(dashboard: Dashboard) -> None:
 
 
 @pytest.mark.parametrize("site", ["cross-site", "same-site"])
-async def test_a_page_of_somebody_else(dashboard: Dashboard, site: str) -> None:
+async def test_a_page_of_somebody_else(dashboard: WebUi, site: str) -> None:
     """Neither logs in nor reads, not even one of this machine: ports are one site to browsers."""
     word = dashboard.logins.offer()
     page = await ask(dashboard, "/ui/login", **{"x-dwfs-login": word, "sec-fetch-site": site})
@@ -120,7 +120,7 @@ async def test_a_page_of_somebody_else(dashboard: Dashboard, site: str) -> None:
 
 
 @pytest.mark.parametrize("wrong", ["", NAME, f"{NAME}=", f"{NAME}=x", "other={}", "; ;;=", f"{NAME}={{}}x"])
-async def test_without_a_cookie_nothing_is_told(dashboard: Dashboard, told: Told, wrong: str) -> None:
+async def test_without_a_cookie_nothing_is_told(dashboard: WebUi, told: Told, wrong: str) -> None:
     """And nothing is looked at."""
     cookie = wrong.format((await enter(dashboard)).partition("=")[2])
     page = await ask(dashboard, "/ui/events", cookie=cookie)
@@ -129,16 +129,16 @@ async def test_without_a_cookie_nothing_is_told(dashboard: Dashboard, told: Told
     assert told.since == []
 
 
-async def test_a_session_is_open(dashboard: Dashboard) -> None:
+async def test_a_session_is_open(dashboard: WebUi) -> None:
     """Among other cookies of the machine's ports."""
     cookie = f"a=b; {await enter(dashboard)}; {NAME}2=x"
     assert (await ask(dashboard, "/ui/session", cookie=cookie)).body == b'{"open":true}'
 
 
-async def test_what_is_told(dashboard: Dashboard, told: Told, autojump_clock: trio.testing.MockClock) -> None:
+async def test_what_is_told(dashboard: WebUi, told: Told, autojump_clock: trio.testing.MockClock) -> None:
     """First everything, then what is new, each on one line, with the time of the last figures as its name."""
-    flow = await dashboard.answer(Asked("/ui/events", {"cookie": await enter(dashboard)}))
-    assert isinstance(flow, Flow)
+    flow = await dashboard.answer(HttpRequest("/ui/events", {"cookie": await enter(dashboard)}))
+    assert isinstance(flow, HttpStreamingResponse)
     assert flow.kind == "text/event-stream"
     first = (await flow.part()).decode()
     name, data, *rest = first.split("\n")
@@ -153,22 +153,22 @@ async def test_what_is_told(dashboard: Dashboard, told: Told, autojump_clock: tr
 
 
 @pytest.mark.parametrize(("named", "counts"), [("1e999", 1e999), ("-5", 0.0), ("x", 0.0), ("nan", 0.0), ("7.5", 7.5)])
-async def test_a_browser_that_comes_again(dashboard: Dashboard, told: Told, named: str, counts: float) -> None:
+async def test_a_browser_that_comes_again(dashboard: WebUi, told: Told, named: str, counts: float) -> None:
     """Names the last that it got; nonsense is nothing."""
-    asked = Asked("/ui/events", {"cookie": await enter(dashboard), "last-event-id": named})
+    asked = HttpRequest("/ui/events", {"cookie": await enter(dashboard), "last-event-id": named})
     flow = await dashboard.answer(asked)
-    assert isinstance(flow, Flow)
+    assert isinstance(flow, HttpStreamingResponse)
     await flow.part()
     assert told.since == [counts]
 
 
-async def test_listeners_are_bounded(dashboard: Dashboard) -> None:
+async def test_listeners_are_bounded(dashboard: WebUi) -> None:
     """One too many is told to come again; when one leaves there is room."""
-    asked = Asked("/ui/events", {"cookie": await enter(dashboard)})
+    asked = HttpRequest("/ui/events", {"cookie": await enter(dashboard)})
     flows = [await dashboard.answer(asked) for _ in range(LISTENERS_MAX)]
-    assert all(isinstance(flow, Flow) for flow in flows)
+    assert all(isinstance(flow, HttpStreamingResponse) for flow in flows)
     assert (await ask(dashboard, "/ui/events", **asked.headers)).status is HTTPStatus.SERVICE_UNAVAILABLE
     last = flows.pop()
-    assert isinstance(last, Flow)
+    assert isinstance(last, HttpStreamingResponse)
     last.ended()
-    assert isinstance(await dashboard.answer(asked), Flow)
+    assert isinstance(await dashboard.answer(asked), HttpStreamingResponse)

@@ -5,8 +5,8 @@ from http import HTTPStatus
 
 import pytest
 
-from dwd.gateways.web.endpoints import Observation
-from dwd.gateways.web.http import Asked, Page
+from dwd.gateways.web.endpoints import MonitoringEndpoints
+from dwd.gateways.web.http import HttpRequest, HttpResponse
 from dwd.wire.metric import SECONDS_BOUNDS, Distribution, Label, Reading, counter, gauge, histogram
 
 TOKEN = "t" * 40
@@ -26,12 +26,12 @@ def readings() -> Sequence[Reading]:
     return READINGS
 
 
-async def ask(path: str = "/metrics", *, local: bool = True, token: str | None = None, **headers: str) -> Page:
+async def ask(path: str = "/metrics", *, local: bool = True, token: str | None = None, **headers: str) -> HttpResponse:
     """What somebody gets who asks for localhost, unless it is said otherwise."""
-    page = await Observation(readings, lambda: UNREADY, local, token).answer(
-        Asked(path, {"host": "localhost:1"} | headers)
+    page = await MonitoringEndpoints(readings, lambda: UNREADY, local, token).answer(
+        HttpRequest(path, {"host": "localhost:1"} | headers)
     )
-    assert isinstance(page, Page)
+    assert isinstance(page, HttpResponse)
     return page
 
 

@@ -9,7 +9,7 @@ import trio.lowlevel
 import trio.testing
 
 from dwd.gateways.web import http
-from dwd.gateways.web.http import Asked, Flow, Page, plain, serve_http
+from dwd.gateways.web.http import HttpRequest, HttpResponse, HttpStreamingResponse, plain, serve_http
 from dwd.model.errors import StoreFailed
 
 _GET = b"GET / HTTP/1.1\r\nHost: h\r\n\r\n"
@@ -21,7 +21,7 @@ class Port:
     def __init__(self, listener: trio.SocketListener) -> None:
         self._listener = listener
         self.number: int = listener.socket.getsockname()[1]
-        self.asked: list[Asked] = []
+        self.asked: list[HttpRequest] = []
         self.parts = 0
         self.ended = 0
         self.left = trio.Event()
@@ -36,14 +36,14 @@ class Port:
         """As it is."""
         return stream
 
-    async def answer(self, asked: Asked) -> Page | Flow:
+    async def answer(self, asked: HttpRequest) -> HttpResponse | HttpStreamingResponse:
         """Everything is found; what is below /flow goes on for ever."""
         self.asked.append(asked)
         await self.hold.wait()
         if asked.path == "/fault":
             raise StoreFailed("the disk is gone")
         if asked.path == "/flow":
-            return Flow(self.part, "text/event-stream", self.end)
+            return HttpStreamingResponse(self.part, "text/event-stream", self.end)
         return plain(HTTPStatus.OK, asked.path)
 
     async def part(self) -> bytes:

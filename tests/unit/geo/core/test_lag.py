@@ -1,6 +1,6 @@
 """Figures of a link."""
 
-from dwd.geo.core.lag import Probes, Staleness
+from dwd.geo.core.lag import LinkProbes, Staleness
 from dwd.model.ids import LogIndex
 
 
@@ -15,7 +15,7 @@ def test_a_region_that_is_never_even_is_not_ever_more_stale() -> None:
 
 def test_round_trip_and_loss() -> None:
     """Of the last twenty."""
-    probes = Probes()
+    probes = LinkProbes()
     assert (probes.round_trip_s, probes.loss) == (0, 0)
     for seconds in (0.01, None, *[0.3, 0.08, None, 0.09] * 5):
         probes.note(seconds)
@@ -24,7 +24,7 @@ def test_round_trip_and_loss() -> None:
 
 def test_a_link_that_works_one_way() -> None:
     """A call from before the link broke says nothing."""
-    probes, said = Probes(), []
+    probes, said = LinkProbes(), []
     for calls, seconds in ((True, 0.1), (True, None), (True, None), (False, None), (True, 0.1)):
         if calls:
             probes.called()

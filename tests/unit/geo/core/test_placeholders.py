@@ -11,7 +11,7 @@ from dwd.model.ids import InodeNumber
 from dwd.model.region import ROOT_REALM
 from dwd.statemachine.geo import missing_data, primary_change
 from dwd.statemachine.geo.realms import shown
-from dwd.statemachine.geo.resync_messages import Doubts
+from dwd.statemachine.geo.resync_messages import SuspectInodes
 from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.commands import FileData, SetAttributes, StoreData
 from tests.unit.statemachine.geo.sites import Site, enter, found, listing_sync, ship, sync, take_mixtures
@@ -117,7 +117,7 @@ def test_bytes_stay_that_may_be_the_only_sound_ones() -> None:
     """Of a file that differs in silence; and at a home that was replaced, which copies aside what is really missing."""
     home, heir, (number,) = _pair(1)
     _write(home, number, 4, b"BYTES TOO")
-    listing_sync(home, heir, 3, Doubts(frozenset({number}), frozenset({number})))
+    listing_sync(home, heir, 3, SuspectInodes(frozenset({number}), frozenset({number})))
     assert heir.read(number) == b"old bytes????"
 
     home, heir, (number,) = _pair(1)

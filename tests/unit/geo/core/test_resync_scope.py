@@ -12,7 +12,7 @@ from dwd.model.ids import ROOT, InodeNumber
 from dwd.model.region import ROOT_REALM, RealmMode
 from dwd.statemachine.geo import merkle
 from dwd.statemachine.geo.realms import shown
-from dwd.statemachine.geo.resync_messages import Wanted
+from dwd.statemachine.geo.resync_messages import ResyncQuery
 from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.commands import FileData, MakeNode, Reap, RemoveDirectory, SetAttributes, StoreData, Unlink
 from tests.unit.statemachine.geo.divergence import PLANTS, Plant, silently, two_alike
@@ -21,7 +21,7 @@ from tests.unit.statemachine.volume import DIRECTORY, FILE
 
 
 def _listed(home: Site, told: list[object]) -> list[InodeNumber]:
-    asked = (step for step in told if isinstance(step, Wanted))
+    asked = (step for step in told if isinstance(step, ResyncQuery))
     return sorted({number for step in asked for number in resync_source.answer(home.state, step).present})
 
 
@@ -181,6 +181,6 @@ def test_where_all_inodes_are_listed(monkeypatch: pytest.MonkeyPatch) -> None:
     told: list[object] = []
     assert sync(home, away, told=told)
     assert (_listed(home, told), away.view()) == ([ROOT, *files], home.view())
-    wanted = next(step for step in told if isinstance(step, Wanted))
+    wanted = next(step for step in told if isinstance(step, ResyncQuery))
     with pytest.raises(BadRequest, match="too many"):
         resync_source.answer(home.state, replace(wanted, suspects=tuple(files)))

@@ -9,7 +9,7 @@ from dwd.geo.core import resync_source
 from dwd.model.ids import EVERY_INODE, ROOT, LogIndex
 from dwd.model.limits import PEER_BODY_BYTES_MAX, SYMLINK_BYTES_MAX
 from dwd.model.region import ROOT_REALM
-from dwd.statemachine.geo.resync_messages import Copied, Wanted
+from dwd.statemachine.geo.resync_messages import CopiedRanges, ResyncQuery
 from dwd.statemachine.schema.commands import Unlink
 from tests.unit.statemachine.geo.sites import Site, enter, found, sync
 
@@ -25,9 +25,9 @@ def test_long_symbolic_links_come_in_portions() -> None:
     assert max(len(encode(step)) for step in told) < PEER_BODY_BYTES_MAX // 2
 
 
-def _weight(home: Site, had: LogIndex | None = None, copied: Copied = ()) -> int:
+def _weight(home: Site, had: LogIndex | None = None, copied: CopiedRanges = ()) -> int:
     basis = () if had is None else ((home.region, had),)
-    wanted = Wanted(home.region, (ROOT_REALM,), (), names=False, place=(ROOT, 0), until=EVERY_INODE, basis=basis)
+    wanted = ResyncQuery(home.region, (ROOT_REALM,), (), names=False, place=(ROOT, 0), until=EVERY_INODE, basis=basis)
     return resync_source.weigh(home.state, wanted, copied)
 
 

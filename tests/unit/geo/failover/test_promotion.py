@@ -13,7 +13,7 @@ from dwd.geo.core.resync_target import opening
 from dwd.geo.regions import standing_so
 from dwd.model.errors import RegionRefused
 from dwd.model.ids import EVERY_INODE, ROOT
-from dwd.model.region import ROOT_REALM, GeoLevel, RealmMode, RegionStanding
+from dwd.model.region import ROOT_REALM, GeoLevel, RealmMode, RegionAdminState
 from dwd.statemachine.geo import partial_resync
 from dwd.statemachine.geo.realms import shown
 from dwd.statemachine.namespace.queries import list_directory
@@ -138,7 +138,7 @@ async def test_the_home_burns_during_a_whole_sync(seed: int) -> None:
                 return
         home.world.lost, had = {home.site.region}, heir.site.view().keys()
         assert "may be a mixture of two moments" in await _promote(heir, force=True)
-        assert {one.standing for one in region_rows.regions(heir.site.state)} == {RegionStanding.ACTIVE}
+        assert {one.standing for one in region_rows.regions(heir.site.state)} == {RegionAdminState.ACTIVE}
         heir.site.check()
         assert _reached(heir.site) == had
         assert await heir.make(b"afterwards")
@@ -183,9 +183,9 @@ def test_a_row_that_was_on_its_way(*, is_taken: bool) -> None:
     record, upto = region_rows.find_region(heir.state, home.region), home.state.volume.changed
     assert record is not None
     begin, late = opening(heir.state, home.region, resync_source.begin(home.state)), Transfer(home.region, upto)
-    heir.do(replace(standing_so(record, RegionStanding.PAUSED), seen=None))
+    heir.do(replace(standing_so(record, RegionAdminState.PAUSED), seen=None))
     assert heir.outcome(begin) == Refused(errno.ESTALE)
-    heir.do(replace(standing_so(record, RegionStanding.ACTIVE), seen=None))
+    heir.do(replace(standing_so(record, RegionAdminState.ACTIVE), seen=None))
     for step in (replace(late, inodes=(row,)), replace(begin, through=EVERY_INODE)):
         assert heir.outcome(step) == Refused(errno.ESTALE)
     assert sync(home, heir)

@@ -12,7 +12,7 @@ from dwd.geo.failover.realm_settings import RealmSettings
 from dwd.geo.lag_report import RegionLag
 from dwd.model.errors import NothingToDo, Overloaded, RegionRefused, Unreachable
 from dwd.model.ids import InodeNumber, LogIndex
-from dwd.model.region import ROOT_REALM, LagTarget, RegionId, RegionStanding
+from dwd.model.region import ROOT_REALM, LagTarget, RegionAdminState, RegionId
 from dwd.ports import RegionCalls
 from dwd.statemachine.geo import outbox
 from dwd.statemachine.geo.change_effects import POLICY
@@ -24,7 +24,7 @@ from tests.unit.geo.region_world import TrioClock
 from tests.unit.statemachine.volume import DIRECTORY, Volume
 
 if TYPE_CHECKING:
-    from dwd.geo.supervisor import Replicating
+    from dwd.geo.supervisor import ReplicationSupervisor
 
 
 class Others:
@@ -111,8 +111,8 @@ async def test_a_path_that_is_no_realm() -> None:
     assert [one.path for one in (await realms.promote("", "/d", force=False, dry_run=True)).realms] == ["/d"]
 
 
-@pytest.mark.parametrize("standing", [RegionStanding.PAUSED, RegionStanding.REMOVED])
-async def test_a_home_that_is_not_followed_is_passed_over(standing: RegionStanding) -> None:
+@pytest.mark.parametrize("standing", [RegionAdminState.PAUSED, RegionAdminState.REMOVED])
+async def test_a_home_that_is_not_followed_is_passed_over(standing: RegionAdminState) -> None:
     """Asked, it would close for a region that takes nothing from it."""
     volume = group(TWO, THREE)
     region_rows.put_realm(volume.state, replace(region_rows.realms(volume.state)[ROOT_REALM], home=TWO))
@@ -151,7 +151,7 @@ async def test_a_realm_that_was_dissolved_has_no_home() -> None:
         await realms.promote("", "", force=False, dry_run=True)
     for region in region_rows.regions(volume.state):
         region_rows.put_region(volume.state, replace(region, acked=volume.state.index))
-    replicating = cast("Replicating", SimpleNamespace(progress={}))
+    replicating = cast("ReplicationSupervisor", SimpleNamespace(progress={}))
     RegionLag(regions_of(volume), replicating, TrioClock(), lambda: True, tuple, {}, LagTarget()).check_removable("r2")
 
 

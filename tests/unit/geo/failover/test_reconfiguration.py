@@ -13,11 +13,11 @@ from trio.testing import MockClock
 
 from dwd.consensus.leader_term import ANYBODYS, deciding_term
 from dwd.geo.failover.realm_settings import RealmSettings
-from dwd.geo.failover.reconfiguration import Agreeing
+from dwd.geo.failover.reconfiguration import RealmReconfigurer
 from dwd.geo.replication.frozen_realms import ASK_ANEW, NOT_AT_HOME, when_open
 from dwd.model.errors import Overloaded, RegionRefused, Unreachable
 from dwd.model.ids import ROOT
-from dwd.model.region import ROOT_REALM, GeoLevel, RealmMode, RegionId, RegionStanding
+from dwd.model.region import ROOT_REALM, GeoLevel, RealmMode, RegionAdminState, RegionId
 from dwd.statemachine.geo import outbox
 from dwd.statemachine.geo.realms import shown
 from dwd.statemachine.schema.commands import FileData, SetAttributes, StoreData
@@ -79,7 +79,7 @@ async def test_a_region_that_is_away_closes_nothing(autojump_clock: MockClock) -
 async def test_a_paused_region_is_not_waited_for(autojump_clock: MockClock) -> None:
     """It would never hear of it."""
     async with _promoted() as (_, home, third, settings):
-        await home.stand(third, RegionStanding.PAUSED)
+        await home.stand(third, RegionAdminState.PAUSED)
         began = autojump_clock.current_time()
         with pytest.raises(RegionRefused, match="three is paused"):
             await settings.set("/", "active-active")
@@ -190,7 +190,7 @@ async def test_a_home_that_logs_nothing_says_so(autojump_clock: MockClock, monke
 @pytest.mark.parametrize(("leads", "term"), [(True, 1), (False, ANYBODYS)])
 async def test_only_a_leader_decides_as_such(term: int, *, leads: bool) -> None:
     """What a follower decided under a lead would never be sent."""
-    agreeing = Agreeing(Mock(), Mock(), Mock(term=1, leads=leads), AsyncMock())
+    agreeing = RealmReconfigurer(Mock(), Mock(), Mock(term=1, leads=leads), AsyncMock())
     async with agreeing.turn():
         assert deciding_term() == term
 

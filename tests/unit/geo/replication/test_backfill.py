@@ -17,14 +17,14 @@ from trio.testing import MockClock
 from dwd.files.reader import FileReader, SalvagingReader
 from dwd.geo.core import resync_source, resync_target
 from dwd.geo.core.fetch_planner import bytes_of
-from dwd.geo.io.unshipped_store import KeptFiles
+from dwd.geo.io.unshipped_store import UnshippedStore
 from dwd.geo.replication import feed_client
-from dwd.geo.replication.backfill import RegionMender
+from dwd.geo.replication.backfill import Backfiller
 from dwd.geo.resync import client
-from dwd.geo.resync.client import RegionSyncer
-from dwd.geo.resync.divergent_export import StrayKeeping
-from dwd.metadata.read_views import Snapshots
-from dwd.model.errors import BadRequest, BytesMissing, StoreFailed, Unreachable
+from dwd.geo.resync.client import ResyncClient
+from dwd.geo.resync.divergent_export import DivergentExporter
+from dwd.metadata.read_views import ReadViews
+from dwd.model.errors import BadRequest, DataMissing, StoreFailed, Unreachable
 from dwd.model.ids import ROOT, InodeNumber
 from dwd.model.protection import Protection
 from dwd.model.region import ROOT_REALM, RealmMode, RegionId
@@ -113,11 +113,13 @@ class Pair:
         """As daemons do."""
         async with pulling(self.world), trio.open_nursery() as nursery:
             for one, other in ((self.away, self.home), (self.home, self.away)):
-                nursery.start_soon(RegionMender(one.way(other.site.region)).run)
+                nursery.start_soon(Backfiller(one.way(other.site.region)).run)
             await trio.sleep(10)
             nursery.cancel_scope.cancel()
 
-    async def sync_while(self, meanwhile: Callable[[], Awaitable[None]], keeping: StrayKeeping | None = None) -> None:
+    async def sync_while(
+        self, meanwhile: Callable[[], Awaitable[None]], keeping: DivergentExporter | None = None
+    ) -> None:
         """A whole one; something happens between its snapshot and the fetching of bytes."""
         snapshot, way = copy_of(self.home.site.state), self.away.way(self.home.site.region)
 
@@ -131,7 +133,7 @@ class Pair:
             return await way.calls.ask(region, request, seconds)
 
         slow = attrs.evolve(way, calls=cast("RegionCalls", SimpleNamespace(ask=ask)))
-        await RegionSyncer(slow, keeping or AsyncMock(), AsyncMock(return_value=None)).run()
+        await ResyncClient(slow, keeping or AsyncMock(), AsyncMock(return_value=None)).run()
 
     async def seen(self) -> bytes:
         """In the other region, byte by byte: a question mark for each that cannot be read."""
@@ -140,7 +142,7 @@ class Pair:
         for offset in range(site.inode(self.file).size):
             try:
                 found += await reader.read(self.file, offset, 1)
-            except BytesMissing:
+            except DataMissing:
                 found += b"?"
         site.check()
         assert missing_data.has_missing(site.state, self.file) <= (b"?" in found)
@@ -184,7 +186,7 @@ async def test_what_no_later_command_brings_is_fetched(autojump_clock: MockClock
     pair.repack()
     pair.lose_the_dead("no room")
     await pair.pull_one()
-    await RegionMender(pair.away.way(pair.home.site.region)).mend()
+    await Backfiller(pair.away.way(pair.home.site.region)).mend()
     assert await pair.seen() == b"????"
     await pair.catch_up()
     assert await pair.seen() == b"abYZ"
@@ -220,7 +222,7 @@ async def test_an_active_active_file_is_fetched_when_it_is_settled(autojump_cloc
     pair.home.site.do(replace(realm, mode=RealmMode.ACTIVE_ACTIVE))
     ship(pair.home.site, pair.away.site)
     pair.write(0, b"WX")
-    await RegionMender(pair.away.way(pair.home.site.region)).mend()
+    await Backfiller(pair.away.way(pair.home.site.region)).mend()
     assert await pair.seen() == b"????"
     pair.away.site.write(pair.file, 3, b"Z")
     async with trio.open_nursery() as nursery:
@@ -260,14 +262,16 @@ async def test_a_new_home_keeps_them_missing_and_hands_that_on(tmp_path: Path, a
     await pair.away.take_over()
     site = pair.away.site
     site.write(pair.file, 1, b"1")
-    await RegionMender(pair.away.way(pair.home.site.region)).mend()
+    await Backfiller(pair.away.way(pair.home.site.region)).mend()
     assert await pair.seen() == b"?1??"
     asked = FetchFiles((FileData(pair.file, ((0, 4, 0),)),), 4, moment=site.state.index)
     assert (await pair.away.feeding.files(asked))[0].lacking == ((0, 1), (2, 2))
-    with pytest.raises(BytesMissing):
+    with pytest.raises(DataMissing):
         await pair.away.feeding.files(replace(asked, moment=None))
-    snapshots = Snapshots(AsyncMock(), lambda: nullcontext(copy_of(site.state).store))
-    keeping = StrayKeeping(snapshots, SalvagingReader(site.state, pair.away.segments), site.state, KeptFiles(tmp_path))
+    snapshots = ReadViews(AsyncMock(), lambda: nullcontext(copy_of(site.state).store))
+    keeping = DivergentExporter(
+        snapshots, SalvagingReader(site.state, pair.away.segments), site.state, UnshippedStore(tmp_path)
+    )
     await keeping.keep_differing(RegionId(1), [pair.file])
     assert [await one.read_bytes() for one in await trio.Path(tmp_path).glob("*/*/(incomplete)/f")] == [b"\x001\0\0"]
 
@@ -289,12 +293,12 @@ async def test_the_only_bytes_are_kept_before_missing_ones_take_their_place(
     await new.take_over()
     ship(new.site, old.site)
     pair.home, pair.away = new, old
-    snapshots = Snapshots(AsyncMock(), lambda: nullcontext(copy_of(old.site.state).store))
-    files = KeptFiles(tmp_path)
+    snapshots = ReadViews(AsyncMock(), lambda: nullcontext(copy_of(old.site.state).store))
+    files = UnshippedStore(tmp_path)
     if is_disk_full:
         monkeypatch.setattr(files, "append", Mock(side_effect=StoreFailed("no room")))
         monkeypatch.setattr(old.segments, "abandon", AsyncMock())
-    keeping = StrayKeeping(snapshots, SalvagingReader(old.site.state, old.segments), old.site.state, files)
+    keeping = DivergentExporter(snapshots, SalvagingReader(old.site.state, old.segments), old.site.state, files)
     await pair.sync_while(AsyncMock(), keeping)
     assert await pair.seen() == (b"abcd" if is_disk_full else b"????")
     kept = [await one.read_bytes() for one in await trio.Path(tmp_path).rglob("f")]

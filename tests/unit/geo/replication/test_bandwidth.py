@@ -6,13 +6,13 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from dwd.geo.replication.bandwidth import Pacing
+from dwd.geo.replication.bandwidth import BandwidthLimiter
 from dwd.model.ids import VolumeId
-from dwd.model.region import RegionId, RegionStanding
+from dwd.model.region import RegionAdminState, RegionId
 from dwd.model.units import MIB, NS_PER_S
 from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.outcomes import Refused
-from dwd.statemachine.schema.region_commands import FoundRegions, LimitRegion, PutRegion
+from dwd.statemachine.schema.region_commands import CreateRegionGroup, LimitRegion, PutRegion
 from tests.unit.statemachine.volume import Volume
 
 ONE, TWO = RegionId(1), RegionId(2)
@@ -33,18 +33,18 @@ class Noon:
 def volume() -> Volume:
     """Region 1, which knows of region 2."""
     made = Volume()
-    made.do(FoundRegions(b"g" * 16, "r1"))
-    made.do(PutRegion(TWO, "r2", ("h:1",), VolumeId(b"2" * 16), b"pem", RegionStanding.ACTIVE))
+    made.do(CreateRegionGroup(b"g" * 16, "r1"))
+    made.do(PutRegion(TWO, "r2", ("h:1",), VolumeId(b"2" * 16), b"pem", RegionAdminState.ACTIVE))
     return made
 
 
 @pytest.fixture
-def pacing(volume: Volume) -> Pacing:
+def pacing(volume: Volume) -> BandwidthLimiter:
     """Of region 1, at noon."""
-    return Pacing(volume.state, Noon())
+    return BandwidthLimiter(volume.state, Noon())
 
 
-async def seconds_for(pacing: Pacing, asked: int, pieces: int) -> float:
+async def seconds_for(pacing: BandwidthLimiter, asked: int, pieces: int) -> float:
     """Send so many MiB of files at once."""
     began = trio.current_time()
     async with trio.open_nursery() as nursery:
@@ -53,7 +53,7 @@ async def seconds_for(pacing: Pacing, asked: int, pieces: int) -> float:
     return trio.current_time() - began
 
 
-async def test_the_lower_rate_counts(volume: Volume, pacing: Pacing, autojump_clock: MockClock) -> None:
+async def test_the_lower_rate_counts(volume: Volume, pacing: BandwidthLimiter, autojump_clock: MockClock) -> None:
     """Ours, or that of who asks."""
     assert await seconds_for(pacing, 0, 50) == 0
     assert await seconds_for(pacing, 2 * MIB, 50) == pytest.approx(25, rel=0.05)
@@ -63,11 +63,11 @@ async def test_the_lower_rate_counts(volume: Volume, pacing: Pacing, autojump_cl
         assert await seconds_for(pacing, asked, 50) == pytest.approx(seconds, rel=0.05)
 
 
-def test_the_time_of_the_day_counts(volume: Volume, pacing: Pacing) -> None:
+def test_the_time_of_the_day_counts(volume: Volume, pacing: BandwidthLimiter) -> None:
     """And a region that is told of anew keeps its limits."""
     volume.do(LimitRegion(TWO, 5 * MIB))
     volume.do(LimitRegion(TWO, MIB, 8 * 60, 18 * 60))
-    volume.do(PutRegion(TWO, "west", ("h:2",), VolumeId(b"2" * 16), b"pem", RegionStanding.ACTIVE))
+    volume.do(PutRegion(TWO, "west", ("h:2",), VolumeId(b"2" * 16), b"pem", RegionAdminState.ACTIVE))
     assert pacing.rate(TWO) == MIB
     pacing.clock.hour = 18  # type: ignore[attr-defined]
     assert pacing.rate(TWO) == 5 * MIB
@@ -76,7 +76,9 @@ def test_the_time_of_the_day_counts(volume: Volume, pacing: Pacing) -> None:
     assert record.limits == ((0, 5 * MIB), (480, MIB), (1080, 5 * MIB))
 
 
-async def test_an_answer_does_not_wait_for_files(volume: Volume, pacing: Pacing, autojump_clock: MockClock) -> None:
+async def test_an_answer_does_not_wait_for_files(
+    volume: Volume, pacing: BandwidthLimiter, autojump_clock: MockClock
+) -> None:
     """But those that follow pay for it."""
     volume.do(LimitRegion(TWO, MIB))
     async with trio.open_nursery() as nursery:

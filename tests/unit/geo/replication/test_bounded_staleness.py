@@ -9,7 +9,7 @@ from trio.testing import MockClock
 
 from dwd.gateways.mount.strong_queries import StrongQueries
 from dwd.geo.replication import feed_server
-from dwd.geo.replication.bounded_staleness import RecentReads
+from dwd.geo.replication.bounded_staleness import BoundedStaleness
 from dwd.model.errors import Unreachable
 from dwd.model.ids import ROOT
 from dwd.model.region import ROOT_REALM, GeoLevel
@@ -20,11 +20,11 @@ BOUND_S = 20
 
 
 @asynccontextmanager
-async def bounded(bound_s: float | None = BOUND_S) -> AsyncIterator[tuple[World, Region, RecentReads]]:
+async def bounded(bound_s: float | None = BOUND_S) -> AsyncIterator[tuple[World, Region, BoundedStaleness]]:
     """Three regions, the home, and the reads of the second."""
     async with running(*three_sites(), level=GeoLevel.LOCAL, voters=()) as world, trio.open_nursery() as nursery:
         home, second, _ = world.regions.values()
-        reads = RecentReads(second.metadata, second.calls, TrioClock(), bound_s)
+        reads = BoundedStaleness(second.metadata, second.calls, TrioClock(), bound_s)
         nursery.start_soon(reads.run)
         yield world, home, reads
         nursery.cancel_scope.cancel()
@@ -43,7 +43,7 @@ async def test_a_region_that_is_cut_off_refuses_until_it_has_heard(autojump_cloc
         await trio.sleep(BOUND_S / 2)
         with trio.fail_after(0.01), pytest.raises(Unreachable, match=r"region_stale_reads_s allows \(20 s\)"):
             await reads.until_recent(ROOT_REALM)
-        assert RecentReads(home.metadata, home.calls, TrioClock(), BOUND_S).realm_of(ROOT) is None
+        assert BoundedStaleness(home.metadata, home.calls, TrioClock(), BOUND_S).realm_of(ROOT) is None
         world.lost.clear()
         await trio.sleep(6)
         assert reads.realm_of(ROOT) is None

@@ -6,7 +6,7 @@ import pytest
 from blake3 import blake3
 from msgspec.structs import replace
 
-from dwd.geo.replication.dedup import KnownBytes
+from dwd.geo.replication.dedup import DedupIndex
 from dwd.model.ids import ROOT
 from dwd.model.protection import Protection
 from dwd.model.units import KIB
@@ -25,7 +25,7 @@ async def test_what_is_not_as_its_digest_says_is_fetched(harm: str) -> None:
     ours = replace(volume.segment(content), digest=blake3(content).digest())
     volume.do(StoreData(ours, (FileData(volume.make(b"file").number, ((0, len(content), 0),)),)))
     segments = MemorySegments(volume, Protection(1, 0))
-    known = KnownBytes(volume.state, cast("Segments", segments))
+    known = DedupIndex(volume.state, cast("Segments", segments))
     await known.look_through()
     if harm == "other bytes":
         volume.written[ours.id] = b"y" + content[1:]

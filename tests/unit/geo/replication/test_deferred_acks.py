@@ -4,7 +4,7 @@ import pytest
 import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
-from dwd.geo.replication.deferred_acks import HELD_S, HeldWords
+from dwd.geo.replication.deferred_acks import HELD_S, DeferredAcks
 from dwd.model.ids import LogIndex
 from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.records import RegionRecord
@@ -19,14 +19,14 @@ def other() -> RegionRecord:
 
 async def test_a_node_of_several_logs_at_once(other: RegionRecord) -> None:
     """Others wait for the word, and may know of what makes it void."""
-    words = HeldWords(lambda: False, lambda: pytest.fail("it counts"))
+    words = DeferredAcks(lambda: False, lambda: pytest.fail("it counts"))
     assert await words.hold(other.id, LogIndex(other.acked + 1))
     assert words.reach(other) == other.acked
 
 
 async def test_the_furthest_is_logged_however_many_come(other: RegionRecord, autojump_clock: MockClock) -> None:
     """When the first is due. One that is said again takes the place of the same: that call may be given up."""
-    words, logged, begun = HeldWords(lambda: True, lambda: None), list[tuple[int, float]](), trio.current_time()
+    words, logged, begun = DeferredAcks(lambda: True, lambda: None), list[tuple[int, float]](), trio.current_time()
 
     async def tell(number: int, more: int) -> None:
         if await words.hold(other.id, LogIndex(other.acked + more)):
@@ -42,7 +42,7 @@ async def test_the_furthest_is_logged_however_many_come(other: RegionRecord, aut
 
 async def test_a_word_whose_call_has_ended_is_not_kept(other: RegionRecord, mock_clock: MockClock) -> None:
     """Else an earlier one would be answered, and neither be logged."""
-    words = HeldWords(lambda: True, lambda: None)
+    words = DeferredAcks(lambda: True, lambda: None)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(words.hold, other.id, LogIndex(other.acked + 1))
         await wait_all_tasks_blocked()

@@ -6,7 +6,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from dwd.geo.failover.witness_catchup import Heir
+from dwd.geo.failover.witness_catchup import WitnessCatchup
 from dwd.model.limits import INLINE_BYTES_MAX, SEGMENT_RANGES_MAX
 from dwd.model.region import GeoLevel
 from dwd.raft.replication import APPEND_BYTES_MAX
@@ -83,6 +83,6 @@ async def test_what_a_witness_hands_on_grows(autojump_clock: MockClock) -> None:
             await trio.sleep(1)
         world.lost = {one.region}
         heir = world.regions[two.region]
-        await Heir(heir.metadata, heir.calls, one.region).inherit([witness.region], passing=True)
+        await WitnessCatchup(heir.metadata, heir.calls, one.region).inherit([witness.region], passing=True)
     assert two.find(b"last") is not None
     assert _longest(two) <= APPEND_BYTES_MAX

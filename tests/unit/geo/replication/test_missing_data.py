@@ -9,7 +9,7 @@ import trio
 from msgspec.structs import replace
 from trio.testing import MockClock
 
-from dwd.geo.replication.backfill import RegionMender
+from dwd.geo.replication.backfill import Backfiller
 from dwd.model.errors import RegionRefused
 from dwd.model.ids import ROOT, InodeNumber
 from dwd.model.region import GeoLevel
@@ -82,7 +82,7 @@ async def test_a_region_counts_when_it_has_the_bytes(level: GeoLevel, autojump_c
         three.ship_without_bytes(three.short)
         async with pulling(three.world):
             assert not await three.is_acknowledged(done)
-            await RegionMender(three.short.way(three.home.site.region)).mend()
+            await Backfiller(three.short.way(three.home.site.region)).mend()
             assert await three.is_acknowledged(done)
         assert three.short.site.read(three.file) == b"abcd"
 
@@ -132,7 +132,7 @@ async def test_a_fail_over_ends_with_the_bytes(ahead: str, autojump_clock: MockC
         three.world.lost.add(three.home.site.region)
         await trio.sleep(60)  # as if the bytes took so long
         assert not three.short.holds
-        await RegionMender(three.short.way(three.whole.site.region)).mend()
+        await Backfiller(three.short.way(three.whole.site.region)).mend()
         await trio.sleep(60)
         (new,) = (one for one in (three.whole, three.short) if one.holds)
         assert new.site.read(three.file) == b"abcd"
@@ -141,7 +141,7 @@ async def test_a_fail_over_ends_with_the_bytes(ahead: str, autojump_clock: MockC
 async def test_a_third_region_gives_no_bytes_of_another_moment(autojump_clock: MockClock) -> None:
     """Neither those before the write, nor later ones."""
     async with _three() as three:
-        mender = RegionMender(three.short.way(three.whole.site.region))
+        mender = Backfiller(three.short.way(three.whole.site.region))
         await three.write(b"old!")
         ship(three.home.site, three.whole.site)
         await three.write(b"abcd")

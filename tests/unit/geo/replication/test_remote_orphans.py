@@ -9,8 +9,8 @@ from msgspec.structs import replace
 from trio.testing import MockClock
 
 from dwd.files.reaper import Reaper
-from dwd.geo.replication.remote_orphans import OrphansAbroad
-from dwd.geo.replication.remote_sessions import SessionsOfOthers
+from dwd.geo.replication.remote_orphans import RemoteOrphans
+from dwd.geo.replication.remote_sessions import RemoteSessions
 from dwd.metadata.metadata import Metadata
 from dwd.model.cluster import FIRST_NODE
 from dwd.model.errors import Unreachable
@@ -20,7 +20,7 @@ from dwd.ports import RegionCalls
 from dwd.statemachine.geo.realms import shown
 from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.commands import Reap, Unlink
-from dwd.wire.region_messages import AskSessions, SessionsThere
+from dwd.wire.region_messages import AskSessions, LiveSessionsReply
 from tests.unit.geo.groups import AloneMetadata
 from tests.unit.statemachine.geo.sites import enter, found, ship, sync
 
@@ -37,11 +37,11 @@ class Two:
         self.home.do(Unlink(ROOT, b"file"))
         self.is_cut = False
 
-    async def ask(self, _: RegionId, request: AskSessions, __: float) -> tuple[SessionsThere, bytes]:
+    async def ask(self, _: RegionId, request: AskSessions, __: float) -> tuple[LiveSessionsReply, bytes]:
         """As the other region answers."""
         if self.is_cut:
             raise Unreachable("it is away")
-        there = SessionsOfOthers(cast("Metadata", AloneMetadata(self.away)), cast("RegionCalls", None))
+        there = RemoteSessions(cast("Metadata", AloneMetadata(self.away)), cast("RegionCalls", None))
         return await there.answer(request), b""
 
     @asynccontextmanager
@@ -49,7 +49,7 @@ class Two:
         """As the leader of the home does."""
         reaper = Reaper(cast("Metadata", AloneMetadata(self.home)), set)
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(OrphansAbroad(self.home.state, cast("RegionCalls", self)).run, reaper)
+            nursery.start_soon(RemoteOrphans(self.home.state, cast("RegionCalls", self)).run, reaper)
             await trio.sleep(1)
             reaper.let_go(FIRST_NODE, [self.number])
             yield

@@ -7,17 +7,17 @@ import trio
 from msgspec.structs import replace
 from trio.testing import MockClock
 
-from dwd.geo.gossip import RegionNews
-from dwd.geo.replication.remote_sessions import SessionsOfOthers
+from dwd.geo.gossip import RegionGossip
+from dwd.geo.replication.remote_sessions import RemoteSessions
 from dwd.metadata.metadata import Metadata
-from dwd.model.cluster import NodeStanding
+from dwd.model.cluster import NodeAdminState
 from dwd.model.errors import Unreachable
 from dwd.model.ids import NodeId, SessionId
-from dwd.model.region import RegionId, RegionStanding
+from dwd.model.region import RegionAdminState, RegionId
 from dwd.ports import RegionCalls
 from dwd.statemachine.namespace.sessions import DAEMON_LABEL, WITH_MISSING_BYTES, all_nodes_are
 from dwd.statemachine.schema.commands import CloseSession, OpenSession, PutNode
-from dwd.wire.region_messages import AskRegions, AskSessions, KnownRegions, SessionsThere
+from dwd.wire.region_messages import AskRegions, AskSessions, KnownRegions, LiveSessionsReply
 from tests.unit.geo.groups import THREE, TWO, AloneMetadata, about, group, regions_of
 from tests.unit.statemachine.volume import Volume
 
@@ -29,11 +29,11 @@ class Calls:
 
     def __init__(self, there: Volume) -> None:
         self.asked: list[tuple[SessionId, ...]] = []
-        self._there = SessionsOfOthers(cast("Metadata", AloneMetadata(there)), cast("RegionCalls", None))
+        self._there = RemoteSessions(cast("Metadata", AloneMetadata(there)), cast("RegionCalls", None))
 
     async def ask(
         self, region: RegionId, request: AskSessions | AskRegions, _: float
-    ) -> tuple[SessionsThere | KnownRegions, bytes]:
+    ) -> tuple[LiveSessionsReply | KnownRegions, bytes]:
         """As its node does."""
         if region != TWO:
             raise Unreachable("it is away")
@@ -68,7 +68,7 @@ def there() -> Volume:
 async def test_a_session_ends_when_its_mount_is_gone_there(here: Volume, there: Volume) -> None:
     """The other region says so; nobody is asked where nothing was forwarded from."""
     calls = Calls(there)
-    sessions = SessionsOfOthers(cast("Metadata", AloneMetadata(here)), cast("RegionCalls", calls))
+    sessions = RemoteSessions(cast("Metadata", AloneMetadata(here)), cast("RegionCalls", calls))
     await sessions.end_gone(TWO)
     assert not calls.asked
     for session in (GONE, STAYS, GONE):
@@ -83,8 +83,8 @@ async def test_a_session_ends_when_its_mount_is_gone_there(here: Volume, there: 
 async def test_the_leader_looks_now_and_then(here: Volume, there: Volume, autojump_clock: MockClock) -> None:
     """A region that cannot be asked keeps its sessions until it is removed."""
     metadata, calls = cast("Metadata", AloneMetadata(here)), cast("RegionCalls", Calls(there))
-    sessions = SessionsOfOthers(metadata, calls)
-    news = RegionNews(regions_of(here), calls, sessions.end_removed, sessions.end_gone)
+    sessions = RemoteSessions(metadata, calls)
+    news = RegionGossip(regions_of(here), calls, sessions.end_removed, sessions.end_gone)
     away = SessionId(b"a" * 16)
     await sessions.open(TWO, GONE)
     await sessions.open(THREE, away)
@@ -96,7 +96,7 @@ async def test_the_leader_looks_now_and_then(here: Volume, there: Volume, autoju
         await trio.sleep(20)
         assert open_sessions(here) == {OURS}
         assert away in {session for session, _ in here.state.sessions()}
-        here.do(replace(about(THREE), standing=RegionStanding.REMOVED))
+        here.do(replace(about(THREE), standing=RegionAdminState.REMOVED))
         await trio.sleep(20)
         assert away not in {session for session, _ in here.state.sessions()}
         nursery.cancel_scope.cancel()
@@ -106,7 +106,7 @@ async def test_they_are_not_taken_for_older_nodes() -> None:
     """Else a region of several nodes, once it has taken a forwarded change, would never log what only new ones know."""
     volume = Volume()
     for node in map(NodeId, (1, 2)):
-        volume.do(PutNode(node, f"n{node}", f"h:{node}", "", "", "", NodeStanding.ACTIVE, witness=False))
+        volume.do(PutNode(node, f"n{node}", f"h:{node}", "", "", "", NodeAdminState.ACTIVE, witness=False))
         volume.do(OpenSession(SessionId(bytes([10 + node]) * 16), DAEMON_LABEL, node, daemon=True))
-    await SessionsOfOthers(cast("Metadata", AloneMetadata(volume)), cast("RegionCalls", None)).open(TWO, STAYS)
+    await RemoteSessions(cast("Metadata", AloneMetadata(volume)), cast("RegionCalls", None)).open(TWO, STAYS)
     assert all_nodes_are(volume.state, WITH_MISSING_BYTES)

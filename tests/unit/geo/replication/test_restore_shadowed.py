@@ -14,7 +14,7 @@ from trio.testing import MockClock
 from dwd.geo.replication import restore_shadowed
 from dwd.model.errors import SegmentLost, Unreachable
 from dwd.model.ids import ROOT, InodeNumber, LogIndex
-from dwd.model.region import GeoLevel, RealmMode, RegionStanding
+from dwd.model.region import GeoLevel, RealmMode, RegionAdminState
 from dwd.model.segment import NOWHERE
 from dwd.statemachine.geo import missing_data
 from dwd.statemachine.geo.realms import shown
@@ -168,7 +168,7 @@ async def test_during_a_whole_sync(autojump_clock: MockClock) -> None:
         regions.world.lost = {home.region}
         await regions.go_on(regions.heir)
         assert (regions.heir.holds, heir.read(regions.file)) == (False, b"?????ytes")
-        await regions.heir.stand(regions.home, RegionStanding.REMOVED)
+        await regions.heir.stand(regions.home, RegionAdminState.REMOVED)
         await regions.go_on(regions.heir)
         assert await _pair(regions).seen() == b"old bytes"
 
@@ -299,7 +299,7 @@ async def test_where_all_regions_write(seed: int, autojump_clock: MockClock) -> 
             site.do(Replicate(origin.site.region, after, entries, entries[-1].index if entries else after))
             site.check()
     assert away.read(quiet) == b"??? bytes"
-    await pair.away.stand(pair.home, RegionStanding.REMOVED)
+    await pair.away.stand(pair.home, RegionAdminState.REMOVED)
     with trio.move_on_after(20):
         await pair.away.replicating().run()
     assert away.read(quiet) == b"old bytes"
@@ -326,7 +326,7 @@ async def test_they_stay_when_a_later_write_is_taken_back(autojump_clock: MockCl
     away.write(pair.file, 0, b"X")
     await ship_without_bytes()
     away.check()
-    await pair.away.stand(pair.home, RegionStanding.REMOVED)
+    await pair.away.stand(pair.home, RegionAdminState.REMOVED)
     with trio.move_on_after(20):
         await pair.away.replicating().run()
     assert away.read(pair.file) == b"Xld bytes"

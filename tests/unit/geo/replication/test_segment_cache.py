@@ -2,7 +2,7 @@
 
 import pytest
 
-from dwd.geo.replication.segment_cache import FreshBytes
+from dwd.geo.replication.segment_cache import RecentSegmentCache
 from dwd.model.ids import SegmentId
 from dwd.model.units import MIB
 
@@ -10,7 +10,7 @@ from dwd.model.units import MIB
 @pytest.mark.parametrize(("size", "kept"), [(MIB, 4), (1, 64)])
 def test_copies_of_the_latest_are_kept(size: int, kept: int) -> None:
     """Bounded by bytes and by number; the buffer is used again."""
-    fresh, buffer = FreshBytes(), bytearray(size)
+    fresh, buffer = RecentSegmentCache(), bytearray(size)
     for number in range(70):
         buffer[0] = number
         fresh.note(SegmentId(number), memoryview(buffer))

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from trio.testing import MockClock
 
 from dwd.model.errors import ProtocolMismatch, Unreachable
-from dwd.model.region import ROOT_REALM, GeoLevel, RealmMode, RegionStanding
+from dwd.model.region import ROOT_REALM, GeoLevel, RealmMode, RegionAdminState
 from dwd.statemachine.geo import outbox, primary_change
 from dwd.statemachine.geo.realms import next_realm, shown
 from dwd.statemachine.schema import region_rows
@@ -81,10 +81,10 @@ async def test_a_region_that_is_paused_answers_nothing(autojump_clock: MockClock
     """The others go on without it; resumed, it answers when it has what it missed."""
     async with strong() as world:
         home, second, third = world.regions.values()
-        await home.stand(third, RegionStanding.PAUSED)
+        await home.stand(third, RegionAdminState.PAUSED)
         assert await home.make(b"missed")
         assert [await one.read() for one in (home, second, third)] == [{b"missed"}, {b"missed"}, None]
-        await home.stand(third, RegionStanding.ACTIVE)
+        await home.stand(third, RegionAdminState.ACTIVE)
         assert await third.read() == {b"missed"}
 
 
@@ -94,10 +94,10 @@ async def test_a_home_that_was_replaced_by_hand_answers_nothing(autojump_clock: 
         old, new, third = world.regions.values()
         world.lost.add(old.site.region)
         await new.take_over()
-        await new.stand(old, RegionStanding.PAUSED)
+        await new.stand(old, RegionAdminState.PAUSED)
         assert await new.make(b"new")
         assert [await one.read() for one in (old, new, third)] == [None, {b"new"}, {b"new"}]
-        await old.stand(new, RegionStanding.PAUSED)
+        await old.stand(new, RegionAdminState.PAUSED)
         world.lost.clear()
         assert await old.read() is None
 
@@ -109,7 +109,7 @@ async def test_a_home_that_most_have_given_up_answers_nothing(autojump_clock: Mo
         assert await old.read() == set()
         world.lost.add(old.site.region)
         for other in others:
-            await old.stand(other, RegionStanding.PAUSED)
+            await old.stand(other, RegionAdminState.PAUSED)
         await trio.sleep(8)  # its lease
         assert await old.read() is None
 

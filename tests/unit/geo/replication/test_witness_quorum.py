@@ -12,9 +12,9 @@ from msgspec.structs import replace
 from trio.testing import MockClock
 
 from dwd.geo.core.divergence import to_keep
-from dwd.geo.failover.witness_catchup import Heir
-from dwd.geo.replication.backfill import RegionMender
-from dwd.geo.replication.write_quorum import Levels
+from dwd.geo.failover.witness_catchup import WitnessCatchup
+from dwd.geo.replication.backfill import Backfiller
+from dwd.geo.replication.write_quorum import WriteQuorum
 from dwd.model.errors import Unreachable
 from dwd.model.ids import ROOT, InodeNumber
 from dwd.model.region import GeoLevel
@@ -90,7 +90,7 @@ async def test_line(write: str, itself: str, others: str, shown_then: str, autoj
         other.site.check()
         await trio.sleep(1)
         world.lost.clear()
-        await RegionMender(other.way(home.site.region)).mend()
+        await Backfiller(other.way(home.site.region)).mend()
         assert other.site.read(files[name], offset, 3) == {"missing": b"NEW", "as before": b"old"}[shown_then]
 
 
@@ -100,7 +100,7 @@ async def test_a_line_holds_after_a_start(write: str, others: str, autojump_cloc
     async with _one_is_lost(fails_over=False) as (world, files):
         home, (name, offset) = next(iter(world.regions.values())), _WRITES[write]
         home.site.write(files[name], offset, b"NEW")
-        home.levels = Levels(home.site.state, TrioClock())
+        home.levels = WriteQuorum(home.site.state, TrioClock())
         assert await home.make(b"named") == (others == "go on")
 
 
@@ -129,7 +129,9 @@ async def test_bytes_are_not_acknowledged_in_a_later_epoch(autojump_clock: MockC
             await trio.sleep(1)
             assert await home.make(b"named")
             world.lost = {home.site.region}
-            await Heir(other.metadata, other.calls, home.site.region).inherit([witness.site.region], passing=True)
+            await WitnessCatchup(other.metadata, other.calls, home.site.region).inherit(
+                [witness.site.region], passing=True
+            )
             region_rows.put_realm(home.site.state, replace(home.realm, epoch=3))
             await home.metadata.perform(Acked(other.site.region, cursor(other.site, home.site)))
 
@@ -167,7 +169,7 @@ async def test_who_is_promoted_by_hand_has_what_the_witness_has(autojump_clock: 
         assert await _write(home, files[b"near"], 0, b"NEW")
         assert await home.make(b"named")
         world.lost = {home.site.region}
-        heir, before = Heir(other.metadata, other.calls, home.site.region), other.site.rows()
+        heir, before = WitnessCatchup(other.metadata, other.calls, home.site.region), other.site.rows()
         foreseen = await heir.would_reach(world.regions)
         await settings_of(other.site, other.calls).promote("", "", force=False, dry_run=True)
         assert other.site.rows() == before
@@ -232,7 +234,7 @@ async def test_a_witness_that_was_older_counts_as_an_older_one(
         assert await _write(home, files[b"near"], 0, b"new")
         assert await home.make(b"named")
         world.lost = {home.site.region}
-        await Heir(other.metadata, other.calls, home.site.region).inherit([witness.site.region], passing=True)
+        await WitnessCatchup(other.metadata, other.calls, home.site.region).inherit([witness.site.region], passing=True)
         assert other.site.find(b"named") is not None
 
 

@@ -16,16 +16,16 @@ from trio.testing import MockClock
 
 from dwd.files.reader import FileReader
 from dwd.geo.core.lag import Staleness
-from dwd.geo.io.unshipped_store import KeptFiles
-from dwd.geo.replication.feed_client import RegionPuller, Way
-from dwd.geo.replication.progress import Compared, Progress
+from dwd.geo.io.unshipped_store import UnshippedStore
+from dwd.geo.replication.feed_client import FeedClient, SourceRegion
+from dwd.geo.replication.progress import AntiEntropyResult, ReplicationProgress
 from dwd.geo.resync import divergent_export
-from dwd.geo.resync.anti_entropy import Comparing
-from dwd.geo.resync.client import RegionSyncer
-from dwd.geo.resync.divergent_export import StrayKeeping
-from dwd.geo.resync.merkle_diff import Descending
-from dwd.geo.resync.server import Telling
-from dwd.metadata.read_views import Snapshots
+from dwd.geo.resync.anti_entropy import AntiEntropy
+from dwd.geo.resync.client import ResyncClient
+from dwd.geo.resync.divergent_export import DivergentExporter
+from dwd.geo.resync.merkle_diff import ResyncScoper
+from dwd.geo.resync.server import ResyncServer
+from dwd.metadata.read_views import ReadViews
 from dwd.model.errors import DwError, NothingToDo, ProtocolMismatch, SegmentLost, Unreachable
 from dwd.model.ids import ROOT, InodeNumber
 from dwd.model.region import ROOT_REALM, RegionId
@@ -52,7 +52,7 @@ from tests.unit.statemachine.geo.sites import Site, copy_of, ship
 
 if TYPE_CHECKING:
     from dwd.consensus.consensus import Consensus
-    from dwd.files.space import SpaceKeeper
+    from dwd.files.space import SpaceTracker
     from dwd.metadata.metadata import Metadata
 
 
@@ -79,15 +79,15 @@ class Pair:
     home: State
     away: State
     before: Callable[[RegionRequest], None] = lambda _: None  # what happens while a question is on its way
-    progress: Progress = attrs.field(factory=lambda: Progress(Staleness(0.0)))
+    progress: ReplicationProgress = attrs.field(factory=lambda: ReplicationProgress(Staleness(0.0)))
     asked: list[RegionRequest] = attrs.field(factory=list)
     mended: int = 0
     keep: Callable[[RegionId, Collection[InodeNumber]], Awaitable[None]] = _nothing
     way_s: float = 0.1  # of a question
-    telling: Telling = attrs.field(init=False)
+    telling: ResyncServer = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
-        self.telling = Telling(
+        self.telling = ResyncServer(
             *self._parts(self.home), cast("Metadata", SimpleNamespace(state=self.home, perform=_nothing))
         )
 
@@ -95,15 +95,15 @@ class Pair:
         consensus = SimpleNamespace(flush=_nothing, reads=SimpleNamespace(barrier=_nothing))
         return cast("Consensus", consensus), lambda: nullcontext(copy_of(state).store)
 
-    def service(self, state: State) -> Comparing:
+    def service(self, state: State) -> AntiEntropy:
         metadata = cast("Metadata", SimpleNamespace(state=state, refresh=_nothing))
         followed = {self.home.volume.region: self.progress}
-        return Comparing(metadata, Snapshots(*self._parts(state)), self, lambda: followed, self._mend, self.keep)
+        return AntiEntropy(metadata, ReadViews(*self._parts(state)), self, lambda: followed, self._mend, self.keep)
 
     def keep_in(self, data: Path, away: Site) -> None:
         reader = FileReader(away.state, Region(away, World()).segments)
-        self.keep = StrayKeeping(
-            Snapshots(*self._parts(away.state)), reader, away.state, KeptFiles(data)
+        self.keep = DivergentExporter(
+            ReadViews(*self._parts(away.state)), reader, away.state, UnshippedStore(data)
         ).keep_differing
 
     def _mend(self, _: RegionId) -> None:
@@ -138,7 +138,7 @@ class Pair:
             await self.service(self.away).run()
 
     @property
-    def compared(self) -> Compared:
+    def compared(self) -> AntiEntropyResult:
         assert self.progress.compared is not None, self.progress.uncompared
         return self.progress.compared
 
@@ -154,9 +154,11 @@ class Pair:
             reply, payload = await there.feeding.files(request)
             return reply, bytes(payload)
 
-        parts = (here.metadata, here.segments, cast("SpaceKeeper", Roomy()), SimpleNamespace(ask=ask))
-        descend = Descending(Snapshots(*self._parts(away.state)), self.keep).differing
-        await RegionSyncer(Way(home.region, *parts, self.progress, lambda: 0, Mock()), AsyncMock(), descend).run()
+        parts = (here.metadata, here.segments, cast("SpaceTracker", Roomy()), SimpleNamespace(ask=ask))
+        descend = ResyncScoper(ReadViews(*self._parts(away.state)), self.keep).differing
+        await ResyncClient(
+            SourceRegion(home.region, *parts, self.progress, lambda: 0, Mock()), AsyncMock(), descend
+        ).run()
         return fetched
 
 
@@ -323,7 +325,7 @@ async def test_it_is_compared_after_a_link_has_failed(autojump_clock: MockClock)
     world.add(home)
     way = attrs.evolve(world.add(away).way(home.region), progress=pair.progress)
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(RegionPuller(way).run)
+        nursery.start_soon(FeedClient(way).run)
         for lost, comparisons in ((set(), 1), ({home.region}, 1), (set(), 2)):
             world.lost = lost
             await pair.run(100)
@@ -373,7 +375,7 @@ async def test_what_a_mending_destroys_is_kept_before(autojump_clock: MockClock,
     pair = Pair(home.state, away.state)
     pair.keep_in(tmp_path, away)
     await pair.run(20)
-    (folder,) = KeptFiles(tmp_path).names()
+    (folder,) = UnshippedStore(tmp_path).names()
     assert _contents(Path(folder)) == {str(number): b"bytes of %d" % number for number in files[:2]}
     assert pair.mended == 1
 
@@ -411,7 +413,7 @@ async def test_a_sync_keeps_what_its_descent_would_destroy(autojump_clock: MockC
         await pair.sync(home, away)
     assert (pair.progress.is_just_synced, away.view()) == (True, before)
     await pair.sync(home, away)
-    (folder,) = KeptFiles(tmp_path).names()
+    (folder,) = UnshippedStore(tmp_path).names()
     assert _contents(Path(folder)) == {str(number): b"bytes of %d" % number for number in files[:2]}
     assert away.view() == home.view()
 

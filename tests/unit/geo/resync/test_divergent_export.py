@@ -10,9 +10,9 @@ import trio
 from blake3 import blake3
 
 from dwd.files.reader import SalvagingReader
-from dwd.geo.io.unshipped_store import KeptFiles
-from dwd.geo.resync.divergent_export import StrayKeeping
-from dwd.metadata.read_views import Snapshots
+from dwd.geo.io.unshipped_store import UnshippedStore
+from dwd.geo.resync.divergent_export import DivergentExporter
+from dwd.metadata.read_views import ReadViews
 from dwd.model.ids import ROOT
 from dwd.model.segment import NOWHERE
 from dwd.model.units import MIB
@@ -33,10 +33,10 @@ async def _nothing(*_: object) -> None:
 async def _follow(site: Site, home: Site, data: Path) -> None:
     """Hear of a new home, keep what it lacks, and have all of it."""
     consensus = cast("Consensus", SimpleNamespace(flush=_nothing, reads=SimpleNamespace(barrier=_nothing)))
-    snapshots = Snapshots(consensus, lambda: nullcontext(copy_of(site.state).store))
+    snapshots = ReadViews(consensus, lambda: nullcontext(copy_of(site.state).store))
     reader = SalvagingReader(site.state, Region(site, World()).segments)
     ship(home, site)
-    await StrayKeeping(snapshots, reader, site.state, KeptFiles(data)).keep(home.region)
+    await DivergentExporter(snapshots, reader, site.state, UnshippedStore(data)).keep(home.region)
     assert sync(home, site)
 
 
@@ -99,7 +99,7 @@ async def test_holes_stay_holes(tmp_path: Path) -> None:
 @pytest.mark.parametrize("folder", [(b"/" + b"\xff" * 255) * 15, b"/d" * 1100], ids=["long", "deep"])
 def test_a_path_that_the_data_folder_has_no_room_for(tmp_path: Path, folder: bytes) -> None:
     """With the first the old home never followed the new one; the second was a RecursionError."""
-    kept = KeptFiles(tmp_path)
+    kept = UnshippedStore(tmp_path)
     kept.begin("branch")
     kept.append("branch", folder + b"/" + b"f" * 250, 0, b"far down")
     kept.finish("branch")
@@ -125,13 +125,13 @@ async def test_a_name_like_one_of_ours_leads_nowhere(tmp_path: Path, ours: str) 
 
 
 def _kept(data: Path) -> list[list[str]]:
-    return [[file.name for file in Path(folder).iterdir()] for folder in KeptFiles(data).names()]
+    return [[file.name for file in Path(folder).iterdir()] for folder in UnshippedStore(data).names()]
 
 
 @pytest.mark.parametrize("below", [b"", b"/inner"])
 def test_nothing_is_written_through_a_link(tmp_path: Path, below: bytes) -> None:
     """A file without a name is kept under one that a user can give to a link."""
-    files, outside = KeptFiles(tmp_path / "data"), tmp_path / "outside"
+    files, outside = UnshippedStore(tmp_path / "data"), tmp_path / "outside"
     if below:
         outside.mkdir()
     files.begin("kept")

@@ -13,17 +13,17 @@ import trio
 from msgspec.structs import replace
 from trio.testing import MockClock
 
-from dwd.geo.gossip import RegionNews
-from dwd.geo.resync.client import RegionSyncer
-from dwd.geo.resync.server import Telling
-from dwd.geo.supervisor import Replicating
+from dwd.geo.gossip import RegionGossip
+from dwd.geo.resync.client import ResyncClient
+from dwd.geo.resync.server import ResyncServer
+from dwd.geo.supervisor import ReplicationSupervisor
 from dwd.model.ids import InodeNumber
 from dwd.model.region import LagTarget, RealmMode, RegionId
 from dwd.statemachine.geo import merge, primary_change, realms
 from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.commands import MakeNode
 from dwd.statemachine.schema.outcomes import Done
-from dwd.statemachine.schema.region_commands import CopyAnew, PutOffCopy, PutRealm
+from dwd.statemachine.schema.region_commands import DeferCopy, PutRealm, ScheduleCopy
 from dwd.wire.peer_messages import PeerReply
 from dwd.wire.region_messages import AskRegions, AskSync, BeginSync, RegionRequest
 from tests.unit.geo.groups import nothing, regions_of
@@ -34,7 +34,7 @@ from tests.unit.statemachine.volume import DIRECTORY, FILE
 
 if TYPE_CHECKING:
     from dwd.consensus.consensus import Consensus
-    from dwd.files.space import SpaceKeeper
+    from dwd.files.space import SpaceTracker
 
 __all__ = ["without_threads"]
 _COPIES_S_MAX: Final = 120
@@ -44,7 +44,7 @@ _COPIES_S_MAX: Final = 120
 class _Calls(Calls):
     """With all that a whole sync asks."""
 
-    telling: dict[RegionId, Telling]
+    telling: dict[RegionId, ResyncServer]
 
     async def _answer(self, other: Region, request: RegionRequest) -> tuple[PeerReply, bytes]:
         match request:
@@ -53,15 +53,15 @@ class _Calls(Calls):
             case AskSync():
                 return await self.telling[other.site.region].answer(self.sender, request), b""
             case AskRegions():
-                news = RegionNews(regions_of(other.site), other.calls, nothing, AsyncMock())
+                news = RegionGossip(regions_of(other.site), other.calls, nothing, AsyncMock())
                 return await news.answer(self.sender, request), b""
             case _:
                 return await super()._answer(other, request)
 
 
-def _telling(region: Region) -> Telling:
+def _telling(region: Region) -> ResyncServer:
     consensus = cast("Consensus", SimpleNamespace(flush=nothing, reads=SimpleNamespace(barrier=nothing)))
-    return Telling(consensus, lambda: nullcontext(copy_of(region.site.state).store), region.metadata)
+    return ResyncServer(consensus, lambda: nullcontext(copy_of(region.site.state).store), region.metadata)
 
 
 @asynccontextmanager
@@ -70,9 +70,11 @@ async def _replicating(sites: tuple[Site, ...]) -> AsyncIterator[trio.Nursery]:
     telling = {site.region: _telling(world.add(site)) for site in sites}
     async with trio.open_nursery() as nursery:
         for number, region in world.regions.items():
-            parts = (region.metadata, region.segments, cast("SpaceKeeper", Roomy()), _Calls(number, world, telling))
+            parts = (region.metadata, region.segments, cast("SpaceTracker", Roomy()), _Calls(number, world, telling))
             descend = AsyncMock(return_value=None)
-            nursery.start_soon(Replicating(*parts, AsyncMock(), descend, lambda _: 0, LagTarget().seconds).run)
+            nursery.start_soon(
+                ReplicationSupervisor(*parts, AsyncMock(), descend, lambda _: 0, LagTarget().seconds).run
+            )
         yield nursery
         nursery.cancel_scope.cancel()
 
@@ -124,7 +126,7 @@ async def test_all_copies_end(autojump_clock: MockClock, pairs: list[tuple[int, 
     for site in sites:
         users.write(site)
     for at, home in pairs:
-        sites[at].do(CopyAnew(sites[home].region))
+        sites[at].do(ScheduleCopy(sites[home].region))
     async with _replicating(sites) as nursery:
         nursery.start_soon(users.keep_writing, sites)
         with trio.fail_after(_COPIES_S_MAX):
@@ -142,8 +144,8 @@ async def test_all_copies_end(autojump_clock: MockClock, pairs: list[tuple[int, 
 async def test_what_is_passed_by_is_not_acknowledged(autojump_clock: MockClock) -> None:
     """It would count for a quorum."""
     (site, home, third), folders = await _homes()
-    site.do(CopyAnew(home.region))
-    site.do(PutOffCopy(home.region, is_put_off=True))
+    site.do(ScheduleCopy(home.region))
+    site.do(DeferCopy(home.region, is_put_off=True))
     before, world = cursor(site, third), World()
     _Users(folders).write(third)
     world.add(third)
@@ -165,7 +167,7 @@ async def test_a_sync_does_not_wait_for_the_copy_that_it_has_to_become(autojump_
     users.write(home)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(
-            RegionSyncer(world.add(site).way(home.region), AsyncMock(), AsyncMock(return_value=None)).run
+            ResyncClient(world.add(site).way(home.region), AsyncMock(), AsyncMock(return_value=None)).run
         )
         await trio.sleep(5)
         assert nursery.child_tasks

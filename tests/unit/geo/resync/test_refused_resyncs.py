@@ -11,13 +11,13 @@ from trio.testing import MockClock
 
 from dwd.geo.core import resync_source
 from dwd.geo.failover.realm_settings import RealmSettings
-from dwd.geo.resync.client import RegionSyncer
+from dwd.geo.resync.client import ResyncClient
 from dwd.model.errors import RegionRefused, Unreachable
 from dwd.model.region import ROOT_REALM
 from dwd.ports import RegionCalls
 from dwd.statemachine.geo import primary_change
 from dwd.statemachine.schema import region_rows
-from dwd.wire.region_messages import BeginSync, CloseRealm, RealmClosed, SyncBegun
+from dwd.wire.region_messages import BeginSync, CloseRealm, RealmFrozen, SyncBegun
 from tests.unit.geo.groups import settings_of
 from tests.unit.geo.region_world import World, three_sites
 from tests.unit.statemachine.geo.sites import Site, ship, sync
@@ -31,7 +31,7 @@ class Calls:
     sender: Site
     other: Site
 
-    async def ask(self, to: int, request: BeginSync | CloseRealm, _: float) -> tuple[SyncBegun | RealmClosed, bytes]:
+    async def ask(self, to: int, request: BeginSync | CloseRealm, _: float) -> tuple[SyncBegun | RealmFrozen, bytes]:
         """What its daemon would answer."""
         if to != self.other.region:
             raise Unreachable("it is away")
@@ -75,7 +75,7 @@ async def test_it_is_said_once(to_the_home: bool, autojump_clock: MockClock, cap
     way, descend = region.way(there.region), AsyncMock(return_value=None)
     way.progress.problem = "it is lost"
     for _try in range(5):
-        await RegionSyncer(way, AsyncMock(), descend).run()
+        await ResyncClient(way, AsyncMock(), descend).run()
     assert "`dwd region promote --path`" in way.progress.problem
     assert "a region whose `dwd geo ls` lists it" in way.progress.problem
     assert caplog.text.count(way.progress.problem) == 1
@@ -115,6 +115,6 @@ async def test_it_is_tried_ever_more_rarely(autojump_clock: MockClock) -> None:
     way, rests = world.add(home).way(winner.region), list[float]()
     for _try in range(8):
         began = trio.current_time()
-        await RegionSyncer(way, AsyncMock(), AsyncMock()).run()
+        await ResyncClient(way, AsyncMock(), AsyncMock()).run()
         rests.append(trio.current_time() - began)
     assert rests == [1, 2, 4, 8, 16, 30, 30, 30]

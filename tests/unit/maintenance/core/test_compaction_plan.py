@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from dwd.maintenance.core.compaction_plan import RepackPlan, planning_inline
+from dwd.maintenance.core.compaction_plan import CompactionPlan, planning_inline
 from dwd.model.ids import ROOT, InodeNumber, SegmentId
 from dwd.model.limits import SEGMENT_BYTES_MAX, SEGMENT_RANGES_MAX
 from dwd.model.segment import Extent
@@ -16,7 +16,7 @@ from tests.unit.statemachine.volume import MIRROR, NONE, RS, Volume
 START = SegmentId(0)
 
 
-def perform(volume: Volume, plan: RepackPlan) -> int:
+def perform(volume: Volume, plan: CompactionPlan) -> int:
     """Copy as the repacker does; says how many extents moved."""
     payload, relocations = b"", []
     for move in plan.moves:
@@ -73,7 +73,7 @@ def test_only_mostly_dead_segments(volume: Volume) -> None:
     file = volume.make(b"f").number
     volume.write(file, 0, b"a" * 100)
     volume.write(file, 0, b"b" * 50)
-    assert plan_compaction(volume.state, START, NONE) == (RepackPlan((), NONE), START)
+    assert plan_compaction(volume.state, START, NONE) == (CompactionPlan((), NONE), START)
     volume.write(file, 50, b"c")
     before = volume.read(file)
     plan, following = plan_compaction(volume.state, START, NONE)
@@ -210,5 +210,5 @@ def test_compaction_keeps_protections_apart(volume: Volume) -> None:
 def test_nothing_to_do(volume: Volume) -> None:
     """An empty volume needs no plan, wherever it is looked."""
     assert plan_inline(volume.state, NONE).moves == ()
-    assert plan_compaction(volume.state, SegmentId(1 << 50), NONE) == (RepackPlan((), NONE), START)
+    assert plan_compaction(volume.state, SegmentId(1 << 50), NONE) == (CompactionPlan((), NONE), START)
     assert volume.state.extent_at(InodeNumber(9), 5) is None

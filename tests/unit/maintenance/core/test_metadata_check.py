@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from dwd.maintenance.core.metadata_check import survey
 from dwd.model.ids import NO_BRICK, ROOT, BrickId, InodeNumber, NodeId, SegmentId
 from dwd.model.segment import Extent
-from dwd.model.topology import Standing
+from dwd.model.topology import BrickAdminState
 from dwd.statemachine.schema import keys, records
 from dwd.statemachine.schema.commands import Link, PutBrick, PutConversion, SetAttributes, SetPolicy, SetXattr, Unlink
 from dwd.statemachine.schema.records import ConversionRecord, ConversionState, EntryRecord, OrphanRecord, PolicyRecord
@@ -33,7 +33,7 @@ def populated() -> Volume:
     volume.do(SetXattr(FILE, b"user.a", b"b"))
     volume.do(Unlink(ROOT, b"gone"))
     for brick in (1, 2):
-        volume.do(PutBrick(BrickId(brick), bytes([brick]) * 16, NodeId(1), 1.0, Standing.ACTIVE, "", ""))
+        volume.do(PutBrick(BrickId(brick), bytes([brick]) * 16, NodeId(1), 1.0, BrickAdminState.ACTIVE, "", ""))
     volume.do(SetPolicy(SUB, RS))
     volume.do(PutConversion(SUB, RS, None, ConversionState.RUNNING))
     return volume
@@ -67,7 +67,7 @@ def count(volume: Volume, field: str) -> None:
     setattr(volume.state.volume, field, getattr(volume.state.volume, field) + 1)
 
 
-def put_brick(volume: Volume, key: int, number: int, standing: Standing = Standing.ACTIVE) -> None:
+def put_brick(volume: Volume, key: int, number: int, standing: BrickAdminState = BrickAdminState.ACTIVE) -> None:
     """Put the folder of brick 1 under another number behind the namespace's back."""
     known = volume.state.find_brick(BrickId(1))
     assert known is not None
@@ -112,7 +112,7 @@ TAMPERED: list[tuple[str, Callable[[Volume], None]]] = [
     ("wrong-shard-count", lambda v: change_segment(v, bricks=(BrickId(1), BrickId(2)))),
     ("shards-together", lambda v: change_segment(v, protection=MIRROR, bricks=(BrickId(1), BrickId(1)))),
     ("unknown-brick", lambda v: change_segment(v, bricks=(BrickId(3),))),
-    ("wrong-number", lambda v: put_brick(v, 9, 8, Standing.REMOVED)),
+    ("wrong-number", lambda v: put_brick(v, 9, 8, BrickAdminState.REMOVED)),
     ("repeated-brick", lambda v: put_brick(v, 3, 3)),
     ("dangling-policy", lambda v: put_policy(v, InodeNumber(99))),
     ("dangling-policy", lambda v: put_policy(v, InodeNumber(6))),
@@ -149,7 +149,7 @@ def test_what_is_no_defect() -> None:
     """A shard that was never placed, shards on a removed brick, and its folder under another number are fine."""
     volume = populated()
     change_segment(volume, protection=MIRROR, bricks=(NO_BRICK, BrickId(3)))
-    put_brick(volume, 3, 3, Standing.REMOVED)
+    put_brick(volume, 3, 3, BrickAdminState.REMOVED)
     assert volume.survey().defects == []
 
 

@@ -13,9 +13,9 @@ from dwd.model.errors import BadRequest, CorruptIdentity, StoreFailed
 from dwd.model.ids import NodeId, VolumeId
 from dwd.model.protection import Protection
 from dwd.security.pki import ca_files, certificates
-from dwd.security.pki.ca_files import AuthorityFiles
-from dwd.security.pki.certificates import Authority
-from dwd.security.pki.cluster_dir import ClusterFolder
+from dwd.security.pki.ca_files import CaFiles
+from dwd.security.pki.certificates import CertificateAuthority
+from dwd.security.pki.cluster_dir import ClusterDirectory
 from dwd.wire.peer_messages import JoinAccepted
 
 VOLUME, OTHER = VolumeId(b"v" * 16), VolumeId(b"o" * 16)
@@ -34,13 +34,13 @@ class Scene:
     """The folder of a first node, and an authority that is to come."""
 
     def __init__(self, tmp_path: Path) -> None:
-        self.folder = ClusterFolder(tmp_path / "1")
+        self.folder = ClusterDirectory(tmp_path / "1")
         self.folder.begin(VOLUME, ONE, SETTINGS, Clock())
         self.files = self.folder.authorities
         self.old = self.files.signing()
         self.new = certificates.make_authority(VOLUME, time.time_ns())
 
-    def names(self, *every: Authority) -> tuple[bytes, ...]:
+    def names(self, *every: CertificateAuthority) -> tuple[bytes, ...]:
         """Their fingerprints."""
         return tuple(certificates.fingerprint(one.certificate) for one in every)
 
@@ -120,7 +120,7 @@ def test_who_has_not_got_the_key_does_not_sign(scene: Scene) -> None:
 
 def test_a_witness_has_no_key_of_any(scene: Scene, tmp_path: Path) -> None:
     """It takes the new one all the same."""
-    folder = ClusterFolder(tmp_path / "2")
+    folder = ClusterDirectory(tmp_path / "2")
     made = scene.folder.issuer(VOLUME, Clock()).issue(TWO, folder.joining_request())
     accepted = JoinAccepted(TWO, VOLUME, 7, Protection(4, 2), made, scene.old.certificate, b"", ())
     folder.adopt(accepted, SETTINGS)
@@ -137,7 +137,7 @@ def test_a_file_that_cannot_be_read_is_named(scene: Scene, name: str) -> None:
     scene.files.offer(scene.new)
     (scene.folder.path / name).write_bytes(b"-----BEGIN nothing")
     with pytest.raises(CorruptIdentity, match=name):
-        AuthorityFiles(scene.folder.path).standing(current=True)
+        CaFiles(scene.folder.path).standing(current=True)
 
 
 def test_what_is_no_authority(scene: Scene) -> None:
@@ -145,11 +145,11 @@ def test_what_is_no_authority(scene: Scene) -> None:
     node = (scene.folder.path / "node.pem").read_bytes(), (scene.folder.path / "node.key").read_bytes()
     certificates.check_authority(scene.new, VOLUME)
     for wrong in (
-        Authority(*node),
-        Authority(scene.new.certificate, scene.old.key),
+        CertificateAuthority(*node),
+        CertificateAuthority(scene.new.certificate, scene.old.key),
         certificates.make_authority(OTHER, time.time_ns()),
-        Authority(b"certificate", b"key"),
-        Authority(scene.new.certificate, b""),
+        CertificateAuthority(b"certificate", b"key"),
+        CertificateAuthority(scene.new.certificate, b""),
     ):
         with pytest.raises(BadRequest):
             certificates.check_authority(wrong, VOLUME)

@@ -13,7 +13,7 @@ from dwd.model.errors import CorruptIdentity, NotPermitted, StoreFailed
 from dwd.model.ids import NodeId, VolumeId
 from dwd.model.protection import Protection
 from dwd.security.pki import certificates
-from dwd.security.pki.cluster_dir import ClusterFolder
+from dwd.security.pki.cluster_dir import ClusterDirectory
 from dwd.wire.peer_messages import JoinAccepted
 
 VOLUME = VolumeId(b"v" * 16)
@@ -32,14 +32,14 @@ class Clock:
 
 
 @pytest.fixture
-def first(tmp_path: Path) -> ClusterFolder:
+def first(tmp_path: Path) -> ClusterDirectory:
     """The folder of a first node."""
-    made = ClusterFolder(tmp_path / "1")
+    made = ClusterDirectory(tmp_path / "1")
     made.begin(VOLUME, ONE, SETTINGS, Clock())
     return made
 
 
-def accepted(first: ClusterFolder, csr: bytes, *, witness: bool = False) -> JoinAccepted:
+def accepted(first: ClusterDirectory, csr: bytes, *, witness: bool = False) -> JoinAccepted:
     """What a node that joins is given."""
     issuer = first.issuer(VOLUME, Clock())
     addresses = ((ONE, "10.0.0.1:7420"), (TWO, "10.0.0.2:7420"))
@@ -47,7 +47,7 @@ def accepted(first: ClusterFolder, csr: bytes, *, witness: bool = False) -> Join
     return JoinAccepted(TWO, VOLUME, 7, Protection(4, 2), issuer.issue(TWO, csr), issuer.ca, key, addresses)
 
 
-def test_the_first_node_has_all(first: ClusterFolder) -> None:
+def test_the_first_node_has_all(first: ClusterDirectory) -> None:
     """Certificates, settings, its own address; nobody but the owner may read any of it."""
     credentials = first.credentials()
     assert (credentials.volume, credentials.node) == (VOLUME, ONE)
@@ -58,29 +58,29 @@ def test_the_first_node_has_all(first: ClusterFolder) -> None:
     assert stat.S_IMODE(first.path.stat().st_mode) == 0o700
 
 
-def test_a_data_folder_with_it_holds_no_strangers(first: ClusterFolder) -> None:
+def test_a_data_folder_with_it_holds_no_strangers(first: ClusterDirectory) -> None:
     """It may be there before the volume is."""
     assert read_identity(first.path.parent) is None
 
 
-def test_a_node_that_joins_keeps_its_key(first: ClusterFolder, tmp_path: Path) -> None:
+def test_a_node_that_joins_keeps_its_key(first: ClusterDirectory, tmp_path: Path) -> None:
     """However often it asks; the folder is not there before it is accepted."""
-    second = ClusterFolder(tmp_path / "2")
+    second = ClusterDirectory(tmp_path / "2")
     csr = second.joining_request()
-    assert certificates.key_of(ClusterFolder(tmp_path / "2").joining_request()) == certificates.key_of(csr)
+    assert certificates.key_of(ClusterDirectory(tmp_path / "2").joining_request()) == certificates.key_of(csr)
     assert not second.exists
     second.adopt(accepted(first, csr), SETTINGS)
     assert second.exists
     assert second.credentials().node == TWO
     assert second.addresses() == {ONE: "10.0.0.1:7420", TWO: "10.0.0.2:7420"}
-    third = ClusterFolder(tmp_path / "3")
+    third = ClusterDirectory(tmp_path / "3")
     made = second.issuer(VOLUME, Clock()).issue(NodeId(3), third.joining_request())
     assert certificates.certified_pem(made).node == 3
 
 
-def test_a_witness_issues_nothing(first: ClusterFolder, tmp_path: Path) -> None:
+def test_a_witness_issues_nothing(first: ClusterDirectory, tmp_path: Path) -> None:
     """It has no key of the authority, and says so."""
-    witness = ClusterFolder(tmp_path / "2")
+    witness = ClusterDirectory(tmp_path / "2")
     csr = witness.joining_request()
     witness.adopt(accepted(first, csr, witness=True), SETTINGS)
     assert not (witness.path / "ca.key").exists()
@@ -90,7 +90,7 @@ def test_a_witness_issues_nothing(first: ClusterFolder, tmp_path: Path) -> None:
         issuer.issue(NodeId(3), csr)
 
 
-def test_addresses_and_settings_are_replaced(first: ClusterFolder) -> None:
+def test_addresses_and_settings_are_replaced(first: ClusterDirectory) -> None:
     """What is the same is not written again."""
     first.put_addresses({TWO: "b:2", ONE: "a:1"})
     assert first.addresses() == {ONE: "a:1", TWO: "b:2"}
@@ -104,7 +104,7 @@ def test_addresses_and_settings_are_replaced(first: ClusterFolder) -> None:
 
 def test_a_crash_while_it_is_made_leaves_none(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Half a folder is not taken for one, and does not stand in the way."""
-    folder = ClusterFolder(tmp_path / "1")
+    folder = ClusterDirectory(tmp_path / "1")
 
     def fail(source: object, target: object) -> None:
         raise OSError(5, "Input/output error")
@@ -119,7 +119,7 @@ def test_a_crash_while_it_is_made_leaves_none(tmp_path: Path, monkeypatch: pytes
 
 
 @pytest.mark.parametrize("name", ["ca.pem", "node.pem", "node.key", "node", "addresses"])
-def test_a_damaged_file_is_named(first: ClusterFolder, name: str) -> None:
+def test_a_damaged_file_is_named(first: ClusterDirectory, name: str) -> None:
     """Cut, emptied or gone: which, and what to do, not a traceback."""
     whole = (first.path / name).read_bytes()
     for content in (whole[: len(whole) // 2], b"", None):
@@ -132,7 +132,7 @@ def test_a_damaged_file_is_named(first: ClusterFolder, name: str) -> None:
             reading()
 
 
-def test_a_certificate_and_a_key_that_do_not_belong_together_are_found(first: ClusterFolder) -> None:
+def test_a_certificate_and_a_key_that_do_not_belong_together_are_found(first: ClusterDirectory) -> None:
     """A folder that was put together from two backups."""
     (first.path / "node.key").write_bytes(certificates.make_key())
     with pytest.raises(CorruptIdentity, match="restore"):

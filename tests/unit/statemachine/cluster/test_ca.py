@@ -5,12 +5,12 @@ import errno
 import pytest
 
 from dwd.model.ca import RotationStage
-from dwd.model.cluster import NodeStanding
+from dwd.model.cluster import NodeAdminState
 from dwd.model.ids import LogIndex, NodeId
 from dwd.model.limits import AUTHORITY_BYTES_MAX
 from dwd.statemachine.cluster.ca import is_rotating
 from dwd.statemachine.schema.commands import AdvanceRotation, BeginRotation, PutNode, PutToken, UseToken
-from dwd.statemachine.schema.records import AuthorityRecord
+from dwd.statemachine.schema.records import CaRotationRecord
 from tests.unit.statemachine.volume import Volume
 
 ONE, TWO = NodeId(1), NodeId(2)
@@ -18,7 +18,7 @@ SECRET, NEVER = b"s" * 32, 1 << 62
 BOTH = (ONE, TWO)
 
 
-def node(number: int, standing: NodeStanding = NodeStanding.ACTIVE) -> PutNode:
+def node(number: int, standing: NodeAdminState = NodeAdminState.ACTIVE) -> PutNode:
     """A record of a node."""
     return PutNode(NodeId(number), f"n{number}", f"h{number}:1", "eu", "z", "r1", standing, witness=False)
 
@@ -39,7 +39,7 @@ def seen(volume: Volume) -> LogIndex:
     return LogIndex(0) if known is None else known.changed
 
 
-def record(volume: Volume) -> AuthorityRecord:
+def record(volume: Volume) -> CaRotationRecord:
     """How it stands."""
     known = volume.state.authority()
     assert known is not None
@@ -88,9 +88,9 @@ def test_asked_twice(two: Volume) -> None:
 def test_every_node_that_is_present_has_the_key(two: Volume) -> None:
     """One that joined since it was handed out makes it void; one that was removed does not count."""
     assert two.refused(begin(two, (ONE,))) == errno.ESTALE
-    two.do(node(2, NodeStanding.LEAVING))
+    two.do(node(2, NodeAdminState.LEAVING))
     assert two.refused(begin(two, (ONE,))) == errno.ESTALE
-    two.do(node(2, NodeStanding.REMOVED))
+    two.do(node(2, NodeAdminState.REMOVED))
     two.do(begin(two, (ONE,)))
 
 

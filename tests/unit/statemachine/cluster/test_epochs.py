@@ -4,7 +4,7 @@ import errno
 
 from msgspec.structs import replace
 
-from dwd.model.cluster import FIRST_NODE, NodeStanding
+from dwd.model.cluster import FIRST_NODE, NodeAdminState
 from dwd.model.ids import Epoch, InodeNumber, NodeId, segment_id
 from dwd.statemachine.cluster.epochs import epoch_opener, is_over
 from dwd.statemachine.schema import keys
@@ -54,11 +54,11 @@ def test_segment_of_a_node_that_was_removed(volume: Volume) -> None:
     file = volume.make(b"file").number
     place = ("127.0.0.1:1", "default", "default", "default")
     for node in (ONE, TWO):
-        volume.do(PutNode(node, f"n{node}", *place, NodeStanding.ACTIVE, witness=False))
+        volume.do(PutNode(node, f"n{node}", *place, NodeAdminState.ACTIVE, witness=False))
         volume.do(OpenEpoch(node))
     late = store(volume, 2, file)
     assert not is_over(volume.state, Epoch(2))
-    volume.do(PutNode(TWO, "n2", *place, NodeStanding.REMOVED, witness=False))
+    volume.do(PutNode(TWO, "n2", *place, NodeAdminState.REMOVED, witness=False))
     assert is_over(volume.state, Epoch(2))
     assert not is_over(volume.state, Epoch(1))
     assert volume.refused(late) == errno.ESTALE

@@ -5,7 +5,7 @@ import errno
 import pytest
 from msgspec.structs import replace
 
-from dwd.model.cluster import NodeStanding
+from dwd.model.cluster import NodeAdminState
 from dwd.model.ids import BrickId, Epoch, LogIndex, NodeId, segment_id
 from dwd.model.limits import NODES_MAX, TOKENS_MAX
 from dwd.model.protection import Protection
@@ -22,7 +22,7 @@ NEVER = 1 << 62
 SEGMENT = Segment(LogIndex(0), segment_id(Epoch(1), 1), Protection(1, 0), 10, 0, (BrickId(1),), bytes(32))
 
 
-def node(number: int, name: str, standing: NodeStanding = NodeStanding.ACTIVE) -> PutNode:
+def node(number: int, name: str, standing: NodeAdminState = NodeAdminState.ACTIVE) -> PutNode:
     """A record of a node."""
     return PutNode(NodeId(number), name, f"{name}:7420", "eu", "z", "r1", standing, witness=False)
 
@@ -45,7 +45,12 @@ def test_joining(volume: Volume) -> None:
     assert volume.do(use()).value == TWO
     found = volume.state.find_node(TWO)
     assert found is not None
-    assert (found.name, found.address, found.standing, found.joined) == ("b", "b:7420", NodeStanding.ACTIVE, volume.now)
+    assert (found.name, found.address, found.standing, found.joined) == (
+        "b",
+        "b:7420",
+        NodeAdminState.ACTIVE,
+        volume.now,
+    )
     assert found.domain == Domain("eu", "r1", "b", "z")
     assert [each.id for each in volume.state.nodes()] == [ONE, TWO]
 
@@ -64,7 +69,7 @@ def test_joining_that_lost_its_answer(volume: Volume) -> None:
     before = volume.rows()
     assert volume.do(use()).value == TWO
     assert volume.rows() == before
-    volume.do(node(2, "b", NodeStanding.REMOVED))
+    volume.do(node(2, "b", NodeAdminState.REMOVED))
     assert volume.refused(use()) == errno.EALREADY
 
 
@@ -98,7 +103,7 @@ def test_names(volume: Volume) -> None:
     volume.do(use())
     assert volume.refused(node(2, "a")) == errno.EEXIST
     assert volume.refused(node(2, "")) == errno.EINVAL
-    volume.do(node(2, "b", NodeStanding.REMOVED))
+    volume.do(node(2, "b", NodeAdminState.REMOVED))
     assert node_named(volume.state, "b") is None
     volume.do(PutToken(OTHER, NEVER))
     assert volume.do(use(OTHER)).value == THREE
@@ -110,18 +115,18 @@ def test_names(volume: Volume) -> None:
 def test_removed_node_stays_removed(volume: Volume) -> None:
     """Its record is a tombstone: no command changes it, and its id is never given again."""
     founded(volume).do(use())
-    volume.do(node(2, "b", NodeStanding.REMOVED))
-    assert [volume.refused(node(2, "b", standing)) for standing in NodeStanding] == [errno.EEXIST] * 4
+    volume.do(node(2, "b", NodeAdminState.REMOVED))
+    assert [volume.refused(node(2, "b", standing)) for standing in NodeAdminState] == [errno.EEXIST] * 4
 
 
 def test_who_leaves_does_not_come_back(volume: Volume) -> None:
     """A record that was read before, and is put late, does not undo the removal; it is present until it is gone."""
     founded(volume).do(use())
-    volume.do(node(2, "b", NodeStanding.LEAVING))
-    for standing in (NodeStanding.ACTIVE, NodeStanding.DRAINING):
+    volume.do(node(2, "b", NodeAdminState.LEAVING))
+    for standing in (NodeAdminState.ACTIVE, NodeAdminState.DRAINING):
         assert volume.refused(node(2, "b", standing)) == errno.EBUSY
     assert node_named(volume.state, "b") is not None
-    volume.do(node(2, "b", NodeStanding.REMOVED))
+    volume.do(node(2, "b", NodeAdminState.REMOVED))
 
 
 @pytest.mark.parametrize("number", [0, -1, 3])
@@ -140,7 +145,7 @@ def test_since(volume: Volume) -> None:
     moved = volume.state.find_node(ONE)
     assert moved is not None
     assert (moved.address, moved.since, moved.joined) == ("elsewhere:1", joined.since, joined.joined)
-    volume.do(node(1, "a", NodeStanding.DRAINING))
+    volume.do(node(1, "a", NodeAdminState.DRAINING))
     drained = volume.state.find_node(ONE)
     assert drained is not None
     assert (drained.since, drained.joined) == (volume.now, joined.joined)
@@ -152,7 +157,7 @@ def test_nodes_are_bounded(volume: Volume) -> None:
         volume.do(node(number, f"n{number}"))
     volume.do(PutToken(SECRET, NEVER))
     assert volume.refused(use()) == errno.EOVERFLOW
-    volume.do(node(7, "n7", NodeStanding.REMOVED))
+    volume.do(node(7, "n7", NodeAdminState.REMOVED))
     assert volume.do(use()).value == NODES_MAX + 1
 
 
@@ -163,14 +168,14 @@ def test_what_was_decided_from_an_older_record_is_refused(volume: Volume) -> Non
     volume.do(replace(node(2, "b"), seen=LogIndex(0)))
     seen = volume.state.find_node(TWO)
     assert seen is not None
-    volume.do(replace(node(2, "b", NodeStanding.DRAINING), seen=seen.changed))
+    volume.do(replace(node(2, "b", NodeAdminState.DRAINING), seen=seen.changed))
     moved = replace(node(2, "b"), address="new:1", seen=seen.changed)
     assert volume.refused(moved) == errno.ESTALE
     assert volume.refused(replace(moved, seen=LogIndex(0))) == errno.ESTALE
     found = volume.state.find_node(TWO)
     assert found is not None
-    assert (found.standing, found.address) == (NodeStanding.DRAINING, "b:7420")
-    volume.do(moved := replace(moved, standing=NodeStanding.DRAINING, seen=found.changed))
+    assert (found.standing, found.address) == (NodeAdminState.DRAINING, "b:7420")
+    volume.do(moved := replace(moved, standing=NodeAdminState.DRAINING, seen=found.changed))
     assert volume.refused(moved) == errno.ESTALE
 
 
@@ -183,5 +188,5 @@ def test_segments_of_a_node_that_was_removed_are_not_named(volume: Volume) -> No
     file = volume.make(b"file").number
     late = StoreData(replace(SEGMENT, id=segment_id(epoch, 1)), (FileData(file, ((0, 10, 0),)),))
     volume.do(late)
-    volume.do(node(2, "b", NodeStanding.REMOVED))
+    volume.do(node(2, "b", NodeAdminState.REMOVED))
     assert volume.refused(replace(late, segment=replace(SEGMENT, id=segment_id(epoch, 2)))) == errno.ESTALE

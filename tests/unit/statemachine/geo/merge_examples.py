@@ -10,8 +10,8 @@ from dwd.statemachine.schema.commands import Unlink
 from dwd.statemachine.schema.merge_rows import (
     ChangeRecord,
     ConflictRecord,
-    HeardRecord,
-    LostRecord,
+    LostUpdatesRecord,
+    PeerPositionRecord,
     SharingRecord,
     TouchRecord,
 )
@@ -28,7 +28,7 @@ CHANGE = ChangeRecord(
     ((b"D", b"row"), (b"n", None)),
     Extent(LogIndex(9), 200, SegmentId((1 << 40) + 1)),
 )
-HEARD = HeardRecord(LogIndex(9), Stamp(5, RegionId(2), LogIndex(9)), SEEN, LogIndex(7))
+HEARD = PeerPositionRecord(LogIndex(9), Stamp(5, RegionId(2), LogIndex(9)), SEEN, LogIndex(7))
 CONFLICT = ConflictRecord(LogIndex(9), ConflictKind.CONTENT, 5, RegionId(1), RegionId(2), FILE, is_settled=True)
 EXAMPLES: dict[str, tuple[msgspec.Struct, records.Format[object]]] = {
     "n": (NameRecord(LogIndex(9), b"a"), records.NAME),  # type: ignore[dict-item]
@@ -36,7 +36,7 @@ EXAMPLES: dict[str, tuple[msgspec.Struct, records.Format[object]]] = {
     "L": (CHANGE, merge_rows.CHANGE),  # type: ignore[dict-item]
     "W": (TouchRecord(LogIndex(9), 5, 1, PARENT, b"a", LARGE), merge_rows.TOUCH),  # type: ignore[dict-item]
     "h": (HEARD, merge_rows.HEARD),  # type: ignore[dict-item]
-    "l": (LostRecord(LogIndex(9), 1), merge_rows.LOST),  # type: ignore[dict-item]
+    "l": (LostUpdatesRecord(LogIndex(9), 1), merge_rows.LOST),  # type: ignore[dict-item]
     "m": (SharingRecord(LogIndex(9)), merge_rows.SHARING),  # type: ignore[dict-item]
     "x": (CONFLICT, merge_rows.CONFLICT),  # type: ignore[dict-item]
 }

@@ -12,7 +12,7 @@ import msgspec
 
 from dwd.model.ids import ROOT, InodeNumber
 from dwd.model.protection import Protection
-from dwd.model.region import FOUNDER, RegionStanding
+from dwd.model.region import FOUNDER, RegionAdminState
 from dwd.statemachine.geo import comparison, merge, merkle
 from dwd.statemachine.namespace.queries import list_directory
 from dwd.statemachine.schema import keys, merge_rows
@@ -29,7 +29,7 @@ from dwd.statemachine.schema.commands import (
     Unlink,
 )
 from dwd.statemachine.schema.outcomes import Done
-from dwd.statemachine.schema.region_commands import Confirm, SettleChanges
+from dwd.statemachine.schema.region_commands import Confirm, PruneStableChanges
 from tests.unit.statemachine.geo.merging_sites import (
     DIRECTORY,
     FILE,
@@ -127,7 +127,7 @@ class History:
         elif kind == 1:
             site.repeat(self.sites[site.number % len(self.sites)], self.now)
         elif kind == 2:
-            site.do(SettleChanges(), self.now)
+            site.do(PruneStableChanges(), self.now)
             site.housekeep(self.now)
         else:
             directories = [number for _, _, number, is_directory in entries_of(site) if is_directory]
@@ -209,12 +209,12 @@ class RoughHistory(History):
         quieten(self.sites, self.now)
         gone, new = self.sites.pop(), Site(4, 4)
         for site in self.sites:
-            site.do(site.about(new.number, RegionStanding.ACTIVE), self.now)
+            site.do(site.about(new.number, RegionAdminState.ACTIVE), self.now)
         self.sites.append(new)
         new.group = gone.group
         new.group[new.number] = new
         for site in self.sites:
-            site.do(site.about(gone.number, RegionStanding.REMOVED), self.now)
+            site.do(site.about(gone.number, RegionAdminState.REMOVED), self.now)
         copy_rows(new, self.sites[0], self.now)
 
     def finish(self) -> None:

@@ -8,16 +8,16 @@ from itertools import accumulate, count, permutations
 from msgspec.structs import replace
 
 from dwd.geo.core import resync_source
-from dwd.geo.core.resync_target import Answer, Differing, Fetch, Merge, Step, catch_up, opening
+from dwd.geo.core.resync_target import Fetch, Merge, MerkleDiffResult, ResyncStepResult, Step, catch_up, opening
 from dwd.maintenance.core.metadata_check import survey
 from dwd.model.ids import EVERY_INODE, ROOT, BrickId, Epoch, InodeNumber, LogIndex, SegmentId, VolumeId, segment_id
 from dwd.model.protection import Protection
-from dwd.model.region import ROOT_REALM, GeoLevel, RealmMode, RegionId, RegionStanding
+from dwd.model.region import ROOT_REALM, GeoLevel, RealmMode, RegionAdminState, RegionId
 from dwd.model.segment import Extent, Segment
 from dwd.statemachine.apply import apply
 from dwd.statemachine.geo import merge, outbox, stable_cut
-from dwd.statemachine.geo.pinned_segments import AwaitedSegments
-from dwd.statemachine.geo.resync_messages import Begun, Wanted
+from dwd.statemachine.geo.pinned_segments import PinnedSegments
+from dwd.statemachine.geo.resync_messages import ResyncQuery, ResyncSnapshot
 from dwd.statemachine.namespace.queries import extents_within, list_directory, list_xattrs
 from dwd.statemachine.schema import keys, merge_rows, region_rows
 from dwd.statemachine.schema.commands import (
@@ -38,10 +38,10 @@ from dwd.statemachine.schema.outcomes import Done, Outcome, Refused
 from dwd.statemachine.schema.region_commands import (
     AwaitSync,
     Confirm,
-    EnterRegions,
-    FoundRegions,
+    CreateRegionGroup,
+    DeferCopy,
+    JoinRegionGroup,
     MergeByName,
-    PutOffCopy,
     PutRealm,
     PutRegion,
 )
@@ -67,7 +67,7 @@ def stored(payload: bytes) -> Segment:
 
 
 def _region(number: int) -> PutRegion:
-    return PutRegion(RegionId(number), NAMES[number], (), VolumeId(b""), b"", RegionStanding.ACTIVE)
+    return PutRegion(RegionId(number), NAMES[number], (), VolumeId(b""), b"", RegionAdminState.ACTIVE)
 
 
 class Site:
@@ -92,12 +92,12 @@ class Site:
         regions = tuple(_region(n + 1) for n in range(of))
         self.do(MakeVolume(SEED, 0, 0, 0o755), 0)
         if number == 1:
-            self.do(FoundRegions(GROUP, NAMES[1]), 0)
+            self.do(CreateRegionGroup(GROUP, NAMES[1]), 0)
             for region in regions[1:]:
                 self.do(region, 0)
             self.do(realm, 0)
         else:
-            self.do(EnterRegions(GROUP, self.number, SEED, regions, realms or (realm,)), 0)
+            self.do(JoinRegionGroup(GROUP, self.number, SEED, regions, realms or (realm,)), 0)
         self.do(MergeByName(), 0)
         self.begun = LogIndex(self.index)
 
@@ -117,7 +117,7 @@ class Site:
         """For a new inode."""
         return InodeNumber(self.state.volume.next_number)
 
-    def about(self, region: RegionId, standing: RegionStanding) -> PutRegion:
+    def about(self, region: RegionId, standing: RegionAdminState) -> PutRegion:
         """Say how another region stands."""
         return replace(_region(region), standing=standing)
 
@@ -176,7 +176,7 @@ class Site:
                 ends = accumulate((move.extent.length for move in plan.moves), initial=0)
                 moves = tuple(move.relocation(at) for move, at in zip(plan.moves, ends, strict=False))
                 self.do(Relocate(segment, moves), now)
-        awaited = AwaitedSegments(self.state)
+        awaited = PinnedSegments(self.state)
         while has_room and awaited.read_on():
             pass
         garbage = tuple(one.id for one in self.state.segments(b"G") if not (has_room and awaited.is_awaited(one)))
@@ -294,8 +294,8 @@ def sync(site: Site, origin: Site, now: int) -> None:
     drive(site, origin, now, found[0] if found else None)
 
 
-def _opened(site: Site, origin: Site, now: int) -> tuple[Site, Begun] | None:
-    """What a whole sync is made from, as RegionSyncer has it. None: it cannot begin yet."""
+def _opened(site: Site, origin: Site, now: int) -> tuple[Site, ResyncSnapshot] | None:
+    """What a whole sync is made from, as ResyncClient has it. None: it cannot begin yet."""
     origin.outcome(AwaitSync(site.number), now)
     begun, copied = resync_source.begin(origin.state), merge.copied_from(site.state)
     if origin.number not in copied:
@@ -315,7 +315,7 @@ def _opened(site: Site, origin: Site, now: int) -> tuple[Site, Begun] | None:
     is_ready = not stable_cut.lacks_ours(site.state, first) and stable_cut.is_enough(site.state, first) and all(answers)
     is_put_off = not is_ready and stable_cut.is_behind(site.state, _turns(site, now))
     if is_put_off != merge_rows.is_put_off(site.state, origin.number):
-        site.do(PutOffCopy(origin.number, is_put_off), now)
+        site.do(DeferCopy(origin.number, is_put_off), now)
     if is_ready:
         return snapshot, begun
     _merge(site, origin, begun.upto, now)
@@ -323,7 +323,7 @@ def _opened(site: Site, origin: Site, now: int) -> tuple[Site, Begun] | None:
 
 
 def _turns(site: Site, now: int) -> list[int]:
-    """Of all that answer, as RegionNews does."""
+    """Of all that answer, as RegionGossip does."""
     others = [one for one in (site.group[other.id] for other in stable_cut.others(site.state)) if site.is_member(one)]
     for one in others:
         if stable_cut.says_word(one.state):
@@ -339,7 +339,7 @@ def _merge(site: Site, origin: Site, upto: LogIndex, now: int) -> None:
         site.replicate(Replicate(origin.number, after, entries, upto), now)
 
 
-def drive(site: Site, origin: Site, now: int, differing: Differing | None, steps: int = 1 << 30) -> list[Step]:
+def drive(site: Site, origin: Site, now: int, differing: MerkleDiffResult | None, steps: int = 1 << 30) -> list[Step]:
     """So many steps of a whole sync that goes by that descent, or lists all; says which they were."""
     copied = merge.copied_from(site.state)
     opened = _opened(site, origin, now)
@@ -347,7 +347,7 @@ def drive(site: Site, origin: Site, now: int, differing: Differing | None, steps
         return []
     snapshot, begun = opened
     going = catch_up(site.state, origin.number, begun, None, differing)
-    answer: Answer = None
+    answer: ResyncStepResult = None
     told: list[Step] = []
     for _ in range(steps):
         if len(told) == 1 and merge.copied_from(site.state) != copied:
@@ -359,7 +359,7 @@ def drive(site: Site, origin: Site, now: int, differing: Differing | None, steps
         answer = None
         told.append(step)
         match step:
-            case Wanted():
+            case ResyncQuery():
                 answer = resync_source.answer(snapshot.state, step)
             case Fetch(pieces=pieces):
                 raw = [snapshot.read(number)[offset : offset + length] for number, offset, length in pieces]
@@ -376,7 +376,7 @@ def drive(site: Site, origin: Site, now: int, differing: Differing | None, steps
     return told
 
 
-def _is_logged(site: Site, step: Transfer, begun: Begun, now: int) -> bool:
+def _is_logged(site: Site, step: Transfer, begun: ResyncSnapshot, now: int) -> bool:
     """A copy may be refused, and begins again: at its end, a realm may have left that home meanwhile."""
     is_late = begun.cut is not None and _has_later_rows(site, step)
     outcome = site.outcome(step, now)

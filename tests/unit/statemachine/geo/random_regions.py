@@ -5,8 +5,8 @@ import random
 from msgspec.structs import replace
 
 from dwd.model.ids import EVERY_INODE, ROOT, InodeNumber, LogIndex, VolumeId, inode_number
-from dwd.model.region import GeoLevel, RealmId, RealmMode, RegionId, RegionStanding
-from dwd.model.segment import Placed
+from dwd.model.region import GeoLevel, RealmId, RealmMode, RegionAdminState, RegionId
+from dwd.model.segment import PackedRange
 from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.commands import (
     FileData,
@@ -25,22 +25,22 @@ from dwd.statemachine.schema.region_commands import (
     Ballot,
     CastVote,
     Confirm,
-    CopyAnew,
+    CreateRegionGroup,
+    DeferCopy,
     EndVoting,
-    EnterRegions,
-    FoundRegions,
-    GiveWay,
+    JoinRegionGroup,
     LimitRegion,
+    MarkConflictResolved,
     MergeByName,
     Promise,
-    PutOffCopy,
+    PromotePartialResync,
+    PruneStableChanges,
     PutRealm,
     PutRegion,
-    SettleChanges,
-    SettleConflict,
+    RestoreShadowed,
+    ScheduleCopy,
     SpendToken,
-    TakeMixture,
-    Uncover,
+    YieldPrimary,
 )
 from tests.unit.statemachine.volume import DIRECTORY, FILE, Volume
 
@@ -57,29 +57,29 @@ def region_operations(volume: Volume, draw: random.Random) -> list[Operation]:
     root = next((one.root for one in realms if one.id == realm), number)
     put = PutRealm(realm, root, region, epoch, draw.choice(list(RealmMode)), draw.choice(list(GeoLevel)))
     renewed = next((one.renewed for one in realms if one.id == realm), LogIndex(0))
-    about = PutRegion(region, f"r{region}", ("h:1",), VolumeId(b"v"), b"pem", draw.choice(list(RegionStanding)))
+    about = PutRegion(region, f"r{region}", ("h:1",), VolumeId(b"v"), b"pem", draw.choice(list(RegionAdminState)))
     known = region_rows.find_region(volume.state, region)
     after = LogIndex(0 if known is None else known.applied)
     return [
-        FoundRegions(GROUP, "r1"),
-        EnterRegions(GROUP, region, 7, (about, replace(about, id=RegionId(1), name="x")), (put,)),
+        CreateRegionGroup(GROUP, "r1"),
+        JoinRegionGroup(GROUP, region, 7, (about, replace(about, id=RegionId(1), name="x")), (put,)),
         about,
         put,
         Confirm(),
-        SettleChanges(),
+        PruneStableChanges(),
         MergeByName(),
         AwaitSync(region),
-        CopyAnew(region),
-        PutOffCopy(region, draw.random() < 0.5),
-        TakeMixture(((realm, epoch),), takes=draw.random() < 0.5),
-        Uncover(RealmId(0), volume.state.index, volume.segment(b"x"), (Placed(number, 0, 1, 0),)),
-        SettleConflict(number),
+        ScheduleCopy(region),
+        DeferCopy(region, draw.random() < 0.5),
+        PromotePartialResync(((realm, epoch),), takes=draw.random() < 0.5),
+        RestoreShadowed(RealmId(0), volume.state.index, volume.segment(b"x"), (PackedRange(number, 0, 1, 0),)),
+        MarkConflictResolved(number),
         SpendToken(draw.choice([b"1", b"2", b"3"]) * 32, draw.choice([b"a", b"b"])),
         Acked(region, LogIndex(draw.randint(0, 400))),
         LimitRegion(region, draw.randint(-1, 3), draw.randint(0, 1440), draw.randint(0, 1440)),
         Promise(region, ((realm, epoch),)),
         EndVoting(realm, epoch),
-        GiveWay(realm, epoch, region),
+        YieldPrimary(realm, epoch, region),
         CastVote(Ballot(realm, epoch + 1, region, (epoch, RegionId(draw.randint(1, 3))), after, ()), renewed),
         Replicate(region, after, _entries(volume, draw, region, after, put), LogIndex(after + draw.randint(0, 9))),
         _transfer(volume, draw, region, after, put),

@@ -7,21 +7,21 @@ import attrs
 from msgspec.structs import replace
 
 from dwd.geo.core import resync_scope, resync_source
-from dwd.geo.core.resync_scope import Silent
-from dwd.geo.core.resync_target import Answer, Differing, Fetch, Merge, Piece, Step, catch_up
+from dwd.geo.core.resync_scope import SilentDivergence
+from dwd.geo.core.resync_target import Fetch, Merge, MerkleDiffResult, Piece, ResyncStepResult, Step, catch_up
 from dwd.geo.regions import standing_so
 from dwd.model.errors import RegionRefused
 from dwd.model.ids import InodeNumber, LogIndex, SegmentId, VolumeId
-from dwd.model.region import RealmId, RegionId, RegionStanding
+from dwd.model.region import RealmId, RegionAdminState, RegionId
 from dwd.statemachine.geo import merge, merkle, outbox, partial_resync, regions
 from dwd.statemachine.geo.comparison import realms_of
 from dwd.statemachine.geo.realms import shown
-from dwd.statemachine.geo.resync_messages import Doubts, Wanted
+from dwd.statemachine.geo.resync_messages import ResyncQuery, SuspectInodes
 from dwd.statemachine.schema import keys, records, region_rows
 from dwd.statemachine.schema.commands import FileData, MakeNode, Operation, Replicate, Shipped, StoreData, Transfer
 from dwd.statemachine.schema.outcomes import Outcome
 from dwd.statemachine.schema.records import RealmRecord
-from dwd.statemachine.schema.region_commands import Acked, EnterRegions, FoundRegions, PutRegion
+from dwd.statemachine.schema.region_commands import Acked, CreateRegionGroup, JoinRegionGroup, PutRegion
 from dwd.statemachine.schema.state import State
 from dwd.statemachine.schema.store_memory import MemoryStore
 from tests.unit.statemachine.volume import Volume
@@ -93,14 +93,14 @@ class Site(Volume):
 def found(name: str = "one") -> Site:
     """The first region."""
     site = Site(name)
-    site.do(FoundRegions(GROUP, name))
+    site.do(CreateRegionGroup(GROUP, name))
     return site
 
 
 def enter(name: str, members: list[Site], *, witness: bool = False) -> Site:
     """One more: each that is there hears of it, and it of them."""
     site, number = Site(name), regions.next_region(members[0].state)
-    about = PutRegion(number, name, (), VolumeId(b""), b"", RegionStanding.ACTIVE, witness)
+    about = PutRegion(number, name, (), VolumeId(b""), b"", RegionAdminState.ACTIVE, witness)
     for member in members:
         member.do(about)
     known = [
@@ -108,7 +108,7 @@ def enter(name: str, members: list[Site], *, witness: bool = False) -> Site:
         for one in region_rows.regions(members[0].state)
     ]
     realms = tuple(map(shown, region_rows.realms(members[0].state).values()))
-    site.do(EnterRegions(GROUP, number, members[0].state.volume.seed, tuple(known), realms))
+    site.do(JoinRegionGroup(GROUP, number, members[0].state.volume.seed, tuple(known), realms))
     return site
 
 
@@ -167,14 +167,15 @@ class _Region(Protocol):
     state: State
 
 
-def descended(snapshot: State, site: _Region) -> tuple[Differing, Silent] | None:
+def descended(snapshot: State, site: _Region) -> tuple[MerkleDiffResult, SilentDivergence] | None:
     """What a descent before a whole sync from that snapshot comes to; None: all inodes are to be listed."""
     state, region, begun = site.state, snapshot.volume.region, resync_source.begin(snapshot)
     if not resync_scope.is_worth_it(state, region, begun):
         return None
-    descent = merkle.Descent((*merkle.lasts(state), *begun.lasts))
+    descent = merkle.MerkleDiff((*merkle.lasts(state), *begun.lasts))
     trees = [
-        merkle.Tree(one, realms_of(one, region, single_home=merge.has_merging(state))) for one in (state, snapshot)
+        merkle.MerkleTree(one, realms_of(one, region, single_home=merge.has_merging(state)))
+        for one in (state, snapshot)
     ]
     while spans := descent.question:
         descent.take(*(tree.subtrees(spans, lambda _: None) for tree in trees))
@@ -189,7 +190,11 @@ def descended(snapshot: State, site: _Region) -> tuple[Differing, Silent] | None
 
 
 def sync(
-    origin: Site, site: Site, steps: int = 1 << 30, told: list[object] | None = None, doubts: Doubts | None = None
+    origin: Site,
+    site: Site,
+    steps: int = 1 << 30,
+    told: list[object] | None = None,
+    doubts: SuspectInodes | None = None,
 ) -> bool:
     """A whole sync; after so many steps it is broken off. Says whether it came to its end; `told`: all steps."""
     snapshot = copy_of(origin.state)
@@ -198,16 +203,20 @@ def sync(
     return drive(going, origin, site, steps, told)
 
 
-def listing_sync(origin: Site, site: Site, steps: int = 1 << 30, doubts: Doubts | None = None) -> bool:
+def listing_sync(origin: Site, site: Site, steps: int = 1 << 30, doubts: SuspectInodes | None = None) -> bool:
     """The same without a descent, as from an older region."""
     return drive(catch_up(site.state, origin.region, resync_source.begin(origin.state), doubts), origin, site, steps)
 
 
 def drive(
-    going: Generator[Step, Answer, None], origin: Site, site: Site, steps: int, told: list[object] | None = None
+    going: Generator[Step, ResyncStepResult, None],
+    origin: Site,
+    site: Site,
+    steps: int,
+    told: list[object] | None = None,
 ) -> bool:
     """So many steps of a whole sync, while the origin stands still."""
-    answer: Answer = None
+    answer: ResyncStepResult = None
     for _ in range(steps):
         try:
             step = going.send(answer)
@@ -216,7 +225,7 @@ def drive(
         if told is not None:
             told.append(step)
         match step:
-            case Wanted():
+            case ResyncQuery():
                 answer = resync_source.answer(origin.state, step)
             case Fetch(pieces):
                 answer = fetched(origin, site, pieces)
@@ -236,10 +245,10 @@ def take_mixtures(site: Site, realms: list[RealmRecord], steps: int = 1 << 30) -
         return False
     homes = [one for one in region_rows.regions(site.state) if one.id in {realm.home for realm in realms}]
     for home in homes:
-        site.do(replace(standing_so(home, RegionStanding.PAUSED), seen=None))
+        site.do(replace(standing_so(home, RegionAdminState.PAUSED), seen=None))
     site.do(partial_resync.opening(realms))
     for command in partial_resync.commands(site.state, realms, lambda _: None)[:steps]:
         site.do(command)
     for home in homes:
-        site.do(replace(standing_so(home, RegionStanding.ACTIVE), seen=None))
+        site.do(replace(standing_so(home, RegionAdminState.ACTIVE), seen=None))
     return True

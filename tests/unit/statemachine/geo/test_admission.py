@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from dwd.geo.core import divergence
 from dwd.model.ids import InodeNumber
-from dwd.model.region import ROOT_REALM, RealmMode, RegionStanding
+from dwd.model.region import ROOT_REALM, RealmMode, RegionAdminState
 from dwd.statemachine.geo import outbox, primary_change
 from dwd.statemachine.geo.realms import next_realm, shown
 from dwd.statemachine.schema import keys, region_rows
@@ -77,8 +77,8 @@ def test_a_pause_forgets_nothing_that_was_noted_of_a_region() -> None:
     assert known is not None
     noted = replace(known, passed=(ROOT_REALM,), merged=((ROOT_REALM, known.applied),))
     region_rows.put_region(eu.state, noted)
-    eu.do(PutRegion(known.id, known.name, known.addresses, known.volume, known.authority, RegionStanding.PAUSED), 2)
-    paused = replace(noted, changed=eu.state.index, standing=RegionStanding.PAUSED)
+    eu.do(PutRegion(known.id, known.name, known.addresses, known.volume, known.authority, RegionAdminState.PAUSED), 2)
+    paused = replace(noted, changed=eu.state.index, standing=RegionAdminState.PAUSED)
     assert region_rows.find_region(eu.state, us.number) == paused
 
 

@@ -12,7 +12,7 @@ from dwd.raft.replication import APPEND_BYTES_MAX
 from dwd.statemachine.geo.batching import in_parts
 from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.commands import Link, RemoveXattr, SetXattr, Transfer, encode_command
-from dwd.statemachine.schema.region_commands import Contest
+from dwd.statemachine.schema.region_commands import InodeConflictState
 from tests.unit.statemachine.geo.sites import Site, drive, enter, found, listing_sync, sync, take_mixtures
 from tests.unit.statemachine.volume import LINK
 
@@ -80,7 +80,7 @@ def test_a_contest_that_no_command_takes_is_refused() -> None:
     site = found()
     row = site.make(b"file")
     names = tuple((ROOT, b"%0255d" % one, b"%0255d" % -one) for one in range(2100))
-    step = Transfer(site.region, LogIndex(1), inodes=(row,), contests=(Contest(row.number, None, names),))
+    step = Transfer(site.region, LogIndex(1), inodes=(row,), contests=(InodeConflictState(row.number, None, names),))
     with pytest.raises(RegionRefused, match="has lost 2100 names in conflicts"):
         list(in_parts(site.state, step))
 

@@ -10,7 +10,7 @@ from dwd.statemachine.geo.manual_conflicts import MANUAL
 from dwd.statemachine.schema import merge_rows
 from dwd.statemachine.schema.commands import Rename, SetXattr, Unlink
 from dwd.statemachine.schema.outcomes import Done, Refused
-from dwd.statemachine.schema.region_commands import SettleConflict
+from dwd.statemachine.schema.region_commands import MarkConflictResolved
 from tests.unit.statemachine.geo.merging_sites import Site, exchange, make, write
 from tests.unit.statemachine.geo.test_merge import EU, FIRST, NOON, joined, names
 
@@ -57,7 +57,7 @@ def test_neither_version_goes_before_somebody_has_chosen(two: list[Site]) -> Non
 def test_then_they_are_files_like_others(two: list[Site]) -> None:
     """In all regions, when they have heard that it was settled."""
     eu, us = two
-    eu.do(SettleConflict(open_conflict(eu)), LATER)
+    eu.do(MarkConflictResolved(open_conflict(eu)), LATER)
     exchange(two, LATER + 1)
     assert isinstance(us.outcome(Unlink(ROOT, EU), LATER + 2), Done)
     exchange(two, LATER + 3)

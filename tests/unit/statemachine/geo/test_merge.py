@@ -8,7 +8,7 @@ import pytest
 from dwd.geo.core.resync_source import begin
 from dwd.geo.core.resync_target import opening
 from dwd.model.ids import ROOT, InodeNumber, LogIndex
-from dwd.model.region import ROOT_REALM, GeoLevel, RealmMode, RegionId, RegionStanding
+from dwd.model.region import ROOT_REALM, GeoLevel, RealmMode, RegionAdminState, RegionId
 from dwd.statemachine.geo import change_effects, merge, outbox, resolution, stable_cut
 from dwd.statemachine.geo.conflict_names import conflict_names
 from dwd.statemachine.geo.realms import next_realm
@@ -25,7 +25,7 @@ from dwd.statemachine.schema.commands import (
     Unlink,
 )
 from dwd.statemachine.schema.outcomes import Refused
-from dwd.statemachine.schema.region_commands import Acked, Confirm, PutRealm, SettleConflict
+from dwd.statemachine.schema.region_commands import Acked, Confirm, MarkConflictResolved, PutRealm
 from tests.unit.statemachine.geo.merging_sites import (
     DIRECTORY,
     FILE,
@@ -99,8 +99,8 @@ def test_a_change_that_may_be_taken_back_keeps_what_it_had_not_seen() -> None:
 @pytest.mark.parametrize(
     ("where", "name", "bug"),
     [
-        (resolution.Turn, "_take_back", lambda *_: None),  # the second content is laid over the first
-        (resolution.Turn, "_discard", lambda *_: None),  # what was kept for a while is kept for ever
+        (resolution.ChangeResolver, "_take_back", lambda *_: None),  # the second content is laid over the first
+        (resolution.ChangeResolver, "_discard", lambda *_: None),  # what was kept for a while is kept for ever
         (merge, "_first_open", lambda *_: []),  # too much is forgotten too early
     ],
 )
@@ -182,12 +182,12 @@ def test_a_conflict_is_settled_everywhere(both: list[Site]) -> None:
     exchange(both, NOON + 3)
     ((number, record),) = merge_rows.conflicts(eu.state, InodeNumber(0), 10)
     assert (record.region, record.loser, record.other) == (2, 1, FIRST)
-    us.do(SettleConflict(number), NOON + 4)
+    us.do(MarkConflictResolved(number), NOON + 4)
     exchange(both, NOON + 5)
     settled = merge_rows.find_conflict(eu.state, number)
     assert settled is not None
     assert settled.is_settled
-    assert eu.outcome(SettleConflict(number), NOON + 6) == Refused(errno.ENOENT)
+    assert eu.outcome(MarkConflictResolved(number), NOON + 6) == Refused(errno.ENOENT)
 
 
 def test_a_directory_is_known_by_the_number_that_it_had(both: list[Site]) -> None:
@@ -274,7 +274,7 @@ def test_nothing_is_kept_for_a_region_that_was_removed() -> None:
     for site in (eu, us):
         region = region_rows.find_region(site.state, asia.number)
         assert region is not None
-        site.do(site.about(asia.number, RegionStanding.REMOVED), NOON + 1)
+        site.do(site.about(asia.number, RegionAdminState.REMOVED), NOON + 1)
     make(eu, b"g", NOON + 2)
     quieten([eu, us], NOON + 3)
     assert eu.kept() == us.kept() == 0

@@ -5,11 +5,11 @@ from msgspec.structs import replace
 
 from dwd.geo.core import resync_source
 from dwd.geo.core.resync_scope import is_worth_it
-from dwd.geo.core.resync_target import Differing
+from dwd.geo.core.resync_target import MerkleDiffResult
 from dwd.model.ids import ROOT, InodeNumber
-from dwd.model.region import ROOT_REALM, RealmMode, RegionStanding
+from dwd.model.region import ROOT_REALM, RealmMode, RegionAdminState
 from dwd.statemachine.geo.realms import next_realm, shown
-from dwd.statemachine.geo.resync_messages import Wanted
+from dwd.statemachine.geo.resync_messages import ResyncQuery
 from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.commands import FileData, StoreData, Unlink
 from dwd.statemachine.schema.region_commands import PutRealm
@@ -85,14 +85,14 @@ def test_what_a_removed_region_told_only_the_home_is_copied() -> None:
     eu.fetch(asia, 4)
     eu.do(write(file, 0, b"eu"), 5)
     for site in (eu, us):
-        site.do(site.about(asia.number, RegionStanding.REMOVED), 6)
+        site.do(site.about(asia.number, RegionAdminState.REMOVED), 6)
     assert us.fetch(eu, 7) == 0
     copy_rows(us, eu, 8)
     eu.do(write(file, 2, b" again"), 9)
     assert _agreed([eu, us])[b"/shared/f"] == b"eu again"
 
 
-def _differing(origin: Site, site: Site) -> Differing:
+def _differing(origin: Site, site: Site) -> MerkleDiffResult:
     found = homes.descended(origin.state, site)
     assert found is not None
     return found[0]
@@ -114,7 +114,7 @@ def test_a_descent_is_of_the_realms_with_one_home_and_outlives_the_merge() -> No
     make(us, b"of us", 6, parent=shared)
     differing = _differing(eu, us)
     assert differing.numbers == {ROOT, written, gone}
-    asked = [step for step in drive(us, eu, 7, differing) if isinstance(step, Wanted)]
+    asked = [step for step in drive(us, eu, 7, differing) if isinstance(step, ResyncQuery)]
     assert [one for step in asked for one in resync_source.answer(eu.state, step).present] == [ROOT, shared, written]
     assert _agreed([eu, us, asia])[b"/written"] == b"eu"
 
@@ -138,7 +138,7 @@ def test_a_descent_says_nothing_of_active_active_rows_that_are_copied_after_all(
     asia.do(Unlink(shared, b"f"), 4)
     eu.fetch(asia, 5)
     for site in (eu, us):
-        site.do(site.about(asia.number, RegionStanding.REMOVED), 6)
+        site.do(site.about(asia.number, RegionAdminState.REMOVED), 6)
     drive(us, eu, 7, _differing(eu, us))
     assert not us.state.inode(file).links
 

@@ -22,7 +22,7 @@ from dwd.statemachine.schema.commands import (
     SetXattr,
     Unlink,
 )
-from dwd.statemachine.schema.region_commands import SettleConflict
+from dwd.statemachine.schema.region_commands import MarkConflictResolved
 from tests.unit.statemachine.geo.merging_sites import DIRECTORY, FILE, LINK, NAMES, Site, exchange, make, sites, write
 
 TABLE: Final = Path(__file__).parents[3] / "golden/merging_matrix_v1.txt"
@@ -118,7 +118,7 @@ def outcome(first: Act, second: Act) -> str:
 def test_every_command_of_users_is_among_them() -> None:
     """One that is added needs its row and column. A conflict can be settled only behind such a pair."""
     site = begun()[0]
-    assert {type(act(site)) for act in ACTS.values()} == CHANGES - {SettleConflict}
+    assert {type(act(site)) for act in ACTS.values()} == CHANGES - {MarkConflictResolved}
 
 
 def test_every_change_against_every_other() -> None:

@@ -16,8 +16,8 @@ from dwd.model.ids import ROOT, InodeNumber, LogIndex, inode_number
 from dwd.model.inode import Inode
 from dwd.model.region import ROOT_REALM
 from dwd.statemachine.geo import comparison, merkle
-from dwd.statemachine.geo.comparison import Verdict
-from dwd.statemachine.geo.merkle import FAN_OUT, Descent, Span, Tree
+from dwd.statemachine.geo.comparison import ComparisonResult
+from dwd.statemachine.geo.merkle import FAN_OUT, InodeRange, MerkleDiff, MerkleTree
 from dwd.statemachine.schema.commands import MakeNode, SetAttributes, SetXattr
 from dwd.statemachine.schema.state import State
 from dwd.statemachine.schema.store_memory import MemoryStore
@@ -41,9 +41,12 @@ def _owned(owners: dict[InodeNumber, int]) -> State:
     return state
 
 
-def _descend(ours: State, theirs: State) -> tuple[Descent, list[tuple[Span, ...]]]:
+def _descend(ours: State, theirs: State) -> tuple[MerkleDiff, list[tuple[InodeRange, ...]]]:
     """To its end; and all that was asked."""
-    descent, trees = Descent(merkle.lasts(ours) + merkle.lasts(theirs)), [Tree(s, {ROOT_REALM}) for s in (ours, theirs)]
+    descent, trees = (
+        MerkleDiff(merkle.lasts(ours) + merkle.lasts(theirs)),
+        [MerkleTree(s, {ROOT_REALM}) for s in (ours, theirs)],
+    )
     asked = []
     while spans := descent.question:
         asked.append(spans)
@@ -91,7 +94,7 @@ def test_a_descent_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_what_is_no_question_or_no_answer_is_refused() -> None:
     """And the descent is where it was."""
-    tree, descent = Tree(_owned({ROOT: 1}), {ROOT_REALM}), Descent([ROOT])
+    tree, descent = MerkleTree(_owned({ROOT: 1}), {ROOT_REALM}), MerkleDiff([ROOT])
     for spans in ([(ROOT, 1)], [(InodeNumber(0), 0)], [(InodeNumber(0), 99)], descent.question * 257):
         with pytest.raises(BadRequest):
             tree.subtrees(spans, _quiet)
@@ -108,7 +111,7 @@ def test_digests_have_not_changed() -> None:
     number = site.make(b"f").number
     site.write(number, 3, b"data")
     site.do(SetXattr(number, b"user.a", b"b"))
-    (subtree,) = Tree(site.state, {ROOT_REALM}).subtrees([(InodeNumber(0), 2)], _quiet)
+    (subtree,) = MerkleTree(site.state, {ROOT_REALM}).subtrees([(InodeNumber(0), 2)], _quiet)
     assert (merkle.VERSION, b"".join(subtree).hex()) == (1, "a07f1345c17af328eb631398ed7da374")
     position = comparison.moment(site.state, site.region).position
     ((_, flat),) = comparison.flat_digests(site.state, site.region, position, _quiet)
@@ -127,7 +130,7 @@ def test_how_bytes_are_stored_is_no_difference() -> None:
     assert _descend(whole.state, holed.state)[0].found.keys() == {number}
 
 
-def _verdict(home: Site, away: Site) -> Verdict:
+def _verdict(home: Site, away: Site) -> ComparisonResult:
     """Of two that stand still."""
     descent = _descend(away.state, home.state)[0]
     here, there = (comparison.look(s.state, home.region, descent.found, with_paths=False) for s in (away, home))
@@ -173,7 +176,7 @@ def test_an_inode_of_another_kind_is_found_and_left() -> None:
     """The command that would put it is refused, and no sync would ever end."""
     home, away, files = two_alike()
     away.state.put_inode(replace(away.inode(files[0]), mode=0o10644))
-    assert _verdict(home, away) == Verdict(frozenset({files[0]}))
+    assert _verdict(home, away) == ComparisonResult(frozenset({files[0]}))
 
 
 def test_a_file_that_comes_and_goes_is_no_difference() -> None:
@@ -186,12 +189,12 @@ def test_a_file_that_comes_and_goes_is_no_difference() -> None:
         ((merkle.NOTHING, digest), (has, has, lacks)),
         ((digest, merkle.NOTHING), (has, lacks, lacks)),
     ):
-        assert comparison.judge(site.state, {number: digests}, began, looks) == Verdict(left_out=1)
+        assert comparison.judge(site.state, {number: digests}, began, looks) == ComparisonResult(left_out=1)
 
 
 def test_a_digest_is_no_longer_than_one() -> None:
     """Those of inodes are held to the end: each answer of a hostile home would have left megabytes."""
-    descent = Descent([ROOT])
+    descent = MerkleDiff([ROOT])
     with pytest.raises(BadRequest, match="digest"):
         descent.take([(merkle.NOTHING,) * FAN_OUT], [(bytes(17),) * FAN_OUT])
     assert not descent.found
@@ -199,7 +202,7 @@ def test_a_digest_is_no_longer_than_one() -> None:
 
 def test_a_span_that_differs_in_no_part_is_refused() -> None:
     """A home that answers so would keep a descent going through all numbers there are."""
-    descent, empty = Descent([InodeNumber(200)]), (merkle.NOTHING,) * FAN_OUT
+    descent, empty = MerkleDiff([InodeNumber(200)]), (merkle.NOTHING,) * FAN_OUT
     descent.take([empty], [(b"x",) * FAN_OUT])
     with pytest.raises(BadRequest, match="no part of it"):
         descent.take([empty] * FAN_OUT, [empty] * FAN_OUT)

@@ -9,7 +9,7 @@ from dwd.geo.core import divergence, resync_target
 from dwd.geo.core.resync_target import Fetch
 from dwd.model.ids import ROOT, Epoch, InodeNumber, LogIndex, NodeId, inode_bucket, segment_id
 from dwd.model.inode import Inode
-from dwd.model.region import REGIONS_MAX, ROOT_REALM, RealmMode, RegionId, RegionStanding, realm_id
+from dwd.model.region import REGIONS_MAX, ROOT_REALM, RealmMode, RegionAdminState, RegionId, realm_id
 from dwd.statemachine.geo import outbox, realms
 from dwd.statemachine.geo.realms import may_change, next_realm, shown
 from dwd.statemachine.schema import region_rows
@@ -27,7 +27,7 @@ from dwd.statemachine.schema.commands import (
 )
 from dwd.statemachine.schema.outcomes import Done, Refused
 from dwd.statemachine.schema.records import RealmRecord
-from dwd.statemachine.schema.region_commands import Acked, EnterRegions, FoundRegions, PutRealm, PutRegion
+from dwd.statemachine.schema.region_commands import Acked, CreateRegionGroup, JoinRegionGroup, PutRealm, PutRegion
 from dwd.statemachine.schema.whiteouts import LeaveWhiteout
 from tests.unit.statemachine.geo.sites import GROUP, Site, cursor, enter, found, parcel, ship, sync
 from tests.unit.statemachine.volume import DIRECTORY, FILE, Volume
@@ -414,14 +414,14 @@ def test_who_joins_must_be_empty() -> None:
     site = Site("three")
     site.make(b"f")
     put = next(row for row in region_rows.regions(one.state) if row.id == 2)
-    told = PutRegion(RegionId(3), "three", (), put.volume, b"", RegionStanding.ACTIVE)
-    entering = EnterRegions(GROUP, RegionId(3), 7, (told,), known)
+    told = PutRegion(RegionId(3), "three", (), put.volume, b"", RegionAdminState.ACTIVE)
+    entering = JoinRegionGroup(GROUP, RegionId(3), 7, (told,), known)
     assert site.refused(entering) == errno.ENOTEMPTY
     empty = Site("four")
     for wrong in ({"region": RegionId(REGIONS_MAX + 1)}, {"region": RegionId(2)}, {"realms": ()}, {"group": b"g"}):
         assert empty.refused(replace(entering, **wrong)) == errno.EINVAL
     empty.do(entering)
-    assert empty.refused(FoundRegions(GROUP, "x")) == errno.EEXIST
+    assert empty.refused(CreateRegionGroup(GROUP, "x")) == errno.EEXIST
 
 
 def test_everybody_may_change_an_active_active_realm(pair: tuple[Site, Site]) -> None:

@@ -10,13 +10,13 @@ from msgspec.structs import replace
 from dwd.geo.core import resync_source
 from dwd.geo.core.resync_target import opening
 from dwd.model.ids import EVERY_INODE, InodeNumber, LogIndex
-from dwd.model.region import RealmMode, RegionStanding
+from dwd.model.region import RealmMode, RegionAdminState
 from dwd.statemachine.geo import merge, stable_cut
 from dwd.statemachine.geo.realms import next_realm, shown
 from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.commands import Transfer
 from dwd.statemachine.schema.outcomes import Refused
-from dwd.statemachine.schema.region_commands import CopyAnew, Cut, PutOffCopy, PutRealm
+from dwd.statemachine.schema.region_commands import DeferCopy, PutRealm, ScheduleCopy, StableCut
 from dwd.statemachine.schema.state import State
 from dwd.statemachine.schema.store_memory import MemoryStore
 from tests.unit.statemachine.geo.merging_histories import digests
@@ -41,7 +41,7 @@ def _joined(every: list[Site]) -> Site:
     new.group = every[0].group
     new.group[new.number] = new
     for site in every:
-        site.do(site.about(new.number, RegionStanding.ACTIVE), 5)
+        site.do(site.about(new.number, RegionAdminState.ACTIVE), 5)
     return new
 
 
@@ -126,7 +126,7 @@ def test_a_realm_leaves_the_home_that_it_is_copied_from() -> None:
 def test_a_cut_that_cannot_be_is_refused(steady: int, first: int) -> None:
     """Else apply() would fail on every node, or no later sync would be taken."""
     eu, us = sites(2, late=1)
-    begun = replace(resync_source.begin(eu.state), cut=Cut(0, LogIndex(steady), ((eu.number, LogIndex(first)),)))
+    begun = replace(resync_source.begin(eu.state), cut=StableCut(0, LogIndex(steady), ((eu.number, LogIndex(first)),)))
     assert us.outcome(replace(opening(us.state, eu.number, begun), through=EVERY_INODE), 1) == Refused(errno.EINVAL)
 
 
@@ -167,17 +167,17 @@ def _two_homes() -> tuple[list[Site], InodeNumber, InodeNumber]:
 def test_a_copy_that_is_put_off_does_not_end() -> None:
     """Its cut may lack what was passed by."""
     (eu, us, _), _, _ = _two_homes()
-    us.do(CopyAnew(eu.number), 5)
+    us.do(ScheduleCopy(eu.number), 5)
     last = _all_but_the_last(us, eu)
-    us.do(PutOffCopy(eu.number, is_put_off=True), 7)
+    us.do(DeferCopy(eu.number, is_put_off=True), 7)
     assert us.outcome(last, 8) == Refused(errno.ESTALE)
 
 
 def test_a_change_of_what_was_passed_by_is_not_remembered_behind_the_copy() -> None:
     """It came to nothing, and names no realm. Taken back and applied again, it would be there twice."""
     (eu, us, asia), of_eu, _ = _two_homes()
-    us.do(CopyAnew(eu.number), 5)
-    us.do(PutOffCopy(eu.number, is_put_off=True), 5)
+    us.do(ScheduleCopy(eu.number), 5)
+    us.do(DeferCopy(eu.number, is_put_off=True), 5)
     inner = make(asia, b"inner", 6, DIRECTORY, of_eu)
     us.fetch(asia, 6)
     make(asia, b"file", 7, parent=inner)
@@ -197,8 +197,8 @@ def test_who_gives_way_lacks_what_a_removed_region_did() -> None:
     make(eu, b"of eu", 7, parent=of_us)
     make(us, b"of us", 7, parent=of_eu)
     for site, other in permutations((eu, us)):
-        site.do(site.about(asia.number, RegionStanding.REMOVED), 8)
-        site.do(CopyAnew(other.number), 8)
+        site.do(site.about(asia.number, RegionAdminState.REMOVED), 8)
+        site.do(ScheduleCopy(other.number), 8)
     for _ in range(6):
         for site, other in permutations((eu, us)):
             if site.is_torn(other):

@@ -6,7 +6,7 @@ from typing import get_args
 
 import pytest
 
-from dwd.model.cluster import NodeStanding
+from dwd.model.cluster import NodeAdminState
 from dwd.model.ids import ROOT, InodeNumber, LeaseId, LogIndex, NodeId, SessionId
 from dwd.statemachine.namespace import leases
 from dwd.statemachine.namespace.sessions import DAEMON_LABEL, WITH_LEASES, WITH_SETTLING, all_apply_as, all_nodes_are
@@ -30,9 +30,9 @@ from dwd.statemachine.schema.commands import (
     decode_command,
     encode_command,
 )
-from dwd.statemachine.schema.lease_commands import OfLeases, RecallLeases, ReturnLeases, RevokeLeases, TakeLease
+from dwd.statemachine.schema.lease_commands import LeaseOperation, RecallLeases, ReturnLeases, RevokeLeases, TakeLease
 from dwd.statemachine.schema.outcomes import Done, Outcome, Refused
-from dwd.statemachine.schema.records import LeaseRecord, LeaseStanding
+from dwd.statemachine.schema.records import InodeLeaseState, LeaseRecord
 from dwd.statemachine.schema.state import State
 from tests.unit.statemachine.schema.test_formats import pinned
 from tests.unit.statemachine.volume import DIRECTORY, FILE, Volume
@@ -239,7 +239,7 @@ def test_none_while_a_node_may_not_know_of_them() -> None:
     volume = Shared()
     assert all_nodes_are(volume.state, WITH_LEASES)
     for node in map(NodeId, (1, 2)):
-        volume.do(PutNode(node, f"n{node}", f"h:{node}", "", "", "", NodeStanding.ACTIVE, witness=False))
+        volume.do(PutNode(node, f"n{node}", f"h:{node}", "", "", "", NodeAdminState.ACTIVE, witness=False))
     volume.do(OpenSession(SessionId(b"1" * 16), DAEMON_LABEL, NodeId(1), daemon=True))
     assert not all_nodes_are(volume.state, WITH_LEASES)
     volume.do(OpenSession(SessionId(b"2" * 16), "daemon", NodeId(2), daemon=True))
@@ -259,12 +259,12 @@ IDS = (LeaseId(7), LeaseId(1 << 40))
 NUMBERS = (ROOT, InodeNumber(1 << 47))
 COMMANDS = (TakeLease(NUMBERS, True, 16, InodeNumber(20)), ReturnLeases(IDS), RecallLeases(IDS), RevokeLeases(IDS))
 LENT = (InodeNumber(20), InodeNumber(36), InodeNumber(22))
-RECORD = LeaseRecord(LogIndex(9), IDS[0], A, True, LeaseStanding.RECALLED, NUMBERS, *LENT, (ROOT,))
+RECORD = LeaseRecord(LogIndex(9), IDS[0], A, True, InodeLeaseState.RECALLED, NUMBERS, *LENT, (ROOT,))
 
 
 def test_bytes_have_not_changed() -> None:
     """Of the commands, and of table s."""
-    assert tuple(map(type, COMMANDS)) == get_args(OfLeases)
+    assert tuple(map(type, COMMANDS)) == get_args(LeaseOperation)
     golden = pinned("commands_v1_leases.txt")
     assert golden == {type(one).__name__: encode_command(Command(5, one)) for one in COMMANDS}
     assert tuple(decode_command(raw).operation for raw in golden.values()) == COMMANDS

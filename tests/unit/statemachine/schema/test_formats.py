@@ -7,13 +7,13 @@ import msgspec
 from msgspec.structs import replace
 
 from dwd.model.ca import RotationStage
-from dwd.model.cluster import NodeStanding, ReadLevel
+from dwd.model.cluster import NodeAdminState, ReadLevel
 from dwd.model.ids import BrickId, Epoch, InodeNumber, LogIndex, NodeId, RequestNumber, SegmentId, SessionId, VolumeId
 from dwd.model.inode import Inode
 from dwd.model.protection import Protection
-from dwd.model.region import GeoLevel, RealmId, RealmMode, RegionId, RegionStanding
-from dwd.model.segment import Extent, Placed, Segment
-from dwd.model.topology import Standing
+from dwd.model.region import GeoLevel, RealmId, RealmMode, RegionAdminState, RegionId
+from dwd.model.segment import Extent, PackedRange, Segment
+from dwd.model.topology import BrickAdminState
 from dwd.statemachine.geo.outbox import OUTBOX, OutboxRecord
 from dwd.statemachine.geo.pinned_segments import SYNC, SyncRecord
 from dwd.statemachine.geo.witness_log import WITNESSED, WitnessedRecord
@@ -29,7 +29,7 @@ from dwd.statemachine.schema.commands import (
     Link,
     MakeNode,
     MakeVolume,
-    NoteScrub,
+    MigrateShards,
     OpenEpoch,
     OpenSession,
     Operation,
@@ -38,7 +38,7 @@ from dwd.statemachine.schema.commands import (
     PutNode,
     PutToken,
     Reap,
-    Rehouse,
+    RecordScrub,
     Relocate,
     Relocation,
     RemoveDirectory,
@@ -60,13 +60,12 @@ from dwd.statemachine.schema.commands import (
     decode_command,
     encode_command,
 )
-from dwd.statemachine.schema.lease_commands import OfLeases
-from dwd.statemachine.schema.merge_rows import PUT_OFF, PutOffRecord
+from dwd.statemachine.schema.lease_commands import LeaseOperation
+from dwd.statemachine.schema.merge_rows import PUT_OFF, DeferredCopyRecord
 from dwd.statemachine.schema.outcomes import Done, Outcome, Refused, pack_outcome, unpack_outcome
 from dwd.statemachine.schema.records import (
-    ArrivalRecord,
-    AuthorityRecord,
     BrickRecord,
+    CaRotationRecord,
     ContentsRecord,
     ConversionRecord,
     ConversionState,
@@ -76,6 +75,7 @@ from dwd.statemachine.schema.records import (
     NewestEpochRecord,
     NodeRecord,
     OrphanRecord,
+    PendingConversionRecord,
     PolicyRecord,
     RealmRecord,
     RegionRecord,
@@ -91,22 +91,22 @@ from dwd.statemachine.schema.region_commands import (
     Ballot,
     CastVote,
     Confirm,
-    CopyAnew,
+    CreateRegionGroup,
+    DeferCopy,
     EndVoting,
-    EnterRegions,
-    FoundRegions,
-    GiveWay,
+    JoinRegionGroup,
     LimitRegion,
+    MarkConflictResolved,
     MergeByName,
     Promise,
-    PutOffCopy,
+    PromotePartialResync,
+    PruneStableChanges,
     PutRealm,
     PutRegion,
-    SettleChanges,
-    SettleConflict,
+    RestoreShadowed,
+    ScheduleCopy,
     SpendToken,
-    TakeMixture,
-    Uncover,
+    YieldPrimary,
 )
 from dwd.statemachine.schema.whiteouts import LeaveWhiteout
 from tests.unit.statemachine.geo.merge_examples import EXAMPLES
@@ -133,7 +133,7 @@ REGION = PutRegion(
     ("10.0.0.2:7420",),
     VolumeId(GROUP),
     b"pem",
-    RegionStanding.PAUSED,
+    RegionAdminState.PAUSED,
     witness=True,
     seen=LogIndex(8),
 )
@@ -171,12 +171,12 @@ OPERATIONS: list[Operation] = [
     MakeVolume(7, 0, 0, 0o755),
     SetProtection(FILE, RS, LogIndex(8)),
     SetPolicy(FILE, None, reverts=True),
-    Rehouse(SEGMENT.id, SEGMENT.bricks, (BrickId(1), BrickId(2), BrickId(3))),
-    PutBrick(BrickId(3), bytes(range(16)), NodeId(1), 1.5, Standing.DRAINING, "rack 1", "by hand", LogIndex(8)),
+    MigrateShards(SEGMENT.id, SEGMENT.bricks, (BrickId(1), BrickId(2), BrickId(3))),
+    PutBrick(BrickId(3), bytes(range(16)), NodeId(1), 1.5, BrickAdminState.DRAINING, "rack 1", "by hand", LogIndex(8)),
     PutConversion(FILE, RS, None, ConversionState.PAUSED, LogIndex(8)),
     DropConversion(FILE, LogIndex(8)),
-    NoteScrub(5, SEGMENT.id, 0, 7, 300, 1),
-    PutNode(NodeId(2), "b", "10.0.0.2:7420", "eu", "z", "r1", NodeStanding.DRAINING, True, LogIndex(8)),
+    RecordScrub(5, SEGMENT.id, 0, 7, 300, 1),
+    PutNode(NodeId(2), "b", "10.0.0.2:7420", "eu", "z", "r1", NodeAdminState.DRAINING, True, LogIndex(8)),
     PutToken(HASH, 9),
     UseToken(HASH, "b", "10.0.0.2:7420", "eu", "z", "r1", True, KEY),
     SetReadLevel((FILE, LARGE), None),
@@ -185,8 +185,8 @@ OPERATIONS: list[Operation] = [
     AdvanceRotation(RotationStage.ISSUE, LogIndex(8)),
     TakeNumbers(FILE, 4096),
     LeaveWhiteout(PARENT, b"a", FILE, b"b", False, LARGE, 1000, 1001),
-    FoundRegions(GROUP, "east"),
-    EnterRegions(GROUP, RegionId(2), 7, (REGION,), (REALM,)),
+    CreateRegionGroup(GROUP, "east"),
+    JoinRegionGroup(GROUP, RegionId(2), 7, (REGION,), (REALM,)),
     REGION,
     REALM,
     Replicate(RegionId(1), LogIndex(7), (SHIPPED, replace(SHIPPED, operation=REALM)), LogIndex(12), LogIndex(6)),
@@ -204,25 +204,25 @@ OPERATIONS: list[Operation] = [
     ),
     Acked(RegionId(2), LogIndex(8)),
     Confirm(),
-    SettleConflict(FILE),
+    MarkConflictResolved(FILE),
     SpendToken(b"h" * 32, b"u" * 32),
     Promise(RegionId(2), ((RealmId(17), 3),)),
     EndVoting(RealmId(17), 4),
     CastVote(Ballot(RealmId(17), 4, RegionId(2), (3, RegionId(1)), LogIndex(7), (RegionId(1),)), LogIndex(8)),
     LimitRegion(RegionId(2), 1 << 20, 480, 1080),
-    GiveWay(RealmId(17), 4, RegionId(2)),
-    SettleChanges(),
+    YieldPrimary(RealmId(17), 4, RegionId(2)),
+    PruneStableChanges(),
     MergeByName(),
-    Uncover(RealmId(17), LogIndex(8), SEGMENT, (Placed(FILE, 4096, 200, 100),)),
+    RestoreShadowed(RealmId(17), LogIndex(8), SEGMENT, (PackedRange(FILE, 4096, 200, 100),)),
     AwaitSync(RegionId(2)),
-    TakeMixture(
+    PromotePartialResync(
         ((RealmId(17), 3),),
         (Inode(LogIndex(9), FILE, 0o100644, 1, 0, 0, 5, 6, 7),),
         ((PARENT, b"a", FILE),),
         takes=True,
     ),
-    CopyAnew(RegionId(2)),
-    PutOffCopy(RegionId(2), is_put_off=True),
+    ScheduleCopy(RegionId(2)),
+    DeferCopy(RegionId(2), is_put_off=True),
 ]
 UNMASKED = MakeNode(PARENT, b"\xff", LARGE, 0o100644, 1000, 1001, 0x801, b"target")
 BEFORE_UMASKS: dict[str, Operation] = {"MakeNode": UNMASKED}
@@ -233,10 +233,20 @@ INODE = Inode(LogIndex(9), FILE, 0o100644, 1, 1000, 1001, 5, 6, 7, 300, 200, 0, 
 PROTECTED = replace(INODE, protection=RS)
 OUTCOMES: list[Outcome] = [Done((PROTECTED,), (LARGE,), 3), Done(), Refused(2)]
 BRICK = BrickRecord(
-    LogIndex(9), BrickId(3), bytes(range(16)), NodeId(1), 1.5, Standing.DRAINING, "rack 1", "by hand", 5
+    LogIndex(9), BrickId(3), bytes(range(16)), NodeId(1), 1.5, BrickAdminState.DRAINING, "rack 1", "by hand", 5
 )
 NODE = NodeRecord(
-    LogIndex(9), NodeId(2), "b", "10.0.0.2:7420", "eu", "z", "r1", NodeStanding.ACTIVE, witness=False, joined=5, since=6
+    LogIndex(9),
+    NodeId(2),
+    "b",
+    "10.0.0.2:7420",
+    "eu",
+    "z",
+    "r1",
+    NodeAdminState.ACTIVE,
+    witness=False,
+    joined=5,
+    since=6,
 )
 CONVERSION = ConversionRecord(LogIndex(9), FILE, RS, None, ConversionState.PAUSED, 5)
 RECORDS: dict[str, tuple[msgspec.Struct, records.Format[object]]] = {
@@ -248,7 +258,7 @@ RECORDS: dict[str, tuple[msgspec.Struct, records.Format[object]]] = {
     "E-inline": (Extent(LogIndex(9), 3, data=b"abc"), records.EXTENT),  # type: ignore[dict-item]
     "B": (InlineRecord(LogIndex(9), 3), records.INLINE),  # type: ignore[dict-item]
     "S": (SEGMENT, records.SEGMENT),  # type: ignore[dict-item]
-    "T": (ContentsRecord(LogIndex(9), (Placed(FILE, 4096, 200, 100),)), records.CONTENTS),  # type: ignore[dict-item]
+    "T": (ContentsRecord(LogIndex(9), (PackedRange(FILE, 4096, 200, 100),)), records.CONTENTS),  # type: ignore[dict-item]
     "O": (OrphanRecord(LogIndex(9)), records.ORPHAN),  # type: ignore[dict-item]
     "I-protected": (PROTECTED, records.INODE),  # type: ignore[dict-item]
     "S-fallback": (FALLBACK, records.SEGMENT),  # type: ignore[dict-item]
@@ -256,7 +266,7 @@ RECORDS: dict[str, tuple[msgspec.Struct, records.Format[object]]] = {
     "P-former": (PolicyRecord(LogIndex(9), None, COPIES), records.POLICY),  # type: ignore[dict-item]
     "K": (BRICK, records.BRICK),  # type: ignore[dict-item]
     "J": (CONVERSION, records.CONVERSION),  # type: ignore[dict-item]
-    "j": (ArrivalRecord(LogIndex(9), FILE, PARENT, 5, (RS, None)), records.ARRIVAL),  # type: ignore[dict-item]
+    "j": (PendingConversionRecord(LogIndex(9), FILE, PARENT, 5, (RS, None)), records.ARRIVAL),  # type: ignore[dict-item]
     "C": (ScrubRecord(LogIndex(9), 5, SEGMENT.id, 0, 7, 300, 1), records.SCRUB),  # type: ignore[dict-item]
     "M": (SessionRecord(LogIndex(9), "/mnt", 5, RequestNumber(4)), records.SESSION),  # type: ignore[dict-item]
     "M-daemon": (SessionRecord(LogIndex(9), "d", 5, RequestNumber(4), NodeId(2), daemon=True), records.SESSION),  # type: ignore[dict-item]
@@ -265,7 +275,7 @@ RECORDS: dict[str, tuple[msgspec.Struct, records.Format[object]]] = {
     "V-levels": (VolumeRecord(LogIndex(9), 7, 5, Epoch(2), *(12, 11, 10, 9), ReadLevel.QUORUM, True), records.VOLUME),  # type: ignore[dict-item]
     "N": (NODE, records.NODE),  # type: ignore[dict-item]
     "U": (TokenRecord(LogIndex(9), 7, NodeId(2), KEY), records.TOKEN),  # type: ignore[dict-item]
-    "A": (AuthorityRecord(LogIndex(9), RotationStage.ISSUE, b"old", b"new", 5, 6), records.AUTHORITY),  # type: ignore[dict-item]
+    "A": (CaRotationRecord(LogIndex(9), RotationStage.ISSUE, b"old", b"new", 5, 6), records.AUTHORITY),  # type: ignore[dict-item]
     "Y": (EpochRecord(LogIndex(9), NodeId(2)), records.EPOCH),  # type: ignore[dict-item]
     "Z": (NewestEpochRecord(LogIndex(9), Epoch(3)), records.NEWEST_EPOCH),  # type: ignore[dict-item]
     "V-regions": (
@@ -284,7 +294,7 @@ RECORDS: dict[str, tuple[msgspec.Struct, records.Format[object]]] = {
             ("10.0.0.2:7420",),
             VolumeId(GROUP),
             b"pem",
-            RegionStanding.ACTIVE,
+            RegionAdminState.ACTIVE,
             False,
             5,
             LogIndex(7),
@@ -298,7 +308,7 @@ RECORDS: dict[str, tuple[msgspec.Struct, records.Format[object]]] = {
     ),  # type: ignore[dict-item]
     "R-limited": (
         RegionRecord(
-            *(LogIndex(9), RegionId(2), "west", (), VolumeId(GROUP), b"", RegionStanding.ACTIVE),
+            *(LogIndex(9), RegionId(2), "west", (), VolumeId(GROUP), b"", RegionAdminState.ACTIVE),
             witness=False,
             joined=5,
             limits=((0, 0), (480, 1 << 20), (1080, 0)),
@@ -307,7 +317,7 @@ RECORDS: dict[str, tuple[msgspec.Struct, records.Format[object]]] = {
     ),  # type: ignore[dict-item]
     "R-passed": (
         RegionRecord(
-            *(LogIndex(9), RegionId(2), "west", (), VolumeId(GROUP), b"", RegionStanding.ACTIVE, False, 5),
+            *(LogIndex(9), RegionId(2), "west", (), VolumeId(GROUP), b"", RegionAdminState.ACTIVE, False, 5),
             passed=(RealmId(17),),
         ),
         records.REGION,
@@ -343,7 +353,7 @@ RECORDS: dict[str, tuple[msgspec.Struct, records.Format[object]]] = {
     "w": (WitnessedRecord(LogIndex(9), SHIPPED), WITNESSED),  # type: ignore[dict-item]
     "F": (OutboxRecord(LogIndex(9), 5, RealmId(17), Unlink(PARENT, b"a"), SHIPPED.seen, (FILE,)), OUTBOX),  # type: ignore[dict-item]
     "y": (SyncRecord(LogIndex(9)), SYNC),  # type: ignore[dict-item]
-    "p": (PutOffRecord(LogIndex(9)), PUT_OFF),  # type: ignore[dict-item]
+    "p": (DeferredCopyRecord(LogIndex(9)), PUT_OFF),  # type: ignore[dict-item]
 }
 RECORDS |= EXAMPLES
 
@@ -362,7 +372,7 @@ def pinned(name: str) -> dict[str, bytes]:
 def test_commands_have_not_changed() -> None:
     """Every log that was ever written can be replayed, and the same commands are written as ever."""
     golden = pinned("commands_v1.21.txt")
-    assert {type(o) for o in OPERATIONS} == set(get_args(Operation)) - set(get_args(OfLeases))  # test_leases.py
+    assert {type(o) for o in OPERATIONS} == set(get_args(Operation)) - set(get_args(LeaseOperation))  # test_leases.py
     assert golden.keys() == {type(o).__name__ for o in OPERATIONS}
     for operation in OPERATIONS:
         raw = golden[type(operation).__name__]

@@ -8,7 +8,7 @@ from dwd.model.ids import LogIndex
 from dwd.model.region import RegionId
 from dwd.statemachine.schema.commands import Replicate, Transfer, decode_command, encode_command
 from dwd.statemachine.schema.records import RealmRecord
-from dwd.statemachine.schema.region_commands import Cut
+from dwd.statemachine.schema.region_commands import StableCut
 from tests.unit.statemachine.schema.test_formats import REALM, RECORDS, SHIPPED, command, pinned
 
 WITH_REALMS: Final = {"PutRealm", "EnterRegions", "Replicate", "Transfer"}  # they name one
@@ -72,7 +72,7 @@ def test_what_differs_from_before() -> None:
 
 def test_the_cut_of_a_copy() -> None:
     """The examples have none, as older logs."""
-    cut = Cut(5, LogIndex(9), ((RegionId(2), LogIndex(7)),))
+    cut = StableCut(5, LogIndex(9), ((RegionId(2), LogIndex(7)),))
     raw = encode_command(command(Transfer(RegionId(1), LogIndex(12), cut=cut)))
     assert bytes.fromhex("93050991920207") in raw
     assert decode_command(raw).operation == Transfer(RegionId(1), LogIndex(12), cut=cut)

@@ -13,7 +13,7 @@ from dwd.model.errors import BadRequest, BrickFault, NotPermitted
 from dwd.wire.admin.cluster import NODE_DRAIN, NodeDrainRequest
 from dwd.wire.admin.protection import HEAL_SET, HealSetRequest
 from dwd.wire.admin.protocol import (
-    Answer,
+    AdminReply,
     Call,
     Failed,
     Progress,
@@ -32,7 +32,7 @@ from dwd.wire.admin.remedies import REMEDIES
 from dwd.wire.admin.reports import StopReport
 
 # The bytes of protocol 1. Never changed, only added to.
-GOLDEN: dict[Answer, str] = {
+GOLDEN: dict[AdminReply, str] = {
     Progress(3, 10, "shards", "reading"): "9520030aa6736861726473a772656164696e67",
     Failed("no-space", "full", "remove", fault=False): "9522a86e6f2d7370616365a466756c6ca672656d6f7665c2",
 }

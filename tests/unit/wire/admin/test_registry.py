@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from dwd.model.invariants import InvariantViolated
-from dwd.wire.admin.command import AnyVerb, AuditClass, PathKind, Permission, Request, argument, option
+from dwd.wire.admin.command import AnyAdminCommand, AuditClass, PathKind, Permission, Request, argument, option
 from dwd.wire.admin.parameters import Parameter, parameters
 from dwd.wire.admin.registry import VERBS
 from dwd.wire.admin.reports import Report
@@ -87,7 +87,7 @@ def test_permissions_and_audit_classes_are_as_decided() -> None:
 
 
 @every_verb
-def test_a_verb_is_complete(verb: AnyVerb) -> None:
+def test_a_verb_is_complete(verb: AnyAdminCommand) -> None:
     """Each verb has a summary, a request and a report with a text, and each parameter a description."""
     assert verb.summary
     assert issubclass(verb.request, Request)
@@ -98,14 +98,14 @@ def test_a_verb_is_complete(verb: AnyVerb) -> None:
 
 
 @every_verb
-def test_a_schema_can_be_made(verb: AnyVerb) -> None:
+def test_a_schema_can_be_made(verb: AnyAdminCommand) -> None:
     """Request and report have a JSON schema: what REST and documents are made from."""
     for struct in (verb.request, verb.report):
         assert msgspec.json.schema(struct)["$defs"][struct.__name__]["type"] == "object"
 
 
 @every_verb
-def test_the_least_request_round_trips(verb: AnyVerb) -> None:
+def test_the_least_request_round_trips(verb: AnyAdminCommand) -> None:
     """With nothing but what it must have it comes back equal; an unknown field is refused."""
     request = least(verb)
     assert msgspec.msgpack.decode(msgspec.msgpack.encode(request), type=verb.request) == request
@@ -113,7 +113,7 @@ def test_the_least_request_round_trips(verb: AnyVerb) -> None:
         msgspec.msgpack.decode(msgspec.msgpack.encode({"surely_not": 1}), type=verb.request)
 
 
-def least(verb: AnyVerb, **more: object) -> Request:
+def least(verb: AnyAdminCommand, **more: object) -> Request:
     """A request with nothing but what it must have."""
     needed = {one.name: 1 if one.kind in {int, float} else "x" for one in parameters(verb.request) if one.required}
     many = {one.name: ("1",) for one in parameters(verb.request) if one.required and one.many}
@@ -121,7 +121,7 @@ def least(verb: AnyVerb, **more: object) -> Request:
 
 
 @every_verb
-def test_what_endangers_can_be_tried_first(verb: AnyVerb) -> None:
+def test_what_endangers_can_be_tried_first(verb: AnyAdminCommand) -> None:
     """A verb that destroys has a dry run, which endangers nothing; no other verb ever asks."""
     options = {one.name for one in parameters(verb.request) if one.kind is bool}
     worst = {"conflict": "1:branch", "keep": "winner"} if verb.name == "conflict resolve" else {}
