@@ -1,7 +1,7 @@
-"""Disks of a given speed, each its own: loop devices over memory, held back by the kernel's own throttle.
+"""Independent disks of a given speed: memory-backed loop devices with a kernel I/O throttle.
 
-Bricks that share one disk compete for it, which no volume of several disks does; this shows how one behaves. Needs root
-and the blkio controller of cgroup v1. Whatever is made is removed again.
+They model a volume whose bricks do not compete for one disk. Requires root and the cgroup v1 blkio controller. All
+devices and files are removed on exit.
 """
 
 import subprocess
@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final
 
 _THROTTLES: Final = Path("/sys/fs/cgroup/blkio")
-_MEMORY: Final = Path("/dev/shm")  # noqa: S108 - nothing else is as fast, and its names are this run's own
+_MEMORY: Final = Path("/dev/shm")  # noqa: S108 - must be memory-backed; file names are unique to the run
 
 
 def _run(*argv: object) -> str:
@@ -19,13 +19,13 @@ def _run(*argv: object) -> str:
 
 
 def can_throttle() -> bool:
-    """Whether this kernel holds single disks back."""
+    """Return whether the kernel supports per-device throttling."""
     return (_THROTTLES / "blkio.throttle.read_bps_device").exists()
 
 
 @contextmanager
 def throttled_disks(folder: Path, count: int, mebibytes: int, bytes_per_s: int) -> Iterator[list[Path]]:
-    """So many empty ext4 file systems of a size below a folder, each as fast as this both ways."""
+    """Mount `count` empty ext4 file systems below `folder`, each limited to `bytes_per_s` for reads and for writes."""
     with ExitStack() as stack:
         yield [stack.enter_context(_disk(folder / f"disk-{n}", mebibytes, bytes_per_s)) for n in range(count)]
 
@@ -49,7 +49,7 @@ def _disk(path: Path, mebibytes: int, bytes_per_s: int) -> Iterator[Path]:
 
 
 def _throttle(device: Path, bytes_per_s: int) -> None:
-    """0 takes the throttle away."""
+    """Set the read and write limit of a device; 0 removes it."""
     number = (Path("/sys/class/block") / device.name / "dev").read_text(encoding="ascii").strip()
     for way in ("read", "write"):
         rule = f"{number} {bytes_per_s}\n"

@@ -1,6 +1,6 @@
-"""The ground under a commit on this machine: a round trip, a sync, and a commit of three that does nothing else.
+"""Lower bounds for commit latency on this machine: a round trip, a sync and a minimal three-node commit.
 
-All of it is blocking calls of bare Python: no log, no state, no loop.
+Only blocking system calls are used; there is no log, state machine or event loop.
 """
 
 import multiprocessing
@@ -15,40 +15,40 @@ from itertools import count
 from pathlib import Path
 from typing import Final
 
-_MESSAGE: Final = bytes(256)  # about one create; one record of TLS, so one recv()
+_MESSAGE: Final = bytes(256)  # about the size of a create; one TLS record, so one recv()
 _PAGE_BYTES: Final = 4096
 _FORKING: Final = multiprocessing.get_context("fork")
 
 
 def round_trips(credentials: Path, rounds: int) -> list[float]:
-    """Of a message over TLS 1.3 between two processes, with the certificate of a node; seconds."""
-    with _answering(credentials, lambda: None) as line:
-        return _timed(lambda: _ask(line), rounds)
+    """Time TLS 1.3 round trips between two processes, using a node certificate; return seconds."""
+    with _echo_server(credentials, lambda: None) as line:
+        return _timed(lambda: _request(line), rounds)
 
 
 def syncs(folder: Path, rounds: int) -> list[float]:
-    """Of one page behind the other in a file that has its size, each made durable; seconds."""
-    with _log(folder / "syncs", rounds) as keep:
-        return _timed(keep, rounds)
+    """Time sequential durable page writes to a preallocated file; return seconds."""
+    with _log(folder / "syncs", rounds) as persist:
+        return _timed(persist, rounds)
 
 
 def commits(credentials: Path, folder: Path, rounds: int) -> list[float]:
-    """A client asks a leader, which tells two followers, syncs, and answers when one of them has synced; seconds."""
+    """Time commits in which a leader replicates to two followers, syncs, and waits for one of them; return seconds."""
     with ExitStack() as stack:
         own, *others = (stack.enter_context(_log(folder / f"log-{node}", rounds)) for node in range(3))
-        followers = [stack.enter_context(_answering(credentials, keep)) for keep in others]
+        followers = [stack.enter_context(_echo_server(credentials, persist)) for persist in others]
         client, served = (stack.enter_context(end) for end in socket.socketpair())
         stack.enter_context(_forked(lambda: _lead(served, followers, own)))
-        return _timed(lambda: _ask(client), rounds)
+        return _timed(lambda: _request(client), rounds)
 
 
-def _lead(client: socket.socket, followers: list[ssl.SSLSocket], keep: Callable[[], None]) -> None:
+def _lead(client: socket.socket, followers: list[ssl.SSLSocket], persist: Callable[[], None]) -> None:
     reached = dict.fromkeys(followers, 0)
     for index in count(1):
         message = client.recv(len(_MESSAGE))
         for follower in followers:
             follower.sendall(message)
-        keep()
+        persist()
         while max(reached.values()) < index:
             for follower in select.select(followers, [], [])[0]:
                 follower.recv(len(_MESSAGE))
@@ -56,15 +56,15 @@ def _lead(client: socket.socket, followers: list[ssl.SSLSocket], keep: Callable[
         client.sendall(message)
 
 
-def _ask(line: socket.socket) -> None:
+def _request(line: socket.socket) -> None:
     line.sendall(_MESSAGE)
     if len(line.recv(len(_MESSAGE))) != len(_MESSAGE):
-        raise SystemExit("bench_cluster: a process of the bare commit has ended")
+        raise SystemExit("bench cluster: a process of the minimal commit exited")
 
 
 @contextmanager
-def _answering(credentials: Path, before_answer: Callable[[], None]) -> Iterator[ssl.SSLSocket]:
-    """A line to a process that gives back what it gets."""
+def _echo_server(credentials: Path, before_answer: Callable[[], None]) -> Iterator[ssl.SSLSocket]:
+    """Yield a TLS connection to an echo process."""
     server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     server.load_cert_chain(credentials / "node.pem", credentials / "node.key")
     client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -86,17 +86,17 @@ def _answering(credentials: Path, before_answer: Callable[[], None]) -> Iterator
 
 @contextmanager
 def _log(path: Path, pages: int) -> Iterator[Callable[[], None]]:
-    """What makes one page after the other durable."""
+    """Yield a function that durably writes the next page of a file."""
     page, places = os.urandom(_PAGE_BYTES), count(0, _PAGE_BYTES)
     with path.open("xb", buffering=0) as file:
         file.write(bytes(pages * _PAGE_BYTES))
         os.fsync(file.fileno())
 
-        def keep() -> None:
+        def persist() -> None:
             os.pwrite(file.fileno(), page, next(places))
             os.fdatasync(file.fileno())
 
-        yield keep
+        yield persist
     path.unlink()
 
 

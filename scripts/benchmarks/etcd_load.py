@@ -1,39 +1,35 @@
-"""The same kind of load for etcd, as a yardstick: three members, and a client that keeps many puts in the air.
+"""Load generator for etcd, used as a reference: a cluster and a client that pipelines puts.
 
-The client speaks as much of gRPC as a put needs, over HTTP/2 without encryption, so that Python's own gRPC does not
-become the measure; the members speak TLS to each other, as ours do. A put is one key; a create is four rows.
+The client implements just enough gRPC over cleartext HTTP/2 for a put, so that a Python gRPC library does not become
+the bottleneck. Members use TLS between each other, as dwd does. A put writes one key; a create writes four rows.
 """
 
 import selectors
 import socket
 import struct
 import subprocess
-import sys
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
-ROOT: Final = Path(__file__).resolve().parents[1]
-sys.path.insert(0, str(ROOT))
+from tests.cluster.machines import free_port
 
-from tests.cluster.machines import free_port  # noqa: E402 - the project is found by the line above
-
-_PATIENCE_S: Final = 30.0
-_VALUE: Final = b"v" * 100  # about an inode
+_TIMEOUT_S: Final = 30.0
+_VALUE: Final = b"v" * 100  # about the size of an inode
 _PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 _DATA, _HEADERS, _RESET, _SETTINGS, _PING, _GOAWAY, _WINDOW = 0, 1, 3, 4, 6, 7, 8
 _END_STREAM, _END_HEADERS, _ACK = 1, 4, 1
 _WINDOW_MAX: Final = (1 << 31) - 1
-_WINDOW_BEGINS: Final = 65_535
+_WINDOW_INITIAL: Final = 65_535
 _FRAME: Final = struct.Struct(">HBBBI")
 _HEADER_BYTES: Final = 9
 
 
 @contextmanager
 def etcd_members(program: str, folder: Path, count: int) -> Iterator[list[int]]:
-    """Run so many of a cluster; the ports that their clients use, that of the one that leads first."""
+    """Run a cluster of `count` members and yield their client ports, the leader's first."""
     ports = [(free_port(), free_port()) for _ in range(count)]
     names = ",".join(f"m{n}=https://127.0.0.1:{peer}" for n, (_, peer) in enumerate(ports))
     members: list[subprocess.Popen[bytes]] = []
@@ -54,48 +50,48 @@ def etcd_members(program: str, folder: Path, count: int) -> Iterator[list[int]]:
         for member in members:
             member.terminate()
         for member in members:
-            member.wait(_PATIENCE_S)
+            member.wait(_TIMEOUT_S)
 
 
 def _leads(port: int) -> bool:
-    """Whether the member there leads, once it knows."""
-    deadline = time.monotonic() + _PATIENCE_S
+    """Wait for an election and return whether the member on this port is the leader."""
+    deadline = time.monotonic() + _TIMEOUT_S
     while time.monotonic() < deadline:
         try:
             if _metric(port, "etcd_server_has_leader"):
                 return _metric(port, "etcd_server_is_leader") > 0
         except OSError:
-            pass  # it does not listen yet
+            pass  # not listening yet
         time.sleep(0.1)
-    raise SystemExit("etcd has not found a leader")
+    raise SystemExit("etcd did not elect a leader")
 
 
 def _metric(port: int, name: str) -> float:
-    with socket.create_connection(("127.0.0.1", port), _PATIENCE_S) as connection:
+    with socket.create_connection(("127.0.0.1", port), _TIMEOUT_S) as connection:
         connection.sendall(b"GET /metrics HTTP/1.0\r\nHost: etcd\r\n\r\n")
         text = b"".join(iter(lambda: connection.recv(1 << 16), b"")).decode()
     return next((float(line.split()[1]) for line in text.splitlines() if line.startswith(f"{name} ")), 0.0)
 
 
-class Putter:
-    """One connection."""
+class PutClient:
+    """A client connection that sends puts."""
 
     def __init__(self, port: int) -> None:
-        self.socket = socket.create_connection(("127.0.0.1", port), _PATIENCE_S)
+        self.socket = socket.create_connection(("127.0.0.1", port), _TIMEOUT_S)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self._head = _headers(f"127.0.0.1:{port}".encode())
         self._stream = 1
         self._buffer = b""
         self._unanswered = 0
-        self._room = _WINDOW_BEGINS  # that the server has left us on the connection
+        self._credit = _WINDOW_INITIAL  # remaining flow-control window of the connection
         self._prefix = b"%d-%d-" % (port, time.monotonic_ns())
         settings = struct.pack(">HI", 4, _WINDOW_MAX)
         opening = _frame(_SETTINGS, 0, 0, settings)
-        opening += _frame(_WINDOW, 0, 0, struct.pack(">I", _WINDOW_MAX - _WINDOW_BEGINS))
+        opening += _frame(_WINDOW, 0, 0, struct.pack(">I", _WINDOW_MAX - _WINDOW_INITIAL))
         self.socket.sendall(_PREFACE + opening)
 
     def send(self, count: int) -> int:
-        """Put so many keys."""
+        """Send `count` puts."""
         parts: list[bytes] = []
         for _ in range(count):
             message = _put(self._prefix + b"%012d" % self._stream)
@@ -103,45 +99,45 @@ class Putter:
                 _frame(_HEADERS, _END_HEADERS, self._stream, self._head),
                 _frame(_DATA, _END_STREAM, self._stream, message),
             )
-            self._room -= len(message)
+            self._credit -= len(message)
             self._stream += 2
-        while self._room < 0:
-            self._take()  # nothing of ours is in the air: what comes makes room
+        while self._credit < 0:
+            self._read_frames()  # no request is in flight; wait for a window update
         self.socket.sendall(b"".join(parts))
         self._unanswered = count
         return count
 
     def receive(self) -> bool:
-        """Take what has come; says whether all is answered."""
-        self._take()
+        """Read available replies and return whether all puts are complete."""
+        self._read_frames()
         return not self._unanswered
 
-    def _take(self) -> None:
+    def _read_frames(self) -> None:
         received = self.socket.recv(1 << 18)
         if not received:
-            raise SystemExit("etcd hung up")
+            raise SystemExit("etcd closed the connection")
         data, at = self._buffer + received, 0
         while len(data) - at >= _HEADER_BYTES:
             high, low, kind, flags, stream = _FRAME.unpack_from(data, at)
             end = at + _HEADER_BYTES + (high << 8 | low)
             if end > len(data):
                 break
-            self._heed(kind, flags, stream, data[at + _HEADER_BYTES : end])
+            self._handle_frame(kind, flags, stream, data[at + _HEADER_BYTES : end])
             at = end
         self._buffer = data[at:]
 
-    def _heed(self, kind: int, flags: int, stream: int, payload: bytes) -> None:
+    def _handle_frame(self, kind: int, flags: int, stream: int, payload: bytes) -> None:
         if kind == _HEADERS and flags & _END_STREAM:
             self._unanswered -= 1
         elif kind == _WINDOW and stream == 0:
-            self._room += int.from_bytes(payload, "big")
+            self._credit += int.from_bytes(payload, "big")
         elif kind in {_SETTINGS, _PING} and not flags & _ACK:
             self.socket.sendall(_frame(kind, _ACK, 0, payload if kind == _PING else b""))
         elif kind in {_RESET, _GOAWAY}:
-            raise SystemExit(f"etcd refuses: {payload!r}")
+            raise SystemExit(f"etcd rejected a request: {payload!r}")
 
     def one(self) -> float:
-        """Put one key, alone; seconds."""
+        """Put one key and return the latency in seconds."""
         begun = time.perf_counter()
         self.send(1)
         while not self.receive():
@@ -155,7 +151,7 @@ def _frame(kind: int, flags: int, stream: int, payload: bytes) -> bytes:
 
 
 def _headers(authority: bytes) -> bytes:
-    """A request's headers, each literal, so that the same bytes do for every request."""
+    """Encode request headers as HPACK literals, so that the bytes can be reused for every request."""
 
     def literal(index: bytes, value: bytes) -> bytes:
         return index + bytes([len(value)]) + value
@@ -166,13 +162,13 @@ def _headers(authority: bytes) -> bytes:
 
 
 def _put(key: bytes) -> bytes:
-    """A PutRequest with gRPC's five bytes before it."""
+    """Encode a PutRequest with the five-byte gRPC prefix."""
     body = b"\x0a" + bytes([len(key)]) + key + b"\x12" + bytes([len(_VALUE)]) + _VALUE
     return b"\x00" + struct.pack(">I", len(body)) + body
 
 
-def put_many(putters: Sequence[Putter], total: int, window: int) -> float:
-    """Put so many keys, each connection with a window in the air; seconds."""
+def put_many(putters: Sequence[PutClient], total: int, window: int) -> float:
+    """Put `total` keys with one window in flight per connection; return the seconds taken."""
     todo, done = total, 0
     with selectors.DefaultSelector() as ready:
         begun = time.perf_counter()
@@ -181,7 +177,7 @@ def put_many(putters: Sequence[Putter], total: int, window: int) -> float:
             todo -= one.send(window)
         while ready.get_map():
             for key, _ in ready.select():
-                putter: Putter = key.data
+                putter: PutClient = key.data
                 if not putter.receive():
                     continue
                 done += window
@@ -193,5 +189,5 @@ def put_many(putters: Sequence[Putter], total: int, window: int) -> float:
 
 
 def keys_held(port: int) -> int:
-    """How many keys a member counts: whether all that was put is there."""
+    """Return the number of keys that a member stores."""
     return int(_metric(port, "etcd_debugging_mvcc_keys_total"))

@@ -1,0 +1,1 @@
+"""Benchmarks and their support modules. Run a benchmark with `scripts/bench NAME`."""

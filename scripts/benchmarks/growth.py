@@ -1,0 +1,193 @@
+"""Measure how operation cost, restart time and memory grow on volumes of 10,000 to 1,000,000 files.
+
+Each volume is filled through the mount protocol, in eight directories. Its daemon is then killed and the restart is
+timed. All volumes are mounted and take turns at the same operations on uncached files. Finally, all files are listed
+with attributes and peak memory is recorded. The listing is repeated on new mounts, because by then a mount has cached
+small directories completely but not large ones. A run takes up to ten minutes.
+"""
+
+import os
+import random
+import re
+import shutil
+import statistics
+import sys
+import tempfile
+import time
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from itertools import islice
+from pathlib import Path
+from typing import Final, TypeAlias
+
+from scripts.benchmarks.common import SCRATCH_HELP, new_parser, write_json
+from scripts.benchmarks.create_load import create_many, open_creators
+from tests.mount.volume import Volume, dwd
+
+DIRECTORIES: Final = 8
+WINDOW: Final = 250
+ROUNDS: Final = 24
+EACH: Final = 100  # operations of each type per round
+BLOCK: Final = os.urandom(4096)
+LIMITS: Final = {"ratio": 1.3, "start_s": 5.0, "dwd_MiB": 400.0, "dwfs_MiB": 400.0}
+
+Figures: TypeAlias = dict[str, dict[int, float]]  # by row and number of files
+
+
+def note(text: str) -> None:
+    """Print a progress message."""
+    print(f"bench growth: {text}", file=sys.stderr, flush=True)
+
+
+class PopulatedVolume:
+    """A volume with a given number of files."""
+
+    def __init__(self, volume: Volume, files: int) -> None:
+        self.volume = volume
+        self.files = files
+        self._random = random.Random(files)  # noqa: S311 - not used for security
+        self._folders: Sequence[Path] = ()
+        self._unseen: Iterator[int] = iter(self._random.sample(range(files), ROUNDS * EACH))
+
+    def fill(self) -> float:
+        """Create the files, kill the daemon, and return the seconds that it takes to restart."""
+        readable = self.volume.mount() / "readable"
+        readable.mkdir()
+        for number in range(ROUNDS * EACH):
+            (readable / str(number)).write_bytes(BLOCK)
+        self.volume.unmount()
+        creators = open_creators(self.volume.data, DIRECTORIES, alone=True)
+        for creator in creators:
+            create_many([creator], self.files // DIRECTORIES, WINDOW)
+        for creator in creators:
+            creator.client.goodbye()
+            creator.client.close()
+        self.volume.kill_daemon()
+        began = time.perf_counter()
+        dwd("serve", "--background", "--data", self.volume.data)
+        return time.perf_counter() - began
+
+    def mount(self) -> None:
+        """Mount the volume and look up its directories."""
+        self._folders = sorted(self.volume.mount().glob("load-*"))
+
+    def create(self, turn: int) -> None:
+        """Create empty files in the existing directories."""
+        for number in range(EACH):
+            os.close(os.open(self._random.choice(self._folders) / f"new-{turn}-{number}", os.O_CREAT | os.O_EXCL))
+
+    def stat(self, _: int) -> None:
+        """Stat randomly chosen files."""
+        for drawn in islice(self._unseen, EACH):
+            number, folder = divmod(drawn, DIRECTORIES)
+            (self._folders[folder] / f"file-{number + 1:09}").stat()
+
+    def read(self, turn: int) -> None:
+        """Read 4 KiB files."""
+        for number in range(turn * EACH, (turn + 1) * EACH):
+            if (self.volume.path / "readable" / str(number)).read_bytes() != BLOCK:
+                raise SystemExit(f"bench growth: file {number} does not contain the data that was written")
+
+    def fsync(self, turn: int) -> None:
+        """Append blocks to a file, with an fsync after each."""
+        with (self._folders[0] / f"log-{turn}").open("wb", buffering=0) as file:
+            for _ in range(EACH):
+                file.write(BLOCK)
+                os.fsync(file.fileno())
+
+    def list(self, turn: int) -> None:
+        """List one directory with attributes."""
+        with os.scandir(self._folders[turn]) as entries:
+            seen = sum(entry.name.startswith("file-") and not entry.stat().st_size for entry in entries)
+        if seen != self.files // DIRECTORIES:
+            raise SystemExit(f"bench growth: {seen} of {self.files // DIRECTORIES} files were listed")
+
+
+@contextmanager
+def new_volume(directory: Path) -> Iterator[Volume]:
+    """Yield a new volume; stop its processes and remove it on exit."""
+    root = Path(tempfile.mkdtemp(prefix="growth-", dir=directory))
+    volume = Volume(root, root / "data")
+    try:
+        yield volume
+    finally:
+        for problem in volume.end():
+            note(problem)
+        shutil.rmtree(root)
+
+
+def peak_mib(pid: int) -> float:
+    """Return the peak resident set size of a process."""
+    (kib,) = re.findall(r"VmHWM:\s+(\d+) kB", Path(f"/proc/{pid}/status").read_text(encoding="ascii"))
+    return int(kib) / 1024
+
+
+def cost_ratios(
+    volumes: Sequence[PopulatedVolume], work: Callable[[PopulatedVolume, int], None], rounds: int
+) -> list[float]:
+    """Return each volume's time relative to the first volume, as the median of interleaved rounds."""
+    note(work.__name__)
+    ratios: list[list[float]] = [[] for _ in volumes]
+    for turn in range(rounds):
+        taken = []
+        for volume in volumes:
+            began = time.perf_counter()
+            work(volume, turn)
+            taken.append(time.perf_counter() - began)
+        for its, seconds in zip(ratios, taken, strict=True):
+            its.append(seconds / taken[0])
+    return list(map(statistics.median, ratios))
+
+
+def entry_ratios(volumes: Sequence[PopulatedVolume]) -> dict[int, float]:
+    """Return the relative cost of listing one entry, by number of files."""
+    ratios = cost_ratios(volumes, PopulatedVolume.list, DIRECTORIES)
+    return {
+        populated.files: ratio * volumes[0].files / populated.files
+        for populated, ratio in zip(volumes, ratios, strict=True)
+    }
+
+
+def measure(directory: Path, sizes: Sequence[int]) -> Figures:
+    """Run all measurements on volumes of the given sizes."""
+    figures: Figures = defaultdict(dict)
+    with ExitStack() as stack:
+        volumes = [PopulatedVolume(stack.enter_context(new_volume(directory)), files) for files in sizes]
+        for populated in volumes:
+            note(f"creating {populated.files:,} files")
+            figures["start_s"][populated.files] = populated.fill()
+        for populated in volumes:
+            populated.mount()
+        for work in (PopulatedVolume.stat, PopulatedVolume.read, PopulatedVolume.create, PopulatedVolume.fsync):
+            figures[f"{work.__name__} ratio"] = dict(zip(sizes, cost_ratios(volumes, work, ROUNDS), strict=True))
+        figures["list ratio"] = entry_ratios(volumes)
+        for populated in volumes:
+            figures["dwd_MiB"][populated.files] = peak_mib(populated.volume.daemon())
+            figures["dwfs_MiB"][populated.files] = peak_mib(populated.volume.pid)
+            populated.volume.remount()
+        figures["cold list ratio"] = entry_ratios(volumes)
+    return figures
+
+
+def main(argv: Sequence[str]) -> int:
+    """Run the benchmark and report the results."""
+    parser = new_parser("growth", __doc__)
+    parser.add_argument("directory", metavar="DIR", type=Path, help=SCRATCH_HELP)
+    parser.add_argument(
+        "--most", metavar="POWER", type=int, choices=(5, 6, 7), default=6, help="largest volume: 10^POWER files"
+    )
+    args = parser.parse_args(argv)
+    sizes = [10**power for power in range(4, args.most + 1)]
+    figures = measure(args.directory, sizes)
+    print(f"{'files':16}{''.join(f'{files:12,}' for files in sizes)}{'limit':>10}")
+    for name, row in figures.items():
+        wanted = LIMITS[name.split()[-1]]
+        verdict = "" if max(row.values()) <= wanted else "  MISSED"
+        print(f"{name:16}{''.join(f'{figure:12.2f}' for figure in row.values())}{wanted:10.1f}{verdict}")
+    write_json(args.json, figures)
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1:]))
