@@ -386,7 +386,7 @@ def _init(invocation: Invocation) -> Report | Failed:
 
 def _join(invocation: Invocation) -> Report | Failed:
     with loading():
-        from dwd.cli import init_join as founding  # noqa: PLC0415 - see _serve
+        from dwd.cli import init_join  # noqa: PLC0415 - see _serve
 
     request = msgspec.convert(invocation.request, NodeJoinRequest)
     return init_join.join(invocation.data.absolute(), [Path(path).absolute() for path in request.brick], request)
