@@ -108,7 +108,7 @@ class Browser:
 
     # ---- what a test asks ----
 
-    def value(self, expression: str) -> Any:  # noqa: ANN401 - whatever it comes to
+    def value(self, expression: str) -> Any:
         """What an expression of the page comes to; a promise is waited for."""
         done = self.call("Runtime.evaluate", expression=expression, returnByValue=True, awaitPromise=True)
         assert "exceptionDetails" not in done, done

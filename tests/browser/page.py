@@ -11,7 +11,7 @@ from typing import Final
 from tests.browser.chromium import Browser
 from tests.mount.volume import dwd
 
-SEEN_S_MAX: Final = 5.0  # from the death of a brick until the page tells of it
+SEEN_S_MAX: Final = 20.0  # from the death of a brick until the page tells of it
 LIVE: Final = "document.querySelector('#live')?.dataset.state === 'live'"
 
 

@@ -8,7 +8,6 @@ import contextlib
 import ctypes
 import json
 import os
-import random
 import re
 import signal
 import socket
@@ -30,6 +29,7 @@ from dwd.wire.admin.registry import STATISTICS, STOP, StatisticsRequest, StopReq
 from tests.cluster.disks import SmallDisk
 from tests.cluster.networks import Networks
 from tests.cluster.own_clock import set_clock
+from tests.harness.ports import free_port
 from tests.mount.volume import (
     asked,
     dwd,
@@ -50,8 +50,6 @@ _BRICKS: Final = 2  # of each node
 _STOP_S_MAX: Final = 60.0
 _SWEPT_S_MAX: Final = 140.0  # what a killed leader was writing: a minute until the sweep, and a minute of grace
 _LOOK_S: Final = 2  # for an answer of a daemon's own socket
-_PORTS: Final = range(10_000, 32_000)  # below those that the kernel gives to connections
-_GIVEN_PORTS: Final = set[int]()
 
 
 @attrs.define(eq=False)
@@ -339,17 +337,6 @@ def _stopped(machine: Machine) -> str:
     except AssertionError as error:
         return str(error)
     return ""
-
-
-def free_port() -> int:
-    """A port of the loopback that is free now, and stays so: no connection gets it, and nobody here was given it."""
-    while True:
-        port = random.choice(_PORTS)
-        with socket.socket() as probe, contextlib.suppress(OSError):
-            if port not in _GIVEN_PORTS:
-                probe.bind(("127.0.0.1", port))
-                _GIVEN_PORTS.add(port)
-                return port
 
 
 def timed(action: Callable[[], object]) -> float:

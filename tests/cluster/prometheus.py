@@ -15,7 +15,8 @@ from typing import Any
 
 from dwd.monitoring.core.alerts import ALERTS
 from dwd.monitoring.core.dashboards import DASHBOARDS
-from tests.cluster.machines import Machine, free_port
+from tests.cluster.machines import Machine
+from tests.harness.ports import free_port
 
 
 @contextmanager

@@ -9,7 +9,7 @@ import pytest
 from tests.cluster.machines import Cluster, Machine
 from tests.mount.volume import durably, wait_until
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.unforgiving]
+pytestmark = [pytest.mark.mount, pytest.mark.slow]
 
 _CONTENT = bytes(range(256)) * 4096
 

@@ -11,7 +11,7 @@ from dwd.model.errors import DwError
 from tests.cluster.machines import Cluster, Machine
 from tests.mount.volume import wait_until
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.unforgiving]
+pytestmark = [pytest.mark.mount, pytest.mark.slow]
 
 _PAGE_BYTES = 4096
 _HEADER_BYTES = 4096  # of a shard's file, before its body

@@ -6,15 +6,16 @@ import secrets
 import pytest
 
 from tests.cluster.ordeal import Ordeal, can_run
+from tests.harness.sizes import size
 
 pytestmark = [
-    pytest.mark.unforgiving,
+    pytest.mark.duration(100),
     pytest.mark.mount,
     pytest.mark.slow,
     pytest.mark.skipif(not can_run(), reason="needs network namespaces and loop devices, and root for them"),
 ]
 
-_SECONDS = float(os.environ.get("DWFS_TEST_FAULTS_S", "180"))  # of faults; making and checking take as long again
+_SECONDS = size(20.0, 180.0, "DWFS_TEST_FAULTS_S")  # of faults; making and checking take as long again
 _SEED = os.environ.get("DWFS_TEST_FAULTS_SEED")
 
 

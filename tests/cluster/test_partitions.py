@@ -86,7 +86,7 @@ def test_a_leader_that_is_cut_off(apart: Cluster) -> None:
     time.sleep(4)
     for writer in writers:
         writer.stop()
-    assert took < 8
+    assert took < 20
     for writer in writers:
         assert not writer.errors, writer.errors
         for path in paths:

@@ -9,10 +9,11 @@ from typing import Final
 import pytest
 
 from tests.cluster.machines import Cluster
+from tests.harness.sizes import size
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow]
 
-_ROUNDS: Final = int(os.environ.get("DWFS_TEST_PING_PONG", "10"))  # of each pair
+_ROUNDS: Final = size(3, 10, "DWFS_TEST_PING_PONG")  # of each pair
 
 
 @pytest.fixture

@@ -12,7 +12,6 @@ pytestmark = [pytest.mark.mount, pytest.mark.slow]
 _RESTARTS = 6
 
 
-@pytest.mark.unforgiving
 def test_a_node_that_has_just_come_back_is_read(three: Cluster) -> None:
     """For up to three seconds its bricks used to count as away, and with the next node gone that was EIO."""
     reader, *others = three.machines

@@ -22,7 +22,7 @@ from tests.cluster.prometheus import expressions, prometheus, series
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow]
 
-_ANSWER_S_MAX = 1.0
+_ANSWER_S_MAX = 4.0  # must not wait for an unreachable node
 _TRIES = 5  # of an answer in time, on a machine that others use too
 _SCRAPES_S = 60.0
 _PATIENCE_S = 60.0

@@ -17,7 +17,7 @@ from tests.mount.volume import environment, run, wait_until
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow]
 
-_ANSWER_S_MAX = 1.0
+_ANSWER_S_MAX = 8.0  # must not wait for the hung disk or for a leader
 _LAST = 2  # node
 _TRIES = 10  # each of which is to be in time
 

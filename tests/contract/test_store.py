@@ -16,6 +16,7 @@ from dwd.model.ids import LogIndex, VolumeId
 from dwd.statemachine.schema.store import Store
 from dwd.statemachine.schema.store_layered import LayeredStore
 from dwd.statemachine.schema.store_memory import MemoryStore
+from tests.harness.sizes import size
 
 VOLUME = VolumeId(b"contract-of-store")
 LEAST, GREATEST = b"", b"\xff" * 8
@@ -160,7 +161,7 @@ _VALUES = st.binary(max_size=4)
 _FAST = settings(
     derandomize=True,
     deadline=None,
-    max_examples=40,
+    max_examples=size(12, 40),
     stateful_step_count=50,
     suppress_health_check=[HealthCheck.too_slow],
 )

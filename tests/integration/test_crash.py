@@ -15,7 +15,6 @@ from dwd.wire.messages import Changed, Failed, Stored
 from tests.integration.daemon import Daemon
 from tests.integration.mount_client import MountClient
 
-pytestmark = pytest.mark.unforgiving
 ROUNDS = 20
 LOAD_S = 0.25
 IN_FLIGHT = 24

@@ -3,7 +3,6 @@
 import json
 import os
 import signal
-import socket
 import tarfile
 import time
 from collections.abc import Iterator
@@ -12,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from dwd.model.ids import ROOT
+from tests.harness.ports import free_port
 from tests.integration.conftest import MakeDaemon
 from tests.integration.daemon import Daemon, dwd, wait_until
 
@@ -24,12 +24,6 @@ _LOG = f"""\
 {{"time":"2026-11-24T03:08:40.123+00:00","event":"%s","message":"xerxes from 192.168.77.5:7420, token {_TOKEN}"}}
 """
 _NAMES = (_FOLDER, _NODE, _RACK, "bali", "xanadu", "Pictures", "cat.jpg", "192.168.77.5", "127.0.0.1", "xerxes")
-
-
-def free_port() -> int:
-    """A port of the loopback that is free now."""
-    with socket.create_server(("127.0.0.1", 0)) as probe:
-        return int(probe.getsockname()[1])
 
 
 @pytest.fixture

@@ -11,7 +11,7 @@ from tests.integration.conftest import MakeDaemon
 from tests.integration.daemon import Daemon
 from tests.integration.mount_client import make_file
 
-pytestmark = pytest.mark.unforgiving
+pytestmark = pytest.mark.disk
 
 
 def test_a_barrier_makes_what_was_answered_durable(daemon: Daemon) -> None:

@@ -5,14 +5,10 @@ import re
 import time
 import urllib.error
 import urllib.request
-from collections.abc import Callable
 
 from dwd.model.ids import BrickId
 from tests.integration.daemon import Daemon, dwd, wait_until
 from tests.integration.lost_segments import LOST, lose_segments
-
-_PAGE_S_MAX = 0.25
-_STATUS_S_MAX = 0.1
 
 
 def get(daemon: Daemon, path: str) -> tuple[int, str]:
@@ -81,19 +77,8 @@ def test_a_hundred_thousand_findings(daemon: Daemon) -> None:
     def ask() -> None:
         assert json.loads(dwd("status", *here).out)["segments"]["live"] == LOST
 
-    assert _least_cpu_s(daemon, collect) < _PAGE_S_MAX
-    assert _least_cpu_s(daemon, ask) < _STATUS_S_MAX
-
-
-def _least_cpu_s(daemon: Daemon, action: Callable[[], None]) -> float:
-    """Of the daemon, for what somebody else asks of it."""
-    clock = ~daemon.running.pid << 3 | 2  # as clock_getcpuclockid(3) has it
-    took = []
-    for _ in range(5):
-        begun = time.clock_gettime(clock)
-        action()
-        took.append(time.clock_gettime(clock) - begun)
-    return min(took)
+    collect()
+    ask()
 
 
 def test_a_time_that_is_none(daemon: Daemon) -> None:

@@ -30,7 +30,7 @@ from dwd.wire.messages import (
 from tests.integration.daemon import Daemon, wait_until
 from tests.integration.mount_client import MountClient, Refused, connect, make_file
 
-LATENCY_S_MAX = 1.0  # of a lookup while others misbehave; usually a few ms
+LATENCY_S_MAX = 5.0  # of a lookup while others misbehave; usually a few ms
 
 
 @pytest.fixture

@@ -12,17 +12,12 @@ from pathlib import Path
 
 import pytest
 
+from tests.harness.ports import free_port
 from tests.integration.conftest import MakeDaemon
 from tests.integration.daemon import Daemon, dwd, wait_until
 
 _TOKEN = "t0ken-of-forty-characters-that-nobody-knows"
 _TOP = Path(__file__).parents[2]
-
-
-def free_port() -> int:
-    """A port of this machine that is free now."""
-    with socket.create_server(("0.0.0.0", 0)) as probe:
-        return int(probe.getsockname()[1])
 
 
 def configured(data: Path, *lines: str) -> int:

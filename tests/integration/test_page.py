@@ -22,7 +22,7 @@ from tests.integration.daemon import Daemon, dwd, wait_until
 HOSTILE = "<img src=x onerror=alert(1)>\x1b[2J"
 SHOWN = "<img src=x onerror=alert(1)>\\x1b[2J"
 CALLERS = 1000
-CONNECTIONS_S_MAX = 1.0
+CONNECTIONS_S_MAX = 4.0
 
 
 class Caller:

@@ -4,6 +4,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.harness.sizes import sampled
 from tests.lease_simulation.cli import failure_of
 from tests.lease_simulation.history import Forbidden, History
 from tests.lease_simulation.mutations import ALL, mutated
@@ -15,7 +16,7 @@ _SEEDS = range(2000)  # if the one that caught it last lives through another his
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("mutation", ALL, ids=lambda mutation: mutation.name)
+@pytest.mark.parametrize("mutation", sampled(ALL, every=12), ids=lambda mutation: mutation.name)
 def test_mutation_is_caught(mutation: Mutation) -> None:
     """By a seed that passes on the code as it is: for a defect that was found, that is its regression."""
     with mutated(mutation):

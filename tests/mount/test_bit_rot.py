@@ -10,7 +10,7 @@ import pytest
 from tests.mount.bricks import make_files, shard_files, wait_until_protected, wrong
 from tests.mount.volume import Volume
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.unforgiving]
+pytestmark = [pytest.mark.mount, pytest.mark.slow]
 
 _FLIPS = 1000
 _SEGMENTS = 50

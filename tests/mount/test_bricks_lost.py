@@ -7,13 +7,14 @@ from collections.abc import Callable
 
 import pytest
 
+from tests.harness.sizes import size
 from tests.mount.bricks import BRICKS, Load, brick, lose, make_files, wait_until_protected, wrong
 from tests.mount.volume import Volume, durably, dwd, wait_until
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.unforgiving]
+pytestmark = [pytest.mark.mount, pytest.mark.slow]
 
 _PAIRS = list(itertools.combinations(range(1, BRICKS + 1), 2))
-_PAIRS_WITH_A_KILL = int(os.environ.get("DWFS_TEST_PAIRS", "3"))  # 15: all
+_PAIRS_WITH_A_KILL = size(1, 3, "DWFS_TEST_PAIRS")  # 15: all
 
 
 def _replace(volume: Volume, number: int, generation: int) -> None:
@@ -31,7 +32,7 @@ def test_every_pair_of_bricks_deleted_under_load(volume: Volume) -> None:
     load = Load(busy)
     load.start()
     try:
-        for generation, pair in enumerate(_PAIRS):
+        for generation, pair in enumerate(_PAIRS[:: size(7, 1)]):
             before = load.operations
             for number in pair:
                 lose(brick(volume, number))

@@ -16,7 +16,11 @@ from tests.mount.twin_calls import Answer, Call
 from tests.mount.twins import Pair
 from tests.mount.volume import Volume
 
-pytestmark = [pytest.mark.mount, pytest.mark.skipif(os.getuid() != 0, reason="only root can be somebody else")]
+pytestmark = [
+    pytest.mark.disk,
+    pytest.mark.mount,
+    pytest.mark.skipif(os.getuid() != 0, reason="only root can be somebody else"),
+]
 
 _TMPFILE: Final = os.O_TMPFILE | os.O_RDWR
 _OPEN: Final = Call("open", (b"f", os.O_RDWR | os.O_CREAT, 0o644, 1))

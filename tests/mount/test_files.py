@@ -29,6 +29,7 @@ for number in range(500):
 """
 _LOCK_PROGRAM = """
 import fcntl, os, sys
+from tests.mount.volume import Volume
 fd = os.open(sys.argv[1], os.O_RDWR)
 lock = getattr(fcntl, sys.argv[2])
 try:
@@ -353,7 +354,7 @@ def test_copy_by_kernel_and_fallocate(folder: Path) -> None:
     assert (folder / "posix").stat().st_size == 100_000
 
 
-def test_preferred_sizes(folder: Path) -> None:
+def test_preferred_sizes(shared: Volume, folder: Path) -> None:
     """A directory is read a little at a time, so that a listing begins at once; a file is copied in large pieces.
 
     The same by readdirplus as by itself.
@@ -362,6 +363,6 @@ def test_preferred_sizes(folder: Path) -> None:
     (folder / "file").write_bytes(b"1")
     preferred = {"tree": 4 << 10, "file": 512 << 10}
     assert {name: (folder / name).stat().st_blksize for name in preferred} == preferred
-    Path("/proc/sys/vm/drop_caches").write_text("2", encoding="ascii")
+    shared.remount()  # empties the inode cache of this mount only
     with os.scandir(folder) as listing:
         assert {entry.name: entry.stat().st_blksize for entry in listing} == preferred

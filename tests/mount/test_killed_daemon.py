@@ -13,13 +13,14 @@ import attrs
 import pytest
 
 from dwfs.cli.diagnostics_client import state_of
+from tests.harness.sizes import size
 from tests.mount import crash_load
 from tests.mount.crash_load import Board, Verdict
 from tests.mount.volume import Volume, dwfs, environment, wait_until, wait_until_ended
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.unforgiving]
+pytestmark = [pytest.mark.mount, pytest.mark.slow]
 
-_KILLS = int(os.environ.get("DWFS_TEST_KILLS", "50"))
+_KILLS = size(6, 50, "DWFS_TEST_KILLS")
 _WORKERS = 4
 _SEED = int(os.environ.get("DWFS_TEST_SEED", "20261123"))
 _PAUSE_S_MAX = 0.5

@@ -14,13 +14,14 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
+from tests.harness.sizes import size
 from tests.mount import crash_load
 from tests.mount.crash_load import Board
 from tests.mount.test_killed_daemon import Load
 from tests.mount.volume import Volume, dwfs, environment, run, wait_until, wait_until_ended
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.unforgiving]
-_CUTS = int(os.environ.get("DWFS_TEST_CUTS", "3"))
+pytestmark = [pytest.mark.mount, pytest.mark.slow]
+_CUTS = size(1, 3, "DWFS_TEST_CUTS")
 _NOTHING_IS_KEPT = 2  # the seed of a disk that holds nothing but what was synced
 
 

@@ -11,18 +11,20 @@ from typing import Final
 
 import pytest
 
+from tests.harness.sizes import size
 from tests.mount.volume import Volume
 
 pytestmark = pytest.mark.mount
 
 _SIZE: Final = 8 << 20
 _PAGE: Final = 4096
-_ROUNDS: Final = 40
+_ROUNDS: Final = size(12, 40)
 
 
-def _drop_caches() -> None:
-    os.sync()
-    Path("/proc/sys/vm/drop_caches").write_text("3", encoding="ascii")
+def _drop_cached_pages(path: Path) -> None:
+    """Evict this file only: dropping all caches would disturb the tests of other workers."""
+    with path.open("rb") as file:
+        os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
 
 def _read_at_random(path: Path, chance: random.Random, count: int, *, stay_s: float = 0) -> None:
@@ -53,7 +55,7 @@ def test_a_file_read_at_random_comes_whole_into_the_page_cache(volume: Volume) -
     path = volume.path / "file"
     path.write_bytes(content)
     volume.remount()
-    _drop_caches()
+    _drop_cached_pages(path)
     _read_at_random(path, chance, 100, stay_s=3)
     assert _resident_pages(path) > 0.9 * (_SIZE // _PAGE)  # the kernel may take some back; the reads alone bring 5 %
     assert path.read_bytes() == content
@@ -77,7 +79,7 @@ def test_what_changes_while_it_is_given_is_read_as_changed(volume: Volume) -> No
         reader.start()
     try:
         for step in range(_ROUNDS):
-            _drop_caches()
+            _drop_cached_pages(path)
             _change(path, shadow, chance, step)
             for _ in range(64):
                 place = chance.randrange(_SIZE)
@@ -95,10 +97,10 @@ def test_what_changes_while_it_is_given_is_read_as_changed(volume: Volume) -> No
 def _change(path: Path, shadow: bytearray, chance: random.Random, step: int) -> None:
     """By a descriptor, or by name."""
     if step % 4 == 3:
-        size = chance.randrange(_SIZE // 2, _SIZE)
-        os.truncate(path, size)
+        length = chance.randrange(_SIZE // 2, _SIZE)
+        os.truncate(path, length)
         os.truncate(path, _SIZE)
-        shadow[size:] = bytes(_SIZE - size)
+        shadow[length:] = bytes(_SIZE - length)
         return
     with path.open("r+b", buffering=0) as file:
         for _ in range(8):

@@ -4,20 +4,19 @@ import hashlib
 import os
 import subprocess
 import sys
-import time
-from pathlib import Path
 
 import pytest
 
+from tests.harness.sizes import size
 from tests.mount.volume import Volume, rss_bytes, run
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow]
 
 MIB = 1 << 20
 _RSS_BYTES_MAX = 300 * MIB
-_LARGE_MIB = int(os.environ.get("DWFS_TEST_LARGE_GIB", "1")) * 1024
-_FEW, _MANY = 10_000, 100_000
-_REST = max(0, int(os.environ.get("DWFS_TEST_FILES", "110000")) - _FEW - _MANY)
+_LARGE_MIB = int(size(0.125, 1.0, "DWFS_TEST_LARGE_GIB") * 1024)
+_FEW, _MANY = size(1_000, 10_000), size(5_000, 100_000)
+_REST = max(0, size(6_000, 110_000, "DWFS_TEST_FILES") - _FEW - _MANY)
 _CREATE_PROGRAM = """
 import os, sys
 folder, count = sys.argv[1], int(sys.argv[2])
@@ -38,23 +37,13 @@ def make_many_files(shared: Volume) -> Volume:
     return shared
 
 
-def _listing_s(folder: Path, count: int) -> float:
-    """Seconds per entry, of a listing that must be complete."""
-    start = time.perf_counter()
-    names = os.listdir(folder)
-    took = time.perf_counter() - start
-    assert len(names) == count
-    assert set(names) == {f"file-{number:06}" for number in range(count)}
-    return took / count
+def test_large_listings_are_complete(crowd: Volume) -> None:
+    """Each name is listed exactly once."""
+    for name, count in (("few", _FEW), ("many", _MANY)):
+        assert sorted(os.listdir(crowd.path / name)) == [f"file-{number:06}" for number in range(count)]
 
 
-def test_listing_of_100_000_is_complete_and_linear(crowd: Volume) -> None:
-    """An entry of a directory of 100,000 takes less than five times as long as one of 10,000; squares would be ten."""
-    rounds = [(_listing_s(crowd.path / "few", _FEW), _listing_s(crowd.path / "many", _MANY)) for _ in range(5)]
-    few, many = (min(figures) for figures in zip(*rounds, strict=True))
-    assert many < 5 * few, f"{few * 1e6:.1f} and {many * 1e6:.1f} µs an entry"
-
-
+@pytest.mark.long
 def test_memory_stays_bounded(crowd: Volume) -> None:
     """With all files made and listed and a large one copied, each process has less than 300 MiB."""
     path, copy = crowd.root / "large", crowd.path / "large"

@@ -13,15 +13,16 @@ from typing import Final
 import attrs
 import pytest
 
+from tests.harness.sizes import size
 from tests.mount.volume import Volume, wait_until
 from tests.soak.gauges import LIMITS, Gauges
 from tests.soak.leaks import leaks
 from tests.soak.loading import Loading
 from tests.soak.soak import Soak
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.unforgiving]
+pytestmark = [pytest.mark.mount, pytest.mark.slow]
 
-_SECONDS: Final = float(os.environ.get("DWFS_TEST_SOAK_S", "25"))
+_SECONDS: Final = size(10.0, 25.0, "DWFS_TEST_SOAK_S")
 _SEED: Final = os.environ.get("DWFS_TEST_SOAK_SEED")
 
 

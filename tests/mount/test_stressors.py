@@ -11,7 +11,7 @@ from tests.conformance.results import Result
 from tests.conformance.suites import Task, run_dbench, run_fio, run_stress_ng, stressors
 from tests.mount.volume import Volume
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.unforgiving]
+pytestmark = [pytest.mark.mount, pytest.mark.slow]
 
 _LEAST: Final[dict[Callable[[Task], Result], int]] = {run_stress_ng: 40, run_dbench: 100, run_fio: 6}
 _TOO_LONG: Final = {"dentry", "link", "symlink"}  # they make and remove thousands of names before they look at the time

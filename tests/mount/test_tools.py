@@ -11,12 +11,13 @@ from pathlib import Path
 
 import pytest
 
+from tests.harness.sizes import size
 from tests.mount.volume import Volume, environment, run, wait_until
 
-pytestmark = [pytest.mark.mount, pytest.mark.unforgiving]
+pytestmark = pytest.mark.mount
 
 MIB = 1 << 20
-_LARGE_GIB = int(os.environ.get("DWFS_TEST_LARGE_GIB", "1"))
+_LARGE_MIB = int(size(0.125, 1.0, "DWFS_TEST_LARGE_GIB") * 1024)
 _GIT = {
     "GIT_CONFIG_GLOBAL": "/dev/null",
     "GIT_CONFIG_SYSTEM": "/dev/null",
@@ -137,7 +138,7 @@ def test_large_file_by_sha256(volume: Volume) -> None:
     path = volume.path / "large"
     base, digest = bytearray(os.urandom(4 * MIB)), hashlib.sha256()
     with path.open("wb", buffering=0) as file:
-        for number in range(_LARGE_GIB * 256):
+        for number in range(_LARGE_MIB // 4):
             base[:8] = number.to_bytes(8, "big")
             digest.update(base)
             assert file.write(base) == len(base)
@@ -146,8 +147,8 @@ def test_large_file_by_sha256(volume: Volume) -> None:
     assert run("sha256sum", path).stdout.split()[0] == expected
     volume.remount()
     path = volume.path / "large"
-    assert path.stat().st_size == _LARGE_GIB << 30
-    assert path.stat().st_blocks * 512 == _LARGE_GIB << 30
+    assert path.stat().st_size == _LARGE_MIB << 20
+    assert path.stat().st_blocks * 512 == _LARGE_MIB << 20
     assert run("sha256sum", path).stdout.split()[0] == expected
     path.unlink()
     wait_until(lambda: volume.ask("status")["segments"]["live"] == 0, "its segments are dead")

@@ -93,7 +93,6 @@ def test_nothing_hangs_and_all_is_right_again(case: str, lasting: Volume, asking
     assert lasting.ask("status")["mounts"][0]["pid"] == lasting.pid, "it is the same mount"
 
 
-@pytest.mark.unforgiving
 def test_no_trouble_has_cost_a_byte(lasting: Volume) -> None:
     """Of those above, through a fresh mount. They may be asked again for being late; this is not."""
     lasting.remount("-o", "timeout=60")

@@ -9,18 +9,19 @@ import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis.stateful import run_state_machine_as_test
 
+from tests.harness.sizes import size
 from tests.mount.twin_actor import ROOT
 from tests.mount.twin_calls import Call
 from tests.mount.twins import Pair, Twins
 from tests.mount.volume import Volume
 
 pytestmark = [
+    pytest.mark.disk,
     pytest.mark.mount,
-    pytest.mark.unforgiving,
     pytest.mark.skipif(os.getuid() != 0, reason="only root can be somebody else"),
 ]
 
-_SECONDS = float(os.environ.get("DWFS_TEST_TWINS_S", "45"))
+_SECONDS = size(6.0, 45.0, "DWFS_TEST_TWINS_S")
 _SEED = os.environ.get("DWFS_TEST_TWINS_SEED", "1")
 _EXAMPLES_AT_ONCE = 10
 _STEPS = 40

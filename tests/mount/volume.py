@@ -30,9 +30,11 @@ from dwd.cli.render import report_json
 from dwd.host.cli_exit import failure_json
 from dwd.model.errors import DwError
 from dwd.wire.admin.protocol import Failed, failed
-from dwd.wire.admin.registry import VERBS
+from dwd.wire.admin.registry import STOP, VERBS, StopRequest
 
 ROOT: Final = Path(__file__).resolve().parents[2]
+_SHORT_TIMERS: Final = ROOT / "tests/harness/timers"
+_ONLY_FORWARDED: Final = {"token create", "region token create"}  # the command adds nothing but a note on stderr
 NOBODY: Final = 65534
 _PATIENCE_S: Final = 60.0
 _COMMAND_S_MAX: Final = 150.0
@@ -76,7 +78,8 @@ def run(
 def environment() -> dict[str, str]:
     """Ours, where the packages are found whether or not they are installed."""
     kept = {name: value for name, value in os.environ.items() if name != "DWFS_DATA"}
-    return kept | {"PYTHONPATH": str(ROOT), "LC_ALL": "C.UTF-8"}
+    path = [ROOT, _SHORT_TIMERS] if os.environ.get("DWFS_TEST_SHORT_TIMERS") == "1" else [ROOT]
+    return kept | {"PYTHONPATH": os.pathsep.join(map(str, path)), "LC_ALL": "C.UTF-8"}
 
 
 def dwfs(*argv: object, check: bool = True, env: dict[str, str] | None = None) -> Completed:
@@ -105,7 +108,7 @@ def asked(data: Path, verb: str, *arguments: object, check: bool = True) -> dict
     known = VERBS[parsed.verb]
     try:
         request = request_of(known, parsed, partial(main._complete, data))
-        if known.name in main._PERFORMED_HERE or request.endangers:
+        if (known.name in main._PERFORMED_HERE and verb not in _ONLY_FORWARDED) or request.endangers:
             printed = dwd(*words, check=check).stdout
         else:
             with open_admin(data) as connection:
@@ -272,7 +275,8 @@ class Volume:
 
     def stop_daemon(self) -> None:
         """As `dwd stop` does it."""
-        dwd("stop", "--data", self.data)
+        answer = main._stop(main.Invocation(STOP, StopRequest(), self.data, lambda _: None))
+        assert not isinstance(answer, Failed), answer
 
     def ask(self, verb: str, *arguments: str, check: bool = True) -> dict[str, Any]:
         """The report of a verb, of one word or two."""
@@ -334,7 +338,7 @@ class Volume:
         if self.find_daemon() is not None:
             try:
                 self.stop_daemon()
-            except (AssertionError, subprocess.TimeoutExpired) as error:
+            except (AssertionError, DwError) as error:
                 yield f"dwd stop: {error}"
 
 

@@ -213,7 +213,7 @@ class Office:
         async def at_once(region: RegionId, asked: int, count: int, *, of_files: bool) -> None:
             """Nothing has to wait."""
 
-        async def never(*_: object) -> Any:  # noqa: ANN401 - it returns nothing
+        async def never(*_: object) -> Any:
             raise AssertionError
 
         first = (known, feed, segment, never, never, never)

@@ -6,6 +6,7 @@ import time
 
 import pytest
 
+from tests.harness.sizes import size
 from tests.power_cuts.lives import LIVES
 from tests.power_cuts.running import life_outcome, pairs, together, triples
 
@@ -13,9 +14,9 @@ pytestmark = [
     pytest.mark.slow,
     pytest.mark.skipif(shutil.which("cc") is None, reason="needs a C compiler: apt-get install gcc"),
 ]
-_LIFE_RESTARTS = 40
-_PAIRS = int(os.environ.get("DWFS_TEST_CUTS_PAIRS", "108"))  # of 540
-_TRIPLES = 24
+_LIFE_RESTARTS = size(8, 40)
+_PAIRS = size(10, 108, "DWFS_TEST_CUTS_PAIRS")  # of 540
+_TRIPLES = size(3, 24)
 _SEED = int(os.environ.get("DWFS_TEST_CUTS_SEED", time.time_ns() & 0xFFFF_FFFF))
 
 

@@ -99,7 +99,7 @@ def other_values(draw: Random, raw: bytes) -> bytes:
     return msgspec.msgpack.encode(value)
 
 
-def _other(draw: Random, value: Any) -> Any:  # noqa: ANN401 - whatever msgpack can say
+def _other(draw: Random, value: Any) -> Any:
     if isinstance(value, list) and value and draw.random() < 0.85:
         changed = list(value)
         at = draw.randrange(len(changed))

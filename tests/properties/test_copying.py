@@ -29,10 +29,11 @@ from dwd.statemachine.schema.region_commands import (
     StableCut,
 )
 from dwd.statemachine.schema.state import State
+from tests.harness.sizes import size
 from tests.unit.statemachine.geo.merging_histories import TOKEN, Choose, History, entries_of
 from tests.unit.statemachine.geo.merging_sites import DIRECTORY, Site, drive, make, quieten, sites, write
 
-_HISTORIES: Final = int(os.environ.get("DWFS_HISTORIES", "25"))
+_HISTORIES: Final = size(8, 25, "DWFS_HISTORIES")
 _FIRST: Final = int(os.environ.get("DWFS_FIRST_SEED", "0"))
 _STEPS: Final = 120
 _FOUND_WITHIN: Final = 1000

@@ -10,6 +10,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from tests.harness.sizes import size
 from tests.properties.decoder import Decoder
 from tests.properties.decoders import DECODERS
 from tests.properties.mangling import mangled
@@ -54,7 +55,7 @@ def _ids(decoder: Decoder) -> str:
 
 
 @pytest.mark.parametrize("decoder", DECODERS, ids=_ids)
-@settings(max_examples=40)
+@settings(max_examples=size(10, 40))
 @given(draw=st.randoms(use_true_random=False), measured=st.booleans())
 def test_any_bytes_give_a_value_or_the_named_error(decoder: Decoder, draw: Random, measured: bool) -> None:
     """Random, flipped, cut, extended, spliced, lying, nested; from without, and from within and sealed again."""

@@ -24,11 +24,12 @@ from dwd.statemachine.geo.resync_messages import ResyncQuery
 from dwd.statemachine.schema import keys, records, region_rows
 from dwd.statemachine.schema.commands import FileData, MakeNode, Reap, StoreData, Unlink
 from dwd.statemachine.schema.region_commands import PutRealm
+from tests.harness.sizes import size
 from tests.unit.statemachine.geo.merging_histories import Choose, History
 from tests.unit.statemachine.geo.merging_sites import DIRECTORY, FILE, Site, drive, exchange, make, sites, write
 from tests.unit.statemachine.geo.sites import copy_of, descended
 
-_HISTORIES: Final = int(os.environ.get("DWFS_HISTORIES", "60"))
+_HISTORIES: Final = size(15, 60, "DWFS_HISTORIES")
 _FIRST: Final = int(os.environ.get("DWFS_FIRST_SEED", "0"))
 _STEPS: Final = 60
 _WHOLE: Final = 1 << 30

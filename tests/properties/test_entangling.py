@@ -20,10 +20,11 @@ from dwd.statemachine.schema import keys, merge_rows
 from dwd.statemachine.schema.commands import MakeNode, Operation, RemoveXattr, Rename, SetAttributes, SetXattr, Unlink
 from dwd.statemachine.schema.store import Store
 from dwd.statemachine.schema.store_memory import MemoryStore
+from tests.harness.sizes import size
 from tests.unit.statemachine.geo.merging_histories import Choose, History, RoughHistory
 from tests.unit.statemachine.geo.merging_sites import DIRECTORY, FILE, Site, exchange, make, sites, write
 
-HISTORIES = int(os.environ.get("DWFS_HISTORIES", "30")) // 3
+HISTORIES = size(9, 30, "DWFS_HISTORIES") // 3
 FILES = int(os.environ.get("DWFS_FILES", "160"))
 STEPS = 28
 _NOBODY = 0xFFFFFFFF

@@ -5,7 +5,6 @@ links between them are cut one way or both, and bytes that were written over may
 What decides is the code that decides in a daemon.
 """
 
-import os
 import random
 from collections.abc import Callable, Iterable, Iterator
 
@@ -31,10 +30,11 @@ from dwd.statemachine.schema.commands import Replicate, Shipped, StoreData
 from dwd.statemachine.schema.outcomes import Done
 from dwd.statemachine.schema.records import RealmRecord
 from dwd.statemachine.schema.region_commands import Acked, Ballot, CastVote, EndVoting, Promise, RestoreShadowed
+from tests.harness.sizes import size
 from tests.unit.geo.region_world import begin
 from tests.unit.statemachine.geo.sites import Site, enter, found, parcel, sync
 
-HISTORIES = int(os.environ.get("DWFS_HISTORIES", "150"))
+HISTORIES = size(50, 150, "DWFS_HISTORIES")
 STEPS = 400
 NOTHING = LogIndex(0)
 

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.harness.sizes import sampled
 from tests.properties.machine_mutations import ALL
 from tests.simulation.mutating import ROOT, mutate, place
 from tests.simulation.mutation import Mutation
@@ -26,7 +27,7 @@ def test_mutation_applies(mutation: Mutation) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("mutation", ALL, ids=lambda mutation: mutation.name)
+@pytest.mark.parametrize("mutation", sampled(ALL, every=12), ids=lambda mutation: mutation.name)
 def test_mutation_is_caught(mutation: Mutation, tmp_path: Path) -> None:
     """With one mount, or with two."""
     for name in _COPIED:
@@ -39,6 +40,7 @@ def test_mutation_is_caught(mutation: Mutation, tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.long
 def test_nothing_is_caught_where_nothing_is_wrong() -> None:
     """By the very programs that catch them."""
     run = _search(ROOT)

@@ -4,7 +4,6 @@ DWFS_HISTORIES=20000 runs so many histories from seeds, all interleavings of thr
 all histories of four changes in two and three.
 """
 
-import os
 import random
 from collections.abc import Callable, Iterator
 from itertools import combinations, product
@@ -20,17 +19,18 @@ from dwd.statemachine.geo import commutativity, merge, resolution
 from dwd.statemachine.namespace.queries import lookup
 from dwd.statemachine.schema.commands import MakeNode, Operation, RemoveDirectory, Rename, SetPolicy, Unlink
 from dwd.statemachine.schema.outcomes import Done
+from tests.harness.sizes import size
 from tests.unit.statemachine.geo.merging_histories import Choose, run, run_rough
 from tests.unit.statemachine.geo.merging_sites import DIRECTORY, FILE, Site, exchange, make, sites, write
 
-HISTORIES = int(os.environ.get("DWFS_HISTORIES", "60"))
+HISTORIES = size(20, 60, "DWFS_HISTORIES")
 IS_LONG = HISTORIES > 60
 STEPS = 14
 _Move = tuple[int, int, frozenset[int]]  # a region, a kind of change, and which earlier moves it has heard of
 
 
 @given(st.data())
-@settings(max_examples=40, deadline=None, derandomize=True)
+@settings(max_examples=size(10, 40), deadline=None, derandomize=True)
 def test_any_history(data: st.DataObject) -> None:
     """Commands, deliveries, repetitions, crashes and what regions do for themselves, with clocks that disagree."""
     run(lambda below: data.draw(st.integers(0, below - 1)), STEPS)
@@ -42,7 +42,7 @@ def test_histories_from_seeds() -> None:
 
 
 @given(st.data())
-@settings(max_examples=40, deadline=None, derandomize=True)
+@settings(max_examples=size(10, 40), deadline=None, derandomize=True)
 def test_any_rough_history(data: st.DataObject) -> None:
     """With clocks that are an hour wrong, whole syncs, and a region that is expelled and comes back."""
     run_rough(lambda below: data.draw(st.integers(0, below - 1)), STEPS)

@@ -4,7 +4,6 @@ The histories of test_merging.py are judged at their ends; this one after each r
 DWFS_HISTORIES says how many it lives through.
 """
 
-import os
 from itertools import combinations
 from typing import Final
 
@@ -23,13 +22,14 @@ from hypothesis.stateful import (
 from dwd.model.ids import LogIndex
 from dwd.statemachine.geo import commutativity, merge, outbox
 from dwd.statemachine.schema.region_commands import Confirm, PruneStableChanges
+from tests.harness.sizes import size
 from tests.unit.statemachine.geo.merging_histories import HOUR, RoughHistory, digests
 from tests.unit.statemachine.geo.merging_sites import Site, sync
 
 _REGION: Final = st.integers(0, 2)
 _OTHER: Final = st.integers(1, 2)  # how many places further
 _SETTINGS: Final = settings(
-    max_examples=int(os.environ.get("DWFS_HISTORIES", "40")),
+    max_examples=size(10, 40, "DWFS_HISTORIES"),
     stateful_step_count=30,
     deadline=None,
     derandomize=True,

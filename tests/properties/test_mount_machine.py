@@ -26,6 +26,7 @@ from dwd.model.ids import InodeNumber
 from dwd.model.inode import Inode
 from dwd.statemachine.schema.commands import MakeNode, Rename, SetAttributes
 from dwfs.config import MountOptions
+from tests.harness.sizes import size
 from tests.properties.granting_client import GrantingClient, Turn
 from tests.properties.mount_model import Model, Node
 from tests.properties.shared_client import SharedClient
@@ -414,7 +415,7 @@ _of_each_kind = pytest.mark.parametrize(("mounts", "takes_turns"), KINDS)
 
 
 @_of_each_kind
-@settings(max_examples=150)
+@settings(max_examples=size(30, 150))
 @given(program=st.binary(max_size=PROGRAM_BYTES_MAX))
 def test_mounts_do_what_a_file_system_does(mounts: int, takes_turns: bool, program: bytes) -> None:
     """Names, bytes, attributes and errnos at each step, and the volume itself at the end."""
@@ -425,7 +426,7 @@ def test_mounts_do_what_a_file_system_does(mounts: int, takes_turns: bool, progr
 @_of_each_kind
 def test_new_programs_for_a_while(mounts: int, takes_turns: bool) -> None:
     """Other programs in each run, for DWFS_TEST_MACHINE_S; the one that fails is cut down and printed."""
-    seconds, began, steps = float(os.environ.get("DWFS_TEST_MACHINE_S", "3")), time.monotonic(), 0
+    seconds, began, steps = size(0.5, 3.0, "DWFS_TEST_MACHINE_S"), time.monotonic(), 0
     while time.monotonic() - began < seconds:
         program = os.urandom(PROGRAM_BYTES_MAX)
         if _fails(program, mounts, takes_turns):

@@ -36,6 +36,7 @@ from dwd.statemachine.schema.commands import (
     Unlink,
 )
 from dwd.statemachine.schema.outcomes import Done
+from tests.harness.sizes import size
 from tests.unit.maintenance.core.compaction import plan_inline
 from tests.unit.maintenance.core.test_compaction_plan import perform
 from tests.unit.statemachine.volume import DIRECTORY, FILE, LINK, MIRROR, NONE, RS, Volume
@@ -377,5 +378,5 @@ class Namespace(RuleBasedStateMachine):
                     assert self.volume.read(node.number) == bytes(node.content)
 
 
-Namespace.TestCase.settings = settings(max_examples=150, stateful_step_count=40, derandomize=True)
+Namespace.TestCase.settings = settings(max_examples=size(40, 150), stateful_step_count=40, derandomize=True)
 TestNamespace = Namespace.TestCase

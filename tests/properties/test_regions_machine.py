@@ -36,6 +36,7 @@ from dwd.statemachine.schema.commands import (
 )
 from dwd.statemachine.schema.records import RealmRecord
 from dwd.statemachine.schema.region_commands import PutRealm
+from tests.harness.sizes import size
 from tests.unit.statemachine.geo.sites import (
     Site,
     cursor,
@@ -385,4 +386,4 @@ def test_a_realm_that_comes_back_to_its_home() -> None:
 
 
 TestRegions = Regions.TestCase
-TestRegions.settings = settings(max_examples=120, stateful_step_count=40, derandomize=True)
+TestRegions.settings = settings(max_examples=size(30, 120), stateful_step_count=40, derandomize=True)

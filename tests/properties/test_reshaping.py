@@ -21,11 +21,12 @@ from dwd.statemachine.geo import comparison, merge, realms, reconfiguration, sta
 from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.records import RealmRecord
 from dwd.statemachine.schema.region_commands import Confirm, PutRealm
+from tests.harness.sizes import size
 from tests.properties import test_copying
 from tests.unit.statemachine.geo.merging_histories import Choose, entries_of
 from tests.unit.statemachine.geo.merging_sites import Site
 
-_HISTORIES: Final = int(os.environ.get("DWFS_HISTORIES", "40"))
+_HISTORIES: Final = size(12, 40, "DWFS_HISTORIES")
 _FIRST: Final = int(os.environ.get("DWFS_FIRST_SEED", "0"))
 _STEPS: Final = 130
 _FOUND_WITHIN: Final = 1000

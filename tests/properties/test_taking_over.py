@@ -3,19 +3,19 @@
 DWFS_HISTORIES says how many are drawn.
 """
 
-import os
 import random
 from collections.abc import Callable
 from typing import Final, TypeAlias
 
 import pytest
 
+from tests.harness.sizes import size
 from tests.properties.test_regions_machine import Regions
 from tests.unit.statemachine.volume import DIRECTORY, FILE
 
 Step: TypeAlias = tuple[str, tuple[object, ...]]  # a rule, and its arguments
 
-_HISTORIES: Final = int(os.environ.get("DWFS_HISTORIES", "200"))
+_HISTORIES: Final = size(40, 200, "DWFS_HISTORIES")
 _STEPS: Final = 34
 _WHOLE: Final = 99  # steps of a sync: more than it has
 

@@ -54,7 +54,7 @@ class _Drawing:
         made: Operation = self.value(self._draw.choice(kinds))
         return made
 
-    def value(self, kind: Any) -> Any:  # noqa: ANN401 - types themselves, and values of them
+    def value(self, kind: Any) -> Any:
         """One of a type."""
         if isinstance(kind, typing.NewType):
             return self.value(kind.__supertype__)

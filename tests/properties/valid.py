@@ -6,7 +6,7 @@ import msgspec
 from msgspec import inspect
 
 
-def example(kind: object) -> Any:  # noqa: ANN401 - of the type that was asked for
+def example(kind: object) -> Any:
     """One that decodes as this type."""
     return _of(inspect.type_info(kind))
 
@@ -20,7 +20,7 @@ _SIMPLE: Final[tuple[tuple[type[inspect.Type], Any], ...]] = (
 )
 
 
-def _of(info: inspect.Type) -> Any:  # noqa: ANN401, PLR0911
+def _of(info: inspect.Type) -> Any:  # noqa: PLR0911
     for kind, value in _SIMPLE:
         if isinstance(info, kind):
             return value
@@ -39,7 +39,7 @@ def _of(info: inspect.Type) -> Any:  # noqa: ANN401, PLR0911
             return _many(info)
 
 
-def _many(info: inspect.Type) -> Any:  # noqa: ANN401
+def _many(info: inspect.Type) -> Any:
     match info:
         case inspect.VarTupleType(item_type=item) | inspect.ListType(item_type=item):
             return [_of(item)]
@@ -51,7 +51,7 @@ def _many(info: inspect.Type) -> Any:  # noqa: ANN401
             raise AssertionError(f"no example of {info}")
 
 
-def _struct(info: inspect.StructType) -> Any:  # noqa: ANN401
+def _struct(info: inspect.StructType) -> Any:
     values = {field.encode_name: _of(field.type) for field in info.fields}
     if not info.array_like:
         return values

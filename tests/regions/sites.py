@@ -14,7 +14,8 @@ from dwd.host.unix_socket import connect
 from dwd.wire.admin.protocol import SOCKET_NAME
 from dwd.wire.admin.regions import REGION_LS, RegionListRequest
 from dwd.wire.admin.reports_regions import RegionListReport, RegionRow
-from tests.cluster.machines import Machine, free_port
+from tests.cluster.machines import Machine
+from tests.harness.ports import free_port
 from tests.mount.volume import dwd, wait_until
 from tests.regions.wires import Wire
 

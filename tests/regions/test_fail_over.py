@@ -9,7 +9,7 @@ import pytest
 from tests.mount.volume import wait_until
 from tests.regions.sites import Site, wait_until_same
 
-pytestmark = [pytest.mark.mount, pytest.mark.unforgiving]
+pytestmark = pytest.mark.mount
 
 _TAKEN_OVER_S: Final = 90  # some twelve seconds, when the processors are free
 

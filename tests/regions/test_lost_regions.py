@@ -7,7 +7,7 @@ import pytest
 from tests.mount.volume import wait_until
 from tests.regions.sites import Site, wait_until_same
 
-pytestmark = [pytest.mark.mount, pytest.mark.unforgiving]
+pytestmark = pytest.mark.mount
 
 
 def test_a_witness_counts_for_what_is_done(sites: Callable[[str], Site]) -> None:

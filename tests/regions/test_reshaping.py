@@ -12,7 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.machines import Cluster, Machine, free_port
+from tests.cluster.machines import Cluster, Machine
+from tests.harness.ports import free_port
 from tests.mount.volume import durably, wait_until
 from tests.regions.sites import Site, wait_until_same
 from tests.regions.test_active_active import share

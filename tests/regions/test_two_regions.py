@@ -13,7 +13,7 @@ import pytest
 from tests.mount.volume import wait_until
 from tests.regions.sites import Site, wait_until_same
 
-pytestmark = [pytest.mark.mount, pytest.mark.unforgiving]
+pytestmark = pytest.mark.mount
 
 MIB = 1 << 20
 

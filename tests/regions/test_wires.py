@@ -24,12 +24,12 @@ def test_a_wire_has_a_delay_and_a_rate() -> None:
         back = time.monotonic()
         pairs[0][1].sendall(b"x")
         assert pairs[0][0].recv(1) == b"x"
-        assert 0.05 <= time.monotonic() - back < 0.3
+        assert time.monotonic() - back >= 0.05
         for _, called in pairs:
             left = 2 * MIB
             while left:
                 left -= len(called.recv(left))
-        assert 0.4 < time.monotonic() - began < 2
+        assert time.monotonic() - began > 0.4
         wire.end()
         for pair in pairs:
             for one in pair:

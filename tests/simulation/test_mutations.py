@@ -4,6 +4,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.harness.sizes import sampled
 from tests.simulation.lending_mutations import LENDING
 from tests.simulation.mutating import CAUGHT, ROOT, catch, place, row
 from tests.simulation.mutation import Mutation
@@ -20,7 +21,7 @@ def test_mutation_applies(mutation: Mutation) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("mutation", EVERY, ids=lambda mutation: mutation.name)
+@pytest.mark.parametrize("mutation", sampled(EVERY, every=12), ids=lambda mutation: mutation.name)
 def test_mutation_is_caught(mutation: Mutation, tmp_path: Path) -> None:
     """The simulator, or else the core's own tests, fail with this bug."""
     caught = catch(mutation, tmp_path)

@@ -9,10 +9,11 @@ from pathlib import Path
 
 import pytest
 
+from tests.harness.sizes import size
 from tests.simulation.simulation import Report, simulate
 
 _HERE = Path(__file__).resolve().parent
-_SECONDS = float(os.environ.get("DWFS_TEST_SIM_S", "60"))
+_SECONDS = size(4.0, 60.0, "DWFS_TEST_SIM_S")
 _KEPT = [int(line.split()[0]) for line in (_HERE / "seeds.txt").read_text().splitlines() if line[:1].isdigit()]
 _FAULTS = (
     "clock jump",

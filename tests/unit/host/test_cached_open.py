@@ -6,6 +6,8 @@ import pytest
 
 from dwd.host.cached_open import open_cached
 
+pytestmark = pytest.mark.disk
+
 
 def test_known_name_is_opened(tmp_path: Path) -> None:
     """A file that was just written is opened for reading, and not inherited by children."""

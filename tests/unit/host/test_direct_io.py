@@ -17,6 +17,8 @@ from dwd.model.errors import BrickFault, CorruptShard, NoSpace
 from dwd.model.ids import SegmentId, ShardIndex
 from tests.unit.bricks.io.brick import INDEX, SEGMENT, cached_pages, file_of, flip, shards
 
+pytestmark = pytest.mark.disk
+
 LENGTHS = (1, 4095, 4096, 4097, 300_000, 1 << 20, (1 << 20) + 4096)
 
 

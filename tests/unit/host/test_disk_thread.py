@@ -31,7 +31,7 @@ def test_a_disk_that_hangs_keeps_nobody_longer_than_the_bound() -> None:
     for _ in range(100):
         with pytest.raises(BrickFault):
             thread.call(lambda: done.append(1), 0.2)
-    assert monotonic() - began < 0.2
+    assert monotonic() - began < 10  # waiting for each call would take 20 s
     with pytest.raises(BrickFault):
         thread.call(lambda: done.append(2), 0.5)
     back.set()

@@ -18,6 +18,8 @@ from dwd.model.ids import VolumeId
 from dwd.model.invariants import InvariantViolated
 from dwd.model.limits import WAL_FILE_BYTES, WAL_RECORD_BYTES_MAX
 
+pytestmark = pytest.mark.disk
+
 VOLUME = VolumeId(b"v" * 16)
 BIG = bytes(range(1, 251)) * 20_000  # 5 MB: three fit in a file
 

@@ -29,6 +29,8 @@ from tests.unit.bricks.io.brick import (
     uncache,
 )
 
+pytestmark = pytest.mark.disk
+
 # -- Shards ------------------------------------------------------------------------------------------------------------
 
 

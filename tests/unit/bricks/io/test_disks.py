@@ -19,6 +19,8 @@ from dwd.model.ids import SegmentId
 from dwd.model.protection import Protection
 from tests.unit.bricks.io.brick import BRICK, INDEX, SEGMENT, VOLUME, file_of, fill, open_descriptors, shards
 
+pytestmark = pytest.mark.disk
+
 _NOBODY = 65534
 
 as_root = pytest.mark.skipif(os.geteuid() != 0, reason="mounts a file system")

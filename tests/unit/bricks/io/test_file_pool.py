@@ -280,6 +280,8 @@ def test_who_opens_a_spare_file_ends_nobody(brick: BrickDirectory) -> None:
     """The kernel tells the one who has a lease on it, by a signal that ends a process by default."""
     looker = """
 import os, sys
+
+pytestmark = pytest.mark.disk
 while True:
     for name in os.listdir(sys.argv[1]):
         try:
