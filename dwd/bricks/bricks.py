@@ -1,7 +1,7 @@
 """This node's brick set: which bricks are open, what each may be used for, and why.
 
 A brick is in `online()` only while its directory exists and holds the superblock it was opened with; open descriptors
-alone are not enough. Every brick is probed periodically (see `dwd.bricks.probe_interval`) and immediately after
+alone are not enough. Every brick is probed periodically (see `dwd.bricks.bricks`) and immediately after
 an error. A missing brick is accepted again only with the same UUID. Any disk call can hang, so all of them run in
 threads.
 """
@@ -16,7 +16,6 @@ import trio
 from dwd.bricks.conditions import BrickCondition, Condition
 from dwd.bricks.in_service import InServiceBricks
 from dwd.bricks.locality import NodeLocality
-from dwd.bricks.probe_interval import ProbeIntervals
 from dwd.model.cluster import FIRST_NODE
 from dwd.model.errors import BrickFault, DwError, NoSpace, Refusal, ShardMissing
 from dwd.model.ids import BrickId, NodeId
@@ -59,6 +58,39 @@ class _BrickEntry:
     looked: float = float("-inf")  # start time of the last completed probe
     hangs: bool = False  # a probe thread has not returned
     is_measured: bool = False  # a thread is measuring its free space
+
+
+_REST_S: Final = 10.0  # idle after this long without brick I/O or changes to the set
+_RARER: Final = 4  # factor by which the interval grows when idle
+_SLACK_S: Final = 0.5  # tolerance, because probes run on one-second ticks
+
+
+class ProbeIntervals:
+    """The probe schedule of one brick set. Times are in seconds.
+
+    Probes account for half of the work of an idle cluster. Using a brick also reveals whether it has failed, so probes
+    matter least, and are made less often, while no brick is in use.
+    """
+
+    def __init__(self) -> None:
+        self._is_stirred = True
+        self._stirred_at = 0.0
+        self._rests = False
+
+    def stir(self) -> None:
+        """Record activity: a brick was used, came online or went offline."""
+        self._is_stirred = True
+
+    def begin_round(self, now: float) -> None:
+        """Start a probe round. Call this before `is_due`."""
+        if self._is_stirred:
+            self._is_stirred, self._stirred_at = False, now
+        self._rests = now - self._stirred_at >= _REST_S
+
+    def is_due(self, unseen_s: float, *, is_near: bool) -> bool:
+        """Return whether a probe is due: every second, or every third for a remote brick; less often if idle."""
+        period_s = (1 if is_near else 3) * (_RARER if self._rests else 1)
+        return period_s == 1 or unseen_s >= period_s - _SLACK_S
 
 
 class Bricks:

@@ -31,9 +31,8 @@ from dwd.net.join_client import ask_to_join
 from dwd.security.pki.certificates import SERVER_NAME
 from dwd.security.pki.cluster_dir import ClusterDirectory
 from dwd.security.pki.metrics_tls import READER_DAYS, write_reader
-from dwd.wire.admin.cluster import InitRequest, NodeJoinRequest
+from dwd.wire.admin.cluster import InitReport, InitRequest, JoinReport, NodeJoinRequest
 from dwd.wire.admin.metrics import MetricsCertificateReport
-from dwd.wire.admin.reports_cluster import InitReport, JoinReport
 from dwd.wire.peer_messages import JoinAccepted, JoinRequest
 
 _BRICKS: Final = 6  # default brick count of a node, the same as for a new volume

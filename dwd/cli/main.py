@@ -30,7 +30,7 @@ from dwd.host.version import program_version
 from dwd.model.errors import DwError, NotPermitted, Unreachable
 from dwd.model.escaping import read_name, shown_name
 from dwd.model.tiers import Availability, Tier, parse_availability, parse_tier
-from dwd.wire.admin.cluster import INIT, JOIN, TOKEN_CREATE, InitRequest, NodeJoinRequest
+from dwd.wire.admin.cluster import INIT, JOIN, TOKEN_CREATE, InitRequest, NodeJoinRequest, TokenReport
 from dwd.wire.admin.command import AnyAdminCommand, PathKind, Request
 from dwd.wire.admin.debug import DEBUG_BUNDLE, DebugBundleRequest
 from dwd.wire.admin.metrics import (
@@ -40,13 +40,11 @@ from dwd.wire.admin.metrics import (
     MetricsWriteReport,
     MetricsWriteRequest,
 )
-from dwd.wire.admin.overview import TOP, TopRequest
+from dwd.wire.admin.overview import TOP, TopRequest, UiReport
 from dwd.wire.admin.protocol import ADMIN_PROTOCOL, Failed, Progress, failed
 from dwd.wire.admin.regions import REGION_TOKEN
 from dwd.wire.admin.registry import CONFIG_CHECK, FSCK, STATUS, STOP, VERBS, VERSION, FsckRequest, StatusRequest
 from dwd.wire.admin.reports import ConfigReport, Report, StartReport, StatusReport, StopReport, VersionReport
-from dwd.wire.admin.reports_cluster import TokenReport
-from dwd.wire.admin.reports_overview import UiReport
 
 OK: Final = 0
 FINDINGS: Final = 1

@@ -20,9 +20,9 @@ from rich.text import Text
 
 from dwd.cli.render import shown_bytes, shown_duration
 from dwd.model.escaping import shown_text
+from dwd.wire.admin.overview import Gaps, OverviewReport, Samples
 from dwd.wire.admin.protocol import Failed
 from dwd.wire.admin.reports import BrickStatus
-from dwd.wire.admin.reports_overview import Gaps, OverviewReport, Samples
 
 _EVERY_S: Final = 1.0
 _STYLES: Final = {"ok": "green", "info": "", "warning": "yellow", "error": "bold red"}

@@ -28,7 +28,7 @@ from dwd.model.ids import LogIndex, NodeId
 from dwd.model.units import NS_PER_S
 from dwd.statemachine.schema.commands import AdvanceRotation, BeginRotation
 from dwd.statemachine.schema.records import CaRotationRecord, NodeRecord
-from dwd.wire.admin.reports_ca import AuthorityNodeRow, AuthorityReport, StageName
+from dwd.wire.admin.ca import AuthorityNodeRow, AuthorityReport, StageName
 from dwd.wire.peer_messages import AskAuthority, CaStatusReply, PeerDone, PeerReply, PeerRequest, TakeAuthority
 
 _log = logging.getLogger("dwd.cluster")

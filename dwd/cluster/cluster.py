@@ -39,7 +39,7 @@ from dwd.ports import WallClock
 from dwd.statemachine.cluster.ca import is_rotating
 from dwd.statemachine.cluster.nodes import node_named
 from dwd.statemachine.schema.commands import PutNode, PutToken, UseToken
-from dwd.wire.admin.reports_cluster import TokenReport
+from dwd.wire.admin.cluster import TokenReport
 from dwd.wire.peer_messages import JoinAccepted, JoinRequest
 
 TOKEN_S_MAX: Final = 30 * 86_400

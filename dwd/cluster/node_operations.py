@@ -34,7 +34,7 @@ from dwd.segments.diagnosis import candidates
 from dwd.statemachine.schema.commands import PutBrick, PutNode
 from dwd.statemachine.schema.records import BrickRecord, NodeRecord
 from dwd.statemachine.schema.state import State
-from dwd.wire.admin.reports_cluster import (
+from dwd.wire.admin.cluster import (
     NodeAdminStateName,
     NodeListReport,
     NodeReport,

@@ -16,9 +16,9 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from functools import partial
 from typing import Final, NoReturn, TypeAlias
 
+import attrs
 import trio
 
-from dwd.consensus.consensus_statistics import ConsensusStatistics, statistics_of
 from dwd.consensus.durability import Durability, SyncBatcher
 from dwd.consensus.group_status import GroupStatus
 from dwd.consensus.linearizable_reads import LinearizableReads
@@ -43,6 +43,7 @@ from dwd.statemachine.apply import apply
 from dwd.statemachine.schema.commands import Command, decode_command, encode_command
 from dwd.statemachine.schema.outcomes import Outcome
 from dwd.statemachine.schema.state import State
+from dwd.wire.metric import Distribution
 
 _FEW: Final = 8  # up to this many entries, replying to clients is faster than notifying followers of the commit
 
@@ -52,6 +53,51 @@ _Proposal: TypeAlias = tuple[bytes, Command, Callable[[Outcome], None], Callable
 
 def _ignore(_: Outcome) -> None:
     """Do nothing. The proposer learns the outcome through `on_applied`."""
+
+
+@attrs.frozen
+class ConsensusStatistics:
+    """Log positions and sync counters of one node."""
+
+    term: Term
+    role: str
+    last: LogIndex
+    committed: LogIndex
+    applied: LogIndex
+    durable: LogIndex  # durable in the state store
+    records: int
+    synced_records: int
+    barriers: int
+    syncs: int
+    sync_times: Distribution
+    pending_rows: int
+    leader: NodeId
+    begins: LogIndex  # entries after this one are retained for followers
+    snapshot: LogIndex  # newest snapshot that this node can serve; 0 if none
+    recovering: Term  # the node does not vote until its log has an entry of this term; 0 if not recovering
+
+
+def statistics_of(node: RaftNode, wal: Wal, store: DurableStore, durability: Durability) -> ConsensusStatistics:
+    """Return an immutable snapshot of the log statistics."""
+    log = node.log
+    return ConsensusStatistics(
+        term=node.term,
+        role=node.role.value,
+        last=log.last_index,
+        committed=log.committed,
+        applied=store.applied_index,
+        durable=store.durable_index,
+        records=wal.appended_sequence,
+        synced_records=wal.synced_sequence,
+        barriers=durability.barriers,
+        syncs=durability.syncs,
+        sync_times=durability.sync_times.read(),
+        pending_rows=store.pending_rows,
+        leader=node.leader,
+        begins=log.base_index,
+        snapshot=log.offered.index if log.offered is not None else LogIndex(0),
+        recovering=node.recovering,
+    )
 
 
 class Consensus(GroupView):

@@ -15,9 +15,11 @@ from dwd.statemachine.schema.commands import (
     PutBrick,
     PutNode,
     Reap,
+    RecallLeases,
+    ReturnLeases,
+    RevokeLeases,
     UseToken,
 )
-from dwd.statemachine.schema.lease_commands import RecallLeases, ReturnLeases, RevokeLeases
 from dwd.statemachine.schema.outcomes import Done, Outcome
 from dwd.statemachine.schema.region_commands import CreateRegionGroup, JoinRegionGroup, PutRegion
 

@@ -26,7 +26,7 @@ from dwd.model.limits import LEASE_IDS_MAX, LEASE_TERM_S
 from dwd.runtime.delays import DELAYS, DelayTimer
 from dwd.statemachine.namespace import leases
 from dwd.statemachine.namespace.sessions import find_session
-from dwd.statemachine.schema.lease_commands import RecallLeases, RevokeLeases
+from dwd.statemachine.schema.commands import RecallLeases, RevokeLeases
 from dwd.statemachine.schema.outcomes import Outcome
 from dwd.statemachine.schema.records import InodeLeaseState, LeaseRecord
 from dwd.wire.messages import LeasesRecalled, Push

@@ -33,8 +33,9 @@ from dwd.model.limits import WELCOME_PROBLEM_CHARACTERS_MAX, WELCOME_PROBLEMS_MA
 from dwd.model.region import GeoLevel, RealmMode
 from dwd.runtime.aligned_ticks import next_beat
 from dwd.runtime.delays import DELAYS
+from dwd.statemachine.cluster.version import WITH_LEASES, all_nodes_are
 from dwd.statemachine.namespace import leases
-from dwd.statemachine.namespace.sessions import WITH_LEASES, all_nodes_are, find_session
+from dwd.statemachine.namespace.sessions import find_session
 from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.commands import CloseSession, OpenSession
 from dwd.statemachine.schema.state import State

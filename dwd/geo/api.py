@@ -6,8 +6,8 @@ Each of its six methods also implements the corresponding command of the admin s
 from typing import Protocol
 
 from dwd.geo.conflicts.operations import Keep
-from dwd.wire.admin.reports_conflicts import ConflictResolveReport
-from dwd.wire.admin.reports_regions import GeoLevelName, RealmReport, RegionListReport, RegionReport
+from dwd.wire.admin.conflicts import ConflictResolveReport
+from dwd.wire.admin.regions import GeoLevelName, RealmReport, RegionListReport, RegionReport
 
 
 class GeoReplication(Protocol):

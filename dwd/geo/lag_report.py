@@ -25,7 +25,7 @@ from dwd.statemachine.geo import comparison, merge, missing_data, outbox, realms
 from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.records import RegionRecord
 from dwd.wire import health
-from dwd.wire.admin.reports_regions import RegionListReport, RegionRow, RegionState
+from dwd.wire.admin.regions import RegionListReport, RegionRow, RegionState
 from dwd.wire.health import Symptom
 
 _AWAY_S: Final = 15.0  # before an offline region becomes a finding

@@ -53,8 +53,8 @@ from dwd.statemachine.schema.region_commands import (
     SpendToken,
 )
 from dwd.statemachine.schema.state import State
-from dwd.wire.admin.reports_cluster import TokenReport
-from dwd.wire.admin.reports_regions import RegionAdminStateName, RegionReport
+from dwd.wire.admin.cluster import TokenReport
+from dwd.wire.admin.regions import RegionAdminStateName, RegionReport
 from dwd.wire.region_messages import JoinRegion, RegionAccepted
 
 ADDRESSES_MAX: Final = 8  # per region; any of its nodes can serve requests

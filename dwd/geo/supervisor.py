@@ -23,8 +23,8 @@ from dwd.model.region import RegionAdminState, RegionId
 from dwd.ports import RegionCalls
 from dwd.runtime.aligned_ticks import next_beat
 from dwd.segments.segments import Segments
+from dwd.statemachine.cluster.version import WITH_MERGING_BY_NAME, WITH_SETTLING, all_nodes_are
 from dwd.statemachine.geo import merge
-from dwd.statemachine.namespace.sessions import WITH_MERGING_BY_NAME, WITH_SETTLING, all_nodes_are
 from dwd.statemachine.schema import merge_rows, region_rows
 from dwd.statemachine.schema.records import RegionRecord
 from dwd.statemachine.schema.region_commands import Confirm, MergeByName, PruneStableChanges

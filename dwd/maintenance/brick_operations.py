@@ -31,8 +31,8 @@ from dwd.placement.usage import holdings
 from dwd.segments.diagnosis import candidates
 from dwd.statemachine.schema.records import BrickRecord
 from dwd.statemachine.schema.state import State
+from dwd.wire.admin.bricks import BalanceReport, BrickListReport, BrickReport, BrickRow
 from dwd.wire.admin.protocol import Progress
-from dwd.wire.admin.reports_bricks import BalanceReport, BrickListReport, BrickReport, BrickRow
 
 _WEIGHT_MAX: Final = 1e9  # the minimum is its reciprocal, because placement divides weights by each other
 _POLL_S: Final = 0.5

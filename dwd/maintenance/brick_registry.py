@@ -31,7 +31,7 @@ from dwd.runtime.shield import finishing
 from dwd.runtime.time_slicing import TimeSlicer
 from dwd.segments.segments import Segments
 from dwd.statemachine.schema.records import BrickRecord
-from dwd.wire.admin.reports_bricks import BrickAdminStateName, ConditionName
+from dwd.wire.admin.bricks import BrickAdminStateName, ConditionName
 
 _POLL_S: Final = 0.05
 _ANSWER_S_MAX: Final = 5.0  # timeout for resolving a path

@@ -35,8 +35,8 @@ from dwd.model.errors import BrickFault, BrickInUse, NotSafe, Overloaded, Stalle
 from dwd.model.ids import BrickId
 from dwd.model.topology import BrickAdminState
 from dwd.ports import BrickSpace
+from dwd.wire.admin.bricks import BrickReport
 from dwd.wire.admin.protocol import Progress
-from dwd.wire.admin.reports_bricks import BrickReport
 
 _WRITES_S_MAX: Final = 30.0  # the operation is refused if in-flight writes take longer
 _POLL_S: Final = 0.5

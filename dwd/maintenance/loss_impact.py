@@ -20,7 +20,7 @@ from dwd.placement.target_selection import TargetSelector
 from dwd.placement.usage import shard_bytes
 from dwd.statemachine.namespace.locate import exposures, paths
 from dwd.statemachine.schema.state import State
-from dwd.wire.admin.reports_bricks import ExposureRow
+from dwd.wire.admin.bricks import ExposureRow
 
 T = TypeVar("T")
 EXAMPLES: Final = 10  # default number of example paths per outcome

@@ -28,7 +28,7 @@ from dwd.segments.diagnosis import candidates
 from dwd.statemachine.namespace.locate import SegmentUsage, portions, resolve
 from dwd.statemachine.namespace.queries import list_directory
 from dwd.statemachine.schema.state import State
-from dwd.wire.admin.reports_protection import BrickShare, SegmentPlacementRow, WhatIfReport, WhereReport
+from dwd.wire.admin.protection import BrickShare, SegmentPlacementRow, WhatIfReport, WhereReport
 
 _PAGE: Final = 256  # directory entries or file extents per page
 _NODE: Final = "node:"

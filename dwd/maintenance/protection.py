@@ -30,8 +30,8 @@ from dwd.statemachine.namespace.locate import paths, resolve
 from dwd.statemachine.namespace.policies import effective
 from dwd.statemachine.schema.records import ConversionState
 from dwd.statemachine.schema.state import State
+from dwd.wire.admin.protection import ConversionEstimate, ProtectReport
 from dwd.wire.admin.reports import ConversionProgress
-from dwd.wire.admin.reports_protection import ConversionEstimate, ProtectReport
 
 INHERIT: Final = "default"
 _INHERIT_WORDS: Final = frozenset({INHERIT, "inherit"})

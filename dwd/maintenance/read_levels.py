@@ -23,8 +23,8 @@ from dwd.statemachine.namespace.locate import resolve
 from dwd.statemachine.namespace.queries import list_directory
 from dwd.statemachine.namespace.read_levels import effective
 from dwd.statemachine.schema.commands import SetReadLevel, SetVolumeReadLevel
+from dwd.wire.admin.cluster import ReadLevelName, ReadLevelReport
 from dwd.wire.admin.protocol import Progress
-from dwd.wire.admin.reports_cluster import ReadLevelName, ReadLevelReport
 
 _DEFAULT: Final = "default"
 _PAGE: Final = 256  # directory entries per page

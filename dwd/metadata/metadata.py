@@ -21,20 +21,21 @@ from dwd.model.invariants import invariant
 from dwd.model.units import NS_PER_S
 from dwd.ports import WallClock
 from dwd.runtime.io_priority import SyncPressure
-from dwd.statemachine.namespace.sessions import DAEMON_LABEL, find_outcome
+from dwd.statemachine.cluster.version import DAEMON_LABEL
+from dwd.statemachine.namespace.sessions import find_outcome
 from dwd.statemachine.schema.commands import (
     CloseSession,
     Command,
+    LeaveWhiteout,
     MakeNode,
     OpenEpoch,
     OpenSession,
     Operation,
+    TakeLease,
     TakeNumbers,
 )
-from dwd.statemachine.schema.lease_commands import TakeLease
 from dwd.statemachine.schema.outcomes import Done, Outcome, Refused
 from dwd.statemachine.schema.state import State
-from dwd.statemachine.schema.whiteouts import LeaveWhiteout
 
 _STANDSTILL_NS_MAX = 60 * NS_PER_S  # longest that command timestamps stand still while the clock catches up
 _NONE = RequestNumber(0)

@@ -158,11 +158,6 @@ class MetadataMirrors:
         if held is not None:
             os.close(held)
 
-    def unlock(self) -> None:
-        """Release the mirror locks."""
-        for descriptor in self._locks.values():
-            os.close(descriptor)
-
     # ---- planning ----
 
     def survey(self, losses: int) -> MirrorPlan:

@@ -18,7 +18,7 @@ from dwd.monitoring.status import StatusService
 from dwd.runtime.tracing import Tracing
 from dwd.statemachine.schema.records import ConversionState
 from dwd.wire import metrics_node as m
-from dwd.wire.admin.reports_regions import RegionRow
+from dwd.wire.admin.regions import RegionRow
 from dwd.wire.health import CODES, SEVERITIES
 from dwd.wire.metric import Metric, Reading, Value
 

@@ -20,15 +20,8 @@ from dwd.model.units import NS_PER_S
 from dwd.ports import WallClock
 from dwd.runtime.aligned_ticks import next_beat
 from dwd.runtime.shield import finishing
+from dwd.wire.admin.health import HealthDetailReport, HealthFinding, HealthReport, HealthRow, MuteReport, MuteRow
 from dwd.wire.admin.reports import FINDINGS_MAX
-from dwd.wire.admin.reports_health import (
-    HealthDetailReport,
-    HealthFinding,
-    HealthReport,
-    HealthRow,
-    MuteReport,
-    MuteRow,
-)
 from dwd.wire.health import CODES, HealthCode, Severity, Symptom
 
 log = logging.getLogger("dwd.monitoring")

@@ -13,7 +13,7 @@ from typing import Final
 import attrs
 import msgspec
 
-from dwd.wire.admin.reports_overview import Forecast, Samples
+from dwd.wire.admin.overview import Forecast, Samples
 from dwd.wire.metric import SECONDS_BOUNDS
 
 SAMPLE_S: Final = 5.0

@@ -19,10 +19,10 @@ from dwd.monitoring.history import SAMPLE_S, CounterSnapshot, History
 from dwd.monitoring.status import StatusService, shown_healing, shown_scrub
 from dwd.ports import WallClock
 from dwd.runtime.aligned_ticks import next_beat
+from dwd.wire.admin.overview import OverviewReport, Repair
+from dwd.wire.admin.protection import DrainRow
+from dwd.wire.admin.regions import RegionRow
 from dwd.wire.admin.reports import BrickStatus
-from dwd.wire.admin.reports_overview import OverviewReport, Repair
-from dwd.wire.admin.reports_protection import DrainRow
-from dwd.wire.admin.reports_regions import RegionRow
 from dwd.wire.metrics_mount import OPERATIONS
 
 FINDINGS_SHOWN: Final = 100

@@ -39,6 +39,7 @@ from dwd.statemachine.namespace import leases
 from dwd.statemachine.schema import keys
 from dwd.statemachine.schema.region_rows import has_copy_abroad
 from dwd.wire import health
+from dwd.wire.admin.protection import ScrubReport
 from dwd.wire.admin.reports import (
     BrickStatus,
     HealingStatus,
@@ -50,7 +51,6 @@ from dwd.wire.admin.reports import (
     StatusReport,
     VolumeReport,
 )
-from dwd.wire.admin.reports_protection import ScrubReport
 from dwd.wire.health import Symptom
 
 _FEW_ROWS: Final = 1000  # up to this many segments are counted exactly

@@ -11,8 +11,8 @@ from dwd.model.topology import Level
 from dwd.placement.capacity import NEARLY_FULL
 from dwd.placement.mirrors import MirrorCount
 from dwd.wire import health
+from dwd.wire.admin.overview import Forecast
 from dwd.wire.admin.reports import BrickStatus, ConversionProgress, HealingStatus
-from dwd.wire.admin.reports_overview import Forecast
 from dwd.wire.health import HealthCode, Symptom
 
 _HEALING: Final = "segments"

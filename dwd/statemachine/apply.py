@@ -31,11 +31,18 @@ from dwd.statemachine.geo import (
 )
 from dwd.statemachine.namespace import attributes, files, leases, policies, read_levels, sessions, tree
 from dwd.statemachine.schema import commands, merge_rows, region_commands
-from dwd.statemachine.schema.commands import Command, GeoOperation, Operation
-from dwd.statemachine.schema.lease_commands import RecallLeases, ReturnLeases, RevokeLeases, TakeLease
+from dwd.statemachine.schema.commands import (
+    Command,
+    GeoOperation,
+    LeaveWhiteout,
+    Operation,
+    RecallLeases,
+    ReturnLeases,
+    RevokeLeases,
+    TakeLease,
+)
 from dwd.statemachine.schema.outcomes import Done, Outcome, Refused
 from dwd.statemachine.schema.state import State
-from dwd.statemachine.schema.whiteouts import LeaveWhiteout
 
 
 def _make_volume(state: State, op: commands.MakeVolume) -> Done:

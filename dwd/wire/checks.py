@@ -25,18 +25,19 @@ from dwd.model.limits import (
 from dwd.model.trace import SPAN_BYTES, TRACE_BYTES, SpanKind
 from dwd.statemachine.schema.commands import (
     FileData,
+    LeaveWhiteout,
     Link,
     MakeNode,
     RemoveDirectory,
     RemoveXattr,
     Rename,
+    ReturnLeases,
     SetAttributes,
     SetXattr,
+    TakeLease,
     TakeNumbers,
     Unlink,
 )
-from dwd.statemachine.schema.lease_commands import ReturnLeases, TakeLease
-from dwd.statemachine.schema.whiteouts import LeaveWhiteout
 from dwd.wire.messages import (
     GetInode,
     GetXattr,

@@ -17,19 +17,20 @@ from dwd.model.trace import CONTEXT_BYTES, Span
 from dwd.statemachine.namespace.queries import ListedEntry, ListedRow
 from dwd.statemachine.schema.commands import (
     FileData,
+    LeaveWhiteout,
     Link,
     MakeNode,
     RemoveDirectory,
     RemoveXattr,
     Rename,
+    ReturnLeases,
     SetAttributes,
     SetXattr,
+    TakeLease,
     TakeNumbers,
     Unlink,
 )
-from dwd.statemachine.schema.lease_commands import ReturnLeases, TakeLease
 from dwd.statemachine.schema.outcomes import Done
-from dwd.statemachine.schema.whiteouts import LeaveWhiteout
 from dwd.wire.mount_counters import MountCounters, OperationTimes
 
 PROTOCOL_VERSION = 1

@@ -15,7 +15,7 @@ from typing import Final, TypeVar
 from dwd.model.ids import InodeNumber, LogIndex
 from dwd.model.inode import Inode
 from dwd.model.limits import LEASE_INODES_MAX
-from dwd.statemachine.schema.lease_commands import TakeLease
+from dwd.statemachine.schema.commands import TakeLease
 
 UNCHANGED_S: Final = 0.25  # an inode unchanged for this long is worth a read lease
 BUSY_S: Final = 0.02  # minimum gap between two changes; a program's few changes to one inode are closer

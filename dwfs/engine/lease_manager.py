@@ -20,7 +20,7 @@ import trio
 from dwd.model.errors import DwError, Unreachable
 from dwd.model.ids import InodeNumber, LeaseId
 from dwd.model.limits import LEASE_IDS_MAX
-from dwd.statemachine.schema.lease_commands import ReturnLeases, TakeLease
+from dwd.statemachine.schema.commands import ReturnLeases, TakeLease
 from dwd.wire.messages import Leased, LeaseStatusReply, Renew
 from dwfs.cache.coherence import Coherence
 from dwfs.cache.inodes import CacheCounters

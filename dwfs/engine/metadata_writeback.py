@@ -28,6 +28,7 @@ from dwd.model.errors import DwError, NamespaceRefusal, NoSpace
 from dwd.model.ids import InodeNumber
 from dwd.statemachine.schema.commands import (
     Command,
+    LeaveWhiteout,
     Link,
     MakeNode,
     RemoveDirectory,
@@ -39,7 +40,6 @@ from dwd.statemachine.schema.commands import (
     Unlink,
 )
 from dwd.statemachine.schema.outcomes import Done
-from dwd.statemachine.schema.whiteouts import LeaveWhiteout
 from dwd.wire.messages import Changed, Mutate
 from dwfs.cache.coherence import Coherence
 from dwfs.cache.dirty import WriteBuffer

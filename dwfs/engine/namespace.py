@@ -12,6 +12,7 @@ from dwd.model.ids import ROOT, InodeNumber
 from dwd.model.inode import Inode
 from dwd.model.limits import NAME_BYTES_MAX
 from dwd.statemachine.schema.commands import (
+    LeaveWhiteout,
     Link,
     MakeNode,
     RemoveDirectory,
@@ -22,7 +23,6 @@ from dwd.statemachine.schema.commands import (
     Unlink,
 )
 from dwd.statemachine.schema.outcomes import Done
-from dwd.statemachine.schema.whiteouts import LeaveWhiteout
 from dwd.wire.messages import Barrier, Found, GetXattr, ListXattrs, Lookup, Names, Space, Value, VolumeSpace
 from dwfs.cache.coherence import Coherence
 from dwfs.cache.dirty import WriteBuffer

@@ -21,8 +21,7 @@ from dwd.model.ids import InodeNumber
 from dwd.model.inode import Inode
 from dwd.model.limits import NAME_BYTES_MAX
 from dwd.model.units import KIB
-from dwd.statemachine.schema.commands import MakeNode, Rename, SetAttributes
-from dwd.statemachine.schema.whiteouts import LeaveWhiteout
+from dwd.statemachine.schema.commands import LeaveWhiteout, MakeNode, Rename, SetAttributes
 from dwfs.cache.coherence import Coherence
 from dwfs.engine.directories import Directories
 from dwfs.engine.files import Files

@@ -8,8 +8,7 @@ import pytest
 
 from dwd.model.errors import BadRequest, VolumeMismatch
 from dwd.model.ids import ROOT, InodeNumber, RequestNumber
-from dwd.statemachine.schema.commands import FileData, TakeNumbers, Unlink
-from dwd.statemachine.schema.lease_commands import ReturnLeases, TakeLease
+from dwd.statemachine.schema.commands import FileData, ReturnLeases, TakeLease, TakeNumbers, Unlink
 from dwd.wire.messages import (
     PROTOCOL_VERSION,
     Acknowledged,

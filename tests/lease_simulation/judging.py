@@ -12,8 +12,7 @@ from collections import defaultdict
 
 from dwd.model.ids import SessionId
 from dwd.statemachine.namespace.leases import FENCED, LEASED
-from dwd.statemachine.schema.commands import Rename, StoreData
-from dwd.statemachine.schema.lease_commands import RevokeLeases, TakeLease
+from dwd.statemachine.schema.commands import Rename, RevokeLeases, StoreData, TakeLease
 from dwd.statemachine.schema.outcomes import Done, Refused
 from tests.lease_simulation.contents import Contents
 from tests.lease_simulation.history import NEVER, Deed, Entry, Fact, Forbidden, History, Move, Value

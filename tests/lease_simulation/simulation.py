@@ -12,8 +12,7 @@ import trio
 
 from dwd.model.ids import ROOT, InodeNumber, NodeId
 from dwd.statemachine.namespace.leases import FENCED, table
-from dwd.statemachine.schema.commands import MakeNode
-from dwd.statemachine.schema.lease_commands import RevokeLeases
+from dwd.statemachine.schema.commands import MakeNode, RevokeLeases
 from dwd.statemachine.schema.records import InodeLeaseState, LeaseRecord
 from dwfs.cache.leases import WRITE_IDLE_S
 from dwfs.config import MountOptions

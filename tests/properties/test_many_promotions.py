@@ -7,8 +7,8 @@ from unittest.mock import patch
 
 import pytest
 
+from dwd.statemachine.cluster.version import WITH_MIXTURES
 from dwd.statemachine.geo import primary_change
-from dwd.statemachine.namespace.sessions import WITH_MIXTURES
 from dwd.statemachine.schema import region_rows
 from tests.properties.test_regions_machine import Regions
 from tests.unit.statemachine.volume import DIRECTORY, FILE

@@ -12,8 +12,7 @@ import attrs
 from dwd.cli.admin_client import AdminConnection
 from dwd.host.unix_socket import connect
 from dwd.wire.admin.protocol import SOCKET_NAME
-from dwd.wire.admin.regions import REGION_LS, RegionListRequest
-from dwd.wire.admin.reports_regions import RegionListReport, RegionRow
+from dwd.wire.admin.regions import REGION_LS, RegionListReport, RegionListRequest, RegionRow
 from tests.cluster.machines import Machine
 from tests.harness.ports import free_port
 from tests.mount.volume import dwd, wait_until

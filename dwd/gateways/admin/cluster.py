@@ -25,11 +25,8 @@ from dwd.model.errors import DwError, NotLeader, Unreachable
 from dwd.model.ids import NodeId
 from dwd.wire.admin import cluster as verbs_cluster
 from dwd.wire.admin import regions as verbs_regions
-from dwd.wire.admin.ca import CA_ROTATE, CA_STATUS, AuthorityRotateRequest, AuthorityStatusRequest
-from dwd.wire.admin.protocol import Progress, decode_arguments, decode_report
-from dwd.wire.admin.reports import Report
-from dwd.wire.admin.reports_ca import AuthorityReport
-from dwd.wire.admin.reports_cluster import (
+from dwd.wire.admin.ca import CA_ROTATE, CA_STATUS, AuthorityReport, AuthorityRotateRequest, AuthorityStatusRequest
+from dwd.wire.admin.cluster import (
     NodeListReport,
     NodeReport,
     OkToStopReport,
@@ -37,6 +34,8 @@ from dwd.wire.admin.reports_cluster import (
     TokenReport,
     TransferReport,
 )
+from dwd.wire.admin.protocol import Progress, decode_arguments, decode_report
+from dwd.wire.admin.reports import Report
 
 _LEAD_S_MAX: Final = 10.0  # wait for a new leader: normally 2 s, several times that on an overloaded machine
 _REDIALLED_S: Final = 0.3  # retry interval, since reconnecting to a live leader triggers no event

@@ -27,13 +27,15 @@ from dwd.wire.admin.conflicts import (
     CONFLICT_RESOLVE,
     CONFLICT_SHOW,
     ConflictDiffRequest,
+    ConflictListReport,
     ConflictListRequest,
+    ConflictReport,
+    ConflictResolveReport,
     ConflictResolveRequest,
     ConflictShowRequest,
 )
 from dwd.wire.admin.protocol import decode_arguments, decode_report
 from dwd.wire.admin.reports import Report
-from dwd.wire.admin.reports_conflicts import ConflictListReport, ConflictReport, ConflictResolveReport
 
 _OWN: Final = "own "  # command prefix: any node handles it, for its local branches
 _LISTED_S_MAX: Final = 3.0  # after this, a node is reported as not responding

@@ -17,15 +17,9 @@ from dwd.wire.admin import conflicts as verbs_conflicts
 from dwd.wire.admin import geo
 from dwd.wire.admin import regions as verbs_regions
 from dwd.wire.admin.command import AdminCommand, AnyAdminCommand, Request
+from dwd.wire.admin.conflicts import ConflictDiffReport, ConflictListReport, ConflictReport, ConflictResolveReport
 from dwd.wire.admin.protocol import decode_arguments
-from dwd.wire.admin.reports import Report
-from dwd.wire.admin.reports_conflicts import (
-    ConflictDiffReport,
-    ConflictListReport,
-    ConflictReport,
-    ConflictResolveReport,
-)
-from dwd.wire.admin.reports_regions import (
+from dwd.wire.admin.regions import (
     GeoLevelName,
     PromoteReport,
     RealmListReport,
@@ -33,6 +27,7 @@ from dwd.wire.admin.reports_regions import (
     RegionListReport,
     RegionReport,
 )
+from dwd.wire.admin.reports import Report
 
 RequestT = TypeVar("RequestT", bound=Request)
 ReportT = TypeVar("ReportT", bound=Report)

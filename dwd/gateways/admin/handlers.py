@@ -35,20 +35,13 @@ from dwd.wire.admin import bricks as verbs_bricks
 from dwd.wire.admin import health as verbs_health
 from dwd.wire.admin import metrics, protection, registry
 from dwd.wire.admin import overview as verbs_overview
+from dwd.wire.admin.bricks import BalanceReport, BrickListReport, BrickReport
 from dwd.wire.admin.delays import DelaysReport
+from dwd.wire.admin.health import HealthDetailReport, HealthReport, MuteReport
+from dwd.wire.admin.overview import OverviewReport, UiReport
+from dwd.wire.admin.protection import DrainRow, HealReport, ProtectReport, ScrubReport, WhatIfReport, WhereReport
 from dwd.wire.admin.protocol import ADMIN_PROTOCOL
 from dwd.wire.admin.reports import FsckReport, StatisticsReport, StatusReport, StopReport, VersionReport, VolumeReport
-from dwd.wire.admin.reports_bricks import BalanceReport, BrickListReport, BrickReport
-from dwd.wire.admin.reports_health import HealthDetailReport, HealthReport, MuteReport
-from dwd.wire.admin.reports_overview import OverviewReport, UiReport
-from dwd.wire.admin.reports_protection import (
-    DrainRow,
-    HealReport,
-    ProtectReport,
-    ScrubReport,
-    WhatIfReport,
-    WhereReport,
-)
 from dwd.wire.metric import SECONDS_BOUNDS, Distribution, Reading
 
 

@@ -22,12 +22,12 @@ from dwd.wire.admin.protection import (
     PROTECT,
     SCRUB_START,
     SCRUB_STATUS,
+    ScrubReport,
     ScrubStartRequest,
     ScrubStatusRequest,
 )
 from dwd.wire.admin.protocol import Progress, decode_arguments
 from dwd.wire.admin.reports import Report
-from dwd.wire.admin.reports_protection import ScrubReport
 
 _LOOK_S: Final = 0.5
 _VERBS: Final = frozenset(verb.name for verb in (BRICK_BALANCE, HEAL_STATUS, PROTECT, SCRUB_START, SCRUB_STATUS))

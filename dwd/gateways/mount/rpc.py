@@ -33,10 +33,8 @@ from dwd.net.channel import Channel
 from dwd.net.connection_slots import ConnectionSlot, ConnectionSlots
 from dwd.segments.segments import PAYLOAD_SLACK
 from dwd.statemachine.geo.realms import as_told
-from dwd.statemachine.schema.commands import Link, MakeNode, SetXattr, StoreData
-from dwd.statemachine.schema.lease_commands import TakeLease
+from dwd.statemachine.schema.commands import LeaveWhiteout, Link, MakeNode, SetXattr, StoreData, TakeLease
 from dwd.statemachine.schema.outcomes import Done, Outcome, Refused
-from dwd.statemachine.schema.whiteouts import LeaveWhiteout
 from dwd.wire import messages as wire
 from dwd.wire.checks import check_request
 

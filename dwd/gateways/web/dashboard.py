@@ -17,7 +17,7 @@ import trio
 
 from dwd.gateways.web.http import HttpRequest, HttpResponse, HttpStreamingResponse, plain
 from dwd.gateways.web.logins import SESSION_S, Logins
-from dwd.wire.admin.reports_overview import OverviewReport
+from dwd.wire.admin.overview import OverviewReport
 
 ROOT: Final = "/ui/"
 LOGIN_PATH: Final = "/ui/login"

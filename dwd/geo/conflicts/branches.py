@@ -19,7 +19,7 @@ from dwd.model.ids import NodeId
 from dwd.model.region import RegionId
 from dwd.model.unshipped import UnshippedDirectory
 from dwd.statemachine.schema import region_rows
-from dwd.wire.admin.reports_conflicts import (
+from dwd.wire.admin.conflicts import (
     ConflictBranch,
     ConflictListReport,
     ConflictReport,

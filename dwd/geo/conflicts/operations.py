@@ -34,7 +34,7 @@ from dwd.statemachine.schema.commands import Operation, Rename, Unlink
 from dwd.statemachine.schema.merge_rows import ConflictRecord
 from dwd.statemachine.schema.region_commands import MarkConflictResolved
 from dwd.statemachine.schema.state import State
-from dwd.wire.admin.reports_conflicts import (
+from dwd.wire.admin.conflicts import (
     ConflictClock,
     ConflictDiffReport,
     ConflictKindName,

@@ -19,9 +19,9 @@ from dwd.model.inode import Inode
 from dwd.model.limits import FILE_BYTES_MAX, SEGMENT_BYTES_MAX
 from dwd.model.region import RegionId
 from dwd.model.segment import NOWHERE
+from dwd.statemachine.cluster.version import WITH_MISSING_BYTES, all_nodes_are
 from dwd.statemachine.geo import merge
 from dwd.statemachine.geo.resync_messages import FileCopy
-from dwd.statemachine.namespace.sessions import WITH_MISSING_BYTES, all_nodes_are
 from dwd.statemachine.schema.commands import FileData, StoreData
 from dwd.statemachine.schema.state import State
 

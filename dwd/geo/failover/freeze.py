@@ -14,7 +14,7 @@ from dwd.metadata.routing import LeaderView
 from dwd.model.errors import BadRequest, NotLeader, Overloaded, Unreachable
 from dwd.model.ids import NodeId
 from dwd.model.region import RegionId
-from dwd.statemachine.namespace.sessions import WITH_TURNS, all_nodes_are
+from dwd.statemachine.cluster.version import WITH_TURNS, all_nodes_are
 from dwd.wire.peer_messages import decode_peer_reply, encode_peer
 from dwd.wire.region_messages import CloseRealm, RealmFrozen, decode_region_request
 

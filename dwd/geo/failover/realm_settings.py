@@ -39,7 +39,7 @@ from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.records import RealmRecord
 from dwd.statemachine.schema.region_commands import PromotePartialResync, PutRealm
 from dwd.statemachine.schema.region_rows import is_leased
-from dwd.wire.admin.reports_regions import GeoLevelName, GeoModeName, PromoteReport, RealmReport, RealmRow
+from dwd.wire.admin.regions import GeoLevelName, GeoModeName, PromoteReport, RealmReport, RealmRow
 from dwd.wire.region_messages import AskLeaves, AskRegions, CloseRealm, KnownRegions, Leaves, RealmFrozen
 
 _log = logging.getLogger("dwd.geo")

@@ -12,9 +12,9 @@ from dwd.model.errors import BadRequest, DwError
 from dwd.model.ids import LogIndex
 from dwd.model.region import RegionId
 from dwd.ports import RegionCalls
+from dwd.statemachine.cluster.version import WITH_MISSING_BYTES, all_nodes_are
 from dwd.statemachine.geo.batching import fitting
 from dwd.statemachine.geo.witness_quorum import holds_up, names_bytes, passed
-from dwd.statemachine.namespace.sessions import WITH_MISSING_BYTES, all_nodes_are
 from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.commands import Replicate, Shipped
 from dwd.wire.region_messages import AskFeed, Feed

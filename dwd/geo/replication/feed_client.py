@@ -40,11 +40,11 @@ from dwd.model.segment import Segment
 from dwd.model.units import MIB, NS_PER_S
 from dwd.ports import RegionCalls
 from dwd.segments.segments import Segments, new_buffer
+from dwd.statemachine.cluster.version import WITH_COVERING, all_nodes_are
 from dwd.statemachine.geo import merge, missing_data, witness_log
 from dwd.statemachine.geo.batching import fitting
 from dwd.statemachine.geo.votes import is_given_up
 from dwd.statemachine.namespace.policies import effective, strongest
-from dwd.statemachine.namespace.sessions import WITH_COVERING, all_nodes_are
 from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.commands import FileData, Replicate, Shipped, StoreData
 from dwd.statemachine.schema.records import RegionRecord

@@ -43,12 +43,12 @@ from dwd.model.segment import Extent, Segment
 from dwd.model.topology import BrickAdminState
 from dwd.model.units import MIB
 from dwd.segments.segments import Segments
+from dwd.statemachine.cluster.version import WITH_LEASES, all_nodes_are
 from dwd.statemachine.geo import merge, missing_data, outbox, witness_log, witness_quorum
 from dwd.statemachine.geo.outbox import OutboxRecord
 from dwd.statemachine.geo.pinned_segments import find_dead
 from dwd.statemachine.geo.realms import is_changed_here
 from dwd.statemachine.geo.votes import latest
-from dwd.statemachine.namespace.sessions import WITH_LEASES, all_nodes_are
 from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.commands import Command, Operation, Shippable, Shipped, StoreData
 from dwd.statemachine.schema.outcomes import Outcome

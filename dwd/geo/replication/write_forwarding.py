@@ -34,18 +34,19 @@ from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.commands import (
     CloseSession,
     Command,
+    LeaveWhiteout,
     Link,
     MakeNode,
     Replicate,
+    ReturnLeases,
     SetAttributes,
     Shippable,
     StoreData,
+    TakeLease,
     TakeNumbers,
     Transfer,
 )
-from dwd.statemachine.schema.lease_commands import ReturnLeases, TakeLease
 from dwd.statemachine.schema.outcomes import Done, Outcome, Refused
-from dwd.statemachine.schema.whiteouts import LeaveWhiteout
 from dwd.wire.messages import Mutate, Store
 from dwd.wire.region_messages import ChangeThere, ForwardedChangeReply, StoreThere
 

@@ -28,10 +28,10 @@ from dwd.model.ids import ROOT, InodeNumber
 from dwd.model.region import RealmId, RegionId, VersionVector
 from dwd.ports import RegionCalls
 from dwd.runtime.aligned_ticks import next_beat
+from dwd.statemachine.cluster.version import WITH_CUTS, all_apply_as
 from dwd.statemachine.geo import comparison, merkle
 from dwd.statemachine.geo.comparison import ComparisonResult, LeafSample, ReplicationPosition
 from dwd.statemachine.geo.merkle import MerkleDiff
-from dwd.statemachine.namespace.sessions import WITH_CUTS, all_apply_as
 from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.region_commands import ScheduleCopy
 from dwd.wire.region_messages import (

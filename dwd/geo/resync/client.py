@@ -40,9 +40,9 @@ from dwd.model.errors import BadRequest, DwError, NothingToDo, Overloaded, Regio
 from dwd.model.ids import InodeNumber, LogIndex, SegmentId
 from dwd.model.protection import Protection
 from dwd.model.segment import Segment
+from dwd.statemachine.cluster.version import WITH_CUTS, WITH_TURNS, all_apply_as, all_nodes_are
 from dwd.statemachine.geo import merge, stable_cut
 from dwd.statemachine.geo.resync_messages import ResyncPage, ResyncQuery
-from dwd.statemachine.namespace.sessions import WITH_CUTS, WITH_TURNS, all_apply_as, all_nodes_are
 from dwd.statemachine.schema import merge_rows, region_rows
 from dwd.statemachine.schema.commands import FileData, StoreData, Transfer
 from dwd.statemachine.schema.region_commands import DeferCopy

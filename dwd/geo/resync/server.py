@@ -21,8 +21,8 @@ from dwd.metadata.read_views import QueryProgressCallback, in_thread
 from dwd.model.errors import NothingToDo
 from dwd.model.ids import LogIndex
 from dwd.model.region import RegionId
+from dwd.statemachine.cluster.version import WITH_AWAITED_SYNCS, all_nodes_are
 from dwd.statemachine.geo import comparison, merkle, stable_cut
-from dwd.statemachine.namespace.sessions import WITH_AWAITED_SYNCS, all_nodes_are
 from dwd.statemachine.schema.region_commands import AwaitSync
 from dwd.statemachine.schema.state import State
 from dwd.statemachine.schema.store import Store

@@ -6,9 +6,9 @@ from msgspec.structs import replace
 
 from dwd.model.ids import InodeNumber, LogIndex
 from dwd.model.region import RealmId, RegionId, VersionVector
+from dwd.statemachine.cluster.version import WITH_MIXTURES, all_apply_as
 from dwd.statemachine.geo import merge, primary_change, realms
 from dwd.statemachine.namespace import files
-from dwd.statemachine.namespace.sessions import WITH_MIXTURES, all_apply_as
 from dwd.statemachine.schema import keys, merge_rows, region_rows
 from dwd.statemachine.schema.commands import FileData, StoreData
 from dwd.statemachine.schema.merge_rows import ChangeRecord

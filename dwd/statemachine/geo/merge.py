@@ -24,13 +24,13 @@ from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import InodeNumber, LogIndex, SegmentId
 from dwd.model.inode import Inode
 from dwd.model.region import NO_REGION, REGIONS_MAX, ROOT_REALM, RealmId, RegionId, Stamp, VersionVector
+from dwd.statemachine.cluster.version import WITH_CUTS, WITH_MIXTURES, all_apply_as
 from dwd.statemachine.geo import commutativity, outbox, primary_change
 from dwd.statemachine.geo.admission import Admission
 from dwd.statemachine.geo.change_effects import Dispatch
 from dwd.statemachine.geo.changes import Change, meant, pieces_of, source_of, stripped
 from dwd.statemachine.geo.resolution import ChangeResolver
 from dwd.statemachine.namespace import files, policies
-from dwd.statemachine.namespace.sessions import WITH_CUTS, WITH_MIXTURES, all_apply_as
 from dwd.statemachine.schema import keys, merge_rows, records, region_rows
 from dwd.statemachine.schema.commands import FileData, MakeNode, Reap, Shippable, Shipped, StoreData
 from dwd.statemachine.schema.merge_rows import ChangeRecord, PeerPositionRecord, change_at

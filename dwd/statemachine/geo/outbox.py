@@ -15,7 +15,7 @@ from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import InodeNumber, LogIndex
 from dwd.model.limits import OUTBOX_BYTES_MAX, OUTBOX_DROPPED_MAX, OUTBOX_ROWS_MAX
 from dwd.model.region import RealmId, VersionVector
-from dwd.statemachine.namespace.sessions import WITH_MIXTURES, all_apply_as
+from dwd.statemachine.cluster.version import WITH_MIXTURES, all_apply_as
 from dwd.statemachine.schema import keys, records, region_rows
 from dwd.statemachine.schema.commands import Shippable
 from dwd.statemachine.schema.outcomes import Done

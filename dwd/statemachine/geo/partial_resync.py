@@ -22,11 +22,11 @@ from dwd.model.errors import NamespaceRefusal, RegionRefused
 from dwd.model.ids import ROOT, InodeNumber, LogIndex
 from dwd.model.inode import Inode
 from dwd.model.region import ROOT_REALM, RealmId, RegionAdminState, RegionId
+from dwd.statemachine.cluster.version import WITH_CUTS, WITH_MIXTURES, all_apply_as, all_nodes_are
 from dwd.statemachine.geo import outbox, resync_apply
 from dwd.statemachine.geo.batching import fitting
 from dwd.statemachine.geo.primary_change import dissolve, outwards, tear, whole
 from dwd.statemachine.geo.realms import is_mixture, recorded, shown
-from dwd.statemachine.namespace.sessions import WITH_CUTS, WITH_MIXTURES, all_apply_as, all_nodes_are
 from dwd.statemachine.schema import keys, records, region_rows
 from dwd.statemachine.schema.outcomes import Done
 from dwd.statemachine.schema.records import RealmRecord

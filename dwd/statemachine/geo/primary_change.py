@@ -16,9 +16,10 @@ from msgspec.structs import replace
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import InodeNumber, LogIndex
 from dwd.model.region import ROOT_REALM, RealmId, RealmMode, RegionId, VersionVector, realm_maker
+from dwd.statemachine.cluster.version import WITH_AWAITED_SYNCS, WITH_MIXTURES, all_apply_as
 from dwd.statemachine.geo import outbox
 from dwd.statemachine.geo.realms import goes_on, inhabitants, recorded, settle, with_settings
-from dwd.statemachine.namespace.sessions import WITH_AWAITED_SYNCS, WITH_MIXTURES, all_apply_as, forget_undone
+from dwd.statemachine.namespace.sessions import forget_undone
 from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.commands import StoreData
 from dwd.statemachine.schema.records import RealmRecord

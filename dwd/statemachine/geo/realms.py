@@ -21,8 +21,8 @@ from dwd.model.ids import InodeNumber, LogIndex
 from dwd.model.inode import Inode
 from dwd.model.limits import REALM_INODES_MAX, REALMS_MAX
 from dwd.model.region import NO_REGION, ROOT_REALM, VOTERS_MIN, GeoLevel, RealmId, RealmMode, realm_id, realm_maker
+from dwd.statemachine.cluster.version import WITH_CUTS, WITH_MIXTURES, all_apply_as
 from dwd.statemachine.geo import outbox
-from dwd.statemachine.namespace.sessions import WITH_CUTS, WITH_MIXTURES, all_apply_as
 from dwd.statemachine.schema import keys, merge_rows, records, region_rows
 from dwd.statemachine.schema.commands import (
     Link,

@@ -19,9 +19,9 @@ from dwd.model.inode import Inode
 from dwd.model.limits import REPLICATED_MAX
 from dwd.model.region import NO_REGION, RealmId, RegionId, region_bucket
 from dwd.statemachine.cluster.epochs import check_epoch
+from dwd.statemachine.cluster.version import WITH_MIXTURES, all_apply_as
 from dwd.statemachine.geo import merge, primary_change, realms, witness_log
 from dwd.statemachine.geo.shipping import Dispatch
-from dwd.statemachine.namespace.sessions import WITH_MIXTURES, all_apply_as
 from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.commands import (
     MakeNode,

@@ -19,9 +19,9 @@ from dwd.model.inode import Inode
 from dwd.model.limits import FILE_BYTES_MAX
 from dwd.model.region import RegionAdminState
 from dwd.statemachine.cluster.epochs import check_epoch
+from dwd.statemachine.cluster.version import WITH_CUTS, all_apply_as
 from dwd.statemachine.geo import history_reset, merge, primary_change, stable_cut
 from dwd.statemachine.namespace import files, policies
-from dwd.statemachine.namespace.sessions import WITH_CUTS, all_apply_as
 from dwd.statemachine.namespace.tree import check_kind
 from dwd.statemachine.schema import keys, merge_rows, region_rows
 from dwd.statemachine.schema.commands import Transfer

@@ -23,8 +23,8 @@ from msgspec.structs import replace
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import InodeNumber, LogIndex
 from dwd.model.region import RealmId, RegionId, Stamp, VersionVector
+from dwd.statemachine.cluster.version import WITH_TURNS, all_apply_as
 from dwd.statemachine.geo import commutativity, history_reset, merge, outbox, primary_change, realms
-from dwd.statemachine.namespace.sessions import WITH_TURNS, all_apply_as
 from dwd.statemachine.schema import keys, merge_rows, records, region_rows
 from dwd.statemachine.schema.commands import Transfer
 from dwd.statemachine.schema.outcomes import Done

@@ -17,9 +17,9 @@ from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import LogIndex
 from dwd.model.limits import OUTBOX_DROPPED_MAX, REPLICATED_MAX
 from dwd.model.region import RegionId
+from dwd.statemachine.cluster.version import WITH_COVERING, WITH_MISSING_BYTES, all_apply_as
 from dwd.statemachine.geo import realms
 from dwd.statemachine.geo.witness_quorum import names_bytes
-from dwd.statemachine.namespace.sessions import WITH_COVERING, WITH_MISSING_BYTES, all_apply_as
 from dwd.statemachine.schema import keys, records, region_rows
 from dwd.statemachine.schema.commands import Replicate, Shipped
 from dwd.statemachine.schema.outcomes import Done

@@ -11,10 +11,10 @@ from msgspec.structs import replace
 
 from dwd.model.ids import LogIndex
 from dwd.model.segment import NOWHERE
+from dwd.statemachine.cluster.version import WITH_MISSING_BYTES, all_apply_as
 from dwd.statemachine.geo import outbox
 from dwd.statemachine.geo.outbox import OutboxRecord
 from dwd.statemachine.namespace.queries import extents_within
-from dwd.statemachine.namespace.sessions import WITH_MISSING_BYTES, all_apply_as
 from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.commands import FileData, Operation, Shipped, StoreData
 from dwd.statemachine.schema.region_rows import is_promised

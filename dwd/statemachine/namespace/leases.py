@@ -23,23 +23,27 @@ from dwd.model.limits import LEASE_INODES_MAX, LEASED_INODES_MAX, LEASES_MAX
 from dwd.statemachine.schema import keys, records
 from dwd.statemachine.schema.commands import (
     Command,
+    LeaseOperation,
+    LeaveWhiteout,
     Link,
     MakeNode,
     Operation,
+    RecallLeases,
     RemoveDirectory,
     RemoveXattr,
     Rename,
+    ReturnLeases,
+    RevokeLeases,
     SetAttributes,
     SetXattr,
     StoreData,
+    TakeLease,
     Unlink,
 )
-from dwd.statemachine.schema.lease_commands import LeaseOperation, RecallLeases, ReturnLeases, RevokeLeases, TakeLease
 from dwd.statemachine.schema.lease_table import LeaseTable
 from dwd.statemachine.schema.outcomes import Done, Outcome, Refused
 from dwd.statemachine.schema.records import InodeLeaseState, LeaseRecord
 from dwd.statemachine.schema.state import State
-from dwd.statemachine.schema.whiteouts import LeaveWhiteout
 
 _OWN_MAX: Final = 4  # leases per session and inode; every change to the inode checks them all
 LEASED: Final = Refused(errno.EWOULDBLOCK)  # retry later; not recorded, so the same request may be logged again

@@ -10,7 +10,6 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from dwd.model.cluster import NodeAdminState
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import InodeNumber, LogIndex, RequestNumber, SessionId
 from dwd.model.invariants import invariant
@@ -26,18 +25,6 @@ from dwd.statemachine.schema.state import State
 _LAST: Final = RequestNumber((1 << 63) - 1)  # higher than any request number
 _STEP_MAX: Final = 64  # up to this watermark step, keys are computed instead of found by a range scan
 
-# The label of a daemon's own session identifies the commands that it supports. The first label was "daemon". Labels are
-# stored in rows and must not change.
-DAEMON_LABEL: Final = "daemon 10"
-WITH_TURNS: Final = (DAEMON_LABEL,)  # also DeferCopy
-WITH_CUTS: Final = ("daemon 9", *WITH_TURNS)  # also ScheduleCopy
-WITH_MIXTURES: Final = ("daemon 8", *WITH_CUTS)  # also RegionRecord.passed
-WITH_AWAITED_SYNCS: Final = ("daemon 7", *WITH_MIXTURES)
-WITH_COVERING: Final = ("daemon 6", *WITH_AWAITED_SYNCS)
-WITH_MISSING_BYTES: Final = ("daemon 5", *WITH_COVERING)
-WITH_MERGING_BY_NAME: Final = ("daemon 4", *WITH_MISSING_BYTES)
-WITH_SETTLING: Final = ("daemon 3", *WITH_MERGING_BY_NAME)
-WITH_LEASES: Final = ("daemon 2", *WITH_SETTLING)  # also YieldPrimary
 FORGET_LEAST = 32  # minimum number of outcomes dropped at once
 
 
@@ -47,27 +34,6 @@ def find_session(state: State, session: SessionId) -> SessionRecord | None:
     if record is None and (raw := state.store.get(keys.session(session))) is not None:
         record = state.known_sessions[session] = records.SESSION.decode(raw)
     return record
-
-
-def all_nodes_are(state: State, knowing: tuple[str, ...]) -> bool:
-    """Return whether all nodes have one of these labels, and so support a command that would stop an older node.
-
-    A node that has never started may be of any version. Sessions without a node belong to mounts in other regions.
-    """
-    labels = {(one.node, one.label) for _, one in state.sessions() if one.daemon and one.node}
-    nodes = [one.id for one in state.nodes() if one.standing is not NodeAdminState.REMOVED]
-    known = {node for node, label in labels if label in knowing}
-    return len(nodes) <= 1 or (known >= set(nodes) and len(known) == len(labels))
-
-
-def all_apply_as(state: State, knowing: tuple[str, ...]) -> bool:
-    """Return all_nodes_are() in a form that is safe inside apply(), where every node must get the same answer.
-
-    An older node does not recognize a newer label, so all nodes must also have the same label.
-    """
-    labels = {one.label for _, one in state.sessions() if one.daemon and one.node}
-    is_alone = sum(one.standing is not NodeAdminState.REMOVED for one in state.nodes()) <= 1
-    return all_nodes_are(state, knowing) and (is_alone or len(labels) == 1)
 
 
 def open_session(state: State, op: OpenSession) -> Done:

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from dwd.model.ids import InodeNumber
 from dwd.model.limits import SEGMENT_BYTES_MAX
 from dwd.model.segment import Extent
-from dwd.statemachine.namespace.sessions import WITH_COVERING, all_apply_as
+from dwd.statemachine.cluster.version import WITH_COVERING, all_apply_as
 from dwd.statemachine.schema import keys, records, region_rows
 from dwd.statemachine.schema.region_rows import is_promised
 from dwd.statemachine.schema.state import State

@@ -12,10 +12,9 @@ from dwd.model.inode import Inode
 from dwd.model.invariants import invariant
 from dwd.model.limits import LINKS_MAX, NAME_BYTES_MAX, SYMLINK_BYTES_MAX
 from dwd.statemachine.namespace import acl, policies, sessions
-from dwd.statemachine.schema.commands import Link, MakeNode, RemoveDirectory, Rename, Unlink
+from dwd.statemachine.schema.commands import LeaveWhiteout, Link, MakeNode, RemoveDirectory, Rename, Unlink
 from dwd.statemachine.schema.outcomes import Done
 from dwd.statemachine.schema.state import State
-from dwd.statemachine.schema.whiteouts import LeaveWhiteout
 
 _KINDS: Final = frozenset(
     {stat.S_IFREG, stat.S_IFDIR, stat.S_IFLNK, stat.S_IFIFO, stat.S_IFSOCK, stat.S_IFBLK, stat.S_IFCHR}

@@ -10,13 +10,12 @@ import msgspec
 
 from dwd.model.ca import RotationStage
 from dwd.model.cluster import NodeAdminState, ReadLevel
-from dwd.model.ids import BrickId, InodeNumber, LogIndex, NodeId, RequestNumber, SegmentId, SessionId
+from dwd.model.ids import BrickId, InodeNumber, LeaseId, LogIndex, NodeId, RequestNumber, SegmentId, SessionId
 from dwd.model.inode import Inode
 from dwd.model.protection import Protection
 from dwd.model.region import RegionId, VersionVector
 from dwd.model.segment import Segment
 from dwd.model.topology import BrickAdminState
-from dwd.statemachine.schema.lease_commands import LeaseOperation
 from dwd.statemachine.schema.records import ConversionState
 from dwd.statemachine.schema.region_commands import (
     Confirm,
@@ -26,7 +25,6 @@ from dwd.statemachine.schema.region_commands import (
     RegionControlOperation,
     StableCut,
 )
-from dwd.statemachine.schema.whiteouts import LeaveWhiteout
 
 
 class MakeNode(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=1):
@@ -79,6 +77,23 @@ class Rename(msgspec.Struct, frozen=True, array_like=True, tag=5):
     new_name: bytes
     replace: bool = True
     exchange: bool = False
+
+
+class LeaveWhiteout(msgspec.Struct, frozen=True, array_like=True, tag=47):
+    """Rename an entry and leave a whiteout in its place: a character device 0:0 with no permissions.
+
+    This is not a field of Rename, because a version that ignored the field would rename without leaving a whiteout, and
+    the removed file would reappear.
+    """
+
+    parent: InodeNumber
+    name: bytes
+    new_parent: InodeNumber
+    new_name: bytes
+    replace: bool
+    number: InodeNumber  # inode number of the whiteout
+    uid: int
+    gid: int
 
 
 class SetAttributes(msgspec.Struct, frozen=True, array_like=True, tag=6):
@@ -332,6 +347,42 @@ class TakeNumbers(msgspec.Struct, frozen=True, array_like=True, tag=42):
 
 
 # User-visible operations, which are written to the outbox and applied by other regions.
+
+
+class TakeLease(msgspec.Struct, frozen=True, array_like=True, tag=60):
+    """Grant a session a lease on those of `numbers` that are available to it.
+
+    The outcome's value is the lease id, or 0 if nothing was granted. A write lease may also reserve `count` inode
+    numbers, and then covers the inodes created with them.
+    """
+
+    numbers: tuple[InodeNumber, ...]
+    writes: bool
+    count: int = 0
+    first: InodeNumber = InodeNumber(0)  # first reserved inode number
+
+
+class ReturnLeases(msgspec.Struct, frozen=True, array_like=True, tag=61):
+    """Return leases whose changes the session has all sent. An empty list means that it is still sending."""
+
+    ids: tuple[LeaseId, ...]
+
+
+class RecallLeases(msgspec.Struct, frozen=True, array_like=True, tag=62):
+    """Recall leases that another client is waiting for. They are no longer renewed."""
+
+    ids: tuple[LeaseId, ...]
+
+
+class RevokeLeases(msgspec.Struct, frozen=True, array_like=True, tag=63):
+    """Revoke recalled leases that have expired with their holders unresponsive. They no longer block others."""
+
+    ids: tuple[LeaseId, ...]
+
+
+LeaseOperation: TypeAlias = TakeLease | ReturnLeases | RecallLeases | RevokeLeases
+
+
 Shippable: TypeAlias = (
     MakeNode
     | Link

@@ -3,7 +3,7 @@
 from typing import Annotated, Final, Literal
 
 from dwd.wire.admin.command import AdminCommand, AuditClass, PathKind, Permission, Request, argument, option
-from dwd.wire.admin.reports_regions import GeoLevelName, GeoModeName, PromoteReport, RealmListReport, RealmReport
+from dwd.wire.admin.regions import GeoLevelName, GeoModeName, PromoteReport, RealmListReport, RealmReport
 
 _PATH: Final = "a directory tree; / is the whole volume"
 

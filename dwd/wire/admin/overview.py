@@ -1,12 +1,103 @@
 """Admin commands for live monitoring in a terminal or a browser."""
 
-from typing import Annotated, Final
+from typing import Annotated, Final, Literal, TypeAlias
 
 import msgspec
 
+from dwd.wire.admin.cluster import NodeRow
 from dwd.wire.admin.command import AdminCommand, AuditClass, Permission, Request, option
 from dwd.wire.admin.delays import DelaysReport
-from dwd.wire.admin.reports_overview import OverviewReport, UiReport
+from dwd.wire.admin.health import HealthFinding, HealthRow
+from dwd.wire.admin.protection import DrainRow, ScrubReport
+from dwd.wire.admin.regions import RegionRow
+from dwd.wire.admin.reports import (
+    BrickStatus,
+    ByteCount,
+    ConversionProgress,
+    HealingStatus,
+    MountStatus,
+    Report,
+    Seconds,
+    SpaceStatus,
+    UnixTime,
+)
+
+Column: TypeAlias = tuple[float, ...]
+Gaps: TypeAlias = tuple[float | None, ...]  # None: there were no requests in that interval
+
+
+class Samples(msgspec.Struct, frozen=True, kw_only=True):
+    """Time series in columns, oldest first, with one value per timestamp. Rates are per second."""
+
+    time: Column = ()  # seconds since 1970
+    read: Column = ()  # bytes read through this node's mounts
+    written: Column = ()
+    operations: Column = ()  # FUSE requests
+    failed: Column = ()
+    median: Gaps = ()  # median request latency in seconds
+    read_slowest: Gaps = ()  # p99 latency of reads
+    write_slowest: Gaps = ()  # p99 latency of writes, flushes and fsyncs
+    name_slowest: Gaps = ()  # p99 latency of all other requests
+    segment_read: Column = ()  # segment bytes read by this node
+    segment_written: Column = ()
+    background: Column = ()  # shard bytes transferred by background work
+
+
+class Forecast(msgspec.Struct, frozen=True, kw_only=True):
+    """An estimate of when the volume will be full at its recent growth rate."""
+
+    growth: float = 0.0  # bytes per second
+    over: Seconds = 0.0  # length of the observation period
+    full_in: Seconds | None = None  # None: more than ten years, or too little history
+
+
+class Repair(msgspec.Struct, frozen=True, kw_only=True):
+    """The backlog of background work. Known on the leader only."""
+
+    healing: HealingStatus
+    by_margin: dict[str, int]  # degraded segments, by the number of further brick failures they tolerate
+    draining: tuple[DrainRow, ...]
+    balancing: ByteCount  # bytes left to move
+    scrub: ScrubReport
+
+
+class OverviewReport(Report, frozen=True, kw_only=True):
+    """An overview of a node and its volume. Findings and bricks are truncated; the totals count all."""
+
+    time: UnixTime
+    state: Literal["serving", "degraded", "stopping"]
+    volume: str  # hex
+    version: str
+    node: int
+    name: str  # the node's name; empty for a standalone node
+    uptime: Seconds
+    leader: int | None
+    leads: bool  # this node is the leader
+    health: Literal["ok", "warning", "error"]
+    codes: tuple[HealthRow, ...]
+    findings: tuple[HealthFinding, ...]
+    findings_total: int
+    protection: str
+    protection_now: str  # the mode for new data
+    margin: int  # brick failures tolerated at `protection`
+    space: SpaceStatus
+    forecast: Forecast
+    inodes: int
+    bricks: tuple[BrickStatus, ...]
+    bricks_total: int
+    nodes: tuple[NodeRow, ...]
+    regions: tuple[RegionRow, ...]  # this region first; empty if there are no others or this node is not the leader
+    mounts: tuple[MountStatus, ...]
+    repair: Repair | None  # None if this node is not the leader
+    conversions: tuple[ConversionProgress, ...]
+    samples: Samples  # the samples after the requested time
+
+
+class UiReport(Report, frozen=True, kw_only=True):
+    """A one-time login URL for the web UI, valid for the first browser that opens it before it expires."""
+
+    address: str
+    expires: UnixTime
 
 
 class TopRequest(Request, frozen=True, kw_only=True):

@@ -293,7 +293,7 @@ async def test_a_suspect_is_looked_at_each_second_also_at_rest(tmp_path: Path, m
     """Only so many looks that went well clear it: with fewer it would be ejected for being idle."""
     bricks, made = make(tmp_path, 3)
     monkeypatch.setattr(module, "_PERIOD_S", 0.01)
-    monkeypatch.setattr("dwd.bricks.probe_interval.ProbeIntervals.is_due", lambda *_, **__: False)
+    monkeypatch.setattr("dwd.bricks.bricks.ProbeIntervals.is_due", lambda *_, **__: False)
     looks: list[int] = []
     for number, brick in made.items():
         monkeypatch.setattr(brick, "probe", partial(looks.append, number))

@@ -2,7 +2,7 @@
 
 import pytest
 
-from dwd.bricks.probe_interval import ProbeIntervals
+from dwd.bricks.bricks import ProbeIntervals
 
 
 def _looks(periods: ProbeIntervals, beats: range, *, is_near: bool, is_used: bool = False) -> int:

@@ -8,9 +8,17 @@ import pytest
 
 from dwd.cli import init_join, main
 from dwd.daemon.config import ServeOptions
-from dwd.wire.admin.cluster import InitRequest, NodeJoinRequest, OkToStopRequest, ReadLevelRequest
+from dwd.wire.admin.cluster import (
+    InitReport,
+    InitRequest,
+    JoinReport,
+    NodeJoinRequest,
+    OkToStopReport,
+    OkToStopRequest,
+    ReadLevelRequest,
+    TokenReport,
+)
 from dwd.wire.admin.reports import Report
-from dwd.wire.admin.reports_cluster import InitReport, JoinReport, OkToStopReport, TokenReport
 
 TOKEN = TokenReport(token="dwj1.abc", expires=9, address="10.0.0.1:7420", began_to_listen=True)
 

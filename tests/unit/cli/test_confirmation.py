@@ -12,13 +12,11 @@ from dwd.gateways.admin.server import ShowProgress, serve_verb
 from dwd.host import mountinfo as mounted_paths
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.escaping import shown_name
-from dwd.wire.admin.bricks import BRICK_ADD, BRICK_REMOVE, BrickAddRequest, BrickRemoveRequest
+from dwd.wire.admin.bricks import BRICK_ADD, BRICK_REMOVE, BrickAddRequest, BrickRemoveRequest, BrickReport
 from dwd.wire.admin.command import Request
-from dwd.wire.admin.protection import WHERE, WhereRequest
+from dwd.wire.admin.protection import WHERE, WhereReport, WhereRequest
 from dwd.wire.admin.registry import STATUS, StatusRequest
 from dwd.wire.admin.reports import LogStatus, MountStatus, SegmentsStatus, SpaceStatus, StatusReport
-from dwd.wire.admin.reports_bricks import BrickReport
-from dwd.wire.admin.reports_protection import WhereReport
 from tests.unit.cli.test_main import daemon
 
 STATUS_REPORT = StatusReport(

@@ -29,6 +29,7 @@ from dwd.runtime.stall_timeout import StallTimeout
 from dwd.wire.admin.cluster import READ_LEVEL
 from dwd.wire.admin.geo import REGION_PROMOTE, PromoteRequest
 from dwd.wire.admin.protocol import Progress
+from dwd.wire.admin.regions import PromoteReport
 from dwd.wire.admin.registry import (
     FSCK,
     STATISTICS,
@@ -41,7 +42,6 @@ from dwd.wire.admin.registry import (
     VersionRequest,
 )
 from dwd.wire.admin.reports import Finding, FsckReport, StatisticsReport, StopReport, VersionReport
-from dwd.wire.admin.reports_regions import PromoteReport
 
 TOP = Path(__file__).parents[3]
 PATIENCE = StallTimeout(lambda: "")

@@ -8,6 +8,10 @@ from rich.console import Console
 
 from dwd.cli.render import confirm, print_failure, print_report, progress_bar, report_json
 from dwd.host.cli_exit import failure_json
+from dwd.wire.admin.bricks import BalanceReport
+from dwd.wire.admin.conflicts import ConflictListReport, ConflictRow, ConflictVersion
+from dwd.wire.admin.health import HealthReport, HealthRow
+from dwd.wire.admin.protection import SegmentPlacementRow
 from dwd.wire.admin.protocol import Failed, Progress
 from dwd.wire.admin.reports import (
     BrickStatus,
@@ -22,10 +26,6 @@ from dwd.wire.admin.reports import (
     StatusReport,
     VolumeReport,
 )
-from dwd.wire.admin.reports_bricks import BalanceReport
-from dwd.wire.admin.reports_conflicts import ConflictListReport, ConflictRow, ConflictVersion
-from dwd.wire.admin.reports_health import HealthReport, HealthRow
-from dwd.wire.admin.reports_protection import SegmentPlacementRow
 from dwd.wire.health import CODES
 
 NASTY = "\x1b[2J[red]x\n\u202e"

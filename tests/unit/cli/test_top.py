@@ -5,8 +5,8 @@ from rich.console import Console
 
 from dwd.cli import top
 from dwd.cli.top import shown, watch
+from dwd.wire.admin.overview import OverviewReport
 from dwd.wire.admin.protocol import Failed
-from dwd.wire.admin.reports_overview import OverviewReport
 from tests.unit.gateways.web.overviews import brick, overview, samples
 
 SIZES = [(40, 10), (80, 24), (200, 60)]

@@ -16,8 +16,7 @@ from dwd.model.errors import Overloaded, Unreachable
 from dwd.model.ids import LeaseId, RequestNumber, SessionId
 from dwd.model.limits import LEASE_TERM_S
 from dwd.statemachine.namespace import leases
-from dwd.statemachine.schema.commands import Operation, Unlink
-from dwd.statemachine.schema.lease_commands import ReturnLeases
+from dwd.statemachine.schema.commands import Operation, ReturnLeases, Unlink
 from dwd.statemachine.schema.outcomes import Done, Outcome
 from dwd.statemachine.schema.region_commands import CreateRegionGroup
 from dwd.wire.messages import LeasesRecalled, Push

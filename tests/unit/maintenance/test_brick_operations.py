@@ -10,8 +10,7 @@ from dwd.model.errors import BadConfig, NothingToDo, NotSafe, UnknownBrick, Volu
 from dwd.model.ids import BrickId
 from dwd.model.protection import Protection
 from dwd.model.topology import BrickAdminState
-from dwd.wire.admin.bricks import BrickAddRequest, BrickDrainRequest, BrickWeighRequest
-from dwd.wire.admin.reports_bricks import BrickReport
+from dwd.wire.admin.bricks import BrickAddRequest, BrickDrainRequest, BrickReport, BrickWeighRequest
 from tests.unit.fixtures.office import Office
 
 SEVEN = BrickId(7)

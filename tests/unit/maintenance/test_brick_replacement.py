@@ -19,8 +19,7 @@ from dwd.model.ids import BrickId, SegmentId, ShardIndex
 from dwd.model.protection import Protection
 from dwd.model.topology import BrickAdminState
 from dwd.statemachine.schema.commands import SetPolicy
-from dwd.wire.admin.bricks import BrickRemoveRequest, BrickReplaceRequest
-from dwd.wire.admin.reports_bricks import BrickReport
+from dwd.wire.admin.bricks import BrickRemoveRequest, BrickReplaceRequest, BrickReport
 from tests.unit.fixtures.office import Office
 from tests.unit.fixtures.plant import flip, until
 

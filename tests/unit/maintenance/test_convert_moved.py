@@ -23,8 +23,7 @@ from dwd.statemachine.schema.commands import (
 )
 from dwd.statemachine.schema.outcomes import Refused
 from dwd.statemachine.schema.records import ConversionState
-from dwd.wire.admin.protection import WhereRequest
-from dwd.wire.admin.reports_protection import WhereReport
+from dwd.wire.admin.protection import WhereReport, WhereRequest
 from tests.unit.fixtures.office import Office
 from tests.unit.fixtures.plant import DIRECTORY, until
 from tests.unit.maintenance.test_protection import protect

@@ -15,9 +15,8 @@ from dwd.model.ids import ROOT, NodeId, ShardIndex
 from dwd.model.protection import Protection
 from dwd.model.topology import BrickAdminState
 from dwd.statemachine.schema.commands import FileData, Link, PutNode, SetPolicy, StoreData, Unlink
-from dwd.wire.admin.protection import WhatIfLoseRequest, WhereRequest
-from dwd.wire.admin.reports_bricks import ExposureRow
-from dwd.wire.admin.reports_protection import WhatIfReport, WhereReport
+from dwd.wire.admin.bricks import ExposureRow
+from dwd.wire.admin.protection import WhatIfLoseRequest, WhatIfReport, WhereReport, WhereRequest
 from tests.unit.fixtures.office import Office
 from tests.unit.fixtures.plant import DIRECTORY, LENGTH
 

@@ -17,8 +17,7 @@ from dwd.model.units import MIB
 from dwd.ports import BrickSpace
 from dwd.statemachine.namespace.locate import paths
 from dwd.statemachine.schema.commands import Rename
-from dwd.wire.admin.protection import ProtectRequest, WhereRequest
-from dwd.wire.admin.reports_protection import ProtectReport, WhereReport
+from dwd.wire.admin.protection import ProtectReport, ProtectRequest, WhereReport, WhereRequest
 from tests.unit.fixtures.office import Office
 from tests.unit.fixtures.plant import DIRECTORY, LENGTH
 

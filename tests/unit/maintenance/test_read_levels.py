@@ -12,8 +12,8 @@ from dwd.model.ids import ROOT, InodeNumber
 from dwd.model.limits import READ_LEVELS_AT_ONCE_MAX
 from dwd.statemachine.namespace.read_levels import effective
 from dwd.statemachine.schema.commands import SetReadLevel
+from dwd.wire.admin.cluster import ReadLevelReport
 from dwd.wire.admin.protocol import Progress
-from dwd.wire.admin.reports_cluster import ReadLevelReport
 from tests.unit.fixtures.fakes import DirectMetadata
 from tests.unit.statemachine.volume import DIRECTORY, Volume
 

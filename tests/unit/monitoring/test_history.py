@@ -5,7 +5,7 @@ import pytest
 
 from dwd.monitoring import history
 from dwd.monitoring.history import ROOM_MAX, SAMPLES_MAX, CounterSnapshot, History, quantile, slope
-from dwd.wire.admin.reports_overview import Samples
+from dwd.wire.admin.overview import Samples
 from dwd.wire.metric import SECONDS_BOUNDS
 
 NONE = (0,) * (len(SECONDS_BOUNDS) + 1)

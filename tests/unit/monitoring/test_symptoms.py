@@ -7,8 +7,8 @@ from dwd.files.space import AvailableSpace
 from dwd.model.protection import Protection
 from dwd.model.topology import Level
 from dwd.monitoring.symptoms import brick_symptoms, domain_symptoms, healing_symptoms, room_symptoms
+from dwd.wire.admin.overview import Forecast
 from dwd.wire.admin.reports import BrickStatus, HealingStatus
-from dwd.wire.admin.reports_overview import Forecast
 
 
 def _text(**changed: str) -> str:

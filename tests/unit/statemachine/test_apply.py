@@ -24,6 +24,7 @@ from dwd.statemachine.schema.commands import (
     DropConversion,
     FileData,
     ForgetSegments,
+    LeaveWhiteout,
     Link,
     MakeNode,
     MakeVolume,
@@ -36,12 +37,15 @@ from dwd.statemachine.schema.commands import (
     PutNode,
     PutToken,
     Reap,
+    RecallLeases,
     RecordScrub,
     Relocate,
     Relocation,
     RemoveDirectory,
     RemoveXattr,
     Rename,
+    ReturnLeases,
+    RevokeLeases,
     SetAttributes,
     SetPolicy,
     SetProtection,
@@ -49,18 +53,17 @@ from dwd.statemachine.schema.commands import (
     SetVolumeReadLevel,
     SetXattr,
     StoreData,
+    TakeLease,
     TakeNumbers,
     Unlink,
     UseToken,
     decode_command,
     encode_command,
 )
-from dwd.statemachine.schema.lease_commands import RecallLeases, ReturnLeases, RevokeLeases, TakeLease
 from dwd.statemachine.schema.outcomes import Done, Outcome, Refused, pack_outcome, unpack_outcome
 from dwd.statemachine.schema.records import ConversionState
 from dwd.statemachine.schema.state import State
 from dwd.statemachine.schema.store_memory import MemoryStore
-from dwd.statemachine.schema.whiteouts import LeaveWhiteout
 from tests.unit.statemachine.geo.random_regions import region_operations
 from tests.unit.statemachine.volume import DIRECTORY, FILE, Volume
 

@@ -12,23 +12,23 @@ from blake3 import blake3
 
 from dwd.model.ids import LogIndex
 from dwd.statemachine.apply import apply
-from dwd.statemachine.namespace import sessions
+from dwd.statemachine.cluster import version
 from dwd.statemachine.schema.commands import decode_command
 from dwd.statemachine.schema.state import State
 from dwd.statemachine.schema.store_memory import MemoryStore
 
 _GOLDEN: Final = Path(__file__).parents[2] / "golden"
 _LOGS: Final = [
-    (f"daemon {version}", line)
-    for version in (8, 9)
-    for line in (_GOLDEN / f"logs_of_daemon_{version}.txt").read_text(encoding="ascii").splitlines()
+    (f"daemon {number}", line)
+    for number in (8, 9)
+    for line in (_GOLDEN / f"logs_of_daemon_{number}.txt").read_text(encoding="ascii").splitlines()
 ]
 
 
 @pytest.mark.parametrize(("label", "line"), _LOGS, ids=range(len(_LOGS)))
 def test_rows_are_as_an_older_node_has_them(label: str, line: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """All that is newer is behind a gate."""
-    monkeypatch.setattr(sessions, "all_nodes_are", lambda _, knowing: label in knowing)
+    monkeypatch.setattr(version, "all_nodes_are", lambda _, knowing: label in knowing)
     expected, *commands = line.split()
     state, digest = State(MemoryStore()), blake3()
     for index, raw in enumerate(commands, 1):

@@ -19,6 +19,7 @@ from dwd.statemachine.namespace import queries
 from dwd.statemachine.schema.commands import (
     Command,
     FileData,
+    LeaveWhiteout,
     Link,
     MakeNode,
     OpenSession,
@@ -32,7 +33,6 @@ from dwd.statemachine.schema.commands import (
     decode_command,
     encode_command,
 )
-from dwd.statemachine.schema.whiteouts import LeaveWhiteout
 from dwd.wire import messages as wire
 from dwd.wire.checks import check_request, check_store
 from dwd.wire.mount_counters import MountCounters, OperationTimes

@@ -17,10 +17,8 @@ from dwd.model.inode import Inode
 from dwd.model.protection import Protection
 from dwd.model.trace import Span
 from dwd.statemachine.namespace.queries import ListedEntry
-from dwd.statemachine.schema.commands import FileData, MakeNode, Rename
-from dwd.statemachine.schema.lease_commands import ReturnLeases, TakeLease
+from dwd.statemachine.schema.commands import FileData, LeaveWhiteout, MakeNode, Rename, ReturnLeases, TakeLease
 from dwd.statemachine.schema.outcomes import Done
-from dwd.statemachine.schema.whiteouts import LeaveWhiteout
 from dwd.wire import messages as wire
 from dwd.wire.mount_counters import MountCounters, OperationTimes
 

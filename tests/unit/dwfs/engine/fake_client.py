@@ -17,9 +17,16 @@ from dwd.model.errors import DwError, NamespaceRefusal
 from dwd.model.ids import InodeNumber, RequestNumber, SessionId
 from dwd.model.inode import Inode
 from dwd.statemachine.namespace.queries import list_directory, list_hashes
-from dwd.statemachine.schema.commands import FileData, MakeNode, OpenSession, Reap, StoreData, TakeNumbers
+from dwd.statemachine.schema.commands import (
+    FileData,
+    LeaveWhiteout,
+    MakeNode,
+    OpenSession,
+    Reap,
+    StoreData,
+    TakeNumbers,
+)
 from dwd.statemachine.schema.outcomes import Done, Refused
-from dwd.statemachine.schema.whiteouts import LeaveWhiteout
 from dwd.wire import messages as wire
 from dwfs.client.calls import Call
 from dwfs.client.client import Client, EarlyAckCallback, NamespaceOperation

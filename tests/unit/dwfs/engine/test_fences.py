@@ -10,8 +10,7 @@ from trio.testing import MockClock
 from dwd.model.errors import Unreachable
 from dwd.model.ids import ROOT, InodeNumber, LeaseId
 from dwd.model.limits import LEASE_TERM_S
-from dwd.statemachine.schema.commands import MakeNode, SetAttributes
-from dwd.statemachine.schema.lease_commands import ReturnLeases, TakeLease
+from dwd.statemachine.schema.commands import MakeNode, ReturnLeases, SetAttributes, TakeLease
 from dwd.statemachine.schema.outcomes import Done
 from dwd.wire.messages import Barrier, LeasesRecalled
 from dwfs.cache.lease_policy import BUSY_S

@@ -9,8 +9,7 @@ from trio.testing import MockClock
 
 from dwd.model.errors import NamespaceRefusal, Unreachable
 from dwd.model.ids import ROOT, InodeNumber
-from dwd.statemachine.schema.commands import Rename, SetAttributes
-from dwd.statemachine.schema.whiteouts import LeaveWhiteout
+from dwd.statemachine.schema.commands import LeaveWhiteout, Rename, SetAttributes
 from dwd.wire.messages import GetInode, GetXattr, ListXattrs, Lookup
 from tests.unit.dwfs.engine.conftest import World
 

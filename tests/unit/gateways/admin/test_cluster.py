@@ -14,12 +14,10 @@ from dwd.gateways.admin.cluster import ClusterServices, served_cluster, served_f
 from dwd.model.errors import BadRequest, NotLeader, QuorumAtRisk, Unreachable
 from dwd.model.ids import NodeId
 from dwd.raft.configuration import Configuration
-from dwd.wire.admin.ca import AuthorityRotateRequest
-from dwd.wire.admin.cluster import NodeListRequest, NodeTransferRequest
+from dwd.wire.admin.ca import AuthorityNodeRow, AuthorityReport, AuthorityRotateRequest, StageName
+from dwd.wire.admin.cluster import NodeListReport, NodeListRequest, NodeTransferRequest, TransferReport
 from dwd.wire.admin.command import Request
 from dwd.wire.admin.reports import Report
-from dwd.wire.admin.reports_ca import AuthorityNodeRow, AuthorityReport, StageName
-from dwd.wire.admin.reports_cluster import NodeListReport, TransferReport
 from tests.unit.fixtures.cluster_group import ONE, TWO, FakeGroup
 
 

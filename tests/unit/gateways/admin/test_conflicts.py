@@ -24,11 +24,13 @@ from dwd.wire.admin.conflicts import (
     CONFLICT_RESOLVE,
     CONFLICT_SHOW,
     ConflictDiffRequest,
+    ConflictListReport,
     ConflictListRequest,
     ConflictResolveRequest,
+    ConflictRow,
     ConflictShowRequest,
+    ConflictVersion,
 )
-from dwd.wire.admin.reports_conflicts import ConflictListReport, ConflictRow, ConflictVersion
 from tests.unit.statemachine.geo.sites import enter, found
 
 if TYPE_CHECKING:

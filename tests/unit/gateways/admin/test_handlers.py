@@ -8,10 +8,16 @@ import trio
 
 from dwd.codec.budget import Budget
 from dwd.model.topology import BrickAdminState
-from dwd.wire.admin.protection import HealSetRequest, HealStatusRequest, ScrubStartRequest, ScrubStatusRequest
+from dwd.wire.admin.protection import (
+    HealReport,
+    HealSetRequest,
+    HealStatusRequest,
+    ScrubReport,
+    ScrubStartRequest,
+    ScrubStatusRequest,
+)
 from dwd.wire.admin.registry import VERBS, StopRequest, VersionRequest
 from dwd.wire.admin.reports import StopReport, VersionReport
-from dwd.wire.admin.reports_protection import HealReport, ScrubReport
 from tests.unit.fixtures.office import Office
 from tests.unit.fixtures.plant import flip
 

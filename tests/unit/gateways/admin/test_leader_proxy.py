@@ -10,8 +10,7 @@ from dwd.gateways.admin.leader_proxy import with_the_leader
 from dwd.gateways.admin.server import ShowProgress, serve_verb
 from dwd.model.errors import NotLeader, Stalled, Unreachable
 from dwd.wire.admin.command import Request
-from dwd.wire.admin.protection import SCRUB_START, SCRUB_STATUS, ScrubStartRequest, ScrubStatusRequest
-from dwd.wire.admin.reports_protection import ScrubReport
+from dwd.wire.admin.protection import SCRUB_START, SCRUB_STATUS, ScrubReport, ScrubStartRequest, ScrubStatusRequest
 from tests.unit.fixtures.cluster_group import TWO
 from tests.unit.gateways.admin.test_cluster import Link, services
 

@@ -5,7 +5,7 @@ from typing import Any
 
 import msgspec
 
-from dwd.wire.admin.reports_overview import OverviewReport, Samples
+from dwd.wire.admin.overview import OverviewReport, Samples
 
 NOW = 1_800_000_000
 GIB = 1 << 30

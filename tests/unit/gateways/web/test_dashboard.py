@@ -10,7 +10,7 @@ import trio.testing
 from dwd.gateways.web.dashboard import FILES, LISTENERS_MAX, WebUi
 from dwd.gateways.web.http import HttpRequest, HttpResponse, HttpStreamingResponse
 from dwd.gateways.web.logins import Logins
-from dwd.wire.admin.reports_overview import OverviewReport, Samples
+from dwd.wire.admin.overview import OverviewReport, Samples
 from tests.unit.gateways.web.overviews import overview, samples
 
 NAME = "dwfs-1"

@@ -10,8 +10,8 @@ from dwd.metadata.metadata import Metadata
 from dwd.model.ids import ROOT, InodeNumber
 from dwd.model.units import GIB
 from dwd.statemachine.namespace.queries import extents_within
+from dwd.wire.admin.conflicts import ConflictDiffReport
 from dwd.wire.admin.protocol import ANSWER_BYTES_MAX
-from dwd.wire.admin.reports_conflicts import ConflictDiffReport
 from tests.unit.geo.conflicts.test_conflicts import SiteMetadata
 from tests.unit.statemachine.geo.merging_sites import DIRECTORY, Site, exchange, make, sites, write
 from tests.unit.statemachine.geo.test_merge import NOON

@@ -15,7 +15,7 @@ from dwd.model.errors import Unreachable
 from dwd.model.ids import NodeId, SessionId
 from dwd.model.region import RegionAdminState, RegionId
 from dwd.ports import RegionCalls
-from dwd.statemachine.namespace.sessions import DAEMON_LABEL, WITH_MISSING_BYTES, all_nodes_are
+from dwd.statemachine.cluster.version import DAEMON_LABEL, WITH_MISSING_BYTES, all_nodes_are
 from dwd.statemachine.schema.commands import CloseSession, OpenSession, PutNode
 from dwd.wire.region_messages import AskRegions, AskSessions, KnownRegions, LiveSessionsReply
 from tests.unit.geo.groups import THREE, TWO, AloneMetadata, about, group, regions_of

@@ -15,6 +15,7 @@ from dwd.statemachine.geo.realms import may_change, next_realm, shown
 from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.commands import (
     FileData,
+    LeaveWhiteout,
     Link,
     MakeNode,
     OpenEpoch,
@@ -28,7 +29,6 @@ from dwd.statemachine.schema.commands import (
 from dwd.statemachine.schema.outcomes import Done, Refused
 from dwd.statemachine.schema.records import RealmRecord
 from dwd.statemachine.schema.region_commands import Acked, CreateRegionGroup, JoinRegionGroup, PutRealm, PutRegion
-from dwd.statemachine.schema.whiteouts import LeaveWhiteout
 from tests.unit.statemachine.geo.sites import GROUP, Site, cursor, enter, found, parcel, ship, sync
 from tests.unit.statemachine.volume import DIRECTORY, FILE, Volume
 

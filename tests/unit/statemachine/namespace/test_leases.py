@@ -8,29 +8,33 @@ import pytest
 
 from dwd.model.cluster import NodeAdminState
 from dwd.model.ids import ROOT, InodeNumber, LeaseId, LogIndex, NodeId, SessionId
+from dwd.statemachine.cluster.version import DAEMON_LABEL, WITH_LEASES, WITH_SETTLING, all_apply_as, all_nodes_are
 from dwd.statemachine.namespace import leases
-from dwd.statemachine.namespace.sessions import DAEMON_LABEL, WITH_LEASES, WITH_SETTLING, all_apply_as, all_nodes_are
 from dwd.statemachine.schema import records
 from dwd.statemachine.schema.commands import (
     CloseSession,
     Command,
     FileData,
+    LeaseOperation,
     Link,
     MakeNode,
     OpenSession,
     Operation,
     PutNode,
     Reap,
+    RecallLeases,
     RemoveXattr,
     Rename,
+    ReturnLeases,
+    RevokeLeases,
     SetAttributes,
     SetXattr,
     StoreData,
+    TakeLease,
     Unlink,
     decode_command,
     encode_command,
 )
-from dwd.statemachine.schema.lease_commands import LeaseOperation, RecallLeases, ReturnLeases, RevokeLeases, TakeLease
 from dwd.statemachine.schema.outcomes import Done, Outcome, Refused
 from dwd.statemachine.schema.records import InodeLeaseState, LeaseRecord
 from dwd.statemachine.schema.state import State

@@ -8,8 +8,7 @@ import pytest
 from dwd.model.ids import ROOT, InodeNumber, SegmentId
 from dwd.model.invariants import InvariantViolated
 from dwd.model.limits import LINKS_MAX
-from dwd.statemachine.schema.commands import Link, MakeNode, RemoveDirectory, Rename, Unlink
-from dwd.statemachine.schema.whiteouts import LeaveWhiteout
+from dwd.statemachine.schema.commands import LeaveWhiteout, Link, MakeNode, RemoveDirectory, Rename, Unlink
 from tests.unit.statemachine.volume import DIRECTORY, FILE, LINK, STEP_NS, Volume
 
 NOWHERE = InodeNumber(999)

@@ -26,6 +26,8 @@ from dwd.statemachine.schema.commands import (
     DropConversion,
     FileData,
     ForgetSegments,
+    LeaseOperation,
+    LeaveWhiteout,
     Link,
     MakeNode,
     MakeVolume,
@@ -60,7 +62,6 @@ from dwd.statemachine.schema.commands import (
     decode_command,
     encode_command,
 )
-from dwd.statemachine.schema.lease_commands import LeaseOperation
 from dwd.statemachine.schema.merge_rows import PUT_OFF, DeferredCopyRecord
 from dwd.statemachine.schema.outcomes import Done, Outcome, Refused, pack_outcome, unpack_outcome
 from dwd.statemachine.schema.records import (
@@ -108,7 +109,6 @@ from dwd.statemachine.schema.region_commands import (
     SpendToken,
     YieldPrimary,
 )
-from dwd.statemachine.schema.whiteouts import LeaveWhiteout
 from tests.unit.statemachine.geo.merge_examples import EXAMPLES
 
 GOLDEN: Final = Path(__file__).parents[3] / "golden"
