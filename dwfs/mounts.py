@@ -1,4 +1,4 @@
-"""The kernel's mount table, and the lock files that identify the process serving each mount.
+"""Mount points, and the lock files that identify the process serving each mount.
 
 A mount process holds a lock on a file named after its mount point, so that `dwfs umount` can wait until all data is
 flushed, which umount(2) does not do. Each process creates its own file and takes over the name, because the previous
@@ -11,23 +11,18 @@ import contextlib
 import fcntl
 import hashlib
 import os
-import re
 import shlex
 import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import IO, Final
 
-import attrs
-
+from dwd.host.mountinfo import MountPoint, list_mounts
 from dwd.host.procfs import read_process_file
 from dwd.model.errors import BadConfig, Refusal
 
 TYPES: Final = frozenset({"fuse.dwfs", "fuse"})  # file system types that may be dwfs
-_MOUNTINFO: Final = Path("/proc/self/mountinfo")
 _POLL_S: Final = 0.02
-_USER: Final = re.compile(r"\buser_id=(\d+)")
-_ESCAPED: Final = re.compile(r"\\([0-7]{3})")
 
 
 class NotMounted(Refusal):
@@ -40,28 +35,6 @@ class CannotMount(Refusal):
     """The mount point or the machine is unsuitable for mounting."""
 
     code = "cannot-mount"
-
-
-@attrs.frozen
-class MountPoint:
-    """One line of mountinfo."""
-
-    device: str  # major:minor
-    path: Path
-    type: str
-    source: str
-    root: Path = Path("/")  # the mounted subtree; a bind mount may expose a subdirectory
-    user: int = 0  # uid of the mounting user
-
-
-def list_mounts(mountinfo: Path | None = None) -> list[MountPoint]:
-    """Return the mounts in a mountinfo file, by default this process's. Later mounts cover earlier ones.
-
-    The kernel escapes spaces and newlines. Other characters that Python treats as separators (CR, U+2028, U+00A0) are
-    part of a name.
-    """
-    text = (mountinfo or _MOUNTINFO).read_bytes().decode("utf-8", "surrogateescape")
-    return [_parse(line) for line in text.split("\n") if line]
 
 
 def find_mount(path: Path) -> MountPoint | None:
@@ -192,22 +165,3 @@ def _lock_path(path: Path) -> Path:
 def _user_folder() -> Path:
     runtime = os.environ.get("XDG_RUNTIME_DIR")
     return Path(runtime) / "dwfs" if runtime else Path.home() / ".cache/dwfs"
-
-
-def _parse(line: str) -> MountPoint:
-    """Parse a mountinfo line: the fields before " - ", then type, source and options."""
-    before, _, after = line.partition(" - ")
-    fields, rest = before.split(" "), after.split(" ")
-    user = _USER.search(rest[2])
-    return MountPoint(
-        fields[2],
-        Path(_unescaped(fields[4])),
-        rest[0],
-        _unescaped(rest[1]),
-        Path(_unescaped(fields[3])),
-        int(user[1]) if user else 0,
-    )
-
-
-def _unescaped(text: str) -> str:
-    return _ESCAPED.sub(lambda match: chr(int(match[1], 8)), text)

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from dwd.codec.frame import Frame, FrameReader, encode_header
-from dwd.host.unix_socket import connect, peer_process
+from dwd.host.unix_socket import connect, peer_of
 from dwd.model.errors import BadRequest, NotPermitted, Unreachable
 from dwd.wire.admin.command import AdminCommand, Request
 from dwd.wire.admin.protocol import (
@@ -53,7 +53,7 @@ class AdminConnection:
     @property
     def pid(self) -> int:
         """The daemon's process ID, or 0 if it runs in another PID namespace."""
-        return peer_process(self._socket)
+        return peer_of(self._socket).pid
 
     def call(
         self, verb: AdminCommand[Request, ReportT], request: Request, show: Callable[[Progress], None]

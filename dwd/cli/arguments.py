@@ -1,8 +1,8 @@
 """Command-line parsing: builds the parser from the admin command registry, and requests from its results.
 
-A request's fields define the command's arguments and their defaults (dwd.wire.admin.parameters). No command is special-cased
-here. A destructive command gets --yes, which skips the confirmation prompt. Invalid arguments raise Usage and never
-exit the process.
+A request's fields define the command's arguments and their defaults (dwd.wire.admin.parameters). No command is
+special-cased here. A destructive command gets --yes, which skips the confirmation prompt. Invalid arguments raise Usage
+and never exit the process.
 """
 
 import argparse

@@ -1,8 +1,8 @@
 """The `dwd` command line: `dwd serve`, plus the admin commands generated from the command registry.
 
 Every admin command has the form `dwd <command> [--data DIR] [--json]`. Reports go to stdout and errors to stderr; with
---json, either is a single object on stdout. Exit codes are stable (docs/OPERATIONS.md). An exception that is neither a
-`Refusal` nor a `Fault` is a bug: it prints a traceback and exits with 70.
+--json, either is a single object on stdout. Exit codes are stable (docs/reference/errors.md). An exception that is
+neither a `Refusal` nor a `Fault` is a bug: it prints a traceback and exits with 70.
 """
 
 import argparse

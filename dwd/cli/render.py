@@ -1,7 +1,8 @@
 """Rendering of admin responses: tables for terminals, or one JSON object for scripts.
 
-No command has its own renderer; layout and units come from the response's fields (dwd.wire.admin.reports). A table that would
-be too wide is printed with one field per line. File names never reach the terminal as control characters or markup.
+No command has its own renderer; layout and units come from the response's fields (dwd.wire.admin.reports). A table that
+would be too wide is printed with one field per line. File names never reach the terminal as control characters or
+markup.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping

@@ -1,9 +1,9 @@
 """Invalidation of the replies that mounts cache on a single node (ADR 33).
 
 When a volume has several mounts, the kernel requests the same attributes at every step of every system call. The reply
-cannot change until a command is applied, so the daemon marks it as cacheable and sends `CacheInvalidated` before it reveals the
-next command's outcome. Unix socket delivery is immediate, so a mount with nothing to read knows that nothing has
-changed.
+cannot change until a command is applied, so the daemon marks it as cacheable and sends `CacheInvalidated` before it
+reveals the next command's outcome. Unix socket delivery is immediate, so a mount with nothing to read knows that
+nothing has changed.
 """
 
 from collections.abc import Callable

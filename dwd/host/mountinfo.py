@@ -1,11 +1,8 @@
-"""Translation of a path on a mount to a path within the volume, using the kernel's mount table.
-
-Symbolic links are followed in every component but the last. The file system is not accessed otherwise.
-"""
+"""The kernel's mount table, and translation of a path on a mount to a path within the volume."""
 
 import os
 import re
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -13,61 +10,81 @@ import attrs
 
 _MOUNTINFO: Final = Path("/proc/self/mountinfo")
 _TYPE: Final = "fuse.dwfs"
-_ESCAPED: Final = re.compile(rb"\\([0-7]{3})")
+_USER: Final = re.compile(r"\buser_id=(\d+)")
+_ESCAPED: Final = re.compile(r"\\([0-7]{3})")
 
 
 @attrs.frozen
-class MountinfoEntry:
+class MountPoint:
     """One line of mountinfo."""
 
-    device: bytes  # major:minor
-    root: bytes  # the mounted subtree; a bind mount may expose only part of the file system
-    point: bytes
+    device: str  # major:minor
+    path: Path
     type: str
+    source: str
+    root: Path = Path("/")  # the mounted subtree; a bind mount may expose a subdirectory
+    user: int = 0  # uid of the mounting user
+    id: int = 0  # the mnt_id of /proc/PID/fdinfo
+    options: str = ""  # of the mount, then of the file system
+
+
+def list_mounts(mountinfo: Path | None = None) -> list[MountPoint]:
+    """Return the mounts in a mountinfo file, by default this process's. Later mounts cover earlier ones."""
+    return parse_mounts((mountinfo or _MOUNTINFO).read_bytes())
+
+
+def parse_mounts(mountinfo: bytes) -> list[MountPoint]:
+    """Parse the contents of a mountinfo file.
+
+    The kernel escapes spaces and newlines. Other characters that Python treats as separators (CR, U+2028, U+00A0) are
+    part of a name.
+    """
+    return [_parse(line) for line in os.fsdecode(mountinfo).split("\n") if line]
+
+
+def covering_mount(path: Path, mounts: Sequence[MountPoint]) -> MountPoint | None:
+    """Return the mount that contains an absolute path: the longest match, and of two at one place the later."""
+    covering = [mount for mount in reversed(mounts) if path.is_relative_to(mount.path)]
+    return max(covering, key=lambda mount: len(mount.path.parts), default=None)
 
 
 def path_in_volume(path: bytes, mount_points: Collection[bytes], mountinfo: bytes | None = None) -> bytes | None:
-    """Return the path relative to the volume's root, or None if it is not on a mount of the volume."""
-    typed = os.path.abspath(path)
-    parent, name = os.path.split(typed)
-    real = os.path.join(os.path.realpath(parent), name)
-    mounts = _parse(_MOUNTINFO.read_bytes() if mountinfo is None else mountinfo)
-    ours = {mount.device for mount in mounts if mount.type == _TYPE and mount.point in mount_points}
-    covering = [mount for mount in mounts if _below(real, mount.point) is not None]
-    on = max(reversed(covering), key=lambda mount: len(mount.point), default=None)  # the later mount wins a tie
-    if on is None or on.device not in ours:
+    """Return the path relative to the volume's root, or None if it is not on a mount of the volume.
+
+    Symbolic links are followed in every component but the last. The file system is not accessed otherwise.
+    """
+    parent, name = os.path.split(os.path.abspath(os.fsdecode(path)))
+    real = Path(os.path.realpath(parent), name)
+    mounts = list_mounts() if mountinfo is None else parse_mounts(mountinfo)
+    ours = {mount.device for mount in mounts if mount.type == _TYPE and os.fsencode(mount.path) in mount_points}
+    mount = covering_mount(real, mounts)
+    if mount is None or mount.device not in ours:
         return None
-    return b"/" + b"/".join(filter(None, (on.root.strip(b"/"), _below(real, on.point))))
+    return os.fsencode(mount.root / real.relative_to(mount.path))
 
 
 def is_on_mount(path: bytes) -> bool:
     """Return whether a path, which need not exist, is on a dwfs mount. Only the mount table is read."""
-    typed = os.path.abspath(path)
-    covering = [mount for mount in _parse(_MOUNTINFO.read_bytes()) if _below(typed, mount.point) is not None]
-    on = max(reversed(covering), key=lambda mount: len(mount.point), default=None)
-    return on is not None and on.type == _TYPE
+    mount = covering_mount(Path(os.path.abspath(os.fsdecode(path))), list_mounts())
+    return mount is not None and mount.type == _TYPE
 
 
-def _below(path: bytes, point: bytes) -> bytes | None:
-    """Return the part of a path below a mount point, or None if the path is not below it."""
-    if path == point:
-        return b""
-    prefix = point.rstrip(b"/") + b"/"
-    return path[len(prefix) :] if path.startswith(prefix) else None
+def _parse(line: str) -> MountPoint:
+    """Parse a mountinfo line: the fields before " - ", then type, source and options."""
+    before, _, after = line.partition(" - ")
+    fields, rest = before.split(" "), after.split(" ")
+    user = _USER.search(rest[2])
+    return MountPoint(
+        device=fields[2],
+        path=Path(_unescaped(fields[4])),
+        type=rest[0],
+        source=_unescaped(rest[1]),
+        root=Path(_unescaped(fields[3])),
+        user=int(user[1]) if user else 0,
+        id=int(fields[0]),
+        options=f"{fields[5]} {rest[2]}",
+    )
 
 
-def _parse(mountinfo: bytes) -> list[MountinfoEntry]:
-    mounts = []
-    for line in filter(None, mountinfo.split(b"\n")):
-        before, _, after = line.partition(b" - ")
-        fields = before.split(b" ")
-        mounts.append(
-            MountinfoEntry(
-                fields[2], _unescaped(fields[3]), _unescaped(fields[4]), after.split(b" ")[0].decode(errors="replace")
-            )
-        )
-    return mounts
-
-
-def _unescaped(text: bytes) -> bytes:
-    return _ESCAPED.sub(lambda match: bytes([int(match[1], 8)]), text)
+def _unescaped(text: str) -> str:
+    return _ESCAPED.sub(lambda match: chr(int(match[1], 8)), text)

@@ -1,4 +1,4 @@
-"""Unix socket client helpers: long paths and peer credentials.
+"""Unix socket helpers: long paths and peer credentials.
 
 This module avoids trio, which takes longer to import than a command takes to run. A path above the kernel's limit of
 107 bytes is reached through /proc/self/fd.
@@ -10,10 +10,19 @@ import struct
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Final
+from typing import Final, Protocol
 
-UCRED: Final = struct.Struct("3i")
+from dwd.model.credentials import Peer
+
+_UCRED: Final = struct.Struct("3i")
 _ADDRESS_BYTES_MAX: Final = 107  # sun_path has 108, the last is NUL
+
+
+class ConnectedSocket(Protocol):
+    """A connected socket from the standard library or trio."""
+
+    def getsockopt(self, level: int, option: int, buflen: int, /) -> bytes:
+        """Return the value of a socket option."""
 
 
 def connect(folder: Path, name: str, timeout_s: int) -> socket.socket:
@@ -24,21 +33,26 @@ def connect(folder: Path, name: str, timeout_s: int) -> socket.socket:
     """
     caller = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
-        with folder_opened(folder) as folder_fd:
-            # Not settimeout(): that connects without blocking, and a full backlog is then an error at once
-            limit = struct.pack("ll", timeout_s, 0)
-            caller.setsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, limit)
-            caller.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, limit)
-            caller.connect(address_of(folder_fd, folder / name))
+        # Not settimeout(): that connects without blocking, and a full backlog is then an error at once
+        limit = struct.pack("ll", timeout_s, 0)
+        caller.setsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, limit)
+        caller.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, limit)
+        connect_at(caller, folder / name)
     except OSError:
         caller.close()
         raise
     return caller
 
 
-def peer_process(connection: socket.socket) -> int:
-    """Return the pid of the listening process, or 0 if it is in another pid namespace."""
-    return int(UCRED.unpack(connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, UCRED.size))[0])
+def connect_at(caller: socket.socket, path: Path) -> None:
+    """Connect a socket to a path of any length. Raises OSError."""
+    with folder_opened(path.parent) as folder_fd:
+        caller.connect(address_of(folder_fd, path))
+
+
+def peer_of(connected: ConnectedSocket) -> Peer:
+    """Return the peer's credentials at connection time. The pid is 0 if the peer is in another pid namespace."""
+    return Peer(*_UCRED.unpack(connected.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _UCRED.size)))
 
 
 @contextmanager

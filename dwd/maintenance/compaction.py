@@ -1,6 +1,7 @@
 """Compaction: copying live data into new segments so that dead segments can be freed.
 
-This module also executes the plans for conversions, upgrades and mixed segments (see `dwd.maintenance.core.conversion_plan`).
+This module also executes the plans for conversions, upgrades and mixed segments (see
+`dwd.maintenance.core.conversion_plan`).
 """
 
 from collections.abc import Generator

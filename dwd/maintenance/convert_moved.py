@@ -1,8 +1,8 @@
 """Conversion of moved inodes to the protection of their new directory.
 
-This works through table j (see `dwd.statemachine.namespace.pending_conversions`). A directory gets its own conversion. Files are rewritten
-here, many per segment, without waiting for conversions. A row is deleted when its work is done, unless the inode has
-moved again since the row was read.
+This works through table j (see `dwd.statemachine.namespace.pending_conversions`). A directory gets its own conversion.
+Files are rewritten here, many per segment, without waiting for conversions. A row is deleted when its work is done,
+unless the inode has moved again since the row was read.
 """
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence

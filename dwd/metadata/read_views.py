@@ -28,7 +28,7 @@ class ReadViews:
         self._threads = trio.CapacityLimiter(_AT_ONCE)
 
     async def ask(self, question: Callable[[State, QueryProgressCallback], T], show: ShowProgress | None = None) -> T:
-        """Run a query in a thread and return its result. The query must call its `QueryProgressCallback` periodically."""
+        """Run a query in a thread and return its result. The query must report progress periodically."""
         await self._consensus.flush()
 
         def beat(done: int) -> None:

@@ -1,9 +1,9 @@
 """Routing of operations in a multi-node group: into the local log on the leader, otherwise to the leader.
 
 Each operation has a session and a request number, so it can be resent freely and is applied once
-(`dwd.statemachine.namespace.sessions`). Its outcome comes from the local apply, which gives clients of this node read-your-writes
-consistency. An operation is resent when the leader changes, when the link to the leader fails, and after a timeout. A
-caller that stops waiting does not withdraw an operation that is already in a log.
+(`dwd.statemachine.namespace.sessions`). Its outcome comes from the local apply, which gives clients of this node
+read-your-writes consistency. An operation is resent when the leader changes, when the link to the leader fails, and
+after a timeout. A caller that stops waiting does not withdraw an operation that is already in a log.
 
 The queue is limited in count and in bytes. Callers should wait at half of either limit (`is_full`, `eased()`) and are
 refused at the full limit.

@@ -4,8 +4,8 @@ A `Refusal` is caused by the request: it cannot be granted, nothing was changed,
 A `Fault` is caused by the environment: a disk, peer or file failed, and the message says which one and what to do. Bugs
 raise `InvariantViolated` (dwd.model.invariants) instead.
 
-Error codes are public. Scripts compare them, so their meanings never change. Only the outer layers (dwfs.fuse.errno_map,
-dwd.cli, dwd.gateways) translate them into an errno, an exit code or an HTTP status.
+Error codes are public. Scripts compare them, so their meanings never change. Only the outer layers
+(dwfs.fuse.errno_map, dwd.cli, dwd.gateways) translate them into an errno, an exit code or an HTTP status.
 """
 
 import errno

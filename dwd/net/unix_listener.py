@@ -16,10 +16,11 @@ from typing import Final
 
 import trio
 
-from dwd.host.unix_socket import UCRED, address_of, folder_opened
+from dwd.host import unix_socket
+from dwd.host.unix_socket import address_of, folder_opened
+from dwd.model.credentials import Peer
 from dwd.model.errors import BadConfig, DataBusy, Fault
 from dwd.model.limits import CONNECTIONS_MAX
-from dwd.wire.admin.protocol import Peer
 
 _OWNER_ONLY: Final = 0o600
 _OWNER_AND_GROUP: Final = 0o660
@@ -51,8 +52,7 @@ async def open_listener(folder: Path, name: str, group: str | None = None) -> As
 
 def peer_of(stream: trio.SocketStream) -> Peer:
     """Return the peer's credentials, as the kernel recorded them when it connected."""
-    raw = stream.socket.getsockopt(trio.socket.SOL_SOCKET, trio.socket.SO_PEERCRED, UCRED.size)
-    return Peer(*UCRED.unpack(raw))
+    return unix_socket.peer_of(stream.socket)
 
 
 def _remove_stale(folder_fd: int, path: Path) -> None:

@@ -1,7 +1,7 @@
 """The registry of health codes, each with its severity, summary and remedy.
 
 Codes are public and never change meaning, because scripts, alerts and mutes refer to them. To add one, define it here,
-list it in CODES and add its row to docs/OPERATIONS.md, which a test checks. CODES lists causes before their effects, so
+list it in CODES and run scripts/reference. CODES lists causes before their effects, so
 that an operator sees a missing disk before the problems it leads to.
 """
 

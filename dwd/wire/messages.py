@@ -1,7 +1,7 @@
 """The protocol between a mount and its daemon: requests, replies and notifications.
 
-A request comes from a client; the log entry it leads to is a Command (dwd.statemachine.schema.commands). Every mutation carries a
-per-session request number, so a retry after a lost reply gets the stored outcome and is not executed again.
+A request comes from a client; the log entry it leads to is a Command (dwd.statemachine.schema.commands). Every mutation
+carries a per-session request number, so a retry after a lost reply gets the stored outcome and is not executed again.
 """
 
 from typing import TypeAlias

@@ -1,8 +1,8 @@
 """The write-back buffer: data written to this mount and not yet stored, and how it is batched.
 
-Each file has queued ranges and in-flight writes (`InflightWrite`). A read sees the stored data, overlaid by in-flight data,
-overlaid by queued data. In-flight data stays readable until its write completes. In-flight writes of one file never
-overlap, so they may complete in any order.
+Each file has queued ranges and in-flight writes (`InflightWrite`). A read sees the stored data, overlaid by in-flight
+data, overlaid by queued data. In-flight data stays readable until its write completes. In-flight writes of one file
+never overlap, so they may complete in any order.
 
 `WriteBuffer.plan` packs the ranges of many files, in the order in which they became dirty, into batches of at most one
 segment. Within a batch:

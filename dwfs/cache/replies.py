@@ -38,7 +38,8 @@ class ReplyCache:
     def found_waiting(self, frames: int, size: int) -> None:
         """Clear the cache if this much pending input may have filled the socket buffer.
 
-        With a full buffer, a `CacheInvalidated` invalidation may be queued at the daemon, where this mount cannot see it.
+        With a full buffer, a `CacheInvalidated` invalidation may be queued at the daemon, where this mount cannot see
+        it.
         """
         if frames * _FRAME_BYTES + size > _ROOMY_BYTES:
             self.clear()

@@ -1,8 +1,8 @@
 """Aborting the FUSE connection of a mount process that was killed but cannot exit.
 
-A thread that sends page notifications to the kernel (dwfs.engine.kernel_notify) blocks on pages that are being read. If the process
-is killed at that point, those reads are never answered. The thread keeps /dev/fuse open, so the kernel does not fail
-them either.
+A thread that sends page notifications to the kernel (dwfs.engine.kernel_notify) blocks on pages that are being read. If
+the process is killed at that point, those reads are never answered. The thread keeps /dev/fuse open, so the kernel does
+not fail them either.
 """
 
 import ctypes
@@ -11,9 +11,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from dwd.host.mountinfo import MountPoint
 from dwd.model.errors import DwError
 from dwfs.cli.diagnostics_client import UnresponsiveMount, ask_mount, state_of
-from dwfs.mounts import MountPoint
 
 _CONNECTIONS: Final = Path("/sys/fs/fuse/connections")
 _MNT_FORCE: Final = 1

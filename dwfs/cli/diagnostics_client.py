@@ -17,6 +17,8 @@ import attrs
 import msgspec
 
 from dwd.codec.frame import FrameReader, encode_header
+from dwd.host.mountinfo import MountPoint, covering_mount, list_mounts
+from dwd.host.unix_socket import connect_at, peer_of
 from dwd.model.errors import BadRequest, DwError, Fault, NotPermitted
 from dwd.model.escaping import shown_name
 from dwd.model.units import KIB, MIB
@@ -34,8 +36,7 @@ from dwd.wire.admin.protocol import (
 )
 from dwfs.diagnostics.reports import DiagnosticsQuery, MountDiagnostics, address_of, decode_look
 from dwfs.diagnostics.root_cause import Evidence
-from dwfs.mounts import TYPES, MountPoint, NotMounted, list_mounts
-from dwfs.peers import connect_at, peer_of
+from dwfs.mounts import TYPES, NotMounted
 
 _MOUNT_S: Final = 3.0
 _DAEMON_S: Final = 2.0
@@ -109,8 +110,7 @@ def _followed(path: Path) -> Path | None:
 
 
 def _mount_over(path: Path) -> tuple[MountPoint, tuple[bytes, ...]] | None:
-    over = [mount for mount in list_mounts() if path.is_relative_to(mount.path)]
-    found = max(reversed(over), key=lambda mount: len(mount.path.parts), default=None)
+    found = covering_mount(path, list_mounts())
     if found is None or found.type not in TYPES:
         return None
     return found, tuple(map(os.fsencode, (found.root / path.relative_to(found.path)).parts[1:]))
@@ -155,7 +155,7 @@ def ask_mount(mount: MountPoint, path: tuple[bytes, ...] = ()) -> MountDiagnosti
             asking.connect(address_of(mount.device))
             peer = peer_of(asking)
             pid = peer.pid
-            if peer.user != mount.user:
+            if peer.uid != mount.user:
                 raise MountQueryFailed(f"{mount.path}: the diagnostics socket is held by process {pid} of another user")
             asking.sendall(msgspec.msgpack.encode(DiagnosticsQuery(path)))
             asking.shutdown(socket.SHUT_WR)

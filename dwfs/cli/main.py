@@ -1,12 +1,11 @@
 """The command line: `dwfs mount`, `dwfs umount`, `dwfs why-slow`, `dwfs top`, `dwfs version`.
 
 Results go to stdout and errors to stderr; with --json, either is a single object on stdout. Exit codes are stable,
-because scripts depend on them (docs/OPERATIONS.md). An error message gives the object, the cause and the next step. Any
-exception other than `Refusal` or `Fault` is a bug: it prints a traceback and exits with 70.
+because scripts depend on them (docs/reference/errors.md). An error message gives the object, the cause and the next
+step. Any exception other than `Refusal` or `Fault` is a bug: it prints a traceback and exits with 70.
 """
 
 import argparse
-import importlib.metadata
 import os
 import sys
 from collections.abc import Sequence
@@ -19,6 +18,8 @@ import msgspec
 
 from dwd.host.cli_exit import FAULT, end_with_bug, failure_json, run_command, written
 from dwd.host.fast_import import loading
+from dwd.host.mountinfo import MountPoint
+from dwd.host.version import program_version
 from dwd.model.duration import parse_duration
 from dwd.model.errors import BadConfig, DwError
 from dwd.model.escaping import shown_error, shown_name
@@ -33,7 +34,6 @@ from dwfs.cli.top import shown_top, top_live, top_once
 from dwfs.cli.umount import unmount
 from dwfs.cli.why_slow import lines_of, subject_of, why_slow
 from dwfs.config import VolumeOptions, default_data, parse_options
-from dwfs.mounts import MountPoint
 from dwfs.starting import warn
 
 OK: Final = 0
@@ -198,7 +198,7 @@ def _run(words: Sequence[str]) -> int:
         return FOUND if answer.slow else OK
     if parsed.command == "top":
         return _top(mounts_of(parsed.path), as_json=parsed.json)
-    version = _program_version()
+    version = program_version()
     _show(_Version(version), f"dwfs {version}", as_json=parsed.json)
     return OK
 
@@ -271,13 +271,6 @@ def _cache_words(parsed: argparse.Namespace) -> list[tuple[str, str]]:
 
 def _words(groups: Sequence[str]) -> list[str]:
     return [word for group in groups for word in group.split(",") if word]
-
-
-def _program_version() -> str:
-    try:
-        return importlib.metadata.version("datawarehouse-fs")
-    except importlib.metadata.PackageNotFoundError:
-        return "0+not-installed"  # running from the source tree
 
 
 def _shown(path: Path) -> str:

@@ -10,11 +10,12 @@ from pathlib import Path
 from typing import Final
 
 from dwd.codec.volume_identity import VolumeIdentity, decode_identity
+from dwd.host.mountinfo import MountPoint
 from dwd.model.errors import DwError
 from dwd.model.protection import parse_protection
 from dwd.model.units import MIB
 from dwfs.config import MountOptions, VolumeOptions
-from dwfs.mounts import CannotMount, MountPoint, check_not_taken, find_mount
+from dwfs.mounts import CannotMount, check_not_taken, find_mount
 
 _FUSE_DEVICE: Final = Path("/dev/fuse")
 _FUSE_CONF: Final = Path("/etc/fuse.conf")

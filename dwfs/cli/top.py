@@ -16,11 +16,11 @@ from typing import Final
 import attrs
 import msgspec
 
+from dwd.host.mountinfo import MountPoint
 from dwfs.cli.diagnostics_client import UnresponsiveMount, ask_mount, evidence_of, of_each, shown_mountpoint
 from dwfs.diagnostics.activity import Activity, activity_between, lines_of
 from dwfs.diagnostics.reports import MountDiagnostics
 from dwfs.diagnostics.root_cause import judge
-from dwfs.mounts import MountPoint
 
 _EVERY_S: Final = 1.0
 _BETWEEN_S: Final = 0.01  # minimum time between snapshots, on the mount's clock, for meaningful rates

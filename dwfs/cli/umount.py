@@ -9,9 +9,10 @@ from functools import partial
 from pathlib import Path
 from typing import IO, Final
 
+from dwd.host.mountinfo import MountPoint
 from dwd.model.errors import Fault, Refusal
 from dwfs.cli.abort import abort_if_killed
-from dwfs.mounts import TYPES, MountPoint, NotMounted, find_mount, open_lock, processes_that_see, wait_until_free
+from dwfs.mounts import TYPES, NotMounted, find_mount, open_lock, processes_that_see, wait_until_free
 
 _FLUSH_S_MAX: Final = 330.0  # slightly more than the final flush timeout in dwfs.app
 _ELSEWHERE_S: Final = 10.0  # wait before checking other mount namespaces; a flush starts within a second

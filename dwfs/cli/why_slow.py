@@ -6,10 +6,10 @@ from collections.abc import Iterator
 import attrs
 import msgspec
 
+from dwd.host.mountinfo import MountPoint
 from dwfs.cli.diagnostics_client import ask_mount, evidence_of, located, mounts_of, of_each, shown_mountpoint
 from dwfs.diagnostics.reports import MountDiagnostics
 from dwfs.diagnostics.root_cause import SlowExample, SlownessDiagnosis, judge
-from dwfs.mounts import MountPoint
 
 
 @attrs.frozen

@@ -20,6 +20,7 @@ import attrs
 import trio
 
 from dwd.codec.frame import Frame, FrameReader
+from dwd.host.unix_socket import peer_of
 from dwd.model.errors import BadRequest, DwError, Fault, Unreachable, VolumeMismatch
 from dwd.model.ids import InodeNumber
 from dwd.statemachine.schema.commands import FileData
@@ -55,7 +56,6 @@ from dwfs.client.send_queue import SendQueue
 from dwfs.client.timeout_policy import TimeoutPolicy
 from dwfs.client.tracing import KEPT, TRACER
 from dwfs.client.waits import Interrupted, Wait
-from dwfs.peers import peer_of
 
 _EXPIRY_PERIOD_S: Final = 0.25
 _PUSHES: Final = (Recall, Orphaned, Granted, LeasesRecalled, Logged, CacheInvalidated)

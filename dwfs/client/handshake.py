@@ -14,12 +14,12 @@ import attrs
 import trio
 
 from dwd.codec.frame import Frame, FrameReader, encode_header
+from dwd.host.unix_socket import connect_at
 from dwd.model.errors import BadRequest, DwError, Refusal, Unreachable, VolumeMismatch
 from dwd.model.ids import InodeNumber, RequestNumber, SessionId, VolumeId
 from dwd.model.units import KIB
 from dwd.wire.messages import PROTOCOL_VERSION, Failed, Hello, Welcome, decode_answer, encode_message
 from dwfs.client.replies import failure_of
-from dwfs.peers import connect_at
 
 _SOCKET_BUFFER_BYTES: Final = 4096 * KIB  # requested size; capped by net.core.wmem_max
 _BACKOFF_MIN_S: Final = 0.05

@@ -1,9 +1,9 @@
 """Root cause analysis of slow operations, from the diagnostics of a mount and its daemon. Pure.
 
-An operation's time consists of its waits (`TimeInterval` in dwfs.diagnostics.reports) and the remainder, which is attributed to the
-mount. Each wait is attributed to concurrent delays in the daemon, the most certain cause first. Unexplained waiting is
-attributed to the daemon itself, unless the CPU was contended. The shares of all causes therefore add up to the total,
-and nothing is counted twice.
+An operation's time consists of its waits (`TimeInterval` in dwfs.diagnostics.reports) and the remainder, which is
+attributed to the mount. Each wait is attributed to concurrent delays in the daemon, the most certain cause first.
+Unexplained waiting is attributed to the daemon itself, unless the CPU was contended. The shares of all causes therefore
+add up to the total, and nothing is counted twice.
 
 Two causes are invisible to any single operation and are added separately: time spent in the kernel's queue because of
 scheduler lag in the mount, and listings of large directories.
@@ -17,6 +17,7 @@ import msgspec
 
 from dwd.model.escaping import shown_name, shown_text
 from dwd.wire.admin.delays import Delay
+from dwd.wire.messages import Read, Store
 from dwfs.diagnostics.causes import TEXTS, Cause, CauseMeasurements, DaemonWaitCause, seconds_shown
 from dwfs.diagnostics.intervals import Interval, IntervalSet
 from dwfs.diagnostics.reports import ROOM, Listing, MountDiagnostics, SlowOperation, TimeInterval
@@ -25,7 +26,7 @@ SLOW_ONE_S: Final = 0.25  # a single operation this long is reported as slow
 SLOW_SHARE: Final = 0.01  # so are shorter ones that add up to this fraction of the period
 _SHOWN_MAX: Final = 5
 _TOLD_S: Final = 0.0005  # smallest share that is reported
-_DATA: Final = frozenset({"", ROOM, "Read", "Store"})  # waits that a slow brick can delay
+_DATA: Final = frozenset({"", ROOM, Read.__name__, Store.__name__})  # waits that a slow brick can delay
 _STANDS_OUT: Final = 2.0  # a brick this many times slower than the next is the cause of a full write buffer
 _TURNS_S: Final = 1.0  # how long a thread may wait for a core and the GIL around one disk call
 _EXPLAINING: Final[tuple[DaemonWaitCause, ...]] = ("brick", "log", "region", "node", "recall")

@@ -1,8 +1,8 @@
 """Recent slow operations and per-process load of this mount. There is one instance per process.
 
 Fast operations contribute only totals, through their meters. Slow operations are kept with their waits, and the oldest
-records are dropped at each limit. File names leave the process only through dwfs.fuse.diagnostics_server, which checks the client's
-credentials.
+records are dropped at each limit. File names leave the process only through dwfs.fuse.diagnostics_server, which checks
+the client's credentials.
 """
 
 import re

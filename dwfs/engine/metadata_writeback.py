@@ -1,8 +1,8 @@
 """Metadata write-back: namespace changes that return before the daemon has applied them.
 
 Write-back requires exclusive access or write leases. The result comes from running `apply` on the mount's caches
-(dwfs.cache.speculative_apply). The change is then sent asynchronously and in order, with the timestamp already shown to the
-application and an inode number lent by the daemon. It precedes all later requests, so fsync makes it durable and
+(dwfs.cache.speculative_apply). The change is then sent asynchronously and in order, with the timestamp already shown to
+the application and an inode number lent by the daemon. It precedes all later requests, so fsync makes it durable and
 listings include it.
 
 A change is sent synchronously if it depends on uncached state or would be refused, or if the daemon is slow, offline or

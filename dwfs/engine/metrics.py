@@ -57,7 +57,7 @@ class Meter:
         self.left, self._next_is_drawn = min(most, undrawn), undrawn < most
 
     def read(self) -> OperationTimes:
-        """End the current run, which updates the per-thread load in dwfs.diagnostics.slow_ops, and return the metrics."""
+        """End the current run, which updates the per-thread load in `slow_ops`, and return the metrics."""
         self._end_run()
         return OperationTimes(self.operation, tuple(self._counts), self._seconds, self.failed)
 

@@ -3,8 +3,9 @@
 The kernel receives only data that cannot have changed since it was read: the mount has exclusive access, the file is
 neither open for writing nor dirty, and its inode still has the revision that was read.
 
-Before changing a file, the caller calls `PageCacheFiller.settle` or `PageCacheFiller.stop`. Both return once no fill of the file is in
-progress. No new fill starts while the file is open for writing (`settle`) or until it has a new revision (`stop`).
+Before changing a file, the caller calls `PageCacheFiller.settle` or `PageCacheFiller.stop`. Both return once no fill of
+the file is in progress. No new fill starts while the file is open for writing (`settle`) or until it has a new revision
+(`stop`).
 
 The kernel may block on a page held by a read in progress, so pages are pushed from a thread.
 """

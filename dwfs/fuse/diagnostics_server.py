@@ -19,6 +19,7 @@ import msgspec
 import pyfuse3
 import trio
 
+from dwd.host.unix_socket import peer_of
 from dwd.model.errors import BadRequest, DwError
 from dwd.model.ids import InodeNumber
 from dwd.wire.messages import Found, Lookup
@@ -31,7 +32,6 @@ from dwfs.diagnostics.slow_ops import LATELY, program_of
 from dwfs.engine.metrics_push import Reporter
 from dwfs.fuse.errno_map import lasting
 from dwfs.fuse.interrupts import Interrupter
-from dwfs.peers import peer_of
 
 _ASKERS_MAX: Final = 4  # concurrent clients; further ones wait
 _PATIENCE_S: Final = 5.0
@@ -69,7 +69,7 @@ class DiagnosticsServer:
     async def _serve(self, connected: trio.socket.SocketType, limit: trio.Semaphore) -> None:
         try:
             with connected, trio.move_on_after(_PATIENCE_S):
-                if peer_of(connected).user in {0, os.getuid()}:
+                if peer_of(connected).uid in {0, os.getuid()}:
                     await self._answer(trio.SocketStream(connected))
         except (OSError, trio.BrokenResourceError, BadRequest) as error:
             log.info("diagnostics request failed: %s", error)

@@ -17,6 +17,7 @@ from typing import Final
 
 import attrs
 
+from dwd.host.mountinfo import list_mounts
 from dwd.host.procfs import read_process_file
 from dwfs.fuse.pending_signals import gives_up
 from dwfs.mounts import device_of_mount
@@ -74,8 +75,9 @@ def _file_of(thread: int) -> tuple[str, int]:
             return "", 0
         descriptor = int(words[1], 16) & _DESCRIPTOR
         file = _FILE.search(read_process_file(thread, f"fdinfo/{descriptor}"))
-        mounts = read_process_file(thread, "mountinfo")
+        mounts = list_mounts(Path(f"/proc/{thread}/mountinfo"))
     except OSError:
         return "", 0
-    mount = re.search(rf"^{file[1]} \d+ (\d+:\d+) ", mounts, re.MULTILINE) if file else None
-    return (mount[1], int(file[2])) if file and mount else ("", 0)
+    devices = {mount.id: mount.device for mount in mounts}
+    device = devices.get(int(file[1])) if file else None
+    return (device, int(file[2])) if file and device else ("", 0)

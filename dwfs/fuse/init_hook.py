@@ -6,9 +6,9 @@ original mode cannot be recovered.
 
 After libfuse has mounted, the kernel's INIT is pending on its descriptor. Until INIT is answered, that descriptor
 number is redirected to one end of a socket pair, on which libfuse reads INIT and replies. The reply is forwarded to the
-kernel with the extra flags, and the descriptor is restored. pyfuse3's loop calls its wait function (dwfs.fuse.request_wait)
-before every request. The first call lets it read from the socket; by the second, INIT has been answered, because the
-loop awaits nothing in between.
+kernel with the extra flags, and the descriptor is restored. pyfuse3's loop calls its wait function
+(dwfs.fuse.request_wait) before every request. The first call lets it read from the socket; by the second, INIT has been
+answered, because the loop awaits nothing in between.
 
 Anything unexpected is passed through unchanged, with a warning in the log. The mount then still works, but always
 applies the umask and serializes lookups within a directory. The only wait is for the INIT that the kernel sends at

@@ -24,7 +24,7 @@ from pathlib import Path
 from scripts.benchmarks.common import comparison_table, exit_on_sigterm, new_parser, positive, write_json
 from scripts.benchmarks.mount import add_workload_options
 from scripts.benchmarks.workloads import run_workloads
-from tests.cluster.machines import free_port
+from tests.harness.ports import free_port
 
 SHAPES = ("alone", "shared", "cluster", "region")
 SETTLE_S = 10  # lets membership changes and the initial sync finish

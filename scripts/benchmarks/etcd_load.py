@@ -14,7 +14,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
-from tests.cluster.machines import free_port
+from tests.harness.ports import free_port
 
 _TIMEOUT_S: Final = 30.0
 _VALUE: Final = b"v" * 100  # about the size of an inode

@@ -49,7 +49,7 @@ def run_daemon(switch: mmap.mmap) -> int:
 def run_mount(switch: mmap.mmap) -> int:
     """Run dwfs with switchable metering, tracing and reporting."""
 
-    def gated(handler: Callable[[*_Args], Coroutine[object, object, object]]) -> Callable[[*_Args], Awaitable[object]]:
+    def gated(handler: Callable[[*_Args], Coroutine[None, None, object]]) -> Callable[[*_Args], Awaitable[object]]:
         monitored = answering(handler)
 
         async def unmonitored(*args: *_Args) -> object:

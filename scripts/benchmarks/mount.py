@@ -167,7 +167,7 @@ def source_archive(path: Path) -> int:
         return len(archive.getmembers())
 
 
-def tree(root: Path, _: Scale) -> Iterator[Row]:
+def tree(root: Path, scale: Scale) -> Iterator[Row]:
     """Measure unpacking, searching, copying and removing a source tree."""
     first, second = str(root / "tree"), str(root / "tree2")
 

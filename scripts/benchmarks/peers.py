@@ -265,6 +265,8 @@ def parse(argv: Sequence[str]) -> argparse.Namespace:
             args.peer = args.peer and [*args.peer, *OWN_SYSTEMS]
         case [_, _]:
             parser.error("expected at most one directory; use --json for the results file")
+        case _:
+            pass
     args.directory = Path(args.paths[0] if args.paths else tempfile.gettempdir()).absolute()
     check_directory(parser, args.directory)
     args.peer = list(dict.fromkeys(args.peer or SYSTEMS))

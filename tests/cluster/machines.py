@@ -22,7 +22,7 @@ from typing import Any, Final
 import attrs
 
 from dwd.cli.admin_client import AdminConnection, ProcessHandle, open_admin
-from dwd.host.unix_socket import connect, peer_process
+from dwd.host.unix_socket import connect, peer_of
 from dwd.model.errors import DwError, Unreachable
 from dwd.wire.admin.protocol import SOCKET_NAME, Failed
 from dwd.wire.admin.registry import STATISTICS, STOP, StatisticsRequest, StopRequest
@@ -160,7 +160,7 @@ class Machine:
     def pid(self) -> int:
         """Of whoever listens at the admin socket, as the kernel knows it: also of one that does not answer."""
         with connect(self.data, SOCKET_NAME, _LOOK_S) as probe:
-            return peer_process(probe)
+            return peer_of(probe).pid
 
     def values(self) -> dict[str, int | float]:
         """What its daemon counts. Raises DwError, OSError: it does not say so soon."""

@@ -1,7 +1,8 @@
 """The mount under trouble: nothing waits past its bound, all who wait can be killed, and when it is over all is right.
 
 Whoever is in trouble is asked everything at once: stat, read, write, fsync, readdir, rename; a third of those who ask
-are killed by SIGKILL, a third interrupted by SIGINT, and a third wait. The rows printed are those of docs/development/testing.md.
+are killed by SIGKILL, a third interrupted by SIGINT, and a third wait. The rows printed are those of
+docs/development/testing.md.
 """
 
 import errno

@@ -1,7 +1,7 @@
 """scripts/power_cuts: cut the power of a recorded dwd at every moment, and start a node over each thing it may leave.
 
-Prints the rows of the table in docs/development/testing.md. Exit status: 0 nothing was lost, 1 something was, 2 bad usage,
-3 this machine cannot do it.
+Prints the rows of the table in docs/development/testing.md. Exit status: 0 nothing was lost, 1 something was, 2 bad
+usage, 3 this machine cannot do it.
 """
 
 import argparse

@@ -1,4 +1,4 @@
-"""After a power cut at any moment a node starts, fsck finds nothing, and what was synced is there: docs/development/testing.md."""
+"""After a power cut at any moment a node starts, fsck finds nothing, and what was synced is there."""
 
 import os
 import shutil

@@ -372,7 +372,8 @@ def _texts() -> list[Decoder]:
             ("dwd.model.escaping.read_name",), WORDS,
         ),
         Decoder(
-            "settings file", _config, bad, _SETTINGS, ("dwd.daemon.config.read_config", "dwd.daemon.config.with_config"), WORDS,
+            "settings file", _config, bad, _SETTINGS,
+            ("dwd.daemon.config.read_config", "dwd.daemon.config.with_config"), WORDS,
             room=MIB + 256 * KIB,
         ),
     ]  # fmt: skip

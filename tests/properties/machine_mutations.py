@@ -30,7 +30,8 @@ ALL: Final = (
         "a directory that is not empty is replaced", _RULE, _TREE,
         "    if victim.is_directory and victim.size:\n        raise NamespaceRefusal(errno.ENOTEMPTY)\n", "",
     ),
-    _bug("bytes beyond a new end come back", _RULE, "dwd/statemachine/namespace/files.py", "if size < inode.size:", "if size < 0:"),
+    _bug("bytes beyond a new end come back", _RULE, "dwd/statemachine/namespace/files.py",
+         "if size < inode.size:", "if size < 0:"),
     _bug("setuid stays when somebody writes", _RULE, _FILES, "if inode.mode & _PRIVILEGES and", "if False and"),
     _bug("dirty bytes beyond a new end are sent", _CACHE, _FILES, "        self._dirty.truncate(number, size)\n", ""),
     Mutation(

@@ -33,7 +33,7 @@ _ELSEWHERE: Final = {
     "dwfs.cli.background._wait": "what our own process says of its start",
     "dwd.net.unix_listener.peer_of": "the kernel's",
     "dwd.host.unix_socket.peer_process": "the kernel's",
-    "dwfs.peers.peer_of": "the kernel's",
+    "dwd.host.unix_socket.peer_of": "the kernel's",
     "dwfs.fuse.init_flags.with_our_wishes": "the kernel's: tests/unit/dwfs/fuse/test_init_flags.py",
     "dwd.cli.support_bundle._log_line": "a line that is no JSON is one of text: tests/integration/test_debug_bundle.py",
     "dwd.geo.conflicts.operations._compared": "a file of a user, which is text or is not shown",

@@ -108,7 +108,7 @@ def test_beside_an_older_node_nothing_is_noted(is_old: bool) -> None:
 
 
 def test_a_directory_that_two_winners_have_in_their_realms() -> None:
-    """Not mended (docs/development/testing.md): each has put it in the realm that it wins. All are alike, and a survey finds it."""
+    """A known limit: each has put it in the realm that it wins. All are alike, and a survey finds it."""
     regions = _played("mkdir 0 1")
     regions.sync(0, 1, 5, descends=False)
     _go_on(regions, "realm 0 1, sync 0 2, sync 2 1, force 1 1, sync 1 2, promote 2 0")

@@ -18,6 +18,7 @@ import msgspec
 import trio
 
 from dwd.codec.frame import Frame, FrameReader, encode_header
+from dwd.model.credentials import Peer
 from dwd.model.errors import BadRequest, DwError, NotPermitted, Unreachable
 from dwd.model.invariants import invariant
 from dwd.model.limits import CONNECTIONS_MAX
@@ -33,7 +34,6 @@ from dwd.wire.admin.protocol import (
     AuditRecord,
     Call,
     Failed,
-    Peer,
     Progress,
     ReplyTooLarge,
     Result,

@@ -2,8 +2,8 @@
 
 It accepts GET and HEAD, and POST without a body on explicitly listed paths. A request that exceeds the size or time
 limits below closes its connection. A slow reader occupies only one of CONNECTIONS_MAX slots, and idle connections are
-evicted for new ones (dwd.net.connection_slots). A streaming response waits for its reader, so nothing is buffered for a slow
-one.
+evicted for new ones (dwd.net.connection_slots). A streaming response waits for its reader, so nothing is buffered for a
+slow one.
 """
 
 import logging

@@ -198,7 +198,7 @@ class FetchPlanner:
         return next((row for row in self._rows if row.upto == index and row.bytes is _DataState.COMING), None)
 
     def logged(self, upto: LogIndex, cursor: LogIndex) -> None:
-        """Record that a `LogEntries` effect was applied, had no effect or was refused, leaving the state at `cursor`."""
+        """Record that `LogEntries` were applied, had no effect or were refused, leaving the state at `cursor`."""
         self._logging = False
         if cursor != upto:  # another leader got there first, or a full resync has started
             self.is_over = True

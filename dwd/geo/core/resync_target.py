@@ -2,8 +2,8 @@
 
 Inodes and their data come first, then directory entries, then removals, so an entry always refers to an existing inode.
 This module performs no I/O: the caller executes each step and sends back its result. Once the first command is logged,
-the realm records identify what exists only locally (dwd.geo.core.divergence), and the caller must export that before the
-next step. An interrupted resync starts again, but does not resend what was already copied.
+the realm records identify what exists only locally (dwd.geo.core.divergence), and the caller must export that before
+the next step. An interrupted resync starts again, but does not resend what was already copied.
 
 A Merkle tree diff (dwd.geo.core.resync_scope) limits the inodes whose existence is checked; without one, all inodes
 are listed. The source sends whatever its change indexes show as changed, plus any silent divergence found by the diff

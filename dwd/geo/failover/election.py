@@ -1,9 +1,9 @@
 """Automatic failover: lease renewal, voting, and takeover of realms whose primary region is lost.
 
-The decisions are made in `dwd.geo.core.leases` and `dwd.statemachine.geo.votes`. This module sends the requests and logs the
-results, and replies only once a grant or vote is durable. Each node of a primary region requests its own lease grants,
-because it measures them on its own clock. Only a region's leader stands for election. It holds a pre-vote first, so
-that a candidate that cannot win causes no disruption.
+The decisions are made in `dwd.geo.core.leases` and `dwd.statemachine.geo.votes`. This module sends the requests and
+logs the results, and replies only once a grant or vote is durable. Each node of a primary region requests its own lease
+grants, because it measures them on its own clock. Only a region's leader stands for election. It holds a pre-vote
+first, so that a candidate that cannot win causes no disruption.
 """
 
 import errno

@@ -21,7 +21,7 @@ _REPORT_EVERY = 1024  # rows
 
 @attrs.frozen
 class Defect:
-    """One inconsistency. The codes are public (docs/OPERATIONS.md)."""
+    """One inconsistency. The codes are public (docs/reference/errors.md)."""
 
     code: str
     subject: str

@@ -1,6 +1,7 @@
 """The bundled Grafana dashboards, built from the metric registry.
 
-A dashboard consists of rows of panels, and a panel of PromQL queries (dwd.monitoring.core.promql). as_json() lays them out.
+A dashboard consists of rows of panels, and a panel of PromQL queries (dwd.monitoring.core.promql). as_json() lays them
+out.
 """
 
 import json

@@ -14,6 +14,7 @@ from typing import Final
 
 from dwd.host.data_dir import read_identity
 from dwd.host.durable_files import read_small
+from dwd.host.mountinfo import MountPoint, covering_mount, list_mounts
 from dwd.model.errors import DwError
 from dwd.model.escaping import shown_name
 from dwd.model.units import MIB, NS_PER_S
@@ -175,36 +176,6 @@ def device_facts(path: Path) -> dict[str, Json]:
     }
 
 
-def mount_facts(paths: list[Path]) -> dict[str, Json]:
-    """Return the dwfs mounts and the mounts that contain `paths`, without accessing any disk."""
-    *lines, _ = _read("/proc/self/mountinfo").split("\n")  # a long table is truncated mid-line
-    rows = [line.partition(" - ") for line in lines]
-    table = [(left.split(" "), right.split(" ")) for left, _, right in rows]
-    ours: list[Json] = [
-        _mount_row(left, right) | {"read_ahead_kb": _read(f"/sys/class/bdi/{left[2]}/read_ahead_kb").strip()}
-        for left, right in table
-        if right[0] in _OURS
-    ]
-    below: list[Json] = []
-    for path in paths:
-        text = _shown(path)
-        above = [row for row in table if f"{text}/".startswith(f"{row[0][4].rstrip('/')}/")]
-        if above:
-            left, right = max(above, key=lambda row: len(row[0][4]))
-            below.append({"path": text, "lies_on": _mount_row(left, right)})
-    return {"dwfs": ours, "below": below}
-
-
-def _mount_row(left: list[str], right: list[str]) -> dict[str, Json]:
-    return {
-        "mount_point": left[4],
-        "device": left[2],
-        "file_system": right[0],
-        "source": right[1],
-        "options": f"{left[5]} {right[2]}",
-    }
-
-
 def log_lines(path: Path) -> Iterator[str]:
     """Yield the last complete lines of a log. Raises OSError."""
     with path.open("rb") as file:
@@ -225,3 +196,29 @@ def _read(path: str) -> str:
 
 def _shown(path: Path) -> str:
     return shown_name(os.fsencode(path))
+
+
+def mount_facts(paths: list[Path]) -> dict[str, Json]:
+    """Return the dwfs mounts and the mounts that contain `paths`, without accessing any disk."""
+    mounts = list_mounts()
+    ours: list[Json] = [
+        _mount_row(mount) | {"read_ahead_kb": _read(f"/sys/class/bdi/{mount.device}/read_ahead_kb").strip()}
+        for mount in mounts
+        if mount.type in _OURS
+    ]
+    below: list[Json] = [
+        {"path": _shown(path), "lies_on": _mount_row(mount)}
+        for path in paths
+        if (mount := covering_mount(path, mounts)) is not None
+    ]
+    return {"dwfs": ours, "below": below}
+
+
+def _mount_row(mount: MountPoint) -> dict[str, Json]:
+    return {
+        "mount_point": _shown(mount.path),
+        "device": mount.device,
+        "file_system": mount.type,
+        "source": shown_name(os.fsencode(mount.source)),
+        "options": shown_name(os.fsencode(mount.options)),
+    }

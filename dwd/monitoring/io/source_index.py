@@ -32,9 +32,19 @@ def program_places() -> Mapping[str, str]:
 
 
 def rows_fingerprint() -> str:
-    """Return a hash of the sources that determine row encoding, which can differ within one version."""
+    """Return a hash of the sources that determine row encoding, which can differ within one version.
+
+    Raises:
+        FileNotFoundError: a listed package has no sources. Different builds would otherwise compare their rows, and a
+            healthy replica could stop as diverged.
+    """
     ours = next(_packages())
-    sources = sorted(path for package in _WRITE_ROWS for path in (ours / package).rglob("*.py"))
+    sources: list[Path] = []
+    for package in _WRITE_ROWS:
+        found = sorted((ours / package).rglob("*.py"))
+        if not found:
+            raise FileNotFoundError(f"{ours / package} contains no Python sources; reinstall the package")
+        sources += found
     return xxh3_64_hexdigest(b"\0".join(path.read_bytes() for path in sources))
 
 

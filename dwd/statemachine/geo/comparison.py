@@ -1,9 +1,10 @@
 """Anti-entropy comparison of two regions while both keep changing.
 
-Snapshots of two regions are never taken at the same point, so their Merkle trees (dwd.statemachine.geo.merkle) also differ by
-changes in flight. Each region therefore rechecks the differing inodes once it has everything the other had: first the
-local region, then the remote one, then the local one again, because a file may be created and removed between two
-checks. An inode that stayed the same throughout has no changes in flight and really differs. All others are skipped.
+Snapshots of two regions are never taken at the same point, so their Merkle trees (dwd.statemachine.geo.merkle) also
+differ by changes in flight. Each region therefore rechecks the differing inodes once it has everything the other had:
+first the local region, then the remote one, then the local one again, because a file may be created and removed between
+two checks. An inode that stayed the same throughout has no changes in flight and really differs. All others are
+skipped.
 """
 
 from collections import defaultdict

@@ -19,8 +19,8 @@ from dwd.statemachine.schema.state import State
 def begin_anew(state: State, origin: RegionId, its: VersionVector) -> None:
     """Drop all change history and move the cursors to the source's position, which the copied rows reflect.
 
-    This ends a copy without a cut (dwd.statemachine.geo.stable_cut), used when either region runs an older version. It is correct
-    only if no region wrote during the copy.
+    This ends a copy without a cut (dwd.statemachine.geo.stable_cut), used when either region runs an older version. It
+    is correct only if no region wrote during the copy.
     """
     for key, raw in list(state.store.range(*keys.table(b"L"))):
         merge.forget(state, key, merge_rows.CHANGE.decode(raw))

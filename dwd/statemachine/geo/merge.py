@@ -3,8 +3,8 @@
 Changes are totally ordered by their stamps, and the local state is the result of applying them in that order. When a
 change arrives late, the changes after it are rolled back, newest first, and reapplied after it. Kleppmann et al.
 describe this for moves in "A highly-available move operation for replicated trees"; here it applies to every operation,
-so only dwd.statemachine.geo.resolution needs to know what a change means. Changes that commute with the late one stay in place
-(dwd.statemachine.geo.commutativity).
+so only dwd.statemachine.geo.resolution needs to know what a change means. Changes that commute with the late one stay
+in place (dwd.statemachine.geo.commutativity).
 
 A change is retained until it is causally stable: no region can still send anything that precedes it, and every region
 has seen it. Time alone never makes a change stable. An offline region causes everything that it has not seen to be
@@ -94,7 +94,7 @@ def awaited(state: State, origin: RegionId, entry: Shipped) -> set[RegionId]:
     have = dict(primary_change.seen(state))
     lacking = {region for region, index in entry.seen if have.get(region, 0) < index}
     if lacking and isinstance(entry.operation, Confirm) and all_apply_as(state, WITH_CUTS):
-        lacking.clear()  # a Confirm changes nothing and may refer to changes that never arrive (dwd.statemachine.geo.stable_cut)
+        lacking.clear()  # a Confirm changes nothing and may refer to changes that never arrive (see `stable_cut`)
     if lacking and copied_from(state):  # only a copy brings a removed region's changes, and it may wait for this entry
         lacking -= {one.id for one in region_rows.regions(state) if not one.is_present}
     return held_up_by(state) or lacking - {origin, state.volume.region}

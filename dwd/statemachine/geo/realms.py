@@ -96,7 +96,7 @@ def is_taken_here(state: State, realm: RealmRecord) -> bool:
 
 
 def pledged_to(state: State) -> list[RegionRecord]:
-    """Return the regions whose changes this region has pledged to have seen but still lacks (dwd.statemachine.geo.stable_cut)."""
+    """Return the regions whose changes this region has pledged to have seen but still lacks (see `stable_cut`)."""
     said = dict(merge_rows.heard(state, state.volume.region).seen)
     lacking = [one for one in region_rows.regions(state) if one.has_data and one.applied < said.get(one.id, 0)]
     return lacking if lacking and all_apply_as(state, WITH_CUTS) else []

@@ -4,8 +4,8 @@ Rows are overwritten rather than modified, so applying them twice is harmless. A
 preserved: its protection, its read level and the location of its data.
 
 Between the first and last command of a resync, the source's realms are partially resynced here. None of its outbox is
-applied to them, and they can be promoted only by force (dwd.statemachine.geo.partial_resync). Active-active realms keep merging
-changes meanwhile, unless they have to be copied (region_rows.is_copied).
+applied to them, and they can be promoted only by force (dwd.statemachine.geo.partial_resync). Active-active realms keep
+merging changes meanwhile, unless they have to be copied (region_rows.is_copied).
 """
 
 import errno

@@ -5,8 +5,8 @@ further up do not affect it. Every other inode holds an inherited copy, which a 
 (dwd.maintenance.core.conversion_plan).
 
 A file that moves to another directory takes that directory's protection immediately. Its data is converted later, as is
-a moved directory with all its contents (dwd.statemachine.namespace.pending_conversions). A file with several hard links does not know where its
-other links are, so its protection is only ever strengthened.
+a moved directory with all its contents (dwd.statemachine.namespace.pending_conversions). A file with several hard links
+does not know where its other links are, so its protection is only ever strengthened.
 """
 
 import errno

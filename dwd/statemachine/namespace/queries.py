@@ -38,7 +38,7 @@ class ListedEntry(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class ListedRow(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A `ListedEntry` with its inode still encoded, because decoding and re-encoding it doubles the cost of a listing."""
+    """A `ListedEntry` with its inode still encoded, because re-encoding it doubles the cost of a listing."""
 
     name: bytes
     cookie: int

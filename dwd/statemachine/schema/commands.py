@@ -250,7 +250,7 @@ class PutConversion(msgspec.Struct, frozen=True, array_like=True, tag=21):
 
 
 class DropConversion(msgspec.Struct, frozen=True, array_like=True, tag=22):
-    """Delete a finished conversion or pending-conversion row if it matches `seen` (dwd.statemachine.schema.version_check).
+    """Delete a finished conversion or pending-conversion row if it matches `seen` (see `version_check`).
 
     It is not an error if there is none.
     """
@@ -271,7 +271,7 @@ class RecordScrub(msgspec.Struct, frozen=True, array_like=True, tag=23):
 
 
 class PutNode(msgspec.Struct, frozen=True, array_like=True, tag=24):
-    """Register the first node, or update a node. Removal is permanent. For `seen`, see dwd.statemachine.schema.version_check."""
+    """Register the first node, or update a node. Removal is permanent. For `seen`, see `version_check`."""
 
     id: NodeId
     name: str

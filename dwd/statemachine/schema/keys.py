@@ -1,7 +1,7 @@
 """The key layout of the store.
 
-The first byte identifies the table. Numbers are big-endian, so that keys sort numerically. docs/internals/formats.md lists the
-same tables. The layout of a key never changes.
+The first byte identifies the table. Numbers are big-endian, so that keys sort numerically. docs/internals/formats.md
+lists the same tables. The layout of a key never changes.
 """
 
 import struct

@@ -1,13 +1,12 @@
 """The admin protocol: one Call frame, then any number of Progress frames and one Result or Failed.
 
 A connection carries calls sequentially, and replies carry the correlation id of their call. Arguments and results are
-msgpack maps of the command's own types (dwd.wire.admin.registry). They stay undecoded at this layer, so that a call with an
-unknown command or invalid arguments can still get an error reply.
+msgpack maps of the command's own types (dwd.wire.admin.registry). They stay undecoded at this layer, so that a call
+with an unknown command or invalid arguments can still get an error reply.
 """
 
 from typing import Final, TypeAlias, TypeVar
 
-import attrs
 import msgspec
 
 from dwd.codec.undecodable import UNDECODABLE
@@ -73,15 +72,6 @@ class Failed(msgspec.Struct, frozen=True, array_like=True, tag=34):
 
 
 AdminReply: TypeAlias = Progress | Result | Failed
-
-
-@attrs.frozen
-class Peer:
-    """The credentials of a Unix socket peer, as reported by the kernel."""
-
-    pid: int
-    uid: int
-    gid: int
 
 
 class AuditRecord(msgspec.Struct, frozen=True, array_like=True):

@@ -1,4 +1,4 @@
-"""The remedy for each error code of `dwd` and `dwfs`. They are also listed in docs/OPERATIONS.md."""
+"""The remedy for each error code of `dwd` and `dwfs`. They are also listed in docs/reference/errors.md."""
 
 from collections.abc import Mapping
 from types import MappingProxyType

@@ -176,9 +176,13 @@ async def test_expected_brick_is_taken_when_it_comes(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(
     ("standing", "readable", "takes"),
-    [(BrickAdminState.ACTIVE, True, True), (BrickAdminState.DRAINING, True, False), (BrickAdminState.EJECTED, True, False),
-     (BrickAdminState.REMOVED, False, False)],
-)  # fmt: skip
+    [
+        (BrickAdminState.ACTIVE, True, True),
+        (BrickAdminState.DRAINING, True, False),
+        (BrickAdminState.EJECTED, True, False),
+        (BrickAdminState.REMOVED, False, False),
+    ],
+)
 async def test_standing_says_what_a_brick_is_used_for(
     tmp_path: Path, standing: BrickAdminState, readable: bool, takes: bool
 ) -> None:

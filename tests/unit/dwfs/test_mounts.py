@@ -5,6 +5,7 @@ from typing import IO
 
 import pytest
 
+from dwd.host import mountinfo
 from dwfs import mounts
 
 
@@ -16,9 +17,9 @@ def test_a_mount_point_with_odd_bytes_is_found(tmp_path: Path, monkeypatch: pyte
         "41 20 0:38 / /m\\040x rw,nosuid - fuse.other old rw\n"
         "42 20 0:39 /sub /m\\040x rw,nosuid shared:1 - fuse.dwfs /da\\040ta rw,user_id=7,group_id=8\n"
     )
-    monkeypatch.setattr(mounts, "_MOUNTINFO", info)
+    monkeypatch.setattr(mountinfo, "_MOUNTINFO", info)
     found = mounts.find_mount(Path("/m x"))
-    assert found == mounts.MountPoint("0:39", Path("/m x"), "fuse.dwfs", "/da ta", Path("/sub"), 7)
+    assert found == mountinfo.MountPoint("0:39", Path("/m x"), "fuse.dwfs", "/da ta", Path("/sub"), 7)
     assert mounts.find_mount(Path("/m")) is None
 
 

@@ -8,7 +8,8 @@ from pathlib import Path
 import pytest
 import trio
 
-from dwd.host.unix_socket import connect, peer_process
+from dwd.host import unix_socket
+from dwd.host.unix_socket import connect
 from dwd.model.errors import BadConfig, DataBusy, Fault
 from dwd.net.unix_listener import open_listener, peer_of
 
@@ -74,7 +75,7 @@ async def test_a_long_path_works(tmp_path: Path) -> None:
     async with open_listener(deep, "dwd.sock") as listener:
         with connect(deep, "dwd.sock", 1) as caller:
             async with await listener.accept():
-                assert peer_process(caller) == os.getpid()
+                assert unix_socket.peer_of(caller).pid == os.getpid()
     assert list(deep.iterdir()) == []
 
 

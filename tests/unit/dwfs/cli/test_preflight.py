@@ -5,10 +5,11 @@ from pathlib import Path
 
 import pytest
 
+from dwd.host.mountinfo import MountPoint
 from dwfs.cli import preflight
 from dwfs.cli.preflight import absolute, check_can_mount
 from dwfs.config import MountOptions, VolumeOptions
-from dwfs.mounts import CannotMount, MountPoint
+from dwfs.mounts import CannotMount
 
 
 @pytest.fixture

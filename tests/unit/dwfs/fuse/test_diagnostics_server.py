@@ -16,6 +16,7 @@ import trio
 import trio.testing
 
 from dwd.codec.frame import encode_header
+from dwd.host.mountinfo import MountPoint
 from dwd.model.errors import NotPermitted, Unreachable
 from dwd.model.ids import ROOT, InodeNumber
 from dwd.model.units import MIB
@@ -34,7 +35,7 @@ from dwfs.engine.metrics import Traffic
 from dwfs.engine.metrics_push import Reporter
 from dwfs.fuse.diagnostics_server import DiagnosticsServer
 from dwfs.fuse.interrupts import Interrupter
-from dwfs.mounts import MountPoint, NotMounted
+from dwfs.mounts import NotMounted
 
 _DEVICE: Final = f"test-{os.getpid()}"
 _MOUNT: Final = MountPoint(_DEVICE, Path("/m"), "fuse.dwfs", "/data", user=os.getuid())

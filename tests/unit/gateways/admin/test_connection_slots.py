@@ -9,8 +9,9 @@ import trio.testing
 from dwd.codec.frame import encode_header
 from dwd.gateways.admin import server
 from dwd.gateways.admin.server import OBSERVERS_MAX
+from dwd.model.credentials import Peer
 from dwd.model.limits import CONNECTIONS_MAX
-from dwd.wire.admin.protocol import Peer, encode_call
+from dwd.wire.admin.protocol import encode_call
 from dwd.wire.admin.registry import STOP, StopRequest
 from tests.unit.gateways.admin.test_server import SOCKET, Client, calling, running, statistics
 

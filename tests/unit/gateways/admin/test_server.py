@@ -17,6 +17,7 @@ from dwd.cli.admin_client import NotRunning, open_admin
 from dwd.codec.frame import FrameReader, encode_header
 from dwd.gateways.admin import server
 from dwd.gateways.admin.server import AdminGateway, BoundAdminCommand, ShowProgress, serve_verb
+from dwd.model.credentials import Peer
 from dwd.model.errors import BrickFault, DataBusy
 from dwd.net.unix_listener import open_listener, peer_of
 from dwd.runtime.stall_timeout import PATIENCE_S, StallTimeout
@@ -25,7 +26,6 @@ from dwd.wire.admin.protocol import (
     AdminReply,
     AuditRecord,
     Failed,
-    Peer,
     Progress,
     Result,
     decode_answer,

@@ -1,0 +1,1 @@
+"""Aliases for `dwd.geo`."""
