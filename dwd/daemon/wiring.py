@@ -30,6 +30,7 @@ from dwd.daemon.operator_files import budget_file, mute_file
 from dwd.daemon.peer_services import LocalServices
 from dwd.daemon.peering import Peering
 from dwd.daemon.startup import NodeStartup
+from dwd.files.api import FileApi
 from dwd.files.apply_events import ApplyEventDispatcher
 from dwd.files.mount_metrics import MountMetricsAggregator
 from dwd.files.mounts import Mounts
@@ -191,8 +192,9 @@ class _FileServices:
         eventually = EarlyAckHooks(abroad.levels.is_eventual, self.mounts.tell_logged)
         writer = FileWriter(metadata, self.segments, space, self.mounts.recalling, eventually)
         freshness = ReadConsistency(metadata.state, consensus.reads, consensus.standing)
-        others = (metadata, self.mounts, self.orphans, reader, writer, space, freshness, lambda s: peer_of(s).pid)
-        return MountServices(*others, self.tracing, abroad.forwarding, abroad.levels, abroad.strong, abroad.recent)
+        files = FileApi(metadata, writer, space, self.mounts.recalling, abroad.forwarding, abroad.levels)
+        others = (metadata, self.mounts, self.orphans, reader, files, space, freshness, lambda s: peer_of(s).pid)
+        return MountServices(*others, self.tracing, abroad.strong, abroad.recent)
 
 
 def _serving(ground: NodeResources, state: State) -> _FileServices:

@@ -11,6 +11,7 @@ from dwd.model.errors import Overloaded
 from dwd.model.ids import NO_LEASE, InodeNumber, LeaseId, SessionId
 from dwd.model.limits import NAME_BYTES_MAX
 from dwd.statemachine.namespace import leases, queries
+from dwd.statemachine.schema.command_rules import entry_inodes
 from dwd.statemachine.schema.records import InodeLeaseState
 from dwd.statemachine.schema.state import State
 from dwd.wire import messages as wire
@@ -29,7 +30,7 @@ def in_the_way(state: State, session: SessionId, query: wire.Request) -> set[Lea
 def _shown(state: State, query: wire.Request) -> list[InodeNumber]:
     match query:
         case wire.Lookup():
-            return leases.at(state, query.parent, query.name)
+            return entry_inodes(state, query.parent, query.name)
         case wire.ReadDirectory():
             return [query.number, *queries.numbers_listed(state, query.number, query.cookie, query.entries_max)]
         case wire.GetInode() | wire.Read() | wire.ReadHashes() | wire.GetXattr() | wire.ListXattrs():

@@ -1,17 +1,16 @@
-"""Helpers for mount requests: queries served from the metadata state, space checks and replies."""
+"""Helpers for mount requests: queries served from the metadata state, and replies."""
 
 import errno
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Callable
 from operator import attrgetter
 from typing import Final, TypeAlias, assert_never
 
 from dwd.gateways.mount.services import MountServices
 from dwd.model.cluster import ReadLevel
-from dwd.model.errors import DwError, NamespaceRefusal, NoSpace
-from dwd.model.ids import ROOT, InodeNumber, SessionId
+from dwd.model.errors import DwError, NamespaceRefusal
+from dwd.model.ids import ROOT, InodeNumber
 from dwd.statemachine.geo.realms import is_read_only
 from dwd.statemachine.namespace import queries
-from dwd.statemachine.schema.commands import FileData
 from dwd.statemachine.schema.outcomes import Done, Outcome
 from dwd.wire import messages as wire
 
@@ -68,28 +67,9 @@ def answer_to(services: MountServices, query: ImmediateQuery) -> wire.Reply | wi
             assert_never(query)
 
 
-def check_room(services: MountServices, session: SessionId, request: wire.Mutate) -> None:
-    """Raise NoSpace if there is no space for new metadata, unless the request is a retry of a completed one."""
-    try:
-        services.space.check_metadata()
-    except NoSpace:
-        if services.metadata.recalled(session, request.request) is None:
-            raise
-
-
 def changed(outcome: Outcome) -> wire.Reply:
     """Convert an outcome to a mount protocol reply."""
     return wire.Changed(outcome) if isinstance(outcome, Done) else failed(NamespaceRefusal(outcome.number))
-
-
-async def changed_later(outcome: Awaitable[Outcome]) -> wire.Reply:
-    """Wait for an outcome and convert it to a mount protocol reply."""
-    return changed(await outcome)
-
-
-def changes(files: Collection[FileData]) -> bool:
-    """Return whether a store changes more than access times, which never wait for replication."""
-    return any(data.ranges or data.inline or data.mtime is not None for data in files)
 
 
 def brings(query: wire.Request) -> int:

@@ -6,7 +6,7 @@ answered together.
 """
 
 import errno
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final, TypeAlias
 
@@ -14,16 +14,13 @@ import trio
 
 from dwd.codec.buffer_pool import Buffer, joined
 from dwd.codec.frame import Frame, FrameReader, encode_header
-from dwd.consensus.leader_term import ANYBODYS
 from dwd.files.mounts import Mount
 from dwd.gateways.mount.inflight import InflightLimiter
 from dwd.gateways.mount.leases import LeaseBlockedQueries, PendingWritebacks, granted, in_the_way, standing
-from dwd.gateways.mount.queries import answer_to, brings, changed, changed_later, changes, check_room, level_of
+from dwd.gateways.mount.queries import answer_to, brings, changed, level_of
 from dwd.gateways.mount.request_traces import RequestTraces
 from dwd.gateways.mount.services import MountServices
 from dwd.gateways.mount.strong_queries import MountReplyMessage, StrongQueries
-from dwd.geo.replication.frozen_realms import NOT_AT_HOME
-from dwd.metadata.routing import SessionOperation
 from dwd.model.cluster import ReadLevel
 from dwd.model.errors import BadRequest, DwError, NamespaceRefusal, Overloaded, Unreachable
 from dwd.model.ids import LeaseId
@@ -32,8 +29,7 @@ from dwd.net.accept_loop import attend
 from dwd.net.channel import Channel
 from dwd.net.connection_slots import ConnectionSlot, ConnectionSlots
 from dwd.segments.segments import PAYLOAD_SLACK
-from dwd.statemachine.geo.realms import as_told
-from dwd.statemachine.schema.commands import LeaveWhiteout, Link, MakeNode, SetXattr, StoreData, TakeLease
+from dwd.statemachine.schema.commands import LeaveWhiteout, TakeLease
 from dwd.statemachine.schema.outcomes import Done, Outcome, Refused
 from dwd.wire import messages as wire
 from dwd.wire.checks import check_request
@@ -43,7 +39,6 @@ _JOIN_BYTES_MAX: Final = 64 * 1024  # payloads up to this are copied into one se
 _Query: TypeAlias = tuple[Frame, wire.Request]
 _GATHERED_LEAST: Final = 16  # requests per read at which an extra event loop iteration is cheap by comparison
 _CHANGES: Final = (wire.Mutate, wire.Store)
-_GROWING: Final = frozenset({MakeNode, Link, SetXattr, LeaveWhiteout})  # refused when metadata space is low
 
 
 async def serve_mounts(listener: trio.SocketListener, services: MountServices) -> None:
@@ -269,7 +264,7 @@ class MountConnection:
             case wire.Renew():
                 self._answer(correlation, standing(state, mount.session))
             case wire.Barrier():
-                self._answer_durable(correlation, wire.Acknowledged())
+                services.files.finish_when_durable(Done(), _Pending(self, frame, request))
             case wire.Release(numbers=numbers):
                 services.orphans.release(mount.session, numbers)
                 self._answer(correlation, wire.Acknowledged())
@@ -309,38 +304,19 @@ class MountConnection:
         return wire.Acknowledged()
 
     def _mutate(self, frame: Frame, request: wire.Mutate, mount: Mount) -> None:
-        services, operation, kind = self._services, request.operation, type(request.operation)
+        services, kind = self._services, type(request.operation)
         self._changes = self._submitted = True
         if kind is LeaveWhiteout and not services.mounts.leaves_whiteouts:
             raise NamespaceRefusal(errno.EINVAL, "whiteouts are not supported in a cluster")
         if kind is TakeLease and not services.mounts.grants_leases:
             raise NamespaceRefusal(errno.EOPNOTSUPP, "leases are not being granted at present")
-        if services.forwarding.is_sent(operation):
-            self._start(frame, changed_later(services.forwarding.change(mount.session, request)))
-            return
-        if kind in _GROWING:
-            check_room(services, mount.session, request)
-        asked = SessionOperation(operation, mount.session, request.request, request.answered, ANYBODYS, request.stamp)
-        services.mounts.recalling.submit(asked, partial(self._mutated, frame, request))
-        if request.stamp:
+        if services.files.change(mount.session, request, _Pending(self, frame, request)) and request.stamp:
             self._foreseen.submitted()
 
-    def _mutated(self, frame: Frame, request: wire.Mutate, outcome: Outcome) -> None:
-        state = self._services.metadata.state
-        if request.stamp:
-            self._foreseen.ended()
-        if type(request.operation) is TakeLease and isinstance(outcome, Done):
-            self._answer(frame.correlation, granted(state, LeaseId(outcome.value)))
-        elif self._services.levels.is_far(outcome):
-            self._start(frame, self._answer_far(outcome, wire.Changed(outcome)))
-        elif outcome == NOT_AT_HOME and not request.stamp:
-            self._start(frame, changed_later(self._services.forwarding.declined(request.operation)))
-        else:
-            self._answer(frame.correlation, changed(as_told(state, request.operation, outcome)))
-
-    async def _answer_far(self, outcome: Done, reply: wire.Reply) -> wire.Reply:
-        await self._services.levels.reached(outcome)
-        return reply
+    def _store(self, frame: Frame, request: wire.Store, mount: Mount) -> None:
+        pending = _Pending(self, frame, request)
+        if self._services.files.store(mount.session, request, frame.payload, frame.payload_length, pending):
+            self._is_awaited |= request.durable
 
     def _read(self, frame: Frame, request: wire.Read) -> None:
         data = self._services.reader.read_nowait(request.number, request.offset, request.length)
@@ -353,53 +329,6 @@ class MountConnection:
             self._answer(frame.correlation, wire.Bytes(), *pieces)
 
         self._start(frame, read(), request.length)
-
-    def _store(self, frame: Frame, request: wire.Store, mount: Mount) -> None:
-        writer = self._services.writer
-
-        def done(outcome: Outcome) -> None:
-            if isinstance(outcome, Refused) or outcome.value:  # value: files whose primary region is remote
-                refusal = outcome if isinstance(outcome, Refused) else NOT_AT_HOME
-                if refusal == NOT_AT_HOME and not is_sent:
-                    self._start(frame, changed_later(forwarding.declined(StoreData(None, request.files))))
-                else:
-                    self._answer(frame.correlation, changed(refusal))
-                return
-            reply = wire.Stored(outcome.inodes, self._services.space.room().available)
-            if changes(request.files) and not is_sent and self._services.levels.is_far(outcome):
-                self._start(frame, self._answer_far(outcome, reply))
-            elif request.durable:
-                self._answer_durable(frame.correlation, reply)
-            else:
-                self._answer(frame.correlation, reply)
-
-        forwarding = self._services.forwarding
-        is_sent = forwarding.is_sent(StoreData(None, request.files))
-        if not (is_sent or frame.payload_length):
-            writer.store_inline(mount.session, request, done)
-            self._is_awaited |= request.durable
-            return
-
-        async def store() -> None:
-            if is_sent:
-                data = bytes(memoryview(frame.payload)[: frame.payload_length])
-                done(await forwarding.store(mount.session, request, data))
-            else:
-                done(await writer.store(mount.session, request, frame.payload, frame.payload_length))
-
-        self._start(frame, store(), frame.payload_length)
-
-    def _answer_durable(self, correlation: int, reply: wire.Reply) -> None:
-        """Send the reply once all changes so far are durable."""
-
-        def durable() -> None:
-            self._hand.give()
-            self._answer(correlation, reply)
-
-        self._hand.take()
-        if self._services.space.is_roomy:
-            self._services.metadata.haste.note()
-        self._services.metadata.when_durable(durable)
 
     def _start(self, frame: Frame, work: Awaitable[wire.Reply | None], held_bytes: int = 0) -> None:
         """Start a task that runs `work` and replies to the frame."""
@@ -441,3 +370,42 @@ class MountConnection:
             self._channel.flush()
         except OSError:
             self.disconnect()
+
+
+class _Pending:
+    """A change, write or barrier that the file API is handling (`dwd.files.api.PendingRequest`)."""
+
+    # ruff: noqa: SLF001 - this class is part of the connection's implementation
+
+    __slots__ = ("_connection", "_frame", "_request")
+
+    def __init__(
+        self, connection: MountConnection, frame: Frame, request: wire.Mutate | wire.Store | wire.Barrier
+    ) -> None:
+        self._connection, self._frame, self._request = connection, frame, request
+
+    def finish(self, outcome: Outcome) -> None:
+        self._connection._answer(self._frame.correlation, self._reply(outcome))
+
+    def start(self, work: Awaitable[None], held_bytes: int = 0) -> None:
+        self._connection._start(self._frame, work, held_bytes)
+
+    def hold(self) -> Callable[[], None]:
+        self._connection._hand.take()
+        return self._connection._hand.give
+
+    def applied(self) -> None:
+        if isinstance(self._request, wire.Mutate) and self._request.stamp:
+            self._connection._foreseen.ended()
+
+    def _reply(self, outcome: Outcome) -> wire.Reply:
+        services, request = self._connection._services, self._request
+        if isinstance(outcome, Refused):
+            return changed(outcome)
+        if isinstance(request, wire.Mutate):
+            if type(request.operation) is TakeLease:
+                return granted(services.metadata.state, LeaseId(outcome.value))
+            return wire.Changed(outcome)
+        if isinstance(request, wire.Store):
+            return wire.Stored(outcome.inodes, services.space.room().available)
+        return wire.Acknowledged()

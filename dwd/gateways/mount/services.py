@@ -5,15 +5,13 @@ from collections.abc import Callable
 import attrs
 import trio
 
+from dwd.files.api import FileApi
 from dwd.files.mounts import Mounts
 from dwd.files.orphans import OrphanTracker
 from dwd.files.reader import FileReader
 from dwd.files.space import SpaceTracker
-from dwd.files.writer import FileWriter
 from dwd.geo.replication.bounded_staleness import BoundedStaleness
 from dwd.geo.replication.strong_reads import StrongReads
-from dwd.geo.replication.write_forwarding import WriteForwarder
-from dwd.geo.replication.write_quorum import WriteQuorum
 from dwd.metadata.metadata import Metadata
 from dwd.metadata.read_consistency import ReadConsistency
 from dwd.runtime.tracing import Tracing
@@ -27,12 +25,10 @@ class MountServices:
     mounts: Mounts
     orphans: OrphanTracker
     reader: FileReader
-    writer: FileWriter
+    files: FileApi
     space: SpaceTracker
     freshness: ReadConsistency
     pid_of: Callable[[trio.SocketStream], int]
     tracing: Tracing
-    forwarding: WriteForwarder
-    levels: WriteQuorum
     strong: StrongReads
     recent: BoundedStaleness

@@ -9,12 +9,11 @@ from typing import Final
 import trio
 
 from dwd.statemachine.geo import merge
-from dwd.statemachine.geo.realms import is_changed_here, may_change
+from dwd.statemachine.geo.realms import NOT_AT_HOME, is_changed_here, may_change
 from dwd.statemachine.schema.commands import Shippable, StoreData
 from dwd.statemachine.schema.outcomes import Refused
 from dwd.statemachine.schema.state import State
 
-NOT_AT_HOME: Final = Refused(errno.EROFS)
 ASK_ANEW: Final = Refused(errno.EAGAIN)
 _WAIT_S_MAX: Final = 25.0  # shorter than a mount's reply timeout
 _LOOK_S: Final = 0.05

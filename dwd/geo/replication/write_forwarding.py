@@ -16,7 +16,7 @@ import trio
 from msgspec.structs import replace
 
 from dwd.files.writer import FileWriter
-from dwd.geo.replication.frozen_realms import ASK_ANEW, NOT_AT_HOME, when_open
+from dwd.geo.replication.frozen_realms import ASK_ANEW, when_open
 from dwd.geo.replication.remote_sessions import RemoteSessions
 from dwd.geo.replication.write_quorum import WriteQuorum
 from dwd.metadata.metadata import Metadata
@@ -29,7 +29,7 @@ from dwd.ports import RegionCalls
 from dwd.runtime.delays import DELAYS
 from dwd.segments.segments import new_buffer
 from dwd.statemachine.geo import outbox
-from dwd.statemachine.geo.realms import as_told, may_change
+from dwd.statemachine.geo.realms import NOT_AT_HOME, as_told, may_change
 from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.commands import (
     CloseSession,

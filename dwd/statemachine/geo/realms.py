@@ -13,6 +13,7 @@ primary's log.
 import errno
 from collections import Counter
 from collections.abc import Iterable
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -42,6 +43,9 @@ from dwd.statemachine.schema.records import RealmRecord, RegionRecord
 from dwd.statemachine.schema.region_commands import Confirm, MarkConflictResolved, PutRealm
 from dwd.statemachine.schema.region_rows import is_leased
 from dwd.statemachine.schema.state import State
+
+NOT_AT_HOME: Final = Refused(errno.EROFS)
+
 
 _ACROSS = Refused(errno.EXDEV)
 

@@ -14,39 +14,14 @@ from dwd.model.errors import NamespaceRefusal
 from dwd.statemachine.geo import merge, outbox, realms, witness_quorum
 from dwd.statemachine.geo.manual_conflicts import check_not_contested
 from dwd.statemachine.schema import region_rows
-from dwd.statemachine.schema.commands import (
-    Link,
-    MakeNode,
-    Operation,
-    RemoveDirectory,
-    RemoveXattr,
-    Rename,
-    SetAttributes,
-    SetXattr,
-    Shippable,
-    StoreData,
-    Unlink,
-)
+from dwd.statemachine.schema.command_rules import RULES
+from dwd.statemachine.schema.commands import Operation, Shippable, StoreData
 from dwd.statemachine.schema.outcomes import Done
-from dwd.statemachine.schema.region_commands import MarkConflictResolved
 from dwd.statemachine.schema.state import State
 
 Dispatch: TypeAlias = Callable[[State, Operation], Done]
 
-CHANGES: Final = frozenset(
-    {
-        MakeNode,
-        Link,
-        Unlink,
-        RemoveDirectory,
-        Rename,
-        SetAttributes,
-        SetXattr,
-        RemoveXattr,
-        StoreData,
-        MarkConflictResolved,
-    }
-)
+CHANGES: Final = frozenset(command for command, rule in RULES.items() if rule.replicated)
 
 
 def perform(state: State, operation: Operation, dispatch: Dispatch) -> Done:

@@ -21,24 +21,17 @@ from dwd.model.ids import InodeNumber, LeaseId, SessionId
 from dwd.model.invariants import invariant
 from dwd.model.limits import LEASE_INODES_MAX, LEASED_INODES_MAX, LEASES_MAX
 from dwd.statemachine.schema import keys, records
+from dwd.statemachine.schema.command_rules import RULES
 from dwd.statemachine.schema.commands import (
     Command,
     LeaseOperation,
-    LeaveWhiteout,
-    Link,
-    MakeNode,
     Operation,
     RecallLeases,
-    RemoveDirectory,
-    RemoveXattr,
-    Rename,
     ReturnLeases,
     RevokeLeases,
     SetAttributes,
-    SetXattr,
     StoreData,
     TakeLease,
-    Unlink,
 )
 from dwd.statemachine.schema.lease_table import LeaseTable
 from dwd.statemachine.schema.outcomes import Done, Outcome, Refused
@@ -58,32 +51,9 @@ def table(state: State) -> LeaseTable:
     return state.known_leases
 
 
-def touched(state: State, operation: Operation) -> list[InodeNumber]:  # noqa: PLR0911  # one line per command
-    """Return the inodes that a mount's operation changes, or would change if it were not refused.
-
-    An atime update does not count, because otherwise every reader would recall the leases of all others.
-    """
-    match operation:
-        case MakeNode(parent=parent):
-            return [parent]
-        case StoreData(files=files):
-            return [file.number for file in files if file.ranges or file.inline or file.mtime is not None]
-        case SetAttributes(number=number) | SetXattr(number=number) | RemoveXattr(number=number):
-            return [number]
-        case Unlink(parent=parent, name=name) | RemoveDirectory(parent=parent, name=name):
-            return at(state, parent, name)
-        case Rename() | LeaveWhiteout():
-            return at(state, operation.parent, operation.name) + at(state, operation.new_parent, operation.new_name)
-        case Link(number=number, parent=parent):
-            return [number, parent]
-        case _:
-            return []
-
-
-def at(state: State, parent: InodeNumber, name: bytes) -> list[InodeNumber]:
-    """Return a directory and, if the name exists in it, the inode that it refers to."""
-    entry = state.find_entry(parent, name)
-    return [parent] if entry is None else [parent, entry.number]
+def touched(state: State, operation: Operation) -> list[InodeNumber]:
+    """Return the inodes that a mount's operation changes, or would change if it were not refused."""
+    return RULES[type(operation)].touches(state, operation)
 
 
 def obstacles(state: State, session: SessionId, numbers: Iterable[InodeNumber], *, to_write: bool) -> set[LeaseId]:

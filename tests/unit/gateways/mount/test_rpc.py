@@ -12,18 +12,16 @@ import trio
 import trio.testing
 
 from dwd.codec.frame import Frame, FrameReader, encode_header
+from dwd.files.api import FileApi
 from dwd.files.cache_invalidation import ReplyInvalidator
 from dwd.files.mounts import Mount, Mounts
 from dwd.files.orphans import OrphanTracker
 from dwd.files.reader import FileReader
 from dwd.files.space import SpaceTracker
-from dwd.files.writer import FileWriter
 from dwd.gateways.mount.rpc import MountConnection
 from dwd.gateways.mount.services import MountServices
 from dwd.geo.replication.bounded_staleness import BoundedStaleness
 from dwd.geo.replication.strong_reads import StrongReads
-from dwd.geo.replication.write_forwarding import WriteForwarder
-from dwd.geo.replication.write_quorum import WriteQuorum
 from dwd.host.wall_clock import BootClock, SystemClock
 from dwd.metadata.metadata import Metadata
 from dwd.metadata.read_consistency import ReadConsistency
@@ -172,13 +170,11 @@ class Services:
             cast("Mounts", self),
             cast("OrphanTracker", None),
             cast("FileReader", self),
-            cast("FileWriter", self),
+            FileApi(self, self, self, self, self, self),
             cast("SpaceTracker", self),
             cast("ReadConsistency", self),
             lambda _: 1,
             Tracing(SystemClock(), None, ""),
-            cast("WriteForwarder", self),
-            cast("WriteQuorum", self),
             cast("StrongReads", self.abroad),
             BoundedStaleness(cast("Metadata", self), cast("RegionCalls", None), BootClock(), None),
         )

@@ -1,0 +1,180 @@
+"""The file API shared by all gateways: applies changes and writes, and decides when to acknowledge them.
+
+A change is logged locally or forwarded to its primary region. It is acknowledged once it has reached as many regions
+as its consistency level requires and, if the caller asks for it, once it is durable. Geo-replication is reached only
+through the `PrimaryForwarder` and `RegionQuorum` ports.
+
+Results are delivered by callback, so that a change which need not wait uses no task. The caller must call
+`Metadata.pump` after submitting a batch.
+"""
+
+from collections.abc import Awaitable, Callable, Collection
+from functools import partial
+from typing import Final, Protocol
+
+import attrs
+
+from dwd.codec.buffer_pool import Writable
+from dwd.consensus.leader_term import ANYBODYS
+from dwd.files.lease_recall import LeaseRecaller
+from dwd.files.space import SpaceTracker
+from dwd.files.writer import FileWriter
+from dwd.metadata.metadata import Metadata
+from dwd.metadata.routing import SessionOperation
+from dwd.model.errors import NoSpace
+from dwd.model.ids import SessionId
+from dwd.statemachine.geo.realms import NOT_AT_HOME, as_told
+from dwd.statemachine.schema.commands import FileData, LeaveWhiteout, Link, MakeNode, SetXattr, StoreData
+from dwd.statemachine.schema.outcomes import Done, Outcome, Refused
+from dwd.wire.messages import Mutate, Mutation, Store
+
+_GROWING: Final = frozenset({MakeNode, Link, SetXattr, LeaveWhiteout})  # refused when metadata space is low
+
+
+class PrimaryForwarder(Protocol):
+    """Forwards changes to the primary region of their realm."""
+
+    def is_sent(self, operation: Mutation | StoreData) -> bool:
+        """Return whether a change must be forwarded instead of logged locally."""
+
+    async def change(self, session: SessionId, request: Mutate) -> Outcome:
+        """Forward a namespace change. Raises Unreachable or the primary's Fault; retrying is safe."""
+
+    async def store(self, session: SessionId, request: Store, data: bytes) -> Outcome:
+        """Forward a data write, with the same guarantees as `change`."""
+
+    async def declined(self, operation: Mutation | StoreData) -> Refused:
+        """Return the outcome of a change that the local log refused because this region is not its primary."""
+
+
+class RegionQuorum(Protocol):
+    """Tracks which remote regions have a change."""
+
+    def is_far(self, outcome: Outcome) -> bool:
+        """Return whether the outcome must wait for remote regions before it is acknowledged."""
+
+    async def reached(self, outcome: Done) -> None:
+        """Wait until enough regions have the change. Raises Unreachable if that is not confirmed in time."""
+
+
+class PendingRequest(Protocol):
+    """A gateway's side of one request. It ends with one call of `finish`, or with a DwError."""
+
+    def finish(self, outcome: Outcome) -> None:
+        """Send the outcome to the client."""
+
+    def start(self, work: Awaitable[None], held_bytes: int = 0) -> None:
+        """Run `work` in a task, count it against the client's limits, and report a DwError to the client."""
+
+    def hold(self) -> Callable[[], None]:
+        """Count the request against the client's limits until the returned function is called."""
+
+    def applied(self) -> None:
+        """Note that a locally logged namespace change has its outcome, which may not be acknowledged yet."""
+
+
+@attrs.frozen
+class FileApi:
+    """Namespace changes, data writes and durability barriers on behalf of a session."""
+
+    _metadata: Metadata
+    _writer: FileWriter
+    _space: SpaceTracker
+    _leases: LeaseRecaller
+    _forwarder: PrimaryForwarder
+    _quorum: RegionQuorum
+
+    def change(self, session: SessionId, request: Mutate, pending: PendingRequest) -> bool:
+        """Submit a namespace change. Return True if it goes to the local log, and False if it is forwarded.
+
+        Raises:
+            NoSpace: there is no space for new metadata; nothing was changed.
+        """
+        operation = request.operation
+        if self._forwarder.is_sent(operation):
+            pending.start(_finish_with(self._forwarder.change(session, request), pending))
+            return False
+        if type(operation) in _GROWING:
+            self._check_metadata_space(session, request)
+        asked = SessionOperation(operation, session, request.request, request.answered, ANYBODYS, request.stamp)
+        self._leases.submit(asked, partial(self._changed, request, pending))
+        return True
+
+    def store(
+        self, session: SessionId, request: Store, payload: Writable, length: int, pending: PendingRequest
+    ) -> bool:
+        """Submit a data write. Return True if it needs no shards, so that the next `pump` logs it.
+
+        Raises:
+            BadRequest, NoSpace: nothing was changed.
+        """
+        is_forwarded = self._forwarder.is_sent(StoreData(None, request.files))
+        stored = partial(self._stored, request, pending, is_forwarded=is_forwarded)
+        if not (is_forwarded or length):
+            self._writer.store_inline(session, request, stored)
+            return True
+
+        async def store() -> None:
+            if is_forwarded:
+                stored(await self._forwarder.store(session, request, bytes(memoryview(payload)[:length])))
+            else:
+                stored(await self._writer.store(session, request, payload, length))
+
+        pending.start(store(), length)
+        return False
+
+    def finish_when_durable(self, outcome: Outcome, pending: PendingRequest) -> None:
+        """Finish a request once all changes so far are durable."""
+        release = pending.hold()
+
+        def durable() -> None:
+            release()
+            pending.finish(outcome)
+
+        if self._space.is_roomy:
+            self._metadata.haste.note()
+        self._metadata.when_durable(durable)
+
+    def _check_metadata_space(self, session: SessionId, request: Mutate) -> None:
+        """Raise NoSpace if there is no space for new metadata, unless the request is a retry of a completed one."""
+        try:
+            self._space.check_metadata()
+        except NoSpace:
+            if self._metadata.recalled(session, request.request) is None:
+                raise
+
+    def _changed(self, request: Mutate, pending: PendingRequest, outcome: Outcome) -> None:
+        pending.applied()
+        if isinstance(outcome, Done) and self._quorum.is_far(outcome):
+            pending.start(self._finish_at_quorum(outcome, pending))
+        elif outcome == NOT_AT_HOME and not request.stamp:
+            pending.start(_finish_with(self._forwarder.declined(request.operation), pending))
+        else:
+            pending.finish(as_told(self._metadata.state, request.operation, outcome))
+
+    def _stored(self, request: Store, pending: PendingRequest, outcome: Outcome, *, is_forwarded: bool) -> None:
+        if isinstance(outcome, Refused) or outcome.value:  # value: files whose primary region is remote
+            refusal = outcome if isinstance(outcome, Refused) else NOT_AT_HOME
+            if refusal == NOT_AT_HOME and not is_forwarded:
+                pending.start(_finish_with(self._forwarder.declined(StoreData(None, request.files)), pending))
+            else:
+                pending.finish(refusal)
+        elif _modifies(request.files) and not is_forwarded and self._quorum.is_far(outcome):
+            pending.start(self._finish_at_quorum(outcome, pending))
+        elif request.durable:
+            self.finish_when_durable(outcome, pending)
+        else:
+            pending.finish(outcome)
+
+    async def _finish_at_quorum(self, outcome: Done, pending: PendingRequest) -> None:
+        await self._quorum.reached(outcome)
+        pending.finish(outcome)
+
+
+async def _finish_with(outcome: Awaitable[Outcome], pending: PendingRequest) -> None:
+    pending.finish(await outcome)
+
+
+def _modifies(files: Collection[FileData]) -> bool:
+    """Return whether a store changes more than access times, which never wait for replication."""
+    return any(data.ranges or data.inline or data.mtime is not None for data in files)

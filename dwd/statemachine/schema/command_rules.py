@@ -1,0 +1,115 @@
+"""The lease rule and the replication rule of every log command.
+
+A command without a lease rule would bypass the caches of other mounts, and one without a replication rule would be
+applied in one region only. Importing this module therefore fails unless each member of `Operation` has one entry.
+"""
+
+from collections import Counter
+from collections.abc import Callable, Iterable, Mapping
+from types import MappingProxyType
+from typing import Final, TypeVar, cast, get_args
+
+import attrs
+
+from dwd.model.ids import InodeNumber
+from dwd.statemachine.schema import commands, region_commands
+from dwd.statemachine.schema.commands import Operation, Shippable
+from dwd.statemachine.schema.state import State
+
+_Command = TypeVar("_Command", bound=Operation)
+
+
+@attrs.frozen
+class CommandRule:
+    """How one type of log command interacts with leases and with other regions."""
+
+    command: type
+    touches: Callable[[State, Operation], list[InodeNumber]]  # the inodes whose leases it conflicts with
+    replicated: bool  # it is checked against its realm and added to the outbox by `geo.shipping`
+
+
+def entry_inodes(state: State, parent: InodeNumber, name: bytes) -> list[InodeNumber]:
+    """Return a directory and, if the name exists in it, the inode that it refers to."""
+    entry = state.find_entry(parent, name)
+    return [parent] if entry is None else [parent, entry.number]
+
+
+def _both_entries(state: State, op: commands.Rename | commands.LeaveWhiteout) -> list[InodeNumber]:
+    return entry_inodes(state, op.parent, op.name) + entry_inodes(state, op.new_parent, op.new_name)
+
+
+def _written_files(_: State, op: commands.StoreData) -> list[InodeNumber]:
+    """Leave out atime updates, because otherwise every reader would recall the leases of all others."""
+    return [file.number for file in op.files if file.ranges or file.inline or file.mtime is not None]
+
+
+def _no_inodes(_: State, __: Operation) -> list[InodeNumber]:
+    return []
+
+
+def _rule(
+    command: type[_Command], touches: Callable[[State, _Command], list[InodeNumber]], *, replicated: bool
+) -> CommandRule:
+    return CommandRule(command, cast("Callable[[State, Operation], list[InodeNumber]]", touches), replicated)
+
+
+def _internal(*types: type[Operation]) -> list[CommandRule]:
+    """Return rules for commands that conflict with no lease and are not replicated as changes."""
+    return [_rule(command, _no_inodes, replicated=False) for command in types]
+
+
+def checked_rules(rules: Iterable[CommandRule]) -> Mapping[type, CommandRule]:
+    """Index rules by command type.
+
+    Raises:
+        TypeError: a command has no rule or several, or is replicated without being a member of `Shippable`.
+    """
+    listed = list(rules)
+    counts = Counter(rule.command for rule in listed)
+    if wrong := [command.__name__ for command in get_args(Operation) if counts[command] != 1]:
+        raise TypeError(f"each log command needs exactly one entry in {__name__}.RULES: {', '.join(wrong)}")
+    if wrong := [one.command.__name__ for one in listed if one.replicated and one.command not in get_args(Shippable)]:
+        raise TypeError(f"a replicated command must be a member of Shippable: {', '.join(wrong)}")
+    return MappingProxyType({rule.command: rule for rule in listed})
+
+
+RULES: Final = checked_rules([
+    _rule(commands.MakeNode, lambda _, op: [op.parent], replicated=True),
+    _rule(commands.Link, lambda _, op: [op.number, op.parent], replicated=True),
+    _rule(commands.Unlink, lambda state, op: entry_inodes(state, op.parent, op.name), replicated=True),
+    _rule(commands.RemoveDirectory, lambda state, op: entry_inodes(state, op.parent, op.name), replicated=True),
+    _rule(commands.Rename, _both_entries, replicated=True),
+    _rule(commands.SetAttributes, lambda _, op: [op.number], replicated=True),
+    _rule(commands.SetXattr, lambda _, op: [op.number], replicated=True),
+    _rule(commands.RemoveXattr, lambda _, op: [op.number], replicated=True),
+    _rule(commands.StoreData, _written_files, replicated=True),
+    # A volume with regions refuses whiteouts.
+    _rule(commands.LeaveWhiteout, _both_entries, replicated=False),
+    # A volume with regions grants no leases.
+    _rule(region_commands.MarkConflictResolved, _no_inodes, replicated=True),
+    # Each region stores, protects and reclaims its own copy of the data. File contents do not change.
+    *_internal(
+        commands.Relocate, commands.Reap, commands.ForgetSegments, commands.MigrateShards, commands.SetProtection,
+        commands.SetPolicy, commands.PutBrick, commands.PutConversion, commands.DropConversion, commands.RecordScrub,
+    ),
+    # Sessions, leases and read levels belong to one cluster.
+    *_internal(
+        commands.OpenSession, commands.CloseSession, commands.TakeNumbers, commands.TakeLease, commands.ReturnLeases,
+        commands.RecallLeases, commands.RevokeLeases, commands.SetReadLevel, commands.SetVolumeReadLevel,
+    ),
+    # So do its members and certificates.
+    *_internal(
+        commands.MakeVolume, commands.OpenEpoch, commands.PutNode, commands.PutToken, commands.UseToken,
+        commands.BeginRotation, commands.AdvanceRotation,
+    ),
+    # Geo-replication itself. Where other regions must learn of these, their own handlers write the outbox.
+    *_internal(
+        commands.Replicate, commands.Transfer, region_commands.CreateRegionGroup, region_commands.JoinRegionGroup,
+        region_commands.PutRegion, region_commands.LimitRegion, region_commands.PutRealm,
+        region_commands.PromotePartialResync, region_commands.Acked, region_commands.AwaitSync,
+        region_commands.ScheduleCopy, region_commands.DeferCopy, region_commands.SpendToken,
+        region_commands.RestoreShadowed, region_commands.Promise, region_commands.CastVote, region_commands.EndVoting,
+        region_commands.YieldPrimary, region_commands.Confirm, region_commands.PruneStableChanges,
+        region_commands.MergeByName,
+    ),
+])  # fmt: skip
