@@ -34,6 +34,7 @@ from dwd.wire.admin.cluster import (
     TokenReport,
     TransferReport,
 )
+from dwd.wire.admin.command import Routing
 from dwd.wire.admin.protocol import Progress, decode_arguments, decode_report
 from dwd.wire.admin.reports import Report
 
@@ -78,7 +79,7 @@ def served_cluster(services: ClusterServices) -> list[BoundAdminCommand]:
     async def region_token(request: verbs_regions.RegionTokenRequest, _: ShowProgress) -> TokenReport:
         return await services.regions.regions.create_token(request.listen, request.expires)
 
-    led = {name: _passed_on_by_kind(services, one) for name, one in _leaders(services).items()}
+    led = {name: passed_on(services, one) for name, one in _leaders(services).items()}
     led[CA_ROTATE.name] = _until_settled(led[CA_ROTATE.name], led[CA_STATUS.name])
     return [
         serve_verb(verbs_cluster.TOKEN_CREATE, token_create),
@@ -177,17 +178,13 @@ def _is_settled(report: Report, show: Callable[[Progress], None]) -> bool:
     return not (report.under_way or waits)
 
 
-def _passed_on_by_kind(services: ClusterServices, led: LeaderCommand) -> BoundAdminCommand:
-    """Forward a command to the leader, retrying node commands if the leader is unreachable.
-
-    Node commands are typically issued while nodes are failing, and each is safe to repeat.
-    """
-    if not led.verb.name.startswith("node "):
-        return passed_on(services, led)
+def passed_on(services: ClusterServices, led: LeaderCommand) -> BoundAdminCommand:
+    """Forward a command to the leader, waiting if an election or leadership transfer is in progress."""
 
     async def perform(arguments: msgspec.Raw, _: Callable[[Progress], None]) -> Report:
         came_about = partial(_came_about, services.nodes, led, arguments, services.group.leader)
-        return await _through_elections(services, led, arguments, came_about)
+        retries = led.verb.routing is Routing.LEADER_WITH_RETRY
+        return await _through_elections(services, led, arguments, came_about if retries else None)
 
     return BoundAdminCommand(led.verb, perform)
 
@@ -199,15 +196,6 @@ def _came_about(nodes: NodeOperations, led: LeaderCommand, arguments: msgspec.Ra
     if led.verb is verbs_cluster.NODE_REMOVE:
         return nodes.own_removal(decode_arguments(verbs_cluster.NODE_REMOVE, arguments).node)
     return None
-
-
-def passed_on(services: ClusterServices, led: LeaderCommand) -> BoundAdminCommand:
-    """Forward a command to the leader, waiting if an election or leadership transfer is in progress."""
-
-    async def perform(arguments: msgspec.Raw, _: Callable[[Progress], None]) -> Report:
-        return await _through_elections(services, led, arguments, None)
-
-    return BoundAdminCommand(led.verb, perform)
 
 
 async def _through_elections(

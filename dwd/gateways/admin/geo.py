@@ -12,11 +12,12 @@ from dwd.geo.lag_report import RegionLag
 from dwd.geo.regions import Regions
 from dwd.geo.resync.anti_entropy import AntiEntropy
 from dwd.geo.supervisor import ReplicationSupervisor
+from dwd.model.invariants import invariant
 from dwd.model.region import RegionAdminState
 from dwd.wire.admin import conflicts as verbs_conflicts
 from dwd.wire.admin import geo
 from dwd.wire.admin import regions as verbs_regions
-from dwd.wire.admin.command import AdminCommand, AnyAdminCommand, Request
+from dwd.wire.admin.command import AdminCommand, AnyAdminCommand, Request, Routing
 from dwd.wire.admin.conflicts import ConflictDiffReport, ConflictListReport, ConflictReport, ConflictResolveReport
 from dwd.wire.admin.protocol import decode_arguments
 from dwd.wire.admin.regions import (
@@ -43,6 +44,7 @@ class LeaderCommand:
 
 def led(verb: AdminCommand[RequestT, ReportT], handler: Callable[[RequestT], Awaitable[ReportT]]) -> LeaderCommand:
     """Wrap a handler as a leader command that decodes its arguments."""
+    invariant(verb.routing is not Routing.LOCAL, "V1", f"{verb.name} must declare that it runs on the leader")
 
     async def perform(arguments: msgspec.Raw) -> Report:
         return await handler(decode_arguments(verb, arguments))

@@ -9,7 +9,7 @@ import attrs
 
 from dwd.codec.budget import Budget
 from dwd.gateways.admin.cluster import ClusterServices, served_cluster, served_for_peers
-from dwd.gateways.admin.leader_proxy import led_upkeep, with_the_leader
+from dwd.gateways.admin.leader_proxy import leader_commands, with_the_leader
 from dwd.gateways.admin.server import BoundAdminCommand, ShowProgress, serve_verb
 from dwd.gateways.web.logins import WORD_S, Logins
 from dwd.host.version import program_version
@@ -70,21 +70,26 @@ def served(services: AdminServices, stop: Callable[[], None]) -> list[BoundAdmin
     """Return the handlers for all admin commands. `stop` shuts the daemon down."""
     return [
         *_served_node(services, stop),
-        *with_the_leader(services.cluster, _served_upkeep(services)),
-        *_served_health(services.health),
-        *_served_overview(services),
-        _served_metrics(services.measuring),
+        *with_the_leader(services.cluster, _routable(services)),
         *served_cluster(services.cluster),
     ]
 
 
 def served_to_nodes(services: AdminServices) -> Callable[[str, bytes], Awaitable[bytes]]:
     """Return the handler for admin commands that peers forward to this node while it is the leader."""
-    return served_for_peers(services.cluster, led_upkeep(_served_upkeep(services)))
+    return served_for_peers(services.cluster, leader_commands(_routable(services)))
 
 
-def _served_upkeep(services: AdminServices) -> list[BoundAdminCommand]:
-    return [*_served_bricks(services.bricks), *_served_replacing(services.replacing), *_served_protection(services)]
+def _routable(services: AdminServices) -> list[BoundAdminCommand]:
+    """Return the handlers that run on this node or on the leader, depending on each command's `routing`."""
+    return [
+        *_served_bricks(services.bricks),
+        *_served_replacing(services.replacing),
+        *_served_protection(services),
+        *_served_health(services.health),
+        *_served_overview(services),
+        _served_metrics(services.measuring),
+    ]
 
 
 def _served_node(services: AdminServices, stop: Callable[[], None]) -> list[BoundAdminCommand]:
@@ -153,8 +158,8 @@ def _served_overview(services: AdminServices) -> list[BoundAdminCommand]:
         where = services.administration.ui_at
         if not where:
             raise NotServed(
-                "the web dashboard is disabled on this node: it requires metrics_listen to be a loopback "
-                "address, without metrics_tls"
+                "the web dashboard is not served on this node: metrics_listen must be a loopback address that the "
+                "daemon can bind, without metrics_tls; see `dwd health`"
             )
         expires = services.overview.clock.now_ns() // NS_PER_S + round(WORD_S)
         return UiReport(address=f"{where}#{services.logins.offer()}", expires=expires)

@@ -1,7 +1,6 @@
-"""Forwarding of maintenance admin commands to the leader, which runs the background work.
+"""Forwarding of admin commands to the leader, as each command's `routing` declares.
 
-Read-only commands are answered locally if the leader is unavailable. A command that waits for completion polls the
-leader, so that no single call is long.
+A command that waits for completion polls the leader, so that no single call is long.
 """
 
 from collections.abc import Iterable, Mapping
@@ -15,10 +14,8 @@ from dwd.gateways.admin.cluster import ClusterServices, answered_by_leader, pass
 from dwd.gateways.admin.geo import LeaderCommand
 from dwd.gateways.admin.server import BoundAdminCommand, ShowProgress
 from dwd.model.errors import NotLeader, Stalled, Unreachable
-from dwd.wire.admin.bricks import BRICK_BALANCE
-from dwd.wire.admin.command import Request
+from dwd.wire.admin.command import Request, Routing
 from dwd.wire.admin.protection import (
-    HEAL_STATUS,
     PROTECT,
     SCRUB_START,
     SCRUB_STATUS,
@@ -30,17 +27,16 @@ from dwd.wire.admin.protocol import Progress, decode_arguments
 from dwd.wire.admin.reports import Report
 
 _LOOK_S: Final = 0.5
-_VERBS: Final = frozenset(verb.name for verb in (BRICK_BALANCE, HEAL_STATUS, PROTECT, SCRUB_START, SCRUB_STATUS))
 
 
-def led_upkeep(served: Iterable[BoundAdminCommand]) -> list[LeaderCommand]:
-    """Return the maintenance handlers that this node offers to peers while it is the leader."""
-    return [_led(one) for one in served if one.verb.name in _VERBS]
+def leader_commands(served: Iterable[BoundAdminCommand]) -> list[LeaderCommand]:
+    """Return the handlers that this node offers to peers while it is the leader."""
+    return [_led(one) for one in served if one.verb.routing is not Routing.LOCAL]
 
 
 def with_the_leader(services: ClusterServices, served: list[BoundAdminCommand]) -> list[BoundAdminCommand]:
-    """Return the handlers with the leader's maintenance commands wrapped to forward to it."""
-    led = {one.verb.name: one for one in led_upkeep(served)}
+    """Return the handlers with the leader's commands wrapped to forward to it."""
+    led = {one.verb.name: one for one in leader_commands(served)}
 
     def routed(own: BoundAdminCommand) -> BoundAdminCommand:
         async def perform(arguments: msgspec.Raw, show: ShowProgress) -> Report:
@@ -48,7 +44,7 @@ def with_the_leader(services: ClusterServices, served: list[BoundAdminCommand]) 
                 return await own.perform(arguments, show)
             if own.verb is SCRUB_START:
                 return await _scrub(services, led, arguments, show)
-            if own.verb is BRICK_BALANCE:
+            if own.verb.routing is not Routing.LEADER_OR_LOCAL:
                 return await passed_on(services, led[own.verb.name]).perform(arguments, show)
             if own.verb is not PROTECT or _only_shows(arguments):
                 with suppress(NotLeader, Unreachable):

@@ -4,7 +4,7 @@ from typing import Annotated, Final, Literal, TypeAlias
 
 import msgspec
 
-from dwd.wire.admin.command import AdminCommand, AuditClass, PathKind, Permission, Request, argument, option
+from dwd.wire.admin.command import AdminCommand, AuditClass, PathKind, Permission, Request, Routing, argument, option
 from dwd.wire.admin.reports import ByteCount, Report, Seconds, UnixTime
 
 _ID: Final = msgspec.Meta(ge=0, le=(1 << 63) - 1)  # the range that fits in a state store key
@@ -174,4 +174,7 @@ BRICK_WEIGH: Final = AdminCommand(
 BRICK_BALANCE: Final = AdminCommand(
     "brick balance", "rebalance data to match the brick weights, moving as little as possible",
     BrickBalanceRequest, BalanceReport, Permission.OWN, AuditClass.CHANGE, streams=True,
+    routing=Routing.LEADER,
 )  # fmt: skip
+
+COMMANDS: Final = (BRICK_LS, BRICK_ADD, BRICK_DRAIN, BRICK_REPLACE, BRICK_REMOVE, BRICK_WEIGH, BRICK_BALANCE)

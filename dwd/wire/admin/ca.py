@@ -4,7 +4,7 @@ from typing import Annotated, Final, Literal, TypeAlias
 
 import msgspec
 
-from dwd.wire.admin.command import AdminCommand, AuditClass, Permission, Request, option
+from dwd.wire.admin.command import AdminCommand, AuditClass, Permission, Request, Routing, option
 from dwd.wire.admin.reports import Report, UnixTime
 
 StageName: TypeAlias = Literal["trust", "issue", "settled"]
@@ -59,8 +59,12 @@ class AuthorityStatusRequest(Request, frozen=True, kw_only=True):
 CA_ROTATE: Final = AdminCommand(
     "ca rotate", "replace the cluster's certificate authority (CA) and wait until the old one is no longer trusted",
     AuthorityRotateRequest, AuthorityReport, Permission.OWN, AuditClass.DESTRUCTIVE, streams=True,
+    routing=Routing.LEADER,
 )  # fmt: skip
 CA_STATUS: Final = AdminCommand(
     "ca status", "show the current certificate authority and the nodes that a rotation is waiting for",
     AuthorityStatusRequest, AuthorityReport, Permission.OBSERVE, AuditClass.NONE,
+    routing=Routing.LEADER,
 )  # fmt: skip
+
+COMMANDS: Final = (CA_ROTATE, CA_STATUS)

@@ -6,13 +6,13 @@ import msgspec
 
 from dwd.model.tiers import Availability, Tier
 from dwd.wire.admin.bricks import ExposureRow
-from dwd.wire.admin.command import AdminCommand, AuditClass, PathKind, Permission, Request, argument, option
+from dwd.wire.admin.command import AdminCommand, AuditClass, PathKind, Permission, Request, Routing, argument, option
 from dwd.wire.admin.reports import Report, UnixTime
 
 _DRY_RUN: Final = "show what would be done, without doing it"
 _NAME: Final = "node name: 1 to 64 letters, digits, '.', '_' or '-'"
 _LISTEN: Final = "HOST:PORT to listen on for connections from other nodes"
-_ADDRESS: Final = "HOST:PORT to advertise to other nodes; required if --listen is a wildcard address"
+_ADDRESS: Final = "HOST:PORT to advertise to other nodes (default: --listen, or this host's address for a wildcard)"
 _BRICK: Final = "an empty or nonexistent directory, ideally on its own disk; repeat for each brick"
 _NODE: Final = "node name or id"
 
@@ -251,28 +251,47 @@ TOKEN_CREATE: Final = AdminCommand(
 NODE_LS: Final = AdminCommand(
     "node ls", "list nodes with their admin state, role and lag, and show the leader, term and log position",
     NodeListRequest, NodeListReport, Permission.OBSERVE, AuditClass.NONE,
+    routing=Routing.LEADER_WITH_RETRY,
 )  # fmt: skip
 NODE_DRAIN: Final = AdminCommand(
     "node drain", "move all data off a node's bricks and transfer leadership away from it",
     NodeDrainRequest, NodeReport, Permission.OWN, AuditClass.DESTRUCTIVE,
+    routing=Routing.LEADER_WITH_RETRY,
 )  # fmt: skip
 NODE_UNDRAIN: Final = AdminCommand(
     "node undrain", "return a draining node to service",
     NodeUndrainRequest, NodeReport, Permission.OWN, AuditClass.CHANGE,
+    routing=Routing.LEADER_WITH_RETRY,
 )  # fmt: skip
 NODE_REMOVE: Final = AdminCommand(
     "node remove", "remove a drained or lost node from the cluster; its id is never reused",
     NodeRemoveRequest, NodeReport, Permission.OWN, AuditClass.DESTRUCTIVE,
+    routing=Routing.LEADER_WITH_RETRY,
 )  # fmt: skip
 NODE_TRANSFER: Final = AdminCommand(
     "node transfer", "transfer leadership to a node",
     NodeTransferRequest, TransferReport, Permission.OWN, AuditClass.CHANGE,
+    routing=Routing.LEADER_WITH_RETRY,
 )  # fmt: skip
 NODE_OK_TO_STOP: Final = AdminCommand(
     "node ok-to-stop", "check whether nodes can be stopped safely; exit code 1 if not",
     OkToStopRequest, OkToStopReport, Permission.OBSERVE, AuditClass.NONE,
+    routing=Routing.LEADER_WITH_RETRY,
 )  # fmt: skip
 READ_LEVEL: Final = AdminCommand(
     "read-level", "show or set the read consistency level of a file or directory tree",
     ReadLevelRequest, ReadLevelReport, Permission.OWN, AuditClass.CHANGE, streams=True,
 )  # fmt: skip
+
+COMMANDS: Final = (
+    INIT,
+    JOIN,
+    TOKEN_CREATE,
+    NODE_LS,
+    NODE_DRAIN,
+    NODE_UNDRAIN,
+    NODE_REMOVE,
+    NODE_TRANSFER,
+    NODE_OK_TO_STOP,
+    READ_LEVEL,
+)

@@ -30,6 +30,15 @@ class AuditClass(enum.StrEnum):
     DESTRUCTIVE = "destructive"  # the command line asks for confirmation
 
 
+class Routing(enum.Enum):
+    """The node that runs a command. The node that receives it always authorizes the caller."""
+
+    LOCAL = enum.auto()  # the receiving node
+    LEADER = enum.auto()  # the leader; not repeated if the connection fails, because it may have run
+    LEADER_WITH_RETRY = enum.auto()  # the leader; safe to repeat, so retried while the leader is unreachable
+    LEADER_OR_LOCAL = enum.auto()  # the leader if it is reachable, otherwise the receiving node
+
+
 class PathKind(enum.StrEnum):
     """The kind of a path argument, which determines how the command line resolves it."""
 
@@ -76,6 +85,7 @@ class AdminCommand(Generic[RequestT_co, ReportT_co]):
     permission: Permission
     audit: AuditClass
     streams: bool = False  # long-running: reports progress, and stops waiting if the caller disconnects
+    routing: Routing = Routing.LOCAL
 
     @property
     def words(self) -> tuple[str, ...]:

@@ -4,7 +4,7 @@ from typing import Annotated, Final, Literal, TypeAlias
 
 import msgspec
 
-from dwd.wire.admin.command import AdminCommand, AuditClass, PathKind, Permission, Request, argument, option
+from dwd.wire.admin.command import AdminCommand, AuditClass, PathKind, Permission, Request, Routing, argument, option
 from dwd.wire.admin.reports import ByteCount, Report, UnixTime
 
 _ID: Final = "the conflict id, as shown by `dwd conflict ls`"
@@ -142,16 +142,22 @@ class ConflictResolveRequest(Request, frozen=True, kw_only=True, omit_defaults=T
 CONFLICT_LS: Final = AdminCommand(
     "conflict ls", "list conflicts between regions, and changes that a former primary region had not replicated",
     ConflictListRequest, ConflictListReport, Permission.OBSERVE, AuditClass.NONE,
+    routing=Routing.LEADER,
 )  # fmt: skip
 CONFLICT_SHOW: Final = AdminCommand(
     "conflict show", "show a conflict: both files, their origins and when it occurred",
     ConflictShowRequest, ConflictReport, Permission.OBSERVE, AuditClass.NONE,
+    routing=Routing.LEADER,
 )  # fmt: skip
 CONFLICT_DIFF: Final = AdminCommand(
     "conflict diff", "show the differences between the two files of a conflict",
     ConflictDiffRequest, ConflictDiffReport, Permission.OPERATE, AuditClass.READ,
+    routing=Routing.LEADER,
 )  # fmt: skip
 CONFLICT_RESOLVE: Final = AdminCommand(
     "conflict resolve", "resolve a conflict by keeping one file, keeping both, or substituting a third",
     ConflictResolveRequest, ConflictResolveReport, Permission.OWN, AuditClass.DESTRUCTIVE,
+    routing=Routing.LEADER,
 )  # fmt: skip
+
+COMMANDS: Final = (CONFLICT_LS, CONFLICT_SHOW, CONFLICT_DIFF, CONFLICT_RESOLVE)

@@ -29,3 +29,5 @@ DEBUG_BUNDLE: Final = AdminCommand(
     "debug bundle", "collect diagnostics for a bug report into one file, without secrets; needs no daemon",
     DebugBundleRequest, DebugBundleReport, Permission.OWN, AuditClass.READ,
 )  # fmt: skip
+
+COMMANDS: Final = (DEBUG_BUNDLE,)

@@ -2,7 +2,7 @@
 
 from typing import Annotated, Final, Literal
 
-from dwd.wire.admin.command import AdminCommand, AuditClass, PathKind, Permission, Request, argument, option
+from dwd.wire.admin.command import AdminCommand, AuditClass, PathKind, Permission, Request, Routing, argument, option
 from dwd.wire.admin.regions import GeoLevelName, GeoModeName, PromoteReport, RealmListReport, RealmReport
 
 _PATH: Final = "a directory tree; / is the whole volume"
@@ -80,24 +80,32 @@ class GeoFailoverRequest(Request, frozen=True, kw_only=True):
 REGION_PROMOTE: Final = AdminCommand(
     "region promote", "make this region the primary for the whole volume or for a directory",
     PromoteRequest, PromoteReport, Permission.OWN, AuditClass.CHANGE, streams=True,
+    routing=Routing.LEADER,
 )  # fmt: skip
 GEO_LS: Final = AdminCommand(
     "geo ls", "list the directories that have their own primary region, mode or level",
     GeoListRequest, RealmListReport, Permission.OBSERVE, AuditClass.NONE,
+    routing=Routing.LEADER,
 )  # fmt: skip
 GEO_MODE: Final = AdminCommand(
     "geo mode", "show or set which regions accept writes to a directory: the primary only, or all",
     GeoModeRequest, RealmReport, Permission.OWN, AuditClass.CHANGE,
+    routing=Routing.LEADER,
 )  # fmt: skip
 GEO_LEVEL: Final = AdminCommand(
     "geo level", "show or set how many regions must have a write before it is acknowledged",
     GeoLevelRequest, RealmReport, Permission.OWN, AuditClass.CHANGE,
+    routing=Routing.LEADER,
 )  # fmt: skip
 GEO_WRITES: Final = AdminCommand(
     "geo writes", "show or set whether writes outside the primary region are refused or forwarded",
     GeoWritesRequest, RealmReport, Permission.OWN, AuditClass.CHANGE,
+    routing=Routing.LEADER,
 )  # fmt: skip
 GEO_FAILOVER: Final = AdminCommand(
     "geo failover", "show or set automatic failover to another region when the primary is lost",
     GeoFailoverRequest, RealmReport, Permission.OWN, AuditClass.CHANGE,
+    routing=Routing.LEADER,
 )  # fmt: skip
+
+COMMANDS: Final = (REGION_PROMOTE, GEO_LS, GEO_MODE, GEO_LEVEL, GEO_WRITES, GEO_FAILOVER)

@@ -110,3 +110,5 @@ HEALTH_UNMUTE: Final = AdminCommand(
     "health unmute", "unmute a health code",
     HealthUnmuteRequest, MuteReport, Permission.OPERATE, AuditClass.CHANGE,
 )  # fmt: skip
+
+COMMANDS: Final = (HEALTH, HEALTH_DETAIL, HEALTH_MUTE, HEALTH_UNMUTE)

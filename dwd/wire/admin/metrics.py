@@ -66,3 +66,5 @@ METRICS_WRITE: Final = AdminCommand(
     "metrics write", "write the Grafana dashboards and Prometheus alerting rules; needs no daemon",
     MetricsWriteRequest, MetricsWriteReport, Permission.OBSERVE, AuditClass.NONE,
 )  # fmt: skip
+
+COMMANDS: Final = (METRICS_SHOW, METRICS_WRITE, METRICS_CERTIFICATE)

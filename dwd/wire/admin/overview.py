@@ -131,3 +131,5 @@ UI: Final = AdminCommand(
     "ui", "print a one-time login URL for this node's web UI",
     UiRequest, UiReport, Permission.OBSERVE, AuditClass.READ,
 )  # fmt: skip
+
+COMMANDS: Final = (TOP, DELAYS, UI)

@@ -5,7 +5,7 @@ from typing import Annotated, Final, Literal, TypeAlias
 import msgspec
 
 from dwd.wire.admin.bricks import BrickAdminStateName, ConditionName, ExposureRow
-from dwd.wire.admin.command import AdminCommand, AuditClass, PathKind, Permission, Request, argument, option
+from dwd.wire.admin.command import AdminCommand, AuditClass, PathKind, Permission, Request, Routing, argument, option
 from dwd.wire.admin.reports import ByteCount, ConversionProgress, HealingStatus, Report, Seconds, UnixTime
 
 ROWS_MAX: Final = 10_000  # larger limits are refused, because the rows would not fit in a reply
@@ -220,6 +220,7 @@ class HealSetRequest(Request, frozen=True, kw_only=True):
 PROTECT: Final = AdminCommand(
     "protect", "set the protection mode of a directory or file; existing data is converted in the background",
     ProtectRequest, ProtectReport, Permission.OWN, AuditClass.CHANGE, streams=True,
+    routing=Routing.LEADER_OR_LOCAL,
 )  # fmt: skip
 WHERE: Final = AdminCommand(
     "where", "show the segments, bricks, raw space and remaining redundancy of a file or directory",
@@ -232,16 +233,21 @@ WHAT_IF_LOSE: Final = AdminCommand(
 SCRUB_START: Final = AdminCommand(
     "scrub start", "verify every shard now, as fast as the background I/O limit allows, and repair any damage",
     ScrubStartRequest, ScrubReport, Permission.OPERATE, AuditClass.CHANGE, streams=True,
+    routing=Routing.LEADER,
 )  # fmt: skip
 SCRUB_STATUS: Final = AdminCommand(
     "scrub status", "show the scrub's progress, its findings and whether it will meet its deadline",
     ScrubStatusRequest, ScrubReport, Permission.OBSERVE, AuditClass.NONE,
+    routing=Routing.LEADER_OR_LOCAL,
 )  # fmt: skip
 HEAL_STATUS: Final = AdminCommand(
     "heal status", "show what is being repaired or moved, what is waiting for a brick, and the estimated time left",
     HealStatusRequest, HealReport, Permission.OBSERVE, AuditClass.NONE,
+    routing=Routing.LEADER_OR_LOCAL,
 )  # fmt: skip
 HEAL_SET: Final = AdminCommand(
     "heal set", "limit the I/O rate of healing, scrub, rebalancing and conversion, or set a healing deadline",
     HealSetRequest, HealReport, Permission.OWN, AuditClass.CHANGE,
 )  # fmt: skip
+
+COMMANDS: Final = (PROTECT, WHERE, WHAT_IF_LOSE, SCRUB_START, SCRUB_STATUS, HEAL_STATUS, HEAL_SET)

@@ -5,7 +5,7 @@ from typing import Annotated, Final, Literal, TypeAlias
 import msgspec
 
 from dwd.wire.admin.cluster import TokenReport
-from dwd.wire.admin.command import AdminCommand, AuditClass, Permission, Request, argument, option
+from dwd.wire.admin.command import AdminCommand, AuditClass, Permission, Request, Routing, argument, option
 from dwd.wire.admin.reports import ByteCount, Report, Seconds
 
 _DRY_RUN: Final = "show what would be done, without doing it"
@@ -185,32 +185,52 @@ REGION_TOKEN: Final = AdminCommand(
 REGION_ADD: Final = AdminCommand(
     "region add", "join this volume, which must be empty, to a group of regions using a token",
     RegionAddRequest, RegionReport, Permission.OWN, AuditClass.CHANGE,
+    routing=Routing.LEADER,
 )  # fmt: skip
 REGION_LS: Final = AdminCommand(
     "region ls", "list regions with their state and replication lag in seconds, bytes and commands",
     RegionListRequest, RegionListReport, Permission.OBSERVE, AuditClass.NONE,
+    routing=Routing.LEADER,
 )  # fmt: skip
 REGION_STATUS: Final = AdminCommand(
     "region status", "show one region in the format of `dwd region ls`",
     RegionStatusRequest, RegionListReport, Permission.OBSERVE, AuditClass.NONE,
+    routing=Routing.LEADER,
 )  # fmt: skip
 REGION_PAUSE: Final = AdminCommand(
     "region pause", "pause replication to and from a region",
     RegionPauseRequest, RegionReport, Permission.OWN, AuditClass.CHANGE,
+    routing=Routing.LEADER,
 )  # fmt: skip
 REGION_RESUME: Final = AdminCommand(
     "region resume", "resume replication with a paused region",
     RegionResumeRequest, RegionReport, Permission.OWN, AuditClass.CHANGE,
+    routing=Routing.LEADER,
 )  # fmt: skip
 REGION_LIMIT: Final = AdminCommand(
     "region limit", "limit the replication bandwidth to and from a region, all day or for a daily period",
     RegionLimitRequest, RegionListReport, Permission.OWN, AuditClass.CHANGE,
+    routing=Routing.LEADER,
 )  # fmt: skip
 REGION_SYNC: Final = AdminCommand(
     "region sync", "compare with a remote region and resync any differences",
     RegionSyncRequest, RegionReport, Permission.OPERATE, AuditClass.CHANGE,
+    routing=Routing.LEADER,
 )  # fmt: skip
 REGION_REMOVE: Final = AdminCommand(
     "region remove", "permanently remove a region from the group; its volume keeps its data",
     RegionRemoveRequest, RegionReport, Permission.OWN, AuditClass.DESTRUCTIVE,
+    routing=Routing.LEADER,
 )  # fmt: skip
+
+COMMANDS: Final = (
+    REGION_TOKEN,
+    REGION_ADD,
+    REGION_LS,
+    REGION_STATUS,
+    REGION_PAUSE,
+    REGION_RESUME,
+    REGION_REMOVE,
+    REGION_LIMIT,
+    REGION_SYNC,
+)

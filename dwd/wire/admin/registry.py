@@ -1,7 +1,7 @@
 """The registry of admin commands, which drives the admin socket, the command line, REST and the docs.
 
-To add a command, define its request here or in the module for its command group, define its response, add it to VERBS,
-and add a handler in dwd.gateways.admin.handlers.
+Each command group exports its own `COMMANDS`; this module defines those that concern the daemon itself. See
+docs/development/adding-an-admin-command.md.
 """
 
 from collections.abc import Mapping
@@ -9,47 +9,8 @@ from types import MappingProxyType
 from typing import Annotated, Final
 
 from dwd.model.invariants import invariant
-from dwd.wire.admin.bricks import (
-    BRICK_ADD,
-    BRICK_BALANCE,
-    BRICK_DRAIN,
-    BRICK_LS,
-    BRICK_REMOVE,
-    BRICK_REPLACE,
-    BRICK_WEIGH,
-)
-from dwd.wire.admin.ca import CA_ROTATE, CA_STATUS
-from dwd.wire.admin.cluster import (
-    INIT,
-    JOIN,
-    NODE_DRAIN,
-    NODE_LS,
-    NODE_OK_TO_STOP,
-    NODE_REMOVE,
-    NODE_TRANSFER,
-    NODE_UNDRAIN,
-    READ_LEVEL,
-    TOKEN_CREATE,
-)
+from dwd.wire.admin import bricks, ca, cluster, conflicts, debug, geo, health, metrics, overview, protection, regions
 from dwd.wire.admin.command import AdminCommand, AnyAdminCommand, AuditClass, Permission, Request, argument, option
-from dwd.wire.admin.conflicts import CONFLICT_DIFF, CONFLICT_LS, CONFLICT_RESOLVE, CONFLICT_SHOW
-from dwd.wire.admin.debug import DEBUG_BUNDLE
-from dwd.wire.admin.geo import GEO_FAILOVER, GEO_LEVEL, GEO_LS, GEO_MODE, GEO_WRITES, REGION_PROMOTE
-from dwd.wire.admin.health import HEALTH, HEALTH_DETAIL, HEALTH_MUTE, HEALTH_UNMUTE
-from dwd.wire.admin.metrics import METRICS_CERTIFICATE, METRICS_SHOW, METRICS_WRITE
-from dwd.wire.admin.overview import DELAYS, TOP, UI
-from dwd.wire.admin.protection import HEAL_SET, HEAL_STATUS, PROTECT, SCRUB_START, SCRUB_STATUS, WHAT_IF_LOSE, WHERE
-from dwd.wire.admin.regions import (
-    REGION_ADD,
-    REGION_LIMIT,
-    REGION_LS,
-    REGION_PAUSE,
-    REGION_REMOVE,
-    REGION_RESUME,
-    REGION_STATUS,
-    REGION_SYNC,
-    REGION_TOKEN,
-)
 from dwd.wire.admin.reports import (
     ConfigReport,
     FsckReport,
@@ -94,7 +55,7 @@ class VolumeShowRequest(Request, frozen=True, kw_only=True):
 
 
 STATUS: Final = AdminCommand(
-    "status", "show the status of the daemon, bricks, mounts, capacity and log",
+    "status", "summarize the daemon, bricks, mounts and capacity; --wide shows the details",
     StatusRequest, StatusReport, Permission.OBSERVE, AuditClass.NONE,
 )  # fmt: skip
 STATISTICS: Final = AdminCommand(
@@ -129,15 +90,18 @@ def _registry(*verbs: AnyAdminCommand) -> Mapping[str, AnyAdminCommand]:
     return MappingProxyType(named)
 
 
+_COMMANDS: Final = (STATUS, STATISTICS, VERSION, STOP, CONFIG_CHECK, FSCK, VOLUME_SHOW)
 VERBS: Final = _registry(
-    STATUS, STATISTICS, VERSION, STOP, CONFIG_CHECK, FSCK, VOLUME_SHOW,
-    BRICK_LS, BRICK_ADD, BRICK_DRAIN, BRICK_REPLACE, BRICK_REMOVE, BRICK_WEIGH, BRICK_BALANCE,
-    PROTECT, WHERE, WHAT_IF_LOSE, SCRUB_START, SCRUB_STATUS, HEAL_STATUS, HEAL_SET,
-    INIT, JOIN, TOKEN_CREATE, NODE_LS, NODE_DRAIN, NODE_UNDRAIN, NODE_REMOVE, NODE_TRANSFER, NODE_OK_TO_STOP,
-    READ_LEVEL, CA_ROTATE, CA_STATUS,
-    REGION_TOKEN, REGION_ADD, REGION_LS, REGION_STATUS, REGION_PAUSE, REGION_RESUME, REGION_REMOVE,
-    REGION_LIMIT, REGION_SYNC, REGION_PROMOTE, GEO_LS, GEO_MODE, GEO_LEVEL, GEO_WRITES, GEO_FAILOVER,
-    CONFLICT_LS, CONFLICT_SHOW, CONFLICT_DIFF, CONFLICT_RESOLVE,
-    HEALTH, HEALTH_DETAIL, HEALTH_MUTE, HEALTH_UNMUTE, METRICS_SHOW, METRICS_WRITE, TOP, DELAYS, UI,
-    METRICS_CERTIFICATE, DEBUG_BUNDLE,
-)  # fmt: skip
+    *_COMMANDS,
+    *bricks.COMMANDS,
+    *protection.COMMANDS,
+    *cluster.COMMANDS,
+    *ca.COMMANDS,
+    *regions.COMMANDS,
+    *geo.COMMANDS,
+    *conflicts.COMMANDS,
+    *health.COMMANDS,
+    *metrics.COMMANDS,
+    *overview.COMMANDS,
+    *debug.COMMANDS,
+)

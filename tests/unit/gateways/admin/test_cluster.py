@@ -134,7 +134,7 @@ async def test_nobody_leads(autojump_clock: trio.testing.MockClock) -> None:
     report = await ask(two, "node ls", NodeListRequest())
     assert isinstance(report, NodeListReport)
     assert report.answered_by == 2
-    with pytest.raises(NotLeader, match=r"has led for 10 s.*nobody leads"):
+    with pytest.raises(NotLeader, match=r"no cluster leader for 10 s.*nobody leads"):
         await ask(two, "node transfer", NodeTransferRequest(node="x"))
     with pytest.raises(Unreachable):
         await ask(services(TWO, Link(failure=Unreachable("away"))), "node transfer", NodeTransferRequest(node="x"))

@@ -93,7 +93,7 @@ async def test_a_branch_of_another_node_is_listed_and_settled(tmp_path: Path, mo
     row, other = report.conflicts
     assert (row.id, row.kind, row.region, row.loser, other) == (ID, "branch", "two", "one", OTHER)
     assert (row.kept.path, row.kept.size) == (str(nodes.folder), 15)
-    assert report.warning == "node 3 has not said whether it has branches"
+    assert report.warning == "node 3 did not report its conflict branches"
     (branch,) = report.branches
     assert (branch.node, branch.files, branch.more) == (2, ("/up", "/d/\\xff"), False)
     assert f"{nodes.folder}.txt" in branch.advice
@@ -122,7 +122,7 @@ async def test_a_node_that_hangs_does_not_hold_up_the_list(tmp_path: Path, autoj
     """It is named."""
     nodes = Nodes(tmp_path)
     nodes.hangs = True
-    assert "node 3 has not said" in (await nodes.ask(CONFLICT_LS, ConflictListRequest())).warning
+    assert "node 3 did not report" in (await nodes.ask(CONFLICT_LS, ConflictListRequest())).warning
 
 
 async def test_a_person_is_asked_before_a_branch_goes(tmp_path: Path) -> None:

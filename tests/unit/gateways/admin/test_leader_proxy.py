@@ -65,5 +65,5 @@ async def test_a_scrub_is_not_called_clean_when_the_lead_has_moved(autojump_cloc
     done = await _ask(Scripted(hurried, hurried, {"started": 7, "finished": 8}), SCRUB_START.name, waiting)
     assert done.finished == 8
     for known in ({"started": 1, "finished": 2}, {"started": 7, "running": True}):
-        with pytest.raises(Stalled, match="another node leads"):
+        with pytest.raises(Stalled, match="the leader changed"):
             await _ask(Scripted(hurried, dict(known)), SCRUB_START.name, waiting)

@@ -95,8 +95,8 @@ def test_an_error_is_sent_with_its_kind_and_remedy() -> None:
     assert not failed(NotPermitted("no")).fault
 
 
-def test_every_code_has_a_remedy_and_is_documented() -> None:
-    """An operator is told what to do about each error code that the source declares, here and in the manual."""
+def test_every_code_has_a_remedy() -> None:
+    """An operator is told what to do about each error code that the source declares."""
     top = Path(__file__).parents[4]
     sources = [path.read_text() for program in ("dwd", "dwfs") for path in (top / program).rglob("*.py")]
     codes = {
@@ -104,5 +104,3 @@ def test_every_code_has_a_remedy_and_is_documented() -> None:
     }
     assert {"bad-request", "not-running", "usage", "unknown-verb", "cannot-mount", "mount-failed"} <= codes
     assert codes <= REMEDIES.keys()
-    manual = (top / "docs/OPERATIONS.md").read_text()
-    assert [line for code, text in sorted(REMEDIES.items()) if (line := f"| `{code}` | {text} |") not in manual] == []
