@@ -16,6 +16,7 @@ from dwd.wire.admin.command import AnyAdminCommand, AuditClass, PathKind, Reques
 from dwd.wire.admin.parameters import Parameter, parameters
 
 _FIELD: Final = "field_"  # prefix of request fields in the parsed arguments, so they cannot shadow common options
+_METAVARS: Final = {"folder": "DIR"}
 
 
 class Usage(Refusal):
@@ -98,6 +99,12 @@ def _add_verb(commands: Commands, word: str, verb: AnyAdminCommand, *, keeps: bo
     parser = commands.add_parser(word, help=verb.summary, description=verb.summary)
     parser.set_defaults(verb=verb.name)
     add_common(parser, keeps=keeps)
+    parser.add_argument(
+        "--wide",
+        action="store_true",
+        help="show every field, without limiting tables to 120 columns",
+        default=argparse.SUPPRESS if keeps else False,
+    )
     if verb.audit is AuditClass.DESTRUCTIVE:
         parser.add_argument("--yes", action="store_true", help="do not ask for confirmation")
     for parameter in parameters(verb.request):
@@ -113,7 +120,7 @@ def _add_parameter(parser: Parser, parameter: Parameter) -> None:
         nargs = {(False, False): "?", (False, True): "*", (True, False): None, (True, True): "+"}
         parser.add_argument(
             dest,
-            metavar=parameter.name.upper(),
+            metavar=_METAVARS.get(parameter.name, parameter.name.upper()),
             help=parameter.summary,
             type=parameter.kind,
             choices=choices if parameter.required else None,  # argparse would also validate the default

@@ -10,7 +10,7 @@ import os
 import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -22,8 +22,16 @@ from dwd.cli.admin_client import AdminConnection, NotRunning, ProcessHandle, ope
 from dwd.cli.arguments import NotConfirmed, Parser, Usage, add_common, add_verbs, request_of
 from dwd.cli.daemonize import start_background
 from dwd.cli.render import confirm, console, print_failure, print_report, print_warnings, progress_bar, report_json
+from dwd.cli.status import print_status
 from dwd.daemon.config import CONFIG_NAME, ServeOptions, default_data, with_config
 from dwd.host.cli_exit import BUG, FAULT, end_with_bug, failure_json, run_command, written
+from dwd.host.completion import (
+    COMPLETION,
+    COMPLETION_HELP,
+    add_completion_arguments,
+    add_version_option,
+    print_completion,
+)
 from dwd.host.fast_import import loading
 from dwd.host.mountinfo import path_in_volume
 from dwd.host.version import program_version
@@ -101,7 +109,11 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 def _run(arguments: Sequence[str], *, as_json: bool) -> int:
-    parsed = build_parser().parse_args(arguments)
+    parser = build_parser()
+    parsed = parser.parse_args(arguments)
+    if parsed.verb == COMPLETION:
+        print_completion(parser, parsed)
+        return OK
     data = Path(parsed.data) if parsed.data else default_data()
     if parsed.verb == _SERVE:
         return _serve(parsed, data, as_json=as_json)
@@ -114,11 +126,10 @@ def _run(arguments: Sequence[str], *, as_json: bool) -> int:
             return refused
     if verb.name == TOP.name and not as_json:
         return _top(Invocation(verb, request, data, _silent))
-    if as_json or not verb.streams:
-        return _show(perform(Invocation(verb, request, data, _silent)), as_json=as_json)
-    with progress_bar(console(stderr=True), verb.name) as show:
+    is_silent = as_json or not verb.streams
+    with nullcontext(_silent) if is_silent else progress_bar(console(stderr=True), verb.name) as show:
         answer = perform(Invocation(verb, request, data, show))
-    return _show(answer, as_json=as_json)
+    return _show(answer, as_json=as_json, wide=parsed.wide)
 
 
 def _complete(data: Path, kind: PathKind, typed: str) -> str:
@@ -156,7 +167,7 @@ def _ask_first(invocation: Invocation, *, as_json: bool) -> int | None:
     return None
 
 
-def _show(answer: Report | Failed, *, as_json: bool) -> int:
+def _show(answer: Report | Failed, *, as_json: bool, wide: bool = False) -> int:
     if isinstance(answer, Failed):
         return _fail(answer, as_json=as_json)
     with written():
@@ -164,8 +175,10 @@ def _show(answer: Report | Failed, *, as_json: bool) -> int:
             print(report_json(answer))
         elif isinstance(answer, TokenReport | UiReport):  # print only the value, for use in scripts
             print(answer.token if isinstance(answer, TokenReport) else answer.address)
+        elif isinstance(answer, StatusReport) and not wide:
+            print_status(console(), answer)
         else:
-            print_report(console(), answer)
+            print_report(console(), answer, wide=wide)
     return OK if answer.clean else FINDINGS
 
 
@@ -186,6 +199,7 @@ def build_parser() -> Parser:
         description="Run and administer the DataWarehouse FS storage daemon.",
         epilog=_EPILOG,
     )
+    add_version_option(parser)
     commands = parser.add_subparsers(metavar="COMMAND", required=True)
     serve = commands.add_parser(_SERVE, help="run the daemon", description="Run the daemon for a data directory.")
     serve.set_defaults(verb=_SERVE)
@@ -222,6 +236,9 @@ def build_parser() -> Parser:
         help="run in the background and return once the daemon is serving; logs go to DATA/dwd.log",
     )
     add_verbs(commands, VERBS)
+    completion = commands.add_parser(COMPLETION, help=COMPLETION_HELP, description=COMPLETION_HELP)
+    completion.set_defaults(verb=COMPLETION)
+    add_completion_arguments(completion)
     return parser
 
 

@@ -1,30 +1,33 @@
 """Rendering of admin responses: tables for terminals, or one JSON object for scripts.
 
-No command has its own renderer; layout and units come from the response's fields (dwd.wire.admin.reports). A table that
-would be too wide is printed with one field per line. File names never reach the terminal as control characters or
-markup.
+Layout and units come from the response's fields (dwd.wire.admin.reports), and headings from dwd.cli.labels. A table
+fits 120 columns or the terminal, whichever is narrower: long cells are folded, and if that is not enough each field
+gets its own line. With --wide, a table has every column and is limited only by a terminal. File names never reach the
+terminal as control characters or markup.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from datetime import UTC, datetime
+from functools import cache
+from itertools import zip_longest
 from typing import Final
 
 import msgspec
 from rich.console import Console
-from rich.measure import Measurement
 from rich.progress import BarColumn, SpinnerColumn, TextColumn, TimeRemainingColumn
 from rich.progress import Progress as Bar
-from rich.table import Table
 from rich.text import Text
 
+from dwd.cli.labels import is_note, is_wide, label, shown_value
 from dwd.model.escaping import shown_text
 from dwd.model.units import KIB
 from dwd.wire.admin.protocol import Failed, Progress
 from dwd.wire.admin.reports import Report
 
 _PIPE_COLUMNS: Final = 100_000  # never wrap lines written to a pipe
-_LINES_MAX: Final = 2  # terminal lines per table row
+_TABLE_COLUMNS: Final = 120
+_FOLDED_MIN: Final = 32  # cells up to this width, such as codes and times, are never folded
 _INDENT: Final = "  "
 _BYTE_UNITS: Final = ("B", "KiB", "MiB", "GiB", "TiB", "PiB")
 _MINUTE_S: Final = 60
@@ -33,7 +36,7 @@ _DAY_S: Final = 86400
 _STYLES: Final = {
     "serving": "green",
     "online": "green",
-    "whole": "green",
+    "healthy": "green",
     "healing": "yellow",
     "waiting": "yellow",
     "suspected": "yellow",
@@ -69,9 +72,30 @@ def report_json(report: Report) -> str:
     return msgspec.json.encode(report).decode()
 
 
-def print_report(to: Console, report: Report) -> None:
+def print_report(to: Console, report: Report, *, wide: bool = False) -> None:
     """Print a response in human-readable form."""
-    _print_struct(to, report, "")
+    _print_struct(to, report, "", wide=wide)
+
+
+def print_fields(to: Console, fields: Sequence[tuple[str, Text]], indent: str = "") -> int:
+    """Print labels with their aligned, wrapped values. Return the number of lines."""
+    width = max(len(name) for name, _ in fields)
+    lines = [line for name, value in fields for line in wrapped(to, value, f"{indent}{name:<{width}}  ")]
+    for line in lines:
+        to.print(line)
+    return len(lines)
+
+
+def wrapped(to: Console, text: Text, prefix: str) -> list[Text]:
+    """Return `text` after `prefix`, wrapped to the width of a table with a hanging indent."""
+    width = max(min(to.width, _TABLE_COLUMNS) - len(prefix), 1)
+    lines = [
+        Text(" " * len(prefix) if number else prefix).append_text(line)
+        for number, line in enumerate(text.wrap(to, width, overflow="fold"))
+    ]
+    for line in lines:
+        line.rstrip()
+    return lines
 
 
 def confirm(to: Console, question: str) -> bool:
@@ -114,59 +138,76 @@ def progress_bar(to: Console, title: str) -> Iterator[Callable[[Progress], None]
         yield show
 
 
-def _print_struct(to: Console, value: msgspec.Struct, indent: str) -> None:
-    units = _units(type(value))
-    shown = {name: getattr(value, name) for name in value.__struct_fields__}
-    width = max(len(name) for name in shown)
-    for name, field in shown.items():
-        if isinstance(field, msgspec.Struct):
+def _print_struct(to: Console, value: msgspec.Struct, indent: str, *, wide: bool) -> None:
+    labels = {field: label(type(value), field) for field in value.__struct_fields__}
+    width = max(map(len, labels.values()))
+    for field, name in labels.items():
+        content = getattr(value, field)
+        if isinstance(content, dict):  # maps names to numbers or strings
+            content = tuple(f"{key} = {_cell(item, None)}" for key, item in sorted(content.items()))
+        if isinstance(content, msgspec.Struct):
             to.print(Text(f"{indent}{name}"))
-            _print_struct(to, field, indent + _INDENT)
-        elif isinstance(field, tuple):
-            _print_rows(to, name if field else f"{name:<{width}}", field, indent)
-        elif isinstance(field, dict):  # maps names to numbers or strings
-            _print_rows(to, name, tuple(f"{key} = {_cell(item, None)}" for key, item in sorted(field.items())), indent)
+            _print_struct(to, content, indent + _INDENT, wide=wide)
+        elif isinstance(content, tuple):
+            to.print(Text(f"{indent}{name}" if content else f"{indent}{name:<{width}}  none"))
+            _print_rows(to, content, indent + _INDENT, wide=wide)
         else:
-            to.print(Text(f"{indent}{name:<{width}}  ").append_text(_cell(field, units.get(name))))
+            to.print(Text(f"{indent}{name:<{width}}  ").append_text(_field(value, field)))
 
 
-def _print_rows(to: Console, name: str, rows: tuple[object, ...], indent: str) -> None:
-    to.print(Text(f"{indent}{name}" + ("" if rows else "  none")))
+def _print_rows(to: Console, rows: tuple[object, ...], indent: str, *, wide: bool) -> None:
     structs = [row for row in rows if isinstance(row, msgspec.Struct)]
     if not structs:
         for row in rows:
-            to.print(Text(f"{indent}{_INDENT}").append_text(_cell(row, None)))
+            to.print(Text(indent).append_text(_cell(row, None)))
         return
-    units = _units(type(structs[0]))
-    table = Table(box=None, pad_edge=False, header_style="bold")
-    table.add_column("")
-    for field in structs[0].__struct_fields__:
-        table.add_column(field, overflow="fold")
-    for struct in structs:
-        table.add_row(indent, *_cells(struct, units))
-    to.print(_one_by_one(structs, units, indent) if _is_cramped(to, table) else table)
+    kind = type(structs[0])
+    fields = [field for field in kind.__struct_fields__ if wide or not is_wide(kind, field)]
+    notes = [field for field in fields if not wide and is_note(kind, field)]
+    columns = [field for field in fields if field not in notes]
+    headings = [Text(label(kind, field), style="bold") for field in columns]
+    cells = [[_field(struct, field) for field in columns] for struct in structs]
+    widths = _fitted([headings, *cells], (to.width if wide else min(to.width, _TABLE_COLUMNS)) - len(indent))
+    if widths is None:
+        for struct in structs:
+            print_fields(to, [(label(kind, field), _field(struct, field)) for field in fields], indent)
+            to.print()
+        return
+    _print_row(to, headings, widths, indent)
+    for struct, row in zip(structs, cells, strict=True):
+        _print_row(to, row, widths, indent)
+        if present := [(f"{label(kind, note)}:", _field(struct, note)) for note in notes if getattr(struct, note)]:
+            print_fields(to, present, indent + 2 * _INDENT)
 
 
-def _cells(struct: msgspec.Struct, units: Mapping[str, str]) -> list[Text]:
-    return [_cell(getattr(struct, field), units.get(field)) for field in struct.__struct_fields__]
+def _fitted(rows: Sequence[Sequence[Text]], limit: int) -> list[int] | None:
+    """Return column widths that fit `limit`, narrowing the widest columns first; None if there are none."""
+    widths = [max(cell.cell_len for cell in column) for column in zip(*rows, strict=True)]
+    while sum(widths) + len(_INDENT) * (len(widths) - 1) > limit:
+        if max(widths) <= _FOLDED_MIN:
+            return None
+        widths[widths.index(max(widths))] -= 1
+    return widths
 
 
-def _is_cramped(to: Console, table: Table) -> bool:
-    """Return whether the terminal would break words or need more than about two lines per row."""
-    needed = Measurement.get(to, to.options.update(max_width=_PIPE_COLUMNS), table)
-    return needed.minimum > to.width or needed.maximum > _LINES_MAX * to.width
+def _print_row(to: Console, row: Sequence[Text], widths: Sequence[int], indent: str) -> None:
+    folded = [
+        [cell] if cell.cell_len <= width else list(cell.wrap(to, width, overflow="fold"))
+        for cell, width in zip(row, widths, strict=True)
+    ]
+    for parts in zip_longest(*folded, fillvalue=Text()):
+        padded = (part + " " * (width - part.cell_len) for part, width in zip(parts, widths, strict=True))
+        line = Text(indent).append_text(Text(_INDENT).join(padded))
+        line.rstrip()
+        to.print(line)
 
 
-def _one_by_one(structs: Iterable[msgspec.Struct], units: Mapping[str, str], indent: str) -> Table:
-    """Lay out one field per line, with a blank line after each struct."""
-    lines = Table.grid(padding=(0, 2, 0, 0))
-    for struct in structs:
-        for field, cell in zip(struct.__struct_fields__, _cells(struct, units), strict=True):
-            lines.add_row(f"{indent}{_INDENT}{field}", cell)
-        lines.add_row()
-    return lines
+def _field(struct: msgspec.Struct, field: str) -> Text:
+    value = getattr(struct, field)
+    return _cell(shown_value(field, value) if isinstance(value, str) else value, _units(type(struct)).get(field))
 
 
+@cache
 def _units(struct: type[msgspec.Struct]) -> dict[str, str]:
     """Return the unit of each field that has one."""
     found: dict[str, str] = {}
@@ -197,8 +238,9 @@ def _cell(value: object, unit: str | None) -> Text:  # noqa: PLR0911 - one case 
 
 def _in_a_line(struct: msgspec.Struct) -> Text:
     """Format a nested struct as a single table cell."""
-    cells = zip(struct.__struct_fields__, _cells(struct, _units(type(struct))), strict=True)
-    return Text(", ").join(Text(f"{field} ").append_text(cell) for field, cell in cells)
+    return Text(", ").join(
+        Text(f"{label(type(struct), field)} ").append_text(_field(struct, field)) for field in struct.__struct_fields__
+    )
 
 
 def shown_bytes(value: float) -> str:

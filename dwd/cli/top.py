@@ -18,6 +18,7 @@ from rich.live import Live
 from rich.table import Table
 from rich.text import Text
 
+from dwd.cli.labels import shown_value
 from dwd.cli.render import shown_bytes, shown_duration
 from dwd.model.escaping import shown_text
 from dwd.wire.admin.overview import Gaps, OverviewReport, Samples
@@ -127,7 +128,9 @@ def _figures(report: OverviewReport) -> Table:
     healing, scrub = report.repair.healing, report.repair.scrub
     left = f", {shown_bytes(healing.bytes_left)} left" if healing.bytes_left else ""
     segments = f", {healing.degraded} segments degraded, {healing.zero_margin} without redundancy, {healing.lost} lost"
-    table.add_row("repair", f"{healing.state}{segments if healing.degraded or healing.lost else ''}{left}")
+    table.add_row(
+        "repair", f"{shown_value('state', healing.state)}{segments if healing.degraded or healing.lost else ''}{left}"
+    )
     total = scrub.bytes_read + scrub.bytes_left
     running = Text.assemble(_bar(scrub.bytes_read / total if total else 0.0), f" {shown_bytes(scrub.bytes_left)} left")
     table.add_row("scrub", running if scrub.running else Text(f"idle, last pass found {scrub.damaged} damaged shards"))
@@ -168,7 +171,7 @@ def _charts(samples: Samples, width: int) -> Table:
 
 def _bricks(report: OverviewReport, lines: int) -> Table:
     table = Table(box=None, pad_edge=False, header_style="dim")
-    for name in ("brick", "where", "state", "admin state", "used"):
+    for name in ("brick", "path", "state", "admin state", "used"):
         table.add_column(name, overflow="ellipsis", no_wrap=True)
     for brick in report.bricks[:lines]:
         state = Text(brick.state, style="green" if brick.state == "online" else _STYLES["warning"])
@@ -194,7 +197,7 @@ def _regions(report: OverviewReport) -> Table:
         table.add_column(name, overflow="ellipsis", no_wrap=True)
     for region in report.regions:
         style = _STYLES["error"] if region.state == "away" else "green" if region.state == "active" else "yellow"
-        state = Text("here" if region.here else region.state, style=style)
+        state = Text("local" if region.here else shown_value("state", region.state), style=style)
         lag = shown_duration(region.lag_seconds) if region.lag_commands or region.lag_seconds else "-"
         table.add_row(
             Text(shown_text(region.name)), state, lag, shown_bytes(region.lag_bytes), str(region.lag_commands)

@@ -17,6 +17,13 @@ from typing import Final, NoReturn
 import msgspec
 
 from dwd.host.cli_exit import FAULT, end_with_bug, failure_json, run_command, written
+from dwd.host.completion import (
+    COMPLETION,
+    COMPLETION_HELP,
+    add_completion_arguments,
+    add_version_option,
+    print_completion,
+)
 from dwd.host.fast_import import loading
 from dwd.host.mountinfo import MountPoint
 from dwd.host.version import program_version
@@ -93,13 +100,15 @@ def main(argv: Sequence[str] | None = None) -> int:
     return run_command("dwfs", partial(_run, words), partial(_show_error, as_json="--json" in words))
 
 
-def _parser() -> argparse.ArgumentParser:
+def build_parser() -> argparse.ArgumentParser:
+    """Build the argument parser for all commands."""
     parser = _Parser(
         prog="dwfs",
         description="Mount a DataWarehouse FS volume.",
         epilog=_EPILOG,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
+    add_version_option(parser)
     commands = parser.add_subparsers(dest="command", required=True, metavar="COMMAND")
     _add_mount(commands)
     umount = commands.add_parser("umount", help="unmount and wait until all written data is durable")
@@ -110,6 +119,7 @@ def _parser() -> argparse.ArgumentParser:
     _add_top(commands)
     version = commands.add_parser("version", help="show the version")
     version.add_argument("--json", action="store_true", help="print one JSON object on stdout")
+    add_completion_arguments(commands.add_parser(COMPLETION, help=COMPLETION_HELP))
     return parser
 
 
@@ -184,7 +194,11 @@ def _add_mount(commands: "argparse._SubParsersAction[_Parser]") -> None:
 
 
 def _run(words: Sequence[str]) -> int:
-    parsed = _parser().parse_args(words)
+    parser = build_parser()
+    parsed = parser.parse_args(words)
+    if parsed.command == COMPLETION:
+        print_completion(parser, parsed)
+        return OK
     if parsed.command == "mount":
         return _mount(parsed)
     if parsed.command == "umount":

@@ -76,10 +76,10 @@ def lines_of(one: Activity) -> Iterator[str]:
     )
     for title, rates in (("operation", one.operations), ("process", one.processes)):
         if rates:
-            yield f"{title:<28}{'each second':>12}{'ms each':>10}{'waiting':>10}"
+            yield f"{title:<28}{'per second':>12}{'avg ms':>10}{'waiting':>10}"
             yield from map(_row, rates)
 
 
 def _row(one: RequestRate) -> str:
-    name = f"{one.name or 'ended'} ({one.pid})" if one.pid else one.name or "kernel"
+    name = f"{one.name or 'exited'} ({one.pid})" if one.pid else one.name or "kernel"
     return f"{name:<28.28}{one.each_second:>12.1f}{one.milliseconds:>10.2f}{one.waiting:>10.0%}"

@@ -66,11 +66,21 @@ def _quantiles(metric: Metric) -> tuple[PanelQuery, ...]:
     return tuple(PanelQuery(BOARD.quantile(part, metric), f"{part:.0%}") for part in (0.5, 0.9, 0.99))
 
 
+# Metric names are released identifiers; these need other words in a legend.
+_LEGENDS: Final = {
+    "bricks standing": "bricks by admin state",
+    "geo region heard": "region reachable",
+    "repacked bytes": "compacted bytes",
+    "segments zero margin": "segments without redundancy",
+    "shards homeless": "shards without a target brick",
+}
+
+
 def _legend(metric: Metric) -> str:
     """Return a legend format: the words of the metric name, followed by its labels."""
     words = metric.family.removeprefix("dwfs_").replace("_", " ")
     labels = [label.name for label in metric.labels] if metric.kind.value == "gauge" else []
-    return " ".join((words, *(f"{{{{{name}}}}}" for name in ("instance", *labels))))
+    return " ".join((_LEGENDS.get(words, words), *(f"{{{{{name}}}}}" for name in ("instance", *labels))))
 
 
 OVERVIEW: Final = Dashboard(

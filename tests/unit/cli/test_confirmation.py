@@ -99,7 +99,7 @@ def test_a_person_is_shown_what_it_does_and_asked(
     with daemon(tmp_path, recorder.served):
         assert main.main(["brick", "remove", "3", "--force", "--data", str(tmp_path)]) == code
     err = capsys.readouterr().err
-    assert "bytes_to_move" in err
+    assert "bytes to move" in err
     assert "type yes" in err
     assert [request.dry_run for request in recorder.asked if isinstance(request, BrickRemoveRequest)] == [
         True,

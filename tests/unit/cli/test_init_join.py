@@ -141,7 +141,7 @@ def test_init_in_a_folder_with_something_else(tmp_path: Path) -> None:
     [
         ({"name": "a b"}, "node name"),
         ({"listen": "7420"}, "HOST:PORT"),
-        ({"listen": "h:1", "address": "0.0.0.0:1"}, "must be able to dial"),
+        ({"listen": "h:1", "address": "0.0.0.0:1"}, "other nodes cannot connect to"),
         ({"zone": "z/1"}, "zone"),
     ],
 )
@@ -228,7 +228,7 @@ def test_join_with_data_of_another_cluster(tmp_path: Path, cluster: FakeCluster)
     data = tmp_path / "data"
     init_join.init(ServeOptions(data), INIT)
     before = files(data)
-    with pytest.raises(VolumeMismatch, match="stays as it is"):
+    with pytest.raises(VolumeMismatch, match="was not modified"):
         init_join.join(data, [], cluster.command())
     assert files(data) == before
     assert cluster.requests == []
@@ -244,7 +244,7 @@ def test_join_with_a_folder_in_use(tmp_path: Path, cluster: FakeCluster) -> None
     (tmp_path / "brick" / "superblock").write_text("another")
     with pytest.raises(VolumeMismatch, match="not empty"):
         init_join.join(tmp_path / "data", [tmp_path / "brick"], cluster.command())
-    with pytest.raises(BadConfig, match="twice"):
+    with pytest.raises(BadConfig, match="listed more than once"):
         init_join.join(tmp_path / "data", [tmp_path / "one", tmp_path / "one"], cluster.command())
     assert cluster.requests == []
 

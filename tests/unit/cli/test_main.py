@@ -267,7 +267,7 @@ def test_stop_twice(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
         "from pathlib import Path\n"
         "from dwd.net.unix_listener import open_listener, peer_of\n"
         "from dwd.gateways.admin.server import AdminGateway, serve_verb\n"
-        "from dwd.runtime.stall_timeout import Patience\n"
+        "from dwd.runtime.stall_timeout import StallTimeout\n"
         "from dwd.wire.admin.reports import StopReport\n"
         "from dwd.wire.admin.registry import STOP\n"
         "async def main():\n"
@@ -277,7 +277,7 @@ def test_stop_twice(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
         "        return StopReport(was_running=True, pid=1)\n"
         "    gateway = AdminGateway([serve_verb(STOP, stop)], owner_uid=0, peer_of=peer_of,\n"
         "                           audit=lambda record: None, wall_clock_ns=lambda: 0,\n"
-        "                           patience=Patience(lambda: ''))\n"
+        "                           patience=StallTimeout(lambda: ''))\n"
         "    async with open_listener(Path(sys.argv[1]), 'dwd.sock') as listener, trio.open_nursery() as nursery:\n"
         "        nursery.start_soon(gateway.run, listener)\n"
         "        print('ready', flush=True)\n"
@@ -299,7 +299,7 @@ def test_stop_twice(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
 
 def run_program(*arguments: str, code: str = "", **environment: str) -> subprocess.CompletedProcess[str]:
     """`dwd` as a process, with `code` run before it."""
-    program = f"import sys\nfrom dwd import cli\n{code}\nsys.exit(cli.main())"
+    program = f"import sys\nfrom dwd.cli import main as cli\n{code}\nsys.exit(cli.main())"
     return subprocess.run(
         [sys.executable, "-c", program, *arguments],
         cwd=TOP, env=os.environ | environment, capture_output=True, text=True, timeout=30, check=False,
@@ -355,7 +355,7 @@ def test_a_daemon_that_does_not_end_is_reported(
     monkeypatch.setattr(main, "_STOP_S_MAX", 0.1)
     with daemon(tmp_path, (serve_verb(STOP, stopped),)):
         assert main.main(["stop", "--data", str(tmp_path)]) == 5
-    assert f"process {os.getpid()}" in capsys.readouterr().err
+    assert f"pid {os.getpid()}" in capsys.readouterr().err
 
 
 def test_a_promotion_is_waited_for(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -377,5 +377,5 @@ def test_a_python_that_lacks_system_calls_is_named(
     """That of conda-forge, for one; before anything is made."""
     monkeypatch.delattr(os, "memfd_create")
     assert main.main(["serve", "--data", str(tmp_path / "data")]) == main.REFUSED
-    assert "the Python of your distribution" in " ".join(capsys.readouterr().err.split())
+    assert "your distribution's Python" in " ".join(capsys.readouterr().err.split())
     assert not (tmp_path / "data").exists()

@@ -2,17 +2,23 @@
 
 import io
 import json
+import re
 
+import msgspec
 import pytest
+from rich.cells import cell_len
 from rich.console import Console
 
+from dwd.cli.labels import label
 from dwd.cli.render import confirm, print_failure, print_report, progress_bar, report_json
+from dwd.cli.status import print_status
 from dwd.host.cli_exit import failure_json
 from dwd.wire.admin.bricks import BalanceReport
 from dwd.wire.admin.conflicts import ConflictListReport, ConflictRow, ConflictVersion
 from dwd.wire.admin.health import HealthReport, HealthRow
 from dwd.wire.admin.protection import SegmentPlacementRow
 from dwd.wire.admin.protocol import Failed, Progress
+from dwd.wire.admin.registry import VERBS
 from dwd.wire.admin.reports import (
     BrickStatus,
     Finding,
@@ -53,7 +59,7 @@ STATUS = StatusReport(
 )
 
 
-def shown(report: object, *, terminal: bool = False, width: int = 1000) -> str:
+def shown(report: object, *, terminal: bool = False, width: int = 1000, wide: bool = False) -> str:
     """What a person gets."""
     out = io.StringIO()
     console = Console(
@@ -62,7 +68,7 @@ def shown(report: object, *, terminal: bool = False, width: int = 1000) -> str:
     if isinstance(report, Failed):
         print_failure(console, "dwd", report)
     else:
-        print_report(console, report)  # type: ignore[arg-type]
+        print_report(console, report, wide=wide)
     return out.getvalue()
 
 
@@ -70,15 +76,15 @@ def test_a_table_has_every_field_with_its_unit() -> None:
     """Bytes, seconds and times are shown as people read them, nested values indented, rows as a table."""
     text = shown(STATUS)
     lines = [line.split() for line in text.splitlines()]
-    assert ["uptime_s", "1", "d", "2", "h"] in lines
+    assert ["uptime", "1", "d", "2", "h"] in lines
     assert ["available", "1.5", "KiB"] in lines
     assert ["total", "1.0", "TiB"] in lines
-    assert ["wal_bytes", "16.0", "MiB"] in lines
-    assert ["id", "path", "state", "total", "free", "shards", "standing", "evidence"] in lines
+    assert ["WAL", "size", "16.0", "MiB"] in lines
+    assert ["id", "path", "state", "total", "free", "shards", "admin", "state"] in lines
     assert ["1", "/a", "online", "1.0", "GiB", "512.0", "MiB", "12", "active"] in lines
     assert ["brick", "2", "is", "missing:", "mount", "its", "disk"] in lines
     for name in StatusReport.__struct_fields__:
-        assert name in text
+        assert label(StatusReport, name) in text
 
 
 def test_a_name_cannot_touch_the_terminal() -> None:
@@ -97,28 +103,6 @@ def test_a_report_is_one_json_object() -> None:
     assert json.loads(text)["uptime_s"] == 93784.0
     failure = json.loads(failure_json(Failed("no-space", "full", "remove", fault=False)))
     assert failure == {"error": {"code": "no-space", "message": "full", "remedy": "remove", "fault": False}}
-
-
-def test_a_table_that_is_too_wide() -> None:
-    """On a terminal that would break its words each field has a line: a code can be copied. A pipe gets the table."""
-    codes = tuple(
-        HealthRow(
-            code=code.name,
-            severity=code.severity.value,
-            count=1,
-            summary=code.summary,
-            remedy=code.remedy,
-            since=0,
-        )
-        for code in CODES.values()
-    )
-    report = HealthReport(status="error", codes=codes)
-    narrow = shown(report, terminal=True, width=80)
-    assert max(map(len, narrow.splitlines())) <= 80
-    for code in codes:
-        assert f"  code         {code.code} " in narrow
-        assert f"  summary      {code.summary[:40]}" in narrow
-    assert len(shown(report, terminal=True, width=400).splitlines()) == len(codes) + 3
 
 
 class Listing(Report, frozen=True, kw_only=True):
@@ -140,7 +124,7 @@ def test_lists_in_a_row_are_words() -> None:
 
 def test_what_may_be_unknown_has_its_unit_all_the_same() -> None:
     """A duration that is known is one, and one that is not is a dash."""
-    for seconds, text in ((90.0, ["seconds", "1", "min", "30", "s"]), (None, ["seconds", "-"])):
+    for seconds, text in ((90.0, ["duration", "1", "min", "30", "s"]), (None, ["duration", "-"])):
         report = BalanceReport(dry_run=True, bytes_to_move=0, least=0, seconds=seconds)
         assert text in [line.split() for line in shown(report).splitlines()]
 
@@ -177,9 +161,8 @@ def test_findings_are_rows() -> None:
         inodes=1, entries=1, extents=1, segments=1, shards=6, bytes_verified=9, findings_total=1, findings=(finding,)
     )
     assert not report.clean
-    assert [*["lost-segment", "error", "segment", "5", "2", "of", "6", "restore", "1"]] in [
-        line.split() for line in shown(report).splitlines()
-    ]
+    lines = [" ".join(line.split()) for line in shown(report).splitlines()]
+    assert lines[-4:-1] == ["lost-segment error segment 5 1", "detail: 2 of 6", "remedy: restore"]
 
 
 def test_progress_is_for_terminals_only() -> None:
@@ -198,3 +181,67 @@ def test_a_struct_in_a_row() -> None:
     kept = ConflictVersion(path="/a", size=2048, modified=0, uid=7, inode=9)
     row = ConflictRow(id="9", kind="removal", time=0, region="eu", loser="us", kept=kept, winner=None)
     assert "path /a, size 2.0 KiB, modified " in shown(ConflictListReport(conflicts=(row,), more=False, lost_updates=0))
+
+
+def test_health_codes_stay_whole_on_a_narrow_terminal():
+    codes = tuple(
+        HealthRow(code=one.name, severity=one.severity.value, count=1, summary=one.summary, remedy=one.remedy, since=0)
+        for one in CODES.values()
+    )
+    report = HealthReport(status="error", codes=codes)
+    narrow = shown(report, terminal=True, width=80)
+    assert max(map(len, narrow.splitlines())) <= 80
+    for code in codes:
+        assert f"  {code.code} " in narrow
+        assert f"summary: {code.summary} remedy: {code.remedy}" in " ".join(narrow.split())
+    assert len(shown(report, wide=True).splitlines()) == len(codes) + 3
+
+
+def example(kind, text):
+    """Return a value of a msgspec type with every field filled in."""
+    inspect = msgspec.inspect
+    builders = {
+        inspect.Metadata: lambda: example(kind.type, text),
+        inspect.UnionType: lambda: example(kind.types[0], text),
+        inspect.StructType: lambda: kind.cls(**{field.name: example(field.type, text) for field in kind.fields}),
+        inspect.VarTupleType: lambda: (example(kind.item_type, text),) * 2,
+        inspect.LiteralType: lambda: kind.values[0],
+        inspect.EnumType: lambda: next(iter(kind.cls)),
+    }
+    plain = {inspect.StrType: text, inspect.BoolType: True, inspect.DictType: {"key": 1}}
+    return builders[type(kind)]() if type(kind) in builders else plain.get(type(kind), 1_234_567)
+
+
+def row_types():
+    """Yield the type of each table in an admin response."""
+    for command in VERBS.values():
+        for field in msgspec.inspect.type_info(command.report).fields:
+            if isinstance(getattr(field.type, "item_type", None), msgspec.inspect.StructType):
+                yield pytest.param(field.type, id=f"{command.name}:{field.name}")
+
+
+@pytest.mark.parametrize("rows", list(row_types()))
+def test_every_table_fits_120_columns_and_wide_shows_every_field(rows):
+    table = msgspec.defstruct("Table", ["rows"])
+    for text in ("short", "/long" * 40, "\u754c" * 70):
+        assert max(map(cell_len, shown(table(example(rows, text))).splitlines())) <= 120
+    headings = shown(table(example(rows, "short")), wide=True).splitlines()[1]
+    kind = rows.item_type.cls
+    assert re.split(r"  +", headings.strip()) == [label(kind, field) for field in kind.__struct_fields__]
+
+
+def test_status_fits_one_screen_however_large_the_volume():
+    report = msgspec.structs.replace(
+        STATUS,
+        bricks=STATUS.bricks * 200,
+        mounts=STATUS.mounts * 50,
+        problems=tuple(f"brick {number} is missing: {NASTY} " + "mount its disk " * 12 for number in range(200)),
+    )
+    out = io.StringIO()
+    print_status(Console(file=out, width=1000), report)
+    lines = out.getvalue().splitlines()
+    assert len(lines) < 24
+    assert max(map(len, lines)) <= 120
+    assert all(line.isprintable() for line in lines)
+    assert "bricks 200 online, 200 missing" in " ".join(out.getvalue().split())
+    assert lines[-1].startswith(f"{200 - out.getvalue().count('problem: ')} more not shown")

@@ -25,8 +25,14 @@ def test_everything_is_there() -> None:
     text = "\n".join(lines(overview()))
     for part in (
         *("alpha", "degraded", "needs attention", "DWFS_BRICK_MISSING", "a brick is away", "Mount its disk."),
-        *("75% of 400.0 GiB, full in 2 h 0 min", "3+2 (wanted: 4+2)", "1 at the edge", "1.0 GiB left", "3.0 GiB left"),
-        *("28.3 KiB/s", "29000/s", "29.0 ms", "█", "/bricks/1", "missing", "60% of 100.0 GiB", "beta", "silent"),
+        *(
+            "75% of 400.0 GiB, full in 2 h 0 min",
+            "3+2 (configured: 4+2)",
+            "1 without redundancy",
+            "1.0 GiB left",
+            "3.0 GiB left",
+        ),
+        *("28.3 KiB/s", "29000/s", "29.0 ms", "█", "/bricks/1", "missing", "60% of 100.0 GiB", "beta", "offline"),
         *("no folder", "converting /", "draining brick 2: 9 B left", "balancing: 7 B left"),
     ):
         assert part in text, part
@@ -48,7 +54,7 @@ def test_before_there_are_figures() -> None:
     text = "\n".join(lines(report))
     assert "healthy" in text
     assert "node 1" in text
-    assert "the node that leads knows" in text
+    assert "available on the leader only" in text
 
 
 def test_names_do_nothing() -> None:

@@ -38,7 +38,7 @@ def test_an_existing_directory_will_do(machine: Path) -> None:
 
 def test_a_mount_point_that_is_not_there_or_no_directory(machine: Path) -> None:
     """Each is named, with the remedy."""
-    with pytest.raises(CannotMount, match="does not exist; make it"):
+    with pytest.raises(CannotMount, match="does not exist; create it"):
         check_can_mount(machine / "none", volume(machine), MountOptions())
     with pytest.raises(CannotMount, match="not a directory"):
         check_can_mount(machine / "fuse", volume(machine), MountOptions())
@@ -47,7 +47,7 @@ def test_a_mount_point_that_is_not_there_or_no_directory(machine: Path) -> None:
 def test_a_mount_point_that_is_taken(machine: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """By us or by another FUSE file system."""
     monkeypatch.setattr(preflight, "find_mount", lambda path: MountPoint("0:1", path, "fuse.dwfs", "/data"))
-    with pytest.raises(CannotMount, match=r"mounted already \(fuse.dwfs, /data\)"):
+    with pytest.raises(CannotMount, match=r"already mounted \(fuse.dwfs, /data\)"):
         check_can_mount(machine / "m", volume(machine), MountOptions())
 
 
@@ -69,13 +69,13 @@ def test_a_machine_without_fuse(machine: Path, monkeypatch: pytest.MonkeyPatch) 
     with pytest.raises(CannotMount, match="fusermount3 is not installed"):
         check_can_mount(machine / "m", volume(machine), MountOptions())
     monkeypatch.setattr(preflight, "_FUSE_DEVICE", machine / "none")
-    with pytest.raises(CannotMount, match="none is not there"):
+    with pytest.raises(CannotMount, match="none does not exist"):
         check_can_mount(machine / "m", volume(machine), MountOptions())
 
 
 def test_a_data_folder_that_cannot_be(machine: Path) -> None:
     """Inside the mount point."""
-    with pytest.raises(CannotMount, match="lies in the mount point"):
+    with pytest.raises(CannotMount, match="is inside the mount point"):
         check_can_mount(machine / "m", VolumeOptions(machine / "m/data"), MountOptions())
 
 
@@ -93,7 +93,9 @@ def test_others_are_allowed_by_root_or_by_fuse_conf(machine: Path, monkeypatch: 
     for said in (None, "#user_allow_other\n"):
         if said:
             (machine / "fuse.conf").write_text(said, encoding="ascii")
-        with pytest.raises(CannotMount, match=r"allow_other is for root only.*fuse.conf has a line user_allow_other"):
+        with pytest.raises(
+            CannotMount, match=r"allow_other is for root only.*fuse.conf contains the line user_allow_other"
+        ):
             check_can_mount(machine / "m", volume(machine), MountOptions(allow_other=True))
     (machine / "fuse.conf").write_text("# yes\n user_allow_other \n", encoding="ascii")
     check_can_mount(machine / "m", volume(machine), MountOptions(allow_other=True))
@@ -103,7 +105,7 @@ def test_a_directory_of_somebody_else(machine: Path, monkeypatch: pytest.MonkeyP
     """Such as /tmp: fusermount3 would refuse it, so we say so first."""
     (machine / "m").chmod(0o1777)
     monkeypatch.setattr(os, "geteuid", lambda: (machine / "m").stat().st_uid + 1)
-    with pytest.raises(CannotMount, match="is not yours"):
+    with pytest.raises(CannotMount, match="does not belong to this user"):
         check_can_mount(machine / "m", volume(machine), MountOptions())
 
 

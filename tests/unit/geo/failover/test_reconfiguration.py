@@ -14,12 +14,12 @@ from trio.testing import MockClock
 from dwd.consensus.leader_term import ANYBODYS, deciding_term
 from dwd.geo.failover.realm_settings import RealmSettings
 from dwd.geo.failover.reconfiguration import RealmReconfigurer
-from dwd.geo.replication.frozen_realms import ASK_ANEW, NOT_AT_HOME, when_open
+from dwd.geo.replication.frozen_realms import ASK_ANEW, when_open
 from dwd.model.errors import Overloaded, RegionRefused, Unreachable
 from dwd.model.ids import ROOT
 from dwd.model.region import ROOT_REALM, GeoLevel, RealmMode, RegionAdminState, RegionId
 from dwd.statemachine.geo import outbox
-from dwd.statemachine.geo.realms import shown
+from dwd.statemachine.geo.realms import NOT_AT_HOME, shown
 from dwd.statemachine.schema.commands import FileData, SetAttributes, StoreData
 from dwd.statemachine.schema.outcomes import Refused
 from dwd.statemachine.schema.region_commands import PutRealm

@@ -1,0 +1,112 @@
+"""Headings and displayed values for admin responses.
+
+Field names and values are released JSON identifiers and cannot change, so text output has labels of its own. A field
+that is not listed here is shown under its name, with spaces for underscores.
+"""
+
+from typing import Final
+
+# Keys are "field", or "Struct.field" where the meaning depends on the response.
+_LABELS: Final = {
+    "answered_by": "reported by",
+    "arrived": "changes received",
+    "arrived_in_time": "received within target",
+    "at_fallback": "at fallback protection",
+    "authority": "CA",
+    "away": "awaiting offline bricks",
+    "balancing": "left to rebalance",
+    "began_to_listen": "started listening",
+    "begun": "rotation started",
+    "by_margin": "degraded, by remaining redundancy",
+    "bytes_done": "done",
+    "bytes_left": "remaining",
+    "bytes_total": "total",
+    "changing": "membership changing",
+    "closed": "frozen",
+    "compared_seconds": "since last comparison",
+    "evidence": "reason",
+    "exposed": "data at risk",
+    "fails_over": "auto failover",
+    "fate": "impact",
+    "foreground": "foreground I/O per second",
+    "forwards": "forwards writes",
+    "held": "used",
+    "here": "local",
+    "home": "primary",
+    "hurried": "started manually",
+    "in_time_share": "share within target",
+    "lag_seconds": "lag",
+    "least": "minimum to move",
+    "leaving": "on ejected bricks",
+    "left_out": "not compared",
+    "margin": "remaining redundancy",
+    "mended": "shards repaired",
+    "mending": "awaiting repair",
+    "now": "mode for new data",
+    "operations_most": "operations limit per second",
+    "protection_now": "protection for new data",
+    "rate_is": "rate source",
+    "rate_most": "configured rate limit",
+    "rpo_seconds": "RPO",
+    "seconds": "duration",
+    "seconds_left": "time remaining",
+    "some": "examples",
+    "standing": "admin state",
+    "uncompared": "comparison error",
+    "under_way": "in progress",
+    "uptime_s": "uptime",
+    "waits": "waiting for",
+    "wal_bytes": "WAL size",
+    "wanted": "target mode",
+    "zero_margin": "without redundancy",
+    "AuthorityReport.other": "other trusted CA",
+    "BrickRow.metadata": "metadata mirror",
+    "HealthFinding.evidence": "evidence",
+    "MountStatus.label": "mount point",
+    "OkToStopReport.left": "voters remaining",
+    "OkToStopReport.needed": "quorum",
+    "ScrubReport.margin": "time to spare",
+    "SegmentPlacementRow.margin": "redundancy",
+}
+_VALUES: Final = {
+    ("state", "whole"): "healthy",
+    ("state", "away"): "offline",
+    ("fate", "zero-margin"): "no redundancy",
+}
+
+# Columns that only --wide shows.
+_WIDE: Final = {
+    "BrickRow": {"domain", "held", "metadata", "since"},
+    "ConversionProgress": {"started", "files", "files_total"},
+    "HealthRow": {"since"},
+    "NodeRow": {"region", "zone", "rack", "since"},
+    "RegionRow": {
+        "addresses", "limit", "limits", "arrived", "arrived_in_time", "in_time_share", "loss", "one_way",
+        "compared_seconds", "left_out", "applied",
+    },
+}  # fmt: skip
+# Fields that hold sentences, lists or structs. Without --wide they are printed below their row, unless empty.
+_NOTES: Final = frozenset({
+    "advice", "detail", "differing_paths", "evidence", "kept", "muted_until", "problem", "remedy", "some", "summary",
+    "uncompared", "waits", "winner", "ConflictBranch.files",
+})  # fmt: skip
+
+
+def label(struct: type, field: str) -> str:
+    """Return the heading for a field of a response."""
+    return _LABELS.get(f"{struct.__name__}.{field}") or _LABELS.get(field) or field.replace("_", " ")
+
+
+def shown_value(field: str, value: str) -> str:
+    """Return the text for the value of a field."""
+    return _VALUES.get((field, value), value)
+
+
+def is_wide(struct: type, field: str) -> bool:
+    """Return whether a column is shown only with --wide."""
+    return field in _WIDE.get(struct.__name__, ())
+
+
+def is_note(struct: type, field: str) -> bool:
+    """Return whether a field is printed below its row instead of in a column."""
+    return field in _NOTES or f"{struct.__name__}.{field}" in _NOTES
