@@ -42,7 +42,7 @@ TICKS_S = os.sysconf("SC_CLK_TCK")
 MEMORY_EVERY = 50_000
 TIMEOUT_S = 300.0
 POLL_S = 0.2
-SNAPSHOT_INSTALLED = "it goes on from a snapshot"  # must match the daemon's log message
+SNAPSHOT_INSTALLED = "has been restored from the snapshot"  # must match the daemon's log message
 
 Row: TypeAlias = tuple[str, float, str, float | None]  # name, value, unit, maximum (minimum for a rate)
 

@@ -37,7 +37,7 @@ _PROTECTION: Final = "3+2"  # a shard on each node: what was stored whole can be
 _CALM_S: Final = 5.0  # of work after the last fault
 _HEALED_S_MAX: Final = 60.0
 _SWEPT_S_MAX: Final = 180.0
-_ROOM: Final = "no room for the log|there is no room|No space left|is full|database or disk is full"  # with FULL
+_ROOM: Final = "no space left for the log|not enough free space for a snapshot|No space left|is full"  # with FULL
 _EXPECTED: Final = re.compile(_ROOM)
 
 

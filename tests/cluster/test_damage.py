@@ -73,7 +73,7 @@ def test_a_node_whose_log_is_damaged_votes_again(three: Cluster, damage: Callabl
         damage(victim.data / "wal")
         _write(keeper, written, 30)
         victim.serve()
-        assert victim.log.count("votes for nobody until") == times
+        assert victim.log.count("will not vote until") == times
         wait_until(lambda: _has_all_back(victim), "it has all back", 60)
         other.kill()
         victim.mount()

@@ -45,9 +45,9 @@ def test_a_node_that_has_just_come_back_is_written_to(three: Cluster) -> None:
 
 
 def _come_back(machine: Machine) -> None:
-    times = machine.log.count("listens for others")
+    times = machine.log.count("is listening for peers")
     machine.serve()
-    wait_until(lambda: machine.log.count("listens for others") > times, "others can reach it")
+    wait_until(lambda: machine.log.count("is listening for peers") > times, "others can reach it")
 
 
 def _segments(machine: Machine) -> set[str]:

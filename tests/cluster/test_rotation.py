@@ -1,6 +1,7 @@
 """Three real daemons whose authority is changed: under load, and with a node that does not follow, kills included."""
 
 import json
+import re
 import shutil
 import subprocess
 import sys
@@ -89,8 +90,9 @@ def test_no_operation_fails_while_the_authority_is_changed(three: Cluster, tmp_p
     shutil.copy(last.data / "cluster/ca.pem", kept / "ca.pem")  # a thief takes the new one from any handshake
     failure = reason(kept, first, 1)
     assert "does not accept this node's certificate" in str(failure)
-    assert "joins anew" in str(failure)
-    assert "has another authority than the token names" in try_to_join(three.machine(), token)["message"]
+    assert "must rejoin with an empty data directory" in str(failure)
+    message = try_to_join(three.machine(), token)["message"]
+    assert re.search(r"has a different CA \(\w+\.\.\.\) from the one in the token", message), message
     three.machines.pop()
     three.grow()
     three.wait_for_voters(4)
@@ -146,7 +148,7 @@ def test_kills_at_each_stage(three: Cluster) -> None:
     held_at("trust", slow, other)
     again = refused(dwd("ca", "rotate", "--yes", "--json", "--data", other.data, check=False))
     assert (again["code"], "at stage trust" in again["message"]) == ("nothing-to-do", True)
-    assert "being changed" in try_to_join(three.machine(), token)["message"]
+    assert "a CA rotation is in progress" in try_to_join(three.machine(), token)["message"]
     three.machines.pop()
     leader.kill()
     leader.serve()

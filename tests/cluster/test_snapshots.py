@@ -40,14 +40,14 @@ def test_who_was_away_or_lost_its_state_goes_on_from_a_snapshot(clusters: Callab
     wait_until(lambda: _has_snapshot(first) and _has_snapshot(second), "both have a snapshot", 60)
     _create(first, 10)
     away.serve()
-    wait_until(lambda: "goes on from a snapshot" in away.log, "it has the leader's snapshot", 60)
+    wait_until(lambda: "has been restored from the snapshot" in away.log, "it has the leader's snapshot", 60)
 
     for machine in cluster.machines:
         machine.kill()
     for machine in (second, away):
         shutil.rmtree(machine.data / "store")
         machine.serve()
-        assert "has lost nothing" in machine.log
+        assert "with no data loss" in machine.log
     wait_until(lambda: cluster.leader(second) in {second, away}, "one of the two leads", 60)
     first.serve()
     assert wait_for_quiet(cluster)

@@ -98,7 +98,7 @@ def test_a_leader_that_is_stopped_hands_over(three: Cluster) -> None:
     time.sleep(3)
     stopping.set()
     maker.join(30)
-    assert "leads now" in leader.log
+    assert "is now the leader" in leader.log
     assert len(list(path.iterdir())) == len(ends) - 1
 
 

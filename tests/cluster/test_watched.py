@@ -109,13 +109,13 @@ def test_pages_while_nothing_can_be_decided(watched: Cluster, tmp_path: Path) ->
         browser.look(1280, 900, "light")
         browser.open(address(last.data))
         browser.wait("document.querySelectorAll('#nodes tbody tr').length === 3")
-        assert "(this one)" in browser.text("#nodes")
-        browser.wait("!document.querySelector('#nodes').innerText.includes('silent')")
+        assert "(this node)" in browser.text("#nodes")
+        browser.wait("!document.querySelector('#nodes').innerText.includes('unreachable')")
         with _stopped(other.pid):
             time.sleep(1)  # its links have hung for a while
             assert _quickest(last) < _ANSWER_S_MAX
         dead.kill()
-        browser.wait("document.querySelector('#nodes').innerText.includes('silent')", 30)
+        browser.wait("document.querySelector('#nodes').innerText.includes('unreachable')", 30)
         browser.wait("document.querySelector('#codes').innerText.includes('DWFS_NODE_UNREACHABLE')", 30)
         other.kill()
         browser.wait("document.querySelector('#codes').innerText.includes('DWFS_NO_LEADER')", 30)
@@ -133,7 +133,7 @@ def test_pages_while_nothing_can_be_decided(watched: Cluster, tmp_path: Path) ->
 def _without_a_leader(last: Machine) -> None:
     """What the pages of a node say, and that it can be muted."""
     _wait(lambda: _page(last, "/readyz")[0] == HTTPStatus.SERVICE_UNAVAILABLE)
-    assert "no node leads" in _page(last, "/readyz")[1]
+    assert "the cluster has no leader" in _page(last, "/readyz")[1]
     assert _page(last, "/healthz")[0] == HTTPStatus.OK
     assert _quickest(last) < _ANSWER_S_MAX
     page = _page(last)[1]

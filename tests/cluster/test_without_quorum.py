@@ -46,16 +46,16 @@ def test_nothing_waits_for_a_quorum_for_ever(three: Cluster) -> None:
         checking = pool.submit(_asked, last, "fsck")
         error = _error(weighing.result())
         assert error["code"] == "unreachable"
-        assert "brick weigh waits in vain: no node of the cluster has led for" in error["message"]
+        assert "brick weigh cannot complete: the cluster has had no leader for" in error["message"]
         assert "node 1 at 127.0.0.1:" in error["message"]
-        assert "may still happen" in error["message"]
+        assert "may still take effect later" in error["message"]
         done, seconds = checking.result()
         assert json.loads(done.stdout)["segments"] == 0
         assert seconds < _ANSWER_S_MAX
     last.stop()
     error = _error(_asked(last, "fsck"))
     assert error["code"] == "unreachable"
-    assert "no node of the cluster has led since this node was started" in error["message"]
+    assert "the cluster has had no leader since this node started" in error["message"]
     for machine in three.machines:
         machine.serve()
     three.wait_for_voters(3)

@@ -56,11 +56,13 @@ def test_two_nodes_and_a_witness(clusters: Callable[[], Cluster]) -> None:
 def _is_no_full_node(cluster: Cluster, witness: Machine) -> None:
     assert cluster.members(witness)[2]["bricks"] == 0
     assert "it is a witness" in str(witness.ask("node transfer", witness.name, check=False))
-    assert "is a witness, and has no bricks" in str(witness.ask("brick add", str(cluster.root / "brick"), check=False))
+    assert "is a witness and cannot have bricks" in str(
+        witness.ask("brick add", str(cluster.root / "brick"), check=False)
+    )
     witness.path.mkdir()
     mounted = run(sys.executable, "-m", "dwfs", "mount", "--data", witness.data, witness.path, check=False)
     assert mounted.returncode
-    assert "is a witness, and takes no mounts" in mounted.stderr
+    assert "is a witness and does not serve mounts" in mounted.stderr
     wait_until(lambda: not witness.health_codes(), "the witness finds nothing wrong")
 
 

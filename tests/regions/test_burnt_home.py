@@ -30,7 +30,7 @@ def test_a_mixture_is_taken_over_by_force(sites: Callable[[str], Site]) -> None:
     assert _MISSING not in away.health_codes()
     home.stop()
     assert "--force" in away.ask("region promote", check=False)["error"]["message"]
-    assert "a mixture of two moments" in away.ask("region promote", "--force")["warning"]
+    assert "may mix two points in time" in away.ask("region promote", "--force")["warning"]
     errors = [row for row in away.ask("fsck", check=False)["findings"] if row["severity"] != "info"]
     assert [(row["code"], row["subject"]) for row in errors] == [("missing-bytes", "/lost+found-3")]
     wait_until(lambda: _MISSING in away.health_codes(), "health tells of it")

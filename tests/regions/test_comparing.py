@@ -53,7 +53,7 @@ def test_where_all_write_it_is_mended_when_somebody_asks(two: tuple[Site, Site])
     here, there = _part(home, away)
     durably(there / "just-made", b"not shipped yet")
     assert (there / "odd").stat().st_uid == 666
-    assert "ours are kept" in away.ask("region sync", "home")["warning"]
+    assert "the local versions are kept" in away.ask("region sync", "home")["warning"]
     assert wait_until_same(here, there, 60).keys() == {"odd", "just-made"}
     assert [path.read_bytes() for path in (away.data / "unshipped").glob("*/odd")] == [b"bytes"]
     wait_until(lambda: not away.rows()["home"].differing, "the finding is over", 60)

@@ -16,8 +16,8 @@ pytestmark = [pytest.mark.mount, pytest.mark.slow]
 
 _FOLDERS, _FILES = 10, 100  # in each
 _SMALL, _LARGE = 4 * KIB, 16 * MIB
-_FELL_BACK: Final = "does not reach back"
-_SYNCED: Final = "all of region 1 is here"
+_FELL_BACK: Final = "no longer reaches back"
+_SYNCED: Final = "full resync from region 1 is complete"
 _NONE_DIFFER: Final = "compared with region 1: 0 inodes differ"
 _EQUAL: Final = f"{_NONE_DIFFER}, 0 changed meanwhile"
 
@@ -97,7 +97,7 @@ def test_only_what_differs_crosses_and_a_cut_loses_little(even: tuple[Site, Site
     since, before = _away_while(home, away, work)
     wait_until(lambda: home.wire.bytes - before > 3.5 * SEGMENT_BYTES_MAX, "most has crossed", 60)
     home.wire.sever()
-    wait_until(lambda: "waits for it" in away.log[since:], "the sync has noticed")
+    wait_until(lambda: "full resync is waiting for region 1" in away.log[since:], "the sync has noticed")
     before = home.wire.bytes
     home.wire.mend()
     _wait_until_compared(away, since)
@@ -149,5 +149,5 @@ def test_what_is_equal_does_not_cross(sites: Callable[[str], Site]) -> None:
     assert _FELL_BACK in away.log[since:]
     assert home.wire.bytes - before < 16 * KIB
     wait_until(lambda: {(there / name).read_bytes() for name in changed} == {b"again"}, "the mount shows it")
-    assert f"and ours differ in {len(changed)} inodes" in away.log[since:]  # none of them is active-active
+    assert f"and this region differ in {len(changed)} inodes" in away.log[since:]  # none of them is active-active
     wait_until((home.mount() / "shared/of away").exists, "it has come")

@@ -27,10 +27,10 @@ def test_it_waits_says_what_helps_and_goes_on(sites: Callable[..., Site]) -> Non
     wait_until(lambda: "DWFS_VOLUME_FULL" in away.health_codes(), "it has measured", 20)
     before = home.wire.bytes
     durably(here / "file", os.urandom(3 * MIB))
-    wait_until(lambda: "do not fit" in away.rows()["home"].problem, "it has tried")
+    wait_until(lambda: "not enough free space here" in away.rows()["home"].problem, "it has tried")
     assert home.wire.bytes - before < MIB
     for _ in range(10):  # the feed answers between two tries, and that is no end of it
-        assert "what is removed at the home comes behind them" in away.rows()["home"].problem
-    assert away.log.count("do not fit") == 1
+        assert "deletions in the primary region are replicated only after this data" in away.rows()["home"].problem
+    assert away.log.count("not enough free space here") == 1
     away.disk.free()
     wait_until_same(here, there, 40)

@@ -34,7 +34,9 @@ def test_a_bounded_lag(sites: Callable[[str], Site]) -> None:
         home.wire.mend()
         beyond.result()
     wait_until(
-        lambda: any("over: " in line and "the target is" in line for line in home.log.splitlines()), "it is over", 60
+        lambda: any("resolved: " in line and "the target is" in line for line in home.log.splitlines()),
+        "it is over",
+        60,
     )
 
 

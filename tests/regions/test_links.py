@@ -100,7 +100,7 @@ def test_a_limit_has_its_hours(two: tuple[Site, Site]) -> None:
     for wrong in (("home", "1"), ("away", "0.1"), ("away", "-1"), ("away", "1", "--from", "25:00")):
         assert home.refusal("region limit", *wrong) == "refused"
     missing = home.ask("geo level", "/nothing", "strong", check=False)["error"]["message"]
-    assert missing == "ENOENT '/nothing': the volume has no such file or directory"
+    assert missing == "ENOENT '/nothing': no such file or directory in the volume"
     wait_until(lambda: away.rows()["home"].state == "active", "the link is as it was", 10)
 
 

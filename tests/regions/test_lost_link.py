@@ -19,7 +19,7 @@ from tests.regions.world import World
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.skipif(not can_make_oceans(), reason="needs root")]
 
-_DOCUMENT: Final = Path(__file__).parents[2] / "docs/OPERATIONS.md"
+_DOCUMENT: Final = Path(__file__).parents[2] / "docs/concepts/geo-replication.md"
 _BEFORE, _DURING = os.urandom(200_000), os.urandom(200_000)
 
 
@@ -48,7 +48,7 @@ def _what_becomes_of(work: Callable[[], object]) -> str:
         if error.errno != errno.EIO:
             raise
         return "stop"
-    return "go on"
+    return "continue"
 
 
 def test_the_lines_hold(world: World) -> None:
@@ -77,5 +77,5 @@ def test_the_lines_hold(world: World) -> None:
     world.wait_until_even()
     after = wait_until_same(mounts[0], mounts[2], 60)
     for level, (changes, acknowledged, _) in lines.items():
-        assert (acknowledged, after[f"{level}/before"][-1]) == ("stays", _BEFORE)
+        assert (acknowledged, after[f"{level}/before"][-1]) == ("kept", _BEFORE)
         assert changes == "stop" or after[f"{level}/during"][-1] == _DURING

@@ -37,7 +37,7 @@ def test_a_witness_counts_for_what_is_done(sites: Callable[[str], Site]) -> None
     one.wire.sever()
     two.serve()
     assert witness.ask("geo ls")["realms"][1]["path"].startswith("inode ")
-    assert "`dwd fsck` names the files" in two.ask("region promote", "--path", "/")["warning"]
+    assert "`dwd fsck` lists the files" in two.ask("region promote", "--path", "/")["warning"]
     assert (there / "named").is_dir()
     with pytest.raises(OSError, match="Input/output error"):
         (there / "a/near/large").read_bytes()

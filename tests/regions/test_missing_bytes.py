@@ -60,7 +60,7 @@ def test_writes_are_forwarded_into_them_and_count(sites: Callable[[str], Site]) 
     here, there = heir.mount(), third.mount()
     wait_until(lambda: all(len(one.rows()) == 3 and one.rows()["home"].applied for one in (heir, third)), "all met", 30)
     _lose_the_home(home, heir, third)
-    assert "`dwd fsck` names the files" in heir.ask("region promote")["warning"]
+    assert "`dwd fsck` lists the files" in heir.ask("region promote")["warning"]
     heir.ask("geo level", "/", "quorum")
     wait_until(lambda: third.ask("geo ls")["realms"][0]["level"] == "quorum", "the third has heard of it", 30)
     page = os.urandom(_PAGE)
@@ -93,7 +93,7 @@ def test_a_whole_sync_has_the_bytes_of_files_that_change_meanwhile(sites: Callab
     home.wire.rate = 4 * SEGMENT_BYTES_MAX
     wait_until(lambda: home.wire.bytes > 10.5 * SEGMENT_BYTES_MAX, "most has crossed", 60)
     home.wire.rate = SEGMENT_BYTES_MAX // 2
-    wait_until(lambda: "all of region 1 is here" in heir.log, "the sync has ended", 60)
+    wait_until(lambda: "full resync from region 1 is complete" in heir.log, "the sync has ended", 60)
     home.kill()
     heir.ask("region promote")
     assert {one.name: one.read_bytes() for one in heir.mount().iterdir() if one.name != "slow"} == contents

@@ -157,9 +157,9 @@ def test_the_leader_closes_a_realm_whoever_is_asked(two: tuple[Site, Site]) -> N
         Cluster(home.root, [home, other]).wait_for_voters(2)
         for leader, follower in ((other, home), (home, other)):
             wait_until(partial(_takes_the_lead, home, leader), "it leads", _COME_S)
-            before = follower.log.count("takes over realm")
+            before = follower.log.count("is taking over realm")
             assert not away.ask("region promote")["warning"]
-            assert (leader.log.count("takes over realm"), follower.log.count("takes over realm")) == (1, before)
+            assert (leader.log.count("is taking over realm"), follower.log.count("is taking over realm")) == (1, before)
             wait_until(partial(_is_replica, home), "it is known", _COME_S)
             home.ask("region promote")
             wait_until(partial(_is_replica, away), "it is known", _COME_S)

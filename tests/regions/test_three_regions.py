@@ -32,7 +32,7 @@ def test_a_region_joins_later_and_another_takes_over(sites: Callable[[str], Site
     one.kill()
     report = two.ask("region promote", "two")
     assert [realm["home"] for realm in report["realms"]] == ["two"]
-    assert "was not asked" in report["warning"]
+    assert "was not consulted" in report["warning"]
     (there / "new").write_bytes(b"of the new home")
     elsewhere = three.mount()
     wait_until_same(there, elsewhere, 60)
@@ -70,7 +70,7 @@ def test_who_lacks_what_a_quorum_acknowledged_is_not_promoted(sites: Callable[[s
     home.kill()
     far.serve()
     for dry in (("--dry-run",), ()):
-        assert "region near has changes of home" in far.ask("region promote", *dry, check=False)["error"]["message"]
+        assert "region near has changes from home" in far.ask("region promote", *dry, check=False)["error"]["message"]
     assert far.ask("geo ls")["realms"][0]["home"] == "home"
     near.ask("region promote")
     there = far.mount()
@@ -87,7 +87,7 @@ def test_an_outbox_that_does_not_reach_back(sites: Callable[[str], Site], two: t
         _wait_until_even(site)
     late = sites("late")
     late.enter(home)
-    wait_until(lambda: "all of region 2 is here" in late.log, "it has had a whole sync", 60)
+    wait_until(lambda: "full resync from region 2 is complete" in late.log, "it has had a whole sync", 60)
     _wait_until_even(late)
 
 

@@ -89,14 +89,14 @@ def test_what_cannot_join(sites: Callable[[str], Site], two: tuple[Site, Site]) 
 def _sync_and_remove(home: Site, away: Site, third: Site) -> None:
     """A whole sync may be asked for. A home cannot be removed; a region that is lost can, by force, and for all."""
     wait_until(lambda: away.rows()["home"].state == "active", "it follows", 30)
-    syncs = away.log.count("all of region 1 is here")
+    syncs = away.log.count("full resync from region 1 is complete")
     away.ask("region sync", "home")
-    wait_until(lambda: away.log.count("all of region 1 is here") > syncs, "it has had a whole sync", 30)
+    wait_until(lambda: away.log.count("full resync from region 1 is complete") > syncs, "it has had a whole sync", 30)
     assert away.refusal("region remove", "home") == "region-refused"
     third.kill()
     wait_until(lambda: home.rows()["third"].problem, "it is missed", 30)
     assert home.refusal("region remove", "third") == "region-refused"
-    assert "does not begin before" in home.ask("region sync", "third")["warning"]
+    assert "will not start until" in home.ask("region sync", "third")["warning"]
     home.ask("region remove", "third", "--force", "--yes")
     wait_until(lambda: away.rows().keys() == {"home", "away"}, "all know that it is gone", 30)
 
@@ -106,14 +106,14 @@ def test_a_region_of_another_version_is_refused(sites: Callable[..., Site]) -> N
     old, new = sites("old"), sites("new", module="tests.regions.too_new")
     error = old.ask("region add", "--token", new.region_token(), check=False)["error"]
     assert error["code"] == "protocol-mismatch"
-    assert error["message"].endswith("the one that answers 99 to 99: bring the one that calls up to date")
+    assert error["message"].endswith("the node that answers supports 99 to 99: upgrade the node that calls")
     assert (list(old.rows()), list(new.rows())) == ([], ["new"])
 
 
 def test_a_region_that_was_removed_says_so(two: tuple[Site, Site]) -> None:
     """And what it advises lets its volume go on by itself."""
     home, away = two
-    wait_until(lambda: "all of region 1 is here" in away.log, "it follows", 30)
+    wait_until(lambda: "full resync from region 1 is complete" in away.log, "it follows", 30)
     home.ask("region remove", "away", "--force", "--yes")
     wait_until(lambda: "was removed there" in away.rows()["home"].problem, "it finds out", 30)
     away.ask("region promote")
