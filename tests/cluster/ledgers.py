@@ -51,6 +51,7 @@ class Ledger(Worker):
     sure: dict[str, bytes] = attrs.field(factory=dict)
     doubtful: dict[str, Doubt] = attrs.field(factory=dict)
     _number: int = 0
+    _is_prepared: bool = attrs.field(default=False, init=False)
 
     @property
     def own(self) -> Mounted:
@@ -62,9 +63,15 @@ class Ledger(Worker):
         """Its folder."""
         return self.own.path / self.name
 
+    def prepare(self) -> None:
+        """Create its folder, unless that has been done."""
+        if not self._is_prepared:
+            self.folder.mkdir()
+            self._is_prepared = True
+
     def start(self) -> None:
         """Begin."""
-        self.folder.mkdir()
+        self.prepare()
         super().start()
 
     def act(self) -> None:

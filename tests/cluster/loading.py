@@ -138,6 +138,8 @@ class _Load:
         for mounted in self._mounts.values():
             mounted.comes()
         self._registers.begin(next(iter(self._mounts.values())).path)
+        for ledger in self._ledgers:  # before any load, behind which a mkdir can time out on a busy machine
+            ledger.prepare()
         for worker in self._workers:
             worker.start()
 

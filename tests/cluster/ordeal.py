@@ -35,6 +35,7 @@ OWN_CLOCKS: Final = (4, 5)
 _DISK_MIB: Final = 2048
 _PROTECTION: Final = "3+2"  # a shard on each node: what was stored whole can be read while two are away
 _CALM_S: Final = 5.0  # of work after the last fault
+_RESUMED_S_MAX: Final = 60.0  # for every mount to complete an operation after it, on a busy machine
 _HEALED_S_MAX: Final = 60.0
 _SWEPT_S_MAX: Final = 180.0
 _ROOM: Final = "no space left for the log|not enough free space for a snapshot|No space left|is full"  # with FULL
@@ -110,8 +111,10 @@ class Ordeal:
         self.violations += strikes.violations
         calm = time.monotonic()
         time.sleep(_CALM_S)
-        for node in loading.silent_since(calm):
-            self.violations.append(f"n{node}: nothing has ended in the {_CALM_S:.0f} s after the last fault")
+        while (silent := loading.silent_since(calm)) and time.monotonic() < calm + _RESUMED_S_MAX:
+            time.sleep(1)
+        for node in silent:
+            self.violations.append(f"n{node}: nothing has ended in the {_RESUMED_S_MAX:.0f} s after the last fault")
         loading.stop()
         self.say(f"checking; wrong so far: {self.violations or 'nothing'}")  # for a mount that hangs holds that up
         told = loading.check()

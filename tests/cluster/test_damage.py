@@ -9,6 +9,7 @@ import pytest
 
 from dwd.model.errors import DwError
 from tests.cluster.machines import Cluster, Machine
+from tests.harness.sizes import LONG, sampled
 from tests.mount.volume import wait_until
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow]
@@ -60,13 +61,13 @@ def _cut_log(wal: Path) -> None:
     path.write_bytes(raw[: len(raw.rstrip(b"\0")) // 2])
 
 
-@pytest.mark.parametrize("damage", [_flip_log, _cut_log, shutil.rmtree], ids=["flip", "cut", "delete"])
+@pytest.mark.parametrize("damage", sampled([_flip_log, _cut_log, shutil.rmtree], 3), ids=["flip", "cut", "delete"])
 def test_a_node_whose_log_is_damaged_votes_again(three: Cluster, damage: Callable[[Path], None]) -> None:
-    """A follower, then a leader: it comes back without a vote, gets all back, and is then one of two that decide."""
+    """A follower (long run only), then a leader: it returns without a vote, recovers, and then completes a quorum."""
     keeper, victim, other = three.machines
     keeper.mount()
     written: dict[str, bytes] = {}
-    for times, leads in enumerate((False, True), 1):
+    for times, leads in enumerate((False, True) if LONG else (True,), 1):
         _let_lead(three, victim if leads else keeper)
         _write(keeper, written, 30)
         victim.kill()
@@ -87,6 +88,7 @@ def test_a_node_whose_log_is_damaged_votes_again(three: Cluster, damage: Callabl
     three.wait_for_soundness()
 
 
+@pytest.mark.long
 def test_while_most_logs_are_damaged_nobody_leads(three: Cluster) -> None:
     """Each says so; with one of them as it was before the damage all goes on, and nothing is lost."""
     victims = three.machines[1:]

@@ -6,6 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from tests.cluster.machines import Cluster, Machine
+from tests.harness.sizes import size
 from tests.mount.volume import wait_until
 
 pytestmark = pytest.mark.slow
@@ -31,7 +32,7 @@ def _by_role(cluster: Cluster) -> tuple[Machine, Machine, Machine]:
 @pytest.mark.parametrize("names", [True, False])
 def test_a_transfer_through_a_follower(cluster: Cluster, names: bool) -> None:
     """That hears of the new leader before it has the answer: it is done all the same, and once."""
-    for _ in range(5):
+    for _ in range(size(2, 5)):
         leader, asker, _ = _by_role(cluster)
         term = leader.ask("node ls")["term"]
         report = asker.ask("node transfer", *[asker.name] * names)

@@ -9,6 +9,7 @@ from dwd.model.ids import ROOT, InodeNumber
 from dwd.statemachine.schema.commands import FileData, MakeNode, TakeNumbers
 from dwd.wire.messages import Changed, Mutate, Request, Store, Stored
 from tests.cluster.machines import Cluster
+from tests.harness.sizes import size
 from tests.integration.mount_client import MountClient
 from tests.mount.test_leases import stopped, until_leased, whole, write_next
 
@@ -24,8 +25,9 @@ def test_leases_outlive_a_leader_and_end_with_a_node(three: Cluster) -> None:
     here.mkdir()
     until_leased(holder.pid, partial(write_next, here))
     before = whole(here)
-    for number in range(600):
-        if number == 200:
+    files = size(60, 600)
+    for number in range(files):
+        if number == files // 3:
             leader.kill()
         made = write_next(here)
         made.rename(here / "moving")

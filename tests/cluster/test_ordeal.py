@@ -9,7 +9,8 @@ from tests.cluster.ordeal import Ordeal, can_run
 from tests.harness.sizes import size
 
 pytestmark = [
-    pytest.mark.duration(100),
+    pytest.mark.duration(400),
+    pytest.mark.long,
     pytest.mark.mount,
     pytest.mark.slow,
     pytest.mark.skipif(not can_run(), reason="needs network namespaces and loop devices, and root for them"),

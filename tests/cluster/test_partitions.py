@@ -10,6 +10,7 @@ import pytest
 from tests.cluster.load import Writer, check_history
 from tests.cluster.machines import Cluster, timed
 from tests.cluster.networks import Networks, can_make_networks
+from tests.harness.sizes import size
 from tests.mount.asking import askers, wrong
 from tests.mount.suffering import suffer
 from tests.mount.volume import wait_until
@@ -33,6 +34,7 @@ def apart(clusters: Callable[[], Cluster]) -> Cluster:
     return cluster
 
 
+@pytest.mark.long
 def test_a_mount_whose_node_hears_nobody_any_more(apart: Cluster) -> None:
     """All that comes after the handshake is lost: who asks is told so within the bound; then all is right.
 
@@ -77,13 +79,13 @@ def test_a_leader_that_is_cut_off(apart: Cluster) -> None:
     writers = [Writer(path / f"w{index}") for index, path in enumerate(paths)]
     for writer in writers:
         writer.start()
-    time.sleep(2)
+    time.sleep(size(1, 2))
     networks.cut(number)
     took = timed((others[0].path / "after").touch)
-    time.sleep(6)
+    time.sleep(size(2, 6))
     networks.mend(number)
     wait_until((leader.path / "after").exists, "the one that was cut off sees what was done", 30)
-    time.sleep(4)
+    time.sleep(size(1, 4))
     for writer in writers:
         writer.stop()
     assert took < 20

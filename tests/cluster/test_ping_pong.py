@@ -2,6 +2,7 @@
 
 import os
 import time
+from collections.abc import Callable
 from itertools import permutations
 from pathlib import Path
 from typing import Final
@@ -16,10 +17,12 @@ pytestmark = [pytest.mark.mount, pytest.mark.slow]
 _ROUNDS: Final = size(3, 10, "DWFS_TEST_PING_PONG")  # of each pair
 
 
-@pytest.fixture
-def pairs(three: Cluster) -> list[tuple[Path, Path]]:
+@pytest.fixture(scope="module")
+def pairs(shared_clusters: Callable[[], Cluster]) -> list[tuple[Path, Path]]:
     """Each mount with each other, in both directions; all of them have looked before."""
-    paths = [machine.mount() for machine in three.machines]
+    cluster = shared_clusters()
+    cluster.begin(3)
+    paths = [machine.mount() for machine in cluster.machines]
     (paths[0] / "d").mkdir()
     (paths[0] / "d/file").write_bytes(b"")
     for path in paths:

@@ -66,6 +66,7 @@ def test_tokens(one: Cluster) -> None:
     one.wait_for_voters(4)
 
 
+@pytest.mark.long
 def test_token_of_another_cluster(one: Cluster, clusters: Callable[[], Cluster]) -> None:
     """Who answers at the address is not who made the token: it says so, and is not told the secret."""
     other = clusters()
@@ -82,6 +83,7 @@ def test_token_of_another_cluster(one: Cluster, clusters: Callable[[], Cluster])
     assert names(impostor) == ["n1"]
 
 
+@pytest.mark.long
 def test_two_nodes_with_one_name(one: Cluster) -> None:
     """The second is refused, and its token is still good."""
     token, second = one.machines[0].token(), one.machine()
@@ -112,6 +114,7 @@ def contents(folder: Path) -> dict[str, bytes]:
     return {str(path): path.read_bytes() for path in folder.rglob("*") if path.is_file()}
 
 
+@pytest.mark.long
 def test_removal_that_would_break_the_quorum(one: Cluster) -> None:
     """With one of three away no other may be removed, not even by force; the one that is away may."""
     one.grow()
@@ -136,6 +139,7 @@ def third_is_heard(cluster: Cluster) -> bool:
     return connected
 
 
+@pytest.mark.long
 def test_stopping_what_is_needed(one: Cluster) -> None:
     """`ok-to-stop` says no with its exit code, and why."""
     one.grow()

@@ -5,11 +5,12 @@ import random
 import pytest
 
 from tests.cluster.machines import Cluster, Machine
+from tests.harness.sizes import size
 from tests.mount.volume import wait_until
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow]
 
-_RESTARTS = 6
+_RESTARTS = size(2, 6)
 
 
 def test_a_node_that_has_just_come_back_is_read(three: Cluster) -> None:

@@ -133,6 +133,7 @@ def held_at(stage: str, slow: Machine, by: Machine) -> None:
     wait_until(lambda: waits_for(by) == (stage, [slow.name]), f"at stage {stage} {slow.name} is awaited", 30)
 
 
+@pytest.mark.long
 def test_kills_at_each_stage(three: Cluster) -> None:
     """One node does not follow: it is named, and nothing goes on; leader and followers die in each stage."""
     leader = three.leader()

@@ -10,6 +10,7 @@ import pytest
 
 from tests.cluster.load import Writer, check_history
 from tests.cluster.machines import Cluster, timed
+from tests.harness.sizes import size
 from tests.mount.renaming import WHITEOUT, renameat2
 from tests.mount.volume import wait_until
 
@@ -62,10 +63,10 @@ def test_a_killed_leader_costs_seconds(three: Cluster) -> None:
     writers = [Writer(path / f"w{number}") for number, path in enumerate(paths)]
     for writer in writers:
         writer.start()
-    time.sleep(2)
+    time.sleep(size(1, 2))
     leader.kill()
     took = timed((others[0].path / "after").touch)
-    time.sleep(6)
+    time.sleep(size(2, 6))
     for writer in writers:
         writer.stop()
     assert took < _FAIL_OVER_S_MAX
@@ -78,6 +79,7 @@ def test_a_killed_leader_costs_seconds(three: Cluster) -> None:
     three.wait_for_soundness()
 
 
+@pytest.mark.long
 def test_a_leader_that_is_stopped_hands_over(three: Cluster) -> None:
     """Operations through another node pause for less than an election takes."""
     leader = three.leader()
@@ -102,6 +104,7 @@ def test_a_leader_that_is_stopped_hands_over(three: Cluster) -> None:
     assert len(list(path.iterdir())) == len(ends) - 1
 
 
+@pytest.mark.long
 def test_a_killed_follower_is_missed_by_nobody(three: Cluster) -> None:
     """Others go on at once; when it is back it has all that was done meanwhile."""
     paths = [machine.mount() for machine in three.machines]

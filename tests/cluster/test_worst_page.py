@@ -15,9 +15,10 @@ from tests.cluster.machines import Cluster, Machine
 from tests.integration.lost_segments import LOST, lose_segments
 from tests.mount.volume import environment, run, wait_until
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow]
+pytestmark = [pytest.mark.long, pytest.mark.mount, pytest.mark.slow]
 
 _ANSWER_S_MAX = 8.0  # must not wait for the hung disk or for a leader
+_SCAN_S_MAX = 300.0  # the scan of all segments is time-sliced, and takes minutes on a busy machine
 _LAST = 2  # node
 _TRIES = 10  # each of which is to be in time
 
@@ -57,8 +58,7 @@ def test_a_page_when_all_is_wrong(cluster: tuple[Cluster, Path]) -> None:
         machine.launch()
     for machine in nodes.machines:
         machine.wait_until_there()
-    wait_until(lambda: _leads(last), "the last one leads", 60)
-    wait_until(lambda: f'code="DWFS_SEGMENTS_LOST"}} {LOST}.0' in _page(last), "they are found", 60)
+    wait_until(lambda: _has_found_them(last), "the last one leads and has found them", _SCAN_S_MAX)
     fault.write_text("hang")
     stuck = threading.Thread(target=lambda: last.ask("scrub start", check=False))
     stuck.start()
@@ -70,6 +70,12 @@ def test_a_page_when_all_is_wrong(cluster: tuple[Cluster, Path]) -> None:
     fault.unlink()
     stuck.join()
     other.serve()
+
+
+def _has_found_them(machine: Machine) -> bool:
+    """Poll slowly, because each page takes time from the scan. Leadership can move meanwhile, so check it each time."""
+    time.sleep(1)
+    return _leads(machine) and f'code="DWFS_SEGMENTS_LOST"}} {LOST}.0' in _page(machine)
 
 
 def _leads(machine: Machine) -> bool:

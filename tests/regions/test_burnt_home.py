@@ -14,6 +14,7 @@ pytestmark = [pytest.mark.mount, pytest.mark.slow]
 _MISSING: Final = "DWFS_BYTES_MISSING"
 
 
+@pytest.mark.long
 def test_a_mixture_is_taken_over_by_force(sites: Callable[[str], Site]) -> None:
     """It is a sound tree then, in which what had not come is missing until it is written.
 

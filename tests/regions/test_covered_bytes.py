@@ -24,6 +24,7 @@ def _files(site: Site) -> set[Path]:
     return {one for brick in site.bricks for one in brick.rglob("*") if one.is_file()}
 
 
+@pytest.mark.long
 def test_the_new_home_has_what_was_acknowledged(sites: Callable[[str], Site]) -> None:
     """Of two later writes the home has lost the shards: the first is missing in the other, the second never comes."""
     home, heir = sites("home"), sites("heir")

@@ -159,6 +159,7 @@ def test_an_older_mount_is_told_nothing_early(region: Cluster, *, is_old: bool) 
         assert client.pushes == ([] if is_old else [Logged(request)])
 
 
+@pytest.mark.long
 def test_a_follower_passes_the_word_on(region: Cluster) -> None:
     """Of four nodes: of three, the leader and the one that asks it are a majority."""
     fourth = region.grow()

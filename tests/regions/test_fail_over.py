@@ -56,6 +56,7 @@ def test_a_lost_home_is_replaced(three: tuple[Site, Site, Site]) -> None:
     assert _home(one) == _home(two)
 
 
+@pytest.mark.long
 def test_a_home_that_nobody_reaches_acknowledges_nothing(three: tuple[Site, Site, Site]) -> None:
     """Though it reaches the others itself: what is changed in it does not come to them."""
     one, two, _ = three

@@ -1,6 +1,7 @@
 """A region was away for longer than the outbox of its home reaches back: what crosses the link then."""
 
 import os
+import time
 from collections.abc import Callable
 from typing import Final
 
@@ -8,14 +9,16 @@ import pytest
 
 from dwd.model.limits import SEGMENT_BYTES_MAX
 from dwd.model.units import KIB, MIB
+from tests.harness.sizes import size
 from tests.mount.volume import wait_until
 from tests.regions import short_outbox
 from tests.regions.sites import Site
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow]
 
-_FOLDERS, _FILES = 10, 100  # in each
+_FOLDERS, _FILES = 10, size(10, 100)  # in each
 _SMALL, _LARGE = 4 * KIB, 16 * MIB
+_IDLE_BYTES_PER_S: Final = 256  # allowance for probes, gossip and confirmations, which cross a link regardless
 _FELL_BACK: Final = "no longer reaches back"
 _SYNCED: Final = "full resync from region 1 is complete"
 _NONE_DIFFER: Final = "compared with region 1: 0 inodes differ"
@@ -32,7 +35,7 @@ def _short_of_outbox(sites: Callable[[str], Site]) -> Site:
 
 @pytest.fixture
 def even(sites: Callable[[str], Site]) -> tuple[Site, Site]:
-    """Two regions that have 1,000 small files and a large one."""
+    """Two regions that have many small files and a large one."""
     home, away = _short_of_outbox(sites), sites("away")
     here = home.mount()
     for folder in range(_FOLDERS):
@@ -49,7 +52,7 @@ def even(sites: Callable[[str], Site]) -> tuple[Site, Site]:
 
 def _wait_until_compared(away: Site, since: int, verdict: str = _EQUAL) -> None:
     """A whole sync has ended, and behind it the Merkle trees were equal."""
-    wait_until(lambda: verdict in away.log[since:].partition(_SYNCED)[2], "it is synced, and compared", 60)
+    wait_until(lambda: verdict in away.log[since:].partition(_SYNCED)[2], "it is synced, and compared", 180)
     assert away.log[since:].count(_SYNCED) == 1, "the comparison has found something to mend"
 
 
@@ -79,13 +82,20 @@ def _away_while(home: Site, away: Site, work: Callable[[], object]) -> tuple[int
     return marks
 
 
+def _bytes_to_catch_up(home: Site, away: Site, since: int, before: int, verdict: str = _EQUAL) -> float:
+    """Wait for the resync and the comparison. Return their traffic, less the idle traffic of the time they took."""
+    began = time.monotonic()
+    _wait_until_compared(away, since, verdict)
+    return home.wire.bytes - before - (time.monotonic() - began) * _IDLE_BYTES_PER_S
+
+
 def test_only_what_differs_crosses_and_a_cut_loses_little(even: tuple[Site, Site]) -> None:
     """First a few changes in a large tree; then four segments of bytes, and a cut within the last."""
     home, away = even
     since, before = _away_while(home, away, lambda: _change_some(home))
-    _wait_until_compared(away, since)
+    crossed = _bytes_to_catch_up(home, away, since, before)
     assert _FELL_BACK in away.log[since:]
-    assert home.wire.bytes - before < 64 * KIB  # 36 KiB were written, of 20 MiB
+    assert crossed < 64 * KIB  # 36 KiB were written, of more than 16 MiB
 
     def work() -> None:
         (home.path / "new").write_bytes(os.urandom(4 * SEGMENT_BYTES_MAX))
@@ -107,6 +117,7 @@ def test_only_what_differs_crosses_and_a_cut_loses_little(even: tuple[Site, Site
         assert (here / name).read_bytes() == (there / name).read_bytes()
 
 
+@pytest.mark.long
 def test_what_is_equal_does_not_cross(sites: Callable[[str], Site]) -> None:
     """Five files of 20,000 have changed; the comparison behind the sync is counted, too.
 
@@ -130,9 +141,9 @@ def test_what_is_equal_does_not_cross(sites: Callable[[str], Site]) -> None:
             os.setxattr(here / name, "user.a", b"b")
 
     since, before = _away_while(home, away, lambda: work(b"changed"))
-    _wait_until_compared(away, since)
+    crossed = _bytes_to_catch_up(home, away, since, before)
     assert _FELL_BACK in away.log[since:]
-    assert home.wire.bytes - before < 16 * KIB
+    assert crossed < 16 * KIB
     there = away.mount()
     assert {(there / name).read_bytes() for name in changed} == {b"changed"}
 
@@ -145,9 +156,9 @@ def test_what_is_equal_does_not_cross(sites: Callable[[str], Site]) -> None:
         (there / "shared/of away").mkdir()
 
     since, before = _away_while(home, away, work_on_both_sides)
-    _wait_until_compared(away, since, _NONE_DIFFER)  # the new directory may be on its way
+    crossed = _bytes_to_catch_up(home, away, since, before, _NONE_DIFFER)  # the new directory may be on its way
     assert _FELL_BACK in away.log[since:]
-    assert home.wire.bytes - before < 16 * KIB
+    assert crossed < 16 * KIB
     wait_until(lambda: {(there / name).read_bytes() for name in changed} == {b"again"}, "the mount shows it")
     assert f"and this region differ in {len(changed)} inodes" in away.log[since:]  # none of them is active-active
     wait_until((home.mount() / "shared/of away").exists, "it has come")

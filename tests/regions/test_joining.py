@@ -40,6 +40,7 @@ def _share(home: Site, away: Site) -> None:
     wait_until(lambda: len(away.ask("geo ls")["realms"]) == 2, "it is known", _COME_S)
 
 
+@pytest.mark.long
 def test_a_region_joins_while_two_write(two: tuple[Site, Site], sites: Callable[[str], Site]) -> None:
     """Nobody pauses; it writes as soon as it may. In the end all three have the same, and all that was promised."""
     home, away = two

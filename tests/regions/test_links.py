@@ -7,6 +7,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from dwd.model.limits import SEGMENT_BYTES_MAX
+from tests.harness.sizes import size
 from tests.mount.volume import durably, wait_until
 from tests.regions.sites import Site, wait_until_same
 
@@ -27,14 +28,15 @@ def test_a_limit_is_held(two: tuple[Site, Site]) -> None:
     home, away = two
     here, there = home.mount(), away.mount()
     away.ask("region limit", "home", "8")
+    mib = size(16, 40)
     before = home.wire.bytes
     begun = time.monotonic()  # before the write, so that a late observer cannot shorten the interval
-    (here / "noise").write_bytes(os.urandom(40 * MIB))
-    took = seconds_until(home, before + 40 * MIB) - begun
-    assert took > 36 / 8  # 40 MiB at 8 MiB/s, less an initial burst
+    (here / "noise").write_bytes(os.urandom(mib * MIB))
+    took = seconds_until(home, before + mib * MIB) - begun
+    assert took > 0.9 * mib / 8  # at 8 MiB/s, less an initial burst
     wait_until_same(here, there)
     before = home.wire.bytes
-    (here / "text").write_bytes(b"much the same again and again\n" * (40 * MIB // 30))
+    (here / "text").write_bytes(b"much the same again and again\n" * (mib * MIB // 30))
     wait_until_same(here, there)
     assert home.wire.bytes - before < 2 * MIB
 

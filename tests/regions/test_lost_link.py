@@ -51,6 +51,7 @@ def _what_becomes_of(work: Callable[[], object]) -> str:
     return "continue"
 
 
+@pytest.mark.long
 def test_the_lines_hold(world: World) -> None:
     """The home and the last region do not reach each other; the second reaches both."""
     lines, (home, _, far) = _lines(), world.regions

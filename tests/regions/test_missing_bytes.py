@@ -76,6 +76,7 @@ def test_writes_are_forwarded_into_them_and_count(sites: Callable[[str], Site]) 
     wait_until(lambda: all(_MISSING not in one.health_codes() for one in (heir, third)), "nothing is missing")
 
 
+@pytest.mark.long
 def test_a_whole_sync_has_the_bytes_of_files_that_change_meanwhile(sites: Callable[[str], Site]) -> None:
     """So a region that takes over right behind it can read all. More segments than are fetched at once."""
     home, heir = sites("home"), sites("heir")

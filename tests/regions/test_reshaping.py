@@ -81,6 +81,7 @@ def _is_replica(site: Site) -> bool:
     return bool(site.ask("geo ls")["realms"][0]["home"] != site.name)
 
 
+@pytest.mark.long
 def test_a_promotion_fails_no_change_that_is_forwarded(two: tuple[Site, Site]) -> None:
     """Neither at the home that hands over, nor in the region that takes over."""
     home, away = two
@@ -103,6 +104,7 @@ def test_a_promotion_fails_no_change_that_is_forwarded(two: tuple[Site, Site]) -
     assert len(wait_until_same(here, there, _COME_S)) == 1 + len(done)
 
 
+@pytest.mark.long
 def test_a_region_joins_when_active_active_has_ended(two: tuple[Site, Site], sites: Callable[[str], Site]) -> None:
     """It knows that changes are merged there for good: so nothing parts when it takes over from a home that is away."""
     home, _ = two
@@ -124,6 +126,7 @@ def test_a_region_joins_when_active_active_has_ended(two: tuple[Site, Site], sit
     assert wait_until_same(home.path, late.path, _COME_S).keys() == {"before", "unshipped"}
 
 
+@pytest.mark.long
 def test_a_mount_that_hangs_does_not_make_its_home_a_lost_one(two: tuple[Site, Site]) -> None:
     """It caches alone, and is recalled first: the promotion waits, and does not go on without its home."""
     home, away = two
@@ -147,6 +150,7 @@ def _takes_the_lead(asked: Site, heir: Machine) -> bool:
     return bool(asked.ask("node transfer", heir.name, check=False).get("name") == heir.name)
 
 
+@pytest.mark.long
 def test_the_leader_closes_a_realm_whoever_is_asked(two: tuple[Site, Site]) -> None:
     """Only it knows whether the regions are being asked to agree."""
     home, away = two

@@ -4,12 +4,13 @@ from collections.abc import Callable
 
 import pytest
 
+from tests.harness.sizes import size
 from tests.mount.volume import durably, wait_until
 from tests.regions.sites import Site, wait_until_same
 
 pytestmark = pytest.mark.mount
 
-FILES = 1000
+FILES = size(50, 1000)  # more than 40, so that d0/40 exists
 
 
 def test_a_region_joins_later_and_another_takes_over(sites: Callable[[str], Site]) -> None:
@@ -78,6 +79,7 @@ def test_who_lacks_what_a_quorum_acknowledged_is_not_promoted(sites: Callable[[s
     assert (there / "file").read_bytes() == b"acknowledged"
 
 
+@pytest.mark.long
 def test_an_outbox_that_does_not_reach_back(sites: Callable[[str], Site], two: tuple[Site, Site]) -> None:
     """A whole sync comes by itself: here of a region that was a home, and has dropped what all had by then."""
     home, away = two
