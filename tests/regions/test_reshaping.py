@@ -81,6 +81,7 @@ def _is_replica(site: Site) -> bool:
     return bool(site.ask("geo ls")["realms"][0]["home"] != site.name)
 
 
+@pytest.mark.long
 def test_a_promotion_fails_no_change_that_is_forwarded(two: tuple[Site, Site]) -> None:
     """Neither at the home that hands over, nor in the region that takes over."""
     home, away = two
@@ -103,6 +104,7 @@ def test_a_promotion_fails_no_change_that_is_forwarded(two: tuple[Site, Site]) -
     assert len(wait_until_same(here, there, _COME_S)) == 1 + len(done)
 
 
+@pytest.mark.long
 def test_a_region_joins_when_active_active_has_ended(two: tuple[Site, Site], sites: Callable[[str], Site]) -> None:
     """It knows that changes are merged there for good: so nothing parts when it takes over from a home that is away."""
     home, _ = two
@@ -124,6 +126,7 @@ def test_a_region_joins_when_active_active_has_ended(two: tuple[Site, Site], sit
     assert wait_until_same(home.path, late.path, _COME_S).keys() == {"before", "unshipped"}
 
 
+@pytest.mark.long
 def test_a_mount_that_hangs_does_not_make_its_home_a_lost_one(two: tuple[Site, Site]) -> None:
     """It caches alone, and is recalled first: the promotion waits, and does not go on without its home."""
     home, away = two
@@ -147,6 +150,7 @@ def _takes_the_lead(asked: Site, heir: Machine) -> bool:
     return bool(asked.ask("node transfer", heir.name, check=False).get("name") == heir.name)
 
 
+@pytest.mark.long
 def test_the_leader_closes_a_realm_whoever_is_asked(two: tuple[Site, Site]) -> None:
     """Only it knows whether the regions are being asked to agree."""
     home, away = two
@@ -157,9 +161,9 @@ def test_the_leader_closes_a_realm_whoever_is_asked(two: tuple[Site, Site]) -> N
         Cluster(home.root, [home, other]).wait_for_voters(2)
         for leader, follower in ((other, home), (home, other)):
             wait_until(partial(_takes_the_lead, home, leader), "it leads", _COME_S)
-            before = follower.log.count("takes over realm")
+            before = follower.log.count("is taking over realm")
             assert not away.ask("region promote")["warning"]
-            assert (leader.log.count("takes over realm"), follower.log.count("takes over realm")) == (1, before)
+            assert (leader.log.count("is taking over realm"), follower.log.count("is taking over realm")) == (1, before)
             wait_until(partial(_is_replica, home), "it is known", _COME_S)
             home.ask("region promote")
             wait_until(partial(_is_replica, away), "it is known", _COME_S)

@@ -4,12 +4,13 @@ from collections.abc import Callable
 
 import pytest
 
+from tests.harness.sizes import size
 from tests.mount.volume import durably, wait_until
 from tests.regions.sites import Site, wait_until_same
 
 pytestmark = pytest.mark.mount
 
-FILES = 1000
+FILES = size(50, 1000)  # more than 40, so that d0/40 exists
 
 
 def test_a_region_joins_later_and_another_takes_over(sites: Callable[[str], Site]) -> None:
@@ -32,7 +33,7 @@ def test_a_region_joins_later_and_another_takes_over(sites: Callable[[str], Site
     one.kill()
     report = two.ask("region promote", "two")
     assert [realm["home"] for realm in report["realms"]] == ["two"]
-    assert "was not asked" in report["warning"]
+    assert "was not consulted" in report["warning"]
     (there / "new").write_bytes(b"of the new home")
     elsewhere = three.mount()
     wait_until_same(there, elsewhere, 60)
@@ -70,7 +71,7 @@ def test_who_lacks_what_a_quorum_acknowledged_is_not_promoted(sites: Callable[[s
     home.kill()
     far.serve()
     for dry in (("--dry-run",), ()):
-        assert "region near has changes of home" in far.ask("region promote", *dry, check=False)["error"]["message"]
+        assert "region near has changes from home" in far.ask("region promote", *dry, check=False)["error"]["message"]
     assert far.ask("geo ls")["realms"][0]["home"] == "home"
     near.ask("region promote")
     there = far.mount()
@@ -78,6 +79,7 @@ def test_who_lacks_what_a_quorum_acknowledged_is_not_promoted(sites: Callable[[s
     assert (there / "file").read_bytes() == b"acknowledged"
 
 
+@pytest.mark.long
 def test_an_outbox_that_does_not_reach_back(sites: Callable[[str], Site], two: tuple[Site, Site]) -> None:
     """A whole sync comes by itself: here of a region that was a home, and has dropped what all had by then."""
     home, away = two
@@ -87,7 +89,7 @@ def test_an_outbox_that_does_not_reach_back(sites: Callable[[str], Site], two: t
         _wait_until_even(site)
     late = sites("late")
     late.enter(home)
-    wait_until(lambda: "all of region 2 is here" in late.log, "it has had a whole sync", 60)
+    wait_until(lambda: "full resync from region 2 is complete" in late.log, "it has had a whole sync", 60)
     _wait_until_even(late)
 
 
