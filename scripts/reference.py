@@ -254,7 +254,7 @@ def _cli() -> Iterator[str]:
     yield _table(("Code", "Meaning"), ((str(code), text) for code, text in _EXIT_CODES.items()))
     yield from _program(dwd_cli.build_parser(), VERBS)
     with mock.patch.dict(os.environ, {config.DATA_VARIABLE: _DEFAULT_DATA}):  # the help shows this default
-        dwfs_parser = (vars(dwfs_cli).get("build_parser") or vars(dwfs_cli)["_parser"])()
+        dwfs_parser = dwfs_cli.build_parser()
     yield from _program(dwfs_parser, {})
     yield from _mount_options()
 
