@@ -396,7 +396,7 @@ async def test_what_is_stuck_is_answered_with_the_reason(
             assert isinstance(told, Failed)
             assert (told.code, told.fault) == ("unreachable", True)
             assert f"{verb.name} cannot complete: nobody leads" in told.message
-            assert ("may still happen" in told.message) == (verb is STOP)
+            assert ("may still take effect" in told.message) == (verb is STOP)
             assert PATIENCE_S <= trio.current_time() - began < PATIENCE_S + 2
         assert node.cancelled.is_set()
         node.wait.set()
