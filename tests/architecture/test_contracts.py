@@ -1,5 +1,6 @@
-"""The layers hold, and the contracts that hold them are complete and do break."""
+"""The import contracts are complete, detect violations, and hold along with the other static checks."""
 
+import shutil
 import subprocess
 import sys
 import tomllib
@@ -8,73 +9,108 @@ from typing import Final
 
 import pytest
 
-TOP: Final = Path(__file__).parents[2]
-SHELL: Final = {
-    *("__main__", "cli", "app", "founding", "bundling", "config", "gateways", "services", "adapters"),
-    *("node", "connecting", "beginning", "peering", "peer_side", "ours", "own_authority", "serving", "serving_cluster"),
-    *("abroad", "serving_branches", "serving_regions", "serving_upkeep", "log_lines", "printing", "loading"),
+ROOT: Final = Path(__file__).parents[2]
+CONTRACTS: Final = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["importlinter"]["contracts"]
+
+WIRING: Final = {"__main__", "services", "cli", "daemon", "gateways"}
+DRIVERS: Final = {"host", "metastore", "net", "security"}
+SHARED_WITH_DWFS: Final = {"host", "wire", "statemachine", "codec", "model"}
+
+# For each contract, pairs of a module and an import that violates the contract if added to that module.
+VIOLATIONS: Final = {
+    "Layers of dwd": [("dwd.model.errors", "dwd.codec"), ("dwd.cli.main", "dwd.services"), ("dwd.unlisted", "sys")],
+    "Layers of the state machine": [("dwd.statemachine.namespace.tree", "dwd.statemachine.geo.votes")],
+    "Layers of dwfs": [("dwfs.client.calls", "dwfs.engine"), ("dwfs.unlisted", "sys")],
+    "Pure modules use no I/O, clock or randomness": [
+        ("dwd.raft.node", "random"),
+        ("dwd.geo.core.lag", "trio"),
+        ("dwfs.cache.names", "time"),
+        ("dwfs.diagnostics.root_cause", "dwd.host.procfs"),
+    ],
+    "Services and gateways reach drivers only through ports": [
+        ("dwd.bricks.bricks", "dwd.bricks.io.directory"),
+        ("dwd.files.reader", "dwd.metastore.wal_file"),
+        ("dwd.gateways.mount.rpc", "dwd.net.tls_stream"),
+    ],
+    "Cores and drivers do not import services": [
+        ("dwd.geo.core.lag", "dwd.geo.regions"),
+        ("dwd.bricks.io.directory", "dwd.bricks.roster"),
+        ("dwd.metastore.loader", "dwd.consensus.consensus"),
+    ],
+    "dwd does not import the mount": [("dwd.daemon.app", "pyfuse3")],
+    "dwfs imports only the shared packages of dwd": [("dwfs.app", "dwd.raft"), ("dwfs.app", "dwd.wire.peer_messages")],
+    "No cycles": [("dwd.model.ids", "dwd.model.unlisted")],
 }
-SEEN_BY_THE_MOUNT: Final = {"model", "codec", "namespace", "wire", "log_lines", "printing", "loading"}
 
 
-def modules_of(package: str) -> set[str]:
-    """What stands directly in a package."""
-    return {path.stem for path in (TOP / package).iterdir() if path.suffix == ".py" or (path / "__init__.py").exists()}
+def dwd_modules() -> set[str]:
+    """Return the names of the modules and packages directly in dwd."""
+    paths = (ROOT / "dwd").iterdir()
+    return {path.stem for path in paths if path.suffix == ".py" or (path / "__init__.py").exists()} - {"__init__"}
 
 
-def contract_list(start_of_name: str, key: str) -> set[str]:
-    """A list of one contract in pyproject.toml."""
-    contracts = tomllib.loads((TOP / "pyproject.toml").read_text())["tool"]["importlinter"]["contracts"]
-    (contract,) = [each for each in contracts if each["name"].startswith(start_of_name)]
-    return set(contract[key])
+def setting(name: str, key: str) -> list[str]:
+    """Return a setting of the contract whose name starts with `name`."""
+    (contract,) = [each for each in CONTRACTS if each["name"].startswith(name)]
+    return contract[key]
 
 
-def test_every_package_of_dwd_is_pure_or_shell() -> None:
-    """A new package is held to purity unless it is named here as one that does I/O."""
-    pure = {f"dwd.{name}" for name in modules_of("dwd") - SHELL - {"__init__"}}
-    assert {name for name in contract_list("The pure packages", "source_modules") if name.startswith("dwd.")} == pure
+def pure_modules() -> set[str]:
+    """Return the layers of dwd from `ports` down."""
+    layers = setting("Layers of dwd", "layers")
+    return {name for layer in layers[layers.index("ports") :] for name in layer.split(" | ")}
 
 
-def test_every_module_of_dwd_is_published_or_closed() -> None:
-    """The mount sees nothing of dwd but what is named here."""
-    closed = {f"dwd.{name}" for name in modules_of("dwd") - SEEN_BY_THE_MOUNT - {"__init__", "__main__"}}
-    assert contract_list("dwfs sees of dwd", "forbidden_modules") == closed
+def test_every_layer_from_ports_down_is_pure() -> None:
+    """A new lower layer must be added to the purity contract."""
+    assert {f"dwd.{name}" for name in pure_modules()} <= set(setting("Pure modules", "source_modules"))
+
+
+def test_every_other_package_is_a_service() -> None:
+    """A new package counts as a service unless it is pure, a driver or wiring."""
+    services = dwd_modules() - pure_modules() - DRIVERS - WIRING
+    assert set(setting("Cores and drivers", "forbidden_modules")) == {f"dwd.{name}.*" for name in services}
+    drivers = {"dwd.**.io", *(f"dwd.{name}" for name in DRIVERS)}
+    assert set(setting("Services and gateways", "protected_modules")) == drivers
+    assert set(setting("Cores and drivers", "source_modules")) == {"dwd.**.core", *drivers}
+
+
+def test_dwfs_may_import_only_shared_packages() -> None:
+    """A new package of dwd is forbidden to dwfs unless it is declared shared."""
+    private = {f"dwd.{name}" for name in dwd_modules() - SHARED_WITH_DWFS}
+    assert set(setting("dwfs imports only", "forbidden_modules")) == private
+
+
+def test_every_contract_has_a_violation() -> None:
+    """No contract goes untested."""
+    assert set(VIOLATIONS) == {contract["name"] for contract in CONTRACTS}
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    ("module", "line", "contract"),
-    [
-        ("dwd/model/errors.py", "import dwd.codec", "dwd: the layers"),
-        ("dwd/services/__init__.py", "import dwd.adapters", "dwd: the layers"),
-        ("dwd/stray.py", "", "dwd: the layers"),
-        ("dwfs/cache/__init__.py", "import time", "The pure packages"),
-        ("dwd/gateways/__init__.py", "import dwd.adapters", "Gateways"),
-        ("dwd/daemon/app.py", "import pyfuse3", "dwd knows nothing"),
-        ("dwfs/cache/__init__.py", "import dwd.raft", "dwfs sees of dwd"),
-    ],
-)
-def test_contract_breaks(module: str, line: str, contract: str, tmp_path: Path) -> None:
-    """Each contract is seen to break by a change that violates it."""
-    (tmp_path / "pyproject.toml").write_text((TOP / "pyproject.toml").read_text())
+@pytest.mark.parametrize("contract", VIOLATIONS)
+def test_violations_are_reported(contract: str, tmp_path: Path) -> None:
+    """A contract reports each of its violations, in a copy of the source."""
     for package in ("dwd", "dwfs"):
-        for path in (TOP / package).rglob("*.py"):
-            copy = tmp_path / path.relative_to(TOP)
-            copy.parent.mkdir(parents=True, exist_ok=True)
-            copy.write_bytes(path.read_bytes())
-    with (tmp_path / module).open("a") as file:
-        file.write(f"\n{line}\n")
-    argv = [str(Path(sys.executable).parent / "lint-imports"), "--no-logo", "--no-cache"]
-    done = subprocess.run(
-        argv, cwd=tmp_path, env={"PYTHONPATH": str(tmp_path)}, capture_output=True, text=True, check=False
-    )
+        shutil.copytree(ROOT / package, tmp_path / package, ignore=shutil.ignore_patterns("__pycache__"))
+    (tmp_path / "dwd/model/unlisted.py").write_text("import dwd.model.ids\n")
+    for module, imported in VIOLATIONS[contract]:
+        with (tmp_path / f"{module.replace('.', '/')}.py").open("a") as file:
+            file.write(f"\nimport {imported}\n")
+    config = (ROOT / "pyproject.toml").read_text()
+    (tmp_path / "pyproject.toml").write_text(config.replace(f'name = "{contract}"', f'id = "x"\nname = "{contract}"'))
+
+    argv = [Path(sys.executable).parent / "lint-imports", "--no-logo", "--no-cache", "--contract", "x"]
+    environment = {"PYTHONPATH": str(tmp_path), "COLUMNS": "200"}
+    done = subprocess.run(argv, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False)
     assert done.returncode == 1, done.stdout + done.stderr
-    broken = [report.strip() for report in done.stdout.splitlines() if report.endswith("BROKEN")]
-    assert any(report.startswith(contract) for report in broken), broken
+    assert f"{contract} BROKEN" in done.stdout
+    if contract != "No cycles":  # that report names only one import of each cycle
+        for module, imported in VIOLATIONS[contract]:
+            assert (module if module.endswith(".unlisted") else f"{module} -> {imported}") in done.stdout
 
 
 @pytest.mark.slow
 def test_static_checks() -> None:
-    """What scripts/check says without tests holds in continuous integration too: format, lint, types, layers."""
-    done = subprocess.run([TOP / "scripts/check", "--static"], capture_output=True, text=True, check=False)
+    """Run scripts/check --static, so that scripts/test and continuous integration include it."""
+    done = subprocess.run([ROOT / "scripts/check", "--static"], capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
