@@ -1,14 +1,17 @@
-"""The project's own commands on real mounts: scripts/run, what it says to do next, and scripts/bench."""
+"""Tests of scripts/run, the commands that it suggests, and scripts/bench on real mounts."""
 
 import json
 import os
 import re
+import shutil
 import subprocess
+import tomllib
 from collections.abc import Callable
+from pathlib import Path
 
 import pytest
 
-from tests.mount.volume import ROOT, Mount, Volume, run, wait_until_ended
+from tests.mount.volume import ROOT, Mount, Volume, environment, run, wait_until_ended
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow]
 
@@ -16,7 +19,7 @@ _ROWS_MIN = 18
 
 
 def test_run_twice_and_stop(volumes: Callable[[], Volume]) -> None:
-    """scripts/run mounts and returns; again it says so and changes nothing; what it prints to try and to stop works."""
+    """scripts/run mounts the volume, a second run changes nothing, and the suggested commands work."""
     volume = volumes()
     mountpoint = volume.root / "mnt"
     command = [ROOT / "scripts" / "run", "--data", volume.data, mountpoint]
@@ -42,13 +45,13 @@ def test_run_twice_and_stop(volumes: Callable[[], Volume]) -> None:
 
 
 def _commands(text: str) -> list[str]:
-    """The lines to try, and to stop, as printed."""
+    """Return the commands that scripts/run suggests."""
     lines = text.partition("Try it:")[2].splitlines()
     return [re.sub(r"  +\(.*\)$", "", line.strip()) for line in lines if line.startswith("    ")]
 
 
-def test_run_says_what_is_wrong(volumes: Callable[[], Volume]) -> None:
-    """A mount point that cannot be used is an error of scripts/run, too."""
+def test_run_reports_an_unusable_mount_point(volumes: Callable[[], Volume]) -> None:
+    """scripts/run passes on the error message and exit status of dwfs mount."""
     volume = volumes()
     (volume.root / "file").touch()
     done = run(ROOT / "scripts" / "run", "--data", volume.data, volume.root / "file", check=False, timeout=600)
@@ -57,16 +60,45 @@ def test_run_says_what_is_wrong(volumes: Callable[[], Volume]) -> None:
     assert not volume.data.exists()
 
 
-@pytest.mark.skipif(os.getuid() != 0, reason="cold rows need root")
+@pytest.mark.long
+@pytest.mark.disk
+def test_run_in_a_fresh_clone(volumes: Callable[[], Volume], tmp_path: Path) -> None:
+    """scripts/run creates .venv and mounts a working volume without any development dependency."""
+    clone = tmp_path / "clone"
+    for name in ("dwd", "dwfs", "scripts"):
+        shutil.copytree(ROOT / name, clone / name, ignore=shutil.ignore_patterns("__pycache__"))
+    for path in (ROOT / "pyproject.toml", ROOT / "README.md", ROOT / "LICENSE", *ROOT.glob("*.lock")):
+        shutil.copy(path, clone)
+    (tmp_path / "id").write_text("#!/bin/sh\necho 1000\n")  # not root, so setup does not link /sbin to the clone
+    (tmp_path / "id").chmod(0o755)
+    env = environment() | {"PYTHONPATH": "", "PATH": f"{tmp_path}:{os.environ['PATH']}"}
+
+    volume = volumes()
+    mountpoint = volume.root / "mnt"
+    run(clone / "scripts" / "run", "--data", volume.data, mountpoint, env=env, cwd=clone, timeout=600)
+    volume.mounts.append(Mount(mountpoint, volume.ask("status")["mounts"][0]["pid"]))
+    (mountpoint / "file").write_bytes(b"content")
+    assert (mountpoint / "file").read_bytes() == b"content"
+    volume.unmount()
+    volume.stop_daemon()
+
+    listing = run(clone / ".venv/bin/python", "-m", "pip", "list", "--format=json", env=env, cwd=clone)
+    installed = {package["name"].lower().replace("_", "-") for package in json.loads(listing.stdout)}
+    tools = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]["dev"]
+    assert "pyfuse3" in installed
+    assert installed.isdisjoint(re.split(r"[^\w.-]", tool)[0] for tool in tools)
+
+
+@pytest.mark.skipif(os.getuid() != 0, reason="dropping caches requires root")
 def test_bench_on_a_mount(volume: Volume) -> None:
-    """scripts/bench --quick gives every row as a figure, in JSON and as a table, and leaves nothing behind."""
+    """scripts/bench --quick reports every rate, in JSON and as a table, and leaves no files behind."""
     report = volume.root / "report.json"
     done = run(ROOT / "scripts" / "bench", "--quick", "--json", report, volume.path, timeout=300)
-    figures = json.loads(report.read_text(encoding="utf-8"))
-    assert figures["skipped"] == {}
-    assert figures["file_system"] == "fuse.dwfs"
-    assert len(figures["rates"]) >= _ROWS_MIN
-    for name, rate in figures["rates"].items():
+    results = json.loads(report.read_text(encoding="utf-8"))
+    assert results["skipped"] == {}
+    assert results["file_system"] == "fuse.dwfs"
+    assert len(results["rates"]) >= _ROWS_MIN
+    for name, rate in results["rates"].items():
         assert rate > 0, name
         assert name in done.stdout
     assert os.listdir(volume.path) == []

@@ -31,7 +31,8 @@ def echoing_bench(tmp_path: Path) -> Path:
     scripts.mkdir()
     (scripts / "bench").write_bytes(BENCH.read_bytes())
     (scripts / "setup").write_text(
-        f"#!/bin/sh\nmkdir -p {tmp_path}/.venv/bin\nln -s /bin/echo {tmp_path}/.venv/bin/python\n"
+        f"#!/bin/sh\n[ $1 = --dev ] || exit 1\n"
+        f"mkdir -p {tmp_path}/.venv/bin\nln -s /bin/echo {tmp_path}/.venv/bin/python\n"
     )
     for script in scripts.iterdir():
         script.chmod(0o755)
@@ -114,7 +115,7 @@ def test_unknown_name() -> None:
 
 @pytest.mark.parametrize("argv", [["."], ["/nonexistent"], ["--quick", "cluster"]])
 def test_mount_is_the_default(echoing_bench: Path, argv: list[str]) -> None:
-    """An option or a path selects `mount`, and a missing virtual environment is set up first."""
+    """An option or a path selects `mount`, and the development dependencies are installed first."""
     assert run(echoing_bench, *argv).stdout.split() == ["-P", "-m", "scripts.benchmarks.mount", *argv]
 
 
