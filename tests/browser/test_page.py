@@ -117,6 +117,6 @@ def test_nobody_is_in(volumes: Callable[[], Volume], browser: Browser) -> None:
     browser.open(address(volume.data))  # pasted into the page that is there
     browser.wait(LIVE)
     volume.stop_daemon()
-    browser.wait("document.querySelector('#live').innerText === 'the node does not answer'")
+    browser.wait("document.querySelector('#live').innerText === 'node not responding'")
     dwd("serve", "--data", volume.data, "--background")
     browser.wait(CLOSED, 60)

@@ -116,7 +116,7 @@ def test_a_volume_is_not_opened_as_another(stopped: Daemon) -> None:
     """Other protection, other number of bricks, other folders."""
     refuses(stopped, REFUSED, "bad-config", "4+2", options=("--protection", "Replica2"))
     refuses(stopped, REFUSED, "bad-config", "6 bricks", options=("--bricks", "7"))
-    refuses(stopped, REFUSED, "bad-config", "other bricks", options=("--brick", "/nowhere"))
+    refuses(stopped, REFUSED, "bad-config", "different bricks", options=("--brick", "/nowhere"))
     still_works(stopped)
 
 
@@ -155,7 +155,7 @@ def test_it_starts_without_bricks(stopped: Daemon) -> None:
     client = stopped.client()
     with pytest.raises(Refused, match="segment-lost 5"):
         client.read_all(inode.number)
-    wait_until(lambda: any(problem.startswith("30 segments cannot be read") for problem in problems(stopped)))
+    wait_until(lambda: any(problem.startswith("30 segments are unreadable") for problem in problems(stopped)))
     stopped.kill()
     for index in (1, 4, 5):
         (stopped.data.parent / f"away{index}").rename(stopped.brick(index))
@@ -176,7 +176,7 @@ def test_swapped_bricks_are_noticed(stopped: Daemon) -> None:
     stopped.brick(1).rename(stopped.brick(0))
     other.rename(stopped.brick(1))
     still_works(stopped)
-    assert "have changed places" in stopped.log()
+    assert "have changed paths" in stopped.log()
 
 
 @pytest.mark.mount

@@ -110,12 +110,12 @@ def test_a_daemon_that_hangs_and_dies(node: Daemon) -> None:
     assert "T (stopped)" in json.loads(files["process.json"])["status"]["State"]
     assert not [name for name in files if name.startswith("daemon/")]
     missing = json.loads(files["bundle.json"])["missing"]
-    assert any("status" in one and "not answered for 5 s" in one for one in missing), missing
+    assert any("status" in one and "did not respond within 5 s" in one for one in missing), missing
     assert json.loads(files["identity.json"])["node"] == 1
 
     node.kill()
     files = bundle(node, "--redact")
-    assert any("does not run" in one for one in json.loads(files["bundle.json"])["missing"])
+    assert any("not running" in one for one in json.loads(files["bundle.json"])["missing"])
     assert json.loads(files["cluster.json"])["certificate"]["node"] == 1
     (node.data / "dwd.toml").write_text(f'{_RACK} = "xanadu"\n')
     (node.data / "identity").write_bytes(b"damaged")
@@ -133,7 +133,7 @@ def test_where_no_secret_can_be_read_no_log_is_packed(tmp_path: Path) -> None:
     (daemon.data / "dwd.log").write_text(_LOG)
     files = bundle(daemon)
     assert not [name for name in files if name.startswith("logs/")]
-    assert any(one.startswith("logs: left out") for one in json.loads(files["bundle.json"])["missing"])
+    assert any(one.startswith("logs: omitted") for one in json.loads(files["bundle.json"])["missing"])
 
 
 def test_refusals(tmp_path: Path) -> None:
@@ -145,5 +145,5 @@ def test_refusals(tmp_path: Path) -> None:
     away = tmp_path / "no" / "where"
     assert dwd("debug", "bundle", "--data", tmp_path, "--output", away, "--json").error["code"] == "store-failed"
     report = json.loads(dwd("debug", "bundle", "--data", away, "--output", tmp_path / "b", "--json").out)
-    assert "folder: the data folder is not there" in report["missing"]
+    assert "folder: the data directory does not exist" in report["missing"]
     assert "machine.json" in report["files"]

@@ -55,7 +55,7 @@ def test_a_brick_that_goes_is_named_muted_and_forgotten(daemon: Daemon) -> None:
     while (found := dwd("health", *here)).code == 1 and time.monotonic() < deadline:
         time.sleep(0.2)
     assert found.code == 0, found.out
-    wait_until(lambda: re.search(r"INFO over: brick \d+ .* is missing", daemon.log()))
+    wait_until(lambda: re.search(r"INFO resolved: brick \d+ .* is missing", daemon.log()))
 
 
 def test_a_hundred_thousand_findings(daemon: Daemon) -> None:

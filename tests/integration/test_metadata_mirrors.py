@@ -30,7 +30,7 @@ def mirror_findings(daemon: Daemon) -> list[str]:
 
 def counting(daemon: Daemon) -> int:
     """How often it said that a brick is a mirror now."""
-    return daemon.log().count("is a metadata mirror now")
+    return daemon.log().count("is now a metadata mirror")
 
 
 def fill(daemon: Daemon, count: int, prefix: bytes = b"f") -> None:
@@ -67,7 +67,7 @@ def test_without_mirrors_nothing_is_written_for_them(daemon: Daemon) -> None:
     assert list(daemon.data.glob("bricks/*/metadata")) == []
     assert not (daemon.data / "mirrors").exists()
     assert status(daemon)["problems"] == []
-    assert status(daemon)["metadata_mirrors"] == "0 of 3: no brick is on another device than the data folder"
+    assert status(daemon)["metadata_mirrors"] == "0 of 3: all bricks are on the same device as the data directory"
     assert mirror_findings(daemon) == []
 
 
@@ -99,7 +99,7 @@ def test_a_mirror_that_is_deleted_is_replaced(mirrored: Daemon) -> None:
     shutil.rmtree(mirrored.brick(0) / "metadata")
     fill(mirrored, 5, b"g")
     wait_until(lambda: counting(mirrored) == 4, 30)
-    assert "metadata mirror on brick 1 is lost" in mirrored.log()
+    assert "lost the metadata mirror on brick 1;" in mirrored.log()
     assert (mirrored.brick(3) / "metadata" / "wal").is_dir()
     mirrored.kill()
     shutil.rmtree(mirrored.data / "wal")
@@ -165,8 +165,8 @@ def test_distinct_devices_are_used_by_themselves(make_daemon: MakeDaemon, disks:
         client.make(b"small%d" % i)
     client.barrier()
     client.close()
-    assert "metadata mirror on brick 3 is lost" in daemon.log()
-    assert "no room for the log" in daemon.log()
+    assert "lost the metadata mirror on brick 3;" in daemon.log()
+    assert "no space left for the log" in daemon.log()
     daemon.kill()
     shutil.rmtree(daemon.data)
     filler.unlink()

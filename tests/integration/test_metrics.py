@@ -99,7 +99,7 @@ def test_it_can_be_left_out(make_daemon: MakeDaemon) -> None:
     taken = address(one.data).removeprefix("http://").removesuffix("/metrics")
     three = make_daemon("--bricks", "1", "--metrics-listen", taken).start()
     assert address(three.data) == ""
-    assert "another program listens there" in three.log()
+    assert "the address is already in use" in three.log()
 
 
 def test_dashboards_and_rules_are_written(tmp_path: Path) -> None:

@@ -68,8 +68,8 @@ def test_tls_on_a_node_that_has_no_certificates(make_daemon: MakeDaemon, tmp_pat
     """Files are served; no page is, not even without TLS, and health says so; nor is a certificate written."""
     port = configured(tmp_path / "data", "metrics_tls = true")
     daemon = make_daemon("--bricks", "1", data=tmp_path / "data").start()
-    wait_until(lambda: "no metrics are served" in daemon.log())
-    assert "no node of a cluster" in daemon.log()
+    wait_until(lambda: "cannot serve metrics" in daemon.log())
+    assert "is not a cluster node" in daemon.log()
     assert "DWFS_METRICS_UNSERVED" in dwd("health", "--data", daemon.data).out
     with pytest.raises(ConnectionRefusedError):
         socket.create_connection(("127.0.0.1", port))
@@ -165,8 +165,8 @@ def test_a_reader_is_no_node(node: Daemon, tmp_path: Path) -> None:
 
 
 def test_what_the_manual_tells_prometheus(node: Daemon, tmp_path: Path) -> None:
-    """Promtool takes the configuration of docs/OPERATIONS.md, with the files that our commands write."""
-    manual = (_TOP / "docs" / "OPERATIONS.md").read_text()
+    """Promtool takes the configuration of docs/guides/monitoring.md, with the files that our commands write."""
+    manual = (_TOP / "docs" / "guides" / "monitoring.md").read_text()
     (config,) = [block for block in re.findall(r"```yaml\n(.*?)```", manual, re.DOTALL) if "tls_config" in block]
     keys = tmp_path / "keys"
     assert dwd("metrics", "certificate", keys, "--data", node.data).code == 0

@@ -36,7 +36,7 @@ def test_a_setting_that_comes_too_late_is_said(daemon: Daemon) -> None:
     checked = dwd("config", "check", *here)
     assert checked.code == 1
     warning = json.loads(checked.out)["warning"]
-    assert warning.startswith("the settings ask for Replica3, but the volume was made with 4+2")
+    assert warning.startswith("the configuration specifies Replica3, but the volume was created with 4+2")
     try:
         assert json.loads(dwd("serve", "--background", *here).out)["problems"] == [warning]
     finally:

@@ -1,7 +1,7 @@
 """The least that a file system of pyfuse3 can do: names and attributes in dicts, no bytes kept, nothing checked.
 
 `python -m tests.mount.empty_file_system MOUNTPOINT` serves until it is unmounted. It looks for the next request before
-it parks, as dwfs does (DESIGN §5), but nothing of ours is in it: a mount of dwfs is measured by it (in
+it parks, as dwfs does, but nothing of ours is in it: a mount of dwfs is measured by it (in
 scripts/bench_peers), whatever becomes of dwfs.
 """
 

@@ -25,7 +25,7 @@ _QUICK: Final = """
 import sys
 import time
 from dwd.placement import health
-from dwd.services.bricks import bricks
+from dwd.bricks import bricks
 health.SLOW_HOLD_S, health.SUSPECT_S_MAX, bricks._PERIOD_S = 1.0, 3.0, 0.1
 from dwd.cli.main import main
 sys.exit(main())
@@ -119,7 +119,7 @@ def test_a_disk_that_hangs_stalls_nobody(
     volume, _ = turn
     files = _make_files(volume.path)
     wait_until(lambda: not volume.ask("status")["problems"], "the metadata is mirrored", 60)
-    volume.announce("the metadata mirror on brick 7 is lost, and the log goes on without it")
+    volume.announce("lost the metadata mirror on brick 7; the log continues without it")
     disk = processes[0]
     request.addfinalizer(lambda: os.kill(disk.pid, signal.SIGCONT))
     os.kill(disk.pid, signal.SIGSTOP)
@@ -136,7 +136,7 @@ def test_a_disk_that_hangs_stalls_nobody(
     new = volume.path / "new"
     new.write_bytes(b"life goes on" * 100_000)
     files[new] = digest(new)
-    assert "has not answered for" in _bad(volume)["evidence"]
+    assert "has not responded for" in _bad(volume)["evidence"]
     os.kill(disk.pid, signal.SIGCONT)
     wait_until(lambda: _bad(volume)["state"] == "online", "the disk is back", 60)
     assert wrong(files) == []

@@ -39,11 +39,11 @@ class Decided:
 
 _DECIDED: Final = [
     Decided(
-        "pyfuse3 has no handler for fallocate, and space is promised by no one ahead of a write (README)",
+        "pyfuse3 has no handler for fallocate, and space is promised by no one ahead of a write",
         (_OPEN,), Call("fallocate", (1, 0, 0, 4096)), "ENOTSUP", None,
     ),
     Decided(
-        "pyfuse3 has no handler for lseek: the kernel says that all of a file is data (README)",
+        "pyfuse3 has no handler for lseek: the kernel says that all of a file is data",
         (_OPEN, Call("pwrite", (1, (1, 10), 1 << 20))), Call("lseek", (1, 0, os.SEEK_DATA)), 0, 1 << 20,
     ),
     Decided(
@@ -51,11 +51,11 @@ _DECIDED: Final = [
         (_OPEN, Call("ftruncate", (1, 1 << 20))), Call("lseek", (1, 0, os.SEEK_HOLE)), 1 << 20, 0,
     ),
     Decided(
-        "pyfuse3 has no handler for O_TMPFILE (README)",
+        "pyfuse3 has no handler for O_TMPFILE",
         (), Call("open", (b"", _TMPFILE, 0o600, 1)), "ENOTSUP", ("-rw-------", 0, 0, 0, 0, 0),
     ),
     Decided(
-        "the kernel does not say who writes: setuid goes with a write by anybody, root too (README)",
+        "the kernel does not say who writes: setuid goes with a write by anybody, root too",
         (_OPEN, Call("fchmod", (1, 0o4755)), Call("write as root", (1, (1, 10)))), Call("fstat", (1,)),
         ("-rwxr-xr-x", 1, 10, 0, 0, 0), ("-rwsr-xr-x", 1, 10, 0, 0, 0),
     ),

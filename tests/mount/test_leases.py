@@ -185,7 +185,7 @@ def test_a_holder_that_is_killed_loses_the_end_of_what_it_did(volume: Volume) ->
     os.kill(killed.pid, signal.SIGKILL)
     wait_until_ended(killed.pid)
     run("umount", "--lazy", killed.path)
-    volume.announce("does not return lease")
+    volume.announce("did not return lease")
     began = time.monotonic()
     left = [name for name in sorted(os.listdir(there)) if name > synced.name]
     assert time.monotonic() - began < 8
@@ -198,7 +198,7 @@ def test_a_holder_that_is_killed_loses_the_end_of_what_it_did(volume: Volume) ->
 def test_a_holder_that_stands_still_is_fenced_and_goes_on(volume: Volume) -> None:
     """Its late bytes do not land on what the other has written since, it is told so; its others are kept."""
     here, there = _at_work(volume)
-    volume.announce("does not return lease")
+    volume.announce("did not return lease")
     with (here / "file").open("wb", buffering=0) as file:
         os.fsync(file.fileno())
         file.write(b"late bytes")

@@ -20,7 +20,7 @@ def _disks(volume: Volume, count: int) -> list[Path]:
 
 
 def _mirrors(volume: Volume) -> int:
-    return (volume.data / "dwd.log").read_text(encoding="utf-8").count("is a metadata mirror now")
+    return (volume.data / "dwd.log").read_text(encoding="utf-8").count("is now a metadata mirror")
 
 
 def test_the_mount_outlives_the_loss_of_all_other_metadata(volumes: Callable[[], Volume]) -> None:

@@ -109,7 +109,7 @@ def test_a_signal_before_the_kernel_has_its_answer(number: signal.Signals, volum
     volume = volumes()
     mountpoint = volume.root / "mnt"
     mountpoint.mkdir()
-    volume.announce("did not get an answer to its INIT")
+    volume.announce("could not send the INIT reply to the kernel")
     arguments = ("mount", "--foreground", "--data", volume.data, mountpoint)
     ended = run(sys.executable, "-c", _SIGNALLED_BEFORE_INIT, int(number), *arguments, check=False)
     if number == signal.SIGTERM:
@@ -167,7 +167,7 @@ def test_a_killed_mount_is_named_and_freed(volume: Volume) -> None:
 def _assert_dead_and_freed(volume: Volume) -> None:
     refused = dwfs("mount", "--data", volume.data, volume.path, check=False)
     assert refused.returncode == 3
-    assert f"is a dead mount: its process is gone; free it with: dwfs umount {volume.path}" in refused.stderr
+    assert f"is a dead mount: its process has exited; unmount it with: dwfs umount {volume.path}" in refused.stderr
     dwfs("umount", volume.path)
     volume.mounts.clear()
     volume.mount()
@@ -190,7 +190,7 @@ def test_a_mount_point_and_a_folder_with_any_name(name: bytes, volumes: Callable
     outer.mounts.append(Mount(mountpoint, done["pid"]))
     (mountpoint / "file").write_bytes(b"content")
     again = json.loads(dwfs("mount", "--json", "--data", outer.data, mountpoint, check=False).stdout)
-    assert "is mounted already" in again["error"]["message"]
+    assert "is already mounted" in again["error"]["message"]
     assert dwd("status", "--data", outer.data, "--json").returncode == 0
     outer.unmount()
     assert os.listdir(mountpoint) == []
@@ -235,8 +235,8 @@ def test_a_user_mounts_for_himself(volumes: Callable[[], Volume]) -> None:
     assert said[0] == "allow_other 3"
     assert said[1] == "foreign 3"
     assert said[2:] == ["mount 0", "umask 664", "content nobody", "others 2", "umount 0", "stop 0"]
-    assert "allow_other is for root only, unless /etc/fuse.conf has a line user_allow_other" in done.stderr
-    assert "/mnt is not yours" in done.stderr
+    assert "allow_other is for root only, unless /etc/fuse.conf contains the line user_allow_other" in done.stderr
+    assert "/mnt does not belong to this user" in done.stderr
 
 
 _AS_A_USER = """

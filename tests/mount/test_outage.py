@@ -132,7 +132,7 @@ def test_many_writers_never_hang(impatient: Volume) -> None:
 
     for number in range(4):
         (impatient.path / f"file{number}").touch()
-    impatient.announce("bytes of inode .* are lost")
+    impatient.announce(r"lost \d+ bytes of inode")
     threads = [threading.Thread(target=write, args=(number,)) for number in range(4)]
     with _daemon_prevented(impatient):
         for thread in threads:

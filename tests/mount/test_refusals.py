@@ -70,7 +70,7 @@ def test_mount_point_is_ours_already(volume: Volume) -> None:
     (volume.path / "file").write_bytes(b"content")
     for data in (volume.data, volume.root / "another"):
         done = dwfs("mount", "--data", data, volume.path, check=False)
-        _assert_refused(done, REFUSED, "is mounted already (fuse.dwfs", f"dwfs umount {volume.path}")
+        _assert_refused(done, REFUSED, "is already mounted (fuse.dwfs", f"dwfs umount {volume.path}")
     assert (volume.path / "file").read_bytes() == b"content"
     assert not (volume.root / "another").exists()
 
@@ -104,7 +104,7 @@ def test_two_mounts_at_one_place_at_once(volumes: Callable[[], Volume]) -> None:
         both = [subprocess.Popen(command, env=environment(), stderr=subprocess.PIPE, text=True) for command in commands]
         said = [process.communicate()[1] for process in both]
         assert sorted(process.returncode for process in both) == [0, REFUSED], said
-        assert any("is mounted already" in text or "is about to mount" in text for text in said)
+        assert any("is already mounted" in text or "is about to mount" in text for text in said)
         dwfs("umount", place)
         assert not os.path.ismount(place)
 
@@ -120,7 +120,7 @@ def test_no_fuse_device(unmounted: Volume) -> None:
     script = 'mount -t tmpfs none /dev && exec "$@"'
     argv = [sys.executable, "-m", "dwfs", "mount", "--data", unmounted.data, unmounted.root / "mnt"]
     done = run("unshare", "-m", "sh", "-c", script, "sh", *argv, check=False)
-    _assert_refused(done, REFUSED, "/dev/fuse is not there", "modprobe fuse")
+    _assert_refused(done, REFUSED, "/dev/fuse does not exist", "modprobe fuse")
     assert not unmounted.data.exists()
 
 
@@ -159,7 +159,7 @@ def test_bad_options(arguments: list[str], code: int, fragments: list[str], unmo
 
 @pytest.mark.parametrize(
     ("second", "code", "fragment"),
-    [("mnt/b", REFUSED, "would hide it"), ("a/b", REFUSED, "one in the other"), ("/proc/b", FAULT, "/proc/b")],
+    [("mnt/b", REFUSED, "would hide it"), ("a/b", REFUSED, "are nested"), ("/proc/b", FAULT, "/proc/b")],
 )
 def test_a_brick_in_a_wrong_place(second: str, code: int, fragment: str, unmounted: Volume) -> None:
     """No volume is begun, so the command can be put right."""
@@ -175,18 +175,18 @@ def test_options_that_a_running_daemon_has_not_seen(volume: Volume) -> None:
     volume.unmount()
     done = _mount(volume, "--protection", "Replica3", "--bricks", "3", volume.root / "mnt")
     dwfs("umount", volume.root / "mnt")
-    assert "warning: --protection is for a new volume: this one was made with 4+2" in done.stderr
-    assert "warning: --bricks and --brick are for a new volume" in done.stderr
+    assert "warning: --protection applies only to a new volume: this one was created with 4+2" in done.stderr
+    assert "warning: --bricks and --brick apply only to a new volume" in done.stderr
 
 
 def test_umount_tells_of_what_was_lost(unmounted: Volume) -> None:
     """A program that has closed its file cannot be told any more."""
     path = unmounted.mount("--bricks", "1", "--protection", "None", "-o", "timeout=2")
-    unmounted.announce("brick|are lost")
+    unmounted.announce("brick|lost [0-9]+ bytes of inode")
     (unmounted.data / "bricks" / "0").rename(unmounted.root / "away")
     (path / "file").write_bytes(bytes(512 << 10))
     done = dwfs("umount", unmounted.mounts.pop().path, check=False)
-    _assert_refused(done, FAULT, "is unmounted, but what was written to 1 of its files", "[writes-lost]")
+    _assert_refused(done, FAULT, "is unmounted, but data written to 1 of its files", "[writes-lost]")
 
 
 def test_data_folder_of_something_else(unmounted: Volume) -> None:
@@ -208,7 +208,7 @@ def test_data_folder_is_a_file_or_below_the_mount_point(unmounted: Volume) -> No
     unmounted.data.unlink()
     below = unmounted.root / "mnt" / "data"
     done = dwfs("mount", "--data", below, unmounted.root / "mnt", check=False)
-    _assert_refused(done, REFUSED, "lies in the mount point")
+    _assert_refused(done, REFUSED, "is inside the mount point")
 
 
 def test_data_folder_of_a_newer_format(volume: Volume) -> None:
@@ -247,13 +247,13 @@ def test_bricks_that_are_not_as_they_were(damage: str, volume: Volume) -> None:
     said = _mount(volume)
     dwfs("umount", volume.root / "mnt")
     assert said.returncode == 0
-    assert ("have changed places" if damage == "swapped" else str(first)) in said.stderr
+    assert ("have changed paths" if damage == "swapped" else str(first)) in said.stderr
     volume.mount()
     assert (volume.path / "file").read_bytes() == content
     status = volume.ask("status")
     if damage == "swapped":
         assert {each["id"]: each["path"] for each in status["bricks"]}[1] == str(second), "it is what it says it is"
-        assert "have changed places" in "".join(volume.logs().values())
+        assert "have changed paths" in "".join(volume.logs().values())
     else:
         assert status["state"] == "degraded"
         assert any(str(first) in problem for problem in status["problems"]), status["problems"]
@@ -321,7 +321,7 @@ def test_cut_log_that_the_state_store_has(volume: Volume) -> None:
     log = max((volume.data / "wal").glob("*.wal"))
     raw = log.read_bytes()
     log.write_bytes(raw[: len(raw.rstrip(b"\0")) - 20].ljust(len(raw), b"\0"))
-    volume.announce("the log lost its end: it stops at entry")
+    volume.announce("the log has lost its tail: it ends at entry")
     for _ in range(2):
         volume.mount()
         assert len(list(volume.path.glob("file*"))) == 300
@@ -329,4 +329,4 @@ def test_cut_log_that_the_state_store_has(volume: Volume) -> None:
         volume.assert_sound()
         volume.unmount()
         volume.stop_daemon()
-    assert sum(text.count("the log lost its end") for text in volume.logs().values()) == 1
+    assert sum(text.count("the log has lost its tail") for text in volume.logs().values()) == 1

@@ -31,7 +31,9 @@ pytestmark = [pytest.mark.mount, pytest.mark.slow]
 _TIMEOUT_S: Final = 4.0
 _AWAY: Final = {"EIO"}
 _WAITED_FOR: Final = {"done"}
-_LOST: Final = r"bytes of inode (\d+) are lost, and nobody has it open to be told: (?:No space left|Input/output error)"
+_LOST: Final = (
+    r"bytes of inode (\d+), which has no open handle to report the error to: (?:No space left|Input/output error)"
+)
 _ASKED: Final[list[Asker]] = []  # of the volume that all troubles share
 
 CASES: Final[dict[str, tuple[Trouble, set[str]]]] = {

@@ -177,7 +177,7 @@ def test_a_file_that_both_make_is_made_by_one_and_opened_by_the_other(both: list
 
 
 def test_a_worker_serves_a_directory_of_the_first_mount(both: list[Pair]) -> None:
-    """As OPERATIONS has it under "More cores": the same paths, another process, and the same files without it."""
+    """As in docs/guides/mount.md: the same paths, another process, and the same files without it."""
     first, worker = both[0]
     (build := first / "build").mkdir()
     (build / "early").write_bytes(b"early")

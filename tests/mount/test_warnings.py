@@ -35,8 +35,8 @@ def test_what_is_degraded_is_said_at_mounting(volumes: Callable[[], Volume]) -> 
     brick, mode = err.splitlines()
     assert brick.startswith("warning: brick 4 ")
     assert str(folder) in brick
-    assert brick.endswith("if it is lost: `dwd brick replace 4 FOLDER`")
-    assert mode.startswith("warning: what is written gets 3+2")
+    assert brick.endswith("if it is lost, run `dwd brick replace 4 FOLDER`")
+    assert mode.startswith("warning: new data is written as 3+2")
     said = json.loads(dwfs("mount", "--json", "--data", volume.data, _second(volume)).stdout)
     volume.mounts.append(Mount(volume.root / "second", said["pid"]))
     assert [problem.split(":")[0] for problem in said["problems"]] == [brick.split(":")[1].strip(), mode.split(": ")[1]]
@@ -59,14 +59,14 @@ def test_too_few_bricks_are_said_when_the_volume_is_made(volumes: Callable[[], V
     volume = volumes()
     _, err = _mount(volume, "--bricks", "3")
     assert err.splitlines() == [f"warning: {problem}" for problem in volume.ask("status")["problems"]]
-    assert "gets Replica3, for the bricks are too few for 4+2" in err
+    assert "written as Replica3 because too few bricks are available for 4+2" in err
     status = volume.ask("status")
     assert (status["protection"], status["protection_now"]) == ("4+2", "Replica3")
     volume.unmount()
     volume.stop_daemon()
     done = dwd("serve", "--background", "--data", volume.data)
     assert done.stderr == err
-    assert "WARNING what is written gets Replica3" in (volume.data / "dwd.log").read_text()
+    assert "WARNING new data is written as Replica3" in (volume.data / "dwd.log").read_text()
     _mount(volume)
     (volume.path / "file").write_bytes(b"x" * (1 << 20))
     for number in range(3):

@@ -131,7 +131,7 @@ def _digest(data: bytes) -> Value:
 
 
 def _keeps_privileges(side: Side, handle: int) -> None:
-    """A write by root clears setuid here, and not on a local disk: decided, so it is not tried (README)."""
+    """A write by root clears setuid here, and not on a local disk: decided, so it is not tried."""
     mode = os.fstat(side.handles[handle]).st_mode
     if os.geteuid() == 0 and stat.S_ISREG(mode) and mode & _PRIVILEGES:
         raise OSError(errno.ECANCELED, "root writes to a program")
