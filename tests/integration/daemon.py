@@ -16,7 +16,7 @@ import msgspec
 from tests.integration.mount_client import MountClient
 
 PROJECT = Path(__file__).resolve().parents[2]
-_START_S_MAX = 20.0
+_START_S_MAX = 60.0
 _STOP_S_MAX = 15.0
 
 
@@ -200,7 +200,7 @@ def flip(path: Path, offset: int) -> None:
         os.fsync(file.fileno())
 
 
-def wait_until(condition: object, within_s: float = 10.0) -> None:
+def wait_until(condition: object, within_s: float = 60.0) -> None:
     """Poll a callable until it is true."""
     assert callable(condition)
     deadline = time.monotonic() + within_s

@@ -12,10 +12,11 @@ import pytest
 from dwd.model.ids import ROOT, InodeNumber
 from dwd.statemachine.schema.commands import MakeNode, Unlink
 from dwd.wire.messages import Changed, Failed, Stored
+from tests.harness.sizes import size
 from tests.integration.daemon import Daemon
 from tests.integration.mount_client import MountClient
 
-ROUNDS = 20
+ROUNDS = size(6, 20)
 LOAD_S = 0.25
 IN_FLIGHT = 24
 
@@ -111,7 +112,7 @@ class Load:
 
 
 @pytest.mark.slow
-def test_nothing_answered_is_lost_by_twenty_kills(daemon: Daemon) -> None:
+def test_nothing_answered_is_lost_by_kills(daemon: Daemon) -> None:
     """Each kill meets a busy daemon; afterwards every answer still holds, and fsck finds nothing at the end."""
     loads: list[Load] = []
     answered = interrupted = 0
@@ -120,10 +121,13 @@ def test_nothing_answered_is_lost_by_twenty_kills(daemon: Daemon) -> None:
         client = daemon.client(session, next_request)
         load = Load(client, seed)
         loads.append(load)
+        while load.answered <= 20:  # however slow the machine is
+            assert daemon.running.poll() is None, daemon.log()
+            load.run(0.01)
         killer = random.Random(seed).uniform(0.05, LOAD_S)
         timer = threading.Timer(killer, daemon.running.kill)
         timer.start()
-        load.run(10)
+        load.run(60)
         timer.join()
         daemon.running.wait(10)
         answered += load.answered

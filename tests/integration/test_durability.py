@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from dwd.wire.messages import Acknowledged, Barrier, Mutate, Stored
+from tests.harness.sizes import size
 from tests.integration.conftest import MakeDaemon
 from tests.integration.daemon import Daemon
 from tests.integration.mount_client import make_file
@@ -42,8 +43,8 @@ def test_a_durable_store_is_synced_before_its_answer(daemon: Daemon) -> None:
 def test_a_barrier_never_waits_for_the_next_change(daemon: Daemon) -> None:
     """Also when the flush of the state store syncs the log just then, and nothing follows that would sync again."""
     client = daemon.client()
-    client.socket.settimeout(5)
-    for i in range(400):
+    client.socket.settimeout(30)
+    for i in range(size(150, 400)):
         client.store_inline(client.make(b"%d" % i).number, 0, bytes(40_000))  # so that flushes come often
         client.barrier()
 
@@ -55,6 +56,7 @@ def test_the_disk_is_asked_before_the_answer_is_sent(make_daemon: MakeDaemon, tm
     wrapper = (
         "strace",
         "-f",
+        "--seccomp-bpf",  # stop only at the traced calls; imports make thousands of others
         "-y",
         "-qq",
         "-e",

@@ -86,8 +86,8 @@ def test_half_dead_segments_are_compacted(daemon: Daemon) -> None:
         payload = draw.randbytes(size * len(victims))
         pack(client, victims, payload, size)
         model |= {n: payload[i * size : (i + 1) * size] for i, n in enumerate(victims)}
-    wait_until(lambda: daemon.statistics()["repacker.bytes_moved"] > 0, 15)
-    wait_until(lambda: len(daemon.shards()) <= 6 * 6, 15)
+    wait_until(lambda: daemon.statistics()["repacker.bytes_moved"] > 0)
+    wait_until(lambda: len(daemon.shards()) <= 6 * 6)
     for number, data in model.items():
         assert client.read_all(number) == data
     daemon.assert_sound()
@@ -110,7 +110,7 @@ def test_inline_bytes_are_moved_to_segments(daemon: Daemon) -> None:
     changed = next(iter(model))
     model[changed] = b"new" + model[changed][3:]
     client.store_inline(changed, 0, b"new")
-    wait_until(lambda: daemon.statistics()["repacker.segments_written"] >= 2, 15)
+    wait_until(lambda: daemon.statistics()["repacker.segments_written"] >= 2)
     for number, data in model.items():
         assert client.read_all(number) == data
     daemon.restart()

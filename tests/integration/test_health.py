@@ -7,8 +7,11 @@ import urllib.error
 import urllib.request
 
 from dwd.model.ids import BrickId
+from tests.harness.sizes import size
 from tests.integration.daemon import Daemon, dwd, wait_until
-from tests.integration.lost_segments import LOST, lose_segments
+from tests.integration.lost_segments import lose_segments
+
+LOST = size(10_000, 100_000)
 
 
 def get(daemon: Daemon, path: str) -> tuple[int, str]:
@@ -58,13 +61,13 @@ def test_a_brick_that_goes_is_named_muted_and_forgotten(daemon: Daemon) -> None:
     wait_until(lambda: re.search(r"INFO resolved: brick \d+ .* is missing", daemon.log()))
 
 
-def test_a_hundred_thousand_findings(daemon: Daemon) -> None:
+def test_very_many_findings(daemon: Daemon) -> None:
     """So many segments that cannot be read are one code with its count, and a page of figures costs what it did.
 
     By the daemon's own time: by the clock it is that of others on the machine.
     """
     daemon.stop()
-    lose_segments(daemon.data, BrickId(999))
+    lose_segments(daemon.data, BrickId(999), LOST)
     daemon.start()
     here = ("--data", daemon.data, "--json")
     wait_until(lambda: f'"count":{LOST}' in dwd("health", *here).out, 60)

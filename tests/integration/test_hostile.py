@@ -27,6 +27,7 @@ from dwd.wire.messages import (
     Recalled,
     Welcome,
 )
+from tests.harness.sizes import size
 from tests.integration.daemon import Daemon, wait_until
 from tests.integration.mount_client import MountClient, Refused, connect, make_file
 
@@ -143,7 +144,7 @@ def test_wild_requests_are_refused_and_the_daemon_starts_again(daemon: Daemon, n
     arity = {2: 2, 3: 1, 4: 3, 5: 2, 6: 1, 7: 3, 8: 0, 11: 0, 12: 1}
     operations = {1: 8, 2: 3, 3: 2, 4: 2, 5: 6, 6: 8, 7: 5, 8: 2}
     client = daemon.client()
-    for number in range(3000):
+    for number in range(size(600, 3000)):
         if draw.random() < 0.5:
             tag = draw.choice(list(operations))
             inner = [tag, *(wild_values(draw) for _ in range(operations[tag]))]
@@ -175,7 +176,7 @@ def test_likely_numbers_in_wild_operations(daemon: Daemon) -> None:
     numbers = [0, 1, 2, 3, 4, 7, 1 << 40, (1 << 63) - 1, 1 << 63, -1]
     names = [b"", b"1", b"2", b"new", b"a/b", b"n" * 300, b"."]
     optional = [None, 0, 1, 5, 0o7777, 1 << 44, 1 << 62, -1, -(1 << 62)]
-    for number in range(2000):
+    for number in range(size(500, 2000)):
         n, m = draw.choice(numbers), draw.choice(names)
         operation: list[object] = draw.choice(
             [

@@ -148,7 +148,7 @@ def test_a_data_folder_on_a_full_disk(tiny_disk: Path) -> None:
     fill_disk(tiny_disk / "ballast")
     result = dwd("serve", "--json", "--data", tiny_disk / "data", "--bricks", "1", timeout_s=15)
     assert result.code in {3, 4}, result
-    assert "No space" in result.out or "room" in result.out or "full" in result.out, result.out
+    assert "No space" in result.out or "no space left" in result.out or "full" in result.out, result.out
     (tiny_disk / "ballast").unlink()
     daemon = Daemon(tiny_disk / "data")
     try:
@@ -176,7 +176,7 @@ def test_a_disk_that_others_fill_while_it_runs(make_daemon: MakeDaemon, tiny_dis
     except ConnectionError:
         wait_until(lambda: not daemon.is_alive())  # it hangs up only because it ends
     if not daemon.is_alive():
-        assert "room" in daemon.log() or "full" in daemon.log(), daemon.log()
+        assert "no space left" in daemon.log() or "full" in daemon.log(), daemon.log()
     ballast.unlink()
     try:
         client.reconnect()

@@ -1,19 +1,20 @@
-"""What two hundred thousand files cost in memory, and that nothing grows with the number of requests."""
+"""What many files cost in memory, and that nothing grows with the number of requests."""
 
 import pytest
 
 from dwd.model.ids import RequestNumber
 from dwd.wire.messages import Changed
+from tests.harness.sizes import size
 from tests.integration.daemon import Daemon
 from tests.integration.mount_client import make_file
 
-FILES = 200_000
+FILES = size(20_000, 200_000)
 WINDOW = 200
 RSS_MIB_MAX = 300
 
 
 @pytest.mark.slow
-def test_memory_stays_bounded_over_two_hundred_thousand_files(daemon: Daemon) -> None:
+def test_memory_stays_bounded_over_many_files(daemon: Daemon) -> None:
     """The daemon stays below 300 MiB at every thousandth file, and the last second costs what the first did."""
     client = daemon.client()
     peak = 0.0

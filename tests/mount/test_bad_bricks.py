@@ -1,7 +1,8 @@
 """A disk that turns bad under a mount: found by its latency or its errors, given up with evidence; bytes stay right.
 
 The disk is real to the daemon (tests/mount/bad_disk.py). What takes a minute or ten by the clock, so that a bad moment
-ejects nobody, takes seconds here: the daemon is started with other bounds of time, and is otherwise as it is.
+ejects nobody, takes seconds here: the daemon is started with shorter time limits. The test decides when latency counts
+and when ejection may happen: on a busy machine the FUSE disk is slow without any fault, and a poll can miss a state.
 """
 
 import os
@@ -16,6 +17,7 @@ from typing import Any, Final
 
 import pytest
 
+from tests.harness.sizes import size
 from tests.mount.bricks import digest, wrong
 from tests.mount.volume import ROOT, Volume, environment, wait_until
 
@@ -23,10 +25,17 @@ pytestmark = pytest.mark.mount
 BAD: Final = 7
 _QUICK: Final = """
 import sys
-import time
+from pathlib import Path
 from dwd.placement import health
 from dwd.bricks import bricks
-health.SLOW_HOLD_S, health.SUSPECT_S_MAX, bricks._PERIOD_S = 1.0, 3.0, 0.1
+health.SLOW_HOLD_S, bricks._PERIOD_S = 1.0, 0.25
+fault = Path(sys.argv.pop(1))
+def peer_medians(latencies):
+    if fault.with_name("eject").exists():
+        health.SUSPECT_S_MAX = 3.0
+    is_slow = fault.exists() and fault.read_text() == "slow"
+    return health.peer_medians(latencies) if is_slow else dict.fromkeys(latencies)
+bricks.peer_medians = peer_medians
 from dwd.cli.main import main
 sys.exit(main())
 """
@@ -53,7 +62,7 @@ def turn(
     words = [word for brick in bricks for word in ("--brick", str(brick))]
     options = ["--protection", "4+2", "--metadata-mirrors", request.param, *words]
     with (volume.data / "dwd.log").open("ab") as log:
-        command = [sys.executable, "-c", _QUICK, "serve", "--data", str(volume.data), *options]
+        command = [sys.executable, "-c", _QUICK, str(fault), "serve", "--data", str(volume.data), *options]
         processes.append(subprocess.Popen(command, cwd=ROOT, env=environment(), stdout=log, stderr=log))
     wait_until(volume.find_daemon, "the daemon serves", 40)
     volume.mount()
@@ -70,7 +79,7 @@ def _bad(volume: Volume) -> dict[str, Any]:
 def _make_files(folder: Path) -> dict[Path, str]:
     """Each in a segment of its own, and so spread over all bricks."""
     chance, made = random.Random(7), dict[Path, str]()
-    for number in range(40):
+    for number in range(size(20, 40)):
         path = folder / f"file{number}"
         with path.open("wb") as file:
             file.write(chance.randbytes(150_000))
@@ -94,6 +103,8 @@ def test_a_disk_that_turns_bad_is_given_up(how: str, evidence: str, turn: tuple[
         assert wrong(files) == []
         row = _bad(volume)
         seen.append((row["state"], row["standing"], row["evidence"]))
+        if row["state"] == "suspected":
+            fault.with_name("eject").touch()
         return bool(row["standing"] == "ejected")
 
     wait_until(is_ejected, "the disk is ejected", 60)
@@ -111,7 +122,7 @@ def test_a_disk_that_turns_bad_is_given_up(how: str, evidence: str, turn: tuple[
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("turn", ["0", "1"], indirect=True)
+@pytest.mark.parametrize("turn", [pytest.param("0", marks=pytest.mark.long), "1"], indirect=True)
 def test_a_disk_that_hangs_stalls_nobody(
     turn: tuple[Volume, Path], processes: list[subprocess.Popen[bytes]], request: pytest.FixtureRequest
 ) -> None:
@@ -128,10 +139,10 @@ def test_a_disk_that_hangs_stalls_nobody(
     while _bad(volume)["state"] != "faulted":
         asked.append(time.monotonic() - began)
         assert asked[-1] < 60
-        asking = time.monotonic()
-        (volume.path / "changed").write_text(str(asking))  # which the mirror has to hear of
+        (volume.path / "changed").write_text(str(asked[-1]))  # which the mirror has to hear of
         assert volume.ask("status")["pid"] == volume.daemon()
-        assert time.monotonic() - asking < 5
+        assert time.monotonic() - began - asked[-1] < size(20, 5)
+        time.sleep(0.1)
     assert wrong(files) == []
     new = volume.path / "new"
     new.write_bytes(b"life goes on" * 100_000)

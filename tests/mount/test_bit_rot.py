@@ -7,13 +7,14 @@ from pathlib import Path
 
 import pytest
 
+from tests.harness.sizes import size
 from tests.mount.bricks import make_files, shard_files, wait_until_protected, wrong
 from tests.mount.volume import Volume
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow]
 
-_FLIPS = 1000
-_SEGMENTS = 50
+_FLIPS = size(100, 1000)
+_SEGMENTS = size(15, 50)
 
 
 def _flip(path: Path, chance: random.Random) -> None:
@@ -39,7 +40,7 @@ def _two_of_each_segment_at_most(files: list[Path], chance: random.Random) -> li
     return chosen
 
 
-def test_a_thousand_flips(volume: Volume) -> None:
+def test_flipped_bits(volume: Volume) -> None:
     """Every one is found by reading or by scrub, mended, and none is served. One to a shard, so none hides another."""
     chance = random.Random(4)
     files = make_files(volume.path, 4, 8) | _a_segment_each(volume.path, chance)

@@ -24,15 +24,15 @@ def _replace(volume: Volume, number: int, generation: int) -> None:
 
 
 def test_every_pair_of_bricks_deleted_under_load(volume: Volume) -> None:
-    """4+2 on six bricks, all 15 pairs, one after the other: every SHA-256 right, no operation failed, full again."""
+    """4+2 on six bricks, pair after pair (all 15 in the long run): all bytes right, no failure, full again."""
     volume.announce("brick")
-    files = make_files(volume.path, 1, 24)
+    files = make_files(volume.path, 1, size(12, 24))
     busy = volume.path / "busy"
     busy.mkdir()
     load = Load(busy)
     load.start()
     try:
-        for generation, pair in enumerate(_PAIRS[:: size(7, 1)]):
+        for generation, pair in enumerate(_PAIRS[:: size(14, 1)]):
             before = load.operations
             for number in pair:
                 lose(brick(volume, number))

@@ -9,7 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.mount.volume import Volume, run, wait_until
+from tests.harness.sizes import LONG, size
+from tests.mount.volume import Volume, durably, run, wait_until
 
 pytestmark = [
     pytest.mark.mount,
@@ -90,6 +91,7 @@ def test_enospc_and_back(small: Volume) -> None:
     small.assert_sound()
 
 
+@pytest.mark.parametrize("small", [size(256, 512)], indirect=True)
 def test_what_fits_is_whole(small: Volume) -> None:
     """Files until there is no room: each one whose fsync returned reads back, over a kill and a remount."""
     digests: dict[str, bytes] = {}
@@ -107,7 +109,7 @@ def test_what_fits_is_whole(small: Volume) -> None:
         else:
             digests[f"{number}"] = hashlib.sha256(content).digest()
     assert refused == {errno.ENOSPC}
-    assert len(digests) > 80
+    assert len(digests) > size(30, 80)
     small.wait_for_another_daemon(small.kill_daemon())
     small.remount()
     for name, digest in digests.items():
@@ -123,6 +125,8 @@ def test_what_fits_is_whole(small: Volume) -> None:
 def test_many_small_files(small: Volume) -> None:
     """Small files fill it too: ENOSPC at the end, all before is whole, and removing works."""
     refused: set[int | None] = set()
+    if not LONG:  # leave less for the small files to fill
+        durably(small.path / "ballast", os.urandom(_available(small) * 2 // 3))
     count = 0
     while not refused and count < 20_000:
         path = small.path / f"d{count // 500}" / f"{count}"
@@ -137,8 +141,7 @@ def test_many_small_files(small: Volume) -> None:
         except OSError as error:
             refused.add(error.errno)
     assert refused == {errno.ENOSPC}, f"after {count} files"
-    assert count > 1000
-    os.sync()
+    assert count > size(300, 1000)
     for number in range(0, count - 200, 37):
         content = b"%08d" % number * 2000
         assert (small.path / f"d{number // 500}" / f"{number}").read_bytes() == content

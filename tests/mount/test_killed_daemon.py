@@ -13,7 +13,7 @@ import attrs
 import pytest
 
 from dwfs.cli.diagnostics_client import state_of
-from tests.harness.sizes import size
+from tests.harness.sizes import sampled, size
 from tests.mount import crash_load
 from tests.mount.crash_load import Board, Verdict
 from tests.mount.volume import Volume, dwfs, environment, wait_until, wait_until_ended
@@ -133,7 +133,7 @@ def test_garbage_is_not_taken_for_torn() -> None:
 
 
 def test_daemon_killed_at_random_moments(volume: Volume, load: Load) -> None:
-    """Fifty times kill -9 of a busy daemon: 0 lost, 0 corrupt, no operation fails, fsck clean, the same mount."""
+    """Repeated kill -9 of a busy daemon: 0 lost, 0 corrupt, no operation fails, fsck clean, the same mount."""
     chance = random.Random(_SEED)
     device, mount_pid = volume.path.stat().st_dev, volume.pid
     load.start(_SEED)
@@ -157,7 +157,7 @@ def test_daemon_killed_at_random_moments(volume: Volume, load: Load) -> None:
     volume.assert_sound()
 
 
-@pytest.mark.parametrize("number", range(3))
+@pytest.mark.parametrize("number", sampled(range(3), 3))
 def test_daemon_and_mount_killed(number: int, volume: Volume, load: Load) -> None:
     """Kill -9 of both at a busy moment: what was fsynced is there, the rest is there or not, and nothing is garbage."""
     load.start(_SEED + 100 * number)

@@ -12,7 +12,19 @@ from pathlib import Path
 import attrs
 import pytest
 
-from tests.mount.volume import NOBODY, ROOT, Mount, Volume, dwd, dwfs, environment, is_alive, run, wait_until
+from tests.mount.volume import (
+    DROP_OTHER_MOUNTS,
+    NOBODY,
+    ROOT,
+    Mount,
+    Volume,
+    dwd,
+    dwfs,
+    environment,
+    is_alive,
+    run,
+    wait_until,
+)
 
 pytestmark = pytest.mark.mount
 
@@ -227,7 +239,7 @@ def test_a_user_mounts_for_himself(volumes: Callable[[], Volume]) -> None:
     for path in (home, home / "mnt"):
         os.chown(path, NOBODY, NOBODY)
     script = volume.root / "script"
-    script.write_text(_AS_A_USER, encoding="ascii")
+    script.write_text(DROP_OTHER_MOUNTS + _AS_A_USER, encoding="ascii")
     words = ["unshare", "--mount", "--propagation", "private", "bash", str(script), str(home), sys.executable]
     done = run(*words, cwd=ROOT, check=False)
     assert done.returncode == 0, done.stdout + done.stderr

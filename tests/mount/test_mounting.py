@@ -11,13 +11,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.mount.volume import Mount, Volume, dwfs, run, wait_until, wait_until_ended
+from tests.harness.sizes import size
+from tests.mount.volume import DROP_OTHER_MOUNTS, Mount, Volume, dwfs, run, wait_until, wait_until_ended
 
 pytestmark = pytest.mark.mount
-_KEEP_ONE = """
-findmnt -rno TARGET -t fuse.dwfs | while read -r place; do [ "$place" = "$0" ] || umount -l "$place"; done
-exec sleep 60
-"""  # other tests have mounts too, and unmount them meanwhile
+_KEEP_ONE = f"{DROP_OTHER_MOUNTS}exec sleep 60"
 
 MIB = 1 << 20
 DAY_NS = 86_400 * 1_000_000_000
@@ -37,7 +35,8 @@ def _mounts(volume: Volume) -> dict[str, int]:
 
 def test_umount_flushes_everything(volume: Volume) -> None:
     """What was written and never fsynced is there after dwfs umount, and after a plain umount(8) as well."""
-    content = {f"file{number}": os.urandom(number * 997) for number in range(200)} | {"large": os.urandom(40 * MIB)}
+    content = {f"file{number}": os.urandom(number * 997) for number in range(size(60, 200))}
+    content["large"] = os.urandom(size(12, 40) * MIB)
     for unmount in (Volume.unmount, _umount_8):
         for name, text in content.items():
             (volume.path / name).write_bytes(text)
@@ -218,8 +217,14 @@ def test_mount_8(way: str, volumes: Callable[[], Volume]) -> None:
     assert (mountpoint / "file").read_bytes() == b"content"
 
 
-def test_figures_of_df(volume: Volume) -> None:
+def test_figures_of_df(volumes: Callable[[], Volume]) -> None:
     """Df shows what dwd status does; 64 MiB written are 64 MiB less, and come back when removed."""
+    volume = volumes()
+    if os.getuid() == 0:  # concurrent tests change the free space of a shared file system
+        volume.data.mkdir()
+        run("mount", "-t", "tmpfs", "-o", "size=4g,mode=700", "dwfs-test", volume.data)
+        volume.devices.append(volume.data)
+    volume.mount()
     found = os.statvfs(volume.path)
     space = volume.ask("status")["space"]
     assert found.f_namemax == 255

@@ -3,6 +3,7 @@
 import contextlib
 import errno
 import os
+import re
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -34,7 +35,11 @@ def mount_impatiently(volumes: Callable[[], Volume]) -> Volume:
 def _daemon_prevented(volume: Volume) -> Iterator[None]:
     """The daemon is killed and cannot come up, and the mount knows it."""
     with kept_away(volume):
-        wait_until(lambda: "connection to" in "".join(volume.logs().values()), "the mount has noticed", 10)
+        wait_until(
+            lambda: re.search("connection to|cannot reconnect to", "".join(volume.logs().values())),
+            "the mount has noticed",
+            10,
+        )
         yield
 
 

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 import xxhash
 
-from tests.mount.volume import Completed, Volume, dwfs, environment, run, wait_until
+from tests.mount.volume import DROP_OTHER_MOUNTS, Completed, Volume, dwfs, environment, run, wait_until
 
 pytestmark = pytest.mark.mount
 
@@ -117,7 +117,7 @@ def test_umount_of_what_is_not_mounted(unmounted: Volume) -> None:
 @pytest.mark.skipif(os.getuid() != 0, reason="only root has namespaces of its own")
 def test_no_fuse_device(unmounted: Volume) -> None:
     """Says that /dev/fuse is not there, and what to do."""
-    script = 'mount -t tmpfs none /dev && exec "$@"'
+    script = DROP_OTHER_MOUNTS + 'mount -t tmpfs none /dev && exec "$@"'
     argv = [sys.executable, "-m", "dwfs", "mount", "--data", unmounted.data, unmounted.root / "mnt"]
     done = run("unshare", "-m", "sh", "-c", script, "sh", *argv, check=False)
     _assert_refused(done, REFUSED, "/dev/fuse does not exist", "modprobe fuse")

@@ -1,4 +1,4 @@
-"""The soak for half a minute, and that it can fail: damage is seen, and what leaks is."""
+"""The soak in brief, and that it can fail: damage is seen, and what leaks is."""
 
 import os
 import random
@@ -15,6 +15,7 @@ import pytest
 
 from tests.harness.sizes import size
 from tests.mount.volume import Volume, wait_until
+from tests.soak.faults import Faults
 from tests.soak.gauges import LIMITS, Gauges
 from tests.soak.leaks import leaks
 from tests.soak.loading import Loading
@@ -22,15 +23,25 @@ from tests.soak.soak import Soak
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow]
 
-_SECONDS: Final = size(10.0, 25.0, "DWFS_TEST_SOAK_S")
+_SECONDS: Final = size(5.0, 25.0, "DWFS_TEST_SOAK_S")
 _SEED: Final = os.environ.get("DWFS_TEST_SOAK_SEED")
+
+
+class _SoakWithFaults(Soak):
+    """A soak that continues until two faults have happened, however long each of them takes."""
+
+    def _suffer(self, loading: Loading, faults: Faults) -> None:
+        super()._suffer(loading, faults)
+        while sum(faults.counts.values()) < 2:
+            faults.strike(steady=False)
+        wait_until(lambda: (told := loading.tell()).violations or told.counts.get("create", 0) > 10, "files are made")
 
 
 def test_a_short_soak_finds_nothing(tmp_path: Path) -> None:
     """Faults drawn by a new seed each time, and printed; all bytes right, nothing left when all is removed."""
     seed = int(_SEED) if _SEED else secrets.randbelow(1 << 32)
     said: list[str] = [f"seed {seed}"]
-    summary = Soak(seed, _SECONDS, tmp_path, every=4, pause=0.05, say=said.append).run()
+    summary = _SoakWithFaults(seed, _SECONDS, tmp_path, every=size(2, 4), pause=0.05, say=said.append).run()
     assert not summary.violations, "\n".join([*said, *summary.violations])
     assert summary.operations["create"] > 10
     assert sum(summary.faults.values()) >= 2

@@ -9,18 +9,21 @@ import pytest
 from tests.conformance.outcomes import open_outcomes
 from tests.conformance.results import Result
 from tests.conformance.suites import Task, run_dbench, run_fio, run_stress_ng, stressors
+from tests.harness.sizes import LONG, size
 from tests.mount.volume import Volume
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow]
 
-_LEAST: Final[dict[Callable[[Task], Result], int]] = {run_stress_ng: 40, run_dbench: 100, run_fio: 6}
+_LEAST: Final[dict[Callable[[Task], Result], int]] = {run_stress_ng: size(5, 40), run_dbench: 100, run_fio: 6}
 _TOO_LONG: Final = {"dentry", "link", "symlink"}  # they make and remove thousands of names before they look at the time
+_SAMPLE: Final = {"dir", "hdd", "lockf", "rename", "xattr"}  # of the default run
+_SUITES: Final = [run_stress_ng, run_dbench, pytest.param(run_fio, marks=pytest.mark.long)]
 
 
-@pytest.mark.parametrize("suite", _LEAST, ids=lambda suite: suite.__name__)
+@pytest.mark.parametrize("suite", _SUITES, ids=lambda suite: suite.__name__)
 def test_a_stressor_finds_nothing(volume: Volume, tmp_path: Path, suite: Callable[[Task], Result]) -> None:
     """Each verifies what it does; it must have done something, and the volume is whole afterwards."""
-    only = tuple(name for name in stressors(tmp_path) if name not in _TOO_LONG)
+    only = tuple(name for name in stressors(tmp_path) if name not in _TOO_LONG and (LONG or name in _SAMPLE))
     task = Task(
         place=volume.path,
         folder=tmp_path,

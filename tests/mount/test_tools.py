@@ -11,13 +11,13 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.sizes import size
+from tests.harness.sizes import LONG, size
 from tests.mount.volume import Volume, environment, run, wait_until
 
 pytestmark = pytest.mark.mount
 
 MIB = 1 << 20
-_LARGE_MIB = int(size(0.125, 1.0, "DWFS_TEST_LARGE_GIB") * 1024)
+_LARGE_MIB = int(size(0.0625, 1.0, "DWFS_TEST_LARGE_GIB") * 1024)
 _GIT = {
     "GIT_CONFIG_GLOBAL": "/dev/null",
     "GIT_CONFIG_SYSTEM": "/dev/null",
@@ -44,14 +44,18 @@ def _git(folder: Path, *words: str) -> str:
 
 
 def test_python_library_by_tar_and_rsync(volume: Volume) -> None:
-    """The Python library, about 2,000 files: unpacked by tar, out and back by rsync -aHAX, the same by diff -r."""
+    """The Python library or a part of it: unpacked by tar, out and back by rsync -aHAX, the same by diff -r."""
     library = Path(sysconfig.get_paths()["stdlib"])
     source, archive, out = volume.root / "source", volume.root / "library.tar", volume.root / "out"
     shutil.copytree(
-        library, source, symlinks=True, ignore=shutil.ignore_patterns("site-packages", "*.so", "__pycache__")
+        library if LONG else library / "xml",
+        source,
+        symlinks=True,
+        ignore=shutil.ignore_patterns("site-packages", "*.so", "__pycache__"),
     )
-    while (count := sum(len(files) for _, _, files in os.walk(source))) < 2000:  # Debian's comes without its tests
-        shutil.copytree(library, source / f"again{count}", symlinks=True, ignore=shutil.ignore_patterns("*.a", "*.so"))
+    more = library if LONG else library / "email"
+    while (count := sum(len(files) for _, _, files in os.walk(source))) < size(100, 2000):  # Debian's has no tests
+        shutil.copytree(more, source / f"again{count}", symlinks=True, ignore=shutil.ignore_patterns("*.a", "*.so"))
     run("tar", "-C", source, "-cf", archive, ".")
     unpacked, back = volume.path / "unpacked", volume.path / "back"
     unpacked.mkdir()

@@ -44,6 +44,7 @@ CASES: Final[dict[str, tuple[Trouble, set[str]]]] = {
     "without memory": (troubles.without_memory, _WAITED_FOR | _AWAY),
     "out of memory": (troubles.out_of_memory, _WAITED_FOR | _AWAY),
 }
+_LONG: Final = {"kept away", "slow", "out of memory"}  # variants of the other three
 
 
 @pytest.fixture(name="impatient")
@@ -81,7 +82,9 @@ def _works(volume: Volume) -> bool:
     return True
 
 
-@pytest.mark.parametrize("case", [*CASES])
+@pytest.mark.parametrize(
+    "case", [pytest.param(case, marks=[pytest.mark.long] if case in _LONG else []) for case in CASES]
+)
 def test_nothing_hangs_and_all_is_right_again(case: str, lasting: Volume, asking: list[Asker]) -> None:
     """Each waits its bound at most, and ends with what it asked for or EIO; the killed are gone within seconds."""
     if case == "out of memory" and not can_limit_memory():
@@ -145,7 +148,7 @@ def _says_lost(path: Path) -> bool:
     return False
 
 
-@pytest.mark.parametrize("how", ["hang", "eio"])
+@pytest.mark.parametrize("how", [pytest.param("hang", marks=pytest.mark.long), "eio"])
 def test_bricks_of_which_none_can_be_read(how: str, disk: tuple[Volume, Path]) -> None:
     """Each read takes 30 s, or fails: EIO for who reads, the rest works; then every byte is there.
 

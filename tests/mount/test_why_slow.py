@@ -18,9 +18,10 @@ from tests.mount.volume import NOBODY, ROOT, Volume, durably, dwfs, environment,
 pytestmark = pytest.mark.mount
 _SLOW_SYNCS: Final = """
 import os, sys, time
-quick = os.fdatasync
+quick, switch = os.fdatasync, sys.argv.pop(1)
 def fdatasync(descriptor):
-    time.sleep(0.15 if "wal" in os.readlink(f"/proc/self/fd/{descriptor}") else 0)
+    if os.path.exists(switch) and "wal" in os.readlink(f"/proc/self/fd/{descriptor}"):
+        time.sleep(1)  # long enough to outweigh what a busy machine adds
     quick(descriptor)
 os.fdatasync = fdatasync
 from dwd.cli.main import main
@@ -81,13 +82,17 @@ def test_a_disk_that_syncs_slowly(processes: list[subprocess.Popen[bytes]], volu
     """That of the log: fsync waits for it, and whoever does is named."""
     volume = volumes()
     volume.data.mkdir()
+    switch = volume.root / "slow"
     with (volume.data / "dwd.log").open("ab") as log:
-        command = [sys.executable, "-c", _SLOW_SYNCS, "serve", "--data", str(volume.data), "--metadata-mirrors", "0"]
+        command = [sys.executable, "-c", _SLOW_SYNCS, str(switch), "serve", "--data", str(volume.data)]
+        command += ["--metadata-mirrors", "0"]
         processes.append(subprocess.Popen(command, cwd=ROOT, env=environment(), stdout=log, stderr=log))
     wait_until(volume.find_daemon, "the daemon serves", 40)
     volume.mount()
-    for number in range(8):
+    switch.touch()
+    for number in range(5):
         durably(volume.path / f"file{number}")
+    switch.unlink()
     said = why(volume.path)
     assert said["cause"] == "log", said
     assert "log" in said["summary"]
@@ -144,7 +149,7 @@ def test_a_large_directory(volume: Volume) -> None:
     folder = volume.path / "large"
     folder.mkdir()
     for number in range(10_000):
-        (folder / f"{number}").touch()
+        os.mknod(f"{folder}/{number}")
     time.sleep(2)
     for _ in range(3):
         assert len(os.listdir(folder)) == 10_000

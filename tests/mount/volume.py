@@ -43,6 +43,12 @@ _POLL_S_MAX: Final = 0.15
 _WRONG: Final = re.compile(r"\b(?:ERROR|CRITICAL)\b|^Traceback|^\s+\| *Traceback|Exception ignored")
 _MNT_DETACH: Final = 2
 
+# Run first in a new, private mount namespace: its copies would keep the mounts of concurrent tests alive.
+# The mount at $0, if there is one, stays.
+DROP_OTHER_MOUNTS: Final = """
+findmnt -rno TARGET -t fuse,fuse.dwfs | grep -vxF "$0" | xargs -r umount --lazy --no-canonicalize 2>/dev/null
+"""
+
 Completed = subprocess.CompletedProcess[str]
 
 
