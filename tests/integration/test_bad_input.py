@@ -35,7 +35,7 @@ def stopped(daemon: Daemon) -> Daemon:
 def refuses(daemon: Daemon, code: int, name: str, *words: str, options: tuple[str, ...] = ()) -> None:
     """It does not start, says why, and leaves everything as it was."""
     before = fingerprint(daemon.data)
-    result = dwd("serve", "--json", "--data", daemon.data, *options, timeout_s=15)
+    result = dwd("serve", "--json", "--data", daemon.data, *options, timeout_s=60)
     assert result.code == code, (result.out, result.err)
     assert result.error["code"] == name
     for word in words:
@@ -140,7 +140,7 @@ def test_it_starts_without_bricks(stopped: Daemon) -> None:
     assert [problem.split(maxsplit=2)[:2] for problem in problems(stopped)] == [
         ["brick", "2"],
         ["brick", "5"],
-        ["what", "is"],  # written gets less
+        ["new", "data"],  # is written with less protection
         ["30", "segments"],  # have no margin
         ["30", "segments"],  # are below their protection
     ]

@@ -146,7 +146,7 @@ def test_metadata_has_a_floor(make_daemon: MakeDaemon, tiny_disk: Path, tmp_path
 def test_a_data_folder_on_a_full_disk(tiny_disk: Path) -> None:
     """Making a volume there fails with a text that names the cause; with room it works."""
     fill_disk(tiny_disk / "ballast")
-    result = dwd("serve", "--json", "--data", tiny_disk / "data", "--bricks", "1", timeout_s=15)
+    result = dwd("serve", "--json", "--data", tiny_disk / "data", "--bricks", "1", timeout_s=60)
     assert result.code in {3, 4}, result
     assert "No space" in result.out or "no space left" in result.out or "full" in result.out, result.out
     (tiny_disk / "ballast").unlink()

@@ -33,7 +33,7 @@ BUG = 70
 _PATIENCE_S = 30
 _WITH_A_BUG = """
 import sys
-from dwfs import cli
+from dwfs.cli.main import main
 from dwfs.engine.namespace import Namespace
 
 async def space(self):
@@ -41,22 +41,23 @@ async def space(self):
 
 Namespace.space = space
 sys.argv[0] = "dwfs"
-sys.exit(cli.main())
+sys.exit(main())
 """
 _SIGNALLED_BEFORE_INIT = """
 import os, sys
-from dwfs import cli, unmasking
+from dwfs.cli.main import main
+from dwfs.fuse import init_hook
 
 number = int(sys.argv.pop(1))
-read_init = unmasking._read_init
+read_init = init_hook._read_init
 
 def signalled(kernel):
     init = read_init(kernel)
     os.kill(os.getpid(), number)
     return init
 
-unmasking._read_init = signalled
-sys.exit(cli.main(sys.argv[1:]))
+init_hook._read_init = signalled
+sys.exit(main(sys.argv[1:]))
 """
 
 

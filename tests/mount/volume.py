@@ -45,8 +45,9 @@ _MNT_DETACH: Final = 2
 
 # Run first in a new, private mount namespace: its copies would keep the mounts of concurrent tests alive.
 # The mount at $0, if there is one, stays.
-DROP_OTHER_MOUNTS: Final = """
-findmnt -rno TARGET -t fuse,fuse.dwfs | grep -vxF "$0" | xargs -r umount --lazy --no-canonicalize 2>/dev/null
+DROP_OTHER_MOUNTS: Final = r"""
+findmnt -rno TARGET -t fuse,fuse.dwfs | grep -vxF "$0" | xargs -rd '\n' printf '%b\0' |
+    xargs -r0 umount --lazy --no-canonicalize 2>/dev/null
 """
 
 Completed = subprocess.CompletedProcess[str]
@@ -178,8 +179,8 @@ def rss_bytes(pid: int) -> int:
 
 def mounts_below(folder: Path) -> list[str]:
     """Mount points, as the kernel names them."""
-    lines = Path("/proc/self/mountinfo").read_text(encoding="utf-8").splitlines()
-    return [line.split()[4] for line in lines if line.split()[4].startswith(str(folder))]
+    lines = Path("/proc/self/mountinfo").read_bytes().split(b"\n")[:-1]  # other tests mount at names that are not text
+    return [path for line in lines if (path := os.fsdecode(line.split(b" ")[4])).startswith(str(folder))]
 
 
 def processes_naming(folder: Path) -> list[int]:
