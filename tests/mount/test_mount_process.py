@@ -12,7 +12,19 @@ from pathlib import Path
 import attrs
 import pytest
 
-from tests.mount.volume import NOBODY, ROOT, Mount, Volume, dwd, dwfs, environment, is_alive, run, wait_until
+from tests.mount.volume import (
+    DROP_OTHER_MOUNTS,
+    NOBODY,
+    ROOT,
+    Mount,
+    Volume,
+    dwd,
+    dwfs,
+    environment,
+    is_alive,
+    run,
+    wait_until,
+)
 
 pytestmark = pytest.mark.mount
 
@@ -21,7 +33,7 @@ BUG = 70
 _PATIENCE_S = 30
 _WITH_A_BUG = """
 import sys
-from dwfs import cli
+from dwfs.cli.main import main
 from dwfs.engine.namespace import Namespace
 
 async def space(self):
@@ -29,22 +41,23 @@ async def space(self):
 
 Namespace.space = space
 sys.argv[0] = "dwfs"
-sys.exit(cli.main())
+sys.exit(main())
 """
 _SIGNALLED_BEFORE_INIT = """
 import os, sys
-from dwfs import cli, unmasking
+from dwfs.cli.main import main
+from dwfs.fuse import init_hook
 
 number = int(sys.argv.pop(1))
-read_init = unmasking._read_init
+read_init = init_hook._read_init
 
 def signalled(kernel):
     init = read_init(kernel)
     os.kill(os.getpid(), number)
     return init
 
-unmasking._read_init = signalled
-sys.exit(cli.main(sys.argv[1:]))
+init_hook._read_init = signalled
+sys.exit(main(sys.argv[1:]))
 """
 
 
@@ -109,7 +122,7 @@ def test_a_signal_before_the_kernel_has_its_answer(number: signal.Signals, volum
     volume = volumes()
     mountpoint = volume.root / "mnt"
     mountpoint.mkdir()
-    volume.announce("did not get an answer to its INIT")
+    volume.announce("could not send the INIT reply to the kernel")
     arguments = ("mount", "--foreground", "--data", volume.data, mountpoint)
     ended = run(sys.executable, "-c", _SIGNALLED_BEFORE_INIT, int(number), *arguments, check=False)
     if number == signal.SIGTERM:
@@ -167,7 +180,7 @@ def test_a_killed_mount_is_named_and_freed(volume: Volume) -> None:
 def _assert_dead_and_freed(volume: Volume) -> None:
     refused = dwfs("mount", "--data", volume.data, volume.path, check=False)
     assert refused.returncode == 3
-    assert f"is a dead mount: its process is gone; free it with: dwfs umount {volume.path}" in refused.stderr
+    assert f"is a dead mount: its process has exited; unmount it with: dwfs umount {volume.path}" in refused.stderr
     dwfs("umount", volume.path)
     volume.mounts.clear()
     volume.mount()
@@ -190,7 +203,7 @@ def test_a_mount_point_and_a_folder_with_any_name(name: bytes, volumes: Callable
     outer.mounts.append(Mount(mountpoint, done["pid"]))
     (mountpoint / "file").write_bytes(b"content")
     again = json.loads(dwfs("mount", "--json", "--data", outer.data, mountpoint, check=False).stdout)
-    assert "is mounted already" in again["error"]["message"]
+    assert "is already mounted" in again["error"]["message"]
     assert dwd("status", "--data", outer.data, "--json").returncode == 0
     outer.unmount()
     assert os.listdir(mountpoint) == []
@@ -227,7 +240,7 @@ def test_a_user_mounts_for_himself(volumes: Callable[[], Volume]) -> None:
     for path in (home, home / "mnt"):
         os.chown(path, NOBODY, NOBODY)
     script = volume.root / "script"
-    script.write_text(_AS_A_USER, encoding="ascii")
+    script.write_text(DROP_OTHER_MOUNTS + _AS_A_USER, encoding="ascii")
     words = ["unshare", "--mount", "--propagation", "private", "bash", str(script), str(home), sys.executable]
     done = run(*words, cwd=ROOT, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
@@ -235,8 +248,8 @@ def test_a_user_mounts_for_himself(volumes: Callable[[], Volume]) -> None:
     assert said[0] == "allow_other 3"
     assert said[1] == "foreign 3"
     assert said[2:] == ["mount 0", "umask 664", "content nobody", "others 2", "umount 0", "stop 0"]
-    assert "allow_other is for root only, unless /etc/fuse.conf has a line user_allow_other" in done.stderr
-    assert "/mnt is not yours" in done.stderr
+    assert "allow_other is for root only, unless /etc/fuse.conf contains the line user_allow_other" in done.stderr
+    assert "/mnt does not belong to this user" in done.stderr
 
 
 _AS_A_USER = """

@@ -31,7 +31,9 @@ pytestmark = [pytest.mark.mount, pytest.mark.slow]
 _TIMEOUT_S: Final = 4.0
 _AWAY: Final = {"EIO"}
 _WAITED_FOR: Final = {"done"}
-_LOST: Final = r"bytes of inode (\d+) are lost, and nobody has it open to be told: (?:No space left|Input/output error)"
+_LOST: Final = (
+    r"bytes of inode (\d+), which has no open handle to report the error to: (?:No space left|Input/output error)"
+)
 _ASKED: Final[list[Asker]] = []  # of the volume that all troubles share
 
 CASES: Final[dict[str, tuple[Trouble, set[str]]]] = {
@@ -42,6 +44,7 @@ CASES: Final[dict[str, tuple[Trouble, set[str]]]] = {
     "without memory": (troubles.without_memory, _WAITED_FOR | _AWAY),
     "out of memory": (troubles.out_of_memory, _WAITED_FOR | _AWAY),
 }
+_LONG: Final = {"kept away", "slow", "out of memory"}  # variants of the other three
 
 
 @pytest.fixture(name="impatient")
@@ -79,7 +82,9 @@ def _works(volume: Volume) -> bool:
     return True
 
 
-@pytest.mark.parametrize("case", [*CASES])
+@pytest.mark.parametrize(
+    "case", [pytest.param(case, marks=[pytest.mark.long] if case in _LONG else []) for case in CASES]
+)
 def test_nothing_hangs_and_all_is_right_again(case: str, lasting: Volume, asking: list[Asker]) -> None:
     """Each waits its bound at most, and ends with what it asked for or EIO; the killed are gone within seconds."""
     if case == "out of memory" and not can_limit_memory():
@@ -143,7 +148,7 @@ def _says_lost(path: Path) -> bool:
     return False
 
 
-@pytest.mark.parametrize("how", ["hang", "eio"])
+@pytest.mark.parametrize("how", [pytest.param("hang", marks=pytest.mark.long), "eio"])
 def test_bricks_of_which_none_can_be_read(how: str, disk: tuple[Volume, Path]) -> None:
     """Each read takes 30 s, or fails: EIO for who reads, the rest works; then every byte is there.
 
