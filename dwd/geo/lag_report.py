@@ -101,7 +101,7 @@ class RegionLag:
         state = self.regions.metadata.state
         found = missing_data.files_after(state, InodeNumber(0), _INCOMPLETE_MAX)
         if files := [one for one in found if not missing_data.is_awaited(state, one[0])]:
-            count = f"{len(files)} files{' or more' if len(files) == _INCOMPLETE_MAX else ''}"
+            count = f"{len(files)} files{' or more' if len(found) == _INCOMPLETE_MAX else ''}"
             text = (
                 f"{sum(size for _, size in files)} bytes in {count} have not arrived from another region: run `dwd "
                 "fsck`"

@@ -39,7 +39,7 @@ from dwd.statemachine.schema.region_commands import Confirm
 from dwd.statemachine.schema.state import State
 from dwd.statemachine.schema.undo import Undo
 
-AHEAD_NS_MAX: Final = 60_000_000_000  # refuse: EOVERFLOW; a future-dated change would win every conflict until then
+AHEAD_NS_MAX: Final = 60_000_000_000  # refuse: ETIME; a future-dated change would win every conflict until then
 _SETTLED_AT_ONCE: Final = 1024  # changes pruned per command, to bound its run time
 _LOOKED_AT_MAX: Final = 4096  # unstable changes examined
 _LAST: Final = Stamp((1 << 63) - 1, RegionId(REGIONS_MAX), LogIndex((1 << 63) - 1))
