@@ -39,7 +39,7 @@ from dwfs.diagnostics.slow_ops import LATELY
 from dwfs.engine.assembly import Engine, assemble
 from dwfs.engine.handles import Handles
 from dwfs.engine.kernel_notify import NOTICES, drop_pages, feed_pages
-from dwfs.engine.lease_manager import boot_clock
+from dwfs.engine.leases import boot_clock
 from dwfs.engine.listener import Listener
 from dwfs.engine.metrics_push import Reporter
 from dwfs.fuse import init_hook, request_wait

@@ -19,7 +19,7 @@ from dwfs.engine.files import Files
 from dwfs.engine.flusher import Flusher
 from dwfs.engine.handles import Handles
 from dwfs.engine.inodes import Inodes
-from dwfs.engine.lease_manager import LeaseManager
+from dwfs.engine.leases import LeaseManager
 from dwfs.engine.listener import Listener
 from dwfs.engine.metadata_writeback import MetadataWriteback
 from dwfs.engine.namespace import Namespace

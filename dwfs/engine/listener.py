@@ -25,7 +25,7 @@ from dwfs.cache.references import References
 from dwfs.client.client import Client
 from dwfs.client.tracing import KEPT
 from dwfs.engine.flusher import Flusher
-from dwfs.engine.lease_manager import LeaseManager
+from dwfs.engine.leases import LeaseManager
 from dwfs.engine.metadata_writeback import MetadataWriteback
 from dwfs.engine.orphans import Orphans
 from dwfs.engine.page_cache_fill import PageCacheFiller

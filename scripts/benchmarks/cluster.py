@@ -26,7 +26,15 @@ from pathlib import Path
 from typing import TypeAlias
 
 from scripts.benchmarks import bare_commit
-from scripts.benchmarks.common import MIB, SCRATCH_HELP, exit_on_sigterm, name_list, new_parser, quantile, write_json
+from scripts.benchmarks.command_line import (
+    MIB,
+    SCRATCH_HELP,
+    exit_on_sigterm,
+    name_list,
+    new_parser,
+    quantile,
+    write_json,
+)
 from scripts.benchmarks.create_load import Creator, close_creators, create_many, open_creators
 from scripts.benchmarks.etcd_load import PutClient, etcd_members, keys_held, put_many
 from scripts.benchmarks.labels import label

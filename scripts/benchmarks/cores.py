@@ -19,7 +19,15 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TypeAlias
 
-from scripts.benchmarks.common import DROP_CACHES, MIB, ROOT, SCRATCH_HELP, exit_on_sigterm, new_parser, write_json
+from scripts.benchmarks.command_line import (
+    DROP_CACHES,
+    MIB,
+    ROOT,
+    SCRATCH_HELP,
+    exit_on_sigterm,
+    new_parser,
+    write_json,
+)
 from tests.cluster.machines import Cluster
 
 FILES = 1000

@@ -21,7 +21,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-from scripts.benchmarks.common import comparison_table, exit_on_sigterm, new_parser, positive, write_json
+from scripts.benchmarks.command_line import comparison_table, exit_on_sigterm, new_parser, positive, write_json
 from scripts.benchmarks.mount import add_workload_options
 from scripts.benchmarks.workloads import run_workloads
 from tests.harness.ports import free_port

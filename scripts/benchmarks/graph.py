@@ -12,7 +12,7 @@ from itertools import cycle
 from pathlib import Path
 from typing import TypeAlias
 
-from scripts.benchmarks.common import new_parser, write_json
+from scripts.benchmarks.command_line import new_parser, write_json
 
 Figures: TypeAlias = Mapping[str, Mapping[str, float]]
 

@@ -21,7 +21,7 @@ from itertools import islice
 from pathlib import Path
 from typing import Final, TypeAlias
 
-from scripts.benchmarks.common import SCRATCH_HELP, new_parser, write_json
+from scripts.benchmarks.command_line import SCRATCH_HELP, new_parser, write_json
 from scripts.benchmarks.create_load import create_many, open_creators
 from tests.mount.volume import Volume, dwd
 

@@ -21,7 +21,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import TypeAlias
 
-from scripts.benchmarks.common import SCRATCH_HELP, exit_on_sigterm, new_parser, write_json
+from scripts.benchmarks.command_line import SCRATCH_HELP, exit_on_sigterm, new_parser, write_json
 from scripts.benchmarks.labels import label
 from tests.cluster.machines import Cluster, Machine
 from tests.mount.volume import dwfs, umount

@@ -32,7 +32,7 @@ from dwd.runtime.tracing import Tracing
 from dwd.wire.messages import Acknowledged, Barrier, TracingPolicy
 from dwfs.client.calls import Call
 from dwfs.client.tracing import Tracer
-from scripts.benchmarks.common import MIB, ROOT, SCRATCH_HELP, new_parser, write_json
+from scripts.benchmarks.command_line import MIB, ROOT, SCRATCH_HELP, new_parser, write_json
 
 FILES = 20
 CREATE_PAIRS = 8  # create pairs per stream pair; creates are that much shorter

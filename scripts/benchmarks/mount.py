@@ -21,7 +21,16 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TypeAlias
 
-from scripts.benchmarks.common import DROP_CACHES, KIB, MIB, SCRATCH_HELP, name_list, new_parser, positive, write_json
+from scripts.benchmarks.command_line import (
+    DROP_CACHES,
+    KIB,
+    MIB,
+    SCRATCH_HELP,
+    name_list,
+    new_parser,
+    positive,
+    write_json,
+)
 
 FIO_FILE_MIB = 256
 NEEDS_ROOT = "requires root to drop the kernel caches"

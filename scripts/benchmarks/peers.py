@@ -29,7 +29,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext, suppress
 from pathlib import Path
 
-from scripts.benchmarks.common import SCRATCH_HELP, comparison_table, exit_on_sigterm, new_parser, write_json
+from scripts.benchmarks.command_line import SCRATCH_HELP, comparison_table, exit_on_sigterm, new_parser, write_json
 from scripts.benchmarks.deployments import call, mount
 from scripts.benchmarks.mount import add_workload_options, check_directory
 from scripts.benchmarks.workloads import run_workloads

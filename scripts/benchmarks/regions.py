@@ -27,7 +27,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 
-from scripts.benchmarks.common import (
+from scripts.benchmarks.command_line import (
     KIB,
     MIB,
     SCRATCH_HELP,

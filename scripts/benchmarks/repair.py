@@ -32,7 +32,15 @@ from dwd.ec.segment_image import build_shards
 from dwd.model.ids import SegmentId, ShardIndex, VolumeId
 from dwd.model.limits import SEGMENT_BYTES_MAX
 from dwd.model.protection import Protection
-from scripts.benchmarks.common import DROP_CACHES, MIB, ROOT, SCRATCH_HELP, exit_on_sigterm, new_parser, write_json
+from scripts.benchmarks.command_line import (
+    DROP_CACHES,
+    MIB,
+    ROOT,
+    SCRATCH_HELP,
+    exit_on_sigterm,
+    new_parser,
+    write_json,
+)
 from scripts.benchmarks.labels import label
 from scripts.benchmarks.throttled_disks import can_throttle, throttled_disks
 

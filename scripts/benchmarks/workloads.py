@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from scripts.benchmarks.common import SCRATCH_HELP, exit_on_sigterm, new_parser, write_json
+from scripts.benchmarks.command_line import SCRATCH_HELP, exit_on_sigterm, new_parser, write_json
 from scripts.benchmarks.mount import add_workload_options, check_directory, measure, scale_of
 
 
