@@ -128,7 +128,7 @@ def _how(options: argparse.Namespace, outcomes: Outcomes) -> str:
     command = (
         f"scripts/conformance --suite {options.suite}{source}{more} --seconds {options.seconds:g} --seed {options.seed}"
     )
-    return f"`{command}`, {datetime.now(UTC):%Y-%m-%d}, commit {', '.join(commits)}."
+    return f"`{command}`, commit {', '.join(commits)}."
 
 
 def _say(text: str) -> None:

@@ -12,7 +12,7 @@ _REASON_CHARACTERS: Final = 160
 
 
 def section(name: str, result: Result, how: str) -> str:
-    """What is written for a run; `how`: the command, the day, the commit."""
+    """What is written for a run; `how`: the command and the commit."""
     lines = [
         f"## {name}",
         "",

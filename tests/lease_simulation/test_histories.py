@@ -36,6 +36,14 @@ _WANTED = {
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("seed", range(2, 8))
+def test_promises_hold(seed: int) -> None:
+    """A few of the histories of the long run."""
+    live(seed, History())
+
+
+@pytest.mark.slow
+@pytest.mark.long
 def test_promises_hold_where_everything_happens() -> None:
     """A simulation that never fences anybody would prove nothing of fences."""
     reached = Counter[str]()

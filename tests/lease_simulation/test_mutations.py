@@ -15,6 +15,13 @@ _CAUGHT = dict(line.split(" | ") for line in _LINES if not line.startswith("#"))
 _SEEDS = range(2000)  # if the one that caught it last lives through another history by now
 
 
+@pytest.mark.parametrize("mutation", ALL, ids=lambda mutation: mutation.name)
+def test_mutation_applies(mutation: Mutation) -> None:
+    """The text that a mutation replaces occurs once, in a function whose code can be swapped."""
+    with mutated(mutation):
+        pass
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("mutation", sampled(ALL, every=12), ids=lambda mutation: mutation.name)
 def test_mutation_is_caught(mutation: Mutation) -> None:

@@ -22,6 +22,7 @@ from dwd.net.blocking_connection import BlockingConnection
 from dwd.net.peer_dialer import PeerEndpoint, dial
 from dwd.raft.types import Heartbeat, Message
 from dwd.wire.peer_messages import AdminCall, AskStateHash, PeerHello, Purpose, StateHash, encode_peer
+from tests.harness.sizes import size
 from tests.peers.plant import ONE, TWO, VOLUME, Cluster, Linked, Served, failure_of, linking, serving
 from tests.unit.bricks.io.brick import BRICK
 
@@ -183,7 +184,7 @@ async def test_wild_values_in_every_request_are_answered_or_end_the_connection(
     def attack(served: Served, purpose: Purpose) -> None:
         with ExitStack() as lines:
             line = lines.enter_context(closing(member(cluster, served, purpose)))
-            for number in range(300):
+            for number in range(size(80, 300)):
                 body, payload = drawn(purpose)
                 try:
                     line.allow(10)

@@ -67,10 +67,10 @@ class Step:
     digest: bytes
 
 
-def survey(disk: VolatileDisk, recording: Iterable[Change | Mark], seed: int) -> Cuts:
+def survey(disk: VolatileDisk, recording: Iterable[Change | Mark], seed: int, every: int = 1) -> Cuts:
     """Live through a recording, and see which images a cut could leave, and what each owes."""
     cuts = Cuts()
-    for step in walk(disk, recording, seed):
+    for step in walk(disk, recording, seed, every):
         if step.digest not in cuts.debts:
             cuts.kinds.setdefault(step.kind, []).append(step.digest)
         debt = cuts.debts.setdefault(step.digest, Debt(step.durable, step.issued))
@@ -80,14 +80,15 @@ def survey(disk: VolatileDisk, recording: Iterable[Change | Mark], seed: int) ->
     return cuts
 
 
-def walk(disk: VolatileDisk, recording: Iterable[Change | Mark], seed: int) -> Iterator[Step]:
+def walk(disk: VolatileDisk, recording: Iterable[Change | Mark], seed: int, every: int = 1) -> Iterator[Step]:
     """Each image in turn. Between "quiet" 1 and "quiet" 0 the power stays on, and what is at risk then is written.
 
     Between "known" 1 and "known" 0 it stays on as well, but what is at risk stays so.
+    Only one moment in `every` is cut, and the first of each kind.
     """
     draw = random.Random(seed)
     marks = {"quiet": 0, "known": 0, "durable": 0, "issued": 0}
-    moment = 0
+    moment, kinds = 0, set[str]()
     for change in recording:
         if isinstance(change, Mark):
             if change.kind == "quiet" and marks["quiet"]:
@@ -99,9 +100,13 @@ def walk(disk: VolatileDisk, recording: Iterable[Change | Mark], seed: int) -> I
         if marks["quiet"] or marks["known"] or not is_moment:
             continue
         moment += 1
+        kind = _kind(change)
+        if moment % every and kind in kinds:
+            continue
+        kinds.add(kind)
         for choice in dict.fromkeys(_choices(disk, newest, draw)):
             digest = disk.digest(choice)
-            yield Step(moment, change.told, _kind(change), marks["durable"], marks["issued"], choice, digest)
+            yield Step(moment, change.told, kind, marks["durable"], marks["issued"], choice, digest)
 
 
 def _is_worth_a_cut(at_risk: int) -> bool:

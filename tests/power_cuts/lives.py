@@ -136,6 +136,6 @@ LIVES: Final[Mapping[str, Callable[[Trial], Outcome]]] = {
 }
 
 
-def live(name: str, folder: Path, seed: int, restarts_max: int | None) -> Outcome:
+def live(name: str, folder: Path, seed: int, restarts_max: int | None, every: int = 1) -> Outcome:
     """One of them, below a folder."""
-    return LIVES[name](Trial(folder / "life", seed, restarts_max=restarts_max))
+    return LIVES[name](Trial(folder / "life", seed, restarts_max=restarts_max, every=every))

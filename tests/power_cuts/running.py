@@ -85,16 +85,20 @@ def _named(loss: Loss, sequences: Sequence[Sequence_], before: int) -> Loss:
     return attrs.evolve(loss, what=f"[{'; '.join(map(str, sequence))}] {loss.what}")
 
 
-def life_outcome(name: str, seed: int, restarts_max: int | None, home: Path | None = None) -> Outcome:
+def life_outcome(
+    name: str, seed: int, restarts_max: int | None, home: Path | None = None, *, every: int = 1
+) -> Outcome:
     """Of one life."""
     with scratch(home) as path:
-        return live(name, path, seed, restarts_max)
+        return live(name, path, seed, restarts_max, every)
 
 
-def performed_outcome(name: str, seed: int, restarts_max: int | None, home: Path | None = None) -> Outcome:
+def performed_outcome(
+    name: str, seed: int, restarts_max: int | None, home: Path | None = None, *, every: int = 1
+) -> Outcome:
     """Of one act."""
     with scratch(home) as path:
-        return act_outcome(name, path, seed, restarts_max)
+        return act_outcome(name, path, seed, restarts_max, every)
 
 
 def left_out_outcome(unsynced: str, *, from_the_start: bool, restarts_max: int | None) -> Outcome:

@@ -30,6 +30,6 @@ def test_a_sync_that_is_left_out_while_a_volume_is_made_is_seen(unsynced: str) -
 @pytest.mark.parametrize("name", ACTS)
 def test_what_adapters_do_for_a_cluster_survives_cuts(name: str) -> None:
     """A damaged log is salvaged, restored or recovered, snapshots taken and received, a cluster founded and joined."""
-    outcome = performed_outcome(name, 0, size(14, _RESTARTS))
+    outcome = performed_outcome(name, 0, size(14, _RESTARTS), every=size(37, 1) if name == "snapshot" else 1)
     assert not outcome.losses, outcome.losses[:10]
     assert outcome.restarts > 10

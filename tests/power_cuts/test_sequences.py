@@ -14,9 +14,10 @@ pytestmark = [
     pytest.mark.slow,
     pytest.mark.skipif(shutil.which("cc") is None, reason="needs a C compiler: apt-get install gcc"),
 ]
-_LIFE_RESTARTS = size(8, 40)
-_PAIRS = size(10, 108, "DWFS_TEST_CUTS_PAIRS")  # of 540
-_TRIPLES = size(3, 24)
+_LIFE_RESTARTS = size(5, 40)
+_PAIRS = size(4, 108, "DWFS_TEST_CUTS_PAIRS")  # of 540
+_TRIPLES = size(1, 24)
+_LIFE_EVERY = size(101, 1)  # one moment in so many is cut, and the first of each kind
 _SEED = int(os.environ.get("DWFS_TEST_CUTS_SEED", time.time_ns() & 0xFFFF_FFFF))
 
 
@@ -38,6 +39,6 @@ def test_drawn_triples_survive_every_cut() -> None:
 @pytest.mark.parametrize("name", LIVES)
 def test_every_part_of_a_volume_s_life_survives_cuts(name: str) -> None:
     """Some cuts of every kind of moment; scripts/power_cuts tries more."""
-    outcome = life_outcome(name, 0, _LIFE_RESTARTS)
+    outcome = life_outcome(name, 0, _LIFE_RESTARTS, every=_LIFE_EVERY)
     assert not outcome.losses, outcome.losses[:10]
     assert outcome.restarts >= min(_LIFE_RESTARTS, outcome.moments)

@@ -68,17 +68,19 @@ def judge(
     seed: int,
     restarts_max: int | None,
     judged: Callable[[Debt], str | None],
+    *,
+    every: int = 1,
 ) -> Outcome:
     """Make an image of every cut of a recording, and let each be judged, until one has lost something.
 
     Both disks are as the recording found them.
     """
-    cuts = survey(disks[0], notes, seed)
+    cuts = survey(disks[0], notes, seed, every)
     if restarts_max is not None:
         cuts.keep(restarts_max, seed)
     outcome = Outcome(cuts.moments, cuts.images)
     laid: dict[str, int] = {}
-    for step in walk(disks[1], notes, seed):
+    for step in walk(disks[1], notes, seed, every):
         debt = cuts.debts.pop(step.digest, None)
         if debt is None:
             continue
@@ -109,6 +111,7 @@ class Trial:
     protection: str = "None"
     mirrors: int | None = None
     restarts_max: int | None = None  # of all images so many, from every kind of moment
+    every: int = 1  # one moment in so many is cut
     somebody_makes_it: bool = False  # the data folder, and does not sync its name
     unsynced: str = ""  # syncs of paths that match this pattern are as if they had never been asked for
     expected: Expected = attrs.Factory(Expected)
@@ -125,7 +128,7 @@ class Trial:
         """Record a daemon at work, from its start or once it serves, and try every cut."""
         before = VolatileDisk(self._disk), VolatileDisk(self._disk)
         notes = self._record(work, from_the_start=from_the_start)
-        return judge(before, notes, self.folder / "image", self.seed, self.restarts_max, self._judged)
+        return judge(before, notes, self.folder / "image", self.seed, self.restarts_max, self._judged, every=self.every)
 
     def copied(self, folder: Path, seed: int) -> "Trial":
         """Another one that begins where this one stands."""
@@ -218,7 +221,7 @@ def _brief(shown: Shown | None) -> str:
     return "nothing" if shown is None else f"{shown.kind} of {len(shown.content)} bytes, {shown.links} links"
 
 
-def act_outcome(name: str, folder: Path, seed: int, restarts_max: int | None) -> Outcome:
+def act_outcome(name: str, folder: Path, seed: int, restarts_max: int | None, every: int = 1) -> Outcome:
     """Record one of the acts, and do it again after every cut. Images are made in its own place: it knows its paths."""
     disk, notes = folder / "disk", folder / "notes"
     disk.mkdir(parents=True)
@@ -228,7 +231,8 @@ def act_outcome(name: str, folder: Path, seed: int, restarts_max: int | None) ->
     command = [*recorder.wrapper(), sys.executable, "-m", "tests.power_cuts.acts", name, str(disk), str(notes)]
     subprocess.run(command, check=True, timeout=120, cwd=PROJECT)
     shutil.rmtree(disk)
-    return judge(before, list(recorder.read()), disk, seed, restarts_max, partial(_act_judged, ACTS[name], disk))
+    judged = partial(_act_judged, ACTS[name], disk)
+    return judge(before, list(recorder.read()), disk, seed, restarts_max, judged, every=every)
 
 
 def _act_judged(act: Act, disk: Path, debt: Debt) -> str | None:

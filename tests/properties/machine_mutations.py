@@ -58,7 +58,7 @@ ALL: Final = (
     ),
     _bug(
         "what was asked before others went is remembered", _CACHE, "dwfs/engine/listener.py",
-        "            self._known_parts()[4].forget()  # others may", "            # others may",
+        "            self._known_parts()[4].forget()  # other mounts may", "            # other mounts may",
     ),
     _bug(
         "close sends nothing although another mount is there", _CACHE, _FILES,

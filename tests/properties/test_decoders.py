@@ -21,7 +21,6 @@ _READS: Final = {"decode", "unpack", "unpack_from", "iter_unpack", "b32decode", 
 _NAMED: Final = ("decode_", "parse", "_parse", "unseal", "scan", "unpack_")
 _ELSEWHERE: Final = {
     "dwd.model.escaping._meant": "a part of read_name",
-    "dwfs.mounts._parse": "the kernel's, with names of anybody: tests/mount/test_shown.py",
     "dwd.host.mountinfo._parse": "the kernel's, with names of anybody: tests/mount/test_shown.py",
     "dwfs.mount_helper.parse": "argparse; what it hands on are the mount options",
     "dwfs.cli.main._parser": "argparse; what it hands on are the mount options",
@@ -31,8 +30,6 @@ _ELSEWHERE: Final = {
     "dwd.cli.daemonize.BackgroundDaemon.failure": "what our own process says of its end",
     "dwfs.client.autostart._failure": "what our own process says of its end",
     "dwfs.cli.background._wait": "what our own process says of its start",
-    "dwd.net.unix_listener.peer_of": "the kernel's",
-    "dwd.host.unix_socket.peer_process": "the kernel's",
     "dwd.host.unix_socket.peer_of": "the kernel's",
     "dwfs.fuse.init_flags.with_our_wishes": "the kernel's: tests/unit/dwfs/fuse/test_init_flags.py",
     "dwd.cli.support_bundle._log_line": "a line that is no JSON is one of text: tests/integration/test_debug_bundle.py",

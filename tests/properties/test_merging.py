@@ -6,7 +6,7 @@ all histories of four changes in two and three.
 
 import random
 from collections.abc import Callable, Iterator
-from itertools import combinations, product
+from itertools import combinations, islice, product
 
 import pytest
 from hypothesis import given, settings
@@ -133,7 +133,7 @@ def test_every_interleaving_of_a_few_changes() -> None:
     """Two regions, with nothing heard in between, or one of them having heard of all halfway."""
     each = 3 if IS_LONG else 2
     for order in _interleavings(each):
-        for kinds in product(range(4), repeat=2 * each):
+        for kinds in islice(product(range(4), repeat=2 * each), 0, None, size(11, 1)):
             for hears in (None, 0, 1):
                 _play(order, kinds, hears)
 

@@ -217,7 +217,7 @@ MEMBERSHIP: Final = (
             ),
             Edit(
                 RAFT,
-                'invariant(membership.index <= self._log.committed, "R14", "two changes of membership at once")',
+                'invariant(membership.index <= self._log.committed, "R14", "two concurrent membership changes")',
                 "pass",
             ),
         ),
@@ -233,7 +233,7 @@ MEMBERSHIP: Final = (
             ),
             Edit(
                 RAFT,
-                'invariant(membership.index <= self._log.committed, "R14", "two changes of membership at once")',
+                'invariant(membership.index <= self._log.committed, "R14", "two concurrent membership changes")',
                 "pass",
             ),
             Edit(RAFT, "invariant(not self.is_joint,", "invariant(self.voters is not None,"),
@@ -368,7 +368,7 @@ SNAPSHOTS: Final = (
         "a snapshot's configuration is not taken",
         "Jepsen Redis-Raft",
         RAFT,
-        "        self.membership.restored(Placed(manifest.index, manifest.configuration))\n",
+        "        self.membership.restored(IndexedConfiguration(manifest.index, manifest.configuration))\n",
         "",
     ),
     Mutation(

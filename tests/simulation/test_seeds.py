@@ -13,7 +13,8 @@ from tests.harness.sizes import size
 from tests.simulation.simulation import Report, simulate
 
 _HERE = Path(__file__).resolve().parent
-_SECONDS = size(4.0, 60.0, "DWFS_TEST_SIM_S")
+_SECONDS = size(2.0, 60.0, "DWFS_TEST_SIM_S")
+_TRACED = size(2, 10)  # seeds
 _KEPT = [int(line.split()[0]) for line in (_HERE / "seeds.txt").read_text().splitlines() if line[:1].isdigit()]
 _FAULTS = (
     "clock jump",
@@ -60,7 +61,7 @@ def test_a_few_seeds() -> None:
 @pytest.mark.slow
 def test_what_should_happen_happens() -> None:
     """Every fault is in each seed; every way to read, and changes under a partition, occur: else all proves little."""
-    reports = [simulate(seed) for seed in range(80)]
+    reports = [simulate(seed) for seed in range(size(20, 80))]
     assert_well(reports)
     happened = sum((Counter(report.happened) for report in reports), Counter[str]())
     assert set(happened) >= {*_FAULTS, *_PATHS}
@@ -90,8 +91,8 @@ def test_a_seed_is_a_reproduction() -> None:
     traces: list[bytes] = []
     for hash_seed in ("1", "2"):
         environment = {**os.environ, "PYTHONHASHSEED": hash_seed}
-        command = (sys.executable, "-m", "tests.simulation.cli", "--seeds", "5..14", "--trace")
+        command = (sys.executable, "-m", "tests.simulation.cli", "--seeds", f"5..{4 + _TRACED}", "--trace")
         run = subprocess.run(command, cwd=_HERE.parents[1], env=environment, capture_output=True, check=True)
         traces.append(run.stdout)
     assert traces[0] == traces[1]
-    assert traces[0].count(b"\n") > 10_000
+    assert traces[0].count(b"\n") > 1_000 * _TRACED

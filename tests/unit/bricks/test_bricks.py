@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 import trio
 import trio.testing
+from trio.testing import MockClock
 
 from dwd.bricks import bricks as module
 from dwd.bricks.bricks import Bricks
@@ -144,19 +145,37 @@ async def test_one_superblock_is_enough(tmp_path: Path) -> None:
     assert await bricks.inspect(ONE)
 
 
-async def test_brick_that_does_not_answer_is_faulted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_brick_that_does_not_answer_is_faulted(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, mock_clock: MockClock
+) -> None:
     """A probe that hangs costs one thread, not the prober; when it answers, the brick is looked for again."""
-    monkeypatch.setattr(module, "_ANSWER_S_MAX", 0.05)
     bricks, made = make(tmp_path, 1)
-    gate = threading.Event()
-    monkeypatch.setattr(made[1], "probe", lambda: gate.wait(10))
-    assert not await bricks.inspect(ONE)
-    assert bricks.condition(ONE).condition is Condition.FAULTED
-    assert not await bricks.inspect(ONE)
-    gate.set()
-    with trio.fail_after(5):
-        while not await bricks.inspect(ONE):
+    entered, gate = threading.Event(), threading.Event()
+
+    def hang() -> None:
+        entered.set()
+        gate.wait()
+
+    async def pass_time() -> None:
+        await trio.to_thread.run_sync(entered.wait, abandon_on_cancel=True)  # else no thread would hang yet
+        while True:
+            mock_clock.jump(0.1)
             await trio.lowlevel.checkpoint()
+
+    monkeypatch.setattr(made[1], "probe", hang)
+    mock_clock.jump(1)
+    try:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(pass_time)
+            assert not await bricks.inspect(ONE)
+            assert bricks.condition(ONE).condition is Condition.FAULTED
+            assert not await bricks.inspect(ONE)
+            nursery.cancel_scope.cancel()
+    finally:
+        gate.set()
+    while not await bricks.inspect(ONE):
+        mock_clock.jump(0.001)  # a probe is repeated only at a later time
+        await trio.lowlevel.checkpoint()
     assert bricks.condition(ONE).condition is Condition.ONLINE
 
 

@@ -25,6 +25,7 @@ from dwd.security.pki.cluster_dir import ClusterDirectory
 from dwd.statemachine.schema.commands import AdvanceRotation, BeginRotation, Operation
 from dwd.statemachine.schema.state import State
 from dwd.wire.peer_messages import JoinAccepted, TakeAuthority
+from tests.harness.sizes import sampled
 from tests.unit.fixtures.cluster_group import ONE, THREE, TWO, VOLUME, node
 from tests.unit.statemachine.volume import Volume
 
@@ -257,7 +258,7 @@ def dying(draw: Random, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(module, "replace_file", replace)
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", sampled(range(6), every=3))
 async def test_nodes_that_die_anywhere(group: Group, monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
     """Between any two files, with any part of the log applied: at each moment all take each other, and it ends."""
     draw = Random(seed)

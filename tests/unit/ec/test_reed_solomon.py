@@ -97,7 +97,7 @@ def test_every_loss_of_up_to_m_shards_is_recovered(protection: Protection) -> No
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", ["RAID6(14+2)", "RAIDZ3(13+3)", "29+3"])
+@pytest.mark.parametrize("name", ["RAID6(14+2)", "RAIDZ3(13+3)", pytest.param("29+3", marks=pytest.mark.long)])
 def test_every_loss_of_wide_modes_is_recovered(name: str) -> None:
     """The same beyond the profiles, up to 32 shards."""
     recover_every_loss(parse_protection(name), 8)

@@ -14,6 +14,7 @@ from dwd.metastore.wal_file import FileWal
 from dwd.model.errors import CorruptStore, CorruptWal, DataBusy, DwError, NoSpace
 from dwd.model.ids import BrickId
 from dwd.model.limits import WAL_FILE_BYTES
+from tests.harness.sizes import size
 from tests.unit.metastore.mirrored import Killed, Rig, killed
 
 LOSSES: dict[str, Callable[[Path], object]] = {
@@ -113,7 +114,7 @@ def _last_file(directory: Path) -> Path:
 
 
 def test_a_torn_tail_in_any_copy_is_completed(rig: Rig) -> None:
-    """Cut the last record at every byte, in one copy after the other: the longest copy wins, and all end alike."""
+    """Cut the last record (at every byte in the long run) in each copy in turn: the longest copy wins."""
     rig.append(2)
     rig.kill()
     paths = [_last_file(rig.data / "wal"), _last_file(rig.mirror(1).wal), _last_file(rig.mirror(2).wal)]
@@ -121,7 +122,7 @@ def test_a_torn_tail_in_any_copy_is_completed(rig: Rig) -> None:
     for path in paths:
         end = len(kept[path].rstrip(b"\0"))
         start = kept[path].rindex(b"\xd7WALrec\n")
-        for length in range(start, end):
+        for length in (*range(start, end - 1, size(7, 1)), end - 1):
             for other, content in kept.items():
                 other.write_bytes(content)
             path.write_bytes(kept[path][:length].ljust(len(kept[path]), b"\0"))

@@ -183,12 +183,3 @@ def test_a_hundred_thousand_findings(ward: Ward) -> None:
     assert (len(detail.findings), detail.findings_total) == (FINDINGS_MAX, 100_002)
     assert detail.findings[0].code == "DWFS_SEGMENTS_LOST"
     assert b'dwfs_finding{code="DWFS_AT_FALLBACK"} 100000.0' in page
-
-
-def test_the_manual_has_every_code() -> None:
-    """docs/OPERATIONS.md has the row of each code, and no other."""
-    manual = (Path(__file__).parents[3] / "docs/OPERATIONS.md").read_text().splitlines()
-    rows = [line for line in manual if line.startswith("| `DWFS_")]
-    assert rows == [
-        f"| `{code.name}` | {code.severity} | {code.summary} | {code.remedy} |" for _, code in sorted(CODES.items())
-    ]

@@ -104,6 +104,7 @@ def test_spread_follows_the_weights(name: str) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("name", "width"), [*((name, 6) for name in TOPOLOGIES), ("two sizes", 20), ("nodes of four", 20)]
 )

@@ -1,9 +1,11 @@
 """A thousand nodes of twenty bricks: plans cost what their input costs."""
 
+import cProfile
 import gc
 import tracemalloc
 from collections import Counter
 from collections.abc import Callable
+from typing import NamedTuple
 
 import msgspec
 import pytest
@@ -16,12 +18,14 @@ from dwd.placement.loss_analysis import SegmentCondition, what_if
 from dwd.placement.rendezvous import Candidate, ShardPlacer
 from dwd.placement.repair import DamagedSegment, plan_repairs
 from dwd.placement.usage import holdings
+from tests.harness.sizes import size
 from tests.unit.placement.cluster import most_in_a_domain, segment, weighed
 
 NODES, IN_NODE = 1000, 20
+_SCALED_NODES = size(60, NODES)
 PROTECTION = Protection(8, 4)
 BOUND = 1 << 20
-GROWTH_MAX = 3.0  # of time and memory, when the input doubles: a square would be four
+GROWTH_MAX = 3.0  # of calls and memory, when the input doubles: a square would be four
 NODE_ONE = frozenset(BrickId(i) for i in range(1, IN_NODE + 1))
 
 
@@ -42,15 +46,23 @@ def spread_over(count: int, nodes: int = NODES) -> list[Segment]:
     ]
 
 
-def cost(work: Callable[[], object]) -> int:
-    """Return the peak memory use in bytes."""
-    work()  # fills caches, which are not counted
+class Cost(NamedTuple):
+    """Measures of work that do not depend on the load of the machine."""
+
+    calls: int
+    peak_bytes: int
+
+
+def cost(work: Callable[[], object]) -> Cost:
+    """Return the number of function calls and the peak memory use."""
+    with cProfile.Profile() as profile:
+        work()  # also fills caches, whose memory is not counted
     gc.collect()
     tracemalloc.start()
     work()
     _, peak = tracemalloc.get_traced_memory()
     tracemalloc.stop()
-    return peak
+    return Cost(sum(entry.callcount for entry in profile.getstats()), peak)
 
 
 def beheaded(segments: list[Segment]) -> list[DamagedSegment]:
@@ -81,21 +93,22 @@ def test_choice_in_a_big_cluster_is_cheap_and_keeps_nodes_apart() -> None:
 
 
 def test_lost_node_is_repaired_by_all_others() -> None:
-    """A thousand repairs go to a thousand bricks of several hundred nodes, none on a node that has a shard already."""
+    """Repairs go to about as many bricks, none on a node that has a shard already."""
     there = weighed(cluster(), dict.fromkeys(range(1, IN_NODE + 1), 0.0))
-    plan = plan_repairs(beheaded(spread_over(1000)), there, BOUND)
+    count = size(200, 1000)
+    plan = plan_repairs(beheaded(spread_over(count)), there, BOUND)
     assert {most_in_a_domain(repair.new, there) for repair in plan.repairs} == {1}
     counts = Counter(brick for repair in plan.repairs for _, brick in repair.mend)
-    assert counts.total() == 1000
+    assert counts.total() == count
     assert max(counts.values()) <= 2
 
 
 @pytest.mark.slow
 def test_plans_are_linear_in_the_segments() -> None:
-    """Twice the segments cost at most three times the time and memory, in every planner, on 20,000 bricks."""
-    there = cluster()
+    """Twice the segments cost at most three times the calls and memory, in every planner."""
+    there = cluster(_SCALED_NODES)
     without_one = weighed(there, dict.fromkeys(NODE_ONE, 0.0))
-    few, many = spread_over(2_000), spread_over(4_000)
+    few, many = spread_over(2 * _SCALED_NODES, _SCALED_NODES), spread_over(4 * _SCALED_NODES, _SCALED_NODES)
     works: dict[str, Callable[[list[Segment]], object]] = {
         "repair": lambda segments: plan_repairs(beheaded(segments), without_one, BOUND),
         "balance": lambda segments: plan_balance(segments, holdings(segments), there, BOUND),
@@ -104,14 +117,15 @@ def test_plans_are_linear_in_the_segments() -> None:
     }
     for name, work in works.items():
         once, twice = cost(lambda work=work: work(few)), cost(lambda work=work: work(many))  # type: ignore[misc]
-        assert twice <= GROWTH_MAX * once, name
+        assert twice.calls <= GROWTH_MAX * once.calls, name
+        assert twice.peak_bytes <= GROWTH_MAX * once.peak_bytes, name
 
 
 @pytest.mark.slow
 def test_plans_are_linear_in_the_bricks() -> None:
-    """Twice the nodes cost at most three times the time, for the same segments."""
-    segments = spread_over(1_500, NODES // 2)
-    half, whole = cluster(NODES // 2), cluster()
+    """Twice the nodes cost at most three times the calls and memory, for the same segments."""
+    segments = spread_over(_SCALED_NODES * 3 // 2, _SCALED_NODES // 2)
+    half, whole = cluster(_SCALED_NODES // 2), cluster(_SCALED_NODES)
     for name, work in {
         "repair": lambda there: plan_repairs(beheaded(segments), there, BOUND),
         "balance": lambda there: plan_balance(segments, holdings(segments), there, BOUND),
@@ -119,7 +133,8 @@ def test_plans_are_linear_in_the_bricks() -> None:
         "choice": lambda there: [ShardPlacer(there).place(SegmentId(i), PROTECTION) for i in range(3)],
     }.items():
         once, twice = cost(lambda work=work: work(half)), cost(lambda work=work: work(whole))  # type: ignore[misc]
-        assert twice <= GROWTH_MAX * once, name
+        assert twice.calls <= GROWTH_MAX * once.calls, name
+        assert twice.peak_bytes <= GROWTH_MAX * once.peak_bytes, name
 
 
 @pytest.mark.slow

@@ -36,6 +36,7 @@ from dwd.statemachine.schema.commands import (
 from dwd.wire import messages as wire
 from dwd.wire.checks import check_request, check_store
 from dwd.wire.mount_counters import MountCounters, OperationTimes
+from tests.harness.sizes import size
 from tests.unit.statemachine.volume import Volume
 
 SESSION = SessionId(b"s" * 16)
@@ -259,7 +260,7 @@ def log(volume: Volume, command: Command) -> None:
     apply(volume.state, LogIndex(len(volume.log)), decode_command(encode_command(command)))
 
 
-@settings(max_examples=400)
+@settings(max_examples=size(100, 400))
 @given(st.lists(REQUESTS, max_size=8))
 def test_no_mount_can_break_the_namespace(requests: list[wire.Request]) -> None:
     """Any requests with any numbers: each is done or refused, no exception gets out, and the survey stays clean."""

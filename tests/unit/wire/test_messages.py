@@ -21,6 +21,7 @@ from dwd.statemachine.schema.commands import FileData, LeaveWhiteout, MakeNode, 
 from dwd.statemachine.schema.outcomes import Done
 from dwd.wire import messages as wire
 from dwd.wire.mount_counters import MountCounters, OperationTimes
+from tests.unit.fixtures.golden_labels import label_of
 
 GOLDEN = Path(__file__).parents[2] / "golden"
 INODE: Final = Inode(
@@ -130,7 +131,7 @@ def test_round_trips() -> None:
 
 def test_bytes_have_not_changed() -> None:
     """A mount and a daemon of different builds understand each other: docs/internals/formats.md has the tags."""
-    said = [f"{type(m).__name__} {wire.encode_message(m).hex()}" for m in (*REQUESTS, *ANSWERS)]
+    said = [f"{label_of(m)} {wire.encode_message(m).hex()}" for m in (*REQUESTS, *ANSWERS)]
     said.append(f"Traced {wire.encode_traced(REQUESTS[1], CONTEXT).hex()}")
     assert said == (GOLDEN / "mount_messages_v1.15.txt").read_text().splitlines()
 
@@ -189,7 +190,7 @@ def test_what_was_said_before_numbers_were_lent() -> None:
     for line in (GOLDEN / "mount_messages_v1.5.txt").read_text().splitlines()[:-1]:
         name, said = line.split()
         message = next(now)
-        while type(message).__name__ != name:
+        while label_of(message) != name:
             message = next(now)
         raw = bytes.fromhex(said)
         old = wire.decode_request(raw) if message in REQUESTS else wire.decode_answer(raw)

@@ -29,6 +29,7 @@ from dwd.raft.types import Append, Entry, EntryKind, Grant, Heartbeat, Heartbeat
 from dwd.statemachine.schema.commands import Unlink
 from dwd.wire import brick_messages as brick
 from dwd.wire import peer_messages as wire
+from tests.unit.fixtures.golden_labels import label_of
 from tests.unit.wire.region_examples import REGION_REPLIES, REGION_REQUESTS
 
 SINCE_5: dict[str, dict[str, object]] = {  # what the examples say that earlier versions did not
@@ -158,8 +159,8 @@ def test_a_request_is_no_reply() -> None:
 
 def test_bytes_have_not_changed() -> None:
     """Daemons of different builds understand each other: docs/internals/formats.md has the tags."""
-    said = [f"{type(m).__name__} {wire.encode_peer(m).hex()}" for m in (HELLO, *REQUESTS, *REPLIES, RAFT)]
-    said += [f"{type(m).__name__} {brick.encode_brick(m).hex()}" for m in (*BRICK_REQUESTS, *BRICK_REPLIES)]
+    said = [f"{label_of(m)} {wire.encode_peer(m).hex()}" for m in (HELLO, *REQUESTS, *REPLIES, RAFT)]
+    said += [f"{label_of(m)} {brick.encode_brick(m).hex()}" for m in (*BRICK_REQUESTS, *BRICK_REPLIES)]
     said += [f"Traced {wire.in_envelope(body, CONTEXT).hex()}" for body in TRACED]
     assert said == (GOLDEN / "peer_messages_v8.8.txt").read_text().splitlines()
     older = dict(line.split() for line in (GOLDEN / "peer_messages_v6.1.txt").read_text().splitlines())
@@ -176,7 +177,7 @@ def test_what_earlier_versions_say() -> None:
     """All of it is said as it was, or understood as it was meant."""
     now = (GOLDEN / "peer_messages_v5.txt").read_text().splitlines()
     assert set((GOLDEN / "peer_messages_v3.txt").read_text().splitlines()) <= set(now)
-    examples = {type(message).__name__: message for message in (*REQUESTS, *REPLIES)}
+    examples = {label_of(message): message for message in (*REQUESTS, *REPLIES)}
     old = dict(line.split() for line in (GOLDEN / "peer_messages_v4.txt").read_text().splitlines() if line not in now)
     assert old.keys() == SINCE_5.keys()
     for name, absent in SINCE_5.items():
@@ -189,7 +190,7 @@ def test_what_earlier_versions_say() -> None:
 def test_what_regions_say_has_only_grown() -> None:
     """What version 6 says is understood as it was meant."""
     now = (GOLDEN / "peer_messages_v7.txt").read_text().splitlines()
-    examples = {type(message).__name__: message for message in (*REQUESTS, *REPLIES)}
+    examples = {label_of(message): message for message in (*REQUESTS, *REPLIES)}
     old = dict(line.split() for line in (GOLDEN / "peer_messages_v6.3.txt").read_text().splitlines() if line not in now)
     assert old.keys() - {"JoinAccepted"} == SINCE_7.keys()
     for name, absent in SINCE_7.items():
@@ -203,7 +204,7 @@ def test_what_version_7_says() -> None:
     (grown,) = before - now
     assert wire.decode_peer_request(bytes.fromhex(grown.removeprefix("AskSync "))) in REQUESTS
     new = {line.split()[0] for line in now - before} - {"AskSync"}
-    assert {wire.protocol_of(request) for request in REQUESTS if type(request).__name__ in new} == {8}
+    assert {wire.protocol_of(request) for request in REQUESTS if label_of(request) in new} == {8}
 
 
 def test_what_was_said_before_there_were_early_words() -> None:
@@ -300,12 +301,12 @@ def test_what_replicas_say_of_hashes_has_only_grown(version: str, odd: tuple[Nod
 def test_a_version_only_adds() -> None:
     """All that a version says is said as it was; what is newer says so, and is sent to nobody who does not know it."""
     said = [(GOLDEN / f"peer_messages_v{version}.txt").read_text().splitlines() for version in (1, 2, 3)]
-    replies = {type(reply).__name__ for reply in REPLIES}
+    replies = {label_of(reply) for reply in REPLIES}
     for version, (before, now) in enumerate(pairwise(said), 2):
         assert [line for line in now if line in before] == before
         newer = [name for line in now if line not in before and (name := line.split()[0]) not in replies]
         assert newer == [
-            *(type(request).__name__ for request in REQUESTS if wire.protocol_of(request) == version),
+            *(label_of(request) for request in REQUESTS if wire.protocol_of(request) == version),
             *(["Traced"] * len(TRACED) if version == wire.TRACED_SINCE else []),
         ]
 

@@ -18,7 +18,10 @@ from dwd.host.direct_io import DIRECT_BYTES_MIN
 from dwd.model.errors import BrickFault
 from dwd.model.ids import SegmentId
 from dwd.model.units import MIB
+from tests.harness.sizes import size
 from tests.unit.bricks.io.brick import BRICK, INDEX, SEGMENT, VOLUME, file_of, shards
+
+pytestmark = pytest.mark.disk
 
 NEXT = SegmentId(SEGMENT + 1)
 LATER = SegmentId(SEGMENT + 2)
@@ -280,8 +283,6 @@ def test_who_opens_a_spare_file_ends_nobody(brick: BrickDirectory) -> None:
     """The kernel tells the one who has a lease on it, by a signal that ends a process by default."""
     looker = """
 import os, sys
-
-pytestmark = pytest.mark.disk
 while True:
     for name in os.listdir(sys.argv[1]):
         try:
@@ -293,7 +294,7 @@ while True:
     brick.remove_shard(SEGMENT, INDEX)
     with subprocess.Popen([sys.executable, "-c", looker, brick.path / "spare"]) as looking:
         try:
-            for number in range(1, 150):
+            for number in range(1, size(50, 150)):
                 segment = SegmentId(SEGMENT + number)
                 write(brick, segment)
                 brick.remove_shard(segment, INDEX)

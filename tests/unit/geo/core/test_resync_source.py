@@ -11,18 +11,22 @@ from dwd.model.limits import PEER_BODY_BYTES_MAX, SYMLINK_BYTES_MAX
 from dwd.model.region import ROOT_REALM
 from dwd.statemachine.geo.resync_messages import CopiedRanges, ResyncQuery
 from dwd.statemachine.schema.commands import Unlink
+from tests.harness.sizes import size
 from tests.unit.statemachine.geo.sites import Site, enter, found, sync
 
 
-def test_long_symbolic_links_come_in_portions() -> None:
+def test_long_symbolic_links_come_in_portions(monkeypatch: pytest.MonkeyPatch) -> None:
     """All were one answer, for which the other region dropped the connection: at each try, for good."""
+    scale = size(16, 1)  # divides both the size of a reply and the limit that it must stay under
+    monkeypatch.setattr(resync_source, "_BYTES_MAX", resync_source._BYTES_MAX // scale)
+    body_bytes_max = PEER_BODY_BYTES_MAX // scale
     home = found()
-    for number in range(PEER_BODY_BYTES_MAX // SYMLINK_BYTES_MAX + 1):
+    for number in range(body_bytes_max // SYMLINK_BYTES_MAX + 1):
         home.make(b"%d" % number, stat.S_IFLNK | 0o777, target=b"t" * SYMLINK_BYTES_MAX)
     late, told = enter("two", [home]), list[object]()
     assert sync(home, late, told=told)
     assert late.view() == home.view()
-    assert max(len(encode(step)) for step in told) < PEER_BODY_BYTES_MAX // 2
+    assert max(len(encode(step)) for step in told) < body_bytes_max // 2
 
 
 def _weight(home: Site, had: LogIndex | None = None, copied: CopiedRanges = ()) -> int:

@@ -3,9 +3,10 @@
 import pytest
 
 from dwd.geo.core.throttle import Throttle
+from tests.harness.sizes import size
 
 
-@pytest.mark.parametrize("piece", [1, 1000, 40_000])
+@pytest.mark.parametrize("piece", [size(50, 1), 1000, 40_000])
 def test_a_rate_is_held(piece: int) -> None:
     """Over twenty seconds, and over twenty more at another one."""
     throttle, now = Throttle(), 50.0

@@ -31,11 +31,11 @@ from tests.unit.geo.region_world import Region, TrioClock, World, pulling, runni
 from tests.unit.statemachine.geo.sites import cursor, enter, found, ship
 from tests.unit.statemachine.volume import DIRECTORY
 
-_DOCUMENT: Final = Path(__file__).parents[4] / "docs/OPERATIONS.md"
+_DOCUMENT: Final = Path(__file__).parents[4] / "docs/concepts/geo-replication.md"
 _WRITES: Final = {  # the file, and the offset
     "at level eventual or local": (b"near", 0),
-    "at level quorum, where the file had no bytes": (b"far", 3),
-    "at level quorum, over bytes of the file": (b"far", 0),
+    "at level quorum, where the file had no data": (b"far", 3),
+    "at level quorum, over existing data": (b"far", 0),
 }
 
 
@@ -79,19 +79,19 @@ async def test_line(write: str, itself: str, others: str, shown_then: str, autoj
         name, offset = _WRITES[write]
         assert await _write(home, files[name], offset, b"NEW") == (itself == "is acknowledged")
         small = StoreData(None, (FileData(files[b"far"], (), ((6, b"!"),)),))
-        assert await home.make(b"named") == await home.change(small) == (others == "go on")
+        assert await home.make(b"named") == await home.change(small) == (others == "continue")
         world.lost = {home.site.region}
         await trio.sleep(60)
         assert other.holds
-        assert (other.site.find(b"named") is not None) == (others == "go on")
+        assert (other.site.find(b"named") is not None) == (others == "continue")
         assert other.site.read(files[b"far"], 0, 3) == b"old"
-        assert other.site.read(files[b"far"], 6) == (b"!" if others == "go on" else b"")
-        assert other.site.read(files[name], offset, 3) == {"missing": b"???", "as before": b"old"}[shown_then]
+        assert other.site.read(files[b"far"], 6) == (b"!" if others == "continue" else b"")
+        assert other.site.read(files[name], offset, 3) == {"missing": b"???", "unchanged": b"old"}[shown_then]
         other.site.check()
         await trio.sleep(1)
         world.lost.clear()
         await Backfiller(other.way(home.site.region)).mend()
-        assert other.site.read(files[name], offset, 3) == {"missing": b"NEW", "as before": b"old"}[shown_then]
+        assert other.site.read(files[name], offset, 3) == {"missing": b"NEW", "unchanged": b"old"}[shown_then]
 
 
 @pytest.mark.parametrize(("write", "others"), [line[::2] for line in lines()])
@@ -101,7 +101,7 @@ async def test_a_line_holds_after_a_start(write: str, others: str, autojump_cloc
         home, (name, offset) = next(iter(world.regions.values())), _WRITES[write]
         home.site.write(files[name], offset, b"NEW")
         home.levels = WriteQuorum(home.site.state, TrioClock())
-        assert await home.make(b"named") == (others == "go on")
+        assert await home.make(b"named") == (others == "continue")
 
 
 async def test_more_writes_than_one_answer_has_are_passed(

@@ -1,4 +1,4 @@
-"""What each level does when something is lost, as docs/OPERATIONS.md has it: a case for each line of its table."""
+"""What each level does when something is lost: a case for each row of the table in docs/concepts/geo-replication.md."""
 
 import stat
 from pathlib import Path
@@ -21,8 +21,8 @@ from dwd.statemachine.schema.region_commands import PutRealm
 from tests.unit.geo.region_world import Region, World, following, pulling, running, three_sites
 from tests.unit.statemachine.geo.sites import Site, cursor, enter, found
 
-_DOCUMENT: Final = Path(__file__).parents[4] / "docs/OPERATIONS.md"
-_LOST: Final = ("another region", "the link to another region", "the home")
+_DOCUMENT: Final = Path(__file__).parents[4] / "docs/concepts/geo-replication.md"
+_LOST: Final = ("another region", "the link to another region", "the primary")
 
 
 def lines() -> list[tuple[str, ...]]:
@@ -46,15 +46,15 @@ async def test_line(level: str, lost: str, changes: str, acknowledged: str, auto
     async with running(*sites, level=GeoLevel[level.upper()], voters=()) as world, following(world, *sites):
         home = world.regions[one.region]
         assert await _is_acknowledged(home, b"before")
-        if lost == "the home":
+        if lost == "the primary":
             await _lose_the_home(world, home, (two, three), acknowledged)
             return
         if lost == "another region":
             world.lost.add(three.region)
         else:
             world.part(one.region, three.region)
-        assert await _is_acknowledged(home, b"after") == (changes == "go on")
-        assert acknowledged == "stays"
+        assert await _is_acknowledged(home, b"after") == (changes == "continue")
+        assert acknowledged == "kept"
         assert one.find(b"before") is not None
 
 
@@ -68,9 +68,9 @@ async def test_reads_of_a_line(level: str, lost: str, reads: str, autojump_clock
         if lost == "the link to another region":
             world.part(one, three)
         else:
-            world.lost.add(one if lost == "the home" else three)
+            world.lost.add(one if lost == "the primary" else three)
         for left in world.regions.keys() - world.lost:
-            assert await world.regions[left].read() == {"go on": {b"before"}, "stop": None}[reads]
+            assert await world.regions[left].read() == {"continue": {b"before"}, "stop": None}[reads]
 
 
 @pytest.mark.parametrize("level", GeoLevel)
@@ -156,7 +156,7 @@ async def _lose_the_home(world: World, home: Region, others: tuple[Site, Site], 
     last = b"last" if await _is_acknowledged(home, b"last") else b"before"
     world.lost.add(home.site.region)
     kept = [site for site in others if site.find(last) is not None]
-    assert (acknowledged == "stays") == bool(kept)
+    assert (acknowledged == "kept") == bool(kept)
 
 
 async def _is_acknowledged(home: Region, name: bytes) -> bool:

@@ -109,6 +109,7 @@ from dwd.statemachine.schema.region_commands import (
     SpendToken,
     YieldPrimary,
 )
+from tests.unit.fixtures.golden_labels import label_of
 from tests.unit.statemachine.geo.merge_examples import EXAMPLES
 
 GOLDEN: Final = Path(__file__).parents[3] / "golden"
@@ -228,7 +229,7 @@ UNMASKED = MakeNode(PARENT, b"\xff", LARGE, 0o100644, 1000, 1001, 0x801, b"targe
 BEFORE_UMASKS: dict[str, Operation] = {"MakeNode": UNMASKED}
 BEFORE_NODES: dict[str, Operation] = {"OpenSession": OpenSession(SESSION, "/mnt"), "OpenEpoch": OpenEpoch()}
 BEFORE_FENCES = ("PutBrick", "PutConversion", "DropConversion", "PutNode")
-UNFENCED = {type(o).__name__: replace(o, seen=None) for o in OPERATIONS if type(o).__name__ in BEFORE_FENCES}
+UNFENCED = {label_of(o): replace(o, seen=None) for o in OPERATIONS if label_of(o) in BEFORE_FENCES}
 INODE = Inode(LogIndex(9), FILE, 0o100644, 1, 1000, 1001, 5, 6, 7, 300, 200, 0, InodeNumber(0), b"", 12)
 PROTECTED = replace(INODE, protection=RS)
 OUTCOMES: list[Outcome] = [Done((PROTECTED,), (LARGE,), 3), Done(), Refused(2)]
@@ -373,9 +374,9 @@ def test_commands_have_not_changed() -> None:
     """Every log that was ever written can be replayed, and the same commands are written as ever."""
     golden = pinned("commands_v1.21.txt")
     assert {type(o) for o in OPERATIONS} == set(get_args(Operation)) - set(get_args(LeaseOperation))  # test_leases.py
-    assert golden.keys() == {type(o).__name__ for o in OPERATIONS}
+    assert golden.keys() == {label_of(o) for o in OPERATIONS}
     for operation in OPERATIONS:
-        raw = golden[type(operation).__name__]
+        raw = golden[label_of(operation)]
         assert encode_command(command(operation)) == raw
         assert decode_command(raw) == command(operation)
 
@@ -400,7 +401,7 @@ def test_records_have_not_changed() -> None:
 
 def test_what_was_written_before_fields_were_added() -> None:
     """Logs, stores and kept outcomes of every earlier version are read: what is absent has its default."""
-    fenced = {type(o).__name__: o for o in OPERATIONS} | BEFORE_UMASKS
+    fenced = {label_of(o): o for o in OPERATIONS} | BEFORE_UMASKS
     latest = fenced | UNFENCED
     old = latest | BEFORE_NODES
     for name, raw in (*pinned("commands_v1.txt").items(), *pinned("commands_v1.2.txt").items()):
@@ -410,7 +411,7 @@ def test_what_was_written_before_fields_were_added() -> None:
     for name, raw in pinned("commands_v1.4.txt").items():
         assert decode_command(raw) == command(fenced[name])
     for name, raw in pinned("commands_v1.6.txt").items():
-        assert decode_command(raw) == command({type(o).__name__: o for o in OPERATIONS}[name])
+        assert decode_command(raw) == command({label_of(o): o for o in OPERATIONS}[name])
     for version in ("records_v1.txt", "records_v1.1.txt", "records_v1.3.txt", "records_v1.4.txt"):
         for name, raw in pinned(version).items():
             record, layout = RECORDS[name]
