@@ -165,7 +165,7 @@ def test_a_shard_is_never_written_over(subject: Subject) -> None:
     """A second one of the same name is refused, and the first stays whole."""
     image = shards()[INDEX]
     subject.brick.write_shard(SEGMENT, INDEX, image)
-    with pytest.raises(BrickFault, match="File exists; nothing is ever written over"):
+    with pytest.raises(BrickFault, match="File exists; existing files are never overwritten"):
         subject.brick.write_shard(SEGMENT, INDEX, shards(length=64)[INDEX])
     assert subject.brick.read(SEGMENT, INDEX, 0, len(image[1]), wait=True) == image[1]
 
@@ -246,7 +246,7 @@ def test_a_range_outside_the_body_is_corrupt(subject: Subject) -> None:
     """An extent that claims more than the shard holds gets an error, not a short answer."""
     subject.brick.write_shard(SEGMENT, INDEX, shards()[INDEX])
     for offset, length in ((0, 1 << 20), (1 << 20, 1), (-1, 2)):
-        with pytest.raises(CorruptShard, match="are asked for"):
+        with pytest.raises(CorruptShard, match="requested bytes .* are outside"):
             subject.brick.read(SEGMENT, INDEX, offset, length, wait=True)
 
 
@@ -261,7 +261,7 @@ def test_space_is_that_of_the_device(subject: Subject) -> None:
 def test_a_brick_that_is_gone_says_so(subject: Subject) -> None:
     """A probe finds it."""
     subject.directory.path.rename(subject.directory.path.with_name("elsewhere"))
-    with pytest.raises(BrickFault, match="the folder is gone"):
+    with pytest.raises(BrickFault, match="the directory or its shards are missing"):
         subject.brick.probe()
     with pytest.raises(BrickFault):
         subject.brick.space()
@@ -290,9 +290,9 @@ def test_devices_of_other_nodes_are_others(remote: Subject) -> None:
 
 def test_another_brick_in_its_place_is_refused(remote: Subject) -> None:
     """The uuid goes with every request."""
-    with pytest.raises(VolumeMismatch, match="is another"):
+    with pytest.raises(VolumeMismatch, match="has a different uuid"):
         open_remote_brick(remote.lines, BRICK, b"x" * 16)
-    with pytest.raises(BrickFault, match="is not there now"):
+    with pytest.raises(BrickFault, match="is not available"):
         open_remote_brick(remote.lines, BrickId(77), remote.directory.uuid)
 
 
@@ -317,7 +317,7 @@ def test_bytes_that_changed_on_their_way_are_not_used(remote: Subject, monkeypat
     remote.brick.write_shard(SEGMENT, INDEX, shards()[INDEX])
     monkeypatch.setattr(bricks, "xxhash", Liar())
     for asking in ways_to_read(remote.brick, len(shards()[INDEX][1]))[:2]:
-        with pytest.raises(CorruptShard, match=r"shard 0000010000000123\.2: it was damaged on its way from node 1"):
+        with pytest.raises(CorruptShard, match=r"shard 0000010000000123\.2: corrupted in transit from node 1"):
             asking()
 
 

@@ -249,7 +249,7 @@ async def test_a_port_that_says_nothing_costs_a_bounded_time(cluster: Cluster, m
     async with frozen() as address, linking(cluster.node(TWO), {ONE: address}) as two:
         failure = await failure_of(lambda: two.links.ask(ONE, AskStateHash(LogIndex(1)), 60))
         assert isinstance(failure, Unreachable)
-        assert "has not answered" in str(failure)
+        assert "did not respond" in str(failure)
         began = trio.current_time()
         await failure_of(lambda: two.links.ask(ONE, AskStateHash(LogIndex(1)), 60))
         assert trio.current_time() - began < 0.2
@@ -364,7 +364,7 @@ async def test_a_connection_without_a_word_is_hung_up_on(cluster: Cluster, monke
             since = two.links.states()[ONE].since
             assert isinstance(await failure_of(lambda: two.links.ask(ONE, AskStateHash(LogIndex(1)), 0.1)), Unreachable)
             assert ONE in two.links.connected()
-            long = "has not answered in time|the connection broke"
+            long = "did not respond in time|the connection broke"
             failure = await failure_of(lambda: two.links.ask(ONE, AskStateHash(LogIndex(1)), 0.5))
             assert re.search(long, str(failure))
             await two.until(lambda: ONE not in two.links.connected())

@@ -130,7 +130,7 @@ async def test_bytes_of_a_snapshot_that_changed_on_their_way_are_not_used(
             lying.setattr(calls, "xxhash", Liar())
             failure = await failure_of(lambda: two.links.ask(ONE, FetchSnapshot(b"newest", 0), 5))
         assert isinstance(failure, Unreachable)
-        assert "damaged on their way from node 1" in str(failure)
+        assert "data from node 1 at" in str(failure) and "corrupted in transit" in str(failure)
         assert (await two.links.ask(ONE, FetchSnapshot(b"newest", 0), 5))[1] == b"content"
 
 
@@ -174,7 +174,7 @@ async def test_what_an_older_peer_does_not_know_is_not_said_to_it(
         for _ in range(2):
             failure = await failure_of(lambda: two.links.ask(ONE, newer, 5))
             assert isinstance(failure, ProtocolMismatch)
-            assert "node 1 speaks protocol version 1; this needs 2" in str(failure)
+            assert "node 1 uses protocol version 1, but this request needs version 2" in str(failure)
         assert await two.links.ask(ONE, AskStateHash(LogIndex(7)), 5) == (StateHash(b"hash of 7"), b"")
         assert not one.office.damaged
 
@@ -229,7 +229,7 @@ async def test_a_removed_node_is_refused_and_cut_off(cluster: Cluster) -> None:
         await two.until(lambda: ONE in two.links.connected())
         one.office.removed.add(TWO)
         one.gateway.hang_up(TWO)
-        await two.until(lambda: "not a member" in str(two.links.states()[ONE].problem))
+        await two.until(lambda: "no longer a member" in str(two.links.states()[ONE].problem))
         assert not one.gateway.connected
         failure = await failure_of(lambda: two.links.ask(ONE, AskStateHash(LogIndex(1)), 5))
         assert isinstance(failure, Unreachable)

@@ -162,7 +162,9 @@ async def test_a_region_that_is_too_new_is_told_both_versions(tmp_path: Path, mo
     monkeypatch.setattr(peer_dialer, "PEER_PROTOCOL_LEAST", 98)
     monkeypatch.setattr(peer_dialer, "PEER_PROTOCOL_MOST", 99)
     with pytest.RaisesGroup(
-        pytest.RaisesExc(DwError, match="calls speaks protocol versions 98 to 99, the one that answers 1 to"),
+        pytest.RaisesExc(
+            DwError, match="calls supports protocol versions 98 to 99, but the node that answers supports 1 to"
+        ),
         flatten_subgroups=True,
     ):
         async with linked(tmp_path):
@@ -174,7 +176,7 @@ async def test_a_bomb_is_an_error_of_whoever_sent_it(tmp_path: Path, monkeypatch
     bomb = encode_peer(CompressedReply(3, zstandard.ZstdCompressor().compress(bytes(100 * MIB))))
     async with linked(tmp_path) as link:
         monkeypatch.setattr(geo, "pack_reply", lambda *_: bomb)
-        with pytest.raises(BadRequest, match="would come to"):
+        with pytest.raises(BadRequest, match="declares a size of"):
             await link.fetch(TEXT)
         monkeypatch.undo()
         await link.fetch(TEXT)

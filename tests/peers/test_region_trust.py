@@ -109,7 +109,7 @@ async def test_a_volume_without_regions_says_so(two: Two) -> None:
     """As does one that has taken a region out."""
     async with serving(two.here, ONE, two.here.node(ONE)) as one:
         failure = await refusal(one, two.caller(), Purpose.REGION)
-        assert "knows of no other region" in str(failure)
+        assert "has no remote regions configured" in str(failure)
     two.credentials.trust_regions({})
     async with serving(two.here, ONE, two.credentials) as one:
         assert isinstance(await refusal(one, two.caller(), Purpose.REGION), NotTrusted)

@@ -124,7 +124,7 @@ async def test_who_showed_what_counts_no_more_is_hung_up_on(cluster: Cluster) ->
         another(cluster, ONE, served)
         one.gateway.hang_up_distrusted()
         await two.until(lambda: not one.gateway._greeted)
-        await two.until(lambda: "joins anew" in (two.links.states()[ONE].problem or ""))
+        await two.until(lambda: "must rejoin with an empty data directory" in (two.links.states()[ONE].problem or ""))
         assert isinstance(two.links.states()[ONE].refusal, NotTrusted)
 
 
@@ -136,7 +136,7 @@ async def test_a_greeting_that_comes_after_the_change(cluster: Cluster) -> None:
         await stream.secure()
         await trio.sleep(0.05)
         another(cluster, ONE, served)
-        with pytest.raises(NotTrusted, match="ceased to count"):
+        with pytest.raises(NotTrusted, match="no longer trusted"):
             await _greet(stream, credentials, Purpose.CALLS)
         stream.close()
 

@@ -85,9 +85,9 @@ async def test_a_greeting_must_agree_with_the_certificate(cluster: Cluster) -> N
 
         other = await refusal(two, greeting(node=THREE))
         assert isinstance(other, NotTrusted)
-        assert "calls itself node 3; its certificate says node 2" in str(other)
+        assert "claims to be node 3, but its certificate is for node 2" in str(other)
         assert isinstance(await refusal(two, greeting(volume=VolumeId(b"w" * 16))), VolumeMismatch)
-        assert "shows no certificate" in str(await refusal(None, greeting()))
+        assert "presented no certificate" in str(await refusal(None, greeting()))
         one.office.removed.add(TWO)
         assert isinstance(await refusal(two, greeting()), NotAMember)
         for purpose in (Purpose.RAFT, Purpose.BRICKS):
@@ -125,7 +125,9 @@ async def test_a_version_out_of_range_is_refused_with_both_ranges(
         two = cluster.node(TWO)
         newer = await ask(one, two, greeting(least=9, most=10))
         assert isinstance(newer, ProtocolMismatch)
-        assert "versions 9 to 10, the one that answers 1 to 8: bring the one that answers up to date" in str(newer)
+        assert "versions 9 to 10, but the node that answers supports 1 to 8: upgrade the node that answers" in str(
+            newer
+        )
         assert isinstance(await ask(one, two, greeting(least=0, most=0)), ProtocolMismatch)
         monkeypatch.setattr(peer_messages, "PEER_PROTOCOL_MOST", 6)
         assert await ask(one, two, greeting(least=1, most=3)) == PeerWelcome(3, ONE)
@@ -137,7 +139,7 @@ async def test_certificates_of_another_cluster_are_refused_by_both(cluster: Clus
     async with serving(cluster, ONE) as one:
         failure = await failure_of(lambda: dial(PeerEndpoint(ONE, one.address), stranger, Purpose.CALLS))
         assert isinstance(failure, NotTrusted)
-        assert "its certificate is not of this cluster" in str(failure)
+        assert "its certificate does not belong to this cluster" in str(failure)
     async with serving(cluster, ONE, stranger) as wrong:
         failure = await failure_of(lambda: dial(PeerEndpoint(ONE, wrong.address), cluster.node(TWO), Purpose.CALLS))
         assert isinstance(failure, NotTrusted)
@@ -169,7 +171,7 @@ async def test_an_address_that_changed_hands_is_noticed(cluster: Cluster) -> Non
     async with serving(cluster, ONE) as one:
         failure = await failure_of(lambda: dial(PeerEndpoint(THREE, one.address), cluster.node(TWO), Purpose.CALLS))
         assert isinstance(failure, NotTrusted)
-        assert "node 1 answers there, not node 3" in str(failure)
+        assert "node 1 responded at that address instead of node 3" in str(failure)
 
 
 async def test_clocks_may_differ_but_certificates_end(cluster: Cluster, tmp_path: Path) -> None:
@@ -206,11 +208,11 @@ async def test_a_renewed_certificate_is_used_from_then_on(cluster: Cluster) -> N
     assert folder.renewal_request(type("Now", (), {"now_ns": lambda _: time.time_ns()})()) is None
     request = folder.renewal_request(Later())
     assert request is not None
-    with pytest.raises(DwError, match="another node"):
+    with pytest.raises(DwError, match="a different node"):
         folder.renew(cluster.issuer.issue(THREE, request))
     other = cluster.folders[ONE].renewal_request(Later())
     assert other is not None
-    with pytest.raises(DwError, match="not for this node's key"):
+    with pytest.raises(DwError, match="does not match this node's key"):
         folder.renew(cluster.issuer.issue(TWO, other))
     folder.renew(cluster.issuer.issue(TWO, request))
     credentials.reload()
@@ -259,7 +261,7 @@ async def test_a_joiner_gives_its_secret_to_nobody_but_the_tokens_cluster(cluste
     async with serving(stranger, ONE) as impostor:
         failure = await failure_of(lambda: join(token_for(cluster, impostor.address), request_of(csr)))
         assert isinstance(failure, NotTrusted)
-        assert "it belongs to another cluster, or its authority was changed" in str(failure)
+        assert "it belongs to another cluster, or the CA was rotated" in str(failure)
         assert impostor.office.joined == []
 
 
@@ -322,4 +324,4 @@ async def test_without_a_certificate_one_may_only_join(cluster: Cluster) -> None
 
         assert isinstance(await trio.to_thread.run_sync(call), NotTrusted)
         again = await ask(one, cluster.node(TWO), greeting(purpose=Purpose.JOIN))
-        assert "has joined already" in str(again)
+        assert "has already joined" in str(again)

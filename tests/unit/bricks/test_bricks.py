@@ -40,7 +40,7 @@ async def test_deleted_folder_is_missing_though_its_files_are_open(tmp_path: Pat
     assert takers(bricks) == [2, 3]
     state = bricks.condition(ONE)
     assert state.condition is Condition.MISSING
-    assert "is gone" in state.evidence
+    assert "the directory or its shards are missing" in state.evidence
     assert changed.is_set()
     assert made[1].statistics().open == 0
 

@@ -180,9 +180,9 @@ async def test_a_dry_run_changes_nothing() -> None:
 @pytest.mark.parametrize(
     ("answer", "says"),
     [
-        (Unreachable("node 2 is away"), "node n2 cannot be asked: node 2 is away"),
+        (Unreachable("node 2 is away"), "node n2 cannot be queried: node 2 is away"),
         (ProtocolMismatch("node 2 speaks protocol version 2; this needs 3"), "speaks protocol version 2"),
-        (SHOWING, "node n2 takes the old authority still"),
+        (SHOWING, "node n2 still trusts the old CA"),
         (replace(SETTLED, trusted=(b"x",)), "node n2"),
     ],
 )
@@ -199,7 +199,7 @@ async def test_a_node_that_does_not_take_the_key() -> None:
     """The log says nothing then."""
     scene = Scene()
     scene.refuses[THREE] = BadRequest("no room")
-    with pytest.raises(NodesUnavailable, match="node n3 could not be given the new authority: no room"):
+    with pytest.raises(NodesUnavailable, match="node n3 could not be sent the new CA: no room"):
         await scene.service.rotate(dry_run=False)
     assert scene.stage() is None
 
@@ -245,7 +245,7 @@ async def test_asked_twice() -> None:
     async with trio.open_nursery() as nursery:
         nursery.start_soon(ask)
         nursery.start_soon(ask)
-    assert sorted(outcome[:27] for outcome in outcomes) == ["begun", "the authority is being chan"]
+    assert sorted(outcome[:27] for outcome in outcomes) == ["begun", "a CA rotation is already in"]
     assert len(scene.metadata.performed) == 1
 
 
@@ -253,7 +253,7 @@ async def test_a_node_that_joins_meanwhile_makes_it_void() -> None:
     """It has no key: the record's fence refuses, and the operator asks again."""
     scene = Scene()
     scene.metadata.before = lambda: scene.volume.do(node(4))
-    with pytest.raises(Overloaded, match="ask again"):
+    with pytest.raises(Overloaded, match="try again"):
         await scene.service.rotate(dry_run=False)
     assert scene.stage() is None
 
@@ -279,8 +279,8 @@ async def test_stages_are_over_when_all_have_done_their_part() -> None:
     assert scene.stage() is RotationStage.SETTLED
     report = await scene.service.status()
     assert [(row.name, row.waits) for row in report.nodes] == [
-        ("n1", "takes the old authority still"),
-        ("n2", "takes the old authority still"),
+        ("n1", "still trusts the old CA"),
+        ("n2", "still trusts the old CA"),
     ]
     assert (report.under_way, report.authority, report.other) == (False, NEW.hex(), "")
 
@@ -322,7 +322,7 @@ async def test_who_holds_it_up_is_a_finding(autojump_clock: trio.abc.Clock) -> N
         await trio.sleep(ca_rotation._WAITS_S / 2)
         assert scene.service.problems() == ()
         await trio.sleep(ca_rotation._WAITS_S)
-        assert "node n2 cannot be asked: gone" in scene.service.problems()
+        assert "node n2 cannot be queried: gone" in scene.service.problems()
         scene.everybody(TRUSTING)
         await trio.sleep(ca_rotation._LOOK_S_MAX + 1)
         assert scene.service.problems() == ()
@@ -342,7 +342,7 @@ async def test_a_record_that_nobody_can_read_ends_no_leader(
     scene.listening.own.is_readable = False
     with trio.move_on_after(60):
         await scene.service.run()
-    assert "cannot go on now: a certificate cannot be read" in caplog.text
+    assert "cannot proceed yet: a certificate cannot be read" in caplog.text
 
 
 async def test_an_answer_of_another_kind() -> None:
@@ -353,7 +353,7 @@ async def test_an_answer_of_another_kind() -> None:
         return StateHash(b""), b""
 
     scene.service.ask = nonsense
-    with pytest.raises(NodesUnavailable, match="it answers StateHash"):
+    with pytest.raises(NodesUnavailable, match="unexpected reply StateHash"):
         await scene.service.rotate(dry_run=False)
 
 

@@ -188,9 +188,9 @@ async def test_answer_that_was_lost() -> None:
     secret = await scene.secret()
     first = await scene.join(secret)
     assert await scene.join(secret) == first
-    with pytest.raises(BadToken, match="used before"):
+    with pytest.raises(BadToken, match="already been used"):
         await scene.join(secret, csr=b"another key")
-    with pytest.raises(BadToken, match="used before"):
+    with pytest.raises(BadToken, match="already been used"):
         await scene.join(secret, "c")
 
 
@@ -215,17 +215,17 @@ async def test_tokens_are_void_while_the_authority_is_changed() -> None:
     secret = await scene.secret()
     begin = BeginRotation(b"ca", b"new", (ONE,), LogIndex(0))
     scene.metadata.before_use.append(begin)
-    with pytest.raises(BadToken, match="being changed"):
+    with pytest.raises(BadToken, match="CA rotation is in progress"):
         await scene.join(secret)
-    with pytest.raises(BadToken, match="being changed"):
+    with pytest.raises(BadToken, match="CA rotation is in progress"):
         await scene.join(secret)
-    with pytest.raises(Overloaded, match="being changed"):
+    with pytest.raises(Overloaded, match="CA rotation is in progress"):
         await scene.secret()
     for stage in (RotationStage.ISSUE, RotationStage.SETTLED):
         record = scene.volume.state.authority()
         assert record is not None
         scene.volume.do(AdvanceRotation(stage, record.changed))
-    with pytest.raises(BadToken, match="void since the authority was changed"):
+    with pytest.raises(BadToken, match="invalidated by a CA rotation"):
         await scene.join(secret)
     assert (await scene.join(await scene.secret())).node == TWO
 
@@ -259,7 +259,7 @@ async def test_two_nodes_with_one_name() -> None:
     [
         ({"name": "a/b"}, "node name"),
         ({"address": "nowhere"}, "HOST:PORT"),
-        ({"address": "0.0.0.0:7420"}, "must be able to dial"),
+        ({"address": "0.0.0.0:7420"}, "other nodes cannot connect to"),
         ({"rack": "r/1"}, "rack"),
         ({"zone": ""}, "zone"),
     ],
@@ -294,7 +294,7 @@ async def test_node_that_never_listened() -> None:
     report = await scene.cluster.create_token("h:9", 60.0)
     assert (report.address, report.began_to_listen) == ("h:9", True)
     assert (await scene.cluster.create_token("h:9", 60.0)).began_to_listen is False
-    with pytest.raises(BadConfig, match="h:9 already"):
+    with pytest.raises(BadConfig, match="already listens on h:9"):
         await scene.cluster.create_token("h:10", 60.0)
     assert (await Scene(address=None).cluster.create_token("", 60.0)).address == "chosen:7420"
     with pytest.raises(BadConfig, match="taken"):
@@ -306,7 +306,7 @@ async def test_node_that_never_listened() -> None:
 @pytest.mark.parametrize("expires", [0.0, -1.0, TOKEN_S_MAX + 1, float("nan")])
 async def test_how_long_a_token_is_good(expires: float) -> None:
     """Some time, but not for ever."""
-    with pytest.raises(BadConfig, match="good for"):
+    with pytest.raises(BadConfig, match="lifetime must be"):
         await Scene().cluster.create_token("", expires)
 
 

@@ -128,9 +128,9 @@ async def test_drain_that_has_no_place_to_go(tmp_path: Path) -> None:
         await yard.nodes.drain("n2", force=False, dry_run=False)
     assert yard.standing(2) is NodeAdminState.ACTIVE
     report = await yard.nodes.drain("n2", force=True, dry_run=False)
-    assert "cannot be emptied" in report.warning
+    assert "cannot be drained" in report.warning
     yard.plant.stand(2, BrickAdminState.DRAINING)
-    with pytest.raises(NotSafe, match="last bricks"):
+    with pytest.raises(NotSafe, match="last writable bricks"):
         await yard.nodes.drain("n1", force=False, dry_run=False)
 
 
@@ -163,7 +163,7 @@ async def test_removal_of_a_lost_node(yard: Yard) -> None:
     assert (done.standing, done.warning) == ("removed", "")
     assert yard.group.members.voters == (ONE, THREE, FOUR)
     assert yard.bricks()[2] is BrickAdminState.REMOVED
-    with pytest.raises(UnknownNode, match="'n2'; there are n1"):
+    with pytest.raises(UnknownNode, match="'n2'; known nodes: n1"):
         await yard.nodes.remove("n2", force=True, dry_run=False)
 
 
@@ -175,7 +175,7 @@ async def test_removal_that_would_break_the_quorum(tmp_path: Path, nursery: trio
     with pytest.raises(QuorumAtRisk, match=r"without node n2, .* 2 voters and needs 2 .* 1 cannot be reached \(n3\)"):
         await yard.nodes.remove("n2", force=True, dry_run=False)
     yard.group.away = {TWO, THREE}
-    with pytest.raises(QuorumAtRisk, match=r"as it is, .* 2 cannot be reached \(n2, n3\)"):
+    with pytest.raises(QuorumAtRisk, match=r"currently, .* 2 cannot be reached \(n2, n3\)"):
         await yard.nodes.remove("n3", force=True, dry_run=False)
     assert yard.group.changes == []
     assert yard.standing(2) is yard.standing(3) is NodeAdminState.ACTIVE
@@ -194,7 +194,7 @@ async def test_removal_of_the_last_node_that_can_lead(yard: Yard) -> None:
 async def test_removal_that_would_leave_most_votes_to_witnesses(yard: Yard) -> None:
     """The group would refuse that change, and the node would be leaving for ever."""
     yard.group.members = Configuration((ONE, TWO, THREE, FOUR), witnesses=(THREE, FOUR))
-    with pytest.raises(QuorumAtRisk, match="most voters would be witnesses"):
+    with pytest.raises(QuorumAtRisk, match="a majority of the voters would be witnesses"):
         await yard.nodes.remove("n2", force=True, dry_run=False)
     assert yard.standing(2) is NodeAdminState.ACTIVE
 
@@ -203,7 +203,7 @@ async def test_removal_of_a_node_that_works_and_is_needed(yard: Yard) -> None:
     """Not even with force: it can be drained, and nothing is lost. Once it is away, force gives its bytes up."""
     for number in (1, 3, 4):
         await yard.plant.hide(number)
-    with pytest.raises(NotSafe, match="and it works: drain it first"):
+    with pytest.raises(NotSafe, match="and it is online: drain it first"):
         await yard.nodes.remove("n2", force=True, dry_run=False)
     assert yard.standing(2) is NodeAdminState.ACTIVE
     yard.group.away = {TWO}
@@ -213,7 +213,7 @@ async def test_removal_of_a_node_that_works_and_is_needed(yard: Yard) -> None:
 
 async def test_removal_of_the_leader(yard: Yard) -> None:
     """It hands over, and whoever leads then is to be asked; by the record nothing has begun yet."""
-    with pytest.raises(NotLeader, match="leads no more"):
+    with pytest.raises(NotLeader, match="has stepped down as leader"):
         await yard.nodes.remove("n1", force=True, dry_run=False)
     assert (yard.group.leader, yard.standing(1)) == (TWO, NodeAdminState.ACTIVE)
 
@@ -223,7 +223,7 @@ async def test_removal_that_takes_long(yard: Yard, monkeypatch: pytest.MonkeyPat
     monkeypatch.setattr(node_operations, "_REMOVAL_S_MAX", 0.05)
     yard.group.members_settled = False
     report = await yard.nodes.remove("n2", force=True, dry_run=False)
-    assert (report.standing, "whoever leads" in report.warning) == ("leaving", True)
+    assert (report.standing, "the leader will complete it" in report.warning) == ("leaving", True)
     yard.group.members_settled = True
     monkeypatch.setattr(node_operations, "_REMOVAL_S_MAX", 5.0)
     assert (await yard.nodes.remove("n2", force=False, dry_run=False)).standing == "removed"
@@ -239,7 +239,7 @@ async def test_transfer(yard: Yard) -> None:
 @pytest.mark.parametrize(
     ("name", "kind", "says"),
     [
-        ("n1", NothingToDo, "leads already"),
+        ("n1", NothingToDo, "is already the leader"),
         ("n3", QuorumAtRisk, "witness"),
         ("n4", QuorumAtRisk, "learner"),
         ("n2", QuorumAtRisk, "cannot be reached"),
@@ -259,7 +259,7 @@ async def test_transfer_that_does_not_happen(yard: Yard, monkeypatch: pytest.Mon
     """Nobody waits for ever."""
     monkeypatch.setattr(node_operations, "_TRANSFER_S_MAX", 0.05)
     yard.group.takes_the_lead = False
-    with pytest.raises(Overloaded, match="did not take the lead"):
+    with pytest.raises(Overloaded, match="did not become the leader"):
         await yard.nodes.transfer("n2")
 
 
@@ -296,7 +296,7 @@ async def test_a_node_without_a_vote_is_not_counted_on(yard: Yard, monkeypatch: 
     report = await yard.nodes.ok_to_stop(["n1"])
     assert (report.ok, report.left) == (False, 1)
     assert "n3" in report.reasons[0]
-    with pytest.raises(QuorumAtRisk, match=r"without node n2, .* 1 may have no vote .*\(n3\)"):
+    with pytest.raises(QuorumAtRisk, match=r"without node n2, .* 1 may be unable to vote .*\(n3\)"):
         await yard.nodes.remove("n2", force=True, dry_run=False)
     assert (await yard.nodes.ok_to_stop(["n3"])).ok
 
@@ -309,7 +309,7 @@ async def test_both_halves_of_a_change_are_needed(yard: Yard, monkeypatch: pytes
     assert (report.ok, report.voters, report.needed, report.left) == (False, 2, 2, 1)
     assert (await yard.nodes.ok_to_stop(["n3"])).ok
     yard.group.away = {TWO}
-    with pytest.raises(QuorumAtRisk, match=r"as it is, .* 2 voters and needs 2 .*\(n2\)"):
+    with pytest.raises(QuorumAtRisk, match=r"currently, .* 2 voters and needs 2 .*\(n2\)"):
         await yard.nodes.remove("n2", force=True, dry_run=False)
 
 

@@ -48,14 +48,12 @@ def test_a_stage_is_over_when_its_work_is_done(stage: RotationStage, first_done:
 
 def test_why_it_is_not_over() -> None:
     """Each reason is said; who lacks the key is to be given it."""
-    assert lacking(TRUST, BEFORE) == [("has not got the new authority's key yet", True)]
-    assert lacking(TRUST, HANDED) == [("does not take both authorities yet", False)]
-    assert lacking(ISSUE, BOTH) == [("does not show a certificate of the new authority yet", False)]
-    assert lacking(ISSUE, replace(BOTH, holds=(OLD,))) == [
-        ("does not show a certificate of the new authority yet", True)
-    ]
-    assert lacking(ISSUE, SHOWING) == [("has connections that still show its old certificate", False)]
-    assert lacking(SETTLED, FRESH) == [("takes the old authority still", False)]
+    assert lacking(TRUST, BEFORE) == [("does not have the new CA key yet", True)]
+    assert lacking(TRUST, HANDED) == [("does not trust both CAs yet", False)]
+    assert lacking(ISSUE, BOTH) == [("does not present a certificate from the new CA yet", False)]
+    assert lacking(ISSUE, replace(BOTH, holds=(OLD,))) == [("does not present a certificate from the new CA yet", True)]
+    assert lacking(ISSUE, SHOWING) == [("has connections that still use its old certificate", False)]
+    assert lacking(SETTLED, FRESH) == [("still trusts the old CA", False)]
     assert lacking(TRUST, "it is away") == [("cannot be asked: it is away", False)]
     assert lacking(TRUST, replace(BOTH, holds=()), witness=True) == []
 
@@ -64,7 +62,7 @@ def test_who_counts() -> None:
     """Whoever is present, asked or not; who was removed does not."""
     nodes = [node(1), node(2), node(3, NodeAdminState.LEAVING), node(4, NodeAdminState.REMOVED)]
     found = find_lacking(Rotation(TRUST, OLD, NEW), nodes, {NodeId(1): BOTH})
-    assert [(one.node, one.why) for one in found] == [(2, "was not asked yet"), (3, "was not asked yet")]
+    assert [(one.node, one.why) for one in found] == [(2, "has not been queried yet"), (3, "has not been queried yet")]
 
 
 @pytest.mark.parametrize(

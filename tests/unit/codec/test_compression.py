@@ -54,7 +54,7 @@ def test_a_bomb_is_refused() -> None:
     """By what it says of itself, before room is made; and one that says nothing, too."""
     bomb = zstandard.ZstdCompressor().compress(bytes(100 * MIB))
     assert len(bomb) < 20_000
-    with pytest.raises(BadRequest, match=f"{100 * MIB} bytes; {4 * MIB} are the most"):
+    with pytest.raises(BadRequest, match=f"{100 * MIB} bytes; the limit is {4 * MIB}"):
         unpack(bomb, 4 * MIB)
     silent = zstandard.ZstdCompressor(write_content_size=False).compress(bytes(100 * MIB))
     with pytest.raises(BadRequest):

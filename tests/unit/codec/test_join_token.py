@@ -54,7 +54,7 @@ def test_what_is_no_token(text: str) -> None:
 )
 def test_what_lacks_something(lacking: JoinToken) -> None:
     """A token without a part that joining needs is none, although its check fits."""
-    with pytest.raises(BadToken, match="lacks"):
+    with pytest.raises(BadToken, match="is incomplete"):
         decode_token(encode_token(lacking))
 
 
@@ -68,8 +68,8 @@ def test_a_token_of_a_region_lets_no_node_in_and_the_other_way_round() -> None:
     """Neither is taken for the other, and what the cluster keeps of the secrets differs."""
     region = encode_token(TOKEN, TokenKind.REGION)
     assert decode_token(region, TokenKind.REGION) == TOKEN
-    with pytest.raises(BadToken, match="token of a region"):
+    with pytest.raises(BadToken, match="this is a region token"):
         decode_token(region)
-    with pytest.raises(BadToken, match="token of a node"):
+    with pytest.raises(BadToken, match="this is a node token"):
         decode_token(TEXT, TokenKind.REGION)
     assert token_hash(TOKEN.secret) != token_hash(TOKEN.secret, TokenKind.REGION)

@@ -62,5 +62,5 @@ def test_newer_page_is_refused(version: int, flags: int) -> None:
 
 def test_version_zero_is_damaged() -> None:
     """Version 0 was never written."""
-    with pytest.raises(CorruptShard, match="never existed"):
+    with pytest.raises(CorruptShard, match="invalid format version 0"):
         unseal(seal(MAGIC, 0, b""), MAGIC, 1, CorruptShard)

@@ -105,7 +105,7 @@ def test_rubbish_is_corrupt(raw: bytes) -> None:
 )
 def test_contradiction_is_corrupt(at: int, value: bytes) -> None:
     """Fields that cannot all be true are corrupt, though the page's checksum fits."""
-    with pytest.raises(CorruptShard, match="the header says"):
+    with pytest.raises(CorruptShard, match="invalid header: shard"):
         decode_shard_header(changed(encode_shard_header(header()), at, value))
 
 
@@ -118,7 +118,7 @@ def test_what_version_1_leaves_empty_is_refused(at: int) -> None:
 
 def test_other_block_size_is_refused() -> None:
     """Blocks of a size that this program does not read are a refusal that names both."""
-    with pytest.raises(FormatTooNew, match="65536 bytes; this program reads 16384"):
+    with pytest.raises(FormatTooNew, match="65536 bytes; this program expects 16384"):
         decode_shard_header(changed(encode_shard_header(header()), BLOCK, struct.pack("<I", 65536)))
 
 

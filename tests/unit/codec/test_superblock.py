@@ -47,5 +47,5 @@ def test_unknown_field_is_refused() -> None:
     """Bytes that version 1 leaves empty are another program's: refused, not passed over."""
     page = GOLDEN.read_bytes()[:-8]
     page = page[:100] + b"\1" + page[101:]
-    with pytest.raises(FormatTooNew, match="fields that this program does not know"):
+    with pytest.raises(FormatTooNew, match="fields that this program does not support"):
         decode_superblock(page + struct.pack("<Q", xxhash.xxh3_64_intdigest(page)))

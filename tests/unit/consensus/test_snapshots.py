@@ -197,7 +197,7 @@ async def test_a_leader_whose_snapshot_is_refused_for_a_row_says_so(
     await _leave_behind(ensemble)
     behind = await ensemble.start(3)
     await ensemble.until(lambda: first.running.snapshots.problems)
-    assert "a row of this node's state store has rotted" in first.running.snapshots.problems[0]
+    assert "a row in this node's state store is corrupt" in first.running.snapshots.problems[0]
     assert behind.running.applied < 100
     await ensemble.kill(1)
     await ensemble.equal()

@@ -77,7 +77,7 @@ async def test_all_others_say_who_differed_until_it_is_removed(
     await ensemble.write(130)  # the first node was alone in the first window
     others = [machine.running for machine in ensemble.machines.values() if machine is not odd]
     await ensemble.until(lambda: odd.failure is not None and all(other.hashes.problems for other in others))
-    assert all(f"node {number} made something else" in other.hashes.problems[0] for other in others)
+    assert all(f"node {number} has diverged" in other.hashes.problems[0] for other in others)
     await ensemble.until(lambda: any(other.leads for other in others))
     next(other for other in others if other.leads).change([MemberChange(ChangeKind.REMOVE, odd.id)])
     await ensemble.until(lambda: not any(other.hashes.problems for other in others))
@@ -223,6 +223,6 @@ async def test_a_verdict_on_rows_needs_most_of_all(ensemble: Ensemble, monkeypat
     await _three_in_a_window(ensemble)
     _write_a_wrong_row(ensemble.machines[3], monkeypatch)
     await _compare_the_window(ensemble)
-    assert "none has a majority" in ensemble.machines[1].running.hashes.problems[0]
+    assert "no hash has a majority" in ensemble.machines[1].running.hashes.problems[0]
     await ensemble.write(1)
     assert not any(machine.failure for machine in ensemble.machines.values())

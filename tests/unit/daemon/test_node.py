@@ -23,7 +23,7 @@ async def test_a_replica_that_differed_does_not_start_again(tmp_path: Path) -> N
         for index in range(1, end + 1):
             node.consensus.hashes.applied(LogIndex(index), b"command", Done())
         node.consensus.hashes.judged(end, b"what most others made of it", ())
-    with pytest.raises(Refusal, match=r"entries 1 to 4096 of the log came to .* join it anew") as refused:
+    with pytest.raises(Refusal, match=r"log entries 1 to 4096 produced .* rejoin it") as refused:
         async with open_node(options):
             pass
     assert refused.value.code == "replica-diverged"

@@ -60,7 +60,7 @@ def test_remount_is_the_kernels() -> None:
 def test_what_a_remount_cannot_change_is_refused(option: str, capsys: pytest.CaptureFixture[str]) -> None:
     """It is not dropped silently."""
     assert mount_helper.main(["dwfs", AT, "-o", f"remount,ro,{option}"]) == 32
-    assert f"{option}: cannot be changed while it is mounted" in capsys.readouterr().err
+    assert f"{option}: cannot be changed by a remount" in capsys.readouterr().err
 
 
 def test_options_keep_their_order_over_groups() -> None:

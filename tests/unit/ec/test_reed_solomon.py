@@ -171,7 +171,7 @@ def test_copies_share_the_buffer() -> None:
 
 def test_too_few_shards_is_a_lost_segment() -> None:
     """k-1 shards give an error that counts them, not a guess."""
-    with pytest.raises(SegmentLost, match="4 shards are needed and 3 are available"):
+    with pytest.raises(SegmentLost, match="4 shards are needed, but only 3 are available"):
         Codec(Protection(4, 2)).reconstruct({ShardIndex(i): b"x" for i in range(3)}, [ShardIndex(5)], 1)
 
 

@@ -199,7 +199,7 @@ async def test_who_is_read_only_by_its_word_says_for_whom_it_waits() -> None:
     """Users only get EROFS. The word ends with the removal of that region, and is not said again."""
     eu, us, asia = sites(3)
     merge.confirm(eu.state, Confirm(), ((asia.number, LogIndex(99)),))
-    assert "read-only here until changes of region asia" in _problems(eu)["eu"]
+    assert "read-only here until the changes from region asia" in _problems(eu)["eu"]
     for site in (eu, us):
         site.do(site.about(asia.number, RegionAdminState.REMOVED), 4)
     eu.do(Confirm(), 5)

@@ -50,12 +50,12 @@ def test_a_token_lets_one_region_in() -> None:
 async def test_what_is_said_of_a_region_that_is_none_or_this_one() -> None:
     """The answer is how to list those there are, or what is wrong with the words; never that a program is too old."""
     regions = regions_of(group(TWO))
-    with pytest.raises(UnknownRegion, match="there are: r1, r2") as refused:
+    with pytest.raises(UnknownRegion, match="known regions: r1, r2") as refused:
         await regions.stand("5", RegionAdminState.PAUSED)
     assert "`dwd region ls`" in failed(refused.value).remedy
     with pytest.raises(Refusal, match="is this one") as refused_here:
         regions.other("r1")
-    with pytest.raises(Refusal, match="no time of the day") as refused_time:
+    with pytest.raises(Refusal, match="not a valid time of day") as refused_time:
         await regions.limit("r2", 1, "25:00", "00:00")
     assert {refused_here.value.code, refused_time.value.code} == {"refused"}
 

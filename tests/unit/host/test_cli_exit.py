@@ -31,8 +31,8 @@ def run(words: str, streams: str) -> tuple[int, str]:
     ("words", "streams", "code", "said"),
     [
         ("version", ">&3", 141, ""),
-        ("version", ">&-", 4, "the output could not be written: Bad file descriptor [output-failed]"),
-        ("version --json", ">/dev/full", 4, "the output could not be written: No space left on device [output-failed]"),
+        ("version", ">&-", 4, "cannot write the output: Bad file descriptor [output-failed]"),
+        ("version --json", ">/dev/full", 4, "cannot write the output: No space left on device [output-failed]"),
         ("--help", ">/dev/full", 4, "No space left on device"),
         ("nonsense --json", ">/dev/full", 4, "No space left on device"),
         ("nonsense", "2>/dev/full", 2, ""),

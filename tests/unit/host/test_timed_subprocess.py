@@ -29,7 +29,7 @@ def test_one_that_hangs_costs_its_time_and_no_more() -> None:
     found = perform_bounded({"hangs": hang, "other": lambda: [b"x"] * 3}, seconds=0.5, bytes_most=100)
     assert time.monotonic() - begun < 3
     assert found == {
-        "hangs": SubprocessOutput((b"first",), "it has not ended within 0.5 s"),
+        "hangs": SubprocessOutput((b"first",), "timed out after 0.5 s"),
         "other": SubprocessOutput((b"x",) * 3, ""),
     }
     pid = int(os.read(pids[0], 20))
@@ -46,7 +46,7 @@ def test_one_that_talks_without_end_is_cut() -> None:
             yield b"x" * 99
 
     said = perform_bounded({"talks": talk}, seconds=20, bytes_most=1 << 20)["talks"]
-    assert said.problem == "it is longer than 1048576 bytes"
+    assert said.problem == "output exceeds 1048576 bytes"
     assert 0 < len(said.lines) * 100 <= (1 << 20) + (1 << 16)
     assert set(said.lines) == {b"x" * 99}
 
@@ -59,6 +59,6 @@ def test_one_that_fails_says_so(capfd: pytest.CaptureFixture[str]) -> None:
         raise ValueError("a bug")
 
     assert perform_bounded({"fails": fail}, seconds=5, bytes_most=100) == {
-        "fails": SubprocessOutput((b"before",), "it ended with 1")
+        "fails": SubprocessOutput((b"before",), "exited with status 1")
     }
     assert "a bug" in capfd.readouterr().err

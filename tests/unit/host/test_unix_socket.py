@@ -41,7 +41,7 @@ async def test_a_stale_socket_is_replaced_and_a_live_one_is_not(tmp_path: Path) 
     killed.bind(str(tmp_path / "dwd.sock"))
     killed.close()
     async with open_listener(tmp_path, "dwd.sock"):
-        with pytest.raises(DataBusy, match="listens there"):
+        with pytest.raises(DataBusy, match="already listening"):
             async with open_listener(tmp_path, "dwd.sock"):
                 pass
         connect(tmp_path, "dwd.sock", 1).close()
@@ -50,7 +50,7 @@ async def test_a_stale_socket_is_replaced_and_a_live_one_is_not(tmp_path: Path) 
 async def test_what_is_no_socket_is_left_alone(tmp_path: Path) -> None:
     """A file in the way is refused by name, not removed."""
     (tmp_path / "dwd.sock").write_text("mine")
-    with pytest.raises(BadConfig, match="in the way"):
+    with pytest.raises(BadConfig, match="exists and is not a socket"):
         async with open_listener(tmp_path, "dwd.sock"):
             pass
     assert (tmp_path / "dwd.sock").read_text() == "mine"

@@ -187,7 +187,7 @@ async def test_unknown_bricks(office: Office) -> None:
     """An id that never was, or was removed, is named together with those that there are."""
     office.plant.stand(6, BrickAdminState.REMOVED)
     for number in (0, 6, 99):
-        with pytest.raises(UnknownBrick, match="there are 1, 2, 3, 4, 5"):
+        with pytest.raises(UnknownBrick, match="known bricks: 1, 2, 3, 4, 5"):
             await office.bricks.drain(BrickId(number), force=True, dry_run=False)
         with pytest.raises(UnknownBrick):
             await office.bricks.weigh(BrickId(number), 1.0)

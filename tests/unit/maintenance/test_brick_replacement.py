@@ -107,7 +107,7 @@ async def test_a_dry_run_replaces_nothing(office: Office, tmp_path: Path) -> Non
 
 async def test_a_brick_that_works_is_not_replaced(office: Office, tmp_path: Path) -> None:
     """It holds shards: drain it. Force computes them from the others; the old folder stays as it is."""
-    with pytest.raises(BrickInUse, match="works, and holds 4 shards"):
+    with pytest.raises(BrickInUse, match="is healthy and holds 4 shards"):
         await office.replacing.replace(TWO, tmp_path / "new", force=False, dry_run=False)
     await office.replacing.replace(TWO, tmp_path / "new", force=True, dry_run=False)
     assert any(path.is_file() for path in (office.plant.path(2) / "shards").rglob("*"))
@@ -167,7 +167,7 @@ async def test_a_folder_that_cannot_take_its_place(office: Office, tmp_path: Pat
         await office.replacing.replace(BrickId(3), office.plant.path(3), force=True, dry_run=False)
     office.replacing.room_of = lambda folder: attrs.evolve(room_of(folder), free=1000)
     for force in (False, True):
-        with pytest.raises(TooSmall, match="room for 1000"):
+        with pytest.raises(TooSmall, match="has only 1000 free"):
             await office.replacing.replace(TWO, tmp_path / "new", force=force, dry_run=False)
     assert office.places.identity == before
     assert office.register.record(TWO).weight == 1.0
@@ -281,7 +281,7 @@ async def test_waiting_ends_when_healing_can_do_no_more(
     with trio.fail_after(60):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(office.plant.healer.run)
-            with pytest.raises(Stalled, match="is replaced, and lacks"):
+            with pytest.raises(Stalled, match="was replaced but still lacks"):
                 await office.replacing.wait_rebuilt(TWO, office.shown.append)
             nursery.cancel_scope.cancel()
     assert os.listdir(tmp_path / "new")

@@ -219,7 +219,7 @@ async def test_what_cannot_be_read_keeps_it_from_ending(tmp_path: Path, mock_clo
         nursery.start_soon(plant.converter.run)
         await until(lambda: plant.state.conversion(other) is None)
         (waiting,) = plant.converter.status()
-        assert waiting.problem.startswith("3 pieces of files cannot be read")
+        assert waiting.problem.startswith("3 file extents cannot be read")
         for brick in (1, 2, 3):
             await plant.bring_back(brick)
         mock_clock.jump(600)

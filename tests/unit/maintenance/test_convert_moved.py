@@ -171,7 +171,7 @@ async def test_a_moved_file_that_cannot_be_read_waits(office: Office) -> None:
     await plant.hide(brick)
     move(office, "/scratch/a", "/safe")
     await plant.converter.arriving.take_in()
-    assert [one.problem[:32] for one in office.protecting.conversions()] == ["1 pieces of files cannot be read"]
+    assert [one.problem[:29] for one in office.protecting.conversions()] == ["1 file extents cannot be read"]
     await plant.bring_back(brick)
     await converted(office)
     assert await modes(office, "/safe/a") == {("Replica3", "Replica3")}

@@ -69,7 +69,7 @@ async def test_a_missing_brick_is_one_finding(tmp_path: Path) -> None:
         assert (findings.total, shards) == (9, 45)
         (row,) = findings.rows()
         assert (row.code, row.severity, row.subject, row.count) == ("degraded-segment", "warning", "brick 1", 9)
-        assert "9 shards cannot be read: the brick is not here; of segments " in row.detail
+        assert "9 shards cannot be read: the brick is offline; in segments " in row.detail
         assert sum(f"{segment:016x}" in row.detail for segment in segments) == 5
         assert row.detail.endswith(" and 4 more")
         assert "brick" in row.remedy
@@ -92,7 +92,7 @@ async def test_a_shard_that_never_had_a_brick(tmp_path: Path) -> None:
     assert record is not None
     plant.do(MigrateShards(segment, record.bricks, (NO_BRICK, *record.bricks[1:])))
     (row,) = [row for row in (await _check(plant))[0].rows() if row.code == "degraded-segment"]
-    assert (row.subject, row.detail) == ("no brick", f"1 shard never had a brick; of segments {segment:016x}")
+    assert (row.subject, row.detail) == ("no brick", f"1 shard never had a brick; in segments {segment:016x}")
 
 
 def _index_on(plant: Plant, segment: SegmentId, brick: int) -> int:

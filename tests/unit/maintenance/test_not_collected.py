@@ -182,7 +182,7 @@ async def test_a_volume_without_room_keeps_nothing_for_a_region(
     by_ranges = FetchFiles((FileData(number, ((0, LENGTH, 0),)),), LENGTH, moment=plant.state.index)
     monkeypatch.setattr(NoSpaceKeeper, "room", lambda _: AvailableSpace(LENGTH - 1, 1 << 30))
     await _repack_and_collect(plant, segment.id)
-    assert "for want of room, 1 segments" in caplog.text
+    assert "free space is low: removed 1 segments" in caplog.text
     assert (await feeding.segment(by_command))[1] == (await feeding.files(by_ranges))[1] == plant.model[number]
     await plant.write(number)
     assert (

@@ -248,7 +248,7 @@ async def test_deleted_and_still_open(office: Office) -> None:
     await office.plant.write(number)
     office.plant.do(Unlink(ROOT, b"file"))
     (row,) = (await what_if(office, 1)).exposed
-    assert row.some == (f"(deleted, and still open: inode {number})",)
+    assert row.some == (f"(deleted but still open: inode {number})",)
 
 
 async def test_a_question_ends_when_nobody_waits(office: Office) -> None:

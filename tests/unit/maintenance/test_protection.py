@@ -104,7 +104,7 @@ async def test_what_was_reverted_is_not_reverted_again(office: Office) -> None:
         await protect(office, "/top", mode)
     await protect(office, "/top", revert=True)
     for _ in range(2):
-        with pytest.raises(NothingToDo, match="/top: it has Replica2 as before already"):
+        with pytest.raises(NothingToDo, match="/top: it already has its previous setting, Replica2"):
             await protect(office, "/top", revert=True)
         await converted(office)
         report = await protect(office, "/top")
@@ -118,7 +118,7 @@ async def test_a_policy_that_was_taken_back_is_not_set_again(office: Office) -> 
     """What stood there before was nothing; taking a policy away by `default` can be reverted, once."""
     await protect(office, "/top", "Replica2")
     await protect(office, "/top", revert=True)
-    for said in ("what is above it", "no protection was set"):
+    for said in ("the inherited protection", "no recorded protection change"):
         with pytest.raises(NothingToDo, match=said):
             await protect(office, "/top", revert=True)
         await converted(office)
@@ -158,14 +158,14 @@ async def test_default_takes_a_policy_away(office: Office) -> None:
 
 async def test_what_does_not_fit_is_refused(office: Office) -> None:
     """Too few bricks in service, counted with those that are merely away; the text says what is missing."""
-    with pytest.raises(BadConfig, match="needs 9 bricks, and there are 6"):
+    with pytest.raises(BadConfig, match="needs 9 bricks .found 6"):
         await protect(office, "/top", "6+3")
     await office.plant.hide(6)
     report = await protect(office, "/top", "4+2", dry_run=True)
     assert (report.protection, report.now) == ("4+2", "3+2")
     office.plant.stand(5, BrickAdminState.DRAINING)
     for dry_run in (False, True):
-        with pytest.raises(BadConfig, match="and there are 5"):
+        with pytest.raises(BadConfig, match="found 5"):
             await protect(office, "/top", "4+2", dry_run=dry_run)
     with pytest.raises(BadConfig, match="is not None"):
         await protect(office, "/top", "plenty")
@@ -236,7 +236,9 @@ async def test_a_dry_run_says_when_there_is_no_room(office: Office) -> None:
         assert (await protect(office, "/top", "Replica3", dry_run=True)).warning == ""
         rooms |= dict.fromkeys(rooms, BrickSpace(total=96 * MIB, free=6 * MIB, device=1))
         warning = (await protect(office, "/top", "Replica3", dry_run=True)).warning
-        assert warning.startswith(f"it takes {LENGTH * 3 // 2} bytes more on the bricks, which have room for 0: ")
+        assert warning.startswith(
+            f"the conversion needs {LENGTH * 3 // 2} more bytes on the bricks, which have 0 free: "
+        )
         assert (await protect(office, "/top", "None", dry_run=True)).warning == ""
 
 
@@ -251,7 +253,7 @@ async def test_failure_domains_are_those_of_the_volume(office: Office) -> None:
             office.plant.bricks.update(record)
 
     spread(Level.RACK, 6)
-    with pytest.raises(BadConfig, match="needs 3 failure domains, and there are 2"):
+    with pytest.raises(BadConfig, match="needs 3 failure domains .found 2"):
         await protect(office, "/top", "4+2")
     for level, nodes in ((Level.NODE, 6), (Level.BRICK, 2)):
         spread(level, nodes)
@@ -260,7 +262,10 @@ async def test_failure_domains_are_those_of_the_volume(office: Office) -> None:
 
 @pytest.mark.parametrize(
     ("path", "why"),
-    [("/nope", "ENOENT '/nope': the volume has no such"), ("/top/file/x", "ENOTDIR '/top/file/x': what stands before")],
+    [
+        ("/nope", "ENOENT '/nope': no such file or directory in the volume"),
+        ("/top/file/x", "ENOTDIR '/top/file/x': the component before"),
+    ],
 )
 async def test_a_wrong_path_is_told_in_words(office: Office, path: str, why: str) -> None:
     """By protect, and by where."""

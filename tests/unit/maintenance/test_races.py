@@ -54,7 +54,7 @@ async def test_full_bricks_cost_new_data_width_and_never_margin(plant: Plant) ->
 
     assert await written(0, range(1, 3)) == Protection(2, 2)
     assert await written(MIB, range(3, 4)) == Protection(1, 2)
-    with pytest.raises(NoSpace, match="need 3"):  # nor is the reserve for new data
+    with pytest.raises(NoSpace, match="needs 3"):  # nor is the reserve for new data
         await written(MIB, range(4, 5))
 
 
@@ -124,7 +124,7 @@ async def test_a_disk_hangs_under_the_scrub(plant: Plant, monkeypatch: pytest.Mo
     revived = threading.Event()
     monkeypatch.setattr(plant.segments.bricks[segment.bricks[0]], "verify_shard", lambda *_: revived.wait(20))
     monkeypatch.setattr(calls, "_ANSWER_S_MAX", 0.05)
-    assert "has not answered" in str(await plant.segments.verify_shard(segment, ShardIndex(0)))
+    assert "has not responded" in str(await plant.segments.verify_shard(segment, ShardIndex(0)))
     revived.set()
 
 
@@ -133,7 +133,7 @@ async def test_a_disk_hangs_in_a_removal(plant: Plant, monkeypatch: pytest.Monke
     number, revived = BrickId(1), threading.Event()
     monkeypatch.setattr(plant.segments.bricks[number], "remove_shard", lambda *_: revived.wait(20))
     monkeypatch.setattr(calls, "_ANSWER_S_MAX", 0.5)
-    with pytest.raises(BrickFault, match="has not answered"):
+    with pytest.raises(BrickFault, match="has not responded"):
         await plant.segments.remove_shard(SegmentId(1), ShardIndex(0), number)
     assert plant.bricks.is_late(number)
     revived.set()

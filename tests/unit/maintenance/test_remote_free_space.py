@@ -37,9 +37,9 @@ async def test_a_drain_needs_room_short_of_the_reserve(office: Office, monkeypat
     """It used to be begun, and to leave a full volume. On one disk it frees what it takes."""
     held = (await office.register.held(ONE)).bytes
     leave(office, monkeypatch, reserve_bytes(TOTAL) + held // 3)
-    with pytest.raises(NotSafe, match=f"of its {held} bytes find no room"):
+    with pytest.raises(NotSafe, match=f"no free space for .* of its {held} bytes"):
         await office.bricks.drain(ONE, force=False, dry_run=True)
-    assert "no room" in (await office.bricks.drain(ONE, force=True, dry_run=True)).warning
+    assert "no free space" in (await office.bricks.drain(ONE, force=True, dry_run=True)).warning
     leave(office, monkeypatch, reserve_bytes(TOTAL) + held)
     assert not (await office.bricks.drain(ONE, force=False, dry_run=True)).warning
     leave(office, monkeypatch, reserve_bytes(TOTAL), (1, 1, 1))
@@ -60,5 +60,5 @@ async def test_a_drain_that_moves_nothing_is_not_waited_for(office: Office, monk
     """No mover runs here."""
     monkeypatch.setattr(brick_operations, "_STALLED_S", 0.1)
     await office.bricks.drain(ONE, force=False, dry_run=False)
-    with pytest.raises(Stalled, match="has kept its last"):
+    with pytest.raises(Stalled, match="the last .* shards on brick 1 have not moved"):
         await office.bricks.wait_empty(ONE, office.shown.append)

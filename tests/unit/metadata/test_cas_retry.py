@@ -69,7 +69,7 @@ async def test_it_is_not_tried_for_ever() -> None:
     volume = Volume()
     _registered(volume)
     late = put_late(volume)
-    with pytest.raises(Overloaded, match="ask again"):
+    with pytest.raises(Overloaded, match="try again"):
         await change_record(cast("Metadata", RefusingMetadata(volume)), lambda: late)
     with pytest.raises(NamespaceRefusal, match="EINVAL"):
         await change_record(cast("Metadata", RefusingMetadata(volume)), lambda: replace(late, weight=-1.0))

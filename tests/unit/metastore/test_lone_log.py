@@ -52,7 +52,7 @@ def test_a_cut_that_the_state_store_has_costs_nothing(tmp_path: Path, caplog: py
         assert (recovery.base_index, recovery.base_term, recovery.entries) == (RECORDS, 2, [])
         assert recovery.hard_state.vote == VOTE
         assert recovery.configurations[-1].configuration == ALONE
-    assert caplog.text.count(f"it stops at entry {RECORDS - 1}, and the state store has applied {RECORDS}") == 1
+    assert caplog.text.count(f"it ends at entry {RECORDS - 1}, but the state store has applied entry {RECORDS}") == 1
     _append(folder, RECORDS + 1)
     assert [entry.index for entry in open_replica(folder).entries] == [RECORDS + 1]
 
@@ -87,5 +87,5 @@ def test_one_of_several_does_not_go_on_like_that(tmp_path: Path) -> None:
     """It may have promised what it lost."""
     folder = make_replica(tmp_path / "data", RECORDS, THREE)
     _cut(folder)
-    with pytest.raises(CorruptWal, match="remove it there"):
+    with pytest.raises(CorruptWal, match="remove it from the cluster"):
         open_replica(folder)

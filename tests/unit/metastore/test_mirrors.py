@@ -90,7 +90,7 @@ def test_without_any_copy_nothing_is_made_up(rig: Rig) -> None:
     shutil.rmtree(rig.data / "wal")
     for number in (1, 2):
         shutil.rmtree(rig.mirror(number).wal)
-    with pytest.raises(CorruptWal, match=r"no mirror that counts can be used: brick 1: .*; brick 2: "):
+    with pytest.raises(CorruptWal, match=r"no current mirror can be used either: brick 1: .*; brick 2: "):
         rig.open()
     assert (rig.data / "store" / "namespace.db").exists()
 
@@ -105,7 +105,7 @@ def test_a_damaged_snapshot_is_not_restored(rig: Rig) -> None:
     rig.kill()
     shutil.rmtree(rig.data / "store")
     _flip(next(rig.mirror(2).path.glob("*.db")), 5000)
-    with pytest.raises(CorruptStore, match="not what its seal says"):
+    with pytest.raises(CorruptStore, match="does not match its seal"):
         rig.open()
 
 
@@ -145,7 +145,7 @@ def test_a_mirror_that_was_dropped_never_wins(rig: Rig) -> None:
     kept = [rig.mirror(number).wal for number in (2, 3)]
     for wal in kept:
         wal.rename(wal.with_name("aside"))
-    with pytest.raises(CorruptWal, match="no mirror that counts"):
+    with pytest.raises(CorruptWal, match="no current mirror"):
         rig.open(named=tuple(rig.brick(i) for i in (1, 2, 3)))
     kept[1].with_name("aside").rename(kept[1])
     rig.open(named=tuple(rig.brick(i) for i in (1, 2, 3)))
@@ -190,7 +190,7 @@ def test_a_data_folder_that_was_left_behind_is_not_believed(rig: Rig) -> None:
 def test_a_second_daemon_cannot_take_the_copies(rig: Rig) -> None:
     """Bricks named with a new data folder are not taken over while their daemon lives."""
     other = Rig(rig.root, rig.root / "other")
-    with pytest.raises(DataBusy, match="another dwd serves"):
+    with pytest.raises(DataBusy, match="another dwd is serving"):
         other.open(named=(rig.brick(1),))
     assert not (other.data / "identity").exists()
 
@@ -240,7 +240,7 @@ def test_a_mirror_for_which_there_is_no_room_is_said_so(rig: Rig, monkeypatch: p
     full.add(rig.brick(2))
     rig.turn()
     (crowded,) = rig.meta.mirrors.problems
-    assert crowded.endswith("on brick 2, brick 3: free some there, or add a brick on another device")
+    assert crowded.endswith("on brick 2, brick 3: free some space, or add a brick on another device")
     full.clear()
     rig.meta.mirrors._resting.clear()
     rig.turn()

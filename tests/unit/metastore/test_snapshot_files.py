@@ -168,7 +168,7 @@ def test_a_row_that_had_rotted_in_the_giver_s_store_is_not_taken(source: Source,
 def test_no_copy_takes_the_room_of_the_log(source: Source, monkeypatch: pytest.MonkeyPatch) -> None:
     """A log without room ends its node, and all replicas copy at about the same entry. Free pages are not copied."""
     monkeypatch.setattr("shutil.disk_usage", lambda _: Mock(free=65 * MIB))
-    with pytest.raises(StoreFailed, match="make room"):
+    with pytest.raises(StoreFailed, match="free up space"):
         source.draft(1, rows=2000)
     assert not list(source.folder.iterdir())
     for row in range(2000):

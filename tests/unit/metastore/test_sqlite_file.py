@@ -87,7 +87,7 @@ def test_a_file_that_is_no_store_is_corrupt(tmp_path: Path, content: bytes) -> N
     """An empty file, garbage and a ruined header: CorruptStore with path and remedy; the file stays as it is."""
     path = tmp_path / "state"
     path.write_bytes(content)
-    with pytest.raises(CorruptStore, match=r"state.*bring it back from a backup"):
+    with pytest.raises(CorruptStore, match=r"state.*restore it from a backup"):
         SqliteStore.open(path, VOLUME)
     assert path.read_bytes() == content
 
@@ -102,14 +102,14 @@ def test_a_missing_store_is_corrupt_and_stays_missing(tmp_path: Path) -> None:
 def test_another_programs_database_is_not_a_store(tmp_path: Path) -> None:
     """A valid SQLite file without our mark is refused."""
     edit(tmp_path / "state", "CREATE TABLE kv (k, v)")
-    with pytest.raises(CorruptStore, match=r"not a volume's state.*backup"):
+    with pytest.raises(CorruptStore, match=r"not a state store.*backup"):
         SqliteStore.open(tmp_path / "state", VOLUME)
 
 
 def test_a_newer_format_is_not_touched(path: Path) -> None:
     """A store of a later version is refused, with both numbers."""
     edit(path, "PRAGMA user_version = 2")
-    with pytest.raises(FormatTooNew, match=r"format 2 .* knows 1"):
+    with pytest.raises(FormatTooNew, match=r"format 2 .* supports only 1"):
         SqliteStore.open(path, VOLUME)
 
 
@@ -237,7 +237,7 @@ def test_a_row_that_changed_its_type_is_found(path: Path) -> None:
     edit(path, "UPDATE kv SET v = CAST(x'ff' AS TEXT) WHERE k = CAST('b' AS BLOB)")
     with closing(SqliteStore.open(path, VOLUME)) as store:
         for key in (b"a", b"b"):
-            with pytest.raises(CorruptStore, match="the row"):
+            with pytest.raises(CorruptStore, match="row .* has the wrong column type"):
                 store.get(key)
         assert store.get(b"c") == b"\xff" * 20
         assert len(store.quick_check()) == 2
@@ -269,10 +269,10 @@ while True:
 SECOND = """
 import sys
 from pathlib import Path
-from dwd.adapters import sqlite_file
+from dwd.metastore import sqlite_store
 from dwd.metastore.sqlite_store import SqliteStore
 from dwd.model.errors import DataBusy
-sqlite_file._LOCK_WAIT_S = 0.01
+sqlite_store._LOCK_WAIT_S = 0.01
 try:
     SqliteStore.open(Path(sys.argv[1]), bytes(range(16)))
 except DataBusy as busy:

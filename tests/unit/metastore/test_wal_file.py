@@ -188,7 +188,7 @@ def test_a_file_that_is_longer_than_any_is_damage(tmp_path: Path) -> None:
     os.truncate(file(tmp_path), WAL_FILE_BYTES)
     assert reopened(tmp_path)[1] == [(1, b"one")]
     os.truncate(file(tmp_path), WAL_FILE_BYTES + 1)
-    with pytest.raises(CorruptWal, match=rf"1\.wal: byte {WAL_FILE_BYTES}: the file goes on"):
+    with pytest.raises(CorruptWal, match=rf"1\.wal: byte {WAL_FILE_BYTES}: the file exceeds the maximum"):
         open_wal(tmp_path, VOLUME)
 
 
@@ -242,7 +242,7 @@ def test_failed_write_or_sync_ends_the_log(tmp_path: Path, monkeypatch: pytest.M
         wal.append(b"two") if call == "pwrite" else wal.sync()
     monkeypatch.undo()
     for again in (wal.sync, lambda: wal.append(b"three")):
-        with pytest.raises(WalFault, match="has failed before"):
+        with pytest.raises(WalFault, match="failed earlier"):
             again()
 
 

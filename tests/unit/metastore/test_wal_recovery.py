@@ -176,7 +176,7 @@ def test_without_a_known_term_the_start_is_refused(tmp_path: Path, kept: bytes |
             reach.want(Term(2), sole=sole)
             reach.begin(WalEnd(1, 1 << 20))
     damage(folder, 30)
-    with pytest.raises(CorruptWal, match="remove it there"):
+    with pytest.raises(CorruptWal, match="remove it from the cluster"):
         open_replica(folder)
     assert not (folder.path / "damaged").exists()
 

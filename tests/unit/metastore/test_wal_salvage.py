@@ -39,7 +39,7 @@ def test_damage_of_what_may_have_been_promised_is_never_passed_over(tmp_path: Pa
     (path,) = folder.wal.glob("*.wal")
     before = path.read_bytes()
     for _ in range(2):
-        with pytest.raises(CorruptWal, match=r"byte \d+: .*In a cluster: .*remove it there"):
+        with pytest.raises(CorruptWal, match=r"byte \d+: .*This cluster node .*remove it from the cluster"):
             open_replica(folder)
     assert path.read_bytes() == before
     assert not (folder.path / "restored").exists()

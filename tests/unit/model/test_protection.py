@@ -85,11 +85,11 @@ def test_nothing_stronger_fits(wanted: Protection, bricks: int) -> None:
 
 def test_refusal_names_what_is_missing() -> None:
     """Bricks, domains, or both."""
-    with pytest.raises(BadConfig, match=r"4\+2 needs 6 bricks, and there are 5; add"):
+    with pytest.raises(BadConfig, match=r"4\+2 needs 6 bricks \(found 5\); add"):
         check_fits(Protection(4, 2), 5, 5)
-    with pytest.raises(BadConfig, match="needs 3 failure domains, and there are 2"):
+    with pytest.raises(BadConfig, match=r"needs 3 failure domains \(found 2\)"):
         check_fits(Protection(4, 2), 6, 2)
-    with pytest.raises(BadConfig, match="6 bricks, and there are 2 and 3 failure domains"):
+    with pytest.raises(BadConfig, match=r"6 bricks \(found 2\) and 3 failure domains"):
         check_fits(Protection(4, 2), 2)
     with pytest.raises(BadConfig, match="there are none"):
         fitting(Protection(4, 2), 0)

@@ -19,9 +19,9 @@ def test_tiers_are_read(text: str, tier: Tier) -> None:
 
 def test_unknown_words_are_refused_with_the_known_ones() -> None:
     """The refusal lists what there is."""
-    with pytest.raises(BadConfig, match="tier 'gold' is none of individual, smb"):
+    with pytest.raises(BadConfig, match="tier 'gold' must be one of individual, smb"):
         parse_tier("gold")
-    with pytest.raises(BadConfig, match="availability '5 nines' is none of single"):
+    with pytest.raises(BadConfig, match="availability '5 nines' must be one of single"):
         parse_availability("5 nines")
 
 

@@ -23,7 +23,7 @@ def test_a_brick_is_named_once_with_what_to_type() -> None:
     evidence = "brick /disks/two: there is no such folder; mount its disk"
     assert _text(evidence=evidence) == (
         "brick 2 (/disks/two) is missing: there is no such folder; mount its disk; "
-        "if it is lost: `dwd brick replace 2 FOLDER`"
+        "if it is lost, run `dwd brick replace 2 FOLDER`"
     )
 
 
@@ -39,9 +39,9 @@ def test_what_cannot_be_read_is_not_said_to_be_healed() -> None:
 @pytest.mark.parametrize(
     ("available", "full_in", "over", "code", "words"),
     [
-        (0, None, 0, ["DWFS_VOLUME_FULL"], "no byte"),
+        (0, None, 0, ["DWFS_VOLUME_FULL"], "no free space"),
         (9, None, 0, ["DWFS_VOLUME_FILLS"], "9.0% of the room"),
-        (50, 3 * 86400, 7 * 3600, ["DWFS_VOLUME_FILLS"], "last 7 h, the volume is full in 3.0 days"),
+        (50, 3 * 86400, 7 * 3600, ["DWFS_VOLUME_FILLS"], "last 7 h, the volume will be full in 3.0 days"),
         (50, 3 * 86400, 1800, [], ""),  # half an hour of copying
         (50, 5 * 86400, 7 * 3600, [], ""),
         (50, None, 7 * 3600, [], ""),
@@ -59,8 +59,10 @@ def test_room_is_told_before_it_is_gone(
 
 def test_each_state_has_its_remedy() -> None:
     """One that still works is emptied and not replaced."""
-    assert _text(state="suspected", evidence="slow").endswith("`dwd brick drain 2` empties it while it works")
-    assert _text(state="other-volume").endswith("`dwd brick ls` says what is where")
+    assert _text(state="suspected", evidence="slow").endswith(
+        "`dwd brick drain 2` moves its data off while it still works"
+    )
+    assert _text(state="other-volume").endswith("`dwd brick ls` shows which brick is at each path")
     assert _text(state="online", standing="ejected").endswith("`dwd brick replace 2 FOLDER`")
 
 

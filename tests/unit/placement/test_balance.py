@@ -159,7 +159,7 @@ def test_refusal_names_what_would_fall_below_its_protection() -> None:
     found = drain_shortfall(segments, {BrickId(1)}, bricks(6))
     assert found is not None
     assert (found.segments, found.bytes, len(found.examples)) == (40, 40 * SEGMENT_BYTES_MAX, 16)
-    assert "5 bricks in 5 failure domains would be left, too few for 40 segments (40 at 4+2)" in found.reason
+    assert "5 bricks in 5 failure domains would remain, too few for 40 segments (40 at 4+2)" in found.reason
 
 
 def test_last_safe_node_is_not_given_up() -> None:

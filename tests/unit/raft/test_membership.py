@@ -119,7 +119,7 @@ def test_one_change_at_a_time() -> None:
     cluster.join(4)
     cluster.isolate(1)
     change(cluster, (LEARNER, 4))
-    with pytest.raises(Overloaded, match="under way"):
+    with pytest.raises(Overloaded, match="in progress"):
         change(cluster, (REMOVE, 3))
 
 

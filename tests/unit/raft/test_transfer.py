@@ -47,9 +47,9 @@ def test_nothing_is_proposed_meanwhile_and_time_ends_it() -> None:
     cluster = led(3)
     cluster.isolate(3)
     cluster[1].transfer(NodeId(3))
-    with pytest.raises(NotLeader, match="handing over to node 3"):
+    with pytest.raises(NotLeader, match="transferring leadership to node 3"):
         cluster[1].propose([b"a"])
-    with pytest.raises(NotLeader, match="handing over to node 3"):
+    with pytest.raises(NotLeader, match="transferring leadership to node 3"):
         cluster[1].propose_change([MemberChange(ChangeKind.REMOVE, NodeId(2))])
     before = cluster[1].transferee
     cluster.tick(ELECTION_TICKS)

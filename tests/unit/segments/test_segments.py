@@ -164,7 +164,7 @@ async def test_no_brick_at_all_is_a_fault(tmp_path: Path) -> None:
     segments, _ = await set_of(tmp_path, 2)
     for number in (1, 2):
         shutil.rmtree(tmp_path / str(number))
-    with pytest.raises(BrickFault, match="no brick takes a shard"):
+    with pytest.raises(BrickFault, match="no brick accepts shards"):
         await written(segments)
 
 
@@ -226,7 +226,7 @@ async def test_three_lost_shards_lose_the_segment(tmp_path: Path) -> None:
     segment = await written(segments)
     for number in (1, 2, 3):
         segments.brick_set.detach(BrickId(number))
-    with pytest.raises(SegmentLost, match=r"fewer than the 4 shards .* which is not here"):
+    with pytest.raises(SegmentLost, match=r"fewer than the 4 required shards .* which is offline"):
         await segments.read(segment, 0, LENGTH)
 
 
@@ -398,10 +398,10 @@ async def test_failed_rebuild_leaves_nothing(tmp_path: Path) -> None:
             await rebuilt(segments, segment, {ShardIndex(0): first, ShardIndex(1): second})
         assert shard_files(tmp_path) == before
     segments.brick_set.write_is_late(first, "a write")
-    with pytest.raises(BrickFault, match="still at a write"):
+    with pytest.raises(BrickFault, match="still busy with a write"):
         await rebuilt(segments, segment, {ShardIndex(0): first})
     segments.brick_set.detach(first)
-    with pytest.raises(BrickFault, match="not here"):
+    with pytest.raises(BrickFault, match="offline"):
         await rebuilt(segments, segment, {ShardIndex(0): first})
 
 

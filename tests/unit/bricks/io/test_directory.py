@@ -81,7 +81,7 @@ def test_shard_is_never_written_over(brick: BrickDirectory) -> None:
     """A second shard of the same name is refused, and the first stays whole."""
     image = shards()[INDEX]
     brick.write_shard(SEGMENT, INDEX, image)
-    with pytest.raises(BrickFault, match="File exists; nothing is ever written over"):
+    with pytest.raises(BrickFault, match="File exists; existing files are never overwritten"):
         brick.write_shard(SEGMENT, INDEX, shards(length=64)[INDEX])
     brick.verify_shard(SEGMENT, INDEX)
     assert brick.read(SEGMENT, INDEX, 0, len(image[1]), wait=True) == image[1]
@@ -134,7 +134,7 @@ def test_space_is_that_of_the_device(brick: BrickDirectory) -> None:
 def test_space_of_a_vanished_brick_is_a_fault(brick: BrickDirectory) -> None:
     """A brick whose folder is gone says so."""
     shutil.rmtree(brick.path)
-    with pytest.raises(BrickFault, match="cannot ask for its free space: No such file"):
+    with pytest.raises(BrickFault, match="cannot query its free space: No such file"):
         brick.space()
     with pytest.raises(BrickFault, match="cannot list its shards"):
         list(brick.list_shards())
@@ -216,7 +216,7 @@ def test_another_shard_under_this_name_is_found(brick: BrickDirectory) -> None:
 def test_range_outside_the_body_is_corrupt(brick: BrickDirectory, offset: int, length: int) -> None:
     """An extent that claims more than the shard holds gets an error, not a short answer."""
     brick.write_shard(SEGMENT, INDEX, shards()[INDEX])
-    with pytest.raises(CorruptShard, match="are asked for of a body"):
+    with pytest.raises(CorruptShard, match="requested bytes .* are outside the .* body"):
         brick.read(SEGMENT, INDEX, offset, length, wait=True)
 
 

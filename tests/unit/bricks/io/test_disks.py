@@ -64,7 +64,7 @@ def test_read_only_brick_is_a_fault(small_disk: Path) -> None:
     """A brick that cannot be written is found at opening, not at the first write."""
     create_brick(small_disk / "brick", VOLUME, BRICK)
     subprocess.run(["mount", "-o", "remount,ro", small_disk], check=True)
-    with pytest.raises(BrickFault, match=r"cannot write to it: Read-only file system; .*remount it writable"):
+    with pytest.raises(BrickFault, match=r"cannot write to it: Read-only file system; .*remount it read-write"):
         open_brick(small_disk / "brick", VOLUME, BRICK)
 
 

@@ -102,7 +102,7 @@ def test_a_shard_that_exists_is_not_replaced(brick: BrickDirectory) -> None:
     write(brick, SEGMENT)
     body = write(brick, NEXT)
     brick.remove_shard(SEGMENT, INDEX)
-    with pytest.raises(BrickFault, match="remove it first"):
+    with pytest.raises(BrickFault, match="remove the file first"):
         write(brick, NEXT)
     assert read(brick, NEXT) == body
     assert len(spares(brick)) == 1

@@ -71,7 +71,7 @@ def test_two_bricks_have_distinct_uuids(tmp_path: Path) -> None:
 def test_folder_with_files_is_refused(tmp_path: Path) -> None:
     """Nothing of somebody else's is touched, and the message names what is there."""
     (tmp_path / "thesis.tex").write_text("precious")
-    with pytest.raises(VolumeMismatch, match=r"not empty \(it holds thesis.tex\)"):
+    with pytest.raises(VolumeMismatch, match=r"not empty \(it contains thesis.tex\)"):
         make_brick(tmp_path, VOLUME, BRICK)
     assert tree(tmp_path) == {"thesis.tex": b"precious"}
 
@@ -107,7 +107,9 @@ def test_interrupted_making_is_finished(path: Path, tmp_path: Path, leftover: li
 def test_brick_of_another_volume_is_refused_with_both_identities(path: Path) -> None:
     """A foreign brick is named, and so is what was expected; making does not take it over."""
     before = tree(path)
-    message = f"this is brick 3 of volume {VOLUME.hex()}, but brick 3 of volume {OTHER.hex()} belongs here"
+    message = (
+        f"found brick 3 of volume {VOLUME.hex()}, but expected brick 3 of volume {OTHER.hex()}; mount the correct disk"
+    )
     for attempt in (open_brick, make_brick):
         with pytest.raises(VolumeMismatch, match=message):
             attempt(path, OTHER, BRICK)
@@ -116,20 +118,20 @@ def test_brick_of_another_volume_is_refused_with_both_identities(path: Path) -> 
 
 def test_swapped_brick_is_refused(path: Path) -> None:
     """Two disks of one volume in each other's places are found."""
-    with pytest.raises(VolumeMismatch, match=r"this is brick 3 of .*, but brick 4 of .* belongs here; mount the right"):
+    with pytest.raises(VolumeMismatch, match=r"found brick 3 of .*, but expected brick 4 of .*; mount the correct"):
         open_brick(path, VOLUME, BrickId(4))
 
 
 def test_missing_folder_is_a_fault(tmp_path: Path) -> None:
     """A folder that is gone is not made anew, and the message says what to do."""
-    with pytest.raises(BrickFault, match="there is no such folder; mount its disk"):
+    with pytest.raises(BrickFault, match="no such directory; mount its disk"):
         open_brick(tmp_path / "gone", VOLUME, BRICK)
     assert not (tmp_path / "gone").exists()
 
 
 def test_unmounted_disk_is_a_fault(tmp_path: Path) -> None:
     """The empty mount point of a disk that is not mounted is no brick, and stays empty."""
-    with pytest.raises(BrickFault, match=r"no superblock .*if this is not the brick's disk, mount that one"):
+    with pytest.raises(BrickFault, match=r"no superblock .*check that the brick's disk is mounted here"):
         open_brick(tmp_path, VOLUME, BRICK)
     assert os.listdir(tmp_path) == []
 
@@ -165,7 +167,7 @@ def test_copies_that_disagree_are_refused(path: Path, tmp_path: Path) -> None:
     """Two whole but different superblocks: nobody can say which is right."""
     make_brick(tmp_path / "other", VOLUME, BrickId(4))
     shutil.copy(tmp_path / "other" / "superblock", path / "superblock.copy")
-    with pytest.raises(VolumeMismatch, match=r"superblocks disagree: brick 3 .*, and brick 4"):
+    with pytest.raises(VolumeMismatch, match=r"superblocks disagree .brick 3 .* and brick 4"):
         open_brick(path, VOLUME, BRICK)
 
 
@@ -176,7 +178,7 @@ def test_superblock_of_a_newer_version_is_refused_and_kept(path: Path, copy: str
     newer = page[:8] + struct.pack("<I", 2) + page[12:-8]
     newer += struct.pack("<Q", xxhash.xxh3_64_intdigest(newer))
     (path / copy).write_bytes(newer)
-    with pytest.raises(FormatTooNew, match=f"{path}: {copy}: format version 2.*use the program that made it"):
+    with pytest.raises(FormatTooNew, match=f"{path}: {copy}: format version 2.*use the version that created it"):
         open_brick(path, VOLUME, BRICK)
     assert (path / copy).read_bytes() == newer
 
@@ -203,5 +205,5 @@ def test_a_look_misses_a_shard_folder_that_is_gone(path: Path) -> None:
     brick = open_brick(path, VOLUME, BRICK)
     brick.probe()
     (path / "shards" / "7f").rmdir()
-    with pytest.raises(BrickFault, match="1 of its shard folders are gone"):
+    with pytest.raises(BrickFault, match="1 of its shard directories are missing"):
         brick.probe()

@@ -58,7 +58,7 @@ def test_a_brick_is_dropped(places: BrickLocations, tmp_path: Path) -> None:
     assert found is not None
     assert [place.id for place in found.bricks] == [1]
     assert path.is_dir()
-    with pytest.raises(BadConfig, match="no brick 2; there are 1"):
+    with pytest.raises(BadConfig, match="no brick 2; this node's bricks are: 1"):
         places.drop_place(BrickId(2))
 
 
@@ -71,14 +71,14 @@ def test_what_cannot_be_changes_nothing(places: BrickLocations, told: list[Volum
         places.add_place(tmp_path / "full", BrickId(3))
     with pytest.raises(VolumeMismatch, match="not empty"):
         places.replace_place(BrickId(1), tmp_path / "full")
-    with pytest.raises(BadConfig, match="brick 2 already"):
+    with pytest.raises(BadConfig, match="is already brick 2"):
         places.add_place(places.path(BrickId(2)), BrickId(3))
-    with pytest.raises(BadConfig, match="a brick 2 already"):
+    with pytest.raises(BadConfig, match="a is already brick 2"):
         places.add_place(tmp_path / "new", BrickId(2))
     with pytest.raises(BadConfig, match="no brick 9"):
         places.replace_place(BrickId(9), tmp_path / "new")
     no_text = tmp_path / "b\udcff"
-    with pytest.raises(BadConfig, match="no UTF-8"):
+    with pytest.raises(BadConfig, match="not valid UTF-8"):
         places.add_place(no_text, BrickId(3))
     assert (places.identity, told) == (before, [])
     assert not (tmp_path / "new").exists()
@@ -102,7 +102,7 @@ def test_nothing_of_ours_is_lost_together_with_a_brick(folder: str, places: Bric
 def test_a_disk_that_is_not_mounted_is_noticed(places: BrickLocations, tmp_path: Path) -> None:
     """The folders above a brick are not made, but for those below the data folder, which are ours."""
     away = tmp_path / "disks" / "seven" / "brick"
-    said = "there is no folder .*/disks/seven: mount the disk that belongs there, or make the folder"
+    said = "the parent directory .*/disks/seven does not exist; mount its disk or create the directory"
     with pytest.raises(BadConfig, match=said):
         places.add_place(away, BrickId(7))
     with pytest.raises(BadConfig, match=said):

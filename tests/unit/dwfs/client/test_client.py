@@ -279,7 +279,7 @@ async def test_an_answer_of_another_kind_is_a_fault(tmp_path: Path) -> None:
     """It is not taken for what it is not."""
     async with connected(tmp_path / "s") as world:
         world.daemon.reply = lambda request: wire.Acknowledged()
-        with pytest.raises(DaemonFault, match="Acknowledged where Changed belongs"):
+        with pytest.raises(DaemonFault, match="expected a Changed reply, got Acknowledged"):
             await world.client.mutate(_operation(b"a"))
 
 
@@ -330,7 +330,7 @@ async def test_another_volume_is_not_taken_for_ours(tmp_path: Path) -> None:
         await _until(lambda: len(world.daemon.mutations()) == 1)
         await world.daemon.lose()
         await _until(lambda: len(got) == 1)
-        assert "another volume" in str(got[0])
+        assert "a different volume" in str(got[0])
         assert len(world.daemon.mutations()) == 1
 
 

@@ -31,7 +31,7 @@ def test_rates_are_those_of_the_time_between() -> None:
     assert (read.name, read.each_second, read.milliseconds, read.waiting) == ("read", 10.0, 50.0, 0.5)
     assert [(one.pid, one.each_second) for one in told.processes] == [(5, 8.0), (0, 2.0)]
     head, *rows = lines_of(told)
-    assert head == "10 operations/s, read 2.0 MiB/s, written 0.0 MiB/s, 1.0 MiB to be stored, 50% of a core"
+    assert head == "10 operations/s, read 2.0 MiB/s, written 0.0 MiB/s, 1.0 MiB dirty, 50% CPU"
     assert [row.split()[0] for row in rows] == ["operation", "read", "process", "cat", "the"]
 
 

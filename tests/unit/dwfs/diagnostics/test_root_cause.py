@@ -59,20 +59,23 @@ def delay(place: DelaySource, subject: str = "", began: float = 900.0, ended: fl
 LISTING = Listing(number=42, entries=1_200_000, pid=5, program="ls", ended=950.0, seconds=12.5, quick=12.5)
 CASES: dict[Cause, tuple[Evidence, str]] = {
     "brick": (Evidence(700.0, waiting("Read"), delays=(delay("brick", "3"),)), "brick 3 is slow (once, 1.0 s)"),
-    "log": (Evidence(700.0, waiting("Barrier"), delays=(delay("log"),)), "takes long to sync (once"),
+    "log": (Evidence(700.0, waiting("Barrier"), delays=(delay("log"),)), "is slow to sync (once"),
     "region": (Evidence(700.0, waiting("Mutate"), delays=(delay("region", "oslo"),)), "region oslo"),
-    "node": (Evidence(700.0, waiting("Mutate"), delays=(delay("node", "2"),)), "node 2 of the cluster"),
-    "recall": (Evidence(700.0, waiting("Mutate"), delays=(delay("recall", "/b"),)), "taken back from /b"),
+    "node": (Evidence(700.0, waiting("Mutate"), delays=(delay("node", "2"),)), "node 2, or the network to it"),
+    "recall": (Evidence(700.0, waiting("Mutate"), delays=(delay("recall", "/b"),)), "recalled from /b"),
     "buffer": (
         Evidence(700.0, waiting(ROOM), delays=(delay("brick", "1"), delay("brick", "2"))),
-        "write buffer was full (64 MiB wait now)",
+        "write buffer was full (64 MiB dirty now)",
     ),
     "directory": (Evidence(700.0, look(listings=(LISTING,))), "by ls (5): inode 42, 1,200,000 entries, 12.5 s"),
-    "cpu": (Evidence(700.0, look(operation(), starved=(TimeInterval(900.0, 903.0),))), "for 3.0 s in all"),
+    "cpu": (Evidence(700.0, look(operation(), starved=(TimeInterval(900.0, 903.0),))), "for 3.0 s in total"),
     "queue": (Evidence(700.0, look(late=(TimeInterval(900.0, 902.0),))), "in the kernel's queue"),
-    "dwfs": (Evidence(700.0, look(operation())), "the mount's own process took the time"),
-    "dwd": (Evidence(700.0, waiting("Mutate"), delays=(delay("loop"),)), "the daemon itself took the time (once"),
-    "away": (Evidence(700.0, look(waiting("Read").slow[0], away=(TimeInterval(890.0, 902.0),))), "no daemon to ask"),
+    "dwfs": (Evidence(700.0, look(operation())), "the time was spent in the mount process"),
+    "dwd": (Evidence(700.0, waiting("Mutate"), delays=(delay("loop"),)), "the time was spent in the daemon (once"),
+    "away": (
+        Evidence(700.0, look(waiting("Read").slow[0], away=(TimeInterval(890.0, 902.0),))),
+        "the daemon was offline",
+    ),
 }
 
 
@@ -104,7 +107,7 @@ def test_of_several_things_one_explains_a_wait(what: str, delays: tuple[Delay, .
 
 def test_a_cluster_without_a_leader_is_said_to_have_none() -> None:
     """There is no node to be named."""
-    assert "no node of the cluster led" in judge(Evidence(700.0, waiting("Mutate"), delays=(delay("node"),))).summary
+    assert "the cluster had no leader" in judge(Evidence(700.0, waiting("Mutate"), delays=(delay("node"),))).summary
 
 
 def test_nothing_counts_twice() -> None:

@@ -84,7 +84,7 @@ async def test_a_folder_that_cannot_be_used_is_a_warning(tmp_path: Path) -> None
     cache = DiskCache(FakeClient(), DiskIndex(GIB))
     async with trio.open_nursery() as nursery:
         (problem,) = await nursery.start(cache.run, tmp_path / "gone" / "cache")
-    assert "there is no disk cache" in problem
+    assert "the disk cache is disabled" in problem
     assert not await _hits(cache)
 
 

@@ -103,7 +103,7 @@ async def test_a_writer_beyond_the_bound_waits_and_then_fails(world: World, auto
     full = BYTES_MAX // MIB - 1  # what the pieces weigh themselves takes the last one
     for number in range(full):
         await world.files.write(fh, number * MIB, bytes(MIB))
-    with pytest.raises(Unreachable, match="the write buffer is full"):
+    with pytest.raises(Unreachable, match="waiting for space in the write buffer"):
         await world.files.write(fh, full * MIB, bytes(MIB))
     assert world.dirty.weight <= BYTES_MAX
     world.client.open.set()
@@ -218,7 +218,7 @@ async def test_bytes_of_a_removed_file_are_no_loss(
     world.client.open.set()
     await trio.sleep(10)
     assert len(world.dirty) == 0
-    assert "try 3" in caplog.text
+    assert "attempt 3" in caplog.text
     assert "are lost" not in caplog.text
 
 

@@ -91,7 +91,7 @@ async def test_another_answer_goes_on_unchanged(session: Session, caplog: pytest
     await relay.wait()
     assert session.heard() == answer(error=-71)
     assert session.is_restored()
-    assert "the umask is applied in directories with a default ACL" in caplog.text
+    assert "the umask will be applied even in directories with a default ACL" in caplog.text
 
 
 async def test_told_to_stop_before_libfuse_has_read(session: Session) -> None:
@@ -128,4 +128,4 @@ def test_without_a_descriptor_nothing_is_tried(session: Session, caplog: pytest.
     """A pyfuse3 that cannot be helped mounts as it did, and the log says what that means."""
     assert init_hook.install(None) is None
     assert getattr(pyfuse3, request_wait.FUNCTION) == session.proceed
-    assert "the umask is applied" in caplog.text
+    assert "the umask will be applied" in caplog.text

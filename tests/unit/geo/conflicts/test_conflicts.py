@@ -66,7 +66,7 @@ async def test_somebody_chooses(keep: Keep | None, take: str, expected: dict[byt
     exchange(both, NOON + 4)
     conflicts = ConflictOperations(cast("Metadata", SiteMetadata(us)), cast("FileReader", None))
     (row,) = conflicts.list("").conflicts
-    with pytest.raises(Refusal, match="that is not a third file"):
+    with pytest.raises(Refusal, match="other than the two conflicting versions"):
         await conflicts.resolve(row.id, None, "/f")
     would = await conflicts.resolve(row.id, keep, take, dry_run=True)
     assert conflicts.list("").conflicts == (row,)

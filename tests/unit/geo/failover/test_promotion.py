@@ -62,10 +62,10 @@ async def test_another_region_has_more(level: GeoLevel) -> None:
     home.world.lost = {home.site.region}
     said = await _promote(behind)
     if level is GeoLevel.LOCAL:
-        assert "region three has more of one" in said
+        assert "region three has more changes from one" in said
     else:
-        assert said.startswith("refused: region three has changes of one")
-        assert "was not asked" in await _promote(behind, force=True)
+        assert said.startswith("refused: region three has changes from one")
+        assert "was not consulted" in await _promote(behind, force=True)
     assert behind.realm.home == behind.site.region
 
 
@@ -73,8 +73,8 @@ async def test_another_region_has_taken_over() -> None:
     """Most promotions at once are two operators who do not know of each other."""
     home, second, third = _three()
     home.world.lost = {home.site.region}
-    assert "was not asked" in await _promote(third)
-    assert (await _promote(second)).startswith("refused: region three has taken it over already")
+    assert "was not consulted" in await _promote(third)
+    assert (await _promote(second)).startswith("refused: region three has already taken over the realm")
 
 
 async def test_a_dry_run_closes_no_home() -> None:
@@ -90,8 +90,8 @@ async def test_a_mixture_is_not_taken_from_a_home_that_is_there() -> None:
     """Nor is that closed for nothing."""
     home, second, _ = _three()
     listing_sync(home.site, second.site, 1)
-    assert "--force takes over all the same; the tree may be a mixture" in await _promote(second)
-    assert "its home, answers" in await _promote(second, force=True)
+    assert "--force takes over anyway; the tree may mix" in await _promote(second)
+    assert "primary region one is reachable" in await _promote(second, force=True)
     home.world.lost = {home.site.region}
     with patch.object(partial_resync, "all_nodes_are", return_value=False):
         assert "too old" in await _promote(second, force=True)
@@ -104,7 +104,7 @@ async def test_what_all_write_is_no_mixture_while_other_rows_come() -> None:
     ship(home.site, second.site)
     listing_sync(home.site, second.site, 1)
     home.world.lost = {home.site.region}
-    assert "was not asked" in await _promote(second)
+    assert "was not consulted" in await _promote(second)
     assert second.realm.home == second.site.region
 
 
@@ -137,7 +137,7 @@ async def test_the_home_burns_during_a_whole_sync(seed: int) -> None:
             if listing_sync(home.site, heir.site, steps) or not region_rows.is_copied(heir.site.state, heir.realm):
                 return
         home.world.lost, had = {home.site.region}, heir.site.view().keys()
-        assert "may be a mixture of two moments" in await _promote(heir, force=True)
+        assert "may mix two points in time" in await _promote(heir, force=True)
         assert {one.standing for one in region_rows.regions(heir.site.state)} == {RegionAdminState.ACTIVE}
         heir.site.check()
         assert _reached(heir.site) == had

@@ -64,7 +64,7 @@ async def test_those_who_decide_know_each_other(autojump_clock: MockClock) -> No
     volume = group(TWO, THREE)
     realms = settings(volume, Others(deaf=TWO))
     await realms.set("/", level="quorum")
-    with pytest.raises(Overloaded, match="r2 lacks r3"):
+    with pytest.raises(Overloaded, match="r2 does not know r3"):
         await realms.set("/", fails_over=True)
     assert not region_rows.realms(volume.state)[ROOT_REALM].voters
 
@@ -102,9 +102,9 @@ async def test_a_path_that_is_no_realm() -> None:
     realms = settings(volume)
     volume.make(b"file")
     top = volume.make(b"d", DIRECTORY).number
-    with pytest.raises(RegionRefused, match="no directory"):
+    with pytest.raises(RegionRefused, match="not a directory"):
         await realms.set("/file", level="quorum")
-    with pytest.raises(RegionRefused, match="no home of its own"):
+    with pytest.raises(RegionRefused, match="is not the root of a realm"):
         await realms.promote("", "/d", force=False, dry_run=True)
     await realms.set("/d", "home")
     region_rows.put_realm(volume.state, replace(region_rows.realms(volume.state)[volume.inode(top).realm], home=TWO))
@@ -157,7 +157,11 @@ async def test_a_realm_that_was_dissolved_has_no_home() -> None:
 
 @pytest.mark.parametrize(
     ("value", "shown"),
-    [(None, "keep-both"), (b"manual", "manual"), (b"manaul\n", "keep-both, for `manaul\\x0a` is no policy")],
+    [
+        (None, "keep-both"),
+        (b"manual", "manual"),
+        (b"manaul\n", "keep-both, because `manaul\\x0a` is not a valid policy"),
+    ],
 )
 async def test_it_is_shown_what_becomes_of_conflicts(value: bytes | None, shown: str) -> None:
     """A slip of the pen in that attribute is taken like any value, and went unnoticed."""
@@ -174,7 +178,7 @@ async def test_what_to_do_with_a_directory_that_is_too_large(monkeypatch: pytest
     monkeypatch.setattr("dwd.statemachine.geo.realms.REALM_INODES_MAX", 1)
     volume = group(TWO, THREE)
     volume.make(b"f", parent=volume.make(b"d", DIRECTORY).number)
-    with pytest.raises(RegionRefused, match=r"more than 10000 files.*say it of a new, empty directory"):
+    with pytest.raises(RegionRefused, match=r"more than 10000 files.*apply the setting to a new, empty directory"):
         await settings(volume).set("/d", "home")
 
 

@@ -110,7 +110,7 @@ async def test_a_file_is_refused_at_once(autojump_clock: MockClock) -> None:
     async with _promoted() as (_, home, third, settings):
         home.world.lost.add(third.site.region)
         await home.make(b"file")
-        with pytest.raises(RegionRefused, match="no directory"):
+        with pytest.raises(RegionRefused, match="not a directory"):
             await settings.set("/file", "active-active")
 
 
@@ -126,7 +126,7 @@ async def test_it_is_opened_again(autojump_clock: MockClock, *, is_interrupted: 
     async with _promoted() as (first, home, third, settings):
 
         async def say() -> None:
-            with pytest.raises(Overloaded, match="nothing has changed"):
+            with pytest.raises(Overloaded, match="nothing was changed"):
                 await settings.set("/", "active-active")
 
         async with trio.open_nursery() as nursery:
@@ -144,7 +144,7 @@ async def test_what_is_closed_for_a_promotion_stays_so(autojump_clock: MockClock
     """Whoever asked for that is about to take over."""
     async with _promoted() as (first, home, _, settings):
         await settings.close(first.site.region, CloseRealm(ROOT_REALM, home.realm.epoch))
-        with pytest.raises(Overloaded, match="it is closed"):
+        with pytest.raises(Overloaded, match="the realm is frozen"):
             await settings.set("/", "active-active")
         assert home.realm.closed
 
@@ -156,7 +156,7 @@ async def test_a_closed_realm_is_taken_from_a_silent_home_by_force(autojump_cloc
         await _until_closed(first)
         home.world.lost.add(home.site.region)
         there = settings_of(first.site, first.calls)
-        with pytest.raises(RegionRefused, match="has closed it"):
+        with pytest.raises(RegionRefused, match="froze the realm"):
             await there.promote("", "", force=False, dry_run=False)
         await there.promote("", "", force=True, dry_run=False)
         assert (first.realm.home, first.realm.closed) == (first.site.region, False)
@@ -171,7 +171,7 @@ async def test_a_home_that_stays_busy_is_replaced_by_force(
         there = settings_of(first.site, first.calls)
         with pytest.raises(Overloaded, match="--force"):
             await there.promote("", "", force=False, dry_run=False)
-        assert "stays busy" in (await there.promote("", "", force=True, dry_run=False)).warning
+        assert "is still busy" in (await there.promote("", "", force=True, dry_run=False)).warning
 
 
 async def test_a_home_that_logs_nothing_says_so(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -181,7 +181,7 @@ async def test_it_is_promoted_by_force_only_and_fetches_from_the_third(autojump_
         three.ship_without_bytes(three.short)
         three.world.lost.add(three.home.site.region)
         settings = settings_of(three.short.site, three.short.calls)
-        with pytest.raises(RegionRefused, match="promote a region that has them"):
+        with pytest.raises(RegionRefused, match="promote a region that has it"):
             await settings.promote("", "", force=False, dry_run=False)
         await settings.promote("", "", force=True, dry_run=False)
         async with three.replicating(three.whole, three.short):

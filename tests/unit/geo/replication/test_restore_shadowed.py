@@ -155,7 +155,7 @@ async def test_later_bytes_are_not_taken_from_an_older_node(autojump_clock: Mock
         way = attrs.evolve(
             regions.heir.way(regions.home.site.region), calls=AsyncMock(ask=AsyncMock(side_effect=answers))
         )
-        with pytest.raises(Unreachable, match="too old to say what it lacks"):
+        with pytest.raises(Unreachable, match="too old to report missing data"):
             await way.store(4, None, asked)
 
 

@@ -118,7 +118,7 @@ async def test_a_read_fails_if_the_home_changes_under_it(autojump_clock: MockClo
     """What it showed may not be in the new one."""
     async with strong() as world:
         _, new, third = world.regions.values()
-        with pytest.raises(Unreachable, match="has become its home"):  # noqa: PT012 - it is its end that raises
+        with pytest.raises(Unreachable, match="the primary region changed"):  # noqa: PT012 - it is its end that raises
             async with third.strong.reading(ROOT_REALM):
                 await new.take_over()
                 await trio.sleep(1)

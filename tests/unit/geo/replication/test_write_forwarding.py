@@ -39,7 +39,7 @@ async def test_what_was_made_and_is_not_here_is_not_answered_with_its_directory(
 
     forwarding = WriteForwarder(cast("Metadata", DirectMetadata(two)), cast("RegionCalls", Calls()))
     request = Mutate(RequestNumber(1), RequestNumber(0), MakeNode(ROOT, b"d", InodeNumber(0), DIRECTORY, 0, 0))
-    with pytest.raises(Unreachable, match="is gone"):
+    with pytest.raises(Unreachable, match="no longer exists"):
         await forwarding.change(SessionId(b"s" * 16), request)
 
 

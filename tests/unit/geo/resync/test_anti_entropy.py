@@ -285,7 +285,7 @@ async def test_why_it_is_not_compared_is_said(autojump_clock: MockClock) -> None
     home.make(b"never shipped")
     pair = Pair(home.state, away.state)
     await pair.run(100)
-    assert pair.progress.uncompared.startswith("changes of region one do not come")
+    assert pair.progress.uncompared.startswith("changes from region one are not reaching")
 
     def older(_: RegionRequest) -> None:
         raise ProtocolMismatch("it speaks protocol version 7")

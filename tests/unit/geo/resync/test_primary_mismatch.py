@@ -58,7 +58,7 @@ async def test_what_a_sync_leaves_unlike_is_a_finding(autojump_clock: MockClock)
     await pair.run(100)
     await pair.sync(old, third)
     await pair.run(200)
-    assert (pair.compared.paths, pair.mended) == (("the home of realm 0",), 1)
+    assert (pair.compared.paths, pair.mended) == (("the primary region of realm 0",), 1)
     sync(heir, old)
     await pair.run(20)
     assert not pair.compared.paths

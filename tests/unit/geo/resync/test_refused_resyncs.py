@@ -87,7 +87,7 @@ async def test_the_advice_ends_it(autojump_clock: MockClock) -> None:
     sites = home, _, winner = await _promoted_at_once()
     report = await _settings(winner, home).promote("", "/d", force=False, dry_run=False)
     assert [row.path for row in report.realms] == ["/d"]
-    assert "may have acknowledged changes that are not here: it is away" in report.warning
+    assert "may have acknowledged changes that are missing here: it is away" in report.warning
     sync(winner, home)
     for one, other in 2 * list(permutations(sites, 2)):
         sync(one, other)

@@ -113,7 +113,7 @@ def test_signing_that_was_broken_off(scene: Scene, monkeypatch: pytest.MonkeyPat
 def test_who_has_not_got_the_key_does_not_sign(scene: Scene) -> None:
     """It says so, and is as it was."""
     scene.files.trust([scene.old.certificate, scene.new.certificate])
-    with pytest.raises(CorruptIdentity, match="the key of the new authority is not here"):
+    with pytest.raises(CorruptIdentity, match="the key of the new certificate authority is missing"):
         scene.files.sign_with(scene.new.certificate)
     assert scene.files.signing() == scene.old
 

@@ -70,7 +70,7 @@ def test_what_is_no_request_is_refused() -> None:
     builder = x509.CertificateSigningRequestBuilder().subject_name(x509.Name([]))
     rsa = builder.sign(generate_private_key(65537, 2048), hashes.SHA256()).public_bytes(Encoding.PEM)
     for csr in (b"", b"nonsense", sound[:100], forged, rsa, authority.certificate):
-        with pytest.raises(BadRequest, match="not a request for a certificate"):
+        with pytest.raises(BadRequest, match="invalid certificate signing request"):
             certificates.issue(authority, csr, VOLUME, NodeId(2), NOW)
         with pytest.raises(BadRequest):
             certificates.key_of(csr)
@@ -91,7 +91,7 @@ def test_a_request_of_a_version_that_does_not_exist_is_refused() -> None:
 def test_what_is_no_nodes_certificate_is_not_trusted() -> None:
     """The authority's own is none, though it is of the cluster; what cannot be read says so."""
     authority = certificates.make_authority(VOLUME, NOW)
-    with pytest.raises(NotTrusted, match="is no node's"):
+    with pytest.raises(NotTrusted, match="not a node certificate"):
         certificates.certified_pem(authority.certificate)
     with pytest.raises(NotTrusted):
         certificates.certified(b"nonsense")

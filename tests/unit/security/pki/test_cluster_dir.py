@@ -86,7 +86,7 @@ def test_a_witness_issues_nothing(first: ClusterDirectory, tmp_path: Path) -> No
     assert not (witness.path / "ca.key").exists()
     issuer = witness.issuer(VOLUME, Clock())
     assert (issuer.ca, issuer.ca_key) == (first.issuer(VOLUME, Clock()).ca, b"")
-    with pytest.raises(NotPermitted, match="ask another"):
+    with pytest.raises(NotPermitted, match="use another node"):
         issuer.issue(NodeId(3), csr)
 
 

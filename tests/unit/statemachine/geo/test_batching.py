@@ -81,7 +81,7 @@ def test_a_contest_that_no_command_takes_is_refused() -> None:
     row = site.make(b"file")
     names = tuple((ROOT, b"%0255d" % one, b"%0255d" % -one) for one in range(2100))
     step = Transfer(site.region, LogIndex(1), inodes=(row,), contests=(InodeConflictState(row.number, None, names),))
-    with pytest.raises(RegionRefused, match="has lost 2100 names in conflicts"):
+    with pytest.raises(RegionRefused, match="has 2100 links renamed by conflicts"):
         list(in_parts(site.state, step))
 
 

@@ -204,7 +204,7 @@ def test_a_span_that_differs_in_no_part_is_refused() -> None:
     """A home that answers so would keep a descent going through all numbers there are."""
     descent, empty = MerkleDiff([InodeNumber(200)]), (merkle.NOTHING,) * FAN_OUT
     descent.take([empty], [(b"x",) * FAN_OUT])
-    with pytest.raises(BadRequest, match="no part of it"):
+    with pytest.raises(BadRequest, match="none of its children do"):
         descent.take([empty] * FAN_OUT, [empty] * FAN_OUT)
 
 

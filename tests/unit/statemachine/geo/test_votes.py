@@ -102,7 +102,7 @@ def test_a_vote_is_given_once_in_an_epoch(three: tuple[Site, Site, Site]) -> Non
     assert is_given_up(last.state, ONE)
     again = asked(two)
     assert last.refused(CastVote(again, realm(last).renewed)) == errno.ESTALE
-    assert "home" in objection(one.state, replace(again, epoch=9))
+    assert "primary" in objection(one.state, replace(again, epoch=9))
     one.do(replace(shown(realm(one)), epoch=3))  # others had given it up too early
     ship(one, last)
     assert not is_given_up(last.state, ONE)
