@@ -364,7 +364,7 @@ async def test_a_connection_without_a_word_is_hung_up_on(cluster: Cluster, monke
             since = two.links.states()[ONE].since
             assert isinstance(await failure_of(lambda: two.links.ask(ONE, AskStateHash(LogIndex(1)), 0.1)), Unreachable)
             assert ONE in two.links.connected()
-            long = "did not respond in time|the connection broke"
+            long = "did not respond in time|the connection was lost"
             failure = await failure_of(lambda: two.links.ask(ONE, AskStateHash(LogIndex(1)), 0.5))
             assert re.search(long, str(failure))
             await two.until(lambda: ONE not in two.links.connected())

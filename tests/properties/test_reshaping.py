@@ -26,7 +26,7 @@ from tests.properties import test_copying
 from tests.unit.statemachine.geo.merging_histories import Choose, entries_of
 from tests.unit.statemachine.geo.merging_sites import Site
 
-_HISTORIES: Final = size(12, 40, "DWFS_HISTORIES")
+_HISTORIES: Final = size(24, 40, "DWFS_HISTORIES")
 _FIRST: Final = int(os.environ.get("DWFS_FIRST_SEED", "0"))
 _STEPS: Final = 130
 _FOUND_WITHIN: Final = 1000

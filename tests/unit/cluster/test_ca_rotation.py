@@ -366,7 +366,7 @@ async def test_other_regions_must_know_the_new_authority_before_it_signs() -> No
     await scene.look()
     assert scene.stage() is RotationStage.TRUST
     scene.service._waited_since = trio.current_time() - 3600
-    assert scene.service.problems() == ["region away has not heard of the new authority yet"]
+    assert scene.service.problems() == ["region away has not received the new CA yet"]
     scene.service.unaware = tuple
     await scene.look()
     assert scene.stage() is RotationStage.ISSUE

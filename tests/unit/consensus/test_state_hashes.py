@@ -77,7 +77,7 @@ async def test_all_others_say_who_differed_until_it_is_removed(
     await ensemble.write(130)  # the first node was alone in the first window
     others = [machine.running for machine in ensemble.machines.values() if machine is not odd]
     await ensemble.until(lambda: odd.failure is not None and all(other.hashes.problems for other in others))
-    assert all(f"node {number} has diverged" in other.hashes.problems[0] for other in others)
+    assert all(f"node {number} diverged from the majority" in other.hashes.problems[0] for other in others)
     await ensemble.until(lambda: any(other.leads for other in others))
     next(other for other in others if other.leads).change([MemberChange(ChangeKind.REMOVE, odd.id)])
     await ensemble.until(lambda: not any(other.hashes.problems for other in others))

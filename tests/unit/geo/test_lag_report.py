@@ -80,7 +80,7 @@ async def test_a_region_is_told_that_its_stamps_are_from_next_year(autojump_cloc
         await trio.sleep(30)
         assert two.find(b"when the clock was right again") is None
         assert [(one.code, "ahead" in one.text) for one in there.symptoms()] == [(health.REGION_AWAY, True)]
-        assert [(one.code, "join anew" in one.text) for one in here.symptoms()] == [(health.REGION_LAGS, True)]
+        assert [(one.code, "rejoin this region" in one.text) for one in here.symptoms()] == [(health.REGION_LAGS, True)]
         nursery.cancel_scope.cancel()
 
 

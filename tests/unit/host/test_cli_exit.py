@@ -9,7 +9,7 @@ from typing import Final
 import pytest
 
 TOP: Final = Path(__file__).parents[3]
-BUG: Final = "import sys; from {0} import cli; cli.{1} = None; sys.exit(cli.main())"
+BUG: Final = "import sys; import {0}.cli.main as cli; cli.{1} = None; sys.exit(cli.main())"
 
 
 def run(words: str, streams: str) -> tuple[int, str]:

@@ -150,7 +150,7 @@ def test_fitting_mode_can_be_placed(specs: list[tuple[float, str]], k: int, m: i
 def test_refusal_says_what_there_is() -> None:
     """Two nodes of three bricks cannot hold 4+2 so that one may be lost."""
     two_nodes = ShardPlacer(Candidate(BrickId(i), 1.0, str(i % 2)) for i in range(1, 7))
-    with pytest.raises(NoSpace, match=r"6 shards, at most 2 in a failure domain do not fit on 6 bricks in 2 domains"):
+    with pytest.raises(NoSpace, match=r"6 shards, at most 2 per failure domain, do not fit on 6 bricks in 2 domains"):
         two_nodes.place(SegmentId(1), Protection(4, 2))
 
 
