@@ -132,4 +132,7 @@ def tables(seeds: tuple[bytes, ...]) -> list[Decoder]:
 
 def _example(module: ModuleType, name: str) -> tuple[bytes, ...]:
     """A row where no golden file has one."""
-    return () if module in (records, outbox) else (encoded(getattr(module, f"{name.title().replace('_', '')}Record")),)
+    if module in (records, outbox):
+        return ()
+    named_apart = {"HEARD": "PeerPosition", "LOST": "LostUpdates", "PUT_OFF": "DeferredCopy"}
+    return (encoded(getattr(module, f"{named_apart.get(name, name.title().replace('_', ''))}Record")),)
