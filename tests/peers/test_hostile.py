@@ -22,6 +22,7 @@ from dwd.net.blocking_connection import BlockingConnection
 from dwd.net.peer_dialer import PeerEndpoint, dial
 from dwd.raft.types import Heartbeat, Message
 from dwd.wire.peer_messages import AdminCall, AskStateHash, PeerHello, Purpose, StateHash, encode_peer
+from tests.harness.sizes import size
 from tests.peers.plant import ONE, TWO, VOLUME, Cluster, Linked, Served, failure_of, linking, serving
 from tests.unit.bricks.io.brick import BRICK
 
@@ -183,7 +184,7 @@ async def test_wild_values_in_every_request_are_answered_or_end_the_connection(
     def attack(served: Served, purpose: Purpose) -> None:
         with ExitStack() as lines:
             line = lines.enter_context(closing(member(cluster, served, purpose)))
-            for number in range(300):
+            for number in range(size(80, 300)):
                 body, payload = drawn(purpose)
                 try:
                     line.allow(10)
@@ -248,7 +249,7 @@ async def test_a_port_that_says_nothing_costs_a_bounded_time(cluster: Cluster, m
     async with frozen() as address, linking(cluster.node(TWO), {ONE: address}) as two:
         failure = await failure_of(lambda: two.links.ask(ONE, AskStateHash(LogIndex(1)), 60))
         assert isinstance(failure, Unreachable)
-        assert "has not answered" in str(failure)
+        assert "did not respond" in str(failure)
         began = trio.current_time()
         await failure_of(lambda: two.links.ask(ONE, AskStateHash(LogIndex(1)), 60))
         assert trio.current_time() - began < 0.2
@@ -363,7 +364,7 @@ async def test_a_connection_without_a_word_is_hung_up_on(cluster: Cluster, monke
             since = two.links.states()[ONE].since
             assert isinstance(await failure_of(lambda: two.links.ask(ONE, AskStateHash(LogIndex(1)), 0.1)), Unreachable)
             assert ONE in two.links.connected()
-            long = "has not answered in time|the connection broke"
+            long = "did not respond in time|the connection was lost"
             failure = await failure_of(lambda: two.links.ask(ONE, AskStateHash(LogIndex(1)), 0.5))
             assert re.search(long, str(failure))
             await two.until(lambda: ONE not in two.links.connected())

@@ -97,7 +97,7 @@ def test_every_loss_of_up_to_m_shards_is_recovered(protection: Protection) -> No
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", ["RAID6(14+2)", "RAIDZ3(13+3)", "29+3"])
+@pytest.mark.parametrize("name", ["RAID6(14+2)", "RAIDZ3(13+3)", pytest.param("29+3", marks=pytest.mark.long)])
 def test_every_loss_of_wide_modes_is_recovered(name: str) -> None:
     """The same beyond the profiles, up to 32 shards."""
     recover_every_loss(parse_protection(name), 8)
@@ -171,7 +171,7 @@ def test_copies_share_the_buffer() -> None:
 
 def test_too_few_shards_is_a_lost_segment() -> None:
     """k-1 shards give an error that counts them, not a guess."""
-    with pytest.raises(SegmentLost, match="4 shards are needed and 3 are available"):
+    with pytest.raises(SegmentLost, match="4 shards are needed, but only 3 are available"):
         Codec(Protection(4, 2)).reconstruct({ShardIndex(i): b"x" for i in range(3)}, [ShardIndex(5)], 1)
 
 

@@ -80,7 +80,7 @@ async def test_a_region_is_told_that_its_stamps_are_from_next_year(autojump_cloc
         await trio.sleep(30)
         assert two.find(b"when the clock was right again") is None
         assert [(one.code, "ahead" in one.text) for one in there.symptoms()] == [(health.REGION_AWAY, True)]
-        assert [(one.code, "join anew" in one.text) for one in here.symptoms()] == [(health.REGION_LAGS, True)]
+        assert [(one.code, "rejoin this region" in one.text) for one in here.symptoms()] == [(health.REGION_LAGS, True)]
         nursery.cancel_scope.cancel()
 
 
@@ -199,7 +199,7 @@ async def test_who_is_read_only_by_its_word_says_for_whom_it_waits() -> None:
     """Users only get EROFS. The word ends with the removal of that region, and is not said again."""
     eu, us, asia = sites(3)
     merge.confirm(eu.state, Confirm(), ((asia.number, LogIndex(99)),))
-    assert "read-only here until changes of region asia" in _problems(eu)["eu"]
+    assert "read-only here until the changes from region asia" in _problems(eu)["eu"]
     for site in (eu, us):
         site.do(site.about(asia.number, RegionAdminState.REMOVED), 4)
     eu.do(Confirm(), 5)

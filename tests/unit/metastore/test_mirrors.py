@@ -14,6 +14,7 @@ from dwd.metastore.wal_file import FileWal
 from dwd.model.errors import CorruptStore, CorruptWal, DataBusy, DwError, NoSpace
 from dwd.model.ids import BrickId
 from dwd.model.limits import WAL_FILE_BYTES
+from tests.harness.sizes import size
 from tests.unit.metastore.mirrored import Killed, Rig, killed
 
 LOSSES: dict[str, Callable[[Path], object]] = {
@@ -89,7 +90,7 @@ def test_without_any_copy_nothing_is_made_up(rig: Rig) -> None:
     shutil.rmtree(rig.data / "wal")
     for number in (1, 2):
         shutil.rmtree(rig.mirror(number).wal)
-    with pytest.raises(CorruptWal, match=r"no mirror that counts can be used: brick 1: .*; brick 2: "):
+    with pytest.raises(CorruptWal, match=r"no current mirror can be used either: brick 1: .*; brick 2: "):
         rig.open()
     assert (rig.data / "store" / "namespace.db").exists()
 
@@ -104,7 +105,7 @@ def test_a_damaged_snapshot_is_not_restored(rig: Rig) -> None:
     rig.kill()
     shutil.rmtree(rig.data / "store")
     _flip(next(rig.mirror(2).path.glob("*.db")), 5000)
-    with pytest.raises(CorruptStore, match="not what its seal says"):
+    with pytest.raises(CorruptStore, match="does not match its seal"):
         rig.open()
 
 
@@ -113,7 +114,7 @@ def _last_file(directory: Path) -> Path:
 
 
 def test_a_torn_tail_in_any_copy_is_completed(rig: Rig) -> None:
-    """Cut the last record at every byte, in one copy after the other: the longest copy wins, and all end alike."""
+    """Cut the last record (at every byte in the long run) in each copy in turn: the longest copy wins."""
     rig.append(2)
     rig.kill()
     paths = [_last_file(rig.data / "wal"), _last_file(rig.mirror(1).wal), _last_file(rig.mirror(2).wal)]
@@ -121,7 +122,7 @@ def test_a_torn_tail_in_any_copy_is_completed(rig: Rig) -> None:
     for path in paths:
         end = len(kept[path].rstrip(b"\0"))
         start = kept[path].rindex(b"\xd7WALrec\n")
-        for length in range(start, end):
+        for length in (*range(start, end - 1, size(7, 1)), end - 1):
             for other, content in kept.items():
                 other.write_bytes(content)
             path.write_bytes(kept[path][:length].ljust(len(kept[path]), b"\0"))
@@ -144,7 +145,7 @@ def test_a_mirror_that_was_dropped_never_wins(rig: Rig) -> None:
     kept = [rig.mirror(number).wal for number in (2, 3)]
     for wal in kept:
         wal.rename(wal.with_name("aside"))
-    with pytest.raises(CorruptWal, match="no mirror that counts"):
+    with pytest.raises(CorruptWal, match="no current mirror"):
         rig.open(named=tuple(rig.brick(i) for i in (1, 2, 3)))
     kept[1].with_name("aside").rename(kept[1])
     rig.open(named=tuple(rig.brick(i) for i in (1, 2, 3)))
@@ -189,7 +190,7 @@ def test_a_data_folder_that_was_left_behind_is_not_believed(rig: Rig) -> None:
 def test_a_second_daemon_cannot_take_the_copies(rig: Rig) -> None:
     """Bricks named with a new data folder are not taken over while their daemon lives."""
     other = Rig(rig.root, rig.root / "other")
-    with pytest.raises(DataBusy, match="another dwd serves"):
+    with pytest.raises(DataBusy, match="another dwd is serving"):
         other.open(named=(rig.brick(1),))
     assert not (other.data / "identity").exists()
 
@@ -239,7 +240,7 @@ def test_a_mirror_for_which_there_is_no_room_is_said_so(rig: Rig, monkeypatch: p
     full.add(rig.brick(2))
     rig.turn()
     (crowded,) = rig.meta.mirrors.problems
-    assert crowded.endswith("on brick 2, brick 3: free some there, or add a brick on another device")
+    assert crowded.endswith("on brick 2, brick 3: free some space, or add a brick on another device")
     full.clear()
     rig.meta.mirrors._resting.clear()
     rig.turn()
