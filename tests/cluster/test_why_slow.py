@@ -43,4 +43,4 @@ def test_a_slow_follower_is_named(clusters: Callable[[], Cluster]) -> None:
     done = dwfs("why-slow", "--json", path, check=False)
     (said,) = json.loads(done.stdout)["mounts"]
     assert (done.returncode, said["cause"]) == (1, "node"), said
-    assert f"node {number} " in said["summary"]
+    assert said["summary"].startswith(f"node {number}, ")

@@ -15,6 +15,7 @@ import trio
 
 from dwd.consensus.reply_batching import ReplyBatch
 from dwd.consensus.role import NodeRole
+from dwd.files.api import FileApi
 from dwd.files.apply_events import ApplyEventDispatcher
 from dwd.files.mount_metrics import MountMetricsAggregator
 from dwd.files.mounts import Mounts
@@ -137,10 +138,12 @@ class Daemon(Process):
         orphans = OrphanTracker(metadata, _UNUSED)
         part = NodeRole(self.node_id, lambda: self.leads, lambda: self.alone)
         mounts = Mounts(VolumeId(bytes(16)), metadata, orphans, _SPACE, MountMetricsAggregator(clock, 0.0), part)
-        files = (FileReader(self.state, _UNUSED), FileWriter(metadata, _UNUSED, _SPACE, mounts.recalling))
+        writer = FileWriter(metadata, _UNUSED, _SPACE, mounts.recalling)
+        api = FileApi(metadata, writer, _SPACE, mounts.recalling, _NO_REGIONS, _NO_REGIONS)
+        files = (FileReader(self.state, _UNUSED), api)
         freshness, tracing = ReadConsistency(self.state, self, self), Tracing(clock, None, "")
         return MountServices(
-            metadata, mounts, orphans, *files, _SPACE, freshness, lambda _: 0, tracing, *[_NO_REGIONS] * 4
+            metadata, mounts, orphans, *files, _SPACE, freshness, lambda _: 0, tracing, *[_NO_REGIONS] * 2
         )
 
     async def main(self) -> None:

@@ -14,7 +14,7 @@ from tests.simulation.mutation import Edit, Mutation, one
 _TABLE: Final = "dwd/statemachine/namespace/leases.py"
 _RECALLING: Final = "dwd/files/lease_recall.py"
 _HELD: Final = "dwfs/cache/leases.py"
-_LEASING: Final = "dwfs/engine/lease_manager.py"
+_LEASING: Final = "dwfs/engine/leases.py"
 _FILES: Final = "dwfs/engine/files.py"
 _NAMESPACE: Final = "dwfs/engine/namespace.py"
 _SEEN: Final = "what one did, every other sees"
