@@ -22,6 +22,9 @@ _NAMED: Final = ("decode_", "parse", "_parse", "unseal", "scan", "unpack_")
 _ELSEWHERE: Final = {
     "dwd.model.escaping._meant": "a part of read_name",
     "dwd.host.mountinfo._parse": "the kernel's, with names of anybody: tests/mount/test_shown.py",
+    "dwd.host.mountinfo.parse_mounts": "mountinfo._parse for each line",
+    "dwd.codec.wal_frame.durable_sequence": "a field of a record that scan has found intact",
+    "dwd.metastore.wal_file._parse": "decode_file_header and scan",
     "dwfs.mount_helper.parse": "argparse; what it hands on are the mount options",
     "dwfs.cli.main._parser": "argparse; what it hands on are the mount options",
     "dwd.maintenance.protection.ProtectionOperations._parse": "parse_protection",

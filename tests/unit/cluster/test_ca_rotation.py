@@ -245,7 +245,7 @@ async def test_asked_twice() -> None:
     async with trio.open_nursery() as nursery:
         nursery.start_soon(ask)
         nursery.start_soon(ask)
-    assert sorted(outcome[:27] for outcome in outcomes) == ["begun", "a CA rotation is already in"]
+    assert sorted(outcome[:27] for outcome in outcomes) == ["a CA rotation is already in", "begun"]
     assert len(scene.metadata.performed) == 1
 
 

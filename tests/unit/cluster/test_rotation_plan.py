@@ -54,7 +54,7 @@ def test_why_it_is_not_over() -> None:
     assert lacking(ISSUE, replace(BOTH, holds=(OLD,))) == [("does not present a certificate from the new CA yet", True)]
     assert lacking(ISSUE, SHOWING) == [("has connections that still use its old certificate", False)]
     assert lacking(SETTLED, FRESH) == [("still trusts the old CA", False)]
-    assert lacking(TRUST, "it is away") == [("cannot be asked: it is away", False)]
+    assert lacking(TRUST, "it is away") == [("cannot be queried: it is away", False)]
     assert lacking(TRUST, replace(BOTH, holds=()), witness=True) == []
 
 

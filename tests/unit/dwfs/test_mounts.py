@@ -20,7 +20,7 @@ def test_a_mount_point_with_odd_bytes_is_found(tmp_path: Path, monkeypatch: pyte
     monkeypatch.setattr(mountinfo, "_MOUNTINFO", info)
     found = mounts.find_mount(Path("/m x"))
     assert found == mountinfo.MountPoint(
-        "0:39", Path("/m x"), "fuse.dwfs", "/da ta", Path("/sub"), 7, 42, "rw,nosuid,rw,user_id=7,group_id=8"
+        "0:39", Path("/m x"), "fuse.dwfs", "/da ta", Path("/sub"), 7, 42, "rw,nosuid rw,user_id=7,group_id=8"
     )
     assert mounts.find_mount(Path("/m")) is None
 

@@ -53,7 +53,7 @@ async def test_what_is_said_of_a_region_that_is_none_or_this_one() -> None:
     with pytest.raises(UnknownRegion, match="known regions: r1, r2") as refused:
         await regions.stand("5", RegionAdminState.PAUSED)
     assert "`dwd region ls`" in failed(refused.value).remedy
-    with pytest.raises(Refusal, match="is this one") as refused_here:
+    with pytest.raises(Refusal, match="is the local region") as refused_here:
         regions.other("r1")
     with pytest.raises(Refusal, match="not a valid time of day") as refused_time:
         await regions.limit("r2", 1, "25:00", "00:00")

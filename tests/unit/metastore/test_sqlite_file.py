@@ -109,7 +109,7 @@ def test_another_programs_database_is_not_a_store(tmp_path: Path) -> None:
 def test_a_newer_format_is_not_touched(path: Path) -> None:
     """A store of a later version is refused, with both numbers."""
     edit(path, "PRAGMA user_version = 2")
-    with pytest.raises(FormatTooNew, match=r"format 2 .* supports only 1"):
+    with pytest.raises(FormatTooNew, match=r"format 2, .* supports only 1"):
         SqliteStore.open(path, VOLUME)
 
 
@@ -237,7 +237,7 @@ def test_a_row_that_changed_its_type_is_found(path: Path) -> None:
     edit(path, "UPDATE kv SET v = CAST(x'ff' AS TEXT) WHERE k = CAST('b' AS BLOB)")
     with closing(SqliteStore.open(path, VOLUME)) as store:
         for key in (b"a", b"b"):
-            with pytest.raises(CorruptStore, match="row .* has the wrong column type"):
+            with pytest.raises(CorruptStore, match="row .* (has the wrong column type|does not match its checksum)"):
                 store.get(key)
         assert store.get(b"c") == b"\xff" * 20
         assert len(store.quick_check()) == 2

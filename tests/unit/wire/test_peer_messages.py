@@ -365,5 +365,7 @@ def test_the_newest_version_of_both_is_spoken(monkeypatch: pytest.MonkeyPatch) -
     monkeypatch.setattr(wire, "PEER_PROTOCOL_MOST", 5)
     assert [wire.agreed_protocol(hello(*both)) for both in ((1, 3), (4, 9), (5, 5), (1, 99))] == [3, 5, 5, 5]
     for least, most in ((1, 2), (6, 9), (5, 4)):
-        with pytest.raises(ProtocolMismatch, match=f"versions {least} to {most}, but the node that answers supports 3 to 5"):
+        with pytest.raises(
+            ProtocolMismatch, match=f"versions {least} to {most}, but the node that answers supports 3 to 5"
+        ):
             wire.agreed_protocol(hello(least, most))

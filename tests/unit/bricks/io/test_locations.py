@@ -73,7 +73,7 @@ def test_what_cannot_be_changes_nothing(places: BrickLocations, told: list[Volum
         places.replace_place(BrickId(1), tmp_path / "full")
     with pytest.raises(BadConfig, match="is already brick 2"):
         places.add_place(places.path(BrickId(2)), BrickId(3))
-    with pytest.raises(BadConfig, match="a is already brick 2"):
+    with pytest.raises(BadConfig, match="brick 2 already exists"):
         places.add_place(tmp_path / "new", BrickId(2))
     with pytest.raises(BadConfig, match="no brick 9"):
         places.replace_place(BrickId(9), tmp_path / "new")

@@ -32,7 +32,7 @@ def test_rates_are_those_of_the_time_between() -> None:
     assert [(one.pid, one.each_second) for one in told.processes] == [(5, 8.0), (0, 2.0)]
     head, *rows = lines_of(told)
     assert head == "10 operations/s, read 2.0 MiB/s, written 0.0 MiB/s, 1.0 MiB dirty, 50% CPU"
-    assert [row.split()[0] for row in rows] == ["operation", "read", "process", "cat", "the"]
+    assert [row.split()[0] for row in rows] == ["operation", "read", "process", "cat", "kernel"]
 
 
 def test_what_a_program_calls_itself_does_no_harm() -> None:

@@ -176,7 +176,7 @@ async def test_who_is_promoted_by_hand_has_what_the_witness_has(autojump_clock: 
         report = await settings_of(other.site, other.calls).promote("", "", force=False, dry_run=False)
         assert foreseen == dict(primary_change.seen(other.site.state))[home.site.region]
         assert other.site.find(b"named", ROOT) is not None
-        assert "`dwd fsck` names the files" in report.warning
+        assert "`dwd fsck` lists the files" in report.warning
 
 
 async def test_the_old_home_keeps_a_file_whose_bytes_the_new_one_misses(autojump_clock: MockClock) -> None:
@@ -288,5 +288,5 @@ async def test_nothing_is_acknowledged_once_another_home_is_known(autojump_clock
         ship(other.site, home.site)
         assert other.site.read(files[b"far"]) == b"old???"
         assert home.levels.is_far(done)
-        with pytest.raises(Unreachable, match="another region has become its home"):
+        with pytest.raises(Unreachable, match="another region has become the primary"):
             await home.levels.reached(done)
