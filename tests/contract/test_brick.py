@@ -246,7 +246,7 @@ def test_a_range_outside_the_body_is_corrupt(subject: Subject) -> None:
     """An extent that claims more than the shard holds gets an error, not a short answer."""
     subject.brick.write_shard(SEGMENT, INDEX, shards()[INDEX])
     for offset, length in ((0, 1 << 20), (1 << 20, 1), (-1, 2)):
-        with pytest.raises(CorruptShard, match="requested bytes .* are outside|invalid byte range -1 to 1"):
+        with pytest.raises(CorruptShard, match=r"requested bytes .* are outside|invalid byte range -1 to 1"):
             subject.brick.read(SEGMENT, INDEX, offset, length, wait=True)
 
 

@@ -130,7 +130,8 @@ async def test_bytes_of_a_snapshot_that_changed_on_their_way_are_not_used(
             lying.setattr(calls, "xxhash", Liar())
             failure = await failure_of(lambda: two.links.ask(ONE, FetchSnapshot(b"newest", 0), 5))
         assert isinstance(failure, Unreachable)
-        assert "data from node 1 at" in str(failure) and "corrupted in transit" in str(failure)
+        assert "data from node 1 at" in str(failure)
+        assert "corrupted in transit" in str(failure)
         assert (await two.links.ask(ONE, FetchSnapshot(b"newest", 0), 5))[1] == b"content"
 
 

@@ -111,4 +111,4 @@ def test_a_tier_is_not_had_by_naming_it_later(tmp_path: Path) -> None:
     """Who names none has asked for nothing."""
     made = Protection(1, 2)
     assert ServeOptions(tmp_path).unmet(made) == ""
-    assert ServeOptions(tmp_path, tier=Tier.SMB).unmet(made).startswith("tier smb asks for 6+3, but the volume was")
+    assert ServeOptions(tmp_path, tier=Tier.SMB).unmet(made).startswith("tier smb specifies 6+3, but the volume was")

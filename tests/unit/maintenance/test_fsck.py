@@ -92,7 +92,10 @@ async def test_a_shard_that_never_had_a_brick(tmp_path: Path) -> None:
     assert record is not None
     plant.do(MigrateShards(segment, record.bricks, (NO_BRICK, *record.bricks[1:])))
     (row,) = [row for row in (await _check(plant))[0].rows() if row.code == "degraded-segment"]
-    assert (row.subject, row.detail) == ("no brick", f"1 shard never had a brick; in segments {segment:016x}")
+    assert (row.subject, row.detail) == (
+        "no brick",
+        f"1 shard could not be placed on any brick; in segments {segment:016x}",
+    )
 
 
 def _index_on(plant: Plant, segment: SegmentId, brick: int) -> int:

@@ -158,7 +158,7 @@ async def test_default_takes_a_policy_away(office: Office) -> None:
 
 async def test_what_does_not_fit_is_refused(office: Office) -> None:
     """Too few bricks in service, counted with those that are merely away; the text says what is missing."""
-    with pytest.raises(BadConfig, match="needs 9 bricks .found 6"):
+    with pytest.raises(BadConfig, match=r"needs 9 bricks .found 6"):
         await protect(office, "/top", "6+3")
     await office.plant.hide(6)
     report = await protect(office, "/top", "4+2", dry_run=True)
@@ -253,7 +253,7 @@ async def test_failure_domains_are_those_of_the_volume(office: Office) -> None:
             office.plant.bricks.update(record)
 
     spread(Level.RACK, 6)
-    with pytest.raises(BadConfig, match="needs 3 failure domains .found 2"):
+    with pytest.raises(BadConfig, match=r"needs 3 failure domains .found 2"):
         await protect(office, "/top", "4+2")
     for level, nodes in ((Level.NODE, 6), (Level.BRICK, 2)):
         spread(level, nodes)

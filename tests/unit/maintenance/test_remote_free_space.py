@@ -60,5 +60,5 @@ async def test_a_drain_that_moves_nothing_is_not_waited_for(office: Office, monk
     """No mover runs here."""
     monkeypatch.setattr(brick_operations, "_STALLED_S", 0.1)
     await office.bricks.drain(ONE, force=False, dry_run=False)
-    with pytest.raises(Stalled, match="the last .* shards on brick 1 have not moved"):
+    with pytest.raises(Stalled, match=r"the last .* shards on brick 1 have not moved"):
         await office.bricks.wait_empty(ONE, office.shown.append)

@@ -222,7 +222,7 @@ async def test_too_many_bytes_are_refused(monkeypatch: pytest.MonkeyPatch) -> No
     asked = [_long(number) for number in (1, 2, 3, 4)]
     for one in asked[:2]:
         plant.router.submit(one, plant.outcomes.append)
-    with pytest.raises(Overloaded, match="2 operations .2099"):
+    with pytest.raises(Overloaded, match=r"2 operations .2099"):
         plant.router.submit(asked[2], plant.outcomes.append)
     plant.router.submit(asked[3], plant.outcomes.append, bounded=False)
     for one in (asked[0], asked[3]):

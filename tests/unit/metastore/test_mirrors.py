@@ -235,7 +235,7 @@ def test_a_mirror_for_which_there_is_no_room_is_said_so(rig: Rig, monkeypatch: p
     lost, crowded = rig.meta.mirrors.problems
     assert "brick 2 lost its metadata mirror" in lost
     assert crowded.startswith(
-        "metadata is mirrored on 1 bricks, and 2 are wanted; no room for a copy, 33 MiB, on brick 3"
+        "metadata is mirrored on 1 bricks, but the target is 2; not enough free space for a mirror (33 MiB) on brick 3"
     )
     full.add(rig.brick(2))
     rig.turn()

@@ -237,7 +237,7 @@ def test_a_row_that_changed_its_type_is_found(path: Path) -> None:
     edit(path, "UPDATE kv SET v = CAST(x'ff' AS TEXT) WHERE k = CAST('b' AS BLOB)")
     with closing(SqliteStore.open(path, VOLUME)) as store:
         for key in (b"a", b"b"):
-            with pytest.raises(CorruptStore, match="row .* (has the wrong column type|does not match its checksum)"):
+            with pytest.raises(CorruptStore, match=r"row .* (has the wrong column type|does not match its checksum)"):
                 store.get(key)
         assert store.get(b"c") == b"\xff" * 20
         assert len(store.quick_check()) == 2

@@ -40,7 +40,7 @@ def test_what_cannot_be_read_is_not_said_to_be_healed() -> None:
     ("available", "full_in", "over", "code", "words"),
     [
         (0, None, 0, ["DWFS_VOLUME_FULL"], "no free space"),
-        (9, None, 0, ["DWFS_VOLUME_FILLS"], "9.0% of the room"),
+        (9, None, 0, ["DWFS_VOLUME_FILLS"], "9.0% of the volume"),
         (50, 3 * 86400, 7 * 3600, ["DWFS_VOLUME_FILLS"], "last 7 h, the volume will be full in 3.0 days"),
         (50, 3 * 86400, 1800, [], ""),  # half an hour of copying
         (50, 5 * 86400, 7 * 3600, [], ""),

@@ -216,7 +216,7 @@ def test_another_shard_under_this_name_is_found(brick: BrickDirectory) -> None:
 def test_range_outside_the_body_is_corrupt(brick: BrickDirectory, offset: int, length: int) -> None:
     """An extent that claims more than the shard holds gets an error, not a short answer."""
     brick.write_shard(SEGMENT, INDEX, shards()[INDEX])
-    with pytest.raises(CorruptShard, match="requested bytes .* are outside the .* body"):
+    with pytest.raises(CorruptShard, match=r"requested bytes .* are outside the .* body"):
         brick.read(SEGMENT, INDEX, offset, length, wait=True)
 
 

@@ -128,7 +128,7 @@ async def test_another_user_is_refused(daemon: Daemon, monkeypatch: pytest.Monke
     """And nobody is taken for a mount who is not the user that mounted it."""
     theirs = attrs.evolve(_MOUNT, user=os.getuid() + 1)
     monkeypatch.setattr(os, "getuid", lambda: 0)
-    with pytest.raises(MountQueryFailed, match="the diagnostics socket is held by process .* of another user"):
+    with pytest.raises(MountQueryFailed, match=r"the diagnostics socket is held by process .* of another user"):
         await look(mount=theirs)
     monkeypatch.setattr(os, "getuid", lambda: 12345)
     with pytest.raises(NotPermitted):
