@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from tests.harness.sizes import sampled
 from tests.integration.conftest import MakeDaemon
 from tests.integration.daemon import Daemon, dwd, flip, wait_until
 
@@ -71,7 +72,9 @@ def test_without_mirrors_nothing_is_written_for_them(daemon: Daemon) -> None:
     assert mirror_findings(daemon) == []
 
 
-@pytest.mark.parametrize("gone", [("identity", "wal", "store", "mirrors"), ("wal",), ("store",), ("identity",)])
+@pytest.mark.parametrize(
+    "gone", sampled([("identity", "wal", "store", "mirrors"), ("wal",), ("store",), ("identity",)], 2)
+)
 def test_a_lost_data_folder_is_restored_after_a_kill(mirrored: Daemon, gone: tuple[str, ...]) -> None:
     """With two of the three mirrors gone as well; then there are three again."""
     fill(mirrored, 20)

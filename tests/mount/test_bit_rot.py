@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.sizes import size
+from tests.harness.sizes import sampled, size
 from tests.mount.bricks import make_files, shard_files, wait_until_protected, wrong
 from tests.mount.volume import Volume
 
@@ -72,7 +72,7 @@ def _a_segment_each(folder: Path, chance: random.Random) -> dict[Path, str]:
     return made
 
 
-@pytest.mark.parametrize("length", [0, 100, 4096, 5000])
+@pytest.mark.parametrize("length", sampled([0, 100, 4096, 5000], 3))
 def test_torn_shards(length: int, volume: Volume) -> None:
     """Cut to nothing, within the header, at its end, and within the first block."""
     files = make_files(volume.path, 5, 8)

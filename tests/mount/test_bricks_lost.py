@@ -32,7 +32,7 @@ def test_every_pair_of_bricks_deleted_under_load(volume: Volume) -> None:
     load = Load(busy)
     load.start()
     try:
-        for generation, pair in enumerate(_PAIRS[:: size(14, 1)]):
+        for generation, pair in enumerate(_PAIRS[:: size(15, 1)]):
             before = load.operations
             for number in pair:
                 lose(brick(volume, number))
@@ -156,7 +156,7 @@ def test_bricks_that_changed_places_are_taken_for_what_they_say(volume: Volume) 
     volume.assert_sound()
 
 
-@pytest.mark.parametrize("made", [False, True])
+@pytest.mark.parametrize("made", [pytest.param(False, marks=pytest.mark.long), True])
 def test_a_lost_brick_is_replaced_in_its_own_place(made: bool, volume: Volume) -> None:
     """An empty disk is mounted where the dead one was: absent or made anew, its folder is the same."""
     files = make_files(volume.path, 8, 8)

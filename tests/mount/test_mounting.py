@@ -183,7 +183,7 @@ def test_options_reach_the_kernel(volume: Volume) -> None:
 
 
 @pytest.mark.skipif(os.getuid() != 0, reason="mount(8) mounts for root")
-@pytest.mark.parametrize("way", ["type", "fstab"])
+@pytest.mark.parametrize("way", [pytest.param("type", marks=pytest.mark.long), "fstab"])
 def test_mount_8(way: str, volumes: Callable[[], Volume]) -> None:
     """Mount -t fuse.dwfs, and a line in fstab, mount; options are honoured and unknown ones refused."""
     volume = volumes()

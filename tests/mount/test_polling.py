@@ -17,7 +17,7 @@ _IDLE_SHARE_MAX = 0.01
 _TINY = """
 import errno, os, stat, sys
 import pyfuse3, trio
-from dwfs import polling
+from dwfs.fuse import request_wait
 from dwfs.client.fd_poller import Watch
 
 class Tiny(pyfuse3.Operations):
@@ -28,16 +28,16 @@ class Tiny(pyfuse3.Operations):
         return entry
 
 waits = 0
-real = polling.RequestWait.wait
+real = request_wait.RequestWait.wait
 async def counted(self):
     global waits
     waits += 1
     return await real(self)
-polling.RequestWait.wait = counted
+request_wait.RequestWait.wait = counted
 if sys.argv[2] == "without":
-    polling.FUNCTION = "no_such_name"
+    request_wait.FUNCTION = "no_such_name"
 pyfuse3.init(Tiny(), sys.argv[1], {"fsname=tiny"})
-installed = polling.install(Watch())
+installed = request_wait.install(Watch())
 print("mounted", installed is not None, flush=True)
 trio.run(pyfuse3.main)
 pyfuse3.close()

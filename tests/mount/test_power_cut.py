@@ -90,6 +90,7 @@ def test_power_goes_under_a_load(seed: int, ended: list[PoweredVolume], volumes:
     volume.assert_sound()
 
 
+@pytest.mark.long
 def test_a_disk_that_lies_is_seen(ended: list[PoweredVolume], volumes: Callable[[], Volume]) -> None:
     """The same load finds what is lost on a disk that does nothing when it is asked to sync."""
     powered = PoweredVolume(volumes(), _NOTHING_IS_KEPT, lying=True)

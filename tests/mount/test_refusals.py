@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 import xxhash
 
+from tests.harness.sizes import sampled
 from tests.mount.volume import DROP_OTHER_MOUNTS, Completed, Volume, dwfs, environment, run, wait_until
 
 pytestmark = pytest.mark.mount
@@ -227,7 +228,7 @@ def test_data_folder_of_a_newer_format(volume: Volume) -> None:
     assert (volume.path / "file").read_bytes() == b"content"
 
 
-@pytest.mark.parametrize("damage", ["missing", "read-only", "swapped"])
+@pytest.mark.parametrize("damage", sampled(["missing", "read-only", "swapped"], 2))
 def test_bricks_that_are_not_as_they_were(damage: str, volume: Volume) -> None:
     """A brick that is missing, cannot be written, or lies in another's place: it is named, and every byte is there."""
     content = os.urandom(5 << 20)

@@ -65,6 +65,7 @@ def loading(volume: Volume) -> Iterator[Loading]:
     made.end()
 
 
+@pytest.mark.long
 def test_damage_below_the_mount_is_seen(volume: Volume, loading: Loading) -> None:
     """Nothing is wrong; then three of six shards of each segment are garbage, one more than may be lost."""
     loading.check()
