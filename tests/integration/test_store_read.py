@@ -22,7 +22,7 @@ from dwd.model.limits import (
 from dwd.model.units import KIB, MIB
 from dwd.statemachine.schema.commands import FileData
 from dwd.wire.messages import Read, Store, encode_message
-from tests.harness.sizes import size
+from tests.harness.sizes import LONG
 from tests.integration.daemon import Daemon, dwd, flip, wait_until
 from tests.integration.mount_client import Refused
 
@@ -172,7 +172,7 @@ def test_any_two_bricks_may_lose_their_shards(daemon: Daemon) -> None:
     client.store(number, 0, data)
     kept = {path: path.read_bytes() for path in daemon.shards()}
     shards = list(kept)
-    for pair in ((2, 5), (0, 1), (3, 4))[: size(1, 3)]:
+    for pair in ((2, 5), (0, 1), (3, 4))[: 3 if LONG else 1]:
         daemon.kill()  # the files that it keeps open would hide the loss
         for index in pair:
             shards[index].unlink()

@@ -18,7 +18,7 @@ _TINY = """
 import errno, os, stat, sys
 import pyfuse3, trio
 from dwfs.fuse import request_wait
-from dwfs.client.fd_poller import Watch
+from dwfs.client.fd_poller import FdPoller
 
 class Tiny(pyfuse3.Operations):
     async def getattr(self, inode, ctx=None):
@@ -37,7 +37,7 @@ request_wait.RequestWait.wait = counted
 if sys.argv[2] == "without":
     request_wait.FUNCTION = "no_such_name"
 pyfuse3.init(Tiny(), sys.argv[1], {"fsname=tiny"})
-installed = request_wait.install(Watch())
+installed = request_wait.install(FdPoller())
 print("mounted", installed is not None, flush=True)
 trio.run(pyfuse3.main)
 pyfuse3.close()
