@@ -134,7 +134,7 @@ class BrickHealth:
             self._errors.clear()
             self._health = Health(BrickHealthState.HEALTHY, now)
         elif now - since >= SUSPECT_S_MAX and now - self._evidence_at <= FRESH_S:
-            kept = f"suspected for {now - since:.0f} s, and no better: {self._health.evidence}"
+            kept = f"suspected for {now - since:.0f} s without improvement: {self._health.evidence}"
             self._health = Health(BrickHealthState.EJECTED, now, kept)
 
     def _watch_latency(self, now: float, peers: float | None) -> None:
@@ -159,8 +159,8 @@ class BrickHealth:
         if self._slow_began < self._slow_since:
             return ""  # a single slow episode may mean that this process was stalled
         return (
-            f"{self._mean * 1000:.0f} ms an operation for {now - self._slow_since:.0f} s, "
-            f"and its peers need {peers * 1000:.1f} ms"
+            f"{self._mean * 1000:.0f} ms per operation for {now - self._slow_since:.0f} s, "
+            f"while other bricks take {peers * 1000:.1f} ms"
         )
 
 

@@ -163,7 +163,10 @@ class SegmentWriter:
         takers = (number for number, record in self._bricks.records().items() if record.standing.takes_new)
         if full or any(conditions[n].condition is Condition.ONLINE and n not in avoided for n in takers):
             return NoSpace("no brick has enough free space for a shard; delete files or add a brick")
-        evidence = "; ".join(f"brick {n} is {s.condition}: {s.evidence}" for n, s in sorted(conditions.items()))
+        evidence = "; ".join(
+            f"brick {n} is {s.condition}" + (f": {s.evidence}" if s.evidence else "")
+            for n, s in sorted(conditions.items())
+        )
         return BrickFault(f"no brick accepts shards ({evidence}); bring a brick back or add one")
 
     async def _store(self, segment: SegmentId, attempt: _WriteAttempt, image: SegmentImage) -> None:

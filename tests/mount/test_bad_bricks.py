@@ -90,7 +90,7 @@ def _make_files(folder: Path) -> dict[Path, str]:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("how", "evidence"), [("slow", "ms an operation for"), ("eio", "3 errors within")])
+@pytest.mark.parametrize(("how", "evidence"), [("slow", "ms per operation for"), ("eio", "3 errors within")])
 def test_a_disk_that_turns_bad_is_given_up(how: str, evidence: str, turn: tuple[Volume, Path]) -> None:
     """Suspected, then ejected, each with the evidence; every byte reads right all the while, and moves elsewhere."""
     volume, fault = turn

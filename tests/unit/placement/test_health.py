@@ -53,7 +53,7 @@ def test_slow_brick_is_suspected_after_a_while() -> None:
     work(brick, 0, 100)
     work(brick, 100, 60, latency=20 * PEERS)
     assert brick.health.verdict is BrickHealthState.SUSPECTED
-    assert "and its peers need 4.0 ms" in brick.health.evidence
+    assert "while other bricks take 4.0 ms" in brick.health.evidence
     assert brick.health.since > 100 + SLOW_HOLD_S
 
 
