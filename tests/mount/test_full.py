@@ -125,6 +125,7 @@ def test_what_fits_is_whole(small: Volume) -> None:
 def test_many_small_files(small: Volume) -> None:
     """Small files fill it too: ENOSPC at the end, all before is whole, and removing works."""
     refused: set[int | None] = set()
+    empty = _available(small)
     if not LONG:  # leave less for the small files to fill
         durably(small.path / "ballast", os.urandom(_available(small) * 2 // 3))
     count = 0
@@ -147,7 +148,8 @@ def test_many_small_files(small: Volume) -> None:
         assert (small.path / f"d{number // 500}" / f"{number}").read_bytes() == content
     run("find", small.path, "-mindepth", "1", "-delete")
     assert os.listdir(small.path) == []
-    wait_until(lambda: small.ask("status")["segments"]["live"] == 0, "all is free")
+    wait_until(lambda: small.ask("status")["segments"]["live"] == 0, "no file data is left")
+    wait_until(lambda: _available(small) > empty // 2, "the garbage collector has freed the space")
     for number in range(200):
         (small.path / f"again{number}").write_bytes(b"x" * 16_000)
     small.assert_sound()

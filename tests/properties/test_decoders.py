@@ -26,7 +26,6 @@ _ELSEWHERE: Final = {
     "dwd.codec.wal_frame.durable_sequence": "a field of a record that scan has found intact",
     "dwd.metastore.wal_file._parse": "decode_file_header and scan",
     "dwfs.mount_helper.parse": "argparse; what it hands on are the mount options",
-    "dwfs.cli.main._parser": "argparse; what it hands on are the mount options",
     "dwd.maintenance.protection.ProtectionOperations._parse": "parse_protection",
     "dwd.codec.join_token.encode_token": "bytes of our own encoder, into text",
     "dwd.security.pki.metrics_tls.MetricsTls._made": "a certificate that was made just now",

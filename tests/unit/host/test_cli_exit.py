@@ -48,7 +48,7 @@ def test_output_that_does_not_arrive(program: str, words: str, streams: str, cod
     assert bool(stderr) == bool(said)
 
 
-@pytest.mark.parametrize(("program", "broken"), [("dwd", "build_parser"), ("dwfs", "_parser")])
+@pytest.mark.parametrize(("program", "broken"), [("dwd", "build_parser"), ("dwfs", "build_parser")])
 def test_a_bug_is_one_whatever_becomes_of_the_output(program: str, broken: str) -> None:
     """70, also where neither the trace nor the error object can be written."""
     assert run(f"-c '{BUG.format(program, broken)}' --json", ">/dev/full 2>&1")[0] == 70
