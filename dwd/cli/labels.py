@@ -45,8 +45,9 @@ _LABELS: Final = {
     "now": "mode for new data",
     "operations_most": "operations limit per second",
     "protection_now": "protection for new data",
+    "rate": "rate per second",
     "rate_is": "rate source",
-    "rate_most": "configured rate limit",
+    "rate_most": "configured limit per second",
     "rpo_seconds": "RPO",
     "seconds": "duration",
     "seconds_left": "time remaining",
@@ -71,6 +72,8 @@ _LABELS: Final = {
 _VALUES: Final = {
     ("state", "whole"): "healthy",
     ("state", "away"): "offline",
+    ("subject", "data folder"): "data directory",
+    ("subject", "authority"): "certificate authority",
     ("fate", "zero-margin"): "no redundancy",
 }
 

@@ -82,7 +82,7 @@ _SERVE: Final = "serve"  # not an admin command: it starts the daemon that handl
 _STOP_S_MAX: Final = 60.0
 _START_S_MAX: Final = 120.0
 _START_POLL_S: Final = 0.05
-_ONCE_COLUMNS: Final = 120  # chart width for non-interactive output
+_ONCE_COLUMNS: Final = 120  # width of non-interactive output
 
 
 @attrs.frozen
@@ -428,7 +428,8 @@ def _top(invocation: Invocation) -> int:
     if isinstance(answer, Failed):
         return _fail(answer, as_json=False)
     with written():
-        screen.print(shown(answer, min(screen.width, _ONCE_COLUMNS), None))
+        width = min(screen.width, _ONCE_COLUMNS)
+        screen.print(shown(answer, width, None), width=width)
     return OK
 
 

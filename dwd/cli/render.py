@@ -27,7 +27,7 @@ from dwd.wire.admin.reports import Report
 
 _PIPE_COLUMNS: Final = 100_000  # never wrap lines written to a pipe
 _TABLE_COLUMNS: Final = 120
-_FOLDED_MIN: Final = 32  # cells up to this width, such as codes and times, are never folded
+_FOLDED_MIN: Final = 24  # cells up to this width, such as times, are never folded
 _INDENT: Final = "  "
 _BYTE_UNITS: Final = ("B", "KiB", "MiB", "GiB", "TiB", "PiB")
 _MINUTE_S: Final = 60

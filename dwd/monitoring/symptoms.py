@@ -25,7 +25,7 @@ _STATES: Final[dict[str, HealthCode]] = {
     "faulted": health.BRICK_FAULTED,
     "other-volume": health.BRICK_FOREIGN,
 }
-_LOST: Final = "if it is lost, run `dwd brick replace {} FOLDER`"
+_LOST: Final = "if it is lost, run `dwd brick replace {} DIR`"
 _REMEDIES: Final = {
     "suspected": "check its disk; `dwd brick drain {}` moves its data off while it still works",
     "other-volume": "`dwd brick ls` shows which brick is at each path",

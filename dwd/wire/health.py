@@ -115,11 +115,11 @@ METADATA_MIRRORS: Final = _code(
 )  # fmt: skip
 BRICK_MISSING: Final = _code(
     "BRICK_MISSING", Severity.WARNING, "a brick is missing",
-    "Mount its disk or start its node. If it is lost, run `dwd brick replace ID FOLDER`.",
+    "Mount its disk or start its node. If it is lost, run `dwd brick replace ID DIR`.",
 )  # fmt: skip
 BRICK_FAULTED: Final = _code(
     "BRICK_FAULTED", Severity.WARNING, "a brick is not responding",
-    "Check its disk and its node. If it has failed, run `dwd brick replace ID FOLDER`.",
+    "Check its disk and its node. If it has failed, run `dwd brick replace ID DIR`.",
 )  # fmt: skip
 BRICK_SUSPECTED: Final = _code(
     "BRICK_SUSPECTED", Severity.WARNING, "a brick is returning errors or is much slower than the others",
@@ -131,15 +131,15 @@ BRICK_FOREIGN: Final = _code(
 )  # fmt: skip
 BRICK_EJECTED: Final = _code(
     "BRICK_EJECTED", Severity.WARNING, "a brick was ejected and its data is being moved to other bricks",
-    "Run `dwd brick replace ID FOLDER`, or `dwd brick drain ID --cancel` if its disk is healthy.",
+    "Run `dwd brick replace ID DIR`, or `dwd brick drain ID --cancel` if its disk is healthy.",
 )  # fmt: skip
 BRICKS_FULL: Final = _code(
     "BRICKS_FULL", Severity.WARNING, "bricks are full, so new data gets a narrower protection mode",
-    "Delete files, or add capacity with `dwd brick add FOLDER`.",
+    "Delete files, or add capacity with `dwd brick add DIR`.",
 )  # fmt: skip
 PROTECTION_FALLBACK: Final = _code(
     "PROTECTION_FALLBACK", Severity.WARNING, "new data is written with weaker protection than configured",
-    "Bring bricks back online, or add one with `dwd brick add FOLDER`.",
+    "Bring bricks back online, or add one with `dwd brick add DIR`.",
 )  # fmt: skip
 FEW_DOMAINS: Final = _code(
     "FEW_DOMAINS", Severity.WARNING, "too few failure domains to survive the loss of a node, rack or region",
@@ -169,7 +169,7 @@ DAMAGED: Final = _code(
 )  # fmt: skip
 AT_FALLBACK: Final = _code(
     "AT_FALLBACK", Severity.WARNING, "some segments are stored with weaker protection than configured",
-    "Bring bricks back online, or run `dwd brick add FOLDER`; the segments are then rewritten automatically.",
+    "Bring bricks back online, or run `dwd brick add DIR`; the segments are then rewritten automatically.",
 )  # fmt: skip
 CONVERSION_WAITS: Final = _code(
     "CONVERSION_WAITS", Severity.WARNING, "a conversion to another protection mode is stalled",
@@ -177,11 +177,11 @@ CONVERSION_WAITS: Final = _code(
 )  # fmt: skip
 VOLUME_FULL: Final = _code(
     "VOLUME_FULL", Severity.ERROR, "the volume is full",
-    "Delete files, or add capacity with `dwd brick add FOLDER`.",
+    "Delete files, or add capacity with `dwd brick add DIR`.",
 )  # fmt: skip
 VOLUME_FILLS: Final = _code(
     "VOLUME_FILLS", Severity.WARNING, "the volume is nearly full or will fill up within days",
-    "Delete files, or add capacity with `dwd brick add FOLDER`, before the volume fills up.",
+    "Delete files, or add capacity with `dwd brick add DIR`, before the volume fills up.",
 )  # fmt: skip
 METADATA_FULL: Final = _code(
     "METADATA_FULL", Severity.ERROR, "the data directory's device is full: new files and directories cannot be created",

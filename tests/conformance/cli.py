@@ -36,7 +36,7 @@ SUITES: Final[Mapping[str, Suite]] = {
     "fsstress": Suite(("ltp/fsstress",), _XFSTESTS, run_fsstress),
     "xfstests": Suite(("check", "ltp/fsx"), _XFSTESTS, run_xfstests),
     "ltp": Suite(
-        ("runtest/fs", "testcases/bin"), "ltp: make autotools; ./configure --prefix=FOLDER; make; make install", run_ltp
+        ("runtest/fs", "testcases/bin"), "ltp: make autotools; ./configure --prefix=DIR; make; make install", run_ltp
     ),
     "stress-ng": Suite((), "apt-get install stress-ng", run_stress_ng),
     "dbench": Suite((), "apt-get install dbench", run_dbench),
@@ -76,7 +76,7 @@ def _parser() -> argparse.ArgumentParser:
         prog="scripts/conformance", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("--suite", required=True, choices=sorted(SUITES))
-    parser.add_argument("--from", dest="folder", default=".", metavar="FOLDER", help="where the suite was built")
+    parser.add_argument("--from", dest="folder", default=".", metavar="DIR", help="where the suite was built")
     parser.add_argument("--only", nargs="+", default=[], metavar="NAME", help="of the suite's tests, these")
     parser.add_argument("--seconds", type=float, default=20, help="of each stressor (default 20)")
     parser.add_argument("--seed", type=int, default=1, help="for the suites that draw (default 1)")

@@ -35,7 +35,7 @@ def test_what_is_degraded_is_said_at_mounting(volumes: Callable[[], Volume]) -> 
     brick, mode = err.splitlines()
     assert brick.startswith("warning: brick 4 ")
     assert str(folder) in brick
-    assert brick.endswith("if it is lost, run `dwd brick replace 4 FOLDER`")
+    assert brick.endswith("if it is lost, run `dwd brick replace 4 DIR`")
     assert mode.startswith("warning: new data is written as 3+2")
     said = json.loads(dwfs("mount", "--json", "--data", volume.data, _second(volume)).stdout)
     volume.mounts.append(Mount(volume.root / "second", said["pid"]))

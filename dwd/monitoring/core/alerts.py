@@ -54,7 +54,7 @@ def _others() -> Iterator[Alert]:
         *("DwfsVolumeFillsUp", forecast, "1h", "warning"),
         *(
             "at the current growth rate the volume will be full within four days",
-            "Delete files, or add capacity with `dwd brick add FOLDER`.",
+            "Delete files, or add capacity with `dwd brick add DIR`.",
         ),
     )
     yield Alert(

@@ -23,7 +23,7 @@ def test_a_brick_is_named_once_with_what_to_type() -> None:
     evidence = "brick /disks/two: there is no such folder; mount its disk"
     assert _text(evidence=evidence) == (
         "brick 2 (/disks/two) is missing: there is no such folder; mount its disk; "
-        "if it is lost, run `dwd brick replace 2 FOLDER`"
+        "if it is lost, run `dwd brick replace 2 DIR`"
     )
 
 
@@ -63,7 +63,7 @@ def test_each_state_has_its_remedy() -> None:
         "`dwd brick drain 2` moves its data off while it still works"
     )
     assert _text(state="other-volume").endswith("`dwd brick ls` shows which brick is at each path")
-    assert _text(state="online", standing="ejected").endswith("`dwd brick replace 2 FOLDER`")
+    assert _text(state="online", standing="ejected").endswith("`dwd brick replace 2 DIR`")
 
 
 @pytest.mark.parametrize(
