@@ -5,6 +5,8 @@ durable, close the session, and release the mount point. A bug terminates the pr
 point dead (ENOTCONN), so that running programs do not fall through to the underlying directory.
 """
 
+import dwfs.fuse  # noqa: F401  # isort: skip  # loads the shim, which must precede pyfuse3
+
 import gc
 import logging
 import os
@@ -49,6 +51,7 @@ from dwfs.fuse.init_hook import InitRelay
 from dwfs.fuse.interrupts import Interrupter
 from dwfs.fuse.operations import Operations
 from dwfs.fuse.pending_signals import gives_up
+from dwfs.fuse.shim import ShimRequests
 from dwfs.mounts import device_of_mount
 
 _SESSION_BYTES: Final = 16
@@ -65,6 +68,7 @@ class MountComponents:
     client: Client
     engine: Engine
     operations: Operations
+    shim: ShimRequests
     interrupter: Interrupter
     watch: FdPoller
     reporter: Reporter
@@ -80,10 +84,11 @@ def build(mountpoint: Path, volume: VolumeOptions, options: MountOptions) -> Mou
     patience = WaitRegistry(client.silence)
     engine = assemble(client, listener, options, patience, feed_pages)
     operations = Operations(engine.namespace, engine.files, engine.directories, engine.orphans, engine.coherence)
+    shim = ShimRequests()
     reporter = Reporter(client, engine.dirty, operations.traffic)
     interrupter = _interrupter(client, patience, engine.handles, mountpoint)
     looks = DiagnosticsServer(os.fsencode(volume.data), client, engine.names, engine.coherence, reporter, interrupter)
-    return MountComponents(client, engine, operations, interrupter, watch, reporter, looks)
+    return MountComponents(client, engine, operations, shim, interrupter, watch, reporter, looks)
 
 
 def _client_options(mountpoint: Path, volume: VolumeOptions, options: MountOptions) -> ClientOptions:
@@ -141,11 +146,20 @@ async def run(
 
 
 def _mount(mountpoint: Path, volume: VolumeOptions, options: MountOptions, parts: MountComponents) -> InitRelay | None:
+    parts.shim.configure(forwards_locks=False)
     try:
         pyfuse3.init(parts.operations, str(mountpoint), options.for_fuse(volume.data))
     except RuntimeError as error:
         raise Fault(f"cannot mount {mountpoint}: {error}; see the log for the output of fusermount3") from error
-    return init_hook.install(request_wait.install(parts.watch))
+    try:
+        parts.shim.check_active()
+        descriptor = request_wait.install(parts.watch, parts.shim.serve)
+        if descriptor is None:
+            raise Fault(f"cannot mount {mountpoint}: pyfuse3 {pyfuse3.__version__} is not supported")  # noqa: TRY301
+    except Fault:
+        pyfuse3.close(unmount=True)
+        raise
+    return init_hook.install(descriptor)
 
 
 async def _serve(
@@ -153,6 +167,7 @@ async def _serve(
 ) -> None:
     async with trio.open_nursery() as nursery:
         nursery.start_soon(_stop_at_signal, signals)
+        nursery.start_soon(parts.shim.run)
         nursery.start_soon(_announce, mountpoint, parts, ready)
         await pyfuse3.main()
         nursery.cancel_scope.cancel()

@@ -23,10 +23,11 @@ from dwd.files.space import SpaceTracker
 from dwd.metadata.cas_retry import change_record, put
 from dwd.metadata.metadata import Metadata
 from dwd.model.cluster import FIRST_NODE
+from dwd.model.cluster_version import NEWEST
 from dwd.model.ids import BrickId, LogIndex, SessionId
 from dwd.model.invariants import invariant
 from dwd.model.topology import BrickAdminState, default_domain
-from dwd.statemachine.schema.commands import MakeVolume, PutBrick
+from dwd.statemachine.schema.commands import MakeVolume, PutBrick, RaiseVersion
 from dwd.statemachine.schema.records import BrickRecord
 
 _SEED_BITS: Final = 63
@@ -55,6 +56,7 @@ class NodeStartup:
             invariant(node == FIRST_NODE, "K5", "a joined node must have the cluster's existing state")
             seed = secrets.randbits(_SEED_BITS)
             await self.metadata.perform(MakeVolume(seed, os.geteuid(), os.getegid(), _ROOT_MODE))
+            await self.metadata.perform(RaiseVersion(NEWEST))
         if in_cluster:
             await self.announce()
         await self.metadata.begin_epoch(node)

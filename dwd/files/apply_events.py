@@ -14,6 +14,7 @@ from dwd.statemachine.schema.commands import (
     Command,
     PutBrick,
     PutNode,
+    RaiseVersion,
     Reap,
     RecallLeases,
     ReturnLeases,
@@ -56,6 +57,8 @@ class ApplyEventDispatcher:
                 self.mounts.recalling.look()
             case ReturnLeases():
                 self.mounts.recalling.heard_of(command.session)
+            case RaiseVersion():
+                self.mounts.announce_version()
             case PutBrick():
                 self.roster.call()
             case PutNode() | UseToken():
@@ -71,6 +74,7 @@ class ApplyEventDispatcher:
     def replaced(self) -> None:
         """Notify all services that the entire state was replaced."""
         self.mounts.reload()
+        self.mounts.announce_version()
         self.roster.call()
         self.nodes_changed()
         self.authority_changed()
@@ -78,6 +82,6 @@ class ApplyEventDispatcher:
 
 
 _WATCHED = frozenset(
-    {Reap, CloseSession, PutBrick, PutNode, UseToken, BeginRotation, AdvanceRotation}
+    {Reap, CloseSession, PutBrick, PutNode, UseToken, BeginRotation, AdvanceRotation, RaiseVersion}
     | {CreateRegionGroup, JoinRegionGroup, PutRegion, RecallLeases, RevokeLeases, ReturnLeases}
 )

@@ -26,6 +26,7 @@ from dwd.files.orphans import OrphanTracker
 from dwd.files.space import SpaceTracker
 from dwd.metadata.metadata import Metadata
 from dwd.model.cluster import FIRST_NODE
+from dwd.model.cluster_version import BASELINE
 from dwd.model.errors import BadRequest, NamespaceRefusal, Overloaded, VolumeMismatch
 from dwd.model.escaping import shown_text
 from dwd.model.ids import InodeNumber, RequestNumber, SessionId, VolumeId
@@ -39,7 +40,18 @@ from dwd.statemachine.namespace.sessions import find_session
 from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.commands import CloseSession, OpenSession
 from dwd.statemachine.schema.state import State
-from dwd.wire.messages import PROTOCOL_VERSION, Granted, Hello, Logged, Orphaned, Push, Recall, TracingPolicy, Welcome
+from dwd.wire.messages import (
+    PROTOCOL_VERSION,
+    Granted,
+    Hello,
+    Logged,
+    Orphaned,
+    Push,
+    Recall,
+    TracingPolicy,
+    VersionRaised,
+    Welcome,
+)
 
 _LOOK_S = 1.0
 _GRACE_S = 60.0  # a mount reconnects within its own timeout, 30 s by default
@@ -73,6 +85,7 @@ class Mount:
     takes_grants: bool = False
     takes_logged: bool = False
     takes_lasting: bool = False
+    version: int = BASELINE  # the newest cluster version that it supports
     has_hung_up: bool = False  # disconnected from this process and has not reconnected
     away_since: float = 0.0
     awaited_until: float = -math.inf  # until then it may resend write-back changes from before startup
@@ -155,6 +168,12 @@ class Mounts:
         if mount is not None and mount.peer is not None:
             mount.peer.push(message)
 
+    def announce_version(self) -> None:
+        """Send the cluster version to the mounts that support more than the baseline."""
+        for mount in self._mounts.values():
+            if mount.version > BASELINE:
+                self.tell(mount.session, VersionRaised(self._metadata.state.version))
+
     def tell_logged(self, session: SessionId, request: RequestNumber) -> None:
         """Send an early acknowledgment to a mount, if its version supports that."""
         if session in self._mounts and self._mounts[session].takes_logged:
@@ -211,7 +230,7 @@ class Mounts:
             mount.exclusive = self._may_be_exclusive and not others_here and self._is_unhindered(mount)
             mount.awaited_until = min(mount.awaited_until, trio.current_time() + _RESENT_S)
             mount.takes_grants, mount.takes_logged = hello.takes_grants, hello.takes_logged
-            mount.takes_lasting = hello.takes_lasting
+            mount.takes_lasting, mount.version = hello.takes_lasting, hello.version
             self.recalling.look()
             return mount, self._welcome(mount)
 
@@ -297,6 +316,7 @@ class Mounts:
             leaves_whiteouts=self.leaves_whiteouts,
             leases=True,
             tells_hashes=True,
+            version=self._metadata.state.version,
         )
 
     async def _recall(self, mount: Mount) -> None:

@@ -13,7 +13,7 @@ from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import ROOT, LogIndex
 from dwd.model.inode import Inode
 from dwd.model.invariants import invariant
-from dwd.statemachine.cluster import bricks, ca, epochs, nodes
+from dwd.statemachine.cluster import bricks, ca, epochs, nodes, version
 from dwd.statemachine.geo import (
     merge,
     outbox,
@@ -128,6 +128,8 @@ def _dispatch(state: State, operation: Operation) -> Done:  # noqa: C901, PLR091
             return epochs.open_epoch(state, operation)
         case commands.MakeVolume():
             return _make_volume(state, operation)
+        case commands.RaiseVersion():
+            return version.raise_version(state, operation)
         case commands.SetProtection():
             return policies.set_protection(state, operation)
         case commands.SetPolicy():

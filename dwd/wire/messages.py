@@ -9,6 +9,7 @@ from typing import TypeAlias
 import msgspec
 
 from dwd.codec.undecodable import UNDECODABLE
+from dwd.model.cluster_version import BASELINE
 from dwd.model.errors import BadRequest
 from dwd.model.ids import Epoch, InodeNumber, LeaseId, RequestNumber, SessionId, VolumeId
 from dwd.model.inode import Inode
@@ -62,6 +63,7 @@ class Hello(msgspec.Struct, frozen=True, array_like=True, tag=1):
     takes_grants: bool = False  # the mount supports Granted
     takes_logged: bool = False  # the mount supports Logged
     takes_lasting: bool = False  # the mount supports Lasting and Stirred
+    version: int = BASELINE  # the newest cluster version whose messages the mount supports
 
 
 class Lookup(msgspec.Struct, frozen=True, array_like=True, tag=2):
@@ -252,6 +254,7 @@ class Welcome(msgspec.Struct, frozen=True, array_like=True, tag=32):
     leaves_whiteouts: bool = False  # the daemon supports LeaveWhiteout
     leases: bool = False  # the daemon supports TakeLease, ReturnLeases and Renew
     tells_hashes: bool = False  # the daemon supports ReadHashes
+    version: int = BASELINE  # the cluster version; VersionRaised announces a later one
 
 
 class Found(msgspec.Struct, frozen=True, array_like=True, tag=33):
@@ -398,7 +401,14 @@ class CacheInvalidated(msgspec.Struct, frozen=True, array_like=True, tag=69):
     """Notice that all Lasting replies are invalidated."""
 
 
-MountNotification: TypeAlias = Recall | Orphaned | Granted | LeasesRecalled  # notifications unrelated to any request
+class VersionRaised(msgspec.Struct, frozen=True, array_like=True, tag=70):
+    """Notice of the cluster version after an upgrade was finalized."""
+
+    version: int
+
+
+# notifications unrelated to any request
+MountNotification: TypeAlias = Recall | Orphaned | Granted | LeasesRecalled | VersionRaised
 Push: TypeAlias = MountNotification | Logged | CacheInvalidated
 
 _encoder = msgspec.msgpack.Encoder()

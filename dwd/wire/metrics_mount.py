@@ -9,6 +9,7 @@ OPERATIONS: Final = (
     *("create", "flush", "fsync", "fsyncdir", "getattr", "getxattr", "link", "listxattr", "lookup", "mkdir"),
     *("mknod", "open", "opendir", "read", "readdir", "readlink", "releasedir", "removexattr"),
     *("rename", "rmdir", "setattr", "setxattr", "statfs", "symlink", "unlink", "write"),
+    *("copy_file_range", "fallocate", "flock", "getlk", "lseek", "setlk", "syncfs"),
 )
 _OPERATION: Final = Label("operation", OPERATIONS)
 _MOUNT: Final = Label("mount", most=MOUNTS_MAX + 1)

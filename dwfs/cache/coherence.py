@@ -10,6 +10,7 @@ waiting for a mount that is waiting for this one.
 
 from typing import Final
 
+from dwd.model.cluster_version import BASELINE
 from dwd.model.ids import InodeNumber
 from dwfs.cache.leases import Leases
 
@@ -23,6 +24,7 @@ class Coherence:
     def __init__(self, leases: Leases) -> None:
         self.leases = leases
         self.exclusive = False
+        self.version = BASELINE  # the cluster version
         self._spells = 0
         self._expires = 0.0
 

@@ -43,6 +43,7 @@ from dwd.wire.messages import (
     Request,
     Store,
     Stored,
+    VersionRaised,
     Welcome,
     decode_answer,
 )
@@ -58,7 +59,7 @@ from dwfs.client.tracing import KEPT, TRACER
 from dwfs.client.waits import Interrupted, Wait
 
 _EXPIRY_PERIOD_S: Final = 0.25
-_PUSHES: Final = (Recall, Orphaned, Granted, LeasesRecalled, Logged, CacheInvalidated)
+_PUSHES: Final = (Recall, Orphaned, Granted, LeasesRecalled, Logged, CacheInvalidated, VersionRaised)
 
 NamespaceOperation: TypeAlias = Mutation
 EarlyAckCallback: TypeAlias = (

@@ -15,6 +15,7 @@ import trio
 
 from dwd.codec.frame import Frame, FrameReader, encode_header
 from dwd.host.unix_socket import connect_at
+from dwd.model.cluster_version import NEWEST
 from dwd.model.errors import BadRequest, DwError, Refusal, Unreachable, VolumeMismatch
 from dwd.model.ids import InodeNumber, RequestNumber, SessionId, VolumeId
 from dwd.model.units import KIB
@@ -144,6 +145,7 @@ class Connector:
             takes_grants=True,
             takes_logged=True,
             takes_lasting=True,
+            version=NEWEST,
         )
         body = encode_message(hello)
         reader = FrameReader()

@@ -19,7 +19,16 @@ import trio
 from dwd.model.errors import DwError
 from dwd.model.ids import InodeNumber
 from dwd.model.invariants import invariant
-from dwd.wire.messages import Granted, LeasesRecalled, MountNotification, Orphaned, Recall, Recalled, Welcome
+from dwd.wire.messages import (
+    Granted,
+    LeasesRecalled,
+    MountNotification,
+    Orphaned,
+    Recall,
+    Recalled,
+    VersionRaised,
+    Welcome,
+)
 from dwfs.cache.coherence import Coherence
 from dwfs.cache.references import References
 from dwfs.client.client import Client
@@ -85,6 +94,7 @@ class Listener:
         """Handle a new connection. Other mounts may have changed anything while disconnected."""
         _, orphans, flusher, _, ahead, leasing = self._known_parts()
         flusher.available = welcome.available
+        self.coherence.version = welcome.version
         ahead.welcomed(lends=welcome.lends, seed=welcome.seed)
         ahead.forget()
         self._connections += 1
@@ -110,6 +120,8 @@ class Listener:
                 self._do(partial(self._answer_recall, self._connections))
             case LeasesRecalled(ids=ids):
                 self._known_parts()[5].recalled(ids)
+            case VersionRaised(version=version):
+                self.coherence.version = version
             case _:
                 assert_never(push)
 

@@ -1,7 +1,7 @@
 """Fast path that reads the kernel's next request without parking in trio if it arrives promptly.
 
 pyfuse3's loop parks before every request. It looks up `_wait_fuse_readable` in its module each time, so that function
-can be replaced. A test checks that this still holds; otherwise the mount runs with unmodified pyfuse3.
+can be replaced. A mount refuses to start if that no longer holds.
 
 pyfuse3 starts a new worker, up to 99, for each request that it reads while no worker is in its own wait. Here one
 worker polls the kernel and the others stand by (Leader/Followers: Schmidt et al., 2000). The worker that takes a
@@ -11,29 +11,37 @@ woken in LIFO order, because a worker keeps a 1 MiB buffer once it has read a re
 To avoid starving other tasks, the wait ends when the daemon's socket is readable, and a checkpoint is forced after
 RUN_S_MAX. The descriptor is always polled immediately before it is reported readable, because the kernel withdraws the
 request of a killed process, and the read would then block.
+
+A worker whose last request went to the shim instead of pyfuse3 serves that request before it waits (dwfs.fuse.shim).
 """
 
 import os
 import time
 from collections.abc import Awaitable, Callable
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeAlias
 
 import pyfuse3
 import trio
 
 from dwfs.cache.spin_policy import SpinPolicy
 from dwfs.client.fd_poller import KERNEL, NOTHING, REQUESTS, FdPoller, Ready
+from dwfs.fuse._shim import take
 
 RUN_S_MAX: Final = 0.0025  # longest time without a checkpoint
 FUNCTION: Final = "_wait_fuse_readable"
 _DEVICE: Final = "/dev/fuse"
 
+ServeShimRequest: TypeAlias = Callable[[str, int, tuple[int, ...]], Awaitable[None]]
+
 
 class RequestWait:
     """Replacement for pyfuse3's wait for a kernel request."""
 
-    def __init__(self, park: Callable[[], Awaitable[bool]], watch: FdPoller, policy: SpinPolicy) -> None:
+    def __init__(
+        self, park: Callable[[], Awaitable[bool]], watch: FdPoller, policy: SpinPolicy, serve: ServeShimRequest
+    ) -> None:
+        self._serve = serve
         self._park = park
         self._watch = watch
         self._policy = policy
@@ -45,6 +53,8 @@ class RequestWait:
 
     async def wait(self) -> bool:
         """Return True when a request can be read, or False when the loop should end."""
+        if (request := take()) is not None:
+            await self._serve(*request)
         if self._called and not self._is_attended and self._is_there():
             return True
         worker = trio.lowlevel.current_task()
@@ -101,7 +111,7 @@ class RequestWait:
         return False
 
 
-def install(watch: FdPoller) -> int | None:
+def install(watch: FdPoller, serve: ServeShimRequest) -> int | None:
     """Replace pyfuse3's wait and return the FUSE descriptor, or None if pyfuse3 cannot be patched.
 
     Call this after `pyfuse3.init`.
@@ -111,7 +121,7 @@ def install(watch: FdPoller) -> int | None:
     if park is None or descriptor is None:
         return None
     watch.set_kernel(descriptor)
-    setattr(pyfuse3, FUNCTION, RequestWait(park, watch, REQUESTS).wait)
+    setattr(pyfuse3, FUNCTION, RequestWait(park, watch, REQUESTS, serve).wait)
     return descriptor
 
 

@@ -3,6 +3,8 @@
 from typing import Final
 
 from dwd.model.cluster import NodeAdminState
+from dwd.statemachine.schema.commands import RaiseVersion
+from dwd.statemachine.schema.outcomes import Done
 from dwd.statemachine.schema.state import State
 
 # The label of a daemon's own session identifies the commands that it supports. The first label was "daemon". Labels are
@@ -38,3 +40,10 @@ def all_apply_as(state: State, knowing: tuple[str, ...]) -> bool:
     labels = {one.label for _, one in state.sessions() if one.daemon and one.node}
     is_alone = sum(one.standing is not NodeAdminState.REMOVED for one in state.nodes()) <= 1
     return all_nodes_are(state, knowing) and (is_alone or len(labels) == 1)
+
+
+def raise_version(state: State, op: RaiseVersion) -> Done:
+    """Raise the cluster version. The outcome's value is the resulting version."""
+    if op.version > state.version:
+        state.put_version(op.version)
+    return Done(value=state.version)

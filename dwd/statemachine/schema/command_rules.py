@@ -100,7 +100,7 @@ RULES: Final = checked_rules([
     # So do its members and certificates.
     *_internal(
         commands.MakeVolume, commands.OpenEpoch, commands.PutNode, commands.PutToken, commands.UseToken,
-        commands.BeginRotation, commands.AdvanceRotation,
+        commands.BeginRotation, commands.AdvanceRotation, commands.RaiseVersion,
     ),
     # Geo-replication itself. Where other regions must learn of these, their own handlers write the outbox.
     *_internal(

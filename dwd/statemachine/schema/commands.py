@@ -202,6 +202,12 @@ class MakeVolume(msgspec.Struct, frozen=True, array_like=True, tag=16):
     mode: int
 
 
+class RaiseVersion(msgspec.Struct, frozen=True, array_like=True, tag=64):
+    """Raise the cluster version. A lower or equal version changes nothing."""
+
+    version: int
+
+
 class SetProtection(msgspec.Struct, frozen=True, array_like=True, tag=17):
     """Set the inherited protection of one file or directory, unless it has its own policy. Times are unchanged."""
 
@@ -463,6 +469,7 @@ Operation: TypeAlias = (
     | CloseSession
     | OpenEpoch
     | MakeVolume
+    | RaiseVersion
     | SetProtection
     | SetPolicy
     | MigrateShards

@@ -15,6 +15,7 @@ from dwd.model.ids import BrickId, Epoch, InodeNumber, LeaseId, LogIndex, NodeId
 from dwd.model.region import RealmId, RegionId, Stamp
 
 VOLUME: Final = b"V"
+VERSION: Final = b"v"
 LOST: Final = b"l"
 BY_NAME: Final = b"m"
 SCRUB: Final = b"C"

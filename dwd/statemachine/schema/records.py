@@ -65,6 +65,13 @@ class VolumeRecord(msgspec.Struct, array_like=True):
         return self.stored_bytes + self.inline_bytes
 
 
+class VersionRecord(msgspec.Struct, frozen=True, array_like=True):
+    """Table v: the single record of the cluster version. Absent at the baseline version."""
+
+    changed: LogIndex
+    version: int
+
+
 class EntryRecord(msgspec.Struct, frozen=True, array_like=True):
     """Table D: a directory entry."""
 
@@ -357,6 +364,7 @@ class Format(Generic[_T]):
 
 
 VOLUME = Format(VolumeRecord)
+VERSION = Format(VersionRecord)
 INODE = Format(Inode)
 ENTRY = Format(EntryRecord)
 XATTR = Format(XattrRecord)

@@ -9,6 +9,7 @@ from functools import lru_cache
 
 from msgspec.structs import replace
 
+from dwd.model.cluster_version import BASELINE
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import BrickId, Epoch, InodeNumber, LogIndex, NodeId, RequestNumber, SegmentId, SessionId
 from dwd.model.inode import Inode
@@ -65,6 +66,7 @@ class State:
         )
         self.known_regions: dict[RegionId, RegionRecord] | None = None  # cache of table R
         self.known_leases: LeaseTable | None = None  # cache of table s (dwd.statemachine.namespace.leases)
+        self._version: int | None = None  # cache of table v
         self.undo: Undo | None = None  # undo log of the current command, if it may be rolled back
         self._entry_key = lru_cache(1)(keys.named)  # a name is usually looked up, then written or removed
         self.volume = self._read_volume()
@@ -77,10 +79,23 @@ class State:
         """Drop all caches after the contents of the store have been replaced."""
         self.newest_requests.clear()
         self.known_sessions.clear()
-        self._converting = None
+        self._converting = self._version = None
         self._bare.clear()
         self.known_realms = self.known_regions = self.known_leases = None
         self.volume = self._read_volume()
+
+    @property
+    def version(self) -> int:
+        """The cluster version (dwd.model.cluster_version)."""
+        if self._version is None:
+            raw = self.store.get(keys.VERSION)
+            self._version = BASELINE if raw is None else records.VERSION.decode(raw).version
+        return self._version
+
+    def put_version(self, version: int) -> None:
+        """Store the cluster version."""
+        self._version = version
+        self.put(keys.VERSION, records.VERSION.encode(records.VersionRecord(self.index, version)))
 
     @property
     def exists(self) -> bool:

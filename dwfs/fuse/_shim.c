@@ -1,0 +1,345 @@
+/*
+ * The FUSE operations and request fields that pyfuse3 does not expose. See dwfs/fuse/shim.py.
+ *
+ * This library is loaded with RTLD_GLOBAL before pyfuse3, so pyfuse3 calls the session functions defined here. They
+ * complete its operations table and then call libfuse. Only public libfuse structures and the kernel's request header
+ * are used.
+ *
+ * Requests are processed one at a time on the event loop's thread. A callback records its request in static storage,
+ * and Python collects it before the next request is read.
+ */
+#define PY_SSIZE_T_CLEAN
+#include <Python.h>
+
+#define FUSE_USE_VERSION 32
+#include <dlfcn.h>
+#include <fcntl.h>
+#include <fuse3/fuse_lowlevel.h>
+#include <stdbool.h>
+#include <sys/file.h>
+
+#define EXPORTED __attribute__((visibility("default")))
+
+/* From linux/fuse.h, which may be older than the running kernel. */
+enum { OPCODE_ACCESS = 34, OPCODE_CREATE = 35, OPCODE_SYNCFS = 50, OPCODE_TMPFILE = 51 };
+struct request_head {
+    uint32_t length;
+    uint32_t opcode;
+};
+
+static struct fuse_lowlevel_ops original; /* pyfuse3's handlers */
+static bool is_active;
+static bool forwards_locks = true;
+static PyObject *on_interrupt;
+
+/* The request that Python has not collected yet. */
+static struct {
+    const char *name;
+    fuse_req_t request;
+    int count;
+    uint64_t arguments[7];
+} pending;
+
+/* Fields of the latest request that pyfuse3 drops. */
+static uint32_t last_opcode;
+static int last_write_flags;
+static int last_xattr_flags;
+static uint64_t last_lock_owner;
+
+#define DEFER(name, request, ...)                                                  \
+    do {                                                                           \
+        const uint64_t values[] = {__VA_ARGS__};                                   \
+        defer(name, request, values, (int)(sizeof values / sizeof values[0]));     \
+    } while (0)
+
+static void defer(const char *name, fuse_req_t request, const uint64_t *arguments, int count)
+{
+    if (pending.name != NULL) { /* the caller would otherwise wait forever */
+        fuse_reply_err(pending.request, EIO);
+    }
+    pending.name = name;
+    pending.request = request;
+    pending.count = count;
+    memcpy(pending.arguments, arguments, count * sizeof arguments[0]);
+}
+
+/* Operations that pyfuse3 lacks */
+
+static void on_getlk(fuse_req_t request, fuse_ino_t inode, struct fuse_file_info *file, struct flock *lock)
+{
+    DEFER("getlk", request, file->fh, file->lock_owner, lock->l_type, lock->l_start, lock->l_len);
+}
+
+static void on_setlk(fuse_req_t request, fuse_ino_t inode, struct fuse_file_info *file, struct flock *lock, int waits)
+{
+    DEFER("setlk", request, file->fh, file->lock_owner, lock->l_type, lock->l_start, lock->l_len, lock->l_pid, waits);
+}
+
+static void on_flock(fuse_req_t request, fuse_ino_t inode, struct fuse_file_info *file, int operation)
+{
+    int type = operation & LOCK_UN ? F_UNLCK : operation & LOCK_EX ? F_WRLCK : F_RDLCK;
+    DEFER("flock", request, file->fh, file->lock_owner, type, !(operation & LOCK_NB));
+}
+
+static void on_fallocate(fuse_req_t request, fuse_ino_t inode, int mode, off_t offset, off_t length,
+                         struct fuse_file_info *file)
+{
+    DEFER("fallocate", request, file->fh, mode, offset, length);
+}
+
+static void on_lseek(fuse_req_t request, fuse_ino_t inode, off_t offset, int whence, struct fuse_file_info *file)
+{
+    DEFER("lseek", request, file->fh, offset, whence);
+}
+
+static void on_copy_file_range(fuse_req_t request, fuse_ino_t source, off_t source_offset,
+                               struct fuse_file_info *source_file, fuse_ino_t target, off_t target_offset,
+                               struct fuse_file_info *target_file, size_t length, int flags)
+{
+    DEFER("copy_file_range", request, target_file->fh, target_offset, source_file->fh, source_offset, length);
+}
+
+/* Operations of pyfuse3 with fields that it drops */
+
+static void on_access(fuse_req_t request, fuse_ino_t inode, int mask)
+{
+    if (last_opcode == OPCODE_SYNCFS) {
+        const uint64_t none = 0;
+        defer("syncfs", request, &none, 0);
+    } else {
+        original.access(request, inode, mask);
+    }
+}
+
+static void on_write_buf(fuse_req_t request, fuse_ino_t inode, struct fuse_bufvec *data, off_t offset,
+                         struct fuse_file_info *file)
+{
+    last_write_flags = file->writepage ? -1 : file->flags;
+    original.write_buf(request, inode, data, offset, file);
+}
+
+static void on_flush(fuse_req_t request, fuse_ino_t inode, struct fuse_file_info *file)
+{
+    last_lock_owner = file->lock_owner;
+    original.flush(request, inode, file);
+}
+
+/* pyfuse3 would implement the flags with a separate getxattr, which is not atomic. */
+static void on_setxattr(fuse_req_t request, fuse_ino_t inode, const char *name, const char *value, size_t size,
+                        int flags)
+{
+    last_xattr_flags = flags;
+    original.setxattr(request, inode, name, value, size, 0);
+}
+
+/* The libfuse functions that pyfuse3 calls */
+
+static struct fuse_lowlevel_ops completed(const struct fuse_lowlevel_ops *given, size_t size)
+{
+    struct fuse_lowlevel_ops all = {0};
+    memcpy(&all, given, size < sizeof all ? size : sizeof all);
+    if (all.flush == on_flush) { /* one of libfuse's constructors has called the other */
+        return all;
+    }
+    if (!all.access || !all.write_buf || !all.flush || !all.setxattr) { /* not a known pyfuse3: stay inactive */
+        return all;
+    }
+    original = all;
+    all.access = on_access;
+    all.write_buf = on_write_buf;
+    all.flush = on_flush;
+    all.setxattr = on_setxattr;
+    all.fallocate = on_fallocate;
+    all.lseek = on_lseek;
+    all.copy_file_range = on_copy_file_range;
+    if (forwards_locks) { /* libfuse negotiates locks with the kernel if these are set */
+        all.getlk = on_getlk;
+        all.setlk = on_setlk;
+        all.flock = on_flock;
+    }
+    is_active = true;
+    return all;
+}
+
+/* Assembler labels are needed because libfuse 3.17 defines these names as macros or with private types. */
+EXPORTED struct fuse_session *new_session(struct fuse_args *, const struct fuse_lowlevel_ops *, size_t, void *)
+    __asm__("fuse_session_new");
+EXPORTED struct fuse_session *new_versioned_session(struct fuse_args *, const struct fuse_lowlevel_ops *, size_t,
+                                                    void *, void *) __asm__("fuse_session_new_versioned");
+EXPORTED void process_buffer(struct fuse_session *, const struct fuse_buf *) __asm__("fuse_session_process_buf");
+
+struct fuse_session *new_session(struct fuse_args *arguments, const struct fuse_lowlevel_ops *given, size_t size,
+                                 void *data)
+{
+    __typeof__(new_session) *next = dlsym(RTLD_NEXT, "fuse_session_new");
+    struct fuse_lowlevel_ops all = completed(given, size);
+    return next ? next(arguments, &all, sizeof all, data) : NULL;
+}
+
+struct fuse_session *new_versioned_session(struct fuse_args *arguments, const struct fuse_lowlevel_ops *given,
+                                           size_t size, void *version, void *data)
+{
+    __typeof__(new_versioned_session) *next = dlsym(RTLD_NEXT, "fuse_session_new_versioned");
+    struct fuse_lowlevel_ops all = completed(given, size);
+    return next ? next(arguments, &all, sizeof all, version, data) : NULL;
+}
+
+/*
+ * Older versions of libfuse reject TMPFILE and SYNCFS, so they are presented as requests with the same layout and
+ * reply. TMPFILE becomes a CREATE whose flags include O_TMPFILE. Only large writes are left in a pipe.
+ */
+void process_buffer(struct fuse_session *session, const struct fuse_buf *buffer)
+{
+    static __typeof__(process_buffer) *next;
+    if (next == NULL) {
+        next = dlsym(RTLD_NEXT, "fuse_session_process_buf");
+    }
+    last_opcode = 0;
+    if (is_active && !(buffer->flags & FUSE_BUF_IS_FD) && buffer->size >= sizeof(struct request_head)) {
+        struct request_head *head = buffer->mem;
+        last_opcode = head->opcode;
+        if (last_opcode == OPCODE_TMPFILE) {
+            head->opcode = OPCODE_CREATE;
+        } else if (last_opcode == OPCODE_SYNCFS) {
+            head->opcode = OPCODE_ACCESS;
+        }
+    }
+    next(session, buffer);
+}
+
+/* The Python module; _shim.pyi describes its functions. */
+
+static PyObject *py_is_active(PyObject *module, PyObject *unused) { return PyBool_FromLong(is_active); }
+static PyObject *py_write_flags(PyObject *module, PyObject *unused) { return PyLong_FromLong(last_write_flags); }
+static PyObject *py_xattr_flags(PyObject *module, PyObject *unused) { return PyLong_FromLong(last_xattr_flags); }
+static PyObject *py_lock_owner(PyObject *module, PyObject *unused) { return PyLong_FromLongLong(last_lock_owner); }
+
+static PyObject *py_configure(PyObject *module, PyObject *arguments)
+{
+    int locks;
+    PyObject *callback;
+    if (!PyArg_ParseTuple(arguments, "pO", &locks, &callback)) {
+        return NULL;
+    }
+    forwards_locks = locks;
+    Py_XSETREF(on_interrupt, Py_NewRef(callback));
+    Py_RETURN_NONE;
+}
+
+static PyObject *py_take(PyObject *module, PyObject *unused)
+{
+    if (pending.name == NULL) {
+        Py_RETURN_NONE;
+    }
+    PyObject *arguments = PyTuple_New(pending.count);
+    for (int i = 0; arguments != NULL && i < pending.count; i++) {
+        PyObject *value = PyLong_FromLongLong((int64_t)pending.arguments[i]);
+        if (value == NULL) {
+            Py_CLEAR(arguments);
+        } else {
+            PyTuple_SET_ITEM(arguments, i, value);
+        }
+    }
+    const char *name = pending.name;
+    pending.name = NULL;
+    return Py_BuildValue("sNN", name, PyLong_FromVoidPtr(pending.request), arguments);
+}
+
+static int as_request(PyObject *number, fuse_req_t *request)
+{
+    *request = PyLong_AsVoidPtr(number);
+    return !PyErr_Occurred();
+}
+
+static PyObject *py_caller(PyObject *module, PyObject *number)
+{
+    fuse_req_t request;
+    if (!as_request(number, &request)) {
+        return NULL;
+    }
+    const struct fuse_ctx *context = fuse_req_ctx(request);
+    return Py_BuildValue("iII", context->pid, context->uid, context->gid);
+}
+
+static void interrupted(fuse_req_t request, void *unused)
+{
+    PyGILState_STATE state = PyGILState_Ensure();
+    PyObject *result = PyObject_CallFunction(on_interrupt, "N", PyLong_FromVoidPtr(request));
+    if (result == NULL) {
+        PyErr_WriteUnraisable(on_interrupt);
+    }
+    Py_XDECREF(result);
+    PyGILState_Release(state);
+}
+
+static PyObject *py_watch(PyObject *module, PyObject *number)
+{
+    fuse_req_t request;
+    if (!as_request(number, &request)) {
+        return NULL;
+    }
+    fuse_req_interrupt_func(request, interrupted, NULL);
+    Py_RETURN_NONE;
+}
+
+static PyObject *py_reply_status(PyObject *module, PyObject *arguments)
+{
+    fuse_req_t request;
+    int error;
+    if (!PyArg_ParseTuple(arguments, "O&i", as_request, &request, &error)) {
+        return NULL;
+    }
+    return PyLong_FromLong(fuse_reply_err(request, error));
+}
+
+static PyObject *py_reply_offset(PyObject *module, PyObject *arguments)
+{
+    fuse_req_t request;
+    long long offset;
+    if (!PyArg_ParseTuple(arguments, "O&L", as_request, &request, &offset)) {
+        return NULL;
+    }
+    return PyLong_FromLong(fuse_reply_lseek(request, offset));
+}
+
+static PyObject *py_reply_length(PyObject *module, PyObject *arguments)
+{
+    fuse_req_t request;
+    Py_ssize_t length;
+    if (!PyArg_ParseTuple(arguments, "O&n", as_request, &request, &length)) {
+        return NULL;
+    }
+    return PyLong_FromLong(fuse_reply_write(request, length));
+}
+
+static PyObject *py_reply_lock(PyObject *module, PyObject *arguments)
+{
+    fuse_req_t request;
+    int type, pid;
+    long long start, length;
+    if (!PyArg_ParseTuple(arguments, "O&(iLLi)", as_request, &request, &type, &start, &length, &pid)) {
+        return NULL;
+    }
+    struct flock lock = {.l_type = type, .l_whence = SEEK_SET, .l_start = start, .l_len = length, .l_pid = pid};
+    return PyLong_FromLong(fuse_reply_lock(request, &lock));
+}
+
+static PyMethodDef functions[] = {
+    {"configure", py_configure, METH_VARARGS, NULL},
+    {"is_active", py_is_active, METH_NOARGS, NULL},
+    {"write_flags", py_write_flags, METH_NOARGS, NULL},
+    {"xattr_flags", py_xattr_flags, METH_NOARGS, NULL},
+    {"lock_owner", py_lock_owner, METH_NOARGS, NULL},
+    {"take", py_take, METH_NOARGS, NULL},
+    {"caller", py_caller, METH_O, NULL},
+    {"watch", py_watch, METH_O, NULL},
+    {"reply_status", py_reply_status, METH_VARARGS, NULL},
+    {"reply_offset", py_reply_offset, METH_VARARGS, NULL},
+    {"reply_length", py_reply_length, METH_VARARGS, NULL},
+    {"reply_lock", py_reply_lock, METH_VARARGS, NULL},
+    {NULL, NULL, 0, NULL},
+};
+
+static struct PyModuleDef definition = {PyModuleDef_HEAD_INIT, .m_name = "_shim", .m_size = -1, .m_methods = functions};
+
+PyMODINIT_FUNC PyInit__shim(void) { return PyModule_Create(&definition); }

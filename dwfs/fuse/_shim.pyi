@@ -1,0 +1,19 @@
+from collections.abc import Callable
+
+# A request is identified by its address. It must receive exactly one reply, after which the address is invalid. The
+# reply functions return 0 or a negative errno.
+
+def configure(forwards_locks: bool, on_interrupt: Callable[[int], None], /) -> None: ...  # before pyfuse3.init
+def is_active() -> bool: ...  # whether pyfuse3 created its session through the shim
+
+# Fields of the request that a pyfuse3 handler has just received. They are valid until its first await.
+def write_flags() -> int: ...  # the descriptor's current flags, or -1 for the write-back of a mapped page
+def xattr_flags() -> int: ...
+def lock_owner() -> int: ...  # of a flush
+def take() -> tuple[str, int, tuple[int, ...]] | None: ...  # operation, request and arguments
+def caller(request: int, /) -> tuple[int, int, int]: ...  # thread id, uid and gid
+def watch(request: int, /) -> None: ...  # calls on_interrupt if the kernel interrupts, or has interrupted, the request
+def reply_status(request: int, errno: int, /) -> int: ...
+def reply_offset(request: int, offset: int, /) -> int: ...
+def reply_length(request: int, length: int, /) -> int: ...
+def reply_lock(request: int, lock: tuple[int, int, int, int], /) -> int: ...  # type, start, length and pid
