@@ -49,6 +49,7 @@ from dwfs.fuse.diagnostics_server import DiagnosticsServer
 from dwfs.fuse.inherited_fds import given_up
 from dwfs.fuse.init_hook import InitRelay
 from dwfs.fuse.interrupts import Interrupter
+from dwfs.fuse.lock_operations import LockOperations
 from dwfs.fuse.operations import Operations
 from dwfs.fuse.pending_signals import gives_up
 from dwfs.fuse.shim import ShimRequests
@@ -83,8 +84,9 @@ def build(mountpoint: Path, volume: VolumeOptions, options: MountOptions) -> Mou
     client = Client(_client_options(mountpoint, volume, options), listener, watch)
     patience = WaitRegistry(client.silence)
     engine = assemble(client, listener, options, patience, feed_pages)
-    operations = Operations(engine.namespace, engine.files, engine.directories, engine.orphans, engine.coherence)
+    operations = Operations(engine)
     shim = ShimRequests()
+    LockOperations(engine.locks).register(shim)
     reporter = Reporter(client, engine.dirty, operations.traffic)
     interrupter = _interrupter(client, patience, engine.handles, mountpoint)
     looks = DiagnosticsServer(os.fsencode(volume.data), client, engine.names, engine.coherence, reporter, interrupter)
@@ -146,7 +148,7 @@ async def run(
 
 
 def _mount(mountpoint: Path, volume: VolumeOptions, options: MountOptions, parts: MountComponents) -> InitRelay | None:
-    parts.shim.configure(forwards_locks=False)
+    parts.shim.configure(forwards_locks=not options.local_locks)
     try:
         pyfuse3.init(parts.operations, str(mountpoint), options.for_fuse(volume.data))
     except RuntimeError as error:
@@ -159,7 +161,9 @@ def _mount(mountpoint: Path, volume: VolumeOptions, options: MountOptions, parts
     except Fault:
         pyfuse3.close(unmount=True)
         raise
-    return init_hook.install(descriptor)
+    relay = init_hook.install(descriptor)
+    parts.engine.files.maps_direct = relay is not None and relay.maps_direct
+    return relay
 
 
 async def _serve(

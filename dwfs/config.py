@@ -21,7 +21,7 @@ _TIMEOUT_MAX_S: Final = 3600.0
 _SUBTYPE: Final = "dwfs"
 _FOR_THE_KERNEL: Final = frozenset({"dev", "nodev", "suid", "nosuid", "exec", "noexec", "dirsync"})
 _DEFAULTS: Final = frozenset({"defaults", "default_permissions", "nodiratime"})  # always in effect
-_SWITCHES: Final = ("ro", "rw", "noatime", "relatime", "strictatime", "allow_other", "sync", "async")
+_SWITCHES: Final = ("ro", "rw", "noatime", "relatime", "strictatime", "allow_other", "sync", "async", "local_locks")
 _VALUED: Final = (
     "timeout=SECONDS",
     "fsname=NAME",
@@ -45,6 +45,7 @@ class MountOptions:
     strict_atime: bool = False  # update on every read that reaches the mount
     allow_other: bool = False
     sync: bool = False  # every write and metadata change is durable before it returns
+    local_locks: bool = False  # file locks exclude only processes on this mount
     timeout: float = TIMEOUT_DEFAULT_S  # seconds to wait for an unresponsive daemon
     fsname: str | None = None
     trace_rate: float | None = None  # fraction of operations sampled; None uses the daemon's rate
@@ -158,6 +159,8 @@ def _switched(options: MountOptions, word: str) -> MountOptions | None:
             return attrs.evolve(options, atime=word != "noatime", strict_atime=word == "strictatime")
         case "allow_other":
             return attrs.evolve(options, allow_other=True)
+        case "local_locks":
+            return attrs.evolve(options, local_locks=True)
         case "sync" | "async":
             return attrs.evolve(options, sync=word == "sync")
         case _:

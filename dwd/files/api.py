@@ -21,9 +21,10 @@ from dwd.files.space import SpaceTracker
 from dwd.files.writer import FileWriter
 from dwd.metadata.metadata import Metadata
 from dwd.metadata.routing import SessionOperation
-from dwd.model.errors import NoSpace
+from dwd.model.errors import NamespaceRefusal, NoSpace
 from dwd.model.ids import SessionId
 from dwd.statemachine.geo.realms import NOT_AT_HOME, as_told
+from dwd.statemachine.namespace import leases, locks
 from dwd.statemachine.schema.commands import FileData, LeaveWhiteout, Link, MakeNode, SetXattr, StoreData
 from dwd.statemachine.schema.outcomes import Done, Outcome, Refused
 from dwd.wire.messages import Mutate, Mutation, Store
@@ -92,6 +93,7 @@ class FileApi:
         """
         operation = request.operation
         if self._forwarder.is_sent(operation):
+            self._check_fence(session, operation)
             pending.start(_finish_with(self._forwarder.change(session, request), pending))
             return False
         if type(operation) in _GROWING:
@@ -109,6 +111,8 @@ class FileApi:
             BadRequest, NoSpace: nothing was changed.
         """
         is_forwarded = self._forwarder.is_sent(StoreData(None, request.files))
+        if is_forwarded:
+            self._check_fence(session, StoreData(None, request.files))
         stored = partial(self._stored, request, pending, is_forwarded=is_forwarded)
         if not (is_forwarded or length):
             self._writer.store_inline(session, request, stored)
@@ -134,6 +138,11 @@ class FileApi:
         if self._space.is_roomy:
             self._metadata.haste.note()
         self._metadata.when_durable(durable)
+
+    def _check_fence(self, session: SessionId, operation: Mutation | StoreData) -> None:
+        """Refuse to forward a change for a session that has lost its locks, which the primary does not know."""
+        if locks.is_fenced(self._metadata.state, session, operation):
+            raise NamespaceRefusal(leases.FENCED.number, "the mount has lost its file locks")
 
     def _check_metadata_space(self, session: SessionId, request: Mutate) -> None:
         """Raise NoSpace if there is no space for new metadata, unless the request is a retry of a completed one."""

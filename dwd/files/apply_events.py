@@ -12,11 +12,14 @@ from dwd.statemachine.schema.commands import (
     BeginRotation,
     CloseSession,
     Command,
+    ExpireLocks,
     PutBrick,
+    PutLocks,
     PutNode,
     RaiseVersion,
     Reap,
     RecallLeases,
+    RenewLocks,
     ReturnLeases,
     RevokeLeases,
     UseToken,
@@ -46,17 +49,22 @@ class ApplyEventDispatcher:
         if type(command.operation) in _WATCHED:
             self._tell(command)
 
-    def _tell(self, command: Command) -> None:
+    def _tell(self, command: Command) -> None:  # noqa: C901, PLR0912 - one case per command
         match command.operation:
             case Reap(numbers=numbers):
                 self.orphans.gone(numbers)
             case CloseSession(session=session):
                 self.mounts.closed(session)
+                self.mounts.locks.changed()
                 self.mounts.recalling.look()
             case RecallLeases() | RevokeLeases():
                 self.mounts.recalling.look()
             case ReturnLeases():
                 self.mounts.recalling.heard_of(command.session)
+            case PutLocks(number=number):
+                self.mounts.locks.changed(number, command.session)
+            case RenewLocks() | ExpireLocks():
+                self.mounts.locks.changed()
             case RaiseVersion():
                 self.mounts.announce_version()
             case PutBrick():
@@ -74,6 +82,7 @@ class ApplyEventDispatcher:
     def replaced(self) -> None:
         """Notify all services that the entire state was replaced."""
         self.mounts.reload()
+        self.mounts.locks.changed()
         self.mounts.announce_version()
         self.roster.call()
         self.nodes_changed()
@@ -84,4 +93,5 @@ class ApplyEventDispatcher:
 _WATCHED = frozenset(
     {Reap, CloseSession, PutBrick, PutNode, UseToken, BeginRotation, AdvanceRotation, RaiseVersion}
     | {CreateRegionGroup, JoinRegionGroup, PutRegion, RecallLeases, RevokeLeases, ReturnLeases}
+    | {PutLocks, RenewLocks, ExpireLocks}
 )

@@ -136,7 +136,8 @@ class LeaseRecaller:
         state = self._metadata.state
         if not leases.table(state).by_id:
             return set()
-        return leases.obstacles(state, asked.session, leases.touched(state, asked.operation), to_write=True)
+        touched = leases.touched(state, asked.operation)
+        return leases.obstacles(state, asked.session, touched, to_write=leases.changes_inodes(asked.operation))
 
     def _wait(self, obstacles: FindBlockingLeases, go_on: Callable[[], None]) -> None:
         known = obstacles()

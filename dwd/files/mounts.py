@@ -21,6 +21,7 @@ import trio
 from dwd.consensus.role import ALONE, NodeRole
 from dwd.files.cache_invalidation import ReplyInvalidator
 from dwd.files.lease_recall import LeaseRecaller
+from dwd.files.lock_monitor import LockMonitor
 from dwd.files.mount_metrics import MountMetricsAggregator
 from dwd.files.orphans import OrphanTracker
 from dwd.files.space import SpaceTracker
@@ -39,6 +40,7 @@ from dwd.statemachine.namespace import leases
 from dwd.statemachine.namespace.sessions import find_session
 from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.commands import CloseSession, OpenSession
+from dwd.statemachine.schema.records import LockHolderState
 from dwd.statemachine.schema.state import State
 from dwd.wire.messages import (
     PROTOCOL_VERSION,
@@ -110,6 +112,7 @@ class Mounts:
         self._part = part
         self._recalls = 0  # recalls of the volume lease since startup
         self.recalling = LeaseRecaller(metadata, self)
+        self.locks = LockMonitor(metadata, self)
         self.lasting = ReplyInvalidator()
         self._is_shared = False  # permanent once set: other nodes may have mounts
         self._volume = volume
@@ -242,8 +245,10 @@ class Mounts:
         return self._part.is_alone() and not self._is_shared and _is_all_ours(self._metadata.state)
 
     def _is_unhindered(self, mount: Mount) -> bool:
-        """Return whether the mount is unfenced and no other session's lease could block its write-back."""
-        table = leases.table(self._metadata.state)
+        """Return whether the mount is unfenced and no other session's lease or lock could block its write-back."""
+        table, locks = leases.table(self._metadata.state), self._metadata.state.locks
+        if locks.by_session.keys() - {mount.session} or locks.state_of(mount.session) is LockHolderState.FENCED:
+            return False
         return not table.is_fenced(mount.session) and all(one.session == mount.session for one in table.by_id.values())
 
     @property
@@ -379,6 +384,7 @@ class Mounts:
         """Expire disconnected sessions, and recall an exclusive mount when another region may make changes."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.recalling.run)
+            nursery.start_soon(self.locks.run)
             await self._look_on()
 
     async def _look_on(self) -> None:

@@ -12,13 +12,14 @@ from dwd.files.space import SpaceTracker
 from dwd.metadata.early_acks import Key
 from dwd.metadata.metadata import Metadata
 from dwd.metadata.routing import SessionOperation
+from dwd.model.cluster_version import SHARED_FILES
 from dwd.model.errors import Overloaded
 from dwd.model.ids import RequestNumber, SessionId
 from dwd.model.protection import Protection
 from dwd.model.segment import Segment
 from dwd.segments.segments import Segments
 from dwd.statemachine.namespace.policies import effective, strongest
-from dwd.statemachine.schema.commands import FileData, StoreData
+from dwd.statemachine.schema.commands import AppendData, FileData, StoreData
 from dwd.statemachine.schema.outcomes import Outcome
 from dwd.wire.checks import check_store
 from dwd.wire.messages import Store
@@ -134,7 +135,8 @@ class FileWriter:
     def _submit(
         self, session: SessionId, request: Store, segment: Segment | None, done: Callable[[Outcome], None]
     ) -> None:
-        asked = SessionOperation(StoreData(segment, request.files), session, request.request, request.answered)
+        kind = AppendData if request.append and self._metadata.state.version >= SHARED_FILES else StoreData
+        asked = SessionOperation(kind(segment, request.files), session, request.request, request.answered)
         if self._eventually is None or not self._eventually.suffices(request.files):
             self._ask(asked, done)
             return

@@ -28,7 +28,7 @@ from dwd.model.ids import NodeId, RequestNumber, SessionId, Term
 from dwd.model.invariants import invariant
 from dwd.model.trace import TRACE, ActiveSpan
 from dwd.model.units import MIB
-from dwd.statemachine.schema.commands import Command, OpenSession, Operation, Relocate, SetXattr, StoreData
+from dwd.statemachine.schema.commands import Command, OpenSession, Operation, PutLocks, Relocate, SetXattr, StoreData
 from dwd.statemachine.schema.outcomes import Outcome, Refused
 from dwd.statemachine.schema.region_commands import RestoreShadowed
 
@@ -335,10 +335,12 @@ def _frames(batch: Sequence[_PendingOperation]) -> Iterator[list[_PendingOperati
 
 
 def _bytes_of(operation: Operation) -> int:
-    if type(operation) is StoreData:
+    if isinstance(operation, StoreData):
         files = operation.files
         inline = sum(len(raw) for file in files for _, raw in file.inline)
         return _LEAST_BYTES + inline + _ROW_BYTES * sum(1 + len(file.ranges) for file in files)
+    if type(operation) is PutLocks:
+        return _LEAST_BYTES + _ROW_BYTES * (1 + len(operation.held) + len(operation.waits))
     if type(operation) is SetXattr:
         return _LEAST_BYTES + len(operation.value)
     if type(operation) is Relocate:

@@ -29,7 +29,7 @@ from dwd.statemachine.geo import (
     stable_cut,
     votes,
 )
-from dwd.statemachine.namespace import attributes, files, leases, policies, read_levels, sessions, tree
+from dwd.statemachine.namespace import attributes, files, leases, locks, policies, read_levels, sessions, tree
 from dwd.statemachine.schema import commands, merge_rows, region_commands
 from dwd.statemachine.schema.commands import (
     Command,
@@ -67,7 +67,7 @@ def apply(state: State, index: LogIndex, command: Command) -> Outcome:
     kept = sessions.recall(state, command)
     if kept is not None:
         return kept
-    hindrance = leases.hindrance(state, command)
+    hindrance = locks.hindrance(state, command)
     if hindrance is leases.LEASED:
         return leases.LEASED
     outcome = hindrance or _perform(state, command)
@@ -78,11 +78,11 @@ def apply(state: State, index: LogIndex, command: Command) -> Outcome:
 
 def _perform(state: State, command: Command) -> Outcome:
     writes, clock = state.writes, state.volume.clock
+    operation = command.operation
     try:
-        if state.volume.region:
-            done = shipping.perform(state, command.operation, _dispatch)
-        else:
-            done = _dispatch(state, command.operation)
+        if type(operation) is commands.AppendData:
+            operation = files.resolve_append(state, operation)
+        done = shipping.perform(state, operation, _dispatch) if state.volume.region else _dispatch(state, operation)
     except NamespaceRefusal as refusal:
         invariant(state.writes == writes, "N6", command)
         state.volume.clock = clock
@@ -164,6 +164,8 @@ def _dispatch(state: State, operation: Operation) -> Done:  # noqa: C901, PLR091
             return tree.leave_whiteout(state, operation)
         case TakeLease() | ReturnLeases() | RecallLeases() | RevokeLeases():
             return leases.perform(state, operation)
+        case commands.PutLocks() | commands.RenewLocks() | commands.ExpireLocks():
+            return locks.perform(state, operation)
         case _:
             return _dispatch_regions(state, operation)
 

@@ -10,8 +10,10 @@ from itertools import pairwise
 from typing import Final
 
 from dwd.model.errors import BadRequest, NamespaceRefusal
+from dwd.model.file_lock import END_OF_FILE, FileLock
 from dwd.model.limits import (
     FILE_BYTES_MAX,
+    FILE_LOCKS_MAX,
     INLINE_BYTES_MAX,
     INODE_NUMBERS_LENT_MAX,
     LABEL_CHARACTERS_MAX,
@@ -28,9 +30,11 @@ from dwd.statemachine.schema.commands import (
     LeaveWhiteout,
     Link,
     MakeNode,
+    PutLocks,
     RemoveDirectory,
     RemoveXattr,
     Rename,
+    RenewLocks,
     ReturnLeases,
     SetAttributes,
     SetXattr,
@@ -40,6 +44,7 @@ from dwd.statemachine.schema.commands import (
 )
 from dwd.wire.messages import (
     GetInode,
+    GetLock,
     GetXattr,
     Hello,
     ListXattrs,
@@ -70,7 +75,7 @@ _MASKED_MAX: Final = 0o777
 _TIME_LEAST, _TIME_MAX = -(1 << 63), (1 << 63) - 1  # ns
 
 
-def check_request(request: Request) -> None:
+def check_request(request: Request) -> None:  # noqa: C901, PLR0912 - one case per request
     """Check that every number and length in a request is in range. A Store also needs check_store().
 
     Raises:
@@ -97,6 +102,8 @@ def check_request(request: Request) -> None:
             _within("inode", request.number, 0, _NUMBER_MAX)
             _within("offset", request.offset, 0, _NUMBER_MAX)
             _within("length", request.length, 0, READ_BYTES_MAX)
+        case GetLock():
+            _check_locks(request.number, [request.wanted])
         case Measured():
             _check_measured(request)
         case Spans():
@@ -165,7 +172,7 @@ def _check_numbered(request: Mutate | Store) -> None:
     _within("answered", request.answered, 0, _NUMBER_MAX)
 
 
-def check_operation(operation: Mutation) -> None:  # noqa: C901 - one case per change
+def check_operation(operation: Mutation) -> None:  # noqa: C901, PLR0912 - one case per change
     """Check that every number and length in a mutation is in range. Raises BadRequest."""
     match operation:
         case MakeNode():
@@ -194,6 +201,20 @@ def check_operation(operation: Mutation) -> None:  # noqa: C901 - one case per c
             _within("inode number count", count, 1, INODE_NUMBERS_LENT_MAX)
         case TakeLease() | ReturnLeases():
             _check_leases(operation)
+        case PutLocks(number=number, held=held, waits=waits, wanted=wanted):
+            _check_locks(number, [*held, *(wait.lock for wait in (*waits, wanted) if wait is not None)])
+        case RenewLocks():
+            pass
+
+
+def _check_locks(number: int, locks: list[FileLock]) -> None:
+    _within("inode", number, 0, _NUMBER_MAX)
+    _within("locks:", len(locks), 0, 2 * FILE_LOCKS_MAX)  # unlocking part of a range adds a lock
+    for lock in locks:
+        _within("lock owner", lock.owner, -_NUMBER_MAX - 1, _NUMBER_MAX)
+        _within("lock start", lock.start, 0, END_OF_FILE - 1)
+        _within("lock end", lock.end, lock.start + 1, END_OF_FILE)
+        _within("pid", lock.pid, 0, _OWNER_MAX)
 
 
 def _check_leases(operation: TakeLease | ReturnLeases) -> None:
@@ -241,6 +262,8 @@ def check_store(request: Store, length: int) -> None:
     _within("payload length", length, 0, SEGMENT_BYTES_MAX)
     _within("count of ranges, inline pieces and files", sum(map(_weight, request.files)), 0, 2 * SEGMENT_RANGES_MAX)
     _within("ranges:", sum(len(file.ranges) for file in request.files), 0, SEGMENT_RANGES_MAX)
+    if request.append:
+        _within("files in an append:", len(request.files), 1, 1)
     inline = sum(len(data) for file in request.files for _, data in file.inline)
     _within("inline data length", inline, 0, INLINE_BYTES_MAX)
     for file in request.files:

@@ -11,6 +11,7 @@ import msgspec
 from dwd.codec.undecodable import UNDECODABLE
 from dwd.model.cluster_version import BASELINE
 from dwd.model.errors import BadRequest
+from dwd.model.file_lock import FileLock
 from dwd.model.ids import Epoch, InodeNumber, LeaseId, RequestNumber, SessionId, VolumeId
 from dwd.model.inode import Inode
 from dwd.model.limits import DIRECTORY_PAGE_ENTRIES_MAX
@@ -21,9 +22,11 @@ from dwd.statemachine.schema.commands import (
     LeaveWhiteout,
     Link,
     MakeNode,
+    PutLocks,
     RemoveDirectory,
     RemoveXattr,
     Rename,
+    RenewLocks,
     ReturnLeases,
     SetAttributes,
     SetXattr,
@@ -49,6 +52,8 @@ Mutation: TypeAlias = (
     | LeaveWhiteout
     | TakeLease
     | ReturnLeases
+    | PutLocks
+    | RenewLocks
 )
 
 
@@ -145,12 +150,15 @@ class Store(msgspec.Struct, frozen=True, array_like=True, tag=10):
 
     Either the ranges point into the payload, which is one segment, or all data is inline and there is no payload. With
     `durable`, the reply is sent only once this and all earlier changes would survive a power failure.
+
+    With `append`, the data is moved to the end of the file. Below cluster version 2 it stays at the given offsets.
     """
 
     request: RequestNumber
     answered: RequestNumber
     files: tuple[FileData, ...]
     durable: bool
+    append: bool = False
 
 
 class Barrier(msgspec.Struct, frozen=True, array_like=True, tag=11):
@@ -202,6 +210,13 @@ class Renew(msgspec.Struct, frozen=True, array_like=True, tag=18):
     """
 
 
+class GetLock(msgspec.Struct, frozen=True, array_like=True, tag=20):
+    """Find another session's lock that conflicts with a request. Reply: LockFound."""
+
+    number: InodeNumber
+    wanted: FileLock
+
+
 class TracingPolicy(msgspec.Struct, frozen=True, array_like=True):
     """A mount's tracing policy: a sampled fraction of operations, plus all that were slow or failed."""
 
@@ -228,6 +243,7 @@ Request: TypeAlias = (
     | Spans
     | Renew
     | ReadHashes
+    | GetLock
 )
 
 
@@ -358,8 +374,14 @@ class CacheableFound(msgspec.Struct, frozen=True, array_like=True, tag=45):
     inode: Inode | None
 
 
+class LockFound(msgspec.Struct, frozen=True, array_like=True, tag=47):
+    """A conflicting lock, or None."""
+
+    lock: FileLock | None
+
+
 _QueryReply: TypeAlias = Found | CacheableFound | Entries | Hashes | Value | Names | Bytes | Space | LeaseStatusReply
-Reply: TypeAlias = Welcome | _QueryReply | Changed | Stored | Leased | Acknowledged | Failed
+Reply: TypeAlias = Welcome | _QueryReply | LockFound | Changed | Stored | Leased | Acknowledged | Failed
 
 
 class Recall(msgspec.Struct, frozen=True, array_like=True, tag=64):
@@ -407,8 +429,18 @@ class VersionRaised(msgspec.Struct, frozen=True, array_like=True, tag=70):
     version: int
 
 
+class LocksAvailable(msgspec.Struct, frozen=True, array_like=True, tag=71):
+    """Notice that a waiting lock request on a file should be tried again."""
+
+    number: InodeNumber
+
+
+class LocksLost(msgspec.Struct, frozen=True, array_like=True, tag=72):
+    """Notice that the session may have lost its locks. The reply to RenewLocks confirms it."""
+
+
 # notifications unrelated to any request
-MountNotification: TypeAlias = Recall | Orphaned | Granted | LeasesRecalled | VersionRaised
+MountNotification: TypeAlias = Recall | Orphaned | Granted | LeasesRecalled | VersionRaised | LocksAvailable | LocksLost
 Push: TypeAlias = MountNotification | Logged | CacheInvalidated
 
 _encoder = msgspec.msgpack.Encoder()

@@ -135,6 +135,7 @@ class StoreThere(msgspec.Struct, frozen=True, array_like=True, tag=25):
     answered: RequestNumber
     files: tuple[FileData, ...]
     data: bytes
+    append: bool = False  # as in Store
 
 
 class AskWord(msgspec.Struct, frozen=True, array_like=True, tag=26):

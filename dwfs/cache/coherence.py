@@ -37,6 +37,12 @@ class Coherence:
         """
         return self._spells if self.exclusive else 0
 
+    def period(self, number: InodeNumber) -> int:
+        """Return a number that stays the same while no other mount can change an inode, or 0 if one can now."""
+        if self.exclusive:
+            return self._spells
+        return -self.leases.lease_of(number) if self.leases.trusts(number) else 0
+
     def trusts(self, number: InodeNumber) -> bool:
         """Return whether the cached state of an inode and its entries may be used to answer a request."""
         return self.exclusive or self.leases.trusts(number)

@@ -95,6 +95,14 @@ class Leases:
         """Return whether a write lease covers an inode."""
         return number in self._of and self._of[number].writes
 
+    def lease_of(self, number: InodeNumber) -> LeaseId:
+        """Return the lease that covers an inode, or NO_LEASE."""
+        return self._of[number].id if number in self._of else NO_LEASE
+
+    def write_lease_of(self, number: InodeNumber) -> LeaseId:
+        """Return the write lease that covers an inode, or NO_LEASE."""
+        return self._of[number].id if self.is_written(number) else NO_LEASE
+
     def is_unseen(self, number: InodeNumber) -> bool:
         """Return whether an inode was created under a lease still held, so that no other mount knows of it."""
         lease = self._of.get(number)

@@ -2,6 +2,9 @@
 
 An orphan is an inode whose last link has been removed. It may be released once the kernel has forgotten it and no
 handle is open. Until then the mount holds it, even across a daemon restart.
+
+The kernel does not forget an inode while it caches a name for it, and it does not learn when another mount removes the
+name. Such an orphan is therefore *disowned* after a delay: from then on, only open handles hold it.
 """
 
 from collections.abc import Iterable
@@ -16,6 +19,7 @@ class References:
         self._lookups: dict[InodeNumber, int] = {}
         self._opens: dict[InodeNumber, int] = {}
         self._orphans: set[InodeNumber] = set()
+        self._disowned: set[InodeNumber] = set()
         self._free: list[InodeNumber] = []  # unreferenced orphans not yet passed to take_free()
 
     def looked_up(self, number: InodeNumber) -> None:
@@ -50,6 +54,12 @@ class References:
             self._orphans.add(number)
             self._free_if_unheld(number)
 
+    def disown(self, number: InodeNumber) -> None:
+        """Stop counting the kernel's lookups of an orphan as references."""
+        if number in self._orphans:
+            self._disowned.add(number)
+            self._free_if_unheld(number)
+
     def was_known(self, number: InodeNumber) -> bool:
         """Return whether the kernel already knew an inode before the latest lookup."""
         return self._lookups.get(number, 0) > 1
@@ -77,9 +87,15 @@ class References:
     def take_free(self, count_max: int) -> tuple[InodeNumber, ...]:
         """Remove and return up to `count_max` unreferenced orphans, for the caller to release."""
         taken, self._free = self._free[:count_max], self._free[count_max:]
-        return tuple(taken)
+        held = {number for number in taken if self._is_held(number)}  # looked up just before it lost its last link
+        self._orphans |= held
+        self._disowned.difference_update(number for number in taken if number not in held)
+        return tuple(number for number in taken if number not in held)
+
+    def _is_held(self, number: InodeNumber) -> bool:
+        return number in self._opens or (number in self._lookups and number not in self._disowned)
 
     def _free_if_unheld(self, number: InodeNumber) -> None:
-        if number in self._orphans and number not in self._lookups and number not in self._opens:
+        if number in self._orphans and not self._is_held(number):
             self._orphans.discard(number)
             self._free.append(number)

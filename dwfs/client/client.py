@@ -31,6 +31,8 @@ from dwd.wire.messages import (
     Changed,
     Granted,
     LeasesRecalled,
+    LocksAvailable,
+    LocksLost,
     Logged,
     MountNotification,
     Mutate,
@@ -59,7 +61,17 @@ from dwfs.client.tracing import KEPT, TRACER
 from dwfs.client.waits import Interrupted, Wait
 
 _EXPIRY_PERIOD_S: Final = 0.25
-_PUSHES: Final = (Recall, Orphaned, Granted, LeasesRecalled, Logged, CacheInvalidated, VersionRaised)
+_PUSHES: Final = (
+    Recall,
+    Orphaned,
+    Granted,
+    LeasesRecalled,
+    Logged,
+    CacheInvalidated,
+    VersionRaised,
+    LocksAvailable,
+    LocksLost,
+)
 
 NamespaceOperation: TypeAlias = Mutation
 EarlyAckCallback: TypeAlias = (
@@ -190,16 +202,20 @@ class Client:
         """Whether the client is connected to a daemon."""
         return self._line is not None
 
-    def tell(self, operation: NamespaceOperation, stamp: int, heard: Callable[[Call], None]) -> None:
+    def tell(
+        self, operation: NamespaceOperation, stamp: int, heard: Callable[[Call], None], *, at_once: bool = False
+    ) -> None:
         """Send a mutation after all earlier requests, without waiting for the reply.
 
         `heard` is called on completion, however long the daemon is offline. Callbacks run in the order of the
-        mutations.
+        mutations. Unless `at_once` is set, it may wait briefly for others to be sent with.
         """
         request = Mutate(self._calls.number(), self._calls.answered(), operation, stamp)
         call = self._calls.add(request, (), patient=True)
         call.when_over(heard)
-        if self._line is not None:
+        if self._line is not None and at_once:
+            self._send(self._line, call)
+        elif self._line is not None:
             try:
                 self._line.outbox.gather(call.buffers[0])
             except OSError:
@@ -227,6 +243,11 @@ class Client:
         finally:
             if is_own:
                 TRACER.end("store", perf_counter() - began, failure)
+
+    async def append(self, file: FileData, payload: Sequence[bytes], *, durable: bool) -> Stored:
+        """Store data at the end of a file. Raises the same as `call`."""
+        request = Store(self._calls.number(), self._calls.answered(), (file,), durable, append=True)
+        return expect(await self.call(request, payload), Stored)
 
     def begin_store(self, files: tuple[FileData, ...], *, durable: bool, logged: EarlyAckCallback = None) -> Call:
         """Send a small inline store and poll briefly for the reply, without yielding.
@@ -414,7 +435,7 @@ class Client:
 
     def _give_up(self, call: Call, failure: DwError) -> None:
         self._calls.give_up(call, failure)
-        if isinstance(call.request, Mutate):
+        if isinstance(call.request, Mutate | Store):
             self._observer.abandoned()
 
     def _greeting(self) -> HelloState:

@@ -5,6 +5,7 @@ from typing import TypedDict
 import attrs
 import trio
 
+from dwd.host.procfs import lineage
 from dwfs.cache.coherence import Coherence
 from dwfs.cache.dirty import WriteBuffer
 from dwfs.cache.names import NameCache
@@ -13,6 +14,7 @@ from dwfs.cache.speculative_apply import SpeculativeState
 from dwfs.client.client import Client
 from dwfs.client.waits import WaitRegistry
 from dwfs.config import MountOptions
+from dwfs.engine.appends import Appender
 from dwfs.engine.directories import Directories
 from dwfs.engine.disk_cache import DiskCache
 from dwfs.engine.files import Files
@@ -21,9 +23,12 @@ from dwfs.engine.handles import Handles
 from dwfs.engine.inodes import Inodes
 from dwfs.engine.leases import LeaseManager
 from dwfs.engine.listener import Listener
+from dwfs.engine.locks import FileLocks
+from dwfs.engine.lost_locks import LostLocks
 from dwfs.engine.metadata_writeback import MetadataWriteback
 from dwfs.engine.namespace import Namespace
 from dwfs.engine.orphans import Orphans
+from dwfs.engine.page_cache import PageCache
 from dwfs.engine.page_cache_fill import PageCacheFiller, PageCacheStore
 from dwfs.engine.read_path import ReadPath
 
@@ -46,12 +51,15 @@ class Engine:
     directories: Directories
     files: Files
     namespace: Namespace
+    appender: Appender
+    pages: PageCache
+    locks: FileLocks
     disk: DiskCache  # the caller runs it if a cache directory is configured
 
     async def start(self, nursery: trio.Nursery) -> None:
         """Start the engine's background tasks."""
         await nursery.start(self.flusher.run)
-        for part in (self.feeder, self.orphans, self.listener, self.leasing):
+        for part in (self.feeder, self.orphans, self.listener, self.leasing, self.appender, self.pages, self.locks):
             nursery.start_soon(part.run)
 
 
@@ -77,6 +85,20 @@ def assemble(
     ahead = MetadataWriteback(
         **common, options=options, foresight=foresight, dirty=dirty, flusher=flusher, handles=handles, patience=patience
     )
+    appender = Appender(**common, dirty=dirty, flusher=flusher, handles=handles)
+    pages = PageCache(**common, handles=handles, drop_pages=listener.drop_pages, store_pages=feed_pages)
+    locks = FileLocks(
+        client=client,
+        coherence=coherence,
+        dirty=dirty,
+        flusher=flusher,
+        appender=appender,
+        ahead=ahead,
+        pages=pages,
+        handles=handles,
+        lost=LostLocks(handles, lineage),
+        patience=patience,
+    )
     files = Files(
         **common,
         options=options,
@@ -87,12 +109,21 @@ def assemble(
         orphans=orphans,
         references=references,
         handles=handles,
+        appender=appender,
+        pages=pages,
+        lost=locks.lost,
     )
     directories = Directories(**common, names=names, ahead=ahead, files=files, references=references, handles=handles)
     leasing = LeaseManager(
-        **common, options=options, names=names, foresight=foresight, flusher=flusher, directories=directories
+        **common,
+        options=options,
+        names=names,
+        foresight=foresight,
+        flusher=flusher,
+        directories=directories,
+        locks=locks,
     )
-    listener.introduce(client, orphans, flusher, feeder, ahead, leasing)
+    listener.introduce((client, orphans, flusher, feeder, ahead, leasing, locks))
     namespace = Namespace(
         **common,
         options=options,
@@ -108,4 +139,6 @@ def assemble(
         directories=directories,
     )
     known = (coherence, references, names, handles, dirty, inodes)
-    return Engine(*known, flusher, feeder, orphans, listener, leasing, directories, files, namespace, disk)
+    return Engine(
+        *known, flusher, feeder, orphans, listener, leasing, directories, files, namespace, appender, pages, locks, disk
+    )

@@ -86,12 +86,13 @@ class Directories:
         This returns early after any wait, because the page may have become stale.
         """
         shown, newest, looked_up = self._inodes.shown, self._inodes.cache.newest, self._references.looked_up
+        is_open = self._handles.is_open
         for entry in page.behind(position):
             stored = newest(entry.inode)
             inode = shown(stored)
-            waits = inode is not stored and self._inodes.is_in_doubt(inode.number)
+            waits = (inode is not stored or is_open(inode.number)) and self._files.needs_waiting(inode.number)
             if waits:
-                inode = await self._files.shown(stored)
+                inode = await self._files.published(stored)
             if not take(entry.name, inode, entry.cookie):
                 return None
             looked_up(inode.number)

@@ -14,7 +14,7 @@ from typing import Final
 
 import trio
 
-from dwd.model.errors import NamespaceRefusal
+from dwd.model.errors import DwError, NamespaceRefusal
 from dwd.model.ids import NO_LEASE, InodeNumber
 from dwd.model.inode import Inode, without_privileges
 from dwd.model.limits import FILE_BYTES_MAX
@@ -26,17 +26,21 @@ from dwfs.cache.references import References
 from dwfs.cache.times import atime_is_due
 from dwfs.client.client import Client
 from dwfs.config import MountOptions
+from dwfs.engine.appends import Appender
 from dwfs.engine.flusher import Flusher
 from dwfs.engine.handles import FileHandle, Handles
 from dwfs.engine.inodes import Inodes
 from dwfs.engine.kernel_notify import drop_attributes
+from dwfs.engine.lost_locks import LostLocks
 from dwfs.engine.orphans import Orphans
+from dwfs.engine.page_cache import PageCache
 from dwfs.engine.page_cache_fill import PageCacheFiller
 from dwfs.engine.read_path import ReadPath
 from dwfs.engine.timestamps import stamp
 
 _PRIVILEGES: Final = stat.S_ISUID | stat.S_ISGID
 CAPABILITIES: Final = b"security.capability"
+MAPPED: Final = -1  # in place of a write's flags: the kernel is writing back a page of a shared mapping
 
 
 class Files:
@@ -56,6 +60,9 @@ class Files:
         orphans: Orphans,
         references: References,
         handles: Handles,
+        appender: Appender,
+        pages: PageCache,
+        lost: LostLocks,
     ) -> None:
         self._client = client
         self._options = options
@@ -68,6 +75,10 @@ class Files:
         self._orphans = orphans
         self._references = references
         self._handles = handles
+        self._appender = appender
+        self._pages = pages
+        self._lost = lost
+        self.maps_direct = False  # whether the kernel allows shared mappings of handles that use direct I/O
         self._late_atime = options.atime and not options.read_only
         self._strict_atime = self._late_atime and options.strict_atime
 
@@ -97,11 +108,19 @@ class Files:
         self._references.opened(number)
         spell = self._coherence.spell
         fh = self._handles.open_file(number, flags, durable=self._options.sync, opener=opener, spell=spell)
+        handle, is_mappable = self._handles.file(fh), flags & os.O_ACCMODE == os.O_RDWR
         if not spell:
-            self._handles.file(fh).keeps_pages = self._coherence.leases.open(number)
+            handle.keeps_pages = self._coherence.leases.open(number)
+            if handle.append and handle.writes and (self.maps_direct or not is_mappable):
+                self._handles.make_direct(fh)  # the kernel neither splits its writes nor caches them at a stale size
         if self._handles.refused.take(number):
-            self._handles.file(fh).keeps_pages = False
+            handle.keeps_pages = False
+        self._pages.opened(number, keeps_pages=handle.keeps_pages, is_mappable=is_mappable)
         return fh
+
+    def is_direct(self, fh: int) -> bool:
+        """Return whether a file that was just opened must bypass the kernel's page cache."""
+        return self._handles.file(fh).is_direct
 
     def keeps_cache(self, fh: int) -> bool:
         """Return whether the kernel may keep its cached pages of a file that was just opened."""
@@ -111,6 +130,9 @@ class Files:
     async def read(self, fh: int, offset: int, size: int) -> bytes | bytearray | memoryview:
         """Read from a file. The result is short only at end of file."""
         handle = self._handles.file(fh)
+        self._pages.filled(handle.number, offset + size)
+        if self._appender.held and handle.is_direct:
+            await self._appender.wait_for_held(handle.number)
         while True:
             file = self._dirty.get(handle.number)
             if file is not None and self._inodes.is_in_doubt(handle.number):
@@ -122,17 +144,16 @@ class Files:
                 self._note_atime(inode)
             data = await self._read(fh, inode, offset, size)
             if file is None or landings == self._dirty.landings:
+                if len(data) < size:
+                    self._pages.filled(handle.number, FILE_BYTES_MAX)
                 return data  # otherwise a write completed during the read: retry
 
-    async def write(self, fh: int, offset: int, data: bytes) -> int:
-        """Buffer a write, and flush it if the file is synchronous or the volume is nearly full."""
+    async def write(self, fh: int, offset: int, data: bytes, flags: int | None = None) -> int:
+        """Write to a file. `flags` are the descriptor's current flags or MAPPED; None means those of the open."""
         handle = self._handles.file(fh)
         self._hint_error(handle)
         inode = await self._inodes.get_to_write(handle.number)
         spell = self._coherence.spell
-        is_known = 0 < handle.spell == spell  # whether the kernel knows the current file size
-        if handle.append and not is_known:
-            offset = (await self.shown(inode)).size
         if offset + len(data) > FILE_BYTES_MAX:
             raise NamespaceRefusal(errno.EFBIG)
         if inode.mode & _PRIVILEGES and without_privileges(inode.mode) != inode.mode:
@@ -142,6 +163,52 @@ class Files:
             handle.uncapped = spell
         if not self._flusher.has_room(len(data)):
             await self._flusher.make_room(len(data))
+        if self._lost.files:
+            self._lost.check_handle(fh)
+        if not handle.is_direct:
+            self._pages.filled(handle.number, offset + len(data))
+        appends = handle.append if flags is None else flags != MAPPED and bool(flags & os.O_APPEND)
+        if appends and not 0 < handle.spell == self._coherence.spell:  # the kernel may not know the file's size
+            await self._append(fh, inode, offset, data)
+        elif flags != MAPPED and (handle.is_direct or self._appender.held):
+            await self._write_beside_appends(handle, inode, offset, data)
+        elif self._buffer(handle, inode, offset, data):
+            await self._flush_write(handle)
+        return len(data)
+
+    async def _write_beside_appends(self, handle: FileHandle, inode: Inode, offset: int, data: bytes) -> None:
+        await self._appender.send_held(handle.number)
+        if self._buffer(handle, inode, offset, data):
+            await self._flush_write(handle)
+        if handle.is_direct:
+            await self._pages.prepare_growth(handle.number)
+
+    async def _append(self, fh: int, inode: Inode, offset: int, data: bytes) -> None:
+        handle, appender = self._handles.file(fh), self._appender
+        first = await appender.take_held(fh, handle.number, offset) if handle.number in appender.held else b""
+        end = appender.end_of(handle.number)
+        if not handle.is_direct and end != offset - len(first):
+            self._pages.misplaced(handle.number)
+        if not (first or handle.is_direct or self._options.sync) and appender.hold(fh, handle.number, offset, data):
+            return
+        try:
+            if end is None:
+                handle.atime_due = True
+                await appender.append(inode, first + data, durable=handle.durable)
+                self._hint_error(handle)
+            elif end + len(first) + len(data) > FILE_BYTES_MAX:
+                raise NamespaceRefusal(errno.EFBIG)
+            elif self._buffer(handle, inode, end, first + data):
+                await self._flush_write(handle)
+        except DwError:
+            if first:  # the kernel has counted that part as written
+                self._handles.failed(handle.number, errno.EIO)
+            raise
+        if handle.is_direct:
+            await self._pages.prepare_growth(handle.number)
+
+    def _buffer(self, handle: FileHandle, inode: Inode, offset: int, data: bytes) -> bool:
+        """Buffer a write; return whether it must be flushed, as the file is synchronous or the volume nearly full."""
         self._dirty.write(
             handle.number,
             offset,
@@ -150,20 +217,24 @@ class Files:
             mtime=stamp(),
             protection=inode.protection,
             realm=inode.realm,
-            lease=NO_LEASE if spell else self._coherence.leases.write(handle.number),
+            lease=NO_LEASE if self._coherence.exclusive else self._coherence.leases.write(handle.number),
         )
         self._flusher.written()
         handle.atime_due = True
+        return handle.durable or self._flusher.is_tight()
+
+    async def _flush_write(self, handle: FileHandle) -> None:
         if handle.durable:
             await self._sync(handle)
-        elif self._flusher.is_tight():
+        else:
             await self._flusher.flush_file(handle.number, durable=False)
             self._hint_error(handle)  # earlier writes may be lost too, so fsync also reports the error
-        return len(data)
 
     async def flush(self, fh: int) -> None:
         """Flush on close so that other mounts see the data, unless the file is exclusive or write-leased."""
         handle = self._handles.file(fh)
+        if self._appender.held:
+            await self._appender.send_held(handle.number)
         if not (self._coherence.exclusive or self._is_leased(handle.number)):
             await self._flusher.flush_file(handle.number, durable=False, early=True)
         self._hint_error(handle)
@@ -176,15 +247,38 @@ class Files:
         """Release a handle whose last descriptor was closed."""
         handle = self._handles.close_file(fh)
         self._reading.closed(fh)
+        self._pages.closed(handle.number)
         self._orphans.closed(handle.number)
 
     async def shown(self, inode: Inode) -> Inode:
         """Return a current inode as applications should see it. Raises Fault if the daemon is unavailable."""
-        if self._inodes.is_in_doubt(inode.number):
+        return self._inodes.shown(await self._settled(inode))
+
+    async def published(self, inode: Inode) -> Inode:
+        """Return the same as `shown`, once the kernel has no stale pages that it would combine with it."""
+        inode = await self._settled(inode)
+        shown = self._inodes.shown(inode)
+        if not self._pages.is_current(inode.number):
+            await self._pages.prepare_reply(inode, shown)
+        return shown
+
+    async def attributes(self, number: InodeNumber) -> Inode:
+        """Return an inode's attributes for the kernel."""
+        if not self._coherence.exclusive:
+            self._pages.asked(number)
+        return await self.published(await self._inodes.get(number))
+
+    def needs_waiting(self, number: InodeNumber) -> bool:
+        """Return whether `published` may have to wait for an inode that is open or has dirty data."""
+        return self._inodes.is_in_doubt(number) or not self._pages.is_current(number)
+
+    async def _settled(self, inode: Inode) -> Inode:
+        if self._inodes.is_in_doubt(inode.number) or inode.number in self._appender.held:
+            await self._appender.wait_for_held(inode.number)
             await self._flusher.wait_for_flights(inode.number)
             with suppress(NamespaceRefusal):  # a concurrent deletion must not fail a listing
                 inode = await self._inodes.get(inode.number)
-        return self._inodes.shown(inode)
+        return inode
 
     async def mode_without_privileges(self, number: InodeNumber) -> int | None:
         """Return a file's mode with setuid and setgid cleared, or None if there is nothing to clear."""
@@ -211,6 +305,9 @@ class Files:
 
     async def _prepare_truncate(self, inode: Inode, size: int) -> None:
         await self._feeder.stop(inode)
+        if inode.number in self._appender.held:
+            await self._appender.send_held(inode.number)
+            inode = await self._inodes.get(inode.number)
         number, file = inode.number, self._dirty.get(inode.number)
         if not self._coherence.exclusive and file is not None and file.bytes and (size or inode.size or file.flights):
             await self._flusher.flush_file(number, durable=False)
@@ -259,6 +356,8 @@ class Files:
         if stored > offset and not file.covers(offset, end):
             base = await self._client.read(inode.number, offset, stored - offset)
             target[: len(base)] = base
+            if len(base) < stored - offset:  # another mount has truncated the file
+                del target[max(len(base), file.end - offset) :]
         file.overlay(target, offset)
         return target
 
@@ -284,6 +383,8 @@ class Files:
                 raise
 
     async def _sync(self, handle: FileHandle) -> None:
+        if self._appender.held:
+            await self._appender.send_held(handle.number)
         await self._flusher.flush_file(handle.number, durable=True, early=True)
         self._tell_error(handle)
 

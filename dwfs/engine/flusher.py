@@ -225,6 +225,11 @@ class Flusher:
             for file in files:
                 self._dirty.let_go(file)
 
+    async def send_file(self, number: InodeNumber) -> None:
+        """Wait, with no timeout, until a file's current dirty data is stored or abandoned."""
+        if (file := self._dirty.get(number)) is not None:
+            await self._send_now(file)
+
     async def _send_now(self, file: DirtyFile) -> None:
         file.held += 1
         try:

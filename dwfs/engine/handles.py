@@ -39,6 +39,7 @@ class FileHandle(msgspec.Struct, eq=False):
     opener: int  # pid of the opener in this pid namespace; 0 if unknown
     spell: int  # Coherence.spell when it was opened
     keeps_pages: bool  # the kernel may keep its previously cached pages
+    is_direct: bool = False  # the kernel passes reads and writes on without caching them
     uncapped: int = 1  # the exclusive period in which the file had no capabilities; in the first, the kernel checks
     atime_due: bool = True  # the next read checks whether to update atime
 
@@ -60,6 +61,7 @@ class _OpenFile(msgspec.Struct, eq=False):
 
     handles: int = 0
     writers: int = 0
+    direct_writers: int = 0
     errors: int = 0  # incremented on every failure
     told: int = 0  # the error count that fsync has reported
     errno: int = 0  # of the last failure
@@ -115,6 +117,7 @@ class Handles:
         shared = self._open[handle.number]
         shared.handles -= 1
         shared.writers -= handle.writes
+        shared.direct_writers -= handle.is_direct
         if not shared.handles:
             del self._open[handle.number]
             if shared.told != shared.errors:
@@ -129,6 +132,21 @@ class Handles:
         """Return whether a file is open for writing."""
         shared = self._open.get(number)
         return shared is not None and shared.writers > 0
+
+    def make_direct(self, fh: int) -> None:
+        """Record that a writable handle bypasses the page cache. The kernel then leaves file capabilities alone."""
+        handle = self._files[fh]
+        handle.is_direct, handle.uncapped = True, 0
+        self._open[handle.number].direct_writers += 1
+
+    def is_written_through_cache(self, number: InodeNumber) -> bool:
+        """Return whether a file has a writable handle that uses the page cache."""
+        shared = self._open.get(number)
+        return shared is not None and shared.writers > shared.direct_writers
+
+    def files_of(self, number: InodeNumber) -> set[int]:
+        """Return the handle numbers of a file."""
+        return {fh for fh, handle in self._files.items() if handle.number == number}
 
     def open_directory(self, number: InodeNumber, opener: int = 0) -> int:
         """Add an open directory and return its handle number."""

@@ -7,7 +7,7 @@ cache may also have been invalidated in between, discarding a newer reply. Calle
 """
 
 import errno
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 from msgspec.structs import replace
@@ -15,8 +15,9 @@ from msgspec.structs import replace
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import InodeNumber
 from dwd.model.inode import Inode
+from dwd.statemachine.schema.commands import FileData
 from dwd.statemachine.schema.outcomes import Done
-from dwd.wire.messages import Found, GetInode
+from dwd.wire.messages import Found, GetInode, Stored
 from dwfs.cache.coherence import Coherence
 from dwfs.cache.dirty import DirtyFile, WriteBuffer
 from dwfs.cache.inodes import AHEAD, CacheCounters, InodeCache
@@ -105,6 +106,17 @@ class Inodes:
             leases.changes_asked -= 1
         self.learn_changed(done.inodes, asked)
         return done
+
+    async def append(self, file: FileData, payload: Sequence[bytes], *, durable: bool) -> Stored:
+        """Append through the log and cache the result. Raises the same as `Client.call`."""
+        asked, leases = self.asking(), self._coherence.leases
+        leases.changes_asked += 1
+        try:
+            stored = await self._client.append(file, payload, durable=durable)
+        finally:
+            leases.changes_asked -= 1
+        self.learn_changed(stored.inodes, asked)
+        return stored
 
     async def get_stored(self, number: InodeNumber) -> Inode:
         """Return an inode at a revision assigned by the daemon, not a speculative one. Raises as `get` does."""

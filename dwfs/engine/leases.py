@@ -4,7 +4,8 @@ One acquisition or renewal is outstanding at a time, and its reply is processed 
 A renewal therefore covers all held leases, and nothing received after a grant is older than the grant.
 
 A lease ends locally at once. The kernel's attributes are then invalidated and the data written under the lease is
-flushed. Finally the lease is returned to the daemon, which orders the return after the namespace changes made under it.
+flushed, and the locks granted under it are stored. Finally the lease is returned to the daemon, which orders the return
+after the namespace changes made under it.
 """
 
 import logging
@@ -34,6 +35,7 @@ from dwfs.engine.directories import Directories
 from dwfs.engine.flusher import Flusher
 from dwfs.engine.inodes import Inodes
 from dwfs.engine.kernel_notify import drop_attributes
+from dwfs.engine.locks import FileLocks
 
 _LOOK_S: Final = 1.0  # interval between checks for idle leases
 _GATHER_S: Final = 0.01  # pause between requests, so that wanted leases are batched
@@ -53,6 +55,7 @@ class _EndedLease:
     id: LeaseId
     writes: bool = False
     shown: Sequence[InodeNumber] = ()  # inodes whose attributes the kernel may have cached
+    numbers: Sequence[InodeNumber] = ()  # the inodes that it covered
 
 
 class LeaseManager:
@@ -69,6 +72,7 @@ class LeaseManager:
         foresight: SpeculativeState,
         flusher: Flusher,
         directories: Directories,
+        locks: FileLocks,
     ) -> None:
         self._client = client
         self._may_write = not options.sync
@@ -79,6 +83,7 @@ class LeaseManager:
         self._foresight = foresight
         self._flusher = flusher
         self._directories = directories
+        self._locks = locks
         self._grants = False  # whether the daemon supports leases
         self._refused_until = -math.inf
         self._is_taking = False
@@ -213,7 +218,7 @@ class LeaseManager:
         self._forget(numbers)
         if lease.writes:
             self._inodes.forgotten += 1  # directory pages may predate changes made under the lease
-        self._have_returned(_EndedLease(lease.id, lease.writes, self._leases.take_shown(numbers)))
+        self._have_returned(_EndedLease(lease.id, lease.writes, self._leases.take_shown(numbers), numbers))
 
     def _forget(self, numbers: list[InodeNumber]) -> None:
         self._inodes.cache.changes += 1
@@ -232,6 +237,7 @@ class LeaseManager:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._say_still_sending)
             await self._flusher.send_leased(ended.id)
+            await self._locks.end_delegations(frozenset(ended.numbers))
             nursery.cancel_scope.cancel()
         await self._return((ended,))
 

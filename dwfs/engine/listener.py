@@ -22,6 +22,8 @@ from dwd.model.invariants import invariant
 from dwd.wire.messages import (
     Granted,
     LeasesRecalled,
+    LocksAvailable,
+    LocksLost,
     MountNotification,
     Orphaned,
     Recall,
@@ -35,14 +37,16 @@ from dwfs.client.client import Client
 from dwfs.client.tracing import KEPT
 from dwfs.engine.flusher import Flusher
 from dwfs.engine.leases import LeaseManager
+from dwfs.engine.locks import FileLocks
 from dwfs.engine.metadata_writeback import MetadataWriteback
 from dwfs.engine.orphans import Orphans
 from dwfs.engine.page_cache_fill import PageCacheFiller
 
 _SETTLED_S: Final = 0.1  # delay before a grant takes effect
 _SENDING_MAX_S: Final = 14.0  # together with the cache lifetime, fits within the daemon's recall timeout
+_DELEGATIONS_MAX_S: Final = 1.0  # likewise; a delegation that has not ended still excludes other mounts
 
-_Parts: TypeAlias = tuple[Client, Orphans, Flusher, PageCacheFiller, MetadataWriteback, LeaseManager]
+_Parts: TypeAlias = tuple[Client, Orphans, Flusher, PageCacheFiller, MetadataWriteback, LeaseManager, FileLocks]
 
 log = logging.getLogger("dwfs.engine")
 
@@ -58,24 +62,16 @@ class Listener:
     ) -> None:
         self.coherence = coherence
         self.references = references
-        self._drop_pages = drop_pages
+        self.drop_pages = drop_pages
         self._tasks: deque[Callable[[], Awaitable[None]]] = deque()  # the daemon sends at most two before waiting
         self._told = trio.Event()  # set when a task is queued
         self._granted: Granted | None = None  # the latest grant, unless recalled since
         self._connections = 0
         self._parts: _Parts | None = None
 
-    def introduce(
-        self,
-        client: Client,
-        orphans: Orphans,
-        flusher: Flusher,
-        feeder: PageCacheFiller,
-        ahead: MetadataWriteback,
-        leasing: LeaseManager,
-    ) -> None:
+    def introduce(self, parts: _Parts) -> None:
         """Attach the components that depend on the client, which itself needs this observer first."""
-        self._parts = client, orphans, flusher, feeder, ahead, leasing
+        self._parts = parts
 
     async def run(self) -> None:
         """Process the daemon's notifications in order, until cancelled."""
@@ -92,7 +88,7 @@ class Listener:
 
     def welcomed(self, welcome: Welcome) -> None:
         """Handle a new connection. Other mounts may have changed anything while disconnected."""
-        _, orphans, flusher, _, ahead, leasing = self._known_parts()
+        _, orphans, flusher, _, ahead, leasing, locks = self._known_parts()
         flusher.available = welcome.available
         self.coherence.version = welcome.version
         ahead.welcomed(lends=welcome.lends, seed=welcome.seed)
@@ -104,6 +100,7 @@ class Listener:
         self.coherence.welcome(exclusive=welcome.exclusive)
         leasing.welcomed(grants=welcome.leases)
         orphans.add(welcome.orphans)
+        locks.verify()
 
     def pushed(self, push: MountNotification) -> None:
         """Handle a notification from the daemon."""
@@ -122,6 +119,11 @@ class Listener:
                 self._known_parts()[5].recalled(ids)
             case VersionRaised(version=version):
                 self.coherence.version = version
+                self._known_parts()[6].verify()
+            case LocksAvailable(number=number):
+                self._known_parts()[6].available(number)
+            case LocksLost():
+                self._known_parts()[6].verify()
             case _:
                 assert_never(push)
 
@@ -154,11 +156,13 @@ class Listener:
             log.warning("could not acknowledge the cache recall to the daemon: %s", error)
 
     async def _give_up_caches(self) -> None:
-        _, _, flusher, feeder, ahead, _ = self._known_parts()
+        _, _, flusher, feeder, ahead, _, locks = self._known_parts()
         with trio.move_on_after(_SENDING_MAX_S):
             await flusher.send_closed()
             await ahead.settle()
         await feeder.idle()
         await trio.sleep_until(self.coherence.expires())
         for number in self.references.open_numbers():
-            await self._drop_pages(number)
+            await self.drop_pages(number)
+        with trio.move_on_after(_DELEGATIONS_MAX_S):
+            await locks.end_delegations()

@@ -1,6 +1,7 @@
 """Namespace and attribute operations: the requests they send and the cache updates that follow."""
 
 import errno
+import os
 import stat
 from collections.abc import Callable
 from typing import Final
@@ -11,6 +12,7 @@ from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import ROOT, InodeNumber
 from dwd.model.inode import Inode
 from dwd.model.limits import NAME_BYTES_MAX
+from dwd.statemachine.namespace.acl import Acl, decode_acl
 from dwd.statemachine.schema.commands import (
     LeaveWhiteout,
     Link,
@@ -45,6 +47,7 @@ _XATTR_PREFIXES: Final = (b"user.", b"trusted.", b"security.")
 _ACCESS_ACL: Final = b"system.posix_acl_access"
 _ACLS: Final = frozenset({_ACCESS_ACL, b"system.posix_acl_default"})
 _TRUSTED: Final = b"trusted."
+_CREATE_TRIES_MAX: Final = 1000  # each retry needs another mount to create and remove the name again
 
 
 class Namespace:
@@ -89,13 +92,13 @@ class Namespace:
         inode = await self._find(parent, name)
         if inode is None:
             return None
-        shown = await self._files.shown(inode)
+        shown = await self._files.published(inode)
         self._references.looked_up(inode.number)
         return shown
 
     async def attributes(self, number: InodeNumber) -> Inode:
         """Return an inode as applications see it."""
-        return await self._files.shown(await self._inodes.get(number))
+        return await self._files.attributes(number)
 
     def found_lifetime(self, number: InodeNumber) -> float:
         """Return how long a lease lets the kernel cache the attributes of an inode just looked up.
@@ -112,18 +115,22 @@ class Namespace:
         self._references.looked_up(made.number)
         return made
 
-    async def make_to_open(self, node: MakeNode, *, exclusively: bool) -> Inode:
+    async def make_to_open(self, node: MakeNode, *, exclusively: bool) -> tuple[Inode, bool]:
         """Create a file for an open(2) after the kernel has found that it does not exist.
 
-        Another mount may have created it first. Unless `exclusively` is set, the existing file must then be opened,
-        subject to its permissions. ESTALE makes the kernel repeat the lookup and check them itself.
+        Another mount may have created it first. Unless `exclusively` is set, the existing inode is then returned, and
+        the caller must check its type and permissions. The second result tells whether the file is new. Either way the
+        lookup count is incremented.
         """
-        try:
-            return await self.make(node)
-        except NamespaceRefusal as refusal:
-            if exclusively or refusal.number != errno.EEXIST:
-                raise
-            raise NamespaceRefusal(errno.ESTALE) from None
+        for _ in range(_CREATE_TRIES_MAX):
+            try:
+                return await self.make(node), True
+            except NamespaceRefusal as refusal:
+                if exclusively or refusal.number != errno.EEXIST:
+                    raise
+            if (existing := await self.lookup(node.parent, node.name)) is not None:
+                return existing, False
+        raise NamespaceRefusal(errno.EBUSY, f"other mounts keep creating and removing {node.name!r}")
 
     async def set_attributes(self, change: SetAttributes) -> Inode:
         """Apply chmod, chown, truncate or utimens."""
@@ -200,6 +207,15 @@ class Namespace:
             self._foresight.learn_xattr(number, name, value)
         return value
 
+    async def access_acl(self, inode: Inode) -> Acl | None:
+        """Return an inode's access ACL, or None if it has none."""
+        try:
+            return decode_acl(await self.xattr(inode.number, _ACCESS_ACL)) if inode.xattr_bytes else None
+        except NamespaceRefusal as refusal:
+            if refusal.number != errno.ENODATA:
+                raise
+            return None
+
     async def xattrs(self, number: InodeNumber, *, privileged: bool) -> list[bytes]:
         """Return the names of the extended attributes that the caller may see."""
         if not (await self._inodes.get(number)).xattr_bytes:
@@ -208,14 +224,20 @@ class Namespace:
         return [name for name in names if privileged or not name.startswith(_TRUSTED)]
 
     async def set_xattr(
-        self, number: InodeNumber, name: bytes, value: bytes, *, is_member: Callable[[int], bool] = lambda _: True
+        self,
+        number: InodeNumber,
+        name: bytes,
+        value: bytes,
+        *,
+        flags: int = 0,
+        is_member: Callable[[int], bool] = lambda _: True,
     ) -> None:
-        """Set an extended attribute. `is_member` tests whether the caller belongs to a group.
+        """Set an extended attribute, with the flags of setxattr(2). `is_member` tests membership of a group.
 
         Setting an access ACL is equivalent to chmod, so it clears setgid if the caller is not in the file's group.
         """
         _check_xattr(name)
-        await self._mutate(SetXattr(number, name, value))
+        await self._mutate(SetXattr(number, name, value, bool(flags & os.XATTR_CREATE), bool(flags & os.XATTR_REPLACE)))
         if name == _ACCESS_ACL:
             inode = await self._inodes.get(number)
             if inode.mode & stat.S_ISGID and not is_member(inode.gid):
@@ -264,7 +286,7 @@ class Namespace:
             if not self._coherence.exclusive:
                 self._coherence.leases.changed(operation)
         if done.orphans:
-            self._orphans.add(done.orphans)
+            self._orphans.removed([inode for inode in done.inodes if inode.number in done.orphans])
         if self._options.sync:
             await self._client.call(Barrier())
         return done

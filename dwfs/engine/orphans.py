@@ -1,12 +1,15 @@
 """Batched release of unreferenced orphans to the daemon."""
 
-from collections.abc import Iterable
+import math
+from collections import deque
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 import trio
 
 from dwd.model.errors import DwError
 from dwd.model.ids import InodeNumber
+from dwd.model.inode import Inode
 from dwd.wire.messages import Release
 from dwfs.cache.blocks import BlockCache
 from dwfs.cache.coherence import Coherence
@@ -18,6 +21,7 @@ from dwfs.engine.inodes import Inodes
 _PAUSE_S: Final = 0.05  # batching delay; removing a tree creates many orphans at once
 _BATCH_MAX: Final = 256
 _RETRY_S: Final = 1.0
+_DISOWN_S: Final = 2.0  # long enough for an open to follow its lookup
 
 
 class Orphans:
@@ -39,20 +43,44 @@ class Orphans:
         self._inodes = inodes
         self._blocks = blocks
         self._wake = trio.Event()
+        self._to_disown: deque[tuple[float, Sequence[InodeNumber]]] = deque()  # with the time at which to do so
 
     async def run(self) -> None:
         """Release unreferenced orphans until cancelled."""
         while True:
-            await self._wake.wait()
+            with trio.move_on_at(self._to_disown[0][0] if self._to_disown else math.inf):
+                await self._wake.wait()
             await trio.sleep(_PAUSE_S)
             self._wake = trio.Event()
+            while self._to_disown and self._to_disown[0][0] <= trio.current_time():
+                for number in self._to_disown.popleft()[1]:
+                    self._references.disown(number)
             # Orphans freed in the meantime wait for the next round; otherwise every few files of a tree would cost a
             # call and a log entry.
             for _ in range(0, self._references.free_count(), _BATCH_MAX):
                 await self._release(self._references.take_free(_BATCH_MAX))
 
-    def add(self, numbers: Iterable[InodeNumber]) -> None:
-        """Record inodes that lost their last link, and discard their dirty data unless they are open."""
+    def add(self, numbers: Sequence[InodeNumber]) -> None:
+        """Record inodes whose last link another mount may have removed."""
+        self._add(numbers)
+        self._disown_later(numbers)
+
+    def removed(self, inodes: Sequence[Inode]) -> None:
+        """Record inodes whose last link this mount has removed.
+
+        If other mounts could rename a file, the kernel may still cache an earlier name for it.
+        """
+        self._add([inode.number for inode in inodes])
+        if self._coherence.spell != 1:
+            self._disown_later([inode.number for inode in inodes if inode.is_regular])
+
+    def _disown_later(self, numbers: Sequence[InodeNumber]) -> None:
+        if numbers:
+            self._to_disown.append((trio.current_time() + _DISOWN_S, numbers))
+            self._wake.set()
+
+    def _add(self, numbers: Iterable[InodeNumber]) -> None:
+        """Record orphans, and discard their dirty data unless they are open."""
         for number in numbers:
             known = self._inodes.cache.get(number)
             if known is None or known.links or self._dirty.get(number) is None:
@@ -89,7 +117,7 @@ class Orphans:
             self._wake.set()
 
     async def _release(self, numbers: tuple[InodeNumber, ...]) -> None:
-        while True:
+        while numbers:
             try:
                 await self._client.call(Release(numbers))
             except DwError:

@@ -1,4 +1,4 @@
-"""Patching of the FUSE_INIT reply to set three flags that pyfuse3 does not expose.
+"""Patching of the FUSE_INIT reply to set flags that pyfuse3 does not expose.
 
 The layout is that of linux/fuse.h, protocol 7, in native byte order. Only these flags are added, and only to a message
 that is clearly the successful reply to an INIT that offers them.
@@ -8,6 +8,7 @@ that is clearly the successful reply to an INIT that offers them.
   the kernel, and each waits a full timeout in turn while the daemon is offline.
 - FUSE_HANDLE_KILLPRIV_V2 leaves clearing setuid and setgid to dwfs, which does so on every write anyway. The kernel
   then stops checking for capabilities before each write, which is a quarter of all requests of a database.
+- FUSE_DIRECT_IO_ALLOW_MMAP (Linux 6.6) allows shared mappings of handles that use direct I/O.
 """
 
 import struct
@@ -19,6 +20,11 @@ _DONT_MASK: Final = 1 << 6
 _PARALLEL_DIROPS: Final = 1 << 18
 _HANDLE_KILLPRIV_V2: Final = 1 << 28
 _IF_OFFERED: Final = _PARALLEL_DIROPS | _HANDLE_KILLPRIV_V2
+_INIT_EXT: Final = 1 << 30  # the messages have a second word of flags
+DIRECT_IO_ALLOW_MMAP: Final = 1 << 4  # in the second word
+_EXTENDED_IF_OFFERED: Final = DIRECT_IO_ALLOW_MMAP
+_FLAGS2: Final = struct.Struct("=I")
+_ANSWER_FLAGS2_AT: Final = 48
 _REQUEST: Final = struct.Struct("=IIQQIIIHH4I")  # fuse_in_header; major, minor, max_readahead and flags of fuse_init_in
 _ANSWER: Final = struct.Struct("=IiQ4I")  # fuse_out_header; the same four of fuse_init_out
 
@@ -33,5 +39,17 @@ def with_our_wishes(request: bytes, answer: bytes) -> bytes | None:
     if not (is_answer and asked_major == major == _MAJOR and offered & _DONT_MASK):
         return None
     wishes = _DONT_MASK | (offered & _IF_OFFERED)
-    head = _ANSWER.pack(length, error, answered, major, minor, read_ahead, flags | wishes)
-    return head + answer[_ANSWER.size :]
+    patched, extended = bytearray(answer), extended_offer(request) & _EXTENDED_IF_OFFERED
+    if extended and len(answer) >= _ANSWER_FLAGS2_AT + _FLAGS2.size:
+        wishes |= _INIT_EXT
+        _FLAGS2.pack_into(patched, _ANSWER_FLAGS2_AT, _FLAGS2.unpack_from(answer, _ANSWER_FLAGS2_AT)[0] | extended)
+    _ANSWER.pack_into(patched, 0, length, error, answered, major, minor, read_ahead, flags | wishes)
+    return bytes(patched)
+
+
+def extended_offer(request: bytes) -> int:
+    """Return the second word of the flags that an INIT request offers, or 0 if it has none."""
+    if len(request) < _REQUEST.size + _FLAGS2.size or not _REQUEST.unpack_from(request)[-1] & _INIT_EXT:
+        return 0
+    flags: int = _FLAGS2.unpack_from(request, _REQUEST.size)[0]
+    return flags

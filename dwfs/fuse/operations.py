@@ -1,13 +1,14 @@
 """The pyfuse3 request handlers: decode, call the engine, encode. They contain no policy.
 
-The kernel checks permissions (default_permissions), so the handlers do not, and `access` is never called.
+The kernel checks permissions (default_permissions), so `access` is never called. For the one exception, see
+dwfs.fuse.open_permissions.
 """
 # ruff: noqa: ARG002  the signatures are pyfuse3's
 
 import errno
 import os
 import stat
-from collections.abc import Sequence
+from collections.abc import Awaitable, Sequence
 from functools import partial
 from operator import attrgetter
 from typing import Final, cast
@@ -16,19 +17,17 @@ import pyfuse3
 import trio
 
 from dwd.host.procfs import supplementary_groups
-from dwd.model.errors import NamespaceRefusal
+from dwd.model.errors import DwError, NamespaceRefusal
 from dwd.model.ids import InodeNumber
 from dwd.model.inode import Inode
 from dwd.model.limits import NAME_BYTES_MAX
 from dwd.model.units import KIB
 from dwd.statemachine.schema.commands import LeaveWhiteout, MakeNode, Rename, SetAttributes
-from dwfs.cache.coherence import Coherence
-from dwfs.engine.directories import Directories
-from dwfs.engine.files import Files
+from dwfs.engine.assembly import Engine
 from dwfs.engine.metrics import Traffic
-from dwfs.engine.namespace import Namespace
-from dwfs.engine.orphans import Orphans
+from dwfs.fuse import _shim
 from dwfs.fuse.errno_map import answering
+from dwfs.fuse.open_permissions import check_open
 
 _BLOCK_BYTES: Final = 4 * KIB  # block size reported by statfs
 _FIELDS: Final = attrgetter(*(f"update_{name}" for name in ("mode", "uid", "gid", "size", "atime", "mtime")))
@@ -49,15 +48,15 @@ class Operations(pyfuse3.Operations):
     enable_writeback_cache = False
     enable_acl = True
 
-    def __init__(
-        self, namespace: Namespace, files: Files, directories: Directories, orphans: Orphans, coherence: Coherence
-    ) -> None:
+    def __init__(self, engine: Engine) -> None:
         super().__init__()
-        self._namespace = namespace
-        self._files = files
-        self._directories = directories
-        self._orphans = orphans
-        self._coherence = coherence
+        self._namespace = engine.namespace
+        self._files = engine.files
+        self._directories = engine.directories
+        self._orphans = engine.orphans
+        self._coherence = engine.coherence
+        self._locks = engine.locks
+        self._lost = engine.locks.lost
         self.traffic: Final = Traffic()
         self.initialized = trio.Event()
 
@@ -103,6 +102,8 @@ class Operations(pyfuse3.Operations):
 
         A request with no fields comes from a write or a no-op chown, and clears the setuid and setgid bits.
         """
+        if self._lost.files:
+            self._lost.check_thread(ctx.pid)
         mode = stat.S_IMODE(attr.st_mode) if fields.update_mode else None
         if not any(_FIELDS(fields)):
             mode = await self._files.mode_without_privileges(InodeNumber(inode))
@@ -136,6 +137,8 @@ class Operations(pyfuse3.Operations):
         ctx: pyfuse3.RequestContext,
     ) -> pyfuse3.EntryAttributes:
         """Create a regular file, device, FIFO or socket."""
+        if self._lost.files:
+            self._lost.check_thread(ctx.pid)
         return self._packed(await self._namespace.make(_node(parent_inode, name, mode, ctx, device=rdev)))
 
     @answering
@@ -147,6 +150,8 @@ class Operations(pyfuse3.Operations):
         ctx: pyfuse3.RequestContext,
     ) -> pyfuse3.EntryAttributes:
         """Create a directory."""
+        if self._lost.files:
+            self._lost.check_thread(ctx.pid)
         return self._packed(await self._namespace.make(_node(parent_inode, name, mode, ctx)))
 
     @answering
@@ -158,17 +163,23 @@ class Operations(pyfuse3.Operations):
         ctx: pyfuse3.RequestContext,
     ) -> pyfuse3.EntryAttributes:
         """Create a symbolic link."""
+        if self._lost.files:
+            self._lost.check_thread(ctx.pid)
         node = _node(parent_inode, name, stat.S_IFLNK | _ALL_PERMISSIONS, ctx, target=target)
         return self._packed(await self._namespace.make(node))
 
     @answering
     async def unlink(self, parent_inode: pyfuse3.InodeT, name: pyfuse3.FileNameT, ctx: pyfuse3.RequestContext) -> None:
         """Remove a directory entry."""
+        if self._lost.files:
+            self._lost.check_thread(ctx.pid)
         await self._namespace.unlink(InodeNumber(parent_inode), name)
 
     @answering
     async def rmdir(self, parent_inode: pyfuse3.InodeT, name: pyfuse3.FileNameT, ctx: pyfuse3.RequestContext) -> None:
         """Remove a directory."""
+        if self._lost.files:
+            self._lost.check_thread(ctx.pid)
         await self._namespace.remove_directory(InodeNumber(parent_inode), name)
 
     @answering
@@ -182,6 +193,8 @@ class Operations(pyfuse3.Operations):
         ctx: pyfuse3.RequestContext,
     ) -> None:
         """Rename or exchange entries. RENAME_WHITEOUT, used by overlayfs, leaves a whiteout at the old name."""
+        if self._lost.files:
+            self._lost.check_thread(ctx.pid)
         exchange, replace = bool(flags & pyfuse3.RENAME_EXCHANGE), not flags & pyfuse3.RENAME_NOREPLACE
         if flags & ~_RENAME_FLAGS or (exchange and flags != pyfuse3.RENAME_EXCHANGE):
             raise NamespaceRefusal(errno.EINVAL)
@@ -201,6 +214,8 @@ class Operations(pyfuse3.Operations):
         ctx: pyfuse3.RequestContext,
     ) -> pyfuse3.EntryAttributes:
         """Create a hard link."""
+        if self._lost.files:
+            self._lost.check_thread(ctx.pid)
         return self._packed(await self._namespace.link(InodeNumber(inode), InodeNumber(new_parent_inode), new_name))
 
     @answering
@@ -213,17 +228,41 @@ class Operations(pyfuse3.Operations):
         ctx: pyfuse3.RequestContext,
     ) -> tuple[pyfuse3.FileInfo, pyfuse3.EntryAttributes]:
         """Create a file and open it."""
+        if self._lost.files:
+            self._lost.check_thread(ctx.pid)
         node = _node(parent_inode, name, stat.S_IFREG | stat.S_IMODE(mode), ctx)
-        made = await self._namespace.make_to_open(node, exclusively=bool(flags & os.O_EXCL))
-        return self._file_info(self._files.opened(made.number, flags, ctx.pid)), self._packed(made)
+        inode, is_new = await self._namespace.make_to_open(node, exclusively=bool(flags & os.O_EXCL))
+        if is_new:
+            return self._file_info(self._files.opened(inode.number, flags, ctx.pid)), self._packed(inode)
+        try:
+            return await self._open_existing(node.parent, inode, flags, ctx)
+        except DwError:
+            self._orphans.forgotten([(inode.number, 1)])
+            raise
+
+    async def _open_existing(
+        self, parent: InodeNumber, inode: Inode, flags: int, ctx: pyfuse3.RequestContext
+    ) -> tuple[pyfuse3.FileInfo, pyfuse3.EntryAttributes]:
+        """Open a file that another mount created after the kernel's lookup."""
+        acl = await self._namespace.access_acl(inode)
+        check_open(inode, acl, await self._namespace.attributes(parent), flags, ctx)
+        fh = await self._open(inode.number, flags, ctx)
+        entry = self._packed(inode)
+        entry.attr_timeout = 0
+        if flags & os.O_TRUNC:
+            entry.st_size = 0
+        return self._file_info(fh), entry
 
     @answering
     async def open(self, inode: pyfuse3.InodeT, flags: pyfuse3.FlagT, ctx: pyfuse3.RequestContext) -> pyfuse3.FileInfo:
         """Open a file."""
-        fh = await self._files.open(
-            InodeNumber(inode), flags, privileged=ctx.uid == 0, opener=ctx.pid, is_member=partial(_is_member, ctx)
-        )
-        return self._file_info(fh)
+        if self._lost.files and flags & (os.O_ACCMODE | os.O_TRUNC) != os.O_RDONLY:
+            self._lost.check_thread(ctx.pid)
+        return self._file_info(await self._open(InodeNumber(inode), flags, ctx))
+
+    def _open(self, number: InodeNumber, flags: int, ctx: pyfuse3.RequestContext) -> Awaitable[int]:
+        is_member = partial(_is_member, ctx)
+        return self._files.open(number, flags, privileged=ctx.uid == 0, opener=ctx.pid, is_member=is_member)
 
     @answering
     async def read(self, fh: pyfuse3.FileHandleT, off: int, size: int) -> bytes:
@@ -235,14 +274,21 @@ class Operations(pyfuse3.Operations):
     @answering
     async def write(self, fh: pyfuse3.FileHandleT, off: int, buf: bytes) -> int:
         """Write file data and return the number of bytes accepted."""
-        taken = await self._files.write(fh, off, buf)
+        taken = await self._files.write(fh, off, buf, _shim.write_flags())
         self.traffic.written += taken
         return taken
 
     @answering
     async def flush(self, fh: pyfuse3.FileHandleT) -> None:
-        """Handle the close of a file descriptor."""
-        await self._files.flush(fh)
+        """Handle the close of a file descriptor. Its process's POSIX locks end even if the flush fails."""
+        if not self._locks.is_involved(fh):
+            await self._files.flush(fh)
+            return
+        owner = _shim.lock_owner()
+        try:
+            await self._files.flush(fh)
+        finally:
+            await self._locks.descriptor_closed(fh, owner)
 
     @answering
     async def fsync(self, fh: pyfuse3.FileHandleT, datasync: bool) -> None:  # noqa: FBT001  pyfuse3's signature
@@ -251,6 +297,8 @@ class Operations(pyfuse3.Operations):
 
     async def release(self, fh: pyfuse3.FileHandleT) -> None:
         """Release a file handle. Like forget, it is not metered: it cannot fail or block, and no caller waits."""
+        if self._locks.is_involved(fh):
+            self._locks.handle_closed(fh)
         self._files.release(fh)
 
     @answering
@@ -310,15 +358,20 @@ class Operations(pyfuse3.Operations):
     async def setxattr(
         self, inode: pyfuse3.InodeT, name: pyfuse3.XAttrNameT, value: bytes, ctx: pyfuse3.RequestContext
     ) -> None:
-        """Set an extended attribute. pyfuse3 has already handled XATTR_CREATE and XATTR_REPLACE.
+        """Set an extended attribute.
 
-        It does not pass on FUSE_SETXATTR_ACL_KILL_SGID, so group membership is checked here.
+        pyfuse3 does not pass on FUSE_SETXATTR_ACL_KILL_SGID, so group membership is checked here.
         """
-        await self._namespace.set_xattr(InodeNumber(inode), name, value, is_member=partial(_is_member, ctx))
+        if self._lost.files:
+            self._lost.check_thread(ctx.pid)
+        flags, is_member = _shim.xattr_flags(), partial(_is_member, ctx)
+        await self._namespace.set_xattr(InodeNumber(inode), name, value, flags=flags, is_member=is_member)
 
     @answering
     async def removexattr(self, inode: pyfuse3.InodeT, name: pyfuse3.XAttrNameT, ctx: pyfuse3.RequestContext) -> None:
         """Remove an extended attribute."""
+        if self._lost.files:
+            self._lost.check_thread(ctx.pid)
         await self._namespace.remove_xattr(InodeNumber(inode), name)
 
     def _packed(self, inode: Inode) -> pyfuse3.EntryAttributes:
@@ -334,7 +387,7 @@ class Operations(pyfuse3.Operations):
         return entry
 
     def _file_info(self, fh: int) -> pyfuse3.FileInfo:
-        return pyfuse3.FileInfo(fh=pyfuse3.FileHandleT(fh), keep_cache=self._files.keeps_cache(fh))
+        return pyfuse3.FileInfo(pyfuse3.FileHandleT(fh), self._files.is_direct(fh), self._files.keeps_cache(fh))
 
 
 def _pack(inode: Inode, lifetime: float) -> pyfuse3.EntryAttributes:

@@ -40,7 +40,7 @@ def level_of(services: MountServices, request: wire.Request) -> ReadLevel | None
     about = QUERIES.get(type(request))
     if about is not None:
         return services.freshness.level(about(request))
-    return ReadLevel.STRONG if type(request) is wire.Renew else None
+    return ReadLevel.STRONG if type(request) in {wire.Renew, wire.GetLock} else None
 
 
 def answer_to(services: MountServices, query: ImmediateQuery) -> wire.Reply | wire.EntryRows:  # noqa: PLR0911 - one per query

@@ -22,6 +22,7 @@ from dwd.gateways.mount.request_traces import RequestTraces
 from dwd.gateways.mount.services import MountServices
 from dwd.gateways.mount.strong_queries import MountReplyMessage, StrongQueries
 from dwd.model.cluster import ReadLevel
+from dwd.model.cluster_version import SHARED_FILES
 from dwd.model.errors import BadRequest, DwError, NamespaceRefusal, Overloaded, Unreachable
 from dwd.model.ids import LeaseId
 from dwd.model.limits import CONNECTIONS_MAX, FRAME_PAYLOAD_BYTES_MAX
@@ -29,7 +30,7 @@ from dwd.net.accept_loop import attend
 from dwd.net.channel import Channel
 from dwd.net.connection_slots import ConnectionSlot, ConnectionSlots
 from dwd.segments.segments import PAYLOAD_SLACK
-from dwd.statemachine.schema.commands import LeaveWhiteout, TakeLease
+from dwd.statemachine.schema.commands import LeaveWhiteout, PutLocks, RenewLocks, TakeLease
 from dwd.statemachine.schema.outcomes import Done, Outcome, Refused
 from dwd.wire import messages as wire
 from dwd.wire.checks import check_request
@@ -39,6 +40,7 @@ _JOIN_BYTES_MAX: Final = 64 * 1024  # payloads up to this are copied into one se
 _Query: TypeAlias = tuple[Frame, wire.Request]
 _GATHERED_LEAST: Final = 16  # requests per read at which an extra event loop iteration is cheap by comparison
 _CHANGES: Final = (wire.Mutate, wire.Store)
+_LOCKING: Final = frozenset({PutLocks, RenewLocks})
 
 
 async def serve_mounts(listener: trio.SocketListener, services: MountServices) -> None:
@@ -263,6 +265,9 @@ class MountConnection:
                 self._store(frame, request, mount)
             case wire.Renew():
                 self._answer(correlation, standing(state, mount.session))
+            case wire.GetLock(number=number, wanted=wanted):
+                conflicts = state.locks.conflicts(number, mount.session, wanted)
+                self._answer(correlation, wire.LockFound(next((lock for _, lock in conflicts), None)))
             case wire.Barrier():
                 services.files.finish_when_durable(Done(), _Pending(self, frame, request))
             case wire.Release(numbers=numbers):
@@ -310,6 +315,8 @@ class MountConnection:
             raise NamespaceRefusal(errno.EINVAL, "whiteouts are not supported in a cluster")
         if kind is TakeLease and not services.mounts.grants_leases:
             raise NamespaceRefusal(errno.EOPNOTSUPP, "leases are not being granted at present")
+        if kind in _LOCKING and services.metadata.state.version < SHARED_FILES:
+            raise NamespaceRefusal(errno.EOPNOTSUPP, "cluster-wide locks need `dwd upgrade finalize`")
         if services.files.change(mount.session, request, _Pending(self, frame, request)) and request.stamp:
             self._foreseen.submitted()
 

@@ -37,6 +37,8 @@ from dwd.statemachine.schema.commands import (
     LeaveWhiteout,
     Link,
     MakeNode,
+    PutLocks,
+    RenewLocks,
     Replicate,
     ReturnLeases,
     SetAttributes,
@@ -54,7 +56,7 @@ _ANSWER_S_MAX: Final = 30.0
 _COMES_S_MAX: Final = 30.0
 _AGAIN_S: Final = 0.2  # delay before looking for a new primary
 _FROM_ELSEWHERE: Final = frozenset({Replicate, Transfer})
-_LocalOnlyOperation = TakeNumbers | LeaveWhiteout | TakeLease | ReturnLeases
+_LocalOnlyOperation = TakeNumbers | LeaveWhiteout | TakeLease | ReturnLeases | PutLocks | RenewLocks
 
 
 class WriteForwarder:
@@ -78,20 +80,20 @@ class WriteForwarder:
     def is_sent(self, operation: Shippable | _LocalOnlyOperation) -> bool:
         """Return whether a change must be forwarded to its primary region instead of logged locally."""
         if not self._metadata.state.volume.region or isinstance(operation, _LocalOnlyOperation):
-            return False  # inode numbers and leases are local, and whiteouts are refused in every region
+            return False  # inode numbers, leases and locks are local, and whiteouts are refused in every region
         realm = may_change(self._metadata.state, operation)
         return realm is not None and realm.forwards and realm.home != self._metadata.state.volume.region
 
     async def change(self, session: SessionId, request: Mutate) -> Outcome:
         """Forward a change to the primary. Raises Unreachable or the primary's Fault; retrying is safe."""
         if isinstance(request.operation, _LocalOnlyOperation):
-            raise BadRequest("a region grants inode numbers and leases only to its own mounts")
+            raise BadRequest("a region grants inode numbers, leases and locks only to its own mounts")
         there = ChangeThere(session, request.request, request.answered, request.operation)
         return await self._send(session, request.operation, there)
 
     async def store(self, session: SessionId, request: Store, data: bytes) -> Outcome:
         """Forward a data write to the primary, with the same guarantees as `change()`."""
-        there = StoreThere(session, request.request, request.answered, request.files, data)
+        there = StoreThere(session, request.request, request.answered, request.files, data, request.append)
         return await self._send(session, StoreData(None, request.files), there)
 
     async def declined(self, operation: Shippable | _LocalOnlyOperation) -> Refused:
@@ -177,7 +179,7 @@ class ForwardedWriteHandler:
         """Apply a data write forwarded from another region's mount."""
         await self.sessions.open(region, request.session)
         await self.recall()
-        store = Store(request.request, request.answered, request.files, durable=False)
+        store = Store(request.request, request.answered, request.files, durable=False, append=request.append)
         if length := len(request.data):
             buffer = new_buffer(length)
             buffer[:length] = request.data

@@ -8,6 +8,7 @@ Layout: version 2 (u32), then entries of tag (u16), permissions (u16), id (u32),
 
 import errno
 import struct
+from collections.abc import Callable
 from typing import Final
 
 import attrs
@@ -56,6 +57,16 @@ class Acl:
         """Return `mode` with its nine permission bits taken from this ACL."""
         bits = self._permissions(_USER_OBJ) << 6 | self._permissions(self._group_class) << 3 | self._permissions(_OTHER)
         return mode & ~_PERMISSIONS | bits
+
+    def permits(self, group: int, uid: int, is_member: Callable[[int], bool], wanted: int) -> bool:
+        """Return whether the bits `wanted` are granted to a user who does not own the file. `group` is the file's."""
+        matches = [e for e in self.entries if e.tag == _USER and e.id == uid] or [
+            e for e in self.entries if e.tag in {_GROUP_OBJ, _GROUP} and is_member(e.id if e.tag == _GROUP else group)
+        ]
+        if not matches:
+            return self._permissions(_OTHER) & wanted == wanted
+        mask = self._permissions(self._group_class)
+        return any(e.permissions & mask & wanted == wanted for e in matches)
 
     def with_mode(self, mode: int) -> "Acl":
         """Return the ACL after chmod: the owner, mask (or owning group) and other entries follow `mode`."""

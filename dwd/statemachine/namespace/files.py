@@ -4,11 +4,13 @@ The extents of a file never overlap (invariant N2) and never extend beyond its s
 field counts the bytes that extents refer to, and at 0 the segment is garbage (N3).
 """
 
+import errno
 from collections import Counter
 from typing import TypeAlias
 
 from msgspec.structs import replace
 
+from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import NO_BRICK, InodeNumber, SegmentId
 from dwd.model.inode import Inode
 from dwd.model.invariants import invariant
@@ -18,7 +20,7 @@ from dwd.statemachine.cluster.epochs import check_epoch
 from dwd.statemachine.namespace import shadowed_extents
 from dwd.statemachine.namespace.queries import extents_within
 from dwd.statemachine.schema import keys, records
-from dwd.statemachine.schema.commands import FileData, ForgetSegments, Reap, Relocate, Relocation, StoreData
+from dwd.statemachine.schema.commands import AppendData, FileData, ForgetSegments, Reap, Relocate, Relocation, StoreData
 from dwd.statemachine.schema.merge_rows import is_unsettled
 from dwd.statemachine.schema.outcomes import Done
 from dwd.statemachine.schema.state import State
@@ -207,6 +209,23 @@ def store_data(state: State, op: StoreData) -> Done:
     _keep_new_segment(state, op.segment, placed)
     edit.finish()
     return Done(tuple(touched))
+
+
+def resolve_append(state: State, op: AppendData) -> StoreData:
+    """Return the write that places an append's data at the end of its file. Raises NamespaceRefusal(EFBIG)."""
+    return StoreData(op.segment, tuple(_at_end(state, data) for data in op.files))
+
+
+def _at_end(state: State, data: FileData) -> FileData:
+    inode = state.find_inode(data.number)
+    spans = [(offset, length) for offset, length, _ in data.ranges] + [(at, len(raw)) for at, raw in data.inline]
+    if inode is None or not spans:
+        return data
+    shift = inode.size - min(offset for offset, _ in spans)
+    if max(map(sum, spans)) + shift > FILE_BYTES_MAX:
+        raise NamespaceRefusal(errno.EFBIG)
+    ranges = tuple((offset + shift, length, at) for offset, length, at in data.ranges)
+    return replace(data, ranges=ranges, inline=tuple((offset + shift, raw) for offset, raw in data.inline))
 
 
 def _keep_new_segment(state: State, segment: Segment | None, placed: list[PackedRange]) -> None:

@@ -26,6 +26,7 @@ from dwd.statemachine.schema.commands import (
     Command,
     LeaseOperation,
     Operation,
+    PutLocks,
     RecallLeases,
     ReturnLeases,
     RevokeLeases,
@@ -56,6 +57,11 @@ def touched(state: State, operation: Operation) -> list[InodeNumber]:
     return RULES[type(operation)].touches(state, operation)
 
 
+def changes_inodes(operation: Operation) -> bool:
+    """Return whether read leases conflict with an operation. A lock conflicts only with write leases."""
+    return type(operation) is not PutLocks
+
+
 def obstacles(state: State, session: SessionId, numbers: Iterable[InodeNumber], *, to_write: bool) -> set[LeaseId]:
     """Return the other sessions' leases that must end before `session` can read or change these inodes."""
     leases = table(state)
@@ -78,7 +84,7 @@ def hindrance(state: State, command: Command) -> Refused | None:
     own = [one for one in covering if one.session == command.session]
     if isinstance(command.operation, StoreData) and _is_overtaken(own, numbers):
         return FENCED
-    if any(_bars(one, command.session, to_write=True) for one in covering):
+    if any(_bars(one, command.session, to_write=changes_inodes(command.operation)) for one in covering):
         return FENCED if command.stamp else LEASED  # a change already acknowledged by its mount cannot be delayed
     return None
 
@@ -191,8 +197,10 @@ def _is_free(state: State, number: InodeNumber, *, to_write: bool) -> bool:
     """Return whether the current session may lease an inode.
 
     It may not while a conflicting or recalled lease covers the inode, or if the session is fenced from it or already
-    has the maximum number of leases on it.
+    has the maximum number of leases on it. A write lease lets its holder grant locks, so no other session may have any.
     """
+    if to_write and state.locks.is_locked_by_others(number, state.session):
+        return False
     covering = table(state).covering(number)
     own = [one for one in covering if one.session == state.session]
     if len(own) >= _OWN_MAX or any(one.standing is InodeLeaseState.REVOKED for one in own):

@@ -15,7 +15,7 @@ from dwd.model.ids import InodeNumber, LogIndex, RequestNumber, SessionId
 from dwd.model.invariants import invariant
 from dwd.model.limits import SESSION_OUTCOMES_MAX
 from dwd.model.region import RealmId
-from dwd.statemachine.namespace import leases
+from dwd.statemachine.namespace import leases, locks
 from dwd.statemachine.schema import keys, records
 from dwd.statemachine.schema.commands import CloseSession, Command, OpenSession, TakeNumbers
 from dwd.statemachine.schema.outcomes import Done, Outcome, Refused, pack_outcome, unpack_outcome
@@ -51,8 +51,9 @@ def open_session(state: State, op: OpenSession) -> Done:
 
 
 def close_session(state: State, op: CloseSession) -> Done:
-    """Close a session, ending its leases and dropping its outcomes."""
+    """Close a session, ending its leases and locks and dropping its outcomes."""
     leases.end_those_of(state, op.session)
+    locks.end_those_of(state, op.session)
     rows = _kept(state, op.session, RequestNumber(0), _LAST)
     for key in (*rows, keys.session(op.session)):
         state.delete(key)

@@ -83,6 +83,11 @@ RULES: Final = checked_rules([
     _rule(commands.SetXattr, lambda _, op: [op.number], replicated=True),
     _rule(commands.RemoveXattr, lambda _, op: [op.number], replicated=True),
     _rule(commands.StoreData, _written_files, replicated=True),
+    # Applied and replicated as the StoreData that it resolves to.
+    _rule(commands.AppendData, _written_files, replicated=False),
+    # Locks belong to one cluster.
+    _rule(commands.PutLocks, lambda _, op: [op.number], replicated=False),
+    *_internal(commands.RenewLocks, commands.ExpireLocks),
     # A volume with regions refuses whiteouts.
     _rule(commands.LeaveWhiteout, _both_entries, replicated=False),
     # A volume with regions grants no leases.

@@ -10,6 +10,7 @@ import msgspec
 
 from dwd.model.ca import RotationStage
 from dwd.model.cluster import NodeAdminState, ReadLevel
+from dwd.model.file_lock import FileLock, LockWait
 from dwd.model.ids import BrickId, InodeNumber, LeaseId, LogIndex, NodeId, RequestNumber, SegmentId, SessionId
 from dwd.model.inode import Inode
 from dwd.model.protection import Protection
@@ -141,6 +142,10 @@ class StoreData(msgspec.Struct, frozen=True, array_like=True, tag=9):
 
     segment: Segment | None
     files: tuple[FileData, ...]
+
+
+class AppendData(StoreData, frozen=True, array_like=True, tag=68):
+    """A StoreData whose data is moved to the end of its file. Other regions receive the resulting StoreData."""
 
 
 class Relocation(msgspec.Struct, frozen=True, array_like=True):
@@ -386,6 +391,35 @@ class RevokeLeases(msgspec.Struct, frozen=True, array_like=True, tag=63):
     ids: tuple[LeaseId, ...]
 
 
+class PutLocks(msgspec.Struct, frozen=True, array_like=True, tag=65):
+    """Replace the session's locks and waiting requests on a file, and try to add one lock.
+
+    The outcome's value is a `LockVerdict`. If `wanted` is blocked and `blocking` is set, it is added to the waits.
+    """
+
+    number: InodeNumber
+    held: tuple[FileLock, ...]
+    waits: tuple[LockWait, ...] = ()
+    wanted: LockWait | None = None
+    blocking: bool = False
+    delegated: bool = False  # the mount grants locks on the file by itself, so `held` may be out of date
+    closing: bool = False  # a descriptor with locks is being closed, which may release them in a moment
+
+
+class RenewLocks(msgspec.Struct, frozen=True, array_like=True, tag=66):
+    """Prove that a session with locks is alive. With `resumes`, it acknowledges their loss, which ends its fence."""
+
+    resumes: bool = False
+
+
+class ExpireLocks(msgspec.Struct, frozen=True, array_like=True, tag=67):
+    """Let a silent session's locks yield to conflicting requests, unless it has renewed them since index `seen`."""
+
+    session: SessionId
+    seen: LogIndex
+
+
+LockOperation: TypeAlias = PutLocks | RenewLocks | ExpireLocks
 LeaseOperation: TypeAlias = TakeLease | ReturnLeases | RecallLeases | RevokeLeases
 
 
@@ -487,6 +521,8 @@ Operation: TypeAlias = (
     | TakeNumbers
     | LeaveWhiteout
     | LeaseOperation
+    | LockOperation
+    | AppendData
     | GeoOperation
 )
 

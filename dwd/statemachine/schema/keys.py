@@ -287,6 +287,16 @@ def lease(number: LeaseId) -> bytes:
     return _number(b"s", number)
 
 
+def locks(number: InodeNumber, holder: SessionId) -> bytes:
+    """Return a key of table f: file locks, by file and session."""
+    return _number(b"f", number) + holder
+
+
+def lock_holder(holder: SessionId) -> bytes:
+    """Return a key of table k: sessions that have file locks."""
+    return b"k" + holder
+
+
 def number_of(key: bytes) -> int:
     """Return the number that follows the table letter in a key."""
     return int.from_bytes(key[1:9], "big")

@@ -10,6 +10,7 @@ import msgspec
 
 from dwd.model.ca import RotationStage
 from dwd.model.cluster import Labels, NodeAdminState, ReadLevel
+from dwd.model.file_lock import FileLock, LockWait
 from dwd.model.ids import (
     BrickId,
     Epoch,
@@ -144,6 +145,34 @@ class LeaseRecord(msgspec.Struct, frozen=True, array_like=True):
     end: InodeNumber = InodeNumber(0)  # end of the reserved range (exclusive); 0: none reserved
     next_number: InodeNumber = InodeNumber(0)  # first unused reserved number
     overtaken: tuple[InodeNumber, ...] = ()  # files that refuse late writes; all do if over LEASE_INODES_MAX
+
+
+class LockRecord(msgspec.Struct, frozen=True, array_like=True):
+    """Table f: one session's locks and waiting requests on one file. See `PutLocks` for the fields."""
+
+    changed: LogIndex
+    number: InodeNumber
+    session: SessionId
+    held: tuple[FileLock, ...]
+    waits: tuple[LockWait, ...]
+    delegated: bool
+    closing: bool
+
+
+class LockHolderState(IntEnum):
+    """The state of a session that has locks."""
+
+    ACTIVE = 1
+    EXPIRED = 2  # silent for too long; its locks last until a request conflicts with one
+    FENCED = 3  # it has lost all its locks, and its changes are refused until it acknowledges that
+
+
+class LockHolderRecord(msgspec.Struct, frozen=True, array_like=True):
+    """Table k: a session that has rows in table f or is fenced. It changes with every renewal."""
+
+    changed: LogIndex
+    session: SessionId
+    state: LockHolderState
 
 
 class EpochRecord(msgspec.Struct, frozen=True, array_like=True):
@@ -375,6 +404,8 @@ CONTENTS = Format(ContentsRecord)
 ORPHAN = Format(OrphanRecord)
 SESSION = Format(SessionRecord)
 LEASE = Format(LeaseRecord)
+LOCK = Format(LockRecord)
+LOCK_HOLDER = Format(LockHolderRecord)
 EPOCH = Format(EpochRecord)
 NEWEST_EPOCH = Format(NewestEpochRecord)
 NODE = Format(NodeRecord)

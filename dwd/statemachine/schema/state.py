@@ -19,6 +19,7 @@ from dwd.model.region import NO_REGION, RealmId, RegionId
 from dwd.model.segment import Extent, PackedRange, Segment
 from dwd.statemachine.schema import keys, records
 from dwd.statemachine.schema.lease_table import LeaseTable
+from dwd.statemachine.schema.lock_table import LockTable
 from dwd.statemachine.schema.records import (
     BrickRecord,
     CaRotationRecord,
@@ -66,6 +67,7 @@ class State:
         )
         self.known_regions: dict[RegionId, RegionRecord] | None = None  # cache of table R
         self.known_leases: LeaseTable | None = None  # cache of table s (dwd.statemachine.namespace.leases)
+        self._locks: LockTable | None = None  # cache of tables f and k
         self._version: int | None = None  # cache of table v
         self.undo: Undo | None = None  # undo log of the current command, if it may be rolled back
         self._entry_key = lru_cache(1)(keys.named)  # a name is usually looked up, then written or removed
@@ -79,7 +81,7 @@ class State:
         """Drop all caches after the contents of the store have been replaced."""
         self.newest_requests.clear()
         self.known_sessions.clear()
-        self._converting = self._version = None
+        self._converting = self._version = self._locks = None
         self._bare.clear()
         self.known_realms = self.known_regions = self.known_leases = None
         self.volume = self._read_volume()
@@ -453,6 +455,17 @@ class State:
     def put_newest_epoch(self, node: NodeId, epoch: Epoch) -> None:
         """Store a node's latest epoch."""
         self.put(keys.newest_epoch(node), records.NEWEST_EPOCH.encode(NewestEpochRecord(self.index, epoch)))
+
+    # File locks
+
+    @property
+    def locks(self) -> LockTable:
+        """The file locks of all sessions, loaded on first use."""
+        if self._locks is None:
+            held = [records.LOCK.decode(raw) for _, raw in self.store.range(*keys.table(b"f"))]
+            holders = [records.LOCK_HOLDER.decode(raw) for _, raw in self.store.range(*keys.table(b"k"))]
+            self._locks = LockTable(held, holders)
+        return self._locks
 
     # Sessions
 

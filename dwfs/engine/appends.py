@@ -1,0 +1,160 @@
+"""Atomic appends on a shared volume (ADR 40).
+
+The kernel positions an O_APPEND write at the size that it last saw, which other mounts may have changed. With exclusive
+access or a write lease, the mount knows the real size and buffers the write there. Otherwise it sends the write at
+once, and the log places it at the end of the file.
+
+The kernel passes a write through its page cache unless the handle uses direct I/O, and then splits it at the end of a
+page that is not cached. The first part of such a write is held until the rest arrives, so that another mount cannot
+append in between.
+"""
+
+import errno
+import mmap
+from typing import Final
+
+import attrs
+import trio
+
+from dwd.model.errors import DwError, NamespaceRefusal, NoSpace, Overloaded
+from dwd.model.ids import InodeNumber
+from dwd.model.inode import Inode
+from dwd.model.limits import INLINE_BYTES_MAX
+from dwd.statemachine.schema.commands import FileData
+from dwfs.cache.coherence import Coherence
+from dwfs.cache.dirty import WriteBuffer
+from dwfs.client.client import Client
+from dwfs.client.replies import DaemonFault, is_to_be_asked_anew
+from dwfs.engine.flusher import Flusher
+from dwfs.engine.handles import Handles
+from dwfs.engine.inodes import Inodes
+from dwfs.engine.timestamps import stamp
+
+_HELD_S: Final = 0.25  # after this, the held part is taken to be a complete write that ends with its page
+_TRIES_MAX: Final = 50  # attempts while the daemon is overloaded or the file's realm is frozen
+_RETRY_S: Final = 0.1
+
+
+@attrs.define(eq=False)
+class _HeldPart:
+    fh: int
+    end: int  # the kernel's offset of the rest
+    data: bytes
+    since: float
+    is_sending: bool = False
+    gone: trio.Event = attrs.field(factory=trio.Event)
+
+
+class Appender:
+    """The placement of appends, and the parts of split writes that wait for the rest."""
+
+    def __init__(
+        self,
+        *,
+        client: Client,
+        coherence: Coherence,
+        inodes: Inodes,
+        dirty: WriteBuffer,
+        flusher: Flusher,
+        handles: Handles,
+    ) -> None:
+        self._client = client
+        self._coherence = coherence
+        self._inodes = inodes
+        self._dirty = dirty
+        self._flusher = flusher
+        self._handles = handles
+        self.held: dict[InodeNumber, _HeldPart] = {}  # less than a page for each open file
+        self._holding = trio.Event()
+
+    async def run(self) -> None:
+        """Send held parts whose rest has not arrived, until cancelled."""
+        async with trio.open_nursery() as nursery:
+            while True:
+                await self._holding.wait()
+                await trio.sleep(_HELD_S / 4)
+                for number, part in self.held.items():
+                    if not part.is_sending and trio.current_time() - part.since >= _HELD_S:
+                        nursery.start_soon(self.send_held, number)
+                if not self.held:
+                    self._holding = trio.Event()
+
+    def hold(self, fh: int, number: InodeNumber, offset: int, data: bytes) -> bool:
+        """Keep a write through the page cache if the kernel may have split it; return whether it was kept."""
+        end = offset + len(data)
+        if len(data) >= mmap.PAGESIZE or end % mmap.PAGESIZE or number in self.held:
+            return False
+        self.held[number] = _HeldPart(fh, end, data, trio.current_time())
+        self._holding.set()
+        return True
+
+    async def take_held(self, fh: int, number: InodeNumber, offset: int | None) -> bytes:
+        """Return the held part that an append at `offset` continues. Any other held part is sent first."""
+        part = self.held.get(number)
+        if part is None or part.is_sending or (part.fh, part.end) != (fh, offset):
+            await self.send_held(number)
+            return b""
+        del self.held[number]
+        part.gone.set()
+        return part.data
+
+    async def wait_for_held(self, number: InodeNumber) -> None:
+        """Wait until a file's held part, if any, has been completed or sent."""
+        if (part := self.held.get(number)) is not None:
+            await part.gone.wait()
+
+    async def send_held(self, number: InodeNumber) -> None:
+        """Send a file's held part, if any. Its write has returned, so a failure is recorded on the file's handles."""
+        part = self.held.get(number)
+        if part is None or part.is_sending:
+            await self.wait_for_held(number)
+            return
+        part.is_sending = True
+        try:
+            await self.append(await self._inodes.get(number), part.data, durable=False)
+        except DwError as error:
+            self._handles.failed(number, errno.ENOSPC if isinstance(error, NoSpace) else errno.EIO)
+        finally:
+            del self.held[number]
+            part.gone.set()
+
+    def end_of(self, number: InodeNumber) -> int | None:
+        """Return the offset at which an append may be buffered, or None if it must be sent with `append`."""
+        inode, file = self._inodes.known(number), self._dirty.get(number)
+        if inode is None:
+            return None
+        if not self._coherence.exclusive:
+            lease = self._coherence.leases.to_write(number)
+            is_dirty = file is not None and bool(file.bytes or file.flights)
+            if lease is None or (file is not None and is_dirty and file.lease != lease.id):
+                return None  # only data buffered under the lease is flushed before the lease is returned
+        return self._inodes.shown(inode).size
+
+    async def append(self, inode: Inode, data: bytes, *, durable: bool) -> None:
+        """Append through the log, after the file's buffered data. Raises as `Client.call` does."""
+        number, leases = inode.number, self._coherence.leases
+        if self._dirty.get(number) is not None:
+            await self._flusher.flush_file(number, durable=False)
+            inode = await self._inodes.get(number)
+        if len(data) <= INLINE_BYTES_MAX:
+            file, payload = FileData(number, inline=((inode.size, data),), mtime=stamp()), []
+        else:
+            file, payload = FileData(number, ranges=((inode.size, len(data), 0),), mtime=stamp()), [data]
+        if not self._coherence.exclusive:
+            leases.write(number)
+        for tries in range(1, _TRIES_MAX + 1):
+            try:
+                stored = await self._inodes.append(file, payload, durable=durable)
+            except DwError as error:
+                if tries == _TRIES_MAX or not _is_transient(error):
+                    raise
+                await trio.sleep(_RETRY_S)
+                continue
+            self._flusher.available = stored.available
+            if not stored.inodes:
+                raise NamespaceRefusal(errno.ESTALE, f"inode {number} no longer exists")
+            return
+
+
+def _is_transient(error: DwError) -> bool:
+    return is_to_be_asked_anew(error) or (isinstance(error, DaemonFault) and error.reported == Overloaded.code)

@@ -1,0 +1,208 @@
+"""Coherence of the kernel's page cache for open files that other mounts change (ADR 40).
+
+For each open file, the mount records a revision that none of the kernel's pages predate. When the file has another
+revision, the pages are dropped: before its attributes are returned, after a lock is granted, and otherwise within about
+a second, since a mapping is read without any request. Closed files need nothing, because an open drops their pages.
+
+Three properties of the kernel shape the order of these steps:
+
+- It drops the pages itself when a reply changes the size or mtime, but only after it has exposed the new size. Another
+  reader can then see the zeros that follow the old end of file in the last page.
+- Dropping pages makes it ignore the attributes of all replies in progress, although stat(2) still reports them.
+- Storing a byte in the page cache raises the size.
+
+Growth past a cached last page is therefore published by dropping the pages and then storing the new last byte.
+"""
+
+import logging
+import math
+from collections.abc import Awaitable, Callable
+from typing import Final
+
+import attrs
+import trio
+
+from dwd.model.errors import DwError
+from dwd.model.ids import InodeNumber
+from dwd.model.inode import Inode
+from dwfs.cache.coherence import Coherence
+from dwfs.client.client import Client
+from dwfs.engine.handles import Handles
+from dwfs.engine.inodes import Inodes
+from dwfs.engine.page_cache_fill import PageCacheStore
+
+_POLL_S: Final = 0.5
+_RECENT_DROP_S: Final = 0.05  # a reply this soon after a drop may belong to a request that the kernel sent before it
+
+log = logging.getLogger("dwfs.engine")
+
+
+@attrs.define(eq=False)
+class _OpenFile:
+    """What the kernel has cached of one open file."""
+
+    number: InodeNumber
+    shown: Inode | None  # the attributes that it last received
+    revision: int  # no cached page is older
+    period: int  # Coherence.period during which that was true; no other mount changes the file within a period
+    has_pages: bool
+    has_last_page: bool  # a cached page may extend beyond the end of the file
+    may_be_dirty: bool = False  # it was opened for reading and writing, so it may have a writable shared mapping
+    turn: trio.Lock | None = None
+    asked_at: float = -math.inf  # when the kernel last requested the attributes
+    dropped_at: float = -math.inf
+
+
+class PageCache:
+    """The state of the kernel's pages of open files."""
+
+    def __init__(
+        self,
+        *,
+        client: Client,
+        coherence: Coherence,
+        inodes: Inodes,
+        handles: Handles,
+        drop_pages: Callable[[InodeNumber], Awaitable[None]],
+        store_pages: PageCacheStore,
+    ) -> None:
+        self._client = client
+        self._coherence = coherence
+        self._inodes = inodes
+        self._handles = handles
+        self._drop_pages = drop_pages
+        self._store_pages = store_pages
+        self._files: dict[InodeNumber, _OpenFile] = {}
+
+    async def run(self) -> None:
+        """Revalidate the files whose attributes the kernel is not requesting, until cancelled."""
+        while True:
+            await trio.sleep(_POLL_S)
+            for number in [number for number, file in self._files.items() if self._is_unwatched(number, file)]:
+                try:
+                    await self._refresh(number, if_unwatched=True)
+                except DwError as error:
+                    log.debug("the cached pages of inode %d were not revalidated: %s", number, error)
+
+    def opened(self, number: InodeNumber, *, keeps_pages: bool, is_mappable: bool) -> None:
+        """Record an open. The kernel keeps the file's pages only if they are current."""
+        file = self._files.get(number)
+        if file is None:
+            known, period = self._inodes.last_told(number), self._coherence.period(number)
+            revision = 0 if known is None else known.changed
+            file = self._files[number] = _OpenFile(number, known, revision, period, keeps_pages, keeps_pages)
+        file.may_be_dirty |= is_mappable
+
+    def closed(self, number: InodeNumber) -> None:
+        """Record that a handle was closed."""
+        if not self._handles.is_open(number):
+            del self._files[number]
+
+    def filled(self, number: InodeNumber, end: int) -> None:
+        """Record that the kernel is caching pages of a file up to an offset."""
+        file = self._files[number]
+        file.has_pages = True
+        if file.shown is None or end > file.shown.size:
+            file.has_last_page = True
+
+    def asked(self, number: InodeNumber) -> None:
+        """Record that the kernel is requesting an inode's attributes."""
+        if (file := self._files.get(number)) is not None:
+            file.asked_at = trio.current_time()
+
+    def is_current(self, number: InodeNumber) -> bool:
+        """Return whether no other mount can have changed a file since the kernel cached its pages."""
+        file = self._files.get(number)
+        return file is None or 0 != file.period == self._coherence.period(number)
+
+    async def prepare_reply(self, stored: Inode, shown: Inode) -> None:
+        """Drop stale pages as far as necessary before the kernel receives the attributes `shown`."""
+        file = self._files.get(stored.number)
+        if file is None:
+            return
+        async with _turn(file):
+            before, file.shown = file.shown, shown
+            grows = before is None or shown.size > before.size
+            is_ignored = trio.current_time() - file.dropped_at < _RECENT_DROP_S
+            is_remote = 0 < stored.size == shown.size and not self._handles.is_written_through_cache(stored.number)
+            if grows and is_remote and (file.has_last_page or is_ignored):
+                await self._drop(file, stored)
+                await self._raise_size(file, stored)
+            elif not file.has_pages or file.revision == stored.changed:
+                self._validate(file, stored)
+            elif before is not None and _enforced(before) == _enforced(shown):
+                await self._drop(file, stored)
+
+    async def prepare_growth(self, number: InodeNumber) -> None:
+        """Drop a cached last page before the reply to a direct write raises the size past it."""
+        file = self._files[number]
+        if file.has_last_page:
+            async with _turn(file):
+                await self._drop(file, None)
+
+    def misplaced(self, number: InodeNumber) -> None:
+        """Record that the kernel has cached an append at another offset than the file has it."""
+        file = self._files[number]
+        file.revision = file.period = 0
+
+    async def refresh(self, number: InodeNumber) -> None:
+        """Drop a file's pages if another mount has changed it. Raises Fault if the daemon is unavailable."""
+        if not self.is_current(number):
+            await self._refresh(number, if_unwatched=False)
+
+    async def write_back(self, number: InodeNumber) -> None:
+        """Make the kernel write the pages that were modified through a mapping."""
+        file = self._files.get(number)
+        if file is not None and file.may_be_dirty and file.has_pages:
+            async with _turn(file):
+                await self._drop(file, None)
+
+    def _is_unwatched(self, number: InodeNumber, file: _OpenFile) -> bool:
+        return file.has_pages and trio.current_time() - file.asked_at >= _POLL_S and not self.is_current(number)
+
+    async def _refresh(self, number: InodeNumber, *, if_unwatched: bool) -> None:
+        file = self._files.get(number)
+        if file is None or not (file.has_pages or file.turn is not None or self._coherence.period(number)):
+            return
+        inode = await self._inodes.get(number)
+        async with _turn(file):
+            if not file.has_pages or file.revision == inode.changed:
+                self._validate(file, inode)
+            elif not if_unwatched or self._is_unwatched(number, file):
+                await self._drop(file, inode)
+
+    async def _drop(self, file: _OpenFile, stored: Inode | None) -> None:
+        """Drop a file's pages. Those read afterwards are at least as new as `stored`."""
+        if file.has_pages:
+            file.has_pages = file.has_last_page = False
+            await self._drop_pages(file.number)
+            file.dropped_at = trio.current_time()
+        if stored is not None:
+            self._validate(file, stored)
+
+    async def _raise_size(self, file: _OpenFile, stored: Inode) -> None:
+        try:
+            last = await self._client.read(stored.number, stored.size - 1, 1)
+        except DwError as error:  # stat(2) must work on a damaged file, and the next reply raises the size
+            log.debug("the last byte of inode %d could not be read: %s", stored.number, error)
+            return
+        if len(last) and not self._handles.is_written_through_cache(stored.number):
+            await self._store_pages(stored.number, stored.size - 1, last)
+            file.has_pages = file.has_last_page = True
+            file.dropped_at = trio.current_time()
+
+    def _validate(self, file: _OpenFile, stored: Inode) -> None:
+        file.revision = stored.changed
+        if self._inodes.known(stored.number) == stored:
+            file.period = self._coherence.period(stored.number)
+
+
+def _turn(file: _OpenFile) -> trio.Lock:
+    if file.turn is None:
+        file.turn = trio.Lock()
+    return file.turn
+
+
+def _enforced(inode: Inode) -> tuple[int, ...]:
+    """Return the attributes that the kernel acts on, and so must not miss."""
+    return inode.size, inode.mtime, inode.mode, inode.uid, inode.gid
