@@ -86,6 +86,7 @@ def build(mountpoint: Path, volume: VolumeOptions, options: MountOptions) -> Mou
     engine = assemble(client, listener, options, patience, feed_pages)
     operations = Operations(engine)
     shim = ShimRequests()
+    shim.register("syncfs", lambda _request, _arguments: operations.syncfs())
     LockOperations(engine.locks).register(shim)
     reporter = Reporter(client, engine.dirty, operations.traffic)
     interrupter = _interrupter(client, patience, engine.handles, mountpoint)
@@ -132,6 +133,7 @@ async def run(
         problems = welcome.problems
         if options.cache_dir is not None:  # before mounting, so the cache file is never on this mount
             problems += await nursery.start(parts.engine.disk.run, options.cache_dir)
+        nursery.start_soon(parts.engine.sync.run)
         nursery.start_soon(parts.interrupter.run)
         nursery.start_soon(parts.reporter.run)
         nursery.start_soon(parts.reporter.run_spans)

@@ -19,9 +19,20 @@ from dwfs.cache.blocks import CACHE_BYTES_MAX
 TIMEOUT_DEFAULT_S: Final = 30.0
 _TIMEOUT_MAX_S: Final = 3600.0
 _SUBTYPE: Final = "dwfs"
-_FOR_THE_KERNEL: Final = frozenset({"dev", "nodev", "suid", "nosuid", "exec", "noexec", "dirsync"})
+_FOR_THE_KERNEL: Final = frozenset({"dev", "nodev", "suid", "nosuid", "exec", "noexec"})
 _DEFAULTS: Final = frozenset({"defaults", "default_permissions", "nodiratime"})  # always in effect
-_SWITCHES: Final = ("ro", "rw", "noatime", "relatime", "strictatime", "allow_other", "sync", "async", "local_locks")
+_SWITCHES: Final = (
+    "ro",
+    "rw",
+    "noatime",
+    "relatime",
+    "strictatime",
+    "allow_other",
+    "sync",
+    "async",
+    "dirsync",
+    "local_locks",
+)
 _VALUED: Final = (
     "timeout=SECONDS",
     "fsname=NAME",
@@ -45,6 +56,7 @@ class MountOptions:
     strict_atime: bool = False  # update on every read that reaches the mount
     allow_other: bool = False
     sync: bool = False  # every write and metadata change is durable before it returns
+    dirsync: bool = False  # every change to a directory is durable before it returns
     local_locks: bool = False  # file locks exclude only processes on this mount
     timeout: float = TIMEOUT_DEFAULT_S  # seconds to wait for an unresponsive daemon
     fsname: str | None = None
@@ -61,6 +73,8 @@ class MountOptions:
         options = {f"fsname={name}", f"subtype={_SUBTYPE}", "default_permissions", *self.kernel}
         if self.allow_other:
             options.add("allow_other")
+        if self.dirsync:
+            options.add("dirsync")
         if self.read_only:
             options.add("ro")
         if not self.atime:
@@ -159,8 +173,8 @@ def _switched(options: MountOptions, word: str) -> MountOptions | None:
             return attrs.evolve(options, atime=word != "noatime", strict_atime=word == "strictatime")
         case "allow_other":
             return attrs.evolve(options, allow_other=True)
-        case "local_locks":
-            return attrs.evolve(options, local_locks=True)
+        case "dirsync" | "local_locks":
+            return attrs.evolve(options, dirsync=True) if word == "dirsync" else attrs.evolve(options, local_locks=True)
         case "sync" | "async":
             return attrs.evolve(options, sync=word == "sync")
         case _:

@@ -61,9 +61,14 @@ def unmount(mountpoint: Path, *, lazy: bool) -> None:
     with lock or contextlib.nullcontext():
         _while_busy(partial(_fusermount, mountpoint, lazy=lazy))
         if not lazy and lock is not None:
-            _wait(lock, mount)
-            if loss := lock.read(_LOSS_BYTES_MAX).decode(errors="replace"):
-                raise WritesLost(f"{mountpoint} is unmounted, but {loss}; see dwfs.log in {mount.source}")
+            wait_for_flush(lock, mount)
+
+
+def wait_for_flush(lock: IO[bytes], mount: MountPoint) -> None:
+    """Wait for the process of an unmounted file system to exit. Raises StillFlushing, HeldElsewhere or WritesLost."""
+    _wait(lock, mount)
+    if loss := lock.read(_LOSS_BYTES_MAX).decode(errors="replace"):
+        raise WritesLost(f"{mount.path} is unmounted, but {loss}; see dwfs.log in {mount.source}")
 
 
 def _wait(lock: IO[bytes], mount: MountPoint) -> None:

@@ -31,6 +31,7 @@ from dwfs.engine.orphans import Orphans
 from dwfs.engine.page_cache import PageCache
 from dwfs.engine.page_cache_fill import PageCacheFiller, PageCacheStore
 from dwfs.engine.read_path import ReadPath
+from dwfs.engine.sync import MountSync
 
 
 @attrs.frozen
@@ -54,6 +55,7 @@ class Engine:
     appender: Appender
     pages: PageCache
     locks: FileLocks
+    sync: MountSync  # the caller runs it
     disk: DiskCache  # the caller runs it if a cache directory is configured
 
     async def start(self, nursery: trio.Nursery) -> None:
@@ -99,6 +101,7 @@ def assemble(
         lost=LostLocks(handles, lineage),
         patience=patience,
     )
+    sync = MountSync(client, flusher, appender, handles, patience)
     files = Files(
         **common,
         options=options,
@@ -112,6 +115,7 @@ def assemble(
         appender=appender,
         pages=pages,
         lost=locks.lost,
+        sync=sync,
     )
     directories = Directories(**common, names=names, ahead=ahead, files=files, references=references, handles=handles)
     leasing = LeaseManager(
@@ -137,8 +141,10 @@ def assemble(
         handles=handles,
         files=files,
         directories=directories,
+        sync=sync,
     )
     known = (coherence, references, names, handles, dirty, inodes)
     return Engine(
-        *known, flusher, feeder, orphans, listener, leasing, directories, files, namespace, appender, pages, locks, disk
-    )
+        *known, flusher, feeder, orphans, listener, leasing, directories, files, namespace, appender, pages, locks, sync,
+        disk,
+    )  # fmt: skip

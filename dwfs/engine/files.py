@@ -36,6 +36,7 @@ from dwfs.engine.orphans import Orphans
 from dwfs.engine.page_cache import PageCache
 from dwfs.engine.page_cache_fill import PageCacheFiller
 from dwfs.engine.read_path import ReadPath
+from dwfs.engine.sync import MountSync
 from dwfs.engine.timestamps import stamp
 
 _PRIVILEGES: Final = stat.S_ISUID | stat.S_ISGID
@@ -63,6 +64,7 @@ class Files:
         appender: Appender,
         pages: PageCache,
         lost: LostLocks,
+        sync: MountSync,
     ) -> None:
         self._client = client
         self._options = options
@@ -78,6 +80,7 @@ class Files:
         self._appender = appender
         self._pages = pages
         self._lost = lost
+        self._changed = sync.changed
         self.maps_direct = False  # whether the kernel allows shared mappings of handles that use direct I/O
         self._late_atime = options.atime and not options.read_only
         self._strict_atime = self._late_atime and options.strict_atime
@@ -165,6 +168,7 @@ class Files:
             await self._flusher.make_room(len(data))
         if self._lost.files:
             self._lost.check_handle(fh)
+        self._changed()
         if not handle.is_direct:
             self._pages.filled(handle.number, offset + len(data))
         appends = handle.append if flags is None else flags != MAPPED and bool(flags & os.O_APPEND)
@@ -341,6 +345,7 @@ class Files:
             self._dirty.touch(number, mtime=stamp(), realm=inode.realm)
             self._flusher.written()
         self._handles.torn.pop(number, None)
+        self._changed()
 
     async def _read(self, fh: int, inode: Inode, offset: int, size: int) -> bytes | bytearray | memoryview:
         file = self._dirty.get(inode.number)

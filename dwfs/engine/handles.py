@@ -83,6 +83,7 @@ class Handles:
         self._open: dict[InodeNumber, _OpenFile] = {}
         self._untold: dict[InodeNumber, int] = {}  # errno to report to each file's next opener
         self.unheard: set[InodeNumber] = set()  # files that failed while closed, until fsync reports it
+        self.failures = 0  # failed stores so far
         self.torn: dict[InodeNumber, int] = {}  # errno by file; limited to _UNTOLD_MAX
 
     def open_file(self, number: InodeNumber, flags: int, *, durable: bool, opener: int = 0, spell: int = 0) -> int:
@@ -181,6 +182,7 @@ class Handles:
 
     def failed(self, number: InodeNumber, errno: int) -> bool:
         """Record that a file's data could not be stored; return False if the file has no open handle."""
+        self.failures += 1
         self.refused.add(number)
         self.torn[number] = errno
         if len(self.torn) > _UNTOLD_MAX:

@@ -42,11 +42,13 @@ from dwfs.engine.inodes import Inodes
 from dwfs.engine.metadata_writeback import MetadataWriteback
 from dwfs.engine.name_filter_loader import NameFilterLoader
 from dwfs.engine.orphans import Orphans
+from dwfs.engine.sync import MountSync
 
 _XATTR_PREFIXES: Final = (b"user.", b"trusted.", b"security.")
 _ACCESS_ACL: Final = b"system.posix_acl_access"
 _ACLS: Final = frozenset({_ACCESS_ACL, b"system.posix_acl_default"})
 _TRUSTED: Final = b"trusted."
+_INODE_CHANGES: Final = (SetAttributes, SetXattr, RemoveXattr)  # the mutations that change no directory
 _CREATE_TRIES_MAX: Final = 1000  # each retry needs another mount to create and remove the name again
 
 
@@ -70,6 +72,7 @@ class Namespace:
         handles: Handles,
         files: Files,
         directories: Directories,
+        sync: MountSync,
     ) -> None:
         self._client = client
         self._options = options
@@ -85,6 +88,7 @@ class Namespace:
         self._torn = handles.torn
         self._files = files
         self._directories = directories
+        self._changed = sync.changed
         self._surveys = NameFilterLoader(client=client, coherence=coherence, inodes=inodes, filters=names.filters)
 
     async def lookup(self, parent: InodeNumber, name: bytes) -> Inode | None:
@@ -278,7 +282,8 @@ class Namespace:
         return self._coherence.trusts(parent) and self._foresight.is_free(parent, name)
 
     async def _mutate(self, operation: NamespaceOperation) -> Done:
-        done = await self._ahead.perform(operation)
+        is_durable = self._options.sync or (self._options.dirsync and not isinstance(operation, _INODE_CHANGES))
+        done = None if is_durable else await self._ahead.perform(operation)
         if done is None:
             asked = self._inodes.cache.changes
             done = await self._inodes.change(operation)
@@ -287,8 +292,10 @@ class Namespace:
                 self._coherence.leases.changed(operation)
         if done.orphans:
             self._orphans.removed([inode for inode in done.inodes if inode.number in done.orphans])
-        if self._options.sync:
+        if is_durable:
             await self._client.call(Barrier())
+        else:
+            self._changed()
         return done
 
     def _note_names(self, operation: NamespaceOperation, number: InodeNumber, asked: int) -> None:

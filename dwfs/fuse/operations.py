@@ -57,6 +57,7 @@ class Operations(pyfuse3.Operations):
         self._coherence = engine.coherence
         self._locks = engine.locks
         self._lost = engine.locks.lost
+        self._sync = engine.sync
         self.traffic: Final = Traffic()
         self.initialized = trio.Event()
 
@@ -329,6 +330,11 @@ class Operations(pyfuse3.Operations):
     async def fsyncdir(self, fh: pyfuse3.FileHandleT, datasync: bool) -> None:  # noqa: FBT001  pyfuse3's signature
         """Make a directory's entries durable."""
         await self._directories.sync(fh)
+
+    @answering
+    async def syncfs(self) -> None:
+        """Make all earlier changes durable. The request comes from the shim."""
+        await self._sync.sync()
 
     @answering
     async def statfs(self, ctx: pyfuse3.RequestContext) -> pyfuse3.StatvfsData:

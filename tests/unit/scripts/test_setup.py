@@ -23,6 +23,7 @@ case "$*" in
         for argument; do
             case "$argument" in *.lock) grep == "$argument" >>pip.log ;; esac
         done
+        case "$*" in *" -e .") touch dwfs/fuse/_shim.stub.so ;; esac
         [ ! -e pip-fails ]
         ;;
 esac
@@ -46,9 +47,9 @@ RUNTIME, DEVELOPMENT, BUILD = (pins((ROOT / lock).read_text()) for lock in LOCKS
 def checkout(tmp_path: Path) -> Path:
     """Return a copy of the scripts and locks with an empty stub environment."""
     root = tmp_path.resolve() / "checkout"
-    for directory in ("scripts", "stubs", ".venv/bin"):
+    for directory in ("scripts", "stubs", ".venv/bin", "dwfs/fuse"):
         (root / directory).mkdir(parents=True)
-    for name in ("scripts/setup", "scripts/run", "pyproject.toml", *LOCKS):
+    for name in ("scripts/setup", "scripts/run", "pyproject.toml", "dwfs/fuse/_shim.c", *LOCKS):
         shutil.copy(ROOT / name, root / name)
     stubs = {
         ".venv/bin/python": PYTHON,

@@ -1,0 +1,75 @@
+"""Durability of the whole mount: syncfs(2), and a sync when applications stop making changes.
+
+Before FUSE protocol 7.47, and for unprivileged mounts, the kernel does not pass sync(2) and syncfs(2) on. A program
+that calls them has stopped writing, so the mount syncs by itself once it has been idle for IDLE_S.
+"""
+
+import errno
+import logging
+from typing import Final
+
+import trio
+
+from dwd.model.errors import DwError, NamespaceRefusal
+from dwd.wire.messages import Barrier
+from dwfs.client.client import Client
+from dwfs.client.waits import WaitRegistry
+from dwfs.engine.appends import Appender
+from dwfs.engine.flusher import Flusher
+from dwfs.engine.handles import Handles
+
+IDLE_S: Final = 0.1
+
+log = logging.getLogger("dwfs.engine")
+
+
+class MountSync:
+    """The operations that make all of a mount's changes durable."""
+
+    def __init__(
+        self, client: Client, flusher: Flusher, appender: Appender, handles: Handles, patience: WaitRegistry
+    ) -> None:
+        self._client = client
+        self._flusher = flusher
+        self._appender = appender
+        self._handles = handles
+        self._patience = patience
+        self._has_changed = False
+        self._changed = trio.Event()
+        self._failures_reported = 0
+
+    def changed(self) -> None:
+        """Record that an application has changed something."""
+        if not self._has_changed:
+            self._has_changed = True
+            self._changed.set()
+
+    async def run(self) -> None:
+        """Sync after each burst of changes, until cancelled."""
+        while True:
+            await self._changed.wait()
+            while self._has_changed:
+                self._has_changed, self._changed = False, trio.Event()
+                await trio.sleep(IDLE_S)
+            with trio.move_on_after(IDLE_S):  # if more is written, the flusher must not keep sending small batches
+                await self._flusher.send_closed()
+            try:
+                await self._client.call(Barrier(), patient=True)
+            except DwError as error:
+                log.debug("the idle mount was not synced: %s", error)  # the daemon also syncs every second
+
+    async def sync(self) -> None:
+        """Make all earlier changes durable.
+
+        Raises:
+            NamespaceRefusal: EIO, some data could not be stored since the last call.
+            Unreachable, Interrupted: as `Client.call` does.
+        """
+        for number in list(self._appender.held):
+            await self._appender.send_held(number)
+        with self._patience.bounded("timed out flushing the mount"):
+            await self._flusher.send_closed()
+        await self._client.call(Barrier())
+        reported, self._failures_reported = self._failures_reported, self._handles.failures
+        if reported != self._failures_reported:
+            raise NamespaceRefusal(errno.EIO, "some written data could not be stored")
