@@ -51,7 +51,7 @@ def test_umount_flushes_everything(volume: Volume) -> None:
 def _umount_8(volume: Volume) -> None:
     mount = volume.mounts.pop(0)
     run("umount", mount.path)
-    wait_until_ended(mount.pid)
+    wait_until_ended(mount.pid, 5)
 
 
 def test_busy_umount_is_refused_and_lazy_works(volume: Volume) -> None:

@@ -37,7 +37,7 @@ request_wait.RequestWait.wait = counted
 if sys.argv[2] == "without":
     request_wait.FUNCTION = "no_such_name"
 pyfuse3.init(Tiny(), sys.argv[1], {"fsname=tiny"})
-installed = request_wait.install(FdPoller())
+installed = request_wait.install(FdPoller(), None)
 print("mounted", installed is not None, flush=True)
 trio.run(pyfuse3.main)
 pyfuse3.close()

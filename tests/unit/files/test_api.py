@@ -10,6 +10,8 @@ from dwd.model.errors import NoSpace, Unreachable
 from dwd.statemachine.geo.realms import NOT_AT_HOME
 from dwd.statemachine.schema.commands import FileData, MakeNode
 from dwd.statemachine.schema.outcomes import Done, Refused
+from dwd.statemachine.schema.state import State
+from dwd.statemachine.schema.store_memory import MemoryStore
 from dwd.wire.messages import Mutate, Store
 
 SESSION = b"s" * 16
@@ -28,6 +30,7 @@ class Node:
         self.is_sent, self.is_far, self.outcome = lambda _: forwards, lambda _: needs_quorum, outcome
         self.check_metadata = self.applied = lambda: None
         self.recalled = lambda *_: None
+        self.state = State(MemoryStore())
         self.finish, self.when_durable = self.events.append, self.syncs.append
         self.api = FileApi(self, self, self, self, self, self)
 

@@ -139,5 +139,8 @@ def test_a_linked_environment_is_not_modified(checkout: Path) -> None:
     shared = (checkout / ".venv").rename(checkout.parent / ".venv")
     (shared / "made-at").write_text(f"{checkout.parent}\n")
     (checkout / ".venv").symlink_to(shared)
+    (checkout / "stubs/cc").write_text('#!/bin/sh\necho "$*" >>cc.log\n')
+    (checkout / "stubs/cc").chmod(0o755)
     assert installed_by(checkout, "setup", "--dev") == {}
+    assert "dwfs/fuse/_shim.c" in (checkout / "cc.log").read_text()
     assert sorted(path.name for path in shared.iterdir()) == ["bin", "made-at"]

@@ -27,6 +27,7 @@ from dwfs.engine.listener import Listener
 from dwfs.engine.namespace import Namespace
 from dwfs.engine.orphans import Orphans
 from dwfs.engine.page_cache_fill import PageCacheFiller
+from dwfs.engine.sync import MountSync
 from tests.unit.dwfs.engine.fake_client import GIB, FakeClient
 
 TIMEOUT_S = 5.0
@@ -52,6 +53,7 @@ class World:
     nursery: trio.Nursery
     dropped: list[InodeNumber]  # whose pages the kernel was told to drop
     fed: list[tuple[InodeNumber, int, bytes]]  # pages that the kernel was given
+    sync: MountSync
 
     async def make(self, name: bytes = b"file") -> Inode:
         """A new file."""
@@ -95,7 +97,9 @@ async def _introduced(client: FakeClient, options: MountOptions, nursery: trio.N
     made = assemble(client, listener, options, WaitRegistry(TimeoutPolicy(options.timeout)), feed_pages)
     await made.start(nursery)
     parts = (options, client, made.coherence, made.dirty, made.references, made.handles, made.inodes, made.flusher)
-    return World(*parts, made.feeder, made.orphans, made.files, made.namespace, listener, nursery, dropped, fed)
+    return World(
+        *parts, made.feeder, made.orphans, made.files, made.namespace, listener, nursery, dropped, fed, made.sync
+    )
 
 
 @pytest.fixture

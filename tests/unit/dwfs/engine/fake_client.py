@@ -18,6 +18,7 @@ from dwd.model.ids import InodeNumber, RequestNumber, SessionId
 from dwd.model.inode import Inode
 from dwd.statemachine.namespace.queries import list_directory, list_hashes
 from dwd.statemachine.schema.commands import (
+    AppendData,
     FileData,
     LeaveWhiteout,
     MakeNode,
@@ -117,7 +118,7 @@ class FakeClient(Client):
         self.catch_up()
         return self._do(operation, 0)
 
-    def tell(self, operation: NamespaceOperation, stamp: int, heard: Callable[[Call], None]) -> None:
+    def tell(self, operation: NamespaceOperation, stamp: int, heard: Callable[[Call], None], *, at_once=False) -> None:
         self.told.append((operation, stamp, heard))
 
     def catch_up(self) -> None:
@@ -161,9 +162,16 @@ class FakeClient(Client):
             raise self.failures.popleft()
         return self._store(files, b"".join(payload), durable=durable)
 
-    def _store(self, files: tuple[FileData, ...], data: bytes, *, durable: bool) -> wire.Stored:
+    async def append(self, file: FileData, payload: Sequence[bytes], *, durable: bool) -> wire.Stored:
+        await trio.lowlevel.checkpoint()
+        self.catch_up()
+        if self.failures:
+            raise self.failures.popleft()
+        return self._store((file,), b"".join(payload), durable=durable, kind=AppendData)
+
+    def _store(self, files: tuple[FileData, ...], data: bytes, *, durable: bool, kind=StoreData) -> wire.Stored:
         self.stores.append((files, len(data), durable))
-        self._volume.do(StoreData(self._volume.segment(data) if data else None, files))
+        self._volume.do(kind(self._volume.segment(data) if data else None, files))
         inodes = (self._inode(file.number) for file in files)
         return wire.Stored(tuple(inode for inode in inodes if inode is not None), self.available)
 

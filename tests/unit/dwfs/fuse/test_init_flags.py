@@ -44,6 +44,17 @@ def test_what_is_not_offered_is_not_asked_for() -> None:
     assert struct.unpack_from("=I", after, _FLAGS_AT)[0] == 0x20_1039 | _DONT_MASK
 
 
+@pytest.mark.parametrize(
+    ("offered", "taken"), [(0xFFFF_FFFF, 1 << (36 - 32) | 1 << (44 - 32)), (0x5FD, 1 << (36 - 32)), (0x3, 0)]
+)
+def test_direct_mappings_and_syncfs_are_requested_where_offered(offered, taken):
+    init = bytearray(request())
+    struct.pack_into("=I", init, 56, offered)
+    after = with_our_wishes(bytes(init), answer())
+    assert struct.unpack_from("=I", after, 48)[0] == taken
+    assert bool(struct.unpack_from("=I", after, _FLAGS_AT)[0] & 1 << 30) == bool(taken)
+
+
 def test_a_bit_that_is_there_stays() -> None:
     """A libfuse that asks by itself is not contradicted."""
     there = answer(flags=_ALL)

@@ -39,7 +39,7 @@ class Kernel:
         os.write(self.writing, b"x")
 
     def waiting(self, policy: SpinPolicy | None = None) -> RequestWait:
-        return RequestWait(self.park, self.watch, policy or SpinPolicy())
+        return RequestWait(self.park, self.watch, policy or SpinPolicy(), None)
 
 
 @pytest.fixture(name="kernel")
@@ -142,7 +142,7 @@ async def test_one_worker_attends_and_another_takes_over_when_it_waits(kernel: K
             os.read(kernel.reading, 1)
             await gate.wait()
 
-    waiting = RequestWait(park, kernel.watch, SpinPolicy(misses=MISSES_MAX))
+    waiting = RequestWait(park, kernel.watch, SpinPolicy(misses=MISSES_MAX), None)
     with trio.fail_after(10):
         async with trio.open_nursery() as nursery:
             for _ in range(10):
@@ -214,12 +214,12 @@ async def _gaps_beside_requests(other_task: Callable[[list[float]], Awaitable[No
 def test_a_pyfuse3_without_the_name_is_left_as_it_is(monkeypatch: pytest.MonkeyPatch) -> None:
     """The mount then works as pyfuse3 made it."""
     monkeypatch.delattr(pyfuse3, "_wait_fuse_readable")
-    assert not request_wait.install(FdPoller())
+    assert not request_wait.install(FdPoller(), None)
     assert not hasattr(pyfuse3, "_wait_fuse_readable")
 
 
 def test_without_a_session_nothing_is_replaced(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     """Nor with two: which one is ours could not be told."""
     theirs = pyfuse3._wait_fuse_readable  # type: ignore[attr-defined]  # not public: that is the point
-    assert not request_wait.install(FdPoller())
+    assert not request_wait.install(FdPoller(), None)
     assert pyfuse3._wait_fuse_readable is theirs  # type: ignore[attr-defined]

@@ -1,0 +1,51 @@
+"""Deployments with two mounts. Each is started once per module, and each test gets a directory of its own."""
+
+import tempfile
+from pathlib import Path
+
+import attrs
+import pytest
+
+from tests.cluster.conftest import clusters, shared_clusters, three  # noqa: F401 - fixtures
+from tests.mount.conftest import shared, volume, volumes  # noqa: F401 - fixtures
+from tests.sharing.locker import Locker
+
+
+@attrs.frozen
+class Deployment:
+    mounts: tuple[Path, Path]
+    admin: object  # has `ask`, for admin commands
+    daemon: int  # serves the first mount
+
+
+@pytest.fixture(scope="module", params=["node", "cluster"])
+def deployment(request):
+    if request.param == "node":
+        node = request.getfixturevalue("shared")
+        return Deployment((node.path, node.mount(at="second")), node, node.daemon())
+    cluster = request.getfixturevalue("shared_clusters")()
+    cluster.begin(3)
+    _, second, third = cluster.machines
+    return Deployment((second.mount(), third.mount()), second, second.pid)
+
+
+@pytest.fixture
+def both(deployment):
+    """One empty directory, as seen through each mount."""
+    first = Path(tempfile.mkdtemp(dir=deployment.mounts[0]))
+    first.chmod(0o777)
+    return first, deployment.mounts[1] / first.name
+
+
+@pytest.fixture
+def lockers():
+    """A factory of processes that open a file and lock it on request."""
+    started = []
+
+    def start(path):
+        started.append(Locker(path))
+        return started[-1]
+
+    yield start
+    for locker in started:
+        locker.end()

@@ -1,0 +1,70 @@
+"""Locks across restarts and failures of daemons and mounts, and the options that change them."""
+
+import os
+import signal
+
+import pytest
+
+from dwd.model.limits import LOCK_TIMEOUT_S
+from tests.mount.test_leases import needs_no_daemon, stopped
+from tests.mount.volume import run, wait_until_ended
+from tests.sharing.locker import KINDS
+
+pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.duration(70)]
+
+TAKE, WAIT, RELEASE = KINDS["posix"]
+
+
+def test_locks_of_a_lone_mount_survive_a_restart_and_bind_a_later_mount(volume, lockers):
+    holder = lockers(volume.path / "f")
+    holder(f"{TAKE}, {RELEASE}")
+    assert needs_no_daemon(volume.daemon(), lambda: holder(f"{TAKE}, flock(fd, LOCK_EX)"))
+    assert holder("os.write(fd, b'locked')") == 6
+    volume.wait_for_another_daemon(volume.kill_daemon())
+    remote = lockers(volume.mount(at="second") / "f")
+    assert remote(TAKE) == remote("flock(fd, LOCK_SH | LOCK_NB)") == "EAGAIN"
+    remote.begin(WAIT)
+    volume.wait_for_another_daemon(volume.kill_daemon())
+    assert holder("os.write(fd, b' twice')") == 6
+    assert not remote.has_result(0.3)
+    assert holder(RELEASE) is None
+    assert (remote.result(), remote("os.pread(fd, 99, 0)")) == (None, b"locked twice")
+
+    unaffected = lockers(volume.mount("-o", "local_locks", at="third") / "f")
+    assert (unaffected(TAKE), lockers(volume.root / "third/f")(TAKE)) == (None, "EAGAIN")
+
+    killed = volume.mounts.pop(1)
+    os.kill(killed.pid, signal.SIGKILL)
+    wait_until_ended(killed.pid)
+    remote.end()
+    run("umount", "--lazy", killed.path)
+    holder.begin(WAIT)
+    assert holder.result(LOCK_TIMEOUT_S / 2) is None
+
+
+def test_locks_survive_the_leader_and_a_stalled_mount_is_fenced(three, lockers):
+    leader = three.leader()
+    first, second = (machine for machine in three.machines if machine is not leader)
+    here, there = first.mount(), second.mount()
+    holder, remote = lockers(here / "f"), lockers(there / "f")
+    assert holder(TAKE) is None
+    leader.kill()
+    assert remote(TAKE) == "EAGAIN"
+    first.kill()
+    first.serve()
+    assert remote(TAKE) == "EAGAIN"
+    assert holder("os.write(fd, b'old'), os.fsync(fd)") == (3, None)
+
+    with stopped(first.mount_pid):
+        holder.begin("os.pwrite(fd, b'late', 0), os.fsync(fd)")
+        assert remote(WAIT) is None
+        assert remote("os.pwrite(fd, b'new', 0), os.fsync(fd)") == (3, None)
+    assert holder.result() == "EIO"
+    assert holder("os.pwrite(fd, b'later', 0)") == holder(f"reopen('{here}/other')") == holder(TAKE) == "EIO"
+    assert (there / "f").read_bytes() == (here / "f").read_bytes() == b"new"
+
+    assert (holder(RELEASE), remote(RELEASE)) == (None, None)
+    assert holder(f"{WAIT}, os.pwrite(fd, b'again', 0), os.fsync(fd)") == (None, 5, None)
+    assert (there / "f").read_bytes() == b"again"
+    first.announced.append("lost the locks on inode")
+    leader.serve()
