@@ -22,6 +22,7 @@ from dwd.host.data_dir import DataDirectory, read_identity
 from dwd.host.wall_clock import SystemClock
 from dwd.metastore.discovery import find_volume
 from dwd.model.cluster import Address, Labels, check_node_name, parse_address
+from dwd.model.cluster_version import NEWEST
 from dwd.model.errors import BadConfig, NothingToDo, VolumeMismatch
 from dwd.model.escaping import shown_name
 from dwd.model.ids import BrickId, brick_range
@@ -82,6 +83,7 @@ def join(data: Path, bricks: Sequence[Path], request: NodeJoinRequest) -> JoinRe
 
     Raises:
         BadToken, NameTaken, BadConfig, VolumeMismatch: the node cannot join, or cannot use this directory.
+        ProtocolMismatch: this release does not support the cluster version.
         NothingToDo: the node is already a member of that cluster.
         NotTrusted: the responding peer is not part of the cluster that issued the token.
         Unreachable: none of the token's addresses responds.
@@ -142,7 +144,7 @@ def _check_held(data: Path, held: VolumeIdentity | None, token: JoinToken, *, jo
 
 def _ask(cluster: ClusterDirectory, token: JoinToken, settings: NodeSettings) -> JoinAccepted:
     place = (settings.name, settings.address, settings.region, settings.zone, settings.rack)
-    return ask_to_join(token, JoinRequest(token.secret, cluster.joining_request(), *place, settings.witness))
+    return ask_to_join(token, JoinRequest(token.secret, cluster.joining_request(), *place, settings.witness, NEWEST))
 
 
 def _chosen(data: Path, accepted: JoinAccepted) -> ServeOptions:
@@ -157,7 +159,15 @@ def _joined(accepted: JoinAccepted, written: Sequence[str]) -> VolumeIdentity:
     places = tuple(
         BrickLocation(BrickId(number), path) for number, path in zip(brick_range(accepted.node), written, strict=False)
     )
-    return VolumeIdentity(accepted.volume, accepted.node, accepted.created, accepted.protection, places, made=False)
+    return VolumeIdentity(
+        accepted.volume,
+        accepted.node,
+        accepted.created,
+        accepted.protection,
+        places,
+        made=False,
+        version=accepted.version,
+    )
 
 
 def _written(bricks: Sequence[Path]) -> Sequence[str]:

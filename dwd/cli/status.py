@@ -33,6 +33,11 @@ def _fields(report: StatusReport) -> Iterator[tuple[str, str]]:
     space = report.space
     yield "state", f"{report.state}, up {shown_duration(report.uptime_s)} (version {report.version}, pid {report.pid})"
     yield "volume", report.volume
+    pending = f"; `dwd upgrade finalize` raises it to {report.newest_version}"
+    yield (
+        "cluster version",
+        f"{report.cluster_version}{pending if report.cluster_version < report.newest_version else ''}",
+    )
     is_reduced = report.protection_now not in {"", report.protection}
     yield "protection", report.protection + (f"; new data is written as {report.protection_now}" if is_reduced else "")
     yield (

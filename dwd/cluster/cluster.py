@@ -6,7 +6,7 @@ its hash. A node that lost the reply to its join request retries with the same k
 
 import errno
 import secrets
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from itertools import islice
 from typing import Final
 
@@ -21,6 +21,7 @@ from dwd.codec.volume_identity import VolumeIdentity
 from dwd.metadata.cas_retry import change_record
 from dwd.metadata.metadata import Metadata
 from dwd.model.cluster import Labels, NodeAdminState, check_node_name, parse_address
+from dwd.model.cluster_version import BASELINE, check_supported
 from dwd.model.errors import (
     BadConfig,
     BadRequest,
@@ -48,6 +49,7 @@ _LIFE_OFF_MAX: Final = 0.1  # fraction by which clock skew may lengthen or short
 _NEVER_MADE: Final = (
     "this cluster has no such token: it was not created here, has expired, or was invalidated by a CA rotation"
 )
+_JOINER: Final = "the joining node"
 _EXPIRED: Final = "the token has expired"
 _ROTATING: Final = "a CA rotation is in progress (`dwd ca status`), and earlier tokens are invalid"
 
@@ -61,6 +63,7 @@ class Cluster:
     clock: WallClock
     listening: ClusterListener
     choices: PlacementSettings = NOTHING_CHOSEN
+    prepared: Callable[[], int] = lambda: BASELINE  # the version that this node is prepared for; it may be ahead
     lives: TokenExpiry = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -154,6 +157,7 @@ class Cluster:
 
         Raises:
             BadToken, NameTaken, BadConfig, BadRequest, Overloaded: the node may not join; nothing was changed.
+            ProtocolMismatch: the node does not support the cluster version; it can retry once it is upgraded.
             NotPermitted, Unreachable: the joining node should try another member.
         """
         _check_joiner(request)
@@ -164,6 +168,7 @@ class Cluster:
         await self._look_for_token(hashed)
         if self.lives.is_over(hashed):
             raise BadToken(_EXPIRED)
+        check_supported(_JOINER, request.supports, max(self.prepared(), self.metadata.state.version))
         if request.witness:
             await self._check_use_for_witness(request.name)
         place = (request.name, request.address, request.region, request.zone, request.rack)
@@ -173,6 +178,8 @@ class Cluster:
         except NamespaceRefusal as refusal:
             raise _declined(refusal, request) from refusal
         await self.metadata.barrier()
+        version = self.metadata.state.version
+        check_supported(_JOINER, request.supports, version)  # an upgrade may have been finalized meanwhile
         return JoinAccepted(
             node=node,
             volume=self.identity.volume,
@@ -183,6 +190,7 @@ class Cluster:
             authority_key=b"" if request.witness else issuer.ca_key,
             addresses=tuple(sorted(self.addresses().items())),
             choices=self.choices,
+            version=version,
         )
 
     async def _check_use_for_witness(self, name: str) -> None:

@@ -27,7 +27,7 @@ _T = TypeVar("_T")
 _encoder = msgspec.msgpack.Encoder()
 
 
-def seal_value(magic: bytes, version: int, value: msgspec.Struct) -> bytes:
+def seal_value(magic: bytes, version: int, value: msgspec.Struct | tuple[object, ...]) -> bytes:
     """Encode a value with its header."""
     body = _encoder.encode(value)
     fields = _FIELDS.pack(magic, version, len(body))

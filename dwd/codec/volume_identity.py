@@ -1,6 +1,7 @@
 """DATA/identity: a data directory's volume, creation parameters and brick locations.
 
-The file is a sealed value (dwd.codec.sealed_value) with the magic "dwfs-vol".
+The file is a sealed value (dwd.codec.sealed_value) with the magic "dwfs-vol". Its format version is the cluster version
+that a program must support to open the directory. Every release reads this file first, so an older one stops here.
 """
 
 from typing import Final
@@ -8,11 +9,11 @@ from typing import Final
 import msgspec
 
 from dwd.codec.sealed_value import seal_value, unseal_value
+from dwd.model.cluster_version import BASELINE, NEWEST
 from dwd.model.errors import BadConfig
 from dwd.model.ids import BrickId, NodeId, VolumeId
 from dwd.model.protection import Protection
 
-VERSION: Final = 1
 _MAGIC: Final = b"dwfs-vol"
 
 
@@ -32,6 +33,7 @@ class VolumeIdentity(msgspec.Struct, frozen=True, array_like=True):
     protection: Protection
     bricks: tuple[BrickLocation, ...]
     made: bool  # False until creation is complete; opening the volume completes it
+    version: int = BASELINE  # raised before the log holds a command of that cluster version
 
 
 _decoder = msgspec.msgpack.Decoder(VolumeIdentity)
@@ -50,9 +52,15 @@ def written_path(path: str) -> str:
     return path
 
 
+def identity_fields(identity: VolumeIdentity) -> tuple[object, ...]:
+    """Return the fields to store. Format 1 has no version field."""
+    fields = msgspec.structs.astuple(identity)
+    return fields[:-1] if identity.version == BASELINE else fields
+
+
 def encode_identity(identity: VolumeIdentity) -> bytes:
     """Encode the identity file."""
-    return seal_value(_MAGIC, VERSION, identity)
+    return seal_value(_MAGIC, identity.version, identity_fields(identity))
 
 
 def decode_identity(raw: bytes) -> VolumeIdentity:
@@ -62,4 +70,4 @@ def decode_identity(raw: bytes) -> VolumeIdentity:
         CorruptIdentity: the data is damaged or is not an identity file.
         FormatTooNew: it was written by a newer version.
     """
-    return unseal_value(raw, _MAGIC, VERSION, _decoder)
+    return unseal_value(raw, _MAGIC, NEWEST, _decoder)

@@ -20,6 +20,7 @@ from dwd.bricks.io.identity import check_unused
 from dwd.codec.volume_identity import BrickLocation, VolumeIdentity, written_path
 from dwd.host.data_dir import DataDirectory
 from dwd.metastore.mirror import brick_at
+from dwd.model.cluster_version import NEWEST
 from dwd.model.errors import BadConfig, BrickFault, DwError, VolumeMismatch
 from dwd.model.ids import BrickId, NodeId, VolumeId
 from dwd.model.protection import Protection, parse_protection
@@ -78,7 +79,8 @@ def _plan_identity(
             "or choose another protection"
         )
     places = tuple(BrickLocation(BrickId(i), path) for i, path in enumerate(written, 1))
-    return VolumeIdentity(VolumeId(secrets.token_bytes(16)), _FIRST_NODE, time.time_ns(), chosen, places, made=False)
+    volume = VolumeId(secrets.token_bytes(16))
+    return VolumeIdentity(volume, _FIRST_NODE, time.time_ns(), chosen, places, made=False, version=NEWEST)
 
 
 def check_same(

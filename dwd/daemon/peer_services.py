@@ -34,6 +34,7 @@ class LocalServices:
     admin: Callable[[str, bytes], Awaitable[bytes]]
     begun: Callable[[], Awaitable[None]]  # called when the running node becomes a cluster member
     tracing: Tracing
+    prepare_version: Callable[[int], Awaitable[None]]
 
     @property
     def state(self) -> State:

@@ -78,7 +78,7 @@ class PeerStack:
         self._news = trio.Event()
         self._renewing = trio.Lock()
         self._gateway: PeerGateway | None = None  # set once the node is listening
-        self._links = PeerLinks(self._credentials, ours.consensus.unreachable)
+        self._links = PeerLinks(self._credentials, ours.consensus.unreachable, lambda: ours.state.version)
         self._region_links = RegionLinks(self._credentials, partial(region_rows.find_region, ours.state))
         forwarding = PeerForwarder(others, ours.metadata.early)
         self._router = Router(ours.consensus, forwarding, ours.metadata.log, ours.metadata.recalled)
@@ -154,8 +154,10 @@ class PeerStack:
                 authority_standing=self.own_authority.standing,
                 take_authority=self.own_authority.keep,
                 when_written=consensus.own_log.when_written,
+                prepare_version=ours.prepare_version,
             ),
             bricks=BrickServer(self._volume, ours.find_brick, ours.tracing),
+            version=lambda: ours.state.version,
         )
 
     @property

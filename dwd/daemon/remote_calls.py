@@ -16,6 +16,7 @@ from dwd.wire.peer_messages import (
     PeerDone,
     PeerReply,
     PeerRequest,
+    PrepareVersion,
     SnapshotPiece,
     StateHash,
     hash_parts,
@@ -28,6 +29,7 @@ if TYPE_CHECKING:  # these import the cryptography library, which a standalone n
 
 _ANSWER_S_MAX: Final = 5.0
 _PIECE_S_MAX: Final = 20.0
+_PREPARE_S_MAX: Final = 20.0
 _VERB_S_MAX: Final = 120.0
 
 _Reply = TypeVar("_Reply", bound=PeerReply)
@@ -85,6 +87,14 @@ class RemoteNodeCalls:
         """Send a replica the majority's hash for a window and the diverged nodes, which then shut down."""
         outcomes, rows = hash_parts(digest)
         await self._ask(node, JudgedState(end, outcomes, tuple(odd), rows), PeerDone)
+
+    def supported_by(self, node: NodeId) -> int | None:
+        """Return the newest cluster version that a node supports, or None if it is not connected."""
+        return None if self.links is None else self.links.supported_by(node)
+
+    async def prepare_version(self, node: NodeId, version: int) -> None:
+        """Have a node bar older releases from its data directory."""
+        await self._ask(node, PrepareVersion(version), PeerDone, _PREPARE_S_MAX)
 
     async def answer_of(self, node: NodeId, verb: str, arguments: bytes) -> bytes:
         """Run an admin command on another node and return its encoded response."""

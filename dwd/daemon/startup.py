@@ -7,6 +7,7 @@ startup as a task and mounts wait for it.
 import os
 import secrets
 from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
 from functools import partial
 from typing import Final
 
@@ -23,7 +24,7 @@ from dwd.files.space import SpaceTracker
 from dwd.metadata.cas_retry import change_record, put
 from dwd.metadata.metadata import Metadata
 from dwd.model.cluster import FIRST_NODE
-from dwd.model.cluster_version import NEWEST
+from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import BrickId, LogIndex, SessionId
 from dwd.model.invariants import invariant
 from dwd.model.topology import BrickAdminState, default_domain
@@ -56,7 +57,7 @@ class NodeStartup:
             invariant(node == FIRST_NODE, "K5", "a joined node must have the cluster's existing state")
             seed = secrets.randbits(_SEED_BITS)
             await self.metadata.perform(MakeVolume(seed, os.geteuid(), os.getegid(), _ROOT_MODE))
-            await self.metadata.perform(RaiseVersion(NEWEST))
+        await self._adopt_version()
         if in_cluster:
             await self.announce()
         await self.metadata.begin_epoch(node)
@@ -67,6 +68,16 @@ class NodeStartup:
         self.attach()
         await self.space.measure()
         self.mounts.load()
+
+    async def _adopt_version(self) -> None:
+        """Raise a sole node's cluster version to that of its identity.
+
+        This gives a new volume its version, and completes a creation or finalization that a crash interrupted.
+        """
+        identity, state = self.places.identity, self.metadata.state
+        if identity.version > state.version and all(one.id == identity.node for one in state.nodes() if one.is_present):
+            with suppress(NamespaceRefusal):  # a node has just joined; `dwd health` reports the pending upgrade
+                await self.metadata.perform(RaiseVersion(identity.version, (identity.node,)))
 
     async def enter_cluster(self) -> None:
         """Open a session and publish this node's record after the running node becomes a cluster member."""

@@ -6,6 +6,7 @@ Drivers are connected to services only here and in dwd.daemon.node, dwd.daemon.s
 import os
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
+from itertools import chain
 
 import attrs
 import trio
@@ -87,6 +88,7 @@ from dwd.ports import Brick
 from dwd.runtime.tracing import Tracing
 from dwd.segments.segments import Segments
 from dwd.statemachine.schema.state import State
+from dwd.upgrade.finalize import Upgrade
 
 _CATCH_UP_S = 0.05  # delay before a follower retries a read for which its state may be stale
 
@@ -155,6 +157,7 @@ class Node:
             for service in (self.consensus, self.bricks, self.orphans, self.damage, self.mounts, self.peering):
                 nursery.start_soon(service.run)
             nursery.start_soon(self._sweep)
+            nursery.start_soon(self.answering.upgrade.run)
             if not self.mounts.loaded.is_set():
                 nursery.start_soon(partial(self.beginning.perform, in_cluster=True))
 
@@ -319,7 +322,9 @@ def _cluster(
     abroad: GeoServices,
 ) -> ClusterServices:
     consensus, peering, metadata = ground.consensus, ground.peering, serving.metadata
-    cluster = Cluster(ground.identity, metadata, SystemClock(), peering, ground.options.choices)
+    cluster = Cluster(
+        ground.identity, metadata, SystemClock(), peering, ground.options.choices, lambda: ground.identity.version
+    )
     nodes = NodeOperations(
         consensus, peering, metadata, ground.bricks, snapshots, work.healer.bad_shards, membership, work.mover.wake
     )
@@ -369,6 +374,7 @@ def _join_up(
             admin=abroad.closing.beside(served_to_nodes(answering)),
             begun=begun,
             tracing=ground.tracing,
+            prepare_version=answering.upgrade.prepare,
         )
     )
     stand()
@@ -385,8 +391,8 @@ def _join_up(
     changed = (peering.nodes_changed, authority_changed, regions_changed)
     watching = ApplyEventDispatcher(serving.mounts, serving.orphans, roster, *changed)
     consensus.on_applied.append(watching.applied)
-    consensus.on_applied += (*abroad.on_applied, led.cluster.lives.applied)
-    consensus.on_replaced.append(watching.replaced)
+    consensus.on_applied += (*abroad.on_applied, led.cluster.lives.applied, answering.upgrade.applied)
+    consensus.on_replaced.extend((watching.replaced, answering.upgrade.replaced))
     beginning.attach()
     roster.call()
     return beginning
@@ -428,7 +434,8 @@ def _answering(
     )
     history = History()
     symptoms = partial(every_symptom, administration, history, work.scrubber, led.authority, led.regions.lag)
-    watched = Health(symptoms, mute_file(folder.path), SystemClock())
+    upgrade = Upgrade(metadata, places, ground.peering.others, serving.mounts)
+    watched = Health(lambda: chain(symptoms(), upgrade.symptoms()), mute_file(folder.path), SystemClock())
     return AdminServices(
         administration,
         Fsck(ground.consensus, metadata, segments, work.garbage, ground.opened.store, snapshot, work.mirroring.verify),
@@ -456,6 +463,7 @@ def _answering(
             *(led.regions.lag.shown, history),
         ),
         Logins(trio.current_time),
+        upgrade,
     )
 
 

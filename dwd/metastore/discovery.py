@@ -78,7 +78,8 @@ def _with_sets(data: Path, identity: VolumeIdentity, own: MirrorSet | None) -> D
     sets = [found for found in (own, *_sets(places)) if found and found.identity.volume == identity.volume]
     newest = max(sets, key=lambda found: found.generation, default=None)
     if newest is not None and (own is None or own.generation < newest.generation):
-        return DiscoveredVolume(_where_found(newest.identity, data, places), newest, own, identity)
+        mirrored = msgspec.structs.replace(newest.identity, version=max(newest.identity.version, identity.version))
+        return DiscoveredVolume(_where_found(mirrored, data, places), newest, own, identity)
     return DiscoveredVolume(_where_found(identity, data, places), newest, own, identity)
 
 

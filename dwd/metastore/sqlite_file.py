@@ -12,8 +12,9 @@ to reacquire the GIL from a busy owner thread each time, at up to 5 ms per row.
 SQLite does not detect bit rot, so each row is sealed with a checksum of its key and value. A row that fails its
 checksum is never returned.
 
-Format 1: application_id "DWFS", user_version 1; tables kv and meta, both (k, v), with v = value + xxh3_64(k + value)
-big-endian; meta has "volume" (16 bytes) and "applied" (u64, big-endian).
+Format: application_id "DWFS"; tables kv and meta, both (k, v), with v = value + xxh3_64(k + value) big-endian; meta has
+"volume" (16 bytes) and "applied" (u64, big-endian). user_version is the cluster version. It changes in the transaction
+that writes the version row, and snapshots and mirrors inherit it.
 """
 
 import fcntl
@@ -29,11 +30,13 @@ from urllib.parse import quote
 import xxhash
 
 from dwd.host.durable_files import rewrite_file
+from dwd.model.cluster_version import BASELINE, NEWEST
 from dwd.model.errors import CorruptStore, DataBusy, Fault, FormatTooNew, StoreFailed, VolumeMismatch
 from dwd.model.ids import LogIndex, VolumeId
 from dwd.model.units import KIB, MIB
+from dwd.statemachine.schema.keys import VERSION as VERSION_KEY
+from dwd.statemachine.schema.records import VERSION
 
-FORMAT: Final = 1
 _APPLICATION: Final = int.from_bytes(b"DWFS", "big")
 _SEAL_BYTES: Final = 8
 _VOLUME: Final = b"volume"
@@ -55,7 +58,7 @@ _SCHEMA: Final = (
     "CREATE TABLE kv (k BLOB PRIMARY KEY, v BLOB NOT NULL) WITHOUT ROWID",
     "CREATE TABLE meta (k BLOB PRIMARY KEY, v BLOB NOT NULL) WITHOUT ROWID",
     f"PRAGMA application_id = {_APPLICATION}",
-    f"PRAGMA user_version = {FORMAT}",
+    f"PRAGMA user_version = {BASELINE}",
 )
 _GET: Final = "SELECT v FROM kv WHERE k = ?"
 _PAGE: Final = "SELECT k, v FROM kv WHERE k >= ? AND k < ? ORDER BY k LIMIT ?"
@@ -128,6 +131,7 @@ class SqliteFile:
         except SQL_ERRORS as error:
             raise _fault(path, error) from error
         try:
+            _check_version(path, _version_of(path, writer))
             _check_volume(path, writer, volume)
             writer.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
             applied = applied_index_of(path, writer)
@@ -190,6 +194,9 @@ class SqliteFile:
             for statement, values in _statements(rows):
                 run(statement, values)
             run(_SET_META, (_APPLIED, _seal(_APPLIED, _index.pack(applied))))
+            version = _version_of(self._path, self._writer)
+            if run("PRAGMA user_version").fetchone() != (version,):
+                run(f"PRAGMA user_version = {version}")
             run("COMMIT")
             run("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
         except SQL_ERRORS as error:
@@ -209,6 +216,7 @@ class SqliteFile:
         try:
             with closing(sqlite3.connect(f"file:{quote(os.fsencode(path))}?mode=ro&immutable=1", uri=True)) as source:
                 source.text_factory = bytes
+                _check_version(path, _version_of(path, source))
                 _check_volume(path, source, volume)
                 applied = applied_index_of(path, source)
                 source.backup(self._writer)
@@ -296,8 +304,18 @@ def _check_header(path: Path) -> None:
     magic, written, read, version, application = _header.unpack(header.ljust(_header.size, b"\0"))
     if (magic, application) != (_MAGIC, _APPLICATION) or not {written, read} <= _JOURNALS:
         raise CorruptStore(f"{path} is not a state store; {_REMEDY}")
-    if version > FORMAT:
-        raise FormatTooNew(f"{path} has format {version}, but this version supports only {FORMAT}; use a newer version")
+    _check_version(path, version)
+
+
+def _check_version(path: Path, version: int) -> None:
+    if version > NEWEST:
+        raise FormatTooNew(f"{path} has format {version}, but this version supports only {NEWEST}; use a newer version")
+
+
+def _version_of(path: Path, connection: sqlite3.Connection) -> int:
+    """Return the cluster version in the rows. After a crash, the file's header may not show it yet."""
+    row = connection.execute(_GET, (VERSION_KEY,)).fetchone()
+    return BASELINE if row is None else VERSION.decode(unseal(path, VERSION_KEY, row[0])).version
 
 
 def _rewrite_log(path: Path) -> None:

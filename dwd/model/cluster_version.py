@@ -2,6 +2,32 @@
 
 from typing import Final
 
+from dwd.model.errors import ProtocolMismatch
+
 BASELINE: Final = 1  # a volume without a version row
 SHARED_FILES: Final = 2  # cluster-wide locks, atomic appends, fallocate, clones and unnamed files
 NEWEST: Final = SHARED_FILES
+
+_FEATURES: Final = {
+    SHARED_FILES: (
+        "cluster-wide file locks",
+        "atomic appends across mounts",
+        "fallocate and hole punching",
+        "file clones",
+        "O_TMPFILE",
+    ),
+}
+
+
+def features_after(version: int) -> tuple[str, ...]:
+    """Return the features that a volume gains when it is raised from `version` to the newest version."""
+    return tuple(name for since, names in _FEATURES.items() if since > version for name in names)
+
+
+def check_supported(who: str, supports: int, version: int) -> None:
+    """Raise ProtocolMismatch if a node that supports versions up to `supports` cannot run at `version`."""
+    if supports < version:
+        raise ProtocolMismatch(
+            f"{who} supports cluster versions up to {supports}, but the cluster requires version {version}; "
+            "upgrade dwd on that node"
+        )

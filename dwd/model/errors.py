@@ -111,6 +111,12 @@ class TooSmall(Refusal):
     code = "too-small"
 
 
+class UpgradeBlocked(Refusal):
+    """The cluster version cannot be raised, because a node is offline or runs an older release."""
+
+    code = "upgrade-blocked"
+
+
 class NothingToDo(Refusal):
     """The request refers to an operation that is not in progress."""
 

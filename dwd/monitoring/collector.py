@@ -11,6 +11,7 @@ import trio
 
 from dwd.maintenance.scrub import Scrubber
 from dwd.maintenance.throttle import BackgroundThrottle
+from dwd.model.cluster_version import NEWEST
 from dwd.model.ids import NodeId
 from dwd.model.units import NS_PER_S
 from dwd.monitoring.health import Health
@@ -62,6 +63,8 @@ class MetricsCollector:
         facts = self.administration.facts
         yield Reading(m.BUILD_INFO, {(facts.version,): 1})
         yield Reading(m.VOLUME_INFO, {(facts.identity.volume.hex(), facts.identity.protection.name): 1})
+        yield _one(m.CLUSTER_VERSION, self.administration.metadata.state.version)
+        yield _one(m.CLUSTER_VERSION_SUPPORTED, NEWEST)
         yield _one(m.SCRAPE_SECONDS, self._last_s)
 
     def _capacity(self) -> Iterator[Reading]:

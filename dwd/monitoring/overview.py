@@ -13,6 +13,7 @@ from dwd.cluster.node_operations import NodeOperations
 from dwd.maintenance.rebalance import Rebalancer
 from dwd.maintenance.scrub import Scrubber
 from dwd.maintenance.throttle import BackgroundThrottle
+from dwd.model.cluster_version import NEWEST
 from dwd.model.units import NS_PER_S
 from dwd.monitoring.health import Health
 from dwd.monitoring.history import SAMPLE_S, CounterSnapshot, History
@@ -90,6 +91,8 @@ class Overview:
             repair=self._repair() if services.consensus.leads else None,
             conversions=services.protecting.conversions(),
             samples=self.history.since(since),
+            cluster_version=services.metadata.state.version,
+            newest_version=NEWEST,
         )
 
     def _repair(self) -> Repair:

@@ -20,6 +20,7 @@ from dwd.maintenance.healing_status import HealingStatus as HealerStatus
 from dwd.maintenance.protection import ProtectionOperations
 from dwd.maintenance.scrub import ScrubStatus
 from dwd.metadata.metadata import Metadata
+from dwd.model.cluster_version import NEWEST
 from dwd.model.escaping import shown_text
 from dwd.model.ids import BrickId
 from dwd.model.topology import Level
@@ -132,6 +133,8 @@ class StatusService:
             metrics=self.metrics_at,
             ui=self.ui_at,
             metadata_mirrors=shown_mirrors(self.facts.mirrors(), alone=self.consensus.alone),
+            cluster_version=self.metadata.state.version,
+            newest_version=NEWEST,
         )
 
     def problems(self) -> tuple[str, ...]:
@@ -246,7 +249,7 @@ class StatusService:
             id=self.facts.identity.volume.hex(),
             created=self.facts.identity.created // NS_PER_S,
             protection=self.facts.identity.protection.name,
-            formats=_FORMATS,
+            formats=_FORMATS | dict.fromkeys(("identity", "store"), self.metadata.state.version),
             bricks=tuple(self.register.shown_path(record.id) for record in self.register.present()),
         )
 

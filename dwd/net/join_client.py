@@ -9,6 +9,7 @@ import ssl
 from typing import Final, TypeVar
 
 from dwd.codec.join_token import JoinToken
+from dwd.model.cluster_version import NEWEST
 from dwd.model.errors import BadRequest, CorruptIdentity, NotLeader, NotPermitted, NotTrusted, Overloaded, Unreachable
 from dwd.model.ids import NodeId
 from dwd.model.units import KIB
@@ -105,7 +106,7 @@ def _ask(
 ) -> _ReplyT:
     line = BlockingConnection(address, where, context, lambda _: None)
     try:
-        greeting = PeerHello(PEER_PROTOCOL_LEAST, PEER_PROTOCOL_MOST, token.volume, NodeId(0), Purpose.JOIN)
+        greeting = PeerHello(PEER_PROTOCOL_LEAST, PEER_PROTOCOL_MOST, token.volume, NodeId(0), Purpose.JOIN, NEWEST)
         line.send(encode_peer(greeting), (), _GREET_S_MAX)
         check_welcome(line.receive(_REPLY_BYTES_MAX, 0)[0])
         line.send(encode_peer(request), (), _JOIN_S_MAX)

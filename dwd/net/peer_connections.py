@@ -14,6 +14,7 @@ import trio
 import xxhash
 
 from dwd.codec.frame import FrameReader, encode_header
+from dwd.model.cluster_version import BASELINE
 from dwd.model.errors import BadRequest, DwError, Overloaded, ProtocolMismatch, Refusal, Unreachable
 from dwd.model.limits import PEER_BODY_BYTES_MAX, SNAPSHOT_PIECE_BYTES_MAX
 from dwd.model.trace import TRACE
@@ -59,6 +60,7 @@ class OutboundConnection:
     def __init__(self, whom: PeerEndpoint, credentials: Credentials) -> None:
         self.whom = whom
         self._credentials = credentials
+        self.version: Callable[[], int] = lambda: BASELINE  # the cluster version that the peer must support
         self._woken = trio.Event()
         self._scope = trio.CancelScope()
         self._stream: TlsStream | None = None
@@ -77,6 +79,11 @@ class OutboundConnection:
     def protocol(self) -> int:
         """The negotiated protocol version, or 0 if not connected."""
         return 0 if self._stream is None else self._stream.protocol
+
+    @property
+    def supports(self) -> int | None:
+        """The newest cluster version that the peer supports, or None if not connected."""
+        return None if self._stream is None else self._stream.supports
 
     def _next(self) -> PeerEndpoint:
         """Return the peer to connect to next."""
@@ -108,7 +115,7 @@ class OutboundConnection:
             self._woken, self._shown = trio.Event(), self._credentials.client
             self.whom = self._next()
             try:
-                stream = await dial(self.whom, self._credentials, self.purpose)
+                stream = await dial(self.whom, self._credentials, self.purpose, self.version())
             except DwError as failure:
                 self.problem, self.refusal = str(failure), failure if isinstance(failure, Refusal) else None
                 wait = wait if self.refusal is None else self.refused_s

@@ -9,6 +9,7 @@ import trio
 
 from dwd.codec.frame import FrameReader, encode_header
 from dwd.model.cluster import parse_address
+from dwd.model.cluster_version import BASELINE, NEWEST, check_supported
 from dwd.model.errors import BadConfig, BadRequest, Unreachable
 from dwd.model.ids import NodeId
 from dwd.model.units import KIB
@@ -43,8 +44,10 @@ class PeerEndpoint:
         return f"node {self.node} at {self.address}" if self.node else f"the node at {self.address}"
 
 
-async def dial(whom: PeerEndpoint, credentials: Credentials, purpose: Purpose) -> TlsStream:
+async def dial(whom: PeerEndpoint, credentials: Credentials, purpose: Purpose, version: int = BASELINE) -> TlsStream:
     """Connect to a peer and return the stream once both handshakes are complete.
+
+    `version` is the cluster version that the peer must support.
 
     Raises:
         Unreachable: the connection failed or timed out.
@@ -57,7 +60,9 @@ async def dial(whom: PeerEndpoint, credentials: Credentials, purpose: Purpose) -
             stream = _wrapped(await _connected(whom, where), credentials, where, whom.node)
             try:
                 await stream.secure()
-                stream.protocol = await _greet(stream, credentials, purpose)
+                welcome = await _greet(stream, credentials, purpose)
+                check_supported(where, welcome.supports, version)
+                stream.protocol, stream.supports = welcome.protocol, welcome.supports
             except BaseException:
                 stream.close()
                 raise
@@ -68,11 +73,11 @@ async def dial(whom: PeerEndpoint, credentials: Credentials, purpose: Purpose) -
 
 def hello(credentials: Credentials, purpose: Purpose) -> PeerHello:
     """Build the handshake message that this node sends first."""
-    return PeerHello(PEER_PROTOCOL_LEAST, PEER_PROTOCOL_MOST, credentials.volume, credentials.node, purpose)
+    return PeerHello(PEER_PROTOCOL_LEAST, PEER_PROTOCOL_MOST, credentials.volume, credentials.node, purpose, NEWEST)
 
 
-def check_welcome(body: bytes) -> int:
-    """Decode the handshake reply and return the negotiated protocol version.
+def check_welcome(body: bytes) -> PeerWelcome:
+    """Decode the handshake reply.
 
     Raises the peer's error if it refused the connection, or BadRequest if the reply is invalid.
     """
@@ -81,7 +86,7 @@ def check_welcome(body: bytes) -> int:
         raise revived(answer)
     if not isinstance(answer, PeerWelcome):
         raise BadRequest(f"{type(answer).__name__} is not a valid handshake reply")
-    return answer.protocol
+    return answer
 
 
 async def _connected(whom: PeerEndpoint, where: str) -> socket.socket:
@@ -118,7 +123,7 @@ def _reason(error: OSError) -> str:
     return os.strerror(cause.errno)  # trio's message would repeat the address
 
 
-async def _greet(stream: TlsStream, credentials: Credentials, purpose: Purpose) -> int:
+async def _greet(stream: TlsStream, credentials: Credentials, purpose: Purpose) -> PeerWelcome:
     body = encode_peer(hello(credentials, purpose))
     reader = FrameReader(body_max=_ANSWER_BYTES_MAX, payload_max=0)
     try:

@@ -9,6 +9,7 @@ from functools import partial
 import attrs
 import trio
 
+from dwd.model.cluster_version import BASELINE
 from dwd.model.errors import DwError, Refusal, Unreachable
 from dwd.model.ids import NodeId
 from dwd.net.peer_connections import RaftConnection, ReplyCallback, RpcConnection
@@ -42,13 +43,20 @@ class _Link:
 class PeerLinks:
     """This node's links to all of its peers."""
 
-    def __init__(self, credentials: Credentials, on_unreachable: Callable[[NodeId], None]) -> None:
+    def __init__(
+        self,
+        credentials: Credentials,
+        on_unreachable: Callable[[NodeId], None],
+        version: Callable[[], int] = lambda: BASELINE,
+    ) -> None:
         """Create the links, initially to no peer.
 
         `on_unreachable` is called, synchronously or from a task, when a message to a node was definitely lost.
+        `version` returns the cluster version; no connection is made to a peer that does not support it.
         """
         self._credentials = credentials
         self._on_unreachable = on_unreachable
+        self._version = version
         self._links: dict[NodeId, _Link] = {}
         self._nursery: trio.Nursery | None = None
 
@@ -63,6 +71,7 @@ class PeerLinks:
                 whom = PeerEndpoint(node, address)
                 raft = RaftConnection(whom, self._credentials, partial(self._on_unreachable, node))
                 self._links[node] = link = _Link(raft, RpcConnection(whom, self._credentials))
+                link.raft.version = link.calls.version = self._version
                 self._start(link)
 
     def _start(self, link: _Link) -> None:
@@ -154,6 +163,11 @@ class PeerLinks:
             )
             for node, link in self._links.items()
         }
+
+    def supported_by(self, node: NodeId) -> int | None:
+        """Return the newest cluster version that a peer supports, or None if it is not connected."""
+        link = self._links.get(node)
+        return None if link is None else link.calls.supports
 
     def connected(self) -> frozenset[NodeId]:
         """Return the peers that are currently connected."""

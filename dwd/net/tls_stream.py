@@ -70,6 +70,7 @@ class TlsStream:
         self.certified: NodeId | None = None
         self.volume: VolumeId | None = None  # the volume in the peer's certificate: local, or a remote region's
         self.protocol = 0  # the negotiated protocol version, set after the handshake
+        self.supports = 0  # the newest cluster version of the dialed peer, from its handshake
         self.waiting_bytes = 0
 
     async def secure(self) -> None:

@@ -11,6 +11,8 @@ from typing import Final
 
 import attrs
 
+from dwd.model.cluster_version import BASELINE, features_after
+
 
 class Severity(StrEnum):
     """The severity of a health code."""
@@ -195,6 +197,11 @@ METRICS_UNSERVED: Final = _code(
     "METRICS_UNSERVED", Severity.INFO, "the metrics endpoint is not being served",
     "See the daemon's log for the cause, correct `metrics_listen` and restart the daemon.",
 )  # fmt: skip
+UPGRADE_PENDING: Final = _code(
+    "UPGRADE_PENDING", Severity.INFO, "the upgrade is not finalized, so locks and appends are not safe across mounts",
+    "Once every node is upgraded and no rollback is needed, run `dwd upgrade finalize`. It enables "
+    f"{', '.join(features_after(BASELINE))}.",
+)  # fmt: skip
 
 CODES: Final = MappingProxyType(
     {
@@ -207,6 +214,7 @@ CODES: Final = MappingProxyType(
             *(BRICKS_FULL, PROTECTION_FALLBACK, SEGMENTS_LOST, ZERO_MARGIN, DEGRADED, DAMAGED, AT_FALLBACK),
             *(FEW_DOMAINS, SETTING_UNMET),
             *(CONVERSION_WAITS, VOLUME_FULL, VOLUME_FILLS, METADATA_FULL, SCRUB_LATE, METRICS_UNSERVED),
+            UPGRADE_PENDING,
         )
     }
 )

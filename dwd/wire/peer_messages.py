@@ -17,6 +17,7 @@ from typing import Final, TypeAlias
 import msgspec
 
 from dwd.codec.undecodable import UNDECODABLE
+from dwd.model.cluster_version import BASELINE
 from dwd.model.errors import BadRequest, ProtocolMismatch
 from dwd.model.ids import InodeNumber, LogIndex, NodeId, RequestNumber, SegmentId, SessionId, ShardIndex, VolumeId
 from dwd.model.protection import Protection
@@ -44,8 +45,8 @@ from dwd.wire.region_messages import (
 
 PEER_PROTOCOL_LEAST: Final = 1
 # Added by version: 2: FoundDamaged; 3: Traced, CA rotation; 4: regions; 5: compression, votes; 6: digests; 7: strong
-# reads, shard quarantine; 8: Merkle trees.
-PEER_PROTOCOL_MOST: Final = 8
+# reads, shard quarantine; 8: Merkle trees; 9: cluster versions.
+PEER_PROTOCOL_MOST: Final = 9
 TRACED_SINCE: Final = 3
 _DIGEST_BYTES: Final = 16
 
@@ -73,6 +74,7 @@ class PeerHello(msgspec.Struct, frozen=True, array_like=True, tag=1):
     volume: VolumeId
     node: NodeId
     purpose: Purpose
+    supports: int = BASELINE  # the newest cluster version that the caller supports
 
 
 class Forwarded(msgspec.Struct, frozen=True, array_like=True):
@@ -148,6 +150,7 @@ class JoinRequest(msgspec.Struct, frozen=True, array_like=True, tag=10):
     zone: str
     rack: str
     witness: bool
+    supports: int = BASELINE  # as in PeerHello
 
 
 class FoundDamaged(msgspec.Struct, frozen=True, array_like=True, tag=11):
@@ -174,6 +177,12 @@ class TakeAuthority(msgspec.Struct, frozen=True, array_like=True, tag=14):
     key: bytes  # PEM
 
 
+class PrepareVersion(msgspec.Struct, frozen=True, array_like=True, tag=68):
+    """Durably bar releases that lack this cluster version from the node's data directory. Reply: PeerDone."""
+
+    version: int
+
+
 PeerRequest: TypeAlias = (
     Forward
     | FetchSnapshot
@@ -187,6 +196,7 @@ PeerRequest: TypeAlias = (
     | FoundDamaged
     | AskAuthority
     | TakeAuthority
+    | PrepareVersion
     | JoinRegion
     | RegionRequest
     | PackedRequest
@@ -198,6 +208,7 @@ class PeerWelcome(msgspec.Struct, frozen=True, array_like=True, tag=32):
 
     protocol: int
     node: NodeId
+    supports: int = BASELINE  # the newest cluster version that the responding node supports
 
 
 class PeerFailed(msgspec.Struct, frozen=True, array_like=True, tag=33):
@@ -276,6 +287,7 @@ class JoinAccepted(msgspec.Struct, frozen=True, array_like=True, tag=42):
     authority_key: bytes  # PEM; empty for a witness
     addresses: tuple[tuple[NodeId, str], ...]  # of the members
     choices: PlacementSettings = NOTHING_CHOSEN  # since version 7
+    version: int = BASELINE  # the cluster version
 
 
 class CaStatusReply(msgspec.Struct, frozen=True, array_like=True, tag=43):
@@ -376,6 +388,8 @@ def decode_raft(body: bytes) -> Message:
 def protocol_of(request: PeerRequest) -> int:  # noqa: PLR0911 - one case per version
     """Return the oldest protocol version that supports a request."""
     match request:
+        case PrepareVersion():
+            return 9
         case BeginComparing() | AskSubtrees() | AskLeaves():
             return 8
         case ConfirmRead():

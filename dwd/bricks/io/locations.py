@@ -1,10 +1,11 @@
 """The locations of this node's bricks, as recorded in the data directory's identity and its mirrors.
 
 A directory is initialized as a brick before the identity refers to it, and each change is atomic. All methods block and
-must not be called concurrently.
+must not be called concurrently, except for raise_version().
 """
 
 import os
+import threading
 from collections.abc import Callable
 from pathlib import Path
 
@@ -35,6 +36,7 @@ class BrickLocations:
         self._identity = identity
         self._changed = changed
         self._witness = witness
+        self._writing = threading.Lock()
 
     @property
     def identity(self) -> VolumeIdentity:
@@ -85,6 +87,12 @@ class BrickLocations:
         self._place(id_)
         self._put(tuple(place for place in self._identity.bricks if place.id != id_))
 
+    def raise_version(self, version: int) -> None:
+        """Durably bar releases that lack a cluster version from the directory and its mirrors. Raises StoreFailed."""
+        with self._writing:
+            if version > self._identity.version:
+                self._store(msgspec.structs.replace(self._identity, version=version))
+
     def _make(self, path: Path, id_: BrickId, others: tuple[BrickLocation, ...]) -> BrickLocation:
         check_unused(path)
         made = BrickLocation(id_, self._written(path))
@@ -94,7 +102,10 @@ class BrickLocations:
 
     def _put(self, places: tuple[BrickLocation, ...]) -> None:
         places = tuple(sorted(places, key=lambda place: place.id))
-        identity = msgspec.structs.replace(self._identity, bricks=places)
+        with self._writing:
+            self._store(msgspec.structs.replace(self._identity, bricks=places))
+
+    def _store(self, identity: VolumeIdentity) -> None:
         self._folder.put_identity(identity)
         self._identity = identity
         self._changed(identity)

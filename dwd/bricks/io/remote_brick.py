@@ -176,7 +176,7 @@ class BrickConnectionPool:
         line = BlockingConnection(address, where, context, lambda s: credentials.check_peer(s, self.node))
         try:
             line.send(encode_peer(hello(credentials, Purpose.BRICKS)), (), _PROBE_S_MAX)
-            line.protocol = check_welcome(line.receive(BRICK_BODY_BYTES_MAX, 0)[0])
+            line.protocol = check_welcome(line.receive(BRICK_BODY_BYTES_MAX, 0)[0]).protocol
         except DwError:
             line.close()
             raise

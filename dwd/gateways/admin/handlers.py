@@ -11,6 +11,7 @@ from dwd.codec.budget import Budget
 from dwd.gateways.admin.cluster import ClusterServices, served_cluster, served_for_peers
 from dwd.gateways.admin.leader_proxy import leader_commands, with_the_leader
 from dwd.gateways.admin.server import BoundAdminCommand, ShowProgress, serve_verb
+from dwd.gateways.admin.upgrade import served_upgrade
 from dwd.gateways.web.logins import WORD_S, Logins
 from dwd.host.version import program_version
 from dwd.maintenance.brick_operations import BrickOperations
@@ -31,6 +32,7 @@ from dwd.monitoring.health import Health
 from dwd.monitoring.overview import Overview
 from dwd.monitoring.status import StatusService, shown_healing, shown_scrub
 from dwd.runtime.delays import DELAYS
+from dwd.upgrade.finalize import Upgrade
 from dwd.wire.admin import bricks as verbs_bricks
 from dwd.wire.admin import health as verbs_health
 from dwd.wire.admin import metrics, protection, registry
@@ -64,6 +66,7 @@ class AdminServices:
     health: Health
     overview: Overview
     logins: Logins
+    upgrade: Upgrade
 
 
 def served(services: AdminServices, stop: Callable[[], None]) -> list[BoundAdminCommand]:
@@ -72,6 +75,7 @@ def served(services: AdminServices, stop: Callable[[], None]) -> list[BoundAdmin
         *_served_node(services, stop),
         *with_the_leader(services.cluster, _routable(services)),
         *served_cluster(services.cluster),
+        *served_upgrade(services.upgrade),
     ]
 
 

@@ -36,6 +36,7 @@ from dwd.wire.peer_messages import (
     PeerDone,
     PeerReply,
     PeerRequest,
+    PrepareVersion,
     Renewed,
     RenewRequest,
     SnapshotPiece,
@@ -65,6 +66,7 @@ class CallServices:
     authority_standing: Callable[[], Awaitable[CaStatusReply]]
     take_authority: Callable[[NodeId, TakeAuthority], Awaitable[None]]
     when_written: Callable[[Callable[[bool], None]], None]  # reports whether all entries are on the leader's disk
+    prepare_version: Callable[[int], Awaitable[None]]
 
 
 class PeerCallServer:
@@ -160,6 +162,9 @@ class PeerCallServer:
                     reply = await self._services.authority_standing()
                 case TakeAuthority():
                     await self._services.take_authority(self._node, request)
+                    reply = PeerDone()
+                case PrepareVersion():
+                    await self._services.prepare_version(request.version)
                     reply = PeerDone()
                 case _:
                     reply = failed(BadRequest(f"{type(request).__name__} is not allowed on a peer RPC connection"))

@@ -21,6 +21,7 @@ from dwd.gateways.peer.calls import CallServices, PeerCallServer
 from dwd.gateways.peer.frames import PeerFrames
 from dwd.gateways.peer.geo import RegionCallServer, RegionServices
 from dwd.gateways.peer.ports import PeerListener, PeerStream
+from dwd.model.cluster_version import NEWEST, check_supported
 from dwd.model.errors import BadRequest, DwError, NotAMember, NotTrusted, Overloaded, Unreachable, VolumeMismatch
 from dwd.model.ids import NodeId, VolumeId
 from dwd.model.limits import PEER_BODY_BYTES_MAX, PEER_CONNECTIONS_MAX, PEER_STRANGERS_MAX
@@ -82,6 +83,7 @@ class PeerServices:
     issuer: CertificateIssuer
     calls: CallServices
     bricks: BrickServer
+    version: Callable[[], int]  # the cluster version; other regions have their own
 
 
 @attrs.define(eq=False)
@@ -200,7 +202,7 @@ class PeerGateway:
         self._greeted[connection] = hello.purpose
         connection.node = None if hello.purpose is Purpose.REGION else hello.node
         frames.expect(*_FRAME_BYTES_MAX[hello.purpose])
-        self._reply(frames, 0, PeerWelcome(protocol, self._services.node))
+        self._reply(frames, 0, PeerWelcome(protocol, self._services.node, NEWEST))
         if connection.node:
             self._services.appeared(connection.node)
         return hello
@@ -223,6 +225,7 @@ class PeerGateway:
             _check_certificate(hello, stream)
             if not services.is_member(hello.node):
                 raise NotAMember(f"node {hello.node} is no longer a member of this cluster")
+            check_supported(f"node {hello.node}", hello.supports, services.version())
             if hello.purpose is not Purpose.RAFT and not services.is_known(hello.node):
                 raise NotTrusted(f"node {hello.node} is not known here yet; only its Raft messages are accepted")
         elif hello.node:

@@ -121,6 +121,7 @@ def _identity(data: Path) -> dict[str, Json]:
         "volume": identity.volume.hex(),
         "node": identity.node,
         "made": identity.made,
+        "version": identity.version,
         "protection": identity.protection.name,
         "bricks": [{"id": place.id, "path": place.path} for place in identity.bricks],
     }

@@ -1,8 +1,16 @@
-"""Feature gates that keep a node from proposing commands which an older node cannot apply."""
+"""The cluster version, and the label gates that preceded it.
 
+New commands and rules are gated on `state.version`. The `daemon N` labels are frozen: no label or gate may be added,
+because labels that differ switch off every rule that is gated by all_apply_as(). The labels matter only at the baseline
+version. Above it, every gate is open.
+"""
+
+import errno
 from typing import Final
 
 from dwd.model.cluster import NodeAdminState
+from dwd.model.cluster_version import BASELINE
+from dwd.model.errors import NamespaceRefusal
 from dwd.statemachine.schema.commands import RaiseVersion
 from dwd.statemachine.schema.outcomes import Done
 from dwd.statemachine.schema.state import State
@@ -26,6 +34,8 @@ def all_nodes_are(state: State, knowing: tuple[str, ...]) -> bool:
 
     A node that has never started may be of any version. Sessions without a node belong to mounts in other regions.
     """
+    if state.version > BASELINE:
+        return True
     labels = {(one.node, one.label) for _, one in state.sessions() if one.daemon and one.node}
     nodes = [one.id for one in state.nodes() if one.standing is not NodeAdminState.REMOVED]
     known = {node for node, label in labels if label in knowing}
@@ -37,13 +47,20 @@ def all_apply_as(state: State, knowing: tuple[str, ...]) -> bool:
 
     An older node does not recognize a newer label, so all nodes must also have the same label.
     """
+    if state.version > BASELINE:
+        return True
     labels = {one.label for _, one in state.sessions() if one.daemon and one.node}
     is_alone = sum(one.standing is not NodeAdminState.REMOVED for one in state.nodes()) <= 1
     return all_nodes_are(state, knowing) and (is_alone or len(labels) == 1)
 
 
 def raise_version(state: State, op: RaiseVersion) -> Done:
-    """Raise the cluster version. The outcome's value is the resulting version."""
+    """Raise the cluster version. The outcome's value is the resulting version.
+
+    Refused with EBUSY if a node has joined since the proposer checked the nodes.
+    """
     if op.version > state.version:
+        if op.nodes is not None and any(one.is_present and one.id not in op.nodes for one in state.nodes()):
+            raise NamespaceRefusal(errno.EBUSY)
         state.put_version(op.version)
     return Done(value=state.version)

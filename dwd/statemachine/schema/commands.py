@@ -206,6 +206,7 @@ class RaiseVersion(msgspec.Struct, frozen=True, array_like=True, tag=64):
     """Raise the cluster version. A lower or equal version changes nothing."""
 
     version: int
+    nodes: tuple[NodeId, ...] | None = None  # the nodes known to support it; if set, any other node blocks the change
 
 
 class SetProtection(msgspec.Struct, frozen=True, array_like=True, tag=17):

@@ -4,6 +4,7 @@ from typing import Annotated, Final, Literal, TypeAlias
 
 import msgspec
 
+from dwd.model.cluster_version import BASELINE
 from dwd.wire.admin.cluster import NodeRow
 from dwd.wire.admin.command import AdminCommand, AuditClass, Permission, Request, option
 from dwd.wire.admin.delays import DelaysReport
@@ -91,6 +92,8 @@ class OverviewReport(Report, frozen=True, kw_only=True):
     repair: Repair | None  # None if this node is not the leader
     conversions: tuple[ConversionProgress, ...]
     samples: Samples  # the samples after the requested time
+    cluster_version: int = BASELINE
+    newest_version: int = BASELINE  # the newest cluster version that this node supports
 
 
 class UiReport(Report, frozen=True, kw_only=True):

@@ -9,7 +9,20 @@ from types import MappingProxyType
 from typing import Annotated, Final
 
 from dwd.model.invariants import invariant
-from dwd.wire.admin import bricks, ca, cluster, conflicts, debug, geo, health, metrics, overview, protection, regions
+from dwd.wire.admin import (
+    bricks,
+    ca,
+    cluster,
+    conflicts,
+    debug,
+    geo,
+    health,
+    metrics,
+    overview,
+    protection,
+    regions,
+    upgrade,
+)
 from dwd.wire.admin.command import AdminCommand, AnyAdminCommand, AuditClass, Permission, Request, argument, option
 from dwd.wire.admin.reports import (
     ConfigReport,
@@ -97,6 +110,7 @@ VERBS: Final = _registry(
     *protection.COMMANDS,
     *cluster.COMMANDS,
     *ca.COMMANDS,
+    *upgrade.COMMANDS,
     *regions.COMMANDS,
     *geo.COMMANDS,
     *conflicts.COMMANDS,

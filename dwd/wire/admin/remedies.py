@@ -65,6 +65,7 @@ REMEDIES: Final[Mapping[str, str]] = MappingProxyType(
         "unknown-region": "`dwd region ls` lists the regions.",
         "unknown-verb": "Use the same version of `dwd` as the daemon; see `dwd version`.",
         "unreachable": "Check that the daemon is still working: see its log and run `dwd status`.",
+        "upgrade-blocked": "Upgrade, start or remove the listed nodes, then try again; see `dwd upgrade status`.",
         "usage": "Run the command with `--help`.",
         "volume-mismatch": "Use a data directory and bricks that belong to the same volume.",
         "wal-fault": "Repair the disk that holds the WAL, then restart the daemon.",

@@ -9,6 +9,8 @@ from typing import Annotated, Final, Literal, TypeAlias
 
 import msgspec
 
+from dwd.model.cluster_version import BASELINE
+
 FINDINGS_MAX: Final = 1000  # longer lists are truncated and marked as such; findings_total counts all
 
 ByteCount: TypeAlias = Annotated[int, msgspec.Meta(extra={"unit": "bytes"})]
@@ -130,6 +132,8 @@ class StatusReport(Report, frozen=True, kw_only=True):
     metrics: str = ""  # http://HOST:PORT/metrics; empty if not served
     ui: str = ""  # http://HOST:PORT/ui/ (log in with `dwd ui`); empty if not served
     metadata_mirrors: str = ""  # such as "2 of 3", with the reason for any shortfall
+    cluster_version: int = BASELINE
+    newest_version: int = BASELINE  # the newest cluster version that this node supports
 
 
 class StatisticsReport(Report, frozen=True, kw_only=True):

@@ -50,7 +50,9 @@ function showHead() {
   say(byId("node"), title);
   say(byId("volume"), volume.slice(0, 8));
   mark(byId("volume"), "title", `volume ${volume}`);
-  say(byId("about"), `${state}, up for ${duration(uptime)}, dwd ${version}`);
+  const { cluster_version: current, newest_version: newest } = overview;
+  const cluster = `cluster version ${current}${current < newest ? ` of ${newest}` : ""}`;
+  say(byId("about"), `${state}, up for ${duration(uptime)}, dwd ${version}, ${cluster}`);
   document.title = `${{ ok: "", warning: "! ", error: "!! " }[health]}${title}`;
 }
 

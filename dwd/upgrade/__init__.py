@@ -1,0 +1,1 @@
+"""Upgrades between releases: the cluster version and its finalization."""
