@@ -15,6 +15,7 @@ from dwd.gateways.peer.calls import CallServices
 from dwd.gateways.peer.geo import RegionServices
 from dwd.gateways.peer.server import PeerGateway, PeerServices
 from dwd.host.wall_clock import SystemClock
+from dwd.model.cluster_version import BASELINE
 from dwd.model.errors import BadToken, DwError, Fault, NotTrusted, Unreachable
 from dwd.model.ids import BrickId, InodeNumber, LogIndex, NodeId, SegmentId, ShardIndex, VolumeId
 from dwd.model.protection import Protection
@@ -246,6 +247,7 @@ class Office:
             self.standing,
             self.take,
             self.when_written,
+            lambda _: trio.lowlevel.checkpoint(),
         )
         return PeerServices(
             cluster.volume,
@@ -260,6 +262,7 @@ class Office:
             cluster.issuer,
             calls,
             BrickServer(cluster.volume, self.bricks.get, self.tracing),
+            lambda: BASELINE,
         )
 
 

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from dwd.codec.join_token import JoinToken
 from dwd.gateways.peer import server
+from dwd.model.cluster_version import NEWEST
 from dwd.model.errors import BadToken, DwError, NotAMember, NotTrusted, ProtocolMismatch, Unreachable, VolumeMismatch
 from dwd.model.ids import LogIndex, NodeId, VolumeId
 from dwd.net.blocking_connection import BlockingConnection
@@ -69,8 +70,8 @@ async def ask(served: Served, credentials: Credentials | None, hello: PeerHello)
 async def test_a_member_is_welcome(cluster: Cluster) -> None:
     """What all the others differ from."""
     async with serving(cluster, ONE) as one:
-        assert await ask(one, cluster.node(TWO), greeting()) == PeerWelcome(1, ONE)
-        assert await ask(one, cluster.node(TWO), greeting(least=0, most=99)) == PeerWelcome(8, ONE)
+        assert await ask(one, cluster.node(TWO), greeting()) == PeerWelcome(1, ONE, NEWEST)
+        assert await ask(one, cluster.node(TWO), greeting(least=0, most=99)) == PeerWelcome(9, ONE, NEWEST)
 
 
 async def test_a_greeting_must_agree_with_the_certificate(cluster: Cluster) -> None:
@@ -99,13 +100,13 @@ async def test_a_node_without_a_record_is_only_heard(cluster: Cluster) -> None:
     two = cluster.node(TWO)
     async with serving(cluster, ONE) as one:
         one.office.unknown.add(TWO)
-        assert await ask(one, two, greeting(purpose=Purpose.RAFT)) == PeerWelcome(1, ONE)
+        assert await ask(one, two, greeting(purpose=Purpose.RAFT)) == PeerWelcome(1, ONE, NEWEST)
         for purpose in (Purpose.CALLS, Purpose.BRICKS):
             refused = await ask(one, two, greeting(purpose=purpose))
             assert isinstance(refused, NotTrusted)
             assert "node 2 is not known here" in str(refused)
         one.office.unknown.clear()
-        assert await ask(one, two, greeting()) == PeerWelcome(1, ONE)
+        assert await ask(one, two, greeting()) == PeerWelcome(1, ONE, NEWEST)
 
 
 async def test_nobody_is_told_the_volume(cluster: Cluster) -> None:
@@ -130,7 +131,7 @@ async def test_a_version_out_of_range_is_refused_with_both_ranges(
         )
         assert isinstance(await ask(one, two, greeting(least=0, most=0)), ProtocolMismatch)
         monkeypatch.setattr(peer_messages, "PEER_PROTOCOL_MOST", 6)
-        assert await ask(one, two, greeting(least=1, most=3)) == PeerWelcome(3, ONE)
+        assert await ask(one, two, greeting(least=1, most=3)) == PeerWelcome(3, ONE, NEWEST)
 
 
 async def test_certificates_of_another_cluster_are_refused_by_both(cluster: Cluster, tmp_path: Path) -> None:

@@ -21,11 +21,20 @@ from dwd.model.errors import (
     NotAMember,
     NotPermitted,
     Overloaded,
+    ProtocolMismatch,
 )
 from dwd.model.ids import LogIndex
 from dwd.model.limits import NODES_MAX, TOKENS_MAX
 from dwd.model.units import NS_PER_S
-from dwd.statemachine.schema.commands import AdvanceRotation, BeginRotation, Command, Operation, PutToken, UseToken
+from dwd.statemachine.schema.commands import (
+    AdvanceRotation,
+    BeginRotation,
+    Command,
+    Operation,
+    PutToken,
+    RaiseVersion,
+    UseToken,
+)
 from dwd.statemachine.schema.outcomes import Done, Refused
 from dwd.wire.peer_messages import JoinAccepted, JoinRequest
 from tests.unit.fixtures.cluster_group import IDENTITY, ONE, TWO, VOLUME, FakeListening, node
@@ -165,6 +174,29 @@ async def test_witnesses_stay_fewer_than_full_nodes() -> None:
     assert await scene.join(secret, "w", witness=True) == await scene.join(secret, "w", witness=True)
     with pytest.raises(BadConfig, match="would have 2 and 2"):
         await scene.join(await scene.secret(), "v", witness=True)
+
+
+async def test_an_older_node_is_refused_once_finalizing_has_begun() -> None:
+    """Its token is not spent."""
+    scene = Scene()
+    await scene.cluster.announce(SETTINGS)
+    secret = await scene.secret()
+    scene.cluster.prepared = lambda: 2
+    with pytest.raises(ProtocolMismatch, match="requires version 2"):
+        await scene.join(secret)
+    assert (await scene.join(secret, "c", supports=2)).version == 1
+
+
+async def test_an_older_node_that_races_with_finalizing_gets_no_certificate() -> None:
+    """It can repeat the join once it is upgraded."""
+    scene = Scene()
+    await scene.cluster.announce(SETTINGS)
+    secret = await scene.secret()
+    scene.metadata.before_use.append(RaiseVersion(2))
+    with pytest.raises(ProtocolMismatch):
+        await scene.join(secret)
+    accepted = await scene.join(secret, supports=2)
+    assert (accepted.node, accepted.version) == (TWO, 2)
 
 
 async def test_witness_takes_nobody_in() -> None:

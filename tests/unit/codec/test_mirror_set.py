@@ -5,6 +5,7 @@ from pathlib import Path
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
 from dwd.codec.mirror_set import MirrorSet, decode_mirror_set, encode_mirror_set
 from dwd.codec.snapshot_seal import SnapshotSeal, decode_snapshot_seal, encode_snapshot_seal
@@ -46,3 +47,10 @@ def test_any_damage_of_a_seal_is_found(at: int, change: int) -> None:
     damaged[at] ^= change
     with pytest.raises(CorruptStore):
         decode_snapshot_seal(bytes(damaged))
+
+
+def test_format_2_is_pinned() -> None:
+    """The header carries the identity's cluster version."""
+    golden = (GOLDEN / "mirror_set_v2.bin").read_bytes()
+    mirrors = replace(SET, identity=replace(IDENTITY, version=2))
+    assert (encode_mirror_set(mirrors), decode_mirror_set(golden), golden[8]) == (golden, mirrors, 2)

@@ -7,6 +7,7 @@ import pytest
 import xxhash
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
 from dwd.codec.volume_identity import BrickLocation, VolumeIdentity, decode_identity, encode_identity
 from dwd.model.errors import CorruptIdentity, FormatTooNew
@@ -62,7 +63,7 @@ def test_truncated(length: int) -> None:
 @pytest.mark.parametrize(
     ("raw", "failure"),
     [
-        (sealed(BODY, version=2), FormatTooNew),
+        (sealed(BODY, version=3), FormatTooNew),
         (sealed(BODY, version=0), CorruptIdentity),
         (sealed(BODY, magic=b"dwfs-bad"), CorruptIdentity),
         (sealed(BODY) + b"x", CorruptIdentity),
@@ -78,4 +79,10 @@ def test_what_is_no_identity(raw: bytes, failure: type[Exception]) -> None:
 
 def test_later_fields_are_passed_over() -> None:
     """A field added at the end does not keep this program from reading the others."""
-    assert decode_identity(sealed(b"\x97" + BODY[1:] + b"\x07")) == IDENTITY
+    assert decode_identity(sealed(b"\x98" + BODY[1:] + b"\x01\x07")) == IDENTITY
+
+
+def test_format_2_is_pinned() -> None:
+    """The header carries the cluster version."""
+    golden, identity = GOLDEN.with_name("identity_v2.bin").read_bytes(), replace(IDENTITY, version=2)
+    assert (encode_identity(identity), decode_identity(golden), golden[8]) == (golden, identity, 2)

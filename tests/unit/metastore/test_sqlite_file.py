@@ -11,9 +11,12 @@ from pathlib import Path
 
 import pytest
 
+from dwd.metastore.sqlite_snapshot import copy_state
 from dwd.metastore.sqlite_store import SqliteStore
 from dwd.model.errors import CorruptStore, FormatTooNew, StoreFailed, VolumeMismatch
 from dwd.model.ids import LogIndex, VolumeId
+from dwd.statemachine.schema import keys, records
+from dwd.statemachine.schema.state import State
 
 VOLUME = VolumeId(bytes(range(16)))
 OTHER = VolumeId(b"another volume's")
@@ -108,9 +111,39 @@ def test_another_programs_database_is_not_a_store(tmp_path: Path) -> None:
 
 def test_a_newer_format_is_not_touched(path: Path) -> None:
     """A store of a later version is refused, with both numbers."""
-    edit(path, "PRAGMA user_version = 2")
-    with pytest.raises(FormatTooNew, match=r"format 2, .* supports only 1"):
+    edit(path, "PRAGMA user_version = 3")
+    with pytest.raises(FormatTooNew, match=r"format 3, .* supports only 2"):
         SqliteStore.open(path, VOLUME)
+
+
+def test_copies_and_replacements_carry_the_cluster_version(path: Path, tmp_path: Path) -> None:
+    """user_version follows the version row into snapshots, and into the stores that are restored from them."""
+    copy, follower = tmp_path / "copy", tmp_path / "follower"
+    with closing(SqliteStore.open(path, VOLUME)) as store:
+        store.put(keys.VERSION, records.VERSION.encode(records.VersionRecord(LogIndex(7), 2)))
+        flush(store, 7)
+        copy_state(path, copy)
+    SqliteStore.create(follower, VOLUME)
+    with closing(SqliteStore.open(follower, VOLUME)) as store:
+        store.write_replacement(str(copy))
+    assert [one.read_bytes()[60:64] for one in (path, copy, follower)] == [b"\0\0\0\2"] * 3
+
+
+def test_a_newer_version_row_is_refused(path: Path) -> None:
+    """The row counts even if the header does not show it, as when a crash precedes the checkpoint."""
+    with closing(SqliteStore.open(path, VOLUME)) as store:
+        store.put(keys.VERSION, records.VERSION.encode(records.VersionRecord(LogIndex(7), 3)))
+        flush(store, 7)
+    edit(path, "PRAGMA user_version = 2")
+    with pytest.raises(FormatTooNew, match="format 3"):
+        SqliteStore.open(path, VOLUME)
+
+
+def test_format_2_stays_readable(tmp_path: Path) -> None:
+    """The golden file opens, and has its cluster version."""
+    path = Path(shutil.copy(GOLDEN.with_name("store_v2.sqlite"), tmp_path))
+    with closing(SqliteStore.open(path, VOLUME)) as store:
+        assert (store.applied_index, State(store).version) == (7, 2)
 
 
 def test_another_volumes_store_is_refused(path: Path) -> None:

@@ -64,6 +64,7 @@ REQUESTS: list[wire.PeerRequest] = [
     wire.FoundDamaged(((SegmentId(1 << 40 | 5), ShardIndex(2)), (SegmentId(7), ShardIndex(0)))),
     wire.AskAuthority(),
     wire.TakeAuthority(b"certificate", b"key"),
+    wire.PrepareVersion(2),
     *REGION_REQUESTS,
 ]
 REPLIES: list[wire.PeerReply] = [
@@ -162,7 +163,7 @@ def test_bytes_have_not_changed() -> None:
     said = [f"{label_of(m)} {wire.encode_peer(m).hex()}" for m in (HELLO, *REQUESTS, *REPLIES, RAFT)]
     said += [f"{label_of(m)} {brick.encode_brick(m).hex()}" for m in (*BRICK_REQUESTS, *BRICK_REPLIES)]
     said += [f"Traced {wire.in_envelope(body, CONTEXT).hex()}" for body in TRACED]
-    assert said == (GOLDEN / "peer_messages_v8.8.txt").read_text().splitlines()
+    assert said == (GOLDEN / "peer_messages_v9.txt").read_text().splitlines()
     older = dict(line.split() for line in (GOLDEN / "peer_messages_v6.1.txt").read_text().splitlines())
     assert wire.decode_peer_request(bytes.fromhex(older["Forward"])) == REQUESTS[0]
     accepted = next(reply for reply in REPLIES if isinstance(reply, wire.JoinAccepted))
@@ -274,6 +275,16 @@ def test_what_was_said_before_a_sync_was_weighed() -> None:
     )
     assert old.keys() == {"AskRegions", "AskSync", "AskSessions"}
     assert all(wire.decode_peer_request(raw) in REQUESTS for raw in old.values())
+
+
+def test_messages_of_version_8_imply_the_baseline_cluster_version() -> None:
+    """Version 9 appends a cluster version to four messages, and adds one request."""
+    before, now = (set((GOLDEN / f"peer_messages_v{version}.txt").read_text().splitlines()) for version in (8.8, 9))
+    old = {name: bytes.fromhex(said) for name, said in map(str.split, before - now)}
+    assert wire.decode_hello(old.pop(label_of(HELLO))).supports == 1
+    assert wire.decode_peer_request(old.pop("JoinRequest")) in REQUESTS
+    assert [wire.decode_peer_reply(raw) in REPLIES for raw in old.values()] == [True, True]
+    assert wire.protocol_of(wire.PrepareVersion(2)) == 9
 
 
 def test_heartbeats_have_only_grown() -> None:

@@ -67,6 +67,8 @@ MATRIX = {
     "metrics certificate": (Permission.OWN, AuditClass.CHANGE),
     "metrics show": (Permission.OBSERVE, AuditClass.NONE),
     "ca rotate": (Permission.OWN, AuditClass.DESTRUCTIVE),
+    "upgrade status": (Permission.OBSERVE, AuditClass.NONE),
+    "upgrade finalize": (Permission.OWN, AuditClass.DESTRUCTIVE),
     "ca status": (Permission.OBSERVE, AuditClass.NONE),
     "metrics write": (Permission.OBSERVE, AuditClass.NONE),
     "health": (Permission.OBSERVE, AuditClass.NONE),
