@@ -144,12 +144,8 @@ def _dispatch(state: State, operation: Operation) -> Done:  # noqa: C901, PLR091
             return policies.drop_conversion(state, operation)
         case commands.RecordScrub():
             return bricks.note_scrub(state, operation)
-        case commands.PutNode():
-            return nodes.put_node(state, operation)
-        case commands.PutToken():
-            return nodes.put_token(state, operation)
-        case commands.UseToken():
-            return nodes.use_token(state, operation)
+        case commands.PutNode() | commands.PutToken() | commands.UseToken():
+            return nodes.perform(state, operation)
         case commands.SetReadLevel():
             return read_levels.set_read_level(state, operation)
         case commands.SetVolumeReadLevel():

@@ -202,7 +202,12 @@ def test_a_mixed_cluster_finalizes_once_every_node_is_upgraded(
     old.kill()
     _assert_refused(release, old.data)
     wait_until(lambda: _PENDING not in new.health_codes(), "every node applies the version")
+    _assert_kept_out(release, cluster, backup)
 
+
+def _assert_kept_out(release: Release, cluster: Cluster, backup: Path) -> None:
+    """The release can neither join a finalized cluster nor connect to it from a backup of the first node."""
+    old, new, _ = cluster.machines
     late, token = cluster.machine(), new.token()
     error = json.loads(_join_release(release, late, token).stdout)["error"]
     assert (error["code"], "requires version 2" in error["message"]) == ("protocol-mismatch", True)

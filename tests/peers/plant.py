@@ -4,6 +4,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 
 import attrs
 import trio
@@ -247,7 +248,7 @@ class Office:
             self.standing,
             self.take,
             self.when_written,
-            lambda _: trio.lowlevel.checkpoint(),
+            AsyncMock(),
         )
         return PeerServices(
             cluster.volume,

@@ -95,8 +95,8 @@ async def test_a_link_that_was_being_dialled(cluster: Cluster, monkeypatch: pyte
     """With what was shown before: it is dialled once more."""
     credentials, dialled, go = cluster.node(TWO), list[Purpose](), trio.Event()
 
-    async def slow(whom: PeerEndpoint, shown: Credentials, purpose: Purpose) -> TlsStream:
-        stream = await dial(whom, shown, purpose)
+    async def slow(whom: PeerEndpoint, shown: Credentials, purpose: Purpose, version: int) -> TlsStream:
+        stream = await dial(whom, shown, purpose, version)
         dialled.append(purpose)
         await go.wait()
         return stream

@@ -124,9 +124,9 @@ async def test_a_version_out_of_range_is_refused_with_both_ranges(
     """Neither side guesses; the message says which is the older."""
     async with serving(cluster, ONE) as one:
         two = cluster.node(TWO)
-        newer = await ask(one, two, greeting(least=9, most=10))
+        newer = await ask(one, two, greeting(least=10, most=11))
         assert isinstance(newer, ProtocolMismatch)
-        assert "versions 9 to 10, but the node that answers supports 1 to 8: upgrade the node that answers" in str(
+        assert "versions 10 to 11, but the node that answers supports 1 to 9: upgrade the node that answers" in str(
             newer
         )
         assert isinstance(await ask(one, two, greeting(least=0, most=0)), ProtocolMismatch)

@@ -28,6 +28,17 @@ def node_named(state: State, name: str) -> NodeRecord | None:
     return next((node for node in state.nodes() if node.is_present and node.name == name), None)
 
 
+def perform(state: State, op: PutNode | PutToken | UseToken) -> Done:
+    """Apply a membership command."""
+    match op:
+        case PutNode():
+            return put_node(state, op)
+        case PutToken():
+            return put_token(state, op)
+        case UseToken():
+            return use_token(state, op)
+
+
 def put_node(state: State, op: PutNode) -> Done:
     """Register the next node or update a record. The first node of a volume registers itself this way."""
     if op.id < 1:
