@@ -4,6 +4,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 
 import attrs
 import trio
@@ -15,6 +16,7 @@ from dwd.gateways.peer.calls import CallServices
 from dwd.gateways.peer.geo import RegionServices
 from dwd.gateways.peer.server import PeerGateway, PeerServices
 from dwd.host.wall_clock import SystemClock
+from dwd.model.cluster_version import BASELINE
 from dwd.model.errors import BadToken, DwError, Fault, NotTrusted, Unreachable
 from dwd.model.ids import BrickId, InodeNumber, LogIndex, NodeId, SegmentId, ShardIndex, VolumeId
 from dwd.model.protection import Protection
@@ -246,6 +248,7 @@ class Office:
             self.standing,
             self.take,
             self.when_written,
+            AsyncMock(),
         )
         return PeerServices(
             cluster.volume,
@@ -260,6 +263,7 @@ class Office:
             cluster.issuer,
             calls,
             BrickServer(cluster.volume, self.bricks.get, self.tracing),
+            lambda: BASELINE,
         )
 
 
