@@ -45,6 +45,7 @@ from dwfs.engine.leases import boot_clock
 from dwfs.engine.listener import Listener
 from dwfs.engine.metrics_push import Reporter
 from dwfs.fuse import init_hook, request_wait
+from dwfs.fuse.allocation_operations import AllocationOperations
 from dwfs.fuse.diagnostics_server import DiagnosticsServer
 from dwfs.fuse.inherited_fds import given_up
 from dwfs.fuse.init_hook import InitRelay
@@ -83,8 +84,11 @@ def build(mountpoint: Path, volume: VolumeOptions, options: MountOptions) -> Mou
     client = Client(_client_options(mountpoint, volume, options), listener, watch)
     patience = WaitRegistry(client.silence)
     engine = assemble(client, listener, options, patience, feed_pages)
-    operations = Operations(engine.namespace, engine.files, engine.directories, engine.orphans, engine.coherence)
+    operations = Operations(
+        engine.namespace, engine.files, engine.directories, engine.orphans, engine.coherence, engine.unnamed
+    )
     shim = ShimRequests()
+    AllocationOperations(engine.allocation).register(shim)
     reporter = Reporter(client, engine.dirty, operations.traffic)
     interrupter = _interrupter(client, patience, engine.handles, mountpoint)
     looks = DiagnosticsServer(os.fsencode(volume.data), client, engine.names, engine.coherence, reporter, interrupter)

@@ -13,6 +13,7 @@ from functools import partial
 from typing import Final, Protocol
 
 import attrs
+from msgspec.structs import replace
 
 from dwd.codec.buffer_pool import Writable
 from dwd.consensus.leader_term import ANYBODYS
@@ -24,11 +25,14 @@ from dwd.metadata.routing import SessionOperation
 from dwd.model.errors import NoSpace
 from dwd.model.ids import SessionId
 from dwd.statemachine.geo.realms import NOT_AT_HOME, as_told
+from dwd.statemachine.namespace.file_operations import check_supported
 from dwd.statemachine.schema.commands import FileData, LeaveWhiteout, Link, MakeNode, SetXattr, StoreData
+from dwd.statemachine.schema.file_commands import CloneRange, FileOperation, MakeUnnamed
 from dwd.statemachine.schema.outcomes import Done, Outcome, Refused
 from dwd.wire.messages import Mutate, Mutation, Store
 
-_GROWING: Final = frozenset({MakeNode, Link, SetXattr, LeaveWhiteout})  # refused when metadata space is low
+# refused when metadata space is low
+_GROWING: Final = frozenset({MakeNode, Link, SetXattr, LeaveWhiteout, CloneRange, MakeUnnamed})
 
 
 class PrimaryForwarder(Protocol):
@@ -89,8 +93,13 @@ class FileApi:
 
         Raises:
             NoSpace: there is no space for new metadata; nothing was changed.
+            NamespaceRefusal: EOPNOTSUPP, the volume does not support the change.
         """
         operation = request.operation
+        if isinstance(operation, FileOperation):
+            check_supported(self._metadata.state, operation)  # before logging: an older node would stop at the command
+            if isinstance(operation, CloneRange):
+                operation = replace(operation, default=self._writer.default_protection)
         if self._forwarder.is_sent(operation):
             pending.start(_finish_with(self._forwarder.change(session, request), pending))
             return False

@@ -21,6 +21,7 @@ from dwd.placement.capacity import capacity
 from dwd.placement.rendezvous import ShardPlacer
 from dwd.ports import BrickSpace
 from dwd.runtime.aligned_ticks import until_next_beat
+from dwd.statemachine.schema.shared_rows import used_bytes
 from dwd.statemachine.schema.state import State
 
 # Reserved on the data directory's device. New WAL files, store growth and a compaction must fit even when files can no
@@ -93,7 +94,7 @@ class SpaceTracker:
 
     def total(self) -> int:
         """Return the volume's capacity in bytes of file data: used, free and still being reclaimed."""
-        return max(self._settled_total, self._state.volume.used + self.room().available)
+        return max(self._settled_total, used_bytes(self._state) + self.room().available)
 
     @property
     def is_roomy(self) -> bool:
@@ -133,7 +134,7 @@ class SpaceTracker:
         self._stored_before = stored
         self._count()
         if not (was_removing or self._state.has_garbage):
-            self._settled_total = self._state.volume.used + self._left
+            self._settled_total = used_bytes(self._state) + self._left
 
     def fits(self, length: int) -> bool:
         """Return whether `length` bytes of file data fit now."""

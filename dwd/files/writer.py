@@ -50,6 +50,11 @@ class FileWriter:
         self._space = space
         self._eventually = eventually
 
+    @property
+    def default_protection(self) -> Protection:
+        """The protection of files that have none of their own."""
+        return self._segments.protection
+
     async def store(self, session: SessionId, request: Store, payload: Writable, length: int) -> Outcome:
         """Store a request's payload, which must have space for padding after its `length` bytes.
 

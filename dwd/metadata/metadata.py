@@ -34,6 +34,7 @@ from dwd.statemachine.schema.commands import (
     TakeLease,
     TakeNumbers,
 )
+from dwd.statemachine.schema.file_commands import MakeUnnamed
 from dwd.statemachine.schema.outcomes import Done, Outcome, Refused
 from dwd.statemachine.schema.state import State
 
@@ -166,7 +167,7 @@ class Metadata:
         if type(operation) is MakeNode and not (operation.number and self._may_be_lent(operation.number)):
             # the given number cannot have been preallocated
             operation = replace(operation, number=self._new_numbers(1))
-        elif type(operation) is LeaveWhiteout:
+        elif type(operation) is LeaveWhiteout or type(operation) is MakeUnnamed:
             operation = replace(operation, number=self._new_numbers(1))
         elif type(operation) is TakeNumbers:
             operation = replace(operation, number=self._new_numbers(operation.count))

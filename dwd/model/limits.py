@@ -19,6 +19,9 @@ XATTR_LIST_BYTES_MAX: Final = 64 * KIB  # refuse: E2BIG; XATTR_LIST_MAX of Linux
 
 SEGMENT_BYTES_MAX: Final = 8 * MIB  # refuse; the unit of encoding, framing and repair
 SEGMENT_RANGES_MAX: Final = 4096  # refuse; bounds the time of one apply
+CONTENTS_RANGES_MAX: Final = 8192  # refuse: EOPNOTSUPP; file ranges that refer to one segment, clones included
+EXTENTS_EDITED_MAX: Final = 512  # per file and Allocate or CloneRange; the mount continues with another command
+UNNAMED_FILES_MAX: Final = 1 << 14  # refuse: EOPNOTSUPP; per volume, because one command may turn all into orphans
 SHARDS_MAX: Final = 32  # refuse; k+m of the widest protection
 BLOCK_BYTES: Final = 16 * KIB  # shard block: the unit of checksumming and the minimum read
 BLOCKS_MAX: Final = 256  # per shard; a longer shard uses larger blocks

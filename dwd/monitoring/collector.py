@@ -17,6 +17,7 @@ from dwd.monitoring.health import Health
 from dwd.monitoring.status import StatusService
 from dwd.runtime.tracing import Tracing
 from dwd.statemachine.schema.records import ConversionState
+from dwd.statemachine.schema.shared_rows import used_bytes
 from dwd.wire import metrics_node as m
 from dwd.wire.admin.regions import RegionRow
 from dwd.wire.health import CODES, SEVERITIES
@@ -68,7 +69,7 @@ class MetricsCollector:
         volume, room = self.administration.metadata.state.volume, self.administration.space.room()
         yield _one(m.VOLUME_SIZE, self.administration.space.total())
         yield _one(m.VOLUME_AVAILABLE, room.available)
-        yield _one(m.VOLUME_USED, volume.used)
+        yield _one(m.VOLUME_USED, used_bytes(self.administration.metadata.state))
         yield _one(m.VOLUME_STORED, volume.stored_bytes)
         yield _one(m.VOLUME_INLINE, volume.inline_bytes)
         yield _one(m.VOLUME_INODES, volume.inodes)

@@ -9,6 +9,7 @@ from dwd.maintenance.scrub import Scrubber
 from dwd.monitoring.history import History
 from dwd.monitoring.status import StatusService
 from dwd.monitoring.symptoms import few_mirror_symptoms, room_symptoms, scrub_symptoms
+from dwd.statemachine.schema.shared_rows import used_bytes
 from dwd.wire import health
 from dwd.wire.health import Symptom
 
@@ -20,7 +21,7 @@ def every_symptom(
     yield from administration.symptoms()
     yield from few_mirror_symptoms(administration.facts.mirrors(), alone=administration.consensus.alone)
     if administration.register.bricks.rooms():  # free space is unknown until the bricks are measured
-        room, used = administration.space.last_room(), administration.metadata.state.volume.used
+        room, used = administration.space.last_room(), used_bytes(administration.metadata.state)
         yield from room_symptoms(room, used, history.forecast(room.available), METADATA_FLOOR_BYTES)
     if administration.consensus.leads:
         yield from scrub_symptoms(scrubber.status())

@@ -19,6 +19,7 @@ from dwd.monitoring.history import SAMPLE_S, CounterSnapshot, History
 from dwd.monitoring.status import StatusService, shown_healing, shown_scrub
 from dwd.ports import WallClock
 from dwd.runtime.aligned_ticks import next_beat
+from dwd.statemachine.schema.shared_rows import used_bytes
 from dwd.wire.admin.overview import OverviewReport, Repair
 from dwd.wire.admin.protection import DrainRow
 from dwd.wire.admin.regions import RegionRow
@@ -51,7 +52,7 @@ class Overview:
         while True:
             self.history.take(self._counted())
             if self.administration.register.bricks.rooms():  # unknown until the bricks are measured
-                self.history.take_room(trio.current_time(), self.administration.metadata.state.volume.used)
+                self.history.take_room(trio.current_time(), used_bytes(self.administration.metadata.state))
             await next_beat(SAMPLE_S)
 
     def report(self, since: float) -> OverviewReport:

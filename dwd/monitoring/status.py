@@ -38,6 +38,7 @@ from dwd.segments.segments import Segments
 from dwd.statemachine.namespace import leases
 from dwd.statemachine.schema import keys
 from dwd.statemachine.schema.region_rows import has_copy_abroad
+from dwd.statemachine.schema.shared_rows import used_bytes
 from dwd.wire import health
 from dwd.wire.admin.protection import ScrubReport
 from dwd.wire.admin.reports import (
@@ -181,7 +182,7 @@ class StatusService:
 
     def space_status(self) -> SpaceStatus:
         """Return the volume's capacity and usage at its protection mode."""
-        available, used = self.space.room().available, self.metadata.state.volume.used
+        available, used = self.space.room().available, used_bytes(self.metadata.state)
         return SpaceStatus(total=self.space.total(), available=available, used=used)
 
     def bricks(self) -> tuple[BrickStatus, ...]:

@@ -29,7 +29,7 @@ from dwd.statemachine.geo import (
     stable_cut,
     votes,
 )
-from dwd.statemachine.namespace import attributes, files, leases, policies, read_levels, sessions, tree
+from dwd.statemachine.namespace import attributes, file_operations, files, leases, policies, read_levels, sessions, tree
 from dwd.statemachine.schema import commands, merge_rows, region_commands
 from dwd.statemachine.schema.commands import (
     Command,
@@ -41,6 +41,7 @@ from dwd.statemachine.schema.commands import (
     RevokeLeases,
     TakeLease,
 )
+from dwd.statemachine.schema.file_commands import Allocate, CloneRange, MakeUnnamed, ReleaseUnnamed
 from dwd.statemachine.schema.outcomes import Done, Outcome, Refused
 from dwd.statemachine.schema.state import State
 
@@ -114,6 +115,8 @@ def _dispatch(state: State, operation: Operation) -> Done:  # noqa: C901, PLR091
             return attributes.set_xattr(state, operation)
         case commands.RemoveXattr():
             return attributes.remove_xattr(state, operation)
+        case Allocate() | CloneRange() | MakeUnnamed() | ReleaseUnnamed():
+            return file_operations.perform(state, operation)
         case commands.Relocate():
             return files.relocate(state, operation)
         case commands.Reap():

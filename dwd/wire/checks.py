@@ -38,7 +38,9 @@ from dwd.statemachine.schema.commands import (
     TakeNumbers,
     Unlink,
 )
+from dwd.statemachine.schema.file_commands import Allocate, CloneRange, FileOperation, MakeUnnamed, ReleaseUnnamed
 from dwd.wire.messages import (
+    FindData,
     GetInode,
     GetXattr,
     Hello,
@@ -90,9 +92,9 @@ def check_request(request: Request) -> None:
         case ReadDirectory():
             _within("inode", request.number, 0, _NUMBER_MAX)
             _within("cookie", request.cookie, 0, _NUMBER_MAX)
-        case ReadHashes():
-            _within("inode", request.number, 0, _NUMBER_MAX)
-            _within("hash", request.start, 0, _NUMBER_MAX)
+        case ReadHashes(number=number, start=start) | FindData(number=number, offset=start):
+            _within("inode", number, 0, _NUMBER_MAX)
+            _within("hash" if isinstance(request, ReadHashes) else "offset", start, 0, _NUMBER_MAX)
         case Read():
             _within("inode", request.number, 0, _NUMBER_MAX)
             _within("offset", request.offset, 0, _NUMBER_MAX)
@@ -165,7 +167,7 @@ def _check_numbered(request: Mutate | Store) -> None:
     _within("answered", request.answered, 0, _NUMBER_MAX)
 
 
-def check_operation(operation: Mutation) -> None:  # noqa: C901 - one case per change
+def check_operation(operation: Mutation) -> None:  # noqa: C901, PLR0912 - one case per change
     """Check that every number and length in a mutation is in range. Raises BadRequest."""
     match operation:
         case MakeNode():
@@ -189,11 +191,26 @@ def check_operation(operation: Mutation) -> None:  # noqa: C901 - one case per c
             _short(name, value)
         case RemoveXattr(number=number, name=name):
             _check_place(number, name)
+        case Allocate() | CloneRange() | MakeUnnamed() | ReleaseUnnamed():
+            _check_file_operation(operation)
         case TakeNumbers(number=number, count=count):
             _within("inode", number, 0, _NUMBER_MAX)
             _within("inode number count", count, 1, INODE_NUMBERS_LENT_MAX)
         case TakeLease() | ReturnLeases():
             _check_leases(operation)
+
+
+def _check_file_operation(operation: FileOperation) -> None:
+    _within("inode", operation.number, 0, _NUMBER_MAX)
+    if isinstance(operation, MakeUnnamed):
+        owner = (operation.uid, operation.gid)
+        _check_make(MakeNode(operation.parent, b"", operation.number, operation.mode, *owner, masked=operation.masked))
+    if isinstance(operation, Allocate | CloneRange):
+        _within("offset", operation.offset, 0, _NUMBER_MAX)
+        _within("length", operation.length, 1, _NUMBER_MAX)
+    if isinstance(operation, CloneRange):
+        _within("inode", operation.source, 0, _NUMBER_MAX)
+        _within("offset", operation.source_offset, 0, _NUMBER_MAX)
 
 
 def _check_leases(operation: TakeLease | ReturnLeases) -> None:

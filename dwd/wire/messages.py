@@ -31,6 +31,7 @@ from dwd.statemachine.schema.commands import (
     TakeNumbers,
     Unlink,
 )
+from dwd.statemachine.schema.file_commands import FileOperation
 from dwd.statemachine.schema.outcomes import Done
 from dwd.wire.mount_counters import MountCounters, OperationTimes
 
@@ -45,6 +46,7 @@ Mutation: TypeAlias = (
     | SetAttributes
     | SetXattr
     | RemoveXattr
+    | FileOperation
     | TakeNumbers
     | LeaveWhiteout
     | TakeLease
@@ -121,6 +123,13 @@ class Read(msgspec.Struct, frozen=True, array_like=True, tag=7):
     number: InodeNumber
     offset: int
     length: int
+
+
+class FindData(msgspec.Struct, frozen=True, array_like=True, tag=21):
+    """Find the first run of data at or after an offset of a file. Reply: DataRun."""
+
+    number: InodeNumber
+    offset: int
 
 
 class VolumeSpace(msgspec.Struct, frozen=True, array_like=True, tag=8):
@@ -217,6 +226,7 @@ Request: TypeAlias = (
     | GetXattr
     | ListXattrs
     | Read
+    | FindData
     | VolumeSpace
     | Mutate
     | Store
@@ -302,6 +312,14 @@ class Bytes(msgspec.Struct, frozen=True, array_like=True, tag=37):
     """File data, carried in the payload."""
 
 
+class DataRun(msgspec.Struct, frozen=True, array_like=True, tag=48):
+    """The range [start, end) has no holes; it is empty if no data follows. Unless `complete`, the run may continue."""
+
+    start: int
+    end: int
+    complete: bool
+
+
 class Space(msgspec.Struct, frozen=True, array_like=True, tag=38):
     """The total and available bytes for file data at the volume's protection, and the inode count."""
 
@@ -358,7 +376,9 @@ class CacheableFound(msgspec.Struct, frozen=True, array_like=True, tag=45):
     inode: Inode | None
 
 
-_QueryReply: TypeAlias = Found | CacheableFound | Entries | Hashes | Value | Names | Bytes | Space | LeaseStatusReply
+_QueryReply: TypeAlias = (
+    Found | CacheableFound | Entries | Hashes | Value | Names | Bytes | DataRun | Space | LeaseStatusReply
+)
 Reply: TypeAlias = Welcome | _QueryReply | Changed | Stored | Leased | Acknowledged | Failed
 
 

@@ -4,7 +4,7 @@ An orphan is an inode whose last link has been removed. It may be released once 
 handle is open. Until then the mount holds it, even across a daemon restart.
 """
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 from dwd.model.ids import InodeNumber
 
@@ -17,6 +17,8 @@ class References:
         self._opens: dict[InodeNumber, int] = {}
         self._orphans: set[InodeNumber] = set()
         self._free: list[InodeNumber] = []  # unreferenced orphans not yet passed to take_free()
+        # files created with O_TMPFILE and not yet linked, each with the function to call once it is unreferenced
+        self.unnamed: dict[InodeNumber, Callable[[InodeNumber], None]] = {}
 
     def looked_up(self, number: InodeNumber) -> None:
         """Increment an inode's kernel lookup count."""
@@ -80,6 +82,8 @@ class References:
         return tuple(taken)
 
     def _free_if_unheld(self, number: InodeNumber) -> None:
+        if number in self.unnamed and number not in self._lookups and number not in self._opens:
+            self.unnamed.pop(number)(number)
         if number in self._orphans and number not in self._lookups and number not in self._opens:
             self._orphans.discard(number)
             self._free.append(number)

@@ -13,6 +13,7 @@ from dwfs.cache.speculative_apply import SpeculativeState
 from dwfs.client.client import Client
 from dwfs.client.waits import WaitRegistry
 from dwfs.config import MountOptions
+from dwfs.engine.allocation import Allocation
 from dwfs.engine.directories import Directories
 from dwfs.engine.disk_cache import DiskCache
 from dwfs.engine.files import Files
@@ -26,6 +27,7 @@ from dwfs.engine.namespace import Namespace
 from dwfs.engine.orphans import Orphans
 from dwfs.engine.page_cache_fill import PageCacheFiller, PageCacheStore
 from dwfs.engine.read_path import ReadPath
+from dwfs.engine.unnamed_files import UnnamedFiles
 
 
 @attrs.frozen
@@ -47,6 +49,8 @@ class Engine:
     files: Files
     namespace: Namespace
     disk: DiskCache  # the caller runs it if a cache directory is configured
+    allocation: Allocation
+    unnamed: UnnamedFiles
 
     async def start(self, nursery: trio.Nursery) -> None:
         """Start the engine's background tasks."""
@@ -107,5 +111,8 @@ def assemble(
         files=files,
         directories=directories,
     )
+    allocation = Allocation(**common, foresight=foresight, flusher=flusher, feeder=feeder, handles=handles, files=files)
+    unnamed = UnnamedFiles(**common, references=references, orphans=orphans)
     known = (coherence, references, names, handles, dirty, inodes)
-    return Engine(*known, flusher, feeder, orphans, listener, leasing, directories, files, namespace, disk)
+    parts = (flusher, feeder, orphans, listener, leasing, directories, files, namespace, disk)
+    return Engine(*known, *parts, allocation, unnamed)

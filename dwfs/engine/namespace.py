@@ -153,10 +153,13 @@ class Namespace:
     async def link(self, number: InodeNumber, parent: InodeNumber, name: bytes) -> Inode:
         """Create a hard link, after early-acknowledged writes complete, since programs publish files this way."""
         _check_name(name)
+        if number in self._references.unnamed:  # as for a rename, a crash must not leave the name without the data
+            await self._flusher.flush_file(number, durable=False)
         if (file := self._dirty.get(number)) is not None and file.has_logged:
             await self._flusher.wait_for_flights(number)
         asked = self._inodes.asking()
         linked = (await self._mutate(Link(number, parent, name))).inodes[0]
+        self._references.unnamed.pop(number, None)
         self._references.looked_up(number)
         return await self._files.shown(await self._inodes.current(linked, asked))
 

@@ -28,6 +28,7 @@ from dwfs.engine.files import Files
 from dwfs.engine.metrics import Traffic
 from dwfs.engine.namespace import Namespace
 from dwfs.engine.orphans import Orphans
+from dwfs.engine.unnamed_files import UnnamedFiles
 from dwfs.fuse.errno_map import answering
 
 _BLOCK_BYTES: Final = 4 * KIB  # block size reported by statfs
@@ -50,13 +51,20 @@ class Operations(pyfuse3.Operations):
     enable_acl = True
 
     def __init__(
-        self, namespace: Namespace, files: Files, directories: Directories, orphans: Orphans, coherence: Coherence
+        self,
+        namespace: Namespace,
+        files: Files,
+        directories: Directories,
+        orphans: Orphans,
+        coherence: Coherence,
+        unnamed: UnnamedFiles,
     ) -> None:
         super().__init__()
         self._namespace = namespace
         self._files = files
         self._directories = directories
         self._orphans = orphans
+        self._unnamed = unnamed
         self._coherence = coherence
         self.traffic: Final = Traffic()
         self.initialized = trio.Event()
@@ -212,9 +220,12 @@ class Operations(pyfuse3.Operations):
         flags: pyfuse3.FlagT,
         ctx: pyfuse3.RequestContext,
     ) -> tuple[pyfuse3.FileInfo, pyfuse3.EntryAttributes]:
-        """Create a file and open it."""
+        """Create a file and open it. The shim also presents O_TMPFILE as this request."""
         node = _node(parent_inode, name, stat.S_IFREG | stat.S_IMODE(mode), ctx)
-        made = await self._namespace.make_to_open(node, exclusively=bool(flags & os.O_EXCL))
+        if flags & os.O_TMPFILE == os.O_TMPFILE:
+            made = await self._unnamed.create(node)
+        else:
+            made = await self._namespace.make_to_open(node, exclusively=bool(flags & os.O_EXCL))
         return self._file_info(self._files.opened(made.number, flags, ctx.pid)), self._packed(made)
 
     @answering

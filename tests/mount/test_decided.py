@@ -22,7 +22,7 @@ pytestmark = [
     pytest.mark.skipif(os.getuid() != 0, reason="only root can be somebody else"),
 ]
 
-_TMPFILE: Final = os.O_TMPFILE | os.O_RDWR
+_COLLAPSE_RANGE: Final = 0x08
 _OPEN: Final = Call("open", (b"f", os.O_RDWR | os.O_CREAT, 0o644, 1))
 
 
@@ -39,20 +39,13 @@ class Decided:
 
 _DECIDED: Final = [
     Decided(
-        "pyfuse3 has no handler for fallocate, and space is promised by no one ahead of a write",
-        (_OPEN,), Call("fallocate", (1, 0, 0, 4096)), "ENOTSUP", None,
+        "fallocate cannot collapse or insert a range",
+        (_OPEN, Call("ftruncate", (1, 1 << 20))), Call("fallocate", (1, _COLLAPSE_RANGE, 0, 4096)), "ENOTSUP", None,
     ),
     Decided(
-        "pyfuse3 has no handler for lseek: the kernel says that all of a file is data",
-        (_OPEN, Call("pwrite", (1, (1, 10), 1 << 20))), Call("lseek", (1, 0, os.SEEK_DATA)), 0, 1 << 20,
-    ),
-    Decided(
-        "for the same reason the only hole is behind the end",
-        (_OPEN, Call("ftruncate", (1, 1 << 20))), Call("lseek", (1, 0, os.SEEK_HOLE)), 1 << 20, 0,
-    ),
-    Decided(
-        "pyfuse3 has no handler for O_TMPFILE",
-        (), Call("open", (b"", _TMPFILE, 0o600, 1)), "ENOTSUP", ("-rw-------", 0, 0, 0, 0, 0),
+        "holes have byte granularity; ext4 rounds them to blocks",
+        (_OPEN, Call("ftruncate", (1, 1 << 20)), Call("pwrite", (1, (1, 10), 0))),
+        Call("lseek", (1, 0, os.SEEK_HOLE)), 10, 4096,
     ),
     Decided(
         "the kernel does not say who writes: setuid goes with a write by anybody, root too",

@@ -92,7 +92,6 @@ def test_names_and_values_at_their_bounds(folder: Path) -> None:
         (errno.ERANGE, lambda: os.setxattr(path, "user." + "x" * 251, b"")),
         (errno.E2BIG, lambda: os.setxattr(path, "user.value", b"v" * 65_537)),
         (errno.ENODATA, lambda: os.getxattr(path, "user.none")),
-        (errno.EOPNOTSUPP, lambda: os.open(folder, os.O_TMPFILE | os.O_RDWR)),
     ):
         _assert_errno(number, action)
 

@@ -339,7 +339,7 @@ def test_reading_a_hole_between_dirty_and_stored(folder: Path) -> None:
 
 
 def test_copy_by_kernel_and_fallocate(folder: Path) -> None:
-    """Copy_file_range and sendfile work; fallocate is refused cleanly, and posix_fallocate makes up for it."""
+    """sendfile, fallocate(1) and posix_fallocate work."""
     source, target = folder / "source", folder / "target"
     source.write_bytes(os.urandom(500_000))
     with source.open("rb") as reading, target.open("w+b") as writing:
@@ -347,8 +347,8 @@ def test_copy_by_kernel_and_fallocate(folder: Path) -> None:
         while copied < 500_000:
             copied += os.sendfile(writing.fileno(), reading.fileno(), copied, 500_000 - copied)
     assert target.read_bytes() == source.read_bytes()
-    done = run("fallocate", "-l", "1M", folder / "room", check=False, env=environment())
-    assert done.returncode == 0 or "not supported" in done.stderr
+    run("fallocate", "-l", "1M", folder / "room", env=environment())
+    assert (folder / "room").stat().st_size == 1 << 20
     with (folder / "posix").open("wb") as file:
         os.posix_fallocate(file.fileno(), 0, 100_000)
     assert (folder / "posix").stat().st_size == 100_000

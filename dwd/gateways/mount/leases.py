@@ -33,7 +33,7 @@ def _shown(state: State, query: wire.Request) -> list[InodeNumber]:
             return entry_inodes(state, query.parent, query.name)
         case wire.ReadDirectory():
             return [query.number, *queries.numbers_listed(state, query.number, query.cookie, query.entries_max)]
-        case wire.GetInode() | wire.Read() | wire.ReadHashes() | wire.GetXattr() | wire.ListXattrs():
+        case wire.GetInode() | wire.Read() | wire.FindData() | wire.ReadHashes() | wire.GetXattr() | wire.ListXattrs():
             return [query.number]
         case _:
             return []

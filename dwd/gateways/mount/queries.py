@@ -9,8 +9,9 @@ from dwd.gateways.mount.services import MountServices
 from dwd.model.cluster import ReadLevel
 from dwd.model.errors import DwError, NamespaceRefusal
 from dwd.model.ids import ROOT, InodeNumber
+from dwd.statemachine.geo.missing_data import is_being_copied
 from dwd.statemachine.geo.realms import is_read_only
-from dwd.statemachine.namespace import queries
+from dwd.statemachine.namespace import allocation, queries
 from dwd.statemachine.schema.outcomes import Done, Outcome
 from dwd.wire import messages as wire
 
@@ -20,6 +21,7 @@ QUERIES: Final[dict[type[wire.Request], Callable[[wire.Request], InodeNumber]]] 
     wire.Lookup: attrgetter("parent"),
     **dict.fromkeys((wire.GetInode, wire.ReadDirectory, wire.GetXattr, wire.ListXattrs, wire.Read), _NUMBER),
     wire.ReadHashes: _NUMBER,
+    wire.FindData: _NUMBER,
     wire.VolumeSpace: lambda _: ROOT,
 }
 
@@ -31,6 +33,7 @@ ImmediateQuery: TypeAlias = (
     | wire.ReadHashes
     | wire.GetXattr
     | wire.ListXattrs
+    | wire.FindData
     | wire.VolumeSpace
 )
 
@@ -61,6 +64,11 @@ def answer_to(services: MountServices, query: ImmediateQuery) -> wire.Reply | wi
             return failed(NamespaceRefusal(errno.ENODATA)) if value is None else wire.Value(value)
         case wire.ListXattrs(number=number):
             return wire.Names(tuple(queries.list_xattrs(state, number)))
+        case wire.FindData(number=number, offset=offset):
+            file = state.inode(number)
+            if is_being_copied(state, file):  # its gaps are not holes
+                return wire.DataRun(min(offset, file.size), file.size, complete=True)
+            return wire.DataRun(*allocation.find_data(state, file, offset))
         case wire.VolumeSpace():
             return wire.Space(services.space.total(), services.space.room().available, state.volume.inodes)
         case _:

@@ -46,6 +46,7 @@ from dwd.statemachine.schema.commands import (
     TakeNumbers,
     Transfer,
 )
+from dwd.statemachine.schema.file_commands import FileOperation
 from dwd.statemachine.schema.outcomes import Done, Outcome, Refused
 from dwd.wire.messages import Mutate, Store
 from dwd.wire.region_messages import ChangeThere, ForwardedChangeReply, StoreThere
@@ -54,7 +55,7 @@ _ANSWER_S_MAX: Final = 30.0
 _COMES_S_MAX: Final = 30.0
 _AGAIN_S: Final = 0.2  # delay before looking for a new primary
 _FROM_ELSEWHERE: Final = frozenset({Replicate, Transfer})
-_LocalOnlyOperation = TakeNumbers | LeaveWhiteout | TakeLease | ReturnLeases
+_LocalOnlyOperation = TakeNumbers | LeaveWhiteout | TakeLease | ReturnLeases | FileOperation
 
 
 class WriteForwarder:

@@ -13,7 +13,7 @@ from dwd.model.inode import Inode
 from dwd.model.segment import Segment
 from dwd.model.topology import BrickAdminState
 from dwd.statemachine.cluster.bricks import has_twice
-from dwd.statemachine.schema import keys, merge_rows, records
+from dwd.statemachine.schema import keys, merge_rows, records, shared_rows, unnamed_rows
 from dwd.statemachine.schema.state import State
 
 _REPORT_EVERY = 1024  # rows
@@ -45,6 +45,8 @@ class MetadataCheckResult:
     missing: Counter[InodeNumber] = attrs.field(factory=Counter)  # bytes that another region could not supply
     allocated: Counter[InodeNumber] = attrs.field(factory=Counter)
     bricks: set[BrickId] = attrs.field(factory=set)
+    unnamed: set[InodeNumber] = attrs.field(factory=set)
+    shared: int = 0  # total of table u
     lengths: dict[SegmentId, int] = attrs.field(factory=dict)  # segment lengths; -1: no record
 
     def found(self, code: str, subject: str, detail: str) -> None:
@@ -56,7 +58,7 @@ def survey(state: State, progress: Callable[[int], None]) -> MetadataCheckResult
     """Cross-check the rows of all tables. `progress` is called periodically with the number of rows checked."""
     result = MetadataCheckResult()
     seen = 0
-    for step in (_bricks, _entries, _extents, _missing, _held, _inodes, _segments, _policies, _conversions):
+    for step in (_bricks, _entries, _extents, _missing, _held, _unnamed, _inodes, _segments, _policies, _conversions):
         for _ in step(state, result):
             seen += 1
             if seen % _REPORT_EVERY == 0:
@@ -161,6 +163,15 @@ def _extent_fits(state: State, result: MetadataCheckResult, subject: str, number
         result.found("extent-beyond-segment", subject, f"ends at {end}, but segment {number:016x} has {length} bytes")
 
 
+def _unnamed(state: State, result: MetadataCheckResult) -> Iterator[None]:
+    for session, number in unnamed_rows.listed(state):
+        inode = state.find_inode(number)
+        if inode is None or inode.links or state.store.get(keys.session(session)) is None:
+            result.found("wrong-orphan", f"inode {number}", "is unnamed, but is missing, linked or has no session")
+        result.unnamed.add(number)
+        yield
+
+
 def _inodes(state: State, result: MetadataCheckResult) -> Iterator[None]:
     for key, raw in state.store.range(*keys.table(b"I")):
         inode = records.INODE.decode(raw)
@@ -176,7 +187,7 @@ def _inodes(state: State, result: MetadataCheckResult) -> Iterator[None]:
             result.found(
                 "extent-beyond-size", subject, f"data ends at {last[0] + last[1].length}, size is {inode.size}"
             )
-        if (inode.links == 0) != state.is_orphan(inode.number):
+        if (inode.links == 0 and inode.number not in result.unnamed) != state.is_orphan(inode.number):
             result.found("wrong-orphan", subject, "is unlinked but not an orphan, or is an orphan but still linked")
         yield
 
@@ -206,6 +217,8 @@ def _segments(state: State, result: MetadataCheckResult) -> Iterator[None]:
                 result.found(
                     "wrong-contents", subject, "its contents record is missing, or remains although it is garbage"
                 )
+            if segment.live > segment.length and shared_rows.excess(state, segment.id):
+                result.shared += segment.live - segment.length
             _shards_fit(result, segment)
             yield
 
@@ -252,6 +265,8 @@ def _counters(state: State, result: MetadataCheckResult) -> None:
         ("wrong-inode-total", volume.inodes, result.inodes),
         ("wrong-stored-total", volume.stored_bytes, result.live.total()),
         ("wrong-inline-total", volume.inline_bytes, result.inline.total()),
+        ("wrong-stored-total", shared_rows.total(state), result.shared),
+        ("wrong-inode-total", unnamed_rows.count(state), len(result.unnamed)),
     ):
         if have != want:
             result.found(code, "volume", f"recorded {have}, counted {want}")

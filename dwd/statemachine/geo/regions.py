@@ -20,7 +20,7 @@ from dwd.model.region import (
 )
 from dwd.model.schedule import DAY_MINUTES, with_rate
 from dwd.statemachine.geo import realms
-from dwd.statemachine.schema import region_rows
+from dwd.statemachine.schema import region_rows, unnamed_rows
 from dwd.statemachine.schema.outcomes import Done
 from dwd.statemachine.schema.records import RealmRecord, RegionRecord
 from dwd.statemachine.schema.region_commands import CreateRegionGroup, JoinRegionGroup, LimitRegion, PutRegion
@@ -45,7 +45,8 @@ def found_regions(state: State, op: CreateRegionGroup) -> Done:
     what = (RealmMode.HOME, GeoLevel.LOCAL)
     root = RealmRecord(state.index, ROOT_REALM, ROOT, FOUNDER, 1, *what, forwards=False, reached=state.index)
     region_rows.put_realm(state, root)
-    return Done(value=FOUNDER)
+    # A full resync omits files without links, so other regions could not apply a later Link.
+    return Done(orphans=unnamed_rows.orphan_all(state), value=FOUNDER)
 
 
 def _check_alone(state: State, group: bytes) -> None:

@@ -17,7 +17,7 @@ from dwd.model.segment import NOWHERE, Extent, PackedRange, Segment
 from dwd.statemachine.cluster.epochs import check_epoch
 from dwd.statemachine.namespace import shadowed_extents
 from dwd.statemachine.namespace.queries import extents_within
-from dwd.statemachine.schema import keys, records
+from dwd.statemachine.schema import keys, records, shared_rows
 from dwd.statemachine.schema.commands import FileData, ForgetSegments, Reap, Relocate, Relocation, StoreData
 from dwd.statemachine.schema.merge_rows import is_unsettled
 from dwd.statemachine.schema.outcomes import Done
@@ -187,6 +187,7 @@ def settle(state: State, freed: Counter[SegmentId]) -> None:
             segment = state.find_segment(number)
             invariant(segment is not None, "N4", number)
             if segment is not None:
+                shared_rows.update(state, segment, segment.live - count)
                 state.put_segment(replace(segment, live=segment.live - count))
 
 

@@ -33,6 +33,7 @@ from dwd.statemachine.schema.commands import (
     StoreData,
     TakeLease,
 )
+from dwd.statemachine.schema.file_commands import Allocate, CloneRange
 from dwd.statemachine.schema.lease_table import LeaseTable
 from dwd.statemachine.schema.outcomes import Done, Outcome, Refused
 from dwd.statemachine.schema.records import InodeLeaseState, LeaseRecord
@@ -116,6 +117,8 @@ def _is_lost(lease: LeaseRecord, session: SessionId, *, is_own: bool) -> bool:
 def _written(state: State, operation: Operation, outcome: Outcome) -> Iterable[InodeNumber]:
     if isinstance(outcome, Refused):
         return ()
+    if isinstance(operation, Allocate | CloneRange):
+        return (operation.number,)
     is_content = isinstance(operation, StoreData) or (
         isinstance(operation, SetAttributes) and operation.size is not None
     )

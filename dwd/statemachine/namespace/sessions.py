@@ -16,7 +16,7 @@ from dwd.model.invariants import invariant
 from dwd.model.limits import SESSION_OUTCOMES_MAX
 from dwd.model.region import RealmId
 from dwd.statemachine.namespace import leases
-from dwd.statemachine.schema import keys, records
+from dwd.statemachine.schema import keys, records, unnamed_rows
 from dwd.statemachine.schema.commands import CloseSession, Command, OpenSession, TakeNumbers
 from dwd.statemachine.schema.outcomes import Done, Outcome, Refused, pack_outcome, unpack_outcome
 from dwd.statemachine.schema.records import SessionRecord
@@ -51,14 +51,14 @@ def open_session(state: State, op: OpenSession) -> Done:
 
 
 def close_session(state: State, op: CloseSession) -> Done:
-    """Close a session, ending its leases and dropping its outcomes."""
+    """Close a session, ending its leases and dropping its outcomes. Its unnamed files become orphans."""
     leases.end_those_of(state, op.session)
     rows = _kept(state, op.session, RequestNumber(0), _LAST)
     for key in (*rows, keys.session(op.session)):
         state.delete(key)
     state.newest_requests.pop(op.session, None)
     state.known_sessions.pop(op.session, None)
-    return Done()
+    return Done(orphans=unnamed_rows.orphan_all(state, op.session))
 
 
 def take_numbers(state: State, op: TakeNumbers) -> Done:

@@ -12,6 +12,7 @@ from dwd.model.inode import Inode
 from dwd.model.invariants import invariant
 from dwd.model.limits import LINKS_MAX, NAME_BYTES_MAX, SYMLINK_BYTES_MAX
 from dwd.statemachine.namespace import acl, policies, sessions
+from dwd.statemachine.schema import unnamed_rows
 from dwd.statemachine.schema.commands import LeaveWhiteout, Link, MakeNode, RemoveDirectory, Rename, Unlink
 from dwd.statemachine.schema.outcomes import Done
 from dwd.statemachine.schema.state import State
@@ -60,6 +61,14 @@ def make_node(state: State, make: MakeNode) -> Done:
     made = _inherit_acl(state, parent, made, make.masked)
     state.put_entry(parent.number, make.name, made)
     return Done((made, change_directory(state, parent, 1, links=1 if made.is_directory else 0)))
+
+
+def make_unlinked(state: State, make: MakeNode, parent: Inode) -> Inode:
+    """Create an inode as make_node() does, but without a directory entry."""
+    _use_number(state, make.number)
+    state.volume.inodes += 1
+    made = state.put_inode(replace(_new_inode(state, make, parent), links=0))
+    return _inherit_acl(state, parent, made, make.masked)
 
 
 def _use_number(state: State, number: InodeNumber) -> None:
@@ -122,15 +131,17 @@ def _inherit_acl(state: State, parent: Inode, made: Inode, masked: int) -> Inode
 
 
 def link(state: State, op: Link) -> Done:
-    """Add a hard link. Directories and orphans cannot be linked."""
+    """Add a hard link. Directories, orphans and the unnamed files of other sessions cannot be linked."""
     inode = state.inode(op.number)
     parent = _free_name(state, op.parent, op.name)
     if inode.is_directory:
         raise NamespaceRefusal(errno.EPERM)
-    if inode.links == 0:
+    if inode.links == 0 and not unnamed_rows.exists(state, state.session, inode.number):
         raise NamespaceRefusal(errno.ENOENT)
     if inode.links >= LINKS_MAX:
         raise NamespaceRefusal(errno.EMLINK)
+    if inode.links == 0:
+        unnamed_rows.remove(state, state.session, inode.number)
     state.put_entry(parent.number, op.name, inode)
     policies.on_link(state, inode, parent)
     linked = state.change(inode, links=inode.links + 1, ctime=state.time)

@@ -12,7 +12,7 @@ from typing import Final, TypeVar, cast, get_args
 import attrs
 
 from dwd.model.ids import InodeNumber
-from dwd.statemachine.schema import commands, region_commands
+from dwd.statemachine.schema import commands, file_commands, region_commands
 from dwd.statemachine.schema.commands import Operation, Shippable
 from dwd.statemachine.schema.state import State
 
@@ -85,6 +85,12 @@ RULES: Final = checked_rules([
     _rule(commands.StoreData, _written_files, replicated=True),
     # A volume with regions refuses whiteouts.
     _rule(commands.LeaveWhiteout, _both_entries, replicated=False),
+    # It also refuses these, and has no unnamed files to release. A clone or an unnamed file depends on its source or
+    # parent, so another session's buffered changes to them must be applied first.
+    _rule(file_commands.Allocate, lambda _, op: [op.number], replicated=False),
+    _rule(file_commands.CloneRange, lambda _, op: [op.number, op.source], replicated=False),
+    _rule(file_commands.MakeUnnamed, lambda _, op: [op.parent], replicated=False),
+    *_internal(file_commands.ReleaseUnnamed),
     # A volume with regions grants no leases.
     _rule(region_commands.MarkConflictResolved, _no_inodes, replicated=True),
     # Each region stores, protects and reclaims its own copy of the data. File contents do not change.

@@ -16,6 +16,7 @@ from dwd.model.protection import Protection
 from dwd.model.region import RegionId, VersionVector
 from dwd.model.segment import Segment
 from dwd.model.topology import BrickAdminState
+from dwd.statemachine.schema.file_commands import FileOperation
 from dwd.statemachine.schema.records import ConversionState
 from dwd.statemachine.schema.region_commands import (
     Confirm,
@@ -463,6 +464,7 @@ Operation: TypeAlias = (
     | RemoveXattr
     | StoreData
     | Relocate
+    | FileOperation
     | Reap
     | ForgetSegments
     | OpenSession

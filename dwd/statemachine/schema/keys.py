@@ -20,6 +20,8 @@ LOST: Final = b"l"
 BY_NAME: Final = b"m"
 SCRUB: Final = b"C"
 AUTHORITY: Final = b"A"
+UNNAMED_COUNT: Final = b"t"
+SHARED_TOTAL: Final = b"u"
 COOKIE_ORDINAL_BITS: Final = 7  # a cookie distinguishes up to 128 names with the same hash in one directory
 COOKIE_FIRST: Final = 3  # 0 is the start; 1 and 2 are reserved for the mount's . and ..
 _HASH_BITS: Final = 55
@@ -133,6 +135,28 @@ def garbage(number: SegmentId) -> bytes:
 def orphan(number: InodeNumber) -> bytes:
     """Return a key of table O: unlinked inodes, kept while they may be open."""
     return _number(b"O", number)
+
+
+def unnamed(owner: SessionId, number: InodeNumber) -> bytes:
+    """Return a key of table t: files created without a link, by session and inode."""
+    return b"t" + owner + number.to_bytes(8, "big")
+
+
+def unnamed_of(owner: SessionId | None) -> tuple[bytes, bytes]:
+    """Return the start and end keys of one session's rows in table t, or of the rows of all sessions."""
+    if owner is None:
+        return UNNAMED_COUNT + b"\0", table(b"t")[1]
+    return unnamed(owner, InodeNumber(0)), unnamed(owner, InodeNumber(1 << 63))
+
+
+def unnamed_fields(key: bytes) -> tuple[SessionId, InodeNumber]:
+    """Return the session and the inode in a key of table t."""
+    return SessionId(key[1:-8]), InodeNumber(int.from_bytes(key[-8:], "big"))
+
+
+def shared(number: SegmentId) -> bytes:
+    """Return a key of table u: segments with more live bytes than their length."""
+    return _number(b"u", number)
 
 
 def policy(number: InodeNumber) -> bytes:

@@ -95,7 +95,7 @@ class InlineRecord(msgspec.Struct, frozen=True, array_like=True):
 
 
 class ContentsRecord(msgspec.Struct, frozen=True, array_like=True):
-    """Table T: the file ranges packed into a segment. Extents only ever shrink within these ranges.
+    """Table T: the file ranges packed into a segment. Every extent in the segment lies within one of them.
 
     This is separate from the segment's record, which is rewritten whenever some of its data dies.
     """
@@ -105,9 +105,16 @@ class ContentsRecord(msgspec.Struct, frozen=True, array_like=True):
 
 
 class OrphanRecord(msgspec.Struct, frozen=True, array_like=True):
-    """Table O: an orphan."""
+    """Table O: an orphan. Table t: an unnamed file."""
 
     changed: LogIndex
+
+
+class CountRecord(msgspec.Struct, frozen=True, array_like=True):
+    """Table t: the number of unnamed files. Table u: the excess live bytes of one segment, or of all."""
+
+    changed: LogIndex
+    count: int
 
 
 class SessionRecord(msgspec.Struct, frozen=True, array_like=True):
@@ -373,6 +380,7 @@ INLINE = Format(InlineRecord)
 SEGMENT = Format(Segment)
 CONTENTS = Format(ContentsRecord)
 ORPHAN = Format(OrphanRecord)
+COUNT = Format(CountRecord)
 SESSION = Format(SessionRecord)
 LEASE = Format(LeaseRecord)
 EPOCH = Format(EpochRecord)

@@ -1,0 +1,60 @@
+"""Dispatch of the commands for fallocate, clones and unnamed files, and the conditions under which they exist."""
+
+import errno
+import stat
+from typing import assert_never
+
+from dwd.model.cluster_version import SHARED_FILES
+from dwd.model.errors import NamespaceRefusal
+from dwd.model.limits import UNNAMED_FILES_MAX
+from dwd.statemachine.namespace import allocation, clones, tree
+from dwd.statemachine.schema import unnamed_rows
+from dwd.statemachine.schema.commands import MakeNode
+from dwd.statemachine.schema.file_commands import Allocate, CloneRange, FileOperation, MakeUnnamed, ReleaseUnnamed
+from dwd.statemachine.schema.outcomes import Done
+from dwd.statemachine.schema.state import State
+
+
+def check_supported(state: State, op: FileOperation) -> None:
+    """Raise NamespaceRefusal(EOPNOTSUPP) if an older node may exist, or if other regions would miss the change."""
+    if state.version < SHARED_FILES:
+        raise NamespaceRefusal(errno.EOPNOTSUPP, f"{type(op).__name__} requires cluster version {SHARED_FILES}")
+    if state.volume.region and not isinstance(op, ReleaseUnnamed):
+        raise NamespaceRefusal(errno.EOPNOTSUPP, f"{type(op).__name__} is not supported on a volume with regions")
+
+
+def perform(state: State, op: FileOperation) -> Done:
+    """Apply one of these commands."""
+    check_supported(state, op)
+    match op:
+        case Allocate():
+            return allocation.allocate(state, op)
+        case CloneRange():
+            return clones.clone_range(state, op)
+        case MakeUnnamed():
+            return _make_unnamed(state, op)
+        case ReleaseUnnamed():
+            return _release_unnamed(state, op)
+        case _:
+            assert_never(op)
+
+
+def _make_unnamed(state: State, op: MakeUnnamed) -> Done:
+    parent = state.directory(op.parent)
+    if not (state.session and stat.S_ISREG(op.mode)):
+        raise NamespaceRefusal(errno.EINVAL)
+    if unnamed_rows.count(state) >= UNNAMED_FILES_MAX:
+        raise NamespaceRefusal(errno.EOPNOTSUPP)
+    made = tree.make_unlinked(
+        state, MakeNode(op.parent, b"", op.number, op.mode, op.uid, op.gid, masked=op.masked), parent
+    )
+    unnamed_rows.add(state, state.session, made.number)
+    return Done((made,))
+
+
+def _release_unnamed(state: State, op: ReleaseUnnamed) -> Done:
+    if not unnamed_rows.exists(state, state.session, op.number):
+        return Done()
+    unnamed_rows.remove(state, state.session, op.number)
+    state.put_orphan(op.number)
+    return Done(orphans=(op.number,))

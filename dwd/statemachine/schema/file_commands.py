@@ -1,0 +1,58 @@
+"""Log commands for fallocate, clones and unnamed files. They require cluster version SHARED_FILES."""
+
+from typing import TypeAlias
+
+import msgspec
+
+from dwd.model.ids import InodeNumber
+from dwd.model.protection import Protection
+
+
+class Allocate(msgspec.Struct, frozen=True, array_like=True, tag=70):
+    """Punch a hole in a range of a file, grow the file to at least the end of the range, or both.
+
+    One command removes a bounded number of extents. The outcome's value is the length of the completed prefix.
+    """
+
+    number: InodeNumber
+    offset: int
+    length: int
+    punch: bool
+    extend: bool
+    privileged: bool = False  # keep setuid and setgid
+
+
+class CloneRange(msgspec.Struct, frozen=True, array_like=True, tag=71):
+    """Make a range of file `number` refer to the same data as a range of `source`.
+
+    One command handles a bounded number of extents. The outcome's value is the length of the completed prefix, which
+    is 0 only at the end of the source.
+    """
+
+    number: InodeNumber
+    offset: int
+    length: int
+    source: InodeNumber
+    source_offset: int
+    privileged: bool = False  # keep setuid and setgid
+    default: Protection | None = None  # the volume's protection, supplied by the daemon
+
+
+class MakeUnnamed(msgspec.Struct, frozen=True, array_like=True, tag=72):
+    """Create a regular file without a link, which only the requesting session may link. See MakeNode for the fields."""
+
+    parent: InodeNumber
+    number: InodeNumber
+    mode: int
+    uid: int
+    gid: int
+    masked: int = 0
+
+
+class ReleaseUnnamed(msgspec.Struct, frozen=True, array_like=True, tag=73):
+    """Turn an unnamed file of the requesting session into an orphan. Any other inode is left unchanged."""
+
+    number: InodeNumber
+
+
+FileOperation: TypeAlias = Allocate | CloneRange | MakeUnnamed | ReleaseUnnamed

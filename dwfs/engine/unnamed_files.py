@@ -1,0 +1,56 @@
+"""Files created with O_TMPFILE.
+
+Such a file can be linked for as long as the kernel knows its inode, which an O_PATH descriptor prolongs beyond the last
+close. It is therefore released only when the kernel forgets it, and then becomes an ordinary orphan.
+"""
+
+import errno
+import logging
+
+import attrs
+
+from dwd.model.cluster_version import SHARED_FILES
+from dwd.model.errors import NamespaceRefusal
+from dwd.model.ids import InodeNumber
+from dwd.model.inode import Inode
+from dwd.statemachine.schema.commands import MakeNode
+from dwd.statemachine.schema.file_commands import MakeUnnamed, ReleaseUnnamed
+from dwd.wire.messages import Changed
+from dwfs.cache.coherence import Coherence
+from dwfs.cache.references import References
+from dwfs.client.calls import Call
+from dwfs.client.client import Client
+from dwfs.engine.inodes import Inodes
+from dwfs.engine.orphans import Orphans
+
+log = logging.getLogger("dwfs.engine")
+
+
+@attrs.frozen(kw_only=True)
+class UnnamedFiles:
+    """The creation and release of this mount's unnamed files."""
+
+    _client: Client
+    _coherence: Coherence
+    _inodes: Inodes
+    _references: References
+    _orphans: Orphans
+
+    async def create(self, node: MakeNode) -> Inode:
+        """Create a file like `node`, but without its name. Raises NamespaceRefusal(EOPNOTSUPP) if unsupported."""
+        if self._coherence.version < SHARED_FILES:
+            raise NamespaceRefusal(errno.EOPNOTSUPP)
+        operation = MakeUnnamed(node.parent, InodeNumber(0), node.mode, node.uid, node.gid, node.masked)
+        made = (await self._inodes.change(operation)).inodes[0]
+        self._references.looked_up(made.number)
+        self._references.unnamed[made.number] = self._release
+        return made
+
+    def _release(self, number: InodeNumber) -> None:
+        self._client.tell(ReleaseUnnamed(number), 0, self._released)
+
+    def _released(self, call: Call) -> None:
+        if isinstance(call.reply, Changed):
+            self._orphans.add(call.reply.done.orphans)
+        else:
+            log.warning("an unnamed file could not be released and is kept until unmount: %s", call.failure)

@@ -1,0 +1,21 @@
+"""fallocate, lseek, clones and O_TMPFILE through mounts of two followers."""
+
+from collections.abc import Callable
+
+import pytest
+
+from tests.cluster.machines import Cluster
+from tests.mount.sparse_cases import CASES
+
+pytestmark = [pytest.mark.mount, pytest.mark.slow]
+
+
+def test_operations_on_a_cluster(clusters: Callable[[], Cluster]) -> None:
+    """The commands are forwarded to the leader, and the other node's mount sees their results."""
+    cluster = clusters()
+    cluster.begin(3)
+    leader = cluster.leader()
+    here, there = (machine.mount() for machine in cluster.machines if machine is not leader)
+    for case in CASES:
+        case(here, there)
+    cluster.wait_for_soundness()
