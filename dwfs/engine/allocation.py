@@ -18,7 +18,7 @@ from dwd.model.errors import DwError, NamespaceRefusal, NoSpace
 from dwd.model.ids import InodeNumber
 from dwd.model.inode import Inode
 from dwd.model.limits import FILE_BYTES_MAX
-from dwd.model.units import GIB, KIB
+from dwd.model.units import GIB, MIB
 from dwd.statemachine.schema.file_commands import Allocate, CloneRange
 from dwd.wire.messages import Barrier, DataRun, FindData, Space, VolumeSpace
 from dwfs.cache.coherence import Coherence
@@ -37,7 +37,7 @@ PUNCH_HOLE: Final = 0x02
 ZERO_RANGE: Final = 0x10
 _MODES: Final = frozenset({0, KEEP_SIZE, PUNCH_HOLE | KEEP_SIZE, ZERO_RANGE, ZERO_RANGE | KEEP_SIZE})
 
-CLONE_BYTES_MIN: Final = 256 * KIB  # a shorter range is copied through the write-back buffer
+CLONE_BYTES_MIN: Final = 1 * MIB  # below this, copying through the write-back buffer is faster than a log command
 _CLONE_BYTES_MAX: Final = 2 * GIB  # per request; the reply has 32 bits
 
 

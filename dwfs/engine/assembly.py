@@ -114,5 +114,6 @@ def assemble(
     allocation = Allocation(**common, foresight=foresight, flusher=flusher, feeder=feeder, handles=handles, files=files)
     unnamed = UnnamedFiles(**common, references=references, orphans=orphans)
     known = (coherence, references, names, handles, dirty, inodes)
-    parts = (flusher, feeder, orphans, listener, leasing, directories, files, namespace, disk)
-    return Engine(*known, *parts, allocation, unnamed)
+    return Engine(
+        *known, flusher, feeder, orphans, listener, leasing, directories, files, namespace, disk, allocation, unnamed
+    )

@@ -31,7 +31,7 @@ from tests.mount.volume import Volume
 LAYOUTS: Final = {"exclusive": (1, 1), "shared": (1, 2), "cluster": (3, 2)}  # nodes and mounts
 SPARSE_BYTES: Final = 8192 * MIB
 SPARSE_RUNS: Final = 16  # of 1 MiB each
-SMALL_SIZES: Final = (64 * KIB, 128 * KIB, 256 * KIB, MIB)
+SMALL_SIZES: Final = (4 * KIB, 256 * KIB, MIB)
 SMALL_FILES: Final = 100
 
 

@@ -31,7 +31,7 @@ def _checked(result: int) -> None:
 
 
 def fallocate(descriptor: int, mode: int, offset: int, length: int) -> None:
-    """Call fallocate(2), without the emulation of posix_fallocate."""
+    """Make the system call, without the emulation of posix_fallocate."""
     _checked(_LIBC.fallocate64(descriptor, mode, ctypes.c_int64(offset), ctypes.c_int64(length)))
 
 
@@ -114,10 +114,10 @@ def holes_are_found(here: Path, there: Path) -> None:
 
 def fragmented_file(here: Path, there: Path) -> None:
     """A range with more extents than one command handles is cloned and punched completely."""
-    content = (b"x" * 10 + bytes(502)) * (2 * EXTENTS_EDITED_MAX + 50)
+    content = (b"x" * 10 + bytes(1014)) * (2 * EXTENTS_EDITED_MAX + 50)
     with (here / "pieces").open("w+b", buffering=0) as source, (here / "pieces.copy").open("wb") as target:
         source.truncate(len(content))
-        for offset in range(0, len(content), 512):
+        for offset in range(0, len(content), 1024):
             os.pwrite(source.fileno(), b"x" * 10, offset)
         assert os.copy_file_range(source.fileno(), target.fileno(), len(content), 0, 0) == len(content)
         fallocate(source.fileno(), PUNCH, 0, len(content))
@@ -127,15 +127,19 @@ def fragmented_file(here: Path, there: Path) -> None:
 
 
 def clone_of_a_grown_file(here: Path, there: Path) -> None:
-    """A clone has what another mount wrote before the source was opened, including holes, and is independent afterward."""
+    """A clone has the data and holes that another mount wrote before the open, and is independent afterward."""
     content = bytes(MIB) + os.urandom(MIB)
     (here / "source").write_bytes(b"short")
     (here / "source").stat()
     with (there / "source").open("wb") as file:
         file.seek(MIB)
         file.write(content[MIB:])
-    with (here / "source").open("rb") as source, (here / "clone").open("wb") as target:
-        assert os.copy_file_range(source.fileno(), target.fileno(), GIB) == len(content)
+    with (here / "clone").open("wb") as target:
+        source = os.open(here / "source", os.O_RDONLY)  # open() would refresh the size with fstat
+        try:
+            assert os.copy_file_range(source, target.fileno(), GIB) == len(content)
+        finally:
+            os.close(source)
     (there / "source").write_bytes(b"replaced")
     assert (there / "clone").read_bytes() == content
     assert (there / "clone").stat().st_blocks * 512 == MIB
@@ -143,13 +147,13 @@ def clone_of_a_grown_file(here: Path, there: Path) -> None:
 
 def random_operations(here: Path, there: Path) -> None:
     """Writes, punches and clones agree with a model, whatever the caches hold."""
-    chance, size = random.Random(1), 8 * CLONE_BYTES_MIN
+    chance, size = random.Random(1), 5 * CLONE_BYTES_MIN
     models = [bytearray(size), bytearray(size)]
     with (here / "0").open("w+b", buffering=0) as first, (here / "1").open("w+b", buffering=0) as second:
         files = [first.fileno(), second.fileno()]
         for descriptor in files:
             fallocate(descriptor, 0, 0, size)
-        for _ in range(60):
+        for _ in range(40):
             which, other, action = chance.randrange(2), chance.randrange(2), chance.randrange(3)
             length = chance.choice([100, 20 * KIB, CLONE_BYTES_MIN + 1])
             start, origin = chance.sample([chance.randrange(size // 4), size // 2 + chance.randrange(size // 4)], 2)

@@ -6,9 +6,10 @@ from types import SimpleNamespace
 import pytest
 
 from dwd.files.api import FileApi
-from dwd.model.errors import NoSpace, Unreachable
+from dwd.model.errors import NamespaceRefusal, NoSpace, Unreachable
 from dwd.statemachine.geo.realms import NOT_AT_HOME
 from dwd.statemachine.schema.commands import FileData, MakeNode
+from dwd.statemachine.schema.file_commands import Allocate, CloneRange, MakeUnnamed, ReleaseUnnamed
 from dwd.statemachine.schema.outcomes import Done, Refused
 from dwd.wire.messages import Mutate, Store
 
@@ -110,3 +111,15 @@ def test_a_full_volume_refuses_new_names_but_answers_a_retry():
     node.recalled = lambda *_: Done()
     node.api.change(SESSION, CREATE, node)
     assert node.events == ["logged", Done()]
+
+
+@pytest.mark.parametrize(
+    "operation",
+    [Allocate(2, 0, 1, True, True), CloneRange(2, 0, 1, 3, 0), MakeUnnamed(1, 0, 0o100644, 0, 0), ReleaseUnnamed(2)],
+)
+def test_new_commands_are_not_logged_before_the_upgrade_is_finalized(operation):
+    node = Node()
+    node.state = SimpleNamespace(version=1)
+    with pytest.raises(NamespaceRefusal) as refusal:
+        node.api.change(SESSION, Mutate(1, 0, operation), node)
+    assert (refusal.value.number, node.events) == (errno.EOPNOTSUPP, [])

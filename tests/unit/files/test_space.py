@@ -20,6 +20,7 @@ from dwd.model.protection import Protection
 from dwd.model.units import GIB, MIB
 from dwd.ports import BrickSpace
 from dwd.statemachine.schema.state import State
+from dwd.statemachine.schema.store_memory import MemoryStore
 from tests.unit.fixtures.brick_set import make
 
 ONE, TWO = BrickId(1), BrickId(2)
@@ -60,6 +61,7 @@ class Files:
 
     used: int = 0
     has_garbage: bool = False
+    store = MemoryStore()  # no segment is shared
 
     @property
     def volume(self) -> "Files":

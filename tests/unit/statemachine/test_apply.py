@@ -36,6 +36,7 @@ from dwd.statemachine.schema.commands import (
     PutConversion,
     PutNode,
     PutToken,
+    RaiseVersion,
     Reap,
     RecallLeases,
     RecordScrub,
@@ -60,6 +61,7 @@ from dwd.statemachine.schema.commands import (
     decode_command,
     encode_command,
 )
+from dwd.statemachine.schema.file_commands import Allocate, CloneRange, MakeUnnamed, ReleaseUnnamed
 from dwd.statemachine.schema.outcomes import Done, Outcome, Refused, pack_outcome, unpack_outcome
 from dwd.statemachine.schema.records import ConversionState
 from dwd.statemachine.schema.state import State
@@ -127,6 +129,11 @@ def random_operation(volume: Volume, draw: random.Random) -> Operation:
         LeaveWhiteout(parent, name, other, new, draw.random() < 0.7, volume.next_number, 1, 2),
         TakeLease((number, parent), draw.random() < 0.5, draw.choice([0, 0, 5]), volume.next_number),
         *(command(held) for command in (ReturnLeases, RecallLeases, RevokeLeases)),
+        RaiseVersion(draw.randint(1, 2)),
+        Allocate(number, draw.randint(0, 20), 9, draw.random() < 0.5, draw.random() < 0.5),
+        CloneRange(number, draw.randint(0, 20), 9, other, 0, default=Protection(1, 0)),
+        MakeUnnamed(parent, volume.next_number, draw.choice([FILE, DIRECTORY]), 1, 2),
+        ReleaseUnnamed(number),
         *region_operations(volume, draw),
     ]
     assert {type(c) for c in choices} == set(get_args(Operation))

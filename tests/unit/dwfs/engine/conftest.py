@@ -18,6 +18,7 @@ from dwfs.cache.references import References
 from dwfs.client.timeout_policy import TimeoutPolicy
 from dwfs.client.waits import WaitRegistry
 from dwfs.config import MountOptions
+from dwfs.engine.allocation import Allocation
 from dwfs.engine.assembly import assemble
 from dwfs.engine.files import Files
 from dwfs.engine.flusher import Flusher
@@ -52,6 +53,7 @@ class World:
     nursery: trio.Nursery
     dropped: list[InodeNumber]  # whose pages the kernel was told to drop
     fed: list[tuple[InodeNumber, int, bytes]]  # pages that the kernel was given
+    allocation: Allocation
 
     async def make(self, name: bytes = b"file") -> Inode:
         """A new file."""
@@ -95,7 +97,9 @@ async def _introduced(client: FakeClient, options: MountOptions, nursery: trio.N
     made = assemble(client, listener, options, WaitRegistry(TimeoutPolicy(options.timeout)), feed_pages)
     await made.start(nursery)
     parts = (options, client, made.coherence, made.dirty, made.references, made.handles, made.inodes, made.flusher)
-    return World(*parts, made.feeder, made.orphans, made.files, made.namespace, listener, nursery, dropped, fed)
+    return World(
+        *parts, made.feeder, made.orphans, made.files, made.namespace, listener, nursery, dropped, fed, made.allocation
+    )
 
 
 @pytest.fixture

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from dwd.model.errors import DwError, NamespaceRefusal
 from dwd.model.ids import InodeNumber, RequestNumber, SessionId
 from dwd.model.inode import Inode
+from dwd.statemachine.namespace.allocation import find_data
 from dwd.statemachine.namespace.queries import list_directory, list_hashes
 from dwd.statemachine.schema.commands import (
     FileData,
@@ -63,7 +64,7 @@ class FakeClient(Client):
         self.is_deaf = False  # no directory may be asked for
         self.slow_reads: list[Call] | None = None  # if a list: reads ahead are not answered, and are put here
 
-    async def call(
+    async def call(  # noqa: PLR0911 - one per request
         self, request: wire.Request, payload: Sequence[bytes | memoryview] = (), *, patient: bool = False
     ) -> wire.Reply:
         await trio.lowlevel.checkpoint()
@@ -78,6 +79,8 @@ class FakeClient(Client):
                 return await self._arrived(wire.Found(self._volume.find(name, parent)))
             case wire.GetXattr(number=number, name=name):
                 return wire.Value(self._xattr(number, name))
+            case wire.FindData(number=number, offset=offset):
+                return wire.DataRun(*find_data(self._volume.state, self._volume.inode(number), offset))
             case wire.VolumeSpace():
                 return wire.Space(GIB, self.available, 1)
             case wire.Release(numbers=numbers):
