@@ -147,20 +147,14 @@ def _dispatch(state: State, operation: Operation) -> Done:  # noqa: C901, PLR091
             return policies.drop_conversion(state, operation)
         case commands.RecordScrub():
             return bricks.note_scrub(state, operation)
-        case commands.PutNode():
-            return nodes.put_node(state, operation)
-        case commands.PutToken():
-            return nodes.put_token(state, operation)
-        case commands.UseToken():
-            return nodes.use_token(state, operation)
+        case commands.PutNode() | commands.PutToken() | commands.UseToken():
+            return _dispatch_membership(state, operation)
+        case commands.BeginRotation() | commands.AdvanceRotation():
+            return _dispatch_membership(state, operation)
         case commands.SetReadLevel():
             return read_levels.set_read_level(state, operation)
         case commands.SetVolumeReadLevel():
             return read_levels.set_volume_read_level(state, operation)
-        case commands.BeginRotation():
-            return ca.begin_rotation(state, operation)
-        case commands.AdvanceRotation():
-            return ca.advance_rotation(state, operation)
         case commands.TakeNumbers():
             return sessions.take_numbers(state, operation)
         case LeaveWhiteout():
@@ -204,6 +198,29 @@ def _dispatch_regions(state: State, operation: GeoOperation) -> Done:  # noqa: C
             return restore_shadowed.uncover(state, operation)
         case _:
             return _dispatch_agreement(state, operation)
+
+
+def _dispatch_membership(
+    state: State,
+    operation: commands.PutNode
+    | commands.PutToken
+    | commands.UseToken
+    | commands.BeginRotation
+    | commands.AdvanceRotation,
+) -> Done:
+    match operation:
+        case commands.PutNode():
+            return nodes.put_node(state, operation)
+        case commands.PutToken():
+            return nodes.put_token(state, operation)
+        case commands.UseToken():
+            return nodes.use_token(state, operation)
+        case commands.BeginRotation():
+            return ca.begin_rotation(state, operation)
+        case commands.AdvanceRotation():
+            return ca.advance_rotation(state, operation)
+        case _:
+            assert_never(operation)
 
 
 def _dispatch_agreement(state: State, operation: region_commands.AgreementOperation) -> Done:  # noqa: PLR0911 - as above
