@@ -38,13 +38,14 @@ from dwfs.client.waits import WaitRegistry
 from dwfs.config import SOCKET_NAME, MountOptions, VolumeOptions
 from dwfs.diagnostics.scheduler_lag import SchedulerLagMonitor, turns_of
 from dwfs.diagnostics.slow_ops import LATELY
-from dwfs.engine.assembly import Engine, assemble
+from dwfs.engine.assembly import Engine
 from dwfs.engine.handles import Handles
 from dwfs.engine.kernel_notify import NOTICES, drop_pages, feed_pages
 from dwfs.engine.leases import boot_clock
 from dwfs.engine.listener import Listener
 from dwfs.engine.metrics_push import Reporter
 from dwfs.fuse import init_hook, request_wait
+from dwfs.fuse.allocation_operations import AllocationOperations
 from dwfs.fuse.diagnostics_server import DiagnosticsServer
 from dwfs.fuse.inherited_fds import given_up
 from dwfs.fuse.init_hook import InitRelay
@@ -83,11 +84,12 @@ def build(mountpoint: Path, volume: VolumeOptions, options: MountOptions) -> Mou
     TRACER.own_rate = options.trace_rate
     client = Client(_client_options(mountpoint, volume, options), listener, watch)
     patience = WaitRegistry(client.silence)
-    engine = assemble(client, listener, options, patience, feed_pages)
+    engine = Engine(client, listener, options, patience, feed_pages)
     operations = Operations(engine)
     shim = ShimRequests()
     shim.register("syncfs", lambda _request, _arguments: operations.syncfs())
     LockOperations(engine.locks).register(shim)
+    AllocationOperations(engine.allocation).register(shim)
     reporter = Reporter(client, engine.dirty, operations.traffic)
     interrupter = _interrupter(client, patience, engine.handles, mountpoint)
     looks = DiagnosticsServer(os.fsencode(volume.data), client, engine.names, engine.coherence, reporter, interrupter)

@@ -7,7 +7,7 @@ its fence.
 
 import errno
 import stat
-from typing import assert_never
+from typing import TypeAlias, assert_never
 
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import ROOT, LogIndex
@@ -29,7 +29,17 @@ from dwd.statemachine.geo import (
     stable_cut,
     votes,
 )
-from dwd.statemachine.namespace import attributes, files, leases, locks, policies, read_levels, sessions, tree
+from dwd.statemachine.namespace import (
+    attributes,
+    file_operations,
+    files,
+    leases,
+    locks,
+    policies,
+    read_levels,
+    sessions,
+    tree,
+)
 from dwd.statemachine.schema import commands, merge_rows, region_commands
 from dwd.statemachine.schema.commands import (
     Command,
@@ -41,8 +51,17 @@ from dwd.statemachine.schema.commands import (
     RevokeLeases,
     TakeLease,
 )
+from dwd.statemachine.schema.file_commands import Allocate, CloneRange, MakeUnnamed, ReleaseUnnamed
 from dwd.statemachine.schema.outcomes import Done, Outcome, Refused
 from dwd.statemachine.schema.state import State
+
+_ClusterSetting: TypeAlias = (
+    commands.BeginRotation
+    | commands.AdvanceRotation
+    | commands.RaiseVersion
+    | commands.SetReadLevel
+    | commands.SetVolumeReadLevel
+)
 
 
 def _make_volume(state: State, op: commands.MakeVolume) -> Done:
@@ -114,6 +133,8 @@ def _dispatch(state: State, operation: Operation) -> Done:  # noqa: C901, PLR091
             return attributes.set_xattr(state, operation)
         case commands.RemoveXattr():
             return attributes.remove_xattr(state, operation)
+        case Allocate() | CloneRange() | MakeUnnamed() | ReleaseUnnamed():
+            return file_operations.perform(state, operation)
         case commands.Relocate():
             return files.relocate(state, operation)
         case commands.Reap():
@@ -128,8 +149,6 @@ def _dispatch(state: State, operation: Operation) -> Done:  # noqa: C901, PLR091
             return epochs.open_epoch(state, operation)
         case commands.MakeVolume():
             return _make_volume(state, operation)
-        case commands.RaiseVersion():
-            return version.raise_version(state, operation)
         case commands.SetProtection():
             return policies.set_protection(state, operation)
         case commands.SetPolicy():
@@ -146,14 +165,10 @@ def _dispatch(state: State, operation: Operation) -> Done:  # noqa: C901, PLR091
             return bricks.note_scrub(state, operation)
         case commands.PutNode() | commands.PutToken() | commands.UseToken():
             return nodes.perform(state, operation)
-        case commands.SetReadLevel():
-            return read_levels.set_read_level(state, operation)
-        case commands.SetVolumeReadLevel():
-            return read_levels.set_volume_read_level(state, operation)
-        case commands.BeginRotation():
-            return ca.begin_rotation(state, operation)
-        case commands.AdvanceRotation():
-            return ca.advance_rotation(state, operation)
+        case commands.BeginRotation() | commands.AdvanceRotation() | commands.RaiseVersion():
+            return _dispatch_cluster(state, operation)
+        case commands.SetReadLevel() | commands.SetVolumeReadLevel():
+            return _dispatch_cluster(state, operation)
         case commands.TakeNumbers():
             return sessions.take_numbers(state, operation)
         case LeaveWhiteout():
@@ -164,6 +179,22 @@ def _dispatch(state: State, operation: Operation) -> Done:  # noqa: C901, PLR091
             return locks.perform(state, operation)
         case _:
             return _dispatch_regions(state, operation)
+
+
+def _dispatch_cluster(state: State, operation: _ClusterSetting) -> Done:
+    match operation:
+        case commands.BeginRotation():
+            return ca.begin_rotation(state, operation)
+        case commands.AdvanceRotation():
+            return ca.advance_rotation(state, operation)
+        case commands.RaiseVersion():
+            return version.raise_version(state, operation)
+        case commands.SetReadLevel():
+            return read_levels.set_read_level(state, operation)
+        case commands.SetVolumeReadLevel():
+            return read_levels.set_volume_read_level(state, operation)
+        case _:
+            assert_never(operation)
 
 
 # one line per command

@@ -34,6 +34,7 @@ from dwd.statemachine.schema.commands import (
     TakeNumbers,
     Unlink,
 )
+from dwd.statemachine.schema.file_commands import FileOperation
 from dwd.statemachine.schema.outcomes import Done
 from dwd.wire.mount_counters import MountCounters, OperationTimes
 
@@ -48,6 +49,7 @@ Mutation: TypeAlias = (
     | SetAttributes
     | SetXattr
     | RemoveXattr
+    | FileOperation
     | TakeNumbers
     | LeaveWhiteout
     | TakeLease
@@ -126,6 +128,13 @@ class Read(msgspec.Struct, frozen=True, array_like=True, tag=7):
     number: InodeNumber
     offset: int
     length: int
+
+
+class FindData(msgspec.Struct, frozen=True, array_like=True, tag=21):
+    """Find the first run of data at or after an offset of a file. Reply: DataRun."""
+
+    number: InodeNumber
+    offset: int
 
 
 class VolumeSpace(msgspec.Struct, frozen=True, array_like=True, tag=8):
@@ -232,6 +241,7 @@ Request: TypeAlias = (
     | GetXattr
     | ListXattrs
     | Read
+    | FindData
     | VolumeSpace
     | Mutate
     | Store
@@ -318,6 +328,14 @@ class Bytes(msgspec.Struct, frozen=True, array_like=True, tag=37):
     """File data, carried in the payload."""
 
 
+class DataRun(msgspec.Struct, frozen=True, array_like=True, tag=48):
+    """The range [start, end) has no holes; it is empty if no data follows. Unless `complete`, the run may continue."""
+
+    start: int
+    end: int
+    complete: bool
+
+
 class Space(msgspec.Struct, frozen=True, array_like=True, tag=38):
     """The total and available bytes for file data at the volume's protection, and the inode count."""
 
@@ -380,7 +398,9 @@ class LockFound(msgspec.Struct, frozen=True, array_like=True, tag=47):
     lock: FileLock | None
 
 
-_QueryReply: TypeAlias = Found | CacheableFound | Entries | Hashes | Value | Names | Bytes | Space | LeaseStatusReply
+_QueryReply: TypeAlias = (
+    Found | CacheableFound | Entries | Hashes | Value | Names | Bytes | DataRun | Space | LeaseStatusReply
+)
 Reply: TypeAlias = Welcome | _QueryReply | LockFound | Changed | Stored | Leased | Acknowledged | Failed
 
 

@@ -7,7 +7,7 @@ The kernel does not forget an inode while it caches a name for it, and it does n
 name. Such an orphan is therefore *disowned* after a delay: from then on, only open handles hold it.
 """
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 from dwd.model.ids import InodeNumber
 
@@ -21,6 +21,8 @@ class References:
         self._orphans: set[InodeNumber] = set()
         self._disowned: set[InodeNumber] = set()
         self._free: list[InodeNumber] = []  # unreferenced orphans not yet passed to take_free()
+        # files created with O_TMPFILE and not yet linked, each with the function to call once it is unreferenced
+        self.unnamed: dict[InodeNumber, Callable[[InodeNumber], None]] = {}
 
     def looked_up(self, number: InodeNumber) -> None:
         """Increment an inode's kernel lookup count."""
@@ -96,6 +98,8 @@ class References:
         return number in self._opens or (number in self._lookups and number not in self._disowned)
 
     def _free_if_unheld(self, number: InodeNumber) -> None:
+        if number in self.unnamed and number not in self._lookups and number not in self._opens:
+            self.unnamed.pop(number)(number)
         if number in self._orphans and not self._is_held(number):
             self._orphans.discard(number)
             self._free.append(number)

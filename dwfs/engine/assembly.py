@@ -2,18 +2,17 @@
 
 from typing import TypedDict
 
-import attrs
 import trio
 
 from dwd.host.procfs import lineage
 from dwfs.cache.coherence import Coherence
 from dwfs.cache.dirty import WriteBuffer
 from dwfs.cache.names import NameCache
-from dwfs.cache.references import References
 from dwfs.cache.speculative_apply import SpeculativeState
 from dwfs.client.client import Client
 from dwfs.client.waits import WaitRegistry
 from dwfs.config import MountOptions
+from dwfs.engine.allocation import Allocation
 from dwfs.engine.appends import Appender
 from dwfs.engine.directories import Directories
 from dwfs.engine.disk_cache import DiskCache
@@ -32,37 +31,7 @@ from dwfs.engine.page_cache import PageCache
 from dwfs.engine.page_cache_fill import PageCacheFiller, PageCacheStore
 from dwfs.engine.read_path import ReadPath
 from dwfs.engine.sync import MountSync
-
-
-@attrs.frozen
-class Engine:
-    """The components of the engine."""
-
-    coherence: Coherence
-    references: References
-    names: NameCache
-    handles: Handles
-    dirty: WriteBuffer
-    inodes: Inodes
-    flusher: Flusher
-    feeder: PageCacheFiller
-    orphans: Orphans
-    listener: Listener
-    leasing: LeaseManager
-    directories: Directories
-    files: Files
-    namespace: Namespace
-    appender: Appender
-    pages: PageCache
-    locks: FileLocks
-    sync: MountSync  # the caller runs it
-    disk: DiskCache  # the caller runs it if a cache directory is configured
-
-    async def start(self, nursery: trio.Nursery) -> None:
-        """Start the engine's background tasks."""
-        await nursery.start(self.flusher.run)
-        for part in (self.feeder, self.orphans, self.listener, self.leasing, self.appender, self.pages, self.locks):
-            nursery.start_soon(part.run)
+from dwfs.engine.unnamed_files import UnnamedFiles
 
 
 class _Common(TypedDict):
@@ -71,80 +40,112 @@ class _Common(TypedDict):
     inodes: Inodes
 
 
-def assemble(
-    client: Client, listener: Listener, options: MountOptions, patience: WaitRegistry, feed_pages: PageCacheStore
-) -> Engine:
-    """Create the engine's components and connect them to the existing client and listener."""
-    coherence, references = listener.coherence, listener.references
-    names, handles, dirty = NameCache(), Handles(), WriteBuffer()
-    inodes = Inodes(client, coherence, dirty)
-    flusher = Flusher(client, dirty, inodes, handles, patience, options)
-    disk = DiskCache(client, flusher.on_disk)
-    orphans = Orphans(client, coherence, references, dirty, inodes, flusher.blocks)
-    foresight = SpeculativeState(inodes.cache, names)
-    common = _Common(client=client, coherence=coherence, inodes=inodes)
-    feeder = PageCacheFiller(**common, dirty=dirty, handles=handles, disk=disk, feed_pages=feed_pages)
-    ahead = MetadataWriteback(
-        **common, options=options, foresight=foresight, dirty=dirty, flusher=flusher, handles=handles, patience=patience
-    )
-    appender = Appender(**common, dirty=dirty, flusher=flusher, handles=handles)
-    pages = PageCache(**common, handles=handles, drop_pages=listener.drop_pages, store_pages=feed_pages)
-    locks = FileLocks(
-        client=client,
-        coherence=coherence,
-        dirty=dirty,
-        flusher=flusher,
-        appender=appender,
-        ahead=ahead,
-        pages=pages,
-        handles=handles,
-        lost=LostLocks(handles, lineage),
-        patience=patience,
-    )
-    sync = MountSync(client, flusher, appender, handles, patience)
-    files = Files(
-        **common,
-        options=options,
-        dirty=dirty,
-        flusher=flusher,
-        feeder=feeder,
-        reading=ReadPath(**common, blocks=flusher.blocks, disk=disk, feeder=feeder, patience=patience),
-        orphans=orphans,
-        references=references,
-        handles=handles,
-        appender=appender,
-        pages=pages,
-        lost=locks.lost,
-        sync=sync,
-    )
-    directories = Directories(**common, names=names, ahead=ahead, files=files, references=references, handles=handles)
-    leasing = LeaseManager(
-        **common,
-        options=options,
-        names=names,
-        foresight=foresight,
-        flusher=flusher,
-        directories=directories,
-        locks=locks,
-    )
-    listener.introduce((client, orphans, flusher, feeder, ahead, leasing, locks))
-    namespace = Namespace(
-        **common,
-        options=options,
-        names=names,
-        foresight=foresight,
-        ahead=ahead,
-        dirty=dirty,
-        flusher=flusher,
-        orphans=orphans,
-        references=references,
-        handles=handles,
-        files=files,
-        directories=directories,
-        sync=sync,
-    )
-    known = (coherence, references, names, handles, dirty, inodes)
-    return Engine(
-        *known, flusher, feeder, orphans, listener, leasing, directories, files, namespace, appender, pages, locks, sync,
-        disk,
-    )  # fmt: skip
+class Engine:
+    """The components of the engine, connected to an existing client and listener."""
+
+    def __init__(
+        self,
+        client: Client,
+        listener: Listener,
+        options: MountOptions,
+        patience: WaitRegistry,
+        feed_pages: PageCacheStore,
+    ) -> None:
+        self.listener, self.coherence, self.references = listener, listener.coherence, listener.references
+        self.names, self.handles, self.dirty = NameCache(), Handles(), WriteBuffer()
+        self.inodes = Inodes(client, self.coherence, self.dirty)
+        self._foresight = SpeculativeState(self.inodes.cache, self.names)
+        common = _Common(client=client, coherence=self.coherence, inodes=self.inodes)
+        self._add_caches(common, options, patience, feed_pages)
+        self._add_file_operations(common, options, patience)
+        self._add_namespace_operations(common, options)
+        listener.introduce((client, self.orphans, self.flusher, self.feeder, self._ahead, self.leasing, self.locks))
+
+    async def start(self, nursery: trio.Nursery) -> None:
+        """Start the engine's background tasks, except those of `sync` and `disk`, which the caller runs."""
+        await nursery.start(self.flusher.run)
+        for part in (self.feeder, self.orphans, self.listener, self.leasing, self.appender, self.pages, self.locks):
+            nursery.start_soon(part.run)
+
+    def _add_caches(self, common: _Common, options: MountOptions, patience: WaitRegistry, feed: PageCacheStore) -> None:
+        client, dirty, handles = common["client"], self.dirty, self.handles
+        self.flusher = Flusher(client, dirty, self.inodes, handles, patience, options)
+        self.disk = DiskCache(client, self.flusher.on_disk)
+        self.orphans = Orphans(client, self.coherence, self.references, dirty, self.inodes, self.flusher.blocks)
+        self.feeder = PageCacheFiller(**common, dirty=dirty, handles=handles, disk=self.disk, feed_pages=feed)
+        self.pages = PageCache(**common, handles=handles, drop_pages=self.listener.drop_pages, store_pages=feed)
+        self._ahead = MetadataWriteback(
+            **common,
+            options=options,
+            foresight=self._foresight,
+            dirty=dirty,
+            flusher=self.flusher,
+            handles=handles,
+            patience=patience,
+        )
+
+    def _add_file_operations(self, common: _Common, options: MountOptions, patience: WaitRegistry) -> None:
+        client, dirty, flusher, feeder, handles = common["client"], self.dirty, self.flusher, self.feeder, self.handles
+        self.appender = Appender(**common, dirty=dirty, flusher=flusher, handles=handles)
+        self.sync = MountSync(client, flusher, self.appender, handles, patience)
+        self.locks = FileLocks(
+            client=client,
+            coherence=self.coherence,
+            dirty=dirty,
+            flusher=flusher,
+            appender=self.appender,
+            ahead=self._ahead,
+            pages=self.pages,
+            handles=handles,
+            lost=LostLocks(handles, lineage),
+            patience=patience,
+        )
+        self.files = Files(
+            **common,
+            options=options,
+            dirty=dirty,
+            flusher=flusher,
+            feeder=feeder,
+            reading=ReadPath(**common, blocks=flusher.blocks, disk=self.disk, feeder=feeder, patience=patience),
+            orphans=self.orphans,
+            references=self.references,
+            handles=handles,
+            appender=self.appender,
+            pages=self.pages,
+            lost=self.locks.lost,
+            sync=self.sync,
+        )
+        self.allocation = Allocation(
+            **common, foresight=self._foresight, flusher=flusher, feeder=feeder, handles=handles, files=self.files
+        )
+
+    def _add_namespace_operations(self, common: _Common, options: MountOptions) -> None:
+        names, references, handles = self.names, self.references, self.handles
+        self.unnamed = UnnamedFiles(**common, references=references, orphans=self.orphans)
+        self.directories = Directories(
+            **common, names=names, ahead=self._ahead, files=self.files, references=references, handles=handles
+        )
+        self.leasing = LeaseManager(
+            **common,
+            options=options,
+            names=names,
+            foresight=self._foresight,
+            flusher=self.flusher,
+            directories=self.directories,
+            locks=self.locks,
+        )
+        self.namespace = Namespace(
+            **common,
+            options=options,
+            names=names,
+            foresight=self._foresight,
+            ahead=self._ahead,
+            dirty=self.dirty,
+            flusher=self.flusher,
+            orphans=self.orphans,
+            references=references,
+            handles=handles,
+            files=self.files,
+            directories=self.directories,
+            sync=self.sync,
+        )

@@ -243,6 +243,18 @@ class Files:
             await self._flusher.flush_file(handle.number, durable=False, early=True)
         self._hint_error(handle)
 
+    def to_change(self, fh: int) -> FileHandle:
+        """Return the handle of a file whose extents will be changed. Raises EIO if the caller has lost a lock."""
+        if self._lost.files:
+            self._lost.check_handle(fh)
+        self._changed()
+        return self._handles.file(fh)
+
+    async def flush_all(self, number: InodeNumber) -> None:
+        """Send everything written to a file so far. Raises as `Flusher.flush_file` does."""
+        await self._appender.send_held(number)
+        await self._flusher.flush_file(number, durable=False)
+
     async def fsync(self, fh: int) -> None:
         """Return once the file's data, metadata and directory entry are durable."""
         await self._sync(self._handles.file(fh))

@@ -58,6 +58,7 @@ class Operations(pyfuse3.Operations):
         self._locks = engine.locks
         self._lost = engine.locks.lost
         self._sync = engine.sync
+        self._unnamed = engine.unnamed
         self.traffic: Final = Traffic()
         self.initialized = trio.Event()
 
@@ -228,11 +229,14 @@ class Operations(pyfuse3.Operations):
         flags: pyfuse3.FlagT,
         ctx: pyfuse3.RequestContext,
     ) -> tuple[pyfuse3.FileInfo, pyfuse3.EntryAttributes]:
-        """Create a file and open it."""
+        """Create a file and open it. The shim also presents O_TMPFILE as this request."""
         if self._lost.files:
             self._lost.check_thread(ctx.pid)
         node = _node(parent_inode, name, stat.S_IFREG | stat.S_IMODE(mode), ctx)
-        inode, is_new = await self._namespace.make_to_open(node, exclusively=bool(flags & os.O_EXCL))
+        if flags & os.O_TMPFILE == os.O_TMPFILE:
+            inode, is_new = await self._unnamed.create(node), True
+        else:
+            inode, is_new = await self._namespace.make_to_open(node, exclusively=bool(flags & os.O_EXCL))
         if is_new:
             return self._file_info(self._files.opened(inode.number, flags, ctx.pid)), self._packed(inode)
         try:

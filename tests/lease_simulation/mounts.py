@@ -25,7 +25,7 @@ from dwfs.client.fd_poller import NOTHING, Ready
 from dwfs.client.handshake import ClientOptions
 from dwfs.client.waits import WaitRegistry
 from dwfs.config import MountOptions
-from dwfs.engine.assembly import assemble
+from dwfs.engine.assembly import Engine
 from dwfs.engine.listener import Listener
 from tests.lease_simulation.history import SLOT_BYTES, SLOTS, Deed, History
 from tests.lease_simulation.processes import End, Process
@@ -78,7 +78,7 @@ class Mount(Process):
         self.client = _Client(whom, listener, cast("Any", self))
         self.client.deeds = {}
         cast("Any", self.client._connector)._try_connect = self._try_connect
-        self.engine = assemble(self.client, listener, options, WaitRegistry(self.client.silence), _nothing)
+        self.engine = Engine(self.client, listener, options, WaitRegistry(self.client.silence), _nothing)
 
     async def main(self) -> None:
         """For ever."""

@@ -66,5 +66,4 @@ def test_locks_survive_the_leader_and_a_stalled_mount_is_fenced(three, lockers):
     assert (holder(RELEASE), remote(RELEASE)) == (None, None)
     assert holder(f"{WAIT}, os.pwrite(fd, b'again', 0), os.fsync(fd)") == (None, 5, None)
     assert (there / "f").read_bytes() == b"again"
-    first.announced.append("lost the locks on inode")
     leader.serve()

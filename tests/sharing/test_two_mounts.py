@@ -260,7 +260,7 @@ def test_held_descriptors_and_mappings_see_a_change_that_keeps_size_and_mtime(bo
 
     put("read", b"1")
     put("mapped", b"1")
-    with opened(both[1] / "read", os.O_RDONLY) as read, opened(both[1] / "mapped", os.O_RDONLY) as mapped:
+    with opened(both[1] / "read", os.O_RDONLY) as read, opened(both[1] / "mapped", os.O_RDONLY) as mapped:  # noqa: SIM117
         with mmap.mmap(mapped.fileno(), 0, access=mmap.ACCESS_READ) as mapping:
             assert read.read() == mapping[:] == b"1" * 8192
             put("read", b"2")

@@ -18,7 +18,8 @@ from dwfs.cache.references import References
 from dwfs.client.timeout_policy import TimeoutPolicy
 from dwfs.client.waits import WaitRegistry
 from dwfs.config import MountOptions
-from dwfs.engine.assembly import assemble
+from dwfs.engine.allocation import Allocation
+from dwfs.engine.assembly import Engine
 from dwfs.engine.files import Files
 from dwfs.engine.flusher import Flusher
 from dwfs.engine.handles import Handles
@@ -54,6 +55,7 @@ class World:
     dropped: list[InodeNumber]  # whose pages the kernel was told to drop
     fed: list[tuple[InodeNumber, int, bytes]]  # pages that the kernel was given
     sync: MountSync
+    allocation: Allocation
 
     async def make(self, name: bytes = b"file") -> Inode:
         """A new file."""
@@ -94,11 +96,21 @@ async def _introduced(client: FakeClient, options: MountOptions, nursery: trio.N
         fed.append((number, offset, bytes(data)))
 
     listener = Listener(Coherence(Leases(trio.current_time)), References(), drop_pages)
-    made = assemble(client, listener, options, WaitRegistry(TimeoutPolicy(options.timeout)), feed_pages)
+    made = Engine(client, listener, options, WaitRegistry(TimeoutPolicy(options.timeout)), feed_pages)
     await made.start(nursery)
     parts = (options, client, made.coherence, made.dirty, made.references, made.handles, made.inodes, made.flusher)
     return World(
-        *parts, made.feeder, made.orphans, made.files, made.namespace, listener, nursery, dropped, fed, made.sync
+        *parts,
+        made.feeder,
+        made.orphans,
+        made.files,
+        made.namespace,
+        listener,
+        nursery,
+        dropped,
+        fed,
+        made.sync,
+        made.allocation,
     )
 
 

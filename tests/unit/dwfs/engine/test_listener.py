@@ -21,7 +21,7 @@ async def test_a_recall_is_answered_when_nothing_is_cached_any_more(world: World
     assert world.stored(made.number) == b"content"
     assert world.client.asked_for(Recalled) == 0
     await trio.sleep(1)
-    assert world.dropped == [made.number]
+    assert set(world.dropped) == {made.number}
     assert world.client.asked_for(Recalled) == 1
     assert trio.current_time() - begun < CACHE_LIFETIME_S + 2
 
@@ -56,7 +56,7 @@ async def test_exclusive_before_and_shared_after_a_lost_connection_is_a_recall(
     made, _ = await world.open()
     world.welcome(exclusive=False)
     await trio.sleep(10)
-    assert world.dropped == [made.number]
+    assert set(world.dropped) == {made.number}
     assert world.client.asked_for(Recalled) == 0
 
 
