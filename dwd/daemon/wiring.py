@@ -80,6 +80,7 @@ from dwd.monitoring.collector import MetricsCollector
 from dwd.monitoring.health import Health
 from dwd.monitoring.health_scan import every_symptom
 from dwd.monitoring.history import History
+from dwd.monitoring.locks import lock_symptoms
 from dwd.monitoring.overview import Overview
 from dwd.monitoring.status import NodeFacts, StatusService
 from dwd.monitoring.symptoms import lost_mirror_symptoms
@@ -435,7 +436,11 @@ def _answering(
     history = History()
     symptoms = partial(every_symptom, administration, history, work.scrubber, led.authority, led.regions.lag)
     upgrade = Upgrade(metadata, places, ground.peering.others, serving.mounts)
-    watched = Health(lambda: chain(symptoms(), upgrade.symptoms()), mute_file(folder.path), SystemClock())
+    watched = Health(
+        lambda: chain(symptoms(), upgrade.symptoms(), lock_symptoms(metadata.state)),
+        mute_file(folder.path),
+        SystemClock(),
+    )
     return AdminServices(
         administration,
         Fsck(ground.consensus, metadata, segments, work.garbage, ground.opened.store, snapshot, work.mirroring.verify),

@@ -66,6 +66,7 @@ class MetricsCollector:
         yield Reading(m.VOLUME_INFO, {(facts.identity.volume.hex(), facts.identity.protection.name): 1})
         yield _one(m.CLUSTER_VERSION, self.administration.metadata.state.version)
         yield _one(m.CLUSTER_VERSION_SUPPORTED, NEWEST)
+        yield _one(m.FILE_LOCKS, self.administration.metadata.state.locks.count)
         yield _one(m.SCRAPE_SECONDS, self._last_s)
 
     def _capacity(self) -> Iterator[Reading]:

@@ -94,6 +94,7 @@ class Overview:
             samples=self.history.since(since),
             cluster_version=services.metadata.state.version,
             newest_version=NEWEST,
+            file_locks=services.metadata.state.locks.count,
         )
 
     def _repair(self) -> Repair:

@@ -197,6 +197,11 @@ METRICS_UNSERVED: Final = _code(
     "METRICS_UNSERVED", Severity.INFO, "the metrics endpoint is not being served",
     "See the daemon's log for the cause, correct `metrics_listen` and restart the daemon.",
 )  # fmt: skip
+LOCKS_LOST: Final = _code(
+    "LOCKS_LOST", Severity.WARNING, "a mount that holds file locks is not responding",
+    "Its locks yield to other mounts, and its late writes are then refused. Check the mount's process and its node; "
+    "`dwd lock ls` lists the locks.",
+)  # fmt: skip
 UPGRADE_PENDING: Final = _code(
     "UPGRADE_PENDING", Severity.INFO, "the upgrade is not finalized, so locks and appends are not safe across mounts",
     "Once every node is upgraded and no rollback is needed, run `dwd upgrade finalize`. It enables "
@@ -214,7 +219,7 @@ CODES: Final = MappingProxyType(
             *(BRICKS_FULL, PROTECTION_FALLBACK, SEGMENTS_LOST, ZERO_MARGIN, DEGRADED, DAMAGED, AT_FALLBACK),
             *(FEW_DOMAINS, SETTING_UNMET),
             *(CONVERSION_WAITS, VOLUME_FULL, VOLUME_FILLS, METADATA_FULL, SCRUB_LATE, METRICS_UNSERVED),
-            UPGRADE_PENDING,
+            *(LOCKS_LOST, UPGRADE_PENDING),
         )
     }
 )

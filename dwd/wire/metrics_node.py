@@ -24,6 +24,7 @@ CLUSTER_VERSION: Final = gauge("dwfs_cluster_version", "The cluster version, whi
 CLUSTER_VERSION_SUPPORTED: Final = gauge(
     "dwfs_cluster_version_supported", "The newest cluster version that this node supports."
 )
+FILE_LOCKS: Final = gauge("dwfs_file_locks", "File locks and waiting lock requests on the volume.")
 SCRAPE_SECONDS: Final = gauge(
     "dwfs_scrape_duration_seconds", "Time taken to collect the metrics for the previous scrape."
 )
@@ -232,7 +233,7 @@ TRACE_SPANS: Final = counter(
 TRACE_FAILURES: Final = counter("dwfs_trace_export_failures_total", "Failed attempts to export spans to the collector.")
 
 NODE_METRICS: Final = (
-    *(BUILD_INFO, VOLUME_INFO, CLUSTER_VERSION, CLUSTER_VERSION_SUPPORTED, SCRAPE_SECONDS),
+    *(BUILD_INFO, VOLUME_INFO, CLUSTER_VERSION, CLUSTER_VERSION_SUPPORTED, FILE_LOCKS, SCRAPE_SECONDS),
     *(VOLUME_SIZE, VOLUME_AVAILABLE, VOLUME_USED, VOLUME_STORED, VOLUME_INLINE, VOLUME_INODES, METADATA_FREE),
     *(BRICK_SIZE, BRICK_FREE, BRICK_ONLINE, BRICK_FAULTS, BRICK_LATENCY, BRICKS, BRICKS_STANDING),
     *(SEGMENTS_WRITTEN, SEGMENT_WRITTEN, SHARDS_FAILED, SEGMENT_FALLBACKS, SEGMENT_READS, SEGMENT_READ),

@@ -22,22 +22,16 @@ from dwd.wire.messages import (
     Acknowledged,
     Barrier,
     Bytes,
-    CacheInvalidated,
     Changed,
     Failed,
     Found,
     GetInode,
     Goodbye,
-    Granted,
     Hello,
-    LeasesRecalled,
-    Logged,
     Lookup,
     Mutate,
-    Orphaned,
     Push,
     Read,
-    Recall,
     Release,
     Reply,
     Request,
@@ -200,7 +194,7 @@ class MountClient:
             raise ConnectionError("the daemon hung up")
         for received in self._reader.received(count):
             answer = decode_answer(received.body)
-            if isinstance(answer, Recall | Orphaned | Granted | LeasesRecalled | Logged | CacheInvalidated):
+            if isinstance(answer, Push):
                 self.pushes.append(answer)
             else:
                 payload = bytes(memoryview(received.payload)[: received.payload_length])

@@ -58,6 +58,7 @@ def test_locks_survive_the_leader_and_a_stalled_mount_is_fenced(three, lockers):
     with stopped(first.mount_pid):
         holder.begin("os.pwrite(fd, b'late', 0), os.fsync(fd)")
         assert remote(WAIT) is None
+        assert "DWFS_LOCKS_LOST" in second.health_codes()
         assert remote("os.pwrite(fd, b'new', 0), os.fsync(fd)") == (3, None)
     assert holder.result() == "EIO"
     assert holder("os.pwrite(fd, b'later', 0)") == holder(f"reopen('{here}/other')") == holder(TAKE) == "EIO"

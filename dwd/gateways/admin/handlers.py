@@ -2,6 +2,7 @@
 
 import os
 from collections.abc import Awaitable, Callable, Iterator
+from functools import partial
 from pathlib import Path
 from time import monotonic
 
@@ -29,6 +30,7 @@ from dwd.model.ids import BrickId
 from dwd.model.units import NS_PER_S
 from dwd.monitoring.collector import MetricsCollector
 from dwd.monitoring.health import Health
+from dwd.monitoring.locks import list_locks
 from dwd.monitoring.overview import Overview
 from dwd.monitoring.status import StatusService, shown_healing, shown_scrub
 from dwd.runtime.delays import DELAYS
@@ -40,6 +42,7 @@ from dwd.wire.admin import overview as verbs_overview
 from dwd.wire.admin.bricks import BalanceReport, BrickListReport, BrickReport
 from dwd.wire.admin.delays import DelaysReport
 from dwd.wire.admin.health import HealthDetailReport, HealthReport, MuteReport
+from dwd.wire.admin.locks import LOCK_LS, LockListRequest, LocksReport
 from dwd.wire.admin.overview import OverviewReport, UiReport
 from dwd.wire.admin.protection import DrainRow, HealReport, ProtectReport, ScrubReport, WhatIfReport, WhereReport
 from dwd.wire.admin.protocol import ADMIN_PROTOCOL
@@ -76,7 +79,14 @@ def served(services: AdminServices, stop: Callable[[], None]) -> list[BoundAdmin
         *with_the_leader(services.cluster, _routable(services)),
         *served_cluster(services.cluster),
         *served_upgrade(services.upgrade),
+        serve_verb(LOCK_LS, partial(_list_locks, services)),
     ]
+
+
+async def _list_locks(services: AdminServices, _: LockListRequest, __: ShowProgress) -> LocksReport:
+    metadata = services.administration.metadata
+    await metadata.refresh()
+    return list_locks(metadata.state)
 
 
 def served_to_nodes(services: AdminServices) -> Callable[[str, bytes], Awaitable[bytes]]:

@@ -94,6 +94,7 @@ class OverviewReport(Report, frozen=True, kw_only=True):
     samples: Samples  # the samples after the requested time
     cluster_version: int = BASELINE
     newest_version: int = BASELINE  # the newest cluster version that this node supports
+    file_locks: int = 0  # held or awaited
 
 
 class UiReport(Report, frozen=True, kw_only=True):

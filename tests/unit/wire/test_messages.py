@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from dwd.model.cluster import ReadLevel
 from dwd.model.errors import BadRequest
+from dwd.model.file_lock import FileLock
 from dwd.model.ids import Epoch, InodeNumber, LeaseId, LogIndex, RequestNumber, SessionId, VolumeId
 from dwd.model.inode import Inode
 from dwd.model.protection import Protection
@@ -109,6 +110,21 @@ ANSWERS += [
 ]
 
 
+LOCK = FileLock(-7, False, True, 10, 20, 4321)
+REQUESTS += [wire.GetLock(NUMBER, LOCK), wire.FindData(NUMBER, 4096)]
+ANSWERS += [wire.LockFound(LOCK), wire.DataRun(1, 2, True), wire.VersionRaised(2), wire.LocksAvailable(NUMBER)]
+ANSWERS += [wire.LocksLost()]
+
+
+def test_released_messages_decode_to_the_same_values() -> None:
+    """The fields that cluster version 2 adds have defaults."""
+    for line in (GOLDEN / "mount_messages_v1.15.txt").read_text().splitlines()[:-1]:
+        name, raw = line.split()
+        is_request = name in map(label_of, REQUESTS)
+        decoded = (wire.decode_request if is_request else wire.decode_answer)(bytes.fromhex(raw))
+        assert decoded in (REQUESTS if is_request else ANSWERS)
+
+
 def test_every_message_has_an_example() -> None:
     """A message that is added is tested by what follows."""
     assert {type(m) for m in REQUESTS} == set(get_args(wire.Request))
@@ -133,7 +149,7 @@ def test_bytes_have_not_changed() -> None:
     """A mount and a daemon of different builds understand each other: docs/internals/formats.md has the tags."""
     said = [f"{label_of(m)} {wire.encode_message(m).hex()}" for m in (*REQUESTS, *ANSWERS)]
     said.append(f"Traced {wire.encode_traced(REQUESTS[1], CONTEXT).hex()}")
-    assert said == (GOLDEN / "mount_messages_v1.15.txt").read_text().splitlines()
+    assert said == (GOLDEN / "mount_messages_v1.16.txt").read_text().splitlines()
 
 
 def test_what_was_said_before_hashes_were_told_and_files_were_read_only() -> None:

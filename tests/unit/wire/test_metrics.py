@@ -6,6 +6,8 @@ from dwd.model.invariants import InvariantViolated
 from dwd.wire.metric import SECONDS_BOUNDS, Kind, Label, counter, gauge
 from dwd.wire.metrics import METRICS
 from dwd.wire.metrics_mount import OPERATIONS
+from dwfs.fuse.allocation_operations import AllocationOperations
+from dwfs.fuse.lock_operations import LockOperations
 from dwfs.fuse.operations import Operations
 
 
@@ -48,5 +50,6 @@ def test_buckets_fit_what_is_measured() -> None:
 
 def test_operations_are_those_of_the_mount() -> None:
     """Each name is a handler that is metered, and each such handler has its name here."""
-    metered = {name for name, value in vars(Operations).items() if hasattr(value, "__wrapped__")}
+    handlers = vars(Operations) | vars(AllocationOperations) | vars(LockOperations)
+    metered = {name for name, value in handlers.items() if hasattr(value, "__wrapped__")}
     assert metered == set(OPERATIONS)

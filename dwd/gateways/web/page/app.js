@@ -52,7 +52,8 @@ function showHead() {
   mark(byId("volume"), "title", `volume ${volume}`);
   const { cluster_version: current, newest_version: newest } = overview;
   const cluster = `cluster version ${current}${current < newest ? ` of ${newest}` : ""}`;
-  say(byId("about"), `${state}, up for ${duration(uptime)}, dwd ${version}, ${cluster}`);
+  const locks = overview.file_locks ? `, file locks: ${overview.file_locks}` : "";
+  say(byId("about"), `${state}, up for ${duration(uptime)}, dwd ${version}, ${cluster}${locks}`);
   document.title = `${{ ok: "", warning: "! ", error: "!! " }[health]}${title}`;
 }
 

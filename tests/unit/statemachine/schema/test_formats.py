@@ -111,6 +111,7 @@ from dwd.statemachine.schema.region_commands import (
 )
 from tests.unit.fixtures.golden_labels import label_of
 from tests.unit.statemachine.geo.merge_examples import EXAMPLES
+from tests.unit.statemachine.schema import test_version_2_formats
 
 GOLDEN: Final = Path(__file__).parents[3] / "golden"
 FILE, PARENT, LARGE = InodeNumber(2), InodeNumber(1), InodeNumber(1 << 47)
@@ -373,7 +374,8 @@ def pinned(name: str) -> dict[str, bytes]:
 def test_commands_have_not_changed() -> None:
     """Every log that was ever written can be replayed, and the same commands are written as ever."""
     golden = pinned("commands_v1.21.txt")
-    assert {type(o) for o in OPERATIONS} == set(get_args(Operation)) - set(get_args(LeaseOperation))  # test_leases.py
+    elsewhere = {*get_args(LeaseOperation), *map(type, test_version_2_formats.OPERATIONS)}  # and test_leases.py
+    assert {type(o) for o in OPERATIONS} == set(get_args(Operation)) - elsewhere
     assert golden.keys() == {label_of(o) for o in OPERATIONS}
     for operation in OPERATIONS:
         raw = golden[label_of(operation)]
