@@ -1,0 +1,334 @@
+"""Random operations on two mounts with long-lived descriptors, compared with a local directory.
+
+The test keeps to the sharing contract: before a file is used on one mount, the other mount publishes its changes with
+fsync, close, msync or unlock, and a mapping is used only after a lock was taken. Set DWFS_TEST_SHARING_SEED to repeat
+a run.
+"""
+
+import contextlib
+import ctypes
+import errno
+import fcntl
+import mmap
+import os
+import random
+import struct
+import time
+
+import attrs
+import pytest
+
+from tests.harness.sizes import size
+
+pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.duration(18)]
+
+PAGE = mmap.PAGESIZE
+NAMES = ("a", "b", "c")
+DESCRIPTORS_MAX = 12
+MODES = (os.O_RDONLY, os.O_WRONLY, os.O_RDWR, os.O_RDWR, os.O_WRONLY | os.O_APPEND, os.O_RDWR | os.O_APPEND)
+EXTRAS = (0, 0, 0, os.O_CREAT, os.O_CREAT, os.O_CREAT, os.O_CREAT | os.O_EXCL, os.O_TRUNC, os.O_SYNC)
+KEEP_SIZE, PUNCH_HOLE, ZERO_RANGE = 0x01, 0x02, 0x10
+SPARE_BYTE = 1 << 40  # no random lock covers it
+WEIGHTS = {
+    "open": 8, "close": 4, "write": 14, "read": 14, "stat": 6, "truncate": 4, "allocate": 5, "seek_data": 3,
+    "map_write": 5, "map_read": 5, "flock": 5, "lock_range": 6, "rename": 2, "link": 2, "unlink": 2, "look": 4,
+    "pause": 0.3,
+}  # fmt: skip
+
+libc = ctypes.CDLL(None, use_errno=True)
+libc.fallocate.argtypes = (ctypes.c_int, ctypes.c_int, ctypes.c_int64, ctypes.c_int64)
+
+
+def fallocate(fd, mode, offset, length):
+    if libc.fallocate(fd, mode, offset, length):
+        raise OSError(ctypes.get_errno(), "fallocate")
+
+
+def lock_range(fd, kind, start, length):
+    fcntl.fcntl(fd, fcntl.F_OFD_SETLK, struct.pack("hhqqi4x", kind, os.SEEK_SET, start, length, 0))
+
+
+def outcome(call, argument):
+    try:
+        return call(argument)
+    except OSError as error:
+        return errno.errorcode[error.errno]
+
+
+def summary(status):
+    return status.st_size, status.st_nlink, status.st_mode
+
+
+def assert_same(found, expected):
+    if found == expected:
+        return
+    if isinstance(found, bytes) and isinstance(expected, bytes):
+        wrong = [at for at, (one, other) in enumerate(zip(found, expected, strict=False)) if one != other]
+        where = f"; bytes {wrong[0]} to {wrong[-1]} differ, starting with {found[wrong[0] :][:8]!r}" if wrong else ""
+        raise AssertionError(f"read {len(found)} bytes, expected {len(expected)}{where}")
+    raise AssertionError(f"got {found!r:.200}, expected {expected!r:.200}")
+
+
+@attrs.define(eq=False)
+class Opened:
+    """A file that is open on one mount and in the local directory."""
+
+    mount: int
+    file: int  # the local inode number
+    flags: int
+    fd: int
+    local: int
+    maps: tuple = ()  # on the mount, then local
+
+    def __str__(self):
+        return f"fd {self.fd} (mount {self.mount}, file {self.file}, flags {self.flags:#o})"
+
+    def unmap(self):
+        for mapping in self.maps:
+            mapping.close()
+        self.maps = ()
+
+    def close(self):
+        self.unmap()
+        os.close(self.local)
+        os.close(self.fd)
+
+
+class Run:
+    """One random history. Each method named in WEIGHTS performs one operation on both sides."""
+
+    def __init__(self, mounts, local, seed):
+        self.mounts, self.local, self.chance = mounts, local, random.Random(seed)
+        self.opened, self.log = [], []
+        self.unpublished = {}  # descriptor -> whether it has written through its mapping
+
+    def step(self):
+        (name,) = self.chance.choices(list(WEIGHTS), list(WEIGHTS.values())) if self.opened else ("open",)
+        getattr(self, name)()
+
+    def pick(self):
+        one = self.chance.choice(self.opened)
+        self.publish(one.mount, one.file)
+        return one
+
+    def pick_name(self):
+        mount, name = self.chance.randrange(len(self.mounts)), self.chance.choice(NAMES)
+        with contextlib.suppress(FileNotFoundError):
+            self.publish(mount, (self.local / name).stat().st_ino)
+        return mount, name
+
+    def publish(self, mount, file):
+        """Make the other mounts' changes to a file visible on `mount`."""
+        for one in [one for one in self.unpublished if one.file == file and one.mount != mount]:
+            is_mapped = self.unpublished.pop(one)
+            how = self.chance.choice(("fsync", "msync") if is_mapped and one.maps else ("fsync", "close", "unlock"))
+            self.log.append(f"{one}: publish by {how}")
+            if how == "msync":
+                one.maps[0].flush()
+            elif how == "close":
+                os.close(os.dup(one.fd))
+            elif how == "unlock":
+                self.cycle_lock(one)
+            else:
+                os.fsync(one.fd)
+
+    def cycle_lock(self, one):
+        kind = fcntl.F_RDLCK if one.flags & os.O_ACCMODE == os.O_RDONLY else fcntl.F_WRLCK
+        lock_range(one.fd, kind, SPARE_BYTE, 1)
+        lock_range(one.fd, fcntl.F_UNLCK, SPARE_BYTE, 1)
+
+    def on_descriptor(self, one, what, call, *, changes=False):
+        self.log.append(f"{one}: {what}")
+        expected = outcome(call, one.local)
+        assert_same(outcome(call, one.fd), expected)
+        if isinstance(expected, str):
+            self.log[-1] += f" -> {expected}"
+        elif changes:
+            self.unpublished.setdefault(one, False)
+
+    def on_directory(self, mount, what, call):
+        self.log.append(f"mount {mount}: {what}")
+        assert_same(outcome(call, self.mounts[mount]), outcome(call, self.local))
+
+    def offset(self, one):
+        end = os.fstat(one.local).st_size
+        draw = self.chance.randrange
+        return self.chance.choice((0, end, draw(end + 1), draw(end + 1), draw(8) * PAGE, draw(40 * PAGE)))
+
+    def length(self, offset):
+        rest, draw = PAGE - offset % PAGE, self.chance.randrange
+        return self.chance.choice((draw(1, 100), rest, rest + 1, rest + PAGE, draw(1, 3 * PAGE), draw(1, 40 * PAGE)))
+
+    def open(self):
+        if len(self.opened) == DESCRIPTORS_MAX:
+            self.close()
+        mount, name = self.pick_name()
+        flags = self.chance.choice(MODES) | self.chance.choice(EXTRAS)
+        self.log.append(f"mount {mount}: open {name} {flags:#o}")
+        fd, local = (
+            outcome(lambda path: os.open(path, flags, 0o644), root / name) for root in (self.mounts[mount], self.local)
+        )
+        if isinstance(fd, int) and isinstance(local, int):
+            self.opened.append(one := Opened(mount, os.fstat(local).st_ino, flags, fd, local))
+            self.log[-1] += f" -> {one}"
+            if flags & (os.O_TRUNC | os.O_CREAT):
+                self.unpublished[one] = False
+        else:
+            if isinstance(fd, int):
+                os.close(fd)
+            assert_same(fd, local)
+
+    def close(self):
+        one = self.opened.pop(self.chance.randrange(len(self.opened)))
+        self.log.append(f"{one}: close")
+        if self.unpublished.pop(one, False) and one.maps:
+            one.maps[0].flush()
+        one.close()
+
+    def write(self):
+        one = self.pick()
+        appends = one.flags & os.O_APPEND
+        offset = os.fstat(one.local).st_size if appends else self.offset(one)
+        data = self.chance.randbytes(self.length(offset))
+        call = (lambda fd: os.write(fd, data)) if appends else (lambda fd: os.pwrite(fd, data, offset))
+        self.on_descriptor(one, f"{'append' if appends else 'write'} {len(data)} at {offset}", call, changes=True)
+
+    def read(self):
+        one = self.pick()
+        offset = self.offset(one)
+        length = self.length(offset)
+        self.on_descriptor(one, f"read {length} at {offset}", lambda fd: os.pread(fd, length, offset))
+
+    def stat(self):
+        self.on_descriptor(self.pick(), "fstat", lambda fd: summary(os.fstat(fd)))
+
+    def truncate(self):
+        one = self.pick()
+        end = self.offset(one)
+        self.on_descriptor(one, f"truncate to {end}", lambda fd: os.ftruncate(fd, end), changes=True)
+
+    def allocate(self):
+        one = self.pick()
+        mode = self.chance.choice((0, PUNCH_HOLE | KEEP_SIZE, ZERO_RANGE, ZERO_RANGE | KEEP_SIZE))
+        offset = self.offset(one)
+        length = self.length(offset)
+
+        def call(fd):
+            if fd == one.local and mode & ZERO_RANGE:  # tmpfs cannot zero a range
+                fallocate(fd, PUNCH_HOLE | KEEP_SIZE, offset, length)
+                fallocate(fd, mode & KEEP_SIZE, offset, length)
+            else:
+                fallocate(fd, mode, offset, length)
+
+        self.on_descriptor(one, f"fallocate {mode:#x}, {length} at {offset}", call, changes=True)
+
+    def seek_data(self):
+        one = self.pick()
+        offset = self.offset(one)
+        self.log.append(f"{one}: seek data from {offset}")
+        with open(f"/proc/self/fd/{one.local}", "rb") as file:
+            content = file.read()
+        found = outcome(lambda fd: os.lseek(fd, offset, os.SEEK_DATA), one.fd)
+        assert found == "ENXIO" or offset <= found < len(content)
+        assert not any(content[offset : None if found == "ENXIO" else found]), f"data reported as a hole: {found}"
+
+    def mapped(self):
+        """Return a descriptor with an up-to-date mapping and a range within the file, or None."""
+        one = self.pick()
+        end = os.fstat(one.local).st_size
+        if not end or one.flags & os.O_ACCMODE == os.O_WRONLY:
+            return None
+        self.log.append(f"{one}: lock and unlock")
+        self.cycle_lock(one)
+        if not one.maps:
+            self.log.append(f"{one}: map {end}")
+            access = mmap.ACCESS_WRITE if one.flags & os.O_RDWR else mmap.ACCESS_READ
+            one.maps = tuple(mmap.mmap(fd, end, access=access) for fd in (one.fd, one.local))
+        end = min(end, len(one.maps[0]))
+        start = self.chance.randrange(end)
+        return one, start, min(end, start + self.length(start))
+
+    def map_write(self):
+        if (drawn := self.mapped()) and drawn[0].flags & os.O_RDWR:
+            one, start, end = drawn
+            self.log.append(f"{one}: store {end - start} at {start}")
+            data = self.chance.randbytes(end - start)
+            for mapping in one.maps:
+                copy_through_kernel(data, mapping, start)
+            self.unpublished[one] = True
+
+    def map_read(self):
+        if drawn := self.mapped():
+            one, start, end = drawn
+            self.log.append(f"{one}: load {end - start} at {start}")
+            assert_same(*(load_through_kernel(mapping, start, end) for mapping in one.maps))
+
+    def flock(self):
+        kind = self.chance.choice((fcntl.LOCK_SH, fcntl.LOCK_EX, fcntl.LOCK_UN))
+        self.on_descriptor(self.pick(), f"flock {kind}", lambda fd: fcntl.flock(fd, kind | fcntl.LOCK_NB))
+
+    def lock_range(self):
+        kind = self.chance.choice((fcntl.F_RDLCK, fcntl.F_WRLCK, fcntl.F_UNLCK))
+        start, length = self.chance.randrange(20), self.chance.randrange(1, 10)
+        what = f"OFD lock {kind}, {length} at {start}"
+        self.on_descriptor(self.pick(), what, lambda fd: lock_range(fd, kind, start, length))
+
+    def rename(self):
+        (mount, old), new = self.pick_name(), self.chance.choice(NAMES)
+        self.on_directory(mount, f"rename {old} {new}", lambda root: os.rename(root / old, root / new))
+
+    def link(self):
+        (mount, old), new = self.pick_name(), self.chance.choice(NAMES)
+        self.on_directory(mount, f"link {old} {new}", lambda root: os.link(root / old, root / new))
+
+    def unlink(self):
+        mount, name = self.pick_name()
+        self.on_directory(mount, f"unlink {name}", lambda root: (root / name).unlink())
+
+    def look(self):
+        mount, name = self.pick_name()
+        self.on_directory(mount, f"stat {name}", lambda root: summary((root / name).stat()))
+        self.on_directory(mount, f"read all of {name}", lambda root: (root / name).read_bytes())
+
+    def pause(self):
+        self.log.append("pause")
+        time.sleep(0.3)
+
+    def finish(self):
+        while self.opened:
+            self.close()
+        for mount in range(len(self.mounts)):
+            self.on_directory(mount, "list", lambda root: sorted(path.name for path in root.iterdir()))
+            for name in NAMES:
+                self.on_directory(mount, f"stat {name}", lambda root, name=name: summary((root / name).stat()))
+                self.on_directory(mount, f"read all of {name}", lambda root, name=name: (root / name).read_bytes())
+
+
+def copy_through_kernel(data, mapping, start):
+    """Store into a mapping by a system call, so that a fault is EFAULT and not a SIGBUS that ends the test run."""
+    with open(os.memfd_create("store"), "r+b", buffering=0) as file, memoryview(mapping) as view:
+        file.write(data)
+        assert os.preadv(file.fileno(), [view[start : start + len(data)]], 0) == len(data)
+
+
+def load_through_kernel(mapping, start, end):
+    with open(os.memfd_create("load"), "r+b", buffering=0) as file, memoryview(mapping) as view:
+        return os.pread(file.fileno(), file.write(view[start:end]), 0)
+
+
+def test_random_operations_match_a_local_directory(both, tmp_path):
+    seed = int(os.environ.get("DWFS_TEST_SHARING_SEED", "1"))
+    run = Run(both, tmp_path, seed)
+    try:
+        for _ in range(size(500, 10_000, "DWFS_TEST_SHARING_STEPS")):
+            run.step()
+        run.finish()
+    except Exception as error:
+        error.add_note(
+            "\n".join((f"DWFS_TEST_SHARING_SEED={seed}; last of {len(run.log)} operations:", *run.log[-60:]))
+        )
+        raise
+    finally:
+        for one in run.opened:
+            with contextlib.suppress(OSError, BufferError):
+                one.close()
