@@ -65,7 +65,7 @@ def assert_same(found, expected):
     if isinstance(found, bytes) and isinstance(expected, bytes):
         wrong = [at for at, (one, other) in enumerate(zip(found, expected, strict=False)) if one != other]
         where = f"; bytes {wrong[0]} to {wrong[-1]} differ, starting with {found[wrong[0] :][:8]!r}" if wrong else ""
-        raise AssertionError(f"read {len(found)} bytes, expected {len(expected)}{where}")
+        raise AssertionError(f"read {len(found)} bytes, expected {len(expected)}{where}")  # noqa: TRY004 - a mismatch
     raise AssertionError(f"got {found!r:.200}, expected {expected!r:.200}")
 
 
