@@ -30,6 +30,7 @@ from dwfs.engine.flusher import Flusher
 from dwfs.engine.handles import FileHandle, Handles
 from dwfs.engine.inodes import Inodes
 from dwfs.engine.kernel_notify import drop_attributes
+from dwfs.engine.page_cache import PageCache
 from dwfs.engine.page_cache_fill import PageCacheFiller
 
 KEEP_SIZE: Final = 0x01  # the modes of fallocate(2)
@@ -53,6 +54,7 @@ class Allocation:
     _feeder: PageCacheFiller
     _handles: Handles
     _files: Files
+    _pages: PageCache
 
     async def allocate(self, fh: int, mode: int, offset: int, length: int, *, privileged: bool) -> None:
         """Perform fallocate(2). No space is reserved.
@@ -118,6 +120,7 @@ class Allocation:
         is_dense = stored.allocated >= stored.size and shown.allocated >= shown.size
         if is_dense or self._coherence.version < SHARED_FILES:
             return offset if whence == os.SEEK_DATA else shown.size
+        await self._pages.write_back(number)  # a store through a mapping may have filled a hole
         await self._files.flush_all(number)
         run = await self._find_data(number, offset)
         if whence == os.SEEK_DATA:

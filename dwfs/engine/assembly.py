@@ -116,7 +116,13 @@ class Engine:
             sync=self.sync,
         )
         self.allocation = Allocation(
-            **common, foresight=self._foresight, flusher=flusher, feeder=feeder, handles=handles, files=self.files
+            **common,
+            foresight=self._foresight,
+            flusher=flusher,
+            feeder=feeder,
+            handles=handles,
+            files=self.files,
+            pages=self.pages,
         )
 
     def _add_namespace_operations(self, common: _Common, options: MountOptions) -> None:

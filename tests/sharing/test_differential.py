@@ -254,7 +254,7 @@ class Run:
             self.log.append(f"{one}: store {end - start} at {start}")
             data = self.chance.randbytes(end - start)
             for mapping in one.maps:
-                copy_through_kernel(data, mapping, start)
+                store_through_kernel(data, mapping, start)
             self.unpublished[one] = True
 
     def map_read(self):
@@ -304,7 +304,7 @@ class Run:
                 self.on_directory(mount, f"read all of {name}", lambda root, name=name: (root / name).read_bytes())
 
 
-def copy_through_kernel(data, mapping, start):
+def store_through_kernel(data, mapping, start):
     """Store into a mapping by a system call, so that a fault is EFAULT and not a SIGBUS that ends the test run."""
     with open(os.memfd_create("store"), "r+b", buffering=0) as file, memoryview(mapping) as view:
         file.write(data)
@@ -332,3 +332,24 @@ def test_random_operations_match_a_local_directory(both, tmp_path):
         for one in run.opened:
             with contextlib.suppress(OSError, BufferError):
                 one.close()
+
+
+def test_seek_data_finds_a_store_through_a_mapping(both):
+    with (both[0] / "file").open("w+b", buffering=0) as file:
+        file.truncate(8 * PAGE)
+        with mmap.mmap(file.fileno(), 0) as mapping:
+            store_through_kernel(b"x", mapping, 2 * PAGE)
+            assert os.lseek(file.fileno(), 0, os.SEEK_DATA) <= 2 * PAGE
+
+
+@pytest.mark.xfail(strict=True, raises=OSError, reason="a lock does not raise the size that the kernel knows")
+def test_a_mapping_reaches_remote_growth_after_a_lock(both):
+    with (both[0] / "file").open("w+b", buffering=0) as file:
+        file.truncate(4 * PAGE)
+        with mmap.mmap(file.fileno(), 0) as mapping:
+            file.truncate(PAGE)
+            os.fsync(file.fileno())
+            assert load_through_kernel(mapping, 0, 1) == b"\0"
+            (both[1] / "file").write_bytes(b"x" * 4 * PAGE)
+            fcntl.flock(file, fcntl.LOCK_SH)
+            assert load_through_kernel(mapping, 3 * PAGE, 3 * PAGE + 1) == b"x"
