@@ -2,14 +2,16 @@
 
 These calls may block on a handler, so they run in a thread and never under a lock. They cannot be interrupted, so the
 mount keeps serving requests until the last one has returned.
+
+pyfuse3 is imported on first use, so that importing the engine does not load it ahead of the shim (dwfs.fuse).
 """
+# ruff: noqa: PLC0415
 
 import logging
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
-import pyfuse3
 import trio
 
 from dwd.model.ids import InodeNumber
@@ -50,7 +52,7 @@ async def drop_attributes(numbers: Sequence[InodeNumber]) -> None:
 
     def tell() -> None:
         for number in numbers:
-            _tell(number, lambda inode: pyfuse3.invalidate_inode(inode, attr_only=True))
+            _invalidate(number, attributes_only=True)
 
     if numbers:
         await NOTICES.give(tell)
@@ -58,7 +60,7 @@ async def drop_attributes(numbers: Sequence[InodeNumber]) -> None:
 
 async def drop_pages(number: InodeNumber) -> None:
     """Invalidate the kernel's attributes and pages of an inode."""
-    await NOTICES.give(partial(_tell, number, pyfuse3.invalidate_inode))
+    await NOTICES.give(partial(_invalidate, number, attributes_only=False))
 
 
 async def feed_pages(number: InodeNumber, offset: int, data: bytes | memoryview) -> None:
@@ -67,6 +69,8 @@ async def feed_pages(number: InodeNumber, offset: int, data: bytes | memoryview)
 
 
 def _feed(number: InodeNumber, offset: int, data: bytes | memoryview) -> None:
+    import pyfuse3
+
     try:
         pyfuse3.notify_store(pyfuse3.InodeT(number), offset, data)  # type: ignore[arg-type]  # any buffer will do
     except OSError as error:
@@ -75,8 +79,10 @@ def _feed(number: InodeNumber, offset: int, data: bytes | memoryview) -> None:
         )  # the kernel will read them on demand
 
 
-def _tell(number: InodeNumber, invalidate: Callable[[pyfuse3.InodeT], None]) -> None:
+def _invalidate(number: InodeNumber, *, attributes_only: bool) -> None:
+    import pyfuse3
+
     try:
-        invalidate(pyfuse3.InodeT(number))
+        pyfuse3.invalidate_inode(pyfuse3.InodeT(number), attr_only=attributes_only)
     except OSError as error:
         log.debug("inode %d was not invalidated: %s", number, error)  # harmless: the kernel has not cached it
