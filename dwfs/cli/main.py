@@ -59,8 +59,9 @@ exit codes:
 """
 _OPTIONS: Final = """\
 options for -o: ro, noatime, relatime (default), strictatime, allow_other (default for root), sync (every write and
-metadata change is durable before it returns), timeout=SECONDS (how long to wait for an unresponsive daemon; default
-30), fsname=NAME, cache_memory=SIZE, cache_dir=DIR, cache_size=SIZE (as above), dev, suid, exec, nodev, nosuid, noexec
+metadata change is durable before it returns), dirsync (the same for changes to directories), local_locks (file locks
+apply to this mount only), timeout=SECONDS (how long to wait for an unresponsive daemon; default 30),
+fsname=NAME, cache_memory=SIZE, cache_dir=DIR, cache_size=SIZE (as above), dev, suid, exec, nodev, nosuid, noexec
 """
 
 

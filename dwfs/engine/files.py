@@ -114,8 +114,8 @@ class Files:
         handle, is_mappable = self._handles.file(fh), flags & os.O_ACCMODE == os.O_RDWR
         if not spell:
             handle.keeps_pages = self._coherence.leases.open(number)
-            if handle.append and handle.writes and (self.maps_direct or not is_mappable):
-                self._handles.make_direct(fh)  # the kernel neither splits its writes nor caches them at a stale size
+        if handle.append and handle.writes and (not is_mappable or (self.maps_direct and not spell)):
+            self._handles.make_direct(fh)  # the kernel neither splits its writes nor caches them at a stale size
         if self._handles.refused.take(number):
             handle.keeps_pages = False
         self._pages.opened(number, keeps_pages=handle.keeps_pages, is_mappable=is_mappable)
@@ -192,7 +192,7 @@ class Files:
         first = await appender.take_held(fh, handle.number, offset) if handle.number in appender.held else b""
         end = appender.end_of(handle.number)
         if not handle.is_direct and end != offset - len(first):
-            self._pages.misplaced(handle.number)
+            self._pages.misplaced(handle.number, handle.opener)
         if not (first or handle.is_direct or self._options.sync) and appender.hold(fh, handle.number, offset, data):
             return
         try:
@@ -270,19 +270,19 @@ class Files:
         """Return a current inode as applications should see it. Raises Fault if the daemon is unavailable."""
         return self._inodes.shown(await self._settled(inode))
 
-    async def published(self, inode: Inode) -> Inode:
+    async def published(self, inode: Inode, thread: int = 0) -> Inode:
         """Return the same as `shown`, once the kernel has no stale pages that it would combine with it."""
         inode = await self._settled(inode)
         shown = self._inodes.shown(inode)
         if not self._pages.is_current(inode.number):
-            await self._pages.prepare_reply(inode, shown)
+            await self._pages.prepare_reply(inode, shown, thread)
         return shown
 
-    async def attributes(self, number: InodeNumber) -> Inode:
-        """Return an inode's attributes for the kernel."""
+    async def attributes(self, number: InodeNumber, thread: int = 0) -> Inode:
+        """Return an inode's attributes for the kernel, which requests them on behalf of a thread."""
         if not self._coherence.exclusive:
             self._pages.asked(number)
-        return await self.published(await self._inodes.get(number))
+        return await self.published(await self._inodes.get(number), thread)
 
     def needs_waiting(self, number: InodeNumber) -> bool:
         """Return whether `published` may have to wait for an inode that is open or has dirty data."""

@@ -145,6 +145,11 @@ class Handles:
         shared = self._open.get(number)
         return shared is not None and shared.writers > shared.direct_writers
 
+    def is_cached(self, number: InodeNumber) -> bool:
+        """Return whether a file has any handle that uses the page cache."""
+        shared = self._open.get(number)
+        return shared is not None and shared.handles > shared.direct_writers
+
     def files_of(self, number: InodeNumber) -> set[int]:
         """Return the handle numbers of a file."""
         return {fh for fh, handle in self._files.items() if handle.number == number}

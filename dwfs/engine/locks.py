@@ -265,6 +265,8 @@ class FileLocks:
         for file in self._files.values():
             file.wake()
             self._unsettle(file)
+            if file.held and file.logged is None and self._replicator.is_replicated and not file.jobs:
+                self._replicator.submit(file, partial(self._store, file))  # before another mount asks for them
 
     async def end_delegations(self, numbers: Container[InodeNumber] | None = None) -> None:
         """Flush locked files and store their actual locks, before their lease or exclusive access is given up."""
@@ -492,7 +494,7 @@ class FileLocks:
         self._is_fenced = True
         for file in self._files.values():
             if file.held:
-                log.error("lost the locks on inode %d: this mount was unresponsive for too long", file.number)
+                log.error("lost the locks on inode %d: another mount was granted a conflicting lock", file.number)
                 self.lost.add(file.number, file.held, file.handle_of)
             file.held, file.logged = (), None
         self._to_renew.set()

@@ -100,9 +100,9 @@ class Namespace:
         self._references.looked_up(inode.number)
         return shown
 
-    async def attributes(self, number: InodeNumber) -> Inode:
+    async def attributes(self, number: InodeNumber, thread: int = 0) -> Inode:
         """Return an inode as applications see it."""
-        return await self._files.attributes(number)
+        return await self._files.attributes(number, thread)
 
     def found_lifetime(self, number: InodeNumber) -> float:
         """Return how long a lease lets the kernel cache the attributes of an inode just looked up.

@@ -48,6 +48,7 @@ class _OpenFile:
     has_pages: bool
     has_last_page: bool  # a cached page may extend beyond the end of the file
     may_be_dirty: bool = False  # it was opened for reading and writing, so it may have a writable shared mapping
+    misplaced_by: int | None = None  # the thread whose append is cached at the wrong offset
     turn: trio.Lock | None = None
     asked_at: float = -math.inf  # when the kernel last requested the attributes
     dropped_at: float = -math.inf
@@ -115,8 +116,12 @@ class PageCache:
         file = self._files.get(number)
         return file is None or 0 != file.period == self._coherence.period(number)
 
-    async def prepare_reply(self, stored: Inode, shown: Inode) -> None:
-        """Drop stale pages as far as necessary before the kernel receives the attributes `shown`."""
+    async def prepare_reply(self, stored: Inode, shown: Inode, thread: int) -> None:
+        """Drop stale pages as far as necessary before the kernel receives the attributes `shown`.
+
+        A concurrent write makes the kernel ignore the reply, and so keep a misplaced append. Only the appending thread
+        itself can rely on the kernel to drop that.
+        """
         file = self._files.get(stored.number)
         if file is None:
             return
@@ -130,20 +135,23 @@ class PageCache:
                 await self._raise_size(file, stored)
             elif not file.has_pages or file.revision == stored.changed:
                 self._validate(file, stored)
-            elif before is not None and _enforced(before) == _enforced(shown):
+            elif file.misplaced_by not in {None, thread} or (
+                before is not None and _enforced(before) == _enforced(shown)
+            ):
                 await self._drop(file, stored)
 
     async def prepare_growth(self, number: InodeNumber) -> None:
         """Drop a cached last page before the reply to a direct write raises the size past it."""
         file = self._files[number]
-        if file.has_last_page:
+        if file.has_last_page and self._handles.is_cached(number):
             async with _turn(file):
                 await self._drop(file, None)
 
-    def misplaced(self, number: InodeNumber) -> None:
+    def misplaced(self, number: InodeNumber, thread: int) -> None:
         """Record that the kernel has cached an append at another offset than the file has it."""
         file = self._files[number]
         file.revision = file.period = 0
+        file.misplaced_by = thread
 
     async def refresh(self, number: InodeNumber) -> None:
         """Drop a file's pages if another mount has changed it. Raises Fault if the daemon is unavailable."""
@@ -175,6 +183,7 @@ class PageCache:
         """Drop a file's pages. Those read afterwards are at least as new as `stored`."""
         if file.has_pages:
             file.has_pages = file.has_last_page = False
+            file.misplaced_by = None
             await self._drop_pages(file.number)
             file.dropped_at = trio.current_time()
         if stored is not None:
@@ -192,6 +201,8 @@ class PageCache:
             file.dropped_at = trio.current_time()
 
     def _validate(self, file: _OpenFile, stored: Inode) -> None:
+        if file.misplaced_by is not None:  # appended while the pages were being dropped
+            return
         file.revision = stored.changed
         if self._inodes.known(stored.number) == stored:
             file.period = self._coherence.period(stored.number)

@@ -86,7 +86,7 @@ class Operations(pyfuse3.Operations):
     @answering
     async def getattr(self, inode: pyfuse3.InodeT, ctx: pyfuse3.RequestContext) -> pyfuse3.EntryAttributes:
         """Return an inode's attributes."""
-        entry = self._packed(await self._namespace.attributes(InodeNumber(inode)))
+        entry = self._packed(await self._namespace.attributes(InodeNumber(inode), ctx.pid))
         if not self._coherence.exclusive:
             entry.attr_timeout = self._coherence.leases.lifetime(InodeNumber(inode))
         return entry

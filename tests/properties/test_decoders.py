@@ -34,6 +34,7 @@ _ELSEWHERE: Final = {
     "dwfs.cli.background._wait": "what our own process says of its start",
     "dwd.host.unix_socket.peer_of": "the kernel's",
     "dwfs.fuse.init_flags.with_our_wishes": "the kernel's: tests/unit/dwfs/fuse/test_init_flags.py",
+    "dwfs.fuse.init_flags.extended_offer": "the kernel's: tests/unit/dwfs/fuse/test_init_flags.py",
     "dwd.cli.support_bundle._log_line": "a line that is no JSON is one of text: tests/integration/test_debug_bundle.py",
     "dwd.geo.conflicts.operations._compared": "a file of a user, which is text or is not shown",
     "dwd.segments.reader.SegmentReader._compute": "the erasure code, which has checksums before it",

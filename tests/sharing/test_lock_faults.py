@@ -2,6 +2,7 @@
 
 import os
 import signal
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -40,6 +41,21 @@ def test_locks_of_a_lone_mount_survive_a_restart_and_bind_a_later_mount(volume, 
     run("umount", "--lazy", killed.path)
     holder.begin(WAIT)
     assert holder.result(LOCK_TIMEOUT_S / 2) is None
+
+
+def test_a_log_opened_by_a_lone_mount_is_followed_correctly_once_it_is_shared(volume):
+    def append(fd, tag):
+        for n in range(150):
+            os.write(fd, b"%s%098d\n" % (tag, n))
+
+    with (volume.path / "log").open("ab") as early, (volume.path / "log").open("rb", buffering=0) as reader:
+        with (volume.mount(at="second") / "log").open("ab") as late, ThreadPoolExecutor(2) as pool:
+            writers, got = [pool.submit(append, *one) for one in ((early.fileno(), b"a"), (late.fileno(), b"b"))], b""
+            while not all(writer.done() for writer in writers):
+                got += reader.read(65536)
+        stored = (volume.path / "log").read_bytes()
+        assert len(stored) == 30_000
+        assert got + reader.readall() == stored
 
 
 def test_locks_survive_the_leader_and_a_stalled_mount_is_fenced(three, lockers):
