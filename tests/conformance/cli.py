@@ -19,6 +19,7 @@ from typing import Final
 
 import attrs
 
+from tests.cluster.machines import Cluster
 from tests.conformance.outcomes import NotOutcomes, Outcomes, open_outcomes
 from tests.conformance.pjdfstest import run_pjdfstest
 from tests.conformance.record import section, write
@@ -58,12 +59,15 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if options.outcomes is not None and options.suite != "xfstests":
         sys.stderr.write(f"--outcomes: {options.suite} is run as one, and has nothing to go on with\n")
         return 2
+    if options.cluster and (options.record or options.suite == "xfstests"):
+        sys.stderr.write("--cluster: not available with --record, or for xfstests, which creates its own volumes\n")
+        return 2
     try:
         outcomes = open_outcomes(options.outcomes, options.suite, _commit())
     except NotOutcomes as error:
         sys.stderr.write(f"{error}\n")
         return 2
-    result = run_on_fresh_mount(suite, folder, options, outcomes)
+    result = (run_on_cluster if options.cluster else run_on_fresh_mount)(suite, folder, options, outcomes)
     if options.record:
         how = _how(options, outcomes)
         write(ROOT / "docs/results/conformance.md", options.suite, section(options.suite, result, how))
@@ -88,6 +92,7 @@ def _parser() -> argparse.ArgumentParser:
         help="of xfstests: keep each test's outcome there as it comes, and run only what has none in it yet, or has "
         "failed on another commit",
     )
+    parser.add_argument("--cluster", action="store_true", help="run on a follower's mount in a three-node cluster")
     parser.add_argument("--json", action="store_true")
     return parser
 
@@ -112,6 +117,31 @@ def run_on_fresh_mount(suite: Suite, folder: Path, options: argparse.Namespace, 
         for line in findings:
             _say(line)
     shutil.rmtree(root)
+    return attrs.evolve(result, findings=result.findings + tuple(findings))
+
+
+def run_on_cluster(suite: Suite, folder: Path, options: argparse.Namespace, outcomes: Outcomes) -> Result:
+    """Run a suite on a follower's mount in a new three-node cluster, then check and remove the cluster."""
+    cluster = Cluster(Path(tempfile.mkdtemp(prefix="dwc-")))
+    cluster.root.chmod(0o755)  # suites act as other users
+    findings: list[str] = []
+    try:
+        cluster.begin(3)
+        leader = cluster.leader()
+        follower = next(machine for machine in cluster.machines if machine is not leader)
+        scratch = cluster.root / "scratch"
+        scratch.mkdir()
+        place = follower.mount("-o", "allow_other")
+        task = Task(place, folder, scratch, tuple(options.only), options.seconds, options.seed, _say, outcomes)
+        result = suite.run(task)
+        report = follower.ask("fsck", check=False)
+        if report.get("findings_total") != 0:
+            findings.append(f"fsck: {json.dumps(report)}")
+    finally:
+        findings += cluster.end()
+        for line in findings:
+            _say(line)
+    shutil.rmtree(cluster.root)
     return attrs.evolve(result, findings=result.findings + tuple(findings))
 
 
