@@ -68,6 +68,7 @@ MATRIX = {
     "metrics show": (Permission.OBSERVE, AuditClass.NONE),
     "ca rotate": (Permission.OWN, AuditClass.DESTRUCTIVE),
     "upgrade status": (Permission.OBSERVE, AuditClass.NONE),
+    "lock ls": (Permission.OBSERVE, AuditClass.NONE),
     "upgrade finalize": (Permission.OWN, AuditClass.DESTRUCTIVE),
     "ca status": (Permission.OBSERVE, AuditClass.NONE),
     "metrics write": (Permission.OBSERVE, AuditClass.NONE),
