@@ -50,11 +50,11 @@ ALL: Final = (
     ),
     _bug(
         "an append goes where this mount believes the end to be", _CACHE, _FILES,
-        "if handle.append and not is_known:", "if False:",
+        "if appends and not 0 < handle.spell == self._coherence.spell:", "if False:",
     ),
     _bug(
         "an append goes where the kernel believes the end to be, since before others went", _CACHE, _FILES,
-        "is_known = 0 < handle.spell == spell", "is_known = self._coherence.exclusive",
+        "appends and not 0 < handle.spell == self._coherence.spell", "appends and not self._coherence.exclusive",
     ),
     _bug(
         "what was asked before others went is remembered", _CACHE, "dwfs/engine/listener.py",
@@ -63,8 +63,8 @@ ALL: Final = (
     _bug(
         "close sends nothing although another mount is there", _CACHE, _FILES,
         "            await self._flusher.flush_file(handle.number, durable=False, early=True)\n"
-        "        self._hint_error(handle)\n\n    async",
-        "            pass\n\n    async",
+        "        self._hint_error(handle)\n\n    def to_change",
+        "            pass\n\n    def to_change",
     ),
     _bug(
         "fsync does not send", _CACHE, _FILES,

@@ -10,6 +10,7 @@ import pytest
 from dwd.model.ca import RotationStage
 from dwd.model.cluster import NodeAdminState, ReadLevel
 from dwd.model.errors import NamespaceRefusal
+from dwd.model.file_lock import FileLock, LockWait
 from dwd.model.ids import ROOT, BrickId, InodeNumber, LeaseId, LogIndex, NodeId, RequestNumber, SegmentId, SessionId
 from dwd.model.invariants import InvariantViolated
 from dwd.model.protection import Protection
@@ -18,10 +19,12 @@ from dwd.statemachine.apply import apply
 from dwd.statemachine.namespace import leases, tree
 from dwd.statemachine.schema.commands import (
     AdvanceRotation,
+    AppendData,
     BeginRotation,
     CloseSession,
     Command,
     DropConversion,
+    ExpireLocks,
     FileData,
     ForgetSegments,
     LeaveWhiteout,
@@ -34,6 +37,7 @@ from dwd.statemachine.schema.commands import (
     Operation,
     PutBrick,
     PutConversion,
+    PutLocks,
     PutNode,
     PutToken,
     RaiseVersion,
@@ -45,6 +49,7 @@ from dwd.statemachine.schema.commands import (
     RemoveDirectory,
     RemoveXattr,
     Rename,
+    RenewLocks,
     ReturnLeases,
     RevokeLeases,
     SetAttributes,
@@ -134,6 +139,10 @@ def random_operation(volume: Volume, draw: random.Random) -> Operation:
         CloneRange(number, draw.randint(0, 20), 9, other, 0, default=Protection(1, 0)),
         MakeUnnamed(parent, volume.next_number, draw.choice([FILE, DIRECTORY]), 1, 2),
         ReleaseUnnamed(number),
+        PutLocks(number, (), (), LockWait(FileLock(1, False, draw.random() < 0.5, 0, 9), True), draw.random() < 0.5),
+        RenewLocks(draw.random() < 0.5),
+        ExpireLocks(b"s" * 16, seen),
+        AppendData(None, (FileData(number, inline=((0, b"line"),)),)),
         *region_operations(volume, draw),
     ]
     assert {type(c) for c in choices} == set(get_args(Operation))
