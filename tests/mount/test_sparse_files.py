@@ -82,15 +82,15 @@ def test_privileges_are_removed(folder: Path) -> None:
         assert_errno(errno.ENODATA, os.getxattr, file.fileno(), "security.capability")
 
 
-def test_closed_unnamed_file_is_deleted(shared: Volume, folder: Path) -> None:
-    """Its space is freed. With O_EXCL it cannot be linked."""
-    before = _used(shared)
+def test_closed_unnamed_file_is_deleted(volume: Volume) -> None:
+    """Its space is freed. With O_EXCL it cannot be linked. Other tests' buffered data would change a shared volume."""
+    folder = volume.path
     with os.fdopen(os.open(folder, os.O_TMPFILE | os.O_RDWR | os.O_EXCL), "wb", buffering=0) as file:
         file.write(os.urandom(MIB))
         os.fsync(file.fileno())
-        assert _used(shared) == before + MIB
+        assert _used(volume) == MIB
         assert_errno(errno.ENOENT, link_descriptor, file.fileno(), folder / "named")
-    wait_until(lambda: _used(shared) == before, "the file is reaped")
+    wait_until(lambda: _used(volume) == 0, "the file is reaped")
 
 
 def test_unnamed_file_survives_a_daemon_crash(volume: Volume) -> None:

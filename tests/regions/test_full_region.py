@@ -26,9 +26,9 @@ def test_it_waits_says_what_helps_and_goes_on(sites: Callable[..., Site]) -> Non
         os.posix_fallocate(ballast.fileno(), 0, found.f_bavail * found.f_frsize - 40 * MIB)
     wait_until(lambda: "DWFS_VOLUME_FULL" in away.health_codes(), "it has measured", 20)
     before = home.wire.bytes
-    durably(here / "file", os.urandom(3 * MIB))
+    durably(here / "file", os.urandom(MIB))  # one write request, and so one segment
     wait_until(lambda: "not enough free space here" in away.rows()["home"].problem, "it has tried")
-    assert home.wire.bytes - before < MIB
+    assert home.wire.bytes - before < MIB // 2
     for _ in range(10):  # the feed answers between two tries, and that is no end of it
         assert "deletions in the primary region are replicated only after this data" in away.rows()["home"].problem
     assert away.log.count("not enough free space here") == 1
