@@ -101,6 +101,8 @@ class Files:
             await self._truncate_at_open(number, privileged=privileged, is_member=is_member)
         fh = self.opened(number, flags, opener)
         if flags & os.O_ACCMODE != os.O_RDONLY:
+            if self.is_direct(fh):
+                self._handles.file(fh).is_member = is_member
             await self._feeder.settle(number)
         elif (file := self._dirty.get(number)) is None or not file.bytes:
             self._reading.opened(fh, number)
@@ -159,8 +161,8 @@ class Files:
         spell = self._coherence.spell
         if offset + len(data) > FILE_BYTES_MAX:
             raise NamespaceRefusal(errno.EFBIG)
-        if inode.mode & _PRIVILEGES and without_privileges(inode.mode) != inode.mode:
-            await self._drop_privileges(inode)
+        if inode.mode & _PRIVILEGES:
+            await self._drop_privileges(handle, inode)
         if inode.xattr_bytes and not 0 < handle.uncapped == spell:
             await self._drop_capabilities(handle.number)
             handle.uncapped = spell
@@ -384,9 +386,16 @@ class Files:
             self._dirty.touch(inode.number, atime=now, realm=inode.realm)
             self._flusher.written()
 
-    async def _drop_privileges(self, inode: Inode) -> None:
-        """Clear setuid and setgid on write, so that the writer cannot gain the program's privileges."""
+    async def _drop_privileges(self, handle: FileHandle, inode: Inode) -> None:
+        """Clear setuid and setgid on write, so that the writer cannot gain the program's privileges.
+
+        A writer outside the file's group always clears setgid. The kernel does that itself, except for direct I/O.
+        """
         mode = without_privileges(inode.mode)
+        if handle.is_member is not None and mode & stat.S_ISGID and not handle.is_member(inode.gid):
+            mode &= ~stat.S_ISGID
+        if mode == inode.mode:
+            return
         await self._inodes.change(SetAttributes(inode.number, mode=stat.S_IMODE(mode)))
         await drop_attributes((inode.number,))
 

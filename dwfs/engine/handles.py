@@ -12,6 +12,7 @@ with a torn one.
 """
 
 import os
+from collections.abc import Callable
 from typing import Final, TypeVar
 
 import msgspec
@@ -40,6 +41,7 @@ class FileHandle(msgspec.Struct, eq=False):
     spell: int  # Coherence.spell when it was opened
     keeps_pages: bool  # the kernel may keep its previously cached pages
     is_direct: bool = False  # the kernel passes reads and writes on without caching them
+    is_member: Callable[[int], bool] | None = None  # tests the opener's groups, if the handle is direct
     uncapped: int = 1  # the exclusive period in which the file had no capabilities; in the first, the kernel checks
     atime_due: bool = True  # the next read checks whether to update atime
 
