@@ -62,6 +62,7 @@ _ORPHANS_MAX = 10_000  # per message; orphans omitted from a Welcome stay until 
 _SETTLED_S = 5.0  # wait after another mount ends, so that all earlier requests have completed
 _UNWANTED_S = 60.0  # long enough for a recall and a retry
 _RESENT_S = 2.0  # time after its Welcome in which a mount resends unanswered requests
+_RECONNECT_S = 5.0  # time after startup in which a new mount waits for the earlier ones
 _SESSIONS_MAX = 1024  # connected or not, since each keeps its recent outcomes; more are refused
 
 
@@ -220,6 +221,8 @@ class Mounts:
                 "version of both"
             )
         await self.loaded.wait()
+        if hello.session not in self._mounts and self._part.is_alone():
+            await self._wait_for_earlier_mounts(hello.label)
         async with self._admission:
             mount = await self._session(hello)
             mount.away_since = trio.current_time()  # restart the grace period while others are recalled
@@ -236,6 +239,18 @@ class Mounts:
             mount.takes_lasting, mount.version = hello.takes_lasting, hello.version
             self.recalling.look()
             return mount, self._welcome(mount)
+
+    async def _wait_for_earlier_mounts(self, label: str) -> None:
+        """Let the mounts from before startup reconnect: one may have granted locks that the log does not have yet.
+
+        A new mount at the mount point of an earlier one replaces it, as after a reboot, and does not wait.
+        """
+        while True:
+            awaited = [mount for mount in self._mounts.values() if mount.awaited_until == math.inf]
+            deadline = max((mount.away_since + _RECONNECT_S for mount in awaited), default=-math.inf)
+            if trio.current_time() >= deadline or any(mount.label == label for mount in awaited):
+                return
+            await trio.sleep(_LOOK_S / 20)
 
     @property
     def _may_be_exclusive(self) -> bool:

@@ -2,6 +2,7 @@
 
 import os
 import signal
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -41,6 +42,26 @@ def test_locks_of_a_lone_mount_survive_a_restart_and_bind_a_later_mount(volume, 
     run("umount", "--lazy", killed.path)
     holder.begin(WAIT)
     assert holder.result(LOCK_TIMEOUT_S / 2) is None
+
+
+def test_a_new_mount_waits_for_a_lone_mount_that_reconnects_late(volume, lockers):
+    holder = lockers(volume.path / "f")
+    holder("os.fsync(fd)")
+    daemon, mount = volume.daemon(), volume.mounts[0].pid
+    os.kill(daemon, signal.SIGSTOP)
+    assert holder(TAKE) is None  # the log never receives this lock
+    os.kill(mount, signal.SIGSTOP)
+    try:
+        volume.kill_daemon()
+        with ThreadPoolExecutor(1) as pool:
+            second = pool.submit(volume.mount, at="second")
+            volume.wait_for_another_daemon(daemon)
+            time.sleep(2)
+            os.kill(mount, signal.SIGCONT)
+            assert lockers(second.result() / "f")(TAKE) == "EAGAIN"
+    finally:
+        os.kill(mount, signal.SIGCONT)
+    assert holder("os.write(fd, b'kept'), os.fsync(fd)")[0] == 4
 
 
 def test_a_log_opened_by_a_lone_mount_is_followed_correctly_once_it_is_shared(volume):
