@@ -8,6 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from dwd.model.limits import LOCK_TIMEOUT_S
+from tests.harness.versions import create_baseline_volume
 from tests.mount.test_leases import needs_no_daemon, stopped
 from tests.mount.volume import run, wait_until_ended
 from tests.sharing.locker import KINDS
@@ -105,3 +106,13 @@ def test_locks_survive_the_leader_and_a_stalled_mount_is_fenced(three, lockers):
     assert holder(f"{WAIT}, os.pwrite(fd, b'again', 0), os.fsync(fd)") == (None, 5, None)
     assert (there / "f").read_bytes() == b"again"
     leader.serve()
+
+
+def test_locks_held_while_the_upgrade_is_finalized_bind_other_mounts(volumes, lockers):
+    volume = volumes()
+    create_baseline_volume(volume.data)
+    holder, remote = (lockers(volume.mount(at=name) / "f") for name in ("first", "second"))
+    assert holder(TAKE) is None
+    assert volume.ask("upgrade finalize", "--yes")["changed"]
+    assert remote(TAKE) == "EAGAIN"
+    assert holder("os.write(fd, b'kept'), os.fsync(fd)")[0] == 4
