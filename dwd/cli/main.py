@@ -7,9 +7,10 @@ neither a `Refusal` nor a `Fault` is a bug: it prints a traceback and exits with
 
 import argparse
 import os
+import shlex
 import sys
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import nullcontext, suppress
 from functools import partial
 from pathlib import Path
@@ -18,9 +19,11 @@ from typing import Final
 import attrs
 import msgspec
 
+from dwd.cli import backup, drills, recovery, upgrade
 from dwd.cli.admin_client import AdminConnection, NotRunning, ProcessHandle, open_admin
 from dwd.cli.arguments import NotConfirmed, Parser, Usage, add_common, add_verbs, request_of
 from dwd.cli.daemonize import start_background
+from dwd.cli.invocation import Invocation, Performer, ask_daemon
 from dwd.cli.render import confirm, console, print_failure, print_report, print_warnings, progress_bar, report_json
 from dwd.cli.status import print_status
 from dwd.daemon.config import CONFIG_NAME, ServeOptions, default_data, with_config
@@ -39,7 +42,7 @@ from dwd.model.errors import DwError, NotPermitted, Unreachable
 from dwd.model.escaping import read_name, shown_name
 from dwd.model.tiers import Availability, Tier, parse_availability, parse_tier
 from dwd.wire.admin.cluster import INIT, JOIN, TOKEN_CREATE, InitRequest, NodeJoinRequest, TokenReport
-from dwd.wire.admin.command import AnyAdminCommand, PathKind, Request
+from dwd.wire.admin.command import PathKind
 from dwd.wire.admin.debug import DEBUG_BUNDLE, DebugBundleRequest
 from dwd.wire.admin.metrics import (
     METRICS_CERTIFICATE,
@@ -49,10 +52,22 @@ from dwd.wire.admin.metrics import (
     MetricsWriteRequest,
 )
 from dwd.wire.admin.overview import TOP, TopRequest, UiReport
+from dwd.wire.admin.parameters import command_line
 from dwd.wire.admin.protocol import ADMIN_PROTOCOL, Failed, Progress, failed
 from dwd.wire.admin.regions import REGION_TOKEN
-from dwd.wire.admin.registry import CONFIG_CHECK, FSCK, STATUS, STOP, VERBS, VERSION, FsckRequest, StatusRequest
+from dwd.wire.admin.registry import (
+    CONFIG_CHECK,
+    FSCK,
+    STATUS,
+    STOP,
+    VERBS,
+    VERSION,
+    FsckRequest,
+    StatusRequest,
+    schedulable,
+)
 from dwd.wire.admin.reports import ConfigReport, Report, StartReport, StatusReport, StopReport, VersionReport
+from dwd.wire.admin.schedules import SCHEDULE_ADD, ScheduleAddRequest
 
 OK: Final = 0
 FINDINGS: Final = 1
@@ -85,16 +100,6 @@ _START_POLL_S: Final = 0.05
 _ONCE_COLUMNS: Final = 120  # width of non-interactive output
 
 
-@attrs.frozen
-class Invocation:
-    """A parsed admin command with its data directory and progress callback."""
-
-    verb: AnyAdminCommand
-    request: Request
-    data: Path
-    show: Callable[[Progress], None]
-
-
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run one command and return its exit code."""
     if arguments is None:
@@ -118,10 +123,10 @@ def _run(arguments: Sequence[str], *, as_json: bool) -> int:
     if parsed.verb == _SERVE:
         return _serve(parsed, data, as_json=as_json)
     verb = VERBS[parsed.verb]
-    perform = _PERFORMED_HERE.get(verb.name, _ask)
+    perform = _PERFORMED_HERE.get(verb.name, ask_daemon)
     request = request_of(verb, parsed, partial(_complete, data))
     if request.endangers and not parsed.yes:
-        refused = _ask_first(Invocation(verb, request, data, _silent), as_json=as_json)
+        refused = _ask_first(perform, Invocation(verb, request, data, _silent), as_json=as_json)
         if refused is not None:
             return refused
     if verb.name == TOP.name and not as_json:
@@ -135,7 +140,11 @@ def _run(arguments: Sequence[str], *, as_json: bool) -> int:
 def _complete(data: Path, kind: PathKind, typed: str) -> str:
     """Resolve a path argument to the form that the daemon expects. Raises Usage."""
     raw = os.fsencode(typed)
-    if kind is PathKind.FOLDER:
+    if kind is not PathKind.VOLUME and not typed:
+        raise Usage("a path must not be empty")
+    if kind is PathKind.TARGET and (typed == "-" or "://" in typed):
+        return shown_name(raw)
+    if kind is not PathKind.VOLUME:
         return shown_name(os.path.abspath(raw))
     with open_admin(data) as connection:
         status = connection.call(STATUS, StatusRequest(), _silent)
@@ -148,7 +157,7 @@ def _complete(data: Path, kind: PathKind, typed: str) -> str:
     return shown_name(raw if found is None else found)
 
 
-def _ask_first(invocation: Invocation, *, as_json: bool) -> int | None:
+def _ask_first(perform: Performer, invocation: Invocation, *, as_json: bool) -> int | None:
     """Show a dry run and ask for confirmation.
 
     Return None to proceed, or an exit code if the dry run failed. Raises NotConfirmed.
@@ -158,7 +167,7 @@ def _ask_first(invocation: Invocation, *, as_json: bool) -> int | None:
         raise NotConfirmed(
             f"{command} {invocation.request.risk}; cannot prompt for confirmation, so pass --yes to proceed"
         )
-    would = _ask(attrs.evolve(invocation, request=msgspec.structs.replace(invocation.request, dry_run=True)))
+    would = perform(attrs.evolve(invocation, request=msgspec.structs.replace(invocation.request, dry_run=True)))
     if isinstance(would, Failed):
         return _fail(would, as_json=False)
     print_report(console(stderr=True), would)
@@ -320,11 +329,6 @@ def _arguments(options: ServeOptions) -> list[str]:
 # ---- commands with client-side logic ----
 
 
-def _ask(invocation: Invocation) -> Report | Failed:
-    with open_admin(invocation.data) as connection:
-        return connection.call(invocation.verb, invocation.request, invocation.show)
-
-
 def _version(invocation: Invocation) -> Report | Failed:
     ours = VersionReport(version=program_version(), admin_protocol=ADMIN_PROTOCOL)
     try:
@@ -361,7 +365,7 @@ def _asked_to_stop(connection: AdminConnection, invocation: Invocation) -> Repor
 def _fsck(invocation: Invocation) -> Report | Failed:
     """Run fsck in the daemon or, if none is running, in this process under the data directory lock."""
     try:
-        return _ask(invocation)
+        return ask_daemon(invocation)
     except NotRunning:
         from dwd.daemon.app import offline_fsck  # noqa: PLC0415 - see _serve
 
@@ -408,7 +412,7 @@ def _join(invocation: Invocation) -> Report | Failed:
 
 
 def _token_create(invocation: Invocation) -> Report | Failed:
-    answer = _ask(invocation)
+    answer = ask_daemon(invocation)
     if isinstance(answer, TokenReport) and answer.began_to_listen:
         with suppress(OSError):  # the token was created regardless
             print(f"dwd: this node now listens for peers at {answer.address}", file=sys.stderr)
@@ -454,7 +458,26 @@ def _debug_bundle(invocation: Invocation) -> Report | Failed:
     return make_bundle(invocation.data.absolute(), msgspec.convert(invocation.request, DebugBundleRequest))
 
 
-_PERFORMED_HERE: Final[Mapping[str, Callable[[Invocation], Report | Failed]]] = {
+def _schedule_add(invocation: Invocation) -> Report | Failed:
+    """Check the job's command as if it ran now, and schedule it with its paths resolved."""
+    request = msgspec.convert(invocation.request, ScheduleAddRequest)
+    try:
+        words = shlex.split(request.command[0]) if len(request.command) == 1 else list(request.command)
+    except ValueError as error:
+        raise Usage(f"cannot parse the command: {error}") from error
+    parsed = build_parser().parse_args(words[1:] if words[:1] == ["dwd"] else words)
+    verb = schedulable(parsed.verb.split())
+    if parsed.data:
+        raise Usage("give --data before --, as an option of `dwd schedule add`")
+    job = request_of(verb, parsed, partial(_complete, invocation.data))
+    job.check_repeatable()
+    if job.endangers and not parsed.yes:
+        raise NotConfirmed(f"dwd {verb.name} {job.risk}; add --yes to the scheduled command")
+    resolved = msgspec.structs.replace(request, command=command_line(verb, job))
+    return ask_daemon(attrs.evolve(invocation, request=resolved))
+
+
+_PERFORMED_HERE: Final[Mapping[str, Performer]] = {
     VERSION.name: _version,
     STOP.name: _stop,
     FSCK.name: _fsck,
@@ -466,6 +489,11 @@ _PERFORMED_HERE: Final[Mapping[str, Callable[[Invocation], Report | Failed]]] = 
     METRICS_WRITE.name: _metrics_write,
     METRICS_CERTIFICATE.name: _metrics_certificate,
     DEBUG_BUNDLE.name: _debug_bundle,
+    SCHEDULE_ADD.name: _schedule_add,
+    **backup.PERFORMED_HERE,
+    **drills.PERFORMED_HERE,
+    **recovery.PERFORMED_HERE,
+    **upgrade.PERFORMED_HERE,
 }
 
 

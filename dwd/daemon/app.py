@@ -132,7 +132,7 @@ async def _serve(options: ServeOptions) -> None:
         admin = await stack.enter_async_context(open_listener(folder, ADMIN_SOCKET, options.admin_group))
         mounts = await stack.enter_async_context(open_listener(folder, MOUNT_SOCKET))
         gateway = AdminGateway(
-            served(node.answering, stop.set),
+            [*served(node.answering, stop.set), *(one for feature in node.features for one in feature.commands)],
             owner_uid=os.geteuid(),
             peer_of=peer_of,
             audit=_audit,

@@ -93,6 +93,7 @@ async def open_node(options: ServeOptions, *, existing: bool = False) -> AsyncIt
         yield node
         with trio.CancelScope(shield=True, deadline=trio.current_time() + _STOP_S_MAX):
             await node.consensus.flush()
+        await node.stopped()
 
 
 def _begun(folder: DataDirectory, planned: VolumeIdentity | None, options: ServeOptions) -> DiscoveredVolume:

@@ -25,7 +25,9 @@ from dwd.cluster.offline_sessions import OfflineSessions
 from dwd.codec.volume_identity import VolumeIdentity
 from dwd.consensus.consensus import Consensus
 from dwd.consensus.role import NodeRole
+from dwd.daemon import backup_wiring, drill_wiring, recovery_wiring, snapshot_wiring, upgrade_wiring
 from dwd.daemon.config import ServeOptions
+from dwd.daemon.feature import Feature, FeatureContext
 from dwd.daemon.geo_wiring import GeoServices, connect_regions
 from dwd.daemon.operator_files import budget_file, mute_file
 from dwd.daemon.peer_services import LocalServices
@@ -42,6 +44,7 @@ from dwd.files.space import SpaceTracker
 from dwd.files.writer import EarlyAckHooks, FileWriter
 from dwd.gateways.admin.cluster import ClusterServices
 from dwd.gateways.admin.handlers import AdminServices, served_to_nodes
+from dwd.gateways.admin.schedules import served_schedules
 from dwd.gateways.mount.services import MountServices
 from dwd.gateways.web.logins import Logins
 from dwd.geo.io.unshipped_store import UnshippedStore
@@ -82,11 +85,14 @@ from dwd.monitoring.health_scan import every_symptom
 from dwd.monitoring.history import History
 from dwd.monitoring.locks import lock_symptoms
 from dwd.monitoring.overview import Overview
+from dwd.monitoring.sources import MonitoringSource, MonitoringSources
 from dwd.monitoring.status import NodeFacts, StatusService
 from dwd.monitoring.symptoms import lost_mirror_symptoms
 from dwd.net.unix_listener import peer_of
 from dwd.ports import Brick
 from dwd.runtime.tracing import Tracing
+from dwd.scheduler.io.job_process import run_job
+from dwd.scheduler.scheduler import Scheduler
 from dwd.segments.segments import Segments
 from dwd.statemachine.schema.state import State
 from dwd.upgrade.finalize import Upgrade
@@ -143,6 +149,7 @@ class Node:
     mount_services: MountServices
     answering: AdminServices
     tracing: Tracing
+    features: Sequence[Feature]
 
     async def run(self) -> None:
         """Run all background tasks. The first failure cancels the rest."""
@@ -151,6 +158,9 @@ class Node:
             for service in (self.mirroring, self.space, self.answering.health, self.answering.overview, self.abroad):
                 nursery.start_soon(service.run)
             nursery.start_soon(self.consensus.standing.while_leading, self._lead)
+            await self.mounts.loaded.wait()
+            for task in chain.from_iterable(feature.tasks for feature in self.features):
+                nursery.start_soon(task)
 
     async def run_for_fsck(self) -> None:
         """Run only the tasks needed to inspect the volume."""
@@ -161,6 +171,11 @@ class Node:
             nursery.start_soon(self.answering.upgrade.run)
             if not self.mounts.loaded.is_set():
                 nursery.start_soon(partial(self.beginning.perform, in_cluster=True))
+
+    async def stopped(self) -> None:
+        """Run the features' final tasks, after a clean stop."""
+        for task in chain.from_iterable(feature.at_stop for feature in self.features):
+            await task()
 
     async def _sweep(self) -> None:
         """Run garbage sweeps, once everything logged by earlier runs of this node has been applied."""
@@ -283,7 +298,10 @@ def connect(ground: NodeResources, state: State) -> Node:
         ),
     )
     led = _cluster(ground, serving, work, snapshots, membership, abroad)
-    answering = _answering(ground, serving, work, snapshots, led)
+    sources, files = MonitoringSources(), serving.mount_services(consensus, abroad)
+    answering = _answering(ground, serving, work, snapshots, led, sources)
+    features = _features(ground, serving, work, snapshots, files, answering)
+    sources.sources.extend(feature.monitoring for feature in features)
     beginning = _join_up(ground, serving, work, answering, abroad)
     serving.mounts.problems = answering.administration.problems
     return Node(
@@ -303,15 +321,48 @@ def connect(ground: NodeResources, state: State) -> Node:
             led.authority.run,
             *abroad.of_the_leader,
             *work.of_the_leader,
+            *chain.from_iterable(feature.leader_tasks for feature in features),
         ),
         step_down=membership.step_down,
         peering=peering,
         abroad=abroad,
         beginning=beginning,
-        mount_services=serving.mount_services(consensus, abroad),
+        mount_services=files,
         answering=answering,
         tracing=ground.tracing,
+        features=features,
     )
+
+
+def _features(
+    ground: NodeResources,
+    serving: _FileServices,
+    work: _MaintenanceServices,
+    views: ReadViews,
+    files: MountServices,
+    admin: AdminServices,
+) -> list[Feature]:
+    scheduler = Scheduler(serving.metadata, ground.part, SystemClock(), partial(run_job, ground.folder.path.absolute()))
+    context = FeatureContext(
+        folder=ground.folder,
+        places=ground.places,
+        options=ground.options,
+        peering=ground.peering,
+        consensus=ground.consensus,
+        metadata=serving.metadata,
+        segments=serving.segments,
+        views=views,
+        garbage=work.garbage,
+        files=files,
+        admin=admin,
+        scheduler=scheduler,
+    )
+    reports = MonitoringSource(scheduler.symptoms, scheduler.readings, scheduler.protection_rows)
+    wirings = (snapshot_wiring, backup_wiring, recovery_wiring, drill_wiring, upgrade_wiring)
+    return [
+        *(wiring.connect(context) for wiring in wirings),
+        Feature(commands=served_schedules(scheduler), monitoring=reports, tasks=(scheduler.run,)),
+    ]
 
 
 def _cluster(
@@ -410,6 +461,7 @@ def _answering(
     work: _MaintenanceServices,
     snapshots: ReadViews,
     led: ClusterServices,
+    sources: MonitoringSources,
 ) -> AdminServices:
     folder, identity, places = ground.folder, ground.identity, ground.places
     metadata, segments, pacer, healer, mover = serving.metadata, serving.segments, work.pacer, work.healer, work.mover
@@ -437,7 +489,7 @@ def _answering(
     symptoms = partial(every_symptom, administration, history, work.scrubber, led.authority, led.regions.lag)
     upgrade = Upgrade(metadata, places, ground.peering.others, serving.mounts)
     watched = Health(
-        lambda: chain(symptoms(), upgrade.symptoms(), lock_symptoms(metadata.state)),
+        lambda: chain(symptoms(), upgrade.symptoms(), lock_symptoms(metadata.state), sources.symptoms()),
         mute_file(folder.path),
         SystemClock(),
     )
@@ -454,18 +506,13 @@ def _answering(
         pacer,
         led,
         MetricsCollector(
-            administration,
-            work.scrubber,
-            pacer,
-            ground.peering.is_heard,
-            watched,
-            ground.tracing,
-            led.regions.lag.shown,
+            *(administration, work.scrubber, pacer, ground.peering.is_heard, watched, ground.tracing),
+            *(led.regions.lag.shown, sources.readings),
         ),
         watched,
         Overview(
             *(administration, watched, led.nodes, work.scrubber, mover, pacer, SystemClock()),
-            *(led.regions.lag.shown, history),
+            *(led.regions.lag.shown, history, sources.rows),
         ),
         Logins(trio.current_time),
         upgrade,

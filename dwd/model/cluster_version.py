@@ -2,11 +2,12 @@
 
 from typing import Final
 
-from dwd.model.errors import ProtocolMismatch
+from dwd.model.errors import ProtocolMismatch, UpgradeBlocked
 
 BASELINE: Final = 1  # a volume without a version row
 SHARED_FILES: Final = 2  # cluster-wide locks, atomic appends, fallocate, clones and unnamed files
-NEWEST: Final = SHARED_FILES
+DATA_PROTECTION: Final = 2  # snapshots, and the documents that store schedules
+NEWEST: Final = 2
 
 _FEATURES: Final = {
     SHARED_FILES: (
@@ -15,6 +16,8 @@ _FEATURES: Final = {
         "fallocate and hole punching",
         "file clones",
         "O_TMPFILE",
+        "snapshots",
+        "schedules",
     ),
 }
 
@@ -31,3 +34,9 @@ def check_supported(who: str, supports: int, version: int) -> None:
             f"{who} supports cluster versions up to {supports}, but the cluster requires version {version}; "
             "upgrade dwd on that node"
         )
+
+
+def require(version: int, since: int, features: str) -> None:
+    """Raise UpgradeBlocked if a volume at `version` does not have features that version `since` introduced."""
+    if version < since:
+        raise UpgradeBlocked(f"{features} require cluster version {since}; run `dwd upgrade finalize` first")

@@ -5,8 +5,8 @@ from typing import Final
 
 from dwd.model.errors import Refusal
 
-_TYPED: Final = re.compile(r"([0-9]{1,9})([smhd])", re.ASCII)
-_SECONDS: Final = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
+_TYPED: Final = re.compile(r"([0-9]{1,9})([smhdw])", re.ASCII)
+_SECONDS: Final = {"s": 1, "m": 60, "h": 3600, "d": 86_400, "w": 7 * 86_400}
 DURATION_S_MAX: Final = 365 * 86_400
 
 

@@ -157,6 +157,12 @@ class NameTaken(Refusal):
     errno = errno.EEXIST
 
 
+class NotFound(Refusal):
+    """No snapshot, backup, job or other named object has that name."""
+
+    code = "not-found"
+
+
 class UnknownNode(Refusal):
     """No node has this name or id, or the node was removed."""
 

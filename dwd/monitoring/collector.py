@@ -36,6 +36,7 @@ class MetricsCollector:
     health: Health
     tracing: Tracing
     regions: Callable[[], Iterable[RegionRow]]  # the other regions; known on the leader only
+    others: Callable[[], Iterable[Reading]] = tuple
     _last_s: float = attrs.field(default=0.0, init=False)
 
     def readings(self) -> list[Reading]:
@@ -55,6 +56,7 @@ class MetricsCollector:
             *self._mounts(),
             *self._findings(),
             *self._tracing(),
+            *self.others(),
             *self.administration.mounts.measures.readings(),
         ]
         self._last_s = trio.current_time() - begun

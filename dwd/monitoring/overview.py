@@ -3,7 +3,7 @@
 It reads only memory and neither blocks nor takes locks. The history uses the same counters as the metrics endpoint.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Final, Literal
 
 import attrs
@@ -21,7 +21,7 @@ from dwd.monitoring.status import StatusService, shown_healing, shown_scrub
 from dwd.ports import WallClock
 from dwd.runtime.aligned_ticks import next_beat
 from dwd.statemachine.schema.shared_rows import used_bytes
-from dwd.wire.admin.overview import OverviewReport, Repair
+from dwd.wire.admin.overview import OverviewReport, ProtectionRow, Repair
 from dwd.wire.admin.protection import DrainRow
 from dwd.wire.admin.regions import RegionRow
 from dwd.wire.admin.reports import BrickStatus
@@ -47,6 +47,7 @@ class Overview:
     clock: WallClock
     regions: Callable[[], Sequence[RegionRow]]
     history: History
+    protection_rows: Callable[[], Iterable[ProtectionRow]] = tuple
 
     async def run(self) -> None:
         """Record history samples until cancelled."""
@@ -95,6 +96,7 @@ class Overview:
             cluster_version=services.metadata.state.version,
             newest_version=NEWEST,
             file_locks=services.metadata.state.locks.count,
+            data_protection=tuple(self.protection_rows()),
         )
 
     def _repair(self) -> Repair:

@@ -13,7 +13,7 @@ from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import ROOT, LogIndex
 from dwd.model.inode import Inode
 from dwd.model.invariants import invariant
-from dwd.statemachine.cluster import bricks, ca, epochs, nodes, version
+from dwd.statemachine.cluster import bricks, ca, documents, epochs, nodes, version
 from dwd.statemachine.geo import (
     merge,
     outbox,
@@ -53,6 +53,7 @@ from dwd.statemachine.schema.commands import (
 )
 from dwd.statemachine.schema.file_commands import Allocate, CloneRange, MakeUnnamed, ReleaseUnnamed
 from dwd.statemachine.schema.outcomes import Done, Outcome, Refused
+from dwd.statemachine.schema.protection_commands import PutDocument
 from dwd.statemachine.schema.state import State
 
 _ClusterSetting: TypeAlias = (
@@ -61,6 +62,7 @@ _ClusterSetting: TypeAlias = (
     | commands.RaiseVersion
     | commands.SetReadLevel
     | commands.SetVolumeReadLevel
+    | PutDocument
 )
 
 
@@ -167,7 +169,7 @@ def _dispatch(state: State, operation: Operation) -> Done:  # noqa: C901, PLR091
             return nodes.perform(state, operation)
         case commands.BeginRotation() | commands.AdvanceRotation() | commands.RaiseVersion():
             return _dispatch_cluster(state, operation)
-        case commands.SetReadLevel() | commands.SetVolumeReadLevel():
+        case commands.SetReadLevel() | commands.SetVolumeReadLevel() | PutDocument():
             return _dispatch_cluster(state, operation)
         case commands.TakeNumbers():
             return sessions.take_numbers(state, operation)
@@ -193,6 +195,8 @@ def _dispatch_cluster(state: State, operation: _ClusterSetting) -> Done:
             return read_levels.set_read_level(state, operation)
         case commands.SetVolumeReadLevel():
             return read_levels.set_volume_read_level(state, operation)
+        case PutDocument():
+            return documents.put_document(state, operation)
         case _:
             assert_never(operation)
 

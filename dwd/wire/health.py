@@ -207,6 +207,38 @@ UPGRADE_PENDING: Final = _code(
     "Once every node is upgraded and no rollback is needed, run `dwd upgrade finalize`. It enables "
     f"{', '.join(features_after(BASELINE))}.",
 )  # fmt: skip
+UPGRADE_FAILED: Final = _code(
+    "UPGRADE_FAILED", Severity.WARNING, "a rolling upgrade failed or was interrupted",
+    "`dwd upgrade status` shows each node. Run `dwd upgrade start` again, or `dwd upgrade rollback`.",
+)  # fmt: skip
+DATA_ON_ONE_NODE: Final = _code(
+    "DATA_ON_ONE_NODE", Severity.WARNING, "some data would be unreadable if one node stopped",
+    "Keep all nodes running while the data is re-encoded; `dwd heal status` shows the progress.",
+)  # fmt: skip
+SHARED_DEVICE: Final = _code(
+    "SHARED_DEVICE", Severity.INFO, "several bricks are on one device, so they fail together",
+    "Add bricks on other devices with `dwd brick add DIR`, or add nodes.",
+)  # fmt: skip
+REGION_CONFLICTS: Final = _code(
+    "REGION_CONFLICTS", Severity.WARNING, "concurrent changes in different regions have left conflicts",
+    "List them with `dwd conflict ls`, and resolve each with `dwd conflict resolve`.",
+)  # fmt: skip
+CHECKPOINT_FAILED: Final = _code(
+    "CHECKPOINT_FAILED", Severity.WARNING, "the latest metadata checkpoint could not be written to the bricks",
+    "Free up space on the bricks or repair them, then run `dwd schedule run checkpoint`.",
+)  # fmt: skip
+BACKUP_FAILED: Final = _code(
+    "BACKUP_FAILED", Severity.WARNING, "a scheduled backup or its verification failed, or the backup is too old",
+    "`dwd schedule history NAME` shows the cause. Fix it, then run `dwd schedule run NAME`.",
+)  # fmt: skip
+DRILL_FAILED: Final = _code(
+    "DRILL_FAILED", Severity.WARNING, "a scheduled recovery drill failed or missed its targets",
+    "`dwd drill report` shows the failed step. Fix it, then run `dwd schedule run NAME`.",
+)  # fmt: skip
+JOB_FAILED: Final = _code(
+    "JOB_FAILED", Severity.WARNING, "a scheduled job failed or is overdue",
+    "`dwd schedule history NAME` shows the cause. Fix it, then run `dwd schedule run NAME`.",
+)  # fmt: skip
 
 CODES: Final = MappingProxyType(
     {
@@ -214,12 +246,12 @@ CODES: Final = MappingProxyType(
         for code in (
             *(NO_LEADER, NODE_REMOVED, NODE_RECOVERING, NODE_UNREACHABLE, REPLICAS_DIFFER, SNAPSHOT_FAILED, CLOCK_SKEW),
             *(ROTATION_WAITS, REGION_AWAY, REGION_REMOVED, REGION_LAGS, REGION_DIFFERS, REGION_UNSHIPPED),
-            BYTES_MISSING,
+            *(REGION_CONFLICTS, BYTES_MISSING),
             *(BRICK_MISSING, BRICK_FAULTED, BRICK_SUSPECTED, BRICK_FOREIGN, BRICK_EJECTED, METADATA_MIRRORS),
             *(BRICKS_FULL, PROTECTION_FALLBACK, SEGMENTS_LOST, ZERO_MARGIN, DEGRADED, DAMAGED, AT_FALLBACK),
-            *(FEW_DOMAINS, SETTING_UNMET),
+            *(DATA_ON_ONE_NODE, FEW_DOMAINS, SHARED_DEVICE, SETTING_UNMET),
             *(CONVERSION_WAITS, VOLUME_FULL, VOLUME_FILLS, METADATA_FULL, SCRUB_LATE, METRICS_UNSERVED),
-            *(LOCKS_LOST, UPGRADE_PENDING),
+            *(LOCKS_LOST, UPGRADE_FAILED, UPGRADE_PENDING, CHECKPOINT_FAILED, BACKUP_FAILED, DRILL_FAILED, JOB_FAILED),
         )
     }
 )

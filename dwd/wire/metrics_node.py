@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from dwd.model.limits import NODES_MAX
+from dwd.model.limits import JOBS_MAX, NODES_MAX
 from dwd.model.region import REGIONS_MAX
 from dwd.wire.health import CODES, SEVERITIES
 from dwd.wire.metric import Label, counter, gauge, histogram
@@ -232,7 +232,19 @@ TRACE_SPANS: Final = counter(
 )
 TRACE_FAILURES: Final = counter("dwfs_trace_export_failures_total", "Failed attempts to export spans to the collector.")
 
+_JOB: Final = Label("name", most=JOBS_MAX + 8)  # including the built-in jobs
+_SCENARIO: Final = Label("scenario", ("brick", "node", "quorum", "site"))
+JOB_OK: Final = gauge("dwfs_job_ok", "0 if a scheduled job's latest run failed or it is overdue, otherwise 1.", _JOB)
+JOB_SUCCEEDED: Final = gauge(
+    "dwfs_job_last_success_timestamp_seconds", "Unix time of a scheduled job's latest successful run.", _JOB
+)
+SNAPSHOTS: Final = gauge("dwfs_snapshots", "Snapshots of the volume.")
+BACKUP_CREATED: Final = gauge("dwfs_backup_timestamp_seconds", "Unix time of the state in the latest backup.")
+DRILL_RPO: Final = gauge("dwfs_drill_rpo_seconds", "Recovery point measured by the latest drill.", _SCENARIO)
+DRILL_RTO: Final = gauge("dwfs_drill_rto_seconds", "Recovery time measured by the latest drill.", _SCENARIO)
+
 NODE_METRICS: Final = (
+    *(JOB_OK, JOB_SUCCEEDED, SNAPSHOTS, BACKUP_CREATED, DRILL_RPO, DRILL_RTO),
     *(BUILD_INFO, VOLUME_INFO, CLUSTER_VERSION, CLUSTER_VERSION_SUPPORTED, FILE_LOCKS, SCRAPE_SECONDS),
     *(VOLUME_SIZE, VOLUME_AVAILABLE, VOLUME_USED, VOLUME_STORED, VOLUME_INLINE, VOLUME_INODES, METADATA_FREE),
     *(BRICK_SIZE, BRICK_FREE, BRICK_ONLINE, BRICK_FAULTS, BRICK_LATENCY, BRICKS, BRICKS_STANDING),

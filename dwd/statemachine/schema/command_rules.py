@@ -12,7 +12,7 @@ from typing import Final, TypeVar, cast, get_args
 import attrs
 
 from dwd.model.ids import InodeNumber
-from dwd.statemachine.schema import commands, file_commands, region_commands
+from dwd.statemachine.schema import commands, file_commands, protection_commands, region_commands
 from dwd.statemachine.schema.commands import Operation, Shippable
 from dwd.statemachine.schema.state import State
 
@@ -113,6 +113,8 @@ RULES: Final = checked_rules([
         commands.MakeVolume, commands.OpenEpoch, commands.PutNode, commands.PutToken, commands.UseToken,
         commands.BeginRotation, commands.AdvanceRotation, commands.RaiseVersion,
     ),
+    # So do its schedules and snapshots.
+    *_internal(protection_commands.PutDocument),
     # Geo-replication itself. Where other regions must learn of these, their own handlers write the outbox.
     *_internal(
         commands.Replicate, commands.Transfer, region_commands.CreateRegionGroup, region_commands.JoinRegionGroup,

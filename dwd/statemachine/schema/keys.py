@@ -321,6 +321,16 @@ def lock_holder(holder: SessionId) -> bytes:
     return b"k" + holder
 
 
+def document(kind: str, name: str) -> bytes:
+    """Return a key of table d: the documents of services, by kind and name."""
+    return b"d" + kind.encode() + b"\0" + name.encode()
+
+
+def documents(kind: str) -> tuple[bytes, bytes]:
+    """Return the start and end keys of one kind of document."""
+    return document(kind, ""), b"d" + kind.encode() + b"\1"
+
+
 def number_of(key: bytes) -> int:
     """Return the number that follows the table letter in a key."""
     return int.from_bytes(key[1:9], "big")

@@ -387,6 +387,13 @@ class MergedRecord(msgspec.Struct, frozen=True, array_like=True):
     number: InodeNumber  # the merged directory
 
 
+class DocumentRecord(msgspec.Struct, frozen=True, array_like=True):
+    """Table d: a JSON document that a service keeps and the state machine does not interpret."""
+
+    changed: LogIndex
+    value: bytes
+
+
 _T = TypeVar("_T")
 
 
@@ -428,3 +435,4 @@ REGION = Format(RegionRecord)
 REALM = Format(RealmRecord)
 NAME = Format(NameRecord)
 MERGED = Format(MergedRecord)
+DOCUMENT = Format(DocumentRecord)

@@ -39,11 +39,20 @@ class Routing(enum.Enum):
     LEADER_OR_LOCAL = enum.auto()  # the leader if it is reachable, otherwise the receiving node
 
 
+class Scheduling(enum.Enum):
+    """Whether `dwd schedule add` accepts a command, and the node that then runs it."""
+
+    NEVER = enum.auto()
+    ON_NODE = enum.auto()  # the node on which it was scheduled, because it uses that host's files or environment
+    ON_LEADER = enum.auto()
+
+
 class PathKind(enum.StrEnum):
     """The kind of a path argument, which determines how the command line resolves it."""
 
     VOLUME = "volume"  # relative to the volume's root; the user may also give a path on a mount
     FOLDER = "folder"  # a path on the daemon's host
+    TARGET = "target"  # the same, or a URL, or - for a standard stream
 
 
 def option(description: str, path: PathKind | None = None) -> msgspec.Meta:
@@ -69,6 +78,9 @@ class Request(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
         """The risk, as a phrase that follows the command name in a sentence."""
         return "may lose data or reduce redundancy"
 
+    def check_repeatable(self) -> None:
+        """Raise Refusal if this request cannot succeed more than once, and so must not be scheduled."""
+
 
 RequestT_co = TypeVar("RequestT_co", bound=Request, covariant=True)
 ReportT_co = TypeVar("ReportT_co", bound=Report, covariant=True)
@@ -86,6 +98,7 @@ class AdminCommand(Generic[RequestT_co, ReportT_co]):
     audit: AuditClass
     streams: bool = False  # long-running: reports progress, and stops waiting if the caller disconnects
     routing: Routing = Routing.LOCAL
+    scheduling: Scheduling = Scheduling.NEVER
 
     @property
     def words(self) -> tuple[str, ...]:

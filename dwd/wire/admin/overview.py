@@ -62,6 +62,15 @@ class Repair(msgspec.Struct, frozen=True, kw_only=True):
     scrub: ScrubReport
 
 
+class ProtectionRow(msgspec.Struct, frozen=True, kw_only=True):
+    """The state of one protective measure, such as snapshots, backups or a scheduled job."""
+
+    subject: str
+    ok: bool
+    last_success: UnixTime | None
+    detail: str
+
+
 class OverviewReport(Report, frozen=True, kw_only=True):
     """An overview of a node and its volume. Findings and bricks are truncated; the totals count all."""
 
@@ -95,6 +104,7 @@ class OverviewReport(Report, frozen=True, kw_only=True):
     cluster_version: int = BASELINE
     newest_version: int = BASELINE  # the newest cluster version that this node supports
     file_locks: int = 0  # held or awaited
+    data_protection: tuple[ProtectionRow, ...] = ()
 
 
 class UiReport(Report, frozen=True, kw_only=True):

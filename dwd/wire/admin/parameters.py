@@ -6,7 +6,7 @@ import attrs
 import msgspec
 
 from dwd.model.invariants import invariant
-from dwd.wire.admin.command import PathKind
+from dwd.wire.admin.command import AnyAdminCommand, PathKind, Request
 
 _KINDS: Final[dict[type, type]] = {
     msgspec.inspect.BoolType: bool,
@@ -71,3 +71,23 @@ def _unwrapped(info: msgspec.inspect.Type) -> tuple[dict[str, object], str, msgs
         return {}, "", info
     schema = info.extra_json_schema or {}
     return info.extra or {}, str(schema.get("description", "")), info.type
+
+
+def command_line(command: AnyAdminCommand, request: Request) -> tuple[str, ...]:
+    """Return the arguments of `dwd` that reproduce a request. Paths stay escaped, and defaults are left out."""
+    options: list[str] = []
+    positionals: list[str] = []
+    for parameter, field in zip(parameters(command.request), msgspec.structs.fields(request), strict=True):
+        value = getattr(request, field.name)
+        values = value if parameter.many else ("" if value is None else value,)
+        if parameter.positional:
+            positionals += map(str, values)
+        elif value != field.default:
+            options += [parameter.option] if parameter.kind is bool else [f"{parameter.option}={one}" for one in values]
+    while positionals and not positionals[-1]:
+        positionals.pop()
+    if request.endangers:
+        options.append("--yes")
+    if any(one.startswith("-") for one in positionals):
+        return (*command.words, *options, "--", *positionals)
+    return (*command.words, *positionals, *options)

@@ -4,27 +4,42 @@ Each command group exports its own `COMMANDS`; this module defines those that co
 docs/development/adding-an-admin-command.md.
 """
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from types import MappingProxyType
 from typing import Annotated, Final
 
+from dwd.model.errors import Refusal
 from dwd.model.invariants import invariant
 from dwd.wire.admin import (
+    backup,
     bricks,
     ca,
     cluster,
     conflicts,
     debug,
+    drills,
     geo,
     health,
     locks,
     metrics,
     overview,
     protection,
+    recovery,
     regions,
+    schedules,
+    snapshots,
     upgrade,
 )
-from dwd.wire.admin.command import AdminCommand, AnyAdminCommand, AuditClass, Permission, Request, argument, option
+from dwd.wire.admin.command import (
+    AdminCommand,
+    AnyAdminCommand,
+    AuditClass,
+    Permission,
+    Request,
+    Scheduling,
+    argument,
+    option,
+)
 from dwd.wire.admin.reports import (
     ConfigReport,
     FsckReport,
@@ -90,7 +105,7 @@ CONFIG_CHECK: Final = AdminCommand(
 )  # fmt: skip
 FSCK: Final = AdminCommand(
     "fsck", "check every inode, extent, segment and shard; exit code 1 if problems are found",
-    FsckRequest, FsckReport, Permission.OPERATE, AuditClass.READ, streams=True,
+    FsckRequest, FsckReport, Permission.OPERATE, AuditClass.READ, streams=True, scheduling=Scheduling.ON_LEADER,
 )  # fmt: skip
 VOLUME_SHOW: Final = AdminCommand(
     "volume show", "show the volume's id, protection mode and format versions",
@@ -113,6 +128,11 @@ VERBS: Final = _registry(
     *ca.COMMANDS,
     *upgrade.COMMANDS,
     *locks.COMMANDS,
+    *snapshots.COMMANDS,
+    *backup.COMMANDS,
+    *recovery.COMMANDS,
+    *drills.COMMANDS,
+    *schedules.COMMANDS,
     *regions.COMMANDS,
     *geo.COMMANDS,
     *conflicts.COMMANDS,
@@ -121,3 +141,12 @@ VERBS: Final = _registry(
     *overview.COMMANDS,
     *debug.COMMANDS,
 )
+
+
+def schedulable(arguments: Sequence[str]) -> AnyAdminCommand:
+    """Return the command with which a job's arguments begin. Raises Refusal if it cannot be scheduled."""
+    allowed = [verb for verb in VERBS.values() if verb.scheduling is not Scheduling.NEVER]
+    for verb in allowed:
+        if tuple(arguments[: len(verb.words)]) == verb.words:
+            return verb
+    raise Refusal(f"this command cannot be scheduled; use one of: {', '.join(verb.name for verb in allowed)}")

@@ -36,7 +36,7 @@ def asked(monkeypatch: pytest.MonkeyPatch) -> list[main.Invocation]:
             ok=False, nodes=(2,), voters=3, needed=2, left=1, unreadable=0, zero_margin=0, reasons=("no",)
         )
 
-    monkeypatch.setattr(main, "_ask", ask)
+    monkeypatch.setattr(main, "ask_daemon", ask)
     monkeypatch.setitem(main._PERFORMED_HERE, "node ok-to-stop", ask)
     return invocations
 

@@ -308,7 +308,7 @@ def run_program(*arguments: str, code: str = "", **environment: str) -> subproce
 
 def test_a_bug_exits_70(tmp_path: Path) -> None:
     """A trace on stderr, an error object on stdout, and never 1: that means findings."""
-    done = run_program("status", "--json", "--data", str(tmp_path), code="cli.open_admin = None")
+    done = run_program("status", "--json", "--data", str(tmp_path), code="cli.ask_daemon = None")
     assert done.returncode == 70
     assert json.loads(done.stdout)["error"]["code"] == "bug"
     assert "Traceback" in done.stderr

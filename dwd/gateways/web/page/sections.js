@@ -206,6 +206,18 @@ export function showBricks(overview) {
   });
 }
 
+export function showProtection(overview) {
+  const place = byId("protection");
+  if (overview.data_protection.length === 0) return none(place, "No snapshots, backups or scheduled jobs.");
+  const columns = [["Measure", ""], ["State", ""], ["Last success", "number"], ["Details", "wide"]];
+  table(place, "Data protection", columns, overview.data_protection, (row) => row.subject, (cells, row) => {
+    say(cells[0], row.subject);
+    chip(cells[1], row.ok ? "ok" : "failed", row.ok ? "ok" : "error");
+    say(cells[2], row.last_success === null ? "never" : `${since(overview.time, row.last_success)} ago`);
+    say(cells[3], row.detail);
+  });
+}
+
 export function showNodes(overview) {
   byId("nodes-panel").hidden = overview.nodes.length === 0;
   if (overview.nodes.length === 0) return;

@@ -374,7 +374,8 @@ def pinned(name: str) -> dict[str, bytes]:
 def test_commands_have_not_changed() -> None:
     """Every log that was ever written can be replayed, and the same commands are written as ever."""
     golden = pinned("commands_v1.21.txt")
-    elsewhere = {*get_args(LeaseOperation), *map(type, test_version_2_formats.OPERATIONS)}  # and test_leases.py
+    later = test_version_2_formats  # and test_leases.py
+    elsewhere = {*get_args(LeaseOperation), *map(type, (*later.OPERATIONS, *later.PROTECTION))}
     assert {type(o) for o in OPERATIONS} == set(get_args(Operation)) - elsewhere
     assert golden.keys() == {label_of(o) for o in OPERATIONS}
     for operation in OPERATIONS:

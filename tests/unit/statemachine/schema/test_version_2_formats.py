@@ -4,7 +4,7 @@ from pathlib import Path
 
 from dwd.model.file_lock import FileLock, LockWait
 from dwd.model.protection import Protection
-from dwd.statemachine.schema import commands, file_commands, records
+from dwd.statemachine.schema import commands, file_commands, protection_commands, records
 from dwd.statemachine.schema.commands import Command, FileData, decode_command, encode_command
 
 GOLDEN = Path(__file__).parents[3] / "golden"
@@ -21,6 +21,7 @@ OPERATIONS = (
     file_commands.MakeUnnamed(1, 7, 0o100600, 1000, 1001, 0o66),
     file_commands.ReleaseUnnamed(7),
 )
+PROTECTION = (protection_commands.PutDocument("schedules", "nightly", b"{}", 9),)
 ROWS = {
     "version": (records.VERSION, records.VersionRecord(9, 2)),
     "count": (records.COUNT, records.CountRecord(9, 3)),
@@ -37,6 +38,13 @@ def test_commands_have_not_changed():
     golden = pinned("commands_v2.txt")
     for operation in OPERATIONS:
         command, raw = Command(1, operation, SESSION, 2, 1), golden[type(operation).__name__]
+        assert (encode_command(command), decode_command(raw)) == (raw, command)
+
+
+def test_protection_commands_have_not_changed():
+    golden = pinned("commands_v2.1.txt")
+    for operation in PROTECTION:
+        command, raw = Command(1, operation), golden[type(operation).__name__]
         assert (encode_command(command), decode_command(raw)) == (raw, command)
 
 

@@ -1,0 +1,1 @@
+"""Snapshots, backup, restore and disaster recovery drills."""

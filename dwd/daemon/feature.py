@@ -1,0 +1,52 @@
+"""The interface by which a self-contained feature, such as backup, attaches to a node."""
+
+from collections.abc import Awaitable, Callable, Sequence
+from typing import TypeAlias
+
+import attrs
+
+from dwd.bricks.io.locations import BrickLocations
+from dwd.consensus.consensus import Consensus
+from dwd.daemon.config import ServeOptions
+from dwd.daemon.peering import Peering
+from dwd.gateways.admin.handlers import AdminServices
+from dwd.gateways.admin.server import BoundAdminCommand
+from dwd.gateways.mount.services import MountServices
+from dwd.host.data_dir import DataDirectory
+from dwd.maintenance.gc import GarbageCollector
+from dwd.metadata.metadata import Metadata
+from dwd.metadata.read_views import ReadViews
+from dwd.monitoring.sources import MonitoringSource
+from dwd.scheduler.scheduler import Scheduler
+from dwd.segments.segments import Segments
+
+Task: TypeAlias = Callable[[], Awaitable[None]]
+
+
+@attrs.frozen(kw_only=True)
+class FeatureContext:
+    """The resources and services of a node that features build on."""
+
+    folder: DataDirectory
+    places: BrickLocations
+    options: ServeOptions
+    peering: Peering
+    consensus: Consensus
+    metadata: Metadata
+    segments: Segments
+    views: ReadViews
+    garbage: GarbageCollector
+    files: MountServices
+    admin: AdminServices
+    scheduler: Scheduler
+
+
+@attrs.frozen(kw_only=True)
+class Feature:
+    """What a feature adds to a node."""
+
+    commands: Sequence[BoundAdminCommand] = ()  # served on the receiving node
+    monitoring: MonitoringSource = attrs.field(factory=MonitoringSource)
+    tasks: Sequence[Task] = ()  # run on every node, once it can serve
+    leader_tasks: Sequence[Task] = ()
+    at_stop: Sequence[Task] = ()  # run after a clean stop, once the state store is flushed

@@ -1,0 +1,38 @@
+"""The reports of services that monitoring does not know, because they are in higher layers."""
+
+from collections.abc import Callable, Iterable
+from itertools import chain
+
+import attrs
+
+from dwd.wire.admin.overview import ProtectionRow
+from dwd.wire.health import Symptom
+from dwd.wire.metric import Reading
+
+
+@attrs.frozen
+class MonitoringSource:
+    """One service's health findings, metrics and dashboard rows. Each function returns without waiting."""
+
+    symptoms: Callable[[], Iterable[Symptom]] = tuple
+    readings: Callable[[], Iterable[Reading]] = tuple
+    rows: Callable[[], Iterable[ProtectionRow]] = tuple
+
+
+@attrs.frozen(eq=False)
+class MonitoringSources:
+    """All sources of a node."""
+
+    sources: list[MonitoringSource] = attrs.field(factory=list)
+
+    def symptoms(self) -> Iterable[Symptom]:
+        """Return the health findings."""
+        return chain.from_iterable(source.symptoms() for source in self.sources)
+
+    def readings(self) -> Iterable[Reading]:
+        """Return the metrics."""
+        return chain.from_iterable(source.readings() for source in self.sources)
+
+    def rows(self) -> Iterable[ProtectionRow]:
+        """Return the dashboard rows."""
+        return chain.from_iterable(source.rows() for source in self.sources)

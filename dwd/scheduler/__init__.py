@@ -1,0 +1,1 @@
+"""The persistent scheduler of periodic jobs."""

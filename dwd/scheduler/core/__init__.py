@@ -1,0 +1,1 @@
+"""The timing rules of jobs."""
