@@ -103,6 +103,7 @@ def _client_options(mountpoint: Path, volume: VolumeOptions, options: MountOptio
         label=shown_name(os.fsencode(mountpoint))[:LABEL_CHARACTERS_MAX],
         timeout=options.timeout,
         start_daemon=EmbeddedDaemon(volume).start,
+        snapshot=options.snapshot,
     )
 
 

@@ -12,6 +12,7 @@ from typing import Final
 import attrs
 
 from dwd.model.errors import BadConfig
+from dwd.model.names import check_name
 from dwd.model.tiers import Availability, Tier
 from dwd.model.units import GIB, KIB, MIB, TIB
 from dwfs.cache.blocks import CACHE_BYTES_MAX
@@ -36,6 +37,7 @@ _SWITCHES: Final = (
 _VALUED: Final = (
     "timeout=SECONDS",
     "fsname=NAME",
+    "snapshot=NAME",
     "trace_rate=R",
     "cache_memory=SIZE",
     "cache_dir=DIR",
@@ -60,6 +62,7 @@ class MountOptions:
     local_locks: bool = False  # file locks exclude only processes on this mount
     timeout: float = TIMEOUT_DEFAULT_S  # seconds to wait for an unresponsive daemon
     fsname: str | None = None
+    snapshot: str | None = None  # mount this snapshot, read-only
     trace_rate: float | None = None  # fraction of operations sampled; None uses the daemon's rate
     cache_memory: int = CACHE_BYTES_MAX  # size of the block cache
     cache_dir: Path | None = None  # None disables the disk cache
@@ -128,7 +131,10 @@ def parse_options(words: Iterable[str], *, is_root: bool) -> MountOptions:
         is_sized |= word.startswith("cache_size=")
     if is_sized and options.cache_dir is None:
         raise BadConfig("mount option cache_size applies to the disk cache; set its location with cache_dir=DIR")
-    return options
+    if options.snapshot is None:
+        return options
+    check_name("snapshot", options.snapshot)
+    return attrs.evolve(options, read_only=True, local_locks=True)  # mount(8) passes rw by default
 
 
 def _with_cache_option(options: MountOptions, word: str) -> MountOptions | None:
@@ -152,8 +158,8 @@ def _with_option(options: MountOptions, word: str) -> MountOptions:
         return attrs.evolve(options, timeout=_timeout(value))
     if name == "trace_rate":
         return attrs.evolve(options, trace_rate=_rate(value))
-    if name == "fsname" and value:
-        return attrs.evolve(options, fsname=value)
+    if name in {"fsname", "snapshot"} and value:
+        return attrs.evolve(options, fsname=value) if name == "fsname" else attrs.evolve(options, snapshot=value)
     if word in _FOR_THE_KERNEL:
         return attrs.evolve(options, kernel=(*options.kernel, word))
     if word in _DEFAULTS:

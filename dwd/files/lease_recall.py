@@ -11,7 +11,7 @@ are refused.
 
 import logging
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from functools import partial
 from typing import Final, Protocol, TypeAlias
 
@@ -107,6 +107,15 @@ class LeaseRecaller:
         if len(self._waiting) >= _WAITING_MAX:
             raise Overloaded(f"{_WAITING_MAX} requests are waiting for mounts to return their leases; try again later")
         self._wait(obstacles, go_on)
+
+    async def recall_writers(self, but: Container[SessionId]) -> None:
+        """Wait until the current write leases of all other sessions have ended. Raises Overloaded."""
+        records = leases.table(self._metadata.state).by_id.values()
+        held = {one.id for one in records if one.writes and one.session not in but}
+        if held:
+            ended = trio.Event()
+            self.when_clear(lambda: set(filter(self._stands, held)), ended.set)
+            await ended.wait()
 
     def look(self) -> None:
         """Signal that leases were recalled or have ended, or that a holder has reconnected."""

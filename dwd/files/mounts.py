@@ -44,6 +44,7 @@ from dwd.statemachine.schema.records import LockHolderState
 from dwd.statemachine.schema.state import State
 from dwd.wire.messages import (
     PROTOCOL_VERSION,
+    FlushRequested,
     Granted,
     Hello,
     Logged,
@@ -63,6 +64,7 @@ _SETTLED_S = 5.0  # wait after another mount ends, so that all earlier requests 
 _UNWANTED_S = 60.0  # long enough for a recall and a retry
 _RESENT_S = 2.0  # time after its Welcome in which a mount resends unanswered requests
 _RECONNECT_S = 5.0  # time after startup in which a new mount waits for the earlier ones
+_FLUSH_POLL_S = 0.005
 _SESSIONS_MAX = 1024  # connected or not, since each keeps its recent outcomes; more are refused
 
 
@@ -93,6 +95,7 @@ class Mount:
     away_since: float = 0.0
     awaited_until: float = -math.inf  # until then it may resend write-back changes from before startup
     recalled: trio.Event = attrs.field(factory=trio.Event)
+    flushed: int = 0  # the latest flush request that it has confirmed
 
 
 class Mounts:
@@ -116,7 +119,7 @@ class Mounts:
         self.locks = LockMonitor(metadata, self)
         self.lasting = ReplyInvalidator()
         self._is_shared = False  # permanent once set: other nodes may have mounts
-        self._volume = volume
+        self.volume = volume
         self._metadata = metadata
         self._orphans = orphans
         self._space = space
@@ -127,6 +130,7 @@ class Mounts:
         self._admission = trio.Lock()  # serializes Hello requests, which decide exclusivity
         self._unwanted_until = 0.0  # no mount may be exclusive until then
         self._ended_at = 0.0  # when a session last ended
+        self._flushes = 0  # flush requests since startup
 
     def load(self) -> None:
         """Load this node's sessions from the state, and start their grace period for reconnecting."""
@@ -295,6 +299,26 @@ class Mounts:
             return
         raise Overloaded("a mount in its primary region is still flushing cached changes: try again")
 
+    async def flush(self) -> list[str]:
+        """Wait until this node's state has the changes that the mounts of all nodes have buffered so far.
+
+        Return the labels of this node's mounts that did not respond in time. Raises Unreachable, Overloaded.
+        """
+        self._flushes += 1
+        request, local = self._flushes, [mount for mount in self.all() if mount.peer is not None]
+        asked = [mount for mount in local if mount.version > BASELINE]
+        for mount in asked:
+            self.tell(mount.session, FlushRequested(request))
+        if any(mount.exclusive and mount not in asked for mount in local):
+            await self._recall_all()
+        await self._metadata.refresh()
+        await self.recalling.recall_writers(but={mount.session for mount in asked})
+        with trio.move_on_after(_RECALL_S_MAX):
+            while any(mount.peer is not None and mount.flushed < request for mount in asked):  # noqa: ASYNC110
+                await trio.sleep(_FLUSH_POLL_S)
+        await self._metadata.refresh()
+        return [mount.label for mount in asked if mount.flushed < request and mount.session in self._mounts]
+
     async def _recall_all(self) -> None:
         async with self._admission:
             for mount in self.all():
@@ -323,7 +347,7 @@ class Mounts:
     def _welcome(self, mount: Mount) -> Welcome:
         return Welcome(
             protocol=PROTOCOL_VERSION,
-            volume=self._volume,
+            volume=self.volume,
             epoch=self._metadata.epoch,
             exclusive=mount.exclusive,
             orphans=tuple(self._orphans.held_by(mount.session)[:_ORPHANS_MAX]),

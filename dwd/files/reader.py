@@ -25,6 +25,10 @@ class FileReader:
         self._segments = segments
         self._pause_s = pause_s
 
+    def with_state(self, state: State) -> "FileReader":
+        """Return a reader of another view of the same volume, such as a snapshot."""
+        return FileReader(state, self._segments, self._pause_s)
+
     def read_nowait(self, number: InodeNumber, offset: int, length: int) -> Buffer | None:
         """Return the data if all of it is in memory, otherwise None. Raises NamespaceRefusal, DataMissing."""
         length = self._length(number, offset, length)

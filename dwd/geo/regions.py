@@ -98,6 +98,7 @@ class Regions:
         """
         if not 0 < expires_s <= TOKEN_S_MAX:
             raise BadConfig(f"a token must be valid for 1 to {TOKEN_S_MAX} seconds, not {expires_s:g}")
+        self._check_no_snapshots()
         began = self.listening.address is None
         address = await self.listen(listen)
         await self._found()
@@ -125,6 +126,13 @@ class Regions:
         if listen and listen != now:
             raise BadConfig(f"this node already listens on {now}, and its peers know it by that address")
         return now
+
+    def _check_no_snapshots(self) -> None:
+        if self.metadata.state.has_saved_rows:
+            raise RegionRefused(
+                "a volume with snapshots cannot have regions: delete them, and wait until `dwd snapshot ls` shows that "
+                "their space is reclaimed"
+            )
 
     async def _found(self) -> None:
         if self.me:
@@ -235,6 +243,7 @@ class Regions:
         """
         token = decode_token(text, TokenKind.REGION)
         self._check_free(token)
+        self._check_no_snapshots()
         await self._until_empty()
         await self.listen(listen)
         own = (self.identity.volume, self.name, self.addresses(self.listening.address or ""))

@@ -143,5 +143,5 @@ class Compactor:
     async def _read(self, number: SegmentId, at: int, length: int) -> Buffer:
         segment = self._metadata.state.find_segment(number)
         if segment is None:
-            return bytes(length)  # freed since planning, so the relocations have no effect
+            raise SegmentLost(f"segment {number:016x} was freed after the plan was made")
         return await self._segments.read(segment, at, length)

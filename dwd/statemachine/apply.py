@@ -38,6 +38,7 @@ from dwd.statemachine.namespace import (
     policies,
     read_levels,
     sessions,
+    snapshots,
     tree,
 )
 from dwd.statemachine.schema import commands, merge_rows, region_commands
@@ -53,7 +54,7 @@ from dwd.statemachine.schema.commands import (
 )
 from dwd.statemachine.schema.file_commands import Allocate, CloneRange, MakeUnnamed, ReleaseUnnamed
 from dwd.statemachine.schema.outcomes import Done, Outcome, Refused
-from dwd.statemachine.schema.protection_commands import PutDocument
+from dwd.statemachine.schema.protection_commands import CreateSnapshot, DeleteSnapshot, DropSavedRows, PutDocument
 from dwd.statemachine.schema.state import State
 
 _ClusterSetting: TypeAlias = (
@@ -108,6 +109,7 @@ def _perform(state: State, command: Command) -> Outcome:
         invariant(state.writes == writes, "N6", command)
         state.volume.clock = clock
         return Refused(refusal.number)
+    invariant(not state.saved_extents, "N3", command)
     if state.writes != writes or isinstance(command.operation, commands.OpenEpoch | commands.SetVolumeReadLevel):
         state.put_volume()
     else:
@@ -179,6 +181,8 @@ def _dispatch(state: State, operation: Operation) -> Done:  # noqa: C901, PLR091
             return leases.perform(state, operation)
         case commands.PutLocks() | commands.RenewLocks() | commands.ExpireLocks():
             return locks.perform(state, operation)
+        case CreateSnapshot() | DeleteSnapshot() | DropSavedRows():
+            return snapshots.perform(state, operation)
         case _:
             return _dispatch_regions(state, operation)
 

@@ -226,6 +226,20 @@ class GetLock(msgspec.Struct, frozen=True, array_like=True, tag=20):
     wanted: FileLock
 
 
+class Flushed(msgspec.Struct, frozen=True, array_like=True, tag=22):
+    """Confirm a FlushRequested: the mount has sent all that it had buffered by then. Reply: Acknowledged."""
+
+    number: int
+
+
+class OpenSnapshot(msgspec.Struct, frozen=True, array_like=True, tag=23):
+    """The first message of a snapshot's mount, which has no session. Reply: SnapshotOpened."""
+
+    protocol: int
+    name: str
+    id: int = 0  # on reconnecting, so that a later snapshot with the same name is not served
+
+
 class TracingPolicy(msgspec.Struct, frozen=True, array_like=True):
     """A mount's tracing policy: a sampled fraction of operations, plus all that were slow or failed."""
 
@@ -254,6 +268,8 @@ Request: TypeAlias = (
     | Renew
     | ReadHashes
     | GetLock
+    | Flushed
+    | OpenSnapshot
 )
 
 
@@ -398,10 +414,19 @@ class LockFound(msgspec.Struct, frozen=True, array_like=True, tag=47):
     lock: FileLock | None
 
 
+class SnapshotOpened(msgspec.Struct, frozen=True, array_like=True, tag=49):
+    """The reply to OpenSnapshot."""
+
+    id: int
+    welcome: Welcome
+
+
 _QueryReply: TypeAlias = (
     Found | CacheableFound | Entries | Hashes | Value | Names | Bytes | DataRun | Space | LeaseStatusReply
 )
-Reply: TypeAlias = Welcome | _QueryReply | LockFound | Changed | Stored | Leased | Acknowledged | Failed
+Reply: TypeAlias = (
+    Welcome | SnapshotOpened | _QueryReply | LockFound | Changed | Stored | Leased | Acknowledged | Failed
+)
 
 
 class Recall(msgspec.Struct, frozen=True, array_like=True, tag=64):
@@ -459,8 +484,16 @@ class LocksLost(msgspec.Struct, frozen=True, array_like=True, tag=72):
     """Notice that the session may have lost its locks. The reply to RenewLocks confirms it."""
 
 
+class FlushRequested(msgspec.Struct, frozen=True, array_like=True, tag=73):
+    """Notice that a snapshot or backup is about to be taken. The mount sends its buffered changes, then Flushed."""
+
+    number: int
+
+
 # notifications unrelated to any request
-MountNotification: TypeAlias = Recall | Orphaned | Granted | LeasesRecalled | VersionRaised | LocksAvailable | LocksLost
+MountNotification: TypeAlias = (
+    Recall | Orphaned | Granted | LeasesRecalled | VersionRaised | LocksAvailable | LocksLost | FlushRequested
+)
 Push: TypeAlias = MountNotification | Logged | CacheInvalidated
 
 _encoder = msgspec.msgpack.Encoder()

@@ -29,6 +29,7 @@ from dwd.wire.messages import (
     CacheableFound,
     CacheInvalidated,
     Changed,
+    FlushRequested,
     Granted,
     LeasesRecalled,
     LocksAvailable,
@@ -71,6 +72,7 @@ _PUSHES: Final = (
     VersionRaised,
     LocksAvailable,
     LocksLost,
+    FlushRequested,
 )
 
 NamespaceOperation: TypeAlias = Mutation

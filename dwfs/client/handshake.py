@@ -19,7 +19,16 @@ from dwd.model.cluster_version import NEWEST
 from dwd.model.errors import BadRequest, DwError, Refusal, Unreachable, VolumeMismatch
 from dwd.model.ids import InodeNumber, RequestNumber, SessionId, VolumeId
 from dwd.model.units import KIB
-from dwd.wire.messages import PROTOCOL_VERSION, Failed, Hello, Welcome, decode_answer, encode_message
+from dwd.wire.messages import (
+    PROTOCOL_VERSION,
+    Failed,
+    Hello,
+    OpenSnapshot,
+    SnapshotOpened,
+    Welcome,
+    decode_answer,
+    encode_message,
+)
 from dwfs.client.replies import failure_of
 
 _SOCKET_BUFFER_BYTES: Final = 4096 * KIB  # requested size; capped by net.core.wmem_max
@@ -45,6 +54,7 @@ class ClientOptions:
     label: str  # the mount point, for `dwd status`
     timeout: float  # seconds per call
     start_daemon: Callable[[], Awaitable[None]]  # called when nothing is listening
+    snapshot: str | None = None  # the name of the snapshot to read instead of the current files
 
 
 @attrs.frozen
@@ -73,6 +83,7 @@ class Connector:
         self._path = options.path
         self._greeting = greeting
         self._volume: VolumeId | None = None
+        self._snapshot_id = 0
 
     async def connect(self) -> Connection:
         """Connect, starting the daemon if nothing is listening.
@@ -133,10 +144,11 @@ class Connector:
             raise Unreachable(f"cannot connect to {self._path}: {error.strerror}") from error
         return made
 
-    async def _shake_hands(self, made: socket.socket) -> Connection:
-        """Send `Hello` and wait for `Welcome`."""
+    def _hello(self) -> Hello | OpenSnapshot:
+        if self._options.snapshot is not None:
+            return OpenSnapshot(PROTOCOL_VERSION, self._options.snapshot, self._snapshot_id)
         greeting = self._greeting()
-        hello = Hello(
+        return Hello(
             PROTOCOL_VERSION,
             self._options.session,
             self._options.label,
@@ -147,14 +159,18 @@ class Connector:
             takes_lasting=True,
             version=NEWEST,
         )
-        body = encode_message(hello)
+
+    async def _shake_hands(self, made: socket.socket) -> Connection:
+        """Send `Hello` and wait for `Welcome`."""
+        body = encode_message(self._hello())
         reader = FrameReader()
         try:
             with trio.fail_after(self._options.timeout):
                 await _send_all(made, encode_header(0, len(body), 0) + body)
                 first, *pushed = await _first_frames(made, reader)
         except (OSError, trio.TooSlowError) as error:
-            raise Unreachable(f"the daemon at {self._path} did not reply to the handshake") from error
+            hint = "" if self._options.snapshot is None else "; its release may not support snapshots"
+            raise Unreachable(f"the daemon at {self._path} did not reply to the handshake{hint}") from error
         welcome = self._welcome(first)
         if self._volume is not None and welcome.volume != self._volume:
             raise VolumeMismatch(f"the daemon at {self._path} now serves a different volume; unmount and mount again")
@@ -165,6 +181,8 @@ class Connector:
         answer = decode_answer(frame.body)
         if isinstance(answer, Failed):
             raise failure_of(answer)
+        if isinstance(answer, SnapshotOpened):
+            self._snapshot_id, answer = answer.id, answer.welcome
         if not isinstance(answer, Welcome):
             raise BadRequest(f"the daemon at {self._path} sent an unexpected reply to the handshake")
         return answer

@@ -20,6 +20,8 @@ from dwd.model.errors import DwError
 from dwd.model.ids import InodeNumber
 from dwd.model.invariants import invariant
 from dwd.wire.messages import (
+    Flushed,
+    FlushRequested,
     Granted,
     LeasesRecalled,
     LocksAvailable,
@@ -124,6 +126,8 @@ class Listener:
                 self._known_parts()[6].available(number)
             case LocksLost():
                 self._known_parts()[6].verify()
+            case FlushRequested(number=request):
+                self._do(partial(self._flush, request))
             case _:
                 assert_never(push)
 
@@ -154,6 +158,16 @@ class Listener:
             await self._known_parts()[0].call(Recalled())
         except DwError as error:
             log.warning("could not acknowledge the cache recall to the daemon: %s", error)
+
+    async def _flush(self, request: int) -> None:
+        client, _, flusher, _, ahead, _, _ = self._known_parts()
+        with trio.move_on_after(_SENDING_MAX_S):
+            await flusher.send_closed()
+            await ahead.settle()
+            try:
+                await client.call(Flushed(request))
+            except DwError as error:
+                log.warning("could not acknowledge the flush request to the daemon: %s", error)
 
     async def _give_up_caches(self) -> None:
         _, _, flusher, feeder, ahead, _, locks = self._known_parts()

@@ -13,6 +13,7 @@ from dwd.statemachine.geo.missing_data import is_being_copied
 from dwd.statemachine.geo.realms import is_read_only
 from dwd.statemachine.namespace import allocation, queries
 from dwd.statemachine.schema.outcomes import Done, Outcome
+from dwd.statemachine.schema.state import State
 from dwd.wire import messages as wire
 
 _NUMBER: Final = attrgetter("number")
@@ -46,9 +47,8 @@ def level_of(services: MountServices, request: wire.Request) -> ReadLevel | None
     return ReadLevel.STRONG if type(request) in {wire.Renew, wire.GetLock} else None
 
 
-def answer_to(services: MountServices, query: ImmediateQuery) -> wire.Reply | wire.EntryRows:  # noqa: PLR0911 - one per query
-    """Return the reply to a query from the current state. Raises NamespaceRefusal."""
-    state = services.metadata.state
+def answer_to(services: MountServices, state: State, query: ImmediateQuery) -> wire.Reply | wire.EntryRows:  # noqa: PLR0911 - one per query
+    """Return the reply to a query from the current state or a snapshot's. Raises NamespaceRefusal."""
     match query:
         case wire.Lookup(parent=parent, name=name):
             return wire.Found(queries.lookup(state, parent, name))

@@ -15,11 +15,13 @@ import trio
 from dwd.codec.buffer_pool import Buffer, joined
 from dwd.codec.frame import Frame, FrameReader, encode_header
 from dwd.files.mounts import Mount
+from dwd.files.reader import FileReader
 from dwd.gateways.mount.inflight import InflightLimiter
 from dwd.gateways.mount.leases import LeaseBlockedQueries, PendingWritebacks, granted, in_the_way, standing
 from dwd.gateways.mount.queries import answer_to, brings, changed, level_of
 from dwd.gateways.mount.request_traces import RequestTraces
 from dwd.gateways.mount.services import MountServices
+from dwd.gateways.mount.snapshots import MountedSnapshot, open_snapshot
 from dwd.gateways.mount.strong_queries import MountReplyMessage, StrongQueries
 from dwd.model.cluster import ReadLevel
 from dwd.model.cluster_version import SHARED_FILES
@@ -59,6 +61,7 @@ class MountConnection:
         self._services = services
         self._place = place  # held from Hello until close, so a mount is never evicted
         self._mount: Mount | None = None
+        self._snapshot: MountedSnapshot | None = None  # in place of a session
         self._greeted = False
         self._in_turn = False  # the reader task is handling frames and will flush their replies
         self._changes = False  # this turn contains a change for the log
@@ -163,20 +166,33 @@ class MountConnection:
             request, context = wire.decode_traced(frame.body)
         except BadRequest:
             return False
-        if type(request) is wire.Hello:
+        if type(request) is wire.Hello or type(request) is wire.OpenSnapshot:
             if self._greeted or not self._place.hold():
                 return False
             self._greeted = True
             self._start(frame, self._hello(request))
             return True
         if (mount := self._mount) is None:
-            return False
+            return self._take_for_snapshot(frame, request)
         if self._traces.is_on:
             self._traces.came(frame.correlation, request, context)
         if self._foreseen.go_before(request) and not self._services.metadata.keeps_order:
             self._start(frame, self._behind(self._foreseen.all_ended(), frame, request, mount), frame.payload_length)
         else:
             self._perform(frame, request, mount, is_fresh=self._services.freshness.is_given)
+        return True
+
+    def _take_for_snapshot(self, frame: Frame, request: wire.Request) -> bool:
+        if self._snapshot is None:
+            return False
+        try:
+            check_request(request)
+            if isinstance(request, wire.Read):
+                self._read(frame, request, self._snapshot.reader)
+            else:
+                self._answer(frame.correlation, self._snapshot.answer(request))
+        except DwError as failure:
+            self._refuse(frame.correlation, failure)
         return True
 
     def _perform(self, frame: Frame, request: wire.Request, mount: Mount, *, is_fresh: bool) -> None:
@@ -246,7 +262,7 @@ class MountConnection:
         if not in_turn:
             self._flush()
 
-    def _dispatch(self, frame: Frame, request: wire.Request, mount: Mount) -> None:  # noqa: PLR0912, C901 - one case per request
+    def _dispatch(self, frame: Frame, request: wire.Request, mount: Mount) -> None:  # noqa: PLR0912, PLR0915, C901 - one case per request
         services, correlation = self._services, frame.correlation
         state = services.metadata.state
         if self._submitted and not isinstance(request, _CHANGES):
@@ -259,7 +275,7 @@ class MountConnection:
             case wire.Mutate():
                 self._mutate(frame, request, mount)
             case wire.Read():
-                self._read(frame, request)
+                self._read(frame, request, services.reader)
             case wire.Store():
                 self._changes = self._submitted = True
                 self._store(frame, request, mount)
@@ -284,10 +300,13 @@ class MountConnection:
                 self._answer(correlation, wire.Acknowledged())
             case wire.Goodbye():
                 self._start(frame, self._goodbye(mount))
-            case wire.Hello():
+            case wire.Flushed(number=number):
+                mount.flushed = number
+                self._answer(correlation, wire.Acknowledged())
+            case wire.Hello() | wire.OpenSnapshot():
                 raise BadRequest("duplicate Hello")
             case _:
-                self._answer(correlation, self._lasting(answer_to(services, request), mount))
+                self._answer(correlation, self._lasting(answer_to(services, state, request), mount))
 
     def _lasting(self, answer: MountReplyMessage, mount: Mount) -> MountReplyMessage:
         mounts = self._services.mounts
@@ -296,7 +315,10 @@ class MountConnection:
         mounts.lasting.give(self.push)
         return wire.CacheableFound(answer.inode)
 
-    async def _hello(self, hello: wire.Hello) -> wire.Reply:
+    async def _hello(self, hello: wire.Hello | wire.OpenSnapshot) -> wire.Reply:
+        if isinstance(hello, wire.OpenSnapshot):
+            self._snapshot, opened = await open_snapshot(self._services, hello)
+            return opened
         check_request(hello)
         self._mount, welcome = await self._services.mounts.hello(self, hello)
         self._mount.pid = self._pid
@@ -325,14 +347,14 @@ class MountConnection:
         if self._services.files.store(mount.session, request, frame.payload, frame.payload_length, pending):
             self._is_awaited |= request.durable
 
-    def _read(self, frame: Frame, request: wire.Read) -> None:
-        data = self._services.reader.read_nowait(request.number, request.offset, request.length)
+    def _read(self, frame: Frame, request: wire.Read, reader: FileReader) -> None:
+        data = reader.read_nowait(request.number, request.offset, request.length)
         if data is not None:
             self._answer(frame.correlation, wire.Bytes(), data)
             return
 
         async def read() -> None:
-            pieces = await self._services.reader.read_pieces(request.number, request.offset, request.length)
+            pieces = await reader.read_pieces(request.number, request.offset, request.length)
             self._answer(frame.correlation, wire.Bytes(), *pieces)
 
         self._start(frame, read(), request.length)

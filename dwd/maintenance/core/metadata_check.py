@@ -140,7 +140,13 @@ def _missing(state: State, result: MetadataCheckResult) -> Iterator[None]:
 
 
 def _held(state: State, result: MetadataCheckResult) -> Iterator[None]:
-    """Count the data kept live without a file reference: shadowed extents, and extents held for rollback."""
+    """Count the data kept live without a file reference: shadowed and saved extents, and those held for rollback."""
+    for _, raw in state.store.range(b"oE", b"oF"):
+        extent = records.EXTENT.decode(raw)
+        if not extent.inline:
+            _extent_fits(state, result, "an extent of a snapshot", extent.segment, extent.at + extent.length)
+            result.live[extent.segment] += extent.length
+        yield
     for _, raw in state.store.range(*keys.table(b"c")):
         extent = records.EXTENT.decode(raw)
         if not extent.inline:

@@ -117,6 +117,8 @@ class _ClonePlan:
 
 
 def _may_be_used(state: State, segment: SegmentId, placed: PackedRange) -> bool:
+    if state.has_saved_rows and any(state.saved_extents_in(placed.inode, placed.offset, placed.offset + placed.length)):
+        return True
     rows = list(state.extents(placed.inode, placed.offset, placed.offset + placed.length, _PRUNED_EXTENTS))
     shift = placed.offset - placed.at
     return len(rows) == _PRUNED_EXTENTS or any(

@@ -11,7 +11,7 @@ from typing import TypeAlias
 from msgspec.structs import replace
 
 from dwd.model.errors import NamespaceRefusal
-from dwd.model.ids import NO_BRICK, InodeNumber, SegmentId
+from dwd.model.ids import NO_BRICK, InodeNumber, LogIndex, SegmentId
 from dwd.model.inode import Inode
 from dwd.model.invariants import invariant
 from dwd.model.limits import FILE_BYTES_MAX
@@ -83,6 +83,26 @@ class ExtentEdit:
         if not extent.inline:
             self._stored -= extent.length
             self._freed[extent.segment] += extent.length
+
+    def move_in_snapshots(self, move: Relocation, segment: SegmentId) -> bool:
+        """Apply a move to an extent that snapshots contain, saved or not. Return False if it is not such an extent."""
+        state, moved = self._state, Extent(LogIndex(move.changed), move.length, segment, move.at)
+        current, latest = state.find_extent(move.number, move.offset), state.snapshots.latest
+        if current is not None and (current.changed, current.length) == (move.changed, move.length):
+            if latest is None or current.changed > latest.changed:
+                return False
+            self.drop(move.number, current, current.length)
+            key = keys.extent(move.number, move.offset)
+        else:
+            versions = state.saved_extents_in(move.number, move.offset, move.offset + 1)
+            found = [(key, one) for key, _, one in versions if (one.changed, one.length) == (move.changed, move.length)]
+            if not found:
+                return False
+            key, saved = found[0]
+            self.release(saved)
+        state.repoint_extent(key, moved)
+        self._stored += move.length
+        return True
 
     def lift(self, number: InodeNumber, offset: int) -> None:
         """Remove the extent that begins at `offset`, if any, as part of a rollback."""
@@ -160,6 +180,8 @@ class ExtentEdit:
     def finish(self) -> None:
         """Update the live counts of segments, the inline and missing counts, and the volume counters."""
         state = self._state
+        while state.saved_extents:
+            self.hold(state.saved_extents.pop())
         if state.undo is None:
             settle(state, self._freed)
         else:
@@ -291,6 +313,9 @@ def relocate(state: State, op: Relocate) -> Done:
     # Decide this first: writing one part of a placeholder changes the rest.
     filling = {move for move in op.moves if move.number in lacking and _fills(state, move)}
     for move in op.moves:
+        if state.has_saved_rows and edit.move_in_snapshots(move, op.segment.id):
+            placed.append(PackedRange(move.number, move.offset, move.length, move.at))
+            continue
         extent = state.find_extent(move.number, move.offset)
         if move in filling:
             edit.cut(move.number, move.offset, move.offset + move.length)

@@ -2,7 +2,7 @@
 
 import errno
 from collections.abc import Iterable, Iterator
-from itertools import islice
+from itertools import chain, islice
 
 import attrs
 import msgspec
@@ -163,9 +163,11 @@ def living_in(state: State, segment: Segment) -> Iterator[Move]:
 
 
 def living_of(state: State, segment: Segment, contents: Iterable[PackedRange]) -> Iterator[Move]:
-    """Yield the live extents of a segment that lie within the given packed ranges."""
+    """Yield the live extents of a segment that lie within the given packed ranges, including saved ones."""
+    has_saved = state.has_saved_rows
     for placed in contents:
-        for offset, extent in _extents_within(state, placed):
+        saved = state.saved_extents_in(placed.inode, placed.offset, placed.offset + placed.length) if has_saved else ()
+        for offset, extent in chain(_extents_within(state, placed), (row[1:] for row in saved)):
             if extent.segment == segment.id and extent.at - placed.at == offset - placed.offset:
                 yield Move(placed.inode, offset, extent)
 

@@ -114,7 +114,7 @@ RULES: Final = checked_rules([
         commands.BeginRotation, commands.AdvanceRotation, commands.RaiseVersion,
     ),
     # So do its schedules and snapshots.
-    *_internal(protection_commands.PutDocument),
+    *_internal(protection_commands.PutDocument, *get_args(protection_commands.SnapshotOperation)),
     # Geo-replication itself. Where other regions must learn of these, their own handlers write the outbox.
     *_internal(
         commands.Replicate, commands.Transfer, region_commands.CreateRegionGroup, region_commands.JoinRegionGroup,

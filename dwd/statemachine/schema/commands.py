@@ -18,7 +18,7 @@ from dwd.model.region import RegionId, VersionVector
 from dwd.model.segment import Segment
 from dwd.model.topology import BrickAdminState
 from dwd.statemachine.schema.file_commands import FileOperation
-from dwd.statemachine.schema.protection_commands import PutDocument
+from dwd.statemachine.schema.protection_commands import PutDocument, SnapshotOperation
 from dwd.statemachine.schema.records import ConversionState
 from dwd.statemachine.schema.region_commands import (
     Confirm,
@@ -528,6 +528,7 @@ Operation: TypeAlias = (
     | LockOperation
     | AppendData
     | PutDocument
+    | SnapshotOperation
     | GeoOperation
 )
 

@@ -22,6 +22,7 @@ SCRUB: Final = b"C"
 AUTHORITY: Final = b"A"
 UNNAMED_COUNT: Final = b"t"
 SHARED_TOTAL: Final = b"u"
+SNAPSHOT_DELETED: Final = b"q"
 COOKIE_ORDINAL_BITS: Final = 7  # a cookie distinguishes up to 128 names with the same hash in one directory
 COOKIE_FIRST: Final = 3  # 0 is the start; 1 and 2 are reserved for the mount's . and ..
 _HASH_BITS: Final = 55
@@ -319,6 +320,29 @@ def locks(number: InodeNumber, holder: SessionId) -> bytes:
 def lock_holder(holder: SessionId) -> bytes:
     """Return a key of table k: sessions that have file locks."""
     return b"k" + holder
+
+
+def snapshot(number: LogIndex) -> bytes:
+    """Return a key of table z: snapshots, by the log index of their creation."""
+    return _number(b"z", number)
+
+
+def saved(key: bytes, until: int) -> bytes:
+    """Return a key of table o: earlier versions of rows, by key and by the last snapshot that may contain them.
+
+    Names contain no zero byte, so the table has the order of the original keys.
+    """
+    return b"o" + key + b"\0" + until.to_bytes(8, "big")
+
+
+def saved_fields(key: bytes) -> tuple[bytes, int]:
+    """Return the original key and the snapshot in a key of table o."""
+    return key[1:-9], int.from_bytes(key[-8:], "big")
+
+
+def saved_between(start: bytes, end: bytes) -> tuple[bytes, bytes]:
+    """Return the start and end keys of the saved versions of the rows in [start, end)."""
+    return saved(start, 0), saved(end, 0)
 
 
 def document(kind: str, name: str) -> bytes:

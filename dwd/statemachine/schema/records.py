@@ -394,6 +394,24 @@ class DocumentRecord(msgspec.Struct, frozen=True, array_like=True):
     value: bytes
 
 
+class SnapshotRecord(msgspec.Struct, frozen=True, array_like=True):
+    """Table z: a snapshot. It never changes, and contains the state at log index `changed`, which is its id."""
+
+    changed: LogIndex
+    name: str
+    series: str
+    created: int  # ns since 1970
+    expires: int  # ns since 1970; 0: never
+    next_number: int  # it contains only inodes below this
+    inodes: int
+
+
+class AnyRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The field with which every record begins. Table q: the latest deletion of a snapshot whose rows may remain."""
+
+    changed: LogIndex
+
+
 _T = TypeVar("_T")
 
 
@@ -436,3 +454,5 @@ REALM = Format(RealmRecord)
 NAME = Format(NameRecord)
 MERGED = Format(MergedRecord)
 DOCUMENT = Format(DocumentRecord)
+SNAPSHOT = Format(SnapshotRecord)
+ANY = Format(AnyRecord)

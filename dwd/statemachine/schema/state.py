@@ -37,10 +37,12 @@ from dwd.statemachine.schema.records import (
     RegionRecord,
     ScrubRecord,
     SessionRecord,
+    SnapshotRecord,
     TokenRecord,
     VolumeRecord,
     XattrRecord,
 )
+from dwd.statemachine.schema.snapshot_table import VERSIONED_TABLES, SnapshotTable
 from dwd.statemachine.schema.store import Store
 from dwd.statemachine.schema.undo import Undo
 
@@ -71,7 +73,13 @@ class State:
         self._version: int | None = None  # cache of table v
         self.undo: Undo | None = None  # undo log of the current command, if it may be rolled back
         self._entry_key = lru_cache(1)(keys.named)  # a name is usually looked up, then written or removed
+        self.saved_extents: list[Extent] = []  # saved by the current command, and not yet counted as live
         self.volume = self._read_volume()
+        self.snapshots = self.read_snapshots()
+
+    def read_snapshots(self) -> SnapshotTable:
+        """Return the contents of table z."""
+        return SnapshotTable(records.SNAPSHOT.decode(raw) for _, raw in self.store.range(*keys.table(b"z")))
 
     def _read_volume(self) -> VolumeRecord:
         raw = self.store.get(keys.VOLUME)
@@ -85,6 +93,7 @@ class State:
         self._bare.clear()
         self.known_realms = self.known_regions = self.known_leases = None
         self.volume = self._read_volume()
+        self.snapshots = self.read_snapshots()
 
     @property
     def version(self) -> int:
@@ -118,6 +127,8 @@ class State:
         self.writes += 1
         if self.undo is not None:
             self.undo.note(self.store, key)
+        if self.snapshots.latest is not None and key[0] in VERSIONED_TABLES:
+            self._save(key, self.snapshots.latest)
         self.store.put(key, value)
 
     def delete(self, key: bytes) -> None:
@@ -125,7 +136,22 @@ class State:
         self.writes += 1
         if self.undo is not None:
             self.undo.note(self.store, key)
+        if self.snapshots.latest is not None and key[0] in VERSIONED_TABLES:
+            self._save(key, self.snapshots.latest)
         self.store.delete(key)
+
+    def _save(self, key: bytes, latest: SnapshotRecord) -> None:
+        """Copy a row that is about to change to table o, if a snapshot contains it (ADR 41)."""
+        number = InodeNumber(keys.number_of(key))
+        raw = self.store.get(key) if number < latest.next_number else None
+        if raw is None or (changed := records.ANY.decode(raw).changed) > latest.changed:
+            return
+        orphan = self.store.get(keys.orphan(number))  # later snapshots have no path to the inode
+        until = latest.changed if orphan is None else self.snapshots.last_before(records.ANY.decode(orphan).changed)
+        if changed <= until:
+            self.store.put(keys.saved(key, until), raw)
+            if key.startswith(b"E"):
+                self.saved_extents.append(records.EXTENT.decode(raw))
 
     # Inodes
 
@@ -251,6 +277,21 @@ class State:
         if self._bare:
             self._bare.pop(number, None)
         self.put(keys.extent(number, offset), records.EXTENT.encode(replace(extent, changed=self.index)))
+
+    def saved_extents_in(self, number: InodeNumber, start: int, end: int) -> Iterator[tuple[bytes, int, Extent]]:
+        """Yield (key, offset, extent) for the saved versions of the extents that begin in [start, end)."""
+        for key, raw in self.store.range(*keys.saved_between(keys.extent(number, start), keys.extent(number, end))):
+            yield key, keys.extent_offset(keys.saved_fields(key)[0]), records.EXTENT.decode(raw)
+
+    @property
+    def has_saved_rows(self) -> bool:
+        """Whether table o may have rows."""
+        return self.snapshots.latest is not None or self.store.get(keys.SNAPSHOT_DELETED) is not None
+
+    def repoint_extent(self, key: bytes, extent: Extent) -> None:
+        """Replace a row of table E or o with one for the same data, which stays in the same snapshots."""
+        self.writes += 1
+        self.store.put(key, records.EXTENT.encode(extent))
 
     def segments_end(self) -> SegmentId:
         """Return the highest segment id in use plus one. Each node has its own ids, so a newer one may be lower."""

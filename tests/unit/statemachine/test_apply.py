@@ -68,7 +68,7 @@ from dwd.statemachine.schema.commands import (
 )
 from dwd.statemachine.schema.file_commands import Allocate, CloneRange, MakeUnnamed, ReleaseUnnamed
 from dwd.statemachine.schema.outcomes import Done, Outcome, Refused, pack_outcome, unpack_outcome
-from dwd.statemachine.schema.protection_commands import PutDocument
+from dwd.statemachine.schema.protection_commands import CreateSnapshot, DeleteSnapshot, DropSavedRows, PutDocument
 from dwd.statemachine.schema.records import ConversionState
 from dwd.statemachine.schema.state import State
 from dwd.statemachine.schema.store_memory import MemoryStore
@@ -140,6 +140,9 @@ def random_operation(volume: Volume, draw: random.Random) -> Operation:
         CloneRange(number, draw.randint(0, 20), 9, other, 0, default=Protection(1, 0)),
         MakeUnnamed(parent, volume.next_number, draw.choice([FILE, DIRECTORY]), 1, 2),
         ReleaseUnnamed(number),
+        CreateSnapshot(word),
+        DeleteSnapshot(draw.choice([0, *volume.state.snapshots.by_id])),
+        DropSavedRows(tuple(key for key, _ in volume.state.store.range(b"o", b"p", 9)), seen or 0),
         PutDocument("job", word, draw.choice([None, b"{}"]), draw.choice([0, 1])),
         PutLocks(number, (), (), LockWait(FileLock(1, False, draw.random() < 0.5, 0, 9), True), draw.random() < 0.5),
         RenewLocks(draw.random() < 0.5),

@@ -113,7 +113,8 @@ ANSWERS += [
 LOCK = FileLock(-7, False, True, 10, 20, 4321)
 REQUESTS += [wire.GetLock(NUMBER, LOCK), wire.FindData(NUMBER, 4096)]
 ANSWERS += [wire.LockFound(LOCK), wire.DataRun(1, 2, True), wire.VersionRaised(2), wire.LocksAvailable(NUMBER)]
-ANSWERS += [wire.LocksLost()]
+ANSWERS += [wire.LocksLost(), wire.FlushRequested(3), wire.SnapshotOpened(9, ANSWERS[0])]
+REQUESTS += [wire.Flushed(3), wire.OpenSnapshot(1, "nightly", 9)]
 
 
 def test_released_messages_decode_to_the_same_values() -> None:
@@ -149,7 +150,8 @@ def test_bytes_have_not_changed() -> None:
     """A mount and a daemon of different builds understand each other: docs/internals/formats.md has the tags."""
     said = [f"{label_of(m)} {wire.encode_message(m).hex()}" for m in (*REQUESTS, *ANSWERS)]
     said.append(f"Traced {wire.encode_traced(REQUESTS[1], CONTEXT).hex()}")
-    assert said == (GOLDEN / "mount_messages_v1.16.txt").read_text().splitlines()
+    assert said == (GOLDEN / "mount_messages_v1.17.txt").read_text().splitlines()
+    assert set(said) > set((GOLDEN / "mount_messages_v1.16.txt").read_text().splitlines())
 
 
 def test_what_was_said_before_hashes_were_told_and_files_were_read_only() -> None:

@@ -21,7 +21,12 @@ OPERATIONS = (
     file_commands.MakeUnnamed(1, 7, 0o100600, 1000, 1001, 0o66),
     file_commands.ReleaseUnnamed(7),
 )
-PROTECTION = (protection_commands.PutDocument("schedules", "nightly", b"{}", 9),)
+PROTECTION = (
+    protection_commands.PutDocument("schedules", "nightly", b"{}", 9),
+    protection_commands.CreateSnapshot("a-1", "a", 60),
+    protection_commands.DeleteSnapshot(9),
+    protection_commands.DropSavedRows((b"oI",), 9),
+)
 ROWS = {
     "version": (records.VERSION, records.VersionRecord(9, 2)),
     "count": (records.COUNT, records.CountRecord(9, 3)),
