@@ -79,7 +79,8 @@ class State:
 
     def read_snapshots(self) -> SnapshotTable:
         """Return the contents of table z."""
-        return SnapshotTable(records.SNAPSHOT.decode(raw) for _, raw in self.store.range(*keys.table(b"z")))
+        rows = self.store.range(*keys.table(b"z")) if self.exists else ()
+        return SnapshotTable(records.SNAPSHOT.decode(raw) for _, raw in rows)
 
     def _read_volume(self) -> VolumeRecord:
         raw = self.store.get(keys.VOLUME)
