@@ -25,7 +25,9 @@ class BrickSpace:
 
     total: int
     free: int  # available to unprivileged users, excluding the file system's reserve
-    device: int  # st_dev; bricks on one device share free space and fail together
+    device: int  # bricks with the same value share free space
+    disk: str = ""  # the disks that hold it; empty for another node's brick
+    st_dev: int = 0  # differs between the partitions and subvolumes of one disk
 
 
 class Brick(Protocol):

@@ -284,7 +284,7 @@ class Bricks:
                 place.room = room
             for other in self._places.values():
                 if room is not None and other.room is not None and other.room.device == room.device:
-                    other.room = room
+                    other.room = attrs.evolve(room, st_dev=other.room.st_dev)
 
     # -- Operation outcomes --------------------------------------------------------------------------------------------
 

@@ -4,10 +4,13 @@ Nothing is written in a mode that these bricks cannot hold. A single failure dom
 there while the others were offline could otherwise not be spread out when they return.
 """
 
-from collections.abc import Iterable
+from collections import Counter
+from collections.abc import Iterable, Mapping
 from functools import cached_property
 
+from dwd.model.ids import NO_BRICK, BrickId
 from dwd.model.protection import Protection
+from dwd.model.segment import Segment
 from dwd.model.topology import Level, level_to_spread_over, parse_domain
 from dwd.placement.rendezvous import Candidate, ShardPlacer
 from dwd.statemachine.schema.records import BrickRecord
@@ -28,8 +31,27 @@ class InServiceBricks:
         """Return `wanted`, reduced if necessary to a mode that the bricks can hold."""
         return self._chooser.fitting(wanted) if self._chooser.domains > 1 else wanted
 
+    def fitting(self, wanted: Protection) -> Protection:
+        """Return the mode that data gets when all bricks are online."""
+        return self._chooser.fitting(wanted) if self._chooser.bricks else wanted
+
+    def is_concentrated(self, segment: Segment) -> bool:
+        """Return whether one domain has too many shards of a segment to lose, although there are other domains."""
+        m, domains = segment.protection.m, self.domains
+        if not m or self._chooser.domains in {1, len(domains)}:
+            return False
+        return max(Counter(domains.get(brick, brick) for brick in segment.bricks if brick != NO_BRICK).values()) > m
+
+    def shards_by_domain(self, protection: Protection) -> list[int]:
+        """Return the most shards of a segment that each domain may receive."""
+        limit = self._chooser.limit(protection.m)
+        return [min(bricks, limit) for bricks in Counter(self.domains.values()).values()]
+
+    @cached_property
+    def domains(self) -> Mapping[BrickId, str]:
+        """The failure domain of each brick."""
+        return {one.id: parse_domain(one.domain).at(self.level, one.id) for one in self._records}
+
     @cached_property
     def _chooser(self) -> ShardPlacer:
-        return ShardPlacer(
-            Candidate(one.id, one.weight, parse_domain(one.domain).at(self.level, one.id)) for one in self._records
-        )
+        return ShardPlacer(Candidate(one.id, one.weight, self.domains[one.id]) for one in self._records)

@@ -40,6 +40,9 @@ def _fields(report: StatusReport) -> Iterator[tuple[str, str]]:
     )
     is_reduced = report.protection_now not in {"", report.protection}
     yield "protection", report.protection + (f"; new data is written as {report.protection_now}" if is_reduced else "")
+    if (real := report.redundancy) is not None:
+        domains = f"{real.domains} {real.domain}{'' if real.domains == 1 else 's'}"
+        yield "redundancy", f"{domains}; data survives the loss of {real.failures_tolerated or 'none'}"
     yield (
         "capacity",
         f"{shown_bytes(space.used)} used, {shown_bytes(space.available)} available, {shown_bytes(space.total)} total",
@@ -70,6 +73,7 @@ def _healing(healing: HealingStatus) -> str:
         "without redundancy": healing.zero_margin,
         "degraded": healing.degraded,
         "damaged": healing.damaged,
+        "concentrated in one failure domain": healing.concentrated,
         "at fallback protection": healing.at_fallback,
     }
     parts = [shown_value("state", healing.state)]

@@ -220,7 +220,9 @@ class Healer:
                 for batch in self._rehousing.batches(repairs):
                     await planned.send(batch)
                 await self._narrow(homeless, changed)
-                await self._strengthen([d for d in due if d.urgency == FALLBACK])
+                complete = [d for d in due if d.urgency == FALLBACK]
+                await self._spread([d for d in complete if d.is_concentrated], changed)
+                await self._strengthen([d for d in complete if d.segment.wanted is not None])
             await leisure.rest()
 
     def _is_due(self, diagnosis: Diagnosis) -> bool:
@@ -309,6 +311,14 @@ class Healer:
         for reencoding in plan.reencodings:
             await self._reencode(reencoding.segment.id)
 
+    async def _spread(self, concentrated: list[Diagnosis], changed: trio.Event) -> None:
+        """Rewrite segments that are too wide to survive the loss of a domain. The rebalancer spreads the others."""
+        policy = RestripePolicy(self._bricks)
+        for diagnosis in concentrated:
+            if not changed.is_set() and policy.spreads(diagnosis.segment, self._metadata.state.volume.stored_bytes):
+                await self._reencode(diagnosis.segment.id)
+                self._tally.concentrated -= self._metadata.state.find_segment(diagnosis.segment.id) is None
+
     async def _narrow(self, homeless: list[Diagnosis], changed: trio.Event) -> None:
         """Rewrite, at the strongest mode that fits, segments that would wait for a brick that is not expected."""
         narrowing = RestripePolicy(self._bricks)
@@ -343,8 +353,8 @@ class Healer:
         tally, done = self._tally, self._rehousing.status()
         mending = self.mender.status()
         is_outdated = self._rounds == 0 or self._judged is None or self._judged.is_set()
-        is_healing = bool((self._active and tally.bytes_left) or mending.waiting or is_outdated)
-        unfinished = bool(tally.degraded or tally.no_brick or tally.leaving or mending.stuck)
+        is_healing = bool((self._active and (tally.bytes_left or tally.concentrated)) or mending.waiting or is_outdated)
+        unfinished = bool(tally.degraded or tally.no_brick or tally.leaving or tally.concentrated or mending.stuck)
         idle: Literal["waiting", "whole"] = "waiting" if unfinished else "whole"
         return HealingStatus(
             state="healing" if is_healing else idle,
@@ -366,4 +376,5 @@ class Healer:
             mending=mending,
             unreadable=tuple(islice(self._unreadable, _EXAMPLES)),
             problem=mending.problem or tally.problem,
+            concentrated=tally.concentrated,
         )

@@ -37,6 +37,7 @@ class HealingStatus:
     mending: ReadRepairStatus
     unreadable: tuple[SegmentId, ...]  # a sample of the unreadable segments
     problem: str  # the most recent failure
+    concentrated: int = 0  # segments that would not survive the loss of one of several failure domains
 
     @property
     def zero_margin(self) -> int:
@@ -60,6 +61,7 @@ class HealingCounters:
     by_urgency: Counter[int] = attrs.Factory(Counter)
     lost: int = 0
     at_fallback: int = 0
+    concentrated: int = 0
     too_few_bricks: int = 0  # fallback segments for which nothing stronger fits; the rest changed or were deleted
     leaving: int = 0
     away: int = 0
@@ -82,6 +84,7 @@ class HealingCounters:
         self.lost += diagnosis.is_lost
         self.leaving += bool(diagnosis.leaving) and not diagnosis.is_degraded
         self.at_fallback += segment.wanted is not None
+        self.concentrated += diagnosis.is_concentrated
         self.away += bool(diagnosis.away) and not diagnosis.gone and not diagnosis.suspects
         if diagnosis.needs_work:
             self.by_urgency[diagnosis.urgency] += 1
@@ -111,7 +114,8 @@ class HealingCounters:
     @property
     def is_unfinished(self) -> bool:
         """Whether another round should follow soon."""
-        return bool(self.no_brick or self.failed or self.degraded or self.at_fallback > self.too_few_bricks)
+        is_waiting = self.no_brick or self.failed or self.degraded or self.concentrated
+        return bool(is_waiting or self.at_fallback > self.too_few_bricks)
 
     def bytes_per_s(self, now: float) -> float:
         """Return the write rate of this round."""

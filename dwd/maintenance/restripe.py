@@ -1,4 +1,4 @@
-"""Selection of segments to rewrite in a narrower mode when there are permanently too few bricks (ADR 22).
+"""Selection of segments to rewrite in a narrower mode when bricks or failure domains are too few (ADR 22).
 
 An in-service brick counts however long it is offline; an ejected or removed one does not. A segment is rewritten only
 if it will then survive more losses, and never if the volume is nearly full.
@@ -6,6 +6,7 @@ if it will then survive more losses, and never if the volume is nearly full.
 
 from dwd.bricks.bricks import Bricks
 from dwd.model.protection import Protection
+from dwd.model.segment import Segment
 from dwd.placement.capacity import NEARLY_FULL, capacity
 from dwd.placement.rendezvous import ShardPlacer
 from dwd.segments.diagnosis import Diagnosis
@@ -27,6 +28,13 @@ class RestripePolicy:
         mode = self._takers.fitting(self._in_service.cap(segment.meant))
         is_safer = mode.m > diagnosis.margin - len(diagnosis.leaving) and mode.m >= diagnosis.margin
         return is_safer and self._has_room(mode, stored_bytes)
+
+    def spreads(self, segment: Segment, stored_bytes: int) -> bool:
+        """Return whether only rewriting a concentrated segment, which is possible now, lets it survive a domain."""
+        if self._takers.domains <= 1 or self._in_service.holds(segment.protection):
+            return False
+        mode = self._takers.fitting(self._in_service.cap(segment.meant))
+        return mode.m >= segment.protection.m and self._has_room(mode, stored_bytes)
 
     def _has_room(self, mode: Protection, stored_bytes: int) -> bool:
         rooms = self._bricks.rooms()

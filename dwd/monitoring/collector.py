@@ -124,6 +124,7 @@ class MetricsCollector:
         yield _one(m.SEGMENTS_LOST, healing.lost)
         yield _one(m.SEGMENTS_AT_FALLBACK, healing.fallback)
         yield _one(m.SEGMENTS_DAMAGED, healing.mending.waiting + healing.mending.stuck)
+        yield _one(m.SEGMENTS_CONCENTRATED, healing.concentrated)
         yield _one(m.SHARDS_HOMELESS, healing.no_brick)
         yield _one(m.HEALING_LEFT, healing.bytes_left)
         yield _one(m.SHARDS_MENDED, healing.mending.mended)

@@ -8,7 +8,7 @@ from dwd.geo.lag_report import RegionLag
 from dwd.maintenance.scrub import Scrubber
 from dwd.monitoring.history import History
 from dwd.monitoring.status import StatusService
-from dwd.monitoring.symptoms import few_mirror_symptoms, room_symptoms, scrub_symptoms
+from dwd.monitoring.symptoms import few_mirror_symptoms, room_symptoms, scrub_symptoms, shared_disk_symptoms
 from dwd.statemachine.schema.shared_rows import used_bytes
 from dwd.wire import health
 from dwd.wire.health import Symptom
@@ -20,6 +20,8 @@ def every_symptom(
     """Yield all symptoms: those shown by `dwd status`, and those that do not mark the volume as degraded."""
     yield from administration.symptoms()
     yield from few_mirror_symptoms(administration.facts.mirrors(), alone=administration.consensus.alone)
+    if administration.consensus.alone:  # a cluster tolerates the loss of a whole node
+        yield from shared_disk_symptoms(administration.register.bricks.rooms())
     if administration.register.bricks.rooms():  # free space is unknown until the bricks are measured
         room, used = administration.space.last_room(), used_bytes(administration.metadata.state)
         yield from room_symptoms(room, used, history.forecast(room.available), METADATA_FLOOR_BYTES)

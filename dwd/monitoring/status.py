@@ -1,5 +1,6 @@
 """Responses to the status commands, built from the services' own statistics."""
 
+from collections import Counter
 from collections.abc import Callable, Iterator
 from typing import Final, Literal
 
@@ -34,6 +35,7 @@ from dwd.monitoring.symptoms import (
     shown_mirrors,
 )
 from dwd.placement.mirrors import MirrorCount
+from dwd.placement.redundancy import failures_tolerated
 from dwd.ports import DurableStore
 from dwd.segments.segments import Segments
 from dwd.statemachine.namespace import leases
@@ -47,6 +49,7 @@ from dwd.wire.admin.reports import (
     HealingStatus,
     LogStatus,
     MountStatus,
+    Redundancy,
     SegmentsStatus,
     SpaceStatus,
     StatisticsReport,
@@ -136,6 +139,23 @@ class StatusService:
             metadata_mirrors=shown_mirrors(self.facts.mirrors(), alone=self.consensus.alone),
             cluster_version=self.metadata.state.version,
             newest_version=NEWEST,
+            redundancy=self.redundancy(),
+        )
+
+    def redundancy(self) -> Redundancy | None:
+        """Return the redundancy across nodes or wider domains, or across physical disks if one node has all bricks."""
+        in_service, rooms = self.register.bricks.in_service, self.register.bricks.rooms()
+        if not in_service.domains:
+            return None
+        mode = in_service.fitting(self.facts.identity.protection)
+        if self.register.domains(Level.NODE) > 1:
+            domain, shards = str(in_service.level), in_service.shards_by_domain(mode)
+        else:  # the disk of a missing brick is unknown
+            disks = Counter(rooms[brick].disk for brick in in_service.domains if brick in rooms)
+            domain, shards = "disk", list(disks.values())
+        tolerated = 0 if self.healer.status().concentrated else failures_tolerated(mode, shards)
+        return Redundancy(
+            domain=domain, domains=len(shards), failures_tolerated=max(0, min(tolerated, len(shards) - 1))
         )
 
     def problems(self) -> tuple[str, ...]:
@@ -153,7 +173,7 @@ class StatusService:
             *brick_symptoms(seen),
             *(mode_symptoms(wanted, now, bricks.full()) if is_known else ()),
             *self._settings_symptoms(),
-            *healing_symptoms(self._healing()),
+            *healing_symptoms(self._healing(), bricks.in_service.level),
             *conversion_symptoms(self.protecting.conversions()),
         )
 
@@ -285,4 +305,5 @@ def shown_healing(healing: HealerStatus) -> HealingStatus:
         seconds_left=healing.eta_s,
         damaged=healing.mending.waiting + healing.mending.stuck,
         problem=healing.problem,
+        concentrated=healing.concentrated,
     )

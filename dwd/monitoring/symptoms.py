@@ -1,6 +1,6 @@
 """Pure functions that derive health symptoms from the state of bricks, repair, free space and scrub."""
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
 from dwd.files.space import AvailableSpace
@@ -10,6 +10,7 @@ from dwd.model.protection import Protection
 from dwd.model.topology import Level
 from dwd.placement.capacity import NEARLY_FULL
 from dwd.placement.mirrors import MirrorCount
+from dwd.ports import BrickSpace
 from dwd.wire import health
 from dwd.wire.admin.overview import Forecast
 from dwd.wire.admin.reports import BrickStatus, ConversionProgress, HealingStatus
@@ -68,7 +69,7 @@ def mode_symptoms(wanted: str, now: str, full: Sequence[BrickId]) -> Iterator[Sy
 def domain_symptoms(protection: Protection, level: Level, domains: int) -> Iterator[Symptom]:
     """Yield a symptom if there are too few failure domains to survive the loss of one at the given level.
 
-    With several domains, but too few, a fallback mode protects new data; existing data remains at risk.
+    With several domains, but too few, a fallback mode protects the data.
     """
     if protection.m and 0 < domains < protection.least_domains:
         what, there = ("", "is 1") if domains == 1 else (f" for data stored as {protection.name}", f"are {domains}")
@@ -79,8 +80,8 @@ def domain_symptoms(protection: Protection, level: Level, domains: int) -> Itera
         yield Symptom(health.FEW_DOMAINS, "volume", text)
 
 
-def healing_symptoms(healing: HealingStatus) -> Iterator[Symptom]:
-    """Yield symptoms for segments that are lost, degraded, damaged or at a fallback mode."""
+def healing_symptoms(healing: HealingStatus, level: Level = Level.NODE) -> Iterator[Symptom]:
+    """Yield symptoms for segments that are lost, degraded, damaged, concentrated or at a fallback mode."""
     if healing.lost:
         text = (
             f"{healing.lost} segments are unreadable: bring the missing bricks back online (see `dwd what-if lose`, "
@@ -103,12 +104,29 @@ def healing_symptoms(healing: HealingStatus) -> Iterator[Symptom]:
         why = f": {healing.problem}" if healing.problem else ""
         text = f"{healing.damaged} segments have damaged shards that are not yet repaired{why}"
         yield Symptom(health.DAMAGED, _HEALING, text, healing.damaged)
+    if healing.concentrated:
+        text = (
+            f"{healing.concentrated} segments would be unreadable if one {level} stopped; they are spread over the "
+            f"other {level}s automatically, if those are online and have free space"
+        )
+        yield Symptom(health.DATA_ON_ONE_NODE, _HEALING, text, healing.concentrated)
     if healing.at_fallback:
         text = (
             f"{healing.at_fallback} segments have weaker protection than configured because there are too few bricks: "
             "add bricks"
         )
         yield Symptom(health.AT_FALLBACK, _HEALING, text, healing.at_fallback)
+
+
+def shared_disk_symptoms(rooms: Mapping[BrickId, BrickSpace]) -> Iterator[Symptom]:
+    """Yield a symptom for each disk whose bricks look independent because they are on separate file systems."""
+    by_disk: dict[str, list[BrickId]] = {}
+    for brick, room in sorted(rooms.items()):
+        by_disk.setdefault(room.disk, []).append(brick)
+    for disk, bricks in by_disk.items():
+        if disk and len({rooms[brick].st_dev for brick in bricks}) > 1:
+            text = f"bricks {', '.join(map(str, bricks))} are all on {disk}, so they fail together"
+            yield Symptom(health.SHARED_DEVICE, disk, text, len(bricks))
 
 
 def conversion_symptoms(conversions: Iterable[ConversionProgress]) -> Iterator[Symptom]:

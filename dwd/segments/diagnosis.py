@@ -21,7 +21,7 @@ from dwd.placement.rendezvous import Candidate
 from dwd.statemachine.schema.records import BrickRecord
 
 LEAVING: Final = 1_000  # urgency of a complete segment on an ejected brick: after all degraded ones
-FALLBACK: Final = 2_000  # urgency of a complete segment with weaker protection than wanted
+FALLBACK: Final = 2_000  # urgency of a complete segment with weaker protection than wanted, or concentrated
 
 
 class ShardAvailability(Enum):
@@ -42,6 +42,7 @@ class Diagnosis:
     away: frozenset[ShardIndex] = frozenset()
     suspects: frozenset[ShardIndex] = frozenset()  # probably missing from an online brick
     leaving: frozenset[ShardIndex] = frozenset()
+    is_concentrated: bool = False  # losing one failure domain would make it unreadable
 
     @property
     def margin(self) -> int:
@@ -68,7 +69,7 @@ class Diagnosis:
     @property
     def needs_work(self) -> bool:
         """Whether healing can improve the segment, given a target brick."""
-        at_fallback = self.segment.wanted is not None and not self.away
+        at_fallback = (self.segment.wanted is not None or self.is_concentrated) and not self.away
         return not self.is_lost and bool(self.gone or self.suspects or self.leaving or at_fallback)
 
     @property
@@ -114,7 +115,9 @@ class SegmentDiagnoser:
         """Return the segment's diagnosis, or None if it is healthy."""
         places = [whereabouts.get(brick, ShardAvailability.GONE) for brick in segment.bricks]
         suspects = self.suspects(segment) if self.censuses else frozenset()
-        if segment.wanted is None and not suspects and places.count(ShardAvailability.HERE) == len(places):
+        is_concentrated = self._bricks.in_service.is_concentrated(segment)
+        is_complete = not suspects and places.count(ShardAvailability.HERE) == len(places)
+        if segment.wanted is None and is_complete and not is_concentrated:
             return None
 
         def those(where: ShardAvailability) -> frozenset[ShardIndex]:
@@ -127,6 +130,7 @@ class SegmentDiagnoser:
             away=those(ShardAvailability.AWAY),
             suspects=suspects,
             leaving=those(ShardAvailability.LEAVING),
+            is_concentrated=is_concentrated,
         )
 
     def suspects(self, segment: Segment) -> frozenset[ShardIndex]:

@@ -213,11 +213,12 @@ UPGRADE_FAILED: Final = _code(
 )  # fmt: skip
 DATA_ON_ONE_NODE: Final = _code(
     "DATA_ON_ONE_NODE", Severity.WARNING, "some data would be unreadable if one node stopped",
-    "Keep all nodes running while the data is re-encoded; `dwd heal status` shows the progress.",
+    "Keep all nodes running while the data is spread; `dwd heal status` shows the progress. If it stalls, add free "
+    "space to the other nodes.",
 )  # fmt: skip
 SHARED_DEVICE: Final = _code(
-    "SHARED_DEVICE", Severity.INFO, "several bricks are on one device, so they fail together",
-    "Add bricks on other devices with `dwd brick add DIR`, or add nodes.",
+    "SHARED_DEVICE", Severity.WARNING, "bricks on separate partitions or subvolumes share a disk and fail together",
+    "Move them to other disks with `dwd brick replace ID DIR`, or add nodes. `dwd status` shows the real redundancy.",
 )  # fmt: skip
 REGION_CONFLICTS: Final = _code(
     "REGION_CONFLICTS", Severity.WARNING, "concurrent changes in different regions have left conflicts",

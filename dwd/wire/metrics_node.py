@@ -238,6 +238,9 @@ JOB_OK: Final = gauge("dwfs_job_ok", "0 if a scheduled job's latest run failed o
 JOB_SUCCEEDED: Final = gauge(
     "dwfs_job_last_success_timestamp_seconds", "Unix time of a scheduled job's latest successful run.", _JOB
 )
+SEGMENTS_CONCENTRATED: Final = gauge(
+    "dwfs_segments_concentrated", "Segments that would be unreadable if one node or wider failure domain stopped."
+)
 SNAPSHOTS: Final = gauge("dwfs_snapshots", "Snapshots of the volume.")
 BACKUP_CREATED: Final = gauge("dwfs_backup_timestamp_seconds", "Unix time of the state in the latest backup.")
 DRILL_RPO: Final = gauge("dwfs_drill_rpo_seconds", "Recovery point measured by the latest drill.", _SCENARIO)
@@ -261,7 +264,7 @@ NODE_METRICS: Final = (
         SHARD_REBUILT,
     ),
     *(HEALING, SEGMENTS_SURVEYED, SEGMENTS_DEGRADED, SEGMENTS_ZERO_MARGIN, SEGMENTS_LOST, SEGMENTS_AT_FALLBACK),
-    *(SEGMENTS_DAMAGED, SHARDS_HOMELESS, HEALING_LEFT, SHARDS_MENDED, SHARDS_RESYNCED),
+    *(SEGMENTS_CONCENTRATED, SEGMENTS_DAMAGED, SHARDS_HOMELESS, HEALING_LEFT, SHARDS_MENDED, SHARDS_RESYNCED),
     *(SCRUB_RUNNING, SCRUB_VERIFIED, SCRUB_LEFT, SCRUB_DAMAGED, SCRUB_FINISHED, SCRUB_MARGIN),
     *(BACKGROUND_BYTES, BACKGROUND_OPERATIONS, CONVERSIONS, ORPHANS, ORPHANS_REAPED, GARBAGE_SEGMENTS),
     *(GARBAGE_STRAYS, REPACKED_SEGMENTS, REPACKED),

@@ -32,6 +32,7 @@ from dwd.codec.buffer_pool import Buffer
 from dwd.codec.shard_header import HEADER_BYTES, ShardHeader, decode_shard_header
 from dwd.codec.superblock import Superblock
 from dwd.host.cached_open import open_cached
+from dwd.host.devices import device_of
 from dwd.host.direct_io import BLOCK_BYTES as DIRECT_BLOCK_BYTES
 from dwd.host.direct_io import DIRECT_BYTES_MIN, DirectIo, can_go_around, is_aligned
 from dwd.host.durable_files import create_file
@@ -328,9 +329,9 @@ class BrickDirectory:
             self._spares.fit()
             self._strays.expire()
             room = os.statvfs(self._path)
-            device = self._path.stat().st_dev
+            device = device_of(self._path)
         free = room.f_bavail * room.f_frsize + self._spares.kept_bytes
-        return BrickSpace(total=room.f_blocks * room.f_frsize, free=free, device=device)
+        return BrickSpace(room.f_blocks * room.f_frsize, free, device.space, device.disk, device.number)
 
     def _file(self, segment: SegmentId, index: ShardIndex) -> Path:
         return self._path / SHARDS / shard_directory(segment % 256) / f"{segment:016x}.{index}"

@@ -4,6 +4,7 @@ import os
 from pathlib import Path
 
 from dwd.bricks.io.faults import brick_errors
+from dwd.host.devices import device_of
 from dwd.ports import BrickSpace
 
 
@@ -17,5 +18,5 @@ def room_of(folder: Path) -> BrickSpace:
         existing = existing.parent
     with brick_errors(folder, "query its free space"):
         found = os.statvfs(existing)
-        device = existing.stat().st_dev
+        device = device_of(existing).space
     return BrickSpace(found.f_blocks * found.f_frsize, found.f_bavail * found.f_frsize, device)

@@ -91,6 +91,7 @@ class HealingStatus(msgspec.Struct, frozen=True, kw_only=True):
     seconds_left: Seconds | None  # None: unknown
     damaged: int = 0  # segments with damaged shards that are not yet repaired
     problem: str = ""  # the most recent obstacle
+    concentrated: int = 0  # segments that would not survive the loss of one node, rack, zone or region
 
 
 class ConversionProgress(msgspec.Struct, frozen=True, kw_only=True):
@@ -105,6 +106,14 @@ class ConversionProgress(msgspec.Struct, frozen=True, kw_only=True):
     bytes_done: ByteCount
     bytes_total: ByteCount
     problem: str  # why the conversion is stalled
+
+
+class Redundancy(msgspec.Struct, frozen=True, kw_only=True):
+    """The failure domains that the data at the volume's protection mode can lose, with all bricks intact."""
+
+    domain: str  # disk, node, rack, zone or region; brick if a cluster is configured so
+    domains: int
+    failures_tolerated: int
 
 
 class StatusReport(Report, frozen=True, kw_only=True):
@@ -134,6 +143,7 @@ class StatusReport(Report, frozen=True, kw_only=True):
     metadata_mirrors: str = ""  # such as "2 of 3", with the reason for any shortfall
     cluster_version: int = BASELINE
     newest_version: int = BASELINE  # the newest cluster version that this node supports
+    redundancy: Redundancy | None = None
 
 
 class StatisticsReport(Report, frozen=True, kw_only=True):
