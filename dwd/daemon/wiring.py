@@ -47,6 +47,7 @@ from dwd.gateways.admin.handlers import AdminServices, served_to_nodes
 from dwd.gateways.admin.schedules import served_schedules
 from dwd.gateways.mount.services import MountServices
 from dwd.gateways.web.logins import Logins
+from dwd.geo.conflicts.monitor import ConflictMonitor
 from dwd.geo.io.unshipped_store import UnshippedStore
 from dwd.host.data_dir import DataDirectory
 from dwd.host.version import program_version
@@ -300,7 +301,9 @@ def connect(ground: NodeResources, state: State) -> Node:
     led = _cluster(ground, serving, work, snapshots, membership, abroad)
     sources, files = MonitoringSources(), serving.mount_services(consensus, abroad)
     answering = _answering(ground, serving, work, snapshots, led, sources)
+    conflicts = ConflictMonitor(abroad.conflicts)
     features = _features(ground, serving, work, snapshots, files, answering)
+    features.append(Feature(monitoring=MonitoringSource(conflicts.symptoms), tasks=(conflicts.run,)))
     sources.sources.extend(feature.monitoring for feature in features)
     beginning = _join_up(ground, serving, work, answering, abroad)
     serving.mounts.problems = answering.administration.problems

@@ -132,7 +132,9 @@ class RegionGossip:
         if request.awaits_cut and stable_cut.says_word(metadata.state):
             await metadata.perform(Confirm())
         regions = () if request.coming else self._all()  # omit certificates from once-a-second progress replies
-        return KnownRegions(regions, metadata.state.volume.used, stable_cut.turn(metadata.state))
+        return KnownRegions(
+            regions, metadata.state.volume.used, stable_cut.turn(metadata.state), metadata.state.version
+        )
 
     def unaware(self) -> Sequence[str]:
         """Return the regions that do not know all current CAs of this region, and trigger gossip to them."""

@@ -22,6 +22,7 @@ from dwd.geo.replication.bandwidth import RATE_MIN
 from dwd.metadata.cas_retry import change_record
 from dwd.metadata.metadata import Metadata
 from dwd.model.cluster import check_node_name, parse_address
+from dwd.model.cluster_version import DATA_PROTECTION
 from dwd.model.errors import (
     BadConfig,
     BadRequest,
@@ -40,6 +41,7 @@ from dwd.model.region import FOUNDER, REGIONS_MAX, RegionAdminState, RegionId
 from dwd.model.schedule import minute_of
 from dwd.model.units import MIB, NS_PER_S
 from dwd.ports import WallClock
+from dwd.statemachine.geo.conflict_names import has_portable_names
 from dwd.statemachine.geo.realms import shown
 from dwd.statemachine.geo.reconfiguration import for_joiner
 from dwd.statemachine.geo.regions import next_region
@@ -183,13 +185,19 @@ class Regions:
             raise VolumeMismatch(
                 "the joining volume is this volume or a copy of it: a new region needs a volume of its own"
             )
+        state = self.metadata.state
+        is_older = request.version < DATA_PROTECTION and not request.witness
+        if is_older and any(has_portable_names(state, realm) for realm in region_rows.realms(state)):
+            raise RegionRefused(
+                f"the active-active directories of this group need cluster version {DATA_PROTECTION}: upgrade the "
+                "joining region and run `dwd upgrade finalize` there"
+            )
         await self._spend(request)
         await change_record(self.metadata, lambda: self._admission(request))
         await self.metadata.barrier()
         record = self._of_volume(request.volume)
         if record is None:
             raise Overloaded("the region was removed while it was joining: try again")
-        state = self.metadata.state
         realms = tuple(map(shown if record.witness else for_joiner, region_rows.realms(state).values()))
         every = tuple(map(told, region_rows.regions(state)))
         return RegionAccepted(record.id, state.volume.group, state.volume.seed, every, realms)
@@ -249,7 +257,8 @@ class Regions:
         own = (self.identity.volume, self.name, self.addresses(self.listening.address or ""))
         await self.share()
         await self._until_empty()  # all mounts have flushed their changes by now
-        accepted = await self.ask_to_enter(token, JoinRegion(token.secret, *own, self.listening.authorities, witness))
+        request = JoinRegion(token.secret, *own, self.listening.authorities, witness, self.metadata.state.version)
+        accepted = await self.ask_to_enter(token, request)
         await self._enter(accepted)
         await self.metadata.barrier()
         return self.report(accepted.region)

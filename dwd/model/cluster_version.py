@@ -6,7 +6,7 @@ from dwd.model.errors import ProtocolMismatch, UpgradeBlocked
 
 BASELINE: Final = 1  # a volume without a version row
 SHARED_FILES: Final = 2  # cluster-wide locks, atomic appends, fallocate, clones and unnamed files
-DATA_PROTECTION: Final = 2  # snapshots, and the documents that store schedules
+DATA_PROTECTION: Final = 2  # snapshots, the documents that store schedules, and portable conflict names
 NEWEST: Final = 2
 
 _FEATURES: Final = {

@@ -13,6 +13,7 @@ import msgspec
 from dwd.codec.buffer_pool import Buffer
 from dwd.codec.compression import pack, unpack
 from dwd.codec.undecodable import UNDECODABLE
+from dwd.model.cluster_version import BASELINE
 from dwd.model.errors import BadRequest
 from dwd.model.ids import InodeNumber, LogIndex, RequestNumber, SessionId, VolumeId
 from dwd.model.limits import PEER_BODY_BYTES_MAX, SEGMENT_BYTES_MAX
@@ -44,6 +45,7 @@ class JoinRegion(msgspec.Struct, frozen=True, array_like=True, tag=15):
     addresses: tuple[str, ...]  # the listen addresses of its nodes
     authority: bytes  # PEM
     witness: bool = False  # the region votes but stores no data
+    version: int = BASELINE  # its cluster version
 
 
 class AskFeed(msgspec.Struct, frozen=True, array_like=True, tag=16):
@@ -246,6 +248,7 @@ class KnownRegions(msgspec.Struct, frozen=True, array_like=True, tag=47):
     turn: int = (
         0  # its turn among the regions that must resync (dwd.statemachine.geo.stable_cut); 0: none, or an older version
     )
+    version: int = BASELINE  # the cluster version of the replying region
 
 
 class SyncBegun(msgspec.Struct, frozen=True, array_like=True, tag=48):

@@ -141,7 +141,7 @@ class Ordeal:
     def _check_conflicts(self, region: Region, seen: Tree) -> None:
         listed = {row["kept"]["path"] for row in _listed(region)}
         self.summary.conflicts[region.name] = len(listed)
-        beside = {f"/{path}" for path in seen if "(conflict, " in path}
+        beside = {f"/{path}" for path in seen if "(conflict, " in path or ".conflict-" in path}
         self._violated(f"conflicts that {region.name} does not list", sorted(beside - listed))
         if lost := region.ask("conflict ls")["lost_updates"]:
             self.summary.violations.append(f"{region.name} counts {lost} lost updates")

@@ -2,7 +2,7 @@
 
 import time
 
-from tests.mount.volume import durably, wait_until
+from tests.mount.volume import durably, run, wait_until
 from tests.regions.sites import Site, wait_until_same
 
 _COME_S = 60.0
@@ -37,7 +37,10 @@ def test_both_write_while_cut_off(two: tuple[Site, Site]) -> None:
         site.wire.mend()
     wait_until(lambda: len(list(here.iterdir())) == len(list(there.iterdir())) == 6, "both have met", _COME_S)
     seen = wait_until_same(here, there, _COME_S)
-    kept = sorted(path for path in seen if "(conflict, home, 20" in path)
+    kept = sorted(path for path in seen if ".conflict-home-20" in path)
+    for path in kept:
+        run("git", "check-ref-format", f"refs/heads/{path}")
+    wait_until(lambda: all("DWFS_REGION_CONFLICTS" in site.health_codes() for site in two), "both regions warn")
     assert [str(seen[path][-1]) for path in kept] == ["b'new at home'", "b'as home has it'"]
     contents = {path: about[-1] for path, about in seen.items() if path not in kept}
     assert contents == {
@@ -48,6 +51,8 @@ def test_both_write_while_cut_off(two: tuple[Site, Site]) -> None:
         "report.txt": b"as away has it, later",
     }
     _resolve(home, away)
+    wait_until(lambda: "DWFS_REGION_CONFLICTS" not in home.health_codes(), "the warning has cleared")
+    assert "lasting costs" in home.ask("geo mode", "/", "active-active")["warnings"][0]
     assert (there / "report.txt").read_bytes() == b"as home has it"
     for site in two:
         assert site.ask("fsck")["findings_total"] == 0

@@ -93,6 +93,10 @@ class ConflictOperations:
         rows = tuple(_fitting(self._rows(found[:_LISTED_MAX])))
         return ConflictListReport(conflicts=rows, more=len(found) > len(rows), lost_updates=lost)
 
+    def is_unresolved(self, number: InodeNumber, record: ConflictRecord) -> bool:
+        """Return whether a conflict is still listed."""
+        return self._with_files(number, record) is not None
+
     def _open(self, last: InodeNumber) -> Iterator[_OpenConflict]:
         while rows := list(merge_rows.conflicts(self._state, last, _LOOKED_AT)):
             yield from (one for number, record in rows if (one := self._with_files(number, record)) is not None)

@@ -21,6 +21,7 @@ from dwd.geo.failover.reconfiguration import RealmReconfigurer
 from dwd.geo.regions import Regions, told
 from dwd.maintenance.placement_reports import volume_path
 from dwd.metadata.read_views import ReadViews
+from dwd.model.cluster_version import BASELINE, DATA_PROTECTION
 from dwd.model.errors import DwError, NamespaceRefusal, NothingToDo, Overloaded, Refusal, RegionRefused, Unreachable
 from dwd.model.escaping import shown_name
 from dwd.model.ids import ROOT, InodeNumber
@@ -31,11 +32,13 @@ from dwd.ports import RegionCalls
 from dwd.statemachine.geo import outbox
 from dwd.statemachine.geo.change_effects import LAST_WRITE_WINS, POLICY
 from dwd.statemachine.geo.comparison import NAMED_MAX
+from dwd.statemachine.geo.conflict_names import PORTABLE_NAMES, has_portable_names
 from dwd.statemachine.geo.manual_conflicts import MANUAL
 from dwd.statemachine.geo.realms import may_fail_over, next_realm, shown
 from dwd.statemachine.geo.reconfiguration import needs_agreement
 from dwd.statemachine.namespace.locate import paths, resolve
 from dwd.statemachine.schema import region_rows
+from dwd.statemachine.schema.commands import SetXattr
 from dwd.statemachine.schema.records import RealmRecord
 from dwd.statemachine.schema.region_commands import PromotePartialResync, PutRealm
 from dwd.statemachine.schema.region_rows import is_leased
@@ -48,6 +51,16 @@ _KNOWN_S_MAX: Final = 15.0  # time for newly joined regions to learn of each oth
 CLOSED_S_MAX: Final = 90.0  # unfreeze a realm if no region has taken over by then
 _KEEP_BOTH: Final = b"keep-both"
 _VALUE_BYTES_SHOWN: Final = 40
+_PERMANENT: Final = "{} is permanently a realm: it can never be renamed or removed, whatever its later mode"
+_MERGING: Final = (
+    "a directory that is or was active-active has lasting costs: mounts of the whole volume cache less and are slower, "
+    "and deleted data uses space until all regions have seen the change. While it is active-active, locks do not span "
+    "regions, and concurrent changes create conflict copies"
+)
+_UNPORTABLE: Final = (
+    "conflict copies get names with spaces, which break git repositories, because {}; repeat this command when all "
+    "regions are upgraded and online"
+)
 _MODES: Final[dict[RealmMode, GeoModeName]] = {RealmMode.HOME: "home", RealmMode.ACTIVE_ACTIVE: "active-active"}
 _LEVELS: Final[dict[GeoLevel, GeoLevelName]] = {
     GeoLevel.EVENTUAL: "eventual",
@@ -106,7 +119,34 @@ class RealmSettings:
             raise NothingToDo(
                 "this volume has no regions: `dwd region token create` makes it the first region of a group"
             )
-        return RealmReport(path=path, realm=self._row(now, path))
+        warnings = [_PERMANENT.format(path)] if (mode or level) and top.number != ROOT else []
+        if mode is not None and now.merges:
+            warnings.append(_MERGING)
+        if (mode or level) and now.mode is RealmMode.ACTIVE_ACTIVE and (reason := await self._use_portable_names(now)):
+            warnings.append(_UNPORTABLE.format(reason))
+        return RealmReport(path=path, realm=self._row(now, path), warnings=tuple(warnings))
+
+    async def _use_portable_names(self, realm: RealmRecord) -> str:
+        """Enable portable conflict names if all data regions support them. Otherwise return the reason."""
+        metadata = self.regions.metadata
+        if has_portable_names(metadata.state, realm.id):
+            return ""
+        try:
+            for region in [one for one in region_rows.regions(metadata.state) if one.has_data]:
+                if await self._version_of(region.id) < DATA_PROTECTION:
+                    return f"region {region.name} has not finalized its upgrade"
+            await metadata.perform(SetXattr(realm.root, PORTABLE_NAMES, b""))
+        except DwError as failure:
+            return str(failure)
+        await metadata.barrier()
+        return ""
+
+    async def _version_of(self, region: RegionId) -> int:
+        state = self.regions.metadata.state
+        if region == self.regions.me:
+            return state.version
+        reply, _ = await self.calls.ask(region, AskRegions(tuple(map(told, region_rows.regions(state)))), _ANSWER_S_MAX)
+        return reply.version if isinstance(reply, KnownRegions) else BASELINE
 
     def _wished(
         self,

@@ -5,10 +5,12 @@ from typing import Final, TypeAlias
 
 from msgspec.structs import replace
 
+from dwd.model.cluster_version import DATA_PROTECTION
 from dwd.model.ids import ROOT, InodeNumber
 from dwd.model.inode import Inode
 from dwd.model.region import ConflictKind, RegionId, Stamp
 from dwd.statemachine.geo.changes import NOBODY, Change, is_kept
+from dwd.statemachine.geo.conflict_names import PORTABLE_NAMES
 from dwd.statemachine.schema import keys, merge_rows, region_rows
 from dwd.statemachine.schema.commands import (
     Link,
@@ -86,6 +88,9 @@ class ChangeEffects:
                 self._touch(operation.number, Touch.CONTENT)
             case SetXattr(name=name) | RemoveXattr(name=name) if name == POLICY:
                 self._touch(NOBODY, Touch.OTHER)
+            case SetXattr(name=name) | RemoveXattr(name=name) if name == PORTABLE_NAMES:
+                if self._state.version >= DATA_PROTECTION:
+                    self._touch(NOBODY, Touch.OTHER)
             case _:
                 pass
 

@@ -5,13 +5,14 @@ import stat
 
 from msgspec.structs import replace
 
+from dwd.model.cluster_version import DATA_PROTECTION
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import InodeNumber
 from dwd.model.inode import Inode
 from dwd.model.region import ConflictKind, RegionId
 from dwd.statemachine.geo.change_effects import ChangeEffects, EntryLocation
 from dwd.statemachine.geo.changes import NOBODY, maker
-from dwd.statemachine.geo.conflict_names import conflict_names
+from dwd.statemachine.geo.conflict_names import conflict_names, has_portable_names, portable_conflict_names
 from dwd.statemachine.namespace import tree
 from dwd.statemachine.schema import keys, merge_rows, region_rows
 from dwd.statemachine.schema.commands import Link, MakeNode, RemoveDirectory, Rename, Unlink
@@ -91,7 +92,12 @@ class NameResolver(ChangeEffects):
     def _free_name(self, parent: InodeNumber, name: bytes, loser: RegionId, *, is_directory: bool) -> bytes:
         region = region_rows.find_region(self._state, loser)
         called = f"region {loser}" if region is None else region.name
-        offered = conflict_names(name, called, self._change.stamp.time, is_directory=is_directory)
+        if self._state.version >= DATA_PROTECTION:
+            self._touch(NOBODY, Touch.OTHER)  # order this change with the one that sets PORTABLE_NAMES
+        is_portable = has_portable_names(self._state, self._state.inode(parent).realm)
+        offered = (portable_conflict_names if is_portable else conflict_names)(
+            name, called, self._change.stamp.time, is_directory=is_directory
+        )
         return next(one for one in offered if self._state.find_entry(parent, one) is None)
 
     def _beside(self, number: InodeNumber, parent: InodeNumber, name: bytes, wanted: bytes) -> None:

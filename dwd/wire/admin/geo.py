@@ -88,7 +88,8 @@ GEO_LS: Final = AdminCommand(
     routing=Routing.LEADER,
 )  # fmt: skip
 GEO_MODE: Final = AdminCommand(
-    "geo mode", "show or set which regions accept writes to a directory: the primary only, or all",
+    "geo mode", "show or set which regions accept writes to a directory: the primary only, or all. Setting it "
+    "permanently prevents renaming or removing the directory",
     GeoModeRequest, RealmReport, Permission.OWN, AuditClass.CHANGE,
     routing=Routing.LEADER,
 )  # fmt: skip

@@ -85,6 +85,7 @@ class RealmReport(Report, frozen=True, kw_only=True):
 
     path: str
     realm: RealmRow
+    warnings: tuple[str, ...] = ()  # the lasting effects of the change
 
 
 class RealmListReport(Report, frozen=True, kw_only=True):

@@ -278,13 +278,14 @@ def test_what_was_said_before_a_sync_was_weighed() -> None:
 
 
 def test_messages_of_version_8_imply_the_baseline_cluster_version() -> None:
-    """Version 9 appends a cluster version to four messages and a flag to StoreThere, and adds one request."""
+    """Version 9 appends a cluster version to six messages and a flag to StoreThere, and adds one request."""
     before, now = (set((GOLDEN / f"peer_messages_v{version}.txt").read_text().splitlines()) for version in (8.8, 9))
     old = {name: bytes.fromhex(said) for name, said in map(str.split, before - now)}
     assert wire.decode_hello(old.pop(label_of(HELLO))).supports == 1
     assert wire.decode_peer_request(old.pop("JoinRequest")) in REQUESTS
     assert wire.decode_peer_request(old.pop("StoreThere")).append is False
-    assert [wire.decode_peer_reply(raw) in REPLIES for raw in old.values()] == [True, True]
+    assert wire.decode_peer_request(old.pop("JoinRegion")).version == 1
+    assert [wire.decode_peer_reply(raw) in REPLIES for raw in old.values()] == [True, True, True]
     assert wire.protocol_of(wire.PrepareVersion(2)) == 9
 
 

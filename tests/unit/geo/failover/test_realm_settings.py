@@ -16,8 +16,9 @@ from dwd.model.region import ROOT_REALM, LagTarget, RegionAdminState, RegionId
 from dwd.ports import RegionCalls
 from dwd.statemachine.geo import outbox
 from dwd.statemachine.geo.change_effects import POLICY
+from dwd.statemachine.geo.conflict_names import has_portable_names
 from dwd.statemachine.schema import region_rows
-from dwd.statemachine.schema.commands import SetXattr
+from dwd.statemachine.schema.commands import RaiseVersion, SetXattr
 from dwd.wire.region_messages import AskLeaves, AskRegions, CloseRealm, KnownRegions
 from tests.unit.geo.groups import THREE, TWO, group, regions_of, settings_of
 from tests.unit.geo.region_world import TrioClock
@@ -188,3 +189,11 @@ async def test_a_directory_that_gets_a_level_goes_on_forwarding() -> None:
     volume.make(b"safe", DIRECTORY)
     await settings(volume).set("/", forwards=True)
     assert (await settings(volume).set("/safe", level="quorum")).realm.forwards
+
+
+async def test_portable_conflict_names_wait_for_every_region():
+    volume = group(TWO, THREE)
+    volume.do(RaiseVersion(2))
+    report = await settings(volume).set("/", mode="active-active")
+    assert "region r2 has not finalized" in report.warnings[-1]
+    assert not has_portable_names(volume.state, ROOT_REALM)

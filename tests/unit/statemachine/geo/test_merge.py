@@ -1,7 +1,9 @@
 """Active-active realms, case by case: what histories hardly ever come to, and what they cannot tell."""
 
 import errno
+import subprocess
 from collections.abc import Iterator
+from itertools import islice
 
 import pytest
 
@@ -10,12 +12,13 @@ from dwd.geo.core.resync_target import opening
 from dwd.model.ids import ROOT, InodeNumber, LogIndex
 from dwd.model.region import ROOT_REALM, GeoLevel, RealmMode, RegionAdminState, RegionId
 from dwd.statemachine.geo import change_effects, merge, outbox, resolution, stable_cut
-from dwd.statemachine.geo.conflict_names import conflict_names
+from dwd.statemachine.geo.conflict_names import PORTABLE_NAMES, conflict_names, portable_conflict_names
 from dwd.statemachine.geo.realms import next_realm
 from dwd.statemachine.schema import merge_rows, region_rows
 from dwd.statemachine.schema.commands import (
     FileData,
     MakeNode,
+    RaiseVersion,
     Rename,
     Replicate,
     SetAttributes,
@@ -332,3 +335,25 @@ def test_what_a_region_has_said() -> None:
     exchange(both, NOON)
     assert [merge.owes_word(site.state) for site in both] == [False, False]
     assert merge_rows.heard(eu.state, us.number).seen == ((1, LogIndex(eu.index - 1)),)
+
+
+@pytest.mark.parametrize("enabled_at", [1, 5])
+def test_regions_agree_on_a_name_although_portable_names_are_enabled_concurrently(enabled_at):
+    """The third region learns of the conflict before it learns of the attribute."""
+    eu, us, asia = three = sites(3)
+    for site in three:
+        site.do(RaiseVersion(2), NOON)
+    make(us, b"f", NOON + 2)
+    make(asia, b"f", NOON + 3)
+    asia.fetch(us, NOON + 4)
+    eu.do(SetXattr(ROOT, PORTABLE_NAMES, b""), NOON + enabled_at)
+    quieten(three, NOON + 6)
+    for site in three:
+        assert set(names(site)) == {b"f", b"f.conflict-us-20261218-1504" if enabled_at == 1 else US}
+
+
+@pytest.mark.parametrize("name", [b"main", b"v1.2", b"a" * 225 + b"." + b"b" * 29, "\xe9".encode() * 127])
+def test_portable_names_are_valid_git_references(name):
+    for made in islice(portable_conflict_names(name, "eu west:1/~", NOON, is_directory=False), 3):
+        assert len(made) <= 255
+        subprocess.run(["git", "check-ref-format", b"refs/heads/" + made], check=True)
