@@ -41,6 +41,7 @@ from dwd.host.version import program_version
 from dwd.model.errors import DwError, NotPermitted, Unreachable
 from dwd.model.escaping import read_name, shown_name
 from dwd.model.tiers import Availability, Tier, parse_availability, parse_tier
+from dwd.wire.admin.backup import BackupKeyReport
 from dwd.wire.admin.cluster import INIT, JOIN, TOKEN_CREATE, InitRequest, NodeJoinRequest, TokenReport
 from dwd.wire.admin.command import PathKind
 from dwd.wire.admin.debug import DEBUG_BUNDLE, DebugBundleRequest
@@ -184,6 +185,8 @@ def _show(answer: Report | Failed, *, as_json: bool, wide: bool = False) -> int:
             print(report_json(answer))
         elif isinstance(answer, TokenReport | UiReport):  # print only the value, for use in scripts
             print(answer.token if isinstance(answer, TokenReport) else answer.address)
+        elif isinstance(answer, BackupKeyReport):
+            print(answer.pem, end="")
         elif isinstance(answer, StatusReport) and not wide:
             print_status(console(), answer)
         else:

@@ -13,6 +13,7 @@ from dwd.gateways.admin.handlers import AdminServices
 from dwd.gateways.admin.server import BoundAdminCommand
 from dwd.gateways.mount.services import MountServices
 from dwd.host.data_dir import DataDirectory
+from dwd.maintenance.compaction import Compactor
 from dwd.maintenance.gc import GarbageCollector
 from dwd.metadata.metadata import Metadata
 from dwd.metadata.read_views import ReadViews
@@ -36,6 +37,7 @@ class FeatureContext:
     segments: Segments
     views: ReadViews
     garbage: GarbageCollector
+    compactor: Compactor
     files: MountServices
     admin: AdminServices
     scheduler: Scheduler

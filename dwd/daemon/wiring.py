@@ -356,6 +356,7 @@ def _features(
         segments=serving.segments,
         views=views,
         garbage=work.garbage,
+        compactor=work.repacker,
         files=files,
         admin=admin,
         scheduler=scheduler,
