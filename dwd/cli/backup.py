@@ -1,8 +1,152 @@
-"""The backup commands that run in the command line's process."""
+"""The backup commands, which run in the command line's process and so use the caller's credentials.
 
+Their implementations are imported on use, because they load libraries that no other command needs.
+"""
+
+# ruff: noqa: PLC0415
+
+import os
 from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
 from typing import Final
 
-from dwd.cli.invocation import Performer
+import msgspec
 
-PERFORMED_HERE: Final[Mapping[str, Performer]] = {}
+from dwd.cli.admin_client import NotRunning, open_admin
+from dwd.cli.arguments import Usage
+from dwd.cli.invocation import Invocation, Performer
+from dwd.daemon.config import ServeOptions
+from dwd.model.duration import parse_duration
+from dwd.model.errors import NotFound
+from dwd.model.escaping import read_name
+from dwd.wire.admin import backup as commands
+from dwd.wire.admin.protocol import Failed
+from dwd.wire.admin.reports import Report
+
+_STDOUT: Final = 1
+_STDERR: Final = 2
+
+
+def _path(shown: str) -> str:
+    return os.fsdecode(read_name(shown))
+
+
+def _volume_keys(data: Path) -> list[bytes]:
+    """Return this node's public key, if it has one, and those that a running daemon knows from other nodes."""
+    from dwd.backup.core.public_keys import decode_public_keys
+    from dwd.backup.io.signing import read_signing_key
+
+    own = read_signing_key(data)
+    keys = [] if own is None else [own.public_key().public_bytes_raw()]
+    with suppress(NotRunning), open_admin(data) as connection:
+        answer = connection.call(commands.BACKUP_KEY, commands.BackupKeyRequest(), lambda _: None)
+        if not isinstance(answer, Failed):  # an older daemon knows no keys
+            keys += decode_public_keys(answer.pem.encode())
+    return keys
+
+
+def _signers(key: str, data: Path | None) -> frozenset[str] | None:
+    """Return the pinned signers: those of --key, otherwise those of the volume in `data`, otherwise None."""
+    from dwd.backup.core.manifest import fingerprint
+    from dwd.backup.io.signing import pinned_signers
+
+    if key:
+        return pinned_signers(_path(key))
+    return None if data is None else frozenset(map(fingerprint, _volume_keys(data))) or None
+
+
+def _create(invocation: Invocation) -> Report | Failed:
+    from dwd.cli.backup_source import create
+
+    request = msgspec.convert(invocation.request, commands.BackupCreateRequest)
+    return create(invocation.data, _path(request.target), request, invocation.show)
+
+
+def _list(invocation: Invocation) -> Report:
+    from dwd.backup.io.repository import list_backups
+
+    return list_backups(_path(msgspec.convert(invocation.request, commands.BackupListRequest).target))
+
+
+def _verify(invocation: Invocation) -> Report:
+    from dwd.backup.io.verify import verify
+
+    request = msgspec.convert(invocation.request, commands.BackupVerifyRequest)
+    return verify(
+        _path(request.target),
+        backup=request.backup,
+        signers=_signers(request.key, invocation.data),
+        max_age_s=parse_duration(request.max_age) if request.max_age else 0,
+        show=invocation.show,
+    )
+
+
+def _restore(invocation: Invocation) -> Report:
+    from dwd.daemon.restore import restore
+
+    request = msgspec.convert(invocation.request, commands.BackupRestoreRequest)
+    options = ServeOptions(invocation.data, request.bricks, tuple(map(Path, request.brick)), request.protection or None)
+    signers = _signers(request.key, None)
+    return restore(_path(request.target), options, backup=request.backup, signers=signers, show=invocation.show)
+
+
+def _prune(invocation: Invocation) -> Report:
+    from dwd.backup.core.backup_retention import KeepRules
+    from dwd.backup.io.prune import prune
+    from dwd.backup.io.repository import open_repository
+
+    request = msgspec.convert(invocation.request, commands.BackupPruneRequest)
+    rules = KeepRules(
+        last=request.keep_last,
+        daily=request.keep_daily,
+        weekly=request.keep_weekly,
+        monthly=request.keep_monthly,
+        within_s=parse_duration(request.keep_within) if request.keep_within else 0,
+    )
+    wait_s = parse_duration(request.wait)
+    with open_repository(_path(request.target), _signers(request.key, invocation.data), streams=False) as repository:
+        return prune(repository, rules, request.remove, invocation.show, wait_s, dry_run=request.dry_run)
+
+
+def _export(invocation: Invocation) -> Report:
+    from dwd.backup.io.directory_target import file_errors
+    from dwd.backup.io.export import export, output_file
+    from dwd.backup.io.repository import open_repository
+
+    request = msgspec.convert(invocation.request, commands.BackupExportRequest)
+    if "://" in request.file:
+        raise Usage("an export is written to a file, a device or -, not to a URL")
+    to_stdout = request.file == commands.STANDARD_STREAM
+    if to_stdout and os.isatty(_STDOUT):
+        raise Usage("standard output is a terminal; redirect it, or give a file name")
+    with file_errors("standard output" if to_stdout else request.file):
+        output = os.fdopen(os.dup(_STDOUT), "wb") if to_stdout else output_file(Path(_path(request.file)))
+        if to_stdout:
+            os.dup2(_STDERR, _STDOUT)  # the report must not become part of the stream
+        signers = _signers(request.key, invocation.data)
+        with open_repository(_path(request.target), signers, streams=False) as repository, output as file:
+            return export(repository, request.backup, file, invocation.show)
+
+
+def _key(invocation: Invocation) -> Report:
+    from dwd.backup.core.public_keys import key_report
+    from dwd.backup.io.directory_target import file_errors
+    from dwd.backup.io.signing import signing_key
+
+    with file_errors(invocation.data):
+        if not (invocation.data / "identity").exists():
+            raise NotFound(f"data directory {invocation.data} contains no volume; specify another with --data")
+    signing_key(invocation.data)
+    return key_report(_volume_keys(invocation.data))
+
+
+PERFORMED_HERE: Final[Mapping[str, Performer]] = {
+    commands.BACKUP_CREATE.name: _create,
+    commands.BACKUP_LS.name: _list,
+    commands.BACKUP_VERIFY.name: _verify,
+    commands.BACKUP_RESTORE.name: _restore,
+    commands.BACKUP_PRUNE.name: _prune,
+    commands.BACKUP_EXPORT.name: _export,
+    commands.BACKUP_KEY.name: _key,
+}

@@ -1,8 +1,96 @@
 """Wiring of backups."""
 
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+from functools import partial
+
+import trio
+
+from dwd.backup.core.public_keys import key_report
+from dwd.backup.core.source_protocol import CHECKPOINT_NAME, SOCKET_NAME
+from dwd.backup.source import BackupSource
 from dwd.daemon.feature import Feature, FeatureContext
+from dwd.gateways.admin.server import ShowProgress, serve_verb
+from dwd.host.data_dir import DataDirectory
+from dwd.metastore.sqlite_snapshot import copy_bytes, copy_state
+from dwd.model.errors import BrickFault, NoSpace, NotServed, StoreFailed
+from dwd.model.units import MIB
+from dwd.monitoring.sources import MonitoringSource
+from dwd.net.unix_listener import open_listener
+from dwd.statemachine.schema import region_rows
+from dwd.wire.admin.backup import (
+    BACKUP_CREATE,
+    BACKUP_KEY,
+    BackupCreateReport,
+    BackupCreateRequest,
+    BackupKeyReport,
+    BackupKeyRequest,
+)
+
+_SPARE_BYTES = 64 * MIB  # left to the log and the state store while the checkpoint exists
 
 
-def connect(_: FeatureContext) -> Feature:
+def connect(context: FeatureContext) -> Feature:
     """Return the feature's commands, tasks and reports."""
-    return Feature()
+    source = BackupSource(
+        context.metadata, context.segments, context.garbage.holds, partial(_prepare, context), partial(_offer, context)
+    )
+    _remove_checkpoint(context.folder)
+
+    async def create(_: BackupCreateRequest, show: ShowProgress) -> BackupCreateReport:
+        return await source.serve(show)
+
+    async def key(_: BackupKeyRequest, __: ShowProgress) -> BackupKeyReport:
+        return key_report(source.public_keys())
+
+    return Feature(
+        commands=(serve_verb(BACKUP_CREATE, create), serve_verb(BACKUP_KEY, key)),
+        monitoring=MonitoringSource(readings=source.readings, rows=source.rows),
+    )
+
+
+async def _prepare(context: FeatureContext) -> None:
+    if context.peering.is_witness:
+        raise NotServed("this node is a witness and stores no data; run the backup on another node")
+    await context.files.mounts.loaded.wait()
+    state = context.metadata.state
+    if any(region.witness and region.id == state.volume.region for region in region_rows.regions(state)):
+        raise NotServed("this region is a witness and stores no data; run the backup in another region")
+    await context.files.mounts.flush()
+    await context.metadata.refresh()
+    # Inline data would otherwise be sent twice: now as rows, and in the next backup as a segment.
+    with suppress(NoSpace, BrickFault):  # it is then backed up inline
+        await context.compactor.pack_inline()
+
+
+@asynccontextmanager
+async def _offer(context: FeatureContext) -> AsyncIterator[trio.SocketListener]:
+    """Write a checkpoint, and listen on a socket to which only the daemon's user and root can connect."""
+    folder = context.folder
+    await context.consensus.flush()
+    await context.metadata.barrier()
+    try:
+        await trio.to_thread.run_sync(_write_checkpoint, folder)
+        async with open_listener(folder.store.parent, SOCKET_NAME) as listener:
+            yield listener
+    finally:
+        _remove_checkpoint(folder)
+
+
+def _write_checkpoint(folder: DataDirectory) -> None:
+    needed, free = copy_bytes(folder.store) + _SPARE_BYTES, folder.space().free
+    if needed > free:
+        raise NoSpace(
+            f"a backup needs {needed // MIB} MiB in {folder.path} for a temporary copy of the metadata, but only "
+            f"{free // MIB} MiB are free"
+        )
+    copy_state(folder.store, folder.store.with_name(CHECKPOINT_NAME))
+
+
+def _remove_checkpoint(folder: DataDirectory) -> None:
+    for name in (CHECKPOINT_NAME, f"{CHECKPOINT_NAME}-journal", SOCKET_NAME):
+        path = folder.store.with_name(name)
+        try:
+            path.unlink(missing_ok=True)
+        except OSError as error:
+            raise StoreFailed(f"{path}: {error.strerror}") from error

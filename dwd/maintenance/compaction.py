@@ -75,6 +75,11 @@ class Compactor:
         if waiting <= INLINE_VOLUME_BYTES_HIGH and now - self._inline_since < _INLINE_AGE_S:
             return
         self._inline_since = now
+        await self.pack_inline()
+
+    async def pack_inline(self) -> None:
+        """Move the current inline data into segments. Raises NoSpace, BrickFault."""
+        waiting = self._metadata.state.volume.inline_bytes
         for _ in range(_INLINE_PLANS_MAX):
             plan = await _at_leisure(planning_inline(self._metadata.state, self._segments.protection))
             if not plan.moves:

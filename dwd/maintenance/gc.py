@@ -3,8 +3,8 @@
 An offline or failing brick does not block collection: the segment's record is dropped, and its shard there is
 unreferenced when the brick returns. A shard is unreferenced if no record places it on its brick and its segment is
 neither being written nor moved. The change that made it unreferenced is durable before it is removed. A shard whose
-segment has no record at all is only quarantined. Dead segments that another region has yet to fetch are retained while
-their total size is below the free space.
+segment has no record at all is only quarantined. Dead segments that another region has yet to fetch, or that a backup
+holds (see `dwd.maintenance.garbage_holds`), are retained while their total size is below the free space.
 
 In a cluster, no node knows what the others have in flight, so the work is divided:
 
@@ -31,10 +31,11 @@ import trio
 from dwd.bricks.inventory import shards_on
 from dwd.consensus.role import ALONE, NodeRole
 from dwd.files.space import SpaceTracker
+from dwd.maintenance.garbage_holds import GarbageHolds
 from dwd.maintenance.segment_locks import SegmentLocks
 from dwd.metadata.metadata import Metadata
 from dwd.model.errors import BrickFault, Overloaded, Unreachable
-from dwd.model.ids import BrickId, SegmentId, ShardIndex, segment_epoch
+from dwd.model.ids import BrickId, LogIndex, SegmentId, ShardIndex, segment_epoch
 from dwd.model.segment import Segment
 from dwd.runtime.aligned_ticks import next_beat
 from dwd.runtime.time_slicing import TimeSlicer
@@ -86,11 +87,12 @@ class _PendingRecheck:
 
 @attrs.define
 class _RetainedSegments:
-    """The dead segments that one pass retained for other regions, and those it had to drop."""
+    """The dead segments that one pass retained for other regions and backups, and those it had to drop."""
 
     segments: int = 0
     bytes: int = 0
-    given_up: int = 0
+    given_up: int = 0  # awaited by a region
+    released: int = 0  # held by a backup
 
 
 @attrs.frozen
@@ -114,6 +116,7 @@ class GarbageCollector:
         self._space = space
         self._claims = claims
         self._awaited = PinnedSegments(metadata.state)
+        self.holds = GarbageHolds(metadata)
         self._swept: dict[BrickId, _LastSweep] = {}
         self._doubtful: dict[BrickId, _PendingRecheck] = {}
         self._left: set[ShardFile] = set()  # shards of segments that this node dropped as the leader
@@ -127,6 +130,7 @@ class GarbageCollector:
         """Collect garbage until cancelled. Runs on the leader."""
         while True:
             before = self.segments_removed
+            await self.holds.expire()
             kept = await self.collect()
             if kept:
                 await trio.sleep(kept * _KEPT_REST_S)
@@ -137,7 +141,7 @@ class GarbageCollector:
         return GarbageStatus(self.segments_removed, self.strays_removed, self.shards_left)
 
     async def collect(self) -> int:
-        """Remove all dead segments, and return how many were retained for other regions."""
+        """Remove all dead segments, and return how many were retained for other regions and backups."""
         if not self._metadata.state.has_garbage:
             return 0
         leisure, kept = TimeSlicer(), _RetainedSegments()
@@ -146,7 +150,8 @@ class GarbageCollector:
         first = SegmentId(0)
         while batch := self._batch_from(first):
             first = SegmentId(batch[-1].id + 1)
-            if unwanted := [segment for segment in batch if not self._keeps(segment, kept)]:
+            held_after = self.holds.oldest()
+            if unwanted := [segment for segment in batch if not self._keeps(segment, kept, held_after)]:
                 await self._collect(unwanted)
             else:
                 await leisure.rest()
@@ -156,16 +161,20 @@ class GarbageCollector:
                 "read this data and must not be promoted until it has caught up",
                 kept.given_up,
             )
+        if kept.released:
+            _log.warning("free space is low: removed %d segments that a running backup may need", kept.released)
         return kept.segments
 
-    def _keeps(self, segment: Segment, kept: _RetainedSegments) -> bool:
-        """Return whether to retain a segment for another region. Deleting files must still free a full volume."""
-        if not self._awaited.is_awaited(segment):
+    def _keeps(self, segment: Segment, kept: _RetainedSegments, held_after: LogIndex | None) -> bool:
+        """Return whether to retain a dead segment. Deleting files must still free a full volume."""
+        is_awaited = self._awaited.is_awaited(segment)
+        if not is_awaited and (held_after is None or segment.changed <= held_after):
             return False
         # With fewer than k bricks online, space is only unavailable, as at startup before all disks are mounted.
         is_here = sum(brick in self._segments.bricks for brick in segment.bricks) >= segment.protection.k
         if is_here and kept.bytes + segment.length > self._space.room().available:
-            kept.given_up += 1
+            kept.given_up += is_awaited
+            kept.released += not is_awaited
             return False
         kept.segments, kept.bytes = kept.segments + 1, kept.bytes + segment.length
         return True

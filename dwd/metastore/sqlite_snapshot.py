@@ -118,6 +118,16 @@ def _connect_copy(path: Path) -> sqlite3.Connection:
 
 
 @contextmanager
+def open_checkpoint(path: Path) -> Iterator[tuple[SqliteSnapshot, LogIndex]]:
+    """Open a file that copy_state() wrote, with its applied index. It may then be unlinked. Raises CorruptStore."""
+    try:
+        with closing(_connect_copy(path)) as connection:
+            yield SqliteSnapshot(path, connection), applied_index_of(path, connection)
+    except SQL_ERRORS as error:
+        raise CorruptStore(f"{path}: {error}") from error
+
+
+@contextmanager
 def open_snapshot(path: Path) -> Iterator[SqliteSnapshot]:
     """Open a view of the state as of the last flush, which stays fixed until the block exits. Blocks.
 

@@ -1,7 +1,265 @@
 """Admin commands for backups."""
 
-from typing import Final
+from typing import Annotated, Final, TypeAlias
 
-from dwd.wire.admin.command import AnyAdminCommand
+import msgspec
 
-COMMANDS: Final[tuple[AnyAdminCommand, ...]] = ()
+from dwd.model.duration import parse_duration
+from dwd.model.errors import Refusal
+from dwd.wire.admin.command import (
+    AdminCommand,
+    AnyAdminCommand,
+    AuditClass,
+    PathKind,
+    Permission,
+    Request,
+    Scheduling,
+    argument,
+    option,
+)
+from dwd.wire.admin.reports import ByteCount, Report, UnixTime
+
+STANDARD_STREAM: Final = "-"
+
+_Target: TypeAlias = Annotated[str, argument("a directory or s3://BUCKET/PREFIX", PathKind.TARGET)]
+_Source: TypeAlias = Annotated[
+    str, argument("a directory, s3://BUCKET/PREFIX, an exported file, or - for standard input", PathKind.TARGET)
+]
+_Key: TypeAlias = Annotated[
+    str, option("accept only these signers: a file from `dwd backup key`, or a fingerprint", PathKind.TARGET)
+]
+_Backup: TypeAlias = Annotated[str, option("the id of the backup (default: the latest)")]
+_Wait: TypeAlias = Annotated[str, option("how long to wait if the target is locked, such as 30s or 2h")]
+_COUNT: Final = msgspec.Meta(ge=0, le=1_000_000)
+
+
+def _check_target(target: str) -> None:
+    if target == STANDARD_STREAM:
+        raise Refusal("a scheduled command has no standard input or output; give a directory or an s3:// URL")
+
+
+class BackupCreateRequest(Request, frozen=True, kw_only=True):
+    """Arguments of `dwd backup create`."""
+
+    target: _Target
+    full: Annotated[bool, option("send every object again, even if the target has it")] = False
+    wait: _Wait = "1m"
+
+    def check_repeatable(self) -> None:
+        """Refuse a standard stream or an invalid duration."""
+        _check_target(self.target)
+        parse_duration(self.wait)
+
+
+class BackupCreateReport(Report, frozen=True, kw_only=True):
+    """A completed backup."""
+
+    id: str
+    created: UnixTime
+    inodes: int
+    data_bytes: ByteCount
+    objects: int
+    sent_objects: int
+    sent_bytes: ByteCount
+    merkle_root: str
+    signer: str
+
+
+class BackupListRequest(Request, frozen=True, kw_only=True):
+    """Arguments of `dwd backup ls`."""
+
+    target: _Source
+
+
+class BackupRow(msgspec.Struct, frozen=True, kw_only=True):
+    """One backup."""
+
+    id: str
+    created: UnixTime
+    inodes: int
+    data_bytes: ByteCount
+    node: int
+    volume: str
+    signer: str
+
+
+class BackupListReport(Report, frozen=True, kw_only=True):
+    """The backups in a target, oldest first."""
+
+    backups: tuple[BackupRow, ...]
+    problems: tuple[str, ...]
+
+    @property
+    def clean(self) -> bool:
+        """Whether every manifest is intact."""
+        return not self.problems
+
+
+class BackupVerifyRequest(Request, frozen=True, kw_only=True):
+    """Arguments of `dwd backup verify`."""
+
+    target: _Source
+    backup: Annotated[str, option("verify only the backup with this id, or latest (default: all)")] = ""
+    key: _Key = ""
+    max_age: Annotated[str, option("report a problem if the newest backup is older than this, such as 26h")] = ""
+
+    def check_repeatable(self) -> None:
+        """Refuse a standard stream or an invalid duration."""
+        _check_target(self.target)
+        if self.max_age:
+            parse_duration(self.max_age)
+
+
+class BackupVerifyReport(Report, frozen=True, kw_only=True):
+    """The result of reading backups in full."""
+
+    verified: tuple[str, ...]  # the ids of the intact backups
+    newest: UnixTime | None
+    objects: int
+    read_bytes: ByteCount
+    signers: tuple[str, ...]
+    pinned: bool
+    problems: tuple[str, ...]
+    affected_files: tuple[str, ...]  # some of those in the newest damaged backup
+    warnings: tuple[str, ...]
+
+    @property
+    def clean(self) -> bool:
+        """Whether no problem was found."""
+        return not self.problems
+
+
+class BackupRestoreRequest(Request, frozen=True, kw_only=True):
+    """Arguments of `dwd backup restore`."""
+
+    target: _Source
+    backup: _Backup = ""
+    key: _Key = ""
+    bricks: Annotated[int | None, option("number of bricks to create in the data directory")] = None
+    brick: Annotated[tuple[str, ...], option("a brick directory; repeat for each brick")] = ()
+    protection: Annotated[str, option("protection mode of the new volume (default: that of the original)")] = ""
+
+
+class BackupRestoreReport(Report, frozen=True, kw_only=True):
+    """A completed restore."""
+
+    id: str
+    created: UnixTime
+    data: str
+    volume: str  # of the new volume
+    source_volume: str
+    protection: str
+    inodes: int
+    data_bytes: ByteCount
+    signer: str
+    pinned: bool
+    warnings: tuple[str, ...]
+
+
+class BackupPruneRequest(Request, frozen=True, kw_only=True):
+    """Arguments of `dwd backup prune`."""
+
+    target: _Target
+    keep_last: Annotated[int, option("keep this many of the newest backups"), _COUNT] = 0
+    keep_daily: Annotated[int, option("keep the newest backup of this many days"), _COUNT] = 0
+    keep_weekly: Annotated[int, option("keep the newest backup of this many weeks"), _COUNT] = 0
+    keep_monthly: Annotated[int, option("keep the newest backup of this many months"), _COUNT] = 0
+    keep_within: Annotated[str, option("keep the backups taken within this time of the newest, such as 7d")] = ""
+    remove: Annotated[tuple[str, ...], option("remove the backup with this id, even if it is damaged; repeatable")] = ()
+    key: _Key = ""
+    wait: _Wait = "1m"
+    dry_run: Annotated[bool, option("show what would be removed, and change nothing")] = False
+
+    @property
+    def endangers(self) -> bool:
+        """Whether anything would be deleted."""
+        return not self.dry_run
+
+    @property
+    def risk(self) -> str:
+        """What confirmation is needed for."""
+        return "deletes backups permanently"
+
+    def check_repeatable(self) -> None:
+        """Refuse a standard stream, an invalid duration or the removal of a particular backup."""
+        _check_target(self.target)
+        for duration in filter(None, (self.wait, self.keep_within)):
+            parse_duration(duration)
+        if self.remove:
+            raise Refusal("--remove can succeed only once; schedule --keep options instead")
+
+
+class BackupPruneReport(Report, frozen=True, kw_only=True):
+    """What pruning removed, or would remove."""
+
+    dry_run: bool
+    kept: tuple[str, ...]
+    removed: tuple[str, ...]
+    removed_objects: int
+    freed_bytes: ByteCount
+
+
+class BackupExportRequest(Request, frozen=True, kw_only=True):
+    """Arguments of `dwd backup export`."""
+
+    target: _Target
+    file: Annotated[str, argument("a new file, a device, or - for standard output", PathKind.TARGET)]
+    backup: _Backup = ""
+    key: _Key = ""
+
+
+class BackupExportReport(Report, frozen=True, kw_only=True):
+    """A completed export."""
+
+    id: str
+    written_bytes: ByteCount
+    signer: str
+    pinned: bool
+
+
+class BackupKeyRequest(Request, frozen=True, kw_only=True):
+    """Arguments of `dwd backup key`."""
+
+
+class BackupKeyReport(Report, frozen=True, kw_only=True):
+    """The public keys that sign a volume's backups."""
+
+    fingerprints: tuple[str, ...]
+    pem: str
+
+
+BACKUP_CREATE: Final = AdminCommand(
+    "backup create", "back up the volume, sending only what the target lacks",
+    BackupCreateRequest, BackupCreateReport, Permission.OWN, AuditClass.READ,
+    streams=True, scheduling=Scheduling.ON_NODE,
+)  # fmt: skip
+BACKUP_LS: Final = AdminCommand(
+    "backup ls", "list the backups in a target; needs no daemon",
+    BackupListRequest, BackupListReport, Permission.OWN, AuditClass.READ,
+)  # fmt: skip
+BACKUP_VERIFY: Final = AdminCommand(
+    "backup verify", "check signatures and read all data; exit code 1 if problems are found; needs no daemon",
+    BackupVerifyRequest, BackupVerifyReport, Permission.OWN, AuditClass.READ,
+    streams=True, scheduling=Scheduling.ON_NODE,
+)  # fmt: skip
+BACKUP_RESTORE: Final = AdminCommand(
+    "backup restore", "create a new volume from a backup, in the empty directory given by --data",
+    BackupRestoreRequest, BackupRestoreReport, Permission.OWN, AuditClass.CHANGE, streams=True,
+)  # fmt: skip
+BACKUP_PRUNE: Final = AdminCommand(
+    "backup prune", "remove the backups that no --keep option selects, and unreferenced data; needs no daemon",
+    BackupPruneRequest, BackupPruneReport, Permission.OWN, AuditClass.DESTRUCTIVE,
+    streams=True, scheduling=Scheduling.ON_NODE,
+)  # fmt: skip
+BACKUP_EXPORT: Final = AdminCommand(
+    "backup export", "write one backup as a single stream for offline media; needs no daemon",
+    BackupExportRequest, BackupExportReport, Permission.OWN, AuditClass.READ, streams=True,
+)  # fmt: skip
+BACKUP_KEY: Final = AdminCommand(
+    "backup key", "print the public keys that sign this volume's backups, as PEM",
+    BackupKeyRequest, BackupKeyReport, Permission.OWN, AuditClass.READ,
+)  # fmt: skip
+
+COMMANDS: Final[tuple[AnyAdminCommand, ...]] = (
+    *(BACKUP_CREATE, BACKUP_LS, BACKUP_VERIFY, BACKUP_RESTORE, BACKUP_PRUNE, BACKUP_EXPORT, BACKUP_KEY),
+)

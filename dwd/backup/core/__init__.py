@@ -1,0 +1,1 @@
+"""Pure formats and policies."""

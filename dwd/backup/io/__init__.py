@@ -1,0 +1,1 @@
+"""Drivers and procedures that access backup targets."""

@@ -1,0 +1,66 @@
+"""A set and a thread pool whose memory use does not grow with the size of a backup."""
+
+import sqlite3
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import closing, contextmanager
+from typing import Final, TypeVar
+
+from dwd.model.errors import Fault
+from dwd.model.units import MIB
+
+_THREADS: Final = 6
+_PENDING_MAX: Final = 64
+_PENDING_BYTES_MAX: Final = 40 * MIB
+
+T = TypeVar("T")
+
+
+@contextmanager
+def scratch_database() -> Iterator[sqlite3.Connection]:
+    """Open a database that spills to an unlinked temporary file. Raises Fault."""
+    try:
+        with closing(sqlite3.connect("")) as connection:
+            connection.execute("PRAGMA journal_mode = OFF")
+            connection.execute("PRAGMA cache_size = -32768")
+            yield connection
+    except sqlite3.Error as error:
+        raise Fault(f"cannot use a temporary file: {error}; set TMPDIR to a directory with free space") from error
+
+
+class DigestSet:
+    """A set of digests in a scratch database."""
+
+    def __init__(self, database: sqlite3.Connection) -> None:
+        self._run = database.execute
+        self._run("CREATE TABLE digests (digest BLOB PRIMARY KEY) WITHOUT ROWID")
+
+    def add(self, digest: bytes) -> bool:
+        """Add a digest, and return whether it is new."""
+        return self._run("INSERT OR IGNORE INTO digests VALUES (?)", (digest,)).rowcount > 0
+
+    def discard(self, digest: bytes) -> None:
+        """Remove a digest if it is present."""
+        self._run("DELETE FROM digests WHERE digest = ?", (digest,))
+
+    def __contains__(self, digest: bytes) -> bool:
+        return self._run("SELECT 1 FROM digests WHERE digest = ?", (digest,)).fetchone() is not None
+
+
+def in_parallel(jobs: Iterable[tuple[int, Callable[[], T]]]) -> Iterator[T]:
+    """Run jobs in threads and yield their results in order. Each job comes with the number of bytes that it handles."""
+    pending: deque[tuple[int, Future[T]]] = deque()
+    total = 0
+    pool = ThreadPoolExecutor(_THREADS)
+    try:
+        for size, job in jobs:
+            pending.append((size, pool.submit(job)))
+            total += size
+            while pending and (total >= _PENDING_BYTES_MAX or len(pending) >= _PENDING_MAX or pending[0][1].done()):
+                total -= pending[0][0]
+                yield pending.popleft()[1].result()
+        while pending:
+            yield pending.popleft()[1].result()
+    finally:
+        pool.shutdown(cancel_futures=True)

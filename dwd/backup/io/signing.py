@@ -1,0 +1,88 @@
+"""The key that signs a node's backups, and the keys that an operator pins."""
+
+import codecs
+import fcntl
+import os
+import re
+from pathlib import Path
+from typing import Final
+
+from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
+from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
+
+from dwd.backup.core.manifest import fingerprint
+from dwd.backup.core.public_keys import decode_public_keys
+from dwd.backup.io.directory_target import file_errors
+from dwd.host.data_dir import BACKUP_KEY
+from dwd.host.durable_files import read_small, replace_file
+from dwd.model.errors import BadConfig
+
+_FINGERPRINT: Final = re.compile(r"(?:sha256:)?([0-9a-f]{64})")
+
+
+def read_signing_key(data: Path) -> Ed25519PrivateKey | None:
+    """Return a data directory's signing key, or None. Raises BadConfig, NotPermitted, Fault."""
+    path = data / BACKUP_KEY
+    with file_errors(path):
+        try:
+            pem = read_small(path)
+        except (FileNotFoundError, NotADirectoryError):
+            return None
+    try:
+        key = serialization.load_pem_private_key(pem, None)
+    except (ValueError, TypeError, UnsupportedAlgorithm):
+        key = None
+    if not isinstance(key, Ed25519PrivateKey):
+        raise BadConfig(f"{path} is not an unencrypted Ed25519 private key; replace it, or remove it to get a new key")
+    return key
+
+
+def signing_key(data: Path) -> Ed25519PrivateKey:
+    """Return a data directory's signing key, creating it on first use. Raises as read_signing_key()."""
+    with file_errors(data / BACKUP_KEY):
+        folder = os.open(data / "store", os.O_RDONLY | os.O_DIRECTORY)
+        try:
+            fcntl.flock(folder, fcntl.LOCK_EX)  # two first backups must agree on one key
+            key = read_signing_key(data)
+            if key is None:
+                key = Ed25519PrivateKey.generate()
+                form = (serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
+                replace_file(data / BACKUP_KEY, key.private_bytes(*form))
+                if os.geteuid() == 0:  # scheduled backups run as the daemon's user
+                    owner = os.fstat(folder)
+                    os.chown(data / BACKUP_KEY, owner.st_uid, owner.st_gid, follow_symlinks=False)
+            return key
+        finally:
+            os.close(folder)
+
+
+def is_signed(public_key: bytes, signature: bytes, message: bytes) -> bool:
+    """Return whether a signature is valid."""
+    try:
+        Ed25519PublicKey.from_public_bytes(public_key).verify(signature, message)
+    except InvalidSignature:
+        return False
+    return True
+
+
+def pinned_signers(key: str) -> frozenset[str]:
+    """Return the fingerprints that --key names. Raises BadConfig.
+
+    The command line has resolved the value as a path, so a fingerprint is its last component. It takes precedence over
+    a file of that name, which the media being checked could have supplied.
+    """
+    if found := _FINGERPRINT.fullmatch(Path(key).name.strip().lower()):
+        return frozenset({f"SHA256:{found[1]}"})
+    try:
+        text = read_small(Path(key))
+    except OSError as error:
+        raise BadConfig(f"--key {key}: {error.strerror}; give a public key file or a SHA256: fingerprint") from error
+    if text.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+        text = text.decode("utf-16", errors="replace").encode()
+    signers = frozenset(map(fingerprint, decode_public_keys(text))) or frozenset(
+        f"SHA256:{digits}" for digits in re.findall(r"sha256:([0-9a-f]{64})\b", text.decode("latin-1").lower())
+    )
+    if not signers:
+        raise BadConfig(f"--key {key}: the file has no public key or fingerprint; create it with `dwd backup key`")
+    return signers

@@ -1,0 +1,180 @@
+"""The daemon's part of a backup: it holds garbage collection, writes a checkpoint and serves the segments."""
+
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import AbstractAsyncContextManager
+from typing import Final
+
+import attrs
+import msgspec
+import trio
+
+from dwd.backup.core.manifest import fingerprint
+from dwd.backup.core.source_protocol import LENGTH, READY, REQUEST_BYTES_MAX, Finish, SourceRequest
+from dwd.codec.buffer_pool import Buffer
+from dwd.codec.undecodable import UNDECODABLE
+from dwd.maintenance.garbage_holds import GarbageHolds
+from dwd.metadata.documents import Documents
+from dwd.metadata.metadata import Metadata
+from dwd.metadata.read_views import ShowProgress
+from dwd.model.errors import BadRequest, DwError, Fault, Overloaded, SegmentLost
+from dwd.model.ids import SegmentId
+from dwd.model.segment import Segment
+from dwd.segments.segments import Segments
+from dwd.statemachine.schema import keys, records
+from dwd.wire import metrics_node
+from dwd.wire.admin.backup import BackupCreateReport
+from dwd.wire.admin.overview import ProtectionRow
+from dwd.wire.admin.protocol import Progress
+from dwd.wire.metric import Reading
+
+_BACKUPS_MAX: Final = 4  # in progress on one node; further ones are refused
+_SIGNERS_MAX: Final = 1024
+_CONNECT_S: Final = 30.0
+_READ_ATTEMPTS: Final = 3  # shards may move between the lookup and the read
+_RETRY_S: Final = 0.5
+
+
+class Signer(msgspec.Struct, frozen=True):
+    """A key that has signed a backup of this volume."""
+
+    public_key: bytes
+    latest: int  # the time of its latest backup, in seconds since 1970
+
+
+@attrs.define(eq=False)
+class BackupSource:
+    """The backups that this node serves."""
+
+    _metadata: Metadata
+    _segments: Segments
+    _holds: GarbageHolds
+    _prepare: Callable[[], Awaitable[None]]  # makes the state include everything that was written so far
+    _offer: Callable[[], AbstractAsyncContextManager[trio.SocketListener]]  # a checkpoint and a socket for the command
+    _offering: trio.Lock = attrs.field(factory=trio.Lock)
+    _running: int = 0
+    _latest: int = 0  # for cluster version 1, which has no documents
+
+    @property
+    def _signers(self) -> Documents[Signer]:
+        return Documents(self._metadata, "backup signers", Signer, _SIGNERS_MAX)
+
+    def public_keys(self) -> list[bytes]:
+        """Return the keys that have signed this volume's backups on any node."""
+        return [signer.public_key for signer in self._signers.all().values()]
+
+    async def serve(self, show: ShowProgress) -> BackupCreateReport:
+        """Serve one `dwd backup create`, and return its report. Raises Refusal, Fault."""
+        if self._running >= _BACKUPS_MAX:
+            raise Overloaded(f"{_BACKUPS_MAX} backups are in progress on this node; wait for one to finish")
+        self._running += 1
+        try:
+            await self._prepare()
+            async with self._holds.held(), await self._connected(show) as stream:
+                finish = await self._answer(stream)
+        except BaseExceptionGroup as group:
+            failure, others = group.split(DwError)
+            if failure is None or others is not None:
+                raise
+            first: BaseException = failure
+            while isinstance(first, BaseExceptionGroup):
+                first = first.exceptions[0]
+            raise first from group
+        finally:
+            self._running -= 1
+        self._latest = finish.report.created
+        if self._signers.is_available:
+            signer = Signer(finish.public_key, finish.report.created)
+            await self._signers.update(fingerprint(finish.public_key), lambda _: signer)
+        return finish.report
+
+    async def _connected(self, show: ShowProgress) -> trio.SocketStream:
+        async with self._offering, self._offer() as listener:
+            show(Progress(0, 0, "", READY))
+            with trio.move_on_after(_CONNECT_S):
+                return await listener.accept()
+        raise Fault(f"the backup command did not open the checkpoint within {_CONNECT_S:.0f} s")
+
+    async def _answer(self, stream: trio.SocketStream) -> Finish:
+        while True:
+            (length,) = LENGTH.unpack(await _receive(stream, LENGTH.size))
+            if length > REQUEST_BYTES_MAX:
+                raise BadRequest(f"a backup request of {length} bytes is too long")
+            try:
+                request: SourceRequest = msgspec.msgpack.decode(await _receive(stream, length), type=SourceRequest)
+            except UNDECODABLE as error:
+                raise BadRequest(f"malformed backup request: {error}") from error
+            if isinstance(request, Finish):
+                return request
+            await self._send(stream, request.segments)
+
+    async def _send(self, stream: trio.SocketStream, numbers: Sequence[SegmentId]) -> None:
+        """Send segments in order, reading each while its predecessor is sent."""
+        sender, receiver = trio.open_memory_channel[list[Buffer]](0)
+
+        async def read() -> None:
+            for number in numbers:
+                await sender.send(await self._read(number))
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(read)
+            for _ in numbers:
+                pieces = await receiver.receive()
+                try:
+                    await stream.send_all(LENGTH.pack(sum(map(len, pieces))))
+                    for piece in pieces:
+                        await stream.send_all(piece)
+                except trio.BrokenResourceError as error:
+                    raise _abandoned() from error
+
+    async def _read(self, number: SegmentId) -> list[Buffer]:
+        for _ in range(_READ_ATTEMPTS - 1):
+            segment = self._find(number)
+            try:
+                return await self._segments.read_pieces(segment, 0, segment.length)
+            except SegmentLost:
+                await trio.sleep(_RETRY_S)
+        segment = self._find(number)
+        return await self._segments.read_pieces(segment, 0, segment.length)
+
+    def _find(self, number: SegmentId) -> Segment:
+        get = self._metadata.state.store.get
+        raw = get(keys.segment(number)) or get(keys.garbage(number))
+        if raw is None:
+            raise SegmentLost(
+                f"segment {number:016x} was deleted during the backup and could not be retained, because the volume "
+                "is low on space, this node lost contact with the leader, or the leader runs an older release; "
+                "run the backup again"
+            )
+        return records.SEGMENT.decode(raw)
+
+    def _latest_backup(self) -> int:
+        return max([self._latest, *(signer.latest for signer in self._signers.all().values())])
+
+    def readings(self) -> Iterator[Reading]:
+        """Yield the time of the latest backup, if there is one."""
+        latest = self._latest_backup()
+        yield Reading(metrics_node.BACKUP_CREATED, {(): latest} if latest else {})
+
+    def rows(self) -> Iterator[ProtectionRow]:
+        """Yield the dashboard row, once a backup has been started."""
+        latest = self._latest_backup()
+        if latest or self._running:
+            detail = "in progress" if self._running else "complete"
+            yield ProtectionRow(subject="backup", ok=True, last_success=latest or None, detail=detail)
+
+
+def _abandoned() -> Fault:
+    return Fault("the backup command disconnected before it had finished")
+
+
+async def _receive(stream: trio.SocketStream, length: int) -> bytes:
+    received = b""
+    while len(received) < length:
+        try:
+            more = await stream.receive_some(length - len(received))
+        except trio.BrokenResourceError as error:
+            raise _abandoned() from error
+        if not more:
+            raise _abandoned()
+        received += more
+    return received

@@ -1,0 +1,139 @@
+"""The command line's side of dwd.backup.core.source_protocol."""
+
+import socket
+import threading
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from dwd.backup.core.source_protocol import (
+    CHECKPOINT_NAME,
+    LENGTH,
+    READY,
+    SOCKET_NAME,
+    Finish,
+    ReadSegments,
+    SourceRequest,
+)
+from dwd.backup.io.create import Checkpoint, check_volume, write_backup
+from dwd.backup.io.repository import ShowProgress, open_repository
+from dwd.backup.io.signing import signing_key
+from dwd.cli.admin_client import AdminConnection, open_admin
+from dwd.host.data_dir import read_identity
+from dwd.host.unix_socket import connect
+from dwd.metastore.sqlite_snapshot import open_checkpoint
+from dwd.model.duration import parse_duration
+from dwd.model.errors import DwError, NotFound, Unreachable
+from dwd.model.ids import SegmentId
+from dwd.statemachine.schema.state import State
+from dwd.wire.admin.backup import BACKUP_CREATE, BACKUP_KEY, BackupCreateReport, BackupCreateRequest, BackupKeyRequest
+from dwd.wire.admin.protocol import Failed, Progress, failed
+
+_SEGMENT_S_MAX: Final = 300  # the wait for one segment
+_OUTCOME_S: Final = 10.0  # the wait for the daemon's explanation of a disconnect
+
+
+class _Disconnected(Unreachable):
+    """The daemon has closed the connection for segments."""
+
+
+class _AdminCall(threading.Thread):
+    """The admin call that lasts as long as the backup."""
+
+    def __init__(self, connection: AdminConnection, request: BackupCreateRequest) -> None:
+        super().__init__(daemon=True)
+        self._connection = connection
+        self._request = request
+        self.ready = threading.Event()  # the checkpoint exists, or the call has ended
+        self.outcome: BackupCreateReport | Failed | None = None
+
+    def run(self) -> None:
+        try:
+            self.outcome = self._connection.call(BACKUP_CREATE, self._request, self._note)
+        except DwError as error:
+            self.outcome = failed(error)
+        finally:
+            self.ready.set()
+
+    def _note(self, progress: Progress) -> None:
+        if progress.text == READY:
+            self.ready.set()
+
+
+class _SegmentSource:
+    """The connection for segments."""
+
+    def __init__(self, connected: socket.socket) -> None:
+        self._socket = connected
+
+    def send(self, request: SourceRequest) -> None:
+        body = msgspec.msgpack.encode(request)
+        try:
+            self._socket.sendall(LENGTH.pack(len(body)) + body)
+        except OSError as error:
+            raise _Disconnected(f"lost the connection to the daemon: {error.strerror}") from error
+
+    def read(self, segments: Sequence[SegmentId]) -> Iterator[bytes]:
+        self.send(ReadSegments(tuple(segments)))
+        for _ in segments:
+            yield self._receive(*LENGTH.unpack(self._receive(LENGTH.size)))
+
+    def _receive(self, length: int) -> bytes:
+        received = b""
+        while len(received) < length:
+            try:
+                more = self._socket.recv(length - len(received), socket.MSG_WAITALL)
+            except OSError as error:
+                raise _Disconnected(f"lost the connection to the daemon: {error.strerror}") from error
+            if not more:
+                raise _Disconnected("the daemon closed the connection during the backup")
+            received += more
+        return received
+
+
+def create(data: Path, location: str, request: BackupCreateRequest, show: ShowProgress) -> BackupCreateReport | Failed:
+    """Back up the volume that a running daemon serves. Raises Refusal, Fault."""
+    wait_s = parse_duration(request.wait)
+    with open_admin(data) as connection:  # the target is not touched unless the daemon will serve this caller
+        if isinstance(refused := connection.call(BACKUP_KEY, BackupKeyRequest(), show), Failed):
+            return refused
+    identity = read_identity(data)
+    if identity is None:
+        raise NotFound(f"{data} contains no volume")
+    with ExitStack() as stack:
+        repository = stack.enter_context(open_repository(location, streams=False, create=True))
+        check_volume(repository, identity)
+        stack.enter_context(repository.locked(wait_s, exclusive=False))
+        key = signing_key(data)
+        call = _AdminCall(stack.enter_context(open_admin(data)), request)
+        show(Progress(0, 0, "", "writing a checkpoint"))
+        created_ns = time.time_ns()
+        call.start()
+        call.ready.wait()
+        if call.outcome is not None:
+            return call.outcome
+        store, index = stack.enter_context(open_checkpoint(data / "store" / CHECKPOINT_NAME))
+        try:
+            source = _SegmentSource(stack.enter_context(_connect(data)))
+            checkpoint = Checkpoint(identity, State(store), index, created_ns, source.read)
+            report = write_backup(repository, checkpoint, key, show, full=request.full)
+        except _Disconnected:
+            call.join(_OUTCOME_S)
+            if call.outcome is None:
+                raise
+            return call.outcome
+        with suppress(_Disconnected):  # the backup is complete even if the daemon cannot record it
+            source.send(Finish(key.public_key().public_bytes_raw(), report))
+        call.join(_OUTCOME_S)
+        return report
+
+
+def _connect(data: Path) -> socket.socket:
+    try:
+        return connect(data / "store", SOCKET_NAME, _SEGMENT_S_MAX)
+    except OSError as error:
+        raise _Disconnected(f"{data}: cannot connect to the daemon for segments: {error.strerror}") from error

@@ -1,0 +1,266 @@
+"""Creation of a standalone volume from a backup.
+
+The identity is written last. Until then the data directory holds a marker file, so no release opens it or creates a
+volume in it. The marker lists the bricks, which lets the next restore remove what a killed one left.
+"""
+
+import os
+import shutil
+import threading
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack, closing, contextmanager
+from functools import partial
+from itertools import chain, zip_longest
+from pathlib import Path
+from typing import Final
+
+import attrs
+from msgspec.structs import replace
+
+from dwd.backup.core.manifest import Manifest
+from dwd.backup.core.objects import Entry, Kind, Row, decode_rows
+from dwd.backup.core.standalone import is_backed_up, release_leftovers, without_regions
+from dwd.backup.io.bounded import in_parallel
+from dwd.backup.io.directory_target import file_errors
+from dwd.backup.io.repository import UNPINNED, Repository, ShowProgress, Signers, no_progress, open_repository
+from dwd.bricks.io.directory import BrickDirectory, create_brick
+from dwd.codec.undecodable import UNDECODABLE
+from dwd.codec.volume_identity import VolumeIdentity, decode_identity, encode_identity
+from dwd.daemon.config import CONFIG_NAME, ServeOptions, keep_choices, with_config
+from dwd.daemon.create_volume import plan_volume
+from dwd.ec.segment_image import build_shards
+from dwd.host.data_dir import DataDirectory
+from dwd.host.durable_files import read_small, replace_file, sync_directory
+from dwd.metastore.mirror import brick_at
+from dwd.metastore.sqlite_file import SqliteFile
+from dwd.metastore.sqlite_store import SqliteStore
+from dwd.metastore.wal_file import open_wal
+from dwd.model.cluster_version import NEWEST
+from dwd.model.errors import CorruptStore, FormatTooNew, VolumeMismatch
+from dwd.model.escaping import shown_name
+from dwd.model.ids import ROOT, BrickId, LogIndex, NodeId, SessionId, ShardIndex, Term
+from dwd.model.limits import SHARDS_MAX
+from dwd.model.protection import Protection, parse_protection
+from dwd.model.segment import Segment
+from dwd.model.topology import Level, default_domain
+from dwd.model.units import MIB
+from dwd.placement.rendezvous import Candidate, ShardPlacer
+from dwd.raft.configuration import Configuration
+from dwd.raft.record import encode_begin_behind
+from dwd.raft.types import HardState
+from dwd.segments.segments import new_buffer
+from dwd.statemachine.schema import records
+from dwd.statemachine.schema.state import State
+from dwd.wire.admin.backup import BackupRestoreReport
+from dwd.wire.admin.protocol import Progress
+
+_MARKER: Final = "incomplete-restore"
+_HARMLESS: Final = frozenset({"lock", "lost+found", CONFIG_NAME, f"{_MARKER}.new"})
+_BATCH_BYTES: Final = 8 * MIB  # of rows per transaction
+
+
+def restore(
+    location: str, options: ServeOptions, *, backup: str = "", signers: Signers = None, show: ShowProgress = no_progress
+) -> BackupRestoreReport:
+    """Restore a backup (by default the latest) into the empty directory `options.data`. Blocks.
+
+    The options for bricks and protection apply as they do for any new volume. A failure leaves no volume behind.
+
+    Raises:
+        NotTrusted: the signer is not among `signers`.
+        CorruptStore: the backup is damaged.
+        Refusal, Fault: the target cannot be read, or the volume cannot be created.
+    """
+    options = with_config(options)
+    _check_empty(options.data)
+    with open_repository(location, signers) as repository:
+        manifest = repository.load(repository.choose(backup)).manifest
+        if manifest.cluster_version > NEWEST:
+            raise FormatTooNew(f"backup {manifest.id} has cluster version {manifest.cluster_version}; upgrade dwd")
+        with closing(DataDirectory.open(options.data)) as folder:
+            _check_empty(folder.path)
+            _remove_incomplete(folder)
+            default = parse_protection(manifest.protection) if options.tier is None else options.policy.protection
+            identity = plan_volume(folder.path, options.bricks, options.brick_paths, options.protection, default)
+            with _incomplete(folder, identity):
+                version = _Restore(repository, manifest, folder, identity, show).run()
+                keep_choices(options)
+                folder.put_identity(replace(identity, made=True, version=version))
+    return BackupRestoreReport(
+        id=manifest.id,
+        created=manifest.created,
+        data=shown_name(os.fsencode(options.data)),
+        volume=identity.volume.hex(),
+        source_volume=manifest.volume,
+        protection=identity.protection.name,
+        inodes=manifest.inodes,
+        data_bytes=manifest.data_bytes,
+        signer=manifest.signer,
+        pinned=signers is not None,
+        warnings=(UNPINNED,) if signers is None else (),
+    )
+
+
+def _check_empty(data: Path) -> None:
+    with file_errors(data):
+        names = set(os.listdir(data)) if data.exists() else set()
+    if "identity" in names or (_MARKER not in names and names - _HARMLESS):
+        raise VolumeMismatch(f"{data} is not empty; a restore creates a new volume, so give a new directory as --data")
+
+
+@contextmanager
+def _incomplete(folder: DataDirectory, identity: VolumeIdentity) -> Iterator[None]:
+    with file_errors(folder.path):
+        replace_file(folder.path / _MARKER, encode_identity(identity))
+        try:
+            yield
+        except BaseException:
+            _remove_incomplete(folder)
+            raise
+        (folder.path / _MARKER).unlink()
+
+
+def _remove_incomplete(folder: DataDirectory) -> None:
+    """Remove what an unfinished restore has created."""
+    marker = folder.path / _MARKER
+    with file_errors(folder.path):
+        if not marker.exists():
+            return
+        identity = decode_identity(read_small(marker))
+        (folder.path / "identity").unlink(missing_ok=True)
+        for place in identity.bricks:
+            brick = folder.brick(place.path)
+            superblock = brick_at(brick)
+            if superblock is not None and superblock.volume == identity.volume:
+                for name in ("shards", "spare", "superblock.copy", "superblock"):
+                    _remove(brick / name)
+        own_bricks = [folder.brick(place.path) for place in identity.bricks if not os.path.isabs(place.path)]
+        for path in (*own_bricks, folder.wal, folder.store.parent):
+            _remove(path)
+        if own_bricks and own_bricks[0].parent.is_dir() and not any(own_bricks[0].parent.iterdir()):
+            own_bricks[0].parent.rmdir()
+        sync_directory(folder.path)
+        marker.unlink()
+
+
+def _remove(path: Path) -> None:
+    if path.is_dir():
+        shutil.rmtree(path)
+    else:
+        path.unlink(missing_ok=True)
+
+
+@attrs.define(eq=False)
+class _Restore:
+    """The writing of a new volume's store, shards and log."""
+
+    _repository: Repository
+    _manifest: Manifest
+    _folder: DataDirectory
+    _identity: VolumeIdentity
+    _show: ShowProgress
+    _done: int = 0
+
+    def run(self) -> int:
+        """Write everything but the identity, and return the cluster version."""
+        folder, volume = self._folder, self._identity.volume
+        applied = LogIndex(self._manifest.log_index + 1)  # above the `changed` of every restored row
+        folder.store.parent.mkdir(mode=0o700)
+        SqliteStore.create(folder.store, volume)
+        entries = self._repository.entries(self._manifest)
+        try:
+            first_segment = self._load_rows(entries)
+            with closing(SqliteStore.open(folder.store, volume)) as store:
+                state = State(store)
+                if not state.exists or state.find_inode(ROOT) is None:
+                    raise CorruptStore(f"backup {self._manifest.id} has no root directory")
+                self._load_segments(state, chain(first_segment, entries))
+                self._repository.target.finish()
+                state.begin(applied, 0, 0, SessionId(b""))
+                release_leftovers(state)
+                store.mark_applied(applied)
+                store.begin_flush()
+                store.write_flush()
+                store.end_flush()
+                version = state.version
+        except UNDECODABLE as error:
+            raise CorruptStore(f"backup {self._manifest.id} has a row that cannot be decoded: {error}") from error
+        wal, _ = open_wal(folder.wal, volume)
+        with closing(wal):
+            members = Configuration((self._identity.node,))
+            wal.append(encode_begin_behind(HardState(Term(1), NodeId(0), applied), applied, members))
+            wal.sync()
+        return version
+
+    def _advance(self) -> None:
+        self._done += 1
+        self._show(Progress(self._done, self._manifest.objects, "objects", "restored"))
+
+    def _load_rows(self, entries: Iterator[Entry]) -> list[Entry]:
+        """Load the chunks of rows, and return the entry that follows them, if any."""
+        following: list[Entry] = []
+
+        def reads() -> Iterator[tuple[int, Callable[[], bytes]]]:
+            for entry in entries:
+                if entry.kind is not Kind.ROWS:
+                    following.append(entry)
+                    return
+                yield entry.length, self._repository.reader(entry)
+
+        domain = default_domain(self._identity.node)
+        placer = ShardPlacer(Candidate(one.id, 1.0, domain.at(Level.BRICK, one.id)) for one in self._identity.bricks)
+        original = parse_protection(self._manifest.protection)
+        with closing(SqliteFile.open(self._folder.store, self._identity.volume)) as file:
+            batch: list[Row] = []
+            size = 0
+            for content in in_parallel(reads()):
+                rows = (row for row in decode_rows(content) if row[0] and is_backed_up(row[0]))
+                batch += ((key, self._converted(key, value, placer, original)) for key, value in rows)
+                size += len(content)
+                if size >= _BATCH_BYTES:
+                    file.write(batch, LogIndex(0))
+                    batch, size = [], 0
+                self._advance()
+            file.write(batch, LogIndex(0))
+        return following
+
+    def _converted(self, key: bytes, value: bytes, placer: ShardPlacer, original: Protection) -> bytes:
+        """Return a row's value for the new volume, in which each segment has new bricks."""
+        if key[:1] != b"S":
+            return without_regions(key, value)
+        segment = records.SEGMENT.decode(value)
+        wanted = self._identity.protection if segment.meant == original else segment.meant
+        if wanted.k < 1 or wanted.m < 0 or wanted.width > SHARDS_MAX or segment.id <= 0:
+            raise CorruptStore(f"backup {self._manifest.id} has an invalid segment record")
+        mode = placer.fitting(wanted)
+        bricks, fallback = tuple(placer.place(segment.id, mode)), None if mode == wanted else wanted
+        return records.SEGMENT.encode(replace(segment, protection=mode, bricks=bricks, wanted=fallback))
+
+    def _load_segments(self, state: State, entries: Iterator[Entry]) -> None:
+        def writes() -> Iterator[tuple[int, Callable[[], None]]]:
+            for segment, entry in zip_longest(state.segments(b"S"), entries):
+                if segment is None or entry != Entry(Kind.SEGMENT, segment.digest, segment.length):
+                    raise CorruptStore(f"the objects of backup {self._manifest.id} do not match its segment table")
+                yield entry.length, partial(self._write, bricks, segment, self._repository.reader(entry))
+
+        with ExitStack() as stack:
+            bricks = {}
+            for place in self._identity.bricks:
+                brick = create_brick(self._folder.brick(place.path), self._identity.volume, place.id)
+                bricks[place.id] = (stack.enter_context(closing(brick)), threading.Lock())
+            for _ in in_parallel(writes()):
+                self._advance()
+
+    def _write(
+        self,
+        bricks: Mapping[BrickId, tuple[BrickDirectory, threading.Lock]],
+        segment: Segment,
+        read: Callable[[], bytes],
+    ) -> None:
+        buffer = new_buffer(segment.length)
+        buffer[: segment.length] = read()
+        image = build_shards(self._identity.volume, segment.id, segment.protection, buffer, segment.length)
+        for index, (number, shard) in enumerate(zip(segment.bricks, image.shards, strict=True)):
+            brick, writing = bricks[number]
+            with writing:
+                brick.write_shard(segment.id, ShardIndex(index), shard)
