@@ -48,7 +48,7 @@ class BackupSource:
     _metadata: Metadata
     _segments: Segments
     _holds: GarbageHolds
-    _prepare: Callable[[], Awaitable[None]]  # makes the state include everything that was written so far
+    _prepare: Callable[[], Awaitable[list[str]]]  # flushes buffered writes; returns the mounts that did not respond
     _offer: Callable[[], AbstractAsyncContextManager[trio.SocketListener]]  # a checkpoint and a socket for the command
     _offering: trio.Lock = attrs.field(factory=trio.Lock)
     _running: int = 0
@@ -68,13 +68,13 @@ class BackupSource:
             raise Overloaded(f"{_BACKUPS_MAX} backups are in progress on this node; wait for one to finish")
         self._running += 1
         try:
-            await self._prepare()
+            silent = await self._prepare()
             async with self._holds.held(), await self._connected(show) as stream:
                 finish = await self._answer(stream)
         except BaseExceptionGroup as group:
             failure, others = group.split(DwError)
-            if failure is None or others is not None:
-                raise
+            if failure is None or others is not None:  # cancellation or a bug takes precedence
+                raise others or group from None
             first: BaseException = failure
             while isinstance(first, BaseExceptionGroup):
                 first = first.exceptions[0]
@@ -85,7 +85,10 @@ class BackupSource:
         if self._signers.is_available:
             signer = Signer(finish.public_key, finish.report.created)
             await self._signers.update(fingerprint(finish.public_key), lambda _: signer)
-        return finish.report
+        warnings = (
+            f"the mount at {label} did not respond, so its buffered writes are not included" for label in silent
+        )
+        return msgspec.structs.replace(finish.report, warnings=tuple(warnings))
 
     async def _connected(self, show: ShowProgress) -> trio.SocketStream:
         async with self._offering, self._offer() as listener:

@@ -8,6 +8,7 @@ Their implementations are imported on use, because they load libraries that no o
 import os
 from collections.abc import Mapping
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -18,14 +19,27 @@ from dwd.cli.arguments import Usage
 from dwd.cli.invocation import Invocation, Performer
 from dwd.daemon.config import ServeOptions
 from dwd.model.duration import parse_duration
-from dwd.model.errors import NotFound
+from dwd.model.errors import DwError, NotFound
 from dwd.model.escaping import read_name
 from dwd.wire.admin import backup as commands
-from dwd.wire.admin.protocol import Failed
+from dwd.wire.admin.protocol import Failed, failed
 from dwd.wire.admin.reports import Report
 
 _STDOUT: Final = 1
 _STDERR: Final = 2
+_REMEDIES: Final = {  # for codes whose usual remedy concerns a volume or a cluster
+    "corrupt-store": "`dwd backup verify` shows which backups are intact; select one with --backup.",
+    "data-busy": "Wait for the other command to finish.",
+    "name-taken": "Choose another file name.",
+    "no-space": "Free some space at the location named above; `dwd backup prune` removes old backups.",
+    "not-found": "Check the location; `dwd backup ls TARGET` lists the backups.",
+    "not-permitted": "Run the command as the owner of the files, or with credentials for the bucket.",
+    "not-safe": "`dwd backup verify` shows which backups are intact.",
+    "not-served": "Run the backup on a node that stores data.",
+    "not-trusted": "Compare the signer with the output of `dwd backup key` on the node that made the backup.",
+    "segment-lost": "Check `dwd health`, then run the backup again; it reuses what was already sent.",
+    "volume-mismatch": "Use an empty directory or prefix.",
+}
 
 
 def _path(shown: str) -> str:
@@ -141,12 +155,25 @@ def _key(invocation: Invocation) -> Report:
     return key_report(_volume_keys(invocation.data))
 
 
+def _with_remedy(perform: Performer, invocation: Invocation) -> Report | Failed:
+    try:
+        answer = perform(invocation)
+    except DwError as error:
+        answer = failed(error)
+    if isinstance(answer, Failed):
+        return msgspec.structs.replace(answer, remedy=_REMEDIES.get(answer.code, answer.remedy))
+    return answer
+
+
 PERFORMED_HERE: Final[Mapping[str, Performer]] = {
-    commands.BACKUP_CREATE.name: _create,
-    commands.BACKUP_LS.name: _list,
-    commands.BACKUP_VERIFY.name: _verify,
-    commands.BACKUP_RESTORE.name: _restore,
-    commands.BACKUP_PRUNE.name: _prune,
-    commands.BACKUP_EXPORT.name: _export,
-    commands.BACKUP_KEY.name: _key,
+    command.name: partial(_with_remedy, perform)
+    for command, perform in (
+        (commands.BACKUP_CREATE, _create),
+        (commands.BACKUP_LS, _list),
+        (commands.BACKUP_VERIFY, _verify),
+        (commands.BACKUP_RESTORE, _restore),
+        (commands.BACKUP_PRUNE, _prune),
+        (commands.BACKUP_EXPORT, _export),
+        (commands.BACKUP_KEY, _key),
+    )
 }

@@ -129,7 +129,7 @@ def create(data: Path, location: str, request: BackupCreateRequest, show: ShowPr
         with suppress(_Disconnected):  # the backup is complete even if the daemon cannot record it
             source.send(Finish(key.public_key().public_bytes_raw(), report))
         call.join(_OUTCOME_S)
-        return report
+        return call.outcome if isinstance(call.outcome, BackupCreateReport) else report
 
 
 def _connect(data: Path) -> socket.socket:

@@ -49,18 +49,18 @@ def connect(context: FeatureContext) -> Feature:
     )
 
 
-async def _prepare(context: FeatureContext) -> None:
+async def _prepare(context: FeatureContext) -> list[str]:
     if context.peering.is_witness:
         raise NotServed("this node is a witness and stores no data; run the backup on another node")
     await context.files.mounts.loaded.wait()
     state = context.metadata.state
     if any(region.witness and region.id == state.volume.region for region in region_rows.regions(state)):
         raise NotServed("this region is a witness and stores no data; run the backup in another region")
-    await context.files.mounts.flush()
-    await context.metadata.refresh()
+    silent = await context.files.mounts.flush()
     # Inline data would otherwise be sent twice: now as rows, and in the next backup as a segment.
     with suppress(NoSpace, BrickFault):  # it is then backed up inline
         await context.compactor.pack_inline()
+    return silent
 
 
 @asynccontextmanager

@@ -36,7 +36,7 @@ from dwd.model.errors import (
     UnknownRegion,
     VolumeMismatch,
 )
-from dwd.model.ids import ROOT, LogIndex, VolumeId
+from dwd.model.ids import ROOT, InodeNumber, LogIndex, VolumeId, inode_bucket
 from dwd.model.region import FOUNDER, REGIONS_MAX, RegionAdminState, RegionId
 from dwd.model.schedule import minute_of
 from dwd.model.units import MIB, NS_PER_S
@@ -45,7 +45,7 @@ from dwd.statemachine.geo.conflict_names import has_portable_names
 from dwd.statemachine.geo.realms import shown
 from dwd.statemachine.geo.reconfiguration import for_joiner
 from dwd.statemachine.geo.regions import next_region
-from dwd.statemachine.schema import region_rows
+from dwd.statemachine.schema import keys, region_rows
 from dwd.statemachine.schema.records import RegionRecord
 from dwd.statemachine.schema.region_commands import (
     CreateRegionGroup,
@@ -101,6 +101,7 @@ class Regions:
         if not 0 < expires_s <= TOKEN_S_MAX:
             raise BadConfig(f"a token must be valid for 1 to {TOKEN_S_MAX} seconds, not {expires_s:g}")
         self._check_no_snapshots()
+        self._check_own_numbers()
         began = self.listening.address is None
         address = await self.listen(listen)
         await self._found()
@@ -134,6 +135,17 @@ class Regions:
             raise RegionRefused(
                 "a volume with snapshots cannot have regions: delete them, and wait until `dwd snapshot ls` shows that "
                 "their space is reclaimed"
+            )
+
+    def _check_own_numbers(self) -> None:
+        if self.me:
+            return
+        state = self.metadata.state
+        last = state.store.last(*keys.table(b"I"))
+        if inode_bucket(InodeNumber(max(state.volume.next_number, keys.number_of(last[0]) if last else 0))):
+            raise RegionRefused(
+                "this volume was restored from a backup of a volume with regions, and has inode numbers that new "
+                "regions would reuse; copy its files to a new volume and add regions to that"
             )
 
     async def _found(self) -> None:

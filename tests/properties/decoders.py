@@ -49,6 +49,7 @@ from dwd.wire import brick_messages, messages, otlp, peer_messages, region_messa
 from dwd.wire.admin import protocol
 from dwd.wire.admin.registry import VERBS
 from dwfs import config as mount_config
+from tests.properties.backup_decoders import backups
 from tests.properties.decoder import NATURAL, Decoder
 from tests.properties.decoders_files import files, looks, tables
 from tests.properties.decoders_http import over_http
@@ -430,6 +431,7 @@ DECODERS: Final = tuple(
             *files(),
             *looks(),
             *over_http(),
+            *backups(),
         ),
         key=lambda one: one.name,
     )

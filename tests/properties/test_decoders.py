@@ -40,6 +40,17 @@ _ELSEWHERE: Final = {
     "dwd.segments.reader.SegmentReader._compute": "the erasure code, which has checksums before it",
     "dwd.segments.reader._Reconstruction.from_memory": "the erasure code, which has checksums before it",
     "dwd.maintenance.conversion.Converter._run": "of another protection",
+    "dwd.backup.core.manifest.Manifest.signer": "hex digits that decode_manifest has checked",
+    "dwd.backup.core.manifest.Manifest.index_entries": "hex digits that decode_manifest has checked",
+    "dwd.backup.io.repository.Repository.load": "hex digits that decode_manifest has checked",
+    "dwd.backup.io.repository.Repository.marked": "hex digits that a pattern has matched",
+    "dwd.backup.io.repository.digest_of": "hex digits that a pattern has matched",
+    "dwd.backup.source.BackupSource._answer": "sent by our own command, as the daemon's user",
+    "dwd.cli.backup_source._SegmentSource.read": "sent by our own daemon",
+    **{
+        f"dwd.cli.backup._{verb}": "what request_of has made of the command line"
+        for verb in ("create", "export", "list", "prune", "restore", "verify")
+    },
     "dwd.monitoring.history.History.since": "columns of our own",
 } | dict.fromkeys(
     (

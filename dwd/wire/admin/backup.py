@@ -63,6 +63,7 @@ class BackupCreateReport(Report, frozen=True, kw_only=True):
     sent_bytes: ByteCount
     merkle_root: str
     signer: str
+    warnings: tuple[str, ...] = ()
 
 
 class BackupListRequest(Request, frozen=True, kw_only=True):
