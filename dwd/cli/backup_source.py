@@ -59,6 +59,10 @@ class _AdminCall(threading.Thread):
         finally:
             self.ready.set()
 
+    def wait_ended(self) -> BackupCreateReport | Failed | None:
+        self.join(_OUTCOME_S)
+        return self.outcome
+
     def _note(self, progress: Progress) -> None:
         if progress.text == READY:
             self.ready.set()
@@ -122,14 +126,13 @@ def create(data: Path, location: str, request: BackupCreateRequest, show: ShowPr
             checkpoint = Checkpoint(identity, State(store), index, created_ns, source.read)
             report = write_backup(repository, checkpoint, key, show, full=request.full)
         except _Disconnected:
-            call.join(_OUTCOME_S)
-            if call.outcome is None:
+            if (outcome := call.wait_ended()) is None:
                 raise
-            return call.outcome
+            return outcome
         with suppress(_Disconnected):  # the backup is complete even if the daemon cannot record it
             source.send(Finish(key.public_key().public_bytes_raw(), report))
-        call.join(_OUTCOME_S)
-        return call.outcome if isinstance(call.outcome, BackupCreateReport) else report
+        outcome = call.wait_ended()
+        return outcome if isinstance(outcome, BackupCreateReport) else report
 
 
 def _connect(data: Path) -> socket.socket:

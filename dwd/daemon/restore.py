@@ -30,7 +30,7 @@ from dwd.daemon.config import CONFIG_NAME, ServeOptions, keep_choices, with_conf
 from dwd.daemon.create_volume import plan_volume
 from dwd.ec.segment_image import build_shards
 from dwd.host.data_dir import DataDirectory
-from dwd.host.durable_files import read_small, replace_file, sync_directory
+from dwd.host.durable_files import read_small, replace_file
 from dwd.metastore.mirror import brick_at
 from dwd.metastore.sqlite_file import SqliteFile
 from dwd.metastore.sqlite_store import SqliteStore
@@ -121,7 +121,7 @@ def _incomplete(folder: DataDirectory, identity: VolumeIdentity) -> Iterator[Non
 
 
 def _remove_incomplete(folder: DataDirectory) -> None:
-    """Remove what an unfinished restore has created."""
+    """Remove what an unfinished restore has created. The marker stays, so that a mount creates no empty volume."""
     marker = folder.path / _MARKER
     with file_errors(folder.path):
         if not marker.exists():
@@ -139,8 +139,6 @@ def _remove_incomplete(folder: DataDirectory) -> None:
             _remove(path)
         if own_bricks and own_bricks[0].parent.is_dir() and not any(own_bricks[0].parent.iterdir()):
             own_bricks[0].parent.rmdir()
-        sync_directory(folder.path)
-        marker.unlink()
 
 
 def _remove(path: Path) -> None:

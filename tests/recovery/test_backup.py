@@ -189,7 +189,7 @@ def test_a_flipped_byte_is_found_and_replaced(source, target, tmp_path):
     assert {"/large", "/small/deep/link"} & set(report["affected_files"])
     with pytest.raises(CorruptStore, match=files[-1].name):
         restore(str(target), ServeOptions(tmp_path / "new", brick_paths=(tmp_path / "brick",)))
-    assert os.listdir(tmp_path / "new") == ["lock"]
+    assert sorted(os.listdir(tmp_path / "new")) == ["incomplete-restore", "lock"]
     assert os.listdir(tmp_path / "brick") == []
     backup(source.data, "create", target)
     assert len(verify(str(target)).verified) == 2
@@ -358,7 +358,4 @@ def test_an_active_active_region(two, volumes, tmp_path):  # noqa: F811
     durably(new.path / "file")
     durably(new.path / "another")
     new.assert_sound()
-    assert (
-        "restored from a backup"
-        in new.ask("region token create", check=False)["error"]["message"]
-    )
+    assert "restored from a backup" in new.ask("region token create", check=False)["error"]["message"]

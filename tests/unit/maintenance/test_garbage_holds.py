@@ -28,7 +28,7 @@ async def test_a_hold_keeps_only_what_dies_after_it(tmp_path):
 
 async def test_a_full_volume_overrides_a_hold(tmp_path, monkeypatch):
     plant, files = await _plant(tmp_path)
-    monkeypatch.setattr(NoSpaceKeeper, "room", lambda _: AvailableSpace(1 << 40, 0))
+    monkeypatch.setattr(NoSpaceKeeper, "room", lambda _: AvailableSpace(0, 0))
     async with plant.garbage.holds.held():
         plant.do(SetAttributes(files[0], size=0))
         await plant.garbage.collect()
