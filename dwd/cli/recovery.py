@@ -3,6 +3,33 @@
 from collections.abc import Mapping
 from typing import Final
 
-from dwd.cli.invocation import Performer
+import msgspec
 
-PERFORMED_HERE: Final[Mapping[str, Performer]] = {}
+from dwd.cli.admin_client import NotRunning
+from dwd.cli.invocation import Invocation, Performer, ask_daemon
+from dwd.daemon.config import ServeOptions, with_config
+from dwd.host.fast_import import loading
+from dwd.wire.admin.protocol import Failed
+from dwd.wire.admin.recovery import NODE_SET_ADDRESS, RECOVER, RecoverRequest, SetAddressRequest
+from dwd.wire.admin.reports import Report
+
+
+def _recover(invocation: Invocation) -> Report | Failed:
+    with loading():
+        from dwd.daemon.recover import recover  # noqa: PLC0415  # slow to import
+
+    request = msgspec.convert(invocation.request, RecoverRequest)
+    return recover(with_config(ServeOptions(invocation.data)), request, invocation.show)
+
+
+def _set_address(invocation: Invocation) -> Report | Failed:
+    try:
+        return ask_daemon(invocation)
+    except NotRunning:
+        with loading():
+            from dwd.daemon.set_address import set_address_offline  # noqa: PLC0415  # slow to import
+
+        return set_address_offline(invocation.data.absolute(), msgspec.convert(invocation.request, SetAddressRequest))
+
+
+PERFORMED_HERE: Final[Mapping[str, Performer]] = {RECOVER.name: _recover, NODE_SET_ADDRESS.name: _set_address}

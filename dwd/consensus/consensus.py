@@ -133,6 +133,7 @@ class Consensus(GroupView):
         )
         self.snapshots = SnapshotManager(shell, replicas, steps)
         self.on_applied: list[Callable[[Command, Outcome], None]] = []
+        self.log_needed_from: Callable[[LogIndex], LogIndex] = lambda index: index  # lowered to keep more of the WAL
         self._batch: list[_Proposal] = []
         self._waiting: deque[_Proposal] = deque()  # proposed by this node in one term, in order
         self._waiting_term = Term(0)
@@ -408,6 +409,11 @@ class Consensus(GroupView):
         """Flush the state store, which allows the log to be truncated."""
         await self._durability.flush()
 
+    async def release_log(self) -> None:
+        """Truncate the log after `log_needed_from` has advanced."""
+        async with self._durability.flushing:
+            await self._durability.release()
+
     async def settle(self) -> int:
         """Flush, and return the first WAL record that is still needed in addition to the state store's file."""
         await self.flush()
@@ -434,7 +440,7 @@ class Consensus(GroupView):
         return encode_record(self._hard_state, [entry])
 
     def _needed_from(self, durable: LogIndex) -> LogIndex:
-        return self.snapshots.needed_from(durable)
+        return self.log_needed_from(self.snapshots.needed_from(durable))
 
     # Background tasks
 

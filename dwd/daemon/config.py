@@ -34,6 +34,8 @@ SNAPSHOT_SETTING_MAX: Final = 1_000_000_000
 HOUR_S: Final = 3600.0
 NOWHERE: Final = "off"
 LogFormatName: TypeAlias = Literal["console", "json"]
+_CHECKPOINT_S: Final = 600
+_CHECKPOINT_S_MAX: Final = 30 * 86_400
 _MEASURE_S: Final = 5.0
 METRICS_INTERVAL_S: Final = (0.5, 3600.0)
 _TRACE_SLOW_MS: Final = 1000.0
@@ -72,6 +74,7 @@ class ServeOptions:
     region_lag_target_s: float | None = None  # target for replicating every change to remote regions
     region_lag_bounded: bool = False  # block changes while the lag target is missed
     region_stale_reads_s: float | None = None  # refuse reads if the last update from the primary region is older
+    checkpoint_interval_s: int | None = None  # between metadata checkpoints on the bricks; 0 disables them
 
     def settings(self) -> dict[str, str]:
         """Return the explicitly set options as strings."""
@@ -87,6 +90,7 @@ class ServeOptions:
             "snapshot_entries": None if self.snapshot_entries is None else str(self.snapshot_entries),
             "snapshot_mib": None if self.snapshot_mib is None else str(self.snapshot_mib),
             "snapshot_hours": None if self.snapshot_hours is None else str(self.snapshot_hours),
+            "checkpoint_interval_s": None if self.checkpoint_interval_s is None else str(self.checkpoint_interval_s),
             "lead_in": "/".join(self.lead_in.labels) or None,
             "admin_group": self.admin_group,
             "metrics_listen": self.metrics_listen,
@@ -116,6 +120,11 @@ class ServeOptions:
             default.bytes if mib is None else mib * MIB,
             default.age_s if hours is None else hours * HOUR_S,
         )
+
+    @property
+    def checkpoint_s(self) -> int:
+        """The interval in seconds between metadata checkpoints, or 0 if they are disabled."""
+        return _CHECKPOINT_S if self.checkpoint_interval_s is None else self.checkpoint_interval_s
 
     @property
     def measure_s(self) -> float:
@@ -187,6 +196,7 @@ class ConfigFile(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
     snapshot_entries: int | None = None
     snapshot_mib: int | None = None
     snapshot_hours: int | None = None
+    checkpoint_interval_s: Annotated[int, msgspec.Meta(ge=0, le=_CHECKPOINT_S_MAX)] | None = None
     lead_in: str | None = None
     admin_group: str | None = None
     metrics_listen: str | None = None
@@ -284,6 +294,7 @@ def with_config(given: ServeOptions) -> ServeOptions:
         snapshot_entries=file.snapshot_entries,
         snapshot_mib=file.snapshot_mib,
         snapshot_hours=file.snapshot_hours,
+        checkpoint_interval_s=file.checkpoint_interval_s,
         lead_in=_read(path, parse_area, file.lead_in) or EVERYWHERE,
         admin_group=given.admin_group or file.admin_group,
         metrics_listen=given.metrics_listen or file.metrics_listen,

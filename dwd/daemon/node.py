@@ -25,7 +25,7 @@ from dwd.daemon.wiring import Node, NodeResources, connect
 from dwd.host.data_dir import DataDirectory
 from dwd.host.version import program_version
 from dwd.host.wall_clock import BootClock, SystemClock
-from dwd.metastore.discovery import DiscoveredVolume, find_volume
+from dwd.metastore.discovery import DiscoveredVolume, find_startable, find_volume
 from dwd.metastore.diverged_file import check_not_diverged, mark_diverged
 from dwd.metastore.high_water_mark import HighWaterMarkFile
 from dwd.metastore.loader import OpenMetadata, open_metadata
@@ -52,7 +52,7 @@ async def open_node(options: ServeOptions, *, existing: bool = False) -> AsyncIt
         Refusal, Fault: the volume cannot be opened; existing data is unchanged.
     """
     # Validate before writing anything, including the lock file.
-    found = find_volume(options.data, options.brick_paths)
+    found = find_startable(options.data, options.brick_paths)
     if found is None and existing:
         raise CorruptStore(f"{options.data} contains no volume")
     planned = None if found else _planned(options)

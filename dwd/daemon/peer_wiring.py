@@ -15,6 +15,7 @@ from dwd.codec.node_settings import NodeSettings
 from dwd.daemon.node_pki import NodePki
 from dwd.daemon.peer_services import LocalServices
 from dwd.daemon.remote_calls import RemoteNodeCalls, RemoteRegionCalls
+from dwd.daemon.set_address import address_update, plan_change
 from dwd.gateways.peer.bricks import BrickServer
 from dwd.gateways.peer.calls import CallServices
 from dwd.gateways.peer.server import PeerGateway, PeerServices
@@ -33,10 +34,12 @@ from dwd.security.pki.certificates import each_of
 from dwd.security.pki.cluster_dir import ClusterDirectory
 from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.records import BrickRecord, RegionRecord
+from dwd.wire.admin.recovery import SetAddressReport, SetAddressRequest
 from dwd.wire.peer_messages import Renewed, RenewRequest
 
 _log = logging.getLogger("dwd.daemon")
 _ANSWER_S_MAX: Final = 5.0
+_PUBLISH_S: Final = 1.0
 _RENEWAL_LOOK_S: Final = 3600.0
 
 
@@ -74,6 +77,11 @@ class PeerStack:
         self._node = self._credentials.node
         self._issuer = folder.issuer(volume, clock)
         self._addresses = folder.addresses()
+        self._overrides = folder.overrides()
+        self._recorded: dict[NodeId, str] = {}  # the addresses in the node records
+        self._storing = trio.Lock()  # held while the addresses or settings are written
+        self._nursery: trio.Nursery | None = None  # set once the node is listening
+        self._listener = trio.CancelScope()
         self._lines: dict[NodeId, BrickConnectionPool] = {}
         self._news = trio.Event()
         self._renewing = trio.Lock()
@@ -83,7 +91,7 @@ class PeerStack:
         forwarding = PeerForwarder(others, ours.metadata.early)
         self._router = Router(ours.consensus, forwarding, ours.metadata.log, ours.metadata.recalled)
         self.clock_watch: Final = ClockSkewMonitor(clock)
-        self.settings: Final = folder.settings()
+        self.settings = folder.settings()
         self.own_authority: Final = NodePki(
             volume,
             clock,
@@ -109,14 +117,12 @@ class PeerStack:
 
     async def run(self) -> None:
         """Serve peers until canceled. Raises DataBusy or BadConfig if the node cannot listen."""
-        address = parse_address(self.settings.listen)
-        async with (
-            open_peer_listener(address.host, address.port, self._credentials) as listener,
-            trio.open_nursery() as nursery,
-        ):
+        async with trio.open_nursery() as nursery:
             gateway = PeerGateway(self._services())
+            self._listener = await nursery.start(self._listen, gateway, self.settings.listen)
             self.own_authority.gateway = self._gateway = gateway
-            nursery.start_soon(gateway.serve, listener)
+            self._nursery = nursery
+            nursery.start_soon(self._publish_address)
             nursery.start_soon(self._links.run)
             nursery.start_soon(self._region_links.run)
             nursery.start_soon(self._router.run)
@@ -126,6 +132,65 @@ class PeerStack:
             nursery.start_soon(self.following.run)
             _log.info("node %d is listening for peers at %s", self._node, self.settings.listen)
             self.listening.set()
+
+    async def _listen(self, gateway: PeerGateway, at: str, task_status: trio.TaskStatus[trio.CancelScope]) -> None:
+        address = parse_address(at)
+        with trio.CancelScope() as scope:
+            async with open_peer_listener(address.host, address.port, self._credentials) as listener:
+                task_status.started(scope)
+                await gateway.serve(listener)
+
+    async def set_address(self, request: SetAddressRequest) -> SetAddressReport:
+        """Change the address of this node or a peer. Raises Refusal or StoreFailed, having changed nothing."""
+        await self.listening.wait()
+        async with self._storing:
+            change = plan_change(request, self._node, self.settings, self._ours.state.nodes(), self._addresses)
+            with trio.CancelScope(shield=True):
+                if change.settings is None:
+                    moved = {change.node: change.address}
+                    await trio.to_thread.run_sync(self._folder.put_overrides, self._overrides | moved)
+                    self._overrides |= moved
+                else:
+                    await self._move(change.settings)
+                self.nodes_changed()
+        return change.report()
+
+    async def _move(self, settings: NodeSettings) -> None:
+        """Store new settings, once this node is listening at their address."""
+        listener = self._listener
+        if settings.listen != self.settings.listen and self._nursery is not None:
+            listener = await self._nursery.start(self._listen, self._gateway, settings.listen)
+        try:
+            await trio.to_thread.run_sync(self._folder.put_settings, settings)
+            self._listener, listener, self.settings = listener, self._listener, settings
+        finally:
+            if listener is not self._listener:
+                listener.cancel()
+        _log.info("node %d is listening for peers at %s", self._node, settings.listen)
+
+    async def _publish_address(self) -> None:
+        """Update this node's record after it has moved.
+
+        The leader cannot reach the node until then, so the node does not know the leader and asks every member.
+        """
+        ours = self._ours
+        while True:
+            news, own = self._news, ours.state.find_node(self._node)
+            if own is None or not own.is_present or own.address == self.settings.address:
+                await news.wait()
+                continue
+            request = address_update(own, self.settings.address)
+            for node in list(self._addresses):
+                try:
+                    if node == self._node:
+                        log_forwarded(ours.metadata, ours.consensus, node, request)
+                        ours.consensus.pump()
+                    else:
+                        await self._others.ask(node, request, _ANSWER_S_MAX)
+                except DwError as failure:
+                    _log.debug("node %d did not take this node's new address: %s", node, failure)
+            with trio.move_on_after(_PUBLISH_S):
+                await news.wait()
 
     def _services(self) -> PeerServices:
         ours = self._ours
@@ -232,12 +297,22 @@ class PeerStack:
             self._links.set_addresses(self._addresses)
             for node in removed & gateway.connected:
                 gateway.hang_up(node)
-            await trio.to_thread.run_sync(self._folder.put_addresses, dict(self._addresses))
+            async with self._storing:
+                await trio.to_thread.run_sync(self._store_addresses, dict(self._addresses), dict(self._overrides))
             await news.wait()
 
+    def _store_addresses(self, addresses: dict[NodeId, str], overrides: dict[NodeId, str]) -> None:
+        self._folder.put_addresses(addresses)
+        self._folder.put_overrides(overrides)
+
     def nodes_changed(self) -> None:
-        """Update the peer addresses after the node table changes."""
-        self._addresses |= {node.id: node.address for node in self._ours.state.nodes() if node.is_present}
+        """Update the peer addresses after the node table changes. An override ends when its node's address does."""
+        before = self._recorded
+        self._recorded = {node.id: node.address for node in self._ours.state.nodes() if node.is_present}
+        for node, address in self._recorded.items():
+            if address == self._overrides.get(node) or address != before.get(node, address):
+                self._overrides.pop(node, None)
+        self._addresses |= self._recorded | self._overrides
         self._news.set()
         self._news = trio.Event()
 

@@ -24,6 +24,7 @@ from dwd.ports import Brick, CertificateIssuer, WallClock
 from dwd.runtime.stall_timeout import STALLED_S
 from dwd.statemachine.schema.records import BrickRecord
 from dwd.wire import health
+from dwd.wire.admin.recovery import SetAddressReport, SetAddressRequest
 from dwd.wire.health import HealthCode, Symptom
 from dwd.wire.peer_messages import FoundDamaged, LetGo
 from dwd.wire.region_messages import JoinRegion, RegionAccepted
@@ -150,6 +151,12 @@ class Peering:
                 await self._open(self._ours).listening.wait()
                 await self._ours.begun()
             return self.address or ""
+
+    async def set_address(self, request: SetAddressRequest) -> SetAddressReport:
+        """Change the address of this node or a peer. Raises Refusal, StoreFailed."""
+        if self._side is None:
+            raise BadRequest(f"node {self._node} is not a cluster member, so it has no addresses")
+        return await self._side.set_address(request)
 
     # -- Calls to peers --
 

@@ -10,6 +10,7 @@ reach         high-water marks of this node's term and log length (dwd.codec.hig
 restored/     an incomplete replacement for a damaged log and state store
 renewed/      the completed replacement; if a power failure interrupts its installation, the next start resumes it
 damaged/      the log and state store that were most recently replaced
+damaged.N/    those that were replaced earlier, kept by `dwd recover`
 unshipped/    local changes that never reached another region (dwd.geo.io.unshipped_store)
 bricks/       the bricks, unless they were placed elsewhere
 diverged      marks a replica that diverged and must not be started (dwd.metastore.diverged_file)
@@ -238,7 +239,11 @@ def _store_errors(path: Path) -> Iterator[None]:
 
 def holds_remains(folder: Path) -> bool:
     """Return whether a directory contains only the remains of a volume that lost its identity."""
-    return set(os.listdir(folder)) <= _OURS | {_WAL, _STORE, _IDENTITY}
+    return _names(folder) <= _OURS | {_WAL, _STORE, _IDENTITY}
+
+
+def _names(folder: Path) -> set[str]:
+    return {name for name in os.listdir(folder) if not name.startswith(f"{_DAMAGED}.")}
 
 
 def read_identity(folder: Path) -> VolumeIdentity | None:
@@ -258,7 +263,7 @@ def read_identity(folder: Path) -> VolumeIdentity | None:
 
 
 def _check_no_strangers(folder: Path) -> None:
-    strangers = sorted(set(os.listdir(folder)) - _OURS)
+    strangers = sorted(_names(folder) - _OURS)
     if strangers:
         some = ", ".join(shown_name(os.fsencode(name)) for name in strangers[:3])
         raise VolumeMismatch(

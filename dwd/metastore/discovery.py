@@ -12,6 +12,7 @@ import msgspec
 from dwd.codec.mirror_set import MirrorSet
 from dwd.codec.volume_identity import BrickLocation, VolumeIdentity, written_path
 from dwd.host.data_dir import holds_remains, read_identity
+from dwd.metastore.checkpoints import checkpoint_files
 from dwd.metastore.mirror import MirrorDirectory, brick_at, read_set
 from dwd.model.errors import CorruptIdentity, VolumeMismatch
 from dwd.model.ids import BrickId
@@ -71,6 +72,25 @@ def find_volume(data: Path, named: Sequence[Path]) -> DiscoveredVolume | None:
         raise VolumeMismatch(f"the bricks belong to {len(volumes)} different volumes; specify the bricks of only one")
     lost = str(failure) if failure is not None else f"{data} has no identity file"
     return DiscoveredVolume(_where_found(newest.identity, data, places), newest, None, None, lost)
+
+
+def find_startable(data: Path, named: Sequence[Path]) -> DiscoveredVolume | None:
+    """Like find_volume(), but point to `dwd recover` if the identity is lost and the bricks have checkpoints."""
+    remedy = f"To restore the volume from the checkpoints on its bricks, run `dwd recover --data {data}`"
+    remedy += " with the same --brick options" if named else ""
+    try:
+        found = find_volume(data, named)
+    except (CorruptIdentity, VolumeMismatch) as error:
+        if not _with_checkpoints(data, named) and not any((data / name).exists() for name in ("wal", "store")):
+            raise
+        raise type(error)(f"{error}. {remedy}") from error
+    if found is None and (bricks := _with_checkpoints(data, named)):
+        raise VolumeMismatch(f"{data} has no metadata, but brick {bricks[0]} is not empty. {remedy}")
+    return found
+
+
+def _with_checkpoints(data: Path, named: Sequence[Path]) -> list[Path]:
+    return [path for path in named or sorted((data / _BRICKS).glob("*")) if checkpoint_files(path)]
 
 
 def _with_sets(data: Path, identity: VolumeIdentity, own: MirrorSet | None) -> DiscoveredVolume:

@@ -84,7 +84,12 @@ def open_metadata(folder: DataDirectory, found: DiscoveredVolume, wanted: int | 
     with ExitStack() as stack:
         locks = _lock_copies(folder, found.identity)
         stack.callback(_unlock, locks)  # also releases locks that are added later
-        own, copies, lost = _open(folder, found)
+        try:
+            own, copies, lost = _open(folder, found)
+        except (CorruptWal, CorruptStore) as damage:
+            raise type(damage)(
+                f"{damage}. To restore the newest usable metadata, run `dwd recover --data {folder.path}`"
+            ) from damage
         stack.callback(own.store.close)
         if found.held != found.identity:
             folder.put_identity(found.identity)
@@ -170,7 +175,7 @@ def _check_current(found: DiscoveredVolume) -> None:
 
 def _open_own(folder: DataDirectory, identity: VolumeIdentity, *, is_lone: bool = False) -> _LocalMetadata:
     if identity.made and not has_wal(folder.wal):
-        raise CorruptWal(f"there is no log in {folder.wal}; restore it and the state store from the same backup")
+        raise CorruptWal(f"there is no log in {folder.wal}")
     check_end(folder.wal, identity.volume, HighWaterMarkFile(folder.reach).end)
     with ExitStack() as opened:
         # Open the log first: it is only read until it is known to be intact, whereas opening the store modifies files.

@@ -298,7 +298,7 @@ def _check_header(path: Path) -> None:
         with path.open("rb") as file:
             header = file.read(_header.size)
     except FileNotFoundError as error:
-        raise CorruptStore(f"{path} is missing; {_REMEDY}") from error
+        raise CorruptStore(f"{path} is missing") from error
     except OSError as error:
         raise StoreFailed(f"{path}: {error.strerror}; check the disk and restart") from error
     magic, written, read, version, application = _header.unpack(header.ljust(_header.size, b"\0"))

@@ -100,11 +100,12 @@ def copy_bytes(path: Path) -> int:
         raise CorruptStore(f"{path}: {error}") from error
 
 
-def has_sound_rows(copy: Path) -> bool:
-    """Return whether every row of a copy is readable and matches its checksum. Blocks, with short pauses."""
+def has_sound_rows(copy: Path, *, rests: bool = True) -> bool:
+    """Return whether every row of a copy is readable and matches its checksum. Blocks; `rests` adds short pauses."""
     try:
         with closing(_connect_copy(copy)) as connection:
-            connection.set_progress_handler(lambda: time.sleep(_REST_S), _CHECK_STEPS)
+            if rests:
+                connection.set_progress_handler(lambda: time.sleep(_REST_S), _CHECK_STEPS)
             for key, sealed in connection.execute("SELECT k, v FROM kv"):
                 unseal(copy, key, sealed)
     except (*SQL_ERRORS, CorruptStore):

@@ -318,6 +318,15 @@ def _check_last_record(path: Path, volume: VolumeId) -> None:
         raise CorruptWal(f"{path}: byte {at}: {_damage(content)}")
 
 
+def check_wal(directory: Path, volume: VolumeId) -> None:
+    """Verify a log without modifying it. Blocks. Raises as open_wal()."""
+    with _opening(directory):
+        files = [_recover(path, volume) for path in sorted(directory.glob(f"*{_SUFFIX}"))]
+    if not files:
+        raise CorruptWal(f"there is no log in {directory}")
+    _check_order(files)
+
+
 def has_wal(directory: Path) -> bool:
     """Return whether the directory contains a log file. Blocks."""
     return any(directory.glob(f"*{_SUFFIX}"))

@@ -22,6 +22,7 @@ import zstandard
 from dwd.cli import arguments, main
 from dwd.codec import (
     budget,
+    checkpoint,
     frame,
     high_water_mark,
     join_token,
@@ -187,6 +188,7 @@ def _sealed_values() -> list[Decoder]:
         (high_water_mark, high_water_mark.decode_reach, "reach_v*.bin"),
         (node_settings, node_settings.decode_settings, "node_settings_v*.bin"),
         (known_addresses, known_addresses.decode_addresses, "known_addresses_v*.bin"),
+        (checkpoint, checkpoint.decode_checkpoint_seal, "checkpoint_seal_v*.bin"),
         (snapshot_files, snapshot_files.decode_manifest, "snapshot_manifest_v*.bin"),
     ]
     return [

@@ -7,6 +7,8 @@
     node.key     this node's key, which never changes
     node         this node's settings (dwd.codec.node_settings)
     addresses    last known member addresses (dwd.codec.known_addresses)
+    overrides    peer addresses set by the operator that the node records do not show yet; same format
+    replaced.N/  the certificates and CA key from before a forced recovery
 
 The directory is created atomically by renaming DATA/cluster.new, and each file in it is replaced atomically. A joining
 node stores its key before it sends the join request, so an interrupted join is retried with the same identity.
@@ -15,6 +17,7 @@ node stores its key before it sends the join request, so an interrupted join is 
 import os
 import shutil
 from collections.abc import Mapping
+from itertools import count
 from pathlib import Path
 from typing import Final
 
@@ -26,13 +29,13 @@ from dwd.model.ids import NodeId, VolumeId
 from dwd.ports import WallClock
 from dwd.security.pki import certificates
 from dwd.security.pki.ca_files import CaFiles, Issuer
-from dwd.security.pki.cluster_files import CA, CA_KEY, NODE, NODE_KEY, reading, storing
+from dwd.security.pki.cluster_files import CA, CA_KEY, CA_NEXT, NODE, NODE_KEY, reading, storing
 from dwd.security.pki.credentials import Credentials
 from dwd.wire.peer_messages import JoinAccepted
 
 CLUSTER: Final = "cluster"
 CLUSTER_NEW: Final = "cluster.new"
-_SETTINGS, _ADDRESSES = "node", "addresses"
+_SETTINGS, _ADDRESSES, _OVERRIDES = "node", "addresses", "overrides"
 
 
 class ClusterDirectory:
@@ -67,6 +70,22 @@ class ClusterDirectory:
                 _ADDRESSES: encode_addresses(KnownAddresses(((node, settings.address),))),
             }
         )
+
+    def replace_authority(self, volume: VolumeId, node: NodeId, clock: WallClock) -> None:
+        """Switch to a new CA at once and forget all peers. Repeat it after a crash. Raises Fault."""
+        authority = certificates.make_authority(volume, clock.now_ns())
+        certificate = certificates.issue(authority, self.new_request(), volume, node, clock.now_ns())
+        kept = next(path for number in count(1) if not (path := self.path / f"replaced.{number}").exists())
+        with storing(self.path):
+            make_directories(kept)
+            for name in (CA, CA_KEY, CA_NEXT, NODE):
+                if (self.path / name).exists():
+                    replace_file(kept / name, read_small(self.path / name))
+            (self.path / CA_NEXT).unlink(missing_ok=True)
+            for name, content in ((CA, authority.certificate), (CA_KEY, authority.key), (NODE, certificate)):
+                replace_file(self.path / name, content)
+        self.put_overrides({})
+        self.put_addresses({node: self.settings().address})
 
     def joining_request(self) -> bytes:
         """Return the CSR (PEM) for joining a cluster, always for the same key. Raises StoreFailed."""
@@ -122,6 +141,23 @@ class ClusterDirectory:
         with storing(path):
             if read_small(path) != content:
                 replace_file(path, content)
+
+    def overrides(self) -> dict[NodeId, str]:
+        """Read the peer addresses that take precedence over the node records. Raises as addresses()."""
+        if not (self.path / _OVERRIDES).exists():
+            return {}
+        with reading(self.path / _OVERRIDES) as raw:
+            return dict(decode_addresses(raw).addresses)
+
+    def put_overrides(self, addresses: Mapping[NodeId, str]) -> None:
+        """Durably store those addresses. Raises StoreFailed."""
+        path = self.path / _OVERRIDES
+        with storing(path):
+            if addresses:
+                replace_file(path, encode_addresses(KnownAddresses(tuple(sorted(addresses.items())))))
+            elif path.exists():
+                path.unlink()
+                sync_directory(self.path)
 
     @property
     def authorities(self) -> CaFiles:

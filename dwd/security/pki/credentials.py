@@ -20,8 +20,8 @@ from dwd.model.ids import NodeId, VolumeId
 from dwd.security.pki.certificates import CertificateIdentity, certified, certified_pem, each_of, is_issued_by
 
 _CHANGED: Final = (
-    "; a node that was removed before the cluster's CA was rotated (`dwd ca rotate`) must rejoin with an empty "
-    "data directory"
+    "; a node that was removed before the cluster's CA was rotated (`dwd ca rotate`), or by `dwd recover "
+    "--force-new-cluster`, must rejoin with an empty data directory"
 )
 _UNKNOWN: Final = " (this region was removed there, or has not been added there yet)"
 REGIONS_NAME: Final = "regions.dwfs"

@@ -1,7 +1,92 @@
-"""Admin commands for metadata checkpoints and offline recovery."""
+"""Admin commands for offline recovery and for nodes that have moved."""
 
-from typing import Final
+from typing import Annotated, Final, Literal
 
-from dwd.wire.admin.command import AnyAdminCommand
+from dwd.wire.admin.command import (
+    AdminCommand,
+    AnyAdminCommand,
+    AuditClass,
+    Permission,
+    Request,
+    argument,
+    option,
+)
+from dwd.wire.admin.reports import Report, Seconds, UnixTime
 
-COMMANDS: Final[tuple[AnyAdminCommand, ...]] = ()
+DAMAGED_FILES_MAX: Final = 100_000
+
+
+class RecoverRequest(Request, frozen=True, kw_only=True):
+    """Arguments of `dwd recover`."""
+
+    force_new_cluster: Annotated[
+        bool, option("after the permanent loss of a quorum, make this node the only member of its cluster")
+    ] = False
+    brick: Annotated[
+        tuple[str, ...],
+        option("a brick that the data directory does not list, such as a lost node's; repeatable"),
+    ] = ()
+    dry_run: Annotated[bool, option("report what would be restored and lost, and change nothing")] = False
+
+    @property
+    def endangers(self) -> bool:
+        """Whether the request needs confirmation."""
+        return not self.dry_run
+
+    @property
+    def risk(self) -> str:
+        """The risk, as a phrase that follows the command name."""
+        if self.force_new_cluster:
+            return "permanently removes all other nodes and may lose recent changes"
+        return "may replace the metadata with an older state"
+
+
+class RecoverReport(Report, frozen=True, kw_only=True):
+    """The result of `dwd recover`."""
+
+    outcome: Literal["healthy", "recovered", "forced"]
+    summary: str
+    dry_run: bool
+    volume: str  # hex
+    node: int
+    problems: tuple[str, ...] = ()  # the damage that was found
+    source: str = ""
+    index: int  # the last log entry that the state includes
+    state_time: UnixTime | None = None  # the state has the changes up to this time
+    age_s: Seconds | None = None
+    may_be_lost: tuple[str, ...] = ()
+    removed_nodes: tuple[int, ...] = ()
+    damaged_files_total: int = 0
+    damaged_files: tuple[str, ...] = ()  # at most DAMAGED_FILES_MAX
+    shards_set_aside: int = 0
+    replaced_files: str = ""  # the directory that keeps the previous log and state store
+    warnings: tuple[str, ...] = ()
+
+
+class SetAddressRequest(Request, frozen=True, kw_only=True):
+    """Arguments of `dwd node set-address`."""
+
+    node: Annotated[str, argument("the name or id of the node that has moved")]
+    address: Annotated[str, argument("the HOST:PORT at which other nodes now reach it")]
+    listen: Annotated[str, option("for this node: the HOST:PORT to listen on, if that differs from the address")] = ""
+
+
+class SetAddressReport(Report, frozen=True, kw_only=True):
+    """The result of `dwd node set-address`."""
+
+    id: int
+    address: str
+    listen: str = ""  # only for the node on which the command ran
+    summary: str
+
+
+RECOVER: Final = AdminCommand(
+    "recover", "restore lost metadata, or rebuild a cluster from one node; the daemon must be stopped",
+    RecoverRequest, RecoverReport, Permission.OWN, AuditClass.DESTRUCTIVE, streams=True,
+)  # fmt: skip
+NODE_SET_ADDRESS: Final = AdminCommand(
+    "node set-address", "change the address of this node or a peer; needs no daemon or quorum",
+    SetAddressRequest, SetAddressReport, Permission.OWN, AuditClass.CHANGE,
+)  # fmt: skip
+
+COMMANDS: Final[tuple[AnyAdminCommand, ...]] = (RECOVER, NODE_SET_ADDRESS)

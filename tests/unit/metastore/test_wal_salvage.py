@@ -60,7 +60,7 @@ def test_a_group_of_one_hears_of_any_damage(tmp_path: Path) -> None:
     with pytest.raises(CorruptWal):
         open_replica(folder)
     (folder.path / "cluster").rmdir()
-    with pytest.raises(CorruptWal, match=r"restore the file from a mirror or a backup$"):
+    with pytest.raises(CorruptWal, match=r"or a backup\. To restore .* run `dwd recover"):
         open_replica(folder)
     assert not (folder.path / "restored").exists()
 

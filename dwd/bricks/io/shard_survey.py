@@ -1,0 +1,61 @@
+"""Direct access to the shard files of bricks that no daemon is serving, for offline recovery. Blocks."""
+
+import os
+import re
+from collections.abc import Callable, Iterator, Mapping
+from pathlib import Path
+from typing import Final
+
+import attrs
+
+from dwd.bricks.io.faults import brick_errors
+from dwd.bricks.io.identity import SHARD_FOLDERS, SHARDS, shard_directory
+from dwd.host.durable_files import make_directories, sync_directory
+from dwd.model.ids import BrickId, SegmentId
+
+UNREFERENCED: Final = "unreferenced"  # shards that recovered metadata does not know; never deleted automatically
+_STRAYS: Final = "strays"
+_NAME: Final = re.compile(r"([0-9a-f]{16})\.\d+")
+
+
+@attrs.frozen
+class ShardSurvey:
+    """The shard files on a node's available bricks."""
+
+    bricks: Mapping[BrickId, Path]
+
+    def holds(self, brick: BrickId, segment: SegmentId, index: int) -> bool:
+        """Return whether a brick has a shard, in service or in the quarantine from which a daemon restores it."""
+        if brick not in self.bricks:
+            return False
+        folders = (Path(SHARDS, shard_directory(segment % SHARD_FOLDERS)), _STRAYS)
+        return any(os.path.isfile(self.bricks[brick] / folder / f"{segment:016x}.{index}") for folder in folders)
+
+    def highest_segment(self) -> SegmentId:
+        """Return the highest segment ID on any brick, or 0. Raises BrickFault."""
+        found = (segment for brick in self.bricks.values() for segment, _ in _files(brick, _STRAYS, UNREFERENCED))
+        return max(found, default=SegmentId(0))
+
+    def set_aside(self, is_known: Callable[[SegmentId], bool], *, dry_run: bool) -> int:
+        """Move the shards of unknown segments out of the reach of sweeps, and count them. Raises BrickFault."""
+        count = 0
+        for brick in self.bricks.values():
+            before, target = count, brick / UNREFERENCED
+            with brick_errors(brick, "set shards aside"):
+                for path in (path for segment, path in _files(brick) if not is_known(segment)):
+                    count += 1
+                    if not dry_run:
+                        make_directories(target)
+                        path.rename(target / path.name)
+                if count > before and not dry_run:
+                    sync_directory(target)
+        return count
+
+
+def _files(brick: Path, *also: str) -> Iterator[tuple[SegmentId, Path]]:
+    folders = [brick / SHARDS / shard_directory(number) for number in range(SHARD_FOLDERS)]
+    with brick_errors(brick, "list its shards"):
+        for folder in filter(Path.is_dir, (*folders, *(brick / name for name in also))):
+            for name in os.listdir(folder):
+                if found := _NAME.fullmatch(name):
+                    yield SegmentId(int(found[1], 16)), folder / name

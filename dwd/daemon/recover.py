@@ -1,0 +1,286 @@
+"""Offline recovery: `dwd recover`, with or without --force-new-cluster. See ADR 43.
+
+The new state is prepared in a scratch directory. The steps that follow can each be repeated after a crash, and the log
+and the state store are replaced atomically.
+"""
+
+import errno
+import os
+import shutil
+import tempfile
+import time
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack, closing, contextmanager, suppress
+from itertools import count
+from pathlib import Path
+from typing import Final
+
+import attrs
+from msgspec.structs import replace
+
+from dwd.bricks.io.shard_survey import UNREFERENCED, ShardSurvey
+from dwd.codec.mirror_set import MirrorSet
+from dwd.codec.volume_identity import VolumeIdentity
+from dwd.daemon.config import ServeOptions
+from dwd.daemon.fencing import check_may_force, fence, has_peers, known_peers
+from dwd.daemon.recovered_state import RecoveredState
+from dwd.daemon.surviving_volume import SurvivingVolume, find_survivor
+from dwd.host.brick_claims import claim_brick
+from dwd.host.data_dir import DIVERGED, DataDirectory
+from dwd.host.durable_files import sync_directory, sync_file
+from dwd.metastore.checkpoints import write_checkpoint
+from dwd.metastore.diverged_file import check_not_diverged
+from dwd.metastore.mirror import MirrorDirectory, read_set
+from dwd.metastore.recovery_sources import NewestState, find_newest
+from dwd.metastore.sqlite_store import SqliteStore
+from dwd.metastore.wal_salvage import begin_anew
+from dwd.model.errors import CorruptStore, DataBusy, NothingToDo, Refusal, StoreFailed
+from dwd.model.escaping import shown_text
+from dwd.model.ids import LogIndex, NodeId, SessionId, Term
+from dwd.model.units import NS_PER_S
+from dwd.raft.configuration import Configuration, IndexedConfiguration
+from dwd.raft.record import encode_begin_behind
+from dwd.raft.types import NOBODY, HardState
+from dwd.statemachine.schema import region_rows
+from dwd.wire.admin.protocol import Progress
+from dwd.wire.admin.recovery import DAMAGED_FILES_MAX, RecoverReport, RecoverRequest
+
+_INDEXES_SKIPPED: Final = 1 << 24  # lost changes had indexes that mounts and absent bricks may still hold
+_STEPS: Final = 4
+_MEMBER: Final = (
+    "this node is a cluster member, and restoring older metadata could undo votes and changes that it acknowledged. "
+    "If the cluster has a quorum, start the daemon to fetch the metadata from the leader; if it does not start, run "
+    "`dwd node remove` on another node and rejoin with an empty data directory. If the quorum is lost for good, run "
+    "`dwd recover --force-new-cluster`"
+)
+_FENCED: Final = (
+    "the former members can no longer connect to this node, but a majority of them can still form their own cluster",
+    "keep the former members stopped, and rejoin them only with empty data directories and bricks",
+    "the cluster has a new CA: earlier join tokens and metrics client certificates are invalid",
+)
+
+
+def recover(options: ServeOptions, request: RecoverRequest, show: Callable[[Progress], None]) -> RecoverReport:
+    """Restore the newest usable metadata of a stopped node. Blocks.
+
+    Raises:
+        Refusal: recovery is unsafe or a daemon is running; nothing was changed.
+        Fault: no usable metadata exists, or a disk failed.
+    """
+    data, named = options.data, [Path(os.path.abspath(path)) for path in request.brick]
+    try:
+        survivor = find_survivor(data, named, options.brick_paths)
+        with ExitStack() as stack:
+            folder = None
+            if not request.dry_run or (data / "lock").exists():
+                folder = stack.enter_context(closing(DataDirectory.open(data)))
+            stack.enter_context(_bricks_locked(survivor))
+            if not survivor.identity.made:
+                raise NothingToDo(
+                    f"the creation of the volume in {data} was interrupted; start the daemon to finish it"
+                )
+            if folder is None or request.dry_run:
+                scratch = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="dwd-recover-"))) / "state.db"
+                return _Recovery(data, None, survivor, request, scratch, show).run()
+            folder.finish_restoring()
+            scratch = folder.begin_restoring().store
+            stack.callback(shutil.rmtree, scratch.parent.parent, ignore_errors=True)
+            return _Recovery(data, folder, survivor, request, scratch, show).run()
+    except OSError as error:
+        raise StoreFailed(
+            f"{error.filename or data}: {error.strerror}; fix this and run `dwd recover` again"
+        ) from error
+
+
+@contextmanager
+def _bricks_locked(survivor: SurvivingVolume) -> Iterator[None]:
+    with ExitStack() as stack:
+        for path in survivor.bricks.values():
+            try:
+                stack.enter_context(claim_brick(path, survivor.identity.volume))
+            except OSError as error:
+                if error.errno != errno.EADDRINUSE:
+                    raise
+                raise DataBusy(f"brick {path}: in use by another dwd; stop it first") from error
+            if (mirror := MirrorDirectory.of(path)).read_set() is not None:
+                stack.callback(os.close, mirror.lock())
+        yield
+
+
+@attrs.frozen
+class _Recovery:
+    """One run of the command."""
+
+    data: Path
+    folder: DataDirectory | None  # None in a dry run
+    survivor: SurvivingVolume
+    request: RecoverRequest
+    scratch: Path
+    show: Callable[[Progress], None]
+
+    def run(self) -> RecoverReport:
+        survivor, identity = self.survivor, self.survivor.identity
+        self.show(Progress(0, _STEPS, "steps", "searching for metadata"))
+        newest = self._search()
+        damage = (*survivor.damage, *newest.damage)
+        with closing(SqliteStore.open(self.scratch, identity.volume)) as store:
+            recovered = RecoveredState(store, identity.node)
+            self.show(Progress(1, _STEPS, "steps", "replaying the log"))
+            log = newest.log
+            changed = recovered.replay(() if log is None else log.entries_after(identity.volume, newest.applied))
+            peers = known_peers(self.data, identity.node, recovered.state, None if log is None else log.members)
+            if recovered.state.find_node(identity.node) is not None and not (self.data / "cluster").is_dir():
+                damage += (f"{self.data / 'cluster'} is missing",)
+            report = RecoverReport(
+                outcome="healthy",
+                dry_run=self.request.dry_run,
+                volume=identity.volume.hex(),
+                node=identity.node,
+                summary="the metadata is intact; nothing was changed",
+                index=newest.reached,
+            )
+            if not (damage or survivor.adopted or (peers and self.request.force_new_cluster)):
+                return report
+            warnings = self._check(recovered, newest, peers)
+            report = replace(report, problems=_shown(*damage), warnings=_shown(*warnings, *newest.skipped))
+            report = self._describe(report, newest, changed, peers)
+            return self._rebuild(recovered, newest, peers, report)
+
+    def _search(self) -> NewestState:
+        survivor, is_forced = self.survivor, self.request.force_new_cluster
+        own = [path for number, path in survivor.bricks.items() if number not in survivor.adopted]
+        trust_own = not (survivor.damage or is_forced)  # a member may have restarted empty to wait for a leader
+        try:
+            return find_newest(self.data, survivor.identity, own, self.scratch, trust_own=trust_own)
+        except CorruptStore as failure:
+            if not is_forced and has_peers(self.data, survivor.identity.node):
+                raise Refusal(_MEMBER) from failure
+            raise
+
+    def _check(self, recovered: RecoveredState, newest: NewestState, peers: Mapping[NodeId, str]) -> list[str]:
+        """Refuse what is unsafe, and return warnings."""
+        state, identity = recovered.state, self.survivor.identity
+        if peers and not self.request.force_new_cluster:
+            raise Refusal(_MEMBER)
+        if not state.exists:
+            raise Refusal("this node has not received the volume's metadata; recover another node")
+        if any(one.is_present and one.id != state.volume.region for one in region_rows.regions(state)):
+            raise Refusal(
+                "this volume replicates to other regions, which may hold changes that the restored metadata lacks; "
+                "fail over to another region, remove this one and add it again, or restore a backup"
+            )
+        if not peers:
+            check_not_diverged(self.data)
+        absent = (place for place in identity.bricks if place.id not in self.survivor.bricks)
+        warnings = [f"brick {one.id} is not at {self.data / one.path}; its shards count as missing" for one in absent]
+        if peers:
+            members = None if newest.log is None else newest.log.members
+            warnings += [*check_may_force(self.data, identity.node, state, members, peers), *_FENCED]
+        if (self.data / DIVERGED).exists():
+            warnings.append("this node's metadata had diverged from the other replicas; run `dwd fsck`")
+        return warnings
+
+    def _describe(
+        self, report: RecoverReport, newest: NewestState, changed: int | None, peers: Mapping[NodeId, str]
+    ) -> RecoverReport:
+        """Add the source of the state, its age and what it may lack."""
+        base, log = newest.base, newest.log
+        source = f"{base.kind} {base.path}"
+        if log is not None and log.last > newest.applied and base.applied != 0:
+            source += f" and {log.last - newest.applied} entries of the log in {log.directory}"
+        stored = base.taken or (base.path.stat().st_mtime_ns if base.path.exists() else time.time_ns())
+        as_of = (changed or stored) // NS_PER_S
+        when = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(as_of))
+        lost = [] if self._is_complete(newest) else [f"changes made after {when}"]
+        if peers:
+            lost.append(f"changes that the cluster committed after log entry {newest.reached} without this node")
+        outcome = "forced" if peers else "recovered"
+        done = "made this node the only member of its cluster" if peers else "restored the metadata"
+        return replace(
+            report,
+            outcome=outcome,
+            summary=f"dry run: this would have {done}" if report.dry_run else f"{done}; start the daemon",
+            source=shown_text(source),
+            state_time=as_of,
+            age_s=float(max(0, int(time.time()) - as_of)),
+            may_be_lost=tuple(lost),
+            removed_nodes=tuple(sorted(peers)),
+        )
+
+    def _is_complete(self, newest: NewestState) -> bool:
+        """Return whether the state has every change that this node logged."""
+        log = newest.log
+        is_own = log is not None and log.directory == self.data / "wal" and log.is_whole
+        return is_own and newest.reached == newest.highest and not self.survivor.damage
+
+    def _rebuild(
+        self, recovered: RecoveredState, newest: NewestState, peers: Mapping[NodeId, str], report: RecoverReport
+    ) -> RecoverReport:
+        state, survey = recovered.state, ShardSurvey(self.survivor.bricks)
+        identity = replace(self.survivor.identity, version=max(self.survivor.identity.version, state.version))
+        is_fenced = bool(peers) or (state.find_node(identity.node) is not None and not (self.data / "cluster").is_dir())
+        index = LogIndex(newest.highest + _INDEXES_SKIPPED)
+        self.show(Progress(2, _STEPS, "steps", "checking the shards"))
+        state.begin(index, time.time_ns(), 0, SessionId(b""))
+        recovered.remove_peers()
+        if is_fenced:
+            recovered.forget_authority()
+        recovered.close_sessions(keep_own=self._is_complete(newest))
+        recovered.match_bricks(identity, self.survivor.superblocks)
+        recovered.follow_moved_shards(survey)
+        recovered.skip_used_numbers(survey)
+        recovered.flush(index)
+        total, paths = recovered.damaged_files(survey, DAMAGED_FILES_MAX)
+        self.show(Progress(3, _STEPS, "steps", "installing the metadata"))
+        aside = survey.set_aside(state.names_segment, dry_run=self.folder is None)
+        warnings = [f"shards that this state does not know are kept in BRICK/{UNREFERENCED}"] if aside else []
+        report = replace(report, damaged_files_total=total, damaged_files=paths, shards_set_aside=aside)
+        if self.folder is not None:
+            if is_fenced:
+                fence(self.data, identity, state.find_node(identity.node))
+            recovered.store.close()
+            warnings += self._install(self.folder, identity, index, newest)
+            report = replace(report, replaced_files=shown_text(str(self.data / "damaged")))
+        return replace(report, warnings=(*report.warnings, *_shown(*warnings)))
+
+    def _install(
+        self, folder: DataDirectory, identity: VolumeIdentity, index: LogIndex, newest: NewestState
+    ) -> list[str]:
+        """Put the new state in place with a log that starts after it. Return warnings."""
+        members = Configuration((identity.node,))
+        hard_state = HardState(Term(newest.term + 1), NOBODY, index, (IndexedConfiguration(index, members),))
+        sync_file(self.scratch)
+        self.scratch.chmod(0o600)
+        record = encode_begin_behind(hard_state, index, members)
+        sequence = newest.sequence + 2  # the gap keeps a mirror from being continued, should it outlive a crash here
+        begin_anew(self.scratch.parent.parent / folder.wal.name, identity.volume, [(sequence, record)])
+        for path in (folder.reach, self.data / DIVERGED):
+            path.unlink(missing_ok=True)
+        earlier = self.data / "damaged"
+        with suppress(FileNotFoundError):
+            earlier.rename(next(path for n in count(1) if not (path := earlier.with_suffix(f".{n}")).exists()))
+        sync_directory(self.data)
+        folder.end_restoring()
+        self._retire_mirrors(folder, identity)
+        folder.put_identity(identity)
+        bricks = list(self.survivor.bricks.values())
+        try:
+            with closing(SqliteStore.open(folder.store, identity.volume)):
+                return write_checkpoint(folder.store, identity, bricks, identity.protection.m + 1, None)[1]
+        except StoreFailed as failure:
+            return [str(failure)]
+
+    def _retire_mirrors(self, folder: DataDirectory, identity: VolumeIdentity) -> None:
+        """Record that no mirror is current, because their logs do not continue the new one."""
+        mirrors = [MirrorDirectory.of(path) for path in self.survivor.bricks.values()]
+        sets = [found for found in (read_set(folder.set), *(one.read_set() for one in mirrors)) if found]
+        if sets:
+            newest = max(sets, key=lambda found: found.generation)
+            retired = MirrorSet(newest.generation + 1, (), newest.wanted, identity)
+            folder.put_set(retired)
+            for mirror in mirrors:
+                mirror.write_set(retired)
+
+
+def _shown(*texts: str) -> tuple[str, ...]:
+    return tuple(map(shown_text, texts))

@@ -1,0 +1,215 @@
+"""Metadata checkpoints: copies of the state store in BRICK/checkpoints/GENERATION.checkpoint.
+
+A checkpoint (dwd.codec.checkpoint) gets its name only when it is complete and durable, and older generations are
+deleted only afterward. All functions block.
+"""
+
+import logging
+import os
+import shutil
+import time
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import BinaryIO, Final
+
+import attrs
+from blake3 import blake3
+
+from dwd.codec.checkpoint import LENGTH_BYTES, CheckpointSeal, decode_checkpoint_seal, encode_checkpoint_seal
+from dwd.codec.volume_identity import VolumeIdentity
+from dwd.host.durable_files import forget_cached, sync_directory
+from dwd.metastore.copy_throttle import SYNC_BYTES, CopyThrottle
+from dwd.metastore.mirror import brick_at
+from dwd.metastore.sqlite_snapshot import copy_bytes, copy_state, has_sound_rows
+from dwd.model.errors import BrickFault, CorruptIdentity, CorruptStore, StoreFailed
+from dwd.model.units import MIB
+from dwd.placement.capacity import reserve_bytes
+
+_FOLDER: Final = "checkpoints"
+_SUFFIX: Final = ".checkpoint"
+_DRAFT: Final = "draft"
+_GENERATIONS: Final = 2
+_SEAL_BYTES_MAX: Final = 16 * MIB
+
+_log = logging.getLogger("dwd.metastore")
+
+
+@attrs.frozen
+class Checkpoint:
+    """One copy of a checkpoint. Its seal is intact; its content has not been verified."""
+
+    path: Path
+    seal: CheckpointSeal
+
+    def extract(self, target: Path) -> None:
+        """Copy the state store to a new file. Raises CorruptStore if it does not match the seal, and OSError."""
+        with self.path.open("rb") as file, target.open("xb") as copy:
+            self._verify(file, copy.write)
+
+    def is_intact(self) -> bool:
+        """Return whether the content on disk matches the seal."""
+        forget_cached(self.path)
+        try:
+            with self.path.open("rb") as file:
+                self._verify(file, len)
+        except (OSError, CorruptStore):
+            return False
+        return True
+
+    def _verify(self, file: BinaryIO, consume: Callable[[bytes], object]) -> None:
+        hashed = blake3()
+        while data := file.read(min(SYNC_BYTES, self.seal.length - file.tell())):
+            hashed.update(data)
+            consume(data)
+        if hashed.digest() != self.seal.digest:
+            raise CorruptStore("the content does not match its checksum")
+
+
+def checkpoint_files(brick: Path) -> list[Path]:
+    """Return a brick's checkpoint files, oldest first. An unreadable brick has none."""
+    try:
+        return sorted(path for path in (brick / _FOLDER).glob(f"*{_SUFFIX}") if path.stem.isdecimal())
+    except OSError:
+        return []
+
+
+def read_checkpoint(path: Path) -> Checkpoint | None:
+    """Read the seal of a checkpoint file; return None if it is damaged. Raises FormatTooNew."""
+    try:
+        with path.open("rb") as file:
+            end = file.seek(-LENGTH_BYTES, os.SEEK_END)
+            length = min(int.from_bytes(file.read(), "little"), _SEAL_BYTES_MAX)
+            file.seek(end - length)
+            return Checkpoint(path, decode_checkpoint_seal(file.read(length)))
+    except (OSError, CorruptIdentity):
+        return None
+
+
+def find_checkpoints(bricks: Iterable[Path], identity: VolumeIdentity) -> list[Checkpoint]:
+    """Return every copy of this node's checkpoints, newest first. Raises FormatTooNew."""
+    found = (read_checkpoint(path) for brick in bricks for path in checkpoint_files(brick))
+    ours = (identity.volume, identity.node)
+    own = [one for one in found if one and (one.seal.identity.volume, one.seal.identity.node) == ours]
+    return sorted(own, key=lambda one: -one.seal.generation)
+
+
+def write_checkpoint(
+    store: Path, identity: VolumeIdentity, bricks: Sequence[Path], copies: int, is_over: Callable[[], bool] | None
+) -> tuple[CheckpointSeal, list[str]]:
+    """Copy the flushed state store to `copies` of the bricks, on as many different devices as possible.
+
+    With `is_over`, the copy is throttled, and is abandoned once that returns True. Returns the seal and, if fewer
+    copies were written than the bricks allow, the reasons.
+
+    Raises:
+        StoreFailed: no copy could be written.
+        CorruptStore: the state store is damaged; the earlier checkpoints remain.
+    """
+    generation = 1 + max((int(path.stem) for brick in bricks for path in checkpoint_files(brick)), default=0)
+    size = copy_bytes(store)
+    first: Checkpoint | None = None
+    written, failures = 0, list[str]()
+    for brick in _spread(bricks):
+        if written == copies or (is_over is not None and is_over()):
+            break
+        if (superblock := brick_at(brick)) is None or superblock.volume != identity.volume:
+            continue  # reported as a missing brick
+        draft, path = brick / _FOLDER / _DRAFT, brick / _FOLDER / f"{generation:016d}{_SUFFIX}"
+        pace = None if is_over is None else CopyThrottle(draft, is_over)
+        try:
+            _prepare(draft, size)
+            seal = _duplicate(first, draft, pace) if first else _draft(store, draft, identity, generation, pace)
+            draft.rename(path)
+            sync_directory(path.parent)
+        except (OSError, BrickFault) as error:
+            failures.append(f"{brick}: {error.strerror if isinstance(error, OSError) else error}")
+            continue
+        finally:
+            with suppress(OSError):  # the next checkpoint removes it, or reports the disk's error
+                draft.unlink(missing_ok=True)
+        first, written = first or Checkpoint(path, seal), written + 1
+    if first is None:
+        raise StoreFailed(f"no metadata checkpoint was written: {'; '.join(failures) or 'no brick is available'}")
+    _prune(bricks, identity, copies)
+    return first.seal, failures if written < copies else []
+
+
+def _spread(bricks: Sequence[Path]) -> list[Path]:
+    """Order the bricks so that each device appears once before any appears twice."""
+    devices: list[int] = []
+    ranks: dict[Path, int] = {}
+    for brick in bricks:
+        try:
+            device = brick.stat().st_dev
+        except OSError:
+            device = -1  # writing to it reports the error
+        ranks[brick] = devices.count(device)
+        devices.append(device)
+    return sorted(bricks, key=ranks.__getitem__)
+
+
+def _prepare(draft: Path, size: int) -> None:
+    brick = draft.parent.parent
+    draft.unlink(missing_ok=True)
+    usage = shutil.disk_usage(brick)
+    needed = size + reserve_bytes(usage.total) // 2  # file data stops at the full reserve
+    if usage.free < needed:
+        raise BrickFault(f"{usage.free // MIB} MiB are free, but {needed // MIB + 1} MiB are needed")
+    if not draft.parent.is_dir():
+        draft.parent.mkdir(mode=0o700)
+        sync_directory(brick)
+
+
+def _draft(
+    store: Path, draft: Path, identity: VolumeIdentity, generation: int, pace: CopyThrottle | None
+) -> CheckpointSeal:
+    taken = time.time_ns()
+    draft.touch(0o600)
+    try:
+        applied = copy_state(store, draft, pace)
+    except CorruptStore as failure:  # SQLite does not say which of the two files failed
+        raise BrickFault(str(failure)) from failure
+    if not has_sound_rows(draft, rests=pace is not None):
+        raise CorruptStore(f"{store} has a damaged row; stop the daemon and run `dwd recover`")
+    with draft.open("r+b") as file:
+        hashed = blake3()
+        while data := file.read(SYNC_BYTES):
+            hashed.update(data)
+        seal = CheckpointSeal(generation, applied, taken, file.tell(), hashed.digest(), identity)
+        sealed = encode_checkpoint_seal(seal)
+        file.write(sealed + len(sealed).to_bytes(LENGTH_BYTES, "little"))
+        file.flush()
+        os.fdatasync(file.fileno())
+    return seal
+
+
+def _duplicate(source: Checkpoint, draft: Path, pace: CopyThrottle | None) -> CheckpointSeal:
+    draft.touch(0o600)
+    with source.path.open("rb") as file, draft.open("wb") as copy:
+        while data := file.read(SYNC_BYTES):
+            copy.write(data)
+            copy.flush()
+            if pace is not None and pace():
+                raise BrickFault("the copy was canceled")
+        os.fdatasync(copy.fileno())
+    return source.seal
+
+
+def _prune(bricks: Sequence[Path], identity: VolumeIdentity, copies: int) -> None:
+    kept = {one.path for one in _retained(find_checkpoints(bricks, identity), copies)}
+    for path in (path for brick in bricks for path in checkpoint_files(brick) if path not in kept):
+        try:
+            path.unlink()
+        except OSError as error:
+            _log.warning("cannot delete the old checkpoint %s: %s", path, error.strerror)
+
+
+def _retained(newest_first: Sequence[Checkpoint], copies: int) -> Iterator[Checkpoint]:
+    """Yield the two newest generations, and older ones on other bricks while too few bricks have a checkpoint."""
+    generations = sorted({one.seal.generation for one in newest_first})[-_GENERATIONS:]
+    holders: set[Path] = set()
+    for one in newest_first:
+        if one.seal.generation in generations or (len(holders) < copies and one.path.parent not in holders):
+            holders.add(one.path.parent)
+            yield one

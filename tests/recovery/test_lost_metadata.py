@@ -1,0 +1,171 @@
+"""Checkpoints and `dwd recover` on one node, with a real daemon and mount."""
+
+import io
+import json
+import os
+import shutil
+from collections.abc import Callable, Mapping
+from contextlib import redirect_stdout
+from pathlib import Path
+from typing import Any
+
+from dwd.cli.main import main
+from dwd.metastore.checkpoints import checkpoint_files, read_checkpoint
+from tests.mount.volume import Volume, asked, durably, dwd, wait_until
+
+
+def command(*words: object) -> dict[str, Any]:
+    """Return the report or error of a command, which runs in this process to save time."""
+    with redirect_stdout(io.StringIO()) as printed:
+        main([*map(str, words), "--json"])
+    report: dict[str, Any] = json.loads(printed.getvalue())
+    return report
+
+
+def recover(data: Path, *options: object) -> dict[str, Any]:
+    """Return the report or error of `dwd recover --yes`."""
+    return command("recover", "--data", data, "--yes", *options)
+
+
+def _contents(folder: Path) -> dict[Path, bytes]:
+    return {path: path.read_bytes() for path in folder.rglob("*") if path.is_file()}
+
+
+def _checkpoints(data: Path) -> list[Path]:
+    found = [path for brick in sorted((data / "bricks").iterdir()) for path in checkpoint_files(brick)]
+    return sorted(found, key=lambda path: path.name)
+
+
+def _write(volume: Volume, files: dict[str, bytes], name: str) -> None:
+    files[name] = os.urandom(300_000)
+    durably(volume.path / name, files[name])
+
+
+def _check(volume: Volume, files: Mapping[str, bytes]) -> None:
+    volume.mount()
+    assert {path.name: path.read_bytes() for path in volume.path.iterdir()} == files
+
+
+def _remove(data: Path, *names: str) -> None:
+    for name in names:
+        shutil.rmtree(data / name)
+
+
+def _stop(volume: Volume) -> None:
+    volume.unmount()
+    volume.stop_daemon()
+
+
+def _crash(volume: Volume) -> None:
+    volume.unmount()
+    volume.kill_daemon()
+
+
+def test_each_loss_is_recovered_in_turn(volume: Volume) -> None:
+    data, files = volume.data, dict[str, bytes]()
+    _write(volume, files, "first")
+    assert recover(data)["error"]["code"] == "data-busy"
+    _stop(volume)
+    before = _contents(data)
+    assert recover(data)["outcome"] == "healthy"
+    assert _contents(data) == before
+
+    _remove(data, "wal")
+    assert "dwd recover" in dwd("serve", "--data", data, check=False).stderr
+    before = _contents(data)
+    assert recover(data, "--dry-run")["outcome"] == "recovered"
+    assert _contents(data) == before
+    assert recover(data)["source"].startswith("state store")
+    assert (data / "damaged/store").is_dir()
+    _check(volume, files)
+
+    _write(volume, files, "only in the log")
+    _crash(volume)
+    _remove(data, "store")
+    report = recover(data)
+    assert (report["may_be_lost"], report["damaged_files"]) == ([], [])
+    assert (data / "damaged.1/store").is_dir()
+    _check(volume, files)
+
+    _write(volume, files, "in the last checkpoint")
+    _stop(volume)
+    for path in data.iterdir():
+        if path.name != "bricks":
+            shutil.rmtree(path) if path.is_dir() else path.unlink()
+    shutil.rmtree(data / "bricks/0")
+    assert "dwd recover" in dwd("serve", "--data", data, check=False).stderr
+    assert recover(data)["source"].startswith("checkpoint")
+    _check(volume, files)
+
+
+def test_an_older_checkpoint_names_damaged_files_and_keeps_newer_shards(volume: Volume) -> None:
+    data, files = volume.data, dict[str, bytes]()
+    _write(volume, files, "kept")
+    _write(volume, files, "deleted")
+    _stop(volume)
+    shards = set(data.glob("bricks/*/shards/*/*"))
+    older = _checkpoints(data)[-1].name
+    volume.mount()
+    _write(volume, files, "newer")
+    newer = {path.name for path in set(data.glob("bricks/*/shards/*/*")) - shards}
+    (volume.path / "deleted").unlink()
+    wait_until(lambda: sum(path.exists() for path in shards) == len(shards) // 2, "the deleted file's shards are gone")
+    _stop(volume)
+    assert len(_checkpoints(data)) == 6
+    for path in _checkpoints(data):
+        if path.name != older:
+            with path.open("r+b") as file:
+                file.write(b"damage")
+    _remove(data, "wal", "store")
+    first, second = (next(path for path in shards if path.exists() and path.parts[-4] == n) for n in "01")
+    first.rename(second.with_name(first.name))  # as if they had migrated since the checkpoint
+    second.rename(first.with_name(second.name))
+
+    report = recover(data)
+
+    assert report["source"].endswith(older)
+    assert report["damaged_files"] == ["/deleted"]
+    assert report["may_be_lost"]
+    volume.mount()
+    (volume.path / "deleted").unlink()
+    del files["deleted"], files["newer"]
+    _write(volume, files, "afterward")
+    assert {path.name: path.read_bytes() for path in volume.path.iterdir()} == files
+    assert {path.name for path in data.glob("bricks/*/unreferenced/*")} == newer
+    assert min(path.name for path in set(data.glob("bricks/*/shards/*/*")) if path.name > min(newer)) > max(newer)
+    wait_until(lambda: volume.ask("fsck", check=False)["findings_total"] == 0, "fsck finds nothing")
+
+
+def test_periodic_checkpoints_and_mirrors_on_bricks_elsewhere(tmp_path: Path, volumes: Callable[[], Volume]) -> None:
+    volume: Volume = volumes()
+    data, files = volume.data, dict[str, bytes]()
+    bricks = [tmp_path / f"brick {number}" for number in range(2)]
+    named = [word for brick in bricks for word in ("--brick", brick)]
+    data.mkdir(exist_ok=True)
+    (data / "dwd.toml").write_text("checkpoint_interval_s = 1\n")
+    dwd("serve", "--background", "--data", data, "--protection", "Replica2", *named)
+    volume.mount()
+    _write(volume, files, "file")
+    volume.unmount()
+    applied = asked(data, "statistics")["values"]["log.applied"]
+
+    def is_saved() -> bool:
+        found = (read_checkpoint(path) for path in checkpoint_files(bricks[1]))
+        return any(one is not None and one.seal.applied >= applied for one in found)
+
+    wait_until(is_saved, "a periodic checkpoint has the file")
+    assert recover(tmp_path / "other", *named)["error"]["code"] == "data-busy"
+    volume.kill_daemon()
+    shutil.rmtree(data)
+    assert recover(data)["error"]["code"] == "not-found"
+    assert recover(data, *named)["outcome"] == "recovered"
+
+    dwd("serve", "--background", "--data", data, "--metadata-mirrors", "1")
+    _check(volume, files)
+    wait_until(lambda: any(tmp_path.glob("*/metadata/*.seal")), "a mirror exists")
+    _write(volume, files, "mirrored")
+    _crash(volume)
+    _remove(data, "wal", "store")
+    assert recover(data)["outcome"] == "recovered"
+    _check(volume, files)
+    volume.assert_sound()
