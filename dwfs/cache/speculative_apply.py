@@ -21,7 +21,6 @@ from dwd.statemachine.schema import keys
 from dwd.statemachine.schema.commands import Command, Operation, Rename
 from dwd.statemachine.schema.outcomes import Done
 from dwd.statemachine.schema.records import EntryRecord, PolicyRecord
-from dwd.statemachine.schema.snapshot_table import SnapshotTable
 from dwd.statemachine.schema.state import State
 from dwfs.cache.inodes import AHEAD, InodeCache
 from dwfs.cache.names import FREE, NameCache
@@ -78,10 +77,6 @@ class SpeculativeState(State):
         self._new_inodes: dict[InodeNumber, Inode] = {}  # this and the next two: written by the current command
         self._new_names: dict[tuple[InodeNumber, bytes], InodeNumber] = {}
         self._new_xattrs: dict[tuple[InodeNumber, bytes], bytes | None] = {}
-
-    def read_snapshots(self) -> SnapshotTable:
-        """Return no snapshots; only the daemon preserves rows for them."""
-        return SnapshotTable(())
 
     def foresee(self, command: Command) -> Done | None:
         """Apply a command to the caches as the daemon will; return None if the daemon must be asked."""
