@@ -51,6 +51,7 @@ from dwfs.fuse.inherited_fds import given_up
 from dwfs.fuse.init_hook import InitRelay
 from dwfs.fuse.interrupts import Interrupter
 from dwfs.fuse.lock_operations import LockOperations
+from dwfs.fuse.mount_flags import forbid_symlinks
 from dwfs.fuse.operations import Operations
 from dwfs.fuse.pending_signals import gives_up
 from dwfs.fuse.shim import ShimRequests
@@ -75,6 +76,7 @@ class MountComponents:
     watch: FdPoller
     reporter: Reporter
     looks: DiagnosticsServer
+    daemon: EmbeddedDaemon
 
 
 def build(mountpoint: Path, volume: VolumeOptions, options: MountOptions) -> MountComponents:
@@ -82,7 +84,8 @@ def build(mountpoint: Path, volume: VolumeOptions, options: MountOptions) -> Mou
     watch = FdPoller()
     listener = Listener(Coherence(Leases(boot_clock)), References(), drop_pages)
     TRACER.own_rate = options.trace_rate
-    client = Client(_client_options(mountpoint, volume, options), listener, watch)
+    daemon = EmbeddedDaemon(volume, options)
+    client = Client(_client_options(mountpoint, volume, options, daemon), listener, watch)
     patience = WaitRegistry(client.silence)
     engine = Engine(client, listener, options, patience, feed_pages)
     operations = Operations(engine)
@@ -93,16 +96,19 @@ def build(mountpoint: Path, volume: VolumeOptions, options: MountOptions) -> Mou
     reporter = Reporter(client, engine.dirty, operations.traffic)
     interrupter = _interrupter(client, patience, engine.handles, mountpoint)
     looks = DiagnosticsServer(os.fsencode(volume.data), client, engine.names, engine.coherence, reporter, interrupter)
-    return MountComponents(client, engine, operations, shim, interrupter, watch, reporter, looks)
+    return MountComponents(client, engine, operations, shim, interrupter, watch, reporter, looks, daemon)
 
 
-def _client_options(mountpoint: Path, volume: VolumeOptions, options: MountOptions) -> ClientOptions:
+def _client_options(
+    mountpoint: Path, volume: VolumeOptions, options: MountOptions, daemon: EmbeddedDaemon
+) -> ClientOptions:
     return ClientOptions(
         path=volume.data / SOCKET_NAME,
         session=SessionId(os.urandom(_SESSION_BYTES)),
         label=shown_name(os.fsencode(mountpoint))[:LABEL_CHARACTERS_MAX],
         timeout=options.timeout,
-        start_daemon=EmbeddedDaemon(volume).start,
+        start_daemon=daemon.start,
+        welcomed=daemon.welcomed,
         snapshot=options.snapshot,
     )
 
@@ -118,12 +124,12 @@ def _interrupter(client: Client, patience: WaitRegistry, handles: Handles, mount
 
 
 async def run(
-    mountpoint: Path, volume: VolumeOptions, options: MountOptions, ready: Callable[[tuple[str, ...]], None]
+    mountpoint: Path, volume: VolumeOptions, options: MountOptions, ready: Callable[[tuple[str, ...], bool], None]
 ) -> str:
     """Mount, serve until unmounted or signaled to stop, then flush all dirty data.
 
-    `ready` is called with the volume's warnings once the mount is serving. Returns a description of any data loss that
-    no application was told about, or an empty string.
+    Once the mount is serving, `ready` is called with the volume's warnings and whether the volume was just created.
+    Returns a description of any data loss that no application was told about, or an empty string.
 
     Raises:
         DwError: the file system cannot be mounted.
@@ -143,7 +149,7 @@ async def run(
         nursery.start_soon(_give_back_memory)
         with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
             relay = _mount(mountpoint, volume, options, parts)
-            await _serve(mountpoint, parts, partial(ready, problems), signals)
+            await _serve(mountpoint, parts, partial(ready, problems, parts.daemon.has_created), signals)
         if relay is not None:
             relay.end()  # in case of a stop before INIT reached libfuse
         loss = await _finish(parts)
@@ -160,6 +166,8 @@ def _mount(mountpoint: Path, volume: VolumeOptions, options: MountOptions, parts
         raise Fault(f"cannot mount {mountpoint}: {error}; see the log for the output of fusermount3") from error
     try:
         parts.shim.check_active()
+        if not options.symfollow:
+            forbid_symlinks(mountpoint, options)
         descriptor = request_wait.install(parts.watch, parts.shim.serve)
         if descriptor is None:
             raise Fault(f"cannot mount {mountpoint}: pyfuse3 {pyfuse3.__version__} is not supported")  # noqa: TRY301

@@ -21,19 +21,22 @@ TIMEOUT_DEFAULT_S: Final = 30.0
 _TIMEOUT_MAX_S: Final = 3600.0
 _SUBTYPE: Final = "dwfs"
 _FOR_THE_KERNEL: Final = frozenset({"dev", "nodev", "suid", "nosuid", "exec", "noexec"})
-_DEFAULTS: Final = frozenset({"defaults", "default_permissions", "nodiratime"})  # always in effect
-_SWITCHES: Final = (
-    "ro",
-    "rw",
-    "noatime",
-    "relatime",
-    "strictatime",
-    "allow_other",
-    "sync",
-    "async",
-    "dirsync",
-    "local_locks",
-)
+# These change nothing. Timestamps are always written lazily, and fsync always makes them durable.
+_DEFAULTS: Final = frozenset({"defaults", "default_permissions", "nodiratime", "lazytime", "nolazytime"})
+_FLAGS: Final = {
+    "dirsync": ("dirsync", True),
+    "local_locks": ("local_locks", True),
+    "allow_other": ("allow_other", True),
+    "ro": ("read_only", True),
+    "rw": ("read_only", False),
+    "sync": ("sync", True),
+    "async": ("sync", False),
+    "nocreate": ("create", False),
+    "noautostart": ("autostart", False),
+    "nosymfollow": ("symfollow", False),
+    "symfollow": ("symfollow", True),
+}
+_ATIMES: Final = ("noatime", "relatime", "strictatime")
 _VALUED: Final = (
     "timeout=SECONDS",
     "fsname=NAME",
@@ -43,6 +46,7 @@ _VALUED: Final = (
     "cache_dir=DIR",
     "cache_size=SIZE",
 )
+OPTION_NAMES: Final = tuple(sorted({*_FLAGS, *_ATIMES, *_FOR_THE_KERNEL, *_DEFAULTS, *_VALUED}))
 _SIZE: Final = re.compile(r"([0-9]{1,15})(?:([KMGT])(?:iB)?)?", re.ASCII | re.IGNORECASE)
 _UNITS: Final = {"": 1, "K": KIB, "M": MIB, "G": GIB, "T": TIB}
 SOCKET_NAME: Final = "mount.sock"  # in the data directory
@@ -68,6 +72,10 @@ class MountOptions:
     cache_dir: Path | None = None  # None disables the disk cache
     cache_size: int = GIB
     kernel: tuple[str, ...] = ()
+    create: bool = True  # create a volume if the data directory has none
+    autostart: bool = True  # start the daemon if it is not running
+    symfollow: bool = True
+    words: tuple[str, ...] = attrs.field(default=(), eq=False)  # the options as they were given
 
     def for_fuse(self, data: Path) -> set[str]:
         """Return the libfuse options. The source shown by df and mount defaults to the data directory."""
@@ -125,8 +133,8 @@ def parse_options(words: Iterable[str], *, is_root: bool) -> MountOptions:
     Raises:
         BadConfig: an option is unknown or has an invalid value.
     """
-    options, is_sized = MountOptions(allow_other=is_root), False
-    for word in words:
+    options, is_sized = MountOptions(allow_other=is_root, words=tuple(words)), False
+    for word in options.words:
         options = _with_cache_option(options, word) or _with_option(options, word)
         is_sized |= word.startswith("cache_size=")
     if is_sized and options.cache_dir is None:
@@ -135,6 +143,16 @@ def parse_options(words: Iterable[str], *, is_root: bool) -> MountOptions:
         return options
     check_name("snapshot", options.snapshot)
     return attrs.evolve(options, read_only=True, local_locks=True)  # mount(8) passes rw by default
+
+
+def last_of_opposites(words: Iterable[str]) -> tuple[str, ...]:
+    """Return options in order, without those that a later one repeats or negates."""
+    kept: dict[str, str] = {}
+    for word in words:
+        name = {"ro": "rw", "sync": "async"}.get(word, word.removeprefix("no"))
+        kept.pop(name, None)
+        kept[name] = word
+    return tuple(kept.values())
 
 
 def _with_cache_option(options: MountOptions, word: str) -> MountOptions | None:
@@ -161,30 +179,22 @@ def _with_option(options: MountOptions, word: str) -> MountOptions:
     if name in {"fsname", "snapshot"} and value:
         return attrs.evolve(options, fsname=value) if name == "fsname" else attrs.evolve(options, snapshot=value)
     if word in _FOR_THE_KERNEL:
-        return attrs.evolve(options, kernel=(*options.kernel, word))
+        return attrs.evolve(options, kernel=last_of_opposites((*options.kernel, word)))
     if word in _DEFAULTS:
         return options
     switched = _switched(options, word)
     if switched is not None:
         return switched
-    known = ", ".join(sorted({*_SWITCHES, *_FOR_THE_KERNEL, *_DEFAULTS, *_VALUED}))
-    raise BadConfig(f"mount option {word!r} is unknown; valid options: {known}")
+    raise BadConfig(f"mount option {word!r} is unknown; valid options: {', '.join(OPTION_NAMES)}")
 
 
 def _switched(options: MountOptions, word: str) -> MountOptions | None:
-    match word:
-        case "ro" | "rw":
-            return attrs.evolve(options, read_only=word == "ro")
-        case "noatime" | "relatime" | "strictatime":
-            return attrs.evolve(options, atime=word != "noatime", strict_atime=word == "strictatime")
-        case "allow_other":
-            return attrs.evolve(options, allow_other=True)
-        case "dirsync" | "local_locks":
-            return attrs.evolve(options, dirsync=True) if word == "dirsync" else attrs.evolve(options, local_locks=True)
-        case "sync" | "async":
-            return attrs.evolve(options, sync=word == "sync")
-        case _:
-            return None
+    if word in _ATIMES:
+        return attrs.evolve(options, atime=word != "noatime", strict_atime=word == "strictatime")
+    if word in _FLAGS:
+        field, value = _FLAGS[word]
+        return attrs.evolve(options, **{field: value})  # type: ignore[arg-type]
+    return None
 
 
 def _timeout(text: str) -> float:

@@ -15,12 +15,17 @@ import os
 import subprocess
 import sys
 from collections.abc import Sequence
+from pathlib import Path
 from typing import Final
 
 import attrs
 
 from dwd.model.errors import BadConfig
+from dwd.model.escaping import shown_name
 from dwfs.cli import main as cli
+from dwfs.cli.preflight import absolute, data_directory
+from dwfs.config import last_of_opposites, parse_options
+from dwfs.mounts import MountSettings, settings_of
 
 DEFAULT_SPEC: Final = "dwfs"  # selects the default data directory
 EXIT_MOUNT_FAILURE: Final = 32  # as documented by mount(8)
@@ -31,9 +36,11 @@ _FOR_MOUNT_ONLY: Final = frozenset(
 _AS_IT_IS_ANYWAY: Final = frozenset({"rw", "defaults", "exec", "async"})
 _UNLESS_DENIED: Final = ("dev", "suid")
 _REMOUNT: Final = "remount"
-_CHANGED_BY_THE_KERNEL: Final = frozenset(
-    {"ro", "rw", "suid", "nosuid", "dev", "nodev", "exec", "noexec", "noatime", "nodiratime", "relatime", "strictatime"}
-)
+_CHANGED_BY_THE_KERNEL: Final = frozenset({
+    "ro", "rw", "suid", "nosuid", "dev", "nodev", "exec", "noexec", "noatime", "nodiratime", "relatime", "strictatime",
+    "nosymfollow", "symfollow",
+})  # fmt: skip
+_WITHOUT_EFFECT: Final = frozenset({"nocreate", "lazytime", "nolazytime"})  # on a remount
 _SHOWN_BY_THE_KERNEL: Final = ("user_id=", "group_id=", "default_permissions", "allow_other", "max_read=", "blksize=")
 _FOR_OTHERS_PREFIXES: Final = ("x-", "X-", "comment=", "user=", "uhelper=", "helper=")
 
@@ -80,16 +87,20 @@ def data_folder(spec: str) -> str | None:
     return None if folder in {"", DEFAULT_SPEC} else folder
 
 
+def _options(request: MountRequest, *, is_root: bool) -> list[str]:
+    options = [option for option in last_of_opposites(request.options) if concerns_file_system(option)]
+    if is_root:
+        options += [word for word in _UNLESS_DENIED if not {word, f"no{word}"} & set(options)]
+    return options
+
+
 def dwfs_arguments(request: MountRequest, *, is_root: bool) -> list[str]:
     """Translate a request into arguments for `dwfs`."""
     arguments = ["mount"]
     folder = data_folder(request.spec)
     if folder is not None:
         arguments += ["--data", folder]
-    options = [option for option in request.options if concerns_file_system(option)]
-    if is_root:
-        options += [word for word in _UNLESS_DENIED if not {word, f"no{word}"} & set(options)]
-    if options:
+    if options := _options(request, is_root=is_root):
         arguments += ["-o", ",".join(options)]
     return [*arguments, "--", request.mountpoint]
 
@@ -98,14 +109,40 @@ def remount_command(request: MountRequest) -> list[str]:
     """Return the command for a remount. The kernel performs it without involving the mount process.
 
     Raises:
-        BadConfig: an option can be set only on a new mount.
+        BadConfig: an option differs from that of the mount, and can be set only on a new one.
     """
+    settings = settings_of(absolute(Path(request.mountpoint)))
     asked = [word for word in request.options if word != _REMOUNT and concerns_file_system(word)]
     fixed = [word for word in asked if word not in _CHANGED_BY_THE_KERNEL and not word.startswith(_SHOWN_BY_THE_KERNEL)]
-    if fixed:
-        raise BadConfig(f"{', '.join(fixed)}: cannot be changed by a remount; unmount and mount again")
+    if changed := [word for word in fixed if word not in _WITHOUT_EFFECT and not _is_in_effect(word, settings)]:
+        raise BadConfig(f"{', '.join(changed)}: cannot be changed by a remount; unmount and mount again")
     words = [word for word in request.options if word in _CHANGED_BY_THE_KERNEL]
+    if settings is not None and any(word.startswith("snapshot=") for word in settings.options):
+        words = [*(word for word in words if word != "rw"), "ro"]
     return ["mount", "-i", "-o", ",".join([_REMOUNT, *words]), "--", request.mountpoint]
+
+
+def _is_in_effect(word: str, settings: MountSettings | None) -> bool:
+    if settings is None:
+        return False
+    is_root = os.geteuid() == 0
+    return parse_options((*settings.options, word), is_root=is_root) == parse_options(settings.options, is_root=is_root)
+
+
+def _is_mounted(request: MountRequest) -> bool:
+    """Return whether the request is already fulfilled. `mount -a` can tell only if fstab and df name one source."""
+    settings, folder = settings_of(absolute(Path(request.mountpoint))), data_folder(request.spec)
+    if settings is None:
+        return False
+    try:
+        data = data_directory(None if folder is None else Path(folder))
+        is_root = os.geteuid() == 0
+        wanted, current = (
+            parse_options(words, is_root=is_root) for words in (_options(request, is_root=is_root), settings.options)
+        )
+    except BadConfig:
+        return False  # dwfs mount reports it
+    return settings.data == shown_name(os.fsencode(data)) and wanted == current
 
 
 def _remount(request: MountRequest) -> int:
@@ -123,4 +160,6 @@ def main(argv: Sequence[str] | None = None) -> int:
         return 0
     if _REMOUNT in request.options:
         return _remount(request)
+    if _is_mounted(request):
+        return 0
     return 0 if cli.main(dwfs_arguments(request, is_root=os.geteuid() == 0)) == 0 else EXIT_MOUNT_FAILURE

@@ -10,12 +10,15 @@ message in the file.
 import contextlib
 import fcntl
 import hashlib
+import json
 import os
 import shlex
 import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import IO, Final
+
+import attrs
 
 from dwd.host.mountinfo import MountPoint, list_mounts
 from dwd.host.procfs import read_process_file
@@ -35,6 +38,14 @@ class CannotMount(Refusal):
     """The mount point or the machine is unsuitable for mounting."""
 
     code = "cannot-mount"
+
+
+@attrs.frozen
+class MountSettings:
+    """What a mount was started with."""
+
+    data: str  # escaped by dwd.model.escaping
+    options: tuple[str, ...]
 
 
 def find_mount(path: Path) -> MountPoint | None:
@@ -114,6 +125,42 @@ def hold_lock(path: Path) -> IO[bytes]:
     except OSError as error:
         raise BadConfig(f"{lock}: cannot be created: {error.strerror}") from error
     return file
+
+
+@contextlib.contextmanager
+def recording_settings(path: Path, settings: MountSettings) -> Iterator[None]:
+    """Publish a mount's settings while the block runs. The caller holds the mount point's lock. Raises BadConfig."""
+    record = _settings_path(path)
+    try:
+        record.unlink(missing_ok=True)
+        file = record.open("xb", buffering=0)
+    except OSError as error:
+        raise BadConfig(f"{record}: cannot be created: {error.strerror}") from error
+    with file:
+        file.write(json.dumps(attrs.asdict(settings)).encode())
+        fcntl.flock(file, fcntl.LOCK_SH)
+        try:
+            yield
+        finally:
+            _forget(file, record)
+
+
+def settings_of(path: Path) -> MountSettings | None:
+    """Return the settings of the live mount at a path, or None if there is none or its release records none."""
+    try:
+        with _settings_path(path).open("rb") as file:
+            try:
+                fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            except BlockingIOError:
+                fields = json.load(file)
+                return MountSettings(fields["data"], tuple(fields["options"])) if find_mount(path) else None
+    except FileNotFoundError:
+        pass
+    return None
+
+
+def _settings_path(path: Path) -> Path:
+    return _lock_path(path).with_suffix(".json")
 
 
 def open_lock(path: Path) -> IO[bytes] | None:

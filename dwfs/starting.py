@@ -11,6 +11,8 @@ from pathlib import Path
 
 import msgspec
 
+from dwd.model.escaping import shown_name
+
 
 class Started(msgspec.Struct, frozen=True):
     """The single startup message from the mount process: it is serving, or `error` says why not."""
@@ -20,6 +22,7 @@ class Started(msgspec.Struct, frozen=True):
     error: str = ""
     fault: bool = False
     problems: tuple[str, ...] = ()  # warnings about the volume, which did not prevent mounting
+    created: bool = False  # the data directory had no volume, so a new one was created
 
 
 def warn(problems: Iterable[str]) -> None:
@@ -27,6 +30,13 @@ def warn(problems: Iterable[str]) -> None:
     with suppress(OSError):  # the mount has succeeded regardless
         for problem in problems:
             sys.stderr.write(f"warning: {problem}\n")
+        sys.stderr.flush()
+
+
+def announce_creation(data: Path) -> None:
+    """Say on stderr that a volume was created, because the user may have meant an existing one."""
+    with suppress(OSError):
+        sys.stderr.write(f"dwfs: created a new, empty volume in {shown_name(os.fsencode(data))}\n")
         sys.stderr.flush()
 
 

@@ -211,10 +211,10 @@ def _command(
 
 
 def _mount_options() -> Iterator[str]:
-    accepted = {*mount_config._SWITCHES, *mount_config._FOR_THE_KERNEL, *mount_config._DEFAULTS, *mount_config._VALUED}
+    accepted = mount_config.OPTION_NAMES
     yield "## Mount options"
     yield _prose(f"""`dwfs mount -o` and mount(8) accept the following options, which are explained in
-        [Mounting](../guides/mount.md#mount-options): {_code(sorted(accepted))}.""")
+        [Mounting](../guides/mount.md#mount-options): {_code(accepted)}.""")
     yield _prose(f"""A later option overrides an earlier one, and an unknown option is an error. `SIZE` is a number of
         bytes with an optional suffix `K`, `M`, `G` or `T` (powers of 1024), up to `1T`. `timeout` is at most
         {mount_config._TIMEOUT_MAX_S:g} seconds. `cache_size` requires `cache_dir`.""")

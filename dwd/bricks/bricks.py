@@ -17,7 +17,7 @@ from dwd.bricks.conditions import BrickCondition, Condition
 from dwd.bricks.in_service import InServiceBricks
 from dwd.bricks.locality import NodeLocality
 from dwd.model.cluster import FIRST_NODE
-from dwd.model.errors import BrickFault, DwError, NoSpace, Refusal, ShardMissing
+from dwd.model.errors import BrickFault, DwError, NoSpace, Refusal, ShardMissing, is_exhaustion
 from dwd.model.ids import BrickId, NodeId
 from dwd.model.protection import Protection
 from dwd.model.topology import BrickAdminState, Domain, Level, level_to_spread_over, parse_domain
@@ -299,6 +299,8 @@ class Bricks:
             place.health.observe(trio.current_time(), seconds or 0.0, evidence)
         if isinstance(failure, NoSpace):
             self._fill(place)
+        elif is_exhaustion(failure):
+            self._doubt.set()  # a failed probe closes the brick's cached descriptors
         elif isinstance(failure, BrickFault) and not isinstance(failure, ShardMissing):  # normal on a new brick
             place.faults += 1
             self._doubt.set()
@@ -387,7 +389,8 @@ class Bricks:
                 else:
                     self._appear(place, *await self._in_thread(place, lambda: _reopened(place)))
             except BrickFault as fault:
-                self._vanish(place, Condition.MISSING, str(fault))
+                if not is_exhaustion(fault):  # otherwise the probe has shown nothing, and is repeated
+                    self._vanish(place, Condition.MISSING, str(fault))
             except Refusal as refusal:
                 self._vanish(place, Condition.FOREIGN, str(refusal))
         if allowance.scope.cancelled_caught:
@@ -407,7 +410,7 @@ class Bricks:
         try:
             brick.probe()
         except DwError:
-            brick.close()
+            brick.close()  # drops only cached descriptors
             raise
         # Remote bricks are left to measure(), because each costs an extra call.
         if place.room is None or place.record.node == self._here:

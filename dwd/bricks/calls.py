@@ -20,7 +20,7 @@ from dwd.codec.buffer_pool import Buffer
 from dwd.consensus.leader_term import still_holds
 from dwd.ec.layout import ShardRange
 from dwd.ec.segment_image import ShardImage
-from dwd.model.errors import BrickFault, CorruptShard, DwError, FormatTooNew, ShardMissing
+from dwd.model.errors import BrickFault, CorruptShard, DwError, FormatTooNew, ShardMissing, is_exhaustion
 from dwd.model.ids import BrickId, SegmentId, ShardIndex
 from dwd.model.trace import SpanScope
 from dwd.ports import Brick
@@ -122,7 +122,9 @@ class ShardWrite:
             self.brick.verify_shard(self.segment, self.index)
         except ShardMissing:
             return False
-        except UNREADABLE:
+        except UNREADABLE as fault:
+            if is_exhaustion(fault):
+                raise  # the shard may be intact
             self.brick.remove_shard(self.segment, self.index)
             return False
         return True

@@ -40,6 +40,7 @@ _LABELS: Final = {
     "leaving": "on ejected bricks",
     "left_out": "not compared",
     "margin": "remaining redundancy",
+    "concentrated": "concentrated in one failure domain",
     "mended": "shards repaired",
     "mending": "awaiting repair",
     "now": "mode for new data",
@@ -80,8 +81,10 @@ _VALUES: Final = {
 # Columns that only --wide shows.
 _WIDE: Final = {
     "BrickRow": {"domain", "held", "metadata", "since"},
+    "BackupRow": {"volume", "signer"},
     "ConversionProgress": {"started", "files", "files_total"},
     "HealthRow": {"since"},
+    "JobRow": {"node"},
     "NodeRow": {"region", "zone", "rack", "since"},
     "RegionRow": {
         "addresses", "limit", "limits", "arrived", "arrived_in_time", "in_time_share", "loss", "one_way",

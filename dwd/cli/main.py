@@ -289,6 +289,7 @@ def _serve_in_background(options: ServeOptions) -> StartReport | Failed:
     `options` holds only the command-line settings. The daemon reads the configuration file itself, as it does in the
     foreground.
     """
+    had_identity = (options.data / "identity").exists()
     daemon = start_background(options.data, _arguments(options))
     deadline = time.monotonic() + _START_S_MAX
     while time.monotonic() < deadline:
@@ -302,6 +303,7 @@ def _serve_in_background(options: ServeOptions) -> StartReport | Failed:
                 data=shown_name(os.fsencode(options.data)),
                 log=shown_name(os.fsencode(daemon.log)),
                 problems=status.problems,
+                created=not had_identity and status.epoch == 1,  # otherwise the identity was restored from a mirror
             )
         time.sleep(_START_POLL_S)
     raise Unreachable(f"the daemon (pid {daemon.pid}) is not serving after {_START_S_MAX:.0f} s; see {daemon.log}")

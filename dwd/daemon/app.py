@@ -61,6 +61,7 @@ def serve(options: ServeOptions) -> int:
         )
     start_logging(options.log_format or "console")
     keep_freed_memory()
+    systemd.raise_open_file_limit()
     try:
         trio.run(_serve, options)
     except BaseExceptionGroup as group:
@@ -121,7 +122,12 @@ def _single(group: BaseExceptionGroup[BaseException]) -> BaseException:
 
 
 async def _serve(options: ServeOptions) -> None:
-    async with open_node(options, existing=options.existing) as node, AsyncExitStack() as stack:
+    async with AsyncExitStack() as stack:
+        is_new = not await trio.Path(options.data / "identity").exists()
+        with systemd.extending_timeout():
+            node = await stack.enter_async_context(open_node(options, existing=options.existing))
+        if is_new and node.mount_services.metadata.epoch == 1:
+            _log.info("created a new, empty volume in %s", options.data)
         gc.freeze()  # startup objects are permanent, so exclude them from garbage collection
         gc.set_threshold(_YOUNG_OBJECTS_MAX)
         stop = trio.Event()

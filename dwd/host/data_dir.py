@@ -32,6 +32,7 @@ import attrs
 
 from dwd.codec.mirror_set import MirrorSet, encode_mirror_set
 from dwd.codec.volume_identity import VolumeIdentity, decode_identity, encode_identity
+from dwd.host.devices import device_of
 from dwd.host.durable_files import make_directories, read_small, replace_file, sync_directory, sync_names
 from dwd.model.errors import CorruptIdentity, DataBusy, FormatTooNew, StoreFailed, VolumeMismatch
 from dwd.model.escaping import shown_name
@@ -200,11 +201,19 @@ class DataDirectory:
         """Resolve a brick path as stored in the identity."""
         return self.path / written
 
+    @property
+    def disk(self) -> int:
+        """A number that is equal for directories on the same disk. Raises StoreFailed."""
+        try:
+            return device_of(self.path).failure_domain
+        except OSError as error:
+            raise StoreFailed(f"cannot access {self.path}: {error.strerror}") from error
+
     def space(self) -> BrickSpace:
         """Return the capacity and free space of the metadata device. Raises StoreFailed."""
         try:
             found = os.statvfs(self.path)
-            device = self.path.stat().st_dev
+            device = device_of(self.path).space
         except OSError as error:
             raise StoreFailed(f"data directory {self.path}: {error.strerror}") from error
         return BrickSpace(found.f_blocks * found.f_frsize, found.f_bavail * found.f_frsize, device)

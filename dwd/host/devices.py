@@ -29,6 +29,11 @@ class Device:
     space: int  # equal for directories that share free space
     disk: str  # equal for directories that fail together
 
+    @property
+    def failure_domain(self) -> int:
+        """The disk as a number."""
+        return zlib.crc32(os.fsencode(self.disk))
+
 
 def device_of(path: Path) -> Device:
     """Return the storage of an existing directory. Blocks. Raises OSError."""

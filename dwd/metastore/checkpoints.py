@@ -18,6 +18,7 @@ from blake3 import blake3
 
 from dwd.codec.checkpoint import LENGTH_BYTES, CheckpointSeal, decode_checkpoint_seal, encode_checkpoint_seal
 from dwd.codec.volume_identity import VolumeIdentity
+from dwd.host.devices import device_of
 from dwd.host.durable_files import forget_cached, sync_directory
 from dwd.metastore.copy_throttle import SYNC_BYTES, CopyThrottle
 from dwd.metastore.mirror import brick_at
@@ -141,7 +142,7 @@ def _spread(bricks: Sequence[Path]) -> list[Path]:
     ranks: dict[Path, int] = {}
     for brick in bricks:
         try:
-            device = brick.stat().st_dev
+            device = device_of(brick).failure_domain
         except OSError:
             device = -1  # writing to it reports the error
         ranks[brick] = devices.count(device)

@@ -17,6 +17,7 @@ from dwd.bricks.io.identity import examine_superblock, forget_cached_superblock,
 from dwd.codec.mirror_set import MirrorSet
 from dwd.codec.volume_identity import VolumeIdentity
 from dwd.host.data_dir import DataDirectory
+from dwd.host.devices import device_of
 from dwd.host.disk_thread import DiskThread
 from dwd.metastore.discovery import DiscoveredVolume
 from dwd.metastore.mirror import MirrorDirectory, brick_at, read_set
@@ -179,7 +180,7 @@ class MetadataMirrors:
         self._tidy(here, following)
         self._room_wanted = 2 * self._store_bytes() + _ROOM_BYTES
         able, crowded = self._able(here, counting)
-        self._devices = len({*able.values(), *crowded.values()} - {self._folder.space().device})
+        self._devices = len({*able.values(), *crowded.values()} - {self._folder.disk})
         chosen = self._choose(able, counting)
         self._crowded = frozenset(
             brick for brick, device in crowded.items() if brick in self._choose({**able, brick: device}, able)
@@ -191,7 +192,7 @@ class MetadataMirrors:
         )
 
     def _choose(self, devices: Mapping[BrickId, int], kept: Collection[BrickId]) -> list[BrickId]:
-        own = self._folder.space().device
+        own = self._folder.disk
         return choose_mirrors(devices, own, kept, self._number, forced=self._wanted is not None)
 
     def _able(
@@ -204,9 +205,9 @@ class MetadataMirrors:
             path = folder.path.parent
             with suppress(OSError):  # disappeared since the probe; the next probe detects it
                 if brick not in counting and not self._has_room(path):
-                    crowded[brick] = path.stat().st_dev
+                    crowded[brick] = device_of(path).failure_domain
                 elif brick in counting or not self._rests(brick):
-                    able[brick] = path.stat().st_dev
+                    able[brick] = device_of(path).failure_domain
         return able, crowded
 
     def _rests(self, brick: BrickId) -> bool:

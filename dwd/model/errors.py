@@ -306,3 +306,9 @@ class CorruptIdentity(Fault):
     """The identity file, which names the volume in a data directory, cannot be read."""
 
     code = "corrupt-identity"
+
+
+def is_exhaustion(error: BaseException | None) -> bool:
+    """Return whether an error, or its cause, means that the process ran out of descriptors. No disk is at fault."""
+    cause = error if isinstance(error, OSError) or error is None else error.__cause__
+    return isinstance(cause, OSError) and cause.errno in {errno.EMFILE, errno.ENFILE}

@@ -19,7 +19,7 @@ from dwd.bricks.reprobe import seek
 from dwd.codec.buffer_pool import Buffer, joined
 from dwd.ec.layout import ShardRange, shard_ranges
 from dwd.ec.reed_solomon import Codec
-from dwd.model.errors import BrickFault, CorruptShard, FormatTooNew, SegmentLost, ShardMissing
+from dwd.model.errors import BrickFault, CorruptShard, FormatTooNew, SegmentLost, ShardMissing, is_exhaustion
 from dwd.model.ids import SegmentId, ShardIndex
 from dwd.model.segment import Segment
 from dwd.placement.locality import ShardLocality, nearest_copy, nearest_first
@@ -218,7 +218,7 @@ class SegmentReader:
         if isinstance(fault, CorruptShard):
             self._counters.damaged += 1
             self._on_damage(segment, index)
-        elif isinstance(fault, BrickFault) and await self._bricks.inspect(brick.id):
+        elif isinstance(fault, BrickFault) and not is_exhaustion(fault) and await self._bricks.inspect(brick.id):
             self._counters.missing += isinstance(fault, ShardMissing)
             self._on_damage(segment, index)
 

@@ -5,6 +5,7 @@ raises; data that one brick cannot supply is reconstructed from any k other shar
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping
+from typing import Final
 
 import trio
 
@@ -12,7 +13,7 @@ from dwd.bricks.bricks import Bricks
 from dwd.bricks.calls import UNREADABLE, BrickCalls
 from dwd.codec.buffer_pool import Buffer, Writable
 from dwd.ec.layout import ShardRange
-from dwd.model.errors import BrickFault, CorruptShard, FormatTooNew, NoSpace
+from dwd.model.errors import BrickFault, CorruptShard, FormatTooNew, NoSpace, is_exhaustion
 from dwd.model.ids import BrickId, SegmentId, ShardIndex, VolumeId
 from dwd.model.limits import FLIGHTS_MAX, SEGMENT_BYTES_MAX, SHARDS_MAX
 from dwd.model.protection import Protection
@@ -26,6 +27,9 @@ from dwd.segments.rebuilder import Rebuilder
 from dwd.segments.writer import SegmentWriter
 
 PAYLOAD_SLACK = SHARDS_MAX * 64  # space after a segment's data for padding its last shards
+
+_EXHAUSTED_ATTEMPTS: Final = 60  # to verify a shard while the process has no free descriptor
+_EXHAUSTED_S: Final = 1.0
 
 
 class Segments:
@@ -137,10 +141,15 @@ class Segments:
     async def _fault_of(
         self, brick: Brick, segment: SegmentId, index: ShardIndex
     ) -> CorruptShard | BrickFault | FormatTooNew | None:
-        try:
-            await self._calls.call(brick, lambda: brick.verify_shard(segment, index))
-        except UNREADABLE as fault:
-            return fault
+        for attempts_left in reversed(range(_EXHAUSTED_ATTEMPTS)):
+            try:
+                await self._calls.call(brick, lambda: brick.verify_shard(segment, index))
+            except UNREADABLE as fault:
+                if not (attempts_left and is_exhaustion(fault)):
+                    return fault
+                await trio.sleep(_EXHAUSTED_S)
+            else:
+                break
         return None
 
     async def missing_shards(self, segment: Segment) -> list[tuple[ShardIndex, str]]:

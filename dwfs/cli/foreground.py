@@ -13,13 +13,13 @@ from dwd.codec.buffer_pool import keep_freed_memory
 from dwd.codec.undecodable import UNDECODABLE
 from dwd.host.log_format import LogFormat, start_logging
 from dwd.model.errors import DwError, Refusal
-from dwd.model.escaping import shown_error
+from dwd.model.escaping import shown_error, shown_name
 from dwd.model.units import MIB
 from dwfs import app
 from dwfs.cli.preflight import unheeded
 from dwfs.config import MountOptions, VolumeOptions
-from dwfs.mounts import claim, hold_lock
-from dwfs.starting import Started, warn
+from dwfs.mounts import MountSettings, claim, hold_lock, recording_settings
+from dwfs.starting import Started, announce_creation, warn
 
 _SETTINGS: Final = "dwd.toml"  # in the data directory
 _SETTINGS_BYTES_MAX: Final = MIB  # the daemon rejects a larger file
@@ -43,16 +43,21 @@ def mount_in_foreground(
     start_logging(log_format_in(volume.data))
     claimed = ExitStack()
 
-    def ready(problems: tuple[str, ...]) -> None:
+    def ready(problems: tuple[str, ...], created: bool) -> None:  # noqa: FBT001 - called by position
         claimed.close()
         problems = (*unheeded(volume), *problems)
+        if created:
+            announce_creation(volume.data)  # in the background, stderr is the log
         if ready_fd is None:
             warn(problems)
-        _tell(ready_fd, Started(os.getpid(), problems=problems))
+        _tell(ready_fd, Started(os.getpid(), problems=problems, created=created))
 
     with claimed:
         claimed.callback(os.close, claim(mountpoint))
-        with hold_lock(mountpoint) as lock:
+        with (
+            hold_lock(mountpoint) as lock,
+            recording_settings(mountpoint, MountSettings(shown_name(os.fsencode(volume.data)), options.words)),
+        ):
             lock.write(_run(mountpoint, volume, options, ready).encode())
 
 
@@ -76,7 +81,7 @@ def log_format_in(data: Path) -> LogFormat:
 
 
 def _run(
-    mountpoint: Path, volume: VolumeOptions, options: MountOptions, ready: Callable[[tuple[str, ...]], None]
+    mountpoint: Path, volume: VolumeOptions, options: MountOptions, ready: Callable[[tuple[str, ...], bool], None]
 ) -> str:
     """Run the mount and unwrap a `Refusal` or `Fault` from trio's exception group. Anything else is a bug."""
     try:

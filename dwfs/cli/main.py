@@ -36,12 +36,12 @@ from dwd.wire.admin.protocol import Failed
 from dwd.wire.admin.remedies import REMEDIES
 from dwfs.cli.background import MountFailed, is_fault, mount_in_background
 from dwfs.cli.diagnostics_client import mounts_of
-from dwfs.cli.preflight import absolute, check_can_mount
+from dwfs.cli.preflight import absolute, check_can_mount, data_directory
 from dwfs.cli.top import shown_top, top_live, top_once
 from dwfs.cli.umount import unmount
 from dwfs.cli.why_slow import lines_of, subject_of, why_slow
 from dwfs.config import VolumeOptions, default_data, parse_options
-from dwfs.starting import warn
+from dwfs.starting import announce_creation, warn
 
 OK: Final = 0
 FOUND: Final = 1  # the command succeeded and found a problem
@@ -61,7 +61,9 @@ _OPTIONS: Final = """\
 options for -o: ro, noatime, relatime (default), strictatime, allow_other (default for root), sync (every write and
 metadata change is durable before it returns), dirsync (the same for changes to directories), local_locks (file locks
 apply to this mount only), timeout=SECONDS (how long to wait for an unresponsive daemon; default 30),
-fsname=NAME, cache_memory=SIZE, cache_dir=DIR, cache_size=SIZE (as above), dev, suid, exec, nodev, nosuid, noexec
+fsname=NAME, cache_memory=SIZE, cache_dir=DIR, cache_size=SIZE (as above), snapshot=NAME (mount a snapshot, read-only),
+nocreate (fail if the volume does not exist), noautostart (never start the daemon), dev, suid, exec, nodev, nosuid,
+noexec, nosymfollow, lazytime
 """
 
 
@@ -70,6 +72,7 @@ class _Mounted(msgspec.Struct, frozen=True):
     data: str
     pid: int
     problems: tuple[str, ...]  # warnings about the volume, which did not prevent mounting
+    created: bool
 
 
 class _Unmounted(msgspec.Struct, frozen=True):
@@ -241,7 +244,9 @@ def _mount(parsed: argparse.Namespace) -> int:
         return OK
     mountpoint = check_can_mount(absolute(parsed.mountpoint), volume, options)
     started = mount_in_background(mountpoint, volume.data, _arguments(parsed, volume, mountpoint))
-    report = _Mounted(_shown(mountpoint), _shown(volume.data), started.pid, started.problems)
+    report = _Mounted(_shown(mountpoint), _shown(volume.data), started.pid, started.problems, started.created)
+    if started.created:
+        announce_creation(volume.data)
     _show(report, "", as_json=parsed.json)
     if not parsed.json:
         warn(started.problems)
@@ -253,7 +258,7 @@ def _volume(parsed: argparse.Namespace) -> VolumeOptions:
         parse_protection(parsed.protection)
     if parsed.bricks is not None and parsed.bricks < 1:
         raise BadConfig(f"--bricks {parsed.bricks}: must be at least 1")
-    data = (parsed.data or default_data()).expanduser().resolve()
+    data = data_directory(parsed.data)
     bricks = tuple(path.expanduser().resolve() for path in parsed.brick)
     if parsed.metadata_mirrors is not None and parsed.metadata_mirrors < 0:
         raise BadConfig(f"--metadata-mirrors {parsed.metadata_mirrors}: must be at least 0")

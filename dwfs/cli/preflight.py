@@ -2,6 +2,7 @@
 
 import errno
 import os
+import re
 import shlex
 import shutil
 import stat
@@ -11,16 +12,18 @@ from typing import Final
 
 from dwd.codec.volume_identity import VolumeIdentity, decode_identity
 from dwd.host.mountinfo import MountPoint
-from dwd.model.errors import DwError
+from dwd.model.errors import BadConfig, DwError
 from dwd.model.protection import parse_protection
 from dwd.model.units import MIB
-from dwfs.config import MountOptions, VolumeOptions
+from dwfs.config import MountOptions, VolumeOptions, default_data
 from dwfs.mounts import CannotMount, check_not_taken, find_mount
 
 _FUSE_DEVICE: Final = Path("/dev/fuse")
 _FUSE_CONF: Final = Path("/etc/fuse.conf")
 _FOR_OTHERS: Final = "user_allow_other"  # in fuse.conf: lets non-root users set allow_other
 _IDENTITY_BYTES_MAX: Final = 1 * MIB
+# host:path, host:port, a URL, //server/share, an IPv4 address, or a tag such as UUID=
+_ADDRESS: Final = re.compile(r"[^/]*:|//|\d+(\.\d+){3}(/|$)|(PART)?(UUID|LABEL)=")
 _DEAD: Final = frozenset({errno.ENOTCONN, errno.ECONNABORTED})
 
 
@@ -28,6 +31,17 @@ def absolute(path: Path) -> Path:
     """Return the path as mountinfo lists it, without accessing the last component, which may be dead."""
     plain = Path(os.path.abspath(path))
     return plain.parent.resolve() / plain.name if plain.name else plain
+
+
+def data_directory(given: Path | None) -> Path:
+    """Return the resolved data directory. Raises BadConfig if it holds no volume and looks like an address."""
+    data = (given or default_data()).expanduser().resolve()
+    if given is not None and _ADDRESS.match(str(given)) and not os.path.lexists(data / "identity"):
+        raise BadConfig(
+            f"{given} looks like a network address or a device, but the source must be a data directory on this host; "
+            "if it is one, give its absolute path"
+        )
+    return data
 
 
 def check_can_mount(mountpoint: Path, volume: VolumeOptions, options: MountOptions) -> Path:
@@ -41,6 +55,8 @@ def check_can_mount(mountpoint: Path, volume: VolumeOptions, options: MountOptio
     resolved = mountpoint.resolve()
     _check_free(resolved, find_mount(resolved))
     _check_data(volume, resolved)
+    if not options.create or options.snapshot is not None:
+        _check_exists(volume)
     if os.geteuid() != 0:
         _check_user(resolved, options)
     return resolved
@@ -90,6 +106,15 @@ def _check_data(volume: VolumeOptions, mountpoint: Path) -> None:
             raise CannotMount(f"the brick {brick} is inside the mount point, which would hide it; mount elsewhere")
 
 
+def _check_exists(volume: VolumeOptions) -> None:
+    """Refuse before anything is written to a directory without a volume. The daemon decides the doubtful cases."""
+    if not (volume.brick_paths or any(os.path.lexists(volume.data / name) for name in ("identity", "bricks", "wal"))):
+        raise CannotMount(
+            f"{volume.data} contains no volume, and the mount options forbid creating one; check the path, and that "
+            "its disk is mounted"
+        )
+
+
 def unheeded(volume: VolumeOptions) -> Iterator[str]:
     """Yield warnings for options that the existing volume does not match; a running daemon never sees them."""
     identity = _identity_in(volume.data)
@@ -124,6 +149,8 @@ def _check_user(mountpoint: Path, options: MountOptions) -> None:
     found = mountpoint.stat()
     if not os.access(mountpoint, os.W_OK) or (found.st_mode & stat.S_ISVTX and found.st_uid != os.geteuid()):
         raise CannotMount(f"{mountpoint} does not belong to this user: mount on a directory that this user owns")
+    if not options.symfollow:
+        raise CannotMount("nosymfollow is for root only; omit the option")
     if options.allow_other and not _others_may_be_allowed():
         raise CannotMount(
             f"allow_other is for root only, unless {_FUSE_CONF} contains the line {_FOR_OTHERS}; omit the option, "

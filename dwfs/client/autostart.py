@@ -6,6 +6,7 @@ creates the volume if necessary. Later starts only recover the existing volume.
 
 import subprocess
 import sys
+from contextlib import suppress
 from typing import Final
 
 import msgspec
@@ -14,7 +15,7 @@ import trio
 from dwd.codec.undecodable import UNDECODABLE
 from dwd.model.errors import DataBusy, Fault, Refusal
 from dwfs.client.handshake import DaemonBusy
-from dwfs.config import VolumeOptions
+from dwfs.config import MountOptions, VolumeOptions
 from dwfs.starting import environment
 
 _START_S_MAX: Final = 60.0  # replaying a long log can be slow
@@ -34,6 +35,10 @@ class DaemonRefused(Refusal):
     code = "daemon-refused"
 
 
+class _Started(msgspec.Struct, frozen=True):
+    created: bool = False
+
+
 class _ErrorDetail(msgspec.Struct, frozen=True):
     code: str
     message: str
@@ -47,8 +52,11 @@ class _ErrorOutput(msgspec.Struct, frozen=True):
 class EmbeddedDaemon:
     """Launcher for the local daemon."""
 
-    def __init__(self, volume: VolumeOptions) -> None:
+    def __init__(self, volume: VolumeOptions, options: MountOptions) -> None:
+        self.has_created = False  # the first start created a new volume
         self._volume = volume
+        self._autostart = options.autostart
+        self._may_create = options.create and options.snapshot is None
         self._restart = False
 
     async def start(self) -> None:
@@ -58,6 +66,10 @@ class EmbeddedDaemon:
             DaemonNotStarted, DaemonRefused: with the daemon's error message.
             DaemonBusy: another daemon holds the data directory.
         """
+        if not self._autostart:
+            raise DaemonNotStarted(
+                f"no daemon is running for {self._volume.data}, and the option noautostart is set; start its service"
+            )
         command = [sys.executable, "-m", "dwd", "serve", "--background", "--json", *self._arguments()]
         try:
             with trio.fail_after(_START_S_MAX):
@@ -70,6 +82,8 @@ class EmbeddedDaemon:
             raise DaemonNotStarted(f"dwd serve could not be run: {error.strerror}") from error
         if done.returncode:
             raise _failure(done)
+        with suppress(*UNDECODABLE):
+            self.has_created |= msgspec.json.decode(done.stdout, type=_Started).created
         self._restart = True
 
     def welcomed(self) -> None:
@@ -83,11 +97,9 @@ class EmbeddedDaemon:
         """
         volume = self._volume
         arguments = ["--data", str(volume.data)]
-        if self._restart:
+        if self._restart or not self._may_create:
             arguments.append("--existing")  # never create a new volume, even if the identity file disappears now
-            if (volume.data / "identity").exists():
-                return arguments
-        return arguments + volume.shape()
+        return arguments if self._restart and (volume.data / "identity").exists() else arguments + volume.shape()
 
 
 def _failure(done: "subprocess.CompletedProcess[bytes]") -> DaemonNotStarted | DaemonRefused | DaemonBusy:

@@ -54,6 +54,7 @@ class ClientOptions:
     label: str  # the mount point, for `dwd status`
     timeout: float  # seconds per call
     start_daemon: Callable[[], Awaitable[None]]  # called when nothing is listening
+    welcomed: Callable[[], None] = lambda: None  # called after each handshake
     snapshot: str | None = None  # the name of the snapshot to read instead of the current files
 
 
@@ -175,6 +176,7 @@ class Connector:
         if self._volume is not None and welcome.volume != self._volume:
             raise VolumeMismatch(f"the daemon at {self._path} now serves a different volume; unmount and mount again")
         self._volume = welcome.volume
+        self._options.welcomed()
         return Connection(made, reader, welcome, tuple(pushed))
 
     def _welcome(self, frame: Frame) -> Welcome:

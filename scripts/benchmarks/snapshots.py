@@ -45,7 +45,7 @@ def measure(plain: PopulatedVolume, snapshotted: PopulatedVolume) -> dict[str, f
     """Return the median seconds per snapshot command, and the median rate of each workload relative to `plain`."""
     works = {"create": PopulatedVolume.create, "overwrite 4 KiB": _overwrite, "overwrite 32 MiB": _stream}
     works["append with fsync"] = PopulatedVolume.fsync
-    samples: dict[str, list[float]] = {"snapshot_s": []} | {name: [] for name in works}
+    samples: dict[str, list[float]] = {name: [] for name in ("snapshot_s", *works)}
     for turn in range(ROUNDS):
         began = time.perf_counter()
         dwd("snapshot", "create", "--data", snapshotted.volume.data, f"round-{turn}")

@@ -32,7 +32,7 @@ ALL: Final = (
     ),
     _bug("bytes beyond a new end come back", _RULE, "dwd/statemachine/namespace/files.py",
          "if size < inode.size:", "if size < 0:"),
-    _bug("setuid stays when somebody writes", _RULE, _FILES, "if inode.mode & _PRIVILEGES:\n            await", "if False:\n            await"),
+    _bug("setuid stays when somebody writes", _RULE, _FILES, "if inode.mode & _PRIVILEGES:", "if False:"),
     _bug("dirty bytes beyond a new end are sent", _CACHE, _FILES, "        self._dirty.truncate(number, size)\n", ""),
     Mutation(
         "bytes in flight land after a truncation", _CACHE,

@@ -2,6 +2,7 @@
 
 import os
 import shutil
+from pathlib import Path
 
 import pytest
 
@@ -58,6 +59,8 @@ def test_subvolumes_of_one_disk_count_as_one_disk(volumes):
     with image.open("wb") as file:
         file.truncate(4 * GIB)
     disk.mkdir()
+    if "btrfs" not in Path("/proc/filesystems").read_text():
+        pytest.skip("this kernel has no btrfs")
     run("mkfs.btrfs", "-q", image)
     run("mount", "-o", "loop", image, disk)
     volume.devices.append(disk)

@@ -10,7 +10,7 @@ import time
 from pathlib import Path
 from typing import Final
 
-from dwd.bricks.io.faults import brick_errors
+from dwd.bricks.io.faults import brick_error, brick_errors
 from dwd.codec.page import PAGE_BYTES
 from dwd.codec.superblock import Superblock, decode_superblock, encode_superblock
 from dwd.host.durable_files import (
@@ -21,7 +21,7 @@ from dwd.host.durable_files import (
     sync_directory,
     sync_names,
 )
-from dwd.model.errors import BrickFault, FormatTooNew, NoSpace, VolumeMismatch
+from dwd.model.errors import BrickFault, FormatTooNew, NoSpace, VolumeMismatch, is_exhaustion
 from dwd.model.escaping import shown_name
 from dwd.model.ids import BrickId, VolumeId
 
@@ -121,6 +121,7 @@ def probe_brick(path: Path, expected: Superblock) -> None:
         try:
             found = _read_copy(path / copy)
         except (OSError, BrickFault, FormatTooNew) as error:
+            _raise_exhaustion(path, error)
             problems.append(f"{copy}: {error}")
             continue
         if found == expected:
@@ -153,6 +154,7 @@ def examine_superblock(path: Path) -> tuple[Superblock, dict[str, str]]:
         except FileNotFoundError:
             damaged[copy] = "is missing"
         except OSError as error:
+            _raise_exhaustion(path, error)
             damaged[copy] = f"cannot be read: {error.strerror}"
         except BrickFault as fault:
             damaged[copy] = str(fault)
@@ -174,6 +176,11 @@ def forget_cached_superblock(path: Path) -> None:
     """Drop both copies of the superblock from the page cache, so that the next read hits the disk."""
     for copy in _COPIES:
         forget_cached(path / copy)
+
+
+def _raise_exhaustion(path: Path, error: Exception) -> None:
+    if isinstance(error, OSError) and is_exhaustion(error):
+        raise brick_error(path, "read its superblock", error) from error
 
 
 def _read_copy(path: Path) -> Superblock:

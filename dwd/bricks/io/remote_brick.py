@@ -16,7 +16,7 @@ import attrs
 import xxhash
 
 from dwd.codec.buffer_pool import Buffer
-from dwd.model.errors import BadRequest, BrickFault, CorruptShard, DwError, Fault, NoSpace, Refusal
+from dwd.model.errors import BadRequest, BrickFault, CorruptShard, DwError, Fault, NoSpace, Refusal, is_exhaustion
 from dwd.model.ids import BrickId, NodeId, SegmentId, ShardIndex
 from dwd.model.limits import SEGMENT_BYTES_MAX
 from dwd.model.trace import TRACE, SpanKind, SpanScope
@@ -155,6 +155,8 @@ class BrickConnectionPool:
         except DwError as failure:
             with self._lock:
                 self._used.remove(context)
+            if is_exhaustion(failure):  # says nothing about the other node
+                raise BrickFault(str(failure)) from failure.__cause__
             self._note(failure)
             raise BrickFault(str(failure)) from _no_route(str(failure))
         self._note(None)

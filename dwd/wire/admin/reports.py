@@ -234,3 +234,4 @@ class StartReport(Report, frozen=True, kw_only=True):
     data: str
     log: str
     problems: tuple[str, ...] = ()  # problems with the volume, which is served regardless
+    created: bool = False  # the data directory had no volume, so a new one was created

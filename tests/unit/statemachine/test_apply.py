@@ -79,6 +79,15 @@ SESSION = SessionId(b"s" * 16)
 NAMES = [b"a", b"b", b"\xff", b"d", b"bad/name"]
 
 
+def protection_operations(volume, draw, name):
+    return [
+        PutDocument("job", name, draw.choice([None, b"{}"]), draw.choice([0, 1])),
+        CreateSnapshot(name),
+        DeleteSnapshot(draw.choice([0, *volume.state.snapshots.by_id])),
+        DropSavedRows(tuple(key for key, _ in volume.state.store.range(b"o", b"p", 9))),
+    ]
+
+
 def random_operation(volume: Volume, draw: random.Random) -> Operation:
     """Any operation with any plausible, or wrong, arguments."""
     number = InodeNumber(draw.randint(1, 12))
@@ -140,10 +149,7 @@ def random_operation(volume: Volume, draw: random.Random) -> Operation:
         CloneRange(number, draw.randint(0, 20), 9, other, 0, default=Protection(1, 0)),
         MakeUnnamed(parent, volume.next_number, draw.choice([FILE, DIRECTORY]), 1, 2),
         ReleaseUnnamed(number),
-        CreateSnapshot(word),
-        DeleteSnapshot(draw.choice([0, *volume.state.snapshots.by_id])),
-        DropSavedRows(tuple(key for key, _ in volume.state.store.range(b"o", b"p", 9)), seen or 0),
-        PutDocument("job", word, draw.choice([None, b"{}"]), draw.choice([0, 1])),
+        *protection_operations(volume, draw, word),
         PutLocks(number, (), (), LockWait(FileLock(1, False, draw.random() < 0.5, 0, 9), True), draw.random() < 0.5),
         RenewLocks(draw.random() < 0.5),
         ExpireLocks(b"s" * 16, seen),
