@@ -20,6 +20,9 @@ ROOT: Final = Path(__file__).parents[2]
 _READS: Final = {"decode", "unpack", "unpack_from", "iter_unpack", "b32decode", "b64decode", "fromhex", "convert"}
 _NAMED: Final = ("decode_", "parse", "_parse", "unseal", "scan", "unpack_")
 _ELSEWHERE: Final = {
+    "dwd.cli.recovery._recover": "converts a request that was already validated",
+    "dwd.cli.recovery._set_address": "the same",
+    "dwfs.client.autostart.EmbeddedDaemon.start": "the output of our own dwd serve",
     "dwd.cli.main._schedule_add": "converts a request that was already validated",
     "dwd.metadata.documents.Documents.all": "rows of the state store, which has checksums",
     "dwd.model.escaping._meant": "a part of read_name",

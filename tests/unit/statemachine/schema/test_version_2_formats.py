@@ -29,6 +29,8 @@ PROTECTION = (
 )
 ROWS = {
     "version": (records.VERSION, records.VersionRecord(9, 2)),
+    "document": (records.DOCUMENT, records.DocumentRecord(9, b"{}")),
+    "snapshot": (records.SNAPSHOT, records.SnapshotRecord(9, "a-1", "a", 5, 6, 7, 8)),
     "count": (records.COUNT, records.CountRecord(9, 3)),
     "locks": (records.LOCK, records.LockRecord(9, 5, SESSION, (LOCK,), (LockWait(LOCK, True),), True, False)),
     "holder": (records.LOCK_HOLDER, records.LockHolderRecord(9, SESSION, records.LockHolderState.FENCED)),
@@ -54,6 +56,6 @@ def test_protection_commands_have_not_changed():
 
 
 def test_rows_have_not_changed():
-    golden = pinned("records_v2.txt")
+    golden = pinned("records_v2.txt") | pinned("records_v2.1.txt")
     for label, (table, row) in ROWS.items():
         assert (table.encode(row), table.decode(golden[label])) == (golden[label], row)
