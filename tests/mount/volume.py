@@ -34,7 +34,8 @@ from dwd.wire.admin.registry import STOP, VERBS, StopRequest
 
 ROOT: Final = Path(__file__).resolve().parents[2]
 _SHORT_TIMERS: Final = ROOT / "tests/harness/timers"
-_ONLY_FORWARDED: Final = {"token create", "region token create"}  # the command adds nothing but a note on stderr
+# The command adds nothing but a note on stderr, or the journal of a rolling upgrade.
+_ONLY_FORWARDED: Final = {"token create", "region token create", "health", "health detail", "upgrade status"}
 NOBODY: Final = 65534
 _PATIENCE_S: Final = 60.0
 _COMMAND_S_MAX: Final = 150.0
