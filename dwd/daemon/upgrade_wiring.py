@@ -1,8 +1,56 @@
-"""Wiring of rolling upgrades."""
+"""Wiring of rolling upgrades. The command line carries them out; the daemon only reports on the journal."""
+
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
+
+import attrs
+import trio
 
 from dwd.daemon.feature import Feature, FeatureContext
+from dwd.model.errors import DwError
+from dwd.monitoring.sources import MonitoringSource
+from dwd.runtime.aligned_ticks import next_beat
+from dwd.upgrade.core.journal import Journal
+from dwd.upgrade.io.journal_files import observe_journal
+from dwd.wire import health
+from dwd.wire.admin.overview import ProtectionRow
+from dwd.wire.health import Symptom
+
+_READ_EVERY_S: Final = 5.0
 
 
-def connect(_: FeatureContext) -> Feature:
+@attrs.define
+class _JournalWatcher:
+    data: Path
+    journal: Journal | None = None
+    problem: str = ""
+
+    async def run(self) -> None:
+        while True:
+            try:
+                self.journal, self.problem = await trio.to_thread.run_sync(observe_journal, self.data), ""
+            except DwError as failure:
+                self.journal, self.problem = None, str(failure)
+            await next_beat(_READ_EVERY_S)
+
+    def symptoms(self) -> Iterator[Symptom]:
+        if self.problem:
+            yield Symptom(health.UPGRADE_FAILED, "upgrade", self.problem)
+        elif self.journal is not None:
+            yield from self.journal.symptoms()
+
+    def rows(self) -> Iterator[ProtectionRow]:
+        if (journal := self.journal) is not None:
+            yield ProtectionRow(
+                subject="upgrade",
+                ok=not any(journal.symptoms()),
+                last_success=journal.updated if journal.state == "done" else None,
+                detail=f"to {journal.target.version}: {journal.state}",
+            )
+
+
+def connect(context: FeatureContext) -> Feature:
     """Return the feature's commands, tasks and reports."""
-    return Feature()
+    watcher = _JournalWatcher(context.folder.path)
+    return Feature(monitoring=MonitoringSource(symptoms=watcher.symptoms, rows=watcher.rows), tasks=(watcher.run,))

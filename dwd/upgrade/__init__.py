@@ -1,1 +1,1 @@
-"""Upgrades between releases: the cluster version and its finalization."""
+"""Upgrades between releases: rolling restarts, the cluster version and its finalization."""

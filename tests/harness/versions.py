@@ -1,10 +1,15 @@
 """Volumes at the baseline cluster version, and the released code that wrote them."""
 
+import json
 import os
+import shutil
 import subprocess
 import sys
+import sysconfig
+import tomllib
+import venv
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import attrs
 import pytest
@@ -16,6 +21,7 @@ from dwd.model.cluster_version import BASELINE
 
 RELEASE_COMMIT: Final = "5e3475f"
 _ROOT: Final = Path(__file__).resolve().parents[2]
+PLAIN_ENVIRONMENT: Final = {"PATH": os.environ["PATH"], "LC_ALL": "C.UTF-8"}  # no fork server and no test timers
 
 
 def create_baseline_volume(data: Path) -> None:
@@ -39,15 +45,15 @@ class Release:
     path: Path
 
     @classmethod
-    def extract(cls, path: Path) -> "Release":
-        """Extract it into a directory, or skip the test if the clone lacks the commit."""
+    def extract(cls, path: Path, *more: str) -> "Release":
+        """Extract dwd and `more` paths into a directory, or skip the test if the clone lacks the commit."""
         git = ["git", "-C", str(_ROOT)]
         found = subprocess.run(
             [*git, "cat-file", "-e", f"{RELEASE_COMMIT}^{{commit}}"], check=False, capture_output=True
         )
         if found.returncode:
             pytest.skip(f"the released commit {RELEASE_COMMIT} is not in this clone; fetch the full history")
-        archive = subprocess.run([*git, "archive", RELEASE_COMMIT, "dwd"], check=True, capture_output=True)
+        archive = subprocess.run([*git, "archive", RELEASE_COMMIT, "dwd", *more], check=True, capture_output=True)
         subprocess.run(["tar", "-x", "-C", str(path)], input=archive.stdout, check=True)
         return cls(path)
 
@@ -78,3 +84,61 @@ class Release:
 
 def _argv(arguments: tuple[object, ...]) -> list[str]:
     return [sys.executable, "-m", "dwd", *map(str, arguments)]
+
+
+@attrs.frozen
+class Installation:
+    """A virtual environment with its own dwd and dwfs. It shares the dependencies of the tests."""
+
+    prefix: Path
+    version: str
+
+    @classmethod
+    def of_release(cls, prefix: Path) -> "Installation":
+        """Install the previous release."""
+        source = prefix.with_name(prefix.name + "-source")
+        source.mkdir()
+        Release.extract(source, "dwfs", "pyproject.toml")
+        return cls.of_source(prefix, source)
+
+    @classmethod
+    def of_source(cls, prefix: Path, source: Path = _ROOT, *, version: str = "", flaw: str = "") -> "Installation":
+        """Install a source tree, by default this one. `flaw` is code to append to dwd.daemon.app."""
+        venv.create(prefix, symlinks=True)
+        packages = Path(sysconfig.get_path("purelib", vars={"base": str(prefix)}))
+        version = version or tomllib.loads((source / "pyproject.toml").read_text())["project"]["version"]
+        write_distribution(packages, source, version)
+        if flaw:
+            with (packages / "dwd/daemon/app.py").open("a") as module:
+                module.write(flaw)
+        return cls(prefix, version)
+
+    @property
+    def python(self) -> Path:
+        """Its interpreter."""
+        return self.prefix / "bin/python"
+
+    def run(self, *arguments: object) -> subprocess.CompletedProcess[str]:
+        """Run its interpreter to completion."""
+        argv = [str(self.python), *map(str, arguments)]
+        return subprocess.run(
+            argv, cwd="/", env=PLAIN_ENVIRONMENT, capture_output=True, text=True, timeout=600, check=False
+        )
+
+    def dwd(self, verb: str, data: Path, *arguments: object, status: int | None = 0) -> dict[str, Any]:
+        """Run an admin command, check its exit status unless that is None, and return its JSON output."""
+        done = self.run("-m", "dwd", *verb.split(), "--json", "--data", data, *arguments)
+        assert status in {None, done.returncode}, (done.returncode, done.stdout, done.stderr)
+        report: dict[str, Any] = json.loads(done.stdout)
+        return report
+
+
+def write_distribution(packages: Path, source: Path, version: str) -> Path:
+    """Lay out the packages of a source tree as pip would, and return their metadata directory."""
+    for name in ("dwd", "dwfs"):
+        shutil.copytree(source / name, packages / name)
+    (packages / "dependencies.pth").write_text(sysconfig.get_path("purelib") + "\n")
+    metadata = packages / f"datawarehouse_fs-{version}.dist-info"
+    metadata.mkdir()
+    (metadata / "METADATA").write_text(f"Metadata-Version: 2.1\nName: datawarehouse-fs\nVersion: {version}\n")
+    return metadata

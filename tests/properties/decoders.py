@@ -67,6 +67,7 @@ from tests.properties.seals import (
     WAL_RECORD,
     WORDS,
 )
+from tests.properties.upgrade_decoders import upgrades
 from tests.properties.valid import encoded
 from tests.unit.wire import test_peer_messages
 
@@ -434,6 +435,7 @@ DECODERS: Final = tuple(
             *looks(),
             *over_http(),
             *backups(),
+            *upgrades(),
         ),
         key=lambda one: one.name,
     )

@@ -1,0 +1,1 @@
+"""The pure parts of rolling upgrades: the journal and the checks."""

@@ -1,0 +1,1 @@
+"""Drivers for rolling upgrades: installations, processes and files."""

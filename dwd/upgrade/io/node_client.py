@@ -1,0 +1,84 @@
+"""Questions to a node's daemon. They use only admin commands that every release has."""
+
+from pathlib import Path
+from typing import Protocol, TypeVar
+
+import attrs
+
+from dwd.host.data_dir import read_identity
+from dwd.model.errors import NotFound, Unreachable
+from dwd.upgrade.core import checks
+from dwd.upgrade.core.journal import Build, NodePlan
+from dwd.upgrade.io import builds, processes
+from dwd.wire.admin.cluster import NODE_LS, NODE_OK_TO_STOP, NodeListReport, NodeListRequest, OkToStopRequest
+from dwd.wire.admin.command import AdminCommand, Request
+from dwd.wire.admin.health import HEALTH, HealthReport, HealthRequest
+from dwd.wire.admin.overview import TOP, TopRequest
+from dwd.wire.admin.registry import STATUS, StatusRequest
+from dwd.wire.admin.reports import Report, StatusReport
+
+ReportT = TypeVar("ReportT", bound=Report)
+
+
+class Ask(Protocol):
+    """A client for admin sockets."""
+
+    def __call__(self, data: Path, command: AdminCommand[Request, ReportT], request: Request) -> ReportT:
+        """Run a command in a data directory's daemon. Raises Unreachable if it does not respond or refuses."""
+
+
+@attrs.frozen
+class NodeClient:
+    """One node on this host. Every method that asks the daemon raises Unreachable."""
+
+    data: Path
+    ask: Ask
+
+    def identity(self) -> tuple[bytes, int, int]:
+        """Return the volume, the node id and the cluster version that the node's files require. Raises DwError."""
+        identity = read_identity(self.data) if self.data.is_dir() else None
+        if identity is None:
+            raise NotFound(f"data directory {self.data} contains no volume")
+        return identity.volume, identity.node, identity.version
+
+    def status(self) -> StatusReport:
+        """Return the daemon's status."""
+        return self.ask(self.data, STATUS, StatusRequest())
+
+    def health(self) -> HealthReport:
+        """Return the active health codes."""
+        return self.ask(self.data, HEALTH, HealthRequest())
+
+    def members(self) -> NodeListReport | None:
+        """Return the leader's view of the cluster, or None for a node that has no peers."""
+        if not (self.data / "cluster").is_dir():
+            return None
+        report = self.ask(self.data, NODE_LS, NodeListRequest())
+        if report.leader != report.answered_by:
+            raise Unreachable("the cluster has no leader")
+        return report if sum(one.standing != "removed" for one in report.nodes) > 1 else None
+
+    def latest_backup(self) -> int | None:
+        """Return the time of the latest backup, if one is recorded."""
+        rows = self.ask(self.data, TOP, TopRequest()).data_protection
+        return next((one.last_success for one in rows if one.subject == "backup"), None)
+
+    def stop_problem(self, node: NodePlan) -> str:
+        """Return why the cluster cannot spare the node now, or "" if it can."""
+        members = self.members()
+        if members is None:
+            return ""
+        report = self.ask(self.data, NODE_OK_TO_STOP, OkToStopRequest(node=(node.name,)))
+        return "; ".join(report.reasons) or checks.absent_peers(members, node.id)
+
+    def health_problem(self, node: NodePlan, commit: int) -> str:
+        """Return why a restarted node is not healthy, or "" if it is."""
+        return checks.unhealthy(node, self.status(), self.health(), commit)
+
+    def serving_pid(self, node: NodePlan, build: Build) -> int | None:
+        """Return the daemon's process id if it runs this build, under its supervisor if it had one. Raises DwError."""
+        status = self.status()
+        process = processes.inspect(status.pid)
+        if status.version != build.version or (node.launch.supervised and not process.launch.supervised):
+            return None
+        return status.pid if builds.running_build(process).is_at(build) else None
