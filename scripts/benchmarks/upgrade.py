@@ -20,6 +20,7 @@ from tests.harness.versions import PLAIN_ENVIRONMENT, Installation
 from tests.recovery.rolling import mount, peers, start_cluster, under_load
 
 _POLL_S: Final = 0.05
+_REST_S: Final = 0.1
 _WARM_UP_S: Final = 3.0
 
 
@@ -49,7 +50,7 @@ def measure(root: Path) -> dict[str, float]:
         start_cluster(cluster, old)
         for machine in cluster.machines:
             mount(machine, old)
-        with under_load([machine.path for machine in cluster.machines]) as load:
+        with under_load([machine.path for machine in cluster.machines], _REST_S) as load:
             time.sleep(_WARM_UP_S)
             periods = _upgrade(cluster, new)
         load.verify(cluster.machines[0].path)

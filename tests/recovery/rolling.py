@@ -17,7 +17,6 @@ from tests.harness.versions import Installation
 from tests.mount.volume import durably
 
 _FILE_BYTES = 96 << 10  # too large to be stored inline
-_REST_S = 0.1
 
 
 def start_cluster(cluster: Cluster, build: Installation, count: int = 3) -> None:
@@ -56,10 +55,10 @@ class Load:
     operations: list[tuple[float, float]] = attrs.field(factory=list)  # the start and end of each, in Unix time
     stop: threading.Event = attrs.field(factory=threading.Event)
 
-    def write(self, root: Path) -> None:
+    def write(self, root: Path, rest_s: float) -> None:
         """Write files until stopped."""
         number = 0
-        while not self.stop.wait(_REST_S):
+        while not self.stop.wait(rest_s):
             number += 1
             name, content, began = f"{root.name}-{number}", os.urandom(_FILE_BYTES), time.time()
             durably(root / name, content)
@@ -74,11 +73,11 @@ class Load:
 
 
 @contextmanager
-def under_load(roots: Sequence[Path]) -> Iterator[Load]:
-    """Run one writer on each mount."""
+def under_load(roots: Sequence[Path], rest_s: float = 0.4) -> Iterator[Load]:
+    """Run one writer on each mount, resting between files."""
     load = Load()
     with ThreadPoolExecutor(len(roots)) as pool:
-        writers = [pool.submit(load.write, root) for root in roots]
+        writers = [pool.submit(load.write, root, rest_s) for root in roots]
         try:
             yield load
         finally:

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from dwd.model.errors import BadConfig, DwError, NotSafe, VolumeMismatch
 from dwd.upgrade.core import checks
 from dwd.upgrade.core.journal import UNFINISHED, Build, Journal, NodePlan
-from dwd.upgrade.io import builds, processes
+from dwd.upgrade.io import builds, journal_files, processes
 from dwd.upgrade.io.node_client import Ask, NodeClient
 from dwd.wire.admin.upgrade import CheckResultName, UpgradeCheckRow
 
@@ -83,13 +83,21 @@ def plan(clients: Sequence[NodeClient], earlier: Journal | None, find_target: Ca
         target = find_target(earlier.nodes[0])
         if target.is_at(earlier.target) and target.version == earlier.target.version:
             known = {one.data for one in earlier.nodes}
-            added = (survey(one) for one in clients if str(one.data) not in known)
+            added = (_upgraded_earlier(one, target) or survey(one) for one in clients if str(one.data) not in known)
             return replace(earlier, nodes=(*earlier.nodes, *added))
         if earlier.state in UNFINISHED:
             raise NotSafe(f"the upgrade to {earlier.target.prefix} is unfinished; run `dwd upgrade rollback` first")
     nodes = tuple(map(survey, clients))
     version = max(version for _, _, version in identities)
     return Journal(run=secrets.token_hex(8), cluster_version=version, target=find_target(nodes[0]), nodes=nodes)
+
+
+def _upgraded_earlier(client: NodeClient, target: Build) -> NodePlan | None:
+    """Return a node's entry in a separate run to the same build, which knows what to roll it back to."""
+    own = journal_files.current_journal(client.data)
+    if own is None or own.target != target or own.state not in {*UNFINISHED, "done"}:
+        return None
+    return next((one for one in own.nodes if one.data == str(client.data)), None)
 
 
 def run_checks(journal: Journal, ask: Ask, *, force: bool) -> Iterator[UpgradeCheckRow]:

@@ -63,6 +63,7 @@ class Rollout:
         if pid is None or (node.restart_command and not node.previous.is_at(target)):
             self._switch(node, target, node.previous, gated=node.step != "switching" or self._is_healthy(node))
         else:
+            switch.select(node, target)
             self._verify(node, target, None)
         self._record(self.journal.with_step(node, "upgraded"))
 
@@ -81,25 +82,24 @@ class Rollout:
             self.check_reversible()
             self._record(replace(self.journal, state="rolling-back"))
             for node in self._in_order():
-                self._restore(node)
+                self._restore(node, has_failed=automatic and node.step == "switching")
         except DwError as failure:
             problem = "; ".join(filter(None, (self.journal.problem, f"the rollback stopped: {failure}")))
             self._record(replace(self.journal, problem=problem))
         else:
             self._record(replace(self.journal, state="failed" if automatic else "rolled-back"))
 
-    def _restore(self, node: NodePlan) -> None:
+    def _restore(self, node: NodePlan, *, has_failed: bool) -> None:
         if node.step == "pending" and not (node.link and processes.daemons(Path(node.data))):
             return  # with a shared link, a supervisor may have restarted an untouched node in the new build
         is_untouched = node.step in {"pending", "restored"} or not node.restart_command
         if is_untouched and self._serving(node, node.previous) is not None:
             if node.step in {"pending", "restored"}:
                 return
-            journal_files.select(node, node.previous)
-            switch.point_link(node, node.previous)
+            switch.select(node, node.previous)
             self._verify(node, node.previous, None)
         else:
-            gated = node.step in {"pending", "upgraded"} and self._is_healthy(node)
+            gated = not has_failed and self._is_healthy(node)
             self._switch(node, node.previous, self.journal.target, gated=gated)
         self._record(self.journal.with_step(node, "restored"))
 

@@ -4,10 +4,11 @@ Usage: PYTHON -P standby.py serve OPTION...
 
 It runs in the installation being switched to, which may be any release, so it imports nothing else from this one.
 Standard input is a socket. The script sends one byte once the daemon is loaded, and then reads a JSON line with the
-lock file and the processes to stop. If the socket closes first, it exits without changing anything. Otherwise it
+data directory and the processes to stop. If the socket closes first, it exits without changing anything. Otherwise it
 completes the switch even if `dwd upgrade` is killed, so the node is not left without a daemon.
 
-Loading first shortens the pause, and lets this process take the lock before a daemon that a mount starts.
+Loading first shortens the pause. Mounts that reconnect during the switch are kept waiting, because a mount that finds
+nobody listening starts a daemon of its own release.
 """
 
 import fcntl
@@ -18,13 +19,18 @@ import json
 import os
 import select
 import signal
+import socket
 import sys
+import threading
 import time
-from collections.abc import Sequence
-from contextlib import suppress
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 _POLL_S = 0.005
+_HOLD_S_MAX = 20.0
+_MOUNTS_MAX = 256  # any others retry by themselves
+_MOUNT_SOCKET = "mount.sock"
 
 
 def _signal(processes: Sequence[int], number: int) -> None:
@@ -46,13 +52,48 @@ def _wait_for_release(lock: int, processes: Sequence[int], seconds: float) -> bo
     return False
 
 
-def _replace(path: str, pids: Sequence[int], stop_s: float) -> None:
+@contextmanager
+def _holding_mounts(folder: int) -> Iterator[None]:
+    """Take the place of the mount socket, and keep the mounts that connect waiting until the daemon listens."""
+    address = f"/proc/self/fd/{folder}/{_MOUNT_SOCKET}"  # short enough for any directory
+    held: list[socket.socket] = []
+    with socket.socket(socket.AF_UNIX) as listener:
+        try:
+            Path(address).unlink(missing_ok=True)
+            listener.bind(address)
+            Path(address).chmod(0o600)
+            listener.listen(_MOUNTS_MAX)
+        except OSError as error:
+            sys.stderr.write(f"cannot hold the mounts during the switch, which lengthens their pause: {error}\n")
+        listener.setblocking(False)  # noqa: FBT003
+        yield
+        with suppress(OSError):  # no more are waiting
+            for _ in range(_MOUNTS_MAX):
+                held.append(listener.accept()[0])  # noqa: PERF401
+    threading.Thread(target=_release_mounts, args=(folder, address, held), daemon=True).start()
+
+
+def _release_mounts(folder: int, address: str, held: Sequence[socket.socket]) -> None:
+    deadline = time.monotonic() + _HOLD_S_MAX
+    while held and time.monotonic() < deadline:
+        with socket.socket(socket.AF_UNIX) as probe:
+            if not probe.connect_ex(address):
+                break
+        time.sleep(_POLL_S)
+    for connection in held:
+        connection.close()
+    os.close(folder)
+
+
+def _replace(data: str, pids: Sequence[int], stop_s: float) -> None:
     """Stop the processes, and kill those that take too long."""
     processes = []
     for pid in pids:
         with suppress(ProcessLookupError):
             processes.append(os.pidfd_open(pid))
-    with Path(path).open("rb") as lock:
+    if not processes:
+        return
+    with Path(data, "lock").open("rb") as lock, _holding_mounts(os.open(data, os.O_RDONLY | os.O_DIRECTORY)):
         for number in (signal.SIGTERM, signal.SIGKILL):
             _signal(processes, number)
             if _wait_for_release(lock.fileno(), processes, stop_s):

@@ -52,8 +52,8 @@ def take_over(node: NodePlan, build: Build, leaving: Build, gate: Callable[[], N
             if not ours.recv(1):
                 raise Fault(f"version {build.version} exited while loading; see {log_of(node)}")
             gate()
-            _select(node, build)
-            ours.sendall(json.dumps([str(data / "lock"), processes.daemons(data), _STOP_S_MAX]).encode() + b"\n")
+            select(node, build)
+            ours.sendall(json.dumps([node.data, processes.daemons(data), _STOP_S_MAX]).encode() + b"\n")
         except OSError as error:
             raise Fault(f"version {build.version} could not be started: {error}") from error
         on_failure.pop_all()
@@ -66,7 +66,7 @@ def restart(node: NodePlan, build: Build, strays: Sequence[int]) -> None:
     Raises:
         Fault: the command failed.
     """
-    _select(node, build)
+    select(node, build)
     _stop(Path(node.data), strays)
     command = shlex.join(node.restart_command)
     try:
@@ -96,13 +96,13 @@ def _stop(data: Path, pids: Sequence[int]) -> None:
             time.sleep(_POLL_S)
 
 
-def _select(node: NodePlan, build: Build) -> None:
-    """Make later starts of the daemon run a build."""
+def select(node: NodePlan, build: Build) -> None:
+    """Make later starts of the daemon run a build. Raises StoreFailed."""
     journal_files.select(node, build)
-    point_link(node, build)
+    _point_link(node, build)
 
 
-def point_link(node: NodePlan, build: Build) -> None:
+def _point_link(node: NodePlan, build: Build) -> None:
     """Atomically and durably point the node's link, if it has one, at a build. Raises StoreFailed."""
     if not node.link:
         return
