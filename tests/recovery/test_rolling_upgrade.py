@@ -174,8 +174,8 @@ def _finalize_with_a_crash(machine: Machine, new: Installation) -> None:
     assert new.dwd("upgrade finalize", machine.data, "--yes")["changed"]
 
 
-def test_a_standalone_node_keeps_its_settings_and_rolls_back(
-    clusters: Callable[[], Cluster], home: Path, old: Installation, new: Installation, flawed: Installation
+def test_a_standalone_node_keeps_its_settings(
+    clusters: Callable[[], Cluster], home: Path, old: Installation, new: Installation
 ) -> None:
     machine = clusters().machine()
     log, data = machine.root / "n1.log", machine.data
@@ -190,19 +190,26 @@ def test_a_standalone_node_keeps_its_settings_and_rolls_back(
     assert (report["state"], "a_missing_dependency" in report["problem"]) == ("blocked", True)
     assert machine.pid == machine.daemon.pid
 
-    data.with_suffix(".flaw").write_text("hangs")
-    assert _kill_at(3, new, "start", machine, "--to", flawed.prefix)
-    machine.daemon.wait(60)
-    assert new.dwd("upgrade start", data, status=3)["error"]["code"] == "not-safe"  # another target
-    report = new.dwd("upgrade start", data, "--to", flawed.prefix, "--timeout", "4s", *_QUICK, status=1)
-    assert (report["state"], "not healthy after 4 s" in report["problem"]) == ("failed", True), report
-
     assert new.dwd("upgrade start", data, *_QUICK)["state"] == "done"
     process = Path(f"/proc/{machine.pid}")
     assert b"KEPT=a b\0" in (process / "environ").read_bytes()
     assert (process / "cmdline").read_bytes().endswith(b"serve\0--data\0n1\0--log-format\0json\0--existing\0")
     assert ((process / "cwd").readlink(), (process / "fd/2").readlink()) == (machine.root, log)
     assert str(new.python) in daemon_command(data)
+
+
+@pytest.mark.long
+def test_a_build_that_hangs_is_rolled_back(
+    clusters: Callable[[], Cluster], old: Installation, new: Installation, flawed: Installation
+) -> None:
+    machine = _standalone(clusters(), old)
+    data, pid = machine.data, machine.pid
+    data.with_suffix(".flaw").write_text("hangs")
+    assert _kill_at(3, new, "start", machine, "--to", flawed.prefix)
+    wait_until(lambda: not is_alive(pid), "the old daemon has stopped")
+    assert new.dwd("upgrade start", data, status=3)["error"]["code"] == "not-safe"  # another target
+    report = new.dwd("upgrade start", data, "--to", flawed.prefix, "--timeout", "4s", *_QUICK, status=1)
+    assert (report["state"], "not healthy after 4 s" in report["problem"]) == ("failed", True), report
 
     assert new.dwd("upgrade rollback", data, "--yes", *_QUICK)["state"] == "rolled-back"
     assert _versions(machine) == [old.version]
@@ -276,7 +283,7 @@ def test_hosts_that_upgrade_at_the_same_time_take_turns(
     start_cluster(cluster, old)
     first, _, third = machines = cluster.machines
     third.stop()
-    assert "1 of 3 voters would remain" in new.dwd("upgrade preflight", first.data, status=1)["problem"]
+    assert "availability: 1 of 3 voters" in new.dwd("upgrade preflight", first.data, status=1)["problem"]
     old.dwd("serve", third.data, "--background")
     with ThreadPoolExecutor() as pool:
         runs = [pool.submit(new.dwd, "upgrade start", one.data, *_QUICK) for one in machines]
