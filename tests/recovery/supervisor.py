@@ -1,13 +1,16 @@
 """A stand-in for a service manager.
 
 `supervisor.py run CONTROL COMMAND...` runs a command as systemd would, until it is terminated.
-`supervisor.py restart CONTROL` stops the command, starts it again and returns.
+`supervisor.py restart CONTROL` stops the command, starts it again and returns. It is not started while the file
+CONTROL.delay exists.
 """
 
 import signal
 import socket
 import subprocess
 import sys
+import time
+from pathlib import Path
 
 
 def _run(control: socket.socket, command: list[str]) -> None:
@@ -23,6 +26,9 @@ def _run(control: socket.socket, command: list[str]) -> None:
         finally:
             service.terminate()
             service.wait()
+        delay = Path(control.getsockname() + ".delay")
+        while delay.exists():
+            time.sleep(0.05)
 
 
 if __name__ == "__main__":

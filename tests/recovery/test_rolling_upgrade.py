@@ -6,6 +6,7 @@ import shutil
 import signal
 import subprocess
 import sys
+import threading
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -17,6 +18,7 @@ from dwd.host.data_dir import read_identity
 from dwd.host.installation import daemon_command
 from dwd.upgrade.io.processes import daemons
 from tests.cluster.machines import Cluster, Machine
+from tests.harness.sizes import sampled
 from tests.harness.versions import PLAIN_ENVIRONMENT, Installation, write_distribution
 from tests.mount.volume import NOBODY, ROOT, is_alive, wait_until
 from tests.recovery.rolling import mount, peers, start_cluster, under_load
@@ -219,9 +221,23 @@ def test_a_build_that_hangs_is_rolled_back(
     assert old.version.encode() in selected.stdout
 
 
-@pytest.mark.parametrize("flaw", [False, pytest.param(True, marks=pytest.mark.long)])
+def _delay_until_displaced(machine: Machine, delay: Path) -> None:
+    """Keep the supervisor from starting the daemon again until another one has its place."""
+    first = machine.pid
+
+    def release() -> None:
+        try:
+            wait_until(lambda: not is_alive(first) and machine.is_there, "the mount has started a daemon")
+        finally:
+            delay.unlink()
+
+    delay.touch()
+    threading.Thread(target=release).start()
+
+
+@pytest.mark.parametrize("trouble", sampled(["", "broken build", "the mount starts a daemon first"], 3))
 def test_a_supervised_daemon_is_switched_through_its_link(
-    clusters: Callable[[], Cluster], old: Installation, new: Installation, flawed: Installation, flaw: bool
+    clusters: Callable[[], Cluster], old: Installation, new: Installation, flawed: Installation, trouble: str
 ) -> None:
     machine = clusters().machine()
     link, control = machine.root / "current", machine.root / "control-n1"
@@ -242,10 +258,12 @@ def test_a_supervised_daemon_is_switched_through_its_link(
             mount(machine, old)
             assert "service manager" in new.dwd("upgrade preflight", machine.data, status=1)["problem"]
             with under_load([machine.path]) as load:
-                if flaw:
+                if trouble == "broken build":
                     machine.data.with_suffix(".flaw").write_text("dies")
                     new.dwd("upgrade start", machine.data, "--to", flawed.prefix, *options, "--timeout", "9s", status=1)
                     assert_runs(old)
+                elif trouble:
+                    _delay_until_displaced(machine, control.with_suffix(".delay"))
                 new.dwd("upgrade start", machine.data, *options)
                 assert_runs(new)
                 new.dwd("upgrade rollback", machine.data, *_QUICK)
@@ -322,3 +340,14 @@ def test_root_upgrades_the_daemon_of_another_user(clusters: Callable[[], Cluster
         lambda: f"to {new.version}" in str(machine.ask("top")["data_protection"]), "the daemon has read the journal"
     )
     assert _FAILED not in _codes(machine)
+
+
+@pytest.mark.long
+def test_two_nodes_need_force(clusters: Callable[[], Cluster], old: Installation, new: Installation) -> None:
+    cluster = clusters()
+    start_cluster(cluster, old, 2)
+    first, second = cluster.machines
+    options = (*peers([second]), *_QUICK)
+    assert new.dwd("upgrade start", first.data, *options, "--dry-run", status=1)["state"] == "blocked"
+    new.dwd("upgrade start", first.data, *options, "--force", "--yes")
+    assert _versions(first, second) == [new.version] * 2

@@ -11,6 +11,7 @@ RunStateName: TypeAlias = Literal["running", "interrupted", "done", "rolling-bac
 StepName: TypeAlias = Literal["pending", "switching", "upgraded", "restoring", "restored"]
 CheckResultName: TypeAlias = Literal["ok", "warning", "failed"]
 
+_FORCE_RISK: Final = "with --force may make the volume unavailable while a node restarts"
 _Force: TypeAlias = Annotated[
     bool, option("proceed even if the volume is unavailable while a node restarts, or a repair is in progress")
 ]
@@ -119,6 +120,16 @@ class UpgradeStartRequest(UpgradePreflightRequest, frozen=True, kw_only=True):
     settle: _Settle = "10s"
     dry_run: _DryRun = False
 
+    @property
+    def endangers(self) -> bool:
+        """True only if --force overrides the safety checks."""
+        return self.force and not self.dry_run
+
+    @property
+    def risk(self) -> str:
+        """The risk of --force."""
+        return _FORCE_RISK
+
 
 class UpgradeRollbackRequest(Request, frozen=True, kw_only=True):
     """Arguments of `dwd upgrade rollback`."""
@@ -127,6 +138,16 @@ class UpgradeRollbackRequest(Request, frozen=True, kw_only=True):
     timeout: _Timeout = "2m"
     settle: _Settle = "10s"
     dry_run: _DryRun = False
+
+    @property
+    def endangers(self) -> bool:
+        """True only if --force overrides the safety checks."""
+        return self.force and not self.dry_run
+
+    @property
+    def risk(self) -> str:
+        """The risk of --force."""
+        return _FORCE_RISK
 
 
 class UpgradeStatusRequest(Request, frozen=True, kw_only=True):
