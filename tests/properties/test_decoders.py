@@ -58,6 +58,9 @@ _ELSEWHERE: Final = {
         f"dwd.cli.backup._{verb}": "what request_of has made of the command line"
         for verb in ("create", "export", "list", "prune", "restore", "verify")
     },
+    "dwd.cli.upgrade._start": "converts a request that was already validated",
+    "dwd.cli.upgrade._rollback": "the same",
+    "dwd.upgrade.io.builds._describe": "the output of our own script",
     "dwd.monitoring.history.History.since": "columns of our own",
 } | dict.fromkeys(
     (
