@@ -14,7 +14,8 @@ from msgspec.structs import asdict, replace
 
 from dwd.cli.admin_client import NotRunning, open_admin
 from dwd.cli.invocation import Invocation, Performer, ask_daemon
-from dwd.host.data_dir import UPGRADE, read_identity
+from dwd.host.data_dir import read_identity
+from dwd.host.installation import UPGRADE
 from dwd.model.cluster_version import BASELINE, NEWEST, features_after
 from dwd.model.errors import DataBusy, Unreachable
 from dwd.wire.admin.command import AdminCommand, Request

@@ -35,6 +35,7 @@ from dwd.codec.mirror_set import MirrorSet, encode_mirror_set
 from dwd.codec.volume_identity import VolumeIdentity, decode_identity, encode_identity
 from dwd.host.devices import device_of
 from dwd.host.durable_files import make_directories, read_small, replace_file, sync_directory, sync_names
+from dwd.host.installation import UPGRADE
 from dwd.model.errors import CorruptIdentity, DataBusy, FormatTooNew, StoreFailed, VolumeMismatch
 from dwd.model.escaping import shown_name
 from dwd.ports import BrickSpace
@@ -45,7 +46,6 @@ MUTES: Final = "mutes"  # see dwd.daemon.operator_files
 DIVERGED: Final = "diverged"  # see dwd.metastore.diverged_file
 BUDGET: Final = "budget"  # see dwd.daemon.operator_files
 BACKUP_KEY: Final = "backup.key"  # see dwd.backup.io.signing
-UPGRADE: Final = "upgrade"  # see dwd.upgrade.io.journal_files
 HTTP_PORT: Final = "http.port"  # see dwd.net.http_listener
 _IDENTITY: Final = "identity"
 _LOCK: Final = "lock"

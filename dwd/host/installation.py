@@ -5,10 +5,10 @@ import sys
 from pathlib import Path
 from typing import Final
 
-from dwd.host.data_dir import UPGRADE
 from dwd.host.durable_files import read_small
 from dwd.model.errors import BadConfig
 
+UPGRADE: Final = "upgrade"  # in the data directory; see dwd.upgrade.io.journal_files
 SELECTION: Final = "installation"  # in DATA/upgrade: the interpreter and the package directory, one per line
 
 

@@ -5,7 +5,6 @@ creates the volume if necessary. Later starts only recover the existing volume.
 """
 
 import subprocess
-import sys
 from contextlib import suppress
 from typing import Final
 
@@ -13,7 +12,8 @@ import msgspec
 import trio
 
 from dwd.codec.undecodable import UNDECODABLE
-from dwd.model.errors import DataBusy, Fault, Refusal
+from dwd.host.installation import daemon_command
+from dwd.model.errors import BadConfig, DataBusy, Fault, Refusal
 from dwfs.client.handshake import DaemonBusy
 from dwfs.config import MountOptions, VolumeOptions
 from dwfs.starting import environment
@@ -70,7 +70,10 @@ class EmbeddedDaemon:
             raise DaemonNotStarted(
                 f"no daemon is running for {self._volume.data}, and the option noautostart is set; start its service"
             )
-        command = [sys.executable, "-m", "dwd", "serve", "--background", "--json", *self._arguments()]
+        try:
+            command = [*daemon_command(self._volume.data), "serve", "--background", "--json", *self._arguments()]
+        except BadConfig as error:
+            raise DaemonNotStarted(str(error)) from error
         try:
             with trio.fail_after(_START_S_MAX):
                 done = await trio.run_process(

@@ -14,8 +14,10 @@ from pathlib import Path
 import pytest
 
 import dwd as package
+from dwd.host.installation import encode_selection
 from dwd.host.mountinfo import list_mounts
 from tests.mount.volume import (
+    ROOT,
     Mount,
     durably,
     dwd,
@@ -97,6 +99,19 @@ def test_a_restart_on_an_emptied_directory_creates_no_volume(volumes):
     os.kill(volume.pid, signal.SIGCONT)
     durably(volume.path / "more")
     assert (volume.path / "file").read_bytes() == b"kept"
+
+
+def test_a_mount_restarts_the_installation_that_an_upgrade_selected(volumes):
+    volume = volumes()
+    durably(volume.mount() / "file", b"kept")
+    python, used = volume.root / "python", volume.root / "used"
+    python.write_text(f'#!/bin/sh\ntouch "{used}"\nexec "{sys.executable}" "$@"\n')
+    python.chmod(0o755)
+    (volume.data / "upgrade").mkdir()
+    (volume.data / "upgrade/installation").write_bytes(encode_selection(str(python), str(ROOT)))
+    volume.kill_daemon()
+    durably(volume.path / "more")
+    assert used.exists()
 
 
 def test_a_managed_daemon_is_left_to_its_manager(volumes, processes):

@@ -10,9 +10,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from dwd.host.data_dir import UPGRADE
 from dwd.host.durable_files import create_file, read_small, sync_directory
-from dwd.host.installation import SELECTION, encode_selection
+from dwd.host.installation import SELECTION, UPGRADE, encode_selection
 from dwd.model.errors import CorruptStore, DataBusy, NotTrusted, StoreFailed
 from dwd.upgrade.core.journal import UNFINISHED, Build, Journal, NodePlan, decode_journal, encode_journal
 
