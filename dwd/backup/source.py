@@ -81,14 +81,18 @@ class BackupSource:
             raise first from group
         finally:
             self._running -= 1
-        self._latest = finish.report.created
-        if self._signers.is_available:
-            signer = Signer(finish.public_key, finish.report.created)
-            await self._signers.update(fingerprint(finish.public_key), lambda _: signer)
+        if not finish.temporary:
+            await self._record(finish)
         warnings = (
             f"the mount at {label} did not respond, so its buffered writes are not included" for label in silent
         )
         return msgspec.structs.replace(finish.report, warnings=tuple(warnings))
+
+    async def _record(self, finish: Finish) -> None:
+        self._latest = finish.report.created
+        if self._signers.is_available:
+            signer = Signer(finish.public_key, finish.report.created)
+            await self._signers.update(fingerprint(finish.public_key), lambda _: signer)
 
     async def _connected(self, show: ShowProgress) -> trio.SocketStream:
         async with self._offering, self._offer() as listener:

@@ -60,7 +60,7 @@ def _volume_keys(data: Path) -> list[bytes]:
     return keys
 
 
-def _signers(key: str, data: Path | None) -> frozenset[str] | None:
+def accepted_signers(key: str, data: Path | None) -> frozenset[str] | None:
     """Return the pinned signers: those of --key, otherwise those of the volume in `data`, otherwise None."""
     from dwd.backup.core.manifest import fingerprint
     from dwd.backup.io.signing import pinned_signers
@@ -90,7 +90,7 @@ def _verify(invocation: Invocation) -> Report:
     return verify(
         _path(request.target),
         backup=request.backup,
-        signers=_signers(request.key, invocation.data),
+        signers=accepted_signers(request.key, invocation.data),
         max_age_s=parse_duration(request.max_age) if request.max_age else 0,
         show=invocation.show,
     )
@@ -101,7 +101,7 @@ def _restore(invocation: Invocation) -> Report:
 
     request = msgspec.convert(invocation.request, commands.BackupRestoreRequest)
     options = ServeOptions(invocation.data, request.bricks, tuple(map(Path, request.brick)), request.protection or None)
-    signers = _signers(request.key, None)
+    signers = accepted_signers(request.key, None)
     return restore(_path(request.target), options, backup=request.backup, signers=signers, show=invocation.show)
 
 
@@ -119,7 +119,7 @@ def _prune(invocation: Invocation) -> Report:
         within_s=parse_duration(request.keep_within) if request.keep_within else 0,
     )
     wait_s = parse_duration(request.wait)
-    with open_repository(_path(request.target), _signers(request.key, invocation.data), streams=False) as repository:
+    with open_repository(_path(request.target), accepted_signers(request.key, invocation.data), streams=False) as repository:
         return prune(repository, rules, request.remove, invocation.show, wait_s, dry_run=request.dry_run)
 
 
@@ -138,7 +138,7 @@ def _export(invocation: Invocation) -> Report:
         output = os.fdopen(os.dup(_STDOUT), "wb") if to_stdout else output_file(Path(_path(request.file)))
         if to_stdout:
             os.dup2(_STDERR, _STDOUT)  # the report must not become part of the stream
-        signers = _signers(request.key, invocation.data)
+        signers = accepted_signers(request.key, invocation.data)
         with open_repository(_path(request.target), signers, streams=False) as repository, output as file:
             return export(repository, request.backup, file, invocation.show)
 

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Final
 
 import msgspec
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from dwd.backup.core.source_protocol import (
     CHECKPOINT_NAME,
@@ -99,8 +100,13 @@ class _SegmentSource:
         return received
 
 
-def create(data: Path, location: str, request: BackupCreateRequest, show: ShowProgress) -> BackupCreateReport | Failed:
-    """Back up the volume that a running daemon serves. Raises Refusal, Fault."""
+def create(
+    data: Path, location: str, request: BackupCreateRequest, show: ShowProgress, *, temporary: bool = False
+) -> BackupCreateReport | Failed:
+    """Back up the volume that a running daemon serves. Raises Refusal, Fault.
+
+    A `temporary` copy is signed with a throwaway key, and the volume does not record it as a backup.
+    """
     wait_s = parse_duration(request.wait)
     with open_admin(data) as connection:  # the target is not touched unless the daemon will serve this caller
         if isinstance(refused := connection.call(BACKUP_KEY, BackupKeyRequest(), show), Failed):
@@ -112,7 +118,7 @@ def create(data: Path, location: str, request: BackupCreateRequest, show: ShowPr
         repository = stack.enter_context(open_repository(location, streams=False, create=True))
         check_volume(repository, identity)
         stack.enter_context(repository.locked(wait_s, exclusive=False))
-        key = signing_key(data)
+        key = Ed25519PrivateKey.generate() if temporary else signing_key(data)
         call = _AdminCall(stack.enter_context(open_admin(data)), request)
         show(Progress(0, 0, "", "writing a checkpoint"))
         created_ns = time.time_ns()
@@ -130,7 +136,7 @@ def create(data: Path, location: str, request: BackupCreateRequest, show: ShowPr
                 raise
             return outcome
         with suppress(_Disconnected):  # the backup is complete even if the daemon cannot record it
-            source.send(Finish(key.public_key().public_bytes_raw(), report))
+            source.send(Finish(key.public_key().public_bytes_raw(), report, temporary))
         outcome = call.wait_ended()
         return outcome if isinstance(outcome, BackupCreateReport) else report
 

@@ -96,7 +96,7 @@ def start_background(data: Path, arguments: list[str]) -> BackgroundDaemon:
                 stdout=output,
                 stderr=output,
                 cwd="/",  # a daemon must not keep a mount busy
-                env=os.environ | {"PYTHONPATH": _search_path()},
+                env=os.environ | {"PYTHONPATH": search_path()},
                 start_new_session=True,
             )
     except OSError as error:
@@ -104,7 +104,7 @@ def start_background(data: Path, arguments: list[str]) -> BackgroundDaemon:
     return BackgroundDaemon(log, None if is_new else start, process)
 
 
-def _search_path() -> str:
+def search_path() -> str:
     """Return a PYTHONPATH that includes this package, which may not be installed."""
     ours = str(Path(dwd.__file__ or "").parent.parent)
     return os.pathsep.join(filter(None, (ours, os.environ.get("PYTHONPATH"))))

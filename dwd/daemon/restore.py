@@ -29,7 +29,7 @@ from dwd.codec.volume_identity import VolumeIdentity, decode_identity, encode_id
 from dwd.daemon.config import CONFIG_NAME, ServeOptions, keep_choices, with_config
 from dwd.daemon.create_volume import plan_volume
 from dwd.ec.segment_image import build_shards
-from dwd.host.data_dir import DataDirectory
+from dwd.host.data_dir import DRILLS, RUNBOOKS, DataDirectory
 from dwd.host.durable_files import read_small, replace_file
 from dwd.metastore.mirror import brick_at
 from dwd.metastore.sqlite_file import SqliteFile
@@ -55,7 +55,7 @@ from dwd.wire.admin.backup import BackupRestoreReport
 from dwd.wire.admin.protocol import Progress
 
 _MARKER: Final = "incomplete-restore"
-_HARMLESS: Final = frozenset({"lock", "lost+found", CONFIG_NAME, f"{_MARKER}.new"})
+_HARMLESS: Final = frozenset({"lock", "lost+found", CONFIG_NAME, DRILLS, RUNBOOKS, f"{_MARKER}.new"})
 _BATCH_BYTES: Final = 8 * MIB  # of rows per transaction
 
 

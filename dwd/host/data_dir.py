@@ -16,6 +16,8 @@ bricks/       the bricks, unless they were placed elsewhere
 diverged      marks a replica that diverged and must not be started (dwd.metastore.diverged_file)
 backup.key    the key that signs this node's backups (dwd.backup.io.signing)
 upgrade/      the journal of the latest rolling upgrade, and the installation that it selected
+drills/       the reports of recovery drills (dwd.backup.io.run_records)
+runbooks/     the operator's runbooks, and the runs of all runbooks in history/
 mutes         temporarily muted health findings
 http.port     the most recently used HTTP port
 dwd.sock, mount.sock, dwd.toml, dwd.log, dwfs.log
@@ -46,6 +48,8 @@ MUTES: Final = "mutes"  # see dwd.daemon.operator_files
 DIVERGED: Final = "diverged"  # see dwd.metastore.diverged_file
 BUDGET: Final = "budget"  # see dwd.daemon.operator_files
 BACKUP_KEY: Final = "backup.key"  # see dwd.backup.io.signing
+DRILLS: Final = "drills"
+RUNBOOKS: Final = "runbooks"
 HTTP_PORT: Final = "http.port"  # see dwd.net.http_listener
 _IDENTITY: Final = "identity"
 _LOCK: Final = "lock"
@@ -62,8 +66,8 @@ _OURS: Final = frozenset(
     {
         *(_LOCK, _IDENTITY + ".new", _SET, _SET + ".new", _RESTORED, _RENEWED, _DAMAGED),
         *(_REACH, _REACH + ".new", _SNAPSHOTS, "dwd.toml", "dwd.toml.new", "bricks"),
-        *(BUDGET, BUDGET + ".new", BACKUP_KEY, BACKUP_KEY + ".new"),
         *(UPGRADE, "unshipped", "cluster", "cluster.new"),  # see dwd.security.pki.cluster_dir
+        *(BUDGET, BUDGET + ".new", BACKUP_KEY, BACKUP_KEY + ".new", DRILLS, RUNBOOKS),
         *(DIVERGED, HTTP_PORT, MUTES, MUTES + ".new", ADMIN_SOCKET, MOUNT_SOCKET, "lost+found", *_LOGS),
     }
 )

@@ -33,6 +33,7 @@ class Finish(msgspec.Struct, frozen=True, array_like=True, tag=2):
 
     public_key: bytes
     report: BackupCreateReport
+    temporary: bool = False  # a drill's copy, which the volume must not record as a backup
 
 
 SourceRequest: TypeAlias = ReadSegments | Finish
