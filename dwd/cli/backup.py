@@ -119,7 +119,9 @@ def _prune(invocation: Invocation) -> Report:
         within_s=parse_duration(request.keep_within) if request.keep_within else 0,
     )
     wait_s = parse_duration(request.wait)
-    with open_repository(_path(request.target), accepted_signers(request.key, invocation.data), streams=False) as repository:
+    with open_repository(
+        _path(request.target), accepted_signers(request.key, invocation.data), streams=False
+    ) as repository:
         return prune(repository, rules, request.remove, invocation.show, wait_s, dry_run=request.dry_run)
 
 

@@ -1,0 +1,139 @@
+"""The local history of drills and runbooks: a directory with one JSON file per run. It needs no daemon."""
+
+import fcntl
+import os
+import re
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Final, Generic, TypeVar
+
+import attrs
+import msgspec
+
+from dwd.backup.io.directory_target import file_errors
+from dwd.codec.undecodable import UNDECODABLE
+from dwd.host.data_dir import DRILLS
+from dwd.host.durable_files import make_directories, read_beginning, replace_file
+from dwd.model.errors import CorruptStore, DataBusy
+from dwd.model.units import MIB
+from dwd.wire.admin.drills import DrillListReport, DrillReport, DrillRow
+
+_RECORD_BYTES_MAX: Final = 4 * MIB
+_KEPT_PER_KIND: Final = 25
+_KEPT_MAX: Final = 500
+_FILE_NAME: Final = re.compile(r"([0-9]{1,18})\.json")
+
+T = TypeVar("T")
+
+
+def decode_record(raw: bytes, kind: type[T]) -> T:
+    """Decode one record. Raises CorruptStore."""
+    try:
+        return msgspec.json.decode(raw, type=kind)
+    except UNDECODABLE as error:
+        raise CorruptStore(str(error)) from error
+
+
+@attrs.frozen
+class RunRecords(Generic[T]):
+    """Numbered records. Writers must hold the lock. Methods block, and raise Refusal or Fault for a file error."""
+
+    folder: Path
+    _type: type[T]
+    _kind_of: Callable[[T], str]  # a frequent kind of run must not displace the others
+
+    def _numbers(self) -> list[int]:
+        with file_errors(self.folder):
+            names = os.listdir(self.folder) if self.folder.exists() else []
+        return sorted(int(found[1]) for found in map(_FILE_NAME.fullmatch, names) if found)
+
+    def read(self) -> tuple[dict[str, T], tuple[str, ...]]:
+        """Return the records by id, oldest first, and a warning for each damaged one."""
+        records, warnings = {}, []
+        for number in self._numbers():
+            path = self.folder / f"{number}.json"
+            with file_errors(path), suppress(FileNotFoundError):  # removed by a concurrent run
+                try:
+                    records[str(number)] = decode_record(read_beginning(path, _RECORD_BYTES_MAX), self._type)
+                except CorruptStore as error:
+                    warnings.append(f"{path} is damaged and can be deleted: {error}")
+        return records, tuple(warnings)
+
+    def next_id(self) -> str:
+        """Return the id for a new record."""
+        return str(max(self._numbers(), default=0) + 1)
+
+    def put(self, id_: str, record: T) -> None:
+        """Store a record durably."""
+        path = self.folder / f"{id_}.json"
+        with file_errors(path):
+            replace_file(path, msgspec.json.encode(record))
+            _inherit_owner(path)
+
+    def prune(self) -> None:
+        """Remove the oldest records beyond the limits."""
+        counts: dict[str, int] = {}
+        for place, (id_, record) in enumerate(reversed(self.read()[0].items())):
+            kind = self._kind_of(record)
+            counts[kind] = counts.get(kind, 0) + 1
+            if counts[kind] > _KEPT_PER_KIND or place >= _KEPT_MAX:
+                with file_errors(self.folder):
+                    (self.folder / f"{id_}.json").unlink()
+
+    @contextmanager
+    def locked(self, busy: str) -> Iterator[int]:
+        """Create the directory, lock it and yield the lock's descriptor. Raises DataBusy with the given message."""
+        with file_errors(self.folder):
+            missing = [one for one in (*reversed(self.folder.parents), self.folder) if not one.exists()]
+            make_directories(self.folder)
+            if missing and (missing[0].parent / "identity").exists():
+                for one in missing:
+                    _inherit_owner(one)
+            lock = os.open(self.folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+        try:
+            try:
+                fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            except BlockingIOError:
+                raise DataBusy(busy) from None
+            yield lock
+        finally:
+            os.close(lock)
+
+    def is_locked(self) -> bool:
+        """Return whether a run is in progress."""
+        try:
+            with self.locked(""):
+                return False
+        except DataBusy:
+            return True
+
+
+def _inherit_owner(path: Path) -> None:
+    """Keep what root creates usable by the daemon's user, who runs the scheduled jobs."""
+    if os.geteuid() == 0:
+        parent = path.parent.stat()
+        os.chown(path, parent.st_uid, parent.st_gid, follow_symlinks=False)
+
+
+def drill_records(data: Path) -> RunRecords[DrillReport]:
+    """Return the drill reports of a data directory."""
+    return RunRecords(data / DRILLS, DrillReport, lambda report: report.scenario)
+
+
+def list_drills(data: Path) -> DrillListReport:
+    """Summarize the drill reports of a data directory. Raises Refusal, Fault."""
+    reports, warnings = drill_records(data).read()
+    rows = (
+        DrillRow(
+            id=one.id,
+            scenario=one.scenario,
+            outcome=one.outcome,
+            started=one.started,
+            rpo_seconds=one.rpo_seconds,
+            rto_seconds=one.rto_seconds,
+            problem=next(iter((*one.problems, *one.volume_risks)), ""),
+        )
+        for one in reports.values()
+    )
+    return DrillListReport(drills=tuple(rows), warnings=warnings)
