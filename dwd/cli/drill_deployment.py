@@ -16,7 +16,7 @@ from dwd.cli.child_commands import ChildCommands
 from dwd.cli.drill_risks import ask, unreadable_files
 from dwd.daemon.config import CONFIG_NAME
 from dwd.model.errors import Fault
-from dwd.wire.admin.bricks import BRICK_BALANCE, BrickBalanceRequest
+from dwd.wire.admin.bricks import BRICK_LS, BrickListRequest
 from dwd.wire.admin.cluster import NODE_LS, TOKEN_CREATE, NodeListRequest, TokenCreateRequest
 from dwd.wire.admin.protection import HEAL_STATUS, HealStatusRequest
 from dwd.wire.admin.protocol import Progress
@@ -92,22 +92,26 @@ class Deployment:
         """Wait until all nodes vote and the data has spread so that it survives the loss of these nodes."""
         progress, since = None, time.monotonic()
         while True:
-            nodes = ask(self.node(1), NODE_LS, NodeListRequest())
             heal = ask(self.node(1), HEAL_STATUS, HealStatusRequest())
             self.show(Progress(heal.moved, 0, "bytes", "spreading the data"))
-            obstacle = "its nodes did not all become voters"
-            if not nodes.changing and all(row.role in {"leader", "voter"} and row.bricks for row in nodes.nodes):
+            obstacle = "its nodes and bricks did not all come into service"
+            if self._is_formed():
                 files, some = unreadable_files(self.node(1), lost)
-                if not heal.balancing and heal.healing.state != "healing":
-                    if not files:
-                        return
-                    ask(self.node(1), BRICK_BALANCE, BrickBalanceRequest())
+                if not (files or heal.balancing or heal.healing.state == "healing"):
+                    return
                 obstacle = f"{files} files would not survive, such as {', '.join(some)}" if files else "it is not idle"
             if (now := (heal.moved, heal.upgraded, heal.rebuilt_bytes)) != progress:
                 progress, since = now, time.monotonic()
             elif time.monotonic() - since > _STALLED_S:
                 raise Fault(f"the scratch cluster is not ready for the failure: {obstacle}. {heal.problem}".strip())
             time.sleep(_POLL_S)
+
+    def _is_formed(self) -> bool:
+        nodes = ask(self.node(1), NODE_LS, NodeListRequest())
+        if nodes.changing or not all(row.role in {"leader", "voter"} for row in nodes.nodes):
+            return False
+        views = (ask(self.node(row.id), BRICK_LS, BrickListRequest()).bricks for row in nodes.nodes)
+        return all(sum(row.state == "online" for row in view) == sum(self.layout.bricks) for view in views)
 
     def pid(self, number: int) -> int:
         """Return the process id of a node's daemon."""

@@ -131,8 +131,12 @@ def _existing(path: Path) -> Path:
 
 
 def _space_needed(data: Path, request: DrillRunRequest, backup: str) -> int:
-    """Estimate the space from the running volume. With a backup, that is left until it has been read."""
+    """Estimate the space before anything is copied. The estimate is refined when the copy has been read."""
     if backup:
+        with suppress(DwError), open_repository(backup) as repository:  # the drill's report will name the error
+            manifest = repository.load(repository.choose("")).manifest
+            layout = layout_for(request.lost, parse_protection(manifest.protection))
+            return layout.space_needed(manifest.data_bytes, manifest.inodes, copies=0)
         return 0
     status = ask(data, STATUS, StatusRequest())
     layout = layout_for(request.lost, parse_protection(status.protection))

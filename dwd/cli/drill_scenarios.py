@@ -12,7 +12,7 @@ from dwd.backup.io.scratch_area import remove_tree
 from dwd.backup.io.volume_client import VolumeClient
 from dwd.cli.drill_deployment import Deployment, free_address
 from dwd.cli.drill_risks import ask
-from dwd.wire.admin.bricks import BRICK_LS, BrickListRequest
+from dwd.wire.admin.bricks import BRICK_DRAIN, BRICK_LS, BrickDrainRequest, BrickListRequest
 from dwd.wire.admin.cluster import NODE_LS, NODE_TRANSFER, NodeListRequest, NodeTransferRequest
 from dwd.wire.admin.drills import Scenario
 
@@ -64,6 +64,9 @@ def _node(deployment: Deployment, client: VolumeClient, canary: Canary) -> Failu
 
 
 def _quorum(deployment: Deployment, client: VolumeClient, canary: Canary) -> Failure:
+    deployment.wait_until_safe([])
+    for brick in range(2, deployment.layout.bricks[0] + 1):  # with one brick per node, each node gets a copy
+        ask(deployment.node(1), BRICK_DRAIN, BrickDrainRequest(id=brick))
     _write_through_leader(deployment, client, canary, [1, 2])
     description = "killed two of three nodes, including the leader, and removed their files"
     return Failure(description, partial(deployment.destroy, 1, 2), deployment.node(3), lambda: (deployment.node(3), []))

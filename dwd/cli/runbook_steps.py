@@ -18,6 +18,7 @@ from dwd.wire.admin.protocol import Progress
 
 FINISHED: Final = frozenset({"done", "skipped"})
 _DETAIL_CHARACTERS_MAX: Final = 2000
+_RUNNING: Final = "the daemon is already running"
 _POLL_S: Final = (0.2, 30.0)
 _ATTEMPT_S_MIN: Final = 60.0  # the last attempt of a wait may overrun its timeout by this much
 _PROBLEM_KEYS: Final = ("problem", "problems", "findings", "reasons", "codes", "warning")
@@ -61,9 +62,15 @@ class StepRunner:
             if row.state in FINISHED:
                 result.append(row)
                 continue
+            if checking and self._is_needless_start(step):
+                result.append(replace(row, state="skipped", detail=_RUNNING))
+                continue
             checking = checking and step.command.read_only
             result.append(self._timed(step, row, 0) if checking else replace(row, state="planned", detail=""))
         return result
+
+    def _is_needless_start(self, step: PlannedStep) -> bool:
+        return step.command.name == SERVE and _is_running(Path(self.commands.directory or ".", step.command.data))
 
     def _timed(self, step: PlannedStep, row: StepRow, wait_s: float) -> StepRow:
         began = time.monotonic()
@@ -72,10 +79,10 @@ class StepRunner:
         return replace(row, state=state, detail=detail, seconds=round(time.monotonic() - began, 3))
 
     def _perform(self, step: PlannedStep, wait_s: float) -> tuple[StepState, str]:
+        if self._is_needless_start(step):
+            return "skipped", _RUNNING
         if step.skip_if is not None and not _problem(step.skip_if, self.commands.run(step.skip_if.arguments)):
             return "skipped", "its skip_if condition holds"
-        if step.command.name == SERVE and _is_running(Path(self.commands.directory or ".", step.command.data)):
-            return "skipped", "the daemon is already running"
         began = time.monotonic()
         while True:
             left_s = began + wait_s - time.monotonic()

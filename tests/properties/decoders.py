@@ -54,6 +54,7 @@ from tests.properties.backup_decoders import backups
 from tests.properties.decoder import NATURAL, Decoder
 from tests.properties.decoders_files import files, looks, tables
 from tests.properties.decoders_http import over_http
+from tests.properties.drill_decoders import drills
 from tests.properties.seals import (
     ARMOURED,
     FRAME,
@@ -436,6 +437,7 @@ DECODERS: Final = tuple(
             *over_http(),
             *backups(),
             *upgrades(),
+            *drills(),
         ),
         key=lambda one: one.name,
     )

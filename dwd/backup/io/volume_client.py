@@ -30,7 +30,7 @@ ReplyT = TypeVar("ReplyT")
 
 
 class VolumeClient:
-    """One session at a time. Methods raise Unreachable if the connection fails, and Fault if the daemon reports an error."""
+    """One session at a time. Methods raise Unreachable if the connection fails, and Fault for an error reply."""
 
     def __init__(self) -> None:
         self._socket: socket.socket | None = None
