@@ -55,6 +55,10 @@ _ELSEWHERE: Final = {
     "dwd.backup.source.BackupSource._answer": "sent by our own command, as the daemon's user",
     "dwd.cli.backup_source._SegmentSource.read": "sent by our own daemon",
     **{
+        f"dwd.cli.drills._{verb}": "what request_of has made of the command line"
+        for verb in ("report_drill", "run_drill", "run_runbook", "show_history")
+    },
+    **{
         f"dwd.cli.backup._{verb}": "what request_of has made of the command line"
         for verb in ("create", "export", "list", "prune", "restore", "verify")
     },

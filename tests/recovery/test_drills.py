@@ -144,7 +144,7 @@ def test_an_unsuitable_scratch_directory_is_refused(source, scratch, monkeypatch
         assert cause in source.ask("drill run", "brick", "--scratch", place, check=False)["error"]["message"]
     usage = shutil.disk_usage(scratch)._replace(free=1 << 20)
     monkeypatch.setattr(shutil, "disk_usage", lambda _: usage)
-    with pytest.raises(NoSpace, match="only 1.0 MiB is free"):
+    with pytest.raises(NoSpace, match=r"only 1\.0 MiB is free"):
         drill_run.run_drill(source.data, DrillRunRequest(scenario="brick", scratch=str(scratch)), no_progress)
 
 
