@@ -199,7 +199,7 @@ def _plan_command(command: Command, values: Values, data: Path, secrets: Sequenc
     if {"-h", "--help"} & set(own):
         raise BadConfig("a step cannot ask for help")
     added = ["--json", f"--data={data}"]
-    parsed = _parser().parse_args([*name.split(), *added, *own])
+    parsed = _step_parser().parse_args([*name.split(), *added, *own])
     if parsed.verb != name:
         raise BadConfig("a parameter cannot be part of the command's name")
     request = None if verb is None else request_of(verb, parsed)
@@ -226,7 +226,7 @@ def _is_read_only(verb: AnyAdminCommand, request: Request) -> bool:
 
 
 @cache
-def _parser() -> Parser:
+def _step_parser() -> Parser:
     parser = Parser(prog="dwd")
     commands = parser.add_subparsers(metavar="COMMAND", required=True)
     serve = commands.add_parser(SERVE)
