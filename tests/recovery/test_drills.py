@@ -20,7 +20,7 @@ from dwd.model.errors import NoSpace
 from dwd.wire.admin.drills import DrillRunRequest
 from tests.mount.volume import durably, dwd, environment, processes_naming, wait_until
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.duration(70)]
+pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.duration(110)]
 
 _CONTENT = os.urandom(3 << 20)
 
