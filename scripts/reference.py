@@ -339,6 +339,10 @@ ENVIRONMENT: Final = {
     config.DATA_VARIABLE: (f"`{_DEFAULT_DATA}`", "The data directory when `--data` is omitted."),
     "XDG_RUNTIME_DIR": ("`~/.cache`", "Mount lock files go in `dwfs/` below it. Root always uses `/run/dwfs`."),
     "NOTIFY_SOCKET": ("unset", "Set by [systemd](../guides/systemd.md) to receive readiness and shutdown notices."),
+    "TMPDIR": (
+        "`/var/tmp`",
+        "The scratch space of a drill. Backups also keep temporary files there, or else in `/tmp`.",
+    ),
     "PYTHONPATH": ("unset", "Passed to background processes, with the location of these packages prepended."),
 }
 
