@@ -105,7 +105,8 @@ def plan_drain(
 def plan_spread(segments: Iterable[Segment], candidates: Iterable[Candidate]) -> list[Move]:
     """Plan moves for segments that have more shards in one failure domain than they can afford to lose.
 
-    This affects segments that were written before new nodes or racks were added.
+    Replicas are also spread as evenly as new ones would be, so that each of three nodes gets one of three copies. This
+    affects segments that were written before new nodes or racks were added.
     """
     known = list(candidates)
     takers = TargetSelector(known)
@@ -118,7 +119,10 @@ def plan_spread(segments: Iterable[Segment], candidates: Iterable[Candidate]) ->
 
 def _crowded(segment: Segment, domain: Mapping[BrickId, str], takers: TargetSelector) -> list[int]:
     """Return the indexes of the shards that exceed the limit of their failure domain."""
-    limit = takers.chooser.limit(segment.protection.m)
+    chooser, protection = takers.chooser, segment.protection
+    limit = chooser.limit(protection.m)
+    if protection.k == 1 and chooser.bricks >= protection.width:
+        limit = min(limit, chooser.spread(protection.width))
     there: Counter[str] = Counter()
     crowded = []
     for index, brick in enumerate(segment.bricks):

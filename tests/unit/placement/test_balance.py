@@ -200,6 +200,13 @@ def test_spread_does_what_can_be_done() -> None:
     assert len(plan_spread(copies, there)) == 5
 
 
+def test_three_replicas_are_spread_over_three_nodes() -> None:
+    there, copies = bricks(9, in_domain=3), stored(5, bricks(3), Protection(1, 2))
+    after = moved(copies, MovePlan(tuple(plan_spread(copies, there)), 0, 0, 0))
+    assert {most_in_a_domain(one.bricks, there) for one in after} == {1}
+    assert plan_spread(after, there) == []
+
+
 def test_spread_where_it_means_nothing() -> None:
     """Each brick a domain, all bricks one domain, a mode that survives no loss, shards that are nowhere."""
     segments = stored(5, bricks(6))
