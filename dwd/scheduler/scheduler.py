@@ -20,6 +20,7 @@ from dwd.metadata.metadata import Metadata
 from dwd.model.duration import parse_duration
 from dwd.model.errors import DwError, NameTaken, NotFound, Refusal
 from dwd.model.escaping import shown_text
+from dwd.model.ids import NodeId
 from dwd.model.limits import JOBS_MAX
 from dwd.model.names import check_name
 from dwd.model.schedule import minute_of
@@ -174,7 +175,8 @@ class Scheduler:
         """Make a job due now. Raises NotFound."""
         if name not in self._builtin:
             await self._metadata.refresh()
-        _found(name, self._jobs().get(name))
+        if self._has_no_node(job := _found(name, self._jobs().get(name))):
+            raise Refusal(f"node {job.node} has been removed; add job {name!r} on another node with --replace")
         await self._change(name, partial(jobs.triggered, now=self._now()))
         return JobsReport(jobs=tuple(row for row in self._rows() if row.name == name))
 
@@ -205,6 +207,9 @@ class Scheduler:
         is_runner_alive = job.runner != self._role.node or name in self._running
         state = jobs.state_of(job, self._now(), is_runner_alive=is_runner_alive)
         runner = f"node {job.node}" if job.node else "the leader"
+        problem = f"{runner} has not run it when it was due" if state == "overdue" else job.problem
+        if self._has_no_node(job):
+            state, problem = "failed", f"{runner} has been removed; add the job on another node with --replace"
         return JobRow(
             name=name,
             command=shlex.join(job.command),
@@ -213,8 +218,12 @@ class Scheduler:
             state=state,
             last_success=job.last_success,
             next_run=job.due,
-            problem=f"{runner} has not run it when it was due" if state == "overdue" else job.problem,
+            problem=problem,
         )
+
+    def _has_no_node(self, job: Job) -> bool:
+        node = self._metadata.state.find_node(NodeId(job.node)) if job.node else None
+        return node is not None and not node.is_present
 
     def symptoms(self) -> Iterator[Symptom]:
         """Yield a finding for each job that has failed or is overdue."""

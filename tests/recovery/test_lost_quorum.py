@@ -9,7 +9,7 @@ import pytest
 
 from tests.cluster.machines import Cluster, Machine
 from tests.harness.ports import free_port
-from tests.mount.volume import durably, wait_until
+from tests.mount.volume import durably, dwd, wait_until
 from tests.recovery.test_lost_metadata import command, recover
 
 
@@ -58,6 +58,8 @@ def _lose_quorum(cluster: Cluster, files: Mapping[str, bytes]) -> tuple[Machine,
     leader = cluster.leader()
     assert leader is not None
     survivor, other = (one for one in cluster.machines if one is not leader)
+    job = ("job", "--every", "1d", "--at", "00:00", "--replace", "--", "backup", "verify", cluster.root / "backups")
+    dwd("schedule", "add", "--data", other.data, *job)
     other.mount()
     for name, content in files.items():
         durably(other.path / name, content)
@@ -88,6 +90,8 @@ def test_a_follower_becomes_the_cluster(cluster: Cluster) -> None:
     assert (report["outcome"], len(report["removed_nodes"])) == ("forced", 2)
     assert recover(survivor.data, "--force-new-cluster")["outcome"] == "healthy"
     _start_all(cluster)
+    (job,) = (row for row in survivor.ask("schedule ls", check=False)["jobs"] if row["name"] == "job")
+    assert "has been removed" in job["problem"]
     survivor.mount()
     for name, content in files.items():
         if f"/{name}" not in report["damaged_files"]:
