@@ -46,8 +46,8 @@ def mount_in_foreground(
     def ready(problems: tuple[str, ...], created: bool) -> None:  # noqa: FBT001 - called by position
         claimed.close()
         problems = (*unheeded(volume), *problems)
-        if created:
-            announce_creation(volume.data)  # in the background, stderr is the log
+        if created and ready_fd is None:  # otherwise the parent announces it
+            announce_creation(volume.data)
         if ready_fd is None:
             warn(problems)
         _tell(ready_fd, Started(os.getpid(), problems=problems, created=created))

@@ -13,7 +13,7 @@ def test_every_line_is_an_object(make_daemon: MakeDaemon) -> None:
     assert dwd("scrub", "start", "--data", daemon.data, "--json").code == 0
     daemon.stop()
     said = [json.loads(line) for line in daemon.log().splitlines()]
-    assert said[0]["event"] == "serving volume %s from %s"
+    assert [one["event"] for one in said[:2]] == ["created a new, empty volume in %s", "serving volume %s from %s"]
     audits = {one["verb"]: one for one in said if "verb" in one}
     assert audits.keys() == {"brick weigh", "scrub start"}
     assert audits["brick weigh"]["outcome"] == "ok"

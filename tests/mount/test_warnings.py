@@ -25,7 +25,7 @@ def _mount(volume: Volume, *options: str) -> tuple[str, str]:
 def test_what_is_degraded_is_said_at_mounting(volumes: Callable[[], Volume]) -> None:
     """A healthy mount says nothing; with a brick missing it names it and what to do, as text and as JSON."""
     volume = volumes()
-    assert _mount(volume) == ("", "")
+    assert _mount(volume) == ("", f"dwfs: created a new, empty volume in {volume.data}\n")
     volume.unmount()
     folder = volume.data / "bricks" / "3"
     lose(folder)
@@ -58,14 +58,14 @@ def test_too_few_bricks_are_said_when_the_volume_is_made(volumes: Callable[[], V
     """Nobody named a protection: 4+2 stays wanted, and mount, serve and status say what there is instead."""
     volume = volumes()
     _, err = _mount(volume, "--bricks", "3")
-    assert err.splitlines() == [f"warning: {problem}" for problem in volume.ask("status")["problems"]]
+    assert err.splitlines()[1:] == [f"warning: {problem}" for problem in volume.ask("status")["problems"]]
     assert "written as Replica3 because too few bricks are available for 4+2" in err
     status = volume.ask("status")
     assert (status["protection"], status["protection_now"]) == ("4+2", "Replica3")
     volume.unmount()
     volume.stop_daemon()
     done = dwd("serve", "--background", "--data", volume.data)
-    assert done.stderr == err
+    assert done.stderr.splitlines() == err.splitlines()[1:]
     assert "WARNING new data is written as Replica3" in (volume.data / "dwd.log").read_text()
     _mount(volume)
     (volume.path / "file").write_bytes(b"x" * (1 << 20))
