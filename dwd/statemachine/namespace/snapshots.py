@@ -1,7 +1,7 @@
 """Creation and deletion of snapshots (ADR 41). `State.put` and `State.delete` save the rows that they contain."""
 
 import errno
-from typing import assert_never
+from typing import Final, assert_never
 
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import LogIndex
@@ -13,6 +13,8 @@ from dwd.statemachine.schema.outcomes import Done
 from dwd.statemachine.schema.protection_commands import CreateSnapshot, DeleteSnapshot, DropSavedRows, SnapshotOperation
 from dwd.statemachine.schema.records import AnyRecord, SnapshotRecord
 from dwd.statemachine.schema.state import State
+
+_EXPIRES_MAX: Final = (1 << 63) - 1
 
 
 def perform(state: State, op: SnapshotOperation) -> Done:
@@ -53,7 +55,7 @@ def _create(state: State, op: CreateSnapshot) -> None:
         raise NamespaceRefusal(errno.EEXIST)
     if len(state.snapshots.by_id) >= SNAPSHOTS_MAX:
         raise NamespaceRefusal(errno.EDQUOT)
-    expires = state.logged + op.lifetime_s * NS_PER_S if op.lifetime_s else 0
+    expires = min(state.logged + op.lifetime_s * NS_PER_S, _EXPIRES_MAX) if op.lifetime_s > 0 else 0
     record = SnapshotRecord(state.index, op.name, op.series, state.logged, expires, volume.next_number, volume.inodes)
     state.put(keys.snapshot(state.index), records.SNAPSHOT.encode(record))
     state.snapshots = state.read_snapshots()
