@@ -185,6 +185,7 @@ class Healer:
             tally.segments += len(chunk)
             for diagnosis in self._diagnoses(chunk):
                 tally.add(diagnosis)
+                tally.lost += diagnosis.segment.id in self._unreadable and not diagnosis.is_lost
             await leisure.rest()
         tally.degraded_since = self._tally.degraded_since if tally.degraded else None
         if tally.degraded and tally.degraded_since is None:
@@ -252,6 +253,8 @@ class Healer:
             elif confirmed.leaving:
                 wanting.append(confirmed)
                 copies.extend(self._copies(confirmed))
+            else:
+                self._note_readable(confirmed.segment.id)
 
         await for_each(diagnoses, _AT_ONCE, confirm)
         damaged.sort(key=lambda one: one.segment.id)
@@ -288,6 +291,7 @@ class Healer:
                 self._note_failure(outcome)
             elif outcome:
                 self._tally.note_done(repair)
+                self._note_readable(repair.segment.id)
                 self._diagnostician.found(repair.segment.id, repair.mend)
             else:  # locked or changed concurrently; the next round checks whether it is complete
                 self._tally.done += 1
@@ -297,10 +301,14 @@ class Healer:
         self._tally.problem = str(failure)
 
     def _note_unreadable(self, segment: SegmentId) -> None:
-        self._tally.lost += 1
+        self._tally.lost += segment not in self._unreadable  # otherwise it was counted at the start of the round
         if len(self._unreadable) >= _UNREADABLE_MAX:
             self._unreadable.clear()
         self._unreadable[segment] = trio.current_time()
+
+    def _note_readable(self, segment: SegmentId) -> None:
+        if self._unreadable.pop(segment, None) is not None:
+            self._tally.lost = max(0, self._tally.lost - 1)
 
     async def _strengthen(self, diagnoses: list[Diagnosis]) -> None:
         """Rewrite the segments at fallback protection for which a stronger mode now fits."""
