@@ -13,12 +13,14 @@ from dwd.backup.core.source_protocol import LENGTH, READY, REQUEST_BYTES_MAX, Fi
 from dwd.codec.buffer_pool import Buffer
 from dwd.codec.undecodable import UNDECODABLE
 from dwd.maintenance.garbage_holds import GarbageHolds
+from dwd.maintenance.loss_impact import EXAMPLES, SegmentImpact, expose
 from dwd.metadata.documents import Documents
 from dwd.metadata.metadata import Metadata
-from dwd.metadata.read_views import ShowProgress
+from dwd.metadata.read_views import ReadViews, ShowProgress
 from dwd.model.errors import BadRequest, DwError, Fault, Overloaded, SegmentLost
 from dwd.model.ids import SegmentId
 from dwd.model.segment import Segment
+from dwd.placement.loss_analysis import SegmentCondition
 from dwd.segments.segments import Segments
 from dwd.statemachine.schema import keys, records
 from dwd.wire import metrics_node
@@ -47,6 +49,7 @@ class BackupSource:
 
     _metadata: Metadata
     _segments: Segments
+    _views: ReadViews
     _holds: GarbageHolds
     _prepare: Callable[[], Awaitable[list[str]]]  # flushes buffered writes; returns the mounts that did not respond
     _offer: Callable[[], AbstractAsyncContextManager[trio.SocketListener]]  # a checkpoint and a socket for the command
@@ -141,7 +144,22 @@ class BackupSource:
             except SegmentLost:
                 await trio.sleep(_RETRY_S)
         segment = self._find(number)
-        return await self._segments.read_pieces(segment, 0, segment.length)
+        try:
+            return await self._segments.read_pieces(segment, 0, segment.length)
+        except SegmentLost as error:
+            raise SegmentLost(f"{error}{await self._owners(number)}") from error
+
+    async def _owners(self, number: SegmentId) -> str:
+        """Return a clause that names the files and snapshots with data in a segment."""
+        lost = SegmentImpact(SegmentCondition.UNREADABLE, ())
+        impact = await self._views.ask(
+            lambda state, beat: expose(state, lambda one: lost if one.id == number else None, EXAMPLES, beat)
+        )
+        owners = [
+            *(f"{row.files} files ({', '.join(row.some)})" for row in impact.rows if row.files),
+            *(f"snapshot {name}" for row in impact.rows for name in row.snapshots),
+        ]
+        return f"; it holds data of {', '.join(owners)}" if owners else ""
 
     def _find(self, number: SegmentId) -> Segment:
         get = self._metadata.state.store.get

@@ -37,7 +37,8 @@ _REMEDIES: Final = {  # for codes whose usual remedy concerns a volume or a clus
     "not-safe": "`dwd backup verify` shows which backups are intact.",
     "not-served": "Run the backup on a node that stores data.",
     "not-trusted": "Compare the signer with the output of `dwd backup key` on the node that made the backup.",
-    "segment-lost": "Check `dwd health`, then run the backup again; it reuses what was already sent.",
+    "segment-lost": "Bring missing bricks back or, if the data is lost, delete the files and snapshots that hold it. "
+    "Then run the backup again; it reuses what was already sent.",
     "volume-mismatch": "Use an empty directory or prefix.",
 }
 

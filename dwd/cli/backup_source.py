@@ -1,5 +1,6 @@
 """The command line's side of dwd.backup.core.source_protocol."""
 
+import os
 import socket
 import threading
 import time
@@ -25,10 +26,11 @@ from dwd.backup.io.repository import ShowProgress, open_repository
 from dwd.backup.io.signing import signing_key
 from dwd.cli.admin_client import AdminConnection, open_admin
 from dwd.host.data_dir import read_identity
+from dwd.host.mountinfo import covering_mount, list_mounts
 from dwd.host.unix_socket import connect
 from dwd.metastore.sqlite_snapshot import open_checkpoint
 from dwd.model.duration import parse_duration
-from dwd.model.errors import DwError, NotFound, Unreachable
+from dwd.model.errors import DwError, NotFound, Refusal, Unreachable
 from dwd.model.ids import SegmentId
 from dwd.statemachine.schema.state import State
 from dwd.wire.admin.backup import BACKUP_CREATE, BACKUP_KEY, BackupCreateReport, BackupCreateRequest, BackupKeyRequest
@@ -114,6 +116,8 @@ def create(
     identity = read_identity(data)
     if identity is None:
         raise NotFound(f"{data} contains no volume")
+    if not temporary and "://" not in location:
+        _check_directory(data, location)
     with ExitStack() as stack:
         repository = stack.enter_context(open_repository(location, streams=False, create=True))
         check_volume(repository, identity)
@@ -139,6 +143,16 @@ def create(
             source.send(Finish(key.public_key().public_bytes_raw(), report, temporary))
         outcome = call.wait_ended()
         return outcome if isinstance(outcome, BackupCreateReport) else report
+
+
+def _check_directory(data: Path, location: str) -> None:
+    """Refuse a target that is on the volume itself, or probably on a disk that is not mounted."""
+    path = Path(os.path.realpath(location))
+    mount = covering_mount(path, list_mounts())
+    if mount is not None and mount.type == "fuse.dwfs" and os.path.realpath(mount.source) == os.path.realpath(data):
+        raise Refusal(f"{location} is on the volume itself, and would be lost with it; choose another location")
+    if not path.parent.exists():
+        raise NotFound(f"{path.parent} does not exist; mount its disk, or create the directory")
 
 
 def _connect(data: Path) -> socket.socket:

@@ -7,6 +7,7 @@ from typing import TypeVar
 
 from dwd.cli.admin_client import open_admin
 from dwd.host.data_dir import read_identity
+from dwd.host.mountinfo import is_on_mount
 from dwd.model.errors import DwError, Fault
 from dwd.model.escaping import shown_error
 from dwd.model.ids import NodeId, brick_range
@@ -58,6 +59,8 @@ def _site_risks(data: Path | None, backup: str) -> Iterator[str]:
         yield "no real backup was tested: without --backup, the RPO is that of a temporary backup that the drill made"
     elif data is not None and "://" not in backup and os.stat(backup).st_dev == data.stat().st_dev:
         yield "the backups are on the same file system as the data directory, and would be lost with it"
+    elif "://" not in backup and is_on_mount(os.fsencode(os.path.realpath(backup))):
+        yield "the backups are on a dwfs mount, and would be lost with its volume"
 
 
 def _brick_risks(data: Path) -> Iterator[str]:

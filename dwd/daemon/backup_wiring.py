@@ -33,7 +33,12 @@ _SPARE_BYTES = 64 * MIB  # left to the log and the state store while the checkpo
 def connect(context: FeatureContext) -> Feature:
     """Return the feature's commands, tasks and reports."""
     source = BackupSource(
-        context.metadata, context.segments, context.garbage.holds, partial(_prepare, context), partial(_offer, context)
+        context.metadata,
+        context.segments,
+        context.views,
+        context.garbage.holds,
+        partial(_prepare, context),
+        partial(_offer, context),
     )
     _remove_checkpoint(context.folder)
 

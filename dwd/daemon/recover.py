@@ -230,11 +230,15 @@ class _Recovery:
         recovered.follow_moved_shards(survey)
         recovered.skip_used_numbers(survey)
         recovered.flush(index)
-        total, paths = recovered.damaged_files(survey, DAMAGED_FILES_MAX)
+        total, paths, snapshots = recovered.damaged_files(survey, DAMAGED_FILES_MAX)
         self.show(Progress(3, _STEPS, "steps", "installing the metadata"))
         aside = survey.set_aside(state.names_segment, dry_run=self.folder is None)
         warnings = [f"shards that this state does not know are kept in BRICK/{UNREFERENCED}"] if aside else []
-        report = replace(report, damaged_files_total=total, damaged_files=paths, shards_set_aside=aside)
+        if report.may_be_lost:
+            warnings.append("unmount every existing mount of this volume; its cache may show changes that were lost")
+        report = replace(
+            report, damaged_files_total=total, damaged_files=paths, damaged_snapshots=snapshots, shards_set_aside=aside
+        )
         if self.folder is not None:
             if is_fenced:
                 fence(self.data, identity, state.find_node(identity.node))

@@ -126,11 +126,11 @@ class RecoveredState:
         volume.next_number = InodeNumber(volume.next_number + _INODES_SKIPPED)
         self.state.put_volume()
 
-    def damaged_files(self, survey: ShardSurvey, limit: int) -> tuple[int, tuple[str, ...]]:
-        """Return the number of files with data that the bricks cannot supply, and up to `limit` of their paths."""
+    def damaged_files(self, survey: ShardSurvey, limit: int) -> tuple[int, tuple[str, ...], tuple[str, ...]]:
+        """Return the number of files whose data the bricks cannot supply, up to `limit` paths, and such snapshots."""
         impact = expose(self.state, judge_loss((), lambda segment: _missing(survey, segment)), limit, lambda _: None)
         rows = (row for row in impact.rows if row.fate == SegmentCondition.UNREADABLE.value)
-        return next(((row.files, tuple(sorted(row.some))) for row in rows), (0, ()))
+        return next(((row.files, tuple(sorted(row.some)), row.snapshots) for row in rows), (0, (), ()))
 
 
 def _missing(survey: ShardSurvey, segment: Segment) -> Collection[ShardIndex]:

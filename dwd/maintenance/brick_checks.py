@@ -166,5 +166,9 @@ def with_awaited(warning: str, awaited: int) -> str:
 
 def worst(exposed: ImpactSummary) -> str:
     """Summarize the impact on files, worst outcome first."""
-    texts = (f"{row.fate}: {row.files} files, {row.bytes} bytes" for row in exposed.rows)
+    texts = (
+        f"{row.fate}: {row.files} files, {row.bytes} bytes"
+        + (f" and data of {len(row.snapshots)} snapshots" if row.snapshots else "")
+        for row in exposed.rows
+    )
     return ", ".join(texts) or "no file is affected"

@@ -12,13 +12,13 @@ import attrs
 
 from dwd.metadata.read_views import BEAT_EVERY, QueryProgressCallback
 from dwd.model.escaping import shown_name
-from dwd.model.ids import NO_BRICK, BrickId, InodeNumber, ShardIndex
+from dwd.model.ids import NO_BRICK, BrickId, InodeNumber, LogIndex, ShardIndex
 from dwd.model.segment import Segment
 from dwd.placement.loss_analysis import SegmentCondition, fate_at, margin, missing_shards
 from dwd.placement.rendezvous import Candidate, ShardPlacer
 from dwd.placement.target_selection import TargetSelector
 from dwd.placement.usage import shard_bytes
-from dwd.statemachine.namespace.locate import exposures, paths
+from dwd.statemachine.namespace.locate import exposures, paths, snapshot_exposures
 from dwd.statemachine.schema.state import State
 from dwd.wire.admin.bricks import ExposureRow
 
@@ -131,6 +131,10 @@ def expose(
             touched += (len(judged.missing) + segment.protection.k) * shard_bytes(segment)
             homeless += _homeless(segment, judged.missing, takers)
     names = paths(state, [number for numbers in first.values() for number in numbers])
+    snapshots: dict[int, set[LogIndex]] = {code: set() for code in range(_SOUND)}
+    for said, since, until in _beaten(snapshot_exposures(state, lambda one: _code(judge(one)), of_inline), beat):
+        if said is not None and said < _SOUND:
+            snapshots[said].update(state.snapshots.between(since, until))
     rows = tuple(
         ExposureRow(
             fate=fate.value,
@@ -138,9 +142,10 @@ def expose(
             bytes=sizes[code],
             segments=segments[code],
             some=tuple(_shown(names.get(number), number) for number in first[code]),
+            snapshots=tuple(state.snapshots.by_id[one].name for one in sorted(snapshots[code])),
         )
         for code, fate in enumerate(_FATES)
-        if segments[code] or sizes[code]
+        if segments[code] or sizes[code] or snapshots[code]
     )
     return ImpactSummary(rows, files.total(), sizes.total(), rebuild, touched, homeless)
 

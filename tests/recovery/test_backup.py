@@ -157,6 +157,12 @@ def test_increments_are_small_and_restore_exactly(source, first_backup, target, 
     source.ask("snapshot rm", "before", "--yes")
 
 
+def test_a_target_on_the_volume_or_on_an_absent_disk_is_refused(source, tmp_path):
+    assert "volume itself" in backup(source.data, "create", source.path / "backups", status=3)["error"]["message"]
+    assert "mount its disk" in backup(source.data, "create", tmp_path / "usb/backups", status=3)["error"]["message"]
+    assert not (tmp_path / "usb").exists()
+
+
 def test_the_signer_is_pinned(source, first_backup, target, tmp_path):
     report, key = first_backup[1], tmp_path / "key.pem"
     key.write_text(dwd("backup", "key", "--data", source.data).stdout)

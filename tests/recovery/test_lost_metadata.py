@@ -98,10 +98,20 @@ def test_each_loss_is_recovered_in_turn(volume: Volume) -> None:
     _check(volume, files)
 
 
+def _remove_unreadable_snapshot(volume: Volume) -> None:
+    refused = command("backup", "create", volume.root / "backups", "--data", volume.data)["error"]
+    assert refused["message"].endswith("it holds data of snapshot old")
+    volume.ask("brick weigh", "1", "2")  # starts another round of repair
+    wait_until(lambda: volume.ask("status")["healing"]["state"] == "waiting", "the round has ended")
+    assert "DWFS_SEGMENTS_LOST" in {row["code"] for row in volume.ask("health", check=False)["codes"]}
+    volume.ask("snapshot rm", "old", "--yes")
+
+
 def test_an_older_checkpoint_names_damaged_files_and_keeps_newer_shards(volume: Volume) -> None:
     data, files = volume.data, dict[str, bytes]()
     _write(volume, files, "kept")
     _write(volume, files, "deleted")
+    volume.ask("snapshot create", "old")
     _stop(volume)
     shards = set(data.glob("bricks/*/shards/*/*"))
     older = _checkpoints(data)[-1].name
@@ -109,6 +119,7 @@ def test_an_older_checkpoint_names_damaged_files_and_keeps_newer_shards(volume: 
     _write(volume, files, "newer")
     newer = {path.name for path in set(data.glob("bricks/*/shards/*/*")) - shards}
     (volume.path / "deleted").unlink()
+    volume.ask("snapshot rm", "old", "--yes")
     wait_until(lambda: sum(path.exists() for path in shards) == len(shards) // 2, "the deleted file's shards are gone")
     _stop(volume)
     assert len(_checkpoints(data)) == 6
@@ -125,9 +136,13 @@ def test_an_older_checkpoint_names_damaged_files_and_keeps_newer_shards(volume: 
 
     assert report["source"].endswith(older)
     assert report["damaged_files"] == ["/deleted"]
+    assert report["damaged_snapshots"] == ["old"]
     assert report["may_be_lost"]
+    assert any("unmount every" in warning for warning in report["warnings"])
+    volume.announce("unreadable|cannot be read|segment-lost")
     volume.mount()
     (volume.path / "deleted").unlink()
+    _remove_unreadable_snapshot(volume)
     del files["deleted"], files["newer"]
     _write(volume, files, "afterward")
     assert {path.name: path.read_bytes() for path in volume.path.iterdir()} == files

@@ -7,6 +7,7 @@ is bounded by what the caller requests.
 import errno
 from collections import Counter, deque
 from collections.abc import Callable, Collection, Iterable, Iterator
+from itertools import chain
 from typing import Final
 
 import attrs
@@ -121,6 +122,21 @@ def exposures(state: State, judge: Callable[[Segment], int], inline: int) -> Ite
             held[said] += extent.length
     if held:
         yield Exposure(current, dict(held))
+
+
+def snapshot_exposures(
+    state: State, judge: Callable[[Segment], int], inline: int
+) -> Iterator[tuple[int | None, int, int]]:
+    """Yield the class of every current and saved extent, with the first and last snapshot id that may contain it."""
+    latest = state.snapshots.latest
+    if latest is None:
+        return
+    known: dict[SegmentId, int | None] = {}
+    current = ((raw, latest.changed) for _, raw in state.store.range(*keys.table(b"E")))
+    saved = ((raw, keys.saved_fields(key)[1]) for key, raw in state.store.range(b"oE", b"oF"))
+    for raw, until in chain(current, saved):
+        extent = records.EXTENT.decode(raw)
+        yield inline if extent.data else _judged(state, extent.segment, judge, known), extent.changed, until
 
 
 def _judged(

@@ -1,6 +1,6 @@
 """The snapshots of a volume, as cached by `State`."""
 
-from bisect import bisect_left
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterable
 from typing import Final
 
@@ -32,3 +32,7 @@ class SnapshotTable:
         """Return whether some snapshot's id is in [first, last]."""
         place = bisect_left(self._ids, first)
         return place < len(self._ids) and self._ids[place] <= last
+
+    def between(self, first: int, last: int) -> list[LogIndex]:
+        """Return the ids in [first, last]."""
+        return self._ids[bisect_left(self._ids, first) : bisect_right(self._ids, last)]

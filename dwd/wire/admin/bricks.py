@@ -47,6 +47,7 @@ class ExposureRow(msgspec.Struct, frozen=True, kw_only=True):
     bytes: ByteCount
     segments: int
     some: tuple[str, ...]  # the first few paths
+    snapshots: tuple[str, ...] = ()  # those that contain such data; `files` and `bytes` count only current files
 
 
 class BrickReport(Report, frozen=True, kw_only=True):

@@ -58,6 +58,7 @@ class RecoverReport(Report, frozen=True, kw_only=True):
     removed_nodes: tuple[int, ...] = ()
     damaged_files_total: int = 0
     damaged_files: tuple[str, ...] = ()  # at most DAMAGED_FILES_MAX
+    damaged_snapshots: tuple[str, ...] = ()
     shards_set_aside: int = 0
     replaced_files: str = ""  # the directory that keeps the previous log and state store
     warnings: tuple[str, ...] = ()
