@@ -7,9 +7,10 @@ here is a loop device over a sparse file in a small tmpfs: writes to its holes f
 import fcntl
 import mmap
 import os
+import sqlite3
 import struct
 import subprocess
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 
 import pytest
 
@@ -123,7 +124,10 @@ def test_sqlite_log_is_kept_after_a_failure_and_is_on_disk_before_recovery(disk,
     log = disk.root / "state.db-wal"
     SqliteFile.create(path, VOLUME)
     store = SqliteFile.open(path, VOLUME)
-    store.write([(b"kept", b"1")], 1)
+    with closing(sqlite3.connect(path)) as reader:  # keeps the log, so that the next write has no header to sync
+        reader.execute("BEGIN")
+        reader.execute("SELECT count(*) FROM sqlite_master").fetchall()
+        store.write([(b"kept", b"1")], 1)
     os.sync()
     run("fstrim", disk.root)
     with disk.failing(), pytest.raises(StoreFailed):
