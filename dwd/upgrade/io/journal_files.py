@@ -112,12 +112,14 @@ def locked(data: Path) -> Iterator[None]:
 
 
 def is_running(data: Path) -> bool:
-    """Return whether an upgrade command holds a node's lock."""
+    """Return whether an upgrade command holds a node's lock. Raises StoreFailed."""
     try:
         with (data / UPGRADE / _LOCK).open("rb") as lock:
             return not _try_lock(lock.fileno(), fcntl.LOCK_SH)
     except (FileNotFoundError, NotADirectoryError, PermissionError):
         return False
+    except OSError as error:
+        raise StoreFailed(f"{data / UPGRADE / _LOCK}: {error.strerror}") from error
 
 
 def _try_lock(fd: int, mode: int) -> bool:
