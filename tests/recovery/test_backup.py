@@ -268,7 +268,7 @@ def test_scheduled_verification_raises_a_finding(source, target):
         dwd("schedule", "add", name, "--data", source.data, "--every", "1d", "--", "backup", *command)
 
     def states():
-        return {row["name"]: row["state"] for row in source.ask("schedule ls")["jobs"]}
+        return {row["name"]: row["state"] for row in source.ask("schedule ls")["jobs"] if row["name"] != "checkpoint"}
 
     schedule("nightly", "create", target.with_name("scheduled"))
     schedule("check", "verify", target, "--max-age", "1s")

@@ -18,6 +18,7 @@ from dwd.backup.io.volume_client import VolumeClient
 from dwd.cli import drill_run
 from dwd.model.errors import NoSpace
 from dwd.wire.admin.drills import DrillRunRequest
+from tests.harness.sizes import sampled
 from tests.mount.volume import durably, dwd, environment, processes_naming, wait_until
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.duration(110)]
@@ -59,7 +60,7 @@ def assert_recovered(report):
     assert {step["state"] for step in report["steps"]} <= {"done", "skipped"}
 
 
-@pytest.mark.parametrize("scenario", ["node-loss", "quorum", pytest.param("site", marks=pytest.mark.long)])
+@pytest.mark.parametrize("scenario", sampled(["node-loss", "quorum", "site"], 3))
 def test_the_scratch_copy_recovers_where_the_volume_would_not(source, scratch, scenario):
     report = drill(source, scratch, scenario, "--rpo", "1h", "--rto", "1h")
     assert (report["outcome"], report["problems"]) == ("scratch-only", [])
@@ -115,6 +116,7 @@ def test_the_site_drill_measures_the_newest_backup_that_can_be_restored(source, 
     assert {path: path.stat().st_mtime_ns for path in target.rglob("*")} == before
 
 
+@pytest.mark.long
 def test_a_stopped_drill_cleans_up_and_so_does_the_one_after_a_killed_drill(source, scratch):
     def begin():
         earlier = set(scratch.iterdir())

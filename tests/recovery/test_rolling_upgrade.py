@@ -255,7 +255,10 @@ def test_a_supervised_daemon_is_switched_through_its_link(
 
         try:
             machine.wait_until_there()
-            mount(machine, old)
+            if trouble:
+                mount(machine, old)
+            else:
+                mount(machine, new, "-o", "noautostart")
             assert "service manager" in new.dwd("upgrade preflight", machine.data, status=1)["problem"]
             with under_load([machine.path]) as load:
                 if trouble == "broken build":

@@ -22,7 +22,7 @@ from dwd.upgrade.io.node_client import Ask, NodeClient
 from dwd.wire.admin.protocol import Progress
 
 _POLL_S: Final = 0.2
-_ATTEMPTS: Final = 4  # to take the data directory before a daemon that a mount starts
+_ATTEMPTS: Final = 12  # to take the data directory before a daemon that a mount starts
 _REFUSED: Final = 3  # the exit code of a daemon that finds the directory locked
 _TURN_S: Final = 4.0  # hosts take turns by the clock, and stop a node only in the first half of its turn
 
