@@ -34,10 +34,10 @@ def start_cluster(cluster: Cluster, build: Installation, count: int = 3) -> None
     cluster.wait_for_voters(count)
 
 
-def mount(machine: Machine, build: Installation) -> None:
+def mount(machine: Machine, build: Installation, *options: str) -> None:
     """Mount with an installation's dwfs."""
     machine.path.mkdir(exist_ok=True)
-    done = build.run("-m", "dwfs", "mount", "--json", "--data", machine.data, machine.path)
+    done = build.run("-m", "dwfs", "mount", "--json", "--data", machine.data, *options, machine.path)
     assert not done.returncode, done
     machine.mount_pid = json.loads(done.stdout)["pid"]
 
