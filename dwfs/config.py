@@ -67,6 +67,7 @@ class MountOptions:
     timeout: float = TIMEOUT_DEFAULT_S  # seconds to wait for an unresponsive daemon
     fsname: str | None = None
     snapshot: str | None = None  # mount this snapshot, read-only
+    subdir: bytes = b""  # mount this directory of the volume instead of its root
     trace_rate: float | None = None  # fraction of operations sampled; None uses the daemon's rate
     cache_memory: int = CACHE_BYTES_MAX  # size of the block cache
     cache_dir: Path | None = None  # None disables the disk cache

@@ -25,7 +25,15 @@ from dwd.cluster.offline_sessions import OfflineSessions
 from dwd.codec.volume_identity import VolumeIdentity
 from dwd.consensus.consensus import Consensus
 from dwd.consensus.role import NodeRole
-from dwd.daemon import backup_wiring, drill_wiring, recovery_wiring, snapshot_wiring, upgrade_wiring
+from dwd.daemon import (
+    backup_wiring,
+    drill_wiring,
+    quota_wiring,
+    recovery_wiring,
+    snapshot_wiring,
+    upgrade_wiring,
+    user_wiring,
+)
 from dwd.daemon.config import ServeOptions
 from dwd.daemon.feature import Feature, FeatureContext
 from dwd.daemon.geo_wiring import GeoServices, connect_regions
@@ -362,7 +370,7 @@ def _features(
         scheduler=scheduler,
     )
     reports = MonitoringSource(scheduler.symptoms, scheduler.readings, scheduler.protection_rows)
-    wirings = (snapshot_wiring, backup_wiring, recovery_wiring, drill_wiring, upgrade_wiring)
+    wirings = (snapshot_wiring, backup_wiring, recovery_wiring, drill_wiring, upgrade_wiring, user_wiring, quota_wiring)
     return [
         *(wiring.connect(context) for wiring in wirings),
         Feature(commands=served_schedules(scheduler), monitoring=reports, tasks=(scheduler.run,)),

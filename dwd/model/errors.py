@@ -61,6 +61,13 @@ class NotPermitted(Refusal):
     errno = errno.EPERM
 
 
+class Unauthenticated(Refusal):
+    """The token or access key is missing, unknown, expired or revoked."""
+
+    code = "unauthenticated"
+    errno = errno.EACCES
+
+
 class VolumeMismatch(Refusal):
     """A directory or brick belongs to a different volume, node or location."""
 

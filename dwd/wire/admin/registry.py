@@ -24,11 +24,13 @@ from dwd.wire.admin import (
     metrics,
     overview,
     protection,
+    quotas,
     recovery,
     regions,
     schedules,
     snapshots,
     upgrade,
+    users,
 )
 from dwd.wire.admin.command import (
     AdminCommand,
@@ -128,6 +130,8 @@ VERBS: Final = _registry(
     *ca.COMMANDS,
     *upgrade.COMMANDS,
     *locks.COMMANDS,
+    *users.COMMANDS,
+    *quotas.COMMANDS,
     *snapshots.COMMANDS,
     *backup.COMMANDS,
     *recovery.COMMANDS,

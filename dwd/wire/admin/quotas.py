@@ -1,0 +1,5 @@
+"""Admin commands for directory quotas."""
+
+from typing import Final
+
+COMMANDS: Final = ()
