@@ -28,7 +28,7 @@ from dwd.statemachine.geo.realms import NOT_AT_HOME, as_told
 from dwd.statemachine.namespace import leases, locks
 from dwd.statemachine.namespace.file_operations import check_supported
 from dwd.statemachine.schema.commands import FileData, LeaveWhiteout, Link, MakeNode, SetXattr, StoreData
-from dwd.statemachine.schema.file_commands import CloneRange, FileOperation, MakeUnnamed
+from dwd.statemachine.schema.file_commands import CloneRange, FileOperation, MakeUnnamed, ReplaceEntry
 from dwd.statemachine.schema.outcomes import Done, Outcome, Refused
 from dwd.wire.messages import Mutate, Mutation, Store
 
@@ -105,7 +105,7 @@ class FileApi:
             self._check_fence(session, operation)
             pending.start(_finish_with(self._forwarder.change(session, request), pending))
             return False
-        if type(operation) in _GROWING:
+        if type(operation) in _GROWING or (type(operation) is ReplaceEntry and operation.number):
             self._check_metadata_space(session, request)
         asked = SessionOperation(operation, session, request.request, request.answered, ANYBODYS, request.stamp)
         self._leases.submit(asked, partial(self._changed, request, pending))

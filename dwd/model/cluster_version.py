@@ -7,7 +7,8 @@ from dwd.model.errors import ProtocolMismatch, UpgradeBlocked
 BASELINE: Final = 1  # a volume without a version row
 SHARED_FILES: Final = 2  # cluster-wide locks, atomic appends, fallocate, clones and unnamed files
 DATA_PROTECTION: Final = 2  # snapshots, the documents that store schedules, and portable conflict names
-NEWEST: Final = 2
+NETWORK_ACCESS: Final = 3  # content versions and ReplaceEntry, which the HTTP gateway needs, and directory quotas
+NEWEST: Final = 3
 
 _FEATURES: Final = {
     SHARED_FILES: (
@@ -19,6 +20,7 @@ _FEATURES: Final = {
         "snapshots",
         "schedules",
     ),
+    NETWORK_ACCESS: ("the HTTP gateway", "directory quotas"),
 }
 
 

@@ -39,6 +39,8 @@ class Inode(msgspec.Struct, frozen=True, array_like=True, gc=False):
     protection: Protection | None = None  # of its data, or inherited by new children; None: volume default
     read_level: ReadLevel | None = None  # its own, or inherited by new children; None: volume default
     realm: RealmId = ROOT_REALM  # the realm whose primary region accepts changes to it
+    content: int = 0  # local log index of the last change to its bytes or size; 0: none since cluster version 3
+    project: int = 0  # id of the directory quota that it counts toward; 0: none
 
     @property
     def is_directory(self) -> bool:

@@ -52,7 +52,7 @@ from dwd.statemachine.schema.commands import (
     RevokeLeases,
     TakeLease,
 )
-from dwd.statemachine.schema.file_commands import Allocate, CloneRange, MakeUnnamed, ReleaseUnnamed
+from dwd.statemachine.schema.file_commands import Allocate, CloneRange, MakeUnnamed, ReleaseUnnamed, ReplaceEntry
 from dwd.statemachine.schema.outcomes import Done, Outcome, Refused
 from dwd.statemachine.schema.protection_commands import CreateSnapshot, DeleteSnapshot, DropSavedRows, PutDocument
 from dwd.statemachine.schema.state import State
@@ -137,7 +137,7 @@ def _dispatch(state: State, operation: Operation) -> Done:  # noqa: C901, PLR091
             return attributes.set_xattr(state, operation)
         case commands.RemoveXattr():
             return attributes.remove_xattr(state, operation)
-        case Allocate() | CloneRange() | MakeUnnamed() | ReleaseUnnamed():
+        case Allocate() | CloneRange() | MakeUnnamed() | ReleaseUnnamed() | ReplaceEntry():
             return file_operations.perform(state, operation)
         case commands.Relocate():
             return files.relocate(state, operation)

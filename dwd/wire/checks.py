@@ -42,7 +42,14 @@ from dwd.statemachine.schema.commands import (
     TakeNumbers,
     Unlink,
 )
-from dwd.statemachine.schema.file_commands import Allocate, CloneRange, FileOperation, MakeUnnamed, ReleaseUnnamed
+from dwd.statemachine.schema.file_commands import (
+    Allocate,
+    CloneRange,
+    FileOperation,
+    MakeUnnamed,
+    ReleaseUnnamed,
+    ReplaceEntry,
+)
 from dwd.wire.messages import (
     FindData,
     GetInode,
@@ -69,6 +76,7 @@ _OPERATIONS_MAX: Final = 64  # a newer mount may report operations unknown to th
 SPANS_MAX: Final = 256  # per message
 _SPAN_CHARACTERS_MAX: Final = 128  # per span name, error code or attribute
 _FACTS_MAX: Final = 16
+_XATTRS_MAX: Final = 1024  # per ReplaceEntry
 _BUCKETS: Final = len(SECONDS_BOUNDS) + 1
 _NUMBER_MAX: Final = (1 << 63) - 1  # for inodes, cookies, request numbers and device numbers
 _OWNER_MAX: Final = (1 << 32) - 1
@@ -198,7 +206,7 @@ def check_operation(operation: Mutation) -> None:  # noqa: C901, PLR0912 - one c
             _short(name, value)
         case RemoveXattr(number=number, name=name):
             _check_place(number, name)
-        case Allocate() | CloneRange() | MakeUnnamed() | ReleaseUnnamed():
+        case Allocate() | CloneRange() | MakeUnnamed() | ReleaseUnnamed() | ReplaceEntry():
             _check_file_operation(operation)
         case TakeNumbers(number=number, count=count):
             _within("inode", number, 0, _NUMBER_MAX)
@@ -226,6 +234,10 @@ def _check_file_operation(operation: FileOperation) -> None:
     if isinstance(operation, MakeUnnamed):
         owner = (operation.uid, operation.gid)
         _check_make(MakeNode(operation.parent, b"", operation.number, operation.mode, *owner, masked=operation.masked))
+    if isinstance(operation, ReplaceEntry):
+        _check_place(operation.parent, operation.name)
+        _within("extended attributes:", len(operation.xattrs), 0, _XATTRS_MAX)
+        _short(*(field for pair in operation.xattrs for field in pair))
     if isinstance(operation, Allocate | CloneRange):
         _within("offset", operation.offset, 0, _NUMBER_MAX)
         _within("length", operation.length, 1, _NUMBER_MAX)

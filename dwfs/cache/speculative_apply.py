@@ -163,6 +163,11 @@ class SpeculativeState(State):
 
     # Reads by apply()
 
+    @property
+    def content_version(self) -> int:
+        """A provisional content version, which the daemon's reply replaces."""
+        return self.index
+
     def find_inode(self, number: InodeNumber) -> Inode:
         """Return an inode. Raises Unknown if it is not cached, even if it does not exist."""
         inode = self._new_inodes.get(number) or self._inodes.get(number)

@@ -29,7 +29,7 @@ from dwfs.engine.files import CAPABILITIES, Files
 from dwfs.engine.flusher import Flusher
 from dwfs.engine.handles import FileHandle, Handles
 from dwfs.engine.inodes import Inodes
-from dwfs.engine.kernel_notify import drop_attributes
+from dwfs.engine.kernel_notify import DropAttributes
 from dwfs.engine.page_cache import PageCache
 from dwfs.engine.page_cache_fill import PageCacheFiller
 
@@ -55,6 +55,7 @@ class Allocation:
     _handles: Handles
     _files: Files
     _pages: PageCache
+    _drop_attributes: DropAttributes
 
     async def allocate(self, fh: int, mode: int, offset: int, length: int, *, privileged: bool) -> None:
         """Perform fallocate(2). No space is reserved.
@@ -171,5 +172,5 @@ class Allocation:
             raise
         self._foresight.forget_xattr(before.number, CAPABILITIES)
         if done.inodes[0].mode != before.mode:
-            await drop_attributes((before.number,))
+            await self._drop_attributes((before.number,))
         return done.value

@@ -113,6 +113,7 @@ class Engine:
             appender=self.appender,
             pages=self.pages,
             lost=self.locks.lost,
+            drop_attributes=self.listener.drop_attributes,
             sync=self.sync,
         )
         self.allocation = Allocation(
@@ -123,6 +124,7 @@ class Engine:
             handles=handles,
             files=self.files,
             pages=self.pages,
+            drop_attributes=self.listener.drop_attributes,
         )
 
     def _add_namespace_operations(self, common: _Common, options: MountOptions) -> None:
@@ -139,6 +141,7 @@ class Engine:
             flusher=self.flusher,
             directories=self.directories,
             locks=self.locks,
+            drop_attributes=self.listener.drop_attributes,
         )
         self.namespace = Namespace(
             **common,

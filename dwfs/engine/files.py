@@ -30,7 +30,7 @@ from dwfs.engine.appends import Appender
 from dwfs.engine.flusher import Flusher
 from dwfs.engine.handles import FileHandle, Handles
 from dwfs.engine.inodes import Inodes
-from dwfs.engine.kernel_notify import drop_attributes
+from dwfs.engine.kernel_notify import DropAttributes
 from dwfs.engine.lost_locks import LostLocks
 from dwfs.engine.orphans import Orphans
 from dwfs.engine.page_cache import PageCache
@@ -65,6 +65,7 @@ class Files:
         pages: PageCache,
         lost: LostLocks,
         sync: MountSync,
+        drop_attributes: DropAttributes,
     ) -> None:
         self._client = client
         self._options = options
@@ -80,6 +81,7 @@ class Files:
         self._appender = appender
         self._pages = pages
         self._lost = lost
+        self._drop_attributes = drop_attributes
         self._changed = sync.changed
         self.maps_direct = False  # whether the kernel allows shared mappings of handles that use direct I/O
         self._late_atime = options.atime and not options.read_only
@@ -397,7 +399,7 @@ class Files:
         if mode == inode.mode:
             return
         await self._inodes.change(SetAttributes(inode.number, mode=stat.S_IMODE(mode)))
-        await drop_attributes((inode.number,))
+        await self._drop_attributes((inode.number,))
 
     async def _drop_capabilities(self, number: InodeNumber) -> None:
         """Remove file capabilities: the kernel checks only on the first write, and another mount may add some."""

@@ -8,13 +8,15 @@ pyfuse3 is imported on first use, so that importing the engine does not load it 
 # ruff: noqa: PLC0415
 
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import Final
+from typing import Final, TypeAlias
 
 import trio
 
 from dwd.model.ids import InodeNumber
+
+DropAttributes: TypeAlias = Callable[[Sequence[InodeNumber]], Awaitable[None]]
 
 log = logging.getLogger("dwfs.engine")
 

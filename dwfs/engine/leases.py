@@ -34,7 +34,7 @@ from dwfs.config import MountOptions
 from dwfs.engine.directories import Directories
 from dwfs.engine.flusher import Flusher
 from dwfs.engine.inodes import Inodes
-from dwfs.engine.kernel_notify import drop_attributes
+from dwfs.engine.kernel_notify import DropAttributes
 from dwfs.engine.locks import FileLocks
 
 _LOOK_S: Final = 1.0  # interval between checks for idle leases
@@ -73,6 +73,7 @@ class LeaseManager:
         flusher: Flusher,
         directories: Directories,
         locks: FileLocks,
+        drop_attributes: DropAttributes,
     ) -> None:
         self._client = client
         self._may_write = not options.sync
@@ -84,6 +85,7 @@ class LeaseManager:
         self._flusher = flusher
         self._directories = directories
         self._locks = locks
+        self._drop_attributes = drop_attributes
         self._grants = False  # whether the daemon supports leases
         self._refused_until = -math.inf
         self._is_taking = False
@@ -251,7 +253,7 @@ class LeaseManager:
 
         A lease revoked in the meantime is never recalled again, and fences this mount until it is returned.
         """
-        await drop_attributes([number for one in ended for number in one.shown])
+        await self._drop_attributes([number for one in ended for number in one.shown])
         ids = tuple(one.id for one in ended)
         # there is no notification when the daemon recovers
         while await self._is_unanswered(ReturnLeases(ids)):  # noqa: ASYNC110

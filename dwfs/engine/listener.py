@@ -37,6 +37,7 @@ from dwfs.cache.coherence import Coherence
 from dwfs.cache.references import References
 from dwfs.client.client import Client
 from dwfs.client.tracing import KEPT
+from dwfs.engine import kernel_notify
 from dwfs.engine.flusher import Flusher
 from dwfs.engine.leases import LeaseManager
 from dwfs.engine.locks import FileLocks
@@ -61,10 +62,12 @@ class Listener:
         coherence: Coherence,
         references: References,
         drop_pages: Callable[[InodeNumber], Awaitable[None]],
+        drop_attributes: kernel_notify.DropAttributes = kernel_notify.drop_attributes,
     ) -> None:
         self.coherence = coherence
         self.references = references
         self.drop_pages = drop_pages
+        self.drop_attributes = drop_attributes
         self._tasks: deque[Callable[[], Awaitable[None]]] = deque()  # the daemon sends at most two before waiting
         self._told = trio.Event()  # set when a task is queued
         self._granted: Granted | None = None  # the latest grant, unless recalled since

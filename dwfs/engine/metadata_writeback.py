@@ -39,6 +39,7 @@ from dwd.statemachine.schema.commands import (
     TakeNumbers,
     Unlink,
 )
+from dwd.statemachine.schema.file_commands import ReplaceEntry
 from dwd.statemachine.schema.outcomes import Done
 from dwd.wire.messages import Changed, Mutate
 from dwfs.cache.coherence import Coherence
@@ -126,8 +127,8 @@ class MetadataWriteback:
         """
         if self._failures and not isinstance(operation, Unlink | RemoveDirectory):  # removals help on a full volume
             self.tell_failure(*_concerned(operation))
-        if isinstance(operation, LeaveWhiteout) or not self._may_go():
-            return None  # no number is lent for a whiteout
+        if isinstance(operation, LeaveWhiteout | ReplaceEntry) or not self._may_go():
+            return None  # no number is lent for a whiteout, and unnamed files are known only to the daemon
         is_new = isinstance(operation, MakeNode) and self._coherence.exclusive
         is_full = len(self._unanswered) >= UNANSWERED_MAX
         if is_full or (is_new and self._next_number == self._numbers_end):

@@ -8,6 +8,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from dwd.model.cluster_version import NETWORK_ACCESS
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import ROOT, InodeNumber
 from dwd.model.inode import Inode
@@ -24,6 +25,7 @@ from dwd.statemachine.schema.commands import (
     SetXattr,
     Unlink,
 )
+from dwd.statemachine.schema.file_commands import ReplaceEntry
 from dwd.statemachine.schema.outcomes import Done
 from dwd.wire.messages import Barrier, Found, GetXattr, ListXattrs, Lookup, Names, Space, Value, VolumeSpace
 from dwfs.cache.coherence import Coherence
@@ -191,6 +193,24 @@ class Namespace:
         self._directories.replaced(move.new_parent)
         self._directories.replaced(move.parent)
 
+    async def replace_entry(self, operation: ReplaceEntry) -> Inode:
+        """Link an unnamed file in place of an entry, or remove an entry, and return the linked or removed file.
+
+        The caller must have flushed the unnamed file. The lookup count is unchanged.
+        """
+        _check_name(operation.name)
+        for name, _ in operation.xattrs:
+            _check_xattr(name)
+        if self._coherence.version < NETWORK_ACCESS:
+            raise NamespaceRefusal(errno.EOPNOTSUPP, f"ReplaceEntry requires cluster version {NETWORK_ACCESS}")
+        inode = (await self._mutate(operation)).inodes[0]
+        self._references.unnamed.pop(operation.number, None)
+        if operation.number:
+            self._directories.replaced(operation.parent)
+        else:
+            self._removed(operation.parent, operation.name)
+        return inode
+
     async def target(self, number: InodeNumber) -> bytes:
         """Return the target of a symbolic link."""
         return (await self._inodes.get(number)).target
@@ -307,10 +327,13 @@ class Namespace:
         change = self._inodes.cache.changes
         match operation:
             case MakeNode(parent=parent, name=name) | Link(parent=parent, name=name):
-                if self._coherence.may_keep(parent, asked) or not self._coherence.leases.covers(parent):
-                    self._names.put(parent, name, number, change)
-                else:  # a lease was granted in between, and another mount may have removed the name before that
-                    self._names.drop(parent, name, change)
+                self._note_link(parent, name, number, asked)
+            case ReplaceEntry(parent=parent, name=name):
+                self._names.drop(parent, name, change)
+                if operation.number:
+                    self._note_link(parent, name, number, asked)
+                for xattr, _ in operation.xattrs:
+                    self._foresight.forget_xattr(number, xattr)
             case Unlink(parent=parent, name=name) | RemoveDirectory(parent=parent, name=name):
                 self._names.drop(parent, name, change)
             case Rename() | LeaveWhiteout():
@@ -322,6 +345,13 @@ class Namespace:
                 self._foresight.forget_xattr(operation.number, _ACCESS_ACL)
             case _:
                 pass
+
+    def _note_link(self, parent: InodeNumber, name: bytes, number: InodeNumber, asked: int) -> None:
+        change = self._inodes.cache.changes
+        if self._coherence.may_keep(parent, asked) or not self._coherence.leases.covers(parent):
+            self._names.put(parent, name, number, change)
+        else:  # a lease was granted in between, and another mount may have removed the name before that
+            self._names.drop(parent, name, change)
 
     async def _behind_bytes(self, move: Rename | LeaveWhiteout) -> Rename | LeaveWhiteout:
         """Flush the files involved and return the rename to send. A file that lost data must not replace another."""

@@ -171,4 +171,5 @@ class ContentResolver(NameResolver):
             edit.taken_back()
         edit.finish()
         if before is not None:
-            state.change(state.inode(number), size=before.size, allocated=before.allocated)
+            inode = state.inode(number)
+            state.change(inode, size=before.size, allocated=before.allocated, content=state.content_version)

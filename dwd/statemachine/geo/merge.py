@@ -303,7 +303,8 @@ def _keep_ours(state: State, before: dict[InodeNumber, Inode]) -> None:
             continue
         own = state.policy(number)  # it may have been restored by rolling back a removal
         protection = was.protection if own is None or own.protection is None else own.protection
-        state.change(inode, protection=protection, read_level=was.read_level)
+        content = was.content if inode.content == was.content else state.content_version  # it never decreases
+        state.change(inode, protection=protection, read_level=was.read_level, content=content)
 
 
 def confirm(state: State, op: Confirm, pledged: VersionVector = ()) -> Done:

@@ -129,12 +129,15 @@ def check_rows(state: State, op: Transfer | PromotePartialResync) -> None:
 def put_inode(state: State, row: Inode) -> None:
     """Write an inode's user-visible attributes, leaving its entries, data and region-local properties alone."""
     known = state.find_inode(row.number)
+    row = replace(row, content=state.content_version if row.is_regular else 0, project=0)
     if known is None:
         state.volume.inodes += 1
         state.put_inode(replace(row, changed=state.index, allocated=0, protection=None, read_level=None))
         return
     if known.links == 0:
         state.delete(keys.orphan(known.number))  # it is linked at the source and will be linked here
+    if row.size == known.size:
+        row = replace(row, content=known.content)
     if known.is_regular and row.size < known.size:
         known = files.resize(state, known, row.size)
     ours = {"allocated": known.allocated, "protection": known.protection, "read_level": known.read_level}
@@ -185,7 +188,7 @@ def _put_data(state: State, op: Transfer) -> None:
         if inode is not None and inode.is_regular:
             removed = edit.cut(number, start, end)
             if removed:
-                state.change(inode, allocated=inode.allocated - removed)
+                state.change(inode, allocated=inode.allocated - removed, content=state.content_version)
     edit.finish()
     if op.data is not None:
         files.store_data(state, op.data)

@@ -3,6 +3,8 @@
 import errno
 from typing import Final
 
+from msgspec.structs import replace
+
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import InodeNumber
 from dwd.model.inode import Inode, without_privileges
@@ -55,7 +57,8 @@ def modified(state: State, inode: Inode, size: int, allocated: int, *, privilege
         state.delete(keys.xattr(inode.number, _CAPABILITIES))
         xattr_bytes -= len(_CAPABILITIES) + len(capabilities)
     mode, now = inode.mode if privileged else without_privileges(inode.mode), state.time
-    return state.change(inode, size=size, allocated=allocated, mode=mode, xattr_bytes=xattr_bytes, mtime=now, ctime=now)
+    inode = replace(inode, size=size, allocated=allocated, content=state.content_version)
+    return state.change(inode, mode=mode, xattr_bytes=xattr_bytes, mtime=now, ctime=now)
 
 
 def find_data(state: State, inode: Inode, offset: int) -> tuple[int, int, bool]:

@@ -60,13 +60,18 @@ def _acl_follows_mode(state: State, inode: Inode, mode: int) -> None:
         state.put_xattr(inode.number, acl.ACCESS, acl.encode_acl(listed.with_mode(mode)))
 
 
+def check_xattr(name: bytes, value: bytes) -> None:
+    """Validate the lengths of an extended attribute's name and value."""
+    if not 0 < len(name) <= XATTR_NAME_BYTES_MAX:
+        raise NamespaceRefusal(errno.ERANGE)
+    if len(value) > XATTR_VALUE_BYTES_MAX:
+        raise NamespaceRefusal(errno.E2BIG)
+
+
 def set_xattr(state: State, op: SetXattr) -> Done:
     """Set an extended attribute. Setting an access ACL also changes the mode."""
     inode = state.inode(op.number)
-    if not 0 < len(op.name) <= XATTR_NAME_BYTES_MAX:
-        raise NamespaceRefusal(errno.ERANGE)
-    if len(op.value) > XATTR_VALUE_BYTES_MAX:
-        raise NamespaceRefusal(errno.E2BIG)
+    check_xattr(op.name, op.value)
     old = state.find_xattr(inode.number, op.name)
     if old is not None and op.create:
         raise NamespaceRefusal(errno.EEXIST)

@@ -4,21 +4,29 @@ import errno
 import stat
 from typing import assert_never
 
-from dwd.model.cluster_version import SHARED_FILES
+from dwd.model.cluster_version import NETWORK_ACCESS, SHARED_FILES
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.limits import UNNAMED_FILES_MAX
-from dwd.statemachine.namespace import allocation, clones, tree
+from dwd.statemachine.namespace import allocation, clones, replacement, tree
 from dwd.statemachine.schema import unnamed_rows
 from dwd.statemachine.schema.commands import MakeNode
-from dwd.statemachine.schema.file_commands import Allocate, CloneRange, FileOperation, MakeUnnamed, ReleaseUnnamed
+from dwd.statemachine.schema.file_commands import (
+    Allocate,
+    CloneRange,
+    FileOperation,
+    MakeUnnamed,
+    ReleaseUnnamed,
+    ReplaceEntry,
+)
 from dwd.statemachine.schema.outcomes import Done
 from dwd.statemachine.schema.state import State
 
 
 def check_supported(state: State, op: FileOperation) -> None:
     """Raise NamespaceRefusal(EOPNOTSUPP) if an older node may exist, or if other regions would miss the change."""
-    if state.version < SHARED_FILES:
-        raise NamespaceRefusal(errno.EOPNOTSUPP, f"{type(op).__name__} requires cluster version {SHARED_FILES}")
+    since = NETWORK_ACCESS if isinstance(op, ReplaceEntry) else SHARED_FILES
+    if state.version < since:
+        raise NamespaceRefusal(errno.EOPNOTSUPP, f"{type(op).__name__} requires cluster version {since}")
     if state.volume.region and not isinstance(op, ReleaseUnnamed):
         raise NamespaceRefusal(errno.EOPNOTSUPP, f"{type(op).__name__} is not supported on a volume with regions")
 
@@ -35,6 +43,8 @@ def perform(state: State, op: FileOperation) -> Done:
             return _make_unnamed(state, op)
         case ReleaseUnnamed():
             return _release_unnamed(state, op)
+        case ReplaceEntry():
+            return replacement.replace_entry(state, op)
         case _:
             assert_never(op)
 

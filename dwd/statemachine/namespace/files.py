@@ -277,7 +277,7 @@ def _pieces(state: State, data: FileData, segment: Segment | None) -> Pieces:
 
 def lay(state: State, edit: ExtentEdit, inode: Inode, data: FileData, pieces: Pieces) -> Inode:
     """Write `pieces` over a file's existing data and set the file's times from `data`."""
-    size, allocated = inode.size, inode.allocated
+    size, allocated, content = inode.size, inode.allocated, inode.content
     for offset, extent in pieces:
         if not extent.length:
             continue  # an empty extent would replace the extent that begins there
@@ -286,12 +286,12 @@ def lay(state: State, edit: ExtentEdit, inode: Inode, data: FileData, pieces: Pi
             allocated -= edit.cut(inode.number, offset, end, covers=extent.missing)
         edit.put(inode.number, offset, extent)
         allocated += extent.length
-        size = max(size, end)
+        size, content = max(size, end), state.content_version
     invariant(size <= FILE_BYTES_MAX, "N5", size)
     mtime = inode.mtime if data.mtime is None else data.mtime
     ctime = inode.ctime if data.mtime is None else max(inode.ctime, data.mtime)
     atime = inode.atime if data.atime is None else data.atime
-    return state.change(inode, size=size, allocated=allocated, mtime=mtime, ctime=ctime, atime=atime)
+    return state.change(inode, size=size, allocated=allocated, mtime=mtime, ctime=ctime, atime=atime, content=content)
 
 
 def resize(state: State, inode: Inode, size: int) -> Inode:
@@ -301,7 +301,8 @@ def resize(state: State, inode: Inode, size: int) -> Inode:
         edit = ExtentEdit(state)
         allocated -= edit.cut(inode.number, size, FILE_BYTES_MAX)
         edit.finish()
-    return state.change(inode, size=size, allocated=allocated)
+    content = inode.content if size == inode.size else state.content_version
+    return state.change(inode, size=size, allocated=allocated, content=content)
 
 
 def relocate(state: State, op: Relocate) -> Done:

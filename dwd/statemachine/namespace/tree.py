@@ -155,7 +155,7 @@ def unlink(state: State, op: Unlink) -> Done:
     if inode.is_directory:
         raise NamespaceRefusal(errno.EISDIR)
     state.delete_entry(op.parent, op.name)
-    left = _drop_link(state, inode)
+    left = drop_link(state, inode)
     return Done((left, change_directory(state, parent, -1)), _orphaned(left))
 
 
@@ -168,11 +168,11 @@ def remove_directory(state: State, op: RemoveDirectory) -> Done:
     if inode.size:
         raise NamespaceRefusal(errno.ENOTEMPTY)
     state.delete_entry(op.parent, op.name)
-    left = _drop_link(state, inode)
+    left = drop_link(state, inode)
     return Done((left, change_directory(state, parent, -1, links=-1)), _orphaned(left))
 
 
-def _drop_link(state: State, inode: Inode) -> Inode:
+def drop_link(state: State, inode: Inode) -> Inode:
     """Decrement an inode's link count. A directory has only one link, so its count drops to 0."""
     links = 0 if inode.is_directory else inode.links - 1
     if links == 0:
@@ -249,7 +249,7 @@ def _move(state: State, op: Rename, moved: Inode, victim: Inode | None, source: 
     touched: list[Inode] = []
     orphans: tuple[InodeNumber, ...] = ()
     if victim is not None:
-        left = _drop_link(state, victim)
+        left = drop_link(state, victim)
         touched.append(left)
         orphans = _orphaned(left)
     gone = 1 if victim is not None else 0

@@ -38,6 +38,10 @@ def _both_entries(state: State, op: commands.Rename | commands.LeaveWhiteout) ->
     return entry_inodes(state, op.parent, op.name) + entry_inodes(state, op.new_parent, op.new_name)
 
 
+def _replaced_and_new(state: State, op: file_commands.ReplaceEntry) -> list[InodeNumber]:
+    return entry_inodes(state, op.parent, op.name) + ([op.number] if op.number else [])
+
+
 def _written_files(_: State, op: commands.StoreData) -> list[InodeNumber]:
     """Leave out atime updates, because otherwise every reader would recall the leases of all others."""
     return [file.number for file in op.files if file.ranges or file.inline or file.mtime is not None]
@@ -95,6 +99,7 @@ RULES: Final = checked_rules([
     _rule(file_commands.Allocate, lambda _, op: [op.number], replicated=False),
     _rule(file_commands.CloneRange, lambda _, op: [op.number, op.source], replicated=False),
     _rule(file_commands.MakeUnnamed, lambda _, op: [op.parent], replicated=False),
+    _rule(file_commands.ReplaceEntry, _replaced_and_new, replicated=False),
     *_internal(file_commands.ReleaseUnnamed),
     # A volume with regions grants no leases.
     _rule(region_commands.MarkConflictResolved, _no_inodes, replicated=True),

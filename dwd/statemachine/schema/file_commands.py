@@ -1,4 +1,7 @@
-"""Log commands for fallocate, clones and unnamed files. They require cluster version SHARED_FILES."""
+"""Log commands for fallocate, clones and unnamed files.
+
+ReplaceEntry requires cluster version NETWORK_ACCESS, and the others SHARED_FILES.
+"""
 
 from typing import TypeAlias
 
@@ -55,4 +58,20 @@ class ReleaseUnnamed(msgspec.Struct, frozen=True, array_like=True, tag=73):
     number: InodeNumber
 
 
-FileOperation: TypeAlias = Allocate | CloneRange | MakeUnnamed | ReleaseUnnamed
+class ReplaceEntry(msgspec.Struct, frozen=True, array_like=True, tag=78):
+    """Set extended attributes on the session's unnamed file `number` and link it, replacing any non-directory.
+
+    If `number` is 0, the name is removed instead. The outcome's first inode is the linked or removed file. Refused with
+    EISDIR if the name is a directory, with EEXIST if it exists and `replace` is not set, and with ESTALE if it is not
+    the `expected` file.
+    """
+
+    parent: InodeNumber
+    name: bytes
+    number: InodeNumber
+    replace: bool = True
+    expected: tuple[InodeNumber, int, int] | None = None  # inode number, content version and mtime
+    xattrs: tuple[tuple[bytes, bytes], ...] = ()  # (name, value); not ACLs
+
+
+FileOperation: TypeAlias = Allocate | CloneRange | MakeUnnamed | ReleaseUnnamed | ReplaceEntry

@@ -1,11 +1,12 @@
 """Command outcomes. They are stored for session retries, so they are part of the stored format."""
 
-from typing import TypeAlias
+from typing import Final, TypeAlias
 
 import msgspec
 
 from dwd.model.ids import InodeNumber
 from dwd.model.inode import Inode
+from dwd.statemachine.schema.records import INODE
 
 
 class Done(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=1):
@@ -30,11 +31,16 @@ class _Box(msgspec.Struct, frozen=True, array_like=True):
 
 
 _encoder = msgspec.msgpack.Encoder()
+_encode_inode = INODE.encode
+_DONE_TAG: Final = Done.__struct_config__.tag
 _decoder = msgspec.msgpack.Decoder(_Box)
 
 
 def pack_outcome(outcome: Outcome) -> bytes:
-    """Encode an outcome for table Q."""
+    """Encode an outcome for table Q and for comparison between replicas. Inodes have the form of their rows."""
+    if type(outcome) is Done and outcome.inodes:
+        rows = [msgspec.Raw(_encode_inode(inode)) for inode in outcome.inodes]
+        return _encoder.encode(((_DONE_TAG, rows, outcome.orphans, outcome.value),))
     return _encoder.encode((outcome,))  # same encoding as _Box
 
 

@@ -4,7 +4,7 @@ Each record begins with the log index of its last change.
 """
 
 from enum import IntEnum
-from typing import Generic, TypeVar
+from typing import Final, Generic, TypeVar
 
 import msgspec
 
@@ -424,9 +424,23 @@ class Format(Generic[_T]):
     encode = staticmethod(msgspec.msgpack.Encoder().encode)
 
 
+_encode = msgspec.msgpack.Encoder().encode
+_SHORT_INODE: Final = b"\xdc\x00\x12"  # the msgpack header of an array of 18
+
+
+class _InodeFormat(Format[Inode]):
+    """Table I. `content` and `project` are omitted if both are 0, which gives the row of cluster versions 1 and 2."""
+
+    @staticmethod
+    def encode(inode: Inode) -> bytes:  # type: ignore[override]
+        """Encode an inode."""
+        raw = _encode(inode)
+        return raw if inode.content or inode.project else _SHORT_INODE + raw[3:-2]
+
+
 VOLUME = Format(VolumeRecord)
 VERSION = Format(VersionRecord)
-INODE = Format(Inode)
+INODE = _InodeFormat(Inode)
 ENTRY = Format(EntryRecord)
 XATTR = Format(XattrRecord)
 EXTENT = Format(Extent)

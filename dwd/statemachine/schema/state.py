@@ -9,7 +9,7 @@ from functools import lru_cache
 
 from msgspec.structs import replace
 
-from dwd.model.cluster_version import BASELINE
+from dwd.model.cluster_version import BASELINE, NETWORK_ACCESS
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import BrickId, Epoch, InodeNumber, LogIndex, NodeId, RequestNumber, SegmentId, SessionId
 from dwd.model.inode import Inode
@@ -103,6 +103,11 @@ class State:
             raw = self.store.get(keys.VERSION)
             self._version = BASELINE if raw is None else records.VERSION.decode(raw).version
         return self._version
+
+    @property
+    def content_version(self) -> int:
+        """The `Inode.content` of a file whose bytes or size the current command changes."""
+        return self.index if self.version >= NETWORK_ACCESS else 0
 
     def put_version(self, version: int) -> None:
         """Store the cluster version."""

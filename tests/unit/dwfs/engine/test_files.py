@@ -243,7 +243,7 @@ async def test_writing_takes_setuid_away(
         await trio.lowlevel.checkpoint()
         told.extend(numbers)
 
-    monkeypatch.setattr("dwfs.engine.files.drop_attributes", drop_attributes)
+    monkeypatch.setattr(world.files, "_drop_attributes", drop_attributes)
     made, fh = await world.open()
     await world.namespace.set_attributes(SetAttributes(made.number, mode=0o4755, privileged=True))
     await world.files.write(fh, 0, b"content")

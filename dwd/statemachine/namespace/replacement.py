@@ -1,0 +1,64 @@
+"""Conditional, atomic replacement or removal of a directory entry."""
+
+import errno
+
+from msgspec.structs import replace
+
+from dwd.model.errors import NamespaceRefusal
+from dwd.model.inode import Inode
+from dwd.model.limits import XATTR_BYTES_PER_INODE_MAX
+from dwd.statemachine.namespace import acl, attributes, policies, tree
+from dwd.statemachine.schema import unnamed_rows
+from dwd.statemachine.schema.commands import Unlink
+from dwd.statemachine.schema.file_commands import ReplaceEntry
+from dwd.statemachine.schema.outcomes import Done
+from dwd.statemachine.schema.state import State
+
+
+def replace_entry(state: State, op: ReplaceEntry) -> Done:
+    """Apply a ReplaceEntry command."""
+    tree.check_name(op.name)
+    parent = state.directory(op.parent)
+    entry = state.find_entry(op.parent, op.name)
+    old = None if entry is None else state.inode(entry.number)
+    _check_old(op, old)
+    if not op.number:
+        if op.xattrs:
+            raise NamespaceRefusal(errno.EINVAL)
+        return tree.unlink(state, Unlink(op.parent, op.name))
+    if not unnamed_rows.exists(state, state.session, op.number):
+        raise NamespaceRefusal(errno.ENOENT)
+    inode, xattrs = state.inode(op.number), dict(op.xattrs)
+    inode = replace(inode, xattr_bytes=_xattr_bytes(state, inode, xattrs))
+    for name, value in xattrs.items():
+        state.put_xattr(inode.number, name, value)
+    unnamed_rows.remove(state, state.session, inode.number)
+    replaced = () if old is None else (tree.drop_link(state, old),)
+    state.put_entry(op.parent, op.name, inode)
+    policies.on_link(state, inode, parent)
+    linked = state.change(inode, links=1, ctime=state.time)
+    directory = tree.change_directory(state, parent, 1 - len(replaced))
+    return Done((linked, *replaced, directory), tuple(one.number for one in replaced if not one.links))
+
+
+def _check_old(op: ReplaceEntry, old: Inode | None) -> None:
+    if old is not None and old.is_directory:
+        raise NamespaceRefusal(errno.EISDIR)
+    if old is not None and op.number and not op.replace:
+        raise NamespaceRefusal(errno.EEXIST)
+    if op.expected is not None and (old is None or op.expected != (old.number, old.content, old.mtime)):
+        raise NamespaceRefusal(errno.ESTALE)
+
+
+def _xattr_bytes(state: State, inode: Inode, xattrs: dict[bytes, bytes]) -> int:
+    """Validate the new attributes and return the inode's total with them. ACLs must be set with SetXattr."""
+    total = inode.xattr_bytes
+    for name, value in xattrs.items():
+        attributes.check_xattr(name, value)
+        if name in {acl.ACCESS, acl.DEFAULT}:
+            raise NamespaceRefusal(errno.EINVAL)
+        old = state.find_xattr(inode.number, name)
+        total += len(value) + (len(name) if old is None else -len(old))
+    if total > XATTR_BYTES_PER_INODE_MAX:
+        raise NamespaceRefusal(errno.ENOSPC)
+    return total
