@@ -7,6 +7,7 @@ one path is reported, and the others are still restored.
 import errno
 import secrets
 import stat
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Final
@@ -14,6 +15,7 @@ from typing import Final
 import attrs
 import trio
 
+from dwd.codec.buffer_pool import Buffer
 from dwd.files.local_session import LocalSession
 from dwd.files.reader import FileReader
 from dwd.metadata.read_views import ShowProgress
@@ -23,6 +25,7 @@ from dwd.model.ids import InodeNumber
 from dwd.model.inode import Inode
 from dwd.model.limits import SEGMENT_BYTES_MAX
 from dwd.runtime.concurrency import for_each
+from dwd.statemachine.namespace import quotas
 from dwd.statemachine.namespace.allocation import find_data
 from dwd.statemachine.namespace.queries import list_directory, list_xattrs, lookup
 from dwd.statemachine.namespace.tree_diff import is_same
@@ -80,6 +83,7 @@ class TreeRestorer:
     show: ShowProgress
     totals: RestoreTotals = attrs.field(factory=RestoreTotals)
     _copies: dict[InodeNumber, InodeNumber] = attrs.field(factory=dict)  # of the files with several links
+    _writing: Counter[int] = attrs.field(factory=Counter)  # bytes in flight, by quota
 
     async def restore(self, sources: Sequence[Inode], names: Sequence[bytes], parent: Inode, path: bytes) -> None:
         """Copy the last of `sources` below `parent`, which is at `path`. The others are its missing ancestors.
@@ -187,7 +191,7 @@ class TreeRestorer:
 
     async def _put(self, session: LocalSession, source: Inode, to: Destination, *, replaces: bool) -> None:
         name = f".dwfs-restore-{secrets.token_hex(8)}".encode() if replaces else to.name
-        if source.number in self._copies:
+        if source.number in self._copies and self._is_in_same_quota(self._copies[source.number], to.parent):
             await session.change(Link(self._copies[source.number], to.parent, name))
         elif source.is_regular:
             make = MakeUnnamed(to.parent, _NEW, stat.S_IFREG, source.uid, source.gid)
@@ -212,13 +216,27 @@ class TreeRestorer:
                 if self.current.find_entry(to.parent, name) is not None:
                     await session.change(Unlink(to.parent, name))
 
+    def _is_in_same_quota(self, copy: InodeNumber, parent: InodeNumber) -> bool:
+        """Return whether a file can be linked into a directory. Otherwise it is copied again."""
+        state = self.current
+        return state.live_project(state.inode(copy)) == state.live_project(state.inode(parent))
+
+    async def _write(self, session: LocalSession, target: InodeNumber, offset: int, data: Buffer) -> None:
+        inode = self.current.inode(target)
+        self._writing[inode.project] += len(data)
+        try:
+            quotas.check_growth(self.current, inode, self._writing[inode.project])
+            await session.write(target, offset, data)
+        finally:
+            self._writing[inode.project] -= len(data)
+
     async def _data(self, session: LocalSession, source: Inode, target: InodeNumber) -> None:
         offset = 0
         while offset < source.size:
             start, end, _ = find_data(self.snapshot, source, offset)
             for offset in range(start, end, SEGMENT_BYTES_MAX):
                 data = await self.reader.read(source.number, offset, min(SEGMENT_BYTES_MAX, end - offset))
-                await session.write(target, offset, data)
+                await self._write(session, target, offset, data)
                 self.totals.bytes += len(data)
                 self.show(Progress(self.totals.bytes, 0, "bytes", f"{self.totals.files} files"))
             offset = end

@@ -82,3 +82,5 @@ invariant(READ_BYTES_MAX <= FRAME_PAYLOAD_BYTES_MAX, "L4", "a read reply must fi
 
 JOBS_MAX: Final = 64  # scheduled jobs; more are refused
 SNAPSHOTS_MAX: Final = 256  # more are refused
+QUOTAS_MAX: Final = 4096  # refuse: EOVERFLOW; directory quotas, held in memory on every node
+QUOTA_WINDOW_S: Final = 1.0  # how long a mount relies on a quota's usage and limits

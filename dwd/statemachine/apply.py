@@ -36,6 +36,7 @@ from dwd.statemachine.namespace import (
     leases,
     locks,
     policies,
+    quotas,
     read_levels,
     sessions,
     snapshots,
@@ -55,6 +56,7 @@ from dwd.statemachine.schema.commands import (
 from dwd.statemachine.schema.file_commands import Allocate, CloneRange, MakeUnnamed, ReleaseUnnamed, ReplaceEntry
 from dwd.statemachine.schema.outcomes import Done, Outcome, Refused
 from dwd.statemachine.schema.protection_commands import CreateSnapshot, DeleteSnapshot, DropSavedRows, PutDocument
+from dwd.statemachine.schema.quota_commands import DropQuota, PutQuota, ScanQuota
 from dwd.statemachine.schema.state import State
 
 _ClusterSetting: TypeAlias = (
@@ -183,6 +185,8 @@ def _dispatch(state: State, operation: Operation) -> Done:  # noqa: C901, PLR091
             return locks.perform(state, operation)
         case CreateSnapshot() | DeleteSnapshot() | DropSavedRows():
             return snapshots.perform(state, operation)
+        case PutQuota() | DropQuota() | ScanQuota():
+            return quotas.perform(state, operation)
         case _:
             return _dispatch_regions(state, operation)
 

@@ -141,6 +141,12 @@ class VolumeSpace(msgspec.Struct, frozen=True, array_like=True, tag=8):
     """Get the volume's capacity, free space and inode count. Reply: Space."""
 
 
+class GetQuota(msgspec.Struct, frozen=True, array_like=True, tag=24):
+    """Get the limits and usage of the quota that is an inode's `project`. Reply: QuotaUsage."""
+
+    project: int
+
+
 class Mutate(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=9):
     """Change the namespace. Reply: Changed or Failed, or Leased for a TakeLease.
 
@@ -257,6 +263,7 @@ Request: TypeAlias = (
     | Read
     | FindData
     | VolumeSpace
+    | GetQuota
     | Mutate
     | Store
     | Barrier
@@ -360,6 +367,17 @@ class Space(msgspec.Struct, frozen=True, array_like=True, tag=38):
     inodes: int
 
 
+class QuotaUsage(msgspec.Struct, frozen=True, array_like=True, tag=50):
+    """The limits (0: unlimited) and counters of a quota. `orphan_bytes`, of deleted files, are not part of `bytes`."""
+
+    exists: bool
+    bytes_max: int = 0
+    inodes_max: int = 0
+    bytes: int = 0
+    inodes: int = 0
+    orphan_bytes: int = 0
+
+
 class Changed(msgspec.Struct, frozen=True, array_like=True, tag=39):
     """The outcome of a Mutate."""
 
@@ -422,7 +440,7 @@ class SnapshotOpened(msgspec.Struct, frozen=True, array_like=True, tag=49):
 
 
 _QueryReply: TypeAlias = (
-    Found | CacheableFound | Entries | Hashes | Value | Names | Bytes | DataRun | Space | LeaseStatusReply
+    Found | CacheableFound | Entries | Hashes | Value | Names | Bytes | DataRun | Space | QuotaUsage | LeaseStatusReply
 )
 Reply: TypeAlias = (
     Welcome | SnapshotOpened | _QueryReply | LockFound | Changed | Stored | Leased | Acknowledged | Failed

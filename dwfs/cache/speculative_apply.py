@@ -195,6 +195,12 @@ class SpeculativeState(State):
             raise NotCached
         return self._xattrs[number, name]
 
+    def live_project(self, inode: Inode) -> int:
+        """Return 0 for an inode without a project. Otherwise raise `NotCached`: its quota may have been removed."""
+        if inode.project:
+            raise NotCached
+        return 0
+
     def policy(self, number: InodeNumber) -> PolicyRecord | None:
         """Return None: policies are not cached."""
         return None

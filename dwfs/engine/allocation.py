@@ -32,6 +32,7 @@ from dwfs.engine.inodes import Inodes
 from dwfs.engine.kernel_notify import DropAttributes
 from dwfs.engine.page_cache import PageCache
 from dwfs.engine.page_cache_fill import PageCacheFiller
+from dwfs.engine.quotas import Quotas
 
 KEEP_SIZE: Final = 0x01  # the modes of fallocate(2)
 PUNCH_HOLE: Final = 0x02
@@ -55,13 +56,14 @@ class Allocation:
     _handles: Handles
     _files: Files
     _pages: PageCache
+    _quotas: Quotas
     _drop_attributes: DropAttributes
 
     async def allocate(self, fh: int, mode: int, offset: int, length: int, *, privileged: bool) -> None:
         """Perform fallocate(2). No space is reserved.
 
         Raises:
-            NamespaceRefusal: EOPNOTSUPP if the mode or the volume does not allow it; EFBIG.
+            NamespaceRefusal: EOPNOTSUPP if the mode or the volume does not allow it; EFBIG; EDQUOT.
             NoSpace: the holes in the range exceed the free space.
         """
         if mode not in _MODES or self._coherence.version < SHARED_FILES:
@@ -73,6 +75,8 @@ class Allocation:
         punch, extend = bool(mode & (PUNCH_HOLE | ZERO_RANGE)), not mode & KEEP_SIZE
         async with self._changing(handle) as inode:
             if not mode & PUNCH_HOLE:
+                if inode.project:
+                    await self._quotas.check_range(inode, offset, end)
                 await self._check_space(inode.number, offset, end)
             while offset < end:
                 offset += await self._apply(
@@ -85,7 +89,7 @@ class Allocation:
         """Share a range of one file with another and return the number of bytes, which may be short.
 
         Raises:
-            NamespaceRefusal: EOPNOTSUPP if the caller must copy the data instead; EFBIG.
+            NamespaceRefusal: EOPNOTSUPP if the caller must copy the data instead; EFBIG; EDQUOT.
         """
         if length < CLONE_BYTES_MIN or self._coherence.version < SHARED_FILES:
             raise NamespaceRefusal(errno.EOPNOTSUPP)
@@ -96,10 +100,13 @@ class Allocation:
         await self._files.flush_all(source)
         copied = 0
         async with self._changing(handle) as inode:
+            if inode.project:
+                await self._quotas.settle(inode)
             while copied < length:
                 rest = (offset + copied, length - copied, source, source_offset + copied)
                 try:
-                    count = await self._apply(CloneRange(inode.number, *rest, privileged), inode)
+                    with self._quotas.cloning(inode):
+                        count = await self._apply(CloneRange(inode.number, *rest, privileged), inode)
                 except DwError:
                     if not copied:
                         raise

@@ -29,6 +29,7 @@ from dwfs.engine.namespace import Namespace
 from dwfs.engine.orphans import Orphans
 from dwfs.engine.page_cache import PageCache
 from dwfs.engine.page_cache_fill import PageCacheFiller, PageCacheStore
+from dwfs.engine.quotas import Quotas
 from dwfs.engine.read_path import ReadPath
 from dwfs.engine.sync import MountSync
 from dwfs.engine.unnamed_files import UnnamedFiles
@@ -87,6 +88,7 @@ class Engine:
     def _add_file_operations(self, common: _Common, options: MountOptions, patience: WaitRegistry) -> None:
         client, dirty, flusher, feeder, handles = common["client"], self.dirty, self.flusher, self.feeder, self.handles
         self.appender = Appender(**common, dirty=dirty, flusher=flusher, handles=handles)
+        self.quotas = Quotas(client, self.inodes, dirty, flusher, self.references)
         self.sync = MountSync(client, flusher, self.appender, handles, patience)
         self.locks = FileLocks(
             client=client,
@@ -115,6 +117,7 @@ class Engine:
             lost=self.locks.lost,
             drop_attributes=self.listener.drop_attributes,
             sync=self.sync,
+            quotas=self.quotas,
         )
         self.allocation = Allocation(
             **common,
@@ -124,6 +127,7 @@ class Engine:
             handles=handles,
             files=self.files,
             pages=self.pages,
+            quotas=self.quotas,
             drop_attributes=self.listener.drop_attributes,
         )
 
@@ -157,4 +161,5 @@ class Engine:
             files=self.files,
             directories=self.directories,
             sync=self.sync,
+            quotas=self.quotas,
         )

@@ -35,6 +35,7 @@ from dwfs.engine.lost_locks import LostLocks
 from dwfs.engine.orphans import Orphans
 from dwfs.engine.page_cache import PageCache
 from dwfs.engine.page_cache_fill import PageCacheFiller
+from dwfs.engine.quotas import Quotas
 from dwfs.engine.read_path import ReadPath
 from dwfs.engine.sync import MountSync
 from dwfs.engine.timestamps import stamp
@@ -65,6 +66,7 @@ class Files:
         pages: PageCache,
         lost: LostLocks,
         sync: MountSync,
+        quotas: Quotas,
         drop_attributes: DropAttributes,
     ) -> None:
         self._client = client
@@ -81,6 +83,7 @@ class Files:
         self._appender = appender
         self._pages = pages
         self._lost = lost
+        self._quotas = quotas
         self._drop_attributes = drop_attributes
         self._changed = sync.changed
         self.maps_direct = False  # whether the kernel allows shared mappings of handles that use direct I/O
@@ -155,7 +158,7 @@ class Files:
                     self._pages.filled(handle.number, FILE_BYTES_MAX)
                 return data  # otherwise a write completed during the read: retry
 
-    async def write(self, fh: int, offset: int, data: bytes, flags: int | None = None) -> int:
+    async def write(self, fh: int, offset: int, data: bytes, flags: int | None = None) -> int:  # noqa: C901 - a hot path
         """Write to a file. `flags` are the descriptor's current flags or MAPPED; None means those of the open."""
         handle = self._handles.file(fh)
         self._hint_error(handle)
@@ -168,20 +171,28 @@ class Files:
         if inode.xattr_bytes and not 0 < handle.uncapped == spell:
             await self._drop_capabilities(handle.number)
             handle.uncapped = spell
-        if not self._flusher.has_room(len(data)):
-            await self._flusher.make_room(len(data))
-        if self._lost.files:
-            self._lost.check_handle(fh)
-        self._changed()
-        if not handle.is_direct:
-            self._pages.filled(handle.number, offset + len(data))
         appends = handle.append if flags is None else flags != MAPPED and bool(flags & os.O_APPEND)
-        if appends and not 0 < handle.spell == self._coherence.spell:  # the kernel may not know the file's size
-            await self._append(fh, inode, offset, data)
-        elif flags != MAPPED and (handle.is_direct or self._appender.held):
-            await self._write_beside_appends(handle, inode, offset, data)
-        elif self._buffer(handle, inode, offset, data):
-            await self._flush_write(handle)
+        written = None
+        if inode.project:
+            force = flags == MAPPED and handle.was_closed  # no close(2) may remain to report the error
+            written = await self._quotas.admit(inode, None if appends else offset, len(data), force=force)
+        try:
+            if not self._flusher.has_room(len(data)):
+                await self._flusher.make_room(len(data))
+            if self._lost.files:
+                self._lost.check_handle(fh)
+            self._changed()
+            if not handle.is_direct:
+                self._pages.filled(handle.number, offset + len(data))
+            if appends and not 0 < handle.spell == self._coherence.spell:  # the kernel may not know the file's size
+                await self._append(fh, inode, offset, data)
+            elif flags != MAPPED and (handle.is_direct or self._appender.held):
+                await self._write_beside_appends(handle, inode, offset, data)
+            elif self._buffer(handle, inode, offset, data):
+                await self._flush_write(handle)
+        finally:
+            if written is not None:
+                written()
         return len(data)
 
     async def _write_beside_appends(self, handle: FileHandle, inode: Inode, offset: int, data: bytes) -> None:
@@ -241,6 +252,7 @@ class Files:
     async def flush(self, fh: int) -> None:
         """Flush on close so that other mounts see the data, unless the file is exclusive or write-leased."""
         handle = self._handles.file(fh)
+        handle.was_closed = True
         if self._appender.held:
             await self._appender.send_held(handle.number)
         if not (self._coherence.exclusive or self._is_leased(handle.number)):

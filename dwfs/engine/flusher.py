@@ -20,7 +20,7 @@ import logging
 import math
 import os
 from collections import deque
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
 from itertools import count
 from typing import Final
@@ -165,6 +165,19 @@ class Flusher:
                 self._dirty.let_go(file)
         if durable and not sent:
             await self._client.call(Barrier())
+
+    async def flush_files(self, numbers: Iterable[InodeNumber]) -> None:
+        """Flush the current dirty data of several files in shared batches. Raises as `flush_file` does."""
+        files = [file for file in map(self._dirty.hold, numbers) if file is not None]
+        try:
+            with self._patience.bounded("timed out flushing the files of a directory quota"):
+                for flight in self._dirty.plan_files(files):
+                    self._start(partial(self._fly, durable=False), flight)
+                for file in files:
+                    await self._send_file(file, durable=False)
+        finally:
+            for file in files:
+                self._dirty.let_go(file)
 
     async def wait_for_flights(self, number: InodeNumber) -> None:
         """Wait for a file's current in-flight writes to complete. Raises Unreachable or Interrupted."""

@@ -44,6 +44,7 @@ from dwfs.engine.inodes import Inodes
 from dwfs.engine.metadata_writeback import MetadataWriteback
 from dwfs.engine.name_filter_loader import NameFilterLoader
 from dwfs.engine.orphans import Orphans
+from dwfs.engine.quotas import Quotas
 from dwfs.engine.sync import MountSync
 
 _XATTR_PREFIXES: Final = (b"user.", b"trusted.", b"security.")
@@ -75,6 +76,7 @@ class Namespace:
         files: Files,
         directories: Directories,
         sync: MountSync,
+        quotas: Quotas,
     ) -> None:
         self._client = client
         self._options = options
@@ -89,6 +91,7 @@ class Namespace:
         self._references = references
         self._torn = handles.torn
         self._files = files
+        self._quotas = quotas
         self._directories = directories
         self._changed = sync.changed
         self._surveys = NameFilterLoader(client=client, coherence=coherence, inodes=inodes, filters=names.filters)
@@ -117,7 +120,9 @@ class Namespace:
     async def make(self, node: MakeNode) -> Inode:
         """Create a file, directory, symbolic link or special file under an unused name."""
         _check_name(node.name)
-        made = (await self._mutate(node)).inodes[0]
+        parent = self._inodes.cache.get(node.parent)
+        is_checked = parent is not None and parent.project != 0 and not await self._quotas.may_create(parent)
+        made = (await self._mutate(node, by_daemon=is_checked)).inodes[0]
         self._references.looked_up(made.number)
         return made
 
@@ -304,9 +309,9 @@ class Namespace:
     def _is_free(self, parent: InodeNumber, name: bytes) -> bool:
         return self._coherence.trusts(parent) and self._foresight.is_free(parent, name)
 
-    async def _mutate(self, operation: NamespaceOperation) -> Done:
+    async def _mutate(self, operation: NamespaceOperation, *, by_daemon: bool = False) -> Done:
         is_durable = self._options.sync or (self._options.dirsync and not isinstance(operation, _INODE_CHANGES))
-        done = None if is_durable else await self._ahead.perform(operation)
+        done = None if is_durable or by_daemon else await self._ahead.perform(operation)
         if done is None:
             asked = self._inodes.cache.changes
             done = await self._inodes.change(operation)

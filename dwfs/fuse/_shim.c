@@ -45,6 +45,7 @@ static uint32_t last_opcode;
 static int last_write_flags;
 static int last_xattr_flags;
 static uint64_t last_lock_owner;
+static uint64_t last_statfs_inode;
 
 #define DEFER(name, request, ...)                                                  \
     do {                                                                           \
@@ -124,6 +125,12 @@ static void on_flush(fuse_req_t request, fuse_ino_t inode, struct fuse_file_info
     original.flush(request, inode, file);
 }
 
+static void on_statfs(fuse_req_t request, fuse_ino_t inode)
+{
+    last_statfs_inode = inode;
+    original.statfs(request, inode);
+}
+
 /* pyfuse3 would implement the flags with a separate getxattr, which is not atomic. */
 static void on_setxattr(fuse_req_t request, fuse_ino_t inode, const char *name, const char *value, size_t size,
                         int flags)
@@ -141,7 +148,7 @@ static struct fuse_lowlevel_ops completed(const struct fuse_lowlevel_ops *given,
     if (all.flush == on_flush) { /* one of libfuse's constructors has called the other */
         return all;
     }
-    if (!all.access || !all.write_buf || !all.flush || !all.setxattr) { /* not a known pyfuse3: stay inactive */
+    if (!all.access || !all.write_buf || !all.flush || !all.setxattr || !all.statfs) { /* not a known pyfuse3 */
         return all;
     }
     original = all;
@@ -149,6 +156,7 @@ static struct fuse_lowlevel_ops completed(const struct fuse_lowlevel_ops *given,
     all.write_buf = on_write_buf;
     all.flush = on_flush;
     all.setxattr = on_setxattr;
+    all.statfs = on_statfs;
     all.fallocate = on_fallocate;
     all.lseek = on_lseek;
     all.copy_file_range = on_copy_file_range;
@@ -213,6 +221,7 @@ static PyObject *py_is_active(PyObject *module, PyObject *unused) { return PyBoo
 static PyObject *py_write_flags(PyObject *module, PyObject *unused) { return PyLong_FromLong(last_write_flags); }
 static PyObject *py_xattr_flags(PyObject *module, PyObject *unused) { return PyLong_FromLong(last_xattr_flags); }
 static PyObject *py_lock_owner(PyObject *module, PyObject *unused) { return PyLong_FromLongLong(last_lock_owner); }
+static PyObject *py_statfs_inode(PyObject *module, PyObject *unused) { return PyLong_FromLongLong(last_statfs_inode); }
 
 static PyObject *py_configure(PyObject *module, PyObject *arguments)
 {
@@ -330,6 +339,7 @@ static PyMethodDef functions[] = {
     {"write_flags", py_write_flags, METH_NOARGS, NULL},
     {"xattr_flags", py_xattr_flags, METH_NOARGS, NULL},
     {"lock_owner", py_lock_owner, METH_NOARGS, NULL},
+    {"statfs_inode", py_statfs_inode, METH_NOARGS, NULL},
     {"take", py_take, METH_NOARGS, NULL},
     {"caller", py_caller, METH_O, NULL},
     {"watch", py_watch, METH_O, NULL},

@@ -10,6 +10,7 @@ def is_active() -> bool: ...  # whether pyfuse3 created its session through the 
 def write_flags() -> int: ...  # the descriptor's current flags, or -1 for the write-back of a mapped page
 def xattr_flags() -> int: ...
 def lock_owner() -> int: ...  # of a flush
+def statfs_inode() -> int: ...
 def take() -> tuple[str, int, tuple[int, ...]] | None: ...  # operation, request and arguments
 def caller(request: int, /) -> tuple[int, int, int]: ...  # thread id, uid and gid
 def watch(request: int, /) -> None: ...  # calls on_interrupt if the kernel interrupts, or has interrupted, the request

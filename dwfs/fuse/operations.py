@@ -18,7 +18,7 @@ import trio
 
 from dwd.host.procfs import supplementary_groups
 from dwd.model.errors import DwError, NamespaceRefusal
-from dwd.model.ids import InodeNumber
+from dwd.model.ids import ROOT, InodeNumber
 from dwd.model.inode import Inode
 from dwd.model.limits import NAME_BYTES_MAX
 from dwd.model.units import KIB
@@ -58,6 +58,7 @@ class Operations(pyfuse3.Operations):
         self._locks = engine.locks
         self._lost = engine.locks.lost
         self._sync = engine.sync
+        self._quotas = engine.quotas
         self._unnamed = engine.unnamed
         self.traffic: Final = Traffic()
         self.initialized = trio.Event()
@@ -342,7 +343,8 @@ class Operations(pyfuse3.Operations):
 
     @answering
     async def statfs(self, ctx: pyfuse3.RequestContext) -> pyfuse3.StatvfsData:
-        """Return capacity, free space and inode counts."""
+        """Return capacity, free space and inode counts: those of the quota, where one limits them."""
+        quota = await self._quotas.usage(InodeNumber(_shim.statfs_inode() or ROOT))
         space = await self._namespace.space()
         room = space.available // _BLOCK_BYTES
         data = pyfuse3.StatvfsData()
@@ -352,6 +354,13 @@ class Operations(pyfuse3.Operations):
         data.f_files = space.inodes + room  # one free inode per free block
         data.f_ffree = data.f_favail = room
         data.f_namemax = NAME_BYTES_MAX
+        if quota is not None and quota.bytes_max:
+            data.f_blocks = -(-quota.bytes_max // _BLOCK_BYTES)
+            data.f_bfree = max(quota.bytes_max - quota.bytes, 0) // _BLOCK_BYTES
+            data.f_bavail = min(data.f_bfree, room)
+        if quota is not None and quota.inodes_max:
+            data.f_files = quota.inodes_max
+            data.f_ffree = data.f_favail = max(quota.inodes_max - quota.inodes, 0)
         return data
 
     @answering

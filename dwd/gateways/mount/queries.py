@@ -13,6 +13,7 @@ from dwd.statemachine.geo.missing_data import is_being_copied
 from dwd.statemachine.geo.realms import is_read_only
 from dwd.statemachine.namespace import allocation, queries
 from dwd.statemachine.schema.outcomes import Done, Outcome
+from dwd.statemachine.schema.records import QuotaRecord
 from dwd.statemachine.schema.state import State
 from dwd.wire import messages as wire
 
@@ -36,6 +37,7 @@ ImmediateQuery: TypeAlias = (
     | wire.ListXattrs
     | wire.FindData
     | wire.VolumeSpace
+    | wire.GetQuota
 )
 
 
@@ -44,10 +46,10 @@ def level_of(services: MountServices, request: wire.Request) -> ReadLevel | None
     about = QUERIES.get(type(request))
     if about is not None:
         return services.freshness.level(about(request))
-    return ReadLevel.STRONG if type(request) in {wire.Renew, wire.GetLock} else None
+    return ReadLevel.STRONG if type(request) in {wire.Renew, wire.GetLock, wire.GetQuota} else None
 
 
-def answer_to(services: MountServices, state: State, query: ImmediateQuery) -> wire.Reply | wire.EntryRows:  # noqa: PLR0911 - one per query
+def answer_to(services: MountServices, state: State, query: ImmediateQuery) -> wire.Reply | wire.EntryRows:  # noqa: C901, PLR0911
     """Return the reply to a query from the current state or a snapshot's. Raises NamespaceRefusal."""
     match query:
         case wire.Lookup(parent=parent, name=name):
@@ -71,8 +73,17 @@ def answer_to(services: MountServices, state: State, query: ImmediateQuery) -> w
             return wire.DataRun(*allocation.find_data(state, file, offset))
         case wire.VolumeSpace():
             return wire.Space(services.space.total(), services.space.room().available, state.volume.inodes)
+        case wire.GetQuota(project=project):
+            return _usage(state.quotas.by_id.get(project) if state is services.metadata.state else None)
         case _:
             assert_never(query)
+
+
+def _usage(quota: QuotaRecord | None) -> wire.QuotaUsage:
+    if quota is None:
+        return wire.QuotaUsage(exists=False)
+    counters = (quota.bytes, quota.inodes, quota.orphan_bytes)
+    return wire.QuotaUsage(True, quota.bytes_max, quota.inodes_max, *counters)  # noqa: FBT003
 
 
 def changed(outcome: Outcome) -> wire.Reply:

@@ -46,6 +46,7 @@ class MetadataCheckResult:
     allocated: Counter[InodeNumber] = attrs.field(factory=Counter)
     bricks: set[BrickId] = attrs.field(factory=set)
     unnamed: set[InodeNumber] = attrs.field(factory=set)
+    quotas: Counter[tuple[int, str]] = attrs.field(factory=Counter)  # by id and field of QuotaRecord
     shared: int = 0  # total of table u
     lengths: dict[SegmentId, int] = attrs.field(factory=dict)  # segment lengths; -1: no record
 
@@ -64,6 +65,7 @@ def survey(state: State, progress: Callable[[int], None]) -> MetadataCheckResult
             if seen % _REPORT_EVERY == 0:
                 progress(seen)
     _counters(state, result)
+    _quotas(state, result)
     return result
 
 
@@ -93,6 +95,8 @@ def _entries(state: State, result: MetadataCheckResult) -> Iterator[None]:
             result.found("dangling-entry", subject, f"refers to inode {record.number}, which does not exist")
         else:
             _entry_fits(result, subject, parent, record.kind, inode)
+            if state.quotas.by_id:
+                _entry_in_quota(state, result, subject, parent, inode)
         if keys.entry_hash(key) != keys.name_hash(name, state.volume.seed):
             result.found("misplaced-entry", subject, "its hash does not match its name, so it cannot be looked up")
         yield
@@ -105,6 +109,37 @@ def _entry_fits(result: MetadataCheckResult, subject: str, parent: InodeNumber, 
         result.subdirectories[parent] += 1
         if inode.parent != parent:
             result.found("wrong-parent", subject, f"the directory records {inode.parent} as its parent")
+
+
+def _entry_in_quota(state: State, result: MetadataCheckResult, subject: str, parent: InodeNumber, inode: Inode) -> None:
+    """Check that an entry is in its directory's quota. A file may be in another, through an older hard link."""
+    directory, table = state.find_inode(parent), state.quotas
+    if directory is None or table.scanning:
+        return
+    want, have = table.by_directory.get(inode.number) or state.live_project(directory), state.live_project(inode)
+    if have != want and (inode.is_directory or not have):
+        result.found("wrong-quota", subject, f"belongs to quota {have}, expected {want}")
+
+
+def _count_in_quota(state: State, result: MetadataCheckResult, inode: Inode) -> None:
+    if state.is_orphan(inode.number):
+        result.quotas[inode.project, "orphan_bytes"] += inode.allocated
+    elif inode.number not in state.quotas.by_directory:
+        result.quotas[inode.project, "bytes"] += inode.allocated
+        result.quotas[inode.project, "inodes"] += 1
+
+
+def _quotas(state: State, result: MetadataCheckResult) -> None:
+    for key, _ in state.store.range(*keys.table(b"i")):
+        result.quotas[keys.number_of(key), "unscanned"] += 1
+    for _, raw in state.store.range(*keys.table(b"g")):
+        quota = records.QUOTA.decode(raw)
+        subject, directory = f"quota of directory {quota.directory}", state.find_inode(quota.directory)
+        if directory is None or not directory.is_directory or not directory.links:
+            result.found("wrong-quota", subject, "there is no such directory")
+        for field in ("bytes", "inodes", "orphan_bytes", "unscanned"):
+            if (have := getattr(quota, field)) != (want := result.quotas[quota.id, field]):
+                result.found("wrong-quota-count", subject, f"recorded {have} for {field}, counted {want}")
 
 
 def _extents(state: State, result: MetadataCheckResult) -> Iterator[None]:
@@ -188,6 +223,8 @@ def _inodes(state: State, result: MetadataCheckResult) -> Iterator[None]:
         for code, have, want in _expectations(result, inode):
             if have != want:
                 result.found(code, subject, f"recorded {have}, counted {want}")
+        if state.live_project(inode):
+            _count_in_quota(state, result, inode)
         last = state.last_extent(inode.number)
         if last is not None and last[0] + last[1].length > inode.size:
             result.found(

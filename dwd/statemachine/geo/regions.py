@@ -52,7 +52,7 @@ def found_regions(state: State, op: CreateRegionGroup) -> Done:
 def _check_alone(state: State, group: bytes) -> None:
     if state.volume.region:
         raise NamespaceRefusal(errno.EEXIST)
-    if state.has_saved_rows:
+    if state.has_saved_rows or state.quotas.by_id:
         raise NamespaceRefusal(errno.EOPNOTSUPP)
     if not state.exists or len(group) != _GROUP_BYTES:
         raise NamespaceRefusal(errno.EINVAL)

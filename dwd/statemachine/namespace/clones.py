@@ -17,6 +17,7 @@ from dwd.model.limits import CONTENTS_RANGES_MAX, EXTENTS_EDITED_MAX, FILE_BYTES
 from dwd.model.protection import Protection
 from dwd.model.segment import Extent, PackedRange
 from dwd.model.units import KIB
+from dwd.statemachine.namespace import quotas
 from dwd.statemachine.namespace.allocation import bounded_end, modified, regular_file
 from dwd.statemachine.namespace.files import ExtentEdit, Pieces
 from dwd.statemachine.namespace.queries import extents_within
@@ -47,6 +48,8 @@ def clone_range(state: State, op: CloneRange) -> Done:
             break
     if not length:
         raise NamespaceRefusal(errno.EOPNOTSUPP)
+    if target.project:
+        quotas.check_growth(state, target, plan.growth(op.offset, op.offset + length))
     allocated = plan.write(op.offset, op.offset + length)
     size = max(target.size, op.offset + length)
     return Done((modified(state, target, size, allocated, privileged=op.privileged),), value=length)
@@ -87,6 +90,11 @@ class _ClonePlan:
             self._contents[extent.segment] = ranges
         self._pieces.append((offset, extent))
         return True
+
+    def growth(self, start: int, end: int) -> int:
+        """Return the change in the target's allocated bytes that write() will make."""
+        replaced = extents_within(self._state, self._target.number, start, end)
+        return sum(extent.length for _, extent in self._pieces) - sum(extent.length for _, extent in replaced)
 
     def write(self, start: int, end: int) -> int:
         """Replace [start, end) of the target with the planned extents and return its allocated bytes."""

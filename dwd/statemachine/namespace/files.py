@@ -351,8 +351,7 @@ def reap(state: State, op: Reap) -> Done:
         if budget <= 0:
             unfinished += 1
             continue
-        state.delete(keys.inode(number))
-        state.delete(keys.orphan(number))
+        state.delete_orphan(number)
         state.volume.inodes -= 1
     edit.finish()
     return Done(value=unfinished)

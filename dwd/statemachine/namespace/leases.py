@@ -69,6 +69,11 @@ def obstacles(state: State, session: SessionId, numbers: Iterable[InodeNumber], 
     return {one.id for number in numbers for one in leases.covering(number) if _bars(one, session, to_write=to_write)}
 
 
+def in_force(state: State) -> set[LeaseId]:
+    """Return all leases that have not been revoked."""
+    return {one.id for one in table(state).by_id.values() if one.standing is not InodeLeaseState.REVOKED}
+
+
 def _bars(lease: LeaseRecord, session: SessionId, *, to_write: bool) -> bool:
     return lease.session != session and lease.standing is not InodeLeaseState.REVOKED and (to_write or lease.writes)
 
@@ -185,7 +190,7 @@ def _take(state: State, op: TakeLease) -> Done:
     leases = table(state)
     numbers = tuple(number for number in dict.fromkeys(op.numbers) if _is_free(state, number, to_write=op.writes))
     is_full = len(leases.by_id) >= LEASES_MAX or leases.named + len(numbers) > LEASED_INODES_MAX
-    if not numbers or is_full or state.volume.region:
+    if not numbers or is_full or state.volume.region or state.quotas.scanning:
         return Done()
     record = LeaseRecord(state.index, LeaseId(state.index), state.session, op.writes, InodeLeaseState.HELD, numbers)
     if op.count:

@@ -2,12 +2,10 @@
 
 import errno
 
-from msgspec.structs import replace
-
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.inode import Inode
 from dwd.model.limits import XATTR_BYTES_PER_INODE_MAX
-from dwd.statemachine.namespace import acl, attributes, policies, tree
+from dwd.statemachine.namespace import acl, attributes, policies, quotas, tree
 from dwd.statemachine.schema import unnamed_rows
 from dwd.statemachine.schema.commands import Unlink
 from dwd.statemachine.schema.file_commands import ReplaceEntry
@@ -29,14 +27,15 @@ def replace_entry(state: State, op: ReplaceEntry) -> Done:
     if not unnamed_rows.exists(state, state.session, op.number):
         raise NamespaceRefusal(errno.ENOENT)
     inode, xattrs = state.inode(op.number), dict(op.xattrs)
-    inode = replace(inode, xattr_bytes=_xattr_bytes(state, inode, xattrs))
+    xattr_bytes = _xattr_bytes(state, inode, xattrs)
+    inode = quotas.adopt(state, inode, quotas.check_link(state, inode, parent, old))
     for name, value in xattrs.items():
         state.put_xattr(inode.number, name, value)
     unnamed_rows.remove(state, state.session, inode.number)
     replaced = () if old is None else (tree.drop_link(state, old),)
     state.put_entry(op.parent, op.name, inode)
     policies.on_link(state, inode, parent)
-    linked = state.change(inode, links=1, ctime=state.time)
+    linked = state.change(inode, links=1, xattr_bytes=xattr_bytes, ctime=state.time)
     directory = tree.change_directory(state, parent, 1 - len(replaced))
     return Done((linked, *replaced, directory), tuple(one.number for one in replaced if not one.links))
 

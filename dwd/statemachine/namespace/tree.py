@@ -11,7 +11,7 @@ from dwd.model.ids import ROOT, InodeNumber
 from dwd.model.inode import Inode
 from dwd.model.invariants import invariant
 from dwd.model.limits import LINKS_MAX, NAME_BYTES_MAX, SYMLINK_BYTES_MAX
-from dwd.statemachine.namespace import acl, policies, sessions
+from dwd.statemachine.namespace import acl, policies, quotas, sessions
 from dwd.statemachine.schema import unnamed_rows
 from dwd.statemachine.schema.commands import LeaveWhiteout, Link, MakeNode, RemoveDirectory, Rename, Unlink
 from dwd.statemachine.schema.outcomes import Done
@@ -55,6 +55,8 @@ def make_node(state: State, make: MakeNode) -> Done:
     """Create an inode of any type under an unused name."""
     parent = _free_name(state, make.parent, make.name)
     check_kind(make.mode, make.target)
+    if parent.project:
+        quotas.check_create(state, parent)
     _use_number(state, make.number)
     state.volume.inodes += 1
     made = state.put_inode(_new_inode(state, make, parent))
@@ -65,6 +67,7 @@ def make_node(state: State, make: MakeNode) -> Done:
 
 def make_unlinked(state: State, make: MakeNode, parent: Inode) -> Inode:
     """Create an inode as make_node() does, but without a directory entry."""
+    quotas.check_create(state, parent)
     _use_number(state, make.number)
     state.volume.inodes += 1
     made = state.put_inode(replace(_new_inode(state, make, parent), links=0))
@@ -108,7 +111,7 @@ def _new_inode(state: State, make: MakeNode, parent: Inode) -> Inode:
     # Positional arguments: keywords take five times as long.
     return Inode(
         state.index, make.number, mode, links, make.uid, gid, now, now, now, len(make.target), 0, device,
-        above, make.target, 0, protection, parent.read_level, parent.realm,
+        above, make.target, 0, protection, parent.read_level, parent.realm, 0, parent.project,
     )  # fmt: skip
 
 
@@ -140,6 +143,7 @@ def link(state: State, op: Link) -> Done:
         raise NamespaceRefusal(errno.ENOENT)
     if inode.links >= LINKS_MAX:
         raise NamespaceRefusal(errno.EMLINK)
+    inode = quotas.adopt(state, inode, quotas.check_link(state, inode, parent))
     if inode.links == 0:
         unnamed_rows.remove(state, state.session, inode.number)
     state.put_entry(parent.number, op.name, inode)
@@ -178,6 +182,7 @@ def drop_link(state: State, inode: Inode) -> Inode:
     if links == 0:
         state.put_orphan(inode.number)
         policies.forget(state, inode)
+        quotas.forget(state, inode)
     return state.change(inode, links=links, ctime=state.time)
 
 
@@ -202,6 +207,7 @@ def rename(state: State, op: Rename) -> Done:
         return Done((moved,))
     if victim is not None:
         _check_replaceable(moved, victim)
+    moved = quotas.adopt(state, moved, quotas.check_rename(state, source, target, moved))
     return _move(state, op, moved, victim, source, target)
 
 
@@ -215,6 +221,7 @@ def leave_whiteout(state: State, op: LeaveWhiteout) -> Done:
         raise NamespaceRefusal(errno.EINVAL)
     if op.number < state.volume.next_number:
         raise NamespaceRefusal(errno.ESTALE)
+    quotas.check_create(state, state.directory(op.parent))
     moved = rename(state, Rename(op.parent, op.name, op.new_parent, op.new_name, op.replace))
     if state.find_entry(op.parent, op.name) is not None:
         return moved
@@ -282,6 +289,8 @@ def _exchange(state: State, op: Rename, moved: Inode, other: Inode | None, sourc
     check_no_cycle(state, other, op.parent)
     if other.number == moved.number:
         return Done((moved,))
+    project = quotas.check_rename(state, source, target, moved, other)
+    moved, other = quotas.adopt(state, moved, project), quotas.adopt(state, other, project)
     swing = (1 if other.is_directory else 0) - (1 if moved.is_directory else 0)
     apart = op.parent != op.new_parent
     there = _arrive(state, moved, source, target)

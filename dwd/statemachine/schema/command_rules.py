@@ -12,7 +12,7 @@ from typing import Final, TypeVar, cast, get_args
 import attrs
 
 from dwd.model.ids import InodeNumber
-from dwd.statemachine.schema import commands, file_commands, protection_commands, region_commands
+from dwd.statemachine.schema import commands, file_commands, protection_commands, quota_commands, region_commands
 from dwd.statemachine.schema.commands import Operation, Shippable
 from dwd.statemachine.schema.state import State
 
@@ -120,6 +120,8 @@ RULES: Final = checked_rules([
     ),
     # So do its schedules and snapshots.
     *_internal(protection_commands.PutDocument, *get_args(protection_commands.SnapshotOperation)),
+    # A volume with regions refuses quotas, and a scan is refused while there are leases.
+    *_internal(*get_args(quota_commands.QuotaOperation)),
     # Geo-replication itself. Where other regions must learn of these, their own handlers write the outbox.
     *_internal(
         commands.Replicate, commands.Transfer, region_commands.CreateRegionGroup, region_commands.JoinRegionGroup,

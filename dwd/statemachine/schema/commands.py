@@ -19,6 +19,7 @@ from dwd.model.segment import Segment
 from dwd.model.topology import BrickAdminState
 from dwd.statemachine.schema.file_commands import FileOperation
 from dwd.statemachine.schema.protection_commands import PutDocument, SnapshotOperation
+from dwd.statemachine.schema.quota_commands import QuotaOperation
 from dwd.statemachine.schema.records import ConversionState
 from dwd.statemachine.schema.region_commands import (
     Confirm,
@@ -529,6 +530,7 @@ Operation: TypeAlias = (
     | AppendData
     | PutDocument
     | SnapshotOperation
+    | QuotaOperation
     | GeoOperation
 )
 

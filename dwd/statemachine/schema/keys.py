@@ -355,6 +355,16 @@ def documents(kind: str) -> tuple[bytes, bytes]:
     return document(kind, ""), b"d" + kind.encode() + b"\1"
 
 
+def quota(project: int) -> bytes:
+    """Return a key of table g: directory quotas."""
+    return _number(b"g", project)
+
+
+def quota_scan(project: int, directory: InodeNumber) -> bytes:
+    """Return a key of table i: the directories that remain to be scanned, by quota."""
+    return _pair(b"i", project, directory)
+
+
 def number_of(key: bytes) -> int:
     """Return the number that follows the table letter in a key."""
     return int.from_bytes(key[1:9], "big")

@@ -406,6 +406,28 @@ class SnapshotRecord(msgspec.Struct, frozen=True, array_like=True):
     inodes: int
 
 
+class QuotaRecord(msgspec.Struct, frozen=True, array_like=True):
+    """Table g: a directory quota. The counters exclude the directory itself, and include unnamed files."""
+
+    changed: LogIndex
+    id: int  # the log index of its creation, and the `project` of its inodes
+    directory: InodeNumber
+    bytes_max: int = 0  # 0: unlimited
+    inodes_max: int = 0  # likewise
+    bytes: int = 0  # allocated to its inodes, except orphans
+    inodes: int = 0  # likewise
+    orphan_bytes: int = 0
+    unscanned: int = 0  # its rows in table i
+
+
+class QuotaScanRecord(msgspec.Struct, frozen=True, array_like=True):
+    """Table i: a directory whose entries have not all been added to a new quota."""
+
+    changed: LogIndex
+    directory: InodeNumber
+    start: bytes  # the key of table D at which to continue; empty: the first entry
+
+
 class AnyRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The field with which every record begins. Table q: the latest deletion of a snapshot whose rows may remain."""
 
@@ -469,4 +491,6 @@ NAME = Format(NameRecord)
 MERGED = Format(MergedRecord)
 DOCUMENT = Format(DocumentRecord)
 SNAPSHOT = Format(SnapshotRecord)
+QUOTA = Format(QuotaRecord)
+QUOTA_SCAN = Format(QuotaScanRecord)
 ANY = Format(AnyRecord)

@@ -20,6 +20,7 @@ from dwd.model.segment import Extent, PackedRange, Segment
 from dwd.statemachine.schema import keys, records
 from dwd.statemachine.schema.lease_table import LeaseTable
 from dwd.statemachine.schema.lock_table import LockTable
+from dwd.statemachine.schema.quota_table import QuotaTable
 from dwd.statemachine.schema.records import (
     BrickRecord,
     CaRotationRecord,
@@ -33,6 +34,7 @@ from dwd.statemachine.schema.records import (
     NodeRecord,
     OrphanRecord,
     PolicyRecord,
+    QuotaRecord,
     RealmRecord,
     RegionRecord,
     ScrubRecord,
@@ -56,6 +58,7 @@ class State:
         self.time = 0  # of the current command, used for file timestamps
         self.logged = 0  # its log time; decreases only after a large clock error, and never with regions
         self.session = SessionId(b"")  # the session that requested it
+        self.is_acknowledged = False  # its mount has already reported it as done
         self.origin = NO_REGION  # the region that shipped it; NO_REGION: local
         self.writes = 0  # incremented by every write; a refusal must leave it unchanged
         self.weak_segments = 0  # counts segments stored below their intended protection; no command reads it
@@ -76,6 +79,11 @@ class State:
         self.saved_extents: list[Extent] = []  # saved by the current command, and not yet counted as live
         self.volume = self._read_volume()
         self.snapshots = self.read_snapshots()
+        self.quotas = self._read_quotas()
+
+    def _read_quotas(self) -> QuotaTable:
+        rows = self.store.range(*keys.table(b"g")) if self.exists else ()
+        return QuotaTable(records.QUOTA.decode(raw) for _, raw in rows)
 
     def read_snapshots(self) -> SnapshotTable:
         """Return the contents of table z."""
@@ -95,6 +103,7 @@ class State:
         self.known_realms = self.known_regions = self.known_leases = None
         self.volume = self._read_volume()
         self.snapshots = self.read_snapshots()
+        self.quotas = self._read_quotas()
 
     @property
     def version(self) -> int:
@@ -122,6 +131,7 @@ class State:
     def begin(self, index: LogIndex, logged: int, stamp: int, session: SessionId) -> None:
         """Set the context for the next command."""
         self.index, self.logged, self.time, self.session = index, logged, stamp or logged, session
+        self.is_acknowledged = stamp != 0
 
     def put_volume(self) -> None:
         """Store the volume record."""
@@ -183,9 +193,18 @@ class State:
         return found
 
     def put_inode(self, inode: Inode) -> Inode:
-        """Store an inode as given and return it."""
+        """Store an inode as given, update the counters of its quota, and return it."""
+        if inode.project and inode.project in self.quotas.by_id:
+            self._charge(inode)
         self.put(keys.inode(inode.number), records.INODE.encode(inode))
         return inode
+
+    def delete_orphan(self, number: InodeNumber) -> None:
+        """Remove an orphan whose other rows are gone."""
+        if self.quotas.by_id and (inode := self.find_inode(number)) is not None:
+            self._count(inode, orphan_bytes=-inode.allocated)
+        self.delete(keys.inode(number))
+        self.delete(keys.orphan(number))
 
     def change(self, inode: Inode, **fields: object) -> Inode:
         """Store an inode with some fields replaced and return it."""
@@ -363,6 +382,8 @@ class State:
 
     def put_orphan(self, number: InodeNumber) -> None:
         """Record that an inode lost its last link."""
+        if self.quotas.by_id and (inode := self.find_inode(number)) is not None:
+            self._count(inode, size=-inode.allocated, inodes=-1, orphan_bytes=inode.allocated)
         self.put(keys.orphan(number), records.ORPHAN.encode(OrphanRecord(self.index)))
 
     def is_orphan(self, number: InodeNumber) -> bool:
@@ -373,6 +394,40 @@ class State:
         """Yield all orphans."""
         for key, _ in self.store.range(*keys.table(b"O")):
             yield InodeNumber(keys.number_of(key))
+
+    # Quotas
+
+    def live_project(self, inode: Inode) -> int:
+        """Return the id of an inode's quota, or 0 if it has none or the quota has been removed."""
+        return inode.project if inode.project in self.quotas.by_id else 0
+
+    def put_quota(self, quota: QuotaRecord) -> None:
+        """Store a quota."""
+        quota = replace(quota, changed=self.index)
+        self.quotas.put(quota)
+        self.put(keys.quota(quota.id), records.QUOTA.encode(quota))
+
+    def delete_quota(self, project: int) -> None:
+        """Remove a quota, which must exist."""
+        self.quotas.remove(project)
+        self.delete(keys.quota(project))
+
+    def _charge(self, inode: Inode) -> None:
+        """Count the difference between an inode and its stored row. An inode never leaves an existing quota."""
+        old = self.find_inode(inode.number)
+        if old is None or old.project != inode.project:
+            self._count(inode, size=inode.allocated, inodes=1)
+        elif growth := inode.allocated - old.allocated:
+            is_orphan = not inode.links and self.is_orphan(inode.number)
+            self._count(inode, size=0 if is_orphan else growth, orphan_bytes=growth if is_orphan else 0)
+
+    def _count(self, inode: Inode, *, size: int = 0, inodes: int = 0, orphan_bytes: int = 0) -> None:
+        quota = self.quotas.by_id.get(inode.project)
+        if quota is not None and inode.number != quota.directory and (size or inodes or orphan_bytes):
+            orphan_bytes += quota.orphan_bytes
+            self.put_quota(
+                replace(quota, bytes=quota.bytes + size, inodes=quota.inodes + inodes, orphan_bytes=orphan_bytes)
+            )
 
     # Policies and conversions
 

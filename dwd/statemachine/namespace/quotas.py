@@ -1,0 +1,210 @@
+"""Directory quotas: their commands, and the checks that other commands make (ADR 47).
+
+An inode belongs to the quota whose id is its `project`, and new inodes inherit the id of their directory. `State` keeps
+the counters. A new quota is filled by a scan, during which an unmarked directory may lie within it.
+
+Writes, and creations that a mount has already acknowledged, are never refused here. Mounts admit them beforehand
+(dwfs.engine.quotas).
+"""
+
+import errno
+from collections.abc import Iterator
+from typing import Final, assert_never
+
+from msgspec.structs import replace
+
+from dwd.model.cluster_version import NETWORK_ACCESS
+from dwd.model.errors import NamespaceRefusal
+from dwd.model.ids import ROOT, InodeNumber
+from dwd.model.inode import Inode
+from dwd.model.limits import QUOTAS_MAX
+from dwd.statemachine.namespace import leases
+from dwd.statemachine.schema import keys, records
+from dwd.statemachine.schema.outcomes import Done
+from dwd.statemachine.schema.quota_commands import DropQuota, PutQuota, QuotaOperation, ScanQuota
+from dwd.statemachine.schema.records import QuotaRecord, QuotaScanRecord
+from dwd.statemachine.schema.state import State
+
+_SCAN_ROWS: Final = 256  # entries and directories per command; changing this requires a new cluster version
+
+
+def perform(state: State, op: QuotaOperation) -> Done:
+    """Apply a quota command."""
+    if state.version < NETWORK_ACCESS:
+        raise NamespaceRefusal(errno.EOPNOTSUPP)
+    match op:
+        case PutQuota():
+            return _put(state, op)
+        case DropQuota():
+            if op.id not in state.quotas.by_id:
+                raise NamespaceRefusal(errno.ENOENT)
+            state.delete_quota(op.id)
+            return Done()
+        case ScanQuota():
+            return _scan(state, op.id)
+        case _:
+            assert_never(op)
+
+
+def _put(state: State, op: PutQuota) -> Done:
+    directory = state.directory(op.directory)
+    if min(op.bytes_max or 0, op.inodes_max or 0) < 0:
+        raise NamespaceRefusal(errno.EINVAL)
+    quota = state.quotas.by_id.get(state.quotas.by_directory.get(op.directory, 0))
+    if quota is None:
+        check_new(state, directory)
+        quota = QuotaRecord(state.index, state.index, op.directory, unscanned=1)
+        _put_cursor(state, quota.id, op.directory, b"")
+    bytes_max = quota.bytes_max if op.bytes_max is None else op.bytes_max
+    inodes_max = quota.inodes_max if op.inodes_max is None else op.inodes_max
+    state.put_quota(replace(quota, bytes_max=bytes_max, inodes_max=inodes_max))
+    return Done(value=quota.id)
+
+
+def check_new(state: State, directory: Inode) -> None:
+    """Refuse a new quota with regions (EOPNOTSUPP), if it would be nested (EEXIST), or past the limit (EOVERFLOW)."""
+    if state.volume.region:
+        raise NamespaceRefusal(errno.EOPNOTSUPP)
+    if overlapping(state, directory) is not None:
+        raise NamespaceRefusal(errno.EEXIST)
+    if len(state.quotas.by_id) >= QUOTAS_MAX:
+        raise NamespaceRefusal(errno.EOVERFLOW)
+
+
+def overlapping(state: State, directory: Inode) -> QuotaRecord | None:
+    """Return a quota on, above or below a directory, or None."""
+    table = state.quotas
+    for number in _upward(state, directory.number):
+        if number in table.by_directory:
+            return table.by_id[table.by_directory[number]]
+    if directory.links == 2:  # noqa: PLR2004 - it has no subdirectories
+        return None
+    return next((one for one in table.by_id.values() if directory.number in _upward(state, one.directory)), None)
+
+
+def _upward(state: State, number: InodeNumber) -> Iterator[InodeNumber]:
+    """Yield a directory and its ancestors."""
+    while number != ROOT:
+        yield number
+        number = state.inode(number).parent
+    yield ROOT
+
+
+def _scan(state: State, project: int) -> Done:
+    if project in state.quotas.scanning and leases.in_force(state):
+        raise NamespaceRefusal(errno.EBUSY)
+    budget = _SCAN_ROWS
+    while budget > 0 and (rows := list(state.store.range(*keys.rows_of(b"i", project), min(budget, 16)))):
+        for key, raw in rows:
+            if project not in state.quotas.by_id:
+                state.delete(key)
+                budget -= 1
+            elif budget > 0:
+                budget -= _scan_directory(state, project, records.QUOTA_SCAN.decode(raw), budget)
+    return Done()
+
+
+def _scan_directory(state: State, project: int, cursor: QuotaScanRecord, budget: int) -> int:
+    """Add up to `budget` entries of a directory to a quota, and return the cost."""
+    directory = state.find_inode(cursor.directory)
+    if directory is not None and directory.project != project:  # the quota's own directory
+        state.change(directory, project=project)
+    start, end = keys.rows_of(b"D", cursor.directory)
+    entries = list(state.store.range(cursor.start or start, end, budget))
+    for _, raw in entries:
+        adopt(state, state.inode(records.ENTRY.decode(raw).number), project)
+    if len(entries) == budget:
+        _put_cursor(state, project, cursor.directory, entries[-1][0] + b"\0")
+    else:
+        state.delete(keys.quota_scan(project, cursor.directory))
+        _count_unscanned(state, project, -1)
+    return len(entries) + 1
+
+
+def _put_cursor(state: State, project: int, directory: InodeNumber, start: bytes) -> None:
+    record = QuotaScanRecord(state.index, directory, start)
+    state.put(keys.quota_scan(project, directory), records.QUOTA_SCAN.encode(record))
+
+
+def _count_unscanned(state: State, project: int, count: int) -> None:
+    quota = state.quotas.by_id[project]
+    state.put_quota(replace(quota, unscanned=quota.unscanned + count))
+
+
+def adopt(state: State, inode: Inode, project: int) -> Inode:
+    """Add an inode to a quota, unless `project` is 0 or the inode is already in one. Return the current inode."""
+    if not project or inode.project in state.quotas.by_id:
+        return inode
+    if inode.is_directory:
+        _put_cursor(state, project, inode.number, b"")
+        _count_unscanned(state, project, 1)
+    return state.change(inode, project=project)
+
+
+def enclosing(state: State, directory: Inode) -> int:
+    """Return the id of the quota that contains a directory's entries, or 0."""
+    table, project = state.quotas, state.live_project(directory)
+    if project or not table.scanning:
+        return project
+    above = _upward(state, directory.number)
+    return next((table.by_directory[number] for number in above if number in table.by_directory), 0)
+
+
+def check_rename(state: State, source: Inode, target: Inode, *moved: Inode) -> int:
+    """Refuse a move between quotas with EXDEV. Return the quota that must adopt the moved inodes, or 0."""
+    if not state.quotas.scanning:
+        if source.project != target.project and state.live_project(source) != state.live_project(target):
+            raise NamespaceRefusal(errno.EXDEV)
+        return 0
+    if not any(map(state.live_project, (source, target, *moved))) and not any(one.is_directory for one in moved):
+        return 0  # the scan has reached none of them, and a mount may have acknowledged the move
+    project = enclosing(state, target)
+    if enclosing(state, source) != project:
+        raise NamespaceRefusal(errno.EXDEV)
+    return project
+
+
+def check_link(state: State, inode: Inode, parent: Inode, replaced: Inode | None = None) -> int:
+    """Refuse a link between quotas with EXDEV. Return the quota that must adopt the inode, or 0.
+
+    An unnamed file that is in no quota may be older than the quota, and is adopted if it fits (EDQUOT otherwise).
+    """
+    if inode.project == parent.project:
+        return 0
+    own = state.live_project(inode)
+    project = enclosing(state, parent) if own else state.live_project(parent)
+    if own == project:
+        return 0
+    if own or (inode.links and project not in state.quotas.scanning):
+        raise NamespaceRefusal(errno.EXDEV)
+    if not inode.links:
+        freed = replaced if replaced is not None and (replaced.links, replaced.project) == (1, project) else None
+        quota = state.quotas.by_id[project]
+        _check(quota.bytes_max, quota.bytes, inode.allocated - (0 if freed is None else freed.allocated))
+        _check(quota.inodes_max, quota.inodes, int(freed is None))
+    return project
+
+
+def check_create(state: State, parent: Inode) -> None:
+    """Raise NamespaceRefusal(EDQUOT) if a directory's quota allows no further inode."""
+    quota = state.quotas.by_id.get(parent.project)
+    if quota is not None and not state.is_acknowledged:
+        _check(quota.inodes_max, quota.inodes, 1)
+
+
+def check_growth(state: State, inode: Inode, growth: int) -> None:
+    """Raise NamespaceRefusal(EDQUOT) if an inode's quota does not allow `growth` more bytes."""
+    quota = state.quotas.by_id.get(inode.project)
+    if quota is not None:
+        _check(quota.bytes_max, quota.bytes + (quota.orphan_bytes if state.is_orphan(inode.number) else 0), growth)
+
+
+def _check(limit: int, used: int, growth: int) -> None:
+    if limit and growth > 0 and used + growth > limit:
+        raise NamespaceRefusal(errno.EDQUOT)
+
+
+def forget(state: State, directory: Inode) -> None:
+    """Drop the quota of a directory that is being removed, if it has one."""
+    if project := state.quotas.by_directory.get(directory.number):
+        state.delete_quota(project)
