@@ -56,15 +56,21 @@ class AdminConnection:
         return peer_of(self._socket).pid
 
     def call(
-        self, verb: AdminCommand[Request, ReportT], request: Request, show: Callable[[Progress], None]
+        self,
+        verb: AdminCommand[Request, ReportT],
+        request: Request,
+        show: Callable[[Progress], None],
+        user: str | None = None,
     ) -> ReportT | Failed:
         """Run an admin command and wait for its result, passing progress updates to `show`.
+
+        With `user`, the command runs with that user's role.
 
         Raises:
             Unreachable: the connection was lost, the daemon timed out, or its reply cannot be decoded.
         """
         self._calls += 1
-        body = encode_call(verb, request)
+        body = encode_call(verb, request, user)
         try:
             self._socket.sendall(encode_header(self._calls, len(body), 0) + body)
             while True:

@@ -144,6 +144,8 @@ async def _serve(options: ServeOptions) -> None:
             audit=_audit,
             wall_clock_ns=SystemClock().now_ns,
             patience=StallTimeout(node.peering.stalled),
+            role_of=node.answering.users.role_of,
+            rejections=node.answering.rejections,
         )
         async with trio.open_nursery() as nursery:
             nursery.start_soon(node.run)
@@ -244,8 +246,17 @@ async def _watch_signals(signals: AsyncIterator[int], stop: trio.Event) -> None:
 def _audit(record: AuditRecord) -> None:
     if record.audit is not AuditClass.NONE:
         fields = {name: getattr(record, name) for name in ("verb", "uid", "pid", "outcome", "audit")}
+        if record.user:
+            fields["user"] = record.user
         _log.info(
-            "audit %s by uid %d pid %d: %s (%s)",
-            *(record.verb, record.uid, record.pid, record.outcome, record.audit),
+            "audit %s by %suid %d pid %d: %s (%s)",
+            *(
+                record.verb,
+                f"user {record.user} through " if record.user else "",
+                record.uid,
+                record.pid,
+                record.outcome,
+                record.audit,
+            ),
             extra={FIELDS: fields, NEVER_DROPPED: True},
         )

@@ -1,8 +1,23 @@
 """Wiring of users."""
 
 from dwd.daemon.feature import Feature, FeatureContext
+from dwd.gateways.admin.server import serve_verb
+from dwd.monitoring.sources import MonitoringSource
+from dwd.wire.admin import users as verbs
 
 
 def connect(context: FeatureContext) -> Feature:
     """Return the feature's commands, tasks and reports."""
-    return Feature()
+    users = context.admin.users
+    return Feature(
+        commands=(
+            serve_verb(verbs.USER_ADD, lambda request, _: users.add(request)),
+            serve_verb(verbs.USER_LS, lambda _, __: users.show()),
+            serve_verb(verbs.USER_RM, lambda request, _: users.remove(request)),
+            serve_verb(verbs.CREDENTIAL_ADD, lambda request, _: users.add_credential(request)),
+            serve_verb(verbs.CREDENTIAL_LS, lambda request, _: users.show_credentials(request.name)),
+            serve_verb(verbs.CREDENTIAL_REVOKE, lambda request, _: users.revoke(request)),
+            serve_verb(verbs.CREDENTIAL_LOOKUP, lambda request, _: users.lookup(request)),
+        ),
+        monitoring=MonitoringSource(readings=context.admin.rejections.readings),
+    )

@@ -22,6 +22,7 @@ from dwd.cluster.cluster import Cluster
 from dwd.cluster.membership import Membership
 from dwd.cluster.node_operations import NodeOperations
 from dwd.cluster.offline_sessions import OfflineSessions
+from dwd.cluster.users import Users
 from dwd.codec.volume_identity import VolumeIdentity
 from dwd.consensus.consensus import Consensus
 from dwd.consensus.role import NodeRole
@@ -94,6 +95,7 @@ from dwd.monitoring.health_scan import every_symptom
 from dwd.monitoring.history import History
 from dwd.monitoring.locks import lock_symptoms
 from dwd.monitoring.overview import Overview
+from dwd.monitoring.rejections import Rejections
 from dwd.monitoring.sources import MonitoringSource, MonitoringSources
 from dwd.monitoring.status import NodeFacts, StatusService
 from dwd.monitoring.symptoms import lost_mirror_symptoms
@@ -528,6 +530,8 @@ def _answering(
         ),
         Logins(trio.current_time),
         upgrade,
+        Users(metadata, SystemClock()),
+        Rejections(),
     )
 
 

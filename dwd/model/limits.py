@@ -80,5 +80,6 @@ invariant(INLINE_BYTES_MAX < FRAME_BODY_BYTES_MAX, "L2", "an inline write must f
 invariant(WAL_RECORD_BYTES_MAX < WAL_FILE_BYTES, "L3", "a record must fit in a WAL file")
 invariant(READ_BYTES_MAX <= FRAME_PAYLOAD_BYTES_MAX, "L4", "a read reply must fit in a frame")
 
+USERS_MAX: Final = 1000  # more are refused
 JOBS_MAX: Final = 64  # scheduled jobs; more are refused
 SNAPSHOTS_MAX: Final = 256  # more are refused

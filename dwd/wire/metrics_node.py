@@ -1,5 +1,6 @@
 """Node metrics: the public names for the counters that the services keep."""
 
+from enum import StrEnum
 from typing import Final
 
 from dwd.model.limits import JOBS_MAX, NODES_MAX
@@ -246,7 +247,35 @@ BACKUP_CREATED: Final = gauge("dwfs_backup_timestamp_seconds", "Unix time of the
 DRILL_RPO: Final = gauge("dwfs_drill_rpo_seconds", "Recovery point measured by the latest drill.", _SCENARIO)
 DRILL_RTO: Final = gauge("dwfs_drill_rto_seconds", "Recovery time measured by the latest drill.", _SCENARIO)
 
+# ---- access ----
+
+
+class Boundary(StrEnum):
+    """Where input reaches a node."""
+
+    ADMIN = "admin"
+    REMOTE_MOUNT = "remote-mount"
+
+
+class Rejection(StrEnum):
+    """Why input was rejected."""
+
+    MALFORMED = "malformed"
+    UNKNOWN = "unknown"
+    INVALID_ARGUMENTS = "invalid-arguments"
+    NOT_PERMITTED = "not-permitted"
+    UNAUTHENTICATED = "unauthenticated"
+
+
+INPUT_REJECTED: Final = counter(
+    "dwfs_input_rejected_total",
+    "Requests rejected as malformed, invalid or unauthorized.",
+    Label("boundary", tuple(Boundary)),
+    Label("reason", tuple(Rejection)),
+)
+
 NODE_METRICS: Final = (
+    INPUT_REJECTED,
     *(JOB_OK, JOB_SUCCEEDED, SNAPSHOTS, BACKUP_CREATED, DRILL_RPO, DRILL_RTO),
     *(BUILD_INFO, VOLUME_INFO, CLUSTER_VERSION, CLUSTER_VERSION_SUPPORTED, FILE_LOCKS, SCRAPE_SECONDS),
     *(VOLUME_SIZE, VOLUME_AVAILABLE, VOLUME_USED, VOLUME_STORED, VOLUME_INLINE, VOLUME_INODES, METADATA_FREE),

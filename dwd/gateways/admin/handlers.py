@@ -8,6 +8,7 @@ from time import monotonic
 
 import attrs
 
+from dwd.cluster.users import Users
 from dwd.codec.budget import Budget
 from dwd.gateways.admin.cluster import ClusterServices, served_cluster, served_for_peers
 from dwd.gateways.admin.leader_proxy import leader_commands, with_the_leader
@@ -32,6 +33,7 @@ from dwd.monitoring.collector import MetricsCollector
 from dwd.monitoring.health import Health
 from dwd.monitoring.locks import list_locks
 from dwd.monitoring.overview import Overview
+from dwd.monitoring.rejections import Rejections
 from dwd.monitoring.status import StatusService, shown_healing, shown_scrub
 from dwd.runtime.delays import DELAYS
 from dwd.upgrade.finalize import Upgrade
@@ -70,6 +72,8 @@ class AdminServices:
     overview: Overview
     logins: Logins
     upgrade: Upgrade
+    users: Users
+    rejections: Rejections
 
 
 def served(services: AdminServices, stop: Callable[[], None]) -> list[BoundAdminCommand]:

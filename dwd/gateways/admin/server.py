@@ -1,5 +1,7 @@
 """The admin socket server, which authorizes callers by their Unix peer credentials.
 
+The owner may delegate a call to a user, whose role then decides instead.
+
 Calls on one connection are served sequentially. The number of connections, the size of a call and the time to send a
 call or read a reply are all limited; exceeding a limit closes the connection. Read-only callers have their own
 connection slots, so they cannot lock out privileged callers. A malformed stream closes its connection and never stops
@@ -11,6 +13,7 @@ after that, because it may already be in some node's log.
 
 import secrets
 from collections.abc import Awaitable, Callable, Iterable
+from functools import partial
 from typing import Final, TypeAlias, TypeVar
 
 import attrs
@@ -19,20 +22,23 @@ import trio
 
 from dwd.codec.frame import Frame, FrameReader, encode_header
 from dwd.model.credentials import Peer
-from dwd.model.errors import BadRequest, DwError, NotPermitted, Unreachable
+from dwd.model.errors import BadRequest, DwError, NotPermitted, Refusal, Unauthenticated, Unreachable
+from dwd.model.identity import Role
 from dwd.model.invariants import invariant
 from dwd.model.limits import CONNECTIONS_MAX
 from dwd.model.request_id import REQUEST_ID
+from dwd.monitoring.rejections import Rejections
 from dwd.net.accept_loop import attend
 from dwd.net.connection_slots import ConnectionSlot, ConnectionSlots
 from dwd.runtime.stall_timeout import StallTimeout
-from dwd.wire.admin.command import AdminCommand, AnyAdminCommand, AuditClass, Permission, Request
+from dwd.wire.admin.command import AdminCommand, AnyAdminCommand, AuditClass, Permission, Request, allows
 from dwd.wire.admin.protocol import (
     ANSWER_BYTES_MAX,
     CALL_BYTES_MAX,
     AdminReply,
+    AnyCall,
     AuditRecord,
-    Call,
+    DelegatedCall,
     Failed,
     Progress,
     ReplyTooLarge,
@@ -46,6 +52,8 @@ from dwd.wire.admin.protocol import (
 )
 from dwd.wire.admin.registry import VERBS
 from dwd.wire.admin.reports import Report
+from dwd.wire.admin.users import USER_NAME
+from dwd.wire.metrics_node import Boundary, Rejection
 
 _REQUEST_ID_BYTES: Final = 6
 IDLE_S_MAX: Final = 60.0  # from one reply to the end of the next call's frame; then drop the connection
@@ -55,6 +63,13 @@ LEFT_MAX: Final = 64  # changes still running after their callers got an error; 
 HEARTBEAT_S: Final = 5.0  # resend the last progress as a keepalive
 OBSERVERS_MAX: Final = 64  # connections of read-only callers; CONNECTIONS_MAX applies to the others
 _ROOT_UID: Final = 0
+_REJECTIONS: Final = {
+    UnknownAdminCommand.code: Rejection.UNKNOWN,
+    BadRequest.code: Rejection.INVALID_ARGUMENTS,
+    Refusal.code: Rejection.INVALID_ARGUMENTS,
+    NotPermitted.code: Rejection.NOT_PERMITTED,
+    Unauthenticated.code: Rejection.UNAUTHENTICATED,
+}
 
 ShowProgress: TypeAlias = Callable[[Progress], None]
 RequestT = TypeVar("RequestT", bound=Request)
@@ -173,7 +188,7 @@ class _Caller:
 class AdminGateway:
     """The server for a given set of admin commands."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 - keyword-only dependencies
         self,
         served: Iterable[BoundAdminCommand],
         *,
@@ -182,7 +197,12 @@ class AdminGateway:
         audit: Callable[[AuditRecord], None],
         wall_clock_ns: Callable[[], int],
         patience: StallTimeout,
+        role_of: Callable[[str], Awaitable[Role | None]] | None = None,
+        rejections: Rejections | None = None,
     ) -> None:
+        """Initialize the server. Without `role_of`, every delegated call is refused."""
+        self._role_of = role_of
+        self._rejections = rejections or Rejections()
         self._served = {one.verb.name: one for one in served}
         self._owner_uid = owner_uid
         self._peer_of = peer_of
@@ -204,8 +224,8 @@ class AdminGateway:
                 try:
                     async with stream:
                         await self._serve_caller(_Caller(peer, self._permission(peer), changes, place, stream))
-                except BadRequest:
-                    return  # not our protocol, so the peer could not read a reply
+                except BadRequest:  # not our protocol, so the peer could not read a reply
+                    self._reject(peer, Rejection.MALFORMED)
 
             await attend(listener, serve, lambda stream: self._places[self._permission(self._peer_of(stream))])
 
@@ -213,18 +233,22 @@ class AdminGateway:
         """Return the peer's permission. The socket's file mode decides which users can connect at all."""
         return Permission.OWN if peer.uid in {_ROOT_UID, self._owner_uid} else Permission.OBSERVE
 
+    def _reject(self, peer: Peer, reason: Rejection, what: str = "an admin call") -> None:
+        self._rejections.note(Boundary.ADMIN, reason, f"{what} from uid {peer.uid} pid {peer.pid}")
+
     async def _serve_caller(self, caller: _Caller) -> None:
         while (frame := await caller.receive()) is not None and caller.place.hold():
             try:
                 call = decode_call(frame.body)
             except BadRequest as error:  # a client of another version: report the error, then disconnect
+                self._reject(caller.peer, Rejection.MALFORMED)
                 await caller.send(frame.correlation, failed(error))
                 return
             if not await self._answer(caller, frame.correlation, call):
                 return
             caller.place.rest()
 
-    async def _answer(self, caller: _Caller, correlation: int, call: Call) -> bool:
+    async def _answer(self, caller: _Caller, correlation: int, call: AnyCall) -> bool:
         """Execute a call and send its reply. Return False if the connection should be closed."""
         REQUEST_ID.set(secrets.token_hex(_REQUEST_ID_BYTES))
         outcome = "interrupted"  # recorded if the daemon stops before the call ends
@@ -233,24 +257,47 @@ class AdminGateway:
             answer = await self._perform(caller, correlation, call, served)
             outcome = _outcome(answer)
         finally:
-            self._audit(self._record(caller.peer, call, served, outcome))
+            record = self._record(caller.peer, call, served, outcome)
+            self._audit(record)
+            if outcome in _REJECTIONS:
+                by = f" by user {record.user}" if record.user else ""
+                self._reject(caller.peer, _REJECTIONS[outcome], f"admin call `{record.verb}`{by}")
             REQUEST_ID.set("")
         return answer is not None and await caller.send(correlation, answer)
 
-    def _record(self, peer: Peer, call: Call, served: BoundAdminCommand | None, outcome: str) -> AuditRecord:
+    def _record(self, peer: Peer, call: AnyCall, served: BoundAdminCommand | None, outcome: str) -> AuditRecord:
         known = VERBS.get(call.verb) if served is None else served.verb
         name = "unknown" if known is None else known.name  # never log text supplied by the caller
         audit_class = VERBS["status"].audit if known is None else known.audit
-        return AuditRecord(self._wall_clock_ns(), peer.uid, peer.pid, name, audit_class, outcome)
+        user = ""
+        if isinstance(call, DelegatedCall) and self._permission(peer) is Permission.OWN:
+            user = call.user if USER_NAME.fullmatch(call.user) else "(invalid)"
+        return AuditRecord(self._wall_clock_ns(), peer.uid, peer.pid, name, audit_class, outcome, user)
+
+    async def _authorize(self, caller: _Caller, call: AnyCall, verb: AnyAdminCommand) -> None:
+        """Raise NotPermitted unless the call may run, or another DwError if the user's role cannot be read."""
+        if not isinstance(call, DelegatedCall):
+            if caller.permission < verb.permission:
+                raise _not_permitted(verb, caller)
+            return
+        if caller.permission is not Permission.OWN or self._role_of is None:
+            raise NotPermitted(f"user {caller.peer.uid} cannot run commands on behalf of another user")
+        role = await self._patience.perform(partial(self._role_of, call.user), lambda: None)
+        if role is None:
+            raise NotPermitted(f"no user is named {call.user[:64]!r}")
+        if not allows(role, verb):
+            raise NotPermitted(f"user {call.user!r} has the role '{role}', which cannot run {verb.name}")
 
     async def _perform(
-        self, caller: _Caller, correlation: int, call: Call, served: BoundAdminCommand | None
+        self, caller: _Caller, correlation: int, call: AnyCall, served: BoundAdminCommand | None
     ) -> Result | Failed | None:
         """Execute a call and return its reply, or None if the caller disconnected."""
         if served is None:
             return failed(UnknownAdminCommand(f"this daemon does not support the command {call.verb!r}"))
-        if caller.permission < served.verb.permission:
-            return failed(_not_permitted(served.verb, caller))
+        try:
+            await self._authorize(caller, call, served.verb)
+        except DwError as error:
+            return failed(error)
         if served.verb.streams:
             return await self._stream(caller, correlation, served, call.arguments)
         if served.verb.audit in {AuditClass.CHANGE, AuditClass.DESTRUCTIVE}:
@@ -266,7 +313,7 @@ class AdminGateway:
         except Unreachable as failure:
             return failed(_in_vain(served.verb, str(failure)))
 
-    async def _change(self, caller: _Caller, call: Call, served: BoundAdminCommand) -> Result | Failed:
+    async def _change(self, caller: _Caller, call: AnyCall, served: BoundAdminCommand) -> Result | Failed:
         """Execute a change that keeps running if the wait is abandoned. Its late outcome is audited too."""
         done, scope = trio.Event(), trio.CancelScope()
         outcomes: list[Result | Failed] = []

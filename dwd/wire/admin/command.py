@@ -5,11 +5,13 @@ positional. File names are escaped by dwd.model.escaping.
 """
 
 import enum
-from typing import Generic, TypeAlias, TypeVar
+from collections.abc import Mapping
+from typing import Final, Generic, TypeAlias, TypeVar
 
 import attrs
 import msgspec
 
+from dwd.model.identity import Role
 from dwd.wire.admin.reports import Report
 
 
@@ -45,6 +47,14 @@ class Scheduling(enum.Enum):
     NEVER = enum.auto()
     ON_NODE = enum.auto()  # the node on which it was scheduled, because it uses that host's files or environment
     ON_LEADER = enum.auto()
+
+
+class Delegation(enum.Enum):
+    """The users on whose behalf a gateway may run a command."""
+
+    BY_PERMISSION = enum.auto()  # those whose role has the command's permission
+    OWNERS = enum.auto()  # those whose role has OWN, because the reply holds a secret or file contents
+    NEVER = enum.auto()
 
 
 class PathKind(enum.StrEnum):
@@ -99,6 +109,7 @@ class AdminCommand(Generic[RequestT_co, ReportT_co]):
     streams: bool = False  # long-running: reports progress, and stops waiting if the caller disconnects
     routing: Routing = Routing.LOCAL
     scheduling: Scheduling = Scheduling.NEVER
+    delegation: Delegation = Delegation.BY_PERMISSION
 
     @property
     def words(self) -> tuple[str, ...]:
@@ -107,3 +118,15 @@ class AdminCommand(Generic[RequestT_co, ReportT_co]):
 
 
 AnyAdminCommand: TypeAlias = AdminCommand[Request, Report]
+
+_GRANTS: Final[Mapping[Role, frozenset[Permission]]] = {
+    Role.VIEWER: frozenset({Permission.OBSERVE}),
+    Role.OPERATOR: frozenset({Permission.OBSERVE, Permission.OPERATE}),
+    Role.ADMIN: frozenset({Permission.OBSERVE, Permission.OPERATE, Permission.OWN}),
+}
+
+
+def allows(role: Role, verb: AnyAdminCommand) -> bool:
+    """Return whether a user with this role may run a command. A role without grants may run none."""
+    needed = Permission.OWN if verb.delegation is Delegation.OWNERS else verb.permission
+    return verb.delegation is not Delegation.NEVER and needed in _GRANTS.get(role, ())

@@ -4,7 +4,17 @@ from typing import Annotated, Final, Literal, TypeAlias
 
 import msgspec
 
-from dwd.wire.admin.command import AdminCommand, AuditClass, PathKind, Permission, Request, Routing, argument, option
+from dwd.wire.admin.command import (
+    AdminCommand,
+    AuditClass,
+    Delegation,
+    PathKind,
+    Permission,
+    Request,
+    Routing,
+    argument,
+    option,
+)
 from dwd.wire.admin.reports import ByteCount, Report, UnixTime
 
 _ID: Final = "the conflict id, as shown by `dwd conflict ls`"
@@ -152,7 +162,7 @@ CONFLICT_SHOW: Final = AdminCommand(
 CONFLICT_DIFF: Final = AdminCommand(
     "conflict diff", "show the differences between the two files of a conflict",
     ConflictDiffRequest, ConflictDiffReport, Permission.OPERATE, AuditClass.READ,
-    routing=Routing.LEADER,
+    routing=Routing.LEADER, delegation=Delegation.OWNERS,
 )  # fmt: skip
 CONFLICT_RESOLVE: Final = AdminCommand(
     "conflict resolve", "resolve a conflict by keeping one file, keeping both, or substituting a third",

@@ -6,7 +6,7 @@ import msgspec
 
 from dwd.model.cluster_version import BASELINE
 from dwd.wire.admin.cluster import NodeRow
-from dwd.wire.admin.command import AdminCommand, AuditClass, Permission, Request, option
+from dwd.wire.admin.command import AdminCommand, AuditClass, Delegation, Permission, Request, option
 from dwd.wire.admin.delays import DelaysReport
 from dwd.wire.admin.health import HealthFinding, HealthRow
 from dwd.wire.admin.protection import DrainRow, ScrubReport
@@ -143,7 +143,7 @@ DELAYS: Final = AdminCommand(
 )  # fmt: skip
 UI: Final = AdminCommand(
     "ui", "print a one-time login URL for this node's web UI",
-    UiRequest, UiReport, Permission.OBSERVE, AuditClass.READ,
+    UiRequest, UiReport, Permission.OBSERVE, AuditClass.READ, delegation=Delegation.OWNERS,
 )  # fmt: skip
 
 COMMANDS: Final = (TOP, DELAYS, UI)

@@ -47,6 +47,18 @@ class Call(msgspec.Struct, frozen=True, array_like=True, tag=1):
     arguments: msgspec.Raw
 
 
+class DelegatedCall(msgspec.Struct, frozen=True, array_like=True, tag=2):
+    """A request to run an admin command with a user's role. A daemon without users rejects the tag."""
+
+    protocol: int
+    verb: str
+    arguments: msgspec.Raw
+    user: str
+
+
+AnyCall: TypeAlias = Call | DelegatedCall
+
+
 class Progress(msgspec.Struct, frozen=True, array_like=True, tag=32):
     """The progress of a call; `total` is 0 if unknown. Also resent unchanged as a keepalive."""
 
@@ -83,27 +95,28 @@ class AuditRecord(msgspec.Struct, frozen=True, array_like=True):
     verb: str
     audit: AuditClass
     outcome: str
+    user: str = ""  # for a delegated call; `uid` and `pid` are then the gateway's
 
 
 _encoder = msgspec.msgpack.Encoder()
-_call_decoder = msgspec.msgpack.Decoder(Call)
+_call_decoder: msgspec.msgpack.Decoder[AnyCall] = msgspec.msgpack.Decoder(AnyCall)
 _answer_decoder: msgspec.msgpack.Decoder[AdminReply] = msgspec.msgpack.Decoder(AdminReply)
 
 
-def encode_call(verb: AnyAdminCommand, request: Request) -> bytes:
-    """Encode a call as a frame body.
+def encode_call(verb: AnyAdminCommand, request: Request, user: str | None = None) -> bytes:
+    """Encode a call as a frame body. With `user`, which only the daemon's owner may give, that user's role applies.
 
     Raises:
         BadRequest: a string or number cannot be encoded, such as non-UTF-8 bytes passed by a shell.
     """
     try:
-        arguments = _encoder.encode(request)
+        fields = (ADMIN_PROTOCOL, verb.name, msgspec.Raw(_encoder.encode(request)))
+        return _encoder.encode(Call(*fields) if user is None else DelegatedCall(*fields, user))
     except (UnicodeEncodeError, OverflowError) as error:
         raise BadRequest(f"{verb.name}: {error}") from error
-    return _encoder.encode(Call(ADMIN_PROTOCOL, verb.name, msgspec.Raw(arguments)))
 
 
-def decode_call(body: bytes) -> Call:
+def decode_call(body: bytes) -> AnyCall:
     """Decode a call.
 
     Raises:

@@ -1,13 +1,20 @@
 """Admin commands for users and their credentials."""
 
-from typing import Annotated, Final
+import re
+from typing import Annotated, Final, Literal
 
-from dwd.model.identity import Identity
-from dwd.wire.admin.command import AdminCommand, AuditClass, Permission, Request, option
-from dwd.wire.admin.reports import Report
+import msgspec
+
+from dwd.model.identity import Identity, Role
+from dwd.wire.admin.command import AdminCommand, AuditClass, Delegation, Permission, Request, argument, option
+from dwd.wire.admin.reports import Report, UnixTime
 
 # A gateway may rely on a lookup for this long after it sent the request. Revocation waits as long before it returns.
 CREDENTIAL_CACHE_S: Final = 1.0
+USER_NAME: Final = re.compile(r"\w[\w.@-]{0,63}", re.ASCII)
+NEVER: Final = "never"
+_LIFETIME: Final = "90d"
+_EXPIRES: Final = f"how long the credential is valid, such as 12h or 30d, or {NEVER} (default: {_LIFETIME})"
 
 
 class CredentialRequest(Request, frozen=True, kw_only=True):
@@ -25,10 +32,150 @@ class CredentialReport(Report, frozen=True, kw_only=True):
     secret_key: str = ""  # for an access key
 
 
+class UserAddRequest(Request, frozen=True, kw_only=True):
+    """Arguments of `dwd user add`."""
+
+    name: Annotated[str, argument("a name for the user")]
+    uid: Annotated[int, option("the user id for file ownership and permissions; 0 overrides permissions")]
+    gid: Annotated[int | None, option("the primary group id (default: the uid)")] = None
+    groups: Annotated[str, option("supplementary group ids, such as 100,2000")] = ""
+    role: Annotated[
+        Literal["user", "viewer", "operator", "admin", "mount"],
+        option("what the user may do besides accessing files (default: user, which is nothing)"),
+    ] = "user"
+    expires: Annotated[str, option(_EXPIRES)] = _LIFETIME
+
+
+class UserListRequest(Request, frozen=True, kw_only=True):
+    """Arguments of `dwd user ls`."""
+
+
+class UserRemoveRequest(Request, frozen=True, kw_only=True):
+    """Arguments of `dwd user rm`."""
+
+    name: Annotated[str, argument("the user")]
+    dry_run: Annotated[bool, option("show the user without removing it")] = False
+
+    @property
+    def endangers(self) -> bool:
+        """Whether the user is really removed."""
+        return not self.dry_run
+
+    @property
+    def risk(self) -> str:
+        """The risk, for the confirmation prompt."""
+        return "revokes all credentials of the user and disconnects its mounts"
+
+
+class CredentialAddRequest(Request, frozen=True, kw_only=True):
+    """Arguments of `dwd user credential add`."""
+
+    name: Annotated[str, argument("the user")]
+    expires: Annotated[str, option(_EXPIRES)] = _LIFETIME
+
+
+class CredentialListRequest(Request, frozen=True, kw_only=True):
+    """Arguments of `dwd user credential ls`."""
+
+    name: Annotated[str, argument("the user")]
+
+
+class CredentialRevokeRequest(Request, frozen=True, kw_only=True):
+    """Arguments of `dwd user credential revoke`."""
+
+    access_key: Annotated[str, argument("the credential's access key")]
+    dry_run: Annotated[bool, option("show the credential without revoking it")] = False
+
+    @property
+    def endangers(self) -> bool:
+        """Whether the credential is really revoked."""
+        return not self.dry_run
+
+    @property
+    def risk(self) -> str:
+        """The risk, for the confirmation prompt."""
+        return "locks out every client and mount that uses the credential"
+
+
+class IssuedReport(Report, frozen=True, kw_only=True):
+    """A new credential. Its token and secret key are shown only once."""
+
+    name: str
+    uid: int
+    gid: int
+    groups: tuple[int, ...]
+    role: Role
+    token: str
+    access_key: str
+    secret_key: str
+    expires: UnixTime | None  # None: never
+
+
+class UserRow(msgspec.Struct, frozen=True, kw_only=True):
+    """One user."""
+
+    name: str
+    uid: int
+    gid: int
+    groups: tuple[int, ...]
+    role: Role
+    credentials: int  # those that have not expired
+    expires: UnixTime | None  # when the last of them does; None if one never does or there are none
+
+
+class UsersReport(Report, frozen=True, kw_only=True):
+    """All users, or the one that was removed."""
+
+    users: tuple[UserRow, ...]
+    dry_run: bool = False
+
+
+class CredentialRow(msgspec.Struct, frozen=True, kw_only=True):
+    """One credential, without its secrets."""
+
+    access_key: str
+    state: Literal["valid", "expired"]
+    created: UnixTime
+    expires: UnixTime | None  # None: never
+
+
+class CredentialsReport(Report, frozen=True, kw_only=True):
+    """A user's credentials, or the one that was revoked."""
+
+    name: str
+    credentials: tuple[CredentialRow, ...]
+    dry_run: bool = False
+
+
+USER_ADD: Final = AdminCommand(
+    "user add", "create a user and show its token and S3 keys, once",
+    UserAddRequest, IssuedReport, Permission.OWN, AuditClass.CHANGE,
+)  # fmt: skip
+USER_LS: Final = AdminCommand(
+    "user ls", "list the users with their ids and roles",
+    UserListRequest, UsersReport, Permission.OWN, AuditClass.READ,
+)  # fmt: skip
+USER_RM: Final = AdminCommand(
+    "user rm", "remove a user and revoke its credentials; its files remain",
+    UserRemoveRequest, UsersReport, Permission.OWN, AuditClass.DESTRUCTIVE,
+)  # fmt: skip
+CREDENTIAL_ADD: Final = AdminCommand(
+    "user credential add", "issue a further token and S3 keys; the existing ones stay valid",
+    CredentialAddRequest, IssuedReport, Permission.OWN, AuditClass.CHANGE,
+)  # fmt: skip
+CREDENTIAL_LS: Final = AdminCommand(
+    "user credential ls", "list a user's credentials, without their secrets",
+    CredentialListRequest, CredentialsReport, Permission.OWN, AuditClass.READ,
+)  # fmt: skip
+CREDENTIAL_REVOKE: Final = AdminCommand(
+    "user credential revoke", "revoke one token and its S3 keys",
+    CredentialRevokeRequest, CredentialsReport, Permission.OWN, AuditClass.DESTRUCTIVE,
+)  # fmt: skip
+
 # Sent by gateways only: it is served on the admin socket, but is not in the registry. Fails with `unauthenticated`.
 CREDENTIAL_LOOKUP: Final = AdminCommand(
     "credential lookup", "find the owner of a token or an S3 access key",
-    CredentialRequest, CredentialReport, Permission.OWN, AuditClass.NONE,
+    CredentialRequest, CredentialReport, Permission.OWN, AuditClass.NONE, delegation=Delegation.NEVER,
 )  # fmt: skip
 
-COMMANDS: Final = ()
+COMMANDS: Final = (USER_ADD, USER_LS, USER_RM, CREDENTIAL_ADD, CREDENTIAL_LS, CREDENTIAL_REVOKE)

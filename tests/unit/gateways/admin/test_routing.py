@@ -15,15 +15,17 @@ from dwd.gateways.admin.server import serve_verb
 from dwd.wire.admin.command import AdminCommand, Routing
 from dwd.wire.admin.registry import VERBS, VERSION
 from dwd.wire.admin.reports import VersionReport
+from dwd.wire.admin.users import CREDENTIAL_LOOKUP
 
 
 def test_every_declared_command_is_registered():
     modules = [
         importlib.import_module(f"dwd.wire.admin.{one.name}") for one in pkgutil.iter_modules(dwd.wire.admin.__path__)
     ]
-    assert {one.name for module in modules for one in vars(module).values() if isinstance(one, AdminCommand)} == set(
-        VERBS
-    )
+    assert {one.name for module in modules for one in vars(module).values() if isinstance(one, AdminCommand)} == {
+        *VERBS,
+        CREDENTIAL_LOOKUP.name,
+    }
 
 
 @pytest.mark.parametrize("routing", Routing)

@@ -5,11 +5,13 @@ from typing import Annotated, Literal
 import msgspec
 import pytest
 
+from dwd.model.identity import Role
 from dwd.model.invariants import InvariantViolated
-from dwd.wire.admin.command import AnyAdminCommand, AuditClass, PathKind, Permission, Request, argument, option
+from dwd.wire.admin.command import AnyAdminCommand, AuditClass, PathKind, Permission, Request, allows, argument, option
 from dwd.wire.admin.parameters import Parameter, parameters
 from dwd.wire.admin.registry import VERBS
 from dwd.wire.admin.reports import Report
+from dwd.wire.admin.users import CREDENTIAL_LOOKUP
 
 # Who may do what, and what the audit log says of it: a change here is a decision
 MATRIX = {
@@ -107,7 +109,29 @@ MATRIX = {
     "top": (Permission.OBSERVE, AuditClass.NONE),
     "delays": (Permission.OBSERVE, AuditClass.NONE),
     "ui": (Permission.OBSERVE, AuditClass.READ),
+    "user add": (Permission.OWN, AuditClass.CHANGE),
+    "user ls": (Permission.OWN, AuditClass.READ),
+    "user rm": (Permission.OWN, AuditClass.DESTRUCTIVE),
+    "user credential add": (Permission.OWN, AuditClass.CHANGE),
+    "user credential ls": (Permission.OWN, AuditClass.READ),
+    "user credential revoke": (Permission.OWN, AuditClass.DESTRUCTIVE),
 }
+# A login link outlives its user's credentials, and a diff shows files regardless of their modes.
+FOR_ADMINS_ONLY = {"ui", "conflict diff"}
+
+
+def is_allowed(role: Role, name: str) -> bool:
+    """Whether a role is meant to run a command."""
+    permission = Permission.OWN if name in FOR_ADMINS_ONLY else MATRIX[name][0]
+    return (
+        role
+        in {
+            Permission.OBSERVE: {Role.VIEWER, Role.OPERATOR, Role.ADMIN},
+            Permission.OPERATE: {Role.OPERATOR, Role.ADMIN},
+            Permission.OWN: {Role.ADMIN},
+        }[permission]
+    )
+
 
 every_verb = pytest.mark.parametrize("verb", VERBS.values(), ids=VERBS.keys())
 
@@ -115,6 +139,13 @@ every_verb = pytest.mark.parametrize("verb", VERBS.values(), ids=VERBS.keys())
 def test_permissions_and_audit_classes_are_as_decided() -> None:
     """The registry says of every verb what was decided, and has no verb that was not."""
     assert {name: (verb.permission, verb.audit) for name, verb in VERBS.items()} == MATRIX
+
+
+@pytest.mark.parametrize("role", Role)
+def test_each_role_may_run_exactly_its_commands(role: Role) -> None:
+    """No role can look up credentials."""
+    assert {name for name, verb in VERBS.items() if allows(role, verb)} == {n for n in MATRIX if is_allowed(role, n)}
+    assert not allows(role, CREDENTIAL_LOOKUP)
 
 
 @every_verb

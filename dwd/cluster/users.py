@@ -1,0 +1,255 @@
+"""Users and their credentials. Each user is one replicated document, so every change is atomic."""
+
+import hmac
+import re
+import secrets
+from typing import Final
+
+import msgspec
+import trio
+
+from dwd.codec import access_token
+from dwd.metadata.documents import Documents
+from dwd.metadata.metadata import Metadata
+from dwd.model.duration import parse_duration
+from dwd.model.errors import BadRequest, NameTaken, NotFound, Refusal, Unauthenticated
+from dwd.model.identity import Identity, Role
+from dwd.model.limits import USERS_MAX
+from dwd.model.units import NS_PER_S
+from dwd.ports import WallClock
+from dwd.wire.admin.users import (
+    CREDENTIAL_CACHE_S,
+    NEVER,
+    USER_NAME,
+    CredentialAddRequest,
+    CredentialReport,
+    CredentialRequest,
+    CredentialRevokeRequest,
+    CredentialRow,
+    CredentialsReport,
+    IssuedReport,
+    UserAddRequest,
+    UserRemoveRequest,
+    UserRow,
+    UsersReport,
+)
+
+CREDENTIALS_MAX: Final = 16  # per user; expired ones are dropped when another is issued
+GROUPS_MAX: Final = 128
+_ID_MAX: Final = 2**32 - 2  # the next value means "unchanged" to chown
+_SECRET_KEY_BYTES: Final = 20
+_GROUPS: Final = re.compile(r"[0-9]{1,10}(?:\s*,\s*[0-9]{1,10})*")
+_UNKNOWN: Final = "the credential is unknown or has been revoked"
+
+
+class Credential(msgspec.Struct, frozen=True):
+    """A stored credential: a token and an S3 key pair, which expire and are revoked together."""
+
+    access_key: str
+    token_hash: bytes
+    server_key: bytes
+    secret_key: str  # SigV4 cannot be verified with a hash
+    created: int
+    expires: int | None
+
+    def is_valid(self, now: float) -> bool:
+        """Return whether the credential has not expired."""
+        return self.expires is None or now < self.expires
+
+
+class User(msgspec.Struct, frozen=True):
+    """A stored user."""
+
+    identity: Identity
+    created: int
+    credentials: tuple[Credential, ...] = ()
+
+
+class Users:
+    """The users of this cluster. Coroutines read the current state, and raise Unreachable without a leader."""
+
+    def __init__(self, metadata: Metadata, clock: WallClock) -> None:
+        self._metadata = metadata
+        self._clock = clock
+        self._documents = Documents(metadata, "users", User, USERS_MAX)
+
+    def now(self) -> float:
+        """Return the time against which expiry is checked."""
+        return self._clock.now_ns() / NS_PER_S
+
+    def stored(self) -> list[User]:
+        """Return the users in this node's state, ordered by name."""
+        return sorted(self._documents.all().values(), key=lambda user: user.identity.name)
+
+    async def add(self, request: UserAddRequest) -> IssuedReport:
+        """Create a user with a first credential. Raises NameTaken, Refusal."""
+        identity = _identity(request)
+        credential, token = self._issue(identity.name, request.expires)
+
+        def create(before: User | None) -> User:
+            if before is not None:
+                raise NameTaken(
+                    f"user {before.identity.name!r} already exists; `dwd user credential add` issues a new credential"
+                )
+            return User(identity, credential.created, (credential,))
+
+        await self._metadata.refresh()
+        await self._documents.update(access_token.user_key(identity.name), create)
+        return _issued(identity, credential, token)
+
+    async def show(self) -> UsersReport:
+        """List the users."""
+        await self._metadata.refresh()
+        return UsersReport(users=tuple(self._row(user) for user in self.stored()))
+
+    async def remove(self, request: UserRemoveRequest) -> UsersReport:
+        """Remove a user, and wait until no gateway accepts its credentials. Raises NotFound."""
+        user = await self._named(request.name)
+        if not request.dry_run:
+            await self._documents.update(access_token.user_key(request.name), lambda _: None)
+            await trio.sleep(CREDENTIAL_CACHE_S)
+        return UsersReport(users=(self._row(user),), dry_run=request.dry_run)
+
+    async def add_credential(self, request: CredentialAddRequest) -> IssuedReport:
+        """Issue a further credential. Raises NotFound, Refusal."""
+        identity = (await self._named(request.name)).identity
+        credential, token = self._issue(identity.name, request.expires)
+
+        def extend(user: User | None) -> User:
+            if user is None or user.identity != identity:
+                raise NotFound(f"user {identity.name!r} has been removed")
+            kept = [one for one in user.credentials if one.is_valid(self.now())]
+            if len(kept) >= CREDENTIALS_MAX:
+                raise Refusal(f"a user can have {CREDENTIALS_MAX} credentials; revoke one of {identity.name!r} first")
+            return msgspec.structs.replace(user, credentials=(*kept, credential))
+
+        await self._documents.update(access_token.user_key(identity.name), extend)
+        return _issued(identity, credential, token)
+
+    async def show_credentials(self, name: str) -> CredentialsReport:
+        """List a user's credentials without their secrets. Raises NotFound."""
+        user = await self._named(name)
+        return CredentialsReport(name=name, credentials=tuple(map(self._credential_row, user.credentials)))
+
+    async def revoke(self, request: CredentialRevokeRequest) -> CredentialsReport:
+        """Remove one credential, and wait until no gateway accepts it. Raises NotFound."""
+        await self._metadata.refresh()
+        found = self.find(request.access_key)
+        if found is None:  # the argument is not repeated, because it may be a token given by mistake
+            raise NotFound("no credential has this access key; `dwd user credential ls NAME` lists them")
+        identity, credential = found
+
+        def without(user: User | None) -> User | None:
+            if user is None:
+                return None
+            return msgspec.structs.replace(user, credentials=tuple(c for c in user.credentials if c != credential))
+
+        if not request.dry_run:
+            await self._documents.update(access_token.user_key(identity.name), without)
+            await trio.sleep(CREDENTIAL_CACHE_S)
+        rows = (self._credential_row(credential),)
+        return CredentialsReport(name=identity.name, credentials=rows, dry_run=request.dry_run)
+
+    async def role_of(self, name: str) -> Role | None:
+        """Return a user's role, or None if there is no such user."""
+        try:
+            return (await self._named(name)).identity.role
+        except NotFound:
+            return None
+
+    async def lookup(self, request: CredentialRequest) -> CredentialReport:
+        """Return the owner of a token or an access key. Raises Unauthenticated."""
+        if request.token and request.access_key:
+            raise BadRequest("give either a token or an access key")
+        access_key = access_token.access_key_of(request.token) if request.token else request.access_key
+        await self._metadata.refresh()
+        found = self.find(access_key)
+        if found is None or (
+            request.token and not hmac.compare_digest(found[1].token_hash, access_token.token_hash(request.token))
+        ):
+            raise Unauthenticated(_UNKNOWN)
+        identity, credential = found
+        left_s = CREDENTIAL_CACHE_S if credential.expires is None else credential.expires - self.now()
+        if left_s <= 0:
+            raise Unauthenticated("the credential has expired")
+        secret_key = "" if request.token else credential.secret_key
+        return CredentialReport(identity=identity, valid_s=min(left_s, CREDENTIAL_CACHE_S), secret_key=secret_key)
+
+    def find(self, access_key: str) -> tuple[Identity, Credential] | None:
+        """Return a credential in this node's state, which may have expired, and its owner."""
+        key = access_token.user_key_of(access_key)
+        user = None if key is None else self._documents.get(key)
+        if user is None:
+            return None
+        return next(((user.identity, one) for one in user.credentials if one.access_key == access_key), None)
+
+    async def _named(self, name: str) -> User:
+        await self._metadata.refresh()
+        user = self._documents.get(access_token.user_key(name))
+        if user is None or user.identity.name != name:
+            raise NotFound(f"no user is named {name[:64]!r}")
+        return user
+
+    def _issue(self, name: str, expires: str) -> tuple[Credential, str]:
+        now = int(self.now())
+        access_key = access_token.new_access_key(name, secrets.token_bytes(access_token.SERIAL_BYTES))
+        token = access_token.new_token(access_key, secrets.token_bytes(access_token.SECRET_BYTES))
+        credential = Credential(
+            access_key=access_key,
+            token_hash=access_token.token_hash(token),
+            server_key=access_token.server_key(token),
+            secret_key=secrets.token_hex(_SECRET_KEY_BYTES),
+            created=now,
+            expires=None if expires == NEVER else now + 1 + parse_duration(expires),  # rounded up
+        )
+        return credential, token
+
+    def _row(self, user: User) -> UserRow:
+        who, valid = user.identity, [one for one in user.credentials if one.is_valid(self.now())]
+        ends = [one.expires for one in valid if one.expires is not None]
+        return UserRow(
+            name=who.name,
+            uid=who.uid,
+            gid=who.gid,
+            groups=who.groups,
+            role=who.role,
+            credentials=len(valid),
+            expires=max(ends) if ends and len(ends) == len(valid) else None,
+        )
+
+    def _credential_row(self, one: Credential) -> CredentialRow:
+        state: Final = "valid" if one.is_valid(self.now()) else "expired"
+        return CredentialRow(access_key=one.access_key, state=state, created=one.created, expires=one.expires)
+
+
+def _identity(request: UserAddRequest) -> Identity:
+    if not USER_NAME.fullmatch(request.name):
+        raise Refusal(
+            f"{request.name[:64]!r} is not a valid user name: use up to 64 ASCII letters, digits and _.@-, beginning "
+            "with a letter, digit or underscore"
+        )
+    listed = request.groups.strip()
+    if listed and not _GROUPS.fullmatch(listed):
+        raise Refusal(f"{listed[:40]!r} is not a list of numeric group ids; use a value such as 100,2000")
+    groups = tuple(sorted({int(one) for one in listed.split(",")})) if listed else ()
+    if len(groups) > GROUPS_MAX:
+        raise Refusal(f"a user can have {GROUPS_MAX} supplementary groups, but {len(groups)} were given")
+    gid = request.uid if request.gid is None else request.gid
+    for kind, number in (("uid", request.uid), ("gid", gid), *(("group id", one) for one in groups)):
+        if not 0 <= number <= _ID_MAX:
+            raise Refusal(f"{kind} {number} is not between 0 and {_ID_MAX}")
+    return Identity(request.name, request.uid, gid, groups, Role(request.role))
+
+
+def _issued(who: Identity, credential: Credential, token: str) -> IssuedReport:
+    return IssuedReport(
+        name=who.name,
+        uid=who.uid,
+        gid=who.gid,
+        groups=who.groups,
+        role=who.role,
+        token=token,
+        access_key=credential.access_key,
+        secret_key=credential.secret_key,
+        expires=credential.expires,
+    )
