@@ -39,6 +39,8 @@ _LABELS: Final = {
     "least": "minimum to move",
     "leaving": "on ejected bricks",
     "left_out": "not compared",
+    "limit_bytes": "byte limit",
+    "limit_inodes": "inode limit",
     "margin": "remaining redundancy",
     "concentrated": "concentrated in one failure domain",
     "mended": "shards repaired",

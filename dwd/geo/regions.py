@@ -100,7 +100,7 @@ class Regions:
         """
         if not 0 < expires_s <= TOKEN_S_MAX:
             raise BadConfig(f"a token must be valid for 1 to {TOKEN_S_MAX} seconds, not {expires_s:g}")
-        self._check_no_snapshots()
+        self._check_no_snapshots_or_quotas()
         self._check_own_numbers()
         began = self.listening.address is None
         address = await self.listen(listen)
@@ -130,7 +130,9 @@ class Regions:
             raise BadConfig(f"this node already listens on {now}, and its peers know it by that address")
         return now
 
-    def _check_no_snapshots(self) -> None:
+    def _check_no_snapshots_or_quotas(self) -> None:
+        if self.metadata.state.quotas.by_id:
+            raise RegionRefused("a volume with quotas cannot have regions: remove them with `dwd quota rm` first")
         if self.metadata.state.has_saved_rows:
             raise RegionRefused(
                 "a volume with snapshots cannot have regions: delete them, and wait until `dwd snapshot ls` shows that "
@@ -263,7 +265,7 @@ class Regions:
         """
         token = decode_token(text, TokenKind.REGION)
         self._check_free(token)
-        self._check_no_snapshots()
+        self._check_no_snapshots_or_quotas()
         await self._until_empty()
         await self.listen(listen)
         own = (self.identity.volume, self.name, self.addresses(self.listening.address or ""))

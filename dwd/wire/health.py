@@ -185,6 +185,10 @@ VOLUME_FILLS: Final = _code(
     "VOLUME_FILLS", Severity.WARNING, "the volume is nearly full or will fill up within days",
     "Delete files, or add capacity with `dwd brick add DIR`, before the volume fills up.",
 )  # fmt: skip
+QUOTA_FULL: Final = _code(
+    "QUOTA_FULL", Severity.WARNING, "a directory has used 90% or more of its quota",
+    "Delete files below it, or raise the limit with `dwd quota set`; `dwd quota ls` shows the usage.",
+)  # fmt: skip
 METADATA_FULL: Final = _code(
     "METADATA_FULL", Severity.ERROR, "the data directory's device is full: new files and directories cannot be created",
     "Free up space on the device that holds the data directory.",
@@ -203,7 +207,7 @@ LOCKS_LOST: Final = _code(
     "`dwd lock ls` lists the locks.",
 )  # fmt: skip
 UPGRADE_PENDING: Final = _code(
-    "UPGRADE_PENDING", Severity.INFO, "the upgrade is not finalized, so locks and appends are not safe across mounts",
+    "UPGRADE_PENDING", Severity.INFO, "the upgrade is not finalized, so the features of the new version are unavailable",
     "Once every node is upgraded and no rollback is needed, run `dwd upgrade finalize`. It enables "
     f"{', '.join(features_after(BASELINE))}.",
 )  # fmt: skip
@@ -251,7 +255,7 @@ CODES: Final = MappingProxyType(
             *(BRICK_MISSING, BRICK_FAULTED, BRICK_SUSPECTED, BRICK_FOREIGN, BRICK_EJECTED, METADATA_MIRRORS),
             *(BRICKS_FULL, PROTECTION_FALLBACK, SEGMENTS_LOST, ZERO_MARGIN, DEGRADED, DAMAGED, AT_FALLBACK),
             *(DATA_ON_ONE_NODE, FEW_DOMAINS, SHARED_DEVICE, SETTING_UNMET),
-            *(CONVERSION_WAITS, VOLUME_FULL, VOLUME_FILLS, METADATA_FULL, SCRUB_LATE, METRICS_UNSERVED),
+            *(CONVERSION_WAITS, VOLUME_FULL, VOLUME_FILLS, METADATA_FULL, QUOTA_FULL, SCRUB_LATE, METRICS_UNSERVED),
             *(LOCKS_LOST, UPGRADE_FAILED, UPGRADE_PENDING, CHECKPOINT_FAILED, BACKUP_FAILED, DRILL_FAILED, JOB_FAILED),
         )
     }

@@ -6,7 +6,7 @@ from typing import Final
 from dwd.model.limits import JOBS_MAX, NODES_MAX
 from dwd.model.region import REGIONS_MAX
 from dwd.wire.health import CODES, SEVERITIES
-from dwd.wire.metric import Label, counter, gauge, histogram
+from dwd.wire.metric import SERIES_MAX, Label, counter, gauge, histogram
 
 BRICKS_MAX: Final = 512  # bricks with their own series; dwfs_bricks counts all
 _BRICK: Final = Label("brick", most=BRICKS_MAX)
@@ -234,6 +234,7 @@ TRACE_SPANS: Final = counter(
 TRACE_FAILURES: Final = counter("dwfs_trace_export_failures_total", "Failed attempts to export spans to the collector.")
 
 _JOB: Final = Label("name", most=JOBS_MAX + 8)  # including the built-in jobs
+_PATH: Final = Label("path", most=SERIES_MAX)
 _SCENARIO: Final = Label("scenario", ("brick", "node", "quorum", "site"))
 JOB_OK: Final = gauge("dwfs_job_ok", "0 if a scheduled job's latest run failed or it is overdue, otherwise 1.", _JOB)
 JOB_SUCCEEDED: Final = gauge(
@@ -243,6 +244,10 @@ SEGMENTS_CONCENTRATED: Final = gauge(
     "dwfs_segments_concentrated", "Segments that would be unreadable if one node or wider failure domain stopped."
 )
 SNAPSHOTS: Final = gauge("dwfs_snapshots", "Snapshots of the volume.")
+QUOTA_USED_BYTES: Final = gauge("dwfs_quota_used_bytes", "File data below a directory with a quota.", _PATH)
+QUOTA_LIMIT_BYTES: Final = gauge("dwfs_quota_limit_bytes", "Byte limit of a quota, if it has one.", _PATH)
+QUOTA_USED_INODES: Final = gauge("dwfs_quota_used_inodes", "Inodes below a directory with a quota.", _PATH)
+QUOTA_LIMIT_INODES: Final = gauge("dwfs_quota_limit_inodes", "Inode limit of a quota, if it has one.", _PATH)
 BACKUP_CREATED: Final = gauge("dwfs_backup_timestamp_seconds", "Unix time of the state in the latest backup.")
 DRILL_RPO: Final = gauge("dwfs_drill_rpo_seconds", "Recovery point measured by the latest drill.", _SCENARIO)
 DRILL_RTO: Final = gauge("dwfs_drill_rto_seconds", "Recovery time measured by the latest drill.", _SCENARIO)
@@ -277,6 +282,7 @@ INPUT_REJECTED: Final = counter(
 NODE_METRICS: Final = (
     INPUT_REJECTED,
     *(JOB_OK, JOB_SUCCEEDED, SNAPSHOTS, BACKUP_CREATED, DRILL_RPO, DRILL_RTO),
+    *(QUOTA_USED_BYTES, QUOTA_LIMIT_BYTES, QUOTA_USED_INODES, QUOTA_LIMIT_INODES),
     *(BUILD_INFO, VOLUME_INFO, CLUSTER_VERSION, CLUSTER_VERSION_SUPPORTED, FILE_LOCKS, SCRAPE_SECONDS),
     *(VOLUME_SIZE, VOLUME_AVAILABLE, VOLUME_USED, VOLUME_STORED, VOLUME_INLINE, VOLUME_INODES, METADATA_FREE),
     *(BRICK_SIZE, BRICK_FREE, BRICK_ONLINE, BRICK_FAULTS, BRICK_LATENCY, BRICKS, BRICKS_STANDING),

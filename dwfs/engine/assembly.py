@@ -1,10 +1,14 @@
 """Construction of the engine, for a mount or for tests that run without a kernel."""
 
+from collections.abc import Sequence
 from typing import TypedDict
 
 import trio
 
 from dwd.host.procfs import lineage
+from dwd.model.errors import BadConfig
+from dwd.model.ids import ROOT, InodeNumber
+from dwd.wire.messages import Goodbye
 from dwfs.cache.coherence import Coherence
 from dwfs.cache.dirty import WriteBuffer
 from dwfs.cache.names import NameCache
@@ -31,6 +35,7 @@ from dwfs.engine.page_cache import PageCache
 from dwfs.engine.page_cache_fill import PageCacheFiller, PageCacheStore
 from dwfs.engine.quotas import Quotas
 from dwfs.engine.read_path import ReadPath
+from dwfs.engine.subdirectory import find_root
 from dwfs.engine.sync import MountSync
 from dwfs.engine.unnamed_files import UnnamedFiles
 
@@ -53,6 +58,8 @@ class Engine:
         feed_pages: PageCacheStore,
     ) -> None:
         self.listener, self.coherence, self.references = listener, listener.coherence, listener.references
+        self._client, self._subdir = client, options.subdir
+        self.root = ROOT  # the root directory of the mount, once started
         self.names, self.handles, self.dirty = NameCache(), Handles(), WriteBuffer()
         self.inodes = Inodes(client, self.coherence, self.dirty)
         self._foresight = SpeculativeState(self.inodes.cache, self.names)
@@ -63,10 +70,25 @@ class Engine:
         listener.introduce((client, self.orphans, self.flusher, self.feeder, self._ahead, self.leasing, self.locks))
 
     async def start(self, nursery: trio.Nursery) -> None:
-        """Start the engine's background tasks, except those of `sync` and `disk`, which the caller runs."""
+        """Start the engine's background tasks, except those of `sync` and `disk`, which the caller runs.
+
+        Raises:
+            BadConfig: the `subdir` option names no directory. The session has then been closed.
+        """
         await nursery.start(self.flusher.run)
         for part in (self.feeder, self.orphans, self.listener, self.leasing, self.appender, self.pages, self.locks):
             nursery.start_soon(part.run)
+        if self._subdir:
+            try:
+                self.root = self.directories.root = await find_root(self.namespace, self._subdir)
+            except BadConfig:
+                await self._client.call(Goodbye())
+                raise
+
+    async def _drop_attributes(self, numbers: Sequence[InodeNumber]) -> None:
+        if self.root != ROOT:  # the kernel knows the mount's root as inode 1
+            numbers = [ROOT if number == self.root else number for number in numbers]
+        await self.listener.drop_attributes(numbers)
 
     def _add_caches(self, common: _Common, options: MountOptions, patience: WaitRegistry, feed: PageCacheStore) -> None:
         client, dirty, handles = common["client"], self.dirty, self.handles
@@ -115,7 +137,7 @@ class Engine:
             appender=self.appender,
             pages=self.pages,
             lost=self.locks.lost,
-            drop_attributes=self.listener.drop_attributes,
+            drop_attributes=self._drop_attributes,
             sync=self.sync,
             quotas=self.quotas,
         )
@@ -128,7 +150,7 @@ class Engine:
             files=self.files,
             pages=self.pages,
             quotas=self.quotas,
-            drop_attributes=self.listener.drop_attributes,
+            drop_attributes=self._drop_attributes,
         )
 
     def _add_namespace_operations(self, common: _Common, options: MountOptions) -> None:
@@ -145,7 +167,7 @@ class Engine:
             flusher=self.flusher,
             directories=self.directories,
             locks=self.locks,
-            drop_attributes=self.listener.drop_attributes,
+            drop_attributes=self._drop_attributes,
         )
         self.namespace = Namespace(
             **common,

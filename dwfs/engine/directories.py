@@ -52,6 +52,7 @@ class Directories:
         self._inodes = inodes
         self._references = references
         self._handles = handles
+        self.root = ROOT  # of the mount; it is its own parent
 
     def open(self, number: InodeNumber, opener: int = 0) -> int:
         """Open a directory and return its handle."""
@@ -182,7 +183,7 @@ class Directories:
     async def _dots(self, number: InodeNumber) -> list[tuple[bytes, Inode, int]]:
         """Return the "." and ".." entries, for which the kernel counts no lookup."""
         inode = await self._inodes.get(number)
-        parent = await self._inodes.get(inode.parent or ROOT)
+        parent = await self._inodes.get(number if number == self.root else inode.parent or ROOT)
         return [(b".", inode, DOT_COOKIE), (b"..", parent, DOT_DOT_COOKIE)]
 
 

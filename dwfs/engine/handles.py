@@ -44,6 +44,7 @@ class FileHandle(msgspec.Struct, eq=False):
     is_member: Callable[[int], bool] | None = None  # tests the opener's groups, if the handle is direct
     uncapped: int = 1  # the exclusive period in which the file had no capabilities; in the first, the kernel checks
     atime_due: bool = True  # the next read checks whether to update atime
+    was_closed: bool = False  # a descriptor has been closed, so only a mapping may remain
 
 
 class DirectoryHandle(msgspec.Struct, eq=False):

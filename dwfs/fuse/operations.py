@@ -50,6 +50,7 @@ class Operations(pyfuse3.Operations):
 
     def __init__(self, engine: Engine) -> None:
         super().__init__()
+        self._engine = engine
         self._namespace = engine.namespace
         self._files = engine.files
         self._directories = engine.directories
@@ -72,24 +73,28 @@ class Operations(pyfuse3.Operations):
         self, parent_inode: pyfuse3.InodeT, name: pyfuse3.FileNameT, ctx: pyfuse3.RequestContext
     ) -> pyfuse3.EntryAttributes:
         """Look up a name. A missing name is cached as a negative entry, with inode number 0."""
-        inode = await self._namespace.lookup(InodeNumber(parent_inode), name)
+        if parent_inode == ROOT and name == b"..":
+            name = b"."
+        inode = await self._namespace.lookup(self._number(parent_inode), name)
         if inode is None:
             return self._absent()
         entry = self._packed(inode)
         if not self._coherence.exclusive:
             entry.attr_timeout = self._namespace.found_lifetime(inode.number)
+        if inode.number == self._engine.root and name in {b".", b".."}:
+            entry.st_ino = pyfuse3.InodeT(ROOT)
         return entry
 
     async def forget(self, inode_list: Sequence[tuple[pyfuse3.InodeT, int]]) -> None:
         """Drop the kernel's references to inodes."""
-        self._orphans.forgotten((InodeNumber(number), count) for number, count in inode_list)
+        self._orphans.forgotten((self._number(number), count) for number, count in inode_list)
 
     @answering
     async def getattr(self, inode: pyfuse3.InodeT, ctx: pyfuse3.RequestContext) -> pyfuse3.EntryAttributes:
         """Return an inode's attributes."""
-        entry = self._packed(await self._namespace.attributes(InodeNumber(inode), ctx.pid))
+        entry = self._packed(await self._namespace.attributes(self._number(inode), ctx.pid))
         if not self._coherence.exclusive:
-            entry.attr_timeout = self._coherence.leases.lifetime(InodeNumber(inode))
+            entry.attr_timeout = self._coherence.leases.lifetime(self._number(inode))
         return entry
 
     @answering
@@ -109,12 +114,12 @@ class Operations(pyfuse3.Operations):
             self._lost.check_thread(ctx.pid)
         mode = stat.S_IMODE(attr.st_mode) if fields.update_mode else None
         if not any(_FIELDS(fields)):
-            mode = await self._files.mode_without_privileges(InodeNumber(inode))
+            mode = await self._files.mode_without_privileges(self._number(inode))
         only_times = (fields.update_atime or fields.update_mtime) and not fields.update_size
         if ctx.uid and not only_times and (mode is None or mode & stat.S_ISGID):
-            mode = await self._files.mode_to_set(InodeNumber(inode), mode, partial(_is_member, ctx))
+            mode = await self._files.mode_to_set(self._number(inode), mode, partial(_is_member, ctx))
         change = SetAttributes(
-            number=InodeNumber(inode),
+            number=self._number(inode),
             mode=mode,
             uid=attr.st_uid if fields.update_uid else None,
             gid=attr.st_gid if fields.update_gid else None,
@@ -128,7 +133,7 @@ class Operations(pyfuse3.Operations):
     @answering
     async def readlink(self, inode: pyfuse3.InodeT, ctx: pyfuse3.RequestContext) -> pyfuse3.FileNameT:
         """Return the target of a symbolic link."""
-        return await self._namespace.target(InodeNumber(inode))
+        return await self._namespace.target(self._number(inode))
 
     @answering
     async def mknod(
@@ -142,7 +147,7 @@ class Operations(pyfuse3.Operations):
         """Create a regular file, device, FIFO or socket."""
         if self._lost.files:
             self._lost.check_thread(ctx.pid)
-        return self._packed(await self._namespace.make(_node(parent_inode, name, mode, ctx, device=rdev)))
+        return self._packed(await self._namespace.make(_node(self._number(parent_inode), name, mode, ctx, device=rdev)))
 
     @answering
     async def mkdir(
@@ -155,7 +160,7 @@ class Operations(pyfuse3.Operations):
         """Create a directory."""
         if self._lost.files:
             self._lost.check_thread(ctx.pid)
-        return self._packed(await self._namespace.make(_node(parent_inode, name, mode, ctx)))
+        return self._packed(await self._namespace.make(_node(self._number(parent_inode), name, mode, ctx)))
 
     @answering
     async def symlink(
@@ -168,7 +173,7 @@ class Operations(pyfuse3.Operations):
         """Create a symbolic link."""
         if self._lost.files:
             self._lost.check_thread(ctx.pid)
-        node = _node(parent_inode, name, stat.S_IFLNK | _ALL_PERMISSIONS, ctx, target=target)
+        node = _node(self._number(parent_inode), name, stat.S_IFLNK | _ALL_PERMISSIONS, ctx, target=target)
         return self._packed(await self._namespace.make(node))
 
     @answering
@@ -176,14 +181,14 @@ class Operations(pyfuse3.Operations):
         """Remove a directory entry."""
         if self._lost.files:
             self._lost.check_thread(ctx.pid)
-        await self._namespace.unlink(InodeNumber(parent_inode), name)
+        await self._namespace.unlink(self._number(parent_inode), name)
 
     @answering
     async def rmdir(self, parent_inode: pyfuse3.InodeT, name: pyfuse3.FileNameT, ctx: pyfuse3.RequestContext) -> None:
         """Remove a directory."""
         if self._lost.files:
             self._lost.check_thread(ctx.pid)
-        await self._namespace.remove_directory(InodeNumber(parent_inode), name)
+        await self._namespace.remove_directory(self._number(parent_inode), name)
 
     @answering
     async def rename(
@@ -201,7 +206,7 @@ class Operations(pyfuse3.Operations):
         exchange, replace = bool(flags & pyfuse3.RENAME_EXCHANGE), not flags & pyfuse3.RENAME_NOREPLACE
         if flags & ~_RENAME_FLAGS or (exchange and flags != pyfuse3.RENAME_EXCHANGE):
             raise NamespaceRefusal(errno.EINVAL)
-        old, new = InodeNumber(parent_inode_old), InodeNumber(parent_inode_new)
+        old, new = self._number(parent_inode_old), self._number(parent_inode_new)
         if flags & _RENAME_WHITEOUT:
             left = (InodeNumber(0), ctx.uid, ctx.gid)
             await self._namespace.rename(LeaveWhiteout(old, name_old, new, name_new, replace, *left))
@@ -219,7 +224,7 @@ class Operations(pyfuse3.Operations):
         """Create a hard link."""
         if self._lost.files:
             self._lost.check_thread(ctx.pid)
-        return self._packed(await self._namespace.link(InodeNumber(inode), InodeNumber(new_parent_inode), new_name))
+        return self._packed(await self._namespace.link(self._number(inode), self._number(new_parent_inode), new_name))
 
     @answering
     async def create(
@@ -233,7 +238,7 @@ class Operations(pyfuse3.Operations):
         """Create a file and open it. The shim also presents O_TMPFILE as this request."""
         if self._lost.files:
             self._lost.check_thread(ctx.pid)
-        node = _node(parent_inode, name, stat.S_IFREG | stat.S_IMODE(mode), ctx)
+        node = _node(self._number(parent_inode), name, stat.S_IFREG | stat.S_IMODE(mode), ctx)
         if flags & os.O_TMPFILE == os.O_TMPFILE:
             inode, is_new = await self._unnamed.create(node), True
         else:
@@ -264,7 +269,7 @@ class Operations(pyfuse3.Operations):
         """Open a file."""
         if self._lost.files and flags & (os.O_ACCMODE | os.O_TRUNC) != os.O_RDONLY:
             self._lost.check_thread(ctx.pid)
-        return self._file_info(await self._open(InodeNumber(inode), flags, ctx))
+        return self._file_info(await self._open(self._number(inode), flags, ctx))
 
     def _open(self, number: InodeNumber, flags: int, ctx: pyfuse3.RequestContext) -> Awaitable[int]:
         is_member = partial(_is_member, ctx)
@@ -310,7 +315,7 @@ class Operations(pyfuse3.Operations):
     @answering
     async def opendir(self, inode: pyfuse3.InodeT, ctx: pyfuse3.RequestContext) -> pyfuse3.FileHandleT:
         """Open a directory."""
-        return self._directories.open(InodeNumber(inode), ctx.pid)
+        return self._directories.open(self._number(inode), ctx.pid)
 
     @answering
     async def readdir(self, fh: pyfuse3.FileHandleT, start_id: int, token: pyfuse3.ReaddirToken) -> None:
@@ -344,7 +349,7 @@ class Operations(pyfuse3.Operations):
     @answering
     async def statfs(self, ctx: pyfuse3.RequestContext) -> pyfuse3.StatvfsData:
         """Return capacity, free space and inode counts: those of the quota, where one limits them."""
-        quota = await self._quotas.usage(InodeNumber(_shim.statfs_inode() or ROOT))
+        quota = await self._quotas.usage(self._number(_shim.statfs_inode() or ROOT))
         space = await self._namespace.space()
         room = space.available // _BLOCK_BYTES
         data = pyfuse3.StatvfsData()
@@ -366,12 +371,12 @@ class Operations(pyfuse3.Operations):
     @answering
     async def getxattr(self, inode: pyfuse3.InodeT, name: pyfuse3.XAttrNameT, ctx: pyfuse3.RequestContext) -> bytes:
         """Return the value of an extended attribute."""
-        return await self._namespace.xattr(InodeNumber(inode), name)
+        return await self._namespace.xattr(self._number(inode), name)
 
     @answering
     async def listxattr(self, inode: pyfuse3.InodeT, ctx: pyfuse3.RequestContext) -> Sequence[pyfuse3.XAttrNameT]:
         """Return the names of an inode's extended attributes."""
-        return await self._namespace.xattrs(InodeNumber(inode), privileged=ctx.uid == 0)
+        return await self._namespace.xattrs(self._number(inode), privileged=ctx.uid == 0)
 
     @answering
     async def setxattr(
@@ -384,14 +389,18 @@ class Operations(pyfuse3.Operations):
         if self._lost.files:
             self._lost.check_thread(ctx.pid)
         flags, is_member = _shim.xattr_flags(), partial(_is_member, ctx)
-        await self._namespace.set_xattr(InodeNumber(inode), name, value, flags=flags, is_member=is_member)
+        await self._namespace.set_xattr(self._number(inode), name, value, flags=flags, is_member=is_member)
 
     @answering
     async def removexattr(self, inode: pyfuse3.InodeT, name: pyfuse3.XAttrNameT, ctx: pyfuse3.RequestContext) -> None:
         """Remove an extended attribute."""
         if self._lost.files:
             self._lost.check_thread(ctx.pid)
-        await self._namespace.remove_xattr(InodeNumber(inode), name)
+        await self._namespace.remove_xattr(self._number(inode), name)
+
+    def _number(self, node: int) -> InodeNumber:
+        """Return the inode for a node id. The kernel's id of the mount's root is always 1."""
+        return self._engine.root if node == ROOT else cast("InodeNumber", node)
 
     def _packed(self, inode: Inode) -> pyfuse3.EntryAttributes:
         return _pack(inode, self._coherence.lifetime(trio.current_time()))

@@ -23,6 +23,7 @@ from dwd.statemachine.schema import keys, records
 from dwd.statemachine.schema.state import State
 
 _LINKS_FOLLOWED_MAX: Final = 40  # same as Linux
+_PROGRESS_ROWS: Final = 4096
 _SEGMENTS_KNOWN_MAX: Final = 1 << 16  # segment classifications cached before the cache is cleared
 
 
@@ -172,6 +173,34 @@ def paths(state: State, numbers: Collection[InodeNumber]) -> dict[InodeNumber, b
             if not sought:
                 break
     return found
+
+
+def directory_paths(
+    state: State, numbers: Collection[InodeNumber], progress: Callable[[int], None]
+) -> dict[InodeNumber, bytes]:
+    """Return the paths of many linked directories, scanning each ancestor once. The tree must have no cycle."""
+    parents: dict[InodeNumber, InodeNumber] = {}
+    for number in numbers:
+        above = number
+        while above != ROOT and above not in parents:
+            parents[above] = state.inode(above).parent
+            above = parents[above]
+    rows = (row for parent in set(parents.values()) for row in _entries(state, keys.rows_of(b"D", parent)))
+    names: dict[InodeNumber, bytes] = {}
+    for seen, (_, name, number) in enumerate(rows, 1):
+        if number in parents:
+            names[number] = name
+        if not seen % _PROGRESS_ROWS:
+            progress(seen)
+
+    def path(number: InodeNumber) -> bytes:
+        upward = []
+        while number != ROOT:
+            upward.append(names.get(number, b"?"))
+            number = parents[number]
+        return b"/" + b"/".join(reversed(upward))
+
+    return {number: path(number) for number in numbers}
 
 
 def _entries(state: State, bounds: tuple[bytes, bytes]) -> Iterator[tuple[InodeNumber, bytes, InodeNumber]]:

@@ -1,5 +1,82 @@
 """Admin commands for directory quotas."""
 
-from typing import Final
+from typing import Annotated, Final
 
-COMMANDS: Final = ()
+import msgspec
+
+from dwd.wire.admin.command import AdminCommand, AuditClass, PathKind, Permission, Request, argument, option
+from dwd.wire.admin.reports import ByteCount, Report
+
+
+class QuotaRow(msgspec.Struct, frozen=True, kw_only=True):
+    """One quota. A limit of None is unlimited."""
+
+    path: str
+    used_bytes: ByteCount
+    limit_bytes: ByteCount | None
+    used_inodes: int
+    limit_inodes: int | None
+    scanning: bool  # existing files are still being counted
+
+
+class QuotasReport(Report, frozen=True, kw_only=True):
+    """The quotas of the volume, by path. A long list is truncated."""
+
+    quotas: tuple[QuotaRow, ...]
+    quotas_total: int
+
+
+class QuotaSetReport(Report, frozen=True, kw_only=True):
+    """A new or changed quota."""
+
+    path: str
+    used_bytes: ByteCount
+    limit_bytes: ByteCount | None
+    used_inodes: int
+    limit_inodes: int | None
+    warnings: tuple[str, ...]
+
+
+class QuotaRemoveReport(Report, frozen=True, kw_only=True):
+    """A removed quota."""
+
+    removed: str
+    dry_run: bool
+
+
+class QuotaSetRequest(Request, frozen=True, kw_only=True):
+    """Arguments of `dwd quota set`."""
+
+    path: Annotated[str, argument("the directory", PathKind.VOLUME)]
+    bytes: Annotated[str, option("limit the data below it to this size, such as 500M or 2T; 0 is unlimited")] = ""
+    size: Annotated[str, option("the same as --bytes")] = ""
+    inodes: Annotated[int | None, option("limit the number of files and directories below it; 0 is unlimited")] = None
+
+
+class QuotaListRequest(Request, frozen=True, kw_only=True):
+    """Arguments of `dwd quota ls`."""
+
+    offset: Annotated[int, option("skip this many quotas first"), msgspec.Meta(ge=0)] = 0
+
+
+class QuotaRemoveRequest(Request, frozen=True, kw_only=True):
+    """Arguments of `dwd quota rm`."""
+
+    path: Annotated[str, argument("the directory", PathKind.VOLUME)]
+    dry_run: Annotated[bool, option("check that the directory has a quota, without removing it")] = False
+
+
+QUOTA_SET: Final = AdminCommand(
+    "quota set", "limit the bytes or inodes below a directory; a limit that is not given stays as it is",
+    QuotaSetRequest, QuotaSetReport, Permission.OWN, AuditClass.CHANGE, streams=True,
+)  # fmt: skip
+QUOTA_LS: Final = AdminCommand(
+    "quota ls", "list the directory quotas and their usage",
+    QuotaListRequest, QuotasReport, Permission.OBSERVE, AuditClass.NONE,
+)  # fmt: skip
+QUOTA_RM: Final = AdminCommand(
+    "quota rm", "remove the quota of a directory; its files are not changed",
+    QuotaRemoveRequest, QuotaRemoveReport, Permission.OWN, AuditClass.CHANGE,
+)  # fmt: skip
+
+COMMANDS: Final = (QUOTA_SET, QUOTA_LS, QUOTA_RM)
