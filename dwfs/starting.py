@@ -8,10 +8,23 @@ import sys
 from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
+from typing import Final
 
 import msgspec
 
+from dwd.codec.undecodable import UNDECODABLE
+from dwd.host.log_format import LogFormat
 from dwd.model.escaping import shown_name
+from dwd.model.units import MIB
+
+_SETTINGS: Final = "dwd.toml"  # in the data directory
+_SETTINGS_BYTES_MAX: Final = MIB  # the daemon rejects a larger file
+
+
+class _Settings(msgspec.Struct, frozen=True):
+    """The daemon settings that also apply to a mount."""
+
+    log_format: LogFormat = "console"
 
 
 class Started(msgspec.Struct, frozen=True):
@@ -44,3 +57,12 @@ def environment() -> dict[str, str]:
     """Return a child's environment, with PYTHONPATH set so that the packages need not be installed."""
     ours = str(Path(__file__).parent.parent)
     return os.environ | {"PYTHONPATH": os.pathsep.join(filter(None, (ours, os.environ.get("PYTHONPATH"))))}
+
+
+def log_format_in(data: Path) -> LogFormat:
+    """Return the log format configured for the volume's daemon. The daemon reports invalid settings."""
+    try:
+        with (data / _SETTINGS).open("rb") as file:
+            return msgspec.toml.decode(file.read(_SETTINGS_BYTES_MAX), type=_Settings).log_format
+    except (OSError, *UNDECODABLE, ValueError):  # a number of thousands of digits is a plain ValueError
+        return "console"

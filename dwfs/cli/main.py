@@ -34,6 +34,7 @@ from dwd.model.protection import parse_protection
 from dwd.model.tiers import Availability, Tier, parse_availability, parse_tier
 from dwd.wire.admin.protocol import Failed
 from dwd.wire.admin.remedies import REMEDIES
+from dwfs.cli import gateway
 from dwfs.cli.background import MountFailed, is_fault, mount_in_background
 from dwfs.cli.diagnostics_client import mounts_of
 from dwfs.cli.preflight import absolute, check_can_mount, data_directory
@@ -119,6 +120,7 @@ def build_parser() -> argparse.ArgumentParser:
     umount.add_argument("mountpoint", type=Path, metavar="MOUNTPOINT")
     umount.add_argument("--lazy", action="store_true", help="detach the mount even if it is in use, and do not wait")
     umount.add_argument("--json", action="store_true", help="print one JSON object on stdout")
+    gateway.add_arguments(commands.add_parser("gateway", help="serve the volume over REST and S3 until stopped"))
     _add_why_slow(commands)
     _add_top(commands)
     version = commands.add_parser("version", help="show the version")
@@ -205,6 +207,9 @@ def _run(words: Sequence[str]) -> int:
         return OK
     if parsed.command == "mount":
         return _mount(parsed)
+    if parsed.command == "gateway":
+        gateway.serve(parsed, partial(_show, as_json=parsed.json))
+        return OK
     if parsed.command == "umount":
         mountpoint = absolute(parsed.mountpoint)
         unmount(mountpoint, lazy=parsed.lazy)

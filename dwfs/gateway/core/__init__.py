@@ -1,0 +1,1 @@
+"""Pure parts of the gateway: parsers, signatures and permission rules."""

@@ -1,0 +1,1 @@
+"""The HTTP server that the REST and S3 interfaces share."""

@@ -1,0 +1,227 @@
+"""The handling that every request gets: framing checks, a request id, error responses and metrics."""
+
+import logging
+import secrets
+from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
+from contextlib import AsyncExitStack, aclosing
+from functools import cached_property
+from http import HTTPStatus
+from typing import Final, TypeAlias
+
+import attrs
+import trio
+from starlette.exceptions import HTTPException
+from starlette.requests import Request
+from starlette.responses import Response
+from starlette.types import ASGIApp, Message, Receive, Scope, Send
+
+from dwd.model.errors import DwError, Fault, NamespaceRefusal, NoSpace, Refusal
+from dwd.model.identity import Identity
+from dwd.model.request_id import REQUEST_ID
+from dwd.model.validation import InvalidInput, Reason, parse_query, parse_text
+from dwfs.gateway.admin_client import AdminClient
+from dwfs.gateway.authentication import Authenticator
+from dwfs.gateway.filesystem import FileSystem
+from dwfs.gateway.metrics import GatewayMetrics
+from dwfs.gateway.options import GatewayOptions
+from dwfs.gateway.sessions import Sessions
+
+_METHODS: Final = frozenset({"GET", "HEAD", "PUT", "POST", "DELETE"})
+_REQUEST_ID_BYTES: Final = 8
+_AUTHORIZATION_FAILURES: Final = {
+    HTTPStatus.UNAUTHORIZED.value: "unauthenticated",
+    HTTPStatus.FORBIDDEN.value: "not-permitted",
+}
+
+log = logging.getLogger("dwfs.gateway")
+
+
+class InternalError(Fault):
+    """The gateway has a bug. Its log has the traceback."""
+
+    code = "bug"
+
+
+class NoRoute(Refusal):
+    """The gateway has no such URL, or the URL does not support the method."""
+
+    code = "no-route"
+
+    def __init__(self, status: int, headers: Mapping[str, str]) -> None:
+        super().__init__(f"{HTTPStatus(status).phrase}; /openapi.json describes the interface")
+        self.status, self.headers = status, headers
+
+
+@attrs.frozen
+class Backend:
+    """The services that requests use."""
+
+    options: GatewayOptions
+    sessions: Sessions
+    authenticator: Authenticator
+    admin: AdminClient
+    metrics: GatewayMetrics
+
+
+class Exchange:
+    """One request, and the resources that it holds until its response has been sent."""
+
+    def __init__(self, backend: Backend, scope: Scope, receive: Receive, resources: AsyncExitStack) -> None:
+        self.id = secrets.token_hex(_REQUEST_ID_BYTES)
+        self.backend = backend
+        self.resources = resources
+        self.method: str = scope["method"]
+        self.raw_path: bytes = scope["raw_path"]
+        self.client: str = scope["client"][0]
+        self.headers: dict[str, str] = {}  # repeated fields are joined with commas
+        for raw_name, raw_value in scope["headers"]:
+            name, value = raw_name.decode("latin-1"), raw_value.decode("latin-1")
+            self.headers[name] = f"{self.headers[name]},{value}" if name in self.headers else value
+        self._raw_query: bytes = scope["query_string"]
+        self._receive = receive
+
+    @cached_property
+    def query_items(self) -> list[tuple[str, bytes]]:
+        """The query parameters in order. Raises InvalidInput."""
+        return parse_query(self._raw_query)
+
+    @cached_property
+    def query(self) -> dict[str, bytes]:
+        """The query parameters by name. Raises InvalidInput."""
+        return dict(self.query_items)
+
+    def parameter(self, name: str, default: str = "") -> str:
+        """Return a query parameter as text. Raises InvalidInput."""
+        return parse_text(name, self.query[name]) if name in self.query else default
+
+    def admit(self, user: Identity) -> None:
+        """Count this request against the limits of its authenticated user."""
+        self.resources.enter_context(self.backend.authenticator.admit(user))
+
+    async def files(self, snapshot: str | None = None) -> FileSystem:
+        """Return the files of the volume or of a snapshot."""
+        return await self.resources.enter_async_context(self.backend.sessions.use(snapshot))
+
+    async def stream(self, limit: int) -> AsyncGenerator[bytes, None]:
+        """Yield the request body. Raises InvalidInput beyond `limit` bytes, or ConnectionResetError."""
+        too_large = InvalidInput(Reason.TOO_LARGE, f"the body of this request is limited to {limit} bytes")
+        if int(self.headers.get("content-length", "0")) > limit:
+            raise too_large
+        while True:
+            message = await self._receive()
+            if message["type"] == "http.disconnect":
+                raise ConnectionResetError
+            if (limit := limit - len(message["body"])) < 0:
+                raise too_large
+            if message["body"]:
+                yield message["body"]
+            if not message["more_body"]:
+                return
+
+    async def body(self, limit: int) -> bytes:
+        """Return the whole request body. Raises as `stream` does."""
+        return b"".join([piece async for piece in self.stream(limit)])
+
+
+Handler: TypeAlias = Callable[[Exchange], Awaitable[Response]]
+
+
+def endpoint(handler: Handler) -> Callable[[Request], Awaitable[Response]]:
+    """Adapt a handler for a Starlette route."""
+
+    async def handle(request: Request) -> Response:
+        return await handler(request.scope["exchange"])
+
+    return handle
+
+
+async def no_route(_: Scope, __: Receive, ___: Send) -> None:
+    """Refuse a request that matches no route."""
+    raise HTTPException(HTTPStatus.NOT_FOUND)
+
+
+class FileResponse(Response):
+    """A streamed response. Its head is sent with the first piece, so that an early failure gets an error status."""
+
+    def __init__(self, status: int, headers: Mapping[str, str], pieces: AsyncGenerator[memoryview, None]) -> None:
+        super().__init__(status_code=status, headers=headers)
+        self._pieces = pieces
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:  # noqa: ARG002
+        """Send the response."""
+        async with aclosing(self._pieces) as pieces:
+            piece = None if scope["method"] == "HEAD" else await anext(pieces, None)
+            await send({"type": "http.response.start", "status": self.status_code, "headers": self.raw_headers})
+            while piece is not None:
+                await send({"type": "http.response.body", "body": piece, "more_body": True})
+                piece = await anext(pieces, None)
+        await send({"type": "http.response.body", "body": b""})
+
+
+@attrs.frozen
+class Boundary:
+    """The outermost ASGI layer of an interface."""
+
+    _api: str
+    _backend: Backend
+    _app: ASGIApp
+    _render: Callable[[Exchange, DwError], Response]  # the interface's error response
+    _id_header: bytes
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Handle a request."""
+        began, status, metrics = trio.current_time(), 0, self._backend.metrics
+
+        async def respond(message: Message) -> None:
+            nonlocal status
+            if message["type"] == "http.response.start":
+                common = ((self._id_header, exchange.id.encode()), (b"x-content-type-options", b"nosniff"))
+                status, message["headers"] = message["status"], [*message["headers"], *common]
+            await send(message)
+
+        async with AsyncExitStack() as resources:
+            scope["exchange"] = exchange = Exchange(self._backend, scope, receive, resources)
+            scope["app"] = self  # makes Starlette raise its 405 instead of answering it
+            REQUEST_ID.set(exchange.id)
+            try:
+                error = await self._attempt(exchange, scope, receive, respond)
+                if error is not None and status:
+                    log.warning("a response was cut off: %s", error)
+                elif error is not None:
+                    await self._failure(exchange, error)(scope, receive, respond)
+            except ConnectionResetError:
+                log.debug("the client disconnected")
+        metrics.requests.labels(self._api, exchange.method if exchange.method in _METHODS else "other", status).inc()
+        metrics.duration.labels(self._api).observe(trio.current_time() - began)
+
+    async def _attempt(self, exchange: Exchange, scope: Scope, receive: Receive, send: Send) -> DwError | None:
+        if "content-length" in exchange.headers and "transfer-encoding" in exchange.headers:
+            return InvalidInput(Reason.MALFORMED, "a request must not have both Content-Length and Transfer-Encoding")
+        try:
+            await self._app(scope, receive, send)
+        except DwError as error:
+            return error
+        except HTTPException as error:
+            return NoRoute(error.status_code, error.headers or {})
+        except ConnectionResetError:
+            raise
+        except Exception:
+            log.exception("internal error in a %s request", self._api)
+            return InternalError(f"internal error; search the gateway's log for request {exchange.id}")
+        return None
+
+    def _failure(self, exchange: Exchange, error: DwError) -> Response:
+        response, metrics = self._render(exchange, error), self._backend.metrics
+        if isinstance(error, InvalidInput):
+            metrics.reject(self._api, error.reason, exchange.client)
+        elif response.status_code in _AUTHORIZATION_FAILURES:
+            metrics.reject(self._api, _AUTHORIZATION_FAILURES[response.status_code], exchange.client)
+        elif response.status_code == HTTPStatus.BAD_REQUEST:
+            metrics.reject(self._api, Reason.MALFORMED, exchange.client)
+        elif isinstance(error, Fault | NoSpace):
+            log.warning("a request failed: %s", error)
+        elif isinstance(error, NamespaceRefusal) and response.status_code == HTTPStatus.INTERNAL_SERVER_ERROR:
+            log.warning("a request failed with an I/O error")
+        if "transfer-encoding" in exchange.headers:
+            response.headers["connection"] = "close"
+        return response

@@ -1,0 +1,42 @@
+"""What all REST handlers do: authenticate the caller, check the query, and encode JSON."""
+
+from collections.abc import Collection, Mapping
+from http import HTTPStatus
+
+import msgspec
+from starlette.responses import Response
+
+from dwd.model.errors import Unauthenticated
+from dwd.model.identity import Identity
+from dwd.model.validation import InvalidInput, Reason, excerpt, parse_boolean
+from dwd.wire.admin.users import CredentialRequest
+from dwfs.gateway.http.exchange import Exchange
+
+
+async def authenticate(exchange: Exchange) -> Identity:
+    """Return the owner of the request's bearer token. Raises Unauthenticated."""
+    scheme, _, token = exchange.headers.get("authorization", "").partition(" ")
+    if scheme.lower() != "bearer":
+        raise Unauthenticated("send a token from `dwd user add` in the header `Authorization: Bearer TOKEN`")
+    found = await exchange.backend.authenticator.look_up(CredentialRequest(token=token.strip()), exchange.client)
+    exchange.admit(found.identity)
+    return found.identity
+
+
+def accept_parameters(exchange: Exchange, known: Collection[str]) -> None:
+    """Raise InvalidInput for any other query parameter, since ignoring a misspelled one could do harm."""
+    for name in exchange.query:
+        if name not in known:
+            valid = f"valid here: {', '.join(known)}" if known else "this request takes none"
+            raise InvalidInput(Reason.MALFORMED, f"unknown query parameter {excerpt(name)}; {valid}")
+
+
+def flag(exchange: Exchange, name: str, *, default: bool = False) -> bool:
+    """Return a Boolean query parameter."""
+    return parse_boolean(name, exchange.parameter(name)) if name in exchange.query else default
+
+
+def json_response(value: object, status: int = HTTPStatus.OK, headers: Mapping[str, str] | None = None) -> Response:
+    """Return a JSON response that must not be cached."""
+    head = {"cache-control": "no-store", **(headers or {})}
+    return Response(msgspec.json.encode(value), status, head, "application/json")

@@ -1,0 +1,122 @@
+"""The S3 interface: authenticates a request and selects its operation."""
+
+import time
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Final, TypeAlias
+
+from starlette.responses import Response
+from starlette.routing import Route, Router
+from starlette.types import ASGIApp
+
+from dwd.model.validation import excerpt, percent_decode
+from dwd.wire.admin.users import CredentialRequest
+from dwfs.gateway.core.s3_errors import S3Error, not_implemented
+from dwfs.gateway.core.signatures import UNSIGNED, ChunkSigner, SignatureV4, SignedRequest, parse_signature
+from dwfs.gateway.http.exchange import Backend, Boundary, Exchange, endpoint, no_route
+from dwfs.gateway.s3 import buckets, deletion, multipart, objects
+from dwfs.gateway.s3.errors import error_response
+from dwfs.gateway.s3.listing import Listings
+from dwfs.gateway.s3.request import S3Request
+
+_Operation: TypeAlias = Callable[[S3Request], Awaitable[Response]]
+_SUBRESOURCES: Final = ("delete", "location", "tagging", "uploadId", "uploads", "versioning", "versions")
+# Any other parameter selects an operation or a behavior that the gateway lacks, and must not be ignored.
+_PARAMETERS: Final = frozenset({
+    *_SUBRESOURCES, "AWSAccessKeyId", "Expires", "Signature", "bucket-region", "content-md5", "content-type",
+    "continuation-token", "delimiter", "encoding-type", "fetch-owner", "key-marker", "list-type", "marker",
+    "max-buckets", "max-keys", "max-parts", "max-uploads", "part-number-marker", "partNumber", "prefix", "start-after",
+    "upload-id-marker", "version-id-marker", "versionId", "x-id",
+})  # fmt: skip
+_PARAMETER_PREFIXES: Final = ("x-amz-", "response-")
+_UNSUPPORTED_HEADERS: Final = (
+    *("x-amz-grant-", "x-amz-object-lock-", "x-amz-server-side-encryption", "x-amz-website-redirect-location"),
+    *("x-amz-copy-source-server-side-encryption", "x-amz-write-offset-bytes", "x-amz-if-match-", "x-amz-rename-source"),
+)
+_HEADER_VALUES: Final = {
+    "x-amz-acl": ("", "private", "bucket-owner-full-control"),  # the file's mode and ACL decide
+    "x-amz-bucket-object-lock-enabled": ("false",),
+    "x-amz-tagging": ("",),
+}
+
+
+def build(backend: Backend) -> ASGIApp:
+    """Return the application."""
+    listings = Listings()
+    operations: Mapping[tuple[str, str, str], _Operation] = {
+        ("service", "GET", ""): buckets.list_buckets,
+        ("bucket", "PUT", ""): buckets.create_bucket,
+        ("bucket", "HEAD", ""): buckets.head_bucket,
+        ("bucket", "DELETE", ""): buckets.delete_bucket,
+        ("bucket", "GET", "location"): buckets.get_location,
+        ("bucket", "GET", "versioning"): buckets.get_versioning,
+        ("bucket", "GET", ""): listings.list_objects,
+        ("bucket", "GET", "versions"): listings.list_versions,
+        ("bucket", "GET", "uploads"): multipart.list_uploads,
+        ("bucket", "POST", "delete"): deletion.delete_objects,
+        ("object", "GET", ""): objects.get_object,
+        ("object", "HEAD", ""): objects.get_object,
+        ("object", "GET", "tagging"): objects.get_tagging,
+        ("object", "PUT", ""): objects.put_object,
+        ("object", "DELETE", ""): deletion.delete_object,
+        ("object", "POST", "uploads"): multipart.create_upload,
+        ("object", "PUT", "uploadId"): multipart.upload_part,
+        ("object", "POST", "uploadId"): multipart.complete_upload,
+        ("object", "GET", "uploadId"): multipart.list_parts,
+        ("object", "DELETE", "uploadId"): multipart.abort_upload,
+    }
+
+    async def handle(exchange: Exchange) -> Response:
+        if exchange.method == "POST" and exchange.headers.get("content-type", "").startswith("multipart/form-data"):
+            raise not_implemented("uploading with an HTML form")
+        request = await _authenticate(exchange)
+        _check_supported(request)
+        target = "object" if request.key else "bucket" if request.bucket else "service"
+        selected = "&".join(name for name in _SUBRESOURCES if name in exchange.query)
+        if (operation := operations.get((target, exchange.method, selected))) is None:
+            raise not_implemented(f"{exchange.method} {'?' + selected if selected else 'itself'} on the {target}")
+        return await operation(request)
+
+    route = Route("/{path:path}", endpoint(handle), methods=("GET", "PUT", "POST", "DELETE"))
+    router = Router([route], redirect_slashes=False, default=no_route)
+    return Boundary("s3", backend, router, error_response, b"x-amz-request-id")
+
+
+async def _authenticate(exchange: Exchange) -> S3Request:
+    in_host = _bucket_in_host(exchange)
+    signed = SignedRequest(exchange.method, exchange.raw_path, exchange.query_items, exchange.headers)
+    signature = parse_signature(signed, time.time(), in_host)
+    credential = CredentialRequest(access_key=signature.access_key)
+    found = await exchange.backend.authenticator.look_up(credential, exchange.client)
+    signature.verify(signed, found.secret_key)
+    exchange.admit(found.identity)
+    path = exchange.raw_path.removeprefix(b"/")
+    bucket, _, key = (in_host, b"", path) if in_host else path.partition(b"/")
+    headers = exchange.headers
+    if "authorization" not in headers:
+        moved = {name.lower(): value.decode("latin-1") for name, value in exchange.query_items}
+        is_signed = str.isascii if isinstance(signature, SignatureV4) else exchange.query.__contains__
+        headers = {name: moved[name] for name in moved if name.startswith("x-amz-") and is_signed(name)} | headers
+    payload_hash, signer = UNSIGNED, None
+    if isinstance(signature, SignatureV4):
+        payload_hash, signer = signature.payload_hash, ChunkSigner(signature, found.secret_key)
+    names = (percent_decode(bucket), percent_decode(key))
+    return S3Request(exchange, found.identity, await exchange.files(), *names, headers, payload_hash, signer)
+
+
+def _bucket_in_host(exchange: Exchange) -> bytes:
+    domain, host = exchange.backend.options.s3_domain, exchange.headers.get("host", "").lower().partition(":")[0]
+    return host.removesuffix(f".{domain}").encode("latin-1") if domain and host.endswith(f".{domain}") else b""
+
+
+def _check_supported(request: S3Request) -> None:
+    query = request.exchange.query
+    for name in query:
+        if name not in _PARAMETERS and not name.lower().startswith(_PARAMETER_PREFIXES):
+            raise not_implemented(f"the operation or parameter {excerpt(name)}")
+    if query.get("versionId", b"null") != b"null":
+        raise not_implemented("object versioning")
+    if "partNumber" in query and "uploadId" not in query and request.exchange.method not in {"GET", "HEAD"}:
+        raise S3Error("InvalidArgument", "partNumber requires uploadId")
+    for name, value in request.headers.items():
+        if name.startswith(_UNSUPPORTED_HEADERS) or value.lower() not in _HEADER_VALUES.get(name, (value.lower(),)):
+            raise not_implemented(f"the header {name} with this value")

@@ -1,0 +1,105 @@
+"""S3 operations that delete objects. A directory that S3 created for a key is removed with its last key."""
+
+import errno
+from http import HTTPStatus
+from typing import Final
+
+import attrs
+import trio
+from starlette.responses import Response
+
+from dwd.model.errors import DwError, NamespaceRefusal
+from dwfs.gateway.core.conditions import Conditions, PreconditionFailed
+from dwfs.gateway.core.s3_errors import S3Error, not_implemented
+from dwfs.gateway.core.s3_xml import Field
+from dwfs.gateway.filesystem import Location
+from dwfs.gateway.s3 import metadata
+from dwfs.gateway.s3.errors import as_s3_error
+from dwfs.gateway.s3.metadata import IMPLICIT
+from dwfs.gateway.s3.payload import Payload
+from dwfs.gateway.s3.request import S3Request, xml_response
+
+BATCH_MAX: Final = 1000
+_AT_ONCE: Final = 32  # deletions of a batch that share a log sync
+_STAYS: Final = frozenset({errno.ENOTEMPTY, errno.ENOENT, errno.ESTALE, errno.EACCES, errno.EPERM, errno.ENOTDIR})
+
+
+async def delete_object(request: S3Request) -> Response:
+    """DeleteObject."""
+    await _delete(request, request.headers.get("if-match"))
+    return Response(status_code=HTTPStatus.NO_CONTENT)
+
+
+async def delete_objects(request: S3Request) -> Response:
+    """DeleteObjects."""
+    await request.bucket_directory()
+    document = await Payload(request).document("Delete")
+    objects = document.findall("Object")
+    if not 0 < len(objects) <= BATCH_MAX or any(one.find("Key") is None for one in objects):
+        raise S3Error("MalformedXML", f"the request must name 1 to {BATCH_MAX} objects, each with a Key")
+    if any(child.tag not in {"Key", "VersionId", "ETag"} for one in objects for child in one):
+        raise not_implemented("deleting on a condition other than the ETag")
+    is_quiet, results, pending = document.findtext("Quiet", "").strip() == "true", {}, iter(enumerate(objects))
+
+    async def work() -> None:
+        for index, one in pending:
+            key, version = one.findtext("Key", ""), one.findtext("VersionId") or None
+            error = await _try_delete(attrs.evolve(request, key=key.encode()), version, one.findtext("ETag"))
+            named: list[Field] = [("Key", key), ("VersionId", version)]
+            if error is not None:
+                results[index] = ("Error", [*named, ("Code", error.s3_code), ("Message", str(error))])
+            elif not is_quiet:
+                results[index] = ("Deleted", named)
+
+    async with trio.open_nursery() as nursery:
+        for _ in range(min(_AT_ONCE, len(objects))):
+            nursery.start_soon(work)
+    return xml_response("DeleteResult", [results[index] for index in sorted(results)])
+
+
+async def _try_delete(request: S3Request, version: str | None, etag: str | None) -> S3Error | None:
+    if version not in {None, "null"}:
+        return not_implemented("object versioning")
+    try:
+        await _delete(request, etag)
+    except DwError as error:
+        return as_s3_error(error)
+    return None
+
+
+async def _delete(request: S3Request, etag: str | None) -> None:
+    files, user, location = request.files, request.user, await request.find(follow=False)
+    if location is None:
+        return
+    inode = location.existing
+    await files.require_change(user, location)
+    if etag is not None:
+        Conditions(match=etag).check_change((await metadata.load(files, inode)).validators(inode))
+    try:
+        if inode.is_directory and inode.size:
+            await files.engine.namespace.set_xattr(inode.number, *IMPLICIT)
+        await files.remove(user, location, if_unchanged=etag is not None)
+    except NamespaceRefusal as refusal:
+        if refusal.number == errno.ESTALE and etag is not None:
+            raise PreconditionFailed("the object changed while the request was handled") from None
+        if refusal.number not in {errno.ENOENT, errno.ESTALE, errno.ENOTEMPTY}:
+            raise
+    await _prune(request, location)
+
+
+async def _prune(request: S3Request, location: Location) -> None:
+    """Remove the implicit directories above a deleted key that are now empty."""
+    files, ancestors = request.files, location.ancestors
+    try:
+        while len(ancestors) > 2:  # noqa: PLR2004  the root and the bucket
+            name, known = ancestors[-1]
+            ancestors = ancestors[:-1]
+            if not known.xattr_bytes:
+                return
+            directory = await files.engine.namespace.attributes(known.number)
+            if directory.size or not (await metadata.load(files, directory)).implicit:
+                return
+            await files.remove(request.user, Location(ancestors, name, directory))
+    except NamespaceRefusal as refusal:
+        if refusal.number not in _STAYS:
+            raise

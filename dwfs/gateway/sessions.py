@@ -1,0 +1,201 @@
+"""The gateway's sessions with the daemon: one for the volume, and one per request that reads a snapshot.
+
+A gateway acknowledges only durable changes, so it can abandon a session without loss. If its session stays
+disconnected, as it does once the daemon has expired it, the gateway opens a new one.
+"""
+
+import logging
+import os
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
+from typing import Final
+
+import attrs
+import trio
+
+from dwd.model import cluster_version
+from dwd.model.errors import DwError, NotFound, Overloaded, Unreachable
+from dwd.model.ids import InodeNumber, SessionId
+from dwd.wire.messages import Goodbye
+from dwfs.cache.coherence import Coherence
+from dwfs.cache.leases import Leases
+from dwfs.cache.references import References
+from dwfs.cache.spin_policy import SpinPolicy
+from dwfs.client.autostart import EmbeddedDaemon
+from dwfs.client.client import Client
+from dwfs.client.fd_poller import NOTHING, FdPoller, Ready
+from dwfs.client.handshake import ClientOptions
+from dwfs.client.replies import DaemonFault
+from dwfs.client.waits import WaitRegistry
+from dwfs.config import SOCKET_NAME, MountOptions, VolumeOptions
+from dwfs.engine.assembly import Engine
+from dwfs.engine.leases import boot_clock
+from dwfs.engine.listener import Listener
+from dwfs.engine.metrics_push import Reporter
+from dwfs.gateway.filesystem import FileSystem
+from dwfs.gateway.options import GatewayOptions
+
+SNAPSHOT_READERS_MAX: Final = 64
+_SESSION_BYTES: Final = 16
+_POLL_S: Final = 0.5
+_DISCONNECTED_S_MAX: Final = 5.0
+_GOODBYE_S: Final = 5.0
+
+log = logging.getLogger("dwfs.gateway")
+
+
+class _NeverWaits(FdPoller):
+    """A poller that lets every call park at once, because other requests share the event loop."""
+
+    def wait(self, policy: SpinPolicy) -> Ready:  # noqa: ARG002
+        return NOTHING
+
+
+async def _no_kernel(*_: InodeNumber | int | bytes | memoryview | Sequence[InodeNumber]) -> None:
+    """Ignore a notification for the kernel's caches."""
+
+
+@attrs.define(eq=False)
+class _Session:
+    files: FileSystem
+    requests: int = 0
+    retired: trio.Event = attrs.field(factory=trio.Event)
+
+
+class Sessions:
+    """The source of a FileSystem for each request."""
+
+    def __init__(self, options: GatewayOptions, label: str) -> None:
+        self._data = options.data
+        self._label = label
+        # With `sync`, no change is speculative, so each request sees its own refusal.
+        self._options = MountOptions(sync=True, atime=False, cache_memory=0, autostart=options.autostart)
+        self.daemon = EmbeddedDaemon(VolumeOptions(options.data), self._options)
+        self._nursery: trio.Nursery | None = None
+        self._current: _Session | None = None
+        self._snapshot_readers = 0
+        self._stopping = trio.CancelScope()
+
+    @property
+    def is_connected(self) -> bool:
+        """Whether the session for the volume is connected to the daemon."""
+        return self._current is not None and self._current.files.client.is_connected
+
+    async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Maintain a session until `stop` is called. Raises DwError if the first one cannot be opened."""
+        async with trio.open_nursery() as nursery:
+            self._nursery = nursery
+            self._current = current = await self._open(None)
+            try:
+                version = current.files.engine.coherence.version
+                cluster_version.require(version, cluster_version.NETWORK_ACCESS, "gateways")
+            except DwError:
+                with trio.move_on_after(_GOODBYE_S):
+                    await current.files.client.call(Goodbye())
+                raise
+            task_status.started()
+            with self._stopping:
+                await self._replace_lost_sessions(current)
+            self._current.retired.set()
+
+    def stop(self) -> None:
+        """Close the session once its requests have ended."""
+        self._stopping.cancel()
+
+    @asynccontextmanager
+    async def use(self, snapshot: str | None = None) -> AsyncIterator[FileSystem]:
+        """Yield the files of the volume or of a snapshot. Raises NotFound for an unknown snapshot."""
+        if snapshot is not None:
+            async with self._use_snapshot(snapshot) as files:
+                yield files
+            return
+        if (session := self._current) is None:
+            raise Unreachable("the gateway is starting")
+        session.requests += 1
+        try:
+            yield session.files
+        finally:
+            session.requests -= 1
+
+    @asynccontextmanager
+    async def _use_snapshot(self, name: str) -> AsyncIterator[FileSystem]:
+        if self._snapshot_readers >= SNAPSHOT_READERS_MAX:
+            raise Overloaded(f"{SNAPSHOT_READERS_MAX} requests are reading snapshots; try again later")
+        self._snapshot_readers += 1
+        session = None
+        try:
+            session = await self._open(name)
+            yield session.files
+        finally:
+            self._snapshot_readers -= 1
+            if session is not None:
+                session.retired.set()
+
+    async def _replace_lost_sessions(self, current: _Session) -> None:
+        connected_at = trio.current_time()
+        while True:
+            await trio.sleep(_POLL_S)
+            if self.is_connected:
+                connected_at = trio.current_time()
+            elif trio.current_time() - connected_at > _DISCONNECTED_S_MAX:
+                try:
+                    self._current = await self._open(None)
+                except DwError as error:
+                    log.warning("cannot open a new session with the daemon yet: %s", error)
+                else:
+                    current.retired.set()
+                    current = self._current
+                connected_at = trio.current_time()
+
+    async def _open(self, snapshot: str | None) -> _Session:
+        assert self._nursery is not None
+        try:
+            session: _Session = await self._nursery.start(self._run_session, snapshot)
+        except ExceptionGroup as group:
+            error = sole_error(group)
+            if isinstance(error, DaemonFault) and error.reported == NotFound.code:
+                raise NotFound(f"there is no snapshot named {snapshot!r}") from None
+            raise error from None
+        return session
+
+    async def _run_session(self, snapshot: str | None, task_status: trio.TaskStatus[_Session]) -> None:
+        session = _Session(self._assemble(snapshot))
+        client, engine = session.files.client, session.files.engine
+        async with trio.open_nursery() as nursery:
+            await nursery.start(client.run)
+            await engine.start(nursery)
+            if snapshot is None:
+                nursery.start_soon(Reporter(client, engine.dirty, session.files.traffic).run)
+            task_status.started(session)
+            await session.retired.wait()
+            while session.requests:  # noqa: ASYNC110  only after a session was replaced
+                await trio.sleep(_POLL_S)
+            if snapshot is None and client.is_connected:
+                with trio.move_on_after(_GOODBYE_S):
+                    try:
+                        await client.call(Goodbye())
+                    except DwError as error:
+                        log.warning("the session could not be closed and will expire: %s", error)
+            nursery.cancel_scope.cancel()
+
+    def _assemble(self, snapshot: str | None) -> FileSystem:
+        listener = Listener(Coherence(Leases(boot_clock)), References(), _no_kernel, _no_kernel)
+        options = ClientOptions(
+            path=self._data / SOCKET_NAME,
+            session=SessionId(os.urandom(_SESSION_BYTES)),
+            label=self._label,
+            timeout=self._options.timeout,
+            start_daemon=self.daemon.start,
+            welcomed=self.daemon.welcomed,
+            snapshot=snapshot,
+        )
+        client = Client(options, listener, _NeverWaits())
+        return FileSystem(client, Engine(client, listener, self._options, WaitRegistry(client.silence), _no_kernel))
+
+
+def sole_error(group: BaseExceptionGroup[BaseException]) -> BaseException:
+    """Return the first error of a group that has only expected errors, and otherwise the group."""
+    if group.split(DwError)[1] is not None:
+        return group
+    first = group.exceptions[0]
+    return sole_error(first) if isinstance(first, BaseExceptionGroup) else first

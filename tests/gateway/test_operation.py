@@ -1,0 +1,205 @@
+"""Starting, replacing and overloading gateways, and failures of the gateway or the daemon."""
+
+import os
+import random
+import signal
+import socket
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from tests.cluster.conftest import clusters, three  # noqa: F401  fixtures
+from tests.gateway.harness import add_user, self_signed, url_of
+from tests.harness.ports import free_port
+from tests.harness.versions import create_baseline_volume
+from tests.mount.volume import dwfs, wait_until
+
+pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.duration(40)]
+MIB = 1 << 20
+
+
+def raw_exchange(gateway, data, pause_s=0.0):
+    """Send bytes, and return everything that arrives until the gateway closes the connection."""
+    with socket.create_connection(("127.0.0.1", gateway.port), timeout=20) as connection:
+        connection.sendall(data)
+        time.sleep(pause_s)
+        with connection.makefile("rb") as received:
+            return received.read()
+
+
+def head(user, method, url, *lines):
+    return "\r\n".join(
+        [f"{method} {url} HTTP/1.1", "Host: x", f"Authorization: Bearer {user.token}", *lines, "\r\n"]
+    ).encode()
+
+
+def test_invalid_settings_are_refused_before_a_volume_is_created(tmp_path):
+    certificate, _ = self_signed(tmp_path)
+    with socket.create_server(("127.0.0.1", 0)) as other:
+        cases = {
+            "TLS is required": ("--s3-listen", f"0.0.0.0:{free_port()}"),
+            "Address already in use": ("--listen", f"127.0.0.1:{other.getsockname()[1]}"),
+            "matching, unencrypted pair": ("--listen", f"127.0.0.1:{free_port()}", "--tls-cert", certificate),
+        }
+        for message, options in cases.items():
+            done = dwfs("gateway", "--data", tmp_path / "data", *options, check=False)
+            assert (done.returncode, message in done.stderr) == (3, True), done.stderr
+    assert not (tmp_path / "data").exists()
+
+
+def test_a_volume_of_an_earlier_version_must_be_finalized_first(volumes):
+    volume = volumes()
+    create_baseline_volume(volume.data)
+    done = dwfs("gateway", "--data", volume.data, "--listen", f"127.0.0.1:{free_port()}", check=False)
+    assert (done.returncode, "dwd upgrade finalize" in done.stderr) == (3, True), done.stderr
+
+
+def test_one_gateway_replaces_another_without_a_failed_request(site, home, gateways):
+    old, stop = gateways(site.volume.data), threading.Event()
+    s3 = old.s3(site.alice)
+
+    def load(number):
+        count, connection = 0, old.connect()
+        while not stop.is_set():
+            count += 1
+            if number == 0:
+                s3.put_object(Bucket=home.name, Key="s3", Body=b"%d" % count)
+                continue
+            if number == 1:
+                connection.close()  # a new connection for each request
+            headers = {"Authorization": f"Bearer {site.alice.token}"}
+            connection.request("PUT", url_of(f"{home.name}/{number}"), b"%d" % count, headers)
+            with connection.getresponse() as response:
+                assert (response.status in {201, 204}, response.read()) == (True, b"")
+        connection.close()
+        return count
+
+    with ThreadPoolExecutor(3) as pool, socket.create_connection(("127.0.0.1", old.port), timeout=30) as slow:
+        slow.sendall(head(site.alice, "PUT", url_of(f"{home.name}/slow"), "Content-Length: 8") + b"half")
+        loads = [pool.submit(load, number) for number in range(3)]
+        try:
+            new = gateways(site.volume.data, ports=old.ports)
+            old.process.send_signal(signal.SIGTERM)
+            time.sleep(1.5)
+            slow.sendall(b"done")
+            assert slow.recv(1000).startswith(b"HTTP/1.1 201")
+            assert old.process.wait(20) == 0
+            time.sleep(0.3)
+        finally:
+            stop.set()
+        counts = [one.result() for one in loads]
+    assert [int((home / name).read_bytes()) for name in ("s3", "1", "2")] == counts
+    assert (home / "slow").read_bytes() == b"halfdone"
+    assert new.metric("dwfs_gateway_requests_total", method="PUT") > 0
+
+
+def test_limits(site, home, gateways):
+    options = ("--client-timeout", "1s", "--max-upload", "1 MiB", "--rate-limit", "5")
+    gateway, url = gateways(site.volume.data, *options), url_of(f"{home.name}/file")
+    (home / "large").write_bytes(bytes(40 * MIB))
+    requests = {
+        "slow head": b"GET /healthz HTTP/1.1\r\nHost:",
+        "slow body": head(site.alice, "PUT", url, "Content-Length: 100") + b"x",
+        "large": head(site.alice, "PUT", url, f"Content-Length: {2 * MIB}", "Expect: 100-continue"),
+        "large chunks": head(site.alice, "PUT", url, "Transfer-Encoding: chunked") + b"200000\r\n" + bytes(2 * MIB),
+        "smuggled": head(site.alice, "PUT", url, "Content-Length: 5", "Transfer-Encoding: chunked") + b"0\r\n\r\n",
+        "large head": head(site.alice, "GET", url, *["X: " + "x" * 1000] * 100)[:-4],
+        "not http": b"\x16\x03\x01\r\n\r\n",
+    }
+    with ThreadPoolExecutor(8) as pool:
+        unread = pool.submit(raw_exchange, gateway, head(site.alice, "GET", url_of(f"{home.name}/large")), 3)
+        replies = dict(
+            zip(requests, pool.map(lambda data: raw_exchange(gateway, data), requests.values()), strict=True)
+        )
+    assert {name: reply[9:12].decode() for name, reply in replies.items()} == {
+        "slow head": "",
+        "slow body": "408",
+        "large": "413",
+        "large chunks": "413",
+        "smuggled": "400",
+        "large head": "431",
+        "not http": "400",
+    }
+    assert 0 < len(unread.result()) < 40 * MIB
+    assert gateway.metric("dwfs_input_rejected_total", reason="slow-client") == 3
+    assert os.listdir(home) == ["large"]
+    limited = [gateway.request(site.alice, "GET", "/v1/user") for _ in range(40)]
+    assert {(reply.status, reply.headers["Retry-After"]) for reply in limited} == {(200, None), (429, "1")}
+    assert gateway.request(site.bob, "GET", "/v1/user").status == 200
+
+
+def test_acknowledged_uploads_survive_killing_the_gateway_and_the_daemon(volumes, gateways):
+    volume = volumes()
+    gateway = gateways(volume.data)
+    user, data = add_user(volume.data, "root", 0), random.Random(1).randbytes(10 * MIB)
+    assert gateway.request(user, "PUT", url_of("first"), data).status == 201
+    volume.kill_daemon()
+    assert gateway.request(user, "PUT", url_of("second"), b"small").status == 201  # the gateway restarts the daemon
+    with socket.create_connection(("127.0.0.1", gateway.port)) as upload:
+        upload.sendall(head(user, "PUT", url_of("first"), f"Content-Length: {50 * MIB}") + bytes(30 * MIB))
+        gateway.kill()
+    volume.kill_daemon()
+    volume.mount()
+    assert sorted(os.listdir(volume.path)) == ["first", "second"]
+    assert ((volume.path / "first").read_bytes(), (volume.path / "second").read_bytes()) == (data, b"small")
+    volume.assert_sound()
+
+
+def test_gateways_on_different_nodes_share_users_files_and_uploads(three, gateways):  # noqa: F811
+    first, second, third = three.machines
+    one, two = gateways(first.data), gateways(second.data)
+    user, mounted = add_user(third.data, "root", 0), third.mount()
+    clients = [gateway.s3(user) for gateway in (one, two)]
+    clients[0].create_bucket(Bucket="shared")
+    for number in range(20):
+        writer, reader = clients[number % 2], clients[1 - number % 2]
+        writer.put_object(Bucket="shared", Key="k", Body=b"%d" % number)
+        assert reader.get_object(Bucket="shared", Key="k")["Body"].read() == b"%d" % number
+        assert (mounted / "shared/k").read_bytes() == b"%d" % number
+    where = {"Bucket": "shared", "Key": "parts"}
+    where["UploadId"] = clients[0].create_multipart_upload(**where)["UploadId"]
+    etag = clients[1].upload_part(**where, PartNumber=1, Body=bytes(2 * MIB))["ETag"]
+    clients[0].complete_multipart_upload(**where, MultipartUpload={"Parts": [{"PartNumber": 1, "ETag": etag}]})
+    assert (mounted / "shared/parts").read_bytes() == bytes(2 * MIB)
+    third.ask("user rm", "root", "--yes")
+    assert [gateway.request(user, "GET", "/v1/user").status for gateway in (one, two)] == [401, 401]
+
+
+def test_a_volume_with_regions_uses_temporary_names(volumes, gateways):
+    volume = volumes()
+    gateway = gateways(volume.data)
+    user = add_user(volume.data, "root", 0)
+    volume.ask("region token create", "--listen", f"127.0.0.1:{free_port()}")
+    assert [gateway.request(user, "PUT", url_of("b/k") + "?parents", data).status for data in (b"1", b"2")] == [
+        201,
+        204,
+    ]
+    read = gateway.request(user, "GET", url_of("b/k"))
+    assert read.body == b"2"
+    assert gateway.request(user, "PUT", url_of("b/k"), b"3", {"If-None-Match": "*"}).status == 412
+    refused = gateway.request(user, "PUT", url_of("b/k"), b"3", {"If-Match": read.headers["ETag"]})
+    assert (refused.status, "regions" in refused.json["detail"]) == (409, True)
+    s3, data = gateway.s3(user), random.Random(2).randbytes(9 * MIB)
+    (volume.root / "large").write_bytes(data)
+    s3.upload_file(str(volume.root / "large"), "b", "large")
+    assert s3.get_object(Bucket="b", Key="large")["Body"].read() == data
+    assert sorted(entry["name"] for entry in gateway.request(user, "GET", url_of("b")).json["entries"]) == [
+        "k",
+        "large",
+    ]
+
+
+@pytest.mark.long
+def test_a_gateway_whose_session_has_expired_opens_a_new_one(volumes, gateways):
+    volume = volumes()
+    gateway = gateways(volume.data)
+    user = add_user(volume.data, "root", 0)
+    gateway.process.send_signal(signal.SIGSTOP)
+    try:
+        volume.mount()  # the recall times out, and the daemon closes the gateway's session
+    finally:
+        gateway.process.send_signal(signal.SIGCONT)
+    wait_until(lambda: gateway.request(user, "PUT", url_of("file"), b"data").status < 300, "the gateway serves again")
+    assert (volume.path / "file").read_bytes() == b"data"

@@ -1,0 +1,136 @@
+"""The gateway's permission checks, compared with the kernel's on the same random trees."""
+
+import errno
+import json
+import os
+import random
+import shutil
+import struct
+import sys
+import tempfile
+from pathlib import Path
+
+import pytest
+
+from tests.gateway.harness import add_user, url_of
+from tests.harness.sizes import LONG
+from tests.mount.volume import run
+
+pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.duration(15)]
+USERS = {2000: (2000, [3000]), 2001: (2001, [3000, 3001]), 2002: (3001, []), 0: (0, [])}
+GROUPS = [2000, 2001, 3000, 3001, 4000]
+DIRECTORIES = ["a", "a/d", "b", "b/d", "c"]
+FILES = [f"{directory}/{name}" for directory in DIRECTORIES[:4] for name in ("f", "g")]
+PATHS = [*DIRECTORIES, *FILES, "a/new", "a/d/new", "b/new", "c/new", "a/f/x", "link/f", "link/new"]
+# What each request corresponds to. A PUT replaces a file, so it must be both writable and replaceable.
+KERNEL = r"""
+import errno, json, os, sys
+def put(path):
+    if os.path.lexists(path):
+        os.close(os.open(path, os.O_WRONLY))
+        os.rename(path, path + "~"); os.rename(path + "~", path)
+    os.close(os.open(path, os.O_WRONLY | os.O_CREAT, 0o666))
+def read(path):
+    os.read(file := os.open(path, os.O_RDONLY), 1); os.close(file)
+def listing(path):
+    os.listdir(path); os.stat(path + "/.")
+def delete(path):
+    (os.rmdir if os.path.isdir(path) else os.unlink)(path)
+calls = dict(read=read, list=listing, stat=os.stat, put=put, mkdir=os.mkdir, delete=delete, rename=os.rename)
+os.chdir(sys.argv[1]); os.umask(0o022)
+results = []
+for uid, gid, groups, name, *paths in json.loads(sys.argv[2]):
+    os.seteuid(0); os.setgroups(groups); os.setegid(gid); os.seteuid(uid)
+    try:
+        calls[name](*paths); results.append("")
+    except OSError as error:
+        results.append(errno.errorcode[error.errno])
+print(json.dumps(results))
+"""
+
+
+def random_acl(generator):
+    def entry(tag, number=0xFFFFFFFF):
+        return struct.pack("<HHI", tag, generator.choice([0, 1, 3, 4, 5, 6, 7, 7, 7]), number)
+
+    users = [entry(0x02, uid) for uid in sorted(generator.sample([2000, 2001, 2002], generator.randint(0, 2)))]
+    groups = [entry(0x08, gid) for gid in sorted(generator.sample(GROUPS, generator.randint(0, 3)))]
+    return b"".join([struct.pack("<I", 2), entry(0x01), *users, entry(0x04), *groups, entry(0x10), entry(0x20)])
+
+
+def build(root, seed):
+    generator = random.Random(seed)
+    root.mkdir()
+    root.chmod(0o777)
+    (root / "link").symlink_to("a/d")
+    for name in (*DIRECTORIES, *FILES):
+        (root / name).mkdir() if name in DIRECTORIES else (root / name).write_bytes(b"x")
+    for name in (*DIRECTORIES, *FILES):
+        os.chown(root / name, generator.choice(list(USERS)), generator.choice(GROUPS))
+        mode = generator.getrandbits(9) | generator.getrandbits(9)
+        special = generator.choice([0, 0, 0o1000, 0o2000]) if name in DIRECTORIES else 0
+        (root / name).chmod(mode | special)
+        if generator.random() < 0.4:
+            os.setxattr(root / name, "system.posix_acl_access", random_acl(generator))
+        if name in DIRECTORIES and generator.random() < 0.3:
+            os.setxattr(root / name, "system.posix_acl_default", random_acl(generator))
+
+
+def described(root):
+    found = {}
+    for path in root.rglob("*"):
+        status = path.lstat()
+        names = sorted(name for name in os.listxattr(path, follow_symlinks=False) if name.startswith("system."))
+        acls = [os.getxattr(path, name) for name in names]
+        found[str(path.relative_to(root))] = (oct(status.st_mode), status.st_uid, status.st_gid, acls)
+    return found
+
+
+@pytest.fixture(scope="module")
+def users(site):
+    return {
+        uid: add_user(
+            site.volume.data, f"u{uid}", uid, "--gid", gid, *(["--groups", ",".join(map(str, more))] * bool(more))
+        )
+        for uid, (gid, more) in USERS.items()
+    }
+
+
+@pytest.fixture
+def reference():
+    directory = Path(tempfile.mkdtemp())
+    directory.chmod(0o755)
+    try:
+        os.setxattr(directory, "system.posix_acl_default", random_acl(random.Random(0)))
+        os.removexattr(directory, "system.posix_acl_default")
+    except OSError as error:
+        directory.rmdir()
+        assert error.errno == errno.EOPNOTSUPP
+        pytest.skip("the temporary directory does not support ACLs")
+    yield directory / "tree"
+    shutil.rmtree(directory)
+
+
+@pytest.mark.parametrize("seed", range(200 if LONG else 10))
+def test_the_gateway_decides_as_the_kernel_does(site, home, users, reference, seed):
+    generator, tree = random.Random(seed), home / "tree"
+    build(reference, seed)
+    build(tree, seed)
+    calls = []
+    for _ in range(120):
+        uid = generator.choice([*USERS, *list(USERS)[:3] * 3])
+        name = generator.choices(["read", "list", "stat", "put", "mkdir", "delete", "rename"], [4, 3, 2, 4, 1, 1, 1])[0]
+        calls.append((uid, *USERS[uid], name, *generator.sample(PATHS, 2 if name == "rename" else 1)))
+    expected = json.loads(run(sys.executable, "-c", KERNEL, reference, json.dumps(calls)).stdout)
+    for (uid, _, _, name, path, *target), kernel in zip(calls, expected, strict=True):
+        method = {"put": "PUT", "delete": "DELETE", "mkdir": "POST", "rename": "POST"}.get(name, "GET")
+        query = "" if name in {"put", "delete"} else f"?op={name}"
+        query += f"&to=/{home.name}/tree/{target[0]}" if target else ""
+        reply = site.gateway.request(users[uid], method, url_of(f"{home.name}/tree/{path}") + query)
+        gateway = reply.json["errno"] if reply.status >= 400 else ""
+        if name == "rename":  # several errors may apply, and POSIX does not order them
+            assert bool(gateway) == bool(kernel), (uid, name, path, target, gateway, kernel)
+        else:
+            assert gateway == kernel, (uid, name, path)
+    assert described(tree) == described(reference)
+    assert "EACCES" in expected and "" in expected  # noqa: PT018

@@ -1,0 +1,306 @@
+"""The S3 interface through boto3, beside a mount of the same volume."""
+
+import base64
+import hashlib
+import io
+import os
+import random
+import time
+import urllib.parse
+from concurrent.futures import ThreadPoolExecutor
+
+import attrs
+import pytest
+from awscrt import checksums
+from botocore.exceptions import ClientError
+
+from tests.gateway.harness import self_signed, url_of
+from tests.gateway.test_rest import NAMES
+from tests.mount.volume import wait_until
+
+pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.duration(30)]
+MIB = 1 << 20
+
+
+@pytest.fixture(scope="module")
+def s3(site):
+    return site.gateway.s3(site.alice)
+
+
+@pytest.fixture
+def bucket(home):
+    return home.name
+
+
+def code_of(action, **arguments):
+    with pytest.raises(ClientError) as caught:
+        action(**arguments)
+    return caught.value.response["Error"]["Code"]
+
+
+def read(s3, bucket, key, **arguments):
+    return s3.get_object(Bucket=bucket, Key=key, **arguments)["Body"].read()
+
+
+def listed(s3, bucket, operation="list_objects_v2", size=1000, **arguments):
+    found = []
+    for page in s3.get_paginator(operation).paginate(Bucket=bucket, PaginationConfig={"PageSize": size}, **arguments):
+        names = [one["Key"] for one in page.get("Contents", [])]
+        assert names == sorted(names, key=str.encode)
+        found += sorted(names + [one["Prefix"] for one in page.get("CommonPrefixes", [])], key=str.encode)
+    return found
+
+
+def fetch(site, url, method="GET", body=None, headers=None):
+    parts = urllib.parse.urlsplit(url)
+    return site.gateway.request(None, method, f"{parts.path}?{parts.query}", body, headers, port=parts.port)
+
+
+def test_buckets_are_top_level_directories(site, s3):
+    root = site.gateway.s3(site.root)
+    assert code_of(s3.create_bucket, Bucket="of-alice") == "AccessDenied"
+    assert code_of(root.create_bucket, Bucket="Not_Valid") == "InvalidBucketName"
+    root.create_bucket(Bucket="made")
+    assert code_of(root.create_bucket, Bucket="made") == "BucketAlreadyOwnedByYou"
+    assert "made" in [one["Name"] for one in s3.list_buckets()["Buckets"]]
+    (site.volume.path / "made/a/empty").mkdir(parents=True)
+    (site.volume.path / "made/a/file").touch()
+    assert code_of(root.delete_bucket, Bucket="made") == "BucketNotEmpty"
+    root.delete_object(Bucket="made", Key="a/file")
+    assert (site.volume.path / "made/a").is_dir()
+    root.create_multipart_upload(Bucket="made", Key="unfinished")
+    root.delete_bucket(Bucket="made")
+    assert code_of(root.put_object, Bucket="made", Key="x") == "NoSuchBucket"
+    assert not (site.volume.path / "made").exists()
+
+
+def test_an_object_is_a_file_with_metadata(s3, bucket, home):
+    data = random.Random(1).randbytes(3 * MIB)
+    stored = s3.put_object(Bucket=bucket, Key="a/b", Body=data, ContentType="text/csv", Metadata={"who": "<a  b>"})
+    assert stored["ETag"] == f'"{hashlib.md5(data).hexdigest()}"'
+    assert ((home / "a/b").read_bytes(), (home / "a").stat().st_uid) == (data, 1000)
+    (home / "a/b").rename(home / "a/c")
+    head = s3.head_object(Bucket=bucket, Key="a/c")
+    assert (head["ETag"], head["ContentType"], head["Metadata"]) == (stored["ETag"], "text/csv", {"who": "<a  b>"})
+    assert read(s3, bucket, "a/c", Range="bytes=10-19") == data[10:20]
+    assert code_of(s3.get_object, Bucket=bucket, Key="a/c", IfNoneMatch=stored["ETag"]) == "304"
+    assert {code_of(s3.get_object, Bucket=bucket, Key=key) for key in ("a", "a/", "a/b", "a/c/d")} == {"NoSuchKey"}
+    s3.delete_object(Bucket=bucket, Key="a/c")
+    s3.delete_object(Bucket=bucket, Key="a/c")
+    assert not os.listdir(home)
+
+
+def test_a_change_on_the_mount_invalidates_the_etag_and_checksum(s3, bucket, home):
+    etag = s3.put_object(Bucket=bucket, Key="k", Body=b"one")["ETag"]
+    before = (home / "k").stat()
+    (home / "k").write_bytes(b"two")
+    os.utime(home / "k", ns=(before.st_atime_ns, before.st_mtime_ns))
+    reply = s3.get_object(Bucket=bucket, Key="k")
+    assert (reply["Body"].read(), reply["ETag"] == etag, "ChecksumCRC32" in reply) == (b"two", False, False)
+    assert s3.list_objects_v2(Bucket=bucket)["Contents"][0]["ETag"] == reply["ETag"]
+    for junk in (b"\xff", b'{"headers": {"set-cookie": "a", "content-type": "a\\r\\nb: c"}}'):
+        os.setxattr(home / "k", "user.dwfs.s3", junk)
+        assert s3.head_object(Bucket=bucket, Key="k")["ContentType"] == "binary/octet-stream"
+
+
+def test_conditional_writes(s3, bucket):
+    etag = s3.put_object(Bucket=bucket, Key="k", Body=b"one", IfNoneMatch="*")["ETag"]
+    assert code_of(s3.put_object, Bucket=bucket, Key="k", Body=b"two", IfNoneMatch="*") == "PreconditionFailed"
+    s3.put_object(Bucket=bucket, Key="k", Body=b"two", IfMatch=etag)
+    assert code_of(s3.put_object, Bucket=bucket, Key="k", Body=b"three", IfMatch=etag) == "PreconditionFailed"
+    assert code_of(s3.delete_object, Bucket=bucket, Key="k", IfMatch=etag) == "PreconditionFailed"
+    assert read(s3, bucket, "k") == b"two"
+
+
+@pytest.mark.parametrize("algorithm", ["CRC32", "CRC32C", "CRC64NVME", "SHA1", "SHA256"])
+def test_checksums_are_verified_and_returned(s3, bucket, algorithm):
+    name = f"Checksum{algorithm}"
+    value = s3.put_object(Bucket=bucket, Key="k", Body=b"data", ChecksumAlgorithm=algorithm)[name]
+    assert s3.get_object(Bucket=bucket, Key="k")[name] == value
+    assert code_of(s3.put_object, Bucket=bucket, Key="k", Body=b"dada", **{name: value}) == "BadDigest"
+    assert read(s3, bucket, "k") == b"data"
+
+
+def test_chunked_uploads_with_trailers_over_tls(site, gateways, bucket, home, tmp_path):
+    certificate, key = self_signed(tmp_path)
+    gateway = gateways(site.volume.data, "--tls-cert", certificate, "--tls-key", key, ca=certificate)
+    s3, sent = gateway.s3(site.alice), []
+    s3.meta.events.register("before-send.s3.PutObject", lambda request, **_: sent.append(request.headers))
+    data = random.Random(2).randbytes(11 * MIB)
+    s3.put_object(Bucket=bucket, Key="one", Body=data)
+    s3.upload_fileobj(io.BytesIO(data), bucket, "parts")
+    assert sent[0]["X-Amz-Content-SHA256"] == b"STREAMING-UNSIGNED-PAYLOAD-TRAILER"
+    assert (home / "one").read_bytes() == read(s3, bucket, "parts") == data
+    assert "ContentEncoding" not in s3.head_object(Bucket=bucket, Key="one")
+    s3.close()
+
+
+def test_bad_credentials_and_permissions(site, s3, bucket, home):
+    s3.put_object(Bucket=bucket, Key="private/k", Body=b"secret")
+    for field, code in (("secret_key", "SignatureDoesNotMatch"), ("access_key", "InvalidAccessKeyId")):
+        wrong = site.gateway.s3(attrs.evolve(site.alice, **{field: "WRONG"}))
+        assert code_of(wrong.get_object, Bucket=bucket, Key="private/k") == code
+    assert fetch(site, f"{site.gateway.s3_url}/{bucket}/private/k").status == 403
+    (home / "private").chmod(0o700)
+    (home / "of-bob").mkdir(0o777)
+    os.chown(home / "of-bob", 1001, 1001)
+    bob, source = site.gateway.s3(site.bob), f"{bucket}/private/k"
+    upload = s3.create_multipart_upload(Bucket=bucket, Key="m")["UploadId"]
+    refused = [
+        code_of(bob.get_object, Bucket=bucket, Key="private/k"),
+        code_of(bob.put_object, Bucket=bucket, Key="k"),
+        code_of(bob.delete_object, Bucket=bucket, Key="private/k"),
+        code_of(bob.copy_object, Bucket=bucket, Key="of-bob/k", CopySource=source),
+        code_of(bob.list_objects_v2, Bucket=bucket),
+        code_of(bob.create_multipart_upload, Bucket=bucket, Key="k"),
+        code_of(bob.upload_part, Bucket=bucket, Key="m", UploadId=upload, PartNumber=1, Body=b""),
+        code_of(bob.abort_multipart_upload, Bucket=bucket, Key="m", UploadId=upload),
+    ]
+    assert set(refused) == {"AccessDenied"}
+    assert listed(bob, bucket, Delimiter="/") == ["of-bob/", "private/"]
+    assert site.gateway.request(site.alice, "GET", url_of(f"{bucket}/.dwfs-uploads")).status == 403
+
+
+@pytest.mark.parametrize("version", [None, "s3v4"])
+def test_presigned_urls(site, bucket, version):
+    s3 = site.gateway.s3(site.alice, signature_version=version)
+    where = {"Bucket": bucket, "Key": "a b/c+ü"}
+    assert fetch(site, s3.generate_presigned_url("put_object", where), "PUT", b"data").status == 200
+    url = s3.generate_presigned_url("get_object", where | {"ResponseContentDisposition": "attachment; filename=a b"})
+    reply = fetch(site, url)
+    assert (reply.body, reply.headers["Content-Disposition"]) == (b"data", "attachment; filename=a b")
+    assert fetch(site, url, "DELETE").status == fetch(site, url.replace("a%20b/", "b/")).status == 403
+    upload = s3.generate_presigned_url("put_object", {"Bucket": bucket, "Key": "stolen"})
+    assert fetch(site, upload, "PUT", b"", {"x-amz-copy-source": f"{bucket}/a%20b/c%2B%C3%BC"}).status == 403
+    expiring = s3.generate_presigned_url("get_object", where, ExpiresIn=1)
+    time.sleep(1.1)
+    assert fetch(site, expiring).status == 403
+
+
+def test_multipart_uploads(s3, bucket, home):
+    data, where = random.Random(3).randbytes(11 * MIB), {"Bucket": bucket, "Key": "deep/object"}
+    s3.put_object(Bucket=bucket, Key="source", Body=data)
+    where["UploadId"] = s3.create_multipart_upload(
+        **where, Metadata={"a": "b"}, ChecksumAlgorithm="CRC32", ChecksumType="FULL_OBJECT"
+    )["UploadId"]
+    s3.upload_part(**where, PartNumber=1, Body=b"replaced")
+    etags = [s3.upload_part(**where, PartNumber=n + 1, Body=data[n * 5 * MIB :][: 5 * MIB])["ETag"] for n in (0, 2)]
+    copied = s3.upload_part_copy(
+        **where, PartNumber=2, CopySource=f"{bucket}/source", CopySourceRange=f"bytes={5 * MIB}-{10 * MIB - 1}"
+    )
+    etags.insert(1, copied["CopyPartResult"]["ETag"])
+    parts = [{"PartNumber": number, "ETag": etag} for number, etag in enumerate(etags, 1)]
+    assert [one["Size"] for one in s3.list_parts(**where)["Parts"]] == [5 * MIB, 5 * MIB, MIB]
+    assert [one["Key"] for one in s3.list_multipart_uploads(Bucket=bucket)["Uploads"]] == ["deep/object"]
+    assert listed(s3, bucket) == ["source"]
+    for wrong, code in ((parts[::-1], "InvalidPartOrder"), ([{"PartNumber": 1, "ETag": etags[2]}], "InvalidPart")):
+        assert code_of(s3.complete_multipart_upload, **where, MultipartUpload={"Parts": wrong}) == code
+    done = [s3.complete_multipart_upload(**where, MultipartUpload={"Parts": parts}) for _ in range(2)]
+    digest = hashlib.md5(b"".join(bytes.fromhex(etag.strip('"')) for etag in etags)).hexdigest()
+    assert done[0]["ETag"] == done[1]["ETag"] == f'"{digest}-3"'
+    assert base64.b64decode(done[0]["ChecksumCRC32"]) == checksums.crc32(data).to_bytes(4)
+    assert (home / "deep/object").read_bytes() == read(s3, bucket, "deep/object") == data
+    assert s3.head_object(Bucket=bucket, Key="deep/object")["Metadata"] == {"a": "b"}
+    assert sorted(os.listdir(home)) == ["deep", "source"]
+    assert code_of(s3.list_parts, **where) == "NoSuchUpload"
+
+
+def test_abandoned_uploads_expire(site, gateways, s3, bucket, home):
+    upload = s3.create_multipart_upload(Bucket=bucket, Key="k")["UploadId"]
+    s3.upload_part(Bucket=bucket, Key="k", UploadId=upload, PartNumber=1, Body=b"data")
+    gateways(site.volume.data, "--upload-expiry", "1s")
+    wait_until(lambda: not os.listdir(home), "the upload has been removed")
+
+
+def test_parts_count_against_the_quota_of_their_key(site, s3, bucket, home):
+    s3.put_object(Bucket=bucket, Key="small/")
+    site.volume.ask("quota set", f"/{bucket}/small", "--bytes", "20M")
+    s3.upload_fileobj(io.BytesIO(bytes(9 * MIB)), bucket, "small/fits")
+    assert sorted(os.listdir(home / "small")) == ["fits"]
+    where = {"Bucket": bucket, "Key": "small/large"}
+    where["UploadId"] = s3.create_multipart_upload(**where)["UploadId"]
+    assert code_of(s3.upload_part, **where, PartNumber=1, Body=bytes(30 * MIB)) == "QuotaExceeded"
+    s3.abort_multipart_upload(**where)
+    assert (os.listdir(home), os.listdir(home / "small")) == (["small"], ["fits"])
+
+
+def test_copy(s3, bucket, home):
+    data = random.Random(4).randbytes(2 * MIB)
+    (home / "from mount").write_bytes(data)
+    source = {"Bucket": bucket, "Key": "from mount"}
+    result = s3.copy_object(Bucket=bucket, Key="a", CopySource=source, MetadataDirective="REPLACE", Metadata={"k": "v"})
+    assert result["CopyObjectResult"]["ETag"] == f'"{hashlib.md5(data).hexdigest()}"'
+    s3.copy_object(Bucket=bucket, Key="b", CopySource=f"{bucket}/a")
+    (home / "a").write_bytes(b"changed")
+    assert (read(s3, bucket, "b"), s3.head_object(Bucket=bucket, Key="b")["Metadata"]) == (data, {"k": "v"})
+    refused = code_of(s3.copy_object, Bucket=bucket, Key="c", CopySource=source, CopySourceIfMatch='"other"')
+    assert refused == "PreconditionFailed"
+
+
+def test_listings_agree_with_a_model(s3, bucket, home):
+    generator, keys = random.Random(5), set()
+    for _ in range(150):
+        names = [
+            "".join(generator.choices("ab-.0é", k=generator.randint(1, 2))) for _ in range(generator.randint(1, 3))
+        ]
+        key = "/".join(f"x{name}" for name in names) + generator.choice(["", "", "", "/"])
+        bare = key.rstrip("/")
+        if not any(key.startswith(f"{k}/") or (k.startswith(f"{bare}/") and key == bare) for k in keys):
+            s3.put_object(Bucket=bucket, Key=key)
+            keys.add(key)
+    ordered = sorted(keys, key=str.encode)
+    for _ in range(60):
+        prefix = generator.choice(ordered)[: generator.randint(0, 5)]
+        delimiter, after = generator.choice(["", "/", "/", "-", "/x"]), generator.choice(["", *ordered[::20]])
+        expected = {}
+        for key in (key for key in ordered if key.startswith(prefix)):
+            at = key.find(delimiter, len(prefix)) if delimiter else -1
+            expected[key if at < 0 else key[: at + len(delimiter)]] = None
+        wanted = [name for name in expected if name.encode() > after.encode()]
+        query = {"Prefix": prefix, "Delimiter": delimiter, "size": generator.choice([3, 17, 1000])}
+        assert listed(s3, bucket, "list_objects_v2", StartAfter=after, **query) == wanted, (query, after)
+        assert listed(s3, bucket, "list_objects", Marker=after, **query) == wanted, (query, after)
+    deleted = s3.delete_objects(Bucket=bucket, Delete={"Objects": [{"Key": key} for key in keys]})
+    assert (len(deleted["Deleted"]), os.listdir(home)) == (len(keys), [])
+
+
+def test_uploads_survive_the_removal_of_their_directory_by_other_deletes(s3, bucket):
+    def cycle(number):
+        s3.put_object(Bucket=bucket, Key=f"a/b/c/{number}", Body=b"data")
+        assert read(s3, bucket, f"a/b/c/{number}") == b"data"
+        s3.delete_object(Bucket=bucket, Key=f"a/b/c/{number}")
+
+    with ThreadPoolExecutor(3) as pool:
+        list(pool.map(cycle, range(120)))
+    assert listed(s3, bucket, Delimiter="/") == []
+
+
+def test_unusual_keys_round_trip_or_are_refused(s3, bucket, home):
+    keys = [name.decode() for name in NAMES if name not in {b"caf\xe9", b"\xff\xfe"}]
+    for key in keys:
+        s3.put_object(Bucket=bucket, Key=key, Body=key.encode())
+        assert read(s3, bucket, key) == (home / key).read_bytes() == key.encode()
+    assert listed(s3, bucket, size=3) == sorted(keys, key=str.encode)
+    for key in ("a//b", "/a", "a/../../x", "..", "a\0", ".dwfs-uploads/x"):
+        assert code_of(s3.put_object, Bucket=bucket, Key=key) == "InvalidArgument", key
+    assert code_of(s3.put_object, Bucket=bucket, Key="-rf/below") == "KeyConflict"
+    assert len(os.listdir(home)) == len(keys)
+
+
+def test_unsupported_calls_answer_not_implemented(s3, bucket):
+    s3.put_object(Bucket=bucket, Key="k", Body=b"data")
+    at = {"Bucket": bucket, "Key": "k"}
+    refused = [
+        code_of(s3.put_bucket_versioning, Bucket=bucket, VersioningConfiguration={"Status": "Enabled"}),
+        code_of(s3.put_bucket_policy, Bucket=bucket, Policy="{}"),
+        code_of(s3.delete_bucket_cors, Bucket=bucket),
+        code_of(s3.get_bucket_lifecycle_configuration, Bucket=bucket),
+        code_of(s3.put_object_acl, **at, ACL="private"),
+        code_of(s3.put_object_tagging, **at, Tagging={"TagSet": []}),
+        code_of(s3.delete_object_tagging, **at),
+        code_of(s3.delete_object, **at, VersionId="1"),
+        code_of(s3.put_object, **at, ACL="public-read"),
+        code_of(s3.put_object, **at, ServerSideEncryption="AES256"),
+    ]
+    assert set(refused) == {"NotImplemented"}
+    assert read(s3, bucket, "k") == b"data"
