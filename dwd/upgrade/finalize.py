@@ -98,9 +98,10 @@ class Upgrade:
             return
         status = self.status()
         step = "run `dwd upgrade finalize`" if status.can_finalize else "; ".join(status.blockers)
+        risk = "locks and appends are not safe across mounts" if state.version == BASELINE else "these are unavailable"
         text = (
             f"the cluster version is {state.version}; finalizing raises it to {NEWEST} and enables "
-            f"{', '.join(status.enables)}. Until then, locks and appends are not safe across mounts: {step}"
+            f"{', '.join(status.enables)}. Until then, {risk}: {step}"
         )
         yield Symptom(health.UPGRADE_PENDING, "cluster version", text)
 

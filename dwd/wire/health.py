@@ -207,8 +207,8 @@ LOCKS_LOST: Final = _code(
     "`dwd lock ls` lists the locks.",
 )  # fmt: skip
 UPGRADE_PENDING: Final = _code(
-    "UPGRADE_PENDING", Severity.INFO, "the upgrade is not finalized, so the features of the new version are unavailable",
-    "Once every node is upgraded and no rollback is needed, run `dwd upgrade finalize`. It enables "
+    "UPGRADE_PENDING", Severity.INFO, "the upgrade is not finalized, so its new features are unavailable",
+    "Once every node is upgraded and no rollback is needed, run `dwd upgrade finalize`. From version 1, it enables "
     f"{', '.join(features_after(BASELINE))}.",
 )  # fmt: skip
 UPGRADE_FAILED: Final = _code(

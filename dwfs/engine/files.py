@@ -158,7 +158,7 @@ class Files:
                     self._pages.filled(handle.number, FILE_BYTES_MAX)
                 return data  # otherwise a write completed during the read: retry
 
-    async def write(self, fh: int, offset: int, data: bytes, flags: int | None = None) -> int:  # noqa: C901 - a hot path
+    async def write(self, fh: int, offset: int, data: bytes, flags: int | None = None) -> int:  # noqa: C901, PLR0912 - a hot path
         """Write to a file. `flags` are the descriptor's current flags or MAPPED; None means those of the open."""
         handle = self._handles.file(fh)
         self._hint_error(handle)

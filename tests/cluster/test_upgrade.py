@@ -154,7 +154,7 @@ def test_startup_completes_an_interrupted_raise(daemon: Daemon) -> None:
     daemon.client()  # sends the Hello of an older mount
     status = asked(daemon.data, "upgrade status")
     assert (status["cluster_version"], [row["supports"] for row in status["older_mounts"]]) == (1, [1])
-    assert "`dwd upgrade finalize` raises it to 2" in dwd("status", "--data", daemon.data).stdout
+    assert f"`dwd upgrade finalize` raises it to {NEWEST}" in dwd("status", "--data", daemon.data).stdout
     series = {row["metric"]: row["value"] for row in asked(daemon.data, "metrics show")["series"]}
     assert (series["dwfs_cluster_version"], series["dwfs_cluster_version_supported"]) == (1, NEWEST)
     daemon.kill()
@@ -210,15 +210,17 @@ def _assert_kept_out(release: Release, cluster: Cluster, backup: Path) -> None:
     old, new, _ = cluster.machines
     late, token = cluster.machine(), new.token()
     error = json.loads(_join_release(release, late, token).stdout)["error"]
-    assert (error["code"], "requires version 2" in error["message"]) == ("protocol-mismatch", True)
+    assert (error["code"], f"requires version {NEWEST}" in error["message"]) == ("protocol-mismatch", True)
     assert len(cluster.members(new)) == 3
 
     for name in ("wal", "store"):
         shutil.rmtree(old.data / name)
     shutil.copytree(backup, old.data, dirs_exist_ok=True)
     _serve_release(release, old)
-    wait_until(lambda: "requires version 2" in str(old.ask("health detail", check=False)), "the release is refused")
-    wait_until(lambda: "requires version 2" in str(new.ask("health detail", check=False)), "it is not dialed")
+    wait_until(
+        lambda: f"requires version {NEWEST}" in str(old.ask("health detail", check=False)), "the release is refused"
+    )
+    wait_until(lambda: f"requires version {NEWEST}" in str(new.ask("health detail", check=False)), "it is not dialed")
     assert not old.daemon_ended
     old.stop()
     late.join(token)

@@ -16,6 +16,7 @@ import pytest
 
 from dwd.host.data_dir import read_identity
 from dwd.host.installation import daemon_command
+from dwd.model.cluster_version import NEWEST
 from dwd.upgrade.io.processes import daemons
 from tests.cluster.machines import Cluster, Machine
 from tests.harness.sizes import sampled
@@ -170,7 +171,7 @@ def _finalize_with_a_crash(machine: Machine, new: Installation) -> None:
             new.dwd("upgrade finalize", machine.data, "--yes", status=5)
         finally:
             daemon.kill()
-    assert read_identity(machine.data).version == 2
+    assert read_identity(machine.data).version == NEWEST
     new.dwd("serve", machine.data, "--background")
     wait_until(lambda: machine.ask("upgrade status")["can_finalize"], "the node is back")
     assert new.dwd("upgrade finalize", machine.data, "--yes")["changed"]

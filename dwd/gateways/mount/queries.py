@@ -49,7 +49,7 @@ def level_of(services: MountServices, request: wire.Request) -> ReadLevel | None
     return ReadLevel.STRONG if type(request) in {wire.Renew, wire.GetLock, wire.GetQuota} else None
 
 
-def answer_to(services: MountServices, state: State, query: ImmediateQuery) -> wire.Reply | wire.EntryRows:  # noqa: C901, PLR0911
+def answer_to(services: MountServices, state: State, query: ImmediateQuery) -> wire.Reply | wire.EntryRows:  # noqa: C901, PLR0911, PLR0912
     """Return the reply to a query from the current state or a snapshot's. Raises NamespaceRefusal."""
     match query:
         case wire.Lookup(parent=parent, name=name):

@@ -454,7 +454,7 @@ class _InodeFormat(Format[Inode]):
     """Table I. `content` and `project` are omitted if both are 0, which gives the row of cluster versions 1 and 2."""
 
     @staticmethod
-    def encode(inode: Inode) -> bytes:  # type: ignore[override]
+    def encode(inode: Inode) -> bytes:
         """Encode an inode."""
         raw = _encode(inode)
         return raw if inode.content or inode.project else _SHORT_INODE + raw[3:-2]

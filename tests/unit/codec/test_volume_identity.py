@@ -63,7 +63,7 @@ def test_truncated(length: int) -> None:
 @pytest.mark.parametrize(
     ("raw", "failure"),
     [
-        (sealed(BODY, version=3), FormatTooNew),
+        (sealed(BODY, version=4), FormatTooNew),
         (sealed(BODY, version=0), CorruptIdentity),
         (sealed(BODY, magic=b"dwfs-bad"), CorruptIdentity),
         (sealed(BODY) + b"x", CorruptIdentity),

@@ -66,9 +66,10 @@ from dwd.statemachine.schema.commands import (
     decode_command,
     encode_command,
 )
-from dwd.statemachine.schema.file_commands import Allocate, CloneRange, MakeUnnamed, ReleaseUnnamed
+from dwd.statemachine.schema.file_commands import Allocate, CloneRange, MakeUnnamed, ReleaseUnnamed, ReplaceEntry
 from dwd.statemachine.schema.outcomes import Done, Outcome, Refused, pack_outcome, unpack_outcome
 from dwd.statemachine.schema.protection_commands import CreateSnapshot, DeleteSnapshot, DropSavedRows, PutDocument
+from dwd.statemachine.schema.quota_commands import DropQuota, PutQuota, ScanQuota
 from dwd.statemachine.schema.records import ConversionState
 from dwd.statemachine.schema.state import State
 from dwd.statemachine.schema.store_memory import MemoryStore
@@ -88,7 +89,7 @@ def protection_operations(volume, draw, name):
     ]
 
 
-def random_operation(volume: Volume, draw: random.Random) -> Operation:
+def random_operation(volume: Volume, draw: random.Random, newest: int = 3) -> Operation:
     """Any operation with any plausible, or wrong, arguments."""
     number = InodeNumber(draw.randint(1, 12))
     parent, other = (InodeNumber(draw.choice([1, 1, 1, 2, 3, 99])) for _ in range(2))
@@ -144,7 +145,7 @@ def random_operation(volume: Volume, draw: random.Random) -> Operation:
         LeaveWhiteout(parent, name, other, new, draw.random() < 0.7, volume.next_number, 1, 2),
         TakeLease((number, parent), draw.random() < 0.5, draw.choice([0, 0, 5]), volume.next_number),
         *(command(held) for command in (ReturnLeases, RecallLeases, RevokeLeases)),
-        RaiseVersion(draw.randint(1, 2)),
+        RaiseVersion(draw.randint(1, newest)),
         Allocate(number, draw.randint(0, 20), 9, draw.random() < 0.5, draw.random() < 0.5),
         CloneRange(number, draw.randint(0, 20), 9, other, 0, default=Protection(1, 0)),
         MakeUnnamed(parent, volume.next_number, draw.choice([FILE, DIRECTORY]), 1, 2),
@@ -156,11 +157,15 @@ def random_operation(volume: Volume, draw: random.Random) -> Operation:
         AppendData(None, (FileData(number, inline=((0, b"line"),)),)),
         *region_operations(volume, draw),
     ]
-    assert {type(c) for c in choices} == set(get_args(Operation))
+    if newest > 2:
+        project = draw.choice([0, *volume.state.quotas.by_id])
+        choices += [ReplaceEntry(parent, name, draw.choice([0, number])), PutQuota(parent, 50, draw.choice([None, 3]))]
+        choices += [ScanQuota(project), DropQuota(project)]
+        assert {type(c) for c in choices} == set(get_args(Operation))
     return draw.choice(choices)
 
 
-def history(seed: int, length: int = 400) -> tuple[Volume, list[Outcome]]:
+def history(seed: int, *, newest: int = 3, length: int = 400) -> tuple[Volume, list[Outcome]]:
     """A log of random commands, and what each came to."""
     volume, draw = Volume(), random.Random(seed)
     outcomes = [volume.outcome(OpenSession(SESSION, "/mnt")), volume.outcome(OpenEpoch())]
@@ -168,7 +173,7 @@ def history(seed: int, length: int = 400) -> tuple[Volume, list[Outcome]]:
         put = PutBrick(BrickId(brick), bytes([brick]) * 16, NodeId(1), 1.0, BrickAdminState.ACTIVE, "d", "")
         outcomes.append(volume.outcome(put))
     for request in range(1, length):
-        operation = random_operation(volume, draw)
+        operation = random_operation(volume, draw, newest)
         session = SESSION if draw.random() < 0.5 else SessionId(b"")
         outcomes.append(volume.outcome(operation, session, request if session else 0, max(0, request - 20)))
     return volume, outcomes

@@ -112,6 +112,8 @@ ANSWERS += [
 
 LOCK = FileLock(-7, False, True, 10, 20, 4321)
 REQUESTS += [wire.GetLock(NUMBER, LOCK), wire.FindData(NUMBER, 4096)]
+REQUESTS += [wire.GetQuota(9)]
+ANSWERS += [wire.QuotaUsage(True, 1, 2, 3, 4, 5)]
 ANSWERS += [wire.LockFound(LOCK), wire.DataRun(1, 2, True), wire.VersionRaised(2), wire.LocksAvailable(NUMBER)]
 ANSWERS += [wire.LocksLost(), wire.FlushRequested(3), wire.SnapshotOpened(9, ANSWERS[0])]
 REQUESTS += [wire.Flushed(3), wire.OpenSnapshot(1, "nightly", 9)]
@@ -150,8 +152,11 @@ def test_bytes_have_not_changed() -> None:
     """A mount and a daemon of different builds understand each other: docs/internals/formats.md has the tags."""
     said = [f"{label_of(m)} {wire.encode_message(m).hex()}" for m in (*REQUESTS, *ANSWERS)]
     said.append(f"Traced {wire.encode_traced(REQUESTS[1], CONTEXT).hex()}")
-    assert said == (GOLDEN / "mount_messages_v1.17.txt").read_text().splitlines()
-    assert set(said) > set((GOLDEN / "mount_messages_v1.16.txt").read_text().splitlines())
+    assert said == (GOLDEN / "mount_messages_v1.18.txt").read_text().splitlines()
+    before = set((GOLDEN / "mount_messages_v1.17.txt").read_text().splitlines())
+    assert before > set((GOLDEN / "mount_messages_v1.16.txt").read_text().splitlines())
+    for line in before - set(said):  # inodes without a content version and a project
+        assert wire.decode_answer(bytes.fromhex(line.split()[1])) in ANSWERS
 
 
 def test_what_was_said_before_hashes_were_told_and_files_were_read_only() -> None:

@@ -16,7 +16,7 @@ from dwd.statemachine.namespace.queries import extents_within, list_directory, l
 from dwd.statemachine.schema import keys
 from dwd.statemachine.schema.commands import Rename, Unlink
 from dwd.statemachine.schema.store_memory import MemoryStore
-from dwd.wire.messages import Entries, EntryRows, encode_message
+from dwd.wire.messages import Entries, EntryRows, decode_answer, encode_message
 from tests.unit.statemachine.volume import DIRECTORY, LINK, Volume
 
 
@@ -195,7 +195,7 @@ def test_orphans(volume: Volume) -> None:
 
 
 def test_rows_are_the_entries_that_a_mount_decodes() -> None:
-    """What a daemon sends without decoding it is what encoding the decoded entries gives, byte for byte."""
+    """What a daemon sends without decoding it decodes to the same entries."""
     volume = Volume()
     for number in range(50):
         volume.make(b"file %d" % number)
@@ -204,5 +204,5 @@ def test_rows_are_the_entries_that_a_mount_decodes() -> None:
     rows, complete = list_rows(volume.state, ROOT, 0, 40)
     listed, also = list_directory(volume.state, ROOT, 0, 40)
     assert complete is also is False
-    assert encode_message(EntryRows(rows, complete)) == encode_message(Entries(tuple(listed), complete))
+    assert decode_answer(encode_message(EntryRows(rows, complete))) == Entries(tuple(listed), complete)
     assert [entry.inode for entry in listed] == [volume.state.inode(entry.inode.number) for entry in listed]

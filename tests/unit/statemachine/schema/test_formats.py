@@ -111,7 +111,7 @@ from dwd.statemachine.schema.region_commands import (
 )
 from tests.unit.fixtures.golden_labels import label_of
 from tests.unit.statemachine.geo.merge_examples import EXAMPLES
-from tests.unit.statemachine.schema import test_version_2_formats
+from tests.unit.statemachine.schema import test_version_2_formats, test_version_3_formats
 
 GOLDEN: Final = Path(__file__).parents[3] / "golden"
 FILE, PARENT, LARGE = InodeNumber(2), InodeNumber(1), InodeNumber(1 << 47)
@@ -373,9 +373,13 @@ def pinned(name: str) -> dict[str, bytes]:
 
 def test_commands_have_not_changed() -> None:
     """Every log that was ever written can be replayed, and the same commands are written as ever."""
-    golden = pinned("commands_v1.21.txt")
+    golden, before = pinned("commands_v1.22.txt"), pinned("commands_v1.21.txt")
+    assert all(decode_command(raw) == decode_command(golden[label]) for label, raw in before.items())
     later = test_version_2_formats  # and test_leases.py
-    elsewhere = {*get_args(LeaseOperation), *map(type, (*later.OPERATIONS, *later.PROTECTION))}
+    elsewhere = {
+        *get_args(LeaseOperation),
+        *map(type, (*later.OPERATIONS, *later.PROTECTION, *test_version_3_formats.OPERATIONS)),
+    }
     assert {type(o) for o in OPERATIONS} == set(get_args(Operation)) - elsewhere
     assert golden.keys() == {label_of(o) for o in OPERATIONS}
     for operation in OPERATIONS:
