@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from dwd.model.units import KIB, MIB
+from tests.mount.conftest import _end, _new_volume
 from tests.mount.volume import durably, dwd, dwfs, run, wait_until
 
 pytestmark = pytest.mark.mount
@@ -42,9 +43,8 @@ def usage(admin, directory):
 
 
 @pytest.fixture(scope="module")
-def alone(tmp_path_factory):
-    from tests.mount.conftest import _end, _new_volume  # noqa: PLC0415 - `shared` has two mounts in this module
-
+def alone():
+    """A volume with one mount. The one of `shared` has two in this module."""
     made = _new_volume()
     made.mount()
     yield made
@@ -84,7 +84,7 @@ def test_byte_limit_is_exact_on_one_mount_and_leaves_other_directories_alone(alo
     assert (space.f_blocks * space.f_frsize, space.f_bavail) == (4 * MIB, 0)
     assert os.statvfs(alone.path).f_bavail
     assert "DWFS_QUOTA_FULL" in str(alone.ask("health detail", check=False))
-    assert f"quota /{directory.name}" in str(alone.ask("overview", check=False))
+    assert f"quota /{directory.name}" in str(alone.ask("top", check=False))
     assert f'dwfs_quota_limit_bytes{{path="/{directory.name}"}}' in dwd("metrics", "--data", alone.data).stdout
     os.truncate(directory / "new", 2 * MIB)
     assert fill(directory / "second") == MIB
@@ -120,7 +120,7 @@ def test_inode_limit_boundaries_and_refusals(alone, directory):
         (("rm", directory / "sub"), "has no quota"),
     ):
         assert cause in str(alone.ask(f"quota {arguments[0]}", *arguments[1:], check=False)), arguments
-    assert "with quotas" in str(alone.ask("region token", check=False))
+    assert "with quotas" in str(alone.ask("region token create", check=False))
 
 
 def test_a_deleted_open_file_cannot_grow_without_bound(alone, directory):
@@ -138,7 +138,7 @@ def test_snapshot_restore_respects_the_quota(alone, directory):
     assert alone.ask("snapshot diff", "before")["changes_total"] == 0
     restore = ("snapshot restore", "before", f"/{directory.name}/file", "--to")
     alone.ask(*restore, f"/{directory.name}/second")
-    assert "quota" in alone.ask(*restore, f"/{directory.name}/third", check=False)["problems"][0]
+    assert "EDQUOT" in alone.ask(*restore, f"/{directory.name}/third", check=False)["problems"][0]
     assert usage(alone, directory) == (2 * MIB, 2)
     alone.ask("snapshot rm", "before", "--yes")
 

@@ -112,12 +112,15 @@ def _entry_fits(result: MetadataCheckResult, subject: str, parent: InodeNumber, 
 
 
 def _entry_in_quota(state: State, result: MetadataCheckResult, subject: str, parent: InodeNumber, inode: Inode) -> None:
-    """Check that an entry is in its directory's quota. A file may be in another, through an older hard link."""
+    """Check that an entry is in its directory's quota.
+
+    Through an older hard link, a file may be in another quota, which may have been removed since.
+    """
     directory, table = state.find_inode(parent), state.quotas
     if directory is None or table.scanning:
         return
     want, have = table.by_directory.get(inode.number) or state.live_project(directory), state.live_project(inode)
-    if have != want and (inode.is_directory or not have):
+    if have != want and (inode.is_directory or not inode.project):
         result.found("wrong-quota", subject, f"belongs to quota {have}, expected {want}")
 
 

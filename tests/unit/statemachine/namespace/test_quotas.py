@@ -93,6 +93,7 @@ def below(volume, directory):
 def test_counters_are_exact_under_random_changes_during_and_after_scans(seed, monkeypatch):
     monkeypatch.setattr(quotas, "_SCAN_ROWS", 2)
     volume, draw, checked = Limited(), random.Random(seed), 0
+    linked = set()  # such a file may have been counted by another quota that was then removed
     for step in range(700):
         state, chance = volume.state, draw.random()
         if step > 150 and chance < 0.04:
@@ -106,15 +107,14 @@ def test_counters_are_exact_under_random_changes_during_and_after_scans(seed, mo
         elif chance > 0.99:
             volume.do(CreateSnapshot(f"s{step}"))
             volume.state = State(volume.store)  # a restart
-        else:
-            volume.ask(random_change(volume, draw))
+        elif isinstance(done := volume.ask(random_change(volume, draw)), Done):
+            linked.update(one.number for one in done.inodes if one.links > 1 and not one.is_directory)
         if step % 25:
             continue
         volume.check()
         for quota in (one for one in volume.state.quotas.by_id.values() if not one.unscanned):
             inside = [volume.inode(number) for number in below(volume, quota.directory)]
-            assert all(map(volume.state.live_project, inside))
-            assert all(one.project == quota.id for one in inside if one.is_directory)
+            assert all(one.project == quota.id or (one.project and one.number in linked) for one in inside)
             checked += 1
     assert checked
 
