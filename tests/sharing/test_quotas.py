@@ -15,7 +15,7 @@ from dwd.model.units import KIB, MIB
 from tests.mount.conftest import _end, _new_volume
 from tests.mount.volume import durably, dwd, dwfs, run, wait_until
 
-pytestmark = pytest.mark.mount
+pytestmark = [pytest.mark.mount, pytest.mark.slow]
 
 
 def refused(number, call, *arguments):
@@ -85,7 +85,7 @@ def test_byte_limit_is_exact_on_one_mount_and_leaves_other_directories_alone(alo
     assert os.statvfs(alone.path).f_bavail
     assert "DWFS_QUOTA_FULL" in str(alone.ask("health detail", check=False))
     assert f"quota /{directory.name}" in str(alone.ask("top", check=False))
-    assert f'dwfs_quota_limit_bytes{{path="/{directory.name}"}}' in dwd("metrics", "--data", alone.data).stdout
+    assert f'dwfs_quota_limit_bytes{{path="/{directory.name}"}}' in dwd("metrics", "show", "--data", alone.data).stdout
     os.truncate(directory / "new", 2 * MIB)
     assert fill(directory / "second") == MIB
     (directory / "new").unlink()
