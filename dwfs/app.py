@@ -11,6 +11,7 @@ import gc
 import logging
 import os
 import signal
+import socket
 from collections.abc import AsyncIterator, Callable
 from functools import partial
 from pathlib import Path
@@ -26,13 +27,14 @@ from dwd.model.escaping import shown_name
 from dwd.model.ids import SessionId
 from dwd.model.limits import LABEL_CHARACTERS_MAX
 from dwd.wire.messages import Barrier, Goodbye, Welcome
+from dwd.wire.remote_mount import remote_label
 from dwfs.cache.coherence import Coherence
 from dwfs.cache.leases import Leases
 from dwfs.cache.references import References
 from dwfs.client.autostart import EmbeddedDaemon
 from dwfs.client.client import Client
 from dwfs.client.fd_poller import FdPoller
-from dwfs.client.handshake import ClientOptions
+from dwfs.client.handshake import ClientOptions, RemoteVolume
 from dwfs.client.tracing import TRACER
 from dwfs.client.waits import WaitRegistry
 from dwfs.config import SOCKET_NAME, MountOptions, VolumeOptions
@@ -102,14 +104,21 @@ def build(mountpoint: Path, volume: VolumeOptions, options: MountOptions) -> Mou
 def _client_options(
     mountpoint: Path, volume: VolumeOptions, options: MountOptions, daemon: EmbeddedDaemon
 ) -> ClientOptions:
+    label, remote = shown_name(os.fsencode(mountpoint)), None
+    if volume.remote is not None:
+        from dwfs.client.remote import RemoteDialer  # noqa: PLC0415  # loads the cryptography library
+
+        label = remote_label(shown_name(os.fsencode(socket.gethostname())), label)
+        remote = RemoteVolume(volume.source, RemoteDialer(volume.remote).dial)
     return ClientOptions(
         path=volume.data / SOCKET_NAME,
         session=SessionId(os.urandom(_SESSION_BYTES)),
-        label=shown_name(os.fsencode(mountpoint))[:LABEL_CHARACTERS_MAX],
+        label=label[:LABEL_CHARACTERS_MAX],
         timeout=options.timeout,
         start_daemon=daemon.start,
         welcomed=daemon.welcomed,
         snapshot=options.snapshot,
+        remote=remote,
     )
 
 
@@ -161,7 +170,7 @@ async def run(
 def _mount(mountpoint: Path, volume: VolumeOptions, options: MountOptions, parts: MountComponents) -> InitRelay | None:
     parts.shim.configure(forwards_locks=not options.local_locks)
     try:
-        pyfuse3.init(parts.operations, str(mountpoint), options.for_fuse(volume.data))
+        pyfuse3.init(parts.operations, str(mountpoint), options.for_fuse(volume.source))
     except RuntimeError as error:
         raise Fault(f"cannot mount {mountpoint}: {error}; see the log for the output of fusermount3") from error
     try:

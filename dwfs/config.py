@@ -11,7 +11,9 @@ from typing import Final
 
 import attrs
 
-from dwd.model.errors import BadConfig
+from dwd.codec.access_token import access_key_of
+from dwd.model.cluster import Address, parse_address
+from dwd.model.errors import BadConfig, Unauthenticated
 from dwd.model.names import check_name
 from dwd.model.tiers import Availability, Tier
 from dwd.model.units import GIB, KIB, MIB, TIB
@@ -41,6 +43,8 @@ _VALUED: Final = (
     "timeout=SECONDS",
     "fsname=NAME",
     "snapshot=NAME",
+    "subdir=PATH",
+    "token_file=FILE",
     "trace_rate=R",
     "cache_memory=SIZE",
     "cache_dir=DIR",
@@ -51,6 +55,9 @@ _SIZE: Final = re.compile(r"([0-9]{1,15})(?:([KMGT])(?:iB)?)?", re.ASCII | re.IG
 _UNITS: Final = {"": 1, "K": KIB, "M": MIB, "G": GIB, "T": TIB}
 SOCKET_NAME: Final = "mount.sock"  # in the data directory
 DATA_VARIABLE: Final = "DWFS_DATA"
+TOKEN_VARIABLE: Final = "DWFS_TOKEN"  # noqa: S105 - a name
+_TOKEN_BYTES_MAX: Final = KIB
+_SERVERS_MAX: Final = 16
 
 
 @attrs.frozen
@@ -68,6 +75,7 @@ class MountOptions:
     fsname: str | None = None
     snapshot: str | None = None  # mount this snapshot, read-only
     subdir: bytes = b""  # mount this directory of the volume instead of its root
+    token_file: Path | None = None  # for a client-only mount
     trace_rate: float | None = None  # fraction of operations sampled; None uses the daemon's rate
     cache_memory: int = CACHE_BYTES_MAX  # size of the block cache
     cache_dir: Path | None = None  # None disables the disk cache
@@ -78,9 +86,9 @@ class MountOptions:
     symfollow: bool = True
     words: tuple[str, ...] = attrs.field(default=(), eq=False)  # the options as they were given
 
-    def for_fuse(self, data: Path) -> set[str]:
-        """Return the libfuse options. The source shown by df and mount defaults to the data directory."""
-        name = os.fsencode(self.fsname or data).decode("ascii", "backslashreplace")  # pyfuse3 accepts only ASCII
+    def for_fuse(self, source: Path | str) -> set[str]:
+        """Return the libfuse options. The source shown by df and mount is `source`, unless fsname is set."""
+        name = os.fsencode(self.fsname or source).decode("ascii", "backslashreplace")  # pyfuse3 accepts only ASCII
         name = name.replace("\\", "\\\\").replace(",", "\\,")
         options = {f"fsname={name}", f"subtype={_SUBTYPE}", "default_permissions", *self.kernel}
         if self.allow_other:
@@ -95,16 +103,31 @@ class MountOptions:
 
 
 @attrs.frozen
-class VolumeOptions:
-    """The options passed to `dwd serve` to create a local volume if none exists."""
+class RemoteOptions:
+    """The nodes and the credential of a client-only mount."""
 
-    data: Path
+    servers: tuple[Address, ...]
+    token: str = attrs.field(repr=False)
+    token_file: Path | None = None  # where the token came from
+
+
+@attrs.frozen
+class VolumeOptions:
+    """The options passed to `dwd serve` to create a local volume if none exists, or a remote volume."""
+
+    data: Path  # for a remote volume, the directory of the mount's log
     bricks: int | None = None
     brick_paths: tuple[Path, ...] = ()
     protection: str | None = None
     metadata_mirrors: int | None = None
     tier: Tier | None = None
     availability: Availability | None = None
+    remote: RemoteOptions | None = None
+
+    @property
+    def source(self) -> str:
+        """The data directory or the servers."""
+        return str(self.data) if self.remote is None else servers_text(self.remote.servers)
 
     def shape(self) -> list[str]:
         """Return all options except the data directory, as arguments for `dwfs mount` or `dwd serve`."""
@@ -128,6 +151,37 @@ def default_data() -> Path:
     return Path(named) if named else Path.home() / ".local/share/dwfs"
 
 
+def parse_servers(text: str) -> tuple[Address, ...]:
+    """Parse HOST:PORT[,...]. Raises BadConfig."""
+    servers = tuple(dict.fromkeys(parse_address(one.strip()) for one in text.split(",")))
+    if len(servers) > _SERVERS_MAX:
+        raise BadConfig(f"{len(servers)} servers were given, but the limit is {_SERVERS_MAX}")
+    return servers
+
+
+def servers_text(servers: Iterable[Address]) -> str:
+    """Return servers as parse_servers() accepts them."""
+    return ",".join(server.text for server in servers)
+
+
+def checked_token(text: str, origin: str) -> str:
+    """Return a token without surrounding whitespace. Raises BadConfig, whose message does not contain it."""
+    try:
+        access_key_of(text.strip())
+    except Unauthenticated as error:
+        raise BadConfig(f"{origin}: {error}") from None
+    return text.strip()
+
+
+def read_token(path: Path) -> str:
+    """Return the token in a file. Raises BadConfig."""
+    try:
+        with path.open("rb") as file:
+            return checked_token(file.read(_TOKEN_BYTES_MAX).decode("utf-8-sig", "replace"), str(path))
+    except OSError as error:
+        raise BadConfig(f"{path}: cannot read the token file: {error.strerror}") from error
+
+
 def parse_options(words: Iterable[str], *, is_root: bool) -> MountOptions:
     """Parse -o options. Later options override earlier ones; allow_other is the default for root.
 
@@ -136,7 +190,7 @@ def parse_options(words: Iterable[str], *, is_root: bool) -> MountOptions:
     """
     options, is_sized = MountOptions(allow_other=is_root, words=tuple(words)), False
     for word in options.words:
-        options = _with_cache_option(options, word) or _with_option(options, word)
+        options = _with_cache_option(options, word) or _with_source_option(options, word) or _with_option(options, word)
         is_sized |= word.startswith("cache_size=")
     if is_sized and options.cache_dir is None:
         raise BadConfig("mount option cache_size applies to the disk cache; set its location with cache_dir=DIR")
@@ -169,6 +223,28 @@ def _with_cache_option(options: MountOptions, word: str) -> MountOptions | None:
             raise BadConfig(f"mount option cache_dir={value!r}: must be an absolute path")
         case _:
             return None
+
+
+def _with_source_option(options: MountOptions, word: str) -> MountOptions | None:
+    name, _, value = word.partition("=")
+    match name:
+        case "subdir":
+            return attrs.evolve(options, subdir=_subdir(value))
+        case "token_file" if Path(value).is_absolute():
+            return attrs.evolve(options, token_file=Path(value))
+        case "token_file":
+            raise BadConfig("mount option token_file must be an absolute path")
+        case "token":
+            raise BadConfig("a token cannot be a mount option, which other users can read; use token_file=FILE")
+        case _:
+            return None
+
+
+def _subdir(text: str) -> bytes:
+    names = [name for name in os.fsencode(text).split(b"/") if name not in {b"", b"."}]
+    if not text or b".." in names or "\0" in text:
+        raise BadConfig(f"mount option subdir={text!r}: must be a path from the volume's root, without '..'")
+    return b"/".join(names)
 
 
 def _with_option(options: MountOptions, word: str) -> MountOptions:

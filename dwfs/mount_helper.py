@@ -8,6 +8,7 @@ to `nodev` and `nosuid`. The helper therefore adds `dev` and `suid`, so that dev
 specifies.
 
 Write the default data directory as `dwfs#`: mount(8) converts a plain `dwfs` to a path if a file of that name exists.
+With the option `token_file`, the source is a list of servers instead.
 """
 
 import argparse
@@ -24,7 +25,7 @@ from dwd.model.errors import BadConfig
 from dwd.model.escaping import shown_name
 from dwfs.cli import main as cli
 from dwfs.cli.preflight import absolute, data_directory
-from dwfs.config import last_of_opposites, parse_options
+from dwfs.config import last_of_opposites, parse_options, parse_servers, servers_text
 from dwfs.mounts import MountSettings, settings_of
 
 DEFAULT_SPEC: Final = "dwfs"  # selects the default data directory
@@ -58,7 +59,7 @@ class MountRequest:
 def parse(argv: Sequence[str]) -> MountRequest:
     """Parse `SPEC MOUNTPOINT [-sfnv] [-t TYPE] [-o OPTIONS]`. argparse exits on invalid arguments."""
     parser = argparse.ArgumentParser(prog="mount.fuse.dwfs", description="Called by mount(8); see dwfs mount --help.")
-    parser.add_argument("spec", help="the data directory, dwfs#DIR, or dwfs# for the default directory")
+    parser.add_argument("spec", help="the data directory, dwfs#DIR, dwfs# for the default, or HOST:PORT,...")
     parser.add_argument("mountpoint")
     parser.add_argument("-o", dest="options", action="append", default=[], help="options, separated by commas")
     parser.add_argument("-f", dest="fake", action="store_true", help="parse the arguments but do not mount")
@@ -87,6 +88,10 @@ def data_folder(spec: str) -> str | None:
     return None if folder in {"", DEFAULT_SPEC} else folder
 
 
+def _is_remote(request: MountRequest) -> bool:
+    return any(option.startswith(("token_file=", "token=")) for option in request.options)
+
+
 def _options(request: MountRequest, *, is_root: bool) -> list[str]:
     options = [option for option in last_of_opposites(request.options) if concerns_file_system(option)]
     if is_root:
@@ -99,7 +104,7 @@ def dwfs_arguments(request: MountRequest, *, is_root: bool) -> list[str]:
     arguments = ["mount"]
     folder = data_folder(request.spec)
     if folder is not None:
-        arguments += ["--data", folder]
+        arguments += ["--server" if _is_remote(request) else "--data", folder]
     if options := _options(request, is_root=is_root):
         arguments += ["-o", ",".join(options)]
     return [*arguments, "--", request.mountpoint]
@@ -135,14 +140,17 @@ def _is_mounted(request: MountRequest) -> bool:
     if settings is None:
         return False
     try:
-        data = data_directory(None if folder is None else Path(folder))
+        if _is_remote(request):
+            source = servers_text(parse_servers(folder or ""))
+        else:
+            source = str(data_directory(None if folder is None else Path(folder)))
         is_root = os.geteuid() == 0
         wanted, current = (
             parse_options(words, is_root=is_root) for words in (_options(request, is_root=is_root), settings.options)
         )
     except BadConfig:
         return False  # dwfs mount reports it
-    return settings.data == shown_name(os.fsencode(data)) and wanted == current
+    return settings.data == shown_name(os.fsencode(source)) and wanted == current
 
 
 def _remount(request: MountRequest) -> int:

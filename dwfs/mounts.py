@@ -44,7 +44,7 @@ class CannotMount(Refusal):
 class MountSettings:
     """What a mount was started with."""
 
-    data: str  # escaped by dwd.model.escaping
+    data: str  # the data directory or the servers, escaped by dwd.model.escaping
     options: tuple[str, ...]
 
 
@@ -157,6 +157,11 @@ def settings_of(path: Path) -> MountSettings | None:
     except FileNotFoundError:
         pass
     return None
+
+
+def log_directory(path: Path) -> Path:
+    """Return the directory for the log of a client-only mount, which has no data directory."""
+    return _lock_path(path).with_suffix("")
 
 
 def _settings_path(path: Path) -> Path:

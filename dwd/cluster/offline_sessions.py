@@ -2,7 +2,8 @@
 
 The grace period ensures that no orphan is held forever. An online node expires its own mounts. A session is never
 closed merely because its node is offline: its requests must still execute exactly once, and the mount resumes when the
-node returns. The session is closed when its node is removed.
+node returns. The session is closed when its node is removed; a client-only mount first gets time to move to
+another node.
 """
 
 import math
@@ -13,12 +14,14 @@ import trio
 
 from dwd.files.reaper import holding_nodes
 from dwd.metadata.metadata import Metadata
-from dwd.model.ids import NodeId
+from dwd.model.ids import NodeId, SessionId
 from dwd.runtime.aligned_ticks import next_beat
 from dwd.statemachine.schema.commands import CloseSession
+from dwd.wire.remote_mount import is_remote_label
 
 _GRACE_S: Final = 90.0  # longer than the grace period of a mount on an online node
 _LOOK_S: Final = 2.0
+_MOVE_S: Final = 30.0
 
 
 class OfflineSessions:
@@ -29,6 +32,7 @@ class OfflineSessions:
         self._metadata = metadata
         self._silence_s = silence_s
         self._leads_since = math.inf
+        self._stranded: dict[SessionId, float] = {}  # when each session of a removed node was first seen
 
     def holding(self) -> set[NodeId]:
         """Return the nodes that must release an orphan before it can be deleted."""
@@ -47,8 +51,12 @@ class OfflineSessions:
             self._leads_since = math.inf
 
     async def _close_those_of_the_removed(self) -> None:
+        now, earlier, self._stranded = trio.current_time(), self._stranded, {}
         for session, record in list(self._metadata.state.sessions()):
-            if record.node and record.node != self._node and not self._is_present(record.node):
+            if not record.node or record.node == self._node or self._is_present(record.node):
+                continue
+            since = self._stranded[session] = earlier.get(session, now)
+            if not is_remote_label(record.label) or now - since >= _MOVE_S:
                 await self._metadata.perform(CloseSession(session))
 
     def _is_present(self, node: NodeId) -> bool:

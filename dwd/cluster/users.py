@@ -175,6 +175,14 @@ class Users:
         secret_key = "" if request.token else credential.secret_key
         return CredentialReport(identity=identity, valid_s=min(left_s, CREDENTIAL_CACHE_S), secret_key=secret_key)
 
+    async def current(self, access_key: str) -> Credential:
+        """Return a credential, which may have expired. Raises Unauthenticated."""
+        await self._metadata.refresh()
+        found = self.find(access_key)
+        if found is None:
+            raise Unauthenticated(_UNKNOWN)
+        return found[1]
+
     def find(self, access_key: str) -> tuple[Identity, Credential] | None:
         """Return a credential in this node's state, which may have expired, and its owner."""
         key = access_token.user_key_of(access_key)

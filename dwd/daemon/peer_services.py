@@ -8,6 +8,7 @@ from dwd.consensus.consensus import Consensus
 from dwd.files.orphans import OrphanTracker
 from dwd.files.reaper import Reaper
 from dwd.gateways.peer.geo import RegionServices
+from dwd.gateways.peer.remote_mounts import RemoteMountServer
 from dwd.maintenance.damage_reports import DamageReports
 from dwd.metadata.metadata import Metadata
 from dwd.model.ids import BrickId
@@ -35,6 +36,7 @@ class LocalServices:
     begun: Callable[[], Awaitable[None]]  # called when the running node becomes a cluster member
     tracing: Tracing
     prepare_version: Callable[[int], Awaitable[None]]
+    mount_server: Callable[[], RemoteMountServer]
 
     @property
     def state(self) -> State:

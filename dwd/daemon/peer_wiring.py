@@ -36,6 +36,7 @@ from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.records import BrickRecord, RegionRecord
 from dwd.wire.admin.recovery import SetAddressReport, SetAddressRequest
 from dwd.wire.peer_messages import Renewed, RenewRequest
+from dwd.wire.remote_mount import Enrolled
 
 _log = logging.getLogger("dwd.daemon")
 _ANSWER_S_MAX: Final = 5.0
@@ -223,6 +224,7 @@ class PeerStack:
             ),
             bricks=BrickServer(self._volume, ours.find_brick, ours.tracing),
             version=lambda: ours.state.version,
+            mounts=ours.mount_server,
         )
 
     @property
@@ -239,6 +241,10 @@ class PeerStack:
     def authorities(self) -> bytes:
         """The certificates (PEM) of all CAs that this node trusts."""
         return self._credentials.authority
+
+    def enroll_mount(self, access_key: str, csr: bytes) -> Enrolled:
+        """Issue a mount certificate. Raises BadRequest."""
+        return Enrolled(self._issuer.issue_mount(access_key, csr), self.authorities)
 
     def regions_changed(self) -> None:
         """Update the trusted CAs and the connections of remote regions after the region table changes."""

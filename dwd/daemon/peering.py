@@ -17,8 +17,9 @@ from dwd.codec.volume_identity import VolumeIdentity
 from dwd.consensus.consensus import Consensus
 from dwd.daemon.peer_services import LocalServices
 from dwd.daemon.remote_calls import RemoteNodeCalls, RemoteRegionCalls
+from dwd.gateways.peer.remote_mounts import RemoteMountServer
 from dwd.model.cluster import Area
-from dwd.model.errors import BadRequest, BrickFault, DwError, NotAMember, NotLeader
+from dwd.model.errors import BadConfig, BadRequest, BrickFault, DwError, NotAMember, NotLeader, Unreachable
 from dwd.model.ids import InodeNumber, NodeId, SegmentId, ShardIndex
 from dwd.ports import Brick, CertificateIssuer, WallClock
 from dwd.runtime.stall_timeout import STALLED_S
@@ -28,6 +29,7 @@ from dwd.wire.admin.recovery import SetAddressReport, SetAddressRequest
 from dwd.wire.health import HealthCode, Symptom
 from dwd.wire.peer_messages import FoundDamaged, LetGo
 from dwd.wire.region_messages import JoinRegion, RegionAccepted
+from dwd.wire.remote_mount import Enrolled
 
 if TYPE_CHECKING:
     from dwd.daemon.peer_wiring import PeerStack
@@ -53,6 +55,7 @@ class Peering:
         self._begun = trio.Event()
         self.others = RemoteNodeCalls()
         self.regions = RemoteRegionCalls()
+        self.remote_mounts: RemoteMountServer | None = None  # set once the node serves files
 
     @property
     def is_member(self) -> bool:
@@ -157,6 +160,22 @@ class Peering:
         if self._side is None:
             raise BadRequest(f"node {self._node} is not a cluster member, so it has no addresses")
         return await self._side.set_address(request)
+
+    # -- Client-only mounts --
+
+    def mount_server(self) -> RemoteMountServer:
+        """Return the server for client-only mounts. Raises BadConfig or Unreachable if there is none."""
+        if self.is_witness:
+            raise BadConfig("this node is a witness and does not serve mounts; use a node that has bricks")
+        if self.remote_mounts is None:
+            raise Unreachable("this node is not serving files yet")
+        return self.remote_mounts
+
+    def enroll_mount(self, access_key: str, csr: bytes) -> Enrolled:
+        """Issue a mount certificate. Raises BadRequest."""
+        if self._side is None:
+            raise BadRequest(f"node {self._node} is not a cluster member")
+        return self._side.enroll_mount(access_key, csr)
 
     # -- Calls to peers --
 

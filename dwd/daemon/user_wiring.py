@@ -1,14 +1,22 @@
-"""Wiring of users."""
+"""Wiring of users and client-only mounts."""
 
 from dwd.daemon.feature import Feature, FeatureContext
 from dwd.gateways.admin.server import serve_verb
+from dwd.gateways.peer.remote_mounts import RemoteMountServer
+from dwd.monitoring.access import AccessMonitor
 from dwd.monitoring.sources import MonitoringSource
 from dwd.wire.admin import users as verbs
 
 
 def connect(context: FeatureContext) -> Feature:
     """Return the feature's commands, tasks and reports."""
-    users = context.admin.users
+    users, rejections = context.admin.users, context.admin.rejections
+    mounts = RemoteMountServer(users, context.files, rejections, context.peering.enroll_mount)
+    monitor = AccessMonitor(users, rejections, lambda: mounts.connected)
+
+    async def accept_mounts() -> None:
+        context.peering.remote_mounts = mounts
+
     return Feature(
         commands=(
             serve_verb(verbs.USER_ADD, lambda request, _: users.add(request)),
@@ -19,5 +27,6 @@ def connect(context: FeatureContext) -> Feature:
             serve_verb(verbs.CREDENTIAL_REVOKE, lambda request, _: users.revoke(request)),
             serve_verb(verbs.CREDENTIAL_LOOKUP, lambda request, _: users.lookup(request)),
         ),
-        monitoring=MonitoringSource(readings=context.admin.rejections.readings),
+        monitoring=MonitoringSource(monitor.symptoms, monitor.readings, monitor.rows),
+        tasks=(accept_mounts,),
     )

@@ -441,6 +441,7 @@ def _join_up(
             begun=begun,
             tracing=ground.tracing,
             prepare_version=answering.upgrade.prepare,
+            mount_server=peering.mount_server,
         )
     )
     stand()
@@ -455,7 +456,7 @@ def _join_up(
         abroad.changed()
 
     changed = (peering.nodes_changed, authority_changed, regions_changed)
-    watching = ApplyEventDispatcher(serving.mounts, serving.orphans, roster, *changed)
+    watching = ApplyEventDispatcher(serving.mounts, serving.orphans, roster, *changed, serving.reaper.withdraw)
     consensus.on_applied.append(watching.applied)
     consensus.on_applied += (*abroad.on_applied, led.cluster.lives.applied, answering.upgrade.applied)
     consensus.on_replaced.extend((watching.replaced, answering.upgrade.replaced))

@@ -7,12 +7,14 @@ import attrs
 from dwd.bricks.roster import BrickRoster
 from dwd.files.mounts import Mounts
 from dwd.files.orphans import OrphanTracker
+from dwd.model.ids import NodeId
 from dwd.statemachine.schema.commands import (
     AdvanceRotation,
     BeginRotation,
     CloseSession,
     Command,
     ExpireLocks,
+    OpenSession,
     PutBrick,
     PutLocks,
     PutNode,
@@ -38,6 +40,7 @@ class ApplyEventDispatcher:
     nodes_changed: Callable[[], None]
     authority_changed: Callable[[], None]
     regions_changed: Callable[[], None]
+    gained_session: Callable[[NodeId], None] = lambda _: None
 
     def applied(self, command: Command, outcome: Outcome) -> None:
         """Notify the services affected by a command."""
@@ -53,6 +56,9 @@ class ApplyEventDispatcher:
         match command.operation:
             case Reap(numbers=numbers):
                 self.orphans.gone(numbers)
+            case OpenSession(session=session, node=node, daemon=False):
+                self.gained_session(node)
+                self.mounts.attached(session)
             case CloseSession(session=session):
                 self.mounts.closed(session)
                 self.mounts.locks.changed()
@@ -91,7 +97,7 @@ class ApplyEventDispatcher:
 
 
 _WATCHED = frozenset(
-    {Reap, CloseSession, PutBrick, PutNode, UseToken, BeginRotation, AdvanceRotation, RaiseVersion}
+    {Reap, OpenSession, CloseSession, PutBrick, PutNode, UseToken, BeginRotation, AdvanceRotation, RaiseVersion}
     | {CreateRegionGroup, JoinRegionGroup, PutRegion, RecallLeases, RevokeLeases, ReturnLeases}
     | {PutLocks, RenewLocks, ExpireLocks}
 )

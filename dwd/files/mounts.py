@@ -7,8 +7,9 @@ leases on inodes (see `dwd.files.lease_recall`).
 Sessions are stored in the log, so they survive a daemon restart. If a mount does not reconnect within the grace period,
 its session is closed and its later requests are refused.
 
-In a cluster, a session belongs to the node that its mount connects to, and that node expires it. No mount is exclusive
-while another node exists, because that node may have mounts of its own.
+In a cluster, a session belongs to the node that its mount connects to, and that node expires it. The session moves when
+a client-only mount reconnects through another node (ADR 46). No mount is exclusive while another node exists, because
+that node may have mounts of its own. A client-only mount is never exclusive: it may be cut off without noticing.
 """
 
 import math
@@ -28,7 +29,7 @@ from dwd.files.space import SpaceTracker
 from dwd.metadata.metadata import Metadata
 from dwd.model.cluster import FIRST_NODE
 from dwd.model.cluster_version import BASELINE
-from dwd.model.errors import BadRequest, NamespaceRefusal, Overloaded, VolumeMismatch
+from dwd.model.errors import BadRequest, DwError, NamespaceRefusal, Overloaded, VolumeMismatch
 from dwd.model.escaping import shown_text
 from dwd.model.ids import InodeNumber, RequestNumber, SessionId, VolumeId
 from dwd.model.limits import WELCOME_PROBLEM_CHARACTERS_MAX, WELCOME_PROBLEMS_MAX
@@ -66,6 +67,7 @@ _RESENT_S = 2.0  # time after its Welcome in which a mount resends unanswered re
 _RECONNECT_S = 5.0  # time after startup in which a new mount waits for the earlier ones
 _FLUSH_POLL_S = 0.005
 _SESSIONS_MAX = 1024  # connected or not, since each keeps its recent outcomes; more are refused
+_EXPIRED = "this mount was disconnected for too long and its session has expired; unmount and mount again"
 
 
 class MountPeer(Protocol):
@@ -144,9 +146,9 @@ class Mounts:
         self.recalling.look()
 
     def reload(self) -> None:
-        """Reload after the state was replaced, dropping the mounts whose sessions no longer exist."""
+        """Reload after the state was replaced, dropping the mounts whose sessions have ended or moved."""
         for mount in self.all():
-            if find_session(self._metadata.state, mount.session) is None:
+            if not self._is_ours(mount.session):
                 self._forget(mount)
         if self.loaded.is_set():
             self.load()
@@ -211,7 +213,7 @@ class Mounts:
         is_awaited = self._part.is_alone() and any(now < mount.awaited_until for mount in self._mounts.values())
         return not (state.volume.region or is_awaited) and all_nodes_are(state, WITH_LEASES)
 
-    async def hello(self, peer: MountPeer, hello: Hello) -> tuple[Mount, Welcome]:
+    async def hello(self, peer: MountPeer, hello: Hello, *, is_remote: bool = False) -> tuple[Mount, Welcome]:
         """Accept a mount's connection and return its session and the `Welcome` reply.
 
         Raises:
@@ -237,10 +239,10 @@ class Mounts:
                 mount.peer.disconnect()
             mount.peer, mount.has_hung_up = peer, False
             others_here = any(m.peer is not None for m in self._mounts.values() if m is not mount)
-            mount.exclusive = self._may_be_exclusive and not others_here and self._is_unhindered(mount)
+            mount.exclusive = self._may_be_exclusive and not (others_here or is_remote) and self._is_unhindered(mount)
             mount.awaited_until = min(mount.awaited_until, trio.current_time() + _RESENT_S)
-            mount.takes_grants, mount.takes_logged = hello.takes_grants, hello.takes_logged
-            mount.takes_lasting, mount.version = hello.takes_lasting, hello.version
+            mount.takes_grants, mount.takes_logged = hello.takes_grants and not is_remote, hello.takes_logged
+            mount.takes_lasting, mount.version = hello.takes_lasting and not is_remote, hello.version
             self.recalling.look()
             return mount, self._welcome(mount)
 
@@ -325,24 +327,55 @@ class Mounts:
                 await self._recall(mount)
 
     async def _session(self, hello: Hello) -> Mount:
-        known = self._mounts.get(hello.session)
-        if known is not None:
+        """Return the mount's session, after opening it or moving it here from another node if necessary."""
+        session, known = hello.session, self._mounts.get(hello.session)
+        if known is not None and self._is_ours(session):
             return known
-        if len(self._mounts) >= _SESSIONS_MAX:
+        if known is None and len(self._mounts) >= _SESSIONS_MAX:
             raise Overloaded(
                 f"{len(self._mounts)} mounts are connected or recently disconnected; try again in a minute"
             )
-        if hello.next_request != 1:
-            raise VolumeMismatch(
-                "this mount was disconnected for too long and its session has expired; unmount and mount again"
-            )
+        if hello.next_request != 1 and not self._part.is_alone():
+            await self._metadata.refresh()
+        before = find_session(self._metadata.state, session)
+        if before is None and hello.next_request != 1:
+            raise VolumeMismatch(_EXPIRED)
+        if before is None:
+            self._mounts.setdefault(session, Mount(session, hello.label, away_since=trio.current_time()))
+        else:
+            self._adopt(session, hello.label)  # first, so that no release of its orphans follows the move
         try:
-            await self._metadata.perform(OpenSession(hello.session, hello.label, self._part.node))
+            await self._metadata.perform(OpenSession(session, hello.label, self._part.node))
         except NamespaceRefusal as refusal:
+            self.closed(session)
             raise BadRequest("the session id is already in use") from refusal
-        mount = Mount(hello.session, hello.label)
-        self._mounts[hello.session] = mount
+        mount, after = self._mounts.get(session), find_session(self._metadata.state, session)
+        if mount is None or after is None:
+            raise Overloaded("the session was closed or moved while it was being opened; try again")
+        if before is not None and after.opened != before.opened:  # it expired meanwhile, and its outcomes are gone
+            await self.close(mount)
+            raise VolumeMismatch(_EXPIRED)
         return mount
+
+    def _is_ours(self, session: SessionId) -> bool:
+        record = find_session(self._metadata.state, session)
+        return record is not None and (record.node or FIRST_NODE) == self._part.node and not record.daemon
+
+    def _adopt(self, session: SessionId, label: str) -> None:
+        self._mounts.setdefault(session, Mount(session, label)).away_since = trio.current_time()
+        self._orphans.hold_all(session)
+
+    def attached(self, session: SessionId) -> None:
+        """Update the local sessions after one was opened on, or moved to, any node."""
+        record = find_session(self._metadata.state, session)
+        if record is None or not self.loaded.is_set():
+            return
+        if not self._is_ours(session):
+            self.closed(session)
+            return
+        if session not in self._mounts:  # a delayed move, which the mount no longer waits for
+            self._adopt(session, record.label)
+        self._orphans.tell_again()  # the leader has forgotten this node's releases
 
     def _welcome(self, mount: Mount) -> Welcome:
         return Welcome(
@@ -397,7 +430,7 @@ class Mounts:
             mount.peer.disconnect()
 
     def closed(self, session: SessionId) -> None:
-        """Drop a session that is no longer in the state, even if another node closed it."""
+        """Drop a session that has been closed, even by another node, or has moved to another node."""
         mount = self._mounts.get(session)
         if mount is not None:
             self._forget(mount)
@@ -433,9 +466,21 @@ class Mounts:
                 await self.expect_others()
             now = trio.current_time()
             self._grant(now)
-            for mount in self.all():
-                if mount.peer is None and now - mount.away_since > _GRACE_S:
-                    await self.close(mount)
+            if any(_is_overdue(mount) for mount in self._mounts.values()):
+                await self._expire()
+
+    async def _expire(self) -> None:
+        """Close overdue sessions. A node that was cut off must first learn which have moved to other nodes."""
+        if not self._part.is_alone():
+            try:
+                await self._metadata.refresh()
+            except DwError:
+                return  # retried at the next poll
+        for mount in self.all():
+            if _is_overdue(mount) and self._is_ours(mount.session):
+                await self.close(mount)
+            elif _is_overdue(mount):
+                self.closed(mount.session)
 
     def _grant(self, now: float) -> None:
         """Make the sole remaining mount exclusive again."""
@@ -447,6 +492,10 @@ class Mounts:
         if self._is_unhindered(mount):
             mount.exclusive = True
             mount.peer.push(Granted())
+
+
+def _is_overdue(mount: Mount) -> bool:
+    return mount.peer is None and trio.current_time() - mount.away_since > _GRACE_S
 
 
 def _is_all_ours(state: State) -> bool:

@@ -51,6 +51,13 @@ class OrphanTracker:
         if not self._holders[number]:
             self._free(number)
 
+    def hold_all(self, session: SessionId) -> None:
+        """Assume that a session from another node holds every orphan, including those already released here."""
+        for number in self._metadata.state.orphans():
+            self._let_go.pop(number, None)
+            self._holders.setdefault(number, set()).add(session)
+        self._news = [number for number in self._news if number in self._let_go]
+
     def release(self, session: SessionId, numbers: Iterable[InodeNumber]) -> None:
         """Record that a session no longer holds these orphans."""
         for number in numbers:

@@ -58,6 +58,11 @@ class Reaper:
                 self._release(number)
         self._wake.set()
 
+    def withdraw(self, node: NodeId) -> None:
+        """Forget a node's releases, because it has gained a session that may hold any orphan."""
+        for nodes in self._let_go.values():
+            nodes.discard(node)
+
     def _release(self, number: InodeNumber) -> None:
         del self._let_go[number]
         if not self._keeps(number):

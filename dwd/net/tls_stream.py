@@ -69,6 +69,8 @@ class TlsStream:
         self.remote = remote
         self.certified: NodeId | None = None
         self.volume: VolumeId | None = None  # the volume in the peer's certificate: local, or a remote region's
+        self.access_key: str | None = None  # set instead of those two for a mount certificate
+        self.own_certificate = credentials.certificate  # DER
         self.protocol = 0  # the negotiated protocol version, set after the handshake
         self.supports = 0  # the newest cluster version of the dialed peer, from its handshake
         self.waiting_bytes = 0
@@ -84,7 +86,8 @@ class TlsStream:
             with trio.fail_after(SHAKE_S_MAX):
                 tune(self._socket)
                 await self._shake()
-            found = self._credentials.peer_of(self._socket)
+            self.access_key = self._credentials.access_key_of(self._socket)
+            found = None if self.access_key else self._credentials.peer_of(self._socket)
             self._seen = self._socket.getpeercert(binary_form=True)
             if self._dialled is not None:
                 self._credentials.check_peer(self._socket, self._dialled)
@@ -101,7 +104,8 @@ class TlsStream:
     @property
     def is_trusted(self) -> bool:
         """Whether the certificate that the peer presented, if any, is still trusted."""
-        return self._seen is None or self.volume is None or self._credentials.trusts(self._seen, self.volume)
+        volume = self._credentials.volume if self.access_key else self.volume
+        return self._seen is None or volume is None or self._credentials.trusts(self._seen, volume)
 
     async def _shake(self) -> None:
         while True:

@@ -240,6 +240,10 @@ JOB_FAILED: Final = _code(
     "JOB_FAILED", Severity.WARNING, "a scheduled job failed or is overdue",
     "`dwd schedule history NAME` shows the cause. Fix it, then run `dwd schedule run NAME`.",
 )  # fmt: skip
+CREDENTIAL_EXPIRING: Final = _code(
+    "CREDENTIAL_EXPIRING", Severity.WARNING, "a user's last credential expires within 7 days",
+    "Issue another with `dwd user credential add NAME` and give it to the user's clients, or run `dwd user rm NAME`.",
+)  # fmt: skip
 
 CODES: Final = MappingProxyType(
     {
@@ -253,6 +257,7 @@ CODES: Final = MappingProxyType(
             *(DATA_ON_ONE_NODE, FEW_DOMAINS, SHARED_DEVICE, SETTING_UNMET),
             *(CONVERSION_WAITS, VOLUME_FULL, VOLUME_FILLS, METADATA_FULL, SCRUB_LATE, METRICS_UNSERVED),
             *(LOCKS_LOST, UPGRADE_FAILED, UPGRADE_PENDING, CHECKPOINT_FAILED, BACKUP_FAILED, DRILL_FAILED, JOB_FAILED),
+            CREDENTIAL_EXPIRING,
         )
     }
 )

@@ -273,9 +273,11 @@ INPUT_REJECTED: Final = counter(
     Label("boundary", tuple(Boundary)),
     Label("reason", tuple(Rejection)),
 )
+USERS: Final = gauge("dwfs_users", "Number of users.")
+REMOTE_MOUNTS: Final = gauge("dwfs_remote_mounts", "Client-only mounts connected to this node.")
 
 NODE_METRICS: Final = (
-    INPUT_REJECTED,
+    *(INPUT_REJECTED, USERS, REMOTE_MOUNTS),
     *(JOB_OK, JOB_SUCCEEDED, SNAPSHOTS, BACKUP_CREATED, DRILL_RPO, DRILL_RTO),
     *(BUILD_INFO, VOLUME_INFO, CLUSTER_VERSION, CLUSTER_VERSION_SUPPORTED, FILE_LOCKS, SCRAPE_SECONDS),
     *(VOLUME_SIZE, VOLUME_AVAILABLE, VOLUME_USED, VOLUME_STORED, VOLUME_INLINE, VOLUME_INODES, METADATA_FREE),

@@ -18,6 +18,7 @@ import msgspec
 from dwd.model.errors import BadConfig, DwError, Fault
 from dwd.model.escaping import shown_text
 from dwd.model.units import MIB
+from dwfs.config import TOKEN_VARIABLE
 from dwfs.mounts import find_mount
 from dwfs.starting import Started, environment
 
@@ -44,8 +45,10 @@ class MountFailed(Fault):
         self.fault = fault
 
 
-def mount_in_background(mountpoint: Path, data: Path, arguments: list[str]) -> Started:
+def mount_in_background(mountpoint: Path, data: Path, arguments: list[str], token: str = "") -> Started:
     """Start `dwfs mount --foreground` with these arguments and return its startup report.
+
+    A token is passed in the environment, which other users cannot read.
 
     Raises:
         DwError: the mount did not start.
@@ -55,7 +58,7 @@ def mount_in_background(mountpoint: Path, data: Path, arguments: list[str]) -> S
     receiving, sending = os.pipe()
     with os.fdopen(receiving, "rb", buffering=0) as pipe:
         try:
-            process, log_start = _spawn(log, sending, arguments)
+            process, log_start = _spawn(log, sending, arguments, token)
         finally:
             os.close(sending)
         started = _wait(pipe, process, log, log_start)
@@ -72,9 +75,11 @@ def mount_in_background(mountpoint: Path, data: Path, arguments: list[str]) -> S
     return started
 
 
-def _spawn(log: Path, sending: int, arguments: list[str]) -> tuple["subprocess.Popen[bytes]", int]:
+def _spawn(log: Path, sending: int, arguments: list[str], token: str) -> tuple["subprocess.Popen[bytes]", int]:
     command = [sys.executable, "-m", "dwfs", "mount", "--foreground", "--ready-fd", str(sending), *arguments]
     try:
+        if token:
+            log.parent.parent.mkdir(mode=0o700, parents=True, exist_ok=True)  # it also holds the lock files
         log.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         with _opened(log) as output:
             start = output.seek(0, os.SEEK_END)
@@ -84,7 +89,7 @@ def _spawn(log: Path, sending: int, arguments: list[str]) -> tuple["subprocess.P
                 stdout=output,
                 stderr=output,
                 cwd="/",  # do not keep any mount busy
-                env=environment(),
+                env=environment() | ({TOKEN_VARIABLE: token} if token else {}),
                 pass_fds=(sending,),
                 start_new_session=True,
             )

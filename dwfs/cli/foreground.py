@@ -56,7 +56,7 @@ def mount_in_foreground(
         claimed.callback(os.close, claim(mountpoint))
         with (
             hold_lock(mountpoint) as lock,
-            recording_settings(mountpoint, MountSettings(shown_name(os.fsencode(volume.data)), options.words)),
+            recording_settings(mountpoint, MountSettings(shown_name(os.fsencode(volume.source)), options.words)),
         ):
             lock.write(_run(mountpoint, volume, options, ready).encode())
 

@@ -34,13 +34,24 @@ from dwd.model.protection import parse_protection
 from dwd.model.tiers import Availability, Tier, parse_availability, parse_tier
 from dwd.wire.admin.protocol import Failed
 from dwd.wire.admin.remedies import REMEDIES
-from dwfs.cli.background import MountFailed, is_fault, mount_in_background
+from dwfs.cli.background import LOG_NAME, MountFailed, is_fault, mount_in_background
 from dwfs.cli.diagnostics_client import mounts_of
 from dwfs.cli.preflight import absolute, check_can_mount, data_directory
 from dwfs.cli.top import shown_top, top_live, top_once
 from dwfs.cli.umount import unmount
 from dwfs.cli.why_slow import lines_of, subject_of, why_slow
-from dwfs.config import VolumeOptions, default_data, parse_options
+from dwfs.config import (
+    TOKEN_VARIABLE,
+    MountOptions,
+    RemoteOptions,
+    VolumeOptions,
+    checked_token,
+    default_data,
+    parse_options,
+    parse_servers,
+    read_token,
+)
+from dwfs.mounts import log_directory
 from dwfs.starting import announce_creation, warn
 
 OK: Final = 0
@@ -63,7 +74,7 @@ metadata change is durable before it returns), dirsync (the same for changes to 
 apply to this mount only), timeout=SECONDS (how long to wait for an unresponsive daemon; default 30),
 fsname=NAME, cache_memory=SIZE, cache_dir=DIR, cache_size=SIZE (as above), snapshot=NAME (mount a snapshot, read-only),
 nocreate (fail if the volume does not exist), noautostart (never start the daemon), dev, suid, exec, nodev, nosuid,
-noexec, nosymfollow, lazytime
+noexec, nosymfollow, lazytime, subdir=PATH (mount a directory of the volume), token_file=FILE (as above)
 """
 
 
@@ -73,6 +84,8 @@ class _Mounted(msgspec.Struct, frozen=True):
     pid: int
     problems: tuple[str, ...]  # warnings about the volume, which did not prevent mounting
     created: bool
+    log: str
+    servers: tuple[str, ...]  # of a client-only mount, whose `data` is empty
 
 
 class _Unmounted(msgspec.Struct, frozen=True):
@@ -164,6 +177,14 @@ def _add_mount(commands: "argparse._SubParsersAction[_Parser]") -> None:
     mount.add_argument(
         "--data", type=Path, metavar="DIR", help=f"the volume's data directory (default {default_data()})"
     )
+    mount.add_argument(
+        "--server",
+        metavar="HOST:PORT,...",
+        help="mount over the network, through the first of these nodes that answers",
+    )
+    token = mount.add_mutually_exclusive_group()
+    token.add_argument("--token", help=f"with --server: a token from `dwd user add` (default ${TOKEN_VARIABLE})")
+    token.add_argument("--token-file", type=Path, metavar="FILE", help="with --server: a file that holds the token")
     bricks = mount.add_mutually_exclusive_group()
     bricks.add_argument(
         "--bricks", type=int, metavar="N", help="for a new volume: number of bricks in the data directory (default 6)"
@@ -232,7 +253,7 @@ def _top(mounts: Sequence[MountPoint], *, as_json: bool) -> int:
 
 def _mount(parsed: argparse.Namespace) -> int:
     options = parse_options([*_words(parsed.options), *map("=".join, _cache_words(parsed))], is_root=os.getuid() == 0)
-    volume = _volume(parsed)
+    volume = _volume(parsed, options) if parsed.server is None else _remote_volume(parsed, options)
     if parsed.foreground:
         with loading():
             # only this command needs these imports
@@ -243,8 +264,18 @@ def _mount(parsed: argparse.Namespace) -> int:
             mount_in_foreground(mountpoint, volume, options, parsed.ready_fd)
         return OK
     mountpoint = check_can_mount(absolute(parsed.mountpoint), volume, options)
-    started = mount_in_background(mountpoint, volume.data, _arguments(parsed, volume, mountpoint))
-    report = _Mounted(_shown(mountpoint), _shown(volume.data), started.pid, started.problems, started.created)
+    remote = volume.remote
+    arguments = _arguments(parsed, volume, mountpoint)
+    started = mount_in_background(mountpoint, volume.data, arguments, "" if remote is None else remote.token)
+    report = _Mounted(
+        mountpoint=_shown(mountpoint),
+        data=_shown(volume.data) if remote is None else "",
+        pid=started.pid,
+        problems=started.problems,
+        created=started.created,
+        log=_shown(volume.data / LOG_NAME),
+        servers=() if remote is None else tuple(server.text for server in remote.servers),
+    )
     if started.created:
         announce_creation(volume.data)
     _show(report, "", as_json=parsed.json)
@@ -253,7 +284,28 @@ def _mount(parsed: argparse.Namespace) -> int:
     return OK
 
 
-def _volume(parsed: argparse.Namespace) -> VolumeOptions:
+def _remote_volume(parsed: argparse.Namespace, options: MountOptions) -> VolumeOptions:
+    for name in ("data", "bricks", "brick", "protection", "tier", "availability", "metadata_mirrors"):
+        if getattr(parsed, name) not in (None, []):
+            raise _Usage(f"--{name.replace('_', '-')} applies to a local volume and cannot be used with --server")
+    servers, inherited = parse_servers(parsed.server), os.environ.pop(TOKEN_VARIABLE, None)
+    file = parsed.token_file.expanduser().absolute() if parsed.token_file else options.token_file
+    if parsed.token is not None and file is not None:
+        raise _Usage("give either --token or a token file")
+    if file is not None:
+        token = read_token(file)
+    elif parsed.token is not None:
+        token = checked_token(parsed.token, "--token")
+    elif inherited:
+        token = checked_token(inherited, TOKEN_VARIABLE)
+    else:
+        raise _Usage(f"--server requires a token: give --token or --token-file, or set {TOKEN_VARIABLE}")
+    return VolumeOptions(log_directory(absolute(parsed.mountpoint)), remote=RemoteOptions(servers, token, file))
+
+
+def _volume(parsed: argparse.Namespace, options: MountOptions) -> VolumeOptions:
+    if parsed.token is not None or parsed.token_file or options.token_file:
+        raise _Usage("a token applies only to a mount with --server")
     if parsed.protection is not None:
         parse_protection(parsed.protection)
     if parsed.bricks is not None and parsed.bricks < 1:
@@ -275,7 +327,9 @@ def _volume(parsed: argparse.Namespace) -> VolumeOptions:
 
 def _arguments(parsed: argparse.Namespace, volume: VolumeOptions, mountpoint: Path) -> list[str]:
     """Return the arguments for the background process, which has a different working directory."""
-    arguments = ["--data", str(volume.data), *volume.shape()]
+    arguments = ["--data" if volume.remote is None else "--server", volume.source, *volume.shape()]
+    if volume.remote is not None and volume.remote.token_file is not None:
+        arguments += ["--token-file", str(volume.remote.token_file)]
     for words in parsed.options:
         arguments += ["-o", words]
     arguments += [f"--{name.replace('_', '-')}={value}" for name, value in _cache_words(parsed)]

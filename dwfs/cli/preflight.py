@@ -7,6 +7,7 @@ import shlex
 import shutil
 import stat
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -39,7 +40,7 @@ def data_directory(given: Path | None) -> Path:
     if given is not None and _ADDRESS.match(str(given)) and not os.path.lexists(data / "identity"):
         raise BadConfig(
             f"{given} looks like a network address or a device, but the source must be a data directory on this host; "
-            "if it is one, give its absolute path"
+            "if it is one, give its absolute path; to mount from a server, use --server, or token_file=FILE in fstab"
         )
     return data
 
@@ -55,7 +56,7 @@ def check_can_mount(mountpoint: Path, volume: VolumeOptions, options: MountOptio
     resolved = mountpoint.resolve()
     _check_free(resolved, find_mount(resolved))
     _check_data(volume, resolved)
-    if not options.create or options.snapshot is not None:
+    if volume.remote is None and (not options.create or options.snapshot is not None):
         _check_exists(volume)
     if os.geteuid() != 0:
         _check_user(resolved, options)
@@ -116,7 +117,11 @@ def _check_exists(volume: VolumeOptions) -> None:
 
 
 def unheeded(volume: VolumeOptions) -> Iterator[str]:
-    """Yield warnings for options that the existing volume does not match; a running daemon never sees them."""
+    """Yield warnings for an exposed token file, and for options that the existing volume does not match."""
+    if volume.remote is not None and volume.remote.token_file is not None:
+        with suppress(OSError):  # it has just been read
+            if volume.remote.token_file.stat().st_mode & (stat.S_IRGRP | stat.S_IROTH):
+                yield f"other users can read the token in {volume.remote.token_file}; restrict it with chmod 600"
     identity = _identity_in(volume.data)
     if identity is None:
         return

@@ -12,7 +12,7 @@ from typing import IO, Final
 from dwd.host.mountinfo import MountPoint
 from dwd.model.errors import Fault, Refusal
 from dwfs.cli.abort import abort_if_killed
-from dwfs.mounts import TYPES, NotMounted, find_mount, open_lock, processes_that_see, wait_until_free
+from dwfs.mounts import TYPES, NotMounted, find_mount, log_directory, open_lock, processes_that_see, wait_until_free
 
 _FLUSH_S_MAX: Final = 330.0  # slightly more than the final flush timeout in dwfs.app
 _ELSEWHERE_S: Final = 10.0  # wait before checking other mount namespaces; a flush starts within a second
@@ -68,7 +68,7 @@ def wait_for_flush(lock: IO[bytes], mount: MountPoint) -> None:
     """Wait for the process of an unmounted file system to exit. Raises StillFlushing, HeldElsewhere or WritesLost."""
     _wait(lock, mount)
     if loss := lock.read(_LOSS_BYTES_MAX).decode(errors="replace"):
-        raise WritesLost(f"{mount.path} is unmounted, but {loss}; see dwfs.log in {mount.source}")
+        raise WritesLost(f"{mount.path} is unmounted, but {loss}; see dwfs.log in {_log_directory(mount)}")
 
 
 def _wait(lock: IO[bytes], mount: MountPoint) -> None:
@@ -85,8 +85,13 @@ def _wait(lock: IO[bytes], mount: MountPoint) -> None:
     if not wait_until_free(lock, mount.path, _FLUSH_S_MAX - _ELSEWHERE_S):
         raise StillFlushing(
             f"{mount.path} is unmounted, but its process is still flushing data after {_FLUSH_S_MAX:.0f} s; see "
-            f"dwfs.log in the data directory ({mount.source})"
+            f"dwfs.log in {_log_directory(mount)}"
         )
+
+
+def _log_directory(mount: MountPoint) -> str:
+    of_remote = log_directory(mount.path)
+    return str(of_remote) if not mount.source.startswith("/") and of_remote.is_dir() else mount.source
 
 
 def _named(processes: Sequence[tuple[int, str]]) -> str:

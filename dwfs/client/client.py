@@ -21,7 +21,7 @@ import trio
 
 from dwd.codec.frame import Frame, FrameReader
 from dwd.host.unix_socket import peer_of
-from dwd.model.errors import BadRequest, DwError, Fault, Unreachable, VolumeMismatch
+from dwd.model.errors import BadRequest, DwError, Fault, Unreachable
 from dwd.model.ids import InodeNumber
 from dwd.statemachine.schema.commands import FileData
 from dwd.statemachine.schema.outcomes import Done
@@ -112,7 +112,9 @@ class Client:
     """The mount's client for the daemon protocol."""
 
     def __init__(self, options: ClientOptions, observer: Observer, watch: FdPoller) -> None:
-        self._path = options.path
+        self._path = options.address
+        self._is_remote = options.remote is not None
+        self._refusal: DwError | None = None  # why the daemon refuses this mount; calls then fail promptly
         self._observer = observer
         self._watch = watch
         self._answers = SpinPolicy()
@@ -129,8 +131,8 @@ class Client:
 
     @property
     def daemon(self) -> int:
-        """The daemon's pid, or 0 if it is disconnected or in another pid namespace."""
-        return 0 if self._line is None else peer_of(self._line.socket).pid
+        """The daemon's pid, or 0 if it is disconnected, remote or in another pid namespace."""
+        return 0 if self._line is None or self._is_remote else peer_of(self._line.socket).pid
 
     @property
     def waiting(self) -> int:
@@ -152,6 +154,7 @@ class Client:
             while True:
                 await self._serve(connection)
                 connection = await self._connector.reconnect(self._refuse_all)
+                self._refusal = None
                 self._observer.welcomed(connection.welcome)
 
     def waits(self) -> Iterable[Wait]:
@@ -428,12 +431,15 @@ class Client:
         """Fail overdue calls periodically; one scan is cheaper than a timer per call."""
         while True:
             await trio.sleep(min(_EXPIRY_PERIOD_S, self.silence.grace))
+            if self._refusal is not None:
+                self._refuse_all(self._refusal)
             for call in self._calls.overdue(trio.current_time()):
                 self._give_up(call, Unreachable(f"timed out waiting for the daemon at {self._path}"))
 
-    def _refuse_all(self, mismatch: VolumeMismatch) -> None:
+    def _refuse_all(self, refusal: DwError) -> None:
+        self._refusal = refusal
         for call in self._calls.unanswered():
-            self._give_up(call, Fault(str(mismatch)))
+            self._give_up(call, Fault(str(refusal)))
 
     def _give_up(self, call: Call, failure: DwError) -> None:
         self._calls.give_up(call, failure)

@@ -16,7 +16,7 @@ import trio
 from dwd.codec.frame import Frame, FrameReader, encode_header
 from dwd.host.unix_socket import connect_at
 from dwd.model.cluster_version import NEWEST
-from dwd.model.errors import BadRequest, DwError, Refusal, Unreachable, VolumeMismatch
+from dwd.model.errors import BadRequest, DwError, NotPermitted, Refusal, Unauthenticated, Unreachable, VolumeMismatch
 from dwd.model.ids import InodeNumber, RequestNumber, SessionId, VolumeId
 from dwd.model.units import KIB
 from dwd.wire.messages import (
@@ -34,6 +34,7 @@ from dwfs.client.replies import failure_of
 _SOCKET_BUFFER_BYTES: Final = 4096 * KIB  # requested size; capped by net.core.wmem_max
 _BACKOFF_MIN_S: Final = 0.05
 _BACKOFF_MAX_S: Final = 1.0
+_LOCKED_OUT_S: Final = 5.0  # retry interval for a rejected credential, which may be replaced in the token file
 _OTHERS_START_S_MAX: Final = 30.0  # wait for a daemon started by another process to listen
 
 log = logging.getLogger("dwfs.client")
@@ -43,6 +44,14 @@ class DaemonBusy(Refusal):
     """Nothing is listening, but another daemon holds the data directory, so none can be started."""
 
     code = "data-busy"
+
+
+@attrs.frozen
+class RemoteVolume:
+    """The way to a volume on other hosts."""
+
+    name: str  # for messages
+    dial: Callable[[], Awaitable[socket.socket]]  # raises DwError
 
 
 @attrs.frozen
@@ -56,6 +65,12 @@ class ClientOptions:
     start_daemon: Callable[[], Awaitable[None]]  # called when nothing is listening
     welcomed: Callable[[], None] = lambda: None  # called after each handshake
     snapshot: str | None = None  # the name of the snapshot to read instead of the current files
+    remote: RemoteVolume | None = None  # used instead of `path` and `start_daemon`
+
+    @property
+    def address(self) -> str:
+        """The daemon's address, for messages."""
+        return str(self.path) if self.remote is None else self.remote.name
 
 
 @attrs.frozen
@@ -81,7 +96,7 @@ class Connector:
 
     def __init__(self, options: ClientOptions, greeting: Callable[[], HelloState]) -> None:
         self._options = options
-        self._path = options.path
+        self._path = options.address
         self._greeting = greeting
         self._volume: VolumeId | None = None
         self._snapshot_id = 0
@@ -93,7 +108,7 @@ class Connector:
             DwError: no daemon is running and none can be started, or the daemon refused the connection.
             VolumeMismatch: the daemon serves a different volume.
         """
-        made = self._try_connect()
+        made = self._try_connect() if self._options.remote is None else await self._options.remote.dial()
         if made is None:
             made = await self._start()
         if made is None:
@@ -104,16 +119,21 @@ class Connector:
             made.close()
             raise
 
-    async def reconnect(self, mismatch: Callable[[VolumeMismatch], None]) -> Connection:
-        """Connect, retrying with exponential backoff. `mismatch` is called on each `VolumeMismatch`."""
-        pause = _BACKOFF_MIN_S
+    async def reconnect(self, refused: Callable[[DwError], None]) -> Connection:
+        """Connect, retrying with exponential backoff. `refused` is called on each error that waiting will not fix."""
+        pause, logged = _BACKOFF_MIN_S, ""
         while True:
             try:
                 return await self.connect()
+            except (Unauthenticated, NotPermitted) as error:
+                if logged != error.code:
+                    log.warning("this mount has lost access to the volume, and its operations now fail: %s", error)
+                pause, logged = _LOCKED_OUT_S, error.code
+                refused(error)
             except DwError as error:
                 log.warning("cannot reconnect to %s yet: %s", self._path, error)
                 if isinstance(error, VolumeMismatch):
-                    mismatch(error)
+                    refused(error)
             await trio.sleep(pause)
             pause = min(2 * pause, _BACKOFF_MAX_S)
 
@@ -136,7 +156,7 @@ class Connector:
         for option in (socket.SO_SNDBUF, socket.SO_RCVBUF):
             made.setsockopt(socket.SOL_SOCKET, option, _SOCKET_BUFFER_BYTES)
         try:
-            connect_at(made, self._path)
+            connect_at(made, self._options.path)
         except (FileNotFoundError, ConnectionRefusedError):
             made.close()
             return None
@@ -182,7 +202,7 @@ class Connector:
     def _welcome(self, frame: Frame) -> Welcome:
         answer = decode_answer(frame.body)
         if isinstance(answer, Failed):
-            raise failure_of(answer)
+            raise VolumeMismatch(answer.message) if answer.code == VolumeMismatch.code else failure_of(answer)
         if isinstance(answer, SnapshotOpened):
             self._snapshot_id, answer = answer.id, answer.welcome
         if not isinstance(answer, Welcome):

@@ -4,7 +4,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import attrs
 import trio
@@ -264,6 +264,7 @@ class Office:
             calls,
             BrickServer(cluster.volume, self.bricks.get, self.tracing),
             lambda: BASELINE,
+            Mock(side_effect=Unreachable("no mounts")),
         )
 
 

@@ -46,7 +46,7 @@ from dwd.raft import configuration, record
 from dwd.security.pki import certificates, credentials
 from dwd.statemachine.namespace import acl
 from dwd.statemachine.schema import commands, outcomes
-from dwd.wire import brick_messages, messages, otlp, peer_messages, region_messages
+from dwd.wire import brick_messages, messages, otlp, peer_messages, region_messages, remote_mount
 from dwd.wire.admin import protocol
 from dwd.wire.admin.registry import VERBS
 from dwfs import config as mount_config
@@ -249,6 +249,8 @@ def _messages() -> list[Decoder]:
         (brick_messages.decode_brick_request, bricks),
         (brick_messages.decode_traced_brick_request, (*bricks, *traced)),
         (brick_messages.decode_brick_reply, bricks),
+        (remote_mount.decode_remote_request, (_encode([200, 1, "DW", bytes(32)]), _encode([201, "t", b"c"]))),
+        (remote_mount.decode_remote_reply, (_encode([210, bytes(32)]), _encode([211, b"c", b"a"]), _encode([212]))),
         (protocol.decode_call, tuple(_encode([1, 1, name, {}]) for name in sorted(VERBS))),
         (
             protocol.decode_answer,
@@ -355,10 +357,14 @@ def _texts() -> list[Decoder]:
         Decoder(one.__name__, _text(one), bad, tuple(text.encode() for text in seeds), (_named(one),), WORDS)
         for one, seeds in found
     ]
-    options = ("ro", "timeout=30", "fsname=x", "noatime")
+    options = ("ro", "timeout=30", "fsname=x", "noatime", "subdir=/a/b", "token_file=/t")
     parse_options = lambda text: mount_config.parse_options(text.split(","), is_root=True)  # noqa: E731
     return [
         *texts,
+        Decoder(
+            "servers", _text(mount_config.parse_servers), bad, (b"a:1,[::1]:7420",),
+            (_named(mount_config.parse_servers),), WORDS,
+        ),
         Decoder("time of the day", _text(schedule.minute_of), (errors.Refusal,), (b"07:30", b":00"), (), WORDS),
         Decoder(
             "parse_duration", _text(duration.parse_duration), (errors.Refusal,), (b"90s", b"2h", b"365d"),

@@ -54,8 +54,11 @@ async def serve_mounts(listener: trio.SocketListener, services: MountServices) -
 class MountConnection:
     """The server side of one mount connection."""
 
-    def __init__(self, stream: trio.SocketStream, services: MountServices, place: ConnectionSlot) -> None:
-        self._pid = services.pid_of(stream)
+    def __init__(
+        self, stream: trio.SocketStream, services: MountServices, place: ConnectionSlot, *, is_remote: bool = False
+    ) -> None:
+        self._is_remote = is_remote
+        self._pid = 0 if is_remote else services.pid_of(stream)
         self._hand: InflightLimiter = InflightLimiter(lambda: self._channel.waiting_bytes)
         self._channel = Channel(stream, self._hand.ease)
         self._services = services
@@ -320,7 +323,7 @@ class MountConnection:
             self._snapshot, opened = await open_snapshot(self._services, hello)
             return opened
         check_request(hello)
-        self._mount, welcome = await self._services.mounts.hello(self, hello)
+        self._mount, welcome = await self._services.mounts.hello(self, hello, is_remote=self._is_remote)
         self._mount.pid = self._pid
         return welcome
 

@@ -18,6 +18,14 @@ class PeerStream(Protocol):
         """The volume named in the peer's certificate: this one, or another region's."""
 
     @property
+    def access_key(self) -> str | None:
+        """The credential named in the peer's certificate, if that is a mount certificate."""
+
+    @property
+    def own_certificate(self) -> bytes:
+        """The certificate (DER) that this node presented."""
+
+    @property
     def remote(self) -> str:
         """The peer's address, for use in messages."""
 

@@ -2,7 +2,8 @@
 
 Nothing is served before the hello, which must match the certificate. A removed node is refused whatever certificate it
 presents, and a node not yet known here may send only Raft messages. A peer without a certificate may only join. A node
-of another region is authenticated by that region's CA and may use only the region protocol.
+of another region is authenticated by that region's CA and may use only the region protocol. A client-only mount has
+a greeting of its own, and its certificate is accepted for nothing else.
 
 The number of connections, the number of unauthenticated connections, the handshake time and the frame size are all
 limited. A malformed stream closes its connection and never stops the daemon.
@@ -21,8 +22,10 @@ from dwd.gateways.peer.calls import CallServices, PeerCallServer
 from dwd.gateways.peer.frames import PeerFrames
 from dwd.gateways.peer.geo import RegionCallServer, RegionServices
 from dwd.gateways.peer.ports import PeerListener, PeerStream
+from dwd.gateways.peer.remote_mounts import RemoteMountServer
 from dwd.model.cluster_version import NEWEST, check_supported
 from dwd.model.errors import BadRequest, DwError, NotAMember, NotTrusted, Overloaded, Unreachable, VolumeMismatch
+from dwd.model.identity import Identity
 from dwd.model.ids import NodeId, VolumeId
 from dwd.model.limits import PEER_BODY_BYTES_MAX, PEER_CONNECTIONS_MAX, PEER_STRANGERS_MAX
 from dwd.model.units import KIB
@@ -47,6 +50,7 @@ from dwd.wire.peer_messages import (
     encode_peer,
 )
 from dwd.wire.region_messages import REGION_BODY_BYTES_MAX, JoinRegion, RegionAccepted
+from dwd.wire.remote_mount import RemoteRequest, decode_remote_request
 
 _log = logging.getLogger("dwd.gateways")
 
@@ -84,6 +88,7 @@ class PeerServices:
     calls: CallServices
     bricks: BrickServer
     version: Callable[[], int]  # the cluster version; other regions have their own
+    mounts: Callable[[], RemoteMountServer]  # raises DwError if this node does not serve mounts
 
 
 @attrs.define(eq=False)
@@ -100,7 +105,7 @@ class PeerGateway:
     def __init__(self, services: PeerServices) -> None:
         self._services = services
         self._strangers: dict[_Connection, None] = {}  # still in the handshake, oldest first
-        self._greeted: dict[_Connection, Purpose] = {}
+        self._greeted: set[_Connection] = set()
         self._joining = ConnectionSlots(_JOINING_MAX)
         self._told: dict[tuple[str, str], float] = {}  # when each refusal was last logged
 
@@ -140,7 +145,7 @@ class PeerGateway:
                     nursery.cancel_scope.cancel()
         finally:
             self._strangers.pop(connection, None)
-            self._greeted.pop(connection, None)
+            self._greeted.discard(connection)
             if connection.place is not None:
                 connection.place.leave()
             connection.frames.stream.close()
@@ -158,6 +163,9 @@ class PeerGateway:
                 await self._part(frames)
         if hello is None:
             return
+        if isinstance(hello, Identity):
+            await self._services.mounts().serve(frames, hello)
+            return
         match hello.purpose:
             case Purpose.RAFT:
                 await self._hear(frames, hello.node)
@@ -174,8 +182,11 @@ class PeerGateway:
 
     # -- Handshake --
 
-    async def _greet(self, connection: _Connection) -> PeerHello | None:
-        """Perform the TLS handshake and reply to the hello. Return None if the connection should be closed."""
+    async def _greet(self, connection: _Connection) -> PeerHello | Identity | None:
+        """Perform the TLS handshake and reply to the hello.
+
+        Return the hello, or the user of a client-only mount, or None if the connection should be closed.
+        """
         frames = connection.frames
         stream = frames.stream
         try:
@@ -184,6 +195,8 @@ class PeerGateway:
             received = await frames.receive()
             if len(received) != 1:
                 return None
+            if (request := _of_a_mount(received[0].body)) is not None:
+                return await self._greet_mount(connection, request)
             hello = decode_hello(received[0].body)
             protocol = self._checked(hello, stream)
             if hello.purpose is Purpose.JOIN:
@@ -199,7 +212,7 @@ class PeerGateway:
             self._reply(frames, 0, failed(failure))
             return None
         self._strangers.pop(connection, None)
-        self._greeted[connection] = hello.purpose
+        self._greeted.add(connection)
         connection.node = None if hello.purpose is Purpose.REGION else hello.node
         frames.expect(*_FRAME_BYTES_MAX[hello.purpose])
         self._reply(frames, 0, PeerWelcome(protocol, self._services.node, NEWEST))
@@ -207,9 +220,22 @@ class PeerGateway:
             self._services.appeared(connection.node)
         return hello
 
+    async def _greet_mount(self, connection: _Connection, request: RemoteRequest) -> Identity | None:
+        try:
+            user = await self._services.mounts().greet(connection.frames, request)
+        except DwError as failure:
+            self._reply(connection.frames, 0, failed(failure))
+            return None
+        if user is not None:
+            self._strangers.pop(connection, None)
+            self._greeted.add(connection)
+        return user
+
     def _checked(self, hello: PeerHello, stream: PeerStream) -> int:
         """Validate the hello and return the protocol version to use. Raises a Refusal to reject the peer."""
         services = self._services
+        if stream.access_key is not None:
+            raise NotTrusted("a mount certificate may be used only to mount")
         protocol = agreed_protocol(hello)
         if hello.volume != services.volume:
             raise VolumeMismatch(
@@ -287,6 +313,14 @@ class PeerGateway:
                     reply = failed(failure)
                 self._reply(frames, frame.correlation, reply)
             place.rest()
+
+
+def _of_a_mount(body: bytes) -> RemoteRequest | None:
+    """Return a connection's first message if it is from a client-only mount."""
+    try:
+        return decode_remote_request(body)
+    except BadRequest:
+        return None
 
 
 def _check_certificate(hello: PeerHello, stream: PeerStream) -> None:

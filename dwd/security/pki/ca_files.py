@@ -152,3 +152,7 @@ class Issuer:
                 "this node is a witness and has no CA key, so it cannot issue certificates; use another node"
             )
         return certificates.issue(self._authority, csr, self._volume, node, self._clock.now_ns())
+
+    def issue_mount(self, access_key: str, csr: bytes) -> bytes:
+        """Issue a certificate (PEM) for a client-only mount. Must not be called on a witness. Raises BadRequest."""
+        return certificates.issue_mount(self._authority, csr, self._volume, access_key, self._clock.now_ns())

@@ -33,6 +33,8 @@ SERVER_NAME: Final = "dwfs-metrics"
 _AUTHORITY_DAYS: Final = 36_500
 _CLOCKS_DIFFER: Final = dt.timedelta(days=1)
 _NAME: Final = re.compile(r"dwfs://([0-9a-f]{32})/node/([1-9][0-9]{0,17})", re.ASCII)
+_MOUNT_NAME: Final = re.compile(r"dwfs://([0-9a-f]{32})/mount/(\w+)", re.ASCII)
+_MOUNT_DAYS: Final = 7  # a mount gets a new certificate when it next connects
 _PRIVATE: Final = b"-----BEGIN PRIVATE KEY-----"
 _CURVE: Final = ec.SECP256R1
 _UNREADABLE: Final = (ValueError, TypeError, UnsupportedAlgorithm, x509.InvalidVersion)
@@ -142,16 +144,43 @@ def issue_metrics(
     return made.public_bytes(Encoding.PEM), _private(private)
 
 
+def issue_mount(authority: CertificateAuthority, csr: bytes, volume: VolumeId, access_key: str, now_ns: int) -> bytes:
+    """Issue a client certificate (PEM) that names a credential instead of a node. Raises as issue() does."""
+    public = _load_request(csr)
+    issuer, key = _load_certificate(authority.certificate), _load_key(authority.key)
+    name = x509.UniformResourceIdentifier(f"dwfs://{volume.hex()}/mount/{access_key}")
+    made = (
+        _begun(public, _subject("mount"), issuer.subject, now_ns, _MOUNT_DAYS)
+        .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
+        .add_extension(_usage(signs_certificates=False), critical=True)
+        .add_extension(x509.ExtendedKeyUsage([ExtendedKeyUsageOID.CLIENT_AUTH]), critical=True)
+        .add_extension(x509.SubjectAlternativeName([name]), critical=True)
+        .add_extension(x509.SubjectKeyIdentifier.from_public_key(public), critical=False)
+        .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(key.public_key()), critical=False)
+        .sign(key, hashes.SHA256())
+    )
+    return made.public_bytes(Encoding.PEM)
+
+
+def mount_access_key(der: bytes, volume: VolumeId) -> str | None:
+    """Return the access key in an already verified mount certificate of this volume, or None for any other."""
+    uris = _uris(der)
+    found = _MOUNT_NAME.fullmatch(uris[0]) if len(uris) == 1 else None
+    return found[2] if found is not None and found[1] == volume.hex() else None
+
+
 def may_read_metrics(der: bytes | None, volume: VolumeId) -> bool:
     """Return whether a certificate with an already verified signature may read this volume's metrics."""
-    if der is None:
-        return False
+    return der is not None and _uris(der) == [_metrics_name(volume)]
+
+
+def _uris(der: bytes) -> list[str]:
     try:
         found = x509.load_der_x509_certificate(der)
         names = found.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     except (*_UNREADABLE, x509.ExtensionNotFound, x509.DuplicateExtension):
-        return False
-    return names.get_values_for_type(x509.UniformResourceIdentifier) == [_metrics_name(volume)]
+        return []
+    return names.get_values_for_type(x509.UniformResourceIdentifier)
 
 
 def _metrics_name(volume: VolumeId) -> str:

@@ -1,8 +1,8 @@
 """A node's TLS credentials: mutual TLS 1.3 with certificates from the cluster's certificate authority (CA).
 
 The client presents its certificate, verifies the server's, and checks that it names the intended node. The server
-verifies any certificate that is presented. A connection without one may only be used to join, which the gateway
-enforces.
+verifies any certificate that is presented. A connection without one may only be used to join or to enroll a
+mount, and one with a mount certificate only to mount. The gateway enforces both.
 
 Nodes of remote regions connect to the same port and request the TLS server name REGIONS_NAME. Such connections trust
 only the CAs of remote regions, and all others trust only the local CA. A remote region's certificate therefore never
@@ -17,7 +17,14 @@ from typing import Final, TypeVar
 from dwd.host.durable_files import read_small
 from dwd.model.errors import CorruptIdentity, NotTrusted, RegionNotTrusted
 from dwd.model.ids import NodeId, VolumeId
-from dwd.security.pki.certificates import CertificateIdentity, certified, certified_pem, each_of, is_issued_by
+from dwd.security.pki.certificates import (
+    CertificateIdentity,
+    certified,
+    der_of,
+    each_of,
+    is_issued_by,
+    mount_access_key,
+)
 
 _CHANGED: Final = (
     "; a node that was removed before the cluster's CA was rotated (`dwd ca rotate`), or by `dwd recover "
@@ -52,7 +59,8 @@ class Credentials:
         try:
             self.authority = read_small(authority)
             self._trusted = each_of(self.authority)
-            own = certified_pem(read_small(certificate))
+            self.certificate = der_of(read_small(certificate))
+            own = certified(self.certificate)
             self._server = _context(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), authority, *self.files[1:])
             self._client = _context(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), authority, *self.files[1:])
             self._for_regions = self._regions_context()
@@ -117,6 +125,13 @@ class Credentials:
         elif found.volume != self.volume:
             raise NotTrusted(f"the certificate is for volume {found.volume.hex()}, not for {self.volume.hex()}")
         return found
+
+    def access_key_of(self, connection: ssl.SSLSocket) -> str | None:
+        """Return the access key if the client presented a mount certificate from the local CA, otherwise None."""
+        der = connection.getpeercert(binary_form=True)
+        if der is None or not connection.server_side or isinstance(connection.context, _RegionsContext):
+            return None
+        return mount_access_key(der, self.volume)
 
     def trusts(self, der: bytes, volume: VolumeId) -> bool:
         """Return whether a previously presented certificate for a node of `volume` is still trusted."""

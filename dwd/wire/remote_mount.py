@@ -1,0 +1,111 @@
+"""The protocol by which a client-only mount reaches a node at its peer address (ADR 46).
+
+A connection has one of two purposes, which its first frame selects:
+
+- Enrollment, without a client certificate: Challenge and Proof, then Enroll and Enrolled.
+- Mounting, with the certificate from Enrolled: Attach and Attached. The client then sends the bytes of the mount
+  protocol as they are. The node sends them in chunks, each after a CHUNK header; an empty chunk is a heartbeat.
+
+Any request may be answered with PeerFailed. Tags and field order are part of the wire format, and the tags differ from
+those of the peer protocol.
+"""
+
+import hashlib
+import hmac
+import struct
+from typing import Annotated, Final, TypeAlias
+
+import msgspec
+
+from dwd.codec.undecodable import UNDECODABLE
+from dwd.model.errors import BadRequest
+from dwd.model.units import KIB
+from dwd.wire.peer_messages import PeerFailed
+
+REMOTE_PROTOCOL: Final = 1
+MESSAGE_BYTES_MAX: Final = 16 * KIB
+NONCE_BYTES: Final = 32
+CHUNK: Final = struct.Struct("<I")  # the number of bytes that follow
+HEARTBEAT_S: Final = 1.0
+SILENCE_S_MAX: Final = 5.0  # the client then tries another node; well below the limits for leases and locks
+
+
+class Challenge(msgspec.Struct, frozen=True, array_like=True, tag=200):
+    """Ask the node to prove that it knows a credential. Reply: Proof."""
+
+    protocol: int
+    access_key: str
+    nonce: Annotated[bytes, msgspec.Meta(min_length=NONCE_BYTES, max_length=NONCE_BYTES)]
+
+
+class Enroll(msgspec.Struct, frozen=True, array_like=True, tag=201):
+    """Request a mount certificate. Sent only after a correct Proof. Reply: Enrolled."""
+
+    token: str
+    csr: bytes  # PEM
+
+
+class Attach(msgspec.Struct, frozen=True, array_like=True, tag=202):
+    """Begin the mount protocol. Reply: Attached."""
+
+    protocol: int
+
+
+class Proof(msgspec.Struct, frozen=True, array_like=True, tag=210):
+    """The result of server_proof()."""
+
+    digest: bytes
+
+
+class Enrolled(msgspec.Struct, frozen=True, array_like=True, tag=211):
+    """A mount certificate, and the CAs that the cluster trusts (PEM)."""
+
+    certificate: bytes
+    authorities: bytes
+
+
+class Attached(msgspec.Struct, frozen=True, array_like=True, tag=212):
+    """The credential is valid. The node sends nothing more until the client does."""
+
+
+RemoteRequest: TypeAlias = Challenge | Enroll | Attach
+RemoteReply: TypeAlias = Proof | Enrolled | Attached | PeerFailed
+
+_request_decoder: Final[msgspec.msgpack.Decoder[RemoteRequest]] = msgspec.msgpack.Decoder(RemoteRequest)
+_reply_decoder: Final[msgspec.msgpack.Decoder[RemoteReply]] = msgspec.msgpack.Decoder(RemoteReply)
+
+
+def server_proof(server_key: bytes, nonce: bytes, certificate: bytes) -> bytes:
+    """Return the proof for a node's TLS certificate (DER). An intermediary, which has another, cannot reuse it."""
+    return hmac.digest(server_key, nonce + hashlib.sha256(certificate).digest(), "sha256")
+
+
+def remote_label(host: str, mountpoint: str) -> str:
+    """Return the session label of a client-only mount."""
+    return f"{host}:{mountpoint}"
+
+
+def is_remote_label(label: str) -> bool:
+    """Return whether a session label is that of a client-only mount."""
+    return label.partition("/")[0].endswith(":")
+
+
+def encode_remote(message: RemoteRequest | RemoteReply) -> bytes:
+    """Encode a message as a frame body."""
+    return msgspec.msgpack.encode(message)
+
+
+def decode_remote_request(body: bytes) -> RemoteRequest:
+    """Decode a client's request. Raises BadRequest if it is malformed."""
+    try:
+        return _request_decoder.decode(body)
+    except UNDECODABLE as error:
+        raise BadRequest(f"malformed request from a remote mount: {error}") from error
+
+
+def decode_remote_reply(body: bytes) -> RemoteReply:
+    """Decode a node's reply. Raises BadRequest if it is malformed."""
+    try:
+        return _reply_decoder.decode(body)
+    except UNDECODABLE as error:
+        raise BadRequest(f"malformed reply to a remote mount: {error}") from error

@@ -1,0 +1,175 @@
+"""Connections of a client-only mount: choosing a node, and obtaining and renewing the mount's certificate (ADR 46).
+
+The token is sent only to a server that has proved that it knows the credential. The certificate is obtained again
+whenever TLS fails with it, which covers its expiry and CA rotation, and whenever the token file has changed.
+"""
+
+import hmac
+import logging
+import os
+import socket
+import ssl
+from contextlib import suppress
+from typing import Final
+
+import trio
+
+from dwd.codec.access_token import access_key_of, server_key
+from dwd.model.cluster import Address
+from dwd.model.errors import BadConfig, BadRequest, DwError, NotPermitted, Unauthenticated, Unreachable
+from dwd.wire.remote_mount import (
+    NONCE_BYTES,
+    REMOTE_PROTOCOL,
+    Attach,
+    Attached,
+    Challenge,
+    Enroll,
+    Enrolled,
+    Proof,
+    server_proof,
+)
+from dwfs.client import tls_connection
+from dwfs.client.tls_relay import start_relay
+from dwfs.config import RemoteOptions, read_token
+
+_STAGGER_S: Final = 0.5  # a node that takes longer gets competition from the next one
+_TOKEN_FILE_S_MAX: Final = 1.0
+_NOT_LISTENING: Final = (
+    "check that dwd is running there; a one-node volume has no address until it is given one with "
+    "`dwd token create --listen HOST:PORT` or `dwd init --listen HOST:PORT`"
+)
+
+log = logging.getLogger("dwfs.client")
+
+
+class _UnprovenRefusal(Unauthenticated):
+    """A server that has not been authenticated rejects the token. It may be an impostor, or of another cluster."""
+
+
+class RemoteDialer:
+    """The source of connections to the nodes of one cluster."""
+
+    def __init__(self, options: RemoteOptions) -> None:
+        self._options = options
+        self._servers = list(options.servers)
+        self._token = options.token
+        self._context: ssl.SSLContext | None = None
+        self._has_connected = False
+
+    async def dial(self) -> socket.socket:
+        """Return a socket that leads to the first node that admits the mount.
+
+        Raises:
+            Unauthenticated, NotPermitted: the cluster rejects the credential.
+            Unreachable: no node admits the mount at present; the message lists the reasons.
+        """
+        await self._reread_token()
+        won: list[tuple[Address, ssl.SSLSocket]] = []
+        failures: dict[Address, DwError] = {}
+
+        async def attempt(server: Address, failed: trio.Event) -> None:
+            try:
+                won.append((server, await self._attach(server)))
+            except DwError as failure:
+                failures[server] = failure
+                if not _is_final(failure):
+                    failed.set()
+                    return
+            nursery.cancel_scope.cancel()
+
+        try:
+            async with trio.open_nursery() as nursery:
+                for server in self._servers:
+                    failed = trio.Event()
+                    nursery.start_soon(attempt, server, failed)
+                    with trio.move_on_after(_STAGGER_S):
+                        await failed.wait()
+            if not won:
+                raise self._summary(failures)
+            return self._use(*won.pop(0))
+        finally:
+            for _, unused in won:
+                unused.close()
+
+    def _use(self, server: Address, secured: ssl.SSLSocket) -> socket.socket:
+        try:
+            local = start_relay(secured, server.text)
+        except OSError as error:
+            secured.close()
+            raise Unreachable(f"cannot use the connection to {server.text}: {error.strerror}") from error
+        log.info("connected to %s", server.text)
+        self._has_connected = True
+        self._servers = [*(one for one in self._servers if one != server), server]  # it is suspect once this one ends
+        return local
+
+    def _summary(self, failures: dict[Address, DwError]) -> DwError:
+        """Return the error to raise. An unproven refusal must not make a running mount discard buffered data."""
+        for server, failure in failures.items():
+            if _is_final(failure):
+                return type(failure)(f"{server.text}: {failure}")
+        reasons = "; ".join(sorted(f"{server.text}: {failure}" for server, failure in failures.items()))
+        is_refused = not self._has_connected and any(isinstance(one, _UnprovenRefusal) for one in failures.values())
+        return Unauthenticated(reasons) if is_refused else Unreachable(reasons)
+
+    async def _reread_token(self) -> None:
+        """Switch to the token that the file now holds. The current one stays in use if the file is unusable."""
+        path = self._options.token_file
+        if path is None or not self._has_connected:
+            return
+        with suppress(BadConfig), trio.move_on_after(_TOKEN_FILE_S_MAX):
+            token = await trio.to_thread.run_sync(read_token, path, abandon_on_cancel=True)
+            if token != self._token:
+                log.info("using the new token in %s", path)
+                self._token, self._context = token, None
+
+    async def _attach(self, server: Address) -> ssl.SSLSocket:
+        try:
+            if self._context is not None:
+                with suppress(ssl.SSLError, ConnectionResetError, BrokenPipeError):  # a rejected certificate
+                    return await _attach_with(server, self._context)
+            self._context = context = await self._enroll(server)
+            return await _attach_with(server, context)
+        except trio.TooSlowError:
+            raise Unreachable("timed out") from None
+        except ConnectionRefusedError:
+            hint = "" if self._has_connected else f" ({_NOT_LISTENING})"
+            raise Unreachable(f"connection refused{hint}") from None
+        except BadRequest as error:
+            raise Unreachable(f"the server does not support remote mounts; upgrade its dwd ({error})") from error
+        except ssl.SSLError as error:
+            raise Unreachable(f"TLS failed; check the clocks, and that this is a peer address ({error})") from error
+        except OSError as error:
+            raise Unreachable(error.strerror or str(error)) from error
+
+    async def _enroll(self, server: Address) -> ssl.SSLContext:
+        token, nonce = self._token, os.urandom(NONCE_BYTES)
+        with await tls_connection.connect(server, tls_connection.enrolling_context()) as secured:
+            challenge = Challenge(REMOTE_PROTOCOL, access_key_of(token), nonce)
+            try:
+                proof = await tls_connection.ask(secured, challenge, Proof)
+            except (Unauthenticated, NotPermitted) as refusal:
+                raise _UnprovenRefusal(str(refusal)) from refusal
+            expected = server_proof(server_key(token), nonce, secured.getpeercert(binary_form=True) or b"")
+            if not hmac.compare_digest(proof.digest, expected):
+                raise _UnprovenRefusal(
+                    "the server could not prove that it knows the token, so the token was not sent; either the token "
+                    "is wrong, or the server is not a node of its cluster"
+                )
+            key, request = tls_connection.new_key()
+            enrolled = await tls_connection.ask(secured, Enroll(token, request), Enrolled)
+        return tls_connection.mounting_context(key, enrolled)
+
+
+async def _attach_with(server: Address, context: ssl.SSLContext) -> ssl.SSLSocket:
+    secured = await tls_connection.connect(server, context)
+    try:
+        await tls_connection.ask(secured, Attach(REMOTE_PROTOCOL), Attached)
+    except BaseException:
+        secured.close()
+        raise
+    return secured
+
+
+def _is_final(failure: DwError) -> bool:
+    """Return whether an authenticated node has rejected the credential, as every other node would."""
+    return type(failure) in {Unauthenticated, NotPermitted}

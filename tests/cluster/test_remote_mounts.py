@@ -1,0 +1,311 @@
+"""Client-only mounts: enrollment, what their certificates open, revocation, and failover between nodes."""
+
+import contextlib
+import errno
+import fcntl
+import json
+import os
+import signal
+import socket
+import ssl
+import sys
+import threading
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import attrs
+import pytest
+
+from dwd.codec.frame import encode_header
+from dwd.model.cluster import parse_address
+from dwd.model.errors import BadRequest, NotTrusted
+from dwd.model.ids import NodeId, VolumeId
+from dwd.model.units import MIB, NS_PER_S
+from dwd.security.pki import certificates
+from dwd.wire.peer_messages import PEER_PROTOCOL_MOST, PeerFailed, PeerHello, Purpose, decode_peer_reply, encode_peer
+from dwd.wire.remote_mount import REMOTE_PROTOCOL, Attach, Attached, Enroll, Enrolled
+from dwfs.client import tls_connection
+from dwfs.client.remote import RemoteDialer
+from dwfs.config import RemoteOptions
+from tests.cluster.load import Writer, check_history
+from tests.cluster.machines import Cluster, Machine, timed
+from tests.cluster.own_clock import set_clock
+from tests.harness.ports import free_port
+from tests.mount.volume import durably, dwfs, environment, run, umount, wait_until
+
+pytestmark = [pytest.mark.mount, pytest.mark.slow]
+
+
+@attrs.frozen
+class Remote:
+    path: Path
+    pid: int
+    log_path: Path
+
+    @property
+    def log(self) -> str:
+        return self.log_path.read_text()
+
+
+Mount = Callable[..., Remote]
+
+
+@pytest.fixture(scope="module")
+def node(shared_clusters: Callable[[], Cluster]) -> Machine:
+    """A one-node volume with a listen address."""
+    cluster = shared_clusters()
+    cluster.own_clocks = True
+    cluster.begin(1, "--protection", "Replica2")
+    return cluster.machines[0]
+
+
+@pytest.fixture
+def mount(tmp_path: Path) -> Iterator[Mount]:
+    """Makes client-only mounts. List it after the cluster, so that they end first."""
+    made: list[Remote] = []
+
+    def make(servers: str, *arguments: object, env: dict[str, str] | None = None) -> Remote:
+        path = tmp_path / f"mnt{len(made)}"
+        path.mkdir()
+        report = json.loads(dwfs("mount", "--json", "--server", servers, *arguments, path, env=env).stdout)
+        made.append(Remote(path, report["pid"], Path(report["log"])))
+        return made[-1]
+
+    yield make
+    for remote in made:
+        sys.stdout.write(remote.log)
+        dwfs("umount", "--lazy", remote.path, check=False)
+        assert "Traceback" not in remote.log
+        remote.log_path.unlink()
+        remote.log_path.parent.rmdir()
+
+
+def add_user(machine: Machine, name: str, role: str = "mount", *more: str) -> dict[str, Any]:
+    return machine.ask("user add", name, "--uid", "0", "--role", role, *more)
+
+
+def refusal(tmp_path: Path, *arguments: object) -> dict[str, Any]:
+    done = dwfs("mount", "--json", *arguments, tmp_path, check=False)
+    assert done.returncode
+    error: dict[str, Any] = json.loads(done.stdout)["error"]
+    return error
+
+
+def works(remote: Remote) -> bool:
+    try:
+        durably(remote.path / "probe")
+    except OSError:
+        return False
+    return True
+
+
+def test_a_remote_mount_shares_the_volume(node: Machine, mount: Mount) -> None:
+    token = add_user(node, "plain")["token"]
+    remote = mount(f"127.0.0.1:{free_port()},{node.address}", "--token", token)
+    (row,) = node.ask("status")["mounts"]
+    assert (row["label"], row["pid"], row["exclusive"]) == (f"{socket.gethostname()}:{remote.path}", 0, False)
+    local, content = node.mount(), os.urandom(20 * MIB)
+    (remote.path / "there").write_bytes(content)
+    assert (local / "there").read_bytes() == content
+    (local / "back").write_bytes(content[::-1])
+    assert (remote.path / "back").read_bytes() == content[::-1]
+    node.unmount()
+
+    assert json.loads(dwfs("top", "--json", remote.path).stdout)["mounts"]
+    assert dwfs("why-slow", remote.path, check=False).returncode in {0, 1}
+    values = {row["metric"]: row["value"] for row in node.ask("metrics show")["series"]}
+    assert values["dwfs_remote_mounts"] == 1
+    assert values["dwfs_users"] >= 1
+    assert token not in remote.log + node.log + Path(f"/proc/{remote.pid}/cmdline").read_text()
+    dwfs("umount", remote.path)
+    assert not node.ask("status")["mounts"]
+
+
+def test_refusals_name_their_cause(node: Machine, tmp_path: Path) -> None:
+    token, server = add_user(node, "operator", "operator")["token"], ("--server", node.address)
+    for arguments, code, cause in (
+        ((*server, "--token", token), "not-permitted", "--role mount"),
+        ((*server, "--token", token[:-64] + "0" * 64), "unauthenticated", "token is wrong"),
+        ((*server, "--token", "dwfs_DW" + "A" * 18 + token[-65:]), "unauthenticated", "unknown"),
+        ((*server, "--token", "secret"), "bad-config", "malformed"),
+        ((*server, "-o", f"token={token}"), "bad-config", "token_file"),
+        (server, "usage", "--token"),
+        ((*server, "--token", token, "--data", tmp_path), "usage", "--data"),
+        (("--token", token), "usage", "--server"),
+        (("--server", f"127.0.0.1:{free_port()}", "--token", token), "unreachable", "--listen"),
+    ):
+        error = refusal(tmp_path, *arguments)
+        assert (error["code"], cause in error["message"], token in error["message"]) == (code, True, False), error
+    assert "rejected a remote mount from 127.0.0.1: not-permitted" in node.log
+
+
+def test_an_intermediary_does_not_get_the_token(node: Machine, tmp_path: Path) -> None:
+    """It passes the challenge to the real node, whose proof does not match the intermediary's certificate."""
+    token, seen = add_user(node, "intercepted")["token"], bytearray()
+    own = certificates.make_authority(VolumeId(bytes(16)), time.time_ns())
+    (tmp_path / "own.pem").write_bytes(own.certificate + own.key)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(tmp_path / "own.pem")
+
+    def relay(listener: socket.socket) -> None:
+        with (
+            context.wrap_socket(listener.accept()[0], server_side=True) as client,
+            tls_connection.enrolling_context().wrap_socket(socket.create_connection((node.host, node.port))) as real,
+            contextlib.suppress(OSError),
+        ):
+            while data := client.recv(65536):
+                seen.extend(data)
+                real.sendall(data)
+                client.sendall(real.recv(65536))
+
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        thread = threading.Thread(target=relay, args=(listener,), daemon=True)
+        thread.start()
+        error = refusal(tmp_path, "--server", f"127.0.0.1:{listener.getsockname()[1]}", "--token", token)
+        thread.join(10)
+    assert "could not prove" in error["message"]
+    assert seen
+    assert token[-64:].encode() not in seen
+
+
+async def test_a_mount_certificate_opens_only_the_mount_protocol(node: Machine) -> None:
+    address, token = parse_address(node.address), add_user(node, "curious", "admin")["token"]
+    context = await RemoteDialer(RemoteOptions((address,), token))._enroll(address)
+    volume = VolumeId(bytes.fromhex(node.ask("status")["volume"]))
+    for purpose in Purpose:
+        for claimed in (0, 1):
+            with await tls_connection.connect(address, context) as secured:
+                secured.settimeout(10)
+                body = encode_peer(PeerHello(1, PEER_PROTOCOL_MOST, volume, NodeId(claimed), purpose))
+                secured.sendall(encode_header(0, len(body), 0) + body)
+                reply = decode_peer_reply(secured.recv(4096)[len(encode_header(0, 0, 0)) :])
+            assert reply == PeerFailed("not-trusted", 0, "a mount certificate may be used only to mount")
+
+    anonymous = tls_connection.enrolling_context()
+    with await tls_connection.connect(address, anonymous) as secured, pytest.raises(NotTrusted):
+        await tls_connection.ask(secured, Attach(REMOTE_PROTOCOL), Attached)
+    with await tls_connection.connect(address, anonymous) as secured, pytest.raises(BadRequest):
+        await tls_connection.ask(secured, Enroll(token, b""), Enrolled)
+
+
+def test_revocation_cuts_a_mount_unless_its_token_file_was_replaced(
+    node: Machine, mount: Mount, tmp_path: Path
+) -> None:
+    first, file = add_user(node, "rotated"), tmp_path / "token"
+    file.write_text(first["token"] + "\n")
+    fixed = mount(node.address, env=environment() | {"DWFS_TOKEN": first["token"]})
+    rotated = mount(node.address, "--token-file", file)
+    durably(fixed.path / "kept")
+    file.write_text(node.ask("user credential add", "rotated")["token"])
+    writer = Writer(rotated.path / "rotated")
+    writer.start()
+    node.ask("user credential revoke", first["access_key"], "--yes")
+    wait_until(lambda: "has lost access" in fixed.log and "using the new token" in rotated.log, "both notice", 5)
+    assert timed(lambda: works(fixed)) < 3
+    assert not works(fixed)
+    wait_until(lambda: not os.access(fixed.path / "kept", os.R_OK), "its leases have ended", 5)
+    writer.stop()
+    assert not writer.errors
+    check_history(writer, rotated.path)
+    assert timed(lambda: umount(fixed.path)) < 10
+
+
+@pytest.mark.long
+def test_expiry_cuts_a_mount(node: Machine, mount: Mount) -> None:
+    remote = mount(node.address, "--token", add_user(node, "brief", "mount", "--expires", "5s")["token"])
+    wait_until(lambda: "credential has expired" in remote.log, "it is cut off", 10)
+    assert not works(remote)
+
+
+def test_a_mount_outlives_its_certificate_and_its_ca(node: Machine, mount: Mount) -> None:
+    assert node.clock is not None
+    token = add_user(node, "lasting")["token"]
+    set_clock(node.clock, (4 - 7 * 86_400) * NS_PER_S)  # the certificate expires in 4 s
+    remote = mount(node.address, "--token", token)
+    set_clock(node.clock, 0)
+    time.sleep(4)
+    node.kill()
+    node.serve()
+    assert works(remote)
+    assert node.log.count("certificate to user lasting") == 2
+    node.ask("ca rotate", "--yes")
+    assert works(remote)
+    assert node.log.count("certificate to user lasting") == 3
+
+
+def test_fstab(node: Machine, tmp_path: Path) -> None:
+    file, path = tmp_path / "token", tmp_path / "mnt"
+    file.write_text(add_user(node, "fstab")["token"])
+    path.mkdir()
+    source = f"{node.address},127.0.0.1:{free_port()}"
+    helper = (sys.executable, "-c", "import sys, dwfs.mount_helper as m; sys.exit(m.main())", source, path)
+    options = ("-o", f"rw,_netdev,token_file={file}")
+    try:
+        assert "chmod 600" in run(*helper, *options).stderr
+        run(*helper, *options)  # as `mount -a` does
+        assert run("findmnt", "-no", "SOURCE", path).stdout.split() == [source]
+        durably(path / "by-fstab")
+    finally:
+        umount(path)
+
+
+def is_locked(path: Path) -> bool:
+    with path.open("rb") as file:
+        try:
+            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except OSError as error:
+            return error.errno == errno.EAGAIN
+    return False
+
+
+def serving(machines: list[Machine], remote: Remote) -> Machine:
+    address = remote.log.rpartition("connected to ")[2].split()[0]
+    return next(machine for machine in machines if machine.address == address)
+
+
+@pytest.mark.parametrize("fault", ["kill", pytest.param("freeze", marks=pytest.mark.long)])
+def test_a_mount_moves_to_another_node_and_loses_nothing(three: Cluster, mount: Mount, fault: str) -> None:
+    """Its node fails under load, returns, and then the mount's new node fails."""
+    nodes = three.machines
+    remote = mount(",".join(one.address for one in nodes), "--token", add_user(nodes[0], "host")["token"])
+    other, content = nodes[2].mount("-o", "noautostart"), os.urandom(2 * MIB)
+    durably(remote.path / "unlinked", content)
+    writers = [Writer(remote.path / f"w{number}") for number in range(3)]
+    with (
+        (remote.path / "unlinked").open("rb", buffering=0) as unlinked,
+        (remote.path / "locked").open("wb") as locked,
+        (remote.path / "buffered").open("wb", buffering=0) as buffered,
+    ):
+        fcntl.flock(locked, fcntl.LOCK_EX)
+        (other / "unlinked").unlink()
+        (session,) = [row["session"] for row in serving(nodes, remote).ask("status")["mounts"] if not row["pid"]]
+        for writer in writers:
+            writer.start()
+        for _ in range(2):
+            victim, rounds = serving(nodes, remote), [writer.done for writer in writers]
+            wait_until(lambda: all(w.done > n + 5 for w, n in zip(writers, rounds, strict=True)), "there is load")  # noqa: B023
+            buffered.write(content)
+            pid = victim.pid
+            victim.kill() if fault == "kill" else os.kill(pid, signal.SIGSTOP)
+            try:
+                durably(remote.path / "probe")
+                assert serving(nodes, remote) is not victim
+            finally:
+                victim.serve() if fault == "kill" else os.kill(pid, signal.SIGCONT)
+            wait_until(lambda: all(row["pid"] for row in victim.ask("status")["mounts"]), "it has let go")  # noqa: B023
+        for writer in writers:
+            writer.stop()
+        assert session in [row["session"] for row in serving(nodes, remote).ask("status")["mounts"]]
+        time.sleep(1.5)  # the reaper looks once a second
+        os.posix_fadvise(unlinked.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+        assert unlinked.read() == content
+        assert is_locked(other / "locked")
+    assert (other / "buffered").read_bytes() == content * 2
+    for writer in writers:
+        assert not writer.errors
+        check_history(writer, other)
+    wait_until(lambda: not is_locked(other / "locked"), "the lock is released")
+    wait_until(lambda: not any(one.values()["orphans.waiting"] for one in nodes), "the unlinked file is deleted", 30)
+    dwfs("umount", remote.path)
