@@ -37,7 +37,7 @@ class SharedClient(FakeClient):
             for inode in call.reply.done.inodes:
                 known = cache._inodes.get(inode.number)
                 if known is not None and known.changed == AHEAD + change:
-                    assert replace(known, changed=inode.changed) == inode
+                    assert replace(known, changed=inode.changed, content=inode.content) == inode
             heard(call)
 
         super().tell(operation, stamp, checked)

@@ -3,15 +3,18 @@
 import errno
 import mmap
 import os
-import subprocess
-import sys
+import re
+import signal
 import tempfile
 import threading
 from pathlib import Path
 
 import pytest
 
+from dwd.cli.admin_client import open_admin
+from dwd.model.errors import DwError
 from dwd.model.units import KIB, MIB
+from dwd.wire.admin.quotas import QUOTA_SET, QuotaSetRequest
 from tests.mount.conftest import _end, _new_volume
 from tests.mount.volume import durably, dwd, dwfs, run, wait_until
 
@@ -85,7 +88,7 @@ def test_byte_limit_is_exact_on_one_mount_and_leaves_other_directories_alone(alo
     assert os.statvfs(alone.path).f_bavail
     assert "DWFS_QUOTA_FULL" in str(alone.ask("health detail", check=False))
     assert f"quota /{directory.name}" in str(alone.ask("top", check=False))
-    assert f'dwfs_quota_limit_bytes{{path="/{directory.name}"}}' in dwd("metrics", "show", "--data", alone.data).stdout
+    assert re.search(f"dwfs_quota_limit_bytes[^]]*/{directory.name}", str(alone.ask("metrics show")))
     os.truncate(directory / "new", 2 * MIB)
     assert fill(directory / "second") == MIB
     (directory / "new").unlink()
@@ -181,13 +184,14 @@ def test_a_scan_resumes_after_a_crash_and_a_backup_keeps_the_quota(volumes, tmp_
         for number in range(1000):
             (top / f"{group}/{number}").write_bytes(b"x")
     volume.announce(".*")
-    argv = [sys.executable, "-m", "dwd", "quota", "set", "/top", "--inodes", "40040", "--data", volume.data]
-    with subprocess.Popen(argv, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as setting:
-        while not any(row["used_inodes"] for row in volume.ask("quota ls")["quotas"]):
-            pass
-        durably(volume.path / "barrier")
-        killed = volume.kill_daemon()
-        assert setting.wait(30)
+    killed = volume.daemon()
+
+    def crash(progress):
+        assert 0 < progress.done < 40_040
+        os.kill(killed, signal.SIGKILL)
+
+    with open_admin(volume.data) as connection, pytest.raises(DwError):
+        connection.call(QUOTA_SET, QuotaSetRequest(path="/top", inodes=40_040), crash)
     volume.wait_for_another_daemon(killed)
     wait_until(lambda: not volume.ask("quota ls")["quotas"][0]["scanning"], "the scan has finished", 60)
     assert usage(volume, top) == (40_000, 40_040)

@@ -89,10 +89,15 @@ def protection_operations(volume, draw, name):
     ]
 
 
+def version_3_operations(volume, draw, parent, name, number):
+    project = draw.choice([0, *volume.state.quotas.by_id])
+    replacement = ReplaceEntry(parent, name, draw.choice([0, number]))
+    return [replacement, PutQuota(parent, 50, draw.choice([None, 3])), ScanQuota(project), DropQuota(project)]
+
+
 def random_operation(volume: Volume, draw: random.Random, newest: int = 3) -> Operation:
     """Any operation with any plausible, or wrong, arguments."""
-    number = InodeNumber(draw.randint(1, 12))
-    parent, other = (InodeNumber(draw.choice([1, 1, 1, 2, 3, 99])) for _ in range(2))
+    number, parent, other = draw.randint(1, 12), *(draw.choice([1, 1, 1, 2, 3, 99]) for _ in range(2))
     name, new = draw.choice(NAMES), draw.choice(NAMES)
     moves = tuple(
         Relocation(number, offset, e.length, e.changed - draw.randint(0, 1), 10 * i)
@@ -101,9 +106,8 @@ def random_operation(volume: Volume, draw: random.Random, newest: int = 3) -> Op
     protection = draw.choice([None, Protection(4, 2), Protection(1, 1), Protection(1, 1), Protection(0, 1)])
     segment = draw.choice([*volume.state.segments(b"S"), volume.segment(b"x")])
     brick = BrickId(draw.randint(0, 5))
-    uuid = bytes([brick]) * 16
-    word, secret = draw.choice("abcde"), draw.choice([b"1", b"2", b"3"]) * 32
-    authority = volume.state.authority()
+    uuid, word = bytes([brick]) * 16, draw.choice("abcde")
+    secret, authority = draw.choice([b"1", b"2", b"3"]) * 32, volume.state.authority()
     seen = LogIndex(0 if authority is None or draw.random() < 0.2 else authority.changed)
     held = (*leases.table(volume.state).by_id, LeaseId(1))[: draw.randint(0, 2)]
     choices: list[Operation] = [
@@ -158,9 +162,7 @@ def random_operation(volume: Volume, draw: random.Random, newest: int = 3) -> Op
         *region_operations(volume, draw),
     ]
     if newest > 2:
-        project = draw.choice([0, *volume.state.quotas.by_id])
-        choices += [ReplaceEntry(parent, name, draw.choice([0, number])), PutQuota(parent, 50, draw.choice([None, 3]))]
-        choices += [ScanQuota(project), DropQuota(project)]
+        choices += version_3_operations(volume, draw, parent, name, number)
         assert {type(c) for c in choices} == set(get_args(Operation))
     return draw.choice(choices)
 
