@@ -22,6 +22,7 @@ from dwd.model.limits import QUOTA_WINDOW_S, QUOTAS_MAX
 from dwd.model.quantities import SIZE_MAX, parse_size
 from dwd.model.units import KIB
 from dwd.runtime.aligned_ticks import next_beat
+from dwd.runtime.time_slicing import TimeSlicer
 from dwd.statemachine.namespace import leases, quotas
 from dwd.statemachine.namespace.locate import resolve
 from dwd.statemachine.schema import keys
@@ -151,11 +152,13 @@ class QuotaService:
                 lambda: leases.in_force(state) if state.quotas.scanning else set(), ended.set
             )
             await ended.wait()
+        slicer = TimeSlicer()
         while any(state.store.range(*keys.rows_of(b"i", project), 1)):
             await self.metadata.perform(ScanQuota(project))
             await self.metadata.catch_up()
             if (quota := state.quotas.by_id.get(project)) is not None:
                 show(Progress(quota.inodes, 0, "inodes", "counting existing files"))
+            await slicer.rest()
 
     def _directory(self, path: str) -> Inode:
         inode = resolve(self.metadata.state, read_name(path))
