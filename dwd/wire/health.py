@@ -207,8 +207,8 @@ LOCKS_LOST: Final = _code(
     "`dwd lock ls` lists the locks.",
 )  # fmt: skip
 UPGRADE_PENDING: Final = _code(
-    "UPGRADE_PENDING", Severity.INFO, "the upgrade is not finalized, so the features of the new version are unavailable",
-    "Once every node is upgraded and no rollback is needed, run `dwd upgrade finalize`. It enables "
+    "UPGRADE_PENDING", Severity.INFO, "the upgrade is not finalized, so its new features are unavailable",
+    "Once every node is upgraded and no rollback is needed, run `dwd upgrade finalize`. From version 1, it enables "
     f"{', '.join(features_after(BASELINE))}.",
 )  # fmt: skip
 UPGRADE_FAILED: Final = _code(
@@ -244,6 +244,10 @@ JOB_FAILED: Final = _code(
     "JOB_FAILED", Severity.WARNING, "a scheduled job failed or is overdue",
     "`dwd schedule history NAME` shows the cause. Fix it, then run `dwd schedule run NAME`.",
 )  # fmt: skip
+CREDENTIAL_EXPIRING: Final = _code(
+    "CREDENTIAL_EXPIRING", Severity.WARNING, "a user's last credential expires within 7 days",
+    "Issue another with `dwd user credential add NAME` and give it to the user's clients, or run `dwd user rm NAME`.",
+)  # fmt: skip
 
 CODES: Final = MappingProxyType(
     {
@@ -257,6 +261,7 @@ CODES: Final = MappingProxyType(
             *(DATA_ON_ONE_NODE, FEW_DOMAINS, SHARED_DEVICE, SETTING_UNMET),
             *(CONVERSION_WAITS, VOLUME_FULL, VOLUME_FILLS, METADATA_FULL, QUOTA_FULL, SCRUB_LATE, METRICS_UNSERVED),
             *(LOCKS_LOST, UPGRADE_FAILED, UPGRADE_PENDING, CHECKPOINT_FAILED, BACKUP_FAILED, DRILL_FAILED, JOB_FAILED),
+            CREDENTIAL_EXPIRING,
         )
     }
 )
