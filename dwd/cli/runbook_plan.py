@@ -40,7 +40,7 @@ SERVE: Final = "serve"
 MASK: Final = "(secret)"
 _ALSO_READ_ONLY: Final = frozenset({"backup ls", "snapshot diff", "drill report", "runbook ls", "runbook history"})
 _NOT_READ_ONLY: Final = frozenset({"metrics write"})
-_REPORT_IS_SECRET: Final = frozenset({"token create", "region token", "ui"})
+_REPORT_IS_SECRET: Final = frozenset({"token create", "region token", "ui", "user add", "user credential add"})
 
 
 @attrs.frozen

@@ -33,6 +33,7 @@ from dwfs.client.tls_relay import start_relay
 from dwfs.config import RemoteOptions, read_token
 
 _STAGGER_S: Final = 0.5  # a node that takes longer gets competition from the next one
+_RETRY_S: Final = 1.0
 _TOKEN_FILE_S_MAX: Final = 1.0
 _NOT_LISTENING: Final = (
     "check that dwd is running there; a one-node volume has no address until it is given one with "
@@ -68,13 +69,16 @@ class RemoteDialer:
         failures: dict[Address, DwError] = {}
 
         async def attempt(server: Address, failed: trio.Event) -> None:
-            try:
-                won.append((server, await self._attach(server)))
-            except DwError as failure:
-                failures[server] = failure
-                if not _is_final(failure):
+            """Retry until every server has failed once, so that a silent one does not delay the others."""
+            while not won:
+                try:
+                    won.append((server, await self._attach(server)))
+                except DwError as failure:
+                    failures[server] = failure
+                    if _is_final(failure) or len(failures) == len(self._servers):
+                        break
                     failed.set()
-                    return
+                    await trio.sleep(_RETRY_S)
             nursery.cancel_scope.cancel()
 
         try:

@@ -5,6 +5,7 @@ import errno
 import fcntl
 import json
 import os
+import shutil
 import signal
 import socket
 import ssl
@@ -29,8 +30,10 @@ from dwd.wire.remote_mount import REMOTE_PROTOCOL, Attach, Attached, Enroll, Enr
 from dwfs.client import tls_connection
 from dwfs.client.remote import RemoteDialer
 from dwfs.config import RemoteOptions
+from dwfs.mounts import log_directory
 from tests.cluster.load import Writer, check_history
 from tests.cluster.machines import Cluster, Machine, timed
+from tests.cluster.networks import Networks, can_make_networks
 from tests.cluster.own_clock import set_clock
 from tests.harness.ports import free_port
 from tests.mount.volume import durably, dwfs, environment, run, umount, wait_until
@@ -66,10 +69,12 @@ def mount(tmp_path: Path) -> Iterator[Mount]:
     """Makes client-only mounts. List it after the cluster, so that they end first."""
     made: list[Remote] = []
 
-    def make(servers: str, *arguments: object, env: dict[str, str] | None = None) -> Remote:
+    def make(servers: str, *arguments: object, env: dict[str, str] | None = None, network: str = "") -> Remote:
         path = tmp_path / f"mnt{len(made)}"
         path.mkdir()
-        report = json.loads(dwfs("mount", "--json", "--server", servers, *arguments, path, env=env).stdout)
+        there = ("nsenter", f"--net=/var/run/netns/{network}") if network else ()
+        command = (sys.executable, "-m", "dwfs", "mount", "--json", "--server", servers, *arguments, path)
+        report = json.loads(run(*there, *command, env=env).stdout)
         made.append(Remote(path, report["pid"], Path(report["log"])))
         return made[-1]
 
@@ -89,6 +94,7 @@ def add_user(machine: Machine, name: str, role: str = "mount", *more: str) -> di
 def refusal(tmp_path: Path, *arguments: object) -> dict[str, Any]:
     done = dwfs("mount", "--json", *arguments, tmp_path, check=False)
     assert done.returncode
+    shutil.rmtree(log_directory(tmp_path), ignore_errors=True)
     error: dict[str, Any] = json.loads(done.stdout)["error"]
     return error
 
@@ -201,9 +207,14 @@ def test_revocation_cuts_a_mount_unless_its_token_file_was_replaced(
     file.write_text(node.ask("user credential add", "rotated")["token"])
     writer = Writer(rotated.path / "rotated")
     writer.start()
+    unsent = os.open(fixed.path / "unsent", os.O_WRONLY | os.O_CREAT)
     node.ask("user credential revoke", first["access_key"], "--yes")
     wait_until(lambda: "has lost access" in fixed.log and "using the new token" in rotated.log, "both notice", 5)
-    assert timed(lambda: works(fixed)) < 3
+    began = time.monotonic()
+    with pytest.raises(OSError, match="Input/output error"), open(unsent, "wb", buffering=0) as opened:  # noqa: PT012
+        opened.write(bytes(MIB))
+        os.fsync(opened)
+    assert time.monotonic() - began < 10
     assert not works(fixed)
     wait_until(lambda: not os.access(fixed.path / "kept", os.R_OK), "its leases have ended", 5)
     writer.stop()
@@ -213,12 +224,23 @@ def test_revocation_cuts_a_mount_unless_its_token_file_was_replaced(
 
 
 @pytest.mark.long
+def test_a_snapshot_can_be_mounted_remotely(node: Machine, mount: Mount) -> None:
+    arguments = (node.address, "--token", add_user(node, "historian")["token"])
+    live = mount(*arguments)
+    (live.path / "versioned").write_text("old")
+    node.ask("snapshot create", "before")
+    (live.path / "versioned").write_text("new")
+    assert (mount(*arguments, "-o", "snapshot=before").path / "versioned").read_text() == "old"
+
+
+@pytest.mark.long
 def test_expiry_cuts_a_mount(node: Machine, mount: Mount) -> None:
     remote = mount(node.address, "--token", add_user(node, "brief", "mount", "--expires", "5s")["token"])
     wait_until(lambda: "credential has expired" in remote.log, "it is cut off", 10)
     assert not works(remote)
 
 
+@pytest.mark.long
 def test_a_mount_outlives_its_certificate_and_its_ca(node: Machine, mount: Mount) -> None:
     assert node.clock is not None
     token = add_user(node, "lasting")["token"]
@@ -249,6 +271,7 @@ def test_fstab(node: Machine, tmp_path: Path) -> None:
         durably(path / "by-fstab")
     finally:
         umount(path)
+        shutil.rmtree(log_directory(path))
 
 
 def is_locked(path: Path) -> bool:
@@ -309,3 +332,56 @@ def test_a_mount_moves_to_another_node_and_loses_nothing(three: Cluster, mount: 
     wait_until(lambda: not is_locked(other / "locked"), "the lock is released")
     wait_until(lambda: not any(one.values()["orphans.waiting"] for one in nodes), "the unlinked file is deleted", 30)
     dwfs("umount", remote.path)
+
+
+@pytest.fixture
+def apart(clusters: Callable[[], Cluster]) -> Cluster:
+    cluster = clusters()
+    cluster.networks = Networks()
+    cluster.networks.begin()
+    cluster.begin(3)
+    return cluster
+
+
+@pytest.mark.long
+@pytest.mark.skipif(not can_make_networks(), reason="needs network namespaces, and root for them")
+def test_a_mount_leaves_a_node_that_is_cut_off_from_its_cluster(apart: Cluster, mount: Mount) -> None:
+    """The node still reaches the mount. It returns after its grace period, and must not close the session."""
+    nodes, networks = apart.machines, apart.networks
+    assert networks is not None
+    token = add_user(nodes[0], "host")["token"]
+    remote = mount(",".join(one.address for one in nodes), "--token", token, network=networks.add()[0])
+    writer, content = Writer(remote.path / "w"), os.urandom(8 * MIB)
+    writer.start()
+    number = nodes.index(serving(nodes, remote)) + 1
+    ways = [pair for one in (1, 2, 3) if one != number for pair in ((one, number), (number, one))]
+    for way in ways:
+        networks.drop(*way)
+    assert timed(lambda: durably(remote.path / "large", content)) < 20
+    writer.stop()
+    time.sleep(65)
+    for way in ways:
+        networks.deliver(*way)
+    other = nodes[number - 1].mount()
+    time.sleep(6)  # its queued operations are resent
+    assert works(remote)
+    assert not writer.errors
+    check_history(writer, other)
+    assert (other / "large").read_bytes() == content
+
+
+@pytest.mark.long
+def test_a_mount_leaves_a_node_that_is_removed(three: Cluster, mount: Mount) -> None:
+    last = three.grow()
+    three.wait_for_voters(3)
+    first = three.machines[0]
+    remote = mount(f"{last.address},{first.address}", "--token", add_user(first, "host")["token"])
+    assert serving(three.machines, remote) is last
+    writer = Writer(remote.path / "w")
+    writer.start()
+    first.ask("node remove", last.name, "--yes", "--force")
+    wait_until(lambda: serving(three.machines, remote) is first, "it has moved")
+    assert works(remote)
+    writer.stop()
+    assert not writer.errors
+    check_history(writer, remote.path)

@@ -9,11 +9,13 @@ import msgspec
 import pytest
 
 from dwd.cli.admin_client import open_admin
+from dwd.codec.frame import encode_header
+from dwd.host.unix_socket import connect
 from dwd.model.identity import Identity, Role
 from dwd.wire.admin import users
 from dwd.wire.admin.command import AnyAdminCommand, Request
 from dwd.wire.admin.metrics import METRICS_SHOW, MetricsShowRequest
-from dwd.wire.admin.protocol import Call, Failed, encode_call
+from dwd.wire.admin.protocol import SOCKET_NAME, Call, Failed, encode_call
 from dwd.wire.admin.registry import STATUS, VERBS, StatusRequest
 from dwd.wire.admin.users import CREDENTIAL_CACHE_S, CREDENTIAL_LOOKUP, CredentialRequest, UserAddRequest
 from tests.integration.daemon import Daemon, dwd, wait_until
@@ -156,3 +158,11 @@ def test_an_unknown_user_does_not_act_as_the_owner(daemon: Daemon, name: str) ->
 def test_a_daemon_without_users_cannot_decode_a_delegated_call() -> None:
     with pytest.raises(msgspec.ValidationError):
         msgspec.msgpack.decode(encode_call(STATUS, StatusRequest(), user="ann"), type=Call)
+
+
+def test_malformed_calls_are_counted(daemon: Daemon) -> None:
+    before = rejected(daemon)["malformed"]
+    with connect(daemon.data, SOCKET_NAME, 10) as raw:
+        raw.sendall(encode_header(1, 1, 0) + b"x")
+        assert raw.recv(4096)
+    assert rejected(daemon)["malformed"] == before + 1

@@ -25,6 +25,8 @@ _ELSEWHERE: Final = {
     "dwfs.client.autostart.EmbeddedDaemon.start": "the output of our own dwd serve",
     "dwd.cli.main._schedule_add": "converts a request that was already validated",
     "dwd.metadata.documents.Documents.all": "rows of the state store, which has checksums",
+    "dwd.codec.access_token.new_access_key": "bytes of our own encoder, into text",
+    "dwfs.client.tls_relay._Relay._receive": "a length from an authenticated node, which only counts bytes",
     "dwd.model.escaping._meant": "a part of read_name",
     "dwd.host.mountinfo._parse": "the kernel's, with names of anybody: tests/mount/test_shown.py",
     "dwd.host.mountinfo.parse_mounts": "mountinfo._parse for each line",

@@ -52,6 +52,7 @@ def test_each_scenario_has_a_valid_runbook(scenario):
         ("run = 'status'\nfield = 'healing.colour'\nequals = 1", "no field colour"),
         ("run = 'status'\nfield = 'state'", "a condition needs"),
         ("run = 'status'\nequal = 1", "unknown field"),
+        ("run = 'user add ann --uid 1'\nshow = ['token']", "secret"),
         ("run = 'token create'\nshow = ['token']", "secret"),
     ],
 )

@@ -58,3 +58,16 @@ def test_a_mount_by_root_is_for_every_user() -> None:
 def test_the_source_is_the_data_folder() -> None:
     """A comma in it would end the option."""
     assert "fsname=/a\\,b" in parse_options([], is_root=False).for_fuse(Path("/a,b"))
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"), [("/a//b/./", b"a/b"), ("/", b""), ("..a=b", b"..a=b"), ("caf\udce9", b"caf\xe9")]
+)
+def test_subdir_is_normalized(text: str, expected: bytes) -> None:
+    assert parse_options([f"subdir={text}"], is_root=False).subdir == expected
+
+
+@pytest.mark.parametrize("word", ["subdir", "subdir=", "subdir=..", "subdir=a/../b", "subdir=a\0", "token_file=t"])
+def test_an_invalid_path_is_refused(word: str) -> None:
+    with pytest.raises(BadConfig, match=word.partition("=")[0]):
+        parse_options([word], is_root=False)

@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 from typing import cast
+from unittest.mock import AsyncMock, Mock
 
 import attrs
 import pytest
@@ -18,12 +19,13 @@ from dwd.files.orphans import OrphanTracker
 from dwd.files.space import SpaceTracker
 from dwd.host.wall_clock import SystemClock
 from dwd.metadata.metadata import Metadata
-from dwd.model.ids import ROOT, InodeNumber, NodeId, SessionId, VolumeId
+from dwd.model.errors import VolumeMismatch
+from dwd.model.ids import ROOT, InodeNumber, NodeId, RequestNumber, SessionId, VolumeId
 from dwd.model.limits import WELCOME_PROBLEM_CHARACTERS_MAX, WELCOME_PROBLEMS_MAX
 from dwd.statemachine.geo.realms import next_realm
-from dwd.statemachine.schema.commands import OpenSession, Unlink
+from dwd.statemachine.schema.commands import CloseSession, OpenSession, Unlink
 from dwd.statemachine.schema.region_commands import CreateRegionGroup, PutRealm
-from dwd.wire.messages import Orphaned, Push
+from dwd.wire.messages import PROTOCOL_VERSION, Hello, Orphaned, Push
 from tests.unit.fixtures.fakes import DirectMetadata
 from tests.unit.statemachine.volume import Volume
 
@@ -51,14 +53,14 @@ class Place:
     def __init__(self, volume: Volume, node: NodeId = TWO) -> None:
         self.volume = volume
         self.let_go: list[InodeNumber] = []
-        metadata = cast("Metadata", DirectMetadata(volume))
+        self.metadata = metadata = cast("Metadata", DirectMetadata(volume))
         self.orphans = OrphanTracker(metadata, self._tell)
         part = NodeRole(node, lambda: False, lambda: False)
         self.mounts = Mounts(
             VolumeId(bytes(16)),
             metadata,
             self.orphans,
-            cast("SpaceTracker", None),
+            cast("SpaceTracker", Mock()),
             MountMetricsAggregator(SystemClock(), 5.0),
             part,
         )
@@ -159,3 +161,41 @@ def test_borders_of_realms_end_caching() -> None:
     ours = volume.state.volume.region
     volume.do(PutRealm(next_realm(volume.state), directory.number, ours, 1))
     assert not _is_all_ours(volume.state)
+
+
+_RESUMING = Hello(PROTOCOL_VERSION, ELSEWHERE, "/mnt", RequestNumber(9), ())
+
+
+async def test_a_session_that_moves_here_holds_released_orphans(monkeypatch: pytest.MonkeyPatch) -> None:
+    place = Place(_volume({ELSEWHERE: ONE}))
+    monkeypatch.setattr(place.metadata, "refresh", AsyncMock(), raising=False)
+    monkeypatch.setattr(place.metadata, "epoch", 1, raising=False)
+    place.mounts.load()
+    number = place.volume.make(b"open").number
+    place.unlink(b"open")
+    _, welcome = await place.mounts.hello(Connection(), _RESUMING, is_remote=True)
+    assert welcome.orphans == (number,)
+    await place.orphans._tell_all()
+    assert place.let_go == []
+
+    done = place.volume.do(OpenSession(ELSEWHERE, "/mnt", ONE))
+    place.watching.applied(place.volume.log[-1], done)
+    await place.orphans._tell_all()
+    assert (place.mounts.all(), place.let_go) == ([], [number])
+
+
+async def test_a_session_that_expires_while_it_moves_is_not_revived(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Its outcomes are gone, so resent requests would be applied twice."""
+    place = Place(_volume({ELSEWHERE: ONE}))
+    perform = place.metadata.perform
+
+    async def after_expiry(operation: OpenSession | CloseSession) -> object:
+        place.volume.do(CloseSession(ELSEWHERE))
+        return await perform(operation)
+
+    monkeypatch.setattr(place.metadata, "refresh", AsyncMock(), raising=False)
+    monkeypatch.setattr(place.metadata, "perform", after_expiry)
+    place.mounts.load()
+    with pytest.raises(VolumeMismatch):
+        await place.mounts.hello(Connection(), _RESUMING, is_remote=True)
+    assert not list(place.volume.state.sessions())

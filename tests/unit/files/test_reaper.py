@@ -105,3 +105,19 @@ async def test_a_file_of_many_parts_gives_way_to_syncs_for_a_while(autojump_cloc
             await trio.sleep(11)
             assert number not in orphans.left
         nursery.cancel_scope.cancel()
+
+
+async def test_a_release_does_not_cover_a_session_that_arrives_later(autojump_clock: trio.testing.MockClock) -> None:
+    """The session that holds the orphan moves from node 1 to node 2, which has already released it."""
+    orphans, holding = Orphans(), {ONE, TWO}
+    reaper = Reaper(cast("Metadata", orphans), lambda: holding)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(_after, reaper, 10)
+        await trio.sleep(1)
+        reaper.let_go(TWO, [ORPHAN])
+        reaper.withdraw(TWO)
+        holding.remove(ONE)
+        await trio.sleep(3)
+        assert ORPHAN in orphans.left
+        reaper.let_go(TWO, [ORPHAN])
+    assert ORPHAN not in orphans.left

@@ -56,6 +56,7 @@ class Daemon:
     path: Path
     volume: VolumeId = _VOLUME
     answers: bool = True
+    has_expired: bool = False
     reply: Callable[[wire.Request], wire.Reply] = lambda request: wire.Changed(Done(value=1))
     asked: list[wire.Request] = attrs.field(factory=list)
     payloads: list[bytes] = attrs.field(factory=list)
@@ -88,7 +89,9 @@ class Daemon:
                     request = wire.decode_request(frame.body)
                     self.asked.append(request)
                     self.payloads.append(bytes(frame.payload[: frame.payload_length]))
-                    if isinstance(request, wire.Hello):
+                    if isinstance(request, wire.Hello) and self.has_expired:
+                        await self.send(wire.Failed("volume-mismatch", 0, "its session has expired"))
+                    elif isinstance(request, wire.Hello):
                         await self.send(wire.Welcome(wire.PROTOCOL_VERSION, self.volume, Epoch(1), True, (), 1))
                     elif self.answers:
                         await self.send(self.reply(request), frame.correlation)
@@ -332,6 +335,16 @@ async def test_another_volume_is_not_taken_for_ours(tmp_path: Path) -> None:
         await _until(lambda: len(got) == 1)
         assert "a different volume" in str(got[0])
         assert len(world.daemon.mutations()) == 1
+
+
+async def test_calls_fail_promptly_once_the_session_has_expired(tmp_path: Path) -> None:
+    async with connected(tmp_path / "s", bound=60) as world:
+        world.daemon.has_expired = True
+        await world.daemon.lose()
+        with trio.fail_after(10):
+            for _ in range(2):
+                with pytest.raises(DwError, match="session has expired"):
+                    await world.client.mutate(_operation(b"a"))
 
 
 async def test_without_a_daemon_the_first_connection_fails(tmp_path: Path) -> None:

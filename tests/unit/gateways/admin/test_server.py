@@ -2,7 +2,7 @@
 
 import os
 import socket
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import NoReturn
@@ -19,6 +19,7 @@ from dwd.gateways.admin import server
 from dwd.gateways.admin.server import AdminGateway, BoundAdminCommand, ShowProgress, serve_verb
 from dwd.model.credentials import Peer
 from dwd.model.errors import BrickFault, DataBusy
+from dwd.model.identity import Role
 from dwd.net.unix_listener import open_listener, peer_of
 from dwd.runtime.stall_timeout import PATIENCE_S, StallTimeout
 from dwd.wire.admin.protocol import (
@@ -90,7 +91,11 @@ class Node:
 
 @asynccontextmanager
 async def running(
-    folder: Path, *, owner_uid: int = -1, peer: Callable[[trio.SocketStream], Peer] = peer_of
+    folder: Path,
+    *,
+    owner_uid: int = -1,
+    peer: Callable[[trio.SocketStream], Peer] = peer_of,
+    role_of: Callable[[str], Awaitable[Role]] | None = None,
 ) -> AsyncIterator[Node]:
     """A node whose gateway runs."""
     node = Node(folder, [], trio.Event(), trio.Event())
@@ -101,6 +106,7 @@ async def running(
         audit=node.audit.append,
         wall_clock_ns=lambda: 42,
         patience=StallTimeout(lambda: node.stalled),
+        role_of=role_of,
     )
     async with open_listener(folder, SOCKET) as listener, trio.open_nursery() as nursery:
         nursery.start_soon(gateway.run, listener)
@@ -423,3 +429,15 @@ async def test_changes_that_nobody_waits_for_are_bounded(
         node.wait.set()
         await trio.testing.wait_all_tasks_blocked()
         assert [record.outcome for record in node.audit[4:]] == ["ok", "ok"]
+
+
+async def test_only_the_owner_can_delegate(tmp_path: Path) -> None:
+    """An observer cannot borrow an administrator's role, or put a name into the audit log."""
+
+    async def role_of(_: str) -> Role:
+        return Role.ADMIN
+
+    async with running(tmp_path, peer=lambda _: Peer(1, 1234, 1), role_of=role_of) as node, calling(tmp_path) as client:
+        await client.send(1, encode_call(STATISTICS, StatisticsRequest(), user="admin"))
+        await client.answers(1)
+    assert [(record.outcome, record.user) for record in node.audit] == [("not-permitted", "")]

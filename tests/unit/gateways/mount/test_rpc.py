@@ -117,7 +117,7 @@ class Services:
         self.reading -= 1
         return [b"x"]
 
-    async def hello(self, *_: object) -> tuple[Mount, wire.Welcome]:
+    async def hello(self, *_: object, **__: object) -> tuple[Mount, wire.Welcome]:
         """Let everybody in."""
         return Mount(SESSION, "/mnt"), WELCOME
 
