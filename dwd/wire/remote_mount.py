@@ -6,8 +6,8 @@ A connection has one of two purposes, which its first frame selects:
 - Mounting, with the certificate from Enrolled: Attach and Attached. The client then sends the bytes of the mount
   protocol as they are. The node sends them in chunks, each after a CHUNK header; an empty chunk is a heartbeat.
 
-Any request may be answered with PeerFailed. Tags and field order are part of the wire format, and the tags differ from
-those of the peer protocol.
+Any request may be answered with Rejected. Tags and field order are part of the wire format, and the other tags differ
+from those of the peer protocol.
 """
 
 import hashlib
@@ -20,7 +20,6 @@ import msgspec
 from dwd.codec.undecodable import UNDECODABLE
 from dwd.model.errors import BadRequest
 from dwd.model.units import KIB
-from dwd.wire.peer_messages import PeerFailed
 
 REMOTE_PROTOCOL: Final = 1
 MESSAGE_BYTES_MAX: Final = 16 * KIB
@@ -68,8 +67,16 @@ class Attached(msgspec.Struct, frozen=True, array_like=True, tag=212):
     """The credential is valid. The node sends nothing more until the client does."""
 
 
+class Rejected(msgspec.Struct, frozen=True, array_like=True, tag=33):
+    """The peer protocol's PeerFailed, which a node without client-only mounts sends too."""
+
+    code: str
+    number: int
+    message: str
+
+
 RemoteRequest: TypeAlias = Challenge | Enroll | Attach
-RemoteReply: TypeAlias = Proof | Enrolled | Attached | PeerFailed
+RemoteReply: TypeAlias = Proof | Enrolled | Attached | Rejected
 
 _request_decoder: Final[msgspec.msgpack.Decoder[RemoteRequest]] = msgspec.msgpack.Decoder(RemoteRequest)
 _reply_decoder: Final[msgspec.msgpack.Decoder[RemoteReply]] = msgspec.msgpack.Decoder(RemoteReply)

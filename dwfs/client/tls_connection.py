@@ -15,12 +15,18 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 
 from dwd.codec.frame import Frame, FrameReader, encode_header
 from dwd.model.cluster import Address
-from dwd.model.errors import BadRequest
-from dwd.wire.failures import revived
-from dwd.wire.peer_messages import PeerFailed
-from dwd.wire.remote_mount import MESSAGE_BYTES_MAX, Enrolled, RemoteRequest, decode_remote_reply, encode_remote
+from dwd.model.errors import BadRequest, Fault, NotPermitted, NotTrusted, Unauthenticated
+from dwd.wire.remote_mount import (
+    MESSAGE_BYTES_MAX,
+    Enrolled,
+    Rejected,
+    RemoteRequest,
+    decode_remote_reply,
+    encode_remote,
+)
 
 _ANSWER_S_MAX: Final = 8.0  # for each of connecting, the TLS handshake and a request
+_REFUSALS: Final = {kind.code: kind for kind in (BadRequest, NotPermitted, NotTrusted, Unauthenticated)}
 
 _T = TypeVar("_T")
 
@@ -92,8 +98,8 @@ async def ask(secured: ssl.SSLSocket, request: RemoteRequest, expected: type[_T]
                 raise ConnectionResetError("the node closed the connection")
             frames = reader.received(count)
     reply = decode_remote_reply(frames[0].body)
-    if isinstance(reply, PeerFailed):
-        raise revived(reply)
+    if isinstance(reply, Rejected):
+        raise _REFUSALS.get(reply.code, Fault)(reply.message)
     if not isinstance(reply, expected):
         raise BadRequest(f"unexpected reply: {type(reply).__name__}")
     return reply
