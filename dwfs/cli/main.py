@@ -225,25 +225,23 @@ def _run(words: Sequence[str]) -> int:
     parsed = parser.parse_args(words)
     if parsed.command == COMPLETION:
         print_completion(parser, parsed)
-        return OK
-    if parsed.command == "mount":
+    elif parsed.command == "mount":
         return _mount(parsed)
-    if parsed.command == "gateway":
+    elif parsed.command == "gateway":
         gateway.serve(parsed, partial(_show, as_json=parsed.json))
-        return OK
-    if parsed.command == "umount":
+    elif parsed.command == "umount":
         mountpoint = absolute(parsed.mountpoint)
         unmount(mountpoint, lazy=parsed.lazy)
         _show(_Unmounted(_shown(mountpoint)), "", as_json=parsed.json)
-        return OK
-    if parsed.command == "why-slow":
+    elif parsed.command == "why-slow":
         answer = why_slow(subject_of(parsed.where), parse_duration(parsed.last))
         _show(answer, "\n".join(lines_of(answer)), as_json=parsed.json)
         return FOUND if answer.slow else OK
-    if parsed.command == "top":
+    elif parsed.command == "top":
         return _top(mounts_of(parsed.path), as_json=parsed.json)
-    version = program_version()
-    _show(_Version(version), f"dwfs {version}", as_json=parsed.json)
+    else:
+        version = program_version()
+        _show(_Version(version), f"dwfs {version}", as_json=parsed.json)
     return OK
 
 

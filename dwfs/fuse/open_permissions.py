@@ -7,7 +7,6 @@ creator may open whatever its mode.
 import errno
 import os
 import stat
-from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
@@ -16,7 +15,7 @@ import pyfuse3
 from dwd.host.procfs import overrides_permissions, supplementary_groups
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.inode import Inode
-from dwd.statemachine.namespace.acl import Acl
+from dwd.statemachine.namespace.acl import Acl, permits
 
 _PROTECTED_REGULAR: Final = Path("/proc/sys/fs/protected_regular")
 _WANTED: Final = {os.O_RDONLY: os.R_OK, os.O_WRONLY: os.W_OK}
@@ -40,15 +39,6 @@ def check_open(inode: Inode, acl: Acl | None, directory: Inode, flags: int, call
         raise NamespaceRefusal(errno.EACCES)
     if flags & os.O_NOATIME and not (is_privileged or caller.uid == inode.uid):
         raise NamespaceRefusal(errno.EPERM)
-
-
-def permits(inode: Inode, acl: Acl | None, uid: int, is_member: Callable[[int], bool], wanted: int) -> bool:
-    """Return whether an inode's mode and access ACL grant the permission bits `wanted` to a user."""
-    if uid == inode.uid:
-        return inode.mode >> 6 & wanted == wanted
-    if acl is not None and inode.mode & stat.S_IRWXG:
-        return acl.permits(inode.gid, uid, is_member, wanted)
-    return (inode.mode >> 3 if is_member(inode.gid) else inode.mode) & wanted == wanted
 
 
 def _is_protected(inode: Inode, directory: Inode, uid: int) -> bool:

@@ -22,6 +22,7 @@ from dwd.model.inode import Inode
 from dwd.model.limits import DIRECTORY_PAGE_ENTRIES_MAX
 from dwd.model.units import MIB
 from dwd.model.validation import PATH_DEPTH_MAX, InvalidInput, Reason, VolumePath
+from dwd.statemachine.namespace.acl import permits
 from dwd.statemachine.schema.commands import MakeNode, Rename
 from dwd.statemachine.schema.file_commands import ReplaceEntry
 from dwd.wire.messages import Entries, Found, GetXattr, Lookup, Read, ReadDirectory, Reply, Request, Value
@@ -30,7 +31,7 @@ from dwfs.client.client import Client
 from dwfs.client.replies import expect
 from dwfs.engine.assembly import Engine
 from dwfs.engine.metrics import Traffic
-from dwfs.gateway.core.permissions import may_follow, permits, sticky_bit_permits
+from dwfs.gateway.core.permissions import may_follow, sticky_bit_permits
 
 UMASK: Final = 0o022
 _SYMLINKS_MAX: Final = 40  # per path, as on Linux

@@ -24,6 +24,7 @@ from tests.conformance.outcomes import NotOutcomes, Outcomes, open_outcomes
 from tests.conformance.pjdfstest import run_pjdfstest
 from tests.conformance.record import section, write
 from tests.conformance.results import Result
+from tests.conformance.s3_tests import run_s3_tests
 from tests.conformance.suites import Suite, Task, run_dbench, run_fio, run_fsstress, run_fsx, run_ltp, run_stress_ng
 from tests.conformance.xfstests import run_xfstests
 from tests.mount.volume import ROOT, Volume
@@ -38,6 +39,11 @@ SUITES: Final[Mapping[str, Suite]] = {
     "xfstests": Suite(("check", "ltp/fsx"), _XFSTESTS, run_xfstests),
     "ltp": Suite(
         ("runtest/fs", "testcases/bin"), "ltp: make autotools; ./configure --prefix=DIR; make; make install", run_ltp
+    ),
+    "s3-tests": Suite(
+        ("s3tests", ".venv/bin/python"),
+        "s3-tests: python3 -m venv .venv; .venv/bin/pip install -r requirements.txt pytest-timeout",
+        run_s3_tests,
     ),
     "stress-ng": Suite((), "apt-get install stress-ng", run_stress_ng),
     "dbench": Suite((), "apt-get install dbench", run_dbench),
@@ -108,7 +114,7 @@ def run_on_fresh_mount(suite: Suite, folder: Path, options: argparse.Namespace, 
         scratch = root / "scratch"
         scratch.mkdir()
         task = Task(place, folder, scratch, tuple(options.only), options.seconds, options.seed, _say, outcomes)
-        result = suite.run(task)
+        result = suite.run(attrs.evolve(task, data=volume.data))
         report = volume.ask("fsck", check=False)
         if report.get("findings_total") != 0:
             findings.append(f"fsck: {json.dumps(report)}")
@@ -133,7 +139,7 @@ def run_on_cluster(suite: Suite, folder: Path, options: argparse.Namespace, outc
         scratch.mkdir()
         place = follower.mount("-o", "allow_other")
         task = Task(place, folder, scratch, tuple(options.only), options.seconds, options.seed, _say, outcomes)
-        result = suite.run(task)
+        result = suite.run(attrs.evolve(task, data=follower.data))
         report = follower.ask("fsck", check=False)
         if report.get("findings_total") != 0:
             findings.append(f"fsck: {json.dumps(report)}")

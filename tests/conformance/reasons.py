@@ -13,6 +13,8 @@ _REASONS: Final[tuple[tuple[re.Pattern[str], str], ...]] = tuple(
     (re.compile(pattern), why)
     for pattern, why in (
         (r"uses (chflags|O_SHLOCK|prependacl)", "Linux has no chflags(2), no O_SHLOCK and no NFSv4 ACLs"),
+        (r"answers NotImplemented", "the gateway does not implement this part of S3"),
+        (r"skipped by s3-tests", "needs a storage class, a key service or an extension of Ceph"),
         (r"uses EROFS rename", "between two mounts Linux says EXDEV before it looks whether one is read-only"),
         (r"--pathological", "stress-ng leaves it out, for it may hang the machine"),
         (r"uses birthtime|creation time", "birth times need FUSE_STATX, for which pyfuse3 has no handler"),

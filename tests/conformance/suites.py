@@ -48,6 +48,7 @@ class Task:
     seed: int
     say: Callable[[str], None]
     outcomes: Outcomes  # of the suite that can go on with a run: xfstests
+    data: Path | None = None  # the data directory of the mount's daemon
 
 
 @attrs.frozen

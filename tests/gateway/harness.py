@@ -39,7 +39,7 @@ class User:
     secret_key: str
 
 
-def add_user(data, name, uid, *options):
+def add_user(data: Path, name: str, uid: int, *options: object) -> User:
     report = asked(data, "user add", name, "--uid", uid, *options)
     return User(name, uid, report["token"], report["access_key"], report["secret_key"])
 
@@ -63,7 +63,7 @@ def url_of(path):
 class Gateway:
     """One `dwfs gateway` process."""
 
-    def __init__(self, data, log, *options, ports=None, ca=None):
+    def __init__(self, data: Path, log: Path, *options: object, ports=None, ca=None) -> None:
         self.data, self.log, self.ca = Path(data), Path(log), ca
         self.port, self.s3_port = self.ports = ports or (free_port(), free_port())
         scheme = "https" if ca else "http"

@@ -105,7 +105,8 @@ def reference():
         os.removexattr(directory, "system.posix_acl_default")
     except OSError as error:
         directory.rmdir()
-        assert error.errno == errno.EOPNOTSUPP
+        if error.errno != errno.EOPNOTSUPP:
+            raise
         pytest.skip("the temporary directory does not support ACLs")
     yield directory / "tree"
     shutil.rmtree(directory)

@@ -7,6 +7,7 @@ Layout: version 2 (u32), then entries of tag (u16), permissions (u16), id (u32),
 """
 
 import errno
+import stat
 import struct
 from collections.abc import Callable
 from typing import Final
@@ -14,6 +15,7 @@ from typing import Final
 import attrs
 
 from dwd.model.errors import NamespaceRefusal
+from dwd.model.inode import Inode
 
 ACCESS: Final = b"system.posix_acl_access"
 DEFAULT: Final = b"system.posix_acl_default"
@@ -102,3 +104,12 @@ def decode_acl(raw: bytes) -> Acl | None:
 def encode_acl(acl: Acl) -> bytes:
     """Encode an ACL in the kernel's format."""
     return _VERSION + b"".join(_ENTRY.pack(e.tag, e.permissions, e.id) for e in acl.entries)
+
+
+def permits(inode: Inode, acl: Acl | None, uid: int, is_member: Callable[[int], bool], wanted: int) -> bool:
+    """Return whether an inode's mode and access ACL grant the permission bits `wanted` to a user."""
+    if uid == inode.uid:
+        return inode.mode >> 6 & wanted == wanted
+    if acl is not None and inode.mode & stat.S_IRWXG:
+        return acl.permits(inode.gid, uid, is_member, wanted)
+    return (inode.mode >> 3 if is_member(inode.gid) else inode.mode) & wanted == wanted

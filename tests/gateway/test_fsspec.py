@@ -1,0 +1,138 @@
+"""The fsspec driver: fsspec's own test suite, its guarantees beyond that, and pandas and Dask."""
+
+import os
+
+import fsspec
+import pytest
+from fsspec.tests import abstract
+
+from dwfs.sdk import PreconditionFailed
+from tests.harness.ports import free_port
+
+
+@pytest.fixture
+def options(site):
+    return {"endpoint": site.gateway.url, "token": site.alice.token}
+
+
+@pytest.fixture
+def fs(options):
+    return fsspec.filesystem("dwfs", **options)
+
+
+class TestAbstract(
+    abstract.AbstractFixtures,
+    abstract.AbstractCopyTests,
+    abstract.AbstractGetTests,
+    abstract.AbstractPutTests,
+    abstract.AbstractOpenTests,
+    abstract.AbstractPipeTests,
+):
+    @pytest.fixture
+    def fs(self, options):
+        return fsspec.filesystem("dwfs", **options)
+
+    @pytest.fixture
+    def fs_path(self, home):
+        return f"/{home.name}"
+
+
+def test_a_large_file_is_written_appended_to_and_read_in_ranges(fs, home):
+    data, path = os.urandom(40 << 20), f"dwfs://{home.name}/d/f"
+    with fs.open(path, "wb") as file:
+        for start in range(0, len(data), 1 << 20):
+            file.write(data[start : start + (1 << 20)])
+        assert not fs.exists(path)
+    with fs.open(path, "ab") as file:
+        file.write(b"tail")
+    assert (home / "d/f").read_bytes() == data + b"tail"
+    with fs.open(path) as file:
+        file.seek(30 << 20)
+        assert file.read(100) == data[30 << 20 :][:100]
+    assert (fs.cat_file(path, -4), fs.cat_file(path, -6, -4)) == (b"tail", data[-2:])
+
+
+def test_a_failed_writer_or_transaction_keeps_the_old_file(fs, home):
+    def write_and_fail():
+        with fs.open(path, "wb") as file:
+            file.write(bytes(6 << 20))
+            raise RuntimeError
+
+    def commit_and_fail():
+        with fs.transaction:
+            fs.pipe_file(path, b"new")
+            raise RuntimeError
+
+    fs.pipe_file(path := f"{home.name}/f", b"old")
+    for call in (write_and_fail, commit_and_fail):
+        with pytest.raises(RuntimeError):
+            call()
+        assert (home / "f").read_bytes() == b"old"
+    with fs.transaction:
+        fs.pipe_file(path, b"new")
+        assert fs.cat_file(path) == b"old"
+    assert fs.cat_file(path) == b"new"
+
+
+def test_a_reader_never_mixes_two_versions(fs, home):
+    (home / "f").write_bytes(b"a" * 100)
+    with fs.open(f"{home.name}/f", cache_type="none") as file:
+        assert file.read(1) == b"a"
+        (home / "f").write_bytes(b"b" * 100)
+        with pytest.raises(PreconditionFailed):
+            file.read(1)
+
+
+def test_moves_rename_and_removal_does_not_follow_links(fs, home):
+    top = f"/{home.name}"
+    fs.pipe({f"{top}/kept/f": b"kept", f"{top}/a/g": b"g"})
+    (home / "a/link").symlink_to("../kept")
+    inode = (home / "a/g").stat().st_ino
+    fs.mv(f"{top}/a", f"{top}/b", recursive=True)
+    assert (home / "b/g").stat().st_ino == inode
+    assert fs.find(f"{top}/b") == [f"{top}/b/g", f"{top}/b/link/f"]
+    fs.rm(f"{top}/b", recursive=True)
+    assert fs.find(top) == [f"{top}/kept/f"]
+
+
+def test_a_failed_request_is_not_an_empty_directory(fs, site, home):
+    (home / "private").mkdir(0o700)
+    with pytest.raises(PermissionError):
+        fs.find(home.name)
+    revoked = fsspec.filesystem("dwfs", endpoint=site.gateway.url, token="revoked")
+    for call in (revoked.exists, revoked.isdir, revoked.isfile, revoked.find, revoked.glob):
+        with pytest.raises(PermissionError):
+            call(home.name)
+    with pytest.raises(ConnectionError):
+        fsspec.filesystem("dwfs", endpoint=f"http://127.0.0.1:{free_port()}", token="token").find(home.name)
+
+
+def _sales():
+    import pandas as pd  # noqa: PLC0415  slow to import
+
+    return pd.DataFrame({"id": range(3000), "year": [2024, 2025, 2026] * 1000, "amount": [0.5, 1.5] * 1500})
+
+
+def test_pandas_writes_and_reads_partitioned_parquet(options, home):
+    import pandas as pd  # noqa: PLC0415
+
+    url = f"dwfs://{home.name}/sales"
+    _sales().to_parquet(url, partition_cols=["year"], storage_options=options)
+    assert sorted(one.name for one in (home / "sales").iterdir()) == ["year=2024", "year=2025", "year=2026"]
+    for read in (pd.read_parquet(url, storage_options=options), pd.read_parquet(home / "sales")):
+        ordered = read.astype({"year": int}).sort_values("id", ignore_index=True)
+        pd.testing.assert_frame_equal(ordered, _sales(), check_like=True)
+
+
+def test_a_dask_cluster_writes_and_reads_partitioned_parquet(options, home):
+    import dask.dataframe as dd  # noqa: PLC0415
+    from distributed import Client, LocalCluster  # noqa: PLC0415
+
+    url = f"dwfs://{home.name}/sales"
+    cluster = LocalCluster(n_workers=2, threads_per_worker=1, host="127.0.0.1", dashboard_address=None)
+    with cluster, Client(cluster):
+        dd.from_pandas(_sales(), npartitions=4).to_parquet(url, partition_on=["year"], storage_options=options)
+        read = dd.read_parquet(url, storage_options=options)
+        totals = read.groupby("year", observed=True).amount.sum().compute()
+    assert len(list((home / "sales").glob("year=*/*.parquet"))) == 12
+    assert totals.to_dict() == _sales().groupby("year").amount.sum().to_dict()

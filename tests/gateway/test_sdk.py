@@ -1,0 +1,143 @@
+"""The Python client against a real gateway."""
+
+import errno
+import io
+import multiprocessing
+import os
+import pickle
+import subprocess
+import sys
+
+import pytest
+
+from dwfs.sdk import Client, GatewayError, PreconditionFailed
+from tests.gateway.harness import self_signed
+from tests.harness.ports import free_port
+
+
+@pytest.fixture
+def client(site):
+    with Client(site.gateway.url, site.alice.token) as made:
+        yield made
+
+
+def test_files_round_trip_and_the_mount_sees_them(client, home):
+    data, path = os.urandom(3 << 20), f"/{home.name}/a/b"
+    etag = client.write(path, data, parents=True, mode=0o640)
+    assert (home / "a/b").read_bytes() == client.read(path) == data
+    entry = client.stat(path)
+    assert (entry.name, entry.type, entry.size, entry.mode, entry.uid) == ("b", "file", len(data), 0o640, 1000)
+    assert entry.etag == etag
+    for start, end in ((0, 1), (5, 9), (7, 7), (len(data) - 1, None), (len(data), None), (9, 1 << 40)):
+        assert client.read(path, start, end) == data[start:end]
+    for body in (io.BytesIO(b"one"), iter([b"o", b"ne"]), bytearray(b"one")):
+        client.write(path, body)
+        assert client.read(path) == b"one"
+    client.copy(path, f"{home.name}/c")
+    client.rename(f"{home.name}/c", f"{home.name}/d")
+    client.delete(f"{home.name}/a", recursive=True)
+    assert [(one.name, one.read_bytes()) for one in home.iterdir()] == [("d", b"one")]
+
+
+def test_every_legal_name_round_trips_across_pages(client, home):
+    names = {"a b+c%41?#&=", "caf\xe9", os.fsdecode(b"\xff\n"), "...", "\\"}
+    for name in names:
+        client.write(f"{home.name}/{name}", os.fsencode(name))
+        assert (home / name).read_bytes() == os.fsencode(name)
+    for number in range(1100):
+        (home / str(number)).touch()
+    assert sorted(one.name for one in client.scandir(home.name)) == sorted(names | set(map(str, range(1100))))
+
+
+def test_errors_are_those_of_local_files(site, client, home):
+    path = f"{home.name}/f"
+    etag = client.write(path, b"1", mode=0o600)
+    for error, call in (
+        (FileNotFoundError, lambda: client.read(path + "x")),
+        (FileExistsError, lambda: client.write(path, b"2", exclusive=True)),
+        (IsADirectoryError, lambda: client.read(home.name)),
+        (IsADirectoryError, lambda: client.write(f"{home.name}/new/", b"2")),
+        (PermissionError, lambda: Client(site.gateway.url, site.bob.token).read(path)),
+        (PermissionError, lambda: Client(site.gateway.url, site.bob.token).write(path, io.BytesIO(bytes(40 << 20)))),
+        (PermissionError, lambda: Client(site.gateway.url, "wrong").exists(path)),
+        (PreconditionFailed, lambda: client.write(path, b"2", if_match='"other"')),
+        (ValueError, lambda: client.delete(f"{home.name}/x/../f")),
+        (GatewayError, lambda: Client(site.gateway.s3_url, "token").stat("/")),
+    ):
+        with pytest.raises(error):
+            call()
+    with pytest.raises(OSError, match="not empty") as raised:
+        Client(site.gateway.url, site.root.token).delete(home.name)
+    assert raised.value.errno == errno.ENOTEMPTY
+    assert client.read(path, if_match=etag) == b"1"
+
+
+def test_a_source_that_fails_leaves_the_old_file(client, home):
+    def pieces():
+        yield bytes(1 << 20)
+        raise RuntimeError("source failed")
+
+    client.write(f"{home.name}/f", b"old")
+    with pytest.raises(RuntimeError):
+        client.write(f"{home.name}/f", pieces())
+    assert client.read(f"{home.name}/f") == b"old"
+
+
+def test_an_unreachable_gateway_is_an_error_and_not_a_missing_file():
+    with pytest.raises(ConnectionError, match="refused"):
+        Client(f"http://127.0.0.1:{free_port()}", "token").exists("/")
+
+
+def test_admin_commands_and_snapshots(site, client, home):
+    path, admin = f"{home.name}/f", Client(site.gateway.url, site.root.token)
+    client.write(path, b"before")
+    admin.admin("snapshot create", name=home.name)
+    client.write(path, b"after")
+    assert (client.at_snapshot(home.name).read(path), client.read(path)) == (b"before", b"after")
+    with pytest.raises(OSError, match="snapshot cannot be changed"):
+        client.at_snapshot(home.name).write(path, b"")
+    with pytest.raises(PermissionError):
+        client.admin("snapshot rm", name=[home.name], yes=True)
+    admin.admin("snapshot rm", name=[home.name], yes=True)
+
+
+def test_copies_in_other_processes_use_their_own_connections(client, home):
+    def check(name):
+        for _ in range(50):
+            assert client.read(f"{home.name}/{name}") == name.encode()
+
+    for name in "ab":
+        client.write(f"{home.name}/{name}", name.encode())
+    child = multiprocessing.get_context("fork").Process(target=check, args=("a",))
+    child.start()
+    check("b")
+    child.join()
+    assert child.exitcode == 0
+    assert pickle.loads(pickle.dumps(client)).read(f"{home.name}/a") == b"a"
+
+
+def test_tls_and_rate_limits(site, home, gateways, tmp_path):
+    certificate, key = self_signed(tmp_path)
+    options = ("--tls-cert", certificate, "--tls-key", key, "--rate-limit", "20")
+    gateway = gateways(site.volume.data, *options, ca=certificate)
+    with pytest.raises(ConnectionError, match="CERTIFICATE_VERIFY_FAILED"):
+        Client(gateway.url, site.alice.token).stat("/")
+    client, written = Client(gateway.url, site.alice.token, ca_file=str(certificate)), 0
+    while not gateway.metric("dwfs_gateway_requests_total", status=429):
+        for _ in range(20):
+            client.write(f"{home.name}/{written}", b"x", exclusive=True)
+            written += 1
+    assert len(list(home.iterdir())) == written
+
+
+def test_the_client_and_the_driver_work_without_libfuse_and_the_daemon(site, home):
+    (home / "f").write_text("text")
+    program = f"""
+import sys
+sys.modules.update(dict.fromkeys(["pyfuse3", "dwfs.fuse", "dwd", "trio", "msgspec", "attrs"]))
+import fsspec
+with fsspec.open("dwfs://{home.name}/f", "r") as file:
+    print(file.read(), "libfuse" in open("/proc/self/maps").read())
+"""
+    environment = os.environ | {"DWFS_ENDPOINT": site.gateway.url, "DWFS_TOKEN": site.alice.token}
+    assert subprocess.check_output([sys.executable, "-c", program], env=environment, text=True) == "text False\n"
