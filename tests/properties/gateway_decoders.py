@@ -106,7 +106,7 @@ def gateway() -> list[Decoder]:
     )
     chunks = (b"5\r\nhello\r\n1\r\n!\r\n0\r\nx-amz-checksum-crc32:AAAAAA==\r\n\r\n",)
     documents = (b'<?xml version="1.0"?><Delete xmlns="n"><Object><Key>a&amp;&#13;</Key></Object></Delete>',)
-    refused = (S3Error, InvalidInput)
+    refused, unmet = (S3Error, InvalidInput), (PreconditionFailed, RangeNotSatisfiable)
     signature_functions = _named(
         "signatures", "parse_signature", "_parse_timestamp", "SignatureV2.verify", "SignatureV4.verify"
     )
@@ -116,7 +116,7 @@ def gateway() -> list[Decoder]:
         Decoder("S3 signature", _signature, refused, signatures, signature_functions),
         Decoder("aws-chunked body", _chunks(False), (S3Error,), chunks, chunk_functions),
         Decoder("signed aws-chunked body", _chunks(True), (S3Error,), (_signed_end(),), ()),
-        Decoder("HTTP conditions", _conditions, (PreconditionFailed, RangeNotSatisfiable), conditions, condition_functions),
+        Decoder("HTTP conditions", _conditions, unmet, conditions, condition_functions),
         Decoder(
             "S3 document", lambda raw: s3_xml.parse(raw, "Delete"), refused, documents, _named("s3_xml", "parse"),
             room=1 << 20,

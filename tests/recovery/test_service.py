@@ -159,10 +159,10 @@ def test_a_managed_daemon_is_left_to_its_manager(volumes, processes):
 @pytest.mark.skipif(not shutil.which("systemd-analyze"), reason="needs systemd-analyze")
 def test_the_units_are_valid(tmp_path):
     for unit in (Path(package.__file__).parent / "daemon/units").iterdir():
-        (tmp_path / unit.name).write_text(unit.read_text().replace("/opt/dwfs/current/bin/dwd", sys.executable))
+        (tmp_path / unit.name).write_text(unit.read_text().replace("/opt/dwfs/current", sys.prefix))
     done = run(
         "systemd-analyze",
         "verify",
-        *(tmp_path / name for name in ("dwd.service", "dwd@srv-v.service", "mnt-dwfs.mount")),
+        *(tmp_path / name for name in ("dwd.service", "dwd@srv-v.service", "mnt-dwfs.mount", "dwfs-gateway.service")),
     )
     assert [line for line in done.stderr.splitlines() if "dw" in line] == []

@@ -1,0 +1,16 @@
+"""The messages of client-only mounts keep their encoding."""
+
+from pathlib import Path
+
+from dwd.wire import remote_mount as wire
+
+GOLDEN = Path(__file__).parents[2] / "golden/remote_mount_messages_v1.txt"
+REQUESTS = (wire.Challenge(1, "KEY", bytes(32)), wire.Enroll("token", b"csr"), wire.Attach(1))
+REPLIES = (wire.Proof(b"digest"), wire.Enrolled(b"cert", b"cas"), wire.Attached(), wire.Rejected("code", 0, "why"))
+
+
+def test_messages_match_the_golden_file():
+    stored = [bytes.fromhex(line) for line in GOLDEN.read_text().split()]
+    assert [wire.encode_remote(message) for message in (*REQUESTS, *REPLIES)] == stored
+    assert tuple(map(wire.decode_remote_request, stored[: len(REQUESTS)])) == REQUESTS
+    assert tuple(map(wire.decode_remote_reply, stored[len(REQUESTS) :])) == REPLIES
