@@ -5,6 +5,7 @@ The files for IAM, STS, SNS and S3 Select are not run, because these are other s
 """
 
 import configparser
+import re
 import xml.etree.ElementTree as ET
 from pathlib import Path
 
@@ -25,8 +26,9 @@ def run_s3_tests(task: Task) -> Result:
     report = task.scratch / "report.xml"
     try:
         selection = ("-k", " or ".join(task.only)) if task.only else ()
-        # fails_on_aws marks the tests of behavior that Amazon S3 does not have.
-        options = ("-q", "--tb=short", "-m", "not fails_on_aws", "--timeout=120", f"--junitxml={report}", *selection)
+        # These markers denote tests that Amazon S3 or Ceph itself fails.
+        markers = "not fails_on_aws and not fails_on_rgw"
+        options = ("-q", "--tb=short", "-m", markers, "--timeout=120", f"--junitxml={report}", *selection)
         status, output = outcome(
             [task.folder / ".venv/bin/python", "-m", "pytest", *options, *_FILES],
             task.folder,
@@ -44,7 +46,8 @@ def run_s3_tests(task: Task) -> Result:
 def _write_configuration(task: Task, gateway: Gateway) -> Path:
     settings = configparser.RawConfigParser({"host": "127.0.0.1", "port": str(gateway.s3_port), "is_secure": "False"})
     settings["fixtures"] = {"bucket prefix": "test-{random}-"}
-    for uid, section in enumerate(_SECTIONS, 2000):
+    # The main user has uid 0, because the suite's cleanup has it delete every bucket that it can list.
+    for uid, section in enumerate(_SECTIONS):
         user = add_user(task.data, section.replace(" ", "-"), uid)
         settings[section] = {
             "access_key": user.access_key,
@@ -68,7 +71,7 @@ def _read_report(report: Path) -> Result:
             passed += 1
         elif problem.tag == "skipped":
             skipped[name] = "skipped by s3-tests"
-        elif "NotImplemented" in (message := problem.get("message", "")) or "501" in message.split():
+        elif "NotImplemented" in (message := problem.get("message", "")) or re.search(r"\b501\b", message):
             skipped[name] = NOT_IMPLEMENTED
         else:
             failed[name] = message.partition("\n")[0][:200]
