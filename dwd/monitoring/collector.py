@@ -212,6 +212,7 @@ class MetricsCollector:
         mounts = self.administration.mounts.all()
         connected = sum(mount.peer is not None for mount in mounts)
         yield Reading(m.MOUNTS, {("connected",): connected, ("away",): len(mounts) - connected})
+        yield _one(m.GATEWAYS, sum(mount.peer is not None and mount.label.startswith("gateway ") for mount in mounts))
         yield _one(m.MOUNTS_EXCLUSIVE, sum(mount.exclusive for mount in mounts))
         yield _one(m.LEASE_RECALLS, self.administration.mounts.recalls)
         reads = self.administration.consensus.reads

@@ -280,9 +280,10 @@ INPUT_REJECTED: Final = counter(
 )
 USERS: Final = gauge("dwfs_users", "Number of users.")
 REMOTE_MOUNTS: Final = gauge("dwfs_remote_mounts", "Client-only mounts connected to this node.")
+GATEWAYS: Final = gauge("dwfs_gateways", "REST and S3 gateways connected to this node; `dwfs_mounts` includes them.")
 
 NODE_METRICS: Final = (
-    *(INPUT_REJECTED, USERS, REMOTE_MOUNTS),
+    *(INPUT_REJECTED, USERS, REMOTE_MOUNTS, GATEWAYS),
     *(JOB_OK, JOB_SUCCEEDED, SNAPSHOTS, BACKUP_CREATED, DRILL_RPO, DRILL_RTO),
     *(QUOTA_USED_BYTES, QUOTA_LIMIT_BYTES, QUOTA_USED_INODES, QUOTA_LIMIT_INODES),
     *(BUILD_INFO, VOLUME_INFO, CLUSTER_VERSION, CLUSTER_VERSION_SUPPORTED, FILE_LOCKS, SCRAPE_SECONDS),

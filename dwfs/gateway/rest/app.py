@@ -17,6 +17,7 @@ from dwfs.gateway.rest import admin, files, openapi
 from dwfs.gateway.rest.entries import PREFIX
 from dwfs.gateway.rest.problems import error_response
 from dwfs.gateway.rest.requests import authenticate, json_response
+from dwfs.gateway.rest.ui import routes as ui
 
 _READY_S_MAX: Final = 2.0
 _FILE_METHODS: Final = ("GET", "PUT", "POST", "DELETE")
@@ -37,7 +38,7 @@ def build(backend: Backend) -> ASGIApp:
     for command in admin.COMMANDS:
         methods = ("GET", "POST") if admin.is_safe(command) else ("POST",)
         routes.append(Route(admin.path_of(command), endpoint(partial(admin.handle, command)), methods=methods))
-    router = Router(routes, redirect_slashes=False, default=no_route)
+    router = Router([*routes, *ui.routes()], redirect_slashes=False, default=no_route)
     return Boundary("rest", backend, router, error_response, b"x-request-id")
 
 

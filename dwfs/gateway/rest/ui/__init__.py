@@ -1,0 +1,1 @@
+"""The file browser and the conflict page, which use the REST interface."""

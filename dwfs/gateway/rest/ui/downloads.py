@@ -1,0 +1,44 @@
+"""Downloads that the browser streams to disk.
+
+A navigation cannot carry an Authorization header, and a URL is recorded in logs and in the history. The page therefore
+posts a form that contains the token. The gateway keeps no state for this, so any gateway can serve the request.
+"""
+
+from typing import Final
+from urllib.parse import quote
+
+from starlette.responses import Response
+
+from dwd.model.errors import Unauthenticated
+from dwd.model.units import KIB
+from dwd.model.validation import parse_query, parse_text, parse_url_path
+from dwd.wire.admin.users import CredentialRequest
+from dwfs.gateway.http.downloads import part_of
+from dwfs.gateway.http.exchange import Exchange
+from dwfs.gateway.rest.requests import accept_parameters
+
+PREFIX: Final = "/ui/download"
+_FORM_BYTES_MAX: Final = 1 * KIB
+_HEADERS: Final = {  # a file must never be rendered in the origin that holds the token
+    "content-type": "application/octet-stream",
+    "content-security-policy": "sandbox allow-downloads",
+    "cache-control": "no-store",
+}
+
+
+async def handle(exchange: Exchange) -> Response:
+    """Send a file as an attachment, if the owner of the form's token may read it."""
+    form = dict(parse_query(await exchange.body(_FORM_BYTES_MAX)))
+    if "token" not in form:
+        raise Unauthenticated("send a token from `dwd user add` in the form field `token`")
+    credential = CredentialRequest(token=parse_text("token", form["token"]))
+    user = (await exchange.backend.authenticator.look_up(credential, exchange.client)).identity
+    exchange.admit(user)
+    accept_parameters(exchange, ("snapshot",))
+    path = parse_url_path(exchange.raw_path.removeprefix(PREFIX.encode()))
+    files = await exchange.files(exchange.parameter("snapshot") if "snapshot" in exchange.query else None)
+    inode = (await files.locate(user, path)).existing
+    exchange.resources.enter_context(files.hold(inode))
+    await files.require_readable(user, inode)
+    name = quote(path[-1].decode(errors="replace"), safe="")
+    return part_of(files, inode, None, {**_HEADERS, "content-disposition": f"attachment; filename*=UTF-8''{name}"})

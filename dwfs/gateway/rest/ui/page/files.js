@@ -1,0 +1,240 @@
+// The file browser. The gateway lists a directory in no particular order, so the page loads a batch and sorts it.
+
+import { admin, download, fileUrl, request, upload } from "./api.js";
+import { ask, attempt, button, dateTime, fail, notify } from "./controls.js";
+import { byId, make, mark, say, table } from "./dom.js";
+import { bytes, many } from "./figures.js";
+import { located, nameOf, parsePath, shownName, shownPath, shownText } from "./paths.js";
+
+const PAGE_ROWS = 100;
+const BATCH_ENTRIES = 10000;
+const ENTRIES_MAX = 200000;
+const COLUMNS = [["Name", "wide"], ["Size", "number"], ["Modified", "time"], ["Owner", ""], ["Mode", "mono"], ["Actions", "actions"]];
+const collator = new Intl.Collator([], { numeric: true });
+
+let listing = null; // the directory on display; responses for an earlier one are discarded
+let uploading = null; // the AbortController of the uploads in progress
+
+const linkTo = (path, snapshot) => `#files${located(path, { snapshot })}`;
+
+/** Show the directory at an address such as "/a/b?snapshot=daily". */
+export async function showFiles(address, session) {
+  const [path, query] = address.split("?");
+  const snapshot = new URLSearchParams(query).get("snapshot") ?? "";
+  byId("filter").value = "";
+  await Promise.all([open(parsePath(path), snapshot, 0), showSnapshots(snapshot, session)]);
+}
+
+export function clearFiles() {
+  listing = null;
+  for (const id of ["entries", "crumbs", "count"]) byId(id).replaceChildren();
+}
+
+async function open(path, snapshot, page) {
+  const opened = (listing = { path, snapshot, page, entries: [], cursor: "" });
+  showPlace();
+  await load(opened);
+}
+
+const refresh = () => listing && open(listing.path, listing.snapshot, listing.page);
+
+async function load(opened) {
+  const wanted = opened.entries.length + BATCH_ENTRIES;
+  mark(byId("files"), "aria-busy", true);
+  byId("more-entries").hidden = true;
+  try {
+    while (opened === listing && opened.cursor !== null && opened.entries.length < wanted) {
+      const page = await request("GET", fileUrl(opened.path, { op: "list", snapshot: opened.snapshot, cursor: opened.cursor }));
+      opened.entries.push(...page.entries.map(described));
+      opened.cursor = page.next_cursor;
+    }
+  } catch (error) {
+    if (opened === listing) fail(`list ${shownPath(opened.path)}`, error);
+  }
+  if (opened !== listing) return;
+  opened.entries.sort((a, b) => (b.type === "directory") - (a.type === "directory") || collator.compare(a.label, b.label));
+  showEntries();
+  mark(byId("files"), "aria-busy", false);
+}
+
+function described(entry) {
+  const key = entry.href.slice(entry.href.lastIndexOf("/") + 1); // the exact name
+  return { ...entry, key, label: shownName(key) };
+}
+
+// ---- rendering ----
+
+function showPlace() {
+  const { path, snapshot } = listing;
+  const crumbs = ["Volume", ...path.map(shownName)].map((text, depth) => {
+    const current = depth === path.length ? "location" : null;
+    return make("li", {}, make("a", { href: linkTo(path.slice(0, depth), snapshot), "aria-current": current, text }));
+  });
+  byId("crumbs").replaceChildren(...crumbs);
+  byId("upload").hidden = byId("new-folder").hidden = snapshot !== "";
+  byId("read-only").hidden = snapshot === "";
+  document.title = `${shownPath(path)} - Files`;
+}
+
+/** Offer a list of the snapshots if the user's role may list them, and otherwise a field for a name. */
+async function showSnapshots(current, session) {
+  const mayList = session.commands.includes("snapshot ls");
+  byId("snapshot-list").hidden = !mayList;
+  byId("snapshot-name").hidden = byId("snapshot-open").hidden = mayList;
+  byId("snapshot-label").htmlFor = mayList ? "snapshot-list" : "snapshot-name";
+  byId("snapshot-name").value = current;
+  if (!mayList) return;
+  const { snapshots } = await admin("snapshot ls");
+  const options = snapshots.reverse().map(({ name, created }) => new Option(`${name} (${dateTime(created)})`, name));
+  byId("snapshot-list").replaceChildren(new Option("None (current files)", ""), ...options);
+  byId("snapshot-list").value = byId("snapshot-name").value;
+}
+
+function showEntries() {
+  if (listing === null) return;
+  const { entries, cursor } = listing;
+  const filter = byId("filter").value.toLowerCase();
+  const matching = entries.filter((entry) => entry.label.toLowerCase().includes(filter));
+  const pages = Math.ceil(matching.length / PAGE_ROWS);
+  listing.page = Math.max(0, Math.min(listing.page, pages - 1));
+  const first = listing.page * PAGE_ROWS;
+  const rows = matching.slice(first, first + PAGE_ROWS);
+  if (rows.length) table(byId("entries"), "Directory entries", COLUMNS, rows, (entry) => entry.key, fillRow);
+  else byId("entries").replaceChildren();
+
+  let summary = pages > 1 ? `${first + 1}–${first + rows.length} of ${matching.length} entries` : many(rows.length, "entry", "entries");
+  if (entries.length === 0) summary = cursor === null ? "This folder is empty." : "";
+  else if (cursor !== null) summary += `. The folder has more than the ${entries.length} entries that are loaded.`;
+  say(byId("count"), summary);
+  byId("more-entries").hidden = !cursor || entries.length >= ENTRIES_MAX;
+  byId("previous").hidden = byId("next").hidden = pages <= 1;
+  byId("previous").disabled = listing.page === 0;
+  byId("next").disabled = listing.page >= pages - 1;
+}
+
+function fillRow(cells, entry) {
+  const { label, type } = entry;
+  const path = [...listing.path, entry.key];
+  cells[0].replaceChildren(nameCell(entry, path, listing.snapshot));
+  say(cells[1], type === "directory" ? many(entry.size, "entry", "entries") : type === "file" ? bytes(entry.size) : "");
+  say(cells[2], dateTime(entry.mtime_ns / 1e9));
+  say(cells[3], `${entry.uid}:${entry.gid}`);
+  say(cells[4], entry.mode);
+  const action = (text, run) => button({ class: "link", text, "aria-label": `${text} ${label}` }, `${text.toLowerCase()} ${label}`, run);
+  const actions = [action("Rename", () => rename(entry, path)), action("Delete", () => remove(entry, path))];
+  cells[5].replaceChildren(...(listing.snapshot ? [] : actions));
+}
+
+function nameCell({ label, type, target }, path, snapshot) {
+  if (type === "directory") return make("a", { href: linkTo(path, snapshot), text: `${label}/` });
+  if (type === "file") return button({ class: "link", text: label, title: "Download" }, `download ${label}`, () => download(path, snapshot));
+  if (type !== "symlink") return make("span", { text: `${label} (special file)` });
+  return button({ class: "link", text: `${label} → ${shownText(target)}` }, `follow ${label}`, async () => {
+    const { type: found } = await request("GET", fileUrl(path, { op: "stat", snapshot }));
+    if (found === "directory") location.hash = linkTo(path, snapshot);
+    else await download(path, snapshot);
+  });
+}
+
+// ---- changes ----
+
+async function makeFolder() {
+  const { path } = listing;
+  const name = await ask({ title: "New folder", text: `Name of the folder in ${shownPath(path)}:`, accept: "Create", value: "" });
+  if (name === null) return;
+  await request("POST", fileUrl([...path, nameOf(name)], { op: "mkdir" }));
+  notify(`Created ${shownText(name)}.`);
+  await refresh();
+}
+
+async function rename(entry, path) {
+  const name = await ask({ title: "Rename", text: `New name of ${entry.label}:`, accept: "Rename", value: entry.name });
+  if (name === null || name === entry.name) return;
+  const target = located([...path.slice(0, -1), nameOf(name)]); // already percent-encoded
+  await request("POST", `${fileUrl(path, { op: "rename", replace: "false" })}&to=${target}`);
+  notify(`Renamed ${entry.label} to ${shownText(name)}.`);
+  await refresh();
+}
+
+async function remove(entry, path) {
+  const recursive = entry.type === "directory";
+  const text = `Permanently delete ${shownPath(path)}${recursive ? " and everything in it" : ""}?`;
+  if ((await ask({ title: "Delete", text, accept: "Delete" })) === null) return;
+  try {
+    await request("DELETE", fileUrl(path, { recursive }));
+    notify(`Deleted ${entry.label}.`);
+  } finally {
+    await refresh(); // a failure may leave part of a tree
+  }
+}
+
+/** Upload files one at a time, and stop at the first failure. */
+async function uploadAll(files) {
+  const { path, entries } = listing;
+  const existing = new Set(entries.map((entry) => entry.key));
+  let stored = 0;
+  notify("");
+  setUploading(new AbortController());
+  try {
+    for (const [index, file] of files.entries()) {
+      say(byId("transfer-name"), `Uploading ${shownText(file.name)} (${index + 1} of ${files.length})`);
+      const name = nameOf(file.name);
+      if (await uploadOne([...path, name], file, existing.has(name))) stored += 1;
+    }
+    notify(`Uploaded ${many(stored, "file")} to ${shownPath(path)}.`);
+  } catch (error) {
+    fail(files.length > 1 ? `upload all files (${stored} of ${files.length} stored)` : `upload ${shownText(files[0].name)}`, error);
+  }
+  setUploading(null);
+  await refresh();
+}
+
+/** Return false if the user chooses to keep an existing file. */
+async function uploadOne(path, file, replace) {
+  const question = { title: "Replace file", text: `${shownPath(path)} already exists. Replace it?`, accept: "Replace" };
+  if (replace && (await ask(question)) === null) return false;
+  const progress = Object.assign(byId("progress"), { max: file.size || 1, value: 0 });
+  try {
+    await upload(path, file, { replace, signal: uploading.signal, onProgress: (sent) => (progress.value = sent) });
+  } catch (error) {
+    if (error.status === 412 && !replace) return uploadOne(path, file, true); // it was not in the listing
+    throw error;
+  }
+  return true;
+}
+
+function setUploading(controller) {
+  uploading = controller;
+  byId("transfer").hidden = controller === null;
+  byId("upload").disabled = controller !== null;
+  window.onbeforeunload = controller === null ? null : (event) => event.preventDefault();
+}
+
+export const cancelUploads = () => uploading?.abort();
+
+// ---- events ----
+
+function turnPage(by) {
+  listing.page += by;
+  showEntries();
+}
+
+function openSnapshot(name) {
+  location.hash = linkTo(listing?.path ?? [], name);
+}
+
+byId("previous").onclick = () => turnPage(-1);
+byId("next").onclick = () => turnPage(1);
+byId("filter").oninput = showEntries;
+byId("more-entries").onclick = () => load(listing);
+byId("refresh").onclick = () => attempt("refresh the list", refresh);
+byId("new-folder").onclick = () => attempt("create the folder", makeFolder);
+byId("upload").onclick = () => byId("chosen").click();
+byId("cancel-upload").onclick = cancelUploads;
+byId("chosen").onchange = ({ target }) => {
+  const files = [...target.files];
+  target.value = "";
+  if (files.length) attempt("upload", () => uploadAll(files));
+};
+byId("snapshot-list").onchange = ({ target }) => openSnapshot(target.value);
+byId("version").onsubmit = () => openSnapshot(byId("snapshot-name").value.trim());

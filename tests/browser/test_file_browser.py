@@ -1,0 +1,252 @@
+"""The file browser of a gateway in Chromium, and the dashboard's links to it."""
+
+import os
+import random
+import urllib.parse
+import urllib.request
+
+import pytest
+
+from tests.browser.chromium import open_browser
+from tests.browser.gateway_page import GatewayPage, visible
+from tests.browser.page import LIVE, address
+from tests.gateway.conftest import gateways, home, site
+from tests.gateway.harness import add_user
+from tests.mount.volume import durably, dwd, wait_until
+
+__all__ = ["gateways", "home", "site"]
+pytestmark = [pytest.mark.mount, pytest.mark.slow]
+
+MARKUP = "<img src=x onerror=alert(1)> & 50%2F #?+.html"
+
+
+@pytest.fixture(scope="module")
+def shared_browser(tmp_path_factory):
+    with open_browser(tmp_path_factory.mktemp("profile")) as browser:
+        browser.look(1280, 900, "light")
+        yield browser
+
+
+@pytest.fixture
+def page(site, shared_browser, tmp_path):
+    shared_browser.said.clear()
+    opened = GatewayPage(shared_browser, site.gateway.url, tmp_path)
+    yield opened
+    assert opened.script_errors() == []
+
+
+def test_a_user_manages_files(site, home, page):
+    large = random.Random(1).randbytes(9 << 20)
+    page.sign_in(site.alice.token)
+    page.click(f"{home.name}/")
+    page.expect("#count", "This folder is empty")
+    page.click("New folder")
+    page.answer("Create", "reports")
+    page.click("reports/")
+    page.expect("#crumbs", "reports")
+    page.upload({"large.bin": large, "empty.txt": b"", "notes.txt": b"first"})
+    page.expect("#notice", "Uploaded 3 files")
+    folder = home / "reports"
+    assert (folder / "large.bin").read_bytes() == large
+    assert (folder / "large.bin").stat().st_uid == site.alice.uid
+    assert page.names() == ["empty.txt", "large.bin", "notes.txt"]
+    page.check_appearance("files")
+    assert page.download("large.bin") == ("large.bin", large)
+    assert page.download("empty.txt") == ("empty.txt", b"")
+
+    page.upload({"notes.txt": b"second"})
+    page.answer("Cancel")
+    page.expect("#notice", "Uploaded 0 files")
+    assert (folder / "notes.txt").read_bytes() == b"first"
+    page.names()
+    durably(folder / "unlisted.bin", b"from the mount")
+    os.chown(folder / "unlisted.bin", site.alice.uid, site.alice.uid)
+    page.upload({"unlisted.bin": large})
+    page.expect("#dialog", "unlisted.bin already exists")
+    assert (folder / "unlisted.bin").read_bytes() == b"from the mount"
+    page.answer("Replace")
+    page.expect("#notice", "Uploaded 1 file")
+    assert (folder / "unlisted.bin").read_bytes() == large
+
+    page.click("Rename notes.txt")
+    page.answer("Rename", "empty.txt")
+    page.expect("#error", "File exists")
+    page.click("Rename notes.txt")
+    page.answer("Rename", "a+b & c.txt")
+    page.expect("#notice", "Renamed")
+    assert (folder / "a+b & c.txt").read_bytes() == b"first"
+    page.click(home.name)
+    page.click("Delete reports")
+    page.answer("Delete")
+    page.expect("#count", "This folder is empty")
+    assert not folder.exists()
+
+
+def test_a_canceled_upload_leaves_the_old_file(site, home, page):
+    durably(home / "file.bin", b"old")
+    os.chown(home / "file.bin", site.alice.uid, site.alice.uid)
+    page.sign_in(site.alice.token, f"files/{home.name}")
+    page.upload({"file.bin": bytes(8 << 20)})
+    page.browser.call("Network.enable")
+    network = {"offline": False, "latency": 0, "downloadThroughput": -1}
+    page.browser.call("Network.emulateNetworkConditions", uploadThroughput=1 << 20, **network)
+    try:
+        page.answer("Replace")
+        page.browser.wait("document.querySelector('#progress').value > 0")
+        page.click("Cancel", "#transfer")
+        page.expect("#error", "The upload was canceled")
+    finally:
+        page.browser.call("Network.emulateNetworkConditions", uploadThroughput=-1, **network)
+    assert (home / "file.bin").read_bytes() == b"old"
+
+
+def test_names_and_contents_stay_data(site, home, page):
+    folder = home / os.fsdecode(b"caf\xe9 %41")
+    folder.mkdir()
+    script = b"<script>sessionStorage.clear()</script>"
+    durably(folder / MARKUP, script)
+    durably(folder / os.fsdecode(b"\xff\\\n.bin"), b"not UTF-8")
+    durably(folder / "\u202e日本.txt", b"reversed")
+    (folder / "link").symlink_to("..")
+    page.sign_in(site.alice.token, f"files/{home.name}")
+    page.click(r"caf\xe9 %41/")
+    page.expect("#crumbs", r"caf\xe9 %41")
+    assert set(page.names()) == {MARKUP, r"\xff\\\x0a.bin", r"\u202e日本.txt", "link → .."}
+    assert page.download(MARKUP)[1] == script
+    assert page.download(r"\xff\\\x0a.bin")[1] == b"not UTF-8"
+    assert page.browser.value("document.querySelectorAll('img').length") == 0
+    assert page.browser.value("sessionStorage.length") == 1
+    urls = page.browser.value("[location.href, ...performance.getEntries().map((one) => one.name), document.cookie]")
+    assert site.alice.token not in str(urls)
+    page.click("link → ..")
+    page.expect("#crumbs", "link")
+    assert page.names() == [r"caf\xe9 %41/"]
+
+    page.click("New folder")
+    page.answer("Create", "..")
+    page.expect("#error", "Could not create the folder: A name must not be")
+    page.browser.value("location.hash = 'files/%2e%2e/user'")
+    page.expect("#error", "Could not open the folder: A name must not be")
+
+
+def test_a_large_folder_is_sorted_and_paged(site, home, page):
+    for number in range(1050):  # more than one page of the REST interface
+        (home / f"file-{number}").touch()
+    page.sign_in(site.alice.token, f"files/{home.name}")
+    assert page.names() == [f"file-{number}" for number in range(100)]
+    page.click("Next")
+    page.expect("#count", "200 of 1050 entries")
+    assert page.names() == [f"file-{number}" for number in range(100, 200)]
+    page.type("#filter", "E-1049")
+    assert page.names() == ["file-1049"]
+
+
+@pytest.mark.long
+def test_a_very_large_folder_is_loaded_in_batches(site, home, page):
+    for number in range(10_050):
+        (home / f"file-{number}").touch()
+    page.sign_in(site.alice.token, f"files/{home.name}")
+    page.expect("#count", "more than the 10000 entries that are loaded")
+    page.click("Load more")
+    page.expect("#count", "of 10050 entries")
+    assert not page.browser.value(visible("#more-entries"))
+
+
+def test_snapshots_are_browsed_read_only(site, home, page):
+    durably(home / "draft.txt", b"yesterday")
+    site.volume.ask("snapshot create", "daily")
+    (home / "draft.txt").unlink()
+    page.sign_in(site.root.token, f"files/{home.name}")
+    page.expect("#snapshot-list", "daily")
+    assert page.names() == []
+    page.browser.value("document.querySelector('#snapshot-list').focus()")
+    page.browser.key("ArrowDown", 40)
+    assert page.download("draft.txt") == ("draft.txt", b"yesterday")
+    assert not page.browser.value(f"{visible('#upload')} || {visible('#entries .actions button')}")
+    page.browser.picture(page.directory / "snapshot.png")
+
+    page.sign_in(site.alice.token, f"files/{home.name}")  # her role may not list snapshots
+    page.type("#snapshot-name", "nosuch")
+    page.click("Open")
+    page.expect("#error", "there is no snapshot named 'nosuch'")
+    page.type("#snapshot-name", "daily")
+    page.click("Open")
+    assert page.download("draft.txt") == ("draft.txt", b"yesterday")
+
+
+def test_a_user_without_permission_is_refused(site, home, page):
+    (home / "private").mkdir(0o700)
+    durably(home / "secret.txt")
+    (home / "secret.txt").chmod(0o600)
+    page.sign_in(site.bob.token, f"files/{home.name}")
+    page.click("secret.txt")
+    page.expect("#error", "Could not download secret.txt: Permission denied")
+    page.upload({"new.bin": bytes(32 << 20)})
+    page.expect("#error", "Could not upload new.bin: Permission denied")
+    page.click("Delete secret.txt")
+    page.answer("Delete")
+    page.expect("#error", "Could not delete secret.txt: Permission denied")
+    page.click("private/")
+    page.expect("#error", "private: Permission denied")
+    page.browser.picture(page.directory / "refused.png")
+    page.click("Conflicts")
+    page.expect("#conflicts", "Your role may not list conflicts")
+    assert sorted(os.listdir(home)) == ["private", "secret.txt"]
+    assert list(page.downloads.iterdir()) == []
+
+
+def test_a_wrong_or_revoked_token_is_refused(site, page):
+    page.sign_in("wrong")
+    page.expect("#error", "Could not sign in")
+    page.check_appearance("sign-in")
+    page.sign_in(add_user(site.volume.data, "carol", 1002).token)
+    page.expect("#user", "carol")
+    page.browser.call("Page.reload")
+    page.names()
+    site.volume.ask("user rm", "carol", "--yes")
+    page.click("Refresh")
+    page.browser.wait(visible("#token"))
+    assert page.browser.value("sessionStorage.length") == 0
+
+
+def test_the_download_route_checks_permissions_itself(site, home):
+    durably(home / "page.html", b"<p>")
+    os.chown(home / "page.html", site.alice.uid, site.alice.uid)
+    (home / "page.html").chmod(0o600)
+
+    def post(token, name="page.html"):
+        return site.gateway.request(None, "POST", f"/ui/download/{home.name}/{name}", urllib.parse.urlencode(token))
+
+    allowed = post({"token": site.alice.token})
+    assert (allowed.body, allowed.headers["content-type"]) == (b"<p>", "application/octet-stream")
+    assert allowed.headers["content-disposition"] == "attachment; filename*=UTF-8''page.html"
+    tokens = ({"token": site.bob.token}, {"token": "wrong"}, {}, {"token": b"\xff"}, {"token": "x" * 2000})
+    assert [post(token).status for token in tokens] == [403, 401, 401, 400, 413]
+    assert [post({"token": site.alice.token}, name).status for name in ("", "nosuch", "%2e%2e")] == [409, 404, 400]
+    assert site.gateway.request(None, "GET", "/ui/session").status == 401
+    assert site.gateway.request(None, "GET", "/").headers["location"] == "/ui/"
+    assert "default-src 'none'" in site.gateway.request(None, "GET", "/ui/").headers["content-security-policy"]
+
+
+def test_the_dashboard_links_to_running_gateways(volumes, gateways, page):
+    volume, browser = volumes(), page.browser
+    dwd("serve", "--data", volume.data, "--bricks", "1", "--background")
+    login = address(volume.data)
+    browser.open(login)
+    browser.wait(LIVE)
+    page.expect("#gateways", "dwfs gateway --data DIR --listen")
+    gateway = gateways(volume.data)
+    page.expect("#gateways", gateway.s3_url)
+    assert browser.text("#mounts") == "No active mounts."
+
+    def is_counted():
+        with urllib.request.urlopen(urllib.parse.urljoin(login, "/metrics")) as response:
+            return b"\ndwfs_gateways 1" in response.read()
+
+    wait_until(is_counted, "the daemon's metrics count the gateway")
+    page.check_appearance("dashboard")
+    page.click("Conflicts", "#pages")
+    page.type("#token", add_user(volume.data, "ann", 1000, "--role", "viewer").token)
+    page.click("Sign in")
+    page.expect("#conflicts", "No unresolved conflicts")
+    browser.open("about:blank")

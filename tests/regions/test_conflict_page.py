@@ -1,0 +1,98 @@
+"""Conflicts between two real regions, resolved in Chromium through a gateway."""
+
+import os
+import time
+
+import pytest
+
+from tests.browser.chromium import open_browser
+from tests.browser.gateway_page import GatewayPage
+from tests.gateway.conftest import gateways
+from tests.gateway.harness import add_user
+from tests.mount.volume import durably, wait_until
+from tests.regions.sites import wait_until_same
+from tests.regions.test_active_active import share
+
+__all__ = ["gateways"]
+pytestmark = [pytest.mark.mount, pytest.mark.slow]
+
+ODD = os.fsdecode(b"<b>\xff\\ 100%.txt")
+NAMES = ("winner.txt", "both.txt", "merged.txt", ODD)
+
+
+def make_conflicts(two):
+    """Write each of NAMES in both regions while they are disconnected, and delete a file that the other changes."""
+    home, away = two
+    here, there = home.mount(), away.mount()
+    for name in (ODD, "deleted.txt"):
+        durably(here / name, b"first\n")
+    share(two)
+    wait_until_same(here, there, 60)
+    for site in two:
+        site.wire.sever()
+    (here / "deleted.txt").unlink()
+    for name in NAMES:
+        durably(here / name, b"title\nfrom home\n")
+    time.sleep(0.01)  # the later change wins
+    for name in (*NAMES, "deleted.txt"):
+        durably(there / name, b"title\nfrom away\n")
+    for site in two:
+        site.wire.mend()
+    wait_until(lambda: len(home.ask("conflict ls")["conflicts"]) == 5, "the conflicts are listed", 60)
+    wait_until_same(here, there, 60)
+    return here, there
+
+
+def card(page, name):
+    """Return the selector of the conflict whose title contains a name."""
+    page.expect("#conflict-list", name)
+    titles = page.browser.value("[...document.querySelectorAll('.conflict h3')].map((one) => one.textContent)")
+    return f".conflict:nth-child({next(at for at, title in enumerate(titles, 1) if name in title)})"
+
+
+def test_conflicts_are_resolved_by_an_administrator_only(two, gateways, tmp_path):
+    home = two[0]
+    here, there = make_conflicts(two)
+    gateway = gateways(home.data)
+    operator = add_user(home.data, "olga", 1000, "--role", "operator")
+    admin = add_user(home.data, "root", 0, "--role", "admin")
+    odd = next(row for row in home.ask("conflict ls")["conflicts"] if "<b>" in row["kept"]["path"])
+    with open_browser(tmp_path / "profile") as browser:
+        page = GatewayPage(browser, gateway.url, tmp_path)
+        page.sign_in(operator.token, "conflicts")
+        page.expect("#conflicts", "5 unresolved conflicts. Comparing and resolving them requires the role admin")
+        assert browser.value("document.querySelectorAll('.conflict .controls button').length") == 0
+        call = f"api.admin('conflict resolve', {{conflict: '{odd['id']}', keep: 'loser'}})"
+        assert browser.value(f"import('./api.js').then((api) => {call}).catch((error) => error.status)") == 403
+        assert page.download(odd["kept"]["path"])[1] == b"title\nfrom home\n"
+
+        page.sign_in(admin.token)
+        page.upload({"result.txt": b"merged\n"})
+        page.expect("#notice", "Uploaded 1 file")
+        page.click("Conflicts")
+        page.click("Compare", card(page, "<b>"))
+        page.expect(".diff", "-from away\n+from home")
+        page.check_appearance("conflicts")
+        page.click("Keep winner", card(page, "<b>"))
+        page.expect("#dialog", "permanently delete")
+        browser.picture(tmp_path / "dialog.png")
+        page.answer("Cancel")
+        page.click("Use another file", card(page, "merged.txt"))
+        page.answer("Continue", "/nosuch")
+        page.expect("#error", "no such file in the volume")
+        page.click("Use another file", card(page, "merged.txt"))
+        page.answer("Continue", "/result.txt")
+        page.answer("Use this file")
+        choices = {"<b>": "Keep loser", "winner.txt": "Keep winner", "both.txt": "Keep both", "deleted": "Keep file"}
+        for done, (name, choice) in enumerate(choices.items()):
+            page.expect("#conflicts-summary", f"{4 - done} unresolved")
+            page.click(choice, card(page, name))
+            page.answer(choice)
+        page.expect("#conflicts", "No unresolved conflicts")
+        assert page.script_errors() == []
+
+    contents = {path: about[-1] for path, about in wait_until_same(here, there, 60).items()}
+    assert contents.pop(ODD) == b"title\nfrom home\n"
+    assert contents.pop("merged.txt") == b"merged\n"
+    assert [contents.pop(name) for name in ("winner.txt", "both.txt", "deleted.txt")] == [b"title\nfrom away\n"] * 3
+    assert [(name[:4], content) for name, content in contents.items()] == [("both", b"title\nfrom home\n")]
