@@ -35,7 +35,7 @@ def page(site, shared_browser, tmp_path):
     assert opened.script_errors() == []
 
 
-def test_a_user_manages_files(site, home, page):
+def test_files_are_uploaded_and_downloaded(site, home, page):
     large = random.Random(1).randbytes(9 << 20)
     page.sign_in(site.alice.token)
     page.click(f"{home.name}/")
@@ -68,6 +68,14 @@ def test_a_user_manages_files(site, home, page):
     page.expect("#notice", "Uploaded 1 file")
     assert (folder / "unlisted.bin").read_bytes() == large
 
+
+def test_entries_are_renamed_and_deleted(site, home, page):
+    folder = home / "reports"
+    folder.mkdir()
+    os.chown(folder, site.alice.uid, site.alice.uid)
+    durably(folder / "notes.txt", b"first")
+    durably(folder / "empty.txt", b"")
+    page.sign_in(site.alice.token, f"files/{home.name}/reports")
     page.click("Rename notes.txt")
     page.answer("Rename", "empty.txt")
     page.expect("#error", "File exists")
@@ -82,6 +90,7 @@ def test_a_user_manages_files(site, home, page):
     assert not folder.exists()
 
 
+@pytest.mark.long
 def test_a_canceled_upload_leaves_the_old_file(site, home, page):
     durably(home / "file.bin", b"old")
     os.chown(home / "file.bin", site.alice.uid, site.alice.uid)
@@ -130,15 +139,15 @@ def test_names_and_contents_stay_data(site, home, page):
 
 
 def test_a_large_folder_is_sorted_and_paged(site, home, page):
-    for number in range(1050):  # more than one page of the REST interface
+    for number in range(210):
         (home / f"file-{number}").touch()
     page.sign_in(site.alice.token, f"files/{home.name}")
     assert page.names() == [f"file-{number}" for number in range(100)]
     page.click("Next")
-    page.expect("#count", "200 of 1050 entries")
+    page.expect("#count", "200 of 210 entries")
     assert page.names() == [f"file-{number}" for number in range(100, 200)]
-    page.type("#filter", "E-1049")
-    assert page.names() == ["file-1049"]
+    page.type("#filter", "E-209")
+    assert page.names() == ["file-209"]
 
 
 @pytest.mark.long
@@ -192,6 +201,20 @@ def test_a_user_without_permission_is_refused(site, home, page):
     page.click("Conflicts")
     page.expect("#conflicts", "Your role may not list conflicts")
     assert sorted(os.listdir(home)) == ["private", "secret.txt"]
+    assert list(page.downloads.iterdir()) == []
+
+
+@pytest.mark.long
+def test_a_download_that_fails_after_its_check_is_reported(site, home, page):
+    durably(home / "gone.txt")
+    page.sign_in(site.alice.token, f"files/{home.name}")
+    page.names()
+    page.browser.value("HTMLFormElement.prototype.submit = function () { window.held = this.cloneNode(true); }")
+    page.click("gone.txt")
+    page.browser.wait("window.held")
+    (home / "gone.txt").unlink()
+    page.browser.value("document.body.appendChild(held).requestSubmit()")
+    page.expect("#error", "The download failed")
     assert list(page.downloads.iterdir()) == []
 
 

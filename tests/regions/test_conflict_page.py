@@ -50,6 +50,27 @@ def card(page, name):
     return f".conflict:nth-child({next(at for at, title in enumerate(titles, 1) if name in title)})"
 
 
+def check_read_only(page, odd):
+    page.expect("#conflicts", "5 unresolved conflicts. Comparing and resolving them requires the role admin")
+    assert page.browser.value("document.querySelectorAll('.conflict .controls button').length") == 0
+    call = f"api.admin('conflict resolve', {{conflict: '{odd['id']}', keep: 'loser'}})"
+    assert page.browser.value(f"import('./api.js').then((api) => {call}).catch((error) => error.status)") == 403
+    assert page.download(odd["kept"]["path"])[1] == b"title\nfrom home\n"
+
+
+def discard_a_branch(page, home):
+    branch = home.data / "unshipped/realm-1-epoch-1-region-2"  # as a failover leaves it
+    branch.mkdir(parents=True)
+    (branch / "unsent.txt").write_bytes(b"unsent")
+    page.click("Refresh")
+    page.expect(".conflict", "copy the files you need")
+    page.browser.picture(page.directory / "branch.png")
+    page.click("Discard branch")
+    page.answer("Discard branch")
+    page.expect("#conflicts", "No unresolved conflicts")
+    assert not branch.exists()
+
+
 def test_conflicts_are_resolved_by_an_administrator_only(two, gateways, tmp_path):
     home = two[0]
     here, there = make_conflicts(two)
@@ -60,11 +81,7 @@ def test_conflicts_are_resolved_by_an_administrator_only(two, gateways, tmp_path
     with open_browser(tmp_path / "profile") as browser:
         page = GatewayPage(browser, gateway.url, tmp_path)
         page.sign_in(operator.token, "conflicts")
-        page.expect("#conflicts", "5 unresolved conflicts. Comparing and resolving them requires the role admin")
-        assert browser.value("document.querySelectorAll('.conflict .controls button').length") == 0
-        call = f"api.admin('conflict resolve', {{conflict: '{odd['id']}', keep: 'loser'}})"
-        assert browser.value(f"import('./api.js').then((api) => {call}).catch((error) => error.status)") == 403
-        assert page.download(odd["kept"]["path"])[1] == b"title\nfrom home\n"
+        check_read_only(page, odd)
 
         page.sign_in(admin.token)
         page.upload({"result.txt": b"merged\n"})
@@ -89,6 +106,8 @@ def test_conflicts_are_resolved_by_an_administrator_only(two, gateways, tmp_path
             page.click(choice, card(page, name))
             page.answer(choice)
         page.expect("#conflicts", "No unresolved conflicts")
+
+        discard_a_branch(page, home)
         assert page.script_errors() == []
 
     contents = {path: about[-1] for path, about in wait_until_same(here, there, 60).items()}

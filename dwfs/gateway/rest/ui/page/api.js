@@ -55,6 +55,7 @@ export async function download(path, snapshot = "") {
 /** Store a file. Unless `replace` is set, an existing file gives a Problem with status 412. */
 export function upload(path, file, { replace, signal, onProgress }) {
   return new Promise((resolve, reject) => {
+    signal.throwIfAborted();
     const call = new XMLHttpRequest(); // fetch() does not report the progress of an upload
     call.open("PUT", fileUrl(path));
     call.setRequestHeader("Authorization", `Bearer ${token.get()}`);

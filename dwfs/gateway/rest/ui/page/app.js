@@ -16,6 +16,7 @@ function showOnly(page) {
 
 function showSignIn() {
   session = null;
+  token.clear();
   cancelUploads();
   clearFiles();
   clearConflicts();
@@ -53,7 +54,6 @@ byId("sign-in").onsubmit = () => {
   attempt("sign in", signIn);
 };
 byId("sign-out").onclick = () => {
-  token.clear();
   notify("");
   showSignIn();
 };

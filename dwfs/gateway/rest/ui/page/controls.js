@@ -1,6 +1,5 @@
 // Messages, buttons and the dialog that both pages use.
 
-import { token } from "./api.js";
 import { byId, make, say } from "./dom.js";
 
 export function notify(text) {
@@ -16,9 +15,7 @@ export function warn(text) {
 /** Show why `what` failed. If the gateway no longer accepts the token, return to the sign-in form. */
 export function fail(what, error) {
   warn(`Could not ${what}: ${error.message}`);
-  if (error.status !== 401) return;
-  token.clear();
-  window.dispatchEvent(new Event("signed-out"));
+  if (error.status === 401) window.dispatchEvent(new Event("signed-out"));
 }
 
 /** Run an action that the user has requested, and show its error if it fails. */

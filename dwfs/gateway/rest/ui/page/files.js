@@ -9,7 +9,7 @@ import { located, nameOf, parsePath, shownName, shownPath, shownText } from "./p
 const PAGE_ROWS = 100;
 const BATCH_ENTRIES = 10000;
 const ENTRIES_MAX = 200000;
-const COLUMNS = [["Name", "wide"], ["Size", "number"], ["Modified", "time"], ["Owner", ""], ["Mode", "mono"], ["Actions", "actions"]];
+const COLUMNS = [["Name", "wide"], ["Size", "number"], ["Modified", "time"], ["Owner", ""], ["Mode", ""], ["Actions", "actions"]];
 const collator = new Intl.Collator([], { numeric: true });
 
 let listing = null; // the directory on display; responses for an earlier one are discarded
@@ -28,6 +28,7 @@ export async function showFiles(address, session) {
 export function clearFiles() {
   listing = null;
   for (const id of ["entries", "crumbs", "count"]) byId(id).replaceChildren();
+  for (const id of ["upload", "new-folder", "read-only", "more-entries", "previous", "next"]) byId(id).hidden = true;
 }
 
 async function open(path, snapshot, page) {
@@ -214,8 +215,8 @@ export const cancelUploads = () => uploading?.abort();
 
 // ---- events ----
 
-function turnPage(by) {
-  listing.page += by;
+function showPage(page) {
+  if (listing !== null) listing.page = page;
   showEntries();
 }
 
@@ -223,9 +224,9 @@ function openSnapshot(name) {
   location.hash = linkTo(listing?.path ?? [], name);
 }
 
-byId("previous").onclick = () => turnPage(-1);
-byId("next").onclick = () => turnPage(1);
-byId("filter").oninput = showEntries;
+byId("previous").onclick = () => showPage(listing.page - 1);
+byId("next").onclick = () => showPage(listing.page + 1);
+byId("filter").oninput = () => showPage(0);
 byId("more-entries").onclick = () => load(listing);
 byId("refresh").onclick = () => attempt("refresh the list", refresh);
 byId("new-folder").onclick = () => attempt("create the folder", makeFolder);
