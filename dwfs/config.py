@@ -4,7 +4,6 @@ An unknown option is rejected by name. A restricting option is never ignored.
 """
 
 import os
-import re
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
@@ -12,9 +11,11 @@ from typing import Final
 import attrs
 
 from dwd.codec.access_token import access_key_of
+from dwd.host.user_files import read_user_text, user_path
 from dwd.model.cluster import Address, parse_address
-from dwd.model.errors import BadConfig, Unauthenticated
+from dwd.model.errors import BadConfig, Refusal, Unauthenticated
 from dwd.model.names import check_name
+from dwd.model.quantities import Unit, parse_number, parse_size
 from dwd.model.tiers import Availability, Tier
 from dwd.model.units import GIB, KIB, MIB, TIB
 from dwfs.cache.blocks import CACHE_BYTES_MAX
@@ -51,12 +52,10 @@ _VALUED: Final = (
     "cache_size=SIZE",
 )
 OPTION_NAMES: Final = tuple(sorted({*_FLAGS, *_ATIMES, *_FOR_THE_KERNEL, *_DEFAULTS, *_VALUED}))
-_SIZE: Final = re.compile(r"([0-9]{1,15})(?:([KMGT])(?:iB)?)?", re.ASCII | re.IGNORECASE)
-_UNITS: Final = {"": 1, "K": KIB, "M": MIB, "G": GIB, "T": TIB}
 SOCKET_NAME: Final = "mount.sock"  # in the data directory
 DATA_VARIABLE: Final = "DWFS_DATA"
 TOKEN_VARIABLE: Final = "DWFS_TOKEN"  # noqa: S105 - a name
-_TOKEN_BYTES_MAX: Final = KIB
+_TOKEN_BYTES_MAX: Final = 8 * KIB
 _SERVERS_MAX: Final = 16
 
 
@@ -148,7 +147,7 @@ class VolumeOptions:
 def default_data() -> Path:
     """Return the default data directory."""
     named = os.environ.get(DATA_VARIABLE)
-    return Path(named) if named else Path.home() / ".local/share/dwfs"
+    return user_path(named) if named else Path.home() / ".local/share/dwfs"
 
 
 def parse_servers(text: str) -> tuple[Address, ...]:
@@ -176,8 +175,7 @@ def checked_token(text: str, origin: str) -> str:
 def read_token(path: Path) -> str:
     """Return the token in a file. Raises BadConfig."""
     try:
-        with path.open("rb") as file:
-            return checked_token(file.read(_TOKEN_BYTES_MAX).decode("utf-8-sig", "replace"), str(path))
+        return checked_token(read_user_text(path, _TOKEN_BYTES_MAX), str(path))
     except OSError as error:
         raise BadConfig(f"{path}: cannot read the token file: {error.strerror}") from error
 
@@ -217,8 +215,8 @@ def _with_cache_option(options: MountOptions, word: str) -> MountOptions | None:
             return attrs.evolve(options, cache_memory=_size(name, value, 0))
         case "cache_size":
             return attrs.evolve(options, cache_size=_size(name, value, MIB))
-        case "cache_dir" if Path(value).is_absolute():
-            return attrs.evolve(options, cache_dir=Path(value))
+        case "cache_dir" if user_path(value).is_absolute():
+            return attrs.evolve(options, cache_dir=user_path(value))
         case "cache_dir":
             raise BadConfig(f"mount option cache_dir={value!r}: must be an absolute path")
         case _:
@@ -230,8 +228,8 @@ def _with_source_option(options: MountOptions, word: str) -> MountOptions | None
     match name:
         case "subdir":
             return attrs.evolve(options, subdir=_subdir(value))
-        case "token_file" if Path(value).is_absolute():
-            return attrs.evolve(options, token_file=Path(value))
+        case "token_file" if user_path(value).is_absolute():
+            return attrs.evolve(options, token_file=user_path(value))
         case "token_file":
             raise BadConfig("mount option token_file must be an absolute path")
         case "token":
@@ -276,19 +274,22 @@ def _switched(options: MountOptions, word: str) -> MountOptions | None:
 
 def _timeout(text: str) -> float:
     try:
-        seconds = float(text)
-    except ValueError:
+        seconds = parse_number(text, Unit.SECONDS)
+    except Refusal:
         seconds = 0.0
     if not 0 < seconds <= _TIMEOUT_MAX_S:
         raise BadConfig(
-            f"mount option timeout={text!r}: must be a number of seconds, more than 0 and at most {_TIMEOUT_MAX_S:.0f}"
+            f"mount option timeout={text!r}: must be a number of seconds or a duration such as 2m, more than 0 and "
+            f"at most {_TIMEOUT_MAX_S:.0f} seconds"
         )
     return seconds
 
 
 def _size(name: str, text: str, least: int) -> int:
-    found = _SIZE.fullmatch(text)
-    size = int(found[1]) * _UNITS[(found[2] or "").upper()] if found else -1
+    try:
+        size = parse_size(text)
+    except Refusal:
+        size = -1
     if not least <= size <= TIB:
         raise BadConfig(f"mount option {name}={text!r}: must be a size such as 512M or 10G, from {least // MIB}M to 1T")
     return size

@@ -13,7 +13,10 @@ from typing import Final
 import msgspec
 
 from dwd.codec.undecodable import UNDECODABLE
+from dwd.codec.user_text import decode_toml
 from dwd.host.log_format import LogFormat
+from dwd.host.user_files import read_user_text
+from dwd.model.errors import BadConfig
 from dwd.model.escaping import shown_name
 from dwd.model.units import MIB
 
@@ -62,7 +65,6 @@ def environment() -> dict[str, str]:
 def log_format_in(data: Path) -> LogFormat:
     """Return the log format configured for the volume's daemon. The daemon reports invalid settings."""
     try:
-        with (data / _SETTINGS).open("rb") as file:
-            return msgspec.toml.decode(file.read(_SETTINGS_BYTES_MAX), type=_Settings).log_format
-    except (OSError, *UNDECODABLE, ValueError):  # a number of thousands of digits is a plain ValueError
+        return msgspec.convert(decode_toml(read_user_text(data / _SETTINGS, _SETTINGS_BYTES_MAX)), _Settings).log_format
+    except (OSError, BadConfig, *UNDECODABLE):
         return "console"

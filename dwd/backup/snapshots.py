@@ -17,13 +17,13 @@ from dwd.files.reader import FileReader
 from dwd.metadata.metadata import Metadata
 from dwd.metadata.read_views import BEAT_EVERY, QueryProgressCallback, ReadViews, ShowProgress
 from dwd.model import cluster_version
-from dwd.model.duration import parse_duration
 from dwd.model.errors import DwError, NamespaceRefusal, NameTaken, NotFound, Refusal
 from dwd.model.escaping import read_name, shown_name
 from dwd.model.ids import LogIndex
 from dwd.model.inode import Inode
 from dwd.model.limits import SNAPSHOTS_MAX
 from dwd.model.names import NAME_CHARACTERS_MAX, check_name
+from dwd.model.quantities import parse_duration
 from dwd.model.units import KIB, NS_PER_S
 from dwd.ports import WallClock
 from dwd.runtime.aligned_ticks import next_beat

@@ -15,9 +15,11 @@ from typing import Final, TypeVar
 from dwd.codec.frame import Frame, FrameReader, encode_header
 from dwd.host.unix_socket import connect, peer_of
 from dwd.model.errors import BadRequest, NotPermitted, Unreachable
+from dwd.model.validation import InvalidInput, Reason
 from dwd.wire.admin.command import AdminCommand, Request
 from dwd.wire.admin.protocol import (
     ANSWER_BYTES_MAX,
+    CALL_BYTES_MAX,
     SOCKET_NAME,
     Failed,
     Progress,
@@ -68,9 +70,12 @@ class AdminConnection:
 
         Raises:
             Unreachable: the connection was lost, the daemon timed out, or its reply cannot be decoded.
+            InvalidInput: the request is too large.
         """
         self._calls += 1
         body = encode_call(verb, request, user)
+        if len(body) > CALL_BYTES_MAX:  # the daemon would close the connection without a reply
+            raise InvalidInput(Reason.TOO_LARGE, f"{verb.name}: the arguments must not exceed {CALL_BYTES_MAX} bytes")
         try:
             self._socket.sendall(encode_header(self._calls, len(body), 0) + body)
             while True:

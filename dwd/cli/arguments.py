@@ -12,6 +12,7 @@ from typing import Final, NoReturn, TypeAlias
 import msgspec
 
 from dwd.model.errors import Refusal
+from dwd.model.quantities import Unit, parse_number, parse_whole_number
 from dwd.wire.admin.command import AnyAdminCommand, AuditClass, PathKind, Request
 from dwd.wire.admin.parameters import Parameter, parameters
 
@@ -121,28 +122,49 @@ def _add_parameter(parser: Parser, parameter: Parameter) -> None:
         parser.add_argument(
             dest,
             metavar=_METAVARS.get(parameter.name, parameter.name.upper()),
-            help=parameter.summary,
-            type=parameter.kind,
+            help=_help(parameter),
+            type=_converter(parameter),
             choices=choices if parameter.required else None,  # argparse would also validate the default
             nargs=nargs[parameter.required, parameter.many],
             default=argparse.SUPPRESS,
         )
     elif parameter.kind is bool:
         parser.add_argument(
-            parameter.option, dest=dest, help=parameter.summary, action="store_true", default=argparse.SUPPRESS
+            parameter.option, dest=dest, help=_help(parameter), action="store_true", default=argparse.SUPPRESS
         )
     else:
         parser.add_argument(
             parameter.option,
             dest=dest,
             metavar=None if choices else parameter.name.upper(),
-            help=parameter.summary,
-            type=parameter.kind,
+            help=_help(parameter),
+            type=_converter(parameter),
             choices=choices,
             action="append" if parameter.many else "store",
             required=parameter.required,
             default=argparse.SUPPRESS,
         )
+
+
+def _help(parameter: Parameter) -> str:
+    if parameter.unit is None:
+        return parameter.summary
+    example = "50M/s" if parameter.unit in {Unit.BYTES_PER_S, Unit.MEBIBYTES_PER_S} else "15m"
+    return f"{parameter.summary}; also accepts a unit, as in {example}"
+
+
+def _converter(parameter: Parameter) -> Callable[[str], object]:
+    unit = parameter.unit
+    if unit is None:
+        return parameter.kind
+
+    def convert(text: str) -> float:
+        try:
+            return parse_whole_number(text, unit) if parameter.kind is int else parse_number(text, unit)
+        except Refusal as error:
+            raise argparse.ArgumentTypeError(str(error)) from error
+
+    return convert
 
 
 def request_of(

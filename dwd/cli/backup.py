@@ -18,9 +18,10 @@ from dwd.cli.admin_client import NotRunning, open_admin
 from dwd.cli.arguments import Usage
 from dwd.cli.invocation import Invocation, Performer
 from dwd.daemon.config import ServeOptions
-from dwd.model.duration import parse_duration
+from dwd.host.user_files import user_path
 from dwd.model.errors import DwError, NotFound
 from dwd.model.escaping import read_name
+from dwd.model.quantities import parse_duration
 from dwd.wire.admin import backup as commands
 from dwd.wire.admin.protocol import Failed, failed
 from dwd.wire.admin.reports import Report
@@ -101,7 +102,9 @@ def _restore(invocation: Invocation) -> Report:
     from dwd.daemon.restore import restore
 
     request = msgspec.convert(invocation.request, commands.BackupRestoreRequest)
-    options = ServeOptions(invocation.data, request.bricks, tuple(map(Path, request.brick)), request.protection or None)
+    options = ServeOptions(
+        invocation.data, request.bricks, tuple(map(user_path, request.brick)), request.protection or None
+    )
     signers = accepted_signers(request.key, None)
     return restore(_path(request.target), options, backup=request.backup, signers=signers, show=invocation.show)
 

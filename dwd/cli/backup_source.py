@@ -29,9 +29,9 @@ from dwd.host.data_dir import read_identity
 from dwd.host.mountinfo import covering_mount, list_mounts
 from dwd.host.unix_socket import connect
 from dwd.metastore.sqlite_snapshot import open_checkpoint
-from dwd.model.duration import parse_duration
 from dwd.model.errors import DwError, NotFound, Refusal, Unreachable
 from dwd.model.ids import SegmentId
+from dwd.model.quantities import parse_duration
 from dwd.statemachine.schema.state import State
 from dwd.wire.admin.backup import BACKUP_CREATE, BACKUP_KEY, BackupCreateReport, BackupCreateRequest, BackupKeyRequest
 from dwd.wire.admin.protocol import Failed, Progress, failed

@@ -26,7 +26,7 @@ from dwd.cli.daemonize import start_background
 from dwd.cli.invocation import Invocation, Performer, ask_daemon
 from dwd.cli.render import confirm, console, print_failure, print_report, print_warnings, progress_bar, report_json
 from dwd.cli.status import print_status
-from dwd.daemon.config import CONFIG_NAME, ServeOptions, default_data, with_config
+from dwd.daemon.config import ServeOptions, default_data, with_config
 from dwd.host.cli_exit import BUG, FAULT, end_with_bug, failure_json, run_command, written
 from dwd.host.completion import (
     COMPLETION,
@@ -37,6 +37,7 @@ from dwd.host.completion import (
 )
 from dwd.host.fast_import import loading
 from dwd.host.mountinfo import path_in_volume
+from dwd.host.user_files import expand_home, user_path
 from dwd.host.version import program_version
 from dwd.model.errors import DwError, NotPermitted, Unreachable
 from dwd.model.escaping import read_name, shown_name
@@ -67,7 +68,7 @@ from dwd.wire.admin.registry import (
     StatusRequest,
     schedulable,
 )
-from dwd.wire.admin.reports import ConfigReport, Report, StartReport, StatusReport, StopReport, VersionReport
+from dwd.wire.admin.reports import Report, StartReport, StatusReport, StopReport, VersionReport
 from dwd.wire.admin.schedules import SCHEDULE_ADD, ScheduleAddRequest
 
 OK: Final = 0
@@ -120,7 +121,7 @@ def _run(arguments: Sequence[str], *, as_json: bool) -> int:
     if parsed.verb == COMPLETION:
         print_completion(parser, parsed)
         return OK
-    data = Path(parsed.data) if parsed.data else default_data()
+    data = user_path(parsed.data) if parsed.data else default_data()
     if parsed.verb == _SERVE:
         return _serve(parsed, data, as_json=as_json)
     verb = VERBS[parsed.verb]
@@ -140,7 +141,7 @@ def _run(arguments: Sequence[str], *, as_json: bool) -> int:
 
 def _complete(data: Path, kind: PathKind, typed: str) -> str:
     """Resolve a path argument to the form that the daemon expects. Raises Usage."""
-    raw = os.fsencode(typed)
+    raw = os.fsencode(expand_home(typed))
     if kind is not PathKind.VOLUME and not typed:
         raise Usage("a path must not be empty")
     if kind is PathKind.TARGET and (typed == "-" or "://" in typed):
@@ -261,7 +262,7 @@ def _serve(parsed: argparse.Namespace, data: Path, *, as_json: bool) -> int:
     given = ServeOptions(
         data=data,
         bricks=parsed.bricks,
-        brick_paths=tuple(map(Path, parsed.brick or ())),
+        brick_paths=tuple(map(user_path, parsed.brick or ())),
         protection=parsed.protection,
         tier=parse_tier(parsed.tier) if parsed.tier else None,
         availability=parse_availability(parsed.availability) if parsed.availability else None,
@@ -379,18 +380,9 @@ def _fsck(invocation: Invocation) -> Report | Failed:
 
 
 def _config_check(invocation: Invocation) -> Report | Failed:
-    from dwd.daemon.app import read_identity  # noqa: PLC0415 - see _serve
+    from dwd.daemon.config_check import check_config  # noqa: PLC0415 - see _serve
 
-    options = with_config(ServeOptions(invocation.data))
-    file, identity = options.data / CONFIG_NAME, read_identity(options.data)
-    return ConfigReport(
-        data=shown_name(os.fsencode(options.data)),
-        file=shown_name(os.fsencode(file)),
-        file_present=file.exists(),
-        settings=options.settings(),
-        volume=None if identity is None else identity.volume.hex(),
-        warning="" if identity is None else options.unmet(identity.protection),
-    )
+    return check_config(with_config(ServeOptions(invocation.data)))
 
 
 def _init(invocation: Invocation) -> Report | Failed:
@@ -400,7 +392,7 @@ def _init(invocation: Invocation) -> Report | Failed:
     request = msgspec.convert(invocation.request, InitRequest)
     given = ServeOptions(
         invocation.data,
-        brick_paths=tuple(map(Path, request.brick)),
+        brick_paths=tuple(map(user_path, request.brick)),
         protection=request.protection or None,
         tier=parse_tier(request.tier) if request.tier else None,
         availability=parse_availability(request.availability) if request.availability else None,
@@ -413,7 +405,7 @@ def _join(invocation: Invocation) -> Report | Failed:
         from dwd.cli import init_join  # noqa: PLC0415 - see _serve
 
     request = msgspec.convert(invocation.request, NodeJoinRequest)
-    return init_join.join(invocation.data.absolute(), [Path(path).absolute() for path in request.brick], request)
+    return init_join.join(invocation.data.absolute(), [user_path(path).absolute() for path in request.brick], request)
 
 
 def _token_create(invocation: Invocation) -> Report | Failed:

@@ -268,4 +268,9 @@ def _time(seconds: float) -> str:
     return datetime.fromtimestamp(seconds, UTC).strftime("%Y-%m-%d %H:%M:%S UTC")
 
 
-_QUANTITIES: Final[dict[str, Callable[[float], str]]] = {"bytes": shown_bytes, "seconds": shown_duration, "time": _time}
+_QUANTITIES: Final[dict[str, Callable[[float], str]]] = {
+    "bytes": shown_bytes,
+    "bytes per second": lambda rate: f"{shown_bytes(rate)}/s",
+    "seconds": shown_duration,
+    "time": _time,
+}

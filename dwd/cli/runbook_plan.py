@@ -28,9 +28,9 @@ from dwd.backup.io.directory_target import file_errors
 from dwd.cli.arguments import Parser, add_common, add_verbs, request_of
 from dwd.host.data_dir import RUNBOOKS
 from dwd.host.durable_files import read_beginning
-from dwd.model.duration import parse_duration
 from dwd.model.errors import BadConfig, NotFound
 from dwd.model.escaping import shown_name
+from dwd.model.quantities import parse_duration
 from dwd.wire.admin.command import AnyAdminCommand, AuditClass, Permission, Request
 from dwd.wire.admin.registry import VERBS
 from dwd.wire.admin.reports import Report, StartReport

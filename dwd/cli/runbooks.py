@@ -19,6 +19,7 @@ from dwd.cli.render import confirm, console, print_report, progress_bar
 from dwd.cli.runbook_plan import MASK, SHIPPED, RunbookFile, find_runbook, load_runbook, plan_runbook, runbook_paths
 from dwd.cli.runbook_steps import FINISHED, StepRunner, pending_rows, problems_of
 from dwd.host.data_dir import RUNBOOKS
+from dwd.host.user_files import user_path
 from dwd.model.errors import DwError, NotFound, NothingToDo, Refusal
 from dwd.model.escaping import read_name, shown_error, shown_name
 from dwd.wire.admin.drills import (
@@ -96,7 +97,7 @@ def _interrupted(report: RunbookRunReport) -> RunbookRunReport:
 
 def run_runbook(data: Path, request: RunbookRunRequest) -> RunbookRunReport:
     """Run, resume or preview a runbook. Raises Refusal before any step has run, and Fault if the history fails."""
-    file = load_runbook(Path(request.runbook) if request.is_path else find_runbook(data, request.runbook))
+    file = load_runbook(user_path(request.runbook) if request.is_path else find_runbook(data, request.runbook))
     history = _history(data)
     busy = f"another runbook is running in {data}; `dwd runbook history` shows it"
     with ExitStack() as stack:

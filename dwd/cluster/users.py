@@ -11,10 +11,10 @@ import trio
 from dwd.codec import access_token
 from dwd.metadata.documents import Documents
 from dwd.metadata.metadata import Metadata
-from dwd.model.duration import parse_duration
 from dwd.model.errors import BadRequest, NameTaken, NotFound, Refusal, Unauthenticated
 from dwd.model.identity import Identity, Role
 from dwd.model.limits import USERS_MAX
+from dwd.model.quantities import parse_duration
 from dwd.model.units import NS_PER_S
 from dwd.ports import WallClock
 from dwd.wire.admin.users import (

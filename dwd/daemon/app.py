@@ -8,12 +8,10 @@ import sys
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack
 from functools import partial
-from pathlib import Path
 
 import trio
 
 from dwd.codec.buffer_pool import GIVE_BACK_S, give_back_freed_memory, keep_freed_memory
-from dwd.codec.volume_identity import VolumeIdentity
 from dwd.daemon.config import NOWHERE, ServeOptions
 from dwd.daemon.node import open_node
 from dwd.daemon.wiring import Node
@@ -24,7 +22,7 @@ from dwd.gateways.mount.witness import refuse_mounts
 from dwd.gateways.web.dashboard import LOGIN_PATH, ROOT, WebUi
 from dwd.gateways.web.endpoints import METRICS_PATH, MonitoringEndpoints
 from dwd.gateways.web.http import serve_http
-from dwd.host import data_dir, systemd
+from dwd.host import systemd
 from dwd.host.data_dir import ADMIN_SOCKET, MOUNT_SOCKET
 from dwd.host.log_format import FIELDS, NEVER_DROPPED, start_logging
 from dwd.host.wall_clock import SystemClock
@@ -32,7 +30,7 @@ from dwd.metastore.discovery import find_volume
 from dwd.model.errors import BadConfig, DwError
 from dwd.monitoring.readiness import unready
 from dwd.net.http_listener import TlsHandshake, open_http_listener
-from dwd.net.unix_listener import open_listener, peer_of
+from dwd.net.unix_listener import check_group, open_listener, peer_of
 from dwd.runtime.aligned_ticks import next_beat
 from dwd.runtime.stall_timeout import StallTimeout
 from dwd.security.pki.token_file import read_token
@@ -52,13 +50,14 @@ def serve(options: ServeOptions) -> int:
     """Run the daemon until it is asked to stop, and return the exit code.
 
     Raises:
-        BadConfig: this Python build lacks `os.memfd_create`.
+        BadConfig: this Python build lacks `os.memfd_create`, or the admin group cannot be used.
     """
     if not hasattr(os, "memfd_create"):
         raise BadConfig(
             f"{sys.executable} was built against a C library without memfd_create, as conda builds are; install "
             "dwfs with your distribution's Python"
         )
+    check_group(options.data, options.admin_group)  # before a volume is created
     start_logging(options.log_format or "console")
     keep_freed_memory()
     systemd.raise_open_file_limit()
@@ -102,11 +101,6 @@ def offline_fsck(options: ServeOptions, request: registry.FsckRequest, show: Cal
         return trio.run(check)
     except BaseExceptionGroup as group:
         raise _single(group) from group
-
-
-def read_identity(data: Path) -> VolumeIdentity | None:
-    """Return the identity of the volume in a data directory, or None if it has none. Raises Fault, Refusal."""
-    return data_dir.read_identity(data) if data.is_dir() else None
 
 
 def _single(group: BaseExceptionGroup[BaseException]) -> BaseException:

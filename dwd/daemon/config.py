@@ -13,17 +13,21 @@ import attrs
 import msgspec
 
 from dwd.codec.undecodable import UNDECODABLE
-from dwd.host.durable_files import read_small, replace_file
+from dwd.codec.user_text import abridged, decode_toml
+from dwd.host.durable_files import replace_file
+from dwd.host.user_files import expand_home, read_user_text, user_path
 from dwd.model.cluster import EVERYWHERE, Area, parse_address, parse_area
-from dwd.model.errors import BadConfig
+from dwd.model.errors import BadConfig, Refusal
 from dwd.model.escaping import shown_name
 from dwd.model.limits import BRICKS_MADE_MAX, SHARDS_MAX
 from dwd.model.protection import Protection, parse_protection
+from dwd.model.quantities import Unit, parse_number, parse_whole_number
 from dwd.model.region import LagTarget
 from dwd.model.snapshot_policy import SnapshotPolicy
 from dwd.model.tiers import Availability, PlacementSettings, Policy, Tier, choose_policy, parse_availability, parse_tier
 from dwd.model.topology import Level
 from dwd.model.units import MIB
+from dwd.model.validation import check_host_path
 from dwd.wire.messages import TracingPolicy
 from dwd.wire.otlp import parse_endpoint
 
@@ -41,6 +45,16 @@ METRICS_INTERVAL_S: Final = (0.5, 3600.0)
 _TRACE_SLOW_MS: Final = 1000.0
 TRACE_SLOW_MS: Final = (1.0, 3_600_000.0)
 _LAG_S_MAX: Final = 7 * 24 * HOUR_S
+_QUANTITIES: Final[dict[str, tuple[Callable[[str, Unit], float], Unit]]] = {
+    "scrub_days": (parse_whole_number, Unit.DAYS),
+    "snapshot_mib": (parse_whole_number, Unit.MEBIBYTES),
+    "snapshot_hours": (parse_whole_number, Unit.HOURS),
+    "checkpoint_interval_s": (parse_whole_number, Unit.SECONDS),
+    "metrics_interval_s": (parse_number, Unit.SECONDS),
+    "trace_slow_ms": (parse_number, Unit.MILLISECONDS),
+    "region_lag_target_s": (parse_number, Unit.SECONDS),
+    "region_stale_reads_s": (parse_number, Unit.SECONDS),
+}
 
 
 @attrs.frozen
@@ -215,7 +229,7 @@ class ConfigFile(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
 def default_data() -> Path:
     """Return the default data directory."""
     named = os.environ.get(DATA_VARIABLE)
-    return Path(named) if named else Path.home() / ".local/share/dwfs"
+    return user_path(named) if named else Path.home() / ".local/share/dwfs"
 
 
 def read_config(data: Path) -> ConfigFile:
@@ -225,19 +239,32 @@ def read_config(data: Path) -> ConfigFile:
         BadConfig: the file cannot be read, or contains an invalid key or value.
     """
     path = data / CONFIG_NAME
+    text = _text_of(path)
     try:
-        with path.open("rb") as file:
-            raw = file.read(CONFIG_BYTES_MAX + 1)
+        table = decode_toml(text)
+        return msgspec.convert({key: _in_its_unit(key, value) for key, value in table.items()}, ConfigFile)
+    except (BadConfig, *UNDECODABLE) as error:
+        raise BadConfig(f"{path}: {abridged(error)}") from error
+
+
+def _text_of(path: Path) -> str:
+    try:
+        return read_user_text(path, CONFIG_BYTES_MAX)
     except (FileNotFoundError, NotADirectoryError):
-        return ConfigFile()
+        return ""
     except OSError as error:
         raise BadConfig(f"{path}: cannot be read: {error.strerror}") from error
-    if len(raw) > CONFIG_BYTES_MAX:
-        raise BadConfig(f"{path}: larger than {CONFIG_BYTES_MAX} bytes")
+
+
+def _in_its_unit(key: str, value: object) -> object:
+    """Convert a string such as "10m" to the unit that its key names. Raises BadConfig."""
+    if key not in _QUANTITIES or not isinstance(value, str):
+        return value
+    parse, unit = _QUANTITIES[key]
     try:
-        return msgspec.toml.decode(raw, type=ConfigFile)
-    except (*UNDECODABLE, ValueError) as error:  # a number with thousands of digits raises a plain ValueError
-        raise BadConfig(f"{path}: {error}") from error
+        return parse(value, unit)
+    except Refusal as error:
+        raise BadConfig(f"{key}: {error}") from error
 
 
 def keep_choices(options: ServeOptions) -> None:
@@ -258,7 +285,7 @@ def keep_choices(options: ServeOptions) -> None:
     if not lines:
         return
     try:
-        replace_file(path, lines.encode() + (read_small(path) if path.exists() else b""))
+        replace_file(path, (lines + _text_of(path)).encode("utf-8", "surrogateescape"))
     except OSError as error:
         raise BadConfig(f"{path}: cannot save the tier and availability: {error.strerror}") from error
 
@@ -276,13 +303,13 @@ def with_config(given: ServeOptions) -> ServeOptions:
     check_mirrors(str(path), file.metadata_mirrors)
     check_settings("command line", given.bricks, bool(given.brick_paths), given.protection)
     check_mirrors("command line", given.metadata_mirrors)
+    file_bricks = [_below(data, "brick_paths", text) for text in file.brick_paths]
+    token_file = file.metrics_token_file
     bricks_given = given.bricks is not None or bool(given.brick_paths)
     options = ServeOptions(
         data=data,
         bricks=given.bricks if bricks_given else file.bricks,
-        brick_paths=tuple(
-            brick.absolute() for brick in (given.brick_paths if bricks_given else _below(data, file.brick_paths))
-        ),
+        brick_paths=tuple(brick.absolute() for brick in (given.brick_paths if bricks_given else file_bricks)),
         protection=given.protection or file.protection,
         existing=given.existing,
         strict=bricks_given or given.protection is not None,
@@ -298,7 +325,7 @@ def with_config(given: ServeOptions) -> ServeOptions:
         lead_in=_read(path, parse_area, file.lead_in) or EVERYWHERE,
         admin_group=given.admin_group or file.admin_group,
         metrics_listen=given.metrics_listen or file.metrics_listen,
-        metrics_token_file=None if file.metrics_token_file is None else data / file.metrics_token_file,
+        metrics_token_file=None if token_file is None else _below(data, "metrics_token_file", token_file),
         metrics_tls=file.metrics_tls,
         metrics_interval_s=file.metrics_interval_s,
         log_format=given.log_format or file.log_format,
@@ -396,5 +423,8 @@ def check_mirrors(where: str, mirrors: int | None) -> None:
         raise BadConfig(f"{where}: metadata mirrors = {mirrors}: must be between 0 and {SHARDS_MAX}")
 
 
-def _below(folder: Path, paths: tuple[str, ...]) -> tuple[Path, ...]:
-    return tuple(folder / path for path in paths)
+def _below(data: Path, key: str, text: str) -> Path:
+    """Resolve a path in the configuration file. Raises BadConfig."""
+    path = data / expand_home(text, data)
+    check_host_path(f"{data / CONFIG_NAME}: {key}", os.fsencode(path))
+    return path

@@ -52,10 +52,7 @@ async def open_node(options: ServeOptions, *, existing: bool = False) -> AsyncIt
         Refusal, Fault: the volume cannot be opened; existing data is unchanged.
     """
     # Validate before writing anything, including the lock file.
-    found = find_startable(options.data, options.brick_paths)
-    if found is None and existing:
-        raise CorruptStore(f"{options.data} contains no volume")
-    planned = None if found else _planned(options)
+    found, planned = find_or_plan(options, existing=existing)
     async with AsyncExitStack() as stack:
         folder = DataDirectory.open(options.data)
         stack.callback(folder.close)
@@ -94,6 +91,16 @@ async def open_node(options: ServeOptions, *, existing: bool = False) -> AsyncIt
         with trio.CancelScope(shield=True, deadline=trio.current_time() + _STOP_S_MAX):
             await node.consensus.flush()
         await node.stopped()
+
+
+def find_or_plan(
+    options: ServeOptions, *, existing: bool = False
+) -> tuple[DiscoveredVolume | None, VolumeIdentity | None]:
+    """Return either the existing volume or the plan for a new one, and change nothing. Raises Refusal, Fault."""
+    found = find_startable(options.data, options.brick_paths)
+    if found is None and existing:
+        raise CorruptStore(f"{options.data} contains no volume")
+    return found, None if found else _planned(options)
 
 
 def _begun(folder: DataDirectory, planned: VolumeIdentity | None, options: ServeOptions) -> DiscoveredVolume:

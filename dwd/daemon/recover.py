@@ -28,6 +28,7 @@ from dwd.daemon.surviving_volume import SurvivingVolume, find_survivor
 from dwd.host.brick_claims import claim_brick
 from dwd.host.data_dir import DIVERGED, DataDirectory
 from dwd.host.durable_files import sync_directory, sync_file
+from dwd.host.user_files import expand_home
 from dwd.metastore.checkpoints import write_checkpoint
 from dwd.metastore.diverged_file import check_not_diverged
 from dwd.metastore.mirror import MirrorDirectory, read_set
@@ -67,7 +68,7 @@ def recover(options: ServeOptions, request: RecoverRequest, show: Callable[[Prog
         Refusal: recovery is unsafe or a daemon is running; nothing was changed.
         Fault: no usable metadata exists, or a disk failed.
     """
-    data, named = options.data, [Path(os.path.abspath(path)) for path in request.brick]
+    data, named = options.data, [Path(os.path.abspath(expand_home(path))) for path in request.brick]
     try:
         survivor = find_survivor(data, named, options.brick_paths)
         with ExitStack() as stack:

@@ -23,6 +23,7 @@ http.port     the most recently used HTTP port
 dwd.sock, mount.sock, dwd.toml, dwd.log, dwfs.log
 """
 
+import errno
 import fcntl
 import os
 import shutil
@@ -95,7 +96,7 @@ class DataDirectory:
                 sync_names(path)  # the directory itself may be new and not yet durable
             lock = os.open(path / _LOCK, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         except OSError as error:
-            raise StoreFailed(f"data directory {path}: {error.strerror}; specify a writable directory") from error
+            raise _unwritable(path, error.strerror) from error
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except OSError as error:
@@ -250,6 +251,19 @@ def _store_errors(path: Path) -> Iterator[None]:
         yield
     except OSError as error:
         raise StoreFailed(f"{path}: {error.strerror}") from error
+
+
+def check_writable(folder: Path) -> None:
+    """Raise StoreFailed if DataDirectory.open() would, without creating anything."""
+    nearest = next(path for path in (folder, *folder.absolute().parents) if os.path.lexists(path))
+    if not nearest.is_dir():
+        raise _unwritable(folder, os.strerror(errno.ENOTDIR))
+    if not os.access(nearest, os.W_OK | os.X_OK):
+        raise _unwritable(folder, f"{nearest} is not writable")
+
+
+def _unwritable(folder: Path, cause: str | None) -> StoreFailed:
+    return StoreFailed(f"data directory {folder}: {cause}; specify a writable directory")
 
 
 def holds_remains(folder: Path) -> bool:

@@ -16,7 +16,8 @@ from dwd.model.units import div_ceil, round_up
 _SHARD_ALIGNMENT: Final = 64  # bytes; suits ISA-L's vector loops
 _NAMED: Final = {"none": (1, 0), "raid6": (4, 2), "raidz3": (5, 3)}
 _PROFILE: Final = re.compile(
-    r"(?P<k>\d{1,2})\+(?P<m>\d{1,2})|(?P<family>reedsolomon|raid6|raidz3)\((?P<fk>\d{1,2})\+(?P<fm>\d{1,2})\)",
+    r"(?:rs:)?(?P<k>\d{1,2}) ?\+ ?(?P<m>\d{1,2})"
+    r"|(?P<family>reedsolomon|raid6|raidz3)\((?P<fk>\d{1,2})\+(?P<fm>\d{1,2})\)",
     re.IGNORECASE | re.ASCII,
 )
 _REPLICAS: Final = re.compile(r"replica(\d{1,2})", re.IGNORECASE | re.ASCII)
@@ -79,7 +80,7 @@ PROFILES: Final = (
 def parse_protection(text: str) -> Protection:
     """Parse a protection mode, ignoring case.
 
-    Accepts None, ReplicaN, RAID6, RAIDZ3, k+m, ReedSolomon(k+m), RAID6(k+m) and RAIDZ3(k+m).
+    Accepts None, ReplicaN, RAID6, RAIDZ3, k+m, rs:k+m, ReedSolomon(k+m), RAID6(k+m) and RAIDZ3(k+m).
 
     Raises:
         BadConfig: the name is unknown, or k or m is out of range.

@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from typing import Final, TypeAlias
 from urllib.parse import unquote_to_bytes
 
-from dwd.model.errors import Refusal
+from dwd.model.errors import BadConfig, Refusal
 from dwd.model.escaping import shown_name
 from dwd.model.limits import NAME_BYTES_MAX
 
@@ -50,6 +50,12 @@ class InvalidInput(Refusal):
     def __init__(self, reason: Reason, message: str) -> None:
         super().__init__(message)
         self.reason = reason
+
+
+class InvalidHostPath(InvalidInput, BadConfig):
+    """A path on the daemon's host is one that Linux cannot represent."""
+
+    code = BadConfig.code
 
 
 def excerpt(value: bytes | str) -> str:
@@ -125,6 +131,21 @@ def check_text(what: str, text: str) -> None:
     """Reject NUL, which no path, host name or command argument can contain."""
     if "\0" in text:
         raise InvalidInput(Reason.NUL, f"{what} contains a NUL character")
+
+
+def check_no_nul(what: str, raw: bytes) -> None:
+    """Like check_text(), for a value that need not be UTF-8."""
+    if b"\0" in raw:
+        raise InvalidInput(Reason.NUL, f"{what} contains a NUL byte")
+
+
+def check_host_path(what: str, raw: bytes) -> None:
+    """Check a path outside the volume. Unlike a path in a URL, it may be relative and contain `..`."""
+    if b"\0" in raw:
+        raise InvalidHostPath(Reason.NUL, f"{what} {excerpt(raw)} contains a NUL byte")
+    if len(raw) > PATH_BYTES_MAX or max(map(len, raw.split(b"/"))) > NAME_BYTES_MAX:
+        limits = f"a path may have {PATH_BYTES_MAX} bytes, and each name {NAME_BYTES_MAX}"
+        raise InvalidHostPath(Reason.TOO_LONG, f"{what} {excerpt(raw)} is too long; {limits}")
 
 
 def parse_integer(what: str, text: str, least: int, most: int) -> int:

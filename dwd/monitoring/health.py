@@ -13,9 +13,9 @@ import attrs
 import trio
 
 from dwd.codec.mutes import Mute, Mutes
-from dwd.model.duration import parse_duration
 from dwd.model.errors import Refusal, StoreFailed
 from dwd.model.escaping import shown_text
+from dwd.model.quantities import parse_duration
 from dwd.model.units import NS_PER_S
 from dwd.ports import WallClock
 from dwd.runtime.aligned_ticks import next_beat

@@ -21,6 +21,7 @@ from dwd.host.unix_socket import address_of, folder_opened
 from dwd.model.credentials import Peer
 from dwd.model.errors import BadConfig, DataBusy, Fault
 from dwd.model.limits import CONNECTIONS_MAX
+from dwd.model.validation import excerpt
 
 _OWNER_ONLY: Final = 0o600
 _OWNER_AND_GROUP: Final = 0o660
@@ -48,6 +49,24 @@ async def open_listener(folder: Path, name: str, group: str | None = None) -> As
         opened.callback(_remove_ours, folder_fd, name, _identity(folder_fd, name))
         async with trio.SocketListener(trio.socket.from_stdlib_socket(bound)) as listener:
             yield listener
+
+
+def check_group(folder: Path, group: str | None) -> None:
+    """Raise BadConfig unless this process can give a socket in `folder` to the group."""
+    if group is None:
+        return
+    gid = _gid_of(group)
+    with suppress(OSError):
+        status = folder.stat()
+        if status.st_mode & stat.S_ISGID and status.st_gid == gid:  # the socket inherits the group
+            return
+    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe:
+        try:
+            os.fchown(probe.fileno(), -1, gid)
+        except OSError as error:
+            raise BadConfig(
+                f"admin_group {excerpt(group)}: {error.strerror}; the daemon's user must be a member of the group"
+            ) from error
 
 
 def peer_of(stream: trio.SocketStream) -> Peer:
@@ -103,7 +122,7 @@ def _gid_of(group: str) -> int:
     try:
         return grp.getgrnam(group).gr_gid
     except KeyError:
-        raise BadConfig(f"admin_group {group!r}: there is no such group") from None
+        raise BadConfig(f"admin_group {excerpt(group)}: there is no such group") from None
 
 
 def _identity(folder_fd: int, name: str) -> tuple[int, int] | None:

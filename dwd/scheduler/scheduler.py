@@ -17,12 +17,12 @@ import trio
 from dwd.consensus.role import NodeRole
 from dwd.metadata.documents import Documents
 from dwd.metadata.metadata import Metadata
-from dwd.model.duration import parse_duration
 from dwd.model.errors import DwError, NameTaken, NotFound, Refusal
 from dwd.model.escaping import shown_text
 from dwd.model.ids import NodeId
 from dwd.model.limits import JOBS_MAX
 from dwd.model.names import check_name
+from dwd.model.quantities import parse_duration
 from dwd.model.schedule import minute_of
 from dwd.model.units import NS_PER_S
 from dwd.ports import WallClock

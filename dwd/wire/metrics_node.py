@@ -270,6 +270,9 @@ class Rejection(StrEnum):
     INVALID_ARGUMENTS = "invalid-arguments"
     NOT_PERMITTED = "not-permitted"
     UNAUTHENTICATED = "unauthenticated"
+    NUL = "nul"
+    TOO_LONG = "too-long"
+    SLOW_CLIENT = "slow-client"
 
 
 INPUT_REJECTED: Final = counter(

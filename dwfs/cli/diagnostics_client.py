@@ -19,6 +19,7 @@ import msgspec
 from dwd.codec.frame import FrameReader, encode_header
 from dwd.host.mountinfo import MountPoint, covering_mount, list_mounts
 from dwd.host.unix_socket import connect_at, peer_of
+from dwd.host.user_files import expand_home
 from dwd.model.errors import BadRequest, DwError, Fault, NotPermitted
 from dwd.model.escaping import shown_name
 from dwd.model.units import KIB, MIB
@@ -90,7 +91,7 @@ def located(where: str) -> tuple[MountPoint, tuple[bytes, ...]]:
     Raises:
         NotMounted: the path is not on a dwfs mount.
     """
-    path: Path | None = Path(os.path.abspath(where))
+    path: Path | None = Path(os.path.abspath(expand_home(where)))
     for _ in range(_LINKS_MAX):
         if path is None:
             break

@@ -4,31 +4,19 @@ import os
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from typing import Final
 
 import msgspec
 import trio
 
 from dwd.codec.buffer_pool import keep_freed_memory
-from dwd.codec.undecodable import UNDECODABLE
-from dwd.host.log_format import LogFormat, start_logging
+from dwd.host.log_format import start_logging
 from dwd.model.errors import DwError, Refusal
 from dwd.model.escaping import shown_error, shown_name
-from dwd.model.units import MIB
 from dwfs import app
 from dwfs.cli.preflight import unheeded
 from dwfs.config import MountOptions, VolumeOptions
 from dwfs.mounts import MountSettings, claim, hold_lock, recording_settings
-from dwfs.starting import Started, announce_creation, warn
-
-_SETTINGS: Final = "dwd.toml"  # in the data directory
-_SETTINGS_BYTES_MAX: Final = MIB  # the daemon rejects a larger file
-
-
-class _Settings(msgspec.Struct, frozen=True):
-    """The daemon settings that also apply to a mount."""
-
-    log_format: LogFormat = "console"
+from dwfs.starting import Started, announce_creation, log_format_in, warn
 
 
 def mount_in_foreground(
@@ -69,15 +57,6 @@ def telling(ready_fd: int | None) -> Iterator[None]:
     except DwError as error:
         _tell(ready_fd, Started(os.getpid(), error.code, shown_error(error), not isinstance(error, Refusal)))
         raise
-
-
-def log_format_in(data: Path) -> LogFormat:
-    """Return the log format configured for the volume's daemon. The daemon reports invalid settings."""
-    try:
-        with (data / _SETTINGS).open("rb") as file:
-            return msgspec.toml.decode(file.read(_SETTINGS_BYTES_MAX), type=_Settings).log_format
-    except (OSError, *UNDECODABLE, ValueError):  # a number of thousands of digits is a plain ValueError
-        return "console"
 
 
 def _run(

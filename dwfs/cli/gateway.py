@@ -3,18 +3,17 @@
 import argparse
 import os
 from collections.abc import Callable
-from pathlib import Path
 from typing import Final
 
 import msgspec
 
 from dwd.host.fast_import import loading
+from dwd.host.user_files import user_path
 from dwd.model.cluster import parse_address
-from dwd.model.duration import parse_duration
 from dwd.model.errors import BadConfig
 from dwd.model.escaping import shown_name
 from dwd.model.limits import FILE_BYTES_MAX
-from dwd.model.quantities import parse_size
+from dwd.model.quantities import parse_duration, parse_size
 from dwfs.cli.preflight import data_directory
 from dwfs.config import default_data
 from dwfs.gateway.options import CLIENT_TIMEOUT_S, DRAIN_TIMEOUT_S, RATE_LIMIT, UPLOAD_EXPIRY_S, GatewayOptions
@@ -37,12 +36,12 @@ class Serving(msgspec.Struct, frozen=True):
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the command's options."""
     add = parser.add_argument
-    add("--data", type=Path, metavar="DIR", help=f"the volume's data directory (default {default_data()})")
+    add("--data", type=user_path, metavar="DIR", help=f"the volume's data directory (default {default_data()})")
     add("--listen", metavar="HOST:PORT", help=f"serve REST here (with neither address given: {_REST_ADDRESS})")
     add("--s3-listen", metavar="HOST:PORT", help=f"serve S3 here (with neither address given: {_S3_ADDRESS})")
     add("--s3-domain", default="", metavar="NAME", help="also accept the bucket in the host name BUCKET.NAME")
-    add("--tls-cert", type=Path, metavar="FILE", help="certificate chain in PEM format; required off loopback")
-    add("--tls-key", type=Path, metavar="FILE", help="its private key (default: in the certificate's file)")
+    add("--tls-cert", type=user_path, metavar="FILE", help="certificate chain in PEM format; required off loopback")
+    add("--tls-key", type=user_path, metavar="FILE", help="its private key (default: in the certificate's file)")
     add("--max-upload", metavar="SIZE", help="refuse a larger request body (default 16T, the largest file)")
     add(
         "--rate-limit",
@@ -89,8 +88,8 @@ def _options(parsed: argparse.Namespace) -> GatewayOptions:
         listen=parse_address(rest) if rest else None,
         s3_listen=parse_address(s3) if s3 else None,
         s3_domain=parsed.s3_domain.lower().strip("."),
-        tls_cert=parsed.tls_cert and parsed.tls_cert.expanduser(),
-        tls_key=parsed.tls_key and parsed.tls_key.expanduser(),
+        tls_cert=parsed.tls_cert,
+        tls_key=parsed.tls_key,
         autostart=not parsed.no_autostart,
         max_upload=parse_size(parsed.max_upload) if parsed.max_upload else FILE_BYTES_MAX,
         rate_limit=parsed.rate_limit,

@@ -26,11 +26,12 @@ from dwd.host.completion import (
 )
 from dwd.host.fast_import import loading
 from dwd.host.mountinfo import MountPoint
+from dwd.host.user_files import user_path
 from dwd.host.version import program_version
-from dwd.model.duration import parse_duration
 from dwd.model.errors import BadConfig, DwError
 from dwd.model.escaping import shown_error, shown_name
 from dwd.model.protection import parse_protection
+from dwd.model.quantities import parse_duration
 from dwd.model.tiers import Availability, Tier, parse_availability, parse_tier
 from dwd.wire.admin.protocol import Failed
 from dwd.wire.admin.remedies import REMEDIES
@@ -130,7 +131,7 @@ def build_parser() -> argparse.ArgumentParser:
     commands = parser.add_subparsers(dest="command", required=True, metavar="COMMAND")
     _add_mount(commands)
     umount = commands.add_parser("umount", help="unmount and wait until all written data is durable")
-    umount.add_argument("mountpoint", type=Path, metavar="MOUNTPOINT")
+    umount.add_argument("mountpoint", type=user_path, metavar="MOUNTPOINT")
     umount.add_argument("--lazy", action="store_true", help="detach the mount even if it is in use, and do not wait")
     umount.add_argument("--json", action="store_true", help="print one JSON object on stdout")
     gateway.add_arguments(commands.add_parser("gateway", help="serve the volume over REST and S3 until stopped"))
@@ -175,9 +176,9 @@ def _add_mount(commands: "argparse._SubParsersAction[_Parser]") -> None:
         epilog=_OPTIONS + "\n" + _EPILOG,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
-    mount.add_argument("mountpoint", type=Path, metavar="MOUNTPOINT")
+    mount.add_argument("mountpoint", type=user_path, metavar="MOUNTPOINT")
     mount.add_argument(
-        "--data", type=Path, metavar="DIR", help=f"the volume's data directory (default {default_data()})"
+        "--data", type=user_path, metavar="DIR", help=f"the volume's data directory (default {default_data()})"
     )
     mount.add_argument(
         "--server",
@@ -186,14 +187,16 @@ def _add_mount(commands: "argparse._SubParsersAction[_Parser]") -> None:
     )
     token = mount.add_mutually_exclusive_group()
     token.add_argument("--token", help=f"with --server: a token from `dwd user add` (default ${TOKEN_VARIABLE})")
-    token.add_argument("--token-file", type=Path, metavar="FILE", help="with --server: a file that holds the token")
+    token.add_argument(
+        "--token-file", type=user_path, metavar="FILE", help="with --server: a file that holds the token"
+    )
     bricks = mount.add_mutually_exclusive_group()
     bricks.add_argument(
         "--bricks", type=int, metavar="N", help="for a new volume: number of bricks in the data directory (default 6)"
     )
     bricks.add_argument(
         "--brick",
-        type=Path,
+        type=user_path,
         action="append",
         default=[],
         metavar="DIR",
@@ -209,7 +212,7 @@ def _add_mount(commands: "argparse._SubParsersAction[_Parser]") -> None:
     )
     mount.add_argument("--cache-memory", metavar="SIZE", help="size of the in-memory read cache (default 96M)")
     mount.add_argument(
-        "--cache-dir", type=Path, metavar="DIR", help="directory for a disk read cache, which lasts until unmount"
+        "--cache-dir", type=user_path, metavar="DIR", help="directory for a disk read cache, which lasts until unmount"
     )
     mount.add_argument("--cache-size", metavar="SIZE", help="size of the disk read cache (default 1G)")
     mount.add_argument("-o", dest="options", action="append", default=[], metavar="OPT,...", help="see below")
@@ -294,7 +297,7 @@ def _remote_volume(parsed: argparse.Namespace, options: MountOptions) -> VolumeO
         if getattr(parsed, name) not in (None, []):
             raise _Usage(f"--{name.replace('_', '-')} applies to a local volume and cannot be used with --server")
     servers, inherited = parse_servers(parsed.server), os.environ.pop(TOKEN_VARIABLE, None)
-    file = parsed.token_file.expanduser().absolute() if parsed.token_file else options.token_file
+    file = parsed.token_file.absolute() if parsed.token_file else options.token_file
     if parsed.token is not None and file is not None:
         raise _Usage("give either --token or a token file")
     if file is not None:
@@ -316,7 +319,7 @@ def _volume(parsed: argparse.Namespace, options: MountOptions) -> VolumeOptions:
     if parsed.bricks is not None and parsed.bricks < 1:
         raise BadConfig(f"--bricks {parsed.bricks}: must be at least 1")
     data = data_directory(parsed.data)
-    bricks = tuple(path.expanduser().resolve() for path in parsed.brick)
+    bricks = tuple(path.resolve() for path in parsed.brick)
     if parsed.metadata_mirrors is not None and parsed.metadata_mirrors < 0:
         raise BadConfig(f"--metadata-mirrors {parsed.metadata_mirrors}: must be at least 0")
     return VolumeOptions(
@@ -343,7 +346,7 @@ def _arguments(parsed: argparse.Namespace, volume: VolumeOptions, mountpoint: Pa
 
 def _cache_words(parsed: argparse.Namespace) -> list[tuple[str, str]]:
     """Return the cache flags as -o names and values, without accessing the directory: its disk may hang."""
-    folder = parsed.cache_dir and str(parsed.cache_dir.expanduser().absolute())
+    folder = parsed.cache_dir and str(parsed.cache_dir.absolute())
     said = {"cache_memory": parsed.cache_memory, "cache_dir": folder, "cache_size": parsed.cache_size}
     return [(name, value) for name, value in said.items() if value is not None]
 

@@ -36,7 +36,7 @@ def absolute(path: Path) -> Path:
 
 def data_directory(given: Path | None) -> Path:
     """Return the resolved data directory. Raises BadConfig if it holds no volume and looks like an address."""
-    data = (given or default_data()).expanduser().resolve()
+    data = (given or default_data()).resolve()
     if given is not None and _ADDRESS.match(str(given)) and not os.path.lexists(data / "identity"):
         raise BadConfig(
             f"{given} looks like a network address or a device, but the source must be a data directory on this host; "

@@ -38,7 +38,7 @@ from dwd.codec import (
 )
 from dwd.daemon import config
 from dwd.metastore import snapshot_files, sqlite_file
-from dwd.model import cluster, duration, errors, escaping, protection, schedule, tiers, topology
+from dwd.model import cluster, errors, escaping, protection, schedule, tiers, topology
 from dwd.model.ids import LogIndex, NodeId, VolumeId
 from dwd.model.limits import PEER_BODY_BYTES_MAX, SEGMENT_BYTES_MAX
 from dwd.model.units import KIB, MIB
@@ -55,6 +55,7 @@ from tests.properties.decoder import NATURAL, Decoder
 from tests.properties.decoders_files import files, looks, tables
 from tests.properties.decoders_http import over_http
 from tests.properties.drill_decoders import drills
+from tests.properties.input_decoders import user_input
 from tests.properties.seals import (
     ARMOURED,
     FRAME,
@@ -344,7 +345,7 @@ def _log() -> list[Decoder]:
 def _texts() -> list[Decoder]:
     bad = (errors.BadConfig,)
     found: list[tuple[Callable[[str], object], tuple[str, ...]]] = [
-        (protection.parse_protection, ("4+2", "Replica3", "RAID6", "ReedSolomon(8+4)", "raid6(6+2)", "None")),
+        (protection.parse_protection, ("4+2", "Replica3", "RAID6", "ReedSolomon(8+4)", "raid6(6+2)", "None", "rs:4+2")),
         (cluster.parse_address, ("10.0.0.5:7420", "[fd00::5]:7420", "host.example:1")),
         (cluster.parse_area, ("eu", "eu/a", "eu/a/r1")),
         (cluster.parse_read_level, ("strong", "local")),
@@ -366,10 +367,6 @@ def _texts() -> list[Decoder]:
             (_named(mount_config.parse_servers),), WORDS,
         ),
         Decoder("time of the day", _text(schedule.minute_of), (errors.Refusal,), (b"07:30", b":00"), (), WORDS),
-        Decoder(
-            "parse_duration", _text(duration.parse_duration), (errors.Refusal,), (b"90s", b"2h", b"365d"),
-            (_named(duration.parse_duration),), WORDS,
-        ),
         Decoder(
             "mount options", _text(parse_options), bad, tuple(word.encode() for word in options),
             ("dwfs.config.parse_options",), WORDS,
@@ -444,6 +441,7 @@ DECODERS: Final = tuple(
             *backups(),
             *upgrades(),
             *drills(),
+            *user_input(),
         ),
         key=lambda one: one.name,
     )

@@ -17,7 +17,7 @@ from dwd.security.pki import token_file
 from dwd.statemachine.geo import outbox, pinned_segments, witness_log
 from dwd.statemachine.schema import merge_rows, records
 from dwd.wire.mount_counters import MountCounters, OperationTimes
-from dwfs.cli import foreground
+from dwfs import starting
 from dwfs.diagnostics import reports
 from dwfs.diagnostics.activity import activity_between, lines_of
 from dwfs.diagnostics.root_cause import Evidence, judge
@@ -74,8 +74,8 @@ def files() -> list[Decoder]:
             ("dwd.security.pki.token_file.read_token",), WORDS,
         ),
         Decoder(
-            "settings file of a mount", _in_file("dwd.toml", lambda path: foreground.log_format_in(path.parent)), (),
-            _SETTINGS, ("dwfs.cli.foreground.log_format_in",), WORDS, room=MIB + 256 * KIB,
+            "settings file of a mount", _in_file("dwd.toml", lambda path: starting.log_format_in(path.parent)), (),
+            _SETTINGS, ("dwfs.starting.log_format_in",), WORDS, room=MIB + 256 * KIB,
         ),
     ]  # fmt: skip
 

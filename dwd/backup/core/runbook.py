@@ -1,9 +1,7 @@
 """The runbook file format, and the substitution of parameters into its steps."""
 
-import codecs
 import re
 import shlex
-import tomllib
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from itertools import pairwise
@@ -13,6 +11,7 @@ import attrs
 import msgspec
 
 from dwd.codec.undecodable import UNDECODABLE
+from dwd.codec.user_text import abridged, decode_text, decode_toml
 from dwd.model.errors import BadConfig, Refusal
 from dwd.model.units import KIB
 
@@ -109,13 +108,7 @@ def decode_runbook(raw: bytes) -> Runbook:
     """Decode a runbook and check its structure. Raises BadConfig."""
     if len(raw) > RUNBOOK_BYTES_MAX:
         raise BadConfig(f"a runbook may have at most {RUNBOOK_BYTES_MAX // KIB} KiB")
-    encoding = "utf-16" if raw.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8-sig"
-    try:
-        table = tomllib.loads(re.sub(r"\r\n?", "\n", raw.decode(encoding)))
-    except UnicodeDecodeError as error:
-        raise BadConfig(f"byte {error.start} is not valid text; save the file as UTF-8") from error
-    except (ValueError, RecursionError) as error:
-        raise BadConfig(f"not valid TOML: {error}") from error
+    table = decode_toml(decode_text(raw))
     file = _converted(table, _File, "")
     if not 0 < len(file.steps) <= STEPS_MAX:
         raise BadConfig(f"a runbook needs between 1 and {STEPS_MAX} [[steps]]")
@@ -137,7 +130,7 @@ def _converted(value: object, kind: type[T], subject: str) -> T:
     try:
         return msgspec.convert(value, kind)
     except UNDECODABLE as error:
-        raise BadConfig(f"{subject}{error}") from error
+        raise BadConfig(f"{subject}{abridged(error)}") from error
 
 
 def _templates(step: Step) -> list[str]:

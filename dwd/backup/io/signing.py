@@ -1,6 +1,5 @@
 """The key that signs a node's backups, and the keys that an operator pins."""
 
-import codecs
 import fcntl
 import os
 import re
@@ -15,9 +14,12 @@ from dwd.backup.core.manifest import fingerprint
 from dwd.backup.core.public_keys import decode_public_keys
 from dwd.backup.io.directory_target import file_errors
 from dwd.host.data_dir import BACKUP_KEY
-from dwd.host.durable_files import read_small, replace_file
+from dwd.host.durable_files import replace_file
+from dwd.host.user_files import read_user_text
 from dwd.model.errors import BadConfig
+from dwd.model.units import MIB
 
+_KEY_FILE_BYTES_MAX: Final = MIB
 _FINGERPRINT: Final = re.compile(r"(?:sha256:)?([0-9a-f]{64})")
 
 
@@ -26,7 +28,7 @@ def read_signing_key(data: Path) -> Ed25519PrivateKey | None:
     path = data / BACKUP_KEY
     with file_errors(path):
         try:
-            pem = read_small(path)
+            pem = read_user_text(path, _KEY_FILE_BYTES_MAX).encode("utf-8", "replace")
         except (FileNotFoundError, NotADirectoryError):
             return None
     try:
@@ -75,13 +77,11 @@ def pinned_signers(key: str) -> frozenset[str]:
     if found := _FINGERPRINT.fullmatch(Path(key).name.strip().lower()):
         return frozenset({f"SHA256:{found[1]}"})
     try:
-        text = read_small(Path(key))
+        text = read_user_text(Path(key), _KEY_FILE_BYTES_MAX)
     except OSError as error:
         raise BadConfig(f"--key {key}: {error.strerror}; give a public key file or a SHA256: fingerprint") from error
-    if text.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
-        text = text.decode("utf-16", errors="replace").encode()
-    signers = frozenset(map(fingerprint, decode_public_keys(text))) or frozenset(
-        f"SHA256:{digits}" for digits in re.findall(r"sha256:([0-9a-f]{64})\b", text.decode("latin-1").lower())
+    signers = frozenset(map(fingerprint, decode_public_keys(text.encode("utf-8", "replace")))) or frozenset(
+        f"SHA256:{digits}" for digits in re.findall(r"sha256:([0-9a-f]{64})\b", text.lower())
     )
     if not signers:
         raise BadConfig(f"--key {key}: the file has no public key or fingerprint; create it with `dwd backup key`")

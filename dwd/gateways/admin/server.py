@@ -4,13 +4,14 @@ The owner may delegate a call to a user, whose role then decides instead.
 
 Calls on one connection are served sequentially. The number of connections, the size of a call and the time to send a
 call or read a reply are all limited; exceeding a limit closes the connection. Read-only callers have their own
-connection slots, so they cannot lock out privileged callers. A malformed stream closes its connection and never stops
-the daemon.
+connection slots and a shared limit on their rate, so they cannot lock out privileged callers. A malformed stream closes
+its connection and never stops the daemon.
 
 A call that is blocked because the cluster cannot commit fails with the reason. A change keeps running in the background
 after that, because it may already be in some node's log.
 """
 
+import math
 import secrets
 from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
@@ -22,11 +23,12 @@ import trio
 
 from dwd.codec.frame import Frame, FrameReader, encode_header
 from dwd.model.credentials import Peer
-from dwd.model.errors import BadRequest, DwError, NotPermitted, Refusal, Unauthenticated, Unreachable
+from dwd.model.errors import BadConfig, BadRequest, DwError, NotPermitted, Refusal, Unauthenticated, Unreachable
 from dwd.model.identity import Role
 from dwd.model.invariants import invariant
 from dwd.model.limits import CONNECTIONS_MAX
 from dwd.model.request_id import REQUEST_ID
+from dwd.model.validation import InvalidInput, Reason, excerpt
 from dwd.monitoring.rejections import Rejections
 from dwd.net.accept_loop import attend
 from dwd.net.connection_slots import ConnectionSlot, ConnectionSlots
@@ -52,6 +54,7 @@ from dwd.wire.admin.protocol import (
 )
 from dwd.wire.admin.registry import VERBS
 from dwd.wire.admin.reports import Report
+from dwd.wire.admin.request_checks import check_request
 from dwd.wire.admin.users import USER_NAME
 from dwd.wire.metrics_node import Boundary, Rejection
 
@@ -62,14 +65,19 @@ PROGRESS_S: Final = 0.2  # minimum interval between progress updates; those in b
 LEFT_MAX: Final = 64  # changes still running after their callers got an error; further ones are cancelled
 HEARTBEAT_S: Final = 5.0  # resend the last progress as a keepalive
 OBSERVERS_MAX: Final = 64  # connections of read-only callers; CONNECTIONS_MAX applies to the others
+OBSERVER_CALLS_PER_S: Final = 100  # for all read-only callers together; further calls wait
+_BURST_S: Final = 2.0
 _ROOT_UID: Final = 0
 _REJECTIONS: Final = {
     UnknownAdminCommand.code: Rejection.UNKNOWN,
     BadRequest.code: Rejection.INVALID_ARGUMENTS,
     Refusal.code: Rejection.INVALID_ARGUMENTS,
+    BadConfig.code: Rejection.INVALID_ARGUMENTS,
+    InvalidInput.code: Rejection.INVALID_ARGUMENTS,
     NotPermitted.code: Rejection.NOT_PERMITTED,
     Unauthenticated.code: Rejection.UNAUTHENTICATED,
 }
+_REASONS: Final = {Reason.NUL: Rejection.NUL, Reason.TOO_LONG: Rejection.TOO_LONG}
 
 ShowProgress: TypeAlias = Callable[[Progress], None]
 RequestT = TypeVar("RequestT", bound=Request)
@@ -140,6 +148,7 @@ class _Caller:
     _stream: trio.SocketStream
     _reader: FrameReader = attrs.field(factory=lambda: FrameReader(body_max=CALL_BYTES_MAX, payload_max=0))
     _waiting: list[Frame] = attrs.field(factory=list)
+    is_slow: bool = False  # it began a call without finishing it, or did not read a reply
 
     async def receive(self) -> Frame | None:
         """Return the next call's frame, or None if the connection is closed or idle for too long.
@@ -147,6 +156,7 @@ class _Caller:
         Raises:
             BadRequest: the data received is not a valid frame.
         """
+        count = 0
         with trio.move_on_after(IDLE_S_MAX):
             while not self._waiting:
                 space = self._reader.space()
@@ -158,6 +168,7 @@ class _Caller:
                     return None
                 self._waiting.extend(self._reader.received(count))
             return self._waiting.pop(0)
+        self.is_slow = count > 0
         return None
 
     async def send(self, correlation: int, answer: AdminReply) -> bool:
@@ -171,7 +182,8 @@ class _Caller:
         try:
             with trio.fail_after(SEND_S_MAX):
                 await self._stream.send_all(encode_header(correlation, len(body), 0) + body)
-        except (trio.BrokenResourceError, trio.TooSlowError):
+        except (trio.BrokenResourceError, trio.TooSlowError) as error:
+            self.is_slow = isinstance(error, trio.TooSlowError)
             return False
         return True
 
@@ -214,6 +226,7 @@ class AdminGateway:
             Permission.OBSERVE: ConnectionSlots(OBSERVERS_MAX),
         }
         self._left = 0
+        self._observers_turn = -math.inf
 
     async def run(self, listener: trio.SocketListener) -> None:
         """Serve until cancelled. Closes the listener."""
@@ -221,11 +234,14 @@ class AdminGateway:
 
             async def serve(stream: trio.SocketStream, place: ConnectionSlot) -> None:
                 peer = self._peer_of(stream)
+                caller = _Caller(peer, self._permission(peer), changes, place, stream)
                 try:
                     async with stream:
-                        await self._serve_caller(_Caller(peer, self._permission(peer), changes, place, stream))
+                        await self._serve_caller(caller)
                 except BadRequest:  # not our protocol, so the peer could not read a reply
                     self._reject(peer, Rejection.MALFORMED)
+                if caller.is_slow:
+                    self._reject(peer, Rejection.SLOW_CLIENT)
 
             await attend(listener, serve, lambda stream: self._places[self._permission(self._peer_of(stream))])
 
@@ -236,8 +252,16 @@ class AdminGateway:
     def _reject(self, peer: Peer, reason: Rejection, what: str = "an admin call") -> None:
         self._rejections.note(Boundary.ADMIN, reason, f"{what} from uid {peer.uid} pid {peer.pid}")
 
+    async def _pace_observer(self) -> None:
+        now = trio.current_time()
+        self._observers_turn = max(self._observers_turn, now - _BURST_S) + 1 / OBSERVER_CALLS_PER_S
+        if self._observers_turn > now:
+            await trio.sleep_until(self._observers_turn)
+
     async def _serve_caller(self, caller: _Caller) -> None:
         while (frame := await caller.receive()) is not None and caller.place.hold():
+            if caller.permission is not Permission.OWN:
+                await self._pace_observer()
             try:
                 call = decode_call(frame.body)
             except BadRequest as error:  # a client of another version: report the error, then disconnect
@@ -253,15 +277,18 @@ class AdminGateway:
         REQUEST_ID.set(secrets.token_hex(_REQUEST_ID_BYTES))
         outcome = "interrupted"  # recorded if the daemon stops before the call ends
         served = self._served.get(call.verb)
+        reason = None
         try:
             answer = await self._perform(caller, correlation, call, served)
             outcome = _outcome(answer)
+        except InvalidInput as error:
+            answer, outcome, reason = failed(error), error.code, _REASONS.get(error.reason)
         finally:
             record = self._record(caller.peer, call, served, outcome)
             self._audit(record)
             if outcome in _REJECTIONS:
                 by = f" by user {record.user}" if record.user else ""
-                self._reject(caller.peer, _REJECTIONS[outcome], f"admin call `{record.verb}`{by}")
+                self._reject(caller.peer, reason or _REJECTIONS[outcome], f"admin call `{record.verb}`{by}")
             REQUEST_ID.set("")
         return answer is not None and await caller.send(correlation, answer)
 
@@ -291,13 +318,15 @@ class AdminGateway:
     async def _perform(
         self, caller: _Caller, correlation: int, call: AnyCall, served: BoundAdminCommand | None
     ) -> Result | Failed | None:
-        """Execute a call and return its reply, or None if the caller disconnected."""
+        """Execute a call and return its reply, or None if the caller disconnected. Raises InvalidInput."""
         if served is None:
-            return failed(UnknownAdminCommand(f"this daemon does not support the command {call.verb!r}"))
+            return failed(UnknownAdminCommand(f"this daemon does not support the command {excerpt(call.verb)}"))
         try:
             await self._authorize(caller, call, served.verb)
+            request = decode_arguments(served.verb, call.arguments)
         except DwError as error:
             return failed(error)
+        check_request(request)
         if served.verb.streams:
             return await self._stream(caller, correlation, served, call.arguments)
         if served.verb.audit in {AuditClass.CHANGE, AuditClass.DESTRUCTIVE}:

@@ -4,10 +4,12 @@ import stat
 from pathlib import Path
 from typing import Final
 
+from dwd.host.user_files import read_user_text
 from dwd.model.errors import BadConfig
 
 _CHARACTERS_MIN: Final = 32
 _CHARACTERS_MAX: Final = 1024
+_FILE_BYTES_MAX: Final = 8 * _CHARACTERS_MAX
 
 
 def read_token(path: Path) -> str:
@@ -19,11 +21,9 @@ def read_token(path: Path) -> str:
     try:
         if path.stat().st_mode & (stat.S_IRWXG | stat.S_IRWXO):
             raise BadConfig(f"{path}: the token file is accessible to other users; restrict it with chmod 600")
-        with path.open("rb") as file:
-            raw = file.read(_CHARACTERS_MAX + 1).strip()
+        text = read_user_text(path, _FILE_BYTES_MAX).strip()
     except OSError as error:
         raise BadConfig(f"{path}: cannot be read: {error.strerror}") from error
-    text = raw.decode("ascii", "replace")
     if not (_CHARACTERS_MIN <= len(text) <= _CHARACTERS_MAX and text.isprintable() and text.isascii()):
         raise BadConfig(
             f"{path}: the token must be a single line of {_CHARACTERS_MIN} to {_CHARACTERS_MAX} printable characters"

@@ -12,9 +12,10 @@ from typing import Final
 import attrs
 from msgspec.structs import replace
 
-from dwd.model.duration import parse_duration
+from dwd.host.user_files import user_path
 from dwd.model.errors import BadConfig, NothingToDo
 from dwd.model.escaping import read_name
+from dwd.model.quantities import parse_duration
 from dwd.upgrade.core.journal import UNFINISHED, Build, Journal, NodePlan
 from dwd.upgrade.io import builds, journal_files, preflight
 from dwd.upgrade.io.node_client import Ask, NodeClient
@@ -142,7 +143,7 @@ def _unescaped(path: str) -> str:
 
 
 def _directory(given: Path | str) -> Path:
-    path = Path(given).expanduser().resolve()
+    path = user_path(given).resolve()
     if not str(path).isprintable():
         raise BadConfig(f"{str(path)!r}: the path of a data directory must be printable UTF-8 to be upgraded")
     return path

@@ -4,8 +4,8 @@ from typing import Annotated, Final, TypeAlias
 
 import msgspec
 
-from dwd.model.duration import parse_duration
 from dwd.model.errors import Refusal
+from dwd.model.quantities import parse_duration
 from dwd.wire.admin.command import (
     AdminCommand,
     AnyAdminCommand,

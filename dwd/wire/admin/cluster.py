@@ -4,6 +4,7 @@ from typing import Annotated, Final, Literal, TypeAlias
 
 import msgspec
 
+from dwd.model.quantities import Unit
 from dwd.model.tiers import Availability, Tier
 from dwd.wire.admin.bricks import ExposureRow
 from dwd.wire.admin.command import AdminCommand, AuditClass, PathKind, Permission, Request, Routing, argument, option
@@ -164,7 +165,7 @@ class NodeJoinRequest(Request, frozen=True, kw_only=True):
 class TokenCreateRequest(Request, frozen=True, kw_only=True):
     """Arguments of `dwd token create`."""
 
-    expires: Annotated[float, option("token lifetime in seconds (default: one day)")] = 86_400.0
+    expires: Annotated[float, option("token lifetime in seconds (default: one day)", unit=Unit.SECONDS)] = 86_400.0
     listen: Annotated[
         str, option("HOST:PORT to listen on if this node is not listening yet (default: chosen automatically)")
     ] = ""

@@ -12,6 +12,7 @@ import attrs
 import msgspec
 
 from dwd.model.identity import Role
+from dwd.model.quantities import Unit
 from dwd.wire.admin.reports import Report
 
 
@@ -65,14 +66,15 @@ class PathKind(enum.StrEnum):
     TARGET = "target"  # the same, or a URL, or - for a standard stream
 
 
-def option(description: str, path: PathKind | None = None) -> msgspec.Meta:
-    """Return the annotation for a field that is given as --name."""
-    return msgspec.Meta(description=description, extra=None if path is None else {"path": path})
+def option(description: str, path: PathKind | None = None, *, unit: Unit | None = None) -> msgspec.Meta:
+    """Return the annotation for a field that is given as --name. With `unit`, a number may be typed in other units."""
+    extra = {name: value for name, value in (("path", path), ("bare", unit)) if value is not None}
+    return msgspec.Meta(description=description, extra=extra or None)
 
 
-def argument(description: str, path: PathKind | None = None) -> msgspec.Meta:
+def argument(description: str, path: PathKind | None = None, *, unit: Unit | None = None) -> msgspec.Meta:
     """Return the annotation for a positional field."""
-    return msgspec.Meta(description=description, extra={"positional": True, "path": path})
+    return msgspec.Meta(description=description, extra={"positional": True, "path": path, "bare": unit})
 
 
 class Request(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

@@ -5,6 +5,7 @@ from typing import Annotated, Final, Literal, TypeAlias
 import msgspec
 
 from dwd.model.cluster_version import BASELINE
+from dwd.model.quantities import Unit
 from dwd.wire.admin.cluster import NodeRow
 from dwd.wire.admin.command import AdminCommand, AuditClass, Delegation, Permission, Request, option
 from dwd.wire.admin.delays import DelaysReport
@@ -126,7 +127,9 @@ class TopRequest(Request, frozen=True, kw_only=True):
 class DelaysRequest(Request, frozen=True, kw_only=True):
     """Arguments of `dwd delays`."""
 
-    last: Annotated[float, option("how many seconds to look back (default: 300)"), msgspec.Meta(ge=0)] = 300.0
+    last: Annotated[
+        float, option("how many seconds to look back (default: 300)", unit=Unit.SECONDS), msgspec.Meta(ge=0)
+    ] = 300.0
 
 
 class UiRequest(Request, frozen=True, kw_only=True):

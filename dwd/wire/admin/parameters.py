@@ -1,11 +1,13 @@
 """Descriptions of request fields as parameters, for the command line, REST queries and documentation."""
 
+from functools import cache
 from typing import Final
 
 import attrs
 import msgspec
 
 from dwd.model.invariants import invariant
+from dwd.model.quantities import Unit
 from dwd.wire.admin.command import AnyAdminCommand, PathKind, Request
 
 _KINDS: Final[dict[type, type]] = {
@@ -28,6 +30,7 @@ class Parameter:
     many: bool
     choices: tuple[str, ...]  # empty: any value
     path: PathKind | None = None  # set if the value is a path, escaped by dwd.model.escaping
+    unit: Unit | None = None  # set if the value is a size, rate or duration
 
     @property
     def option(self) -> str:
@@ -35,6 +38,7 @@ class Parameter:
         return "--" + self.name.replace("_", "-")
 
 
+@cache
 def parameters(request: type[msgspec.Struct]) -> tuple[Parameter, ...]:
     """Return the parameters of a request, in field order."""
     info = msgspec.inspect.type_info(request)
@@ -52,7 +56,7 @@ def _parameter(field: msgspec.inspect.Field) -> Parameter:
     choices = tuple(str(value) for value in inner.values) if isinstance(inner, msgspec.inspect.LiteralType) else ()
     kind = str if choices else _KINDS.get(type(inner))
     invariant(kind is not None, "V3", f"{field.name}: type {inner} cannot be given on the command line")
-    path = extra.get("path")
+    path, unit = extra.get("path"), extra.get("bare")
     return Parameter(
         field.encode_name,
         kind or str,
@@ -62,6 +66,7 @@ def _parameter(field: msgspec.inspect.Field) -> Parameter:
         many=many,
         choices=choices,
         path=path if isinstance(path, PathKind) else None,
+        unit=unit if isinstance(unit, Unit) else None,
     )
 
 

@@ -4,9 +4,10 @@ from typing import Annotated, Final, Literal, TypeAlias
 
 import msgspec
 
+from dwd.model.quantities import Unit
 from dwd.wire.admin.bricks import BrickAdminStateName, ConditionName, ExposureRow
 from dwd.wire.admin.command import AdminCommand, AuditClass, PathKind, Permission, Request, Routing, argument, option
-from dwd.wire.admin.reports import ByteCount, ConversionProgress, HealingStatus, Report, Seconds, UnixTime
+from dwd.wire.admin.reports import ByteCount, ByteRate, ConversionProgress, HealingStatus, Report, Seconds, UnixTime
 
 ROWS_MAX: Final = 10_000  # larger limits are refused, because the rows would not fit in a reply
 _LIMIT: Final = msgspec.Meta(ge=0, le=ROWS_MAX)
@@ -142,11 +143,11 @@ class HealReport(Report, frozen=True, kw_only=True):
     draining: tuple[DrainRow, ...]
     balancing: ByteCount  # bytes left to move
     moved: ByteCount
-    rate: ByteCount | None  # current limit on background I/O per second; None: unlimited
-    rate_most: ByteCount | None  # configured limit, which applies when there is no foreground I/O
+    rate: ByteRate | None  # current limit on background I/O per second; None: unlimited
+    rate_most: ByteRate | None  # configured limit, which applies when there is no foreground I/O
     operations_most: int | None
     deadline: Seconds | None  # time allowed to heal a degraded segment, from its detection
-    foreground: ByteCount  # foreground file I/O per second
+    foreground: ByteRate  # foreground file I/O per second
     problem: str  # the most recent failure
 
 
@@ -207,13 +208,15 @@ class HealSetRequest(Request, frozen=True, kw_only=True):
     """Arguments of `dwd heal set`, for this node. Omitted limits are unchanged, and 0 means unlimited."""
 
     rate: Annotated[
-        _Natural | None, option("maximum bytes read and written per second by background work; 0 for no limit")
+        _Natural | None,
+        option("maximum bytes read and written per second by background work; 0 for no limit", unit=Unit.BYTES_PER_S),
     ] = None
     operations: Annotated[
         _Natural | None, option("maximum shards read and written per second by background work; 0 for no limit")
     ] = None
     deadline: Annotated[
-        _Seconds | None, option("seconds within which degraded data must be healed, slowing file I/O if necessary")
+        _Seconds | None,
+        option("seconds within which degraded data must be healed, slowing file I/O if necessary", unit=Unit.SECONDS),
     ] = None
 
 

@@ -4,9 +4,10 @@ from typing import Annotated, Final, Literal, TypeAlias
 
 import msgspec
 
+from dwd.model.quantities import Unit
 from dwd.wire.admin.cluster import TokenReport
 from dwd.wire.admin.command import AdminCommand, AuditClass, Permission, Request, Routing, argument, option
-from dwd.wire.admin.reports import ByteCount, Report, Seconds
+from dwd.wire.admin.reports import ByteCount, ByteRate, Report, Seconds
 
 _DRY_RUN: Final = "show what would be done, without doing it"
 _REGION: Final = "region name or id"
@@ -31,7 +32,7 @@ class RegionRow(msgspec.Struct, frozen=True, kw_only=True):
     addresses: tuple[str, ...]
     problem: str  # why nothing is received from it, or why the local region rejects changes; empty if healthy
     witness: bool = False  # it votes but stores no data
-    limit: ByteCount = 0  # current bandwidth limit per second in each direction; 0: unlimited
+    limit: ByteRate = 0  # current bandwidth limit per second in each direction; 0: unlimited
     limits: tuple[str, ...] = ()  # the daily schedule, as "HH:MM MIB": start time (UTC) and MiB/s
     rpo_seconds: Seconds = 0.0  # age of the oldest local change it lacks: the data lost if the local region fails now
     arrived: int = 0  # changes received from it since the current leader began replicating from it
@@ -105,7 +106,7 @@ class PromoteReport(Report, frozen=True, kw_only=True):
 class RegionTokenRequest(Request, frozen=True, kw_only=True):
     """Arguments of `dwd region token create`."""
 
-    expires: Annotated[float, option("token lifetime in seconds (default: one day)")] = 86_400.0
+    expires: Annotated[float, option("token lifetime in seconds (default: one day)", unit=Unit.SECONDS)] = 86_400.0
     listen: Annotated[
         str, option("HOST:PORT to listen on if this node is not listening yet (default: chosen automatically)")
     ] = ""
@@ -149,7 +150,9 @@ class RegionLimitRequest(Request, frozen=True, kw_only=True):
     """Arguments of `dwd region limit`."""
 
     region: Annotated[str, argument(_REGION)]
-    rate: Annotated[float, argument("MiB per second in each direction, at least 0.25; 0 for no limit")]
+    rate: Annotated[
+        float, argument("MiB per second in each direction, at least 0.25; 0 for no limit", unit=Unit.MEBIBYTES_PER_S)
+    ]
     begins: Annotated[str, option("start of the daily period in which the limit applies, as HH:MM (UTC)")] = (
         msgspec.field(default="00:00", name="from")
     )

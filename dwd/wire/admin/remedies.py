@@ -47,6 +47,7 @@ REMEDIES: Final[Mapping[str, str]] = MappingProxyType(
         "overloaded": "Try again later, or with fewer concurrent requests.",
         "protocol-mismatch": "Upgrade the older of the two; see `dwd version`.",
         "quorum-at-risk": "Bring the offline nodes back, or add a node first; see `dwd node ls`.",
+        "invalid-input": "Correct the argument that the message names.",
         "refused": "Correct the request.",
         "region-refused": "Follow the message; `dwd region ls` and `dwd geo ls` show the current state.",
         "replica-diverged": "Keep its data directory for a bug report, test its memory, then remove and rejoin it.",

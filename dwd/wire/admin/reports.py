@@ -14,6 +14,7 @@ from dwd.model.cluster_version import BASELINE
 FINDINGS_MAX: Final = 1000  # longer lists are truncated and marked as such; findings_total counts all
 
 ByteCount: TypeAlias = Annotated[int, msgspec.Meta(extra={"unit": "bytes"})]
+ByteRate: TypeAlias = Annotated[int, msgspec.Meta(extra={"unit": "bytes per second"})]
 Seconds: TypeAlias = Annotated[float, msgspec.Meta(extra={"unit": "seconds"})]
 UnixTime: TypeAlias = Annotated[int, msgspec.Meta(extra={"unit": "time"})]  # seconds since 1970
 
@@ -204,7 +205,7 @@ class ConfigReport(Report, frozen=True, kw_only=True):
     file_present: bool
     settings: dict[str, str]  # only those that are set
     volume: str | None  # hex; None if the directory has no volume yet
-    warning: str = ""  # settings that the volume does not meet
+    warning: str = ""  # settings that would not prevent startup, but would not take effect
 
     @property
     def clean(self) -> bool:

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from dwfs.cli.foreground import log_format_in
+from dwfs.starting import log_format_in
 
 
 @pytest.mark.parametrize(

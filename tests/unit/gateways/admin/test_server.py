@@ -441,3 +441,27 @@ async def test_only_the_owner_can_delegate(tmp_path: Path) -> None:
         await client.send(1, encode_call(STATISTICS, StatisticsRequest(), user="admin"))
         await client.answers(1)
     assert [(record.outcome, record.user) for record in node.audit] == [("not-permitted", "")]
+
+
+async def test_read_only_callers_are_paced(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """After a burst, their calls wait for their turn."""
+    monkeypatch.setattr(server, "_BURST_S", 0.1)
+    async with running(tmp_path, peer=lambda _: Peer(pid=1, uid=1234, gid=1234)), calling(tmp_path) as client:
+        began = trio.current_time()
+        for number in range(40):
+            await client.send(number, statistics())
+        assert all(isinstance(answer, Result) for _, answer in await client.answers(40))
+        assert trio.current_time() - began >= 0.29
+
+
+async def test_a_slow_client_is_logged(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    """An unfinished call is a rejection, and an idle connection is not."""
+    monkeypatch.setattr(server, "IDLE_S_MAX", 0.2)
+    async with running(tmp_path), calling(tmp_path) as idle, calling(tmp_path) as slow:
+        await slow.send(1, b"x", claimed=100)
+        assert await idle.hung_up()
+        assert await slow.hung_up()
+        await trio.testing.wait_all_tasks_blocked()
+    assert caplog.text.count("slow-client") == 1

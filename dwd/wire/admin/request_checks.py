@@ -1,0 +1,26 @@
+"""Validation of the text and paths in any admin request, before its handler runs."""
+
+import msgspec
+
+from dwd.model.escaping import read_name
+from dwd.model.validation import check_host_path, check_no_nul, check_text
+from dwd.wire.admin.command import PathKind, Request
+from dwd.wire.admin.parameters import parameters
+from dwd.wire.admin.schedules import ScheduleAddRequest
+
+
+def check_request(request: Request) -> None:
+    """Raise InvalidInput if an argument cannot be represented.
+
+    A volume path may contain `..`, which is resolved within the volume, and may be as deep as the tree is.
+    """
+    for parameter, value in zip(parameters(type(request)), msgspec.structs.astuple(request), strict=True):
+        for text in value if parameter.many else (value,):
+            if not isinstance(text, str):
+                continue
+            if parameter.path is PathKind.FOLDER:
+                check_host_path(parameter.name, read_name(text))
+            elif parameter.path is not None or isinstance(request, ScheduleAddRequest):  # its words are escaped too
+                check_no_nul(parameter.name, read_name(text))
+            else:
+                check_text(parameter.name, text)
