@@ -88,7 +88,7 @@ def test_bad_text_in_every_argument(daemon: Daemon) -> None:
                     )
                     given = usual | {field.name: value}
                     given |= {one.name: [given[one.name]] for one in fields if one.many and one.name in given}
-                    if field.name == "listen" and text != "a\0b":
+                    if verb.name == "backup create" and text != "a\0b":  # it lasts until the caller disconnects
                         continue
                     try:
                         request = msgspec.convert(given, verb.request)
@@ -105,8 +105,8 @@ def test_bad_text_in_every_argument(daemon: Daemon) -> None:
                         assert re.match(f"{field.name} .*contains a NUL", answer.message), verb.name
     log = daemon.log()
     assert rejected > 50
-    assert f"rejected admin call `where` from uid {os.getuid()} pid {os.getpid()}: nul" in log
+    assert f"rejected admin call `statistics` from uid {os.getuid()} pid {os.getpid()}: nul" in log
     assert "Traceback" not in log
     assert "\x1b" not in log
-    with urlopen(json.loads(dwd("status", "--json", "--data", daemon.data).out)["metrics"], timeout=10) as page:  # noqa: S310
+    with urlopen(json.loads(dwd("status", "--json", "--data", daemon.data).out)["metrics"], timeout=10) as page:
         assert f'dwfs_input_rejected_total{{boundary="admin",reason="nul"}} {rejected}' in page.read().decode()

@@ -53,7 +53,6 @@ _ELSEWHERE: Final = {
     "dwd.backup.io.repository.Repository.marked": "hex digits that a pattern has matched",
     "dwd.backup.io.repository.digest_of": "hex digits that a pattern has matched",
     "dwd.backup.core.public_keys.key_report": "bytes of our own encoder, into text",
-    "dwd.backup.io.signing.pinned_signers": "decode_public_keys, and Latin-1, which takes any bytes",
     "dwd.backup.source.BackupSource._answer": "sent by our own command, as the daemon's user",
     "dwd.cli.backup_source._SegmentSource.read": "sent by our own daemon",
     **{

@@ -143,7 +143,7 @@ def _unescaped(path: str) -> str:
 
 
 def _directory(given: Path | str) -> Path:
-    path = user_path(given).resolve()
+    path = user_path(str(given)).resolve()
     if not str(path).isprintable():
         raise BadConfig(f"{str(path)!r}: the path of a data directory must be printable UTF-8 to be upgraded")
     return path

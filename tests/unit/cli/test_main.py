@@ -18,11 +18,11 @@ import trio
 from dwd.cli import main
 from dwd.cli.admin_client import open_admin
 from dwd.cli.arguments import Usage, request_of
-from dwd.codec.volume_identity import VolumeIdentity
+from dwd.codec.volume_identity import BrickLocation, VolumeIdentity, encode_identity
 from dwd.daemon.config import ServeOptions
 from dwd.gateways.admin.server import AdminGateway, BoundAdminCommand, ShowProgress, serve_verb
 from dwd.model.errors import BrickFault, DataBusy
-from dwd.model.ids import NodeId, VolumeId
+from dwd.model.ids import BrickId, NodeId, VolumeId
 from dwd.model.protection import Protection
 from dwd.net.unix_listener import open_listener, peer_of
 from dwd.runtime.stall_timeout import StallTimeout
@@ -212,16 +212,17 @@ def test_version_with_and_without_a_daemon(tmp_path: Path, capsys: pytest.Captur
         assert json.loads(capsys.readouterr().out)["daemon"] == ("9.9.9" if running else None)
 
 
-def test_config_check(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+def test_config_check(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """It needs no daemon, names settings and volume, and refuses a wrong key by name."""
     (tmp_path / "dwd.toml").write_text("bricks = 6\n")
-    identity = VolumeIdentity(VolumeId(b"\xab" * 16), NodeId(1), 1, Protection(4, 2), (), made=True)
-    with application(monkeypatch, read_identity=lambda _data: identity):
-        assert main.main(["config", "check", "--data", str(tmp_path), "--json"]) == 0
-        report = json.loads(capsys.readouterr().out)
-        assert (report["settings"], report["volume"], report["file_present"]) == ({"bricks": "6"}, "ab" * 16, True)
-        (tmp_path / "dwd.toml").write_text("brciks = 6\n")
-        assert main.main(["config", "check", "--data", str(tmp_path)]) == 3
+    bricks = (BrickLocation(BrickId(1), "bricks/0"),)
+    identity = VolumeIdentity(VolumeId(b"\xab" * 16), NodeId(1), 1, Protection(4, 2), bricks, made=True)
+    (tmp_path / "identity").write_bytes(encode_identity(identity))
+    assert main.main(["config", "check", "--data", str(tmp_path), "--json"]) == 0
+    report = json.loads(capsys.readouterr().out)
+    assert (report["settings"], report["volume"], report["file_present"]) == ({"bricks": "6"}, "ab" * 16, True)
+    (tmp_path / "dwd.toml").write_text("brciks = 6\n")
+    assert main.main(["config", "check", "--data", str(tmp_path)]) == 3
     err = capsys.readouterr().err
     assert "brciks" in err
     assert "dwd.toml" in err

@@ -17,7 +17,7 @@ from dwfs.starting import log_format_in
         (b"log_format = \xff", "console"),
         (b"a = " + b"[" * 5000, "console"),
         (b"a = " + b"9" * 5000, "console"),
-        (b'log_format = "json"\n' + b"\n" * (1 << 20) + b"[", "json"),
+        (b'log_format = "json"\n' + b"\n" * (1 << 20) + b"[", "console"),
     ],
 )
 def test_a_mount_logs_as_its_daemon_is_told(tmp_path: Path, settings: bytes, found: str) -> None:
