@@ -253,7 +253,10 @@ def _cli() -> Iterator[str]:
     yield "## Exit codes"
     yield _table(("Code", "Meaning"), ((str(code), text) for code, text in _EXIT_CODES.items()))
     yield from _program(dwd_cli.build_parser(), VERBS)
-    with mock.patch.dict(os.environ, {config.DATA_VARIABLE: _DEFAULT_DATA}):  # the help shows this default
+    with (  # the help shows this default, and must not show the current user's home directory
+        mock.patch.dict(os.environ, {config.DATA_VARIABLE: _DEFAULT_DATA}),
+        mock.patch("dwfs.config.user_path", Path),
+    ):
         dwfs_parser = dwfs_cli.build_parser()
     yield from _program(dwfs_parser, {})
     yield from _mount_options()
@@ -361,7 +364,8 @@ def _configuration() -> Iterator[str]:
     yield _prose(f"""The daemon reads the optional file `{config.CONFIG_NAME}` in its data directory at startup.
         Command-line options override it. All keys are at the top level, an unknown key is an error, and relative paths
         start at the data directory. `dwd config check` validates the file without a daemon. A mount is configured by
-        its [mount options](cli.md#mount-options) instead.""")
+        its [mount options](cli.md#mount-options) instead. Sizes and durations may be strings with a
+        [unit](../guides/units.md), such as `"10m"`.""")
     yield '```toml\ntier = "smb"\nscrub_days = 7\nlog_format = "json"\n```'
     for section, keys in SETTINGS.items():
         yield f"## {section}"

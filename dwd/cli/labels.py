@@ -28,7 +28,7 @@ _LABELS: Final = {
     "exposed": "data at risk",
     "fails_over": "auto failover",
     "fate": "impact",
-    "foreground": "foreground I/O per second",
+    "foreground": "foreground I/O",
     "forwards": "forwards writes",
     "held": "used",
     "here": "local",
