@@ -33,7 +33,7 @@ GATEWAY_ELSEWHERE = {
         ),
         "a table lookup": ("gateway.core.checksums.parse_algorithm",),
         "fuzzed by schemathesis": ("gateway.rest.admin._from_body", "gateway.rest.admin._from_query"),
-        "base64 and a fixed header: tests/gateway/test_s3.py": ("gateway.s3.listing.Listings._resume",),
+        "base64 and a fixed header, whose errors are caught": ("gateway.s3.listing.Listings._resume",),
         "the gateway's reply": ("sdk.client.Client.scandir", "sdk.entries.Entry.from_json"),
     }.items()
     for name in names

@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 from tests.harness.sizes import size
 from tests.properties.decoder import Decoder
 from tests.properties.decoders import DECODERS
+from tests.properties.gateway_decoders import GATEWAY_ELSEWHERE
 from tests.properties.mangling import mangled
 from tests.properties.trial import CORPUS, attempt, corpus_of, kept
 
@@ -20,6 +21,7 @@ ROOT: Final = Path(__file__).parents[2]
 _READS: Final = {"decode", "unpack", "unpack_from", "iter_unpack", "b32decode", "b64decode", "fromhex", "convert"}
 _NAMED: Final = ("decode_", "parse", "_parse", "unseal", "scan", "unpack_")
 _ELSEWHERE: Final = {
+    **GATEWAY_ELSEWHERE,
     "dwd.cli.recovery._recover": "converts a request that was already validated",
     "dwd.cli.recovery._set_address": "the same",
     "dwfs.client.autostart.EmbeddedDaemon.start": "the output of our own dwd serve",
@@ -53,7 +55,6 @@ _ELSEWHERE: Final = {
     "dwd.backup.io.repository.Repository.marked": "hex digits that a pattern has matched",
     "dwd.backup.io.repository.digest_of": "hex digits that a pattern has matched",
     "dwd.backup.core.public_keys.key_report": "bytes of our own encoder, into text",
-    "dwd.backup.io.signing.pinned_signers": "decode_public_keys, and Latin-1, which takes any bytes",
     "dwd.backup.source.BackupSource._answer": "sent by our own command, as the daemon's user",
     "dwd.cli.backup_source._SegmentSource.read": "sent by our own daemon",
     **{
