@@ -5,6 +5,7 @@ import hashlib
 import io
 import os
 import random
+import struct
 import time
 import urllib.parse
 from concurrent.futures import ThreadPoolExecutor
@@ -16,7 +17,7 @@ from botocore.exceptions import ClientError
 
 from tests.gateway.harness import self_signed, url_of
 from tests.gateway.test_rest import NAMES
-from tests.mount.volume import wait_until
+from tests.mount.volume import asked, wait_until
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.duration(30)]
 MIB = 1 << 20
@@ -175,6 +176,48 @@ def test_presigned_urls(site, bucket, version):
     expiring = s3.generate_presigned_url("get_object", where, ExpiresIn=1)
     time.sleep(1.1)
     assert fetch(site, expiring).status == 403
+
+
+def test_a_presigned_copy_cannot_be_given_another_source(site, s3, bucket):
+    for key in ("public", "secret"):
+        s3.put_object(Bucket=bucket, Key=key, Body=key.encode())
+    url = s3.generate_presigned_url("copy_object", {"Bucket": bucket, "Key": "copy", "CopySource": f"{bucket}/public"})
+    assert fetch(site, f"{url}&X-Amz-Copy-Source={bucket}/secret", "PUT", b"").status == 200
+    assert read(s3, bucket, "copy") == b"public"
+
+
+def test_a_directory_with_settings_outlives_its_last_object(site, s3, bucket, home):
+    keys = [f"{name}/deep/object" for name in ("plain", "private", "limited", "tagged")]
+    for key in keys:
+        s3.put_object(Bucket=bucket, Key=key, Body=b"x")
+    (home / "private").chmod(0o700)
+    os.setxattr(home / "tagged", "user.note", b"keep")
+    asked(site.volume.data, "quota set", f"/{bucket}/limited", "--bytes", "1M")
+    for key in keys:
+        s3.delete_object(Bucket=bucket, Key=key)
+    assert sorted(os.listdir(home)) == ["limited", "private", "tagged"]
+    assert os.listdir(home / "private") == os.listdir(home / "limited") == []
+    assert code_of(s3.put_object, Bucket=bucket, Key=keys[2], Body=bytes(2 * MIB)) == "QuotaExceeded"
+
+
+def test_a_directory_with_an_inherited_acl_disappears_with_its_last_object(s3, bucket, home):
+    entries = ((1, 7, -1), (2, 7, 1001), (4, 5, -1), (16, 7, -1), (32, 0, -1))
+    acl = struct.pack("<I", 2) + b"".join(struct.pack("<HHi", *entry) for entry in entries)
+    os.setxattr(home, "system.posix_acl_default", acl)
+    for key in ("plain/object", "changed/object"):
+        s3.put_object(Bucket=bucket, Key=key, Body=b"x")
+    os.removexattr(home / "changed", "system.posix_acl_access")
+    for key in ("plain/object", "changed/object"):
+        s3.delete_object(Bucket=bucket, Key=key)
+    assert os.listdir(home) == ["changed"]
+
+
+def test_deleting_the_key_of_a_directory_in_use_requires_write_permission(site, s3, bucket, home):
+    home.chmod(0o777)
+    s3.put_object(Bucket=bucket, Key="d/", Metadata={"note": "keep"})
+    s3.put_object(Bucket=bucket, Key="d/object", Body=b"x")
+    assert code_of(site.gateway.s3(site.bob).delete_object, Bucket=bucket, Key="d/") == "AccessDenied"
+    assert s3.head_object(Bucket=bucket, Key="d/")["Metadata"] == {"note": "keep"}
 
 
 def test_multipart_uploads(s3, bucket, home):

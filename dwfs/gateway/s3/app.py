@@ -93,9 +93,13 @@ async def _authenticate(exchange: Exchange) -> S3Request:
     bucket, _, key = (in_host, b"", path) if in_host else path.partition(b"/")
     headers = exchange.headers
     if "authorization" not in headers:
-        moved = {name.lower(): value.decode("latin-1") for name, value in exchange.query_items}
-        is_signed = str.isascii if isinstance(signature, SignatureV4) else exchange.query.__contains__
-        headers = {name: moved[name] for name in moved if name.startswith("x-amz-") and is_signed(name)} | headers
+        moved = {
+            name.lower(): value.decode("latin-1")
+            for name, value in exchange.query_items
+            # Version 2 signs only the parameters whose prefix is in lowercase.
+            if name.isascii() and (name.lower() if isinstance(signature, SignatureV4) else name).startswith("x-amz-")
+        }
+        headers = moved | headers
     payload_hash, signer = UNSIGNED, None
     if isinstance(signature, SignatureV4):
         payload_hash, signer = signature.payload_hash, ChunkSigner(signature, found.secret_key)

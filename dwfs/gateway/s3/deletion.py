@@ -1,7 +1,9 @@
 """S3 operations that delete objects. A directory that S3 created for a key is removed with its last key."""
 
 import errno
+import stat
 from http import HTTPStatus
+from operator import attrgetter
 from typing import Final
 
 import attrs
@@ -9,13 +11,15 @@ import trio
 from starlette.responses import Response
 
 from dwd.model.errors import DwError, NamespaceRefusal
+from dwd.model.inode import Inode
+from dwd.statemachine.namespace.acl import ACCESS, DEFAULT, decode_acl
 from dwfs.gateway.core.conditions import Conditions, PreconditionFailed
 from dwfs.gateway.core.s3_errors import S3Error, not_implemented
 from dwfs.gateway.core.s3_xml import Field
-from dwfs.gateway.filesystem import Location
+from dwfs.gateway.filesystem import UMASK, FileSystem, Location
 from dwfs.gateway.s3 import metadata
 from dwfs.gateway.s3.errors import as_s3_error
-from dwfs.gateway.s3.metadata import IMPLICIT
+from dwfs.gateway.s3.metadata import IMPLICIT, XATTR
 from dwfs.gateway.s3.payload import Payload
 from dwfs.gateway.s3.request import S3Request, xml_response
 
@@ -77,6 +81,7 @@ async def _delete(request: S3Request, etag: str | None) -> None:
         Conditions(match=etag).check_change((await metadata.load(files, inode)).validators(inode))
     try:
         if inode.is_directory and inode.size:
+            await files.require_xattr_change(user, inode)
             await files.engine.namespace.set_xattr(inode.number, *IMPLICIT)
         await files.remove(user, location, if_unchanged=etag is not None)
     except NamespaceRefusal as refusal:
@@ -88,7 +93,7 @@ async def _delete(request: S3Request, etag: str | None) -> None:
 
 
 async def _prune(request: S3Request, location: Location) -> None:
-    """Remove the implicit directories above a deleted key that are now empty."""
+    """Remove the implicit directories above a deleted key that are now empty and have no settings of their own."""
     files, ancestors = request.files, location.ancestors
     try:
         while len(ancestors) > 2:  # noqa: PLR2004  the root and the bucket
@@ -99,7 +104,26 @@ async def _prune(request: S3Request, location: Location) -> None:
             directory = await files.engine.namespace.attributes(known.number)
             if directory.size or not (await metadata.load(files, directory)).implicit:
                 return
+            if await _has_own_settings(files, directory, ancestors[-1][1]):
+                return
             await files.remove(request.user, Location(ancestors, name, directory))
     except NamespaceRefusal as refusal:
         if refusal.number not in _STAYS:
             raise
+
+
+async def _has_own_settings(files: FileSystem, directory: Inode, parent: Inode) -> bool:
+    """Return whether a directory has permissions, a quota or attributes that it would lack if it were made again."""
+    inherited = attrgetter("project", "realm", "protection", "read_level")
+    if inherited(directory) != inherited(parent):
+        return True
+    default = await files.xattr(parent, DEFAULT)
+    acl = None if default is None else decode_acl(default)
+    mode = (0o777 & ~UMASK if acl is None else acl.mode(0)) | parent.mode & stat.S_ISGID
+    expected = {DEFAULT: default, ACCESS: None if acl is None or acl.is_minimal else default}
+    names = await files.engine.namespace.xattrs(directory.number, privileged=True)
+    return (
+        stat.S_IMODE(directory.mode) != mode
+        or not {*names} <= {XATTR, *expected}
+        or {name: await files.xattr(directory, name) for name in expected} != expected
+    )
