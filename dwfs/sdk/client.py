@@ -129,9 +129,9 @@ class Client:
         """Rename a file or directory atomically."""
         self._call("POST", source, op="rename", to=_bytes(target), replace=replace)
 
-    def copy(self, source: Path, target: Path, *, parents: bool = False) -> None:
-        """Copy a file on the server."""
-        self._call("POST", source, op="copy", to=_bytes(target), parents=parents)
+    def copy(self, source: Path, target: Path, *, mode: int | None = None, parents: bool = False) -> None:
+        """Copy a file on the server. A new copy gets `mode`, or else the default permissions of a new file."""
+        self._call("POST", source, op="copy", to=_bytes(target), mode=_octal(mode), parents=parents)
 
     def delete(self, path: Path, *, recursive: bool = False) -> None:
         """Remove a file, a symbolic link or an empty directory; with `recursive`, a directory and its contents."""

@@ -1,25 +1,30 @@
 """The fsspec driver for `dwfs://` URLs. It caches no metadata, so it sees the changes of other clients at once."""
 
 import errno
+import io
 import os
 import posixpath
+import stat
 import tempfile
 from contextlib import suppress
 from datetime import UTC, datetime
 from glob import has_magic
+from pathlib import PurePosixPath
 from types import TracebackType
-from typing import IO, Any, Final
+from typing import IO, Any, Final, cast
 
 from fsspec import AbstractFileSystem
 from fsspec.callbacks import DEFAULT_CALLBACK, Callback
 from fsspec.spec import AbstractBufferedFile
-from fsspec.utils import stringify_path
+from fsspec.utils import other_paths, stringify_path
 
 from dwfs.sdk.client import Client
 from dwfs.sdk.entries import Entry
+from dwfs.sdk.errors import PreconditionFailed
 from dwfs.sdk.transport import BLOCK_BYTES
 
 _SPOOL_BYTES: Final = 32 << 20  # a larger file waits for its upload in a temporary file
+_PERMISSIONS: Final = 0o1777  # a copy does not keep setuid and setgid
 
 
 class DwfsFileSystem(AbstractFileSystem):  # type: ignore[misc]
@@ -136,23 +141,54 @@ class DwfsFileSystem(AbstractFileSystem):  # type: ignore[misc]
             self.client.delete(one, recursive=recursive)
 
     def mv(self, path1: Any, path2: Any, recursive: bool = False, maxdepth: int | None = None, **options: Any) -> None:
-        """Move files. One path is renamed atomically, unless the move crosses a quota or a realm."""
-        single = isinstance(path1, str) and isinstance(path2, str) and not has_magic(path1) and maxdepth is None
-        if single and not path1.endswith("/"):
-            source, target = self._strip_protocol(path1), self._strip_protocol(path2)
-            if source != target and (path2.endswith("/") or self.isdir(target)):
-                target = posixpath.join(target, posixpath.basename(source))
-            self.client.mkdir(posixpath.dirname(target), parents=True)
-            try:
-                return self.client.rename(source, target)
-            except OSError as error:
-                if error.errno != errno.EXDEV:
-                    raise
-        # The inherited method removes the whole source, also what maxdepth has kept it from copying.
+        """Move files. Each path is renamed atomically, unless it crosses a quota or a realm or merges directories."""
         if maxdepth is not None:
             raise NotImplementedError("mv does not support maxdepth")
-        self.copy(path1, path2, recursive=recursive, on_error="raise")
-        return self.rm(path1, recursive=recursive)
+        moves = self._moves(path1, path2, recursive=recursive)
+        if len(set(moves.values())) < len(moves):
+            raise ValueError("several paths would be moved to the same target")
+        for source, target in moves.items():
+            self.client.mkdir(posixpath.dirname(target), parents=True)
+            self._move(source, target, recursive=recursive)
+
+    def _moves(self, path1: Any, path2: Any, *, recursive: bool) -> dict[str, str]:
+        """Return the target of each source, by the rules of `copy`."""
+        source, target = self._strip_protocol(path1), self._strip_protocol(path2)
+        if isinstance(target, list):
+            sources = source if isinstance(source, list) else self.expand_path(source)
+            return dict(zip(sources, target, strict=True))
+        if isinstance(source, list):
+            return {one: posixpath.join(target, posixpath.basename(one)) for one in self.expand_path(source)}
+        if has_magic(source):
+            sources = [one for one in self.expand_path(source) if recursive or not self.isdir(one)]
+            moves = dict(zip(sources, other_paths(sources, target, exists=len(sources) == 1), strict=True))
+            # What is below a matched directory moves with it.
+            return {one: moves[one] for one in moves if not any(str(up) in moves for up in PurePosixPath(one).parents)}
+        moves_contents = stringify_path(path1).endswith("/")
+        if source != target and not moves_contents and (stringify_path(path2).endswith("/") or self.isdir(target)):
+            target = posixpath.join(target, posixpath.basename(source))
+        return {source: target}
+
+    def _move(self, source: str, target: str, *, recursive: bool) -> None:
+        """Rename a path, or else move it file by file. A symbolic link can only be renamed."""
+        try:
+            self.client.rename(source, target)
+        except OSError as error:
+            if error.errno not in {errno.EXDEV, errno.ENOTEMPTY}:
+                raise
+            entry = self.client.stat(source, follow=False)
+            is_nested = posixpath.commonpath((source, target)) in {source, target}  # a merge could overwrite sources
+            if entry.type == "file":
+                self.client.copy(source, target, mode=entry.mode & _PERMISSIONS)
+                if self.client.stat(source, follow=False).etag != entry.etag:
+                    raise PreconditionFailed(f"{source}: the file changed while it was being moved") from None
+            elif entry.type == "directory" and recursive and not is_nested:
+                self.client.mkdir(target, mode=entry.mode & _PERMISSIONS | stat.S_IRWXU, parents=True)
+                for name in [child.name for child in self.client.scandir(source)]:
+                    self._move(posixpath.join(source, name), posixpath.join(target, name), recursive=True)
+            else:
+                raise
+            self.client.delete(source)
 
     def cp_file(self, path1: str, path2: str, **options: Any) -> None:
         """Copy a file on the server. The copy of a directory is an empty directory."""
@@ -194,6 +230,13 @@ class DwfsFileSystem(AbstractFileSystem):  # type: ignore[misc]
                 return data
 
             self.client.write(self._strip_protocol(rpath), iter(piece, b""), parents=True, exclusive=mode == "create")
+
+    def open(self, path: str, mode: str = "rb", *arguments: Any, **options: Any) -> Any:
+        """Open a file."""
+        file = super().open(path, mode, *arguments, **options)
+        if isinstance(file, io.TextIOWrapper) and isinstance(file.buffer, DwfsFile) and file.writable():
+            return _TextWriter(file.detach(), options.get("encoding"), options.get("errors"), options.get("newline"))
+        return file
 
     def _open(self, path: str, mode: str = "rb", **options: Any) -> "DwfsFile":
         return DwfsFile(self, path, mode, **options)
@@ -253,6 +296,17 @@ class DwfsFile(AbstractBufferedFile):  # type: ignore[misc]
         if self._spool is not None:
             self._spool.close()
             self._spool = None
+
+
+class _TextWriter(io.TextIOWrapper):
+    """A text file that, like DwfsFile, stores nothing if its `with` block raises an exception."""
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        if kind is not None:
+            cast("DwfsFile", self.buffer).__exit__(kind, error, trace)
+        self.close()
 
 
 def _raise_unless_missing(error: OSError) -> None:

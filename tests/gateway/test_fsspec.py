@@ -1,6 +1,9 @@
 """The fsspec driver: fsspec's own test suite, its guarantees beyond that, and pandas and Dask."""
 
+import errno
 import os
+import stat
+from contextlib import suppress
 
 import fsspec
 import pytest
@@ -8,6 +11,7 @@ from fsspec.tests import abstract
 
 from dwfs.sdk import PreconditionFailed
 from tests.harness.ports import free_port
+from tests.mount.volume import asked
 
 
 @pytest.fixture
@@ -58,13 +62,18 @@ def test_a_failed_writer_or_transaction_keeps_the_old_file(fs, home):
             file.write(bytes(6 << 20))
             raise RuntimeError
 
+    def write_text_and_fail():
+        with fs.open(path, "w", encoding="utf-8") as file:
+            file.write("new")
+            raise RuntimeError
+
     def commit_and_fail():
         with fs.transaction:
             fs.pipe_file(path, b"new")
             raise RuntimeError
 
     fs.pipe_file(path := f"{home.name}/f", b"old")
-    for call in (write_and_fail, commit_and_fail):
+    for call in (write_and_fail, write_text_and_fail, commit_and_fail):
         with pytest.raises(RuntimeError):
             call()
         assert (home / "f").read_bytes() == b"old"
@@ -93,6 +102,68 @@ def test_moves_rename_and_removal_does_not_follow_links(fs, home):
     assert fs.find(f"{top}/b") == [f"{top}/b/g", f"{top}/b/link/f"]
     fs.rm(f"{top}/b", recursive=True)
     assert fs.find(top) == [f"{top}/kept/f"]
+
+
+@pytest.mark.parametrize(
+    ("source", "target"),
+    [("d/*", "d/"), ("d/*", "d/sub/"), ("d/", "d"), ("d/", "d/sub"), ("d/", "alias"), (["d/f"], ["d/f"])],
+)
+def test_a_move_onto_its_own_source_loses_nothing(fs, home, source, target):
+    def full(path):
+        return f"/{home.name}/{path}" if isinstance(path, str) else list(map(full, path))
+
+    fs.pipe({full("d/f"): b"f", full("d/sub/g"): b"g"})
+    (home / "alias").symlink_to("d")
+    with suppress(OSError):
+        fs.mv(full(source), full(target), recursive=True)
+    assert sorted(one.read_bytes() for one in (home / "d").rglob("*") if one.is_file()) == [b"f", b"g"]
+
+
+def test_a_directory_is_not_merged_into_its_parent(fs, home):
+    fs.pipe({f"/{home.name}/d/f": b"outer", f"/{home.name}/d/d/f": b"inner"})
+    with pytest.raises(OSError, match="not empty"):
+        fs.mv(f"/{home.name}/d/*", f"/{home.name}", recursive=True)
+    assert sorted(fs.cat(fs.find(home.name)).values()) == [b"inner", b"outer"]
+
+
+def test_moves_of_several_paths(fs, home):
+    top = f"/{home.name}"
+    fs.pipe({f"{top}/{name}": name.encode() for name in ("a/f[1]", "a/s/g", "b/s/h", "c/g")})
+    fs.mv([f"{top}/a/s"], [f"{top}/a/t"], recursive=True)
+    with pytest.raises(ValueError, match="same target"):
+        fs.mv([f"{top}/a/t/g", f"{top}/c/g"], f"{top}/b")
+    fs.mv(f"{top}/a/*", f"{top}/b")
+    fs.mv(f"{top}/a/", f"{top}/b", recursive=True)
+    fs.mv(f"{top}/c/*", f"{top}/b/s")
+    assert fs.find(top) == [f"{top}/b/{name}" for name in ("f[1]", "s/g", "s/h", "t/g")]
+    assert not fs.exists(f"{top}/a")
+
+
+def test_a_move_into_a_quota_keeps_files_private(fs, site, home):
+    top = f"/{home.name}"
+    fs.mkdir(f"{top}/q")
+    asked(site.volume.data, "quota set", f"{top}/q", "--bytes", "1M")
+    fs.client.mkdir(f"{top}/d", mode=0o700)
+    fs.client.write(f"{top}/d/f", b"secret", mode=0o600)
+    fs.mv(f"{top}/d", f"{top}/q", recursive=True)
+    assert [stat.S_IMODE((home / name).stat().st_mode) for name in ("q/d", "q/d/f")] == [0o700, 0o600]
+    assert fs.find(top) == [f"{top}/q/d/f"]
+    (home / "link").symlink_to("q/d")
+    with pytest.raises(OSError, match="cross-device") as caught:
+        fs.mv(f"{top}/link", f"{top}/q/link", recursive=True)
+    assert caught.value.errno == errno.EXDEV
+    assert (home / "link/f").read_bytes() == b"secret"
+
+
+def test_a_download_of_one_version_fails_if_a_mount_overwrites_the_file(fs, home):
+    path, size = f"/{home.name}/f", 48 << 20
+    pieces = fs.client.stream(path, if_match=fs.client.write(path, bytes(size)))
+    next(pieces)
+    with (home / "f").open("r+b") as file:
+        file.seek(size - 3)
+        file.write(b"new")
+    with pytest.raises(ConnectionError):
+        list(pieces)
 
 
 def test_a_failed_request_is_not_an_empty_directory(fs, site, home):
