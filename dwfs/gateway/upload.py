@@ -54,6 +54,12 @@ class Destination:
     parent_xattr: tuple[bytes, bytes] | None = None  # set on the directories so created
     condition: Callable[[Inode | None], Awaitable[None]] | None = None  # raises unless the file may be replaced
 
+    def for_copy_of(self, source: Inode) -> "Destination":
+        """Return this destination for a copy, which must not publish a file that others cannot read."""
+        if self.mode is not None or source.mode & stat.S_IROTH:
+            return self
+        return attrs.evolve(self, mode=source.mode & stat.S_IRWXU)
+
     async def check(self, files: FileSystem, location: Location) -> None:
         """Raise unless the user may store a file at a location.
 

@@ -141,3 +141,10 @@ with fsspec.open("dwfs://{home.name}/f", "r") as file:
 """
     environment = os.environ | {"DWFS_ENDPOINT": site.gateway.url, "DWFS_TOKEN": site.alice.token}
     assert subprocess.check_output([sys.executable, "-c", program], env=environment, text=True) == "text False\n"
+
+
+def test_the_copy_of_a_private_file_is_private(site, client, home):
+    client.write(f"{home.name}/f", b"secret", mode=0o640)
+    client.copy(f"{home.name}/f", f"{home.name}/rest")
+    site.gateway.s3(site.alice).copy_object(Bucket=home.name, Key="s3", CopySource=f"{home.name}/f")
+    assert [(home / name).stat().st_mode & 0o777 for name in ("rest", "s3")] == [0o600, 0o600]

@@ -144,7 +144,7 @@ async def _copy(request: _Request) -> Response:
     destination, source = _destination(request, _target(request)), (await request.locate()).existing
     with request.files.hold(source):
         await request.files.require_readable(request.user, source)
-        async with begin_upload(request.files, destination) as upload:
+        async with begin_upload(request.files, destination.for_copy_of(source)) as upload:
             await upload.copy(source, range(source.size))
             return await _publish(upload, destination)
 

@@ -186,7 +186,7 @@ async def _copy_object(request: S3Request) -> Response:
         inode, etag, checksum = await _put_directory(request, headers), metadata.EMPTY_MD5, None
     else:
         destination = destination_of(request)
-        async with begin_upload(request.files, destination) as upload:
+        async with begin_upload(request.files, destination.for_copy_of(found.inode)) as upload:
             await upload.copy(found.inode, range(found.size))
             etag, checksum = await _digests_of_copy(request, found, await upload.finish())
             inode = await publish(upload, destination, Metadata(headers, etag=etag, checksum=checksum))
