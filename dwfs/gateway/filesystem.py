@@ -36,8 +36,8 @@ from dwfs.gateway.core.permissions import may_follow, sticky_bit_permits
 UMASK: Final = 0o022
 _SYMLINKS_MAX: Final = 40  # per path, as on Linux
 _RESOLVE_ATTEMPTS: Final = 8
-_READ_BYTES: Final = 1 * MIB
-_READ_AHEAD: Final = 4  # requests in flight for one download
+_READ_BYTES: Final = 2 * MIB
+_READ_AHEAD: Final = 3  # requests in flight for one download
 _READS_MAX: Final = 32  # in flight for all downloads; beyond this, each has only one
 _QUERIES_AT_ONCE: Final = 128  # fewer than the daemon lets wait for leases
 _NOT_NAMES: Final = frozenset({b"", b".", b".."})

@@ -3,6 +3,7 @@
 import json
 import os
 import shutil
+import signal
 import struct
 import subprocess
 import sys
@@ -314,10 +315,11 @@ def test_cut_log_that_the_state_store_has(volume: Volume) -> None:
     for number in range(300):
         (volume.path / f"file{number}").write_bytes(b"content")
     _fsync(volume.path)
-    wait_until(lambda: (log := volume.ask("status")["log"])["durable"] == log["applied"], "the state store has it all")
     killed = volume.mounts.pop(0)
-    os.kill(killed.pid, 9)
+    os.kill(killed.pid, signal.SIGSTOP)  # its exit would add a record that the state store does not have
+    wait_until(lambda: (log := volume.ask("status")["log"])["durable"] == log["applied"], "the state store has it all")
     volume.kill_daemon()
+    os.kill(killed.pid, signal.SIGKILL)
     dwfs("umount", killed.path)
     log = max((volume.data / "wal").glob("*.wal"))
     raw = log.read_bytes()

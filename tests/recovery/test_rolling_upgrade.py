@@ -133,7 +133,7 @@ def test_three_nodes_upgrade_under_load(
         assert cluster.leader() is first  # so the nodes are switched in the order 2, 3, 1
         third.data.with_suffix(".flaw").write_text("dies")
         report = new.dwd("upgrade start", first.data, *others, "--to", flawed.prefix, "--settle", "2s", status=1)
-        assert (report["state"], _steps(report)) == ("failed", ["pending", "restored", "restored"]), report
+        assert (report["state"], _steps(report)) == ("failed", ["pending", "restored", "restored"]), report["problem"]
         assert "node n3: version 99.1 exited with status 9" in report["problem"]
         assert _versions(*machines) == [old.version] * 3
         assert new.dwd("upgrade status", second.data)["run_state"] == "failed"
