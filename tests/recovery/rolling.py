@@ -14,7 +14,7 @@ import attrs
 
 from tests.cluster.machines import Cluster, Machine
 from tests.harness.versions import Installation
-from tests.mount.volume import durably, wait_until
+from tests.mount.volume import durably
 
 _FILE_BYTES = 96 << 10  # too large to be stored inline
 
@@ -32,13 +32,6 @@ def start_cluster(cluster: Cluster, build: Installation, count: int = 3) -> None
     for machine in others:
         start(machine, "join", "--token", first.token())
     cluster.wait_for_voters(count)
-
-    def sees_every_brick(machine: Machine) -> bool:
-        states = [brick["state"] for brick in machine.ask("status", check=False).get("bricks", ())]
-        return states == ["online"] * sum(len(one.bricks) for one in cluster.machines)
-
-    # Earlier writes would need repair, which blocks an upgrade.
-    wait_until(lambda: all(map(sees_every_brick, cluster.machines)), "every node sees every brick")
 
 
 def mount(machine: Machine, build: Installation, *options: str) -> None:
