@@ -122,6 +122,7 @@ class VolumeOptions:
     tier: Tier | None = None
     availability: Availability | None = None
     remote: RemoteOptions | None = None
+    bucket: str | None = None  # in place of the brick directories
 
     @property
     def source(self) -> str:
@@ -133,6 +134,8 @@ class VolumeOptions:
         arguments = [] if self.bricks is None else ["--bricks", str(self.bricks)]
         for path in self.brick_paths:
             arguments += ["--brick", str(path)]
+        if self.bucket is not None:
+            arguments += ["--brick", self.bucket]
         if self.protection is not None:
             arguments += ["--protection", self.protection]
         if self.tier is not None:

@@ -5,6 +5,7 @@ from typing import Final
 
 import attrs
 
+from dwd.model.buckets import NO_NODE
 from dwd.model.ids import NodeId
 from dwd.model.topology import Domain, parse_domain
 from dwd.statemachine.schema.records import BrickRecord
@@ -21,7 +22,7 @@ class NodeLocality:
 
     def distance(self, brick: BrickRecord) -> int:
         """Return the distance to a brick as defined by `Domain.distance`; 0 for a local brick."""
-        return 0 if brick.node == self.node else max(1, _apart(brick.domain, self.place))
+        return 0 if brick.node in {self.node, NO_NODE} else max(1, _apart(brick.domain, self.place))
 
 
 @functools.lru_cache(_DISTANCES_CACHED_MAX)

@@ -9,6 +9,8 @@ from collections.abc import Callable
 from typing import Final
 
 from dwd.bricks.bricks import Bricks
+from dwd.bricks.buckets import Buckets
+from dwd.model.buckets import is_bucket
 from dwd.model.ids import NodeId
 from dwd.model.topology import BrickAdminState
 from dwd.ports import Brick
@@ -21,12 +23,15 @@ _NOT_YET: Final = "its node has not been contacted yet"
 class BrickRoster:
     """A callback that updates the brick set whenever a brick record may have changed."""
 
-    def __init__(self, node: NodeId, state: State, bricks: Bricks, open_remote: Callable[[BrickRecord], Brick]) -> None:
+    def __init__(
+        self, node: NodeId, state: State, bricks: Bricks, open_remote: Callable[[BrickRecord], Brick], buckets: Buckets
+    ) -> None:
         """Initialize the roster. `open_remote` blocks, and may raise BrickFault or a Refusal."""
         self._node = node
         self._state = state
         self._bricks = bricks
         self._open_remote = open_remote
+        self._buckets = buckets
 
     def call(self) -> None:
         """Reconcile the brick set with the records."""
@@ -42,7 +47,9 @@ class BrickRoster:
                 self._heed(before, record)
 
     def _expect(self, record: BrickRecord) -> None:
-        if record.node != self._node:
+        if is_bucket(record.id):
+            self._bricks.expect(record, self._buckets.opener(record.id), "it has not been contacted yet", seen=False)
+        elif record.node != self._node:
             self._bricks.expect(record, lambda: self._open_remote(record), _NOT_YET, seen=False)
 
     def _heed(self, before: BrickRecord, record: BrickRecord) -> None:

@@ -17,7 +17,7 @@ from dwd.codec.join_token import JoinToken, decode_token
 from dwd.codec.node_settings import NodeSettings
 from dwd.codec.volume_identity import BrickLocation, VolumeIdentity, written_path
 from dwd.daemon.config import ServeOptions, keep_choices
-from dwd.daemon.create_volume import plan_volume
+from dwd.daemon.create_volume import plan_for
 from dwd.host.data_dir import DataDirectory, read_identity
 from dwd.host.wall_clock import SystemClock
 from dwd.metastore.discovery import find_volume
@@ -26,7 +26,6 @@ from dwd.model.cluster_version import NEWEST
 from dwd.model.errors import BadConfig, NothingToDo, VolumeMismatch
 from dwd.model.escaping import shown_name
 from dwd.model.ids import BrickId, brick_range
-from dwd.model.tiers import Policy
 from dwd.net.free_port import own_host
 from dwd.net.join_client import ask_to_join
 from dwd.security.pki.certificates import SERVER_NAME
@@ -53,7 +52,7 @@ def init(options: ServeOptions, request: InitRequest) -> InitReport:
             f"data directory {data} already contains volume {found.identity.volume.hex()}; use an empty "
             "directory, or run `dwd token create` to make that volume the first node of a cluster"
         )
-    identity = _planned(options) if found is None else found.identity
+    identity = plan_for(options) if found is None else found.identity
     with _owned(data) as folder:
         keep_choices(options)
         folder.put_identity(identity)
@@ -70,12 +69,6 @@ def init(options: ServeOptions, request: InitRequest) -> InitReport:
         bricks=_shown_bricks(data, identity),
         protection=identity.protection.name,
     )
-
-
-def _planned(options: ServeOptions) -> VolumeIdentity:
-    policy: Policy = options.policy
-    tier = None if options.tier is None else policy.protection
-    return plan_volume(options.data, options.bricks, options.brick_paths, options.protection, tier)
 
 
 def join(data: Path, bricks: Sequence[Path], request: NodeJoinRequest) -> JoinReport:
@@ -212,4 +205,4 @@ def _shown(path: Path) -> str:
 
 
 def _shown_bricks(data: Path, identity: VolumeIdentity) -> tuple[str, ...]:
-    return tuple(_shown(data / place.path) for place in identity.bricks)
+    return (identity.bucket,) if identity.bucket else tuple(_shown(data / place.path) for place in identity.bricks)

@@ -39,6 +39,7 @@ from dwd.host.fast_import import loading
 from dwd.host.mountinfo import path_in_volume
 from dwd.host.user_files import expand_home, user_path
 from dwd.host.version import program_version
+from dwd.model.buckets import split_bricks
 from dwd.model.errors import DwError, NotPermitted, Unreachable
 from dwd.model.escaping import read_name, shown_name
 from dwd.model.tiers import Availability, Tier, parse_availability, parse_tier
@@ -222,7 +223,10 @@ def build_parser() -> Parser:
         "--bricks", type=int, metavar="N", help="for a new volume: number of bricks to create in the data directory"
     )
     bricks.add_argument(
-        "--brick", action="append", metavar="DIR", help="for a new volume: a brick directory; repeat for each brick"
+        "--brick",
+        action="append",
+        metavar="DIR",
+        help="for a new volume: a brick directory (repeat for each brick), or s3://BUCKET/PREFIX",
     )
     serve.add_argument(
         "--protection", metavar="P", help="for a new volume: protection mode (None, Replica2, Replica3, 4+2, ...)"
@@ -259,10 +263,12 @@ def build_parser() -> Parser:
 
 
 def _serve(parsed: argparse.Namespace, data: Path, *, as_json: bool) -> int:
+    directories, bucket = split_bricks(parsed.brick or ())
     given = ServeOptions(
         data=data,
         bricks=parsed.bricks,
-        brick_paths=tuple(map(user_path, parsed.brick or ())),
+        brick_paths=tuple(map(user_path, directories)),
+        bucket=bucket,
         protection=parsed.protection,
         tier=parse_tier(parsed.tier) if parsed.tier else None,
         availability=parse_availability(parsed.availability) if parsed.availability else None,
@@ -327,7 +333,9 @@ def _arguments(options: ServeOptions) -> list[str]:
     arguments = ["--data", str(options.data)]
     for path in options.brick_paths:
         arguments += ["--brick", str(path.absolute())]
-    for name, text in attrs.evolve(options, brick_paths=()).settings().items():
+    if options.bucket is not None:
+        arguments += ["--brick", options.bucket]
+    for name, text in attrs.evolve(options, brick_paths=(), bucket=None).settings().items():
         arguments += [f"--{name.replace('_', '-')}", text]
     return [*arguments, "--existing"] if options.existing else arguments
 
@@ -390,9 +398,11 @@ def _init(invocation: Invocation) -> Report | Failed:
         from dwd.cli import init_join  # noqa: PLC0415 - see _serve
 
     request = msgspec.convert(invocation.request, InitRequest)
+    directories, bucket = split_bricks(request.brick)
     given = ServeOptions(
         invocation.data,
-        brick_paths=tuple(map(user_path, request.brick)),
+        brick_paths=tuple(map(user_path, directories)),
+        bucket=bucket,
         protection=request.protection or None,
         tier=parse_tier(request.tier) if request.tier else None,
         availability=parse_availability(request.availability) if request.availability else None,

@@ -33,7 +33,9 @@ _decoder = msgspec.msgpack.Decoder(CheckpointSeal)
 
 def encode_checkpoint_seal(seal: CheckpointSeal) -> bytes:
     """Encode a seal, without the length that follows it."""
-    return seal_value(_MAGIC, _VERSION, seal)
+    *fields, _ = msgspec.structs.astuple(seal)
+    identity = msgspec.structs.astuple(seal.identity)
+    return seal_value(_MAGIC, _VERSION, (*fields, identity if seal.identity.bucket else identity[:-1]))
 
 
 def decode_checkpoint_seal(raw: bytes) -> CheckpointSeal:

@@ -34,6 +34,7 @@ class VolumeIdentity(msgspec.Struct, frozen=True, array_like=True):
     bricks: tuple[BrickLocation, ...]
     made: bool  # False until creation is complete; opening the volume completes it
     version: int = BASELINE  # raised before the log holds a command of that cluster version
+    bucket: str = ""  # the URL of the bucket brick that the volume is created with; afterward, the state has it
 
 
 _decoder = msgspec.msgpack.Decoder(VolumeIdentity)
@@ -53,9 +54,9 @@ def written_path(path: str) -> str:
 
 
 def identity_fields(identity: VolumeIdentity) -> tuple[object, ...]:
-    """Return the fields to store. Format 1 has no version field."""
+    """Return the fields to store. Format 1 has no version field, and an empty bucket is omitted."""
     fields = msgspec.structs.astuple(identity)
-    return fields[:-1] if identity.version == BASELINE else fields
+    return fields if identity.bucket else fields[: -2 if identity.version == BASELINE else -1]
 
 
 def encode_identity(identity: VolumeIdentity) -> bytes:

@@ -16,6 +16,7 @@ from dwd.codec.undecodable import UNDECODABLE
 from dwd.codec.user_text import abridged, decode_toml
 from dwd.host.durable_files import replace_file
 from dwd.host.user_files import expand_home, read_user_text, user_path
+from dwd.model.buckets import split_bricks
 from dwd.model.cluster import EVERYWHERE, Area, parse_address, parse_area
 from dwd.model.errors import BadConfig, Refusal
 from dwd.model.escaping import shown_name
@@ -64,6 +65,7 @@ class ServeOptions:
     data: Path
     bricks: int | None = None  # number of brick directories in the data directory
     brick_paths: tuple[Path, ...] = ()  # or explicit brick directories
+    bucket: str | None = None  # or the URL of a bucket brick
     protection: str | None = None
     metadata_mirrors: int | None = None  # number of mirrors, even if they share a device
     tier: Tier | None = None  # supplies defaults for unset options
@@ -94,7 +96,7 @@ class ServeOptions:
         """Return the explicitly set options as strings."""
         texts = {
             "bricks": None if self.bricks is None else str(self.bricks),
-            "brick_paths": ", ".join(shown_name(os.fsencode(path)) for path in self.brick_paths) or None,
+            "brick_paths": ", ".join(shown_name(os.fsencode(path)) for path in self.brick_paths) or self.bucket,
             "protection": self.protection,
             "metadata_mirrors": None if self.metadata_mirrors is None else str(self.metadata_mirrors),
             "tier": self.tier,
@@ -301,15 +303,17 @@ def with_config(given: ServeOptions) -> ServeOptions:
     file = read_config(data)
     check_settings(str(path), file.bricks, bool(file.brick_paths), file.protection)
     check_mirrors(str(path), file.metadata_mirrors)
-    check_settings("command line", given.bricks, bool(given.brick_paths), given.protection)
+    check_settings("command line", given.bricks, bool(given.brick_paths or given.bucket), given.protection)
     check_mirrors("command line", given.metadata_mirrors)
-    file_bricks = [_below(data, "brick_paths", text) for text in file.brick_paths]
+    file_directories, file_bucket = split_bricks(file.brick_paths)
+    file_bricks = [_below(data, "brick_paths", text) for text in file_directories]
     token_file = file.metrics_token_file
-    bricks_given = given.bricks is not None or bool(given.brick_paths)
+    bricks_given = given.bricks is not None or bool(given.brick_paths or given.bucket)
     options = ServeOptions(
         data=data,
         bricks=given.bricks if bricks_given else file.bricks,
         brick_paths=tuple(brick.absolute() for brick in (given.brick_paths if bricks_given else file_bricks)),
+        bucket=given.bucket if bricks_given else file_bucket,
         protection=given.protection or file.protection,
         existing=given.existing,
         strict=bricks_given or given.protection is not None,

@@ -14,12 +14,17 @@ from itertools import permutations
 from pathlib import Path
 from typing import Final
 
+from msgspec.structs import replace
+
+from dwd.bricks.io.bucket_identity import check_prefix_unused, make_bucket_brick
 from dwd.bricks.io.directory import BrickDirectory, create_brick, open_brick
 from dwd.bricks.io.faults import brick_errors
 from dwd.bricks.io.identity import check_unused
 from dwd.codec.volume_identity import BrickLocation, VolumeIdentity, written_path
+from dwd.daemon.config import ServeOptions
 from dwd.host.data_dir import DataDirectory
 from dwd.metastore.mirror import brick_at
+from dwd.model.buckets import FIRST_BUCKET
 from dwd.model.cluster_version import NEWEST
 from dwd.model.errors import BadConfig, BrickFault, DwError, VolumeMismatch
 from dwd.model.ids import BrickId, NodeId, VolumeId
@@ -29,6 +34,21 @@ _log = logging.getLogger("dwd.daemon")
 _BRICKS: Final = 6  # default for a new volume
 _FIRST_NODE: Final = NodeId(1)
 _DEFAULT: Final = Protection(4, 2)  # default for a new volume
+
+
+def plan_for(options: ServeOptions) -> VolumeIdentity:
+    """Validate the options for a new volume and return its identity, without creating anything.
+
+    Raises:
+        Refusal, Fault: as `plan_volume`, or the bucket cannot be used.
+    """
+    tier = None if options.tier is None else options.policy.protection
+    if options.bucket is None:
+        return plan_volume(options.data, options.bricks, options.brick_paths, options.protection, tier)
+    if options.protection is not None or options.metadata_mirrors:
+        raise BadConfig("a bucket provides its own redundancy; omit --protection and --metadata-mirrors")
+    check_prefix_unused(options.bucket)
+    return replace(_plan_identity(None, (), None, tier), bricks=(), bucket=options.bucket)
 
 
 def plan_volume(
@@ -106,6 +126,8 @@ def make_bricks(folder: DataDirectory, identity: VolumeIdentity) -> None:
     """Create every brick, or finish an interrupted creation. Raises Fault, Refusal."""
     for place in identity.bricks:
         create_brick(folder.brick(place.path), identity.volume, place.id).close()
+    if identity.bucket:
+        make_bucket_brick(identity.bucket, identity.volume, FIRST_BUCKET)
 
 
 def open_bricks(folder: DataDirectory, identity: VolumeIdentity) -> Mapping[BrickId, BrickDirectory]:

@@ -5,6 +5,7 @@ from typing import TypeAlias
 
 import attrs
 
+from dwd.bricks.buckets import Buckets
 from dwd.bricks.io.locations import BrickLocations
 from dwd.consensus.consensus import Consensus
 from dwd.daemon.config import ServeOptions
@@ -41,6 +42,7 @@ class FeatureContext:
     files: MountServices
     admin: AdminServices
     scheduler: Scheduler
+    buckets: Buckets
 
 
 @attrs.frozen(kw_only=True)

@@ -19,7 +19,7 @@ from dwd.codec.volume_identity import VolumeIdentity
 from dwd.consensus.consensus import Consensus
 from dwd.consensus.replicas import LEASE_NS, Replicas
 from dwd.daemon.config import ServeOptions, keep_choices
-from dwd.daemon.create_volume import check_same, make_bricks, open_bricks, plan_volume
+from dwd.daemon.create_volume import check_same, make_bricks, open_bricks, plan_for
 from dwd.daemon.peering import Peering
 from dwd.daemon.wiring import Node, NodeResources, connect
 from dwd.host.data_dir import DataDirectory
@@ -100,7 +100,7 @@ def find_or_plan(
     found = find_startable(options.data, options.brick_paths)
     if found is None and existing:
         raise CorruptStore(f"{options.data} contains no volume")
-    return found, None if found else _planned(options)
+    return found, None if found else plan_for(options)
 
 
 def _begun(folder: DataDirectory, planned: VolumeIdentity | None, options: ServeOptions) -> DiscoveredVolume:
@@ -110,11 +110,6 @@ def _begun(folder: DataDirectory, planned: VolumeIdentity | None, options: Serve
     keep_choices(options)
     folder.put_identity(planned)
     return DiscoveredVolume(planned, None, None, planned)
-
-
-def _planned(options: ServeOptions) -> VolumeIdentity:
-    tier = None if options.tier is None else options.policy.protection
-    return plan_volume(options.data, options.bricks, options.brick_paths, options.protection, tier)
 
 
 async def _build(
@@ -150,6 +145,8 @@ async def _build(
         options.lead_in,
     )
     node = connect(ground, state)
+    if options.strict and options.bucket is not None and state.exists:
+        node.beginning.check_bucket(options.bucket)
     if consensus.alone:
         await node.beginning.perform(in_cluster=peering.is_member)
     return node

@@ -16,6 +16,8 @@ import trio
 from msgspec.structs import replace
 
 from dwd.bricks.bricks import Bricks
+from dwd.bricks.buckets import Buckets
+from dwd.bricks.io.bucket_identity import make_bucket_brick
 from dwd.bricks.io.directory import BrickDirectory, open_brick
 from dwd.bricks.io.locations import BrickLocations
 from dwd.codec.volume_identity import BrickLocation
@@ -23,8 +25,9 @@ from dwd.files.mounts import Mounts
 from dwd.files.space import SpaceTracker
 from dwd.metadata.cas_retry import change_record, put
 from dwd.metadata.metadata import Metadata
+from dwd.model.buckets import FIRST_BUCKET
 from dwd.model.cluster import FIRST_NODE
-from dwd.model.errors import NamespaceRefusal
+from dwd.model.errors import BadConfig, NamespaceRefusal
 from dwd.model.ids import BrickId, LogIndex, SessionId
 from dwd.model.invariants import invariant
 from dwd.model.topology import BrickAdminState, default_domain
@@ -47,6 +50,7 @@ class NodeStartup:
     mounts: Mounts
     space: SpaceTracker
     announce: Callable[[], Awaitable[None]]  # publishes this node's own record
+    buckets: Buckets
 
     async def perform(self, *, in_cluster: bool) -> None:
         """Run startup and return when this node can serve. In a cluster this requires a leader."""
@@ -64,10 +68,29 @@ class NodeStartup:
         await self.metadata.barrier()  # an epoch must never be reused, even after a power failure
         for place in self.places.identity.bricks:
             await self._register(place)
+        await self._register_bucket()
         await self.settle_domains()
         self.attach()
+        if (bucket := self.buckets.present) is not None:
+            await self.bricks.inspect(bucket.id)
         await self.space.measure()
         self.mounts.load()
+
+    async def _register_bucket(self) -> None:
+        """Record the bucket that a new volume was created with."""
+        identity = self.places.identity
+        if identity.bucket and self.metadata.state.find_brick(FIRST_BUCKET) is None:
+            made = await trio.to_thread.run_sync(make_bucket_brick, identity.bucket, identity.volume, FIRST_BUCKET)
+            await self.buckets.register(FIRST_BUCKET, identity.bucket, made.uuid)
+
+    def check_bucket(self, url: str) -> None:
+        """Check that an existing volume has the bucket that the command line names. Raises BadConfig."""
+        record = self.buckets.present
+        is_registered = self.metadata.state.find_brick(FIRST_BUCKET) is not None
+        known = self.buckets.url(record.id) if record else "" if is_registered else self.places.identity.bucket
+        if url != known:
+            remedy = f"its bucket is {known}" if known else "to migrate it, run `dwd brick add`"
+            raise BadConfig(f"the volume in this data directory does not use {url}; {remedy}")
 
     async def _adopt_version(self) -> None:
         """Raise a sole node's cluster version to that of its identity.

@@ -12,6 +12,7 @@ import attrs
 import trio
 
 from dwd.bricks.bricks import Bricks
+from dwd.bricks.buckets import Buckets
 from dwd.bricks.ejector import Ejector
 from dwd.bricks.io.directory import BrickDirectory, open_brick
 from dwd.bricks.io.free_space import room_of
@@ -28,6 +29,7 @@ from dwd.consensus.consensus import Consensus
 from dwd.consensus.role import NodeRole
 from dwd.daemon import (
     backup_wiring,
+    bucket_wiring,
     drill_wiring,
     quota_wiring,
     recovery_wiring,
@@ -214,6 +216,7 @@ class _FileServices:
     orphans: OrphanTracker
     mounts: Mounts
     tracing: Tracing
+    buckets: Buckets
 
     def mount_services(self, consensus: Consensus, abroad: GeoServices) -> MountServices:
         """Return the services used by a mount connection."""
@@ -237,7 +240,9 @@ def _serving(ground: NodeResources, state: State) -> _FileServices:
     mounts = Mounts(identity.volume, metadata, orphans, space, measures, ground.part)
     mounts.tracing = tracing.wanted
     away = OfflineSessions(identity.node, metadata, consensus.standing.silence_s)
-    return _FileServices(metadata, segments, space, away, Reaper(metadata, away.holding), orphans, mounts, tracing)
+    buckets = Buckets(metadata, bucket_wiring.opener(ground.options, identity.volume))
+    reaper = Reaper(metadata, away.holding)
+    return _FileServices(metadata, segments, space, away, reaper, orphans, mounts, tracing, buckets)
 
 
 @attrs.frozen
@@ -370,6 +375,7 @@ def _features(
         files=files,
         admin=admin,
         scheduler=scheduler,
+        buckets=serving.buckets,
     )
     reports = MonitoringSource(scheduler.symptoms, scheduler.readings, scheduler.protection_rows)
     wirings = (snapshot_wiring, backup_wiring, recovery_wiring, drill_wiring, upgrade_wiring, user_wiring, quota_wiring)
@@ -418,7 +424,9 @@ def _join_up(
         if peering.settings is not None:
             bricks.stand_at(ground.identity.node, peering.settings.labels.domain(peering.settings.name))
 
-    beginning = NodeStartup(metadata, ground.places, bricks, ground.here, serving.mounts, serving.space, announce)
+    beginning = NodeStartup(
+        metadata, ground.places, bricks, ground.here, serving.mounts, serving.space, announce, serving.buckets
+    )
 
     async def begun() -> None:
         bricks.spread_over(ground.options.cluster_level)
@@ -445,7 +453,7 @@ def _join_up(
         )
     )
     stand()
-    roster = BrickRoster(ground.identity.node, metadata.state, bricks, peering.open_brick)
+    roster = BrickRoster(ground.identity.node, metadata.state, bricks, peering.open_brick, serving.buckets)
 
     def authority_changed() -> None:
         led.authority.changed()
@@ -481,7 +489,9 @@ def _answering(
     folder, identity, places = ground.folder, ground.identity, ground.places
     metadata, segments, pacer, healer, mover = serving.metadata, serving.segments, work.pacer, work.healer, work.mover
     snapshot = partial(open_snapshot, folder.store)
-    register = BrickRegistry(metadata, segments, places, lambda id_: open_brick(places.path(id_), identity.volume, id_))
+    register = BrickRegistry(
+        metadata, segments, places, lambda id_: open_brick(places.path(id_), identity.volume, id_), serving.buckets
+    )
     rate = partial(eta.rate, pacer, healer)
     protecting = ProtectionOperations(register, work.converter, snapshots, identity.protection, rate)
     administration = StatusService(

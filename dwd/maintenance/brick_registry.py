@@ -16,11 +16,13 @@ import trio
 from msgspec.structs import replace
 
 from dwd.bricks.bricks import Bricks
+from dwd.bricks.buckets import Buckets
 from dwd.bricks.conditions import Condition
 from dwd.codec.volume_identity import BrickLocation, VolumeIdentity
 from dwd.maintenance.loss_impact import ShardUsage
 from dwd.metadata.cas_retry import put
 from dwd.metadata.metadata import Metadata
+from dwd.model.buckets import is_bucket
 from dwd.model.errors import BadConfig, NamespaceRefusal, Overloaded, UnknownBrick
 from dwd.model.escaping import shown_name
 from dwd.model.ids import BrickId, brick_range
@@ -85,6 +87,7 @@ class BrickRegistry:
     segments: Segments
     places: BrickDirectories
     open_brick: Callable[[BrickId], Brick]  # opens the brick now in that directory; blocks
+    buckets: Buckets | None = None
     _changing: trio.Lock = attrs.field(factory=trio.Lock, init=False)
 
     @property
@@ -201,6 +204,8 @@ class BrickRegistry:
     def shown_path(self, number: BrickId) -> str:
         """Return a local brick's directory or a remote brick's node; empty if it is no longer listed."""
         record = self.metadata.state.find_brick(number)
+        if record is not None and self.buckets is not None and is_bucket(number):
+            return self.buckets.url(number)
         if record is not None and record.node != self.places.identity.node:
             node = self.metadata.state.find_node(record.node)
             return f"node {record.node if node is None else node.name}"

@@ -8,6 +8,7 @@ BASELINE: Final = 1  # a volume without a version row
 SHARED_FILES: Final = 2  # cluster-wide locks, atomic appends, fallocate, clones and unnamed files
 DATA_PROTECTION: Final = 2  # snapshots, the documents that store schedules, and portable conflict names
 NETWORK_ACCESS: Final = 3  # content versions and ReplaceEntry, which the HTTP gateway needs, and directory quotas
+EXTERNAL_STORAGE: Final = 3  # bucket bricks, and the log in PostgreSQL
 NEWEST: Final = 3
 
 _FEATURES: Final = {
@@ -20,7 +21,7 @@ _FEATURES: Final = {
         "snapshots",
         "schedules",
     ),
-    NETWORK_ACCESS: ("the HTTP gateway", "directory quotas"),
+    NETWORK_ACCESS: ("the HTTP gateway", "directory quotas", "bricks in S3"),
 }
 
 

@@ -28,17 +28,6 @@ class S3Object(NamedTuple):
     modified: float  # by the server's clock, in seconds since 1970
 
 
-def parse_s3_url(url: str) -> tuple[str, str]:
-    """Return the bucket and the key prefix, which is empty or ends with a slash. Raises BadConfig."""
-    scheme, _, rest = url.partition("://")
-    bucket, _, path = rest.partition("/")
-    if "@" in bucket:
-        raise BadConfig("an S3 URL must not contain credentials; set them in the AWS environment or a profile")
-    if scheme.lower() != "s3" or not bucket:
-        raise BadConfig(f"{scheme}:// URLs must have the form s3://BUCKET/PREFIX; set AWS_ENDPOINT_URL for a server")
-    return bucket, "".join(f"{part}/" for part in path.split("/") if part)
-
-
 class S3Bucket:
     """A bucket. Every method may raise BadConfig, NotFound (the bucket), NotPermitted, NoSpace or Fault."""
 
@@ -70,15 +59,39 @@ class S3Bucket:
         with self._errors(key):
             self._client.put_object(Bucket=self._name, Key=key, Body=content)
 
-    def get(self, key: str, limit: int) -> bytes | None:
-        """Return at most the first `limit` bytes of an object, or None if it does not exist."""
+    def create(self, key: str, content: bytes) -> bool:
+        """Store an object unless the key exists, and return whether it was stored."""
+        with self._errors(key):
+            try:
+                self._client.put_object(Bucket=self._name, Key=key, Body=content, IfNoneMatch="*")
+            except self._client.exceptions.ClientError as error:
+                if error.response.get("Error", {}).get("Code") != "PreconditionFailed":
+                    raise
+                return False
+        return True
+
+    def move(self, source: str, target: str) -> bool:
+        """Copy an object on the server and delete the original. Return False if it does not exist."""
+        with self._errors(source):
+            try:
+                self._client.copy_object(
+                    Bucket=self._name, Key=target, CopySource={"Bucket": self._name, "Key": source}
+                )
+            except self._client.exceptions.NoSuchKey:
+                return False
+        self.delete([source])
+        return True
+
+    def get(self, key: str, limit: int, start: int = 0) -> bytes | None:
+        """Return at most `limit` bytes of an object from `start`, or None if it does not exist."""
         from botocore.exceptions import HTTPClientError, IncompleteReadError  # noqa: PLC0415 - see __init__
 
         attempts = _ATTEMPTS
         with self._errors(key):
             while True:
                 try:
-                    body = self._client.get_object(Bucket=self._name, Key=key)["Body"]
+                    span = {"Range": f"bytes={start}-{start + limit - 1}"} if start else {}
+                    body = self._client.get_object(Bucket=self._name, Key=key, **span)["Body"]
                 except self._client.exceptions.NoSuchKey:
                     return None
                 try:

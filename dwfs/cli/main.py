@@ -28,6 +28,7 @@ from dwd.host.fast_import import loading
 from dwd.host.mountinfo import MountPoint
 from dwd.host.user_files import user_path
 from dwd.host.version import program_version
+from dwd.model.buckets import split_bricks
 from dwd.model.errors import BadConfig, DwError
 from dwd.model.escaping import shown_error, shown_name
 from dwd.model.protection import parse_protection
@@ -196,11 +197,10 @@ def _add_mount(commands: "argparse._SubParsersAction[_Parser]") -> None:
     )
     bricks.add_argument(
         "--brick",
-        type=user_path,
         action="append",
         default=[],
         metavar="DIR",
-        help="for a new volume: a brick directory; repeatable",
+        help="for a new volume: a brick directory (repeatable), or s3://BUCKET/PREFIX",
     )
     mount.add_argument(
         "--protection", metavar="P", help="for a new volume: None, Replica2, Replica3, 4+2, ... (default 4+2)"
@@ -317,7 +317,8 @@ def _volume(parsed: argparse.Namespace, options: MountOptions) -> VolumeOptions:
     if parsed.bricks is not None and parsed.bricks < 1:
         raise BadConfig(f"--bricks {parsed.bricks}: must be at least 1")
     data = data_directory(parsed.data)
-    bricks = tuple(path.resolve() for path in parsed.brick)
+    directories, bucket = split_bricks(parsed.brick)
+    bricks = tuple(user_path(text).resolve() for text in directories)
     if parsed.metadata_mirrors is not None and parsed.metadata_mirrors < 0:
         raise BadConfig(f"--metadata-mirrors {parsed.metadata_mirrors}: must be at least 0")
     return VolumeOptions(
@@ -328,6 +329,7 @@ def _volume(parsed: argparse.Namespace, options: MountOptions) -> VolumeOptions:
         parsed.metadata_mirrors,
         tier=parse_tier(parsed.tier) if parsed.tier else None,
         availability=parse_availability(parsed.availability) if parsed.availability else None,
+        bucket=bucket,
     )
 
 

@@ -17,8 +17,9 @@ from pathlib import Path
 from typing import Final
 
 from dwd.backup.io.target import locked_error
+from dwd.model.buckets import parse_s3_url
 from dwd.model.errors import DwError, Fault
-from dwd.net.s3 import S3Bucket, parse_s3_url
+from dwd.net.s3 import S3Bucket
 
 _RENEWAL_S: Final = 30.0
 _VALID_S: Final = 300.0  # the holder stops after this long without a renewal

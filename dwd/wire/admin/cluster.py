@@ -140,7 +140,7 @@ class InitRequest(Request, frozen=True, kw_only=True):
     region: Annotated[str, option("the node's region")] = "default"
     zone: Annotated[str, option("the node's zone within the region")] = "default"
     rack: Annotated[str, option("the node's rack within the zone")] = "default"
-    brick: Annotated[tuple[str, ...], option(_BRICK)] = ()
+    brick: Annotated[tuple[str, ...], option(f"{_BRICK}. Or s3://BUCKET/PREFIX")] = ()
     protection: Annotated[str, option("protection mode: None, Replica2, Replica3, 4+2, ...")] = ""
     tier: Annotated[str, option(", ".join(Tier))] = ""
     availability: Annotated[str, option(", ".join(Availability))] = ""

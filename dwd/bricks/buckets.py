@@ -1,0 +1,66 @@
+"""The replicated list of a volume's bucket bricks. A brick's record has its state, and a document has its URL."""
+
+from collections.abc import Callable
+from functools import partial
+from typing import Final, TypeAlias
+
+import msgspec
+
+from dwd.metadata.documents import Documents
+from dwd.metadata.metadata import Metadata
+from dwd.model.buckets import BUCKET_BRICKS, BUCKET_DOMAIN, NO_NODE, is_bucket
+from dwd.model.errors import BrickFault
+from dwd.model.ids import BrickId, LogIndex
+from dwd.model.topology import BrickAdminState
+from dwd.ports import Brick
+from dwd.statemachine.schema.commands import PutBrick
+from dwd.statemachine.schema.records import BrickRecord
+from dwd.statemachine.schema.state import State
+
+DOCUMENT_KIND: Final = "buckets"
+OpenBucket: TypeAlias = Callable[[str, BrickId], Brick]  # from its URL; blocks, and raises BrickFault or a Refusal
+
+
+class BucketLocation(msgspec.Struct, frozen=True):
+    """The document of a bucket brick, named by the brick's id."""
+
+    url: str
+
+
+def present_bucket(state: State) -> BrickRecord | None:
+    """Return the record of the bucket brick that has not been removed. A volume has at most one."""
+    buckets = (one for one in state.bricks() if is_bucket(one.id))
+    return next((one for one in buckets if one.standing is not BrickAdminState.REMOVED), None)
+
+
+class Buckets:
+    """The bucket bricks of a volume."""
+
+    def __init__(self, metadata: Metadata, open_bucket: OpenBucket) -> None:
+        self._metadata = metadata
+        self._open_bucket = open_bucket
+        self._documents = Documents(metadata, DOCUMENT_KIND, BucketLocation, len(BUCKET_BRICKS))
+
+    @property
+    def present(self) -> BrickRecord | None:
+        """The record of the volume's bucket brick, if it has one."""
+        return present_bucket(self._metadata.state)
+
+    def url(self, brick: BrickId) -> str:
+        """Return the URL of a registered bucket brick. Raises BrickFault."""
+        location = self._documents.get(str(brick))
+        if location is None:
+            raise BrickFault(f"the URL of brick {brick} is not recorded")
+        return location.url
+
+    def opener(self, brick: BrickId) -> Callable[[], Brick]:
+        """Return a function that opens a registered bucket brick, and that may run in any thread."""
+        return partial(self._open_bucket, self.url(brick), brick)
+
+    async def register(self, brick: BrickId, url: str, uuid: bytes) -> None:
+        """Durably put an initialized prefix into service. Raises NamespaceRefusal(ESTALE) if the id is taken."""
+        await self._documents.update(str(brick), lambda _: BucketLocation(url))
+        await self._metadata.perform(
+            PutBrick(brick, uuid, NO_NODE, 1.0, BrickAdminState.ACTIVE, BUCKET_DOMAIN, "", LogIndex(0))
+        )
+        await self._metadata.barrier()

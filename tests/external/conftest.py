@@ -1,0 +1,21 @@
+"""Real servers for the tests of volumes on external storage."""
+
+import pytest
+
+from tests.harness.external import new_prefix
+from tests.harness.s3_server import s3_server
+from tests.mount.conftest import volume, volumes  # noqa: F401  fixtures
+
+
+@pytest.fixture(scope="module")
+def s3(tmp_path_factory):
+    """An S3 server, whose variables are in the environment of this process and of the programs that it starts."""
+    with s3_server(tmp_path_factory.mktemp("s3")) as variables, pytest.MonkeyPatch.context() as patch:
+        for name, value in variables.items():
+            patch.setenv(name, value)
+        yield variables
+
+
+@pytest.fixture
+def url(s3):
+    return new_prefix()
