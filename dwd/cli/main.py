@@ -40,7 +40,8 @@ from dwd.host.mountinfo import path_in_volume
 from dwd.host.user_files import expand_home, user_path
 from dwd.host.version import program_version
 from dwd.model.buckets import split_bricks
-from dwd.model.errors import DwError, NotPermitted, Unreachable
+from dwd.model.database_url import METADATA_HELP, METADATA_VARIABLE, database_url
+from dwd.model.errors import DwError, NotPermitted, Standby, Unreachable
 from dwd.model.escaping import read_name, shown_name
 from dwd.model.tiers import Availability, Tier, parse_availability, parse_tier
 from dwd.wire.admin.backup import BackupKeyReport
@@ -231,6 +232,7 @@ def build_parser() -> Parser:
     serve.add_argument(
         "--protection", metavar="P", help="for a new volume: protection mode (None, Replica2, Replica3, 4+2, ...)"
     )
+    serve.add_argument("--metadata", metavar="URL", help=METADATA_HELP)
     serve.add_argument("--tier", metavar="T", help=f"for a new volume: tier ({', '.join(Tier)})")
     serve.add_argument(
         "--availability", metavar="A", help=f"for a new volume: availability level ({', '.join(Availability)})"
@@ -264,11 +266,14 @@ def build_parser() -> Parser:
 
 def _serve(parsed: argparse.Namespace, data: Path, *, as_json: bool) -> int:
     directories, bucket = split_bricks(parsed.brick or ())
+    inherited = os.environ.pop(METADATA_VARIABLE, None)  # scheduled jobs and drills must not inherit it
+    database = parsed.metadata or inherited
     given = ServeOptions(
         data=data,
         bricks=parsed.bricks,
         brick_paths=tuple(map(user_path, directories)),
         bucket=bucket,
+        metadata=database_url(database) if database else None,
         protection=parsed.protection,
         tier=parse_tier(parsed.tier) if parsed.tier else None,
         availability=parse_availability(parsed.availability) if parsed.availability else None,
@@ -297,6 +302,8 @@ def _serve_in_background(options: ServeOptions) -> StartReport | Failed:
     foreground.
     """
     had_identity = (options.data / "identity").exists()
+    if options.metadata is not None:
+        os.environ[METADATA_VARIABLE] = options.metadata
     daemon = start_background(options.data, _arguments(options))
     deadline = time.monotonic() + _START_S_MAX
     while time.monotonic() < deadline:
@@ -305,22 +312,22 @@ def _serve_in_background(options: ServeOptions) -> StartReport | Failed:
             return failure
         status = _serving(options.data, daemon.pid)
         if status is not None:
-            return StartReport(
-                pid=daemon.pid,
-                data=shown_name(os.fsencode(options.data)),
-                log=shown_name(os.fsencode(daemon.log)),
-                problems=status.problems,
-                created=not had_identity and status.epoch == 1,  # otherwise the identity was restored from a mirror
-            )
+            data, log = shown_name(os.fsencode(options.data)), shown_name(os.fsencode(daemon.log))
+            if isinstance(status, Failed):
+                return StartReport(pid=daemon.pid, data=data, log=log, problems=(status.message,), standby=True)
+            created = not had_identity and status.epoch == 1  # otherwise the identity was restored from a mirror
+            return StartReport(pid=daemon.pid, data=data, log=log, problems=status.problems, created=created)
         time.sleep(_START_POLL_S)
     raise Unreachable(f"the daemon (pid {daemon.pid}) is not serving after {_START_S_MAX:.0f} s; see {daemon.log}")
 
 
-def _serving(data: Path, pid: int) -> StatusReport | None:
-    """Return the status of the daemon with this pid, or None if it is not serving yet."""
+def _serving(data: Path, pid: int) -> StatusReport | Failed | None:
+    """Return the status of the daemon with this pid, its refusal if it is a standby, or None if it is starting."""
     try:
         with open_admin(data) as connection:
             answer = connection.call(STATUS, StatusRequest(), _silent)
+            if isinstance(answer, Failed) and answer.code == Standby.code and connection.pid == pid:
+                return answer
     except Unreachable:
         return None
     if isinstance(answer, Failed) or answer.pid != pid or answer.state == "starting":
@@ -335,7 +342,7 @@ def _arguments(options: ServeOptions) -> list[str]:
         arguments += ["--brick", str(path.absolute())]
     if options.bucket is not None:
         arguments += ["--brick", options.bucket]
-    for name, text in attrs.evolve(options, brick_paths=(), bucket=None).settings().items():
+    for name, text in attrs.evolve(options, brick_paths=(), bucket=None, metadata=None).settings().items():
         arguments += [f"--{name.replace('_', '-')}", text]
     return [*arguments, "--existing"] if options.existing else arguments
 

@@ -9,7 +9,7 @@ from typing import Final
 import msgspec
 
 from dwd.codec.sealed_value import seal_value, unseal_value
-from dwd.codec.volume_identity import VolumeIdentity
+from dwd.codec.volume_identity import VolumeIdentity, versioned_fields
 from dwd.model.ids import LogIndex
 
 LENGTH_BYTES: Final = 4
@@ -34,8 +34,7 @@ _decoder = msgspec.msgpack.Decoder(CheckpointSeal)
 def encode_checkpoint_seal(seal: CheckpointSeal) -> bytes:
     """Encode a seal, without the length that follows it."""
     *fields, _ = msgspec.structs.astuple(seal)
-    identity = msgspec.structs.astuple(seal.identity)
-    return seal_value(_MAGIC, _VERSION, (*fields, identity if seal.identity.bucket else identity[:-1]))
+    return seal_value(_MAGIC, _VERSION, (*fields, versioned_fields(seal.identity)))
 
 
 def decode_checkpoint_seal(raw: bytes) -> CheckpointSeal:

@@ -35,6 +35,7 @@ class VolumeIdentity(msgspec.Struct, frozen=True, array_like=True):
     made: bool  # False until creation is complete; opening the volume completes it
     version: int = BASELINE  # raised before the log holds a command of that cluster version
     bucket: str = ""  # the URL of the bucket brick that the volume is created with; afterward, the state has it
+    database: bool = False  # the log is in PostgreSQL
 
 
 _decoder = msgspec.msgpack.Decoder(VolumeIdentity)
@@ -54,9 +55,15 @@ def written_path(path: str) -> str:
 
 
 def identity_fields(identity: VolumeIdentity) -> tuple[object, ...]:
-    """Return the fields to store. Format 1 has no version field, and an empty bucket is omitted."""
+    """Return the fields to store. Format 1 has no version field, and unused later fields are omitted."""
+    fields = versioned_fields(identity)
+    return fields[:-1] if identity.version == BASELINE else fields
+
+
+def versioned_fields(identity: VolumeIdentity) -> tuple[object, ...]:
+    """Return the fields up to the version, and the later ones if the volume uses them."""
     fields = msgspec.structs.astuple(identity)
-    return fields if identity.bucket else fields[: -2 if identity.version == BASELINE else -1]
+    return fields if identity.bucket or identity.database else fields[:-2]
 
 
 def encode_identity(identity: VolumeIdentity) -> bytes:

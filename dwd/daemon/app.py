@@ -14,6 +14,7 @@ import trio
 from dwd.codec.buffer_pool import GIVE_BACK_S, give_back_freed_memory, keep_freed_memory
 from dwd.daemon.config import NOWHERE, ServeOptions
 from dwd.daemon.node import open_node
+from dwd.daemon.standby import stand_by
 from dwd.daemon.wiring import Node
 from dwd.gateways.admin.handlers import served
 from dwd.gateways.admin.server import AdminGateway
@@ -118,8 +119,12 @@ def _single(group: BaseExceptionGroup[BaseException]) -> BaseException:
 async def _serve(options: ServeOptions) -> None:
     async with AsyncExitStack() as stack:
         is_new = not await trio.Path(options.data / "identity").exists()
-        with systemd.extending_timeout():
-            node = await stack.enter_async_context(open_node(options, existing=options.existing))
+        node = None
+        with systemd.extending_timeout(), trio.CancelScope() as starting:
+            standby = partial(stand_by, options, _audit, starting.cancel)
+            node = await stack.enter_async_context(open_node(options, existing=options.existing, stand_by=standby))
+        if node is None:  # a standby was stopped
+            return
         if is_new and node.mount_services.metadata.epoch == 1:
             _log.info("created a new, empty volume in %s", options.data)
         gc.freeze()  # startup objects are permanent, so exclude them from garbage collection

@@ -60,7 +60,7 @@ class Checkpointer:
 
     def log_needed_from(self, durable: LogIndex) -> LogIndex:
         """Return the index from which the log must be kept, given that the state store needs it from `durable`."""
-        if not (self._retains and self._context.consensus.alone):
+        if not (self._retains and self._context.consensus.alone and self._context.places.identity.bricks):
             return durable
         return LogIndex(0) if self._newest is None else min(durable, self._newest.applied)
 
@@ -121,7 +121,7 @@ class Checkpointer:
         except (OSError, StoreFailed):
             return False  # the next scheduled checkpoint reports it
         self._retains = length <= _LOG_FACTOR_MAX * limit and free >= _FREE_BYTES_MIN
-        return self._context.consensus.alone and length > limit
+        return self._context.consensus.alone and length > limit and bool(self._context.places.identity.bricks)
 
     def _current_layout(self) -> object:
         """Return what a recovery from the bricks alone must not miss: the bricks, version, members and addresses."""

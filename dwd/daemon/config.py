@@ -18,6 +18,7 @@ from dwd.host.durable_files import replace_file
 from dwd.host.user_files import expand_home, read_user_text, user_path
 from dwd.model.buckets import split_bricks
 from dwd.model.cluster import EVERYWHERE, Area, parse_address, parse_area
+from dwd.model.database_url import database_url, shown_database
 from dwd.model.errors import BadConfig, Refusal
 from dwd.model.escaping import shown_name
 from dwd.model.limits import BRICKS_MADE_MAX, SHARDS_MAX
@@ -66,6 +67,7 @@ class ServeOptions:
     bricks: int | None = None  # number of brick directories in the data directory
     brick_paths: tuple[Path, ...] = ()  # or explicit brick directories
     bucket: str | None = None  # or the URL of a bucket brick
+    metadata: str | None = attrs.field(default=None, repr=False)  # the database URL, which can contain a password
     protection: str | None = None
     metadata_mirrors: int | None = None  # number of mirrors, even if they share a device
     tier: Tier | None = None  # supplies defaults for unset options
@@ -97,6 +99,7 @@ class ServeOptions:
         texts = {
             "bricks": None if self.bricks is None else str(self.bricks),
             "brick_paths": ", ".join(shown_name(os.fsencode(path)) for path in self.brick_paths) or self.bucket,
+            "metadata": self.metadata and shown_database(self.metadata),
             "protection": self.protection,
             "metadata_mirrors": None if self.metadata_mirrors is None else str(self.metadata_mirrors),
             "tier": self.tier,
@@ -203,6 +206,7 @@ class ConfigFile(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
 
     bricks: int | None = None
     brick_paths: tuple[str, ...] = ()
+    metadata: str | None = None
     protection: str | None = None
     metadata_mirrors: int | None = None
     tier: str | None = None
@@ -314,6 +318,7 @@ def with_config(given: ServeOptions) -> ServeOptions:
         bricks=given.bricks if bricks_given else file.bricks,
         brick_paths=tuple(brick.absolute() for brick in (given.brick_paths if bricks_given else file_bricks)),
         bucket=given.bucket if bricks_given else file_bucket,
+        metadata=given.metadata or _read(path, database_url, file.metadata),
         protection=given.protection or file.protection,
         existing=given.existing,
         strict=bricks_given or given.protection is not None,

@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator
 import trio
 
 from dwd.daemon.config import CONFIG_NAME, NOWHERE, ServeOptions
+from dwd.daemon.database_plan import plan_database
 from dwd.daemon.node import find_or_plan
 from dwd.host.data_dir import check_writable
 from dwd.host.wall_clock import SystemClock
@@ -25,7 +26,7 @@ from dwd.wire.admin.reports import ConfigReport
 def check_config(options: ServeOptions) -> ConfigReport:
     """Raise the error that would prevent startup, and report as warnings the problems that would not."""
     check_group(options.data, options.admin_group)
-    found, planned = find_or_plan(options)
+    found, planned = find_or_plan(options, plan_database(options))
     check_writable(options.data)
     identity = None if found is None else found.identity
     warnings = []

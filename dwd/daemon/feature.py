@@ -51,6 +51,7 @@ class Feature:
 
     commands: Sequence[BoundAdminCommand] = ()  # served on the receiving node
     monitoring: MonitoringSource = attrs.field(factory=MonitoringSource)
+    at_start: Sequence[Task] = ()  # run on a standalone node before it serves; a failure prevents the start
     tasks: Sequence[Task] = ()  # run on every node, once it can serve
     leader_tasks: Sequence[Task] = ()
     at_stop: Sequence[Task] = ()  # run after a clean stop, once the state store is flushed

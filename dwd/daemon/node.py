@@ -6,7 +6,7 @@ open_node() builds the components in dependency order and tears them down on exi
 import logging
 import secrets
 from collections.abc import AsyncIterator, Mapping
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, closing
 from functools import partial
 
 import msgspec
@@ -20,6 +20,8 @@ from dwd.consensus.consensus import Consensus
 from dwd.consensus.replicas import LEASE_NS, Replicas
 from dwd.daemon.config import ServeOptions, keep_choices
 from dwd.daemon.create_volume import check_same, make_bricks, open_bricks, plan_for
+from dwd.daemon.database_plan import DatabasePlan, plan_database
+from dwd.daemon.ownership import Ownership, StandBy, refuse_to_stand_by
 from dwd.daemon.peering import Peering
 from dwd.daemon.wiring import Node, NodeResources, connect
 from dwd.host.data_dir import DataDirectory
@@ -45,18 +47,38 @@ _STOP_S_MAX = 20.0
 
 
 @asynccontextmanager
-async def open_node(options: ServeOptions, *, existing: bool = False) -> AsyncIterator[Node]:
+async def open_node(
+    options: ServeOptions, *, existing: bool = False, stand_by: StandBy = refuse_to_stand_by
+) -> AsyncIterator[Node]:
     """Open the volume in a data directory, creating one if there is none and `existing` is false.
+
+    If the log is in PostgreSQL and another daemon owns it, run `stand_by` until this one can take over.
 
     Raises:
         Refusal, Fault: the volume cannot be opened; existing data is unchanged.
     """
     # Validate before writing anything, including the lock file.
-    found, planned = find_or_plan(options, existing=existing)
-    async with AsyncExitStack() as stack:
-        folder = DataDirectory.open(options.data)
-        stack.callback(folder.close)
+    database = plan_database(options)
+    _, planned = find_or_plan(options, database, existing=existing)
+    with closing(DataDirectory.open(options.data)) as folder, ExitStack() as stack:
         check_not_diverged(folder.path)
+        ownership = None if database is None else stack.enter_context(closing(Ownership(database, folder)))
+        if database is not None and ownership is not None:
+            await ownership.acquire(refuse_to_stand_by if database.leaves else stand_by)
+            if database.leaves:
+                if database.volume is not None:
+                    async with _open_volume(folder, options, None, ownership) as node:
+                        ownership.leave(node.identity)
+                ownership = None
+        async with _open_volume(folder, options, planned, ownership) as node:
+            yield node
+
+
+@asynccontextmanager
+async def _open_volume(
+    folder: DataDirectory, options: ServeOptions, planned: VolumeIdentity | None, ownership: Ownership | None
+) -> AsyncIterator[Node]:
+    async with AsyncExitStack() as stack:
         found = find_volume(options.data, options.brick_paths) or _begun(folder, planned, options)
         identity = found.identity
         if found.held is not None and options.strict:
@@ -78,7 +100,7 @@ async def open_node(options: ServeOptions, *, existing: bool = False) -> AsyncIt
         if found.held != identity:
             opened.mirrors.identity_changed(identity)
         made = msgspec.structs.replace(identity, made=True)
-        node = await _build(folder, made, bricks, opened, options)
+        node = await _build(folder, made, bricks, opened, options, ownership)
         stack.callback(node.bricks.close)
         if found.held not in {None, identity}:
             node.mounts.notices.append(
@@ -87,6 +109,8 @@ async def open_node(options: ServeOptions, *, existing: bool = False) -> AsyncIt
         if not identity.made:
             folder.put_identity(made)
             opened.mirrors.identity_changed(made)
+        for task in (task for feature in node.features for task in feature.at_start):
+            await task()
         yield node
         with trio.CancelScope(shield=True, deadline=trio.current_time() + _STOP_S_MAX):
             await node.consensus.flush()
@@ -94,13 +118,15 @@ async def open_node(options: ServeOptions, *, existing: bool = False) -> AsyncIt
 
 
 def find_or_plan(
-    options: ServeOptions, *, existing: bool = False
+    options: ServeOptions, database: DatabasePlan | None, *, existing: bool = False
 ) -> tuple[DiscoveredVolume | None, VolumeIdentity | None]:
     """Return either the existing volume or the plan for a new one, and change nothing. Raises Refusal, Fault."""
+    if database is not None and database.attaches:
+        return None, None
     found = find_startable(options.data, options.brick_paths)
     if found is None and existing:
         raise CorruptStore(f"{options.data} contains no volume")
-    return found, None if found else plan_for(options)
+    return found, None if found else msgspec.structs.replace(plan_for(options), database=database is not None)
 
 
 def _begun(folder: DataDirectory, planned: VolumeIdentity | None, options: ServeOptions) -> DiscoveredVolume:
@@ -118,6 +144,7 @@ async def _build(
     here: Mapping[BrickId, BrickDirectory],
     opened: OpenMetadata,
     options: ServeOptions,
+    ownership: Ownership | None,
 ) -> Node:
     """Replay the log onto the state store and connect the services."""
     store, recovery, policy = opened.store, opened.recovery, options.policy
@@ -131,7 +158,8 @@ async def _build(
     reach = HighWaterMarkFile(folder.reach)
     others, version = peering.others, f"{program_version()} {rows_fingerprint()}"
     replicas = Replicas(others, others, BootClock(), shelf, options.snapshot_policy, reach=reach, version=version)
-    consensus = Consensus(raft, recovery.positions, opened.wal, store, state, replicas)
+    wal = opened.wal if ownership is None else ownership.wrap(opened.wal, identity)
+    consensus = Consensus(raft, recovery.positions, wal, store, state, replicas)
     consensus.hashes.mark = partial(mark_diverged, folder.path)
     consensus.start()
     level = options.cluster_level if peering.is_member else policy.level
@@ -143,6 +171,7 @@ async def _build(
         Tracing(SystemClock(), options.tracing, f"{identity.volume.hex()[:8]}-{identity.node}"),
         options.lag_target,
         options.lead_in,
+        ownership,
     )
     node = connect(ground, state)
     if options.strict and options.bucket is not None and state.exists:

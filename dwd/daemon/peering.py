@@ -45,6 +45,7 @@ class Peering:
     def __init__(self, data: Path, identity: VolumeIdentity, clock: WallClock) -> None:
         """Create the interface for the node whose data directory is `data`."""
         self._data = data
+        self._has_database = identity.database
         self._volume = identity.volume
         self._node = identity.node
         self._clock = clock
@@ -146,6 +147,11 @@ class Peering:
             BadConfig, DataBusy: the node cannot listen on that address.
             StoreFailed: the cluster settings cannot be written.
         """
+        if self._has_database:
+            raise BadConfig(
+                "a volume whose log is in PostgreSQL has one node and no regions or client-only mounts; add a standby "
+                "for availability, and use the gateway from other hosts"
+            )
         async with self._beginning:
             if self._side is None and self._ours is not None:
                 from dwd.daemon.peer_wiring import make_side  # noqa: PLC0415 - see above

@@ -18,24 +18,30 @@ from typing import Final
 import attrs
 from msgspec.structs import replace
 
+from dwd.bricks.io.bucket_identity import check_superblock
+from dwd.bricks.io.bucket_survey import BucketSurvey
 from dwd.bricks.io.shard_survey import UNREFERENCED, ShardSurvey
 from dwd.codec.mirror_set import MirrorSet
 from dwd.codec.volume_identity import VolumeIdentity
 from dwd.daemon.config import ServeOptions
 from dwd.daemon.fencing import check_may_force, fence, has_peers, known_peers
 from dwd.daemon.recovered_state import RecoveredState
+from dwd.daemon.surviving_bucket import SurvivingBucket, find_bucket
 from dwd.daemon.surviving_volume import SurvivingVolume, find_survivor
 from dwd.host.brick_claims import claim_brick
 from dwd.host.data_dir import DIVERGED, DataDirectory
 from dwd.host.durable_files import sync_directory, sync_file
 from dwd.host.user_files import expand_home
 from dwd.metastore.checkpoints import write_checkpoint
+from dwd.metastore.database_file import read_link
 from dwd.metastore.diverged_file import check_not_diverged
 from dwd.metastore.mirror import MirrorDirectory, read_set
 from dwd.metastore.recovery_sources import NewestState, find_newest
 from dwd.metastore.sqlite_store import SqliteStore
 from dwd.metastore.wal_salvage import begin_anew
-from dwd.model.errors import CorruptStore, DataBusy, NothingToDo, Refusal, StoreFailed
+from dwd.model.buckets import bucket_url, is_url
+from dwd.model.database_url import EMBEDDED
+from dwd.model.errors import CorruptStore, DataBusy, DwError, NothingToDo, Refusal, StoreFailed
 from dwd.model.escaping import shown_text
 from dwd.model.ids import LogIndex, NodeId, SessionId, Term
 from dwd.model.units import NS_PER_S
@@ -54,6 +60,16 @@ _MEMBER: Final = (
     "`dwd node remove` on another node and rejoin with an empty data directory. If the quorum is lost for good, run "
     "`dwd recover --force-new-cluster`"
 )
+_DATABASE: Final = (
+    "this volume's log is in PostgreSQL, from which the daemon restores its metadata: start it in an empty data "
+    "directory with its --brick and --metadata options. If the database is lost too, run `dwd recover --brick "
+    "s3://BUCKET/PREFIX` in an empty data directory"
+)
+_DATABASE_DETACHED: Final = (
+    "this volume's log was in PostgreSQL, and the recovered volume no longer uses it. If that database still exists, "
+    "it has the changes that this state lacks: instead of recovering, start a daemon with --brick and --metadata"
+)
+_BUCKET_TAKEN: Final = "any daemon that still runs the old volume loses access to the bucket; revoke its credentials"
 _FENCED: Final = (
     "the former members can no longer connect to this node, but a majority of them can still form their own cluster",
     "keep the former members stopped, and rejoin them only with empty data directories and bricks",
@@ -68,9 +84,14 @@ def recover(options: ServeOptions, request: RecoverRequest, show: Callable[[Prog
         Refusal: recovery is unsafe or a daemon is running; nothing was changed.
         Fault: no usable metadata exists, or a disk failed.
     """
-    data, named = options.data, [Path(os.path.abspath(expand_home(path))) for path in request.brick]
+    data, named = options.data, [Path(os.path.abspath(expand_home(path))) for path in request.brick if not is_url(path)]
+    urls = {bucket_url(text) for text in request.brick if is_url(text)}
+    if len(urls) > 1:
+        raise Refusal("a volume has only one bucket")
+    if read_link(data) is not None or options.metadata not in {None, EMBEDDED}:
+        raise Refusal(_DATABASE)
     try:
-        survivor = find_survivor(data, named, options.brick_paths)
+        survivor = find_survivor(data, named, options.brick_paths, urls.pop() if urls else options.bucket)
         with ExitStack() as stack:
             folder = None
             if not request.dry_run or (data / "lock").exists():
@@ -151,8 +172,9 @@ class _Recovery:
         survivor, is_forced = self.survivor, self.request.force_new_cluster
         own = [path for number, path in survivor.bricks.items() if number not in survivor.adopted]
         trust_own = not (survivor.damage or is_forced)  # a member may have restarted empty to wait for a leader
+        in_bucket = [] if survivor.bucket is None else survivor.bucket.bases()
         try:
-            return find_newest(self.data, survivor.identity, own, self.scratch, trust_own=trust_own)
+            return find_newest(self.data, survivor.identity, own, self.scratch, trust_own=trust_own, more=in_bucket)
         except CorruptStore as failure:
             if not is_forced and has_peers(self.data, survivor.identity.node):
                 raise Refusal(_MEMBER) from failure
@@ -177,6 +199,8 @@ class _Recovery:
         if peers:
             members = None if newest.log is None else newest.log.members
             warnings += [*check_may_force(self.data, identity.node, state, members, peers), *_FENCED]
+        if identity.database:
+            warnings.append(_DATABASE_DETACHED)
         if (self.data / DIVERGED).exists():
             warnings.append("this node's metadata had diverged from the other replicas; run `dwd fsck`")
         return warnings
@@ -189,7 +213,7 @@ class _Recovery:
         source = f"{base.kind} {base.path}"
         if log is not None and log.last > newest.applied and base.applied != 0:
             source += f" and {log.last - newest.applied} entries of the log in {log.directory}"
-        stored = base.taken or (base.path.stat().st_mtime_ns if base.path.exists() else time.time_ns())
+        stored = base.taken or (os.stat(base.path).st_mtime_ns if os.path.exists(base.path) else time.time_ns())
         as_of = (changed or stored) // NS_PER_S
         when = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(as_of))
         lost = [] if self._is_complete(newest) else [f"changes made after {when}"]
@@ -217,12 +241,17 @@ class _Recovery:
     def _rebuild(
         self, recovered: RecoveredState, newest: NewestState, peers: Mapping[NodeId, str], report: RecoverReport
     ) -> RecoverReport:
-        state, survey = recovered.state, ShardSurvey(self.survivor.bricks)
-        identity = replace(self.survivor.identity, version=max(self.survivor.identity.version, state.version))
+        state, version = recovered.state, max(self.survivor.identity.version, recovered.state.version)
+        identity = replace(self.survivor.identity, version=version, database=False)
         is_fenced = bool(peers) or (state.find_node(identity.node) is not None and not (self.data / "cluster").is_dir())
         index = LogIndex(newest.highest + _INDEXES_SKIPPED)
         self.show(Progress(2, _STEPS, "steps", "checking the shards"))
         state.begin(index, time.time_ns(), 0, SessionId(b""))
+        bucket = self._take_bucket(recovered)
+        survey = ShardSurvey(
+            self.survivor.bricks, BucketSurvey(bucket.url, bucket.superblock.brick) if bucket else None
+        )
+        identity = replace(identity, bucket=bucket.url if bucket and identity.bucket else identity.bucket)
         recovered.remove_peers()
         if is_fenced:
             recovered.forget_authority()
@@ -235,6 +264,7 @@ class _Recovery:
         self.show(Progress(3, _STEPS, "steps", "installing the metadata"))
         aside = survey.set_aside(state.names_segment, dry_run=self.folder is None)
         warnings = [f"shards that this state does not know are kept in BRICK/{UNREFERENCED}"] if aside else []
+        warnings += [_BUCKET_TAKEN] if bucket else []
         if report.may_be_lost:
             warnings.append("unmount every existing mount of this volume; its cache may show changes that were lost")
         report = replace(
@@ -245,8 +275,33 @@ class _Recovery:
                 fence(self.data, identity, state.find_node(identity.node))
             recovered.store.close()
             warnings += self._install(self.folder, identity, index, newest)
+            warnings += self._upload(self.folder, identity, bucket) if bucket else []
             report = replace(report, replaced_files=shown_text(str(self.data / "damaged")))
         return replace(report, warnings=(*report.warnings, *_shown(*warnings)))
+
+    def _take_bucket(self, recovered: RecoveredState) -> SurvivingBucket | None:
+        """Fence the former users of the state's bucket, before its objects are listed, and record that."""
+        bucket, url = self.survivor.bucket, recovered.bucket_url()
+        if bucket is None and url is not None:
+            bucket = find_bucket(url)
+        if bucket is None:
+            return None
+        check_superblock(bucket.url, bucket.superblock, self.survivor.identity.volume, bucket.superblock.brick)
+        recovered.match_bucket(bucket.url, bucket.superblock)
+        if self.folder is not None:
+            bucket = bucket.taken_over()
+            recovered.match_bucket(bucket.url, bucket.superblock)
+        return bucket
+
+    @staticmethod
+    def _upload(folder: DataDirectory, identity: VolumeIdentity, bucket: SurvivingBucket) -> list[str]:
+        """Store the new state in the bucket, so that a second recovery continues from it. Return warnings."""
+        try:
+            with closing(SqliteStore.open(folder.store, identity.volume)):
+                bucket.checkpoints.upload(folder.store, identity, None)
+        except DwError as failure:
+            return [f"no checkpoint was uploaded: {failure}"]
+        return []
 
     def _install(
         self, folder: DataDirectory, identity: VolumeIdentity, index: LogIndex, newest: NewestState
@@ -269,6 +324,8 @@ class _Recovery:
         self._retire_mirrors(folder, identity)
         folder.put_identity(identity)
         bricks = list(self.survivor.bricks.values())
+        if self.survivor.bucket is not None and not bricks:
+            return []
         try:
             with closing(SqliteStore.open(folder.store, identity.volume)):
                 return write_checkpoint(folder.store, identity, bricks, identity.protection.m + 1, None)[1]

@@ -4,23 +4,28 @@ from collections.abc import Collection, Iterable, Mapping
 from typing import Final
 
 import attrs
+import msgspec
 from msgspec.structs import replace
 
+from dwd.bricks.buckets import DOCUMENT_KIND, BucketLocation, present_bucket
 from dwd.bricks.io.shard_survey import ShardSurvey
 from dwd.cluster.node_operations import DRAINED_WITH_NODE
 from dwd.codec.superblock import Superblock
 from dwd.codec.volume_identity import VolumeIdentity
 from dwd.maintenance.loss_impact import expose, judge_loss
 from dwd.metastore.sqlite_store import SqliteStore
+from dwd.model.buckets import NO_NODE
 from dwd.model.cluster import NodeAdminState
+from dwd.model.errors import VolumeMismatch
 from dwd.model.ids import NO_BRICK, BrickId, Epoch, InodeNumber, LogIndex, NodeId, ShardIndex, segment_epoch
 from dwd.model.segment import Segment
 from dwd.model.topology import BrickAdminState, default_domain
 from dwd.placement.loss_analysis import SegmentCondition
 from dwd.raft.types import Entry, EntryKind
 from dwd.statemachine.apply import apply
+from dwd.statemachine.cluster.documents import find_document
 from dwd.statemachine.namespace.sessions import close_session
-from dwd.statemachine.schema import keys
+from dwd.statemachine.schema import keys, records
 from dwd.statemachine.schema.commands import CloseSession, decode_command
 from dwd.statemachine.schema.state import State
 
@@ -70,7 +75,7 @@ class RecoveredState:
             if standing is not node.standing:
                 state.put_node(replace(node, changed=state.index, standing=standing, since=state.time))
         for brick in list(state.bricks()):
-            if brick.node != self.node:
+            if brick.node not in {self.node, NO_NODE}:
                 self._set_standing(brick.id, BrickAdminState.REMOVED, "its node was removed by `dwd recover`")
             elif brick.standing is BrickAdminState.DRAINING and brick.note == DRAINED_WITH_NODE:
                 self._set_standing(brick.id, BrickAdminState.ACTIVE, "")
@@ -91,7 +96,7 @@ class RecoveredState:
         state, listed = self.state, {place.id for place in identity.bricks}
         own = state.find_node(self.node)
         domain = (default_domain(self.node) if own is None else own.domain).text
-        for brick in list(state.bricks()):
+        for brick in [brick for brick in state.bricks() if brick.node != NO_NODE]:
             here = found.get(brick.id)
             if brick.id not in listed:
                 self._set_standing(brick.id, BrickAdminState.REMOVED, "it was absent at `dwd recover`")
@@ -99,6 +104,21 @@ class RecoveredState:
                 moved = brick if brick.node == self.node else replace(brick, node=self.node, domain=domain)
                 state.put_brick(replace(moved, changed=state.index, uuid=here.uuid))
                 self._set_standing(brick.id, BrickAdminState.ACTIVE, "")
+
+    def bucket_url(self) -> str | None:
+        """Return the URL of the state's bucket brick, if it has one."""
+        record = present_bucket(self.state)
+        document = None if record is None else find_document(self.state, DOCUMENT_KIND, str(record.id))
+        return None if document is None else msgspec.json.decode(document.value, type=BucketLocation).url
+
+    def match_bucket(self, url: str, superblock: Superblock) -> None:
+        """Record a bucket brick's URL, which differs for a copy of the bucket, and its UUID. Raises VolumeMismatch."""
+        state, record = self.state, present_bucket(self.state)
+        if record is None or record.id != superblock.brick:
+            raise VolumeMismatch(f"{url} is not a brick of the newest state of the volume; omit it")
+        state.put_brick(replace(record, changed=state.index, uuid=superblock.uuid))
+        location = records.DocumentRecord(state.index, msgspec.json.encode(BucketLocation(url)))
+        state.put(keys.document(DOCUMENT_KIND, str(record.id)), records.DOCUMENT.encode(location))
 
     def _set_standing(self, number: BrickId, standing: BrickAdminState, note: str) -> None:
         state, brick = self.state, self.state.find_brick(number)

@@ -1,19 +1,51 @@
-"""Wiring of metadata checkpoints and address changes."""
+"""Wiring of metadata checkpoints, the log in PostgreSQL, and address changes."""
 
+from functools import partial
+
+from dwd.daemon.bucket_checkpointing import BucketCheckpointer
 from dwd.daemon.checkpointing import Checkpointer
+from dwd.daemon.database_monitor import DatabaseMonitor
 from dwd.daemon.feature import Feature, FeatureContext
+from dwd.daemon.ownership import Ownership
 from dwd.gateways.admin.server import serve_verb
+from dwd.model.ids import LogIndex
+from dwd.monitoring.sources import MonitoringSource
 from dwd.wire.admin.recovery import NODE_SET_ADDRESS
 
 
-def connect(context: FeatureContext) -> Feature:
-    """Return the feature's commands, tasks and reports."""
-    commands = [serve_verb(NODE_SET_ADDRESS, lambda request, _: context.peering.set_address(request))]
+def connect(context: FeatureContext, ownership: Ownership | None) -> list[Feature]:
+    """Return the features' commands, tasks and reports."""
+    addresses = Feature(commands=[serve_verb(NODE_SET_ADDRESS, lambda asked, _: context.peering.set_address(asked))])
     if context.peering.is_witness or not context.options.checkpoint_s:
-        return Feature(commands=commands)
-    checkpointer = Checkpointer(context)
-    context.consensus.log_needed_from = checkpointer.log_needed_from
-    context.scheduler.add_builtin(
-        "checkpoint", context.options.checkpoint_s, checkpointer.last_success, checkpointer.take
+        return [addresses]
+    monitor = None if ownership is None else DatabaseMonitor(ownership)
+    on_disks, in_bucket = (
+        Checkpointer(context),
+        BucketCheckpointer(context, int if monitor is None else monitor.logged_bytes),
     )
-    return Feature(commands=commands, tasks=[checkpointer.watch], at_stop=[checkpointer.at_stop])
+
+    async def take_both() -> None:
+        try:
+            await on_disks.take()
+        finally:
+            await in_bucket.take()
+
+    context.consensus.log_needed_from = on_disks.log_needed_from
+    context.garbage.holds.checkpoint = in_bucket.needed_from
+    context.scheduler.add_builtin("checkpoint", context.options.checkpoint_s, on_disks.last_success, take_both)
+    checkpoints = Feature(
+        monitoring=MonitoringSource(readings=in_bucket.readings, rows=in_bucket.rows),
+        tasks=[on_disks.watch],
+        leader_tasks=[in_bucket.run],
+        at_stop=[on_disks.at_stop, in_bucket.at_stop],
+    )
+    if ownership is None or monitor is None:
+        return [addresses, checkpoints]
+    context.consensus.log_needed_from = lambda durable: min(durable, in_bucket.needed_from() or LogIndex(0))
+    context.files.mounts.may_serve = monitor.has_lease
+    database = Feature(
+        monitoring=MonitoringSource(monitor.symptoms, monitor.readings, monitor.rows),
+        tasks=[monitor.run],
+        at_start=[partial(ownership.begin, context, partial(in_bucket.take, throttled=False))],
+    )
+    return [addresses, checkpoints, database]

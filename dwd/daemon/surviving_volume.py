@@ -6,8 +6,10 @@ from pathlib import Path
 import attrs
 from msgspec.structs import replace
 
+from dwd.codec.checkpoint import CheckpointSeal
 from dwd.codec.superblock import Superblock
 from dwd.codec.volume_identity import BrickLocation, VolumeIdentity, written_path
+from dwd.daemon.surviving_bucket import SurvivingBucket, find_bucket
 from dwd.metastore.checkpoints import checkpoint_files, read_checkpoint
 from dwd.metastore.discovery import find_volume
 from dwd.metastore.mirror import brick_at
@@ -24,10 +26,13 @@ class SurvivingVolume:
     superblocks: Mapping[BrickId, Superblock]
     adopted: frozenset[BrickId]  # bricks of other nodes that the operator has named
     damage: tuple[str, ...]  # why the data directory's identity cannot be used as it is
+    bucket: SurvivingBucket | None = None
 
 
-def find_survivor(data: Path, named: Sequence[Path], configured: Sequence[Path]) -> SurvivingVolume:
-    """Identify the node in a data directory. Changes nothing. Blocks.
+def find_survivor(
+    data: Path, named: Sequence[Path], configured: Sequence[Path], url: str | None = None
+) -> SurvivingVolume:
+    """Identify the node in a data directory, with the bucket at `url` if one is named. Changes nothing. Blocks.
 
     Raises:
         NotFound: there is no trace of a volume.
@@ -37,7 +42,12 @@ def find_survivor(data: Path, named: Sequence[Path], configured: Sequence[Path])
         if brick_at(path) is None:
             raise BadConfig(f"{path} is not a brick: it has no readable superblock")
     places = [*named, *configured, *sorted((data / "bricks").glob("*"))]
-    identity, damage = _identity(data, places)
+    bucket = None if url is None else find_bucket(url)
+    identity, damage = _identity(data, places, () if bucket is None else bucket.seals[:1])
+    if bucket is None and identity.bucket and not identity.bricks:
+        bucket = find_bucket(identity.bucket)
+    if bucket is not None and bucket.superblock.volume != identity.volume:
+        raise VolumeMismatch(f"{bucket.url} holds another volume than {identity.volume.hex()}")
     listed = {place.id: data / place.path for place in identity.bricks}
     bricks: dict[BrickId, Path] = {}
     superblocks: dict[BrickId, Superblock] = {}
@@ -60,10 +70,12 @@ def find_survivor(data: Path, named: Sequence[Path], configured: Sequence[Path])
     moved = [n for n, path in bricks.items() if n in listed and path.resolve() != listed[n].resolve()]
     damage += [f"brick {number} is now at {bricks[number]}" for number in moved if not damage]
     adopted = frozenset(one for one in bricks if one not in listed and one not in brick_range(identity.node))
-    return SurvivingVolume(replace(identity, bricks=locations), bricks, superblocks, adopted, tuple(damage))
+    return SurvivingVolume(replace(identity, bricks=locations), bricks, superblocks, adopted, tuple(damage), bucket)
 
 
-def _identity(data: Path, places: Sequence[Path]) -> tuple[VolumeIdentity, list[str]]:
+def _identity(
+    data: Path, places: Sequence[Path], in_bucket: Sequence[CheckpointSeal]
+) -> tuple[VolumeIdentity, list[str]]:
     lost = f"{data / 'identity'} is missing or damaged"
     try:
         found = find_volume(data, places)
@@ -73,6 +85,7 @@ def _identity(data: Path, places: Sequence[Path]) -> tuple[VolumeIdentity, list[
         outdated = ["the data directory is older than the mirrors"] if found.stale else []
         return found.identity, [lost] if found.held is None else outdated
     seals = [one.seal for place in places for path in checkpoint_files(place) if (one := read_checkpoint(path))]
+    seals = seals or list(in_bucket)
     if not seals:
         raise NotFound(
             f"{data} has no usable identity, and no brick with a checkpoint was found; name the surviving bricks with "

@@ -41,6 +41,7 @@ from dwd.daemon.config import ServeOptions
 from dwd.daemon.feature import Feature, FeatureContext
 from dwd.daemon.geo_wiring import GeoServices, connect_regions
 from dwd.daemon.operator_files import budget_file, mute_file
+from dwd.daemon.ownership import Ownership
 from dwd.daemon.peer_services import LocalServices
 from dwd.daemon.peering import Peering
 from dwd.daemon.startup import NodeStartup
@@ -129,6 +130,7 @@ class NodeResources:
     tracing: Tracing
     lag_target: LagTarget
     lead_in: Area
+    ownership: Ownership | None = None  # if the log is in PostgreSQL
 
     @property
     def identity(self) -> VolumeIdentity:
@@ -378,9 +380,10 @@ def _features(
         buckets=serving.buckets,
     )
     reports = MonitoringSource(scheduler.symptoms, scheduler.readings, scheduler.protection_rows)
-    wirings = (snapshot_wiring, backup_wiring, recovery_wiring, drill_wiring, upgrade_wiring, user_wiring, quota_wiring)
+    wirings = (snapshot_wiring, backup_wiring, drill_wiring, upgrade_wiring, user_wiring, quota_wiring)
     return [
         *(wiring.connect(context) for wiring in wirings),
+        *recovery_wiring.connect(context, ground.ownership),
         Feature(commands=served_schedules(scheduler), monitoring=reports, tasks=(scheduler.run,)),
     ]
 

@@ -114,6 +114,7 @@ class Mounts:
     ) -> None:
         self.tracing: TracingPolicy | None = None  # tracing settings for mounts
         self.is_lag_bounded = False  # if set, any change may have to wait for another region
+        self.may_serve: Callable[[], bool] = lambda: True  # false while another daemon may have taken over
         self.measures = measures
         self._part = part
         self._recalls = 0  # recalls of the volume lease since startup

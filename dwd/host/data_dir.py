@@ -15,6 +15,7 @@ unshipped/    local changes that never reached another region (dwd.geo.io.unship
 bricks/       the bricks, unless they were placed elsewhere
 diverged      marks a replica that diverged and must not be started (dwd.metastore.diverged_file)
 backup.key    the key that signs this node's backups (dwd.backup.io.signing)
+database      the PostgreSQL database that keeps the log, if any (dwd.metastore.database_file)
 upgrade/      the journal of the latest rolling upgrade, and the installation that it selected
 drills/       the reports of recovery drills (dwd.backup.io.run_records)
 runbooks/     the operator's runbooks, and the runs of all runbooks in history/
@@ -49,6 +50,7 @@ MUTES: Final = "mutes"  # see dwd.daemon.operator_files
 DIVERGED: Final = "diverged"  # see dwd.metastore.diverged_file
 BUDGET: Final = "budget"  # see dwd.daemon.operator_files
 BACKUP_KEY: Final = "backup.key"  # see dwd.backup.io.signing
+DATABASE: Final = "database"  # see dwd.metastore.database_file
 DRILLS: Final = "drills"
 RUNBOOKS: Final = "runbooks"
 HTTP_PORT: Final = "http.port"  # see dwd.net.http_listener
@@ -67,6 +69,7 @@ _OURS: Final = frozenset(
     {
         *(_LOCK, _IDENTITY + ".new", _SET, _SET + ".new", _RESTORED, _RENEWED, _DAMAGED),
         *(_REACH, _REACH + ".new", _SNAPSHOTS, "dwd.toml", "dwd.toml.new", "bricks"),
+        *(DATABASE, DATABASE + ".new"),
         *(UPGRADE, "unshipped", "cluster", "cluster.new"),  # see dwd.security.pki.cluster_dir
         *(BUDGET, BUDGET + ".new", BACKUP_KEY, BACKUP_KEY + ".new", DRILLS, RUNBOOKS),
         *(DIVERGED, HTTP_PORT, MUTES, MUTES + ".new", ADMIN_SOCKET, MOUNT_SOCKET, "lost+found", *_LOGS),

@@ -6,7 +6,7 @@ replacing its session, and the leader closes a session that it has seen for too 
 """
 
 import secrets
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 from typing import Final
 
@@ -30,6 +30,7 @@ class GarbageHolds:
 
     def __init__(self, metadata: Metadata) -> None:
         self._metadata = metadata
+        self.checkpoint: Callable[[], LogIndex | None] = lambda: None  # the hold of the checkpoints in a bucket
         self._first_seen: dict[SessionId, float] = {}
 
     def _holds(self) -> dict[SessionId, LogIndex]:
@@ -41,7 +42,7 @@ class GarbageHolds:
 
     def oldest(self) -> LogIndex | None:
         """Return the index after which dead segments must be kept, or None if there is no hold."""
-        return min(self._holds().values(), default=None)
+        return min((one for one in (*self._holds().values(), self.checkpoint()) if one is not None), default=None)
 
     async def expire(self) -> None:
         """Close the holds that were not renewed. The leader calls this periodically."""

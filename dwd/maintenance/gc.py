@@ -34,6 +34,7 @@ from dwd.files.space import SpaceTracker
 from dwd.maintenance.garbage_holds import GarbageHolds
 from dwd.maintenance.segment_locks import SegmentLocks
 from dwd.metadata.metadata import Metadata
+from dwd.model.buckets import is_bucket
 from dwd.model.errors import BrickFault, Overloaded, Unreachable
 from dwd.model.ids import BrickId, LogIndex, SegmentId, ShardIndex, segment_epoch
 from dwd.model.segment import Segment
@@ -324,8 +325,8 @@ class GarbageCollector:
 
     def _is_ours(self, shard: ShardFile) -> bool:
         """Return whether this node is responsible for a shard whose segment has no record."""
-        if self._part.is_alone():
-            return True
+        if self._part.is_alone():  # a later epoch in a bucket is that of a daemon which has taken over
+            return not is_bucket(shard.brick) or segment_epoch(shard.segment) <= self._metadata.epoch
         state = self._metadata.state
         epoch = segment_epoch(shard.segment)
         opener = epoch_opener(state, epoch)

@@ -120,7 +120,9 @@ def write_checkpoint(
         pace = None if is_over is None else CopyThrottle(draft, is_over)
         try:
             _prepare(draft, size)
-            seal = _duplicate(first, draft, pace) if first else _draft(store, draft, identity, generation, pace)
+            seal = (
+                _duplicate(first, draft, pace) if first else draft_checkpoint(store, draft, identity, generation, pace)
+            )
             draft.rename(path)
             sync_directory(path.parent)
         except (OSError, BrickFault) as error:
@@ -162,9 +164,10 @@ def _prepare(draft: Path, size: int) -> None:
         sync_directory(brick)
 
 
-def _draft(
+def draft_checkpoint(
     store: Path, draft: Path, identity: VolumeIdentity, generation: int, pace: CopyThrottle | None
 ) -> CheckpointSeal:
+    """Write a verified copy of the flushed state store and its seal. Raises BrickFault, CorruptStore, OSError."""
     taken = time.time_ns()
     draft.touch(0o600)
     try:

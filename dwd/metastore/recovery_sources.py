@@ -56,7 +56,7 @@ class Base:
     """A stored copy of the state."""
 
     kind: str
-    path: Path
+    path: Path | str  # or a URL
     copy: Callable[[Path], object]
     applied: LogIndex | None = None  # if it is known without a copy
     taken: int | None = None  # ns since the Unix epoch
@@ -82,11 +82,18 @@ class NewestState:
 
 
 def find_newest(
-    data: Path, identity: VolumeIdentity, bricks: Sequence[Path], scratch: Path, *, trust_own: bool
+    data: Path,
+    identity: VolumeIdentity,
+    bricks: Sequence[Path],
+    scratch: Path,
+    *,
+    trust_own: bool,
+    more: Sequence[Base] = (),
 ) -> NewestState:
     """Find the newest usable state, and copy its base to the file `scratch`.
 
-    With `trust_own`, the search ends at the data directory's own log and state store if they are intact.
+    With `trust_own`, the search ends at the data directory's own log and state store if they are intact. `more` are
+    further bases.
 
     Raises:
         CorruptStore: there is none.
@@ -101,7 +108,7 @@ def find_newest(
     logs = [own_log, *(one.wal for one in mirrors), *(folder / "wal" for folder in replaced)]
     runs = [run for directory in logs for run in _runs(directory, volume, skipped)]
     own = Base("state store", own_store, partial(_copy_store, own_store))
-    bases = [own, *_other_bases(data, identity, bricks, skipped)]
+    bases = [own, *more, *_other_bases(data, identity, bricks, skipped)]
     best: NewestState | None = None
     trial = scratch.with_name("trial.db")
     for base in bases:
@@ -205,7 +212,11 @@ def _reach(runs: Sequence[LogRun], applied: LogIndex) -> LogIndex:
 def _verified_copy(base: Base, target: Path, volume: VolumeId) -> LogIndex:
     """Copy a base, check every row, and return its applied index."""
     _remove_store(target)
-    if base.path.is_file() and shutil.disk_usage(target.parent).free < base.path.stat().st_size:
+    if (
+        isinstance(base.path, Path)
+        and base.path.is_file()
+        and shutil.disk_usage(target.parent).free < base.path.stat().st_size
+    ):
         raise StoreFailed(f"{target.parent}: not enough free space for a copy of {base.path}")
     base.copy(target)
     try:
@@ -229,7 +240,7 @@ def _remove_store(path: Path) -> None:
         file.unlink(missing_ok=True)
 
 
-def _describe(path: Path, failure: Exception) -> str:
+def _describe(path: Path | str, failure: Exception) -> str:
     """Return the cause of a failure, without the remedy that its message suggests."""
     if isinstance(failure, OSError):
         if failure.errno in _NO_SPACE:  # a newer state must not be passed over for lack of scratch space

@@ -87,6 +87,12 @@ class DataBusy(Refusal):
     errno = errno.EBUSY
 
 
+class Standby(Refusal):
+    """Another daemon serves the volume whose log is in PostgreSQL."""
+
+    code = "standby"
+
+
 class NoSpace(Refusal):
     """The volume does not have enough free space."""
 
@@ -288,6 +294,18 @@ class WalFault(Fault):
     """A WAL write or sync failed. The file's contents are now unknown, so the process exits."""
 
     code = "wal-fault"
+
+
+class DatabaseUnavailable(Fault):
+    """The PostgreSQL database that keeps the log cannot be reached, or refuses a statement."""
+
+    code = "database-unavailable"
+
+
+class Fenced(Fault):
+    """Another daemon has taken over the volume, so this one exits."""
+
+    code = "fenced"
 
 
 class CorruptStore(Fault):

@@ -189,6 +189,10 @@ QUOTA_FULL: Final = _code(
     "QUOTA_FULL", Severity.WARNING, "a directory has used 90% or more of its quota",
     "Delete files below it, or raise the limit with `dwd quota set`; `dwd quota ls` shows the usage.",
 )  # fmt: skip
+DATABASE_UNAVAILABLE: Final = _code(
+    "DATABASE_UNAVAILABLE", Severity.ERROR, "the PostgreSQL database that keeps the log does not commit: mounts wait",
+    "Restore the database or the connection to it. The daemon then continues by itself.",
+)  # fmt: skip
 METADATA_FULL: Final = _code(
     "METADATA_FULL", Severity.ERROR, "the data directory's device is full: new files and directories cannot be created",
     "Free up space on the device that holds the data directory.",
@@ -261,7 +265,7 @@ CODES: Final = MappingProxyType(
             *(DATA_ON_ONE_NODE, FEW_DOMAINS, SHARED_DEVICE, SETTING_UNMET),
             *(CONVERSION_WAITS, VOLUME_FULL, VOLUME_FILLS, METADATA_FULL, QUOTA_FULL, SCRUB_LATE, METRICS_UNSERVED),
             *(LOCKS_LOST, UPGRADE_FAILED, UPGRADE_PENDING, CHECKPOINT_FAILED, BACKUP_FAILED, DRILL_FAILED, JOB_FAILED),
-            CREDENTIAL_EXPIRING,
+            *(CREDENTIAL_EXPIRING, DATABASE_UNAVAILABLE),
         )
     }
 )

@@ -249,6 +249,12 @@ QUOTA_LIMIT_BYTES: Final = gauge("dwfs_quota_limit_bytes", "Byte limit of a quot
 QUOTA_USED_INODES: Final = gauge("dwfs_quota_used_inodes", "Inodes below a directory with a quota.", _PATH)
 QUOTA_LIMIT_INODES: Final = gauge("dwfs_quota_limit_inodes", "Inode limit of a quota, if it has one.", _PATH)
 BACKUP_CREATED: Final = gauge("dwfs_backup_timestamp_seconds", "Unix time of the state in the latest backup.")
+BUCKET_CHECKPOINT: Final = gauge(
+    "dwfs_bucket_checkpoint_timestamp_seconds", "Unix time of the state in the bucket's newest checkpoint; leader only."
+)
+DATABASE_UP: Final = gauge("dwfs_database_up", "1 while the PostgreSQL database that keeps the log commits.")
+DATABASE_COMMITS: Final = counter("dwfs_database_commits_total", "Batches of log records committed to PostgreSQL.")
+DATABASE_WRITTEN: Final = counter("dwfs_database_written_bytes_total", "Bytes of the log committed to PostgreSQL.")
 DRILL_RPO: Final = gauge("dwfs_drill_rpo_seconds", "Recovery point measured by the latest drill.", _SCENARIO)
 DRILL_RTO: Final = gauge("dwfs_drill_rto_seconds", "Recovery time measured by the latest drill.", _SCENARIO)
 
@@ -288,6 +294,7 @@ GATEWAYS: Final = gauge("dwfs_gateways", "REST and S3 gateways connected to this
 NODE_METRICS: Final = (
     *(INPUT_REJECTED, USERS, REMOTE_MOUNTS, GATEWAYS),
     *(JOB_OK, JOB_SUCCEEDED, SNAPSHOTS, BACKUP_CREATED, DRILL_RPO, DRILL_RTO),
+    *(BUCKET_CHECKPOINT, DATABASE_UP, DATABASE_COMMITS, DATABASE_WRITTEN),
     *(QUOTA_USED_BYTES, QUOTA_LIMIT_BYTES, QUOTA_USED_INODES, QUOTA_LIMIT_INODES),
     *(BUILD_INFO, VOLUME_INFO, CLUSTER_VERSION, CLUSTER_VERSION_SUPPORTED, FILE_LOCKS, SCRAPE_SECONDS),
     *(VOLUME_SIZE, VOLUME_AVAILABLE, VOLUME_USED, VOLUME_STORED, VOLUME_INLINE, VOLUME_INODES, METADATA_FREE),

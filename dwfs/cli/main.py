@@ -29,6 +29,7 @@ from dwd.host.mountinfo import MountPoint
 from dwd.host.user_files import user_path
 from dwd.host.version import program_version
 from dwd.model.buckets import split_bricks
+from dwd.model.database_url import METADATA_HELP, METADATA_VARIABLE, database_url
 from dwd.model.errors import BadConfig, DwError
 from dwd.model.escaping import shown_error, shown_name
 from dwd.model.protection import parse_protection
@@ -207,6 +208,7 @@ def _add_mount(commands: "argparse._SubParsersAction[_Parser]") -> None:
     )
     mount.add_argument("--tier", metavar="T", help=f"for a new volume: {', '.join(Tier)}")
     mount.add_argument("--availability", metavar="A", help=f"for a new volume: {', '.join(Availability)}")
+    mount.add_argument("--metadata", metavar="URL", help=METADATA_HELP)
     mount.add_argument(
         "--metadata-mirrors", type=int, metavar="N", help="mirror the metadata on N bricks, even if they share a device"
     )
@@ -291,7 +293,7 @@ def _mount(parsed: argparse.Namespace) -> int:
 
 
 def _remote_volume(parsed: argparse.Namespace, options: MountOptions) -> VolumeOptions:
-    for name in ("data", "bricks", "brick", "protection", "tier", "availability", "metadata_mirrors"):
+    for name in ("data", "bricks", "brick", "protection", "tier", "availability", "metadata", "metadata_mirrors"):
         if getattr(parsed, name) not in (None, []):
             raise _Usage(f"--{name.replace('_', '-')} applies to a local volume and cannot be used with --server")
     servers, inherited = parse_servers(parsed.server), os.environ.pop(TOKEN_VARIABLE, None)
@@ -317,6 +319,8 @@ def _volume(parsed: argparse.Namespace, options: MountOptions) -> VolumeOptions:
     if parsed.bricks is not None and parsed.bricks < 1:
         raise BadConfig(f"--bricks {parsed.bricks}: must be at least 1")
     data = data_directory(parsed.data)
+    if parsed.metadata is not None:  # every daemon that this mount starts inherits it
+        os.environ[METADATA_VARIABLE] = database_url(parsed.metadata)
     directories, bucket = split_bricks(parsed.brick)
     bricks = tuple(user_path(text).resolve() for text in directories)
     if parsed.metadata_mirrors is not None and parsed.metadata_mirrors < 0:

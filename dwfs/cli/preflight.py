@@ -13,6 +13,7 @@ from typing import Final
 
 from dwd.codec.volume_identity import VolumeIdentity, decode_identity
 from dwd.host.mountinfo import MountPoint
+from dwd.model.database_url import EMBEDDED, METADATA_VARIABLE
 from dwd.model.errors import BadConfig, DwError
 from dwd.model.protection import parse_protection
 from dwd.model.units import MIB
@@ -109,7 +110,8 @@ def _check_data(volume: VolumeOptions, mountpoint: Path) -> None:
 
 def _check_exists(volume: VolumeOptions) -> None:
     """Refuse before anything is written to a directory without a volume. The daemon decides the doubtful cases."""
-    if not (volume.brick_paths or any(os.path.lexists(volume.data / name) for name in ("identity", "bricks", "wal"))):
+    has_files = any(os.path.lexists(volume.data / name) for name in ("identity", "bricks", "wal"))
+    if not (volume.brick_paths or volume.bucket or has_files):
         raise CannotMount(
             f"{volume.data} contains no volume, and the mount options forbid creating one; check the path, and that "
             "its disk is mounted"
@@ -130,6 +132,12 @@ def unheeded(volume: VolumeOptions) -> Iterator[str]:
             f"--protection applies only to a new volume: this one was created with {identity.protection.name}; see "
             "`dwd protect`"
         )
+    if (database := os.environ.get(METADATA_VARIABLE)) and identity.database == (database == EMBEDDED):
+        yield "--metadata has no effect on a running daemon; unmount, run `dwd stop`, and mount again"
+    if volume.bucket is not None and identity.bucket not in {"", volume.bucket}:
+        yield f"--brick applies only to a new volume: this one was created in {identity.bucket}; see `dwd brick ls`"
+    elif volume.bucket is not None and identity.bricks:
+        yield "--brick applies only to a new volume: this one has disk bricks; see `dwd brick add`"
     bricks = _bricks_of(identity, volume.data)
     if volume.bricks not in {None, len(bricks)} or not bricks.issuperset(volume.brick_paths):
         yield "--bricks and --brick apply only to a new volume: this one has different bricks; see `dwd brick ls`"

@@ -113,6 +113,8 @@ def asked(data: Path, verb: str, *arguments: object, check: bool = True) -> dict
     """
     words = [*verb.split(), "--data", str(data), "--json", *map(str, arguments)]
     parsed = _parser().parse_args(words)
+    if verb == "serve":
+        return json.loads(dwd(*words, check=check).stdout)
     known = VERBS[parsed.verb]
     try:
         request = request_of(known, parsed, partial(main._complete, data))

@@ -122,10 +122,17 @@ class BrickLocations:
         known = ", ".join(str(place.id) for place in self._identity.bricks)
         raise BadConfig(f"there is no brick {id_}; this node's bricks are: {known}")
 
-    def _check_free(self, path: Path, unless: BrickLocation | None = None) -> None:
-        """Check that the path does not overlap another brick, the metadata or a dwfs mount."""
+    def _check_takes_disks(self, path: Path) -> None:
         if self._witness:
             raise BadConfig(f"this node is a witness and cannot have bricks; add {path} on another node")
+        if self._identity.database:
+            raise BadConfig(
+                "a volume whose log is in PostgreSQL cannot have disk bricks; restart it with --metadata embedded first"
+            )
+
+    def _check_free(self, path: Path, unless: BrickLocation | None = None) -> None:
+        """Check that the path does not overlap another brick, the metadata or a dwfs mount."""
+        self._check_takes_disks(path)
         if is_on_mount(os.fsencode(path)):
             raise BadConfig(f"{path} is on a dwfs mount; specify a directory on a disk")
         real, data = path.resolve(), self._folder.path.resolve()

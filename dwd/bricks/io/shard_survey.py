@@ -8,6 +8,7 @@ from typing import Final
 
 import attrs
 
+from dwd.bricks.io.bucket_survey import BucketSurvey
 from dwd.bricks.io.faults import brick_errors
 from dwd.bricks.io.identity import SHARD_FOLDERS, SHARDS, shard_directory
 from dwd.host.durable_files import make_directories, sync_directory
@@ -23,9 +24,12 @@ class ShardSurvey:
     """The shard files on a node's available bricks."""
 
     bricks: Mapping[BrickId, Path]
+    bucket: BucketSurvey | None = None
 
     def holds(self, brick: BrickId, segment: SegmentId, index: int) -> bool:
         """Return whether a brick has a shard, in service or in the quarantine from which a daemon restores it."""
+        if self.bucket is not None and brick == self.bucket.brick:
+            return self.bucket.holds(segment)
         if brick not in self.bricks:
             return False
         folders = (Path(SHARDS, shard_directory(segment % SHARD_FOLDERS)), _STRAYS)
@@ -34,11 +38,11 @@ class ShardSurvey:
     def highest_segment(self) -> SegmentId:
         """Return the highest segment ID on any brick, or 0. Raises BrickFault."""
         found = (segment for brick in self.bricks.values() for segment, _ in _files(brick, _STRAYS, UNREFERENCED))
-        return max(found, default=SegmentId(0))
+        return SegmentId(max(max(found, default=0), self.bucket.highest_segment(UNREFERENCED) if self.bucket else 0))
 
     def set_aside(self, is_known: Callable[[SegmentId], bool], *, dry_run: bool) -> int:
         """Move the shards of unknown segments out of the reach of sweeps, and count them. Raises BrickFault."""
-        count = 0
+        count = 0 if self.bucket is None else self.bucket.set_aside(is_known, UNREFERENCED, dry_run=dry_run)
         for brick in self.bricks.values():
             before, target = count, brick / UNREFERENCED
             with brick_errors(brick, "set shards aside"):

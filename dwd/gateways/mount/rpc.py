@@ -41,6 +41,7 @@ _HELLO_S_MAX: Final = 10.0  # a silent connection must not occupy one of the CON
 _JOIN_BYTES_MAX: Final = 64 * 1024  # payloads up to this are copied into one send
 _Query: TypeAlias = tuple[Frame, wire.Request]
 _GATHERED_LEAST: Final = 16  # requests per read at which an extra event loop iteration is cheap by comparison
+_LEASE_POLL_S: Final = 0.05
 _CHANGES: Final = (wire.Mutate, wire.Store)
 _LOCKING: Final = frozenset({PutLocks, RenewLocks})
 
@@ -123,6 +124,8 @@ class MountConnection:
                 frames = reader.received(count) if count else []
             except (OSError, trio.ClosedResourceError, BadRequest):
                 return
+            while count and not self._services.mounts.may_serve():  # noqa: ASYNC110 - another thread renews the lease
+                await trio.sleep(_LEASE_POLL_S)
             if not count or not await self._take_all(frames):
                 return
 

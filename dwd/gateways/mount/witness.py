@@ -1,8 +1,9 @@
-"""The mount socket of a witness node, which rejects every mount with an explanation.
+"""The mount socket of a witness node or a standby, which rejects every mount with an explanation.
 
 Without a socket, a mount would try to start a daemon, find the data directory locked, and wait.
 """
 
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -11,7 +12,7 @@ import trio
 
 from dwd.codec.frame import FrameReader, encode_header
 from dwd.gateways.mount.queries import failed
-from dwd.model.errors import BadConfig, BadRequest
+from dwd.model.errors import BadConfig, BadRequest, Refusal
 from dwd.model.limits import CONNECTIONS_MAX
 from dwd.net.accept_loop import attend
 from dwd.net.connection_slots import ConnectionSlots
@@ -25,8 +26,15 @@ async def refuse_mounts(listener: trio.SocketListener, data: Path) -> None:
     refusal = BadConfig(
         f"the node in {data} is a witness and does not serve mounts: mount through a node that has bricks"
     )
-    body, places = encode_message(failed(refusal)), ConnectionSlots(CONNECTIONS_MAX)
-    await attend(listener, lambda stream, _: _answer_greeting(stream, body), lambda _: places)
+    await refuse_mounts_with(listener, lambda: refusal)
+
+
+async def refuse_mounts_with(listener: trio.SocketListener, refusal: Callable[[], Refusal]) -> None:
+    """Reject mounts with an error until cancelled."""
+    places = ConnectionSlots(CONNECTIONS_MAX)
+    await attend(
+        listener, lambda stream, _: _answer_greeting(stream, encode_message(failed(refusal()))), lambda _: places
+    )
 
 
 async def _answer_greeting(stream: trio.SocketStream, body: bytes) -> None:

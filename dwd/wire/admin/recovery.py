@@ -24,7 +24,9 @@ class RecoverRequest(Request, frozen=True, kw_only=True):
     ] = False
     brick: Annotated[
         tuple[str, ...],
-        option("a brick that the data directory does not list, such as a lost node's; repeatable"),
+        option(
+            "a brick that the data directory does not list, such as a lost node's or s3://BUCKET/PREFIX; repeatable"
+        ),
     ] = ()
     dry_run: Annotated[bool, option("report what would be restored and lost, and change nothing")] = False
 

@@ -236,3 +236,4 @@ class StartReport(Report, frozen=True, kw_only=True):
     log: str
     problems: tuple[str, ...] = ()  # problems with the volume, which is served regardless
     created: bool = False  # the data directory had no volume, so a new one was created
+    standby: bool = False  # another daemon serves the volume, and this one waits to take over

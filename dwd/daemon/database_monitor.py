@@ -1,0 +1,67 @@
+"""The health, metrics and end of a daemon whose log is in PostgreSQL."""
+
+from collections.abc import Iterator
+from typing import Final
+
+import attrs
+
+from dwd.daemon.ownership import Ownership
+from dwd.runtime.aligned_ticks import next_beat
+from dwd.wire import health, metrics_node
+from dwd.wire.admin.overview import ProtectionRow
+from dwd.wire.health import Symptom
+from dwd.wire.metric import Reading
+
+_SILENT_S: Final = 3.0
+_POLL_S: Final = 1.0
+
+
+@attrs.frozen
+class DatabaseMonitor:
+    """The observer of one daemon's ownership."""
+
+    _ownership: Ownership
+
+    def has_lease(self) -> bool:
+        """Return whether the daemon may serve mounts."""
+        shipper = self._ownership.shipper
+        return shipper is not None and shipper.has_lease()
+
+    def logged_bytes(self) -> int:
+        """Return the bytes committed since startup."""
+        return 0 if self._ownership.shipper is None else self._ownership.shipper.bytes
+
+    async def run(self) -> None:
+        """Raise the failure that ends the ownership. Once canceled, stop waiting long for the database."""
+        if (shipper := self._ownership.shipper) is None:
+            return
+        try:
+            while shipper.failure is None:
+                await next_beat(_POLL_S)
+            raise shipper.failure
+        finally:
+            shipper.stopping()
+
+    def symptoms(self) -> Iterator[Symptom]:
+        """Yield a finding while the database is unavailable."""
+        if problem := self._problem():
+            yield Symptom(health.DATABASE_UNAVAILABLE, "database", problem, unnamed="the database is unavailable")
+
+    def readings(self) -> Iterator[Reading]:
+        """Yield the metrics."""
+        shipper = self._ownership.shipper
+        yield Reading(metrics_node.DATABASE_UP, {(): int(not self._problem())})
+        yield Reading(metrics_node.DATABASE_COMMITS, {(): 0 if shipper is None else shipper.commits})
+        yield Reading(metrics_node.DATABASE_WRITTEN, {(): self.logged_bytes()})
+
+    def rows(self) -> Iterator[ProtectionRow]:
+        """Yield the dashboard's row."""
+        problem = self._problem()
+        detail = problem or f"every fsync is committed to {self._ownership.name}"
+        yield ProtectionRow(subject="log in PostgreSQL", ok=not problem, last_success=None, detail=detail)
+
+    def _problem(self) -> str:
+        shipper = self._ownership.shipper
+        if shipper is None or (not shipper.problem and shipper.silence_s() < _SILENT_S):
+            return ""
+        return shipper.problem or f"{self._ownership.name} has not responded for {shipper.silence_s():.0f} s"

@@ -1,0 +1,100 @@
+"""`dwd recover` from the checkpoints in a bucket."""
+
+import os
+import shutil
+import signal
+import time
+from contextlib import closing
+
+import pytest
+
+from dwd.model.buckets import parse_s3_url
+from dwd.net.s3 import S3Bucket
+from tests.external.test_database import kill_mount, save
+from tests.harness.external import keys_below
+from tests.mount.volume import wait_until
+
+pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.duration(40)]
+
+
+def seals(url):
+    return sorted(key for key in keys_below(url, "checkpoints/") if key.endswith("/seal"))
+
+
+def checkpoint(volume, url):
+    """Wait until the bucket has a checkpoint of the current state."""
+    applied = volume.ask("status")["log"]["applied"]
+
+    def is_taken():
+        volume.ask("schedule run", "checkpoint")
+        return any(int(key.split("/")[1].split("-")[0]) >= applied for key in seals(url))
+
+    wait_until(is_taken, "a checkpoint is uploaded")
+
+
+def test_an_empty_machine_recovers_the_volume_as_of_its_checkpoint(url, volumes):
+    lost, new = volumes(), volumes()
+    files = {"small": b"inline", "large": os.urandom(9 << 20), "deleted later": os.urandom(9 << 20)}
+    lost.mount("--brick", url)
+    for name, data in files.items():
+        save(lost.path / name, data)
+    checkpoint(lost, url)
+    taken = time.time()
+    (lost.path / "deleted later").unlink()
+    save(lost.path / "too late", os.urandom(1 << 20))
+    time.sleep(3)  # garbage collection would have deleted its objects by now
+    os.kill(lost.pid, signal.SIGSTOP)
+    lost.kill_daemon()
+    kill_mount(lost)
+    shutil.rmtree(lost.data)
+
+    assert "dwd recover" in new.ask("serve", "--brick", url, check=False)["error"]["message"]
+    before = keys_below(url)
+    assert new.ask("recover", "--brick", url, "--dry-run")["shards_set_aside"] == 1
+    assert (keys_below(url), new.data.exists()) == (before, False)
+    report = new.ask("recover", "--brick", url, "--yes")
+    assert (report["outcome"], report["damaged_files_total"]) == ("recovered", 0)
+    assert url in report["source"]
+    assert taken - 30 < report["state_time"] <= taken
+    assert 2 <= report["age_s"] <= time.time() - report["state_time"] + 1
+    assert len(keys_below(url, "unreferenced/")) == 1
+    assert {path.name: path.read_bytes() for path in new.mount().iterdir()} == files
+    save(new.path / "after", os.urandom(1 << 20))
+    new.assert_sound()
+
+
+def test_garbage_is_collected_once_no_checkpoint_needs_it(url, volumes):
+    volume = volumes()
+    save(volume.mount("--brick", url) / "f", os.urandom(1 << 20))
+    checkpoint(volume, url)
+    (volume.path / "f").unlink()
+
+    def is_empty():
+        volume.ask("schedule run", "checkpoint")
+        return not keys_below(url, "shards/")
+
+    wait_until(is_empty, "the objects are deleted")
+
+
+def test_a_damaged_checkpoint_is_passed_over_and_a_running_daemon_loses_the_bucket(url, volumes):
+    old, new = volumes(), volumes()
+    old.announce("brick|taken over|checkpoint|bucket")
+    save(old.mount("--brick", url) / "first", os.urandom(1 << 20))
+    checkpoint(old, url)
+    save(old.path / "second", b"2")
+    checkpoint(old, url)
+    old.unmount()
+    os.kill(paused := old.daemon(), signal.SIGSTOP)
+    try:
+        name, prefix = parse_s3_url(url)
+        with closing(S3Bucket(name)) as bucket:
+            bucket.put(prefix + seals(url)[-1].replace("seal", "00000000"), b"damaged")
+        report = new.ask("recover", "--brick", url, "--yes")
+        assert any("damaged" in warning for warning in report["warnings"])
+        save(new.mount() / "third", data := os.urandom(1 << 20))
+    finally:
+        os.kill(paused, signal.SIGCONT)
+    wait_until(lambda: old.ask("brick ls")["bricks"][0]["state"] == "other-volume", "the old daemon is fenced", 90)
+    assert (new.remount() / "third").read_bytes() == data
+    assert (new.path / "first").stat().st_size == 1 << 20
+    new.assert_sound()

@@ -1,0 +1,85 @@
+"""A real PostgreSQL server on loopback. `scripts/setup --tests` installs Debian's."""
+
+import itertools
+import os
+import shutil
+import signal
+import subprocess
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import psycopg
+import pytest
+
+from tests.harness.ports import free_port
+from tests.mount.volume import wait_until
+
+PASSWORD = "dummy-database-password"
+_NUMBERS = itertools.count()
+
+
+class Postgres:
+    """One server, whose user `dwfs` needs a password."""
+
+    def __init__(self, folder: Path) -> None:
+        programs = sorted(Path("/usr/lib/postgresql").glob("*/bin/initdb"))
+        if not programs:
+            pytest.skip("PostgreSQL is not installed; run scripts/setup --tests")
+        self.folder, self.port, self._programs = folder, free_port(), programs[-1].parent
+        self._user = "nobody" if os.geteuid() == 0 else None  # the server refuses to run as root
+        self._process: subprocess.Popen[bytes] | None = None
+        (folder / "password").write_text(PASSWORD)
+        if self._user:
+            shutil.chown(folder, self._user)
+        options = ("-U", "dwfs", "-A", "scram-sha-256", "--pwfile", folder / "password", "--no-sync", "--no-locale")
+        command = [programs[-1], "-D", folder / "data", "-E", "UTF8", *options]
+        subprocess.run(command, check=True, capture_output=True, user=self._user, cwd=folder)
+
+    def url(self, database: str = "postgres") -> str:
+        return f"postgresql://dwfs:{PASSWORD}@127.0.0.1:{self.port}/{database}"
+
+    def new_database(self) -> str:
+        """Create an empty database and return its URL."""
+        name = f"volume_{next(_NUMBERS)}"
+        query(self.url(), f"CREATE DATABASE {name}")
+        return self.url(name)
+
+    def start(self) -> None:
+        settings = ("listen_addresses=127.0.0.1", f"port={self.port}", "unix_socket_directories=")
+        command = [self._programs / "postgres", "-D", self.folder / "data", *(f"--{one}" for one in settings)]
+        with (self.folder / "log").open("ab") as log:
+            self._process = subprocess.Popen(command, stderr=log, user=self._user, cwd=self.folder)
+        wait_until(self._is_ready, "PostgreSQL is ready")
+
+    def crash(self) -> None:
+        """Stop without a checkpoint, so that the next start replays the server's own log."""
+        if self._process is not None:
+            self._process.send_signal(signal.SIGQUIT)
+            self._process.wait(30)
+        self._process = None
+
+    def _is_ready(self) -> bool:
+        try:
+            return query(self.url(), "SELECT 1") == [(1,)]
+        except psycopg.OperationalError:
+            return False
+
+
+def query(url: str, statement: str, arguments: object = None) -> list[tuple]:
+    with psycopg.connect(url, autocommit=True) as connection:
+        cursor = connection.execute(statement, arguments)
+        return cursor.fetchall() if cursor.description else []
+
+
+@contextmanager
+def postgres_server(parent: Path | None = None) -> Iterator[Postgres]:
+    """Run a server in a directory that its user can reach."""
+    with tempfile.TemporaryDirectory(prefix="dwpg-", dir=parent or "/var/tmp") as folder:
+        server = Postgres(Path(folder))
+        try:
+            server.start()
+            yield server
+        finally:
+            server.crash()
