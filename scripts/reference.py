@@ -341,6 +341,7 @@ SETTINGS: Final[Mapping[str, Mapping[str, tuple[str, str, str]]]] = {
 ENVIRONMENT: Final = {
     config.DATA_VARIABLE: (f"`{_DEFAULT_DATA}`", "The data directory when `--data` is omitted."),
     "DWFS_TOKEN": ("unset", "The token of the [Python client](../guides/python.md) or of a client-only mount."),
+    "DWFS_METADATA": ("unset", "The value of `--metadata`; see [PostgreSQL](../guides/postgresql.md)."),
     "DWFS_ENDPOINT": ("`http://127.0.0.1:7480`", "The gateway of the Python client."),
     "DWFS_CA_FILE": ("unset", "The certificate authorities that the Python client trusts instead of the system's."),
     "XDG_RUNTIME_DIR": ("`~/.cache`", "Mount lock files go in `dwfs/` below it. Root always uses `/run/dwfs`."),

@@ -115,6 +115,7 @@ class Durability:
         self._sync_ended = trio.Event()  # replaced at each sync
         self._failed = trio.Event()
         self._failure: BaseException | None = None
+        self._flush_failure: Fault | None = None
         self._flush_wanted = trio.Event()
         self._flushed = trio.Event()  # replaced at each flush
         self.flushing = trio.Lock()  # held while a thread writes the store
@@ -332,9 +333,16 @@ class Durability:
                 await self._flush()
 
     async def _flush(self) -> None:
+        if self._flush_failure is not None:
+            raise self._flush_failure
         if not self._store.begin_flush():
             return
-        await trio.to_thread.run_sync(self._write_flush)
+        try:
+            await trio.to_thread.run_sync(self._write_flush)
+        except Fault as failure:  # fatal, even if the caller handles it
+            self._flush_failure = failure
+            self.fail(failure)
+            raise
         self._store.end_flush()
         self._tell_durable()
         await self.release()

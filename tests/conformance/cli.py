@@ -13,6 +13,7 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Mapping, Sequence
+from contextlib import ExitStack
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
@@ -27,6 +28,7 @@ from tests.conformance.results import Result
 from tests.conformance.s3_tests import run_s3_tests
 from tests.conformance.suites import Suite, Task, run_dbench, run_fio, run_fsstress, run_fsx, run_ltp, run_stress_ng
 from tests.conformance.xfstests import run_xfstests
+from tests.harness.external import external_options
 from tests.mount.volume import ROOT, Volume
 
 _XFSTESTS: Final = "xfstests: apt-get install xfslibs-dev uuid-dev libacl1-dev libaio-dev libtool-bin xfsprogs; make"
@@ -65,8 +67,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if options.outcomes is not None and options.suite != "xfstests":
         sys.stderr.write(f"--outcomes: {options.suite} is run as one, and has nothing to go on with\n")
         return 2
-    if options.cluster and (options.record or options.suite == "xfstests"):
-        sys.stderr.write("--cluster: not available with --record, or for xfstests, which creates its own volumes\n")
+    if options.cluster + options.external + (options.record or options.suite == "xfstests") > 1:
+        sys.stderr.write(
+            "--cluster and --external exclude each other, --record, and xfstests, which has its own volumes\n"
+        )
         return 2
     try:
         outcomes = open_outcomes(options.outcomes, options.suite, _commit())
@@ -99,6 +103,7 @@ def _parser() -> argparse.ArgumentParser:
         "failed on another commit",
     )
     parser.add_argument("--cluster", action="store_true", help="run on a follower's mount in a three-node cluster")
+    parser.add_argument("--external", action="store_true", help="keep the data in MinIO and the log in PostgreSQL")
     parser.add_argument("--json", action="store_true")
     return parser
 
@@ -109,8 +114,11 @@ def run_on_fresh_mount(suite: Suite, folder: Path, options: argparse.Namespace, 
     root.chmod(0o755)  # suites act as other users
     volume = Volume(root, root / "data")
     findings: list[str] = []
+    servers = ExitStack()
     try:
-        place = volume.mount("-o", "allow_other")
+        place = volume.mount(
+            "-o", "allow_other", *(servers.enter_context(external_options()) if options.external else ())
+        )
         scratch = root / "scratch"
         scratch.mkdir()
         task = Task(place, folder, scratch, tuple(options.only), options.seconds, options.seed, _say, outcomes)
@@ -119,7 +127,8 @@ def run_on_fresh_mount(suite: Suite, folder: Path, options: argparse.Namespace, 
         if report.get("findings_total") != 0:
             findings.append(f"fsck: {json.dumps(report)}")
     finally:
-        findings += volume.end()
+        with servers:
+            findings += volume.end()
         for line in findings:
             _say(line)
     shutil.rmtree(root)
