@@ -16,6 +16,7 @@ import trio
 from dwd.bricks.conditions import BrickCondition, Condition
 from dwd.bricks.in_service import InServiceBricks
 from dwd.bricks.locality import NodeLocality
+from dwd.model.buckets import is_bucket
 from dwd.model.cluster import FIRST_NODE
 from dwd.model.errors import BrickFault, DwError, NoSpace, Refusal, ShardMissing, is_exhaustion
 from dwd.model.ids import BrickId, NodeId
@@ -182,7 +183,7 @@ class Bricks:
         )
 
     def writable(self, *, within_reserve: bool = False) -> list[Candidate]:
-        """Return the bricks that accept new shards. Healing sets `within_reserve` to use reserved space."""
+        """Return the disks that accept new shards. Healing sets `within_reserve` to use reserved space."""
         return [
             Candidate(number, place.record.weight, self.domain(number))
             for number, place in self._places.items()
@@ -486,7 +487,9 @@ def _room_of(brick: Brick) -> BrickSpace | None:
 
 
 def _takes_new(place: _BrickEntry) -> bool:
-    """Return whether the brick accepts new shards, ignoring free space."""
+    """Return whether the brick accepts new shards, ignoring free space. For a bucket, see `in_service.bucket`."""
+    if is_bucket(place.record.id):
+        return False
     return place.state.condition is Condition.ONLINE and place.record.standing.takes_new and not place.late_writes
 
 

@@ -1,5 +1,6 @@
 """The replicated list of a volume's bucket bricks. A brick's record has its state, and a document has its URL."""
 
+import errno
 from collections.abc import Callable
 from functools import partial
 from typing import Final, TypeAlias
@@ -9,7 +10,7 @@ import msgspec
 from dwd.metadata.documents import Documents
 from dwd.metadata.metadata import Metadata
 from dwd.model.buckets import BUCKET_BRICKS, BUCKET_DOMAIN, NO_NODE, is_bucket
-from dwd.model.errors import BrickFault
+from dwd.model.errors import BrickFault, NamespaceRefusal, Overloaded
 from dwd.model.ids import BrickId, LogIndex
 from dwd.model.topology import BrickAdminState
 from dwd.ports import Brick
@@ -57,9 +58,23 @@ class Buckets:
         """Return a function that opens a registered bucket brick, and that may run in any thread."""
         return partial(self._open_bucket, self.url(brick), brick)
 
+    def next_id(self, url: str) -> BrickId:
+        """Return the id for a new bucket brick, which an interrupted addition may have reserved. Raises Overloaded."""
+        for number in map(BrickId, BUCKET_BRICKS):
+            is_free = self._metadata.state.find_brick(number) is None
+            if is_free and self._documents.get(str(number)) in {None, BucketLocation(url)}:
+                return number
+        raise Overloaded(f"the volume has used all of its {len(BUCKET_BRICKS)} bucket ids, and ids are never reused")
+
     async def register(self, brick: BrickId, url: str, uuid: bytes) -> None:
         """Durably put an initialized prefix into service. Raises NamespaceRefusal(ESTALE) if the id is taken."""
-        await self._documents.update(str(brick), lambda _: BucketLocation(url))
+
+        def reserve(known: BucketLocation | None) -> BucketLocation:
+            if known is not None and known.url != url:
+                raise NamespaceRefusal(errno.ESTALE)
+            return BucketLocation(url)
+
+        await self._documents.update(str(brick), reserve)
         await self._metadata.perform(
             PutBrick(brick, uuid, NO_NODE, 1.0, BrickAdminState.ACTIVE, BUCKET_DOMAIN, "", LogIndex(0))
         )

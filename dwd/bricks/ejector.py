@@ -13,6 +13,7 @@ from dwd.bricks.bricks import Bricks
 from dwd.bricks.conditions import Condition
 from dwd.metadata.cas_retry import change_record, put
 from dwd.metadata.metadata import Metadata
+from dwd.model.buckets import is_bucket
 from dwd.model.ids import BrickId
 from dwd.model.protection import Protection
 from dwd.model.topology import BrickAdminState
@@ -44,6 +45,7 @@ class Ejector:
         health = self._bricks.verdict(record.id)
         if (
             record.standing is not BrickAdminState.ACTIVE
+            or is_bucket(record.id)  # it holds the only copy of its data
             or health is None
             or health.verdict is not BrickHealthState.EJECTED
         ):

@@ -8,6 +8,7 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 from functools import cached_property
 
+from dwd.model.buckets import is_bucket
 from dwd.model.ids import NO_BRICK, BrickId
 from dwd.model.protection import Protection
 from dwd.model.segment import Segment
@@ -17,10 +18,12 @@ from dwd.statemachine.schema.records import BrickRecord
 
 
 class InServiceBricks:
-    """The in-service bricks, as a snapshot of the records at construction time."""
+    """The in-service bricks at construction time. The methods consider only disks."""
 
     def __init__(self, wanted: Level, records: Iterable[BrickRecord]) -> None:
-        self._records = [record for record in records if record.standing.takes_new]
+        serving = [record for record in records if record.standing.takes_new]
+        self.bucket = next((record.id for record in serving if is_bucket(record.id)), None)  # takes all new segments
+        self._records = [record for record in serving if not is_bucket(record.id)]
         self.level = level_to_spread_over(wanted, (record.domain for record in self._records))  # with all online
 
     def holds(self, protection: Protection) -> bool:

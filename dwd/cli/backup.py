@@ -19,7 +19,8 @@ from dwd.cli.arguments import Usage
 from dwd.cli.invocation import Invocation, Performer
 from dwd.daemon.config import ServeOptions
 from dwd.host.user_files import user_path
-from dwd.model.errors import DwError, NotFound
+from dwd.model.buckets import is_url
+from dwd.model.errors import BadConfig, DwError, NotFound
 from dwd.model.escaping import read_name
 from dwd.model.quantities import parse_duration
 from dwd.wire.admin import backup as commands
@@ -102,6 +103,8 @@ def _restore(invocation: Invocation) -> Report:
     from dwd.daemon.restore import restore
 
     request = msgspec.convert(invocation.request, commands.BackupRestoreRequest)
+    if any(map(is_url, request.brick)):
+        raise BadConfig("a backup is restored to directories; afterward, `dwd brick add s3://...` moves it to a bucket")
     options = ServeOptions(
         invocation.data, request.bricks, tuple(map(user_path, request.brick)), request.protection or None
     )

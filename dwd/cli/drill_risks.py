@@ -8,6 +8,7 @@ from typing import TypeVar
 from dwd.cli.admin_client import open_admin
 from dwd.host.data_dir import read_identity
 from dwd.host.mountinfo import is_on_mount
+from dwd.model.buckets import BUCKET_MODE
 from dwd.model.errors import DwError, Fault
 from dwd.model.escaping import shown_error
 from dwd.model.ids import NodeId, brick_range
@@ -65,7 +66,9 @@ def _site_risks(data: Path | None, backup: str) -> Iterator[str]:
 
 def _brick_risks(data: Path) -> Iterator[str]:
     status = ask(data, STATUS, StatusRequest())
-    if not parse_protection(status.protection).m:
+    if status.protection_now == BUCKET_MODE:
+        yield "the volume's data is in a bucket, whose redundancy this drill does not test"
+    elif not parse_protection(status.protection).m:
         yield f"the volume's protection {status.protection} does not survive the loss of a brick"
     elif (redundancy := status.redundancy) and redundancy.domain == "disk" and not redundancy.failures_tolerated:
         yield f"the volume's bricks are on {redundancy.domains} physical disk(s), too few to survive the loss of one"

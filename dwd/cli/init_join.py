@@ -12,6 +12,7 @@ from typing import Final
 
 import attrs
 
+from dwd.bricks.io.bucket_identity import examine_prefix
 from dwd.bricks.io.identity import check_unused
 from dwd.codec.join_token import JoinToken, decode_token
 from dwd.codec.node_settings import NodeSettings
@@ -21,11 +22,12 @@ from dwd.daemon.create_volume import plan_for
 from dwd.host.data_dir import DataDirectory, read_identity
 from dwd.host.wall_clock import SystemClock
 from dwd.metastore.discovery import find_volume
+from dwd.model.buckets import split_bricks
 from dwd.model.cluster import Address, Labels, check_node_name, parse_address
 from dwd.model.cluster_version import NEWEST
-from dwd.model.errors import BadConfig, NothingToDo, VolumeMismatch
+from dwd.model.errors import BadConfig, DwError, NothingToDo, VolumeMismatch
 from dwd.model.escaping import shown_name
-from dwd.model.ids import BrickId, brick_range
+from dwd.model.ids import BrickId, VolumeId, brick_range
 from dwd.net.free_port import own_host
 from dwd.net.join_client import ask_to_join
 from dwd.security.pki.certificates import SERVER_NAME
@@ -33,7 +35,7 @@ from dwd.security.pki.cluster_dir import ClusterDirectory
 from dwd.security.pki.metrics_tls import READER_DAYS, write_reader
 from dwd.wire.admin.cluster import InitReport, InitRequest, JoinReport, NodeJoinRequest
 from dwd.wire.admin.metrics import MetricsCertificateReport
-from dwd.wire.peer_messages import JoinAccepted, JoinRequest
+from dwd.wire.peer_messages import BucketJoinAccepted, JoinAccepted, JoinRequest
 
 _BRICKS: Final = 6  # default brick count of a node, the same as for a new volume
 
@@ -87,11 +89,22 @@ def join(data: Path, bricks: Sequence[Path], request: NodeJoinRequest) -> JoinRe
     settings = _settings(request, witness=request.witness)
     cluster = ClusterDirectory(data)
     _check_held(data, read_identity(data) if data.is_dir() else None, token, joined=cluster.exists)
+    _, url = split_bricks(request.brick)
+    if url is not None:
+        _check_bucket(url, token.volume)
+        bricks = ()
     for path in bricks:
         check_unused(path)
     written = () if request.witness else _written(bricks)
     with _owned(data) as folder:
         accepted = _ask(cluster, token, settings)
+        bucket = accepted.bucket if isinstance(accepted, BucketJoinAccepted) else None
+        if url not in {None, bucket}:
+            raise BadConfig(f"the volume does not use {url}; run this command again without --brick")
+        if isinstance(accepted, BucketJoinAccepted):
+            _check_bucket(accepted.bucket, token.volume)
+            if url or (accepted.in_service and not bricks):
+                written = ()
         keep_choices(_chosen(data, accepted))
         identity = _joined(accepted, written)
         folder.put_identity(identity)
@@ -102,8 +115,19 @@ def join(data: Path, bricks: Sequence[Path], request: NodeJoinRequest) -> JoinRe
         id=identity.node,
         name=settings.name,
         address=settings.address,
-        bricks=_shown_bricks(data, identity),
+        bricks=(*_shown_bricks(data, identity), *filter(None, [bucket])),
     )
+
+
+def _check_bucket(url: str, volume: VolumeId) -> None:
+    """Check that this machine reaches the volume's bucket. Raises BadConfig, VolumeMismatch."""
+    remedy = "set AWS_ENDPOINT_URL and the AWS credentials as on the other nodes, and run this command again"
+    try:
+        found = examine_prefix(url)
+    except DwError as error:
+        raise BadConfig(f"every node must reach the bucket {url}, but this one cannot ({error}); {remedy}") from error
+    if found is None or found.volume != volume:
+        raise VolumeMismatch(f"{url} does not hold volume {volume.hex()}; check the URL, or {remedy}")
 
 
 def certify_reader(data: Path, folder: Path) -> MetricsCertificateReport:

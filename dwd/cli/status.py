@@ -9,6 +9,7 @@ from rich.text import Text
 
 from dwd.cli.labels import shown_value
 from dwd.cli.render import print_fields, shown_bytes, shown_duration, wrapped
+from dwd.model.buckets import BUCKET_MODE
 from dwd.model.escaping import shown_text
 from dwd.wire.admin.reports import HealingStatus, StatusReport
 
@@ -38,8 +39,9 @@ def _fields(report: StatusReport) -> Iterator[tuple[str, str]]:
         "cluster version",
         f"{report.cluster_version}{pending if report.cluster_version < report.newest_version else ''}",
     )
-    is_reduced = report.protection_now not in {"", report.protection}
-    yield "protection", report.protection + (f"; new data is written as {report.protection_now}" if is_reduced else "")
+    yield "protection", _protection(report)
+    if (moving := report.migration) is not None:
+        yield "migration", f"to the {moving.to}, {shown_bytes(moving.bytes_left)} left"
     if (real := report.redundancy) is not None:
         domains = f"{real.domains} {real.domain}{'' if real.domains == 1 else 's'}"
         yield "redundancy", f"{domains}; data survives the loss of {real.failures_tolerated or 'none'}"
@@ -65,6 +67,13 @@ def _fields(report: StatusReport) -> Iterator[tuple[str, str]]:
         yield "metrics", report.metrics
     if report.ui:
         yield "dashboard", f"{report.ui} (log in with `dwd ui`)"
+
+
+def _protection(report: StatusReport) -> str:
+    if report.protection_now == BUCKET_MODE:
+        return f"provided by the bucket ({report.protection} on disks)"
+    is_reduced = report.protection_now not in {"", report.protection}
+    return report.protection + (f"; new data is written as {report.protection_now}" if is_reduced else "")
 
 
 def _healing(healing: HealingStatus) -> str:

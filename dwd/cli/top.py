@@ -20,6 +20,7 @@ from rich.text import Text
 
 from dwd.cli.labels import shown_value
 from dwd.cli.render import shown_bytes, shown_duration
+from dwd.model.buckets import BUCKET_MODE
 from dwd.model.escaping import shown_text
 from dwd.wire.admin.overview import Gaps, OverviewReport, Samples
 from dwd.wire.admin.protocol import Failed
@@ -121,7 +122,8 @@ def _figures(report: OverviewReport) -> Table:
         if whole
         else f" (configured: {shown_text(report.protection)})"
     )
-    table.add_row("protection", f"{shown_text(report.protection_now)}{wanted}")
+    mode = f"{shown_text(report.protection_now)}{wanted}"
+    table.add_row("protection", "provided by the bucket" if report.protection_now == BUCKET_MODE else mode)
     if report.repair is None:
         table.add_row("repair", "available on the leader only")
         return table

@@ -11,7 +11,9 @@ from itertools import islice
 from typing import Final
 
 import attrs
+import msgspec
 
+from dwd.bricks.buckets import Buckets
 from dwd.cluster.membership_plan import takes_witness
 from dwd.cluster.ports import ClusterListener
 from dwd.cluster.token_expiry import TokenExpiry
@@ -41,7 +43,7 @@ from dwd.statemachine.cluster.ca import is_rotating
 from dwd.statemachine.cluster.nodes import node_named
 from dwd.statemachine.schema.commands import PutNode, PutToken, UseToken
 from dwd.wire.admin.cluster import TokenReport
-from dwd.wire.peer_messages import JoinAccepted, JoinRequest
+from dwd.wire.peer_messages import BucketJoinAccepted, JoinAccepted, JoinRequest
 
 TOKEN_S_MAX: Final = 30 * 86_400
 _TOKEN_ADDRESSES_MAX: Final = 8
@@ -64,6 +66,7 @@ class Cluster:
     listening: ClusterListener
     choices: PlacementSettings = NOTHING_CHOSEN
     prepared: Callable[[], int] = lambda: BASELINE  # the version that this node is prepared for; it may be ahead
+    buckets: Buckets | None = None
     lives: TokenExpiry = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -180,7 +183,7 @@ class Cluster:
         await self.metadata.barrier()
         version = self.metadata.state.version
         check_supported(_JOINER, request.supports, version)  # an upgrade may have been finalized meanwhile
-        return JoinAccepted(
+        accepted = JoinAccepted(
             node=node,
             volume=self.identity.volume,
             created=self.identity.created,
@@ -192,6 +195,10 @@ class Cluster:
             choices=self.choices,
             version=version,
         )
+        if self.buckets is None or (bucket := self.buckets.present) is None:
+            return accepted
+        fields = msgspec.structs.asdict(accepted)
+        return BucketJoinAccepted(**fields, bucket=self.buckets.url(bucket.id), in_service=bucket.standing.takes_new)
 
     async def _check_use_for_witness(self, name: str) -> None:
         """Reject a witness that the group would leave waiting indefinitely. Raises BadConfig, Unreachable."""

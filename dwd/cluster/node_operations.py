@@ -150,8 +150,9 @@ class NodeOperations:
         def count(state: State, _: QueryProgressCallback) -> Shortfall | None:
             return drain_shortfall(state.segments(b"S"), numbers, known)
 
-        shortfall = await self.snapshots.ask(count) if own else None
-        warning = _drain_warning(node, shortfall, is_last=bool(own) and is_last)
+        needs_disks = bool(own) and self.bricks.in_service.bucket is None  # otherwise its data moves to the bucket
+        shortfall = await self.snapshots.ask(count) if needs_disks else None
+        warning = _drain_warning(node, shortfall, is_last=needs_disks and is_last)
         if warning and not force:
             raise NotSafe(warning)
         if not dry_run:
@@ -219,7 +220,7 @@ class NodeOperations:
         if node.standing is not NodeAdminState.LEAVING:
             _check_held(node, held, exposed, works=self.reach.is_heard(node.id))
             if not force:
-                _check_empty(node, own, held, exposed)
+                _check_empty(node, own if self.bricks.in_service.bucket is None else (), held, exposed)
         if not dry_run:
             await self._hand_over(node)
             await self._stand(node, NodeAdminState.LEAVING)

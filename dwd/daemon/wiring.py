@@ -67,6 +67,7 @@ from dwd.maintenance import eta
 from dwd.maintenance.brick_operations import BrickOperations
 from dwd.maintenance.brick_registry import BrickRegistry
 from dwd.maintenance.brick_replacement import BrickReplacer
+from dwd.maintenance.bucket_migration import BucketMigrator
 from dwd.maintenance.compaction import Compactor
 from dwd.maintenance.conversion import Converter
 from dwd.maintenance.convert_mixed import MixedSegmentConverter
@@ -96,6 +97,7 @@ from dwd.monitoring.health import Health
 from dwd.monitoring.health_scan import every_symptom
 from dwd.monitoring.history import History
 from dwd.monitoring.locks import lock_symptoms
+from dwd.monitoring.migration import MigrationMonitor
 from dwd.monitoring.overview import Overview
 from dwd.monitoring.rejections import Rejections
 from dwd.monitoring.sources import MonitoringSource, MonitoringSources
@@ -254,6 +256,7 @@ class _MaintenanceServices:
     healer: Healer
     damage: DamageReports
     mover: Rebalancer
+    migrator: BucketMigrator
     scrubber: Scrubber
     garbage: GarbageCollector
     converter: Converter
@@ -264,7 +267,7 @@ class _MaintenanceServices:
     def of_the_leader(self) -> Sequence[Callable[[], Awaitable[None]]]:
         """Tasks that run only on the leader."""
         services = (self.garbage, self.repacker, self.healer, self.mover, self.scrubber, self.converter, self.ejector)
-        return [service.run for service in services]
+        return [service.run for service in (*services, self.migrator)]
 
 
 def _background(ground: NodeResources, serving: _FileServices) -> _MaintenanceServices:
@@ -283,12 +286,14 @@ def _background(ground: NodeResources, serving: _FileServices) -> _MaintenanceSe
     scrubber = Scrubber(metadata, segments, refitter, pacer, SystemClock(), period_s=period_s)
     mirroring = MirrorMaintainer(ground.consensus, metadata.state, ground.opened.mirrors)
     scrubber.at_the_end.append(mirroring.scrub)
+    migrator = BucketMigrator(metadata, segments, claims, repacker, pacer)
     return _MaintenanceServices(
         pacer=pacer,
         repacker=repacker,
         healer=healer,
         damage=damage,
-        mover=Rebalancer(metadata, segments, rehousing),
+        mover=Rebalancer(metadata, segments, rehousing, migrator=migrator),
+        migrator=migrator,
         scrubber=scrubber,
         garbage=GarbageCollector(metadata, segments, serving.space, claims, ground.part),
         converter=Converter(metadata, segments, repacker, pacer, partial(open_snapshot, ground.folder.store)),
@@ -319,6 +324,8 @@ def connect(ground: NodeResources, state: State) -> Node:
     conflicts = ConflictMonitor(abroad.conflicts)
     features = _features(ground, serving, work, snapshots, files, answering)
     features.append(Feature(monitoring=MonitoringSource(conflicts.symptoms), tasks=(conflicts.run,)))
+    migration = MigrationMonitor(work.migrator)
+    features.append(Feature(monitoring=MonitoringSource(migration.symptoms, migration.readings, migration.rows)))
     sources.sources.extend(feature.monitoring for feature in features)
     beginning = _join_up(ground, serving, work, answering, abroad)
     serving.mounts.problems = answering.administration.problems
@@ -395,7 +402,13 @@ def _cluster(
 ) -> ClusterServices:
     consensus, peering, metadata = ground.consensus, ground.peering, serving.metadata
     cluster = Cluster(
-        ground.identity, metadata, SystemClock(), peering, ground.options.choices, lambda: ground.identity.version
+        ground.identity,
+        metadata,
+        SystemClock(),
+        peering,
+        ground.options.choices,
+        lambda: ground.identity.version,
+        serving.buckets,
     )
     nodes = NodeOperations(
         consensus, peering, metadata, ground.bricks, snapshots, work.healer.bad_shards, membership, work.mover.wake
@@ -509,6 +522,7 @@ def _answering(
         register,
         protecting,
         healer,
+        MigrationMonitor(work.migrator).progress,
     )
     history = History()
     symptoms = partial(every_symptom, administration, history, work.scrubber, led.authority, led.regions.lag)

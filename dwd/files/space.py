@@ -14,6 +14,7 @@ import attrs
 import trio
 
 from dwd.bricks.bricks import Bricks
+from dwd.model.buckets import BUCKET_CAPACITY
 from dwd.model.errors import NoSpace
 from dwd.model.protection import Protection
 from dwd.model.units import GIB, MIB
@@ -94,6 +95,8 @@ class SpaceTracker:
 
     def total(self) -> int:
         """Return the volume's capacity in bytes of file data: used, free and still being reclaimed."""
+        if self._bricks.in_service.bucket is not None:
+            return BUCKET_CAPACITY
         return max(self._settled_total, used_bytes(self._state) + self.room().available)
 
     @property
@@ -133,7 +136,7 @@ class SpaceTracker:
         await self._bricks.measure()
         self._stored_before = stored
         self._count()
-        if not (was_removing or self._state.has_garbage):
+        if not (was_removing or self._state.has_garbage) and self._bricks.in_service.bucket is None:
             self._settled_total = used_bytes(self._state) + self._left
 
     def fits(self, length: int) -> bool:
@@ -173,7 +176,9 @@ class SpaceTracker:
         """
         rooms, writable = self._bricks.rooms(), self._bricks.writable()
         takers = [candidate for candidate in writable if candidate.brick in rooms]
-        if self._bricks.full() and len(writable) <= self._bricks.margin_due(self._protection):
+        if self._bricks.in_service.bucket is not None:
+            self._available, self._settled_total = BUCKET_CAPACITY - used_bytes(self._state), 0
+        elif self._bricks.full() and len(writable) <= self._bricks.margin_due(self._protection):
             self._available = 0
         elif takers:
             fitting = ShardPlacer(takers).fitting(self._bricks.in_service.cap(self._protection))

@@ -41,6 +41,7 @@ from dwd.model.region import FOUNDER, REGIONS_MAX, RegionAdminState, RegionId
 from dwd.model.schedule import minute_of
 from dwd.model.units import MIB, NS_PER_S
 from dwd.ports import WallClock
+from dwd.statemachine.cluster.bricks import has_bucket
 from dwd.statemachine.geo.conflict_names import has_portable_names
 from dwd.statemachine.geo.realms import shown
 from dwd.statemachine.geo.reconfiguration import for_joiner
@@ -100,7 +101,7 @@ class Regions:
         """
         if not 0 < expires_s <= TOKEN_S_MAX:
             raise BadConfig(f"a token must be valid for 1 to {TOKEN_S_MAX} seconds, not {expires_s:g}")
-        self._check_no_snapshots_or_quotas()
+        self._check_supports_regions()
         self._check_own_numbers()
         began = self.listening.address is None
         address = await self.listen(listen)
@@ -130,7 +131,9 @@ class Regions:
             raise BadConfig(f"this node already listens on {now}, and its peers know it by that address")
         return now
 
-    def _check_no_snapshots_or_quotas(self) -> None:
+    def _check_supports_regions(self) -> None:
+        if has_bucket(self.metadata.state):
+            raise RegionRefused("a volume with a bucket brick cannot have regions: drain and remove the bucket first")
         if self.metadata.state.quotas.by_id:
             raise RegionRefused("a volume with quotas cannot have regions: remove them with `dwd quota rm` first")
         if self.metadata.state.has_saved_rows:
@@ -265,7 +268,7 @@ class Regions:
         """
         token = decode_token(text, TokenKind.REGION)
         self._check_free(token)
-        self._check_no_snapshots_or_quotas()
+        self._check_supports_regions()
         await self._until_empty()
         await self.listen(listen)
         own = (self.identity.volume, self.name, self.addresses(self.listening.address or ""))

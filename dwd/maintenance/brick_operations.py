@@ -6,7 +6,7 @@ All checks run before anything changes, and repeating a command completes it aft
 
 import math
 import os
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterable
 from pathlib import Path
 from typing import Final
 
@@ -16,13 +16,16 @@ from msgspec.structs import replace
 
 from dwd.maintenance.brick_checks import DrainCost, check_drain, drain_cost, with_awaited
 from dwd.maintenance.brick_registry import BrickRegistry
+from dwd.maintenance.bucket_operations import add_bucket, bucket_drain_obstacle
 from dwd.maintenance.eta import Rate
 from dwd.maintenance.loss_impact import ShardUsage, held_on
 from dwd.maintenance.rebalance import Rebalancer
 from dwd.metadata.read_views import QueryProgressCallback, ReadViews, ShowProgress
-from dwd.model.errors import BadConfig, NothingToDo, Stalled
+from dwd.model.buckets import is_bucket
+from dwd.model.errors import BadConfig, NothingToDo, NotSafe, Stalled
 from dwd.model.escaping import shown_name
 from dwd.model.ids import BrickId, LogIndex, NodeId
+from dwd.model.segment import Segment
 from dwd.model.topology import BrickAdminState, Domain, default_domain, parse_domain
 from dwd.model.units import NS_PER_S
 from dwd.placement.balance import MovePlan, plan_balance
@@ -112,6 +115,24 @@ class BrickOperations:
         report = self._report(number, ShardUsage(0, planned.least), dry_run=True)
         return replace(report, path=shown_name(os.fsencode(folder)), standing="active", weight=weight)
 
+    async def add_bucket(self, url: str, weight: float, domain: str, *, dry_run: bool) -> BrickReport:
+        """Add a bucket brick, to which all data then moves. See `bucket_operations.add_bucket`."""
+        if weight != 1 or domain:
+            raise BadConfig("a bucket takes all data and has no weight or failure domain; omit --weight and --domain")
+        added = await add_bucket(self.register, self.snapshots, url, dry_run=dry_run)
+        return BrickReport(
+            id=added.id,
+            path=added.url,
+            standing="active",
+            weight=weight,
+            dry_run=dry_run,
+            shards=0,
+            bytes_to_move=added.bytes,
+            seconds=self.rate().seconds(2 * added.bytes),
+            warning="",
+            exposed=(),
+        )
+
     async def _check_new(self, folder: Path, weight: float, domain: str) -> Domain:
         """Validate a new brick and return its failure domain. Raises BadConfig."""
         _check_weight(weight)
@@ -142,6 +163,8 @@ class BrickOperations:
             NotSafe: it is the last writable brick, or its shards cannot be placed elsewhere.
         """
         self.register.record(number)
+        if is_bucket(number) or self.register.bricks.in_service.bucket is not None:
+            return await self._drain_by_migration(number, force=force, dry_run=dry_run)
         await self.register.bricks.measure()
         known, rooms = candidates(self.register.bricks, within_reserve=True), self.register.bricks.rooms()
         cost = await self.snapshots.ask(lambda state, beat: drain_cost(state, number, known, rooms, beat))
@@ -152,6 +175,16 @@ class BrickOperations:
         report = self._report(number, cost.held, dry_run=dry_run)
         exposed = () if cost.exposed is None else cost.exposed.rows
         return replace(report, exposed=exposed, warning=with_awaited(_drain_warning(cost), cost.awaited))
+
+    async def _drain_by_migration(self, number: BrickId, *, force: bool, dry_run: bool) -> BrickReport:
+        """Drain the bucket, or a disk whose data is moving to the bucket anyway."""
+        obstacle = await bucket_drain_obstacle(self.register, self.snapshots, number) if is_bucket(number) else ""
+        if obstacle and not force:
+            raise NotSafe(f"brick {number} cannot be drained: {obstacle}")
+        held = await self.register.held(number)
+        if not dry_run:
+            await self._stand(number, BrickAdminState.DRAINING, "drained by an operator")
+        return replace(self._report(number, held, dry_run=dry_run), warning=obstacle)
 
     async def take_back(self, number: BrickId, *, dry_run: bool) -> BrickReport:
         """Return a draining or ejected brick to service. Raises UnknownBrick, NothingToDo."""
@@ -189,8 +222,7 @@ class BrickOperations:
 
     async def weigh(self, number: BrickId, weight: float) -> BrickReport:
         """Set a brick's weight and start rebalancing. Raises UnknownBrick, BadConfig."""
-        _check_weight(weight)
-        self.register.record(number)
+        self._check_weighing(number, weight)
         async with self.register.changing():
             await self.register.put(replace(self.register.record(number), weight=weight))
         self.mover.balance()
@@ -198,8 +230,7 @@ class BrickOperations:
 
     async def would_weigh(self, number: BrickId, weight: float) -> BrickReport:
         """Estimate what the rebalance after `weigh` would move. Raises the same errors as `weigh`."""
-        _check_weight(weight)
-        self.register.record(number)
+        self._check_weighing(number, weight)
         known = [  # a brick that is not writable keeps weight 0
             attrs.evolve(one, weight=weight) if one.brick == number and one.weight else one
             for one in candidates(self.register.bricks, within_reserve=False)
@@ -207,10 +238,23 @@ class BrickOperations:
         held, planned = await self.register.held(number), await self._plan_balance(known)
         return replace(self._report(number, ShardUsage(held.shards, planned.least), dry_run=True), weight=weight)
 
+    def _check_weighing(self, number: BrickId, weight: float) -> None:
+        _check_weight(weight)
+        self.register.record(number)
+        if is_bucket(number):
+            raise BadConfig(
+                f"brick {number} is a bucket, which has no weight: it takes all data while it is in service"
+            )
+
     async def _plan_balance(self, known: Collection[Candidate], show: ShowProgress | None = None) -> MovePlan:
+        is_migrating = self.register.bricks.in_service.bucket is not None
+
+        def on_disks(state: State) -> Iterable[Segment]:
+            return () if is_migrating else (segment for segment in state.segments(b"S") if not segment.in_bucket)
+
         def plan(state: State, _: QueryProgressCallback) -> MovePlan:
-            held = holdings(state.segments(b"S"))
-            return plan_balance(state.segments(b"S"), held, known, _BALANCE_MOVES_MAX)
+            held = holdings(on_disks(state))
+            return plan_balance(on_disks(state), held, known, _BALANCE_MOVES_MAX)
 
         return await self.snapshots.ask(plan, show)
 

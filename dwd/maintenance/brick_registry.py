@@ -116,8 +116,8 @@ class BrickRegistry:
         return [record for record in self.metadata.state.bricks() if record.standing is not BrickAdminState.REMOVED]
 
     def domains(self, level: Level) -> int:
-        """Count the failure domains at `level` that have in-service bricks, including offline ones."""
-        serving = (record for record in self.present() if record.standing is BrickAdminState.ACTIVE)
+        """Count the failure domains at `level` that have in-service disks, including offline ones."""
+        serving = (record for record in self.present() if record.standing.takes_new and not is_bucket(record.id))
         return len({parse_domain(record.domain).at(level, record.id) for record in serving})
 
     def absent(self) -> set[BrickId]:

@@ -31,7 +31,8 @@ from dwd.maintenance.loss_impact import ImpactSummary, ShardUsage
 from dwd.maintenance.rebalance import Rebalancer
 from dwd.maintenance.suspect_shards import SuspectShards
 from dwd.metadata.read_views import ReadViews, ShowProgress
-from dwd.model.errors import BrickFault, BrickInUse, NotSafe, Overloaded, Stalled
+from dwd.model.buckets import is_bucket
+from dwd.model.errors import BadConfig, BrickFault, BrickInUse, NotSafe, Overloaded, Stalled
 from dwd.model.ids import BrickId
 from dwd.model.topology import BrickAdminState
 from dwd.ports import BrickSpace
@@ -65,6 +66,8 @@ class BrickReplacer:
         """
         await check_folder(folder)
         self.register.record(number)
+        if is_bucket(number):
+            raise BadConfig(f"brick {number} is a bucket and cannot be replaced; add disks, then drain and remove it")
         async with self.register.changing():
             begun = await self._has_begun(number, folder)
             await self.register.bricks.inspect(number)  # the last probe may predate the disk's removal
@@ -156,7 +159,8 @@ class BrickReplacer:
             await self.register.bricks.inspect(number)
             cost = await self._cost(number)
             serves = record.standing is BrickAdminState.ACTIVE and self.register.bricks.find(number) is not None
-            check_removal(number, cost, is_in_service=serves, force=force)
+            bucket = self.register.bricks.in_service.bucket  # if there is one, it takes all writes
+            check_removal(number, cost, is_in_service=serves if bucket is None else number == bucket, force=force)
             report = self._report(number, cost, dry_run=dry_run)
             if dry_run:
                 return report

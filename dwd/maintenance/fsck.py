@@ -104,8 +104,8 @@ class Findings:
         for index in absent:
             self.total += 1
             self._away.setdefault(segment.bricks[index], _Group()).add(segment.id, lost=lost)
-        if segment.wanted is not None:
-            modes = segment.protection.name, segment.wanted.name
+        if segment.is_fallback:
+            modes = segment.protection.name, segment.meant.name
             self._fallbacks.setdefault(modes, _Group()).add(segment.id)
 
     def add_limit(self, limit: str) -> None:

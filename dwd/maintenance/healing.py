@@ -223,7 +223,7 @@ class Healer:
                 await self._narrow(homeless, changed)
                 complete = [d for d in due if d.urgency == FALLBACK]
                 await self._spread([d for d in complete if d.is_concentrated], changed)
-                await self._strengthen([d for d in complete if d.segment.wanted is not None])
+                await self._strengthen([d for d in complete if d.segment.is_fallback])
             await leisure.rest()
 
     def _is_due(self, diagnosis: Diagnosis) -> bool:

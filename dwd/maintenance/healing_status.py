@@ -83,12 +83,12 @@ class HealingCounters:
             self.by_margin[max(-1, diagnosis.margin)] += 1
         self.lost += diagnosis.is_lost
         self.leaving += bool(diagnosis.leaving) and not diagnosis.is_degraded
-        self.at_fallback += segment.wanted is not None
+        self.at_fallback += segment.is_fallback
         self.concentrated += diagnosis.is_concentrated
         self.away += bool(diagnosis.away) and not diagnosis.gone and not diagnosis.suspects
         if diagnosis.needs_work:
             self.by_urgency[diagnosis.urgency] += 1
-            if segment.wanted is not None:
+            if segment.is_fallback:
                 self.by_urgency[FALLBACK] += 1
             self.bytes_left += len(diagnosis.bad) * shard_bytes(segment)
             self.bytes_to_move += (segment.protection.k + len(diagnosis.bad)) * shard_bytes(segment)

@@ -15,6 +15,7 @@ from dwd.maintenance.eta import Rate
 from dwd.maintenance.healing import Healer
 from dwd.maintenance.loss_impact import BadShards, expose, judge_loss, judge_silence
 from dwd.metadata.read_views import BEAT_EVERY, QueryProgressCallback, ReadViews, ShowProgress
+from dwd.model.buckets import BUCKET_MODE, is_bucket
 from dwd.model.errors import Refusal, UnknownBrick
 from dwd.model.escaping import read_name
 from dwd.model.ids import NO_BRICK, BrickId, InodeNumber, NodeId, SegmentId
@@ -64,9 +65,10 @@ class _PathTotals:
             return
         missing = missing_shards(segment, self.gone, self.bad(segment))
         left = margin(segment, missing)
-        self.worst = left if self.worst is None else min(self.worst, left)
-        self.unreadable += portion.bytes if left < 0 else 0
-        self.zero_margin += portion.bytes if left == 0 else 0
+        if missing or not segment.in_bucket:  # the redundancy within a bucket is not known
+            self.worst = left if self.worst is None else min(self.worst, left)
+            self.unreadable += portion.bytes if left < 0 else 0
+            self.zero_margin += portion.bytes if left == 0 else 0
         self._count_bricks(segment, portion.bytes)
         if len(self.listed) < self.limit:
             self.listed.append(
@@ -74,7 +76,7 @@ class _PathTotals:
                     segment=f"{segment.id:016x}",
                     bytes=portion.bytes,
                     extents=portion.extents,
-                    protection=segment.protection.name,
+                    protection=BUCKET_MODE if segment.in_bucket else segment.protection.name,
                     wanted=(inode.protection or self.default).name,
                     margin=left,
                     bricks=tuple(segment.bricks),
@@ -208,7 +210,8 @@ class PlacementReports:
     def _nodes(self) -> dict[str, NodeId]:
         """Map `node:N` names to ids, including witnesses (no bricks) and a standalone node (no record)."""
         members = (one.id for one in self.register.metadata.state.nodes() if one.is_present)
-        return {f"{_NODE}{node}": node for node in (*members, *(one.node for one in self.register.present()))}
+        owners = (one.node for one in self.register.present() if not is_bucket(one.id))
+        return {f"{_NODE}{node}": node for node in (*members, *owners, self.register.places.identity.node)}
 
     def _named(self, names: Collection[str]) -> set[BrickId]:
         """Resolve brick ids and node names to a set of bricks."""
@@ -216,7 +219,8 @@ class PlacementReports:
             raise Refusal("specify at least one brick")
         lost: set[BrickId] = set()
         for name in names:
-            named = {one.id for one in self.register.present() if name in {str(one.id), f"{_NODE}{one.node}"}}
+            node = self._nodes().get(name)
+            named = {one.id for one in self.register.present() if name == str(one.id) or node == one.node}
             if not named and name not in self._nodes():
                 raise UnknownBrick(f"{name!r} is neither a brick nor a node: specify brick ids or {_NODE}N")
             lost |= named

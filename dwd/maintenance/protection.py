@@ -16,7 +16,8 @@ from dwd.maintenance.core.conversion_plan import Estimate, estimate, reaches
 from dwd.maintenance.eta import Rate
 from dwd.maintenance.placement_reports import volume_path
 from dwd.metadata.read_views import QueryProgressCallback, ReadViews, ShowProgress
-from dwd.model.errors import NamespaceRefusal, NothingToDo, Refusal
+from dwd.model.buckets import BUCKET_MODE
+from dwd.model.errors import BadConfig, NamespaceRefusal, NothingToDo, Refusal
 from dwd.model.escaping import shown_name
 from dwd.model.ids import InodeNumber
 from dwd.model.inode import Inode
@@ -70,6 +71,7 @@ class ProtectionOperations:
             NamespaceRefusal: the path does not exist, or has no data to protect.
             BadConfig: the mode is unknown, or there are too few bricks for it.
         """
+        self._check_no_bucket()
         place, wanted = self._find(path), self._parse(mode)
         async with finishing():
             await self.converter.start(place.inode.number, wanted, inherited=place.inherited)
@@ -77,6 +79,7 @@ class ProtectionOperations:
 
     async def estimate(self, path: str, mode: str, show: ShowProgress) -> ProtectReport:
         """Estimate the cost of setting a policy. Raises the same errors as `set`."""
+        self._check_no_bucket()
         place, wanted = self._find(path), self._parse(mode)
         target = wanted or place.inherited or self.default
         number = place.inode.number
@@ -126,6 +129,7 @@ class ProtectionOperations:
 
     async def revert(self, path: str) -> ProtectReport:
         """Convert a path back to its previous protection. Raises NamespaceRefusal, NothingToDo."""
+        self._check_no_bucket()
         place = self._find(path)
         async with finishing():
             try:
@@ -141,6 +145,10 @@ class ProtectionOperations:
         bricks = self.register.bricks
         chooser = ShardPlacer(bricks.writable())
         return chooser.fitting(bricks.in_service.cap(wanted)) if chooser.bricks > bricks.margin_due(wanted) else wanted
+
+    def name_now(self, wanted: Protection) -> str:
+        """Return the name of the protection that a write would get now."""
+        return self.now(wanted).name if self.register.bricks.in_service.bucket is None else BUCKET_MODE
 
     def conversions(self) -> tuple[ConversionProgress, ...]:
         """Return the progress of all unfinished conversions."""
@@ -168,6 +176,13 @@ class ProtectionOperations:
     @property
     def _state(self) -> State:
         return self.register.metadata.state
+
+    def _check_no_bucket(self) -> None:
+        if (bucket := self.register.bricks.in_service.bucket) is not None:
+            raise BadConfig(
+                f"protection modes do not apply while a bucket (brick {bucket}) is in service, because it provides the "
+                "redundancy; drain it first"
+            )
 
     def _find(self, path: str) -> _ResolvedPath:
         name = volume_path(path)
@@ -212,7 +227,7 @@ class ProtectionOperations:
             protection=wanted.name,
             policy=None if row is None or row.protection is None else row.protection.name,
             previous=None if previous is None else previous.name,
-            now=self.now(wanted).name,
+            now=self.name_now(wanted),
             dry_run=dry_run,
             conversion=self._under_way(place),
             estimate=None,

@@ -151,7 +151,9 @@ class ReadRepairer:
         found = [
             index
             for index in sorted(indices)
-            if segment.bricks[index] in here and await self._segments.verify_shard(segment, index) is not None
+            if index < len(segment.bricks)  # it may have moved to a bucket since the report
+            and segment.bricks[index] in here
+            and await self._segments.verify_shard(segment, index) is not None
         ]
         return frozenset(index for index in found if segment.bricks[index] in here)
 

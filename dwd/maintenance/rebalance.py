@@ -19,9 +19,11 @@ from typing import Final
 import attrs
 import trio
 
+from dwd.maintenance.bucket_migration import BucketMigrator
 from dwd.maintenance.healing import GRACE_S
 from dwd.maintenance.shard_migration import ShardMigrator
 from dwd.metadata.metadata import Metadata
+from dwd.model.buckets import is_bucket
 from dwd.model.ids import BrickId
 from dwd.model.segment import Segment
 from dwd.model.topology import BrickAdminState
@@ -56,7 +58,13 @@ class Rebalancer:
     """The task that drains, spreads and, on request, rebalances shards, with tasks that watch the bricks."""
 
     def __init__(
-        self, metadata: Metadata, segments: Segments, rehousing: ShardMigrator, *, grace_s: float = GRACE_S
+        self,
+        metadata: Metadata,
+        segments: Segments,
+        rehousing: ShardMigrator,
+        *,
+        grace_s: float = GRACE_S,
+        migrator: BucketMigrator | None = None,
     ) -> None:
         """Initialize the task. `grace_s` must match the healer's grace period."""
         self._metadata = metadata
@@ -64,6 +72,7 @@ class Rebalancer:
         self._bricks = segments.brick_set
         self._rehousing = rehousing
         self._grace_s = grace_s
+        self._migrator = migrator
         self._draining: Counter[BrickId] = Counter()
         self._balance_wanted = False
         self._balance_left = 0
@@ -82,9 +91,12 @@ class Rebalancer:
         self.wake()
 
     def status(self) -> RebalanceStatus:
-        """Return the current progress."""
-        draining = MappingProxyType(dict(self._draining))
-        return RebalanceStatus(draining, self._balance_left, self._moved, self._problem)
+        """Return the current progress, including that of a migration to or from a bucket."""
+        draining, moved, problem = dict(self._draining), self._moved, self._problem
+        if (migrator := self._migrator) is not None:
+            draining |= {} if migrator.backlog is None else +migrator.backlog.by_brick
+            moved, problem = moved + migrator.bytes_moved, migrator.problem or problem
+        return RebalanceStatus(MappingProxyType(draining), self._balance_left, moved, problem)
 
     async def run(self) -> None:
         """Move shards until cancelled."""
@@ -146,13 +158,14 @@ class Rebalancer:
         return {one.brick for one in self._bricks.writable(within_reserve=True)}
 
     def _chunks(self) -> Iterator[list[Segment]]:
+        """Yield the segments on disks, but none while a bucket is in service, because they all move there."""
         found = self._metadata.state.segments(b"S")
-        while chunk := list(islice(found, _CHUNK)):
-            yield chunk
+        while self._bricks.in_service.bucket is None and (chunk := list(islice(found, _CHUNK))):
+            yield [segment for segment in chunk if not segment.in_bucket]
 
     def _leaving(self) -> Collection[BrickId]:
-        """Return the draining bricks that are readable."""
-        here = self._segments.bricks
+        """Return the draining disks that are readable."""
+        here = {number for number in self._segments.bricks if not is_bucket(number)}
         return frozenset(
             n for n, r in self._bricks.records().items() if r.standing is BrickAdminState.DRAINING and n in here
         )

@@ -13,6 +13,8 @@ FIRST_BUCKET: Final = BrickId(BUCKET_BRICKS.start)
 NO_NODE: Final = NodeId(0)  # the node in a bucket brick's record
 BUCKET_DOMAIN: Final = "external/external/bucket"
 ONE_OBJECT: Final = Protection(1, 0)  # how a bucket stores a segment; the object store provides the redundancy
+BUCKET_MODE: Final = "bucket"  # shown in place of a protection mode
+BUCKET_CAPACITY: Final = 1 << 50  # the nominal size of the volume; an object store reports none
 _URL: Final = re.compile(r"\s*[A-Za-z][A-Za-z0-9+.-]*://")
 _URL_BYTES_MAX: Final = 900  # an S3 key has at most 1024 bytes
 

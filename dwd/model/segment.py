@@ -4,6 +4,7 @@ from typing import Final
 
 import msgspec
 
+from dwd.model.buckets import is_bucket
 from dwd.model.ids import BrickId, InodeNumber, LogIndex, SegmentId
 from dwd.model.protection import Protection
 
@@ -29,12 +30,22 @@ class Segment(msgspec.Struct, frozen=True, array_like=True):
     live: int  # bytes still referenced by extents
     bricks: tuple[BrickId, ...]
     digest: bytes  # BLAKE3 of its data
-    wanted: Protection | None = None  # target protection if written with a fallback mode, otherwise None
+    wanted: Protection | None = None  # target protection if written with a fallback mode or in a bucket
 
     @property
     def meant(self) -> Protection:
         """The segment's target protection."""
         return self.wanted or self.protection
+
+    @property
+    def in_bucket(self) -> bool:
+        """Whether the segment is one object in a bucket, which provides the redundancy."""
+        return len(self.bricks) == 1 and is_bucket(self.bricks[0])
+
+    @property
+    def is_fallback(self) -> bool:
+        """Whether the segment is on disks with weaker protection than intended."""
+        return self.wanted is not None and not self.in_bucket
 
 
 class Extent(msgspec.Struct, frozen=True, array_like=True):

@@ -20,7 +20,8 @@ def every_symptom(
     """Yield all symptoms: those shown by `dwd status`, and those that do not mark the volume as degraded."""
     yield from administration.symptoms()
     yield from few_mirror_symptoms(administration.facts.mirrors(), alone=administration.consensus.alone)
-    if administration.consensus.alone:  # a cluster tolerates the loss of a whole node
+    # A cluster tolerates the loss of a whole node, and a bucket takes all data off the disks.
+    if administration.consensus.alone and administration.register.bricks.in_service.bucket is None:
         yield from shared_disk_symptoms(administration.register.bricks.rooms())
     if administration.register.bricks.rooms():  # free space is unknown until the bricks are measured
         room, used = administration.space.last_room(), used_bytes(administration.metadata.state)

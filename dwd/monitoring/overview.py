@@ -13,6 +13,7 @@ from dwd.cluster.node_operations import NodeOperations
 from dwd.maintenance.rebalance import Rebalancer
 from dwd.maintenance.scrub import Scrubber
 from dwd.maintenance.throttle import BackgroundThrottle
+from dwd.model.buckets import BUCKET_MODE
 from dwd.model.cluster_version import NEWEST
 from dwd.model.units import NS_PER_S
 from dwd.monitoring.health import Health
@@ -81,7 +82,7 @@ class Overview:
             findings_total=detail.findings_total,
             protection=facts.identity.protection.name,
             protection_now=services.protection_now(),
-            margin=facts.identity.protection.m,
+            margin=0 if services.protection_now() == BUCKET_MODE else facts.identity.protection.m,
             space=space,
             forecast=self.history.forecast(space.available),
             inodes=services.metadata.state.volume.inodes,

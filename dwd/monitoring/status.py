@@ -21,6 +21,7 @@ from dwd.maintenance.healing_status import HealingStatus as HealerStatus
 from dwd.maintenance.protection import ProtectionOperations
 from dwd.maintenance.scrub import ScrubStatus
 from dwd.metadata.metadata import Metadata
+from dwd.model.buckets import BUCKET_MODE, is_bucket
 from dwd.model.cluster_version import NEWEST
 from dwd.model.escaping import shown_text
 from dwd.model.ids import BrickId
@@ -48,6 +49,7 @@ from dwd.wire.admin.reports import (
     BrickStatus,
     HealingStatus,
     LogStatus,
+    MigrationProgress,
     MountStatus,
     Redundancy,
     SegmentsStatus,
@@ -96,6 +98,7 @@ class StatusService:
     register: BrickRegistry
     protecting: ProtectionOperations
     healer: Healer
+    migration: Callable[[], MigrationProgress | None] = lambda: None
     stopping: bool = False
     metrics_at: str = ""  # URL of the metrics endpoint, once it is served
     metrics_problem: str = ""  # why metrics are not served
@@ -136,16 +139,22 @@ class StatusService:
             conversions=conversions,
             metrics=self.metrics_at,
             ui=self.ui_at,
-            metadata_mirrors=shown_mirrors(self.facts.mirrors(), alone=self.consensus.alone),
+            metadata_mirrors=self._mirrors(),
             cluster_version=self.metadata.state.version,
             newest_version=NEWEST,
             redundancy=self.redundancy(),
+            migration=self.migration(),
         )
+
+    def _mirrors(self) -> str:
+        if self.register.present() and all(is_bucket(record.id) for record in self.register.present()):
+            return ""  # only disks hold mirrors
+        return shown_mirrors(self.facts.mirrors(), alone=self.consensus.alone)
 
     def redundancy(self) -> Redundancy | None:
         """Return the redundancy across nodes or wider domains, or across physical disks if one node has all bricks."""
         in_service, rooms = self.register.bricks.in_service, self.register.bricks.rooms()
-        if not in_service.domains:
+        if not in_service.domains or in_service.bucket is not None:
             return None
         mode = in_service.fitting(self.facts.identity.protection)
         if self.register.domains(Level.NODE) > 1:
@@ -171,7 +180,7 @@ class StatusService:
         return (
             *self.facts.metadata_symptoms(),
             *brick_symptoms(seen),
-            *(mode_symptoms(wanted, now, bricks.full()) if is_known else ()),
+            *(mode_symptoms(wanted, now, bricks.full()) if is_known and now != BUCKET_MODE else ()),
             *self._settings_symptoms(),
             *healing_symptoms(self._healing(), bricks.in_service.level),
             *conversion_symptoms(self.protecting.conversions()),
@@ -180,6 +189,8 @@ class StatusService:
     def _settings_symptoms(self) -> Iterator[Symptom]:
         """Yield the settings that the volume does not meet."""
         facts = self.facts
+        if self.register.bricks.in_service.bucket is not None:
+            return  # they apply to disks
         if facts.unmet:
             yield Symptom(health.SETTING_UNMET, "settings", facts.unmet)
         if facts.level is Level.BRICK or (facts.level is Level.REGION and has_copy_abroad(self.metadata.state)):
@@ -201,7 +212,7 @@ class StatusService:
 
     def protection_now(self) -> str:
         """Return the protection mode that new data currently gets."""
-        return self.protecting.now(self.facts.identity.protection).name
+        return self.protecting.name_now(self.facts.identity.protection)
 
     def space_status(self) -> SpaceStatus:
         """Return the volume's capacity and usage at its protection mode."""

@@ -5,6 +5,7 @@ from typing import Final
 
 from dwd.files.space import AvailableSpace
 from dwd.maintenance.scrub import ScrubStatus
+from dwd.model.buckets import is_bucket
 from dwd.model.ids import BrickId
 from dwd.model.protection import Protection
 from dwd.model.topology import Level
@@ -27,6 +28,7 @@ _STATES: Final[dict[str, HealthCode]] = {
     "other-volume": health.BRICK_FOREIGN,
 }
 _LOST: Final = "if it is lost, run `dwd brick replace {} DIR`"
+_BUCKET: Final = "check the object store, and this daemon's AWS endpoint and credentials"
 _REMEDIES: Final = {
     "suspected": "check its disk; `dwd brick drain {}` moves its data off while it still works",
     "other-volume": "`dwd brick ls` shows which brick is at each path",
@@ -39,7 +41,7 @@ def brick_symptoms(bricks: Iterable[BrickStatus]) -> Iterator[Symptom]:
         evidence = brick.evidence.removeprefix(f"brick {brick.path}: ").removeprefix(f"brick {brick.id}: ")
         subject, why = f"brick {brick.id}", f": {evidence}" if evidence else ""
         if brick.state != "online":
-            remedy = _REMEDIES.get(brick.state, _LOST).format(brick.id)
+            remedy = _BUCKET if is_bucket(BrickId(brick.id)) else _REMEDIES.get(brick.state, _LOST).format(brick.id)
             text = f"{subject} ({brick.path}) is {brick.state}{why}; {remedy}"
             yield Symptom(_STATES[brick.state], subject, text)
         elif brick.standing == "ejected":

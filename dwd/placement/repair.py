@@ -159,7 +159,7 @@ def _repair(damaged: DamagedSegment, takers: TargetSelector) -> Repair:
 
 def _stronger(segment: Segment, chooser: ShardPlacer) -> Protection | None:
     """Return the best fit for the segment's wanted protection, if that is stronger than its current one."""
-    if segment.wanted is None or not chooser.bricks:
+    if segment.wanted is None or segment.in_bucket or not chooser.bricks:
         return None
     best, has = chooser.fitting(segment.wanted), segment.protection
     return best if (best.m, best.k) > (has.m, has.k) else None

@@ -14,6 +14,7 @@ import trio
 
 from dwd.bricks.bricks import Bricks
 from dwd.bricks.inventory import ShardInventory
+from dwd.model.buckets import is_bucket
 from dwd.model.ids import NO_BRICK, BrickId, SegmentId, ShardIndex
 from dwd.model.segment import Segment
 from dwd.model.topology import BrickAdminState
@@ -69,7 +70,7 @@ class Diagnosis:
     @property
     def needs_work(self) -> bool:
         """Whether healing can improve the segment, given a target brick."""
-        at_fallback = (self.segment.wanted is not None or self.is_concentrated) and not self.away
+        at_fallback = (self.segment.is_fallback or self.is_concentrated) and not self.away
         return not self.is_lost and bool(self.gone or self.suspects or self.leaving or at_fallback)
 
     @property
@@ -117,7 +118,7 @@ class SegmentDiagnoser:
         suspects = self.suspects(segment) if self.censuses else frozenset()
         is_concentrated = self._bricks.in_service.is_concentrated(segment)
         is_complete = not suspects and places.count(ShardAvailability.HERE) == len(places)
-        if segment.wanted is None and is_complete and not is_concentrated:
+        if not segment.is_fallback and is_complete and not is_concentrated:
             return None
 
         def those(where: ShardAvailability) -> frozenset[ShardIndex]:
@@ -151,10 +152,10 @@ class SegmentDiagnoser:
 
 
 def candidates(bricks: Bricks, *, within_reserve: bool) -> list[Candidate]:
-    """Return every known brick as a placement candidate, with weight 0 if it is not writable."""
+    """Return every known disk as a placement candidate, with weight 0 if it is not writable."""
     weights = {candidate.brick: candidate.weight for candidate in bricks.writable(within_reserve=within_reserve)}
     return [
         Candidate(number, weights.get(number, 0.0), bricks.domain(number))
         for number in bricks.records()
-        if number != NO_BRICK
+        if number != NO_BRICK and not is_bucket(number)
     ]

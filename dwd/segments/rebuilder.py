@@ -15,8 +15,8 @@ from dwd.bricks.bricks import Bricks
 from dwd.bricks.calls import BrickCalls, ShardWrite
 from dwd.codec.buffer_pool import Buffer, joined
 from dwd.ec.layout import ShardRange
-from dwd.ec.segment_image import ShardImage
-from dwd.model.errors import BrickFault, DwError
+from dwd.ec.segment_image import ShardImage, build_shards
+from dwd.model.errors import BrickFault, DwError, SegmentLost
 from dwd.model.ids import BrickId, SegmentId, ShardIndex, VolumeId
 from dwd.model.segment import Segment
 from dwd.runtime.pausable_timeout import allowing
@@ -79,6 +79,18 @@ class Rebuilder:
         made = _made(writes)
         self._count(rebuild.segment, made)
         return made
+
+    async def reencode(self, old: Segment, new: Segment) -> None:
+        """Write all shards of a segment in another layout, on other bricks. Raises the same errors as `rebuild`."""
+        buffer = bytearray(new.protection.k * new.protection.shard_length(old.length))
+        buffer[: old.length] = await self._reader.read(old, 0, old.length)
+        image = await self._calls.compute(
+            lambda: build_shards(self._volume, old.id, new.protection, buffer, old.length)
+        )
+        if image.digest != old.digest:
+            raise SegmentLost(f"segment {old.id:016x}: its data does not match its digest; see `dwd fsck`")
+        targets = {ShardIndex(index): brick for index, brick in enumerate(new.bricks)}
+        await self._write(new, {index: image.shards[index] for index in targets}, targets)
 
     def _count(self, segment: Segment, made: int) -> None:
         self._counters.shards_rebuilt += made

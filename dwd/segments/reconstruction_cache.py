@@ -30,7 +30,7 @@ class ReconstructedShardCache:
     def find(self, segment: SegmentId, part: ShardRange) -> Buffer | None:
         """Return a range of a cached shard, or None."""
         body = self._bodies.get((segment, part.index))
-        if body is None:
+        if body is None or part.offset + part.length > len(body):  # shard 0 grows when it moves to a bucket
             return None
         self._bodies.move_to_end((segment, part.index))
         return memoryview(body)[part.offset : part.offset + part.length]

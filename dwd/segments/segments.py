@@ -53,6 +53,7 @@ class Segments:
         self.read_pieces = self._reader.read_pieces
         self.is_readable = self._reader.is_readable
         self.rebuild = self._rebuilder.rebuild
+        self.reencode = self._rebuilder.reencode
         self.rebuild_quickly = self._rebuilder.rebuild_quickly
 
     def _damaged(self, segment: SegmentId, index: ShardIndex) -> None:

@@ -3,6 +3,8 @@
 A returned segment is durable. A shard whose write fails goes to a spare brick if there is one. A segment with at least
 k+1 stored shards is kept, and the healer completes it. Otherwise it is rewritten on the working bricks at the
 protection that fits them. A failed attempt leaves nothing behind.
+
+While a bucket is in service, every segment is one object in it, and no disk is used even if the bucket fails.
 """
 
 from collections import Counter
@@ -19,6 +21,7 @@ from dwd.bricks.conditions import Condition
 from dwd.bricks.reprobe import RemoteBrickProber
 from dwd.codec.buffer_pool import Writable
 from dwd.ec.segment_image import SegmentImage, ShardImage, build_shards
+from dwd.model.buckets import ONE_OBJECT, is_bucket
 from dwd.model.errors import BrickFault, NoSpace
 from dwd.model.ids import NO_BRICK, BrickId, LogIndex, SegmentId, ShardIndex, VolumeId
 from dwd.model.limits import FLIGHTS_MAX
@@ -42,6 +45,11 @@ class _Placement:
     bricks: Sequence[BrickId]
     avoided: frozenset[BrickId]
     within_reserve: bool
+
+    @property
+    def in_bucket(self) -> bool:
+        """Whether the segment becomes one object in a bucket."""
+        return is_bucket(self.bricks[0])
 
 
 @attrs.define(eq=False)
@@ -109,7 +117,7 @@ class SegmentWriter:
                 async with self._at_disks:
                     if self._still_holds(placement):
                         await self._store(segment, attempt, image)
-                kept = attempt.good and len(attempt.stored) - placement.protection.k >= margin
+                kept = attempt.good and (placement.in_bucket or len(attempt.stored) - placement.protection.k >= margin)
             finally:
                 if not kept:
                     avoided |= await self._abandon(attempt)
@@ -135,6 +143,12 @@ class SegmentWriter:
         self, segment: SegmentId, wanted: Protection, margin: int, avoided: set[BrickId], *, full: bool
     ) -> _Placement:
         """Choose bricks with free space. If too few remain for `margin`, use the reserve kept for compaction."""
+        if (bucket := self._bricks.in_service.bucket) is not None:
+            if bucket in avoided or self._bricks.find(bucket) is None:
+                why = self._bricks.condition(bucket).evidence or "a write failed"
+                error = NoSpace if full else BrickFault
+                raise error(f"the bucket (brick {bucket}) does not accept data: {why}")
+            return _Placement(ONE_OBJECT, (bucket,), frozenset(avoided), within_reserve=False)
         due = max(margin, self._bricks.margin_due(wanted, avoided))
         for within_reserve in (False, True):
             candidates = [
@@ -154,6 +168,8 @@ class SegmentWriter:
 
     def _still_holds(self, placement: _Placement) -> bool:
         """Return whether all chosen bricks are still writable; an earlier segment may have timed out on one."""
+        if (bucket := self._bricks.in_service.bucket) is not None:
+            return bucket in placement.bricks
         takers = {candidate.brick for candidate in self._bricks.writable(within_reserve=True)}
         return takers.issuperset(placement.bricks)
 
@@ -188,6 +204,8 @@ class SegmentWriter:
     def _take_spare(self, attempt: _WriteAttempt) -> BrickId | None:
         """Pick an untried brick from the failure domain with the fewest tried bricks."""
         placement = attempt.placement
+        if placement.in_bucket:
+            return None
         tried = {*placement.bricks, *attempt.spares}
         crowds = Counter(map(self._bricks.domain, tried & self._bricks.records().keys()))
         takers = self._bricks.writable(within_reserve=placement.within_reserve)
@@ -224,4 +242,4 @@ class SegmentWriter:
         self._counters.segments_written += 1
         self._counters.bytes_written += length
         self._counters.shards_failed += attempt.placement.protection.width - len(attempt.stored)
-        self._counters.fallbacks += attempt.placement.protection != wanted
+        self._counters.fallbacks += attempt.placement.protection != wanted and not attempt.placement.in_bucket

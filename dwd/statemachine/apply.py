@@ -159,7 +159,7 @@ def _dispatch(state: State, operation: Operation) -> Done:  # noqa: C901, PLR091
             return policies.set_protection(state, operation)
         case commands.SetPolicy():
             return policies.set_policy(state, operation)
-        case commands.MigrateShards():
+        case commands.MigrateShards() | commands.ReencodeSegment():
             return bricks.rehouse(state, operation)
         case commands.PutBrick():
             return bricks.put_brick(state, operation)

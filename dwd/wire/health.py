@@ -177,6 +177,10 @@ CONVERSION_WAITS: Final = _code(
     "CONVERSION_WAITS", Severity.WARNING, "a conversion to another protection mode is stalled",
     "Fix the reported cause; `dwd protect PATH --status` shows the progress.",
 )  # fmt: skip
+MIGRATION_STALLED: Final = _code(
+    "MIGRATION_STALLED", Severity.WARNING, "data cannot be moved to or from the bucket",
+    "Fix the reported cause; the migration then continues. `dwd heal status` shows the progress.",
+)  # fmt: skip
 VOLUME_FULL: Final = _code(
     "VOLUME_FULL", Severity.ERROR, "the volume is full",
     "Delete files, or add capacity with `dwd brick add DIR`.",
@@ -258,7 +262,7 @@ CODES: Final = MappingProxyType(
             *(REGION_CONFLICTS, BYTES_MISSING),
             *(BRICK_MISSING, BRICK_FAULTED, BRICK_SUSPECTED, BRICK_FOREIGN, BRICK_EJECTED, METADATA_MIRRORS),
             *(BRICKS_FULL, PROTECTION_FALLBACK, SEGMENTS_LOST, ZERO_MARGIN, DEGRADED, DAMAGED, AT_FALLBACK),
-            *(DATA_ON_ONE_NODE, FEW_DOMAINS, SHARED_DEVICE, SETTING_UNMET),
+            *(DATA_ON_ONE_NODE, FEW_DOMAINS, SHARED_DEVICE, SETTING_UNMET, MIGRATION_STALLED),
             *(CONVERSION_WAITS, VOLUME_FULL, VOLUME_FILLS, METADATA_FULL, QUOTA_FULL, SCRUB_LATE, METRICS_UNSERVED),
             *(LOCKS_LOST, UPGRADE_FAILED, UPGRADE_PENDING, CHECKPOINT_FAILED, BACKUP_FAILED, DRILL_FAILED, JOB_FAILED),
             CREDENTIAL_EXPIRING,

@@ -129,6 +129,8 @@ CONVERSION_STATES: Final = ("running", "paused")
 CONVERSIONS: Final = gauge(
     "dwfs_conversions", "Directory trees being converted to another protection mode.", Label("state", CONVERSION_STATES)
 )
+MIGRATION_LEFT: Final = gauge("dwfs_migration_left_bytes", "Bytes that have yet to move to or from the bucket.")
+MIGRATED: Final = counter("dwfs_migrated_bytes_total", "Bytes moved to or from the bucket.")
 ORPHANS: Final = gauge("dwfs_orphans", "Unlinked files that may still be open.")
 ORPHANS_REAPED: Final = counter("dwfs_orphans_reaped_total", "Unlinked files deleted after they were closed.")
 GARBAGE_SEGMENTS: Final = counter("dwfs_garbage_segments_total", "Dead segments removed by garbage collection.")
@@ -308,7 +310,7 @@ NODE_METRICS: Final = (
     *(SEGMENTS_CONCENTRATED, SEGMENTS_DAMAGED, SHARDS_HOMELESS, HEALING_LEFT, SHARDS_MENDED, SHARDS_RESYNCED),
     *(SCRUB_RUNNING, SCRUB_VERIFIED, SCRUB_LEFT, SCRUB_DAMAGED, SCRUB_FINISHED, SCRUB_MARGIN),
     *(BACKGROUND_BYTES, BACKGROUND_OPERATIONS, CONVERSIONS, ORPHANS, ORPHANS_REAPED, GARBAGE_SEGMENTS),
-    *(GARBAGE_STRAYS, REPACKED_SEGMENTS, REPACKED),
+    *(GARBAGE_STRAYS, REPACKED_SEGMENTS, REPACKED, MIGRATION_LEFT, MIGRATED),
     *(RAFT_ROLE, RAFT_TERM, RAFT_HAS_LEADER, RAFT_LEADERLESS, RAFT_VOTERS, RAFT_LAST, RAFT_COMMITTED, RAFT_APPLIED),
     *(RAFT_DURABLE, RAFT_LAG, NODE_HEARD, WAL_SIZE, WAL_RECORDS, WAL_SYNCS, WAL_SYNC_SECONDS, WAL_BARRIERS),
     *(STORE_PENDING_ROWS, STORE_PENDING, STORE_CACHED_ROWS, STORE_CACHED, STORE_READS, STORE_FLUSHES, STORE_FLUSHED),

@@ -290,6 +290,13 @@ class JoinAccepted(msgspec.Struct, frozen=True, array_like=True, tag=42):
     version: int = BASELINE  # the cluster version
 
 
+class BucketJoinAccepted(JoinAccepted, frozen=True, array_like=True, tag=120):
+    """JoinAccepted from a volume with a bucket brick, which requires cluster version 3."""
+
+    bucket: str = ""  # its URL
+    in_service: bool = True  # False while it is draining
+
+
 class CaStatusReply(msgspec.Struct, frozen=True, array_like=True, tag=43):
     """A node's CA state. Each CA is identified by the SHA-256 fingerprint of its certificate."""
 
@@ -311,6 +318,7 @@ PeerReply: TypeAlias = (
     | Renewed
     | AuthorityAnswer
     | JoinAccepted
+    | BucketJoinAccepted
     | CaStatusReply
     | RegionAccepted
     | RegionReply

@@ -25,7 +25,8 @@ from dwd.maintenance.protection import ProtectionOperations
 from dwd.maintenance.rebalance import Rebalancer
 from dwd.maintenance.scrub import Scrubber
 from dwd.maintenance.throttle import BackgroundThrottle
-from dwd.model.errors import NotServed, Refusal
+from dwd.model.buckets import is_bucket, is_url
+from dwd.model.errors import BadConfig, NotServed, Refusal
 from dwd.model.escaping import read_name
 from dwd.model.ids import BrickId
 from dwd.model.units import NS_PER_S
@@ -213,6 +214,9 @@ def _served_bricks(bricks: BrickOperations) -> list[BoundAdminCommand]:
         return await bricks.list()
 
     async def add(request: verbs_bricks.BrickAddRequest, _: ShowProgress) -> BrickReport:
+        if is_url(request.folder):
+            url = os.fsdecode(read_name(request.folder))
+            return await bricks.add_bucket(url, request.weight, request.domain, dry_run=request.dry_run)
         if request.dry_run:
             return await bricks.would_add(_folder(request.folder), request.weight, request.domain)
         return await bricks.add(_folder(request.folder), request.weight, request.domain)
@@ -222,7 +226,8 @@ def _served_bricks(bricks: BrickOperations) -> list[BoundAdminCommand]:
         if request.cancel:
             return await bricks.take_back(number, dry_run=request.dry_run)
         report = await bricks.drain(number, force=request.force, dry_run=request.dry_run)
-        if request.wait and not request.dry_run and not report.warning:  # with a warning, it would never become empty
+        ends = is_bucket(number) or not report.warning  # a disk with a warning would never become empty
+        if request.wait and not request.dry_run and ends:
             await bricks.wait_empty(number, show)
         return report
 
@@ -246,6 +251,8 @@ def _served_bricks(bricks: BrickOperations) -> list[BoundAdminCommand]:
 def _served_replacing(replacing: BrickReplacer) -> list[BoundAdminCommand]:
     async def replace(request: verbs_bricks.BrickReplaceRequest, show: ShowProgress) -> BrickReport:
         number = BrickId(request.id)
+        if is_url(request.folder):
+            raise BadConfig("a brick can be replaced only by a directory; to move to a bucket, use `dwd brick add`")
         folder = _folder(request.folder)
         report = await replacing.replace(number, folder, force=request.force, dry_run=request.dry_run)
         if request.wait and not request.dry_run:

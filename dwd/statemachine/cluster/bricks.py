@@ -5,10 +5,12 @@ import math
 
 from msgspec.structs import replace
 
+from dwd.model.buckets import ONE_OBJECT, is_bucket
+from dwd.model.cluster_version import EXTERNAL_STORAGE
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import NO_BRICK, BrickId
 from dwd.model.topology import BrickAdminState
-from dwd.statemachine.schema.commands import MigrateShards, PutBrick, RecordScrub
+from dwd.statemachine.schema.commands import MigrateShards, PutBrick, RecordScrub, ReencodeSegment
 from dwd.statemachine.schema.outcomes import Done
 from dwd.statemachine.schema.records import BrickRecord, ScrubRecord
 from dwd.statemachine.schema.state import State
@@ -25,6 +27,8 @@ def put_brick(state: State, op: PutBrick) -> Done:
     check_seen(op.seen, known)
     if known is not None and known.node != op.node and known.uuid not in {b"", op.uuid}:
         raise NamespaceRefusal(errno.EEXIST)  # two nodes assigned the same id; a relocated disk keeps its uuid
+    if known is None and is_bucket(op.id):
+        _check_new_bucket(state)
     since = known.since if known is not None and known.standing == op.standing else state.time
     state.put_brick(
         BrickRecord(state.index, op.id, op.uuid, op.node, op.weight, op.standing, op.domain, op.note, since)
@@ -32,9 +36,34 @@ def put_brick(state: State, op: PutBrick) -> Done:
     return Done()
 
 
-def rehouse(state: State, op: MigrateShards) -> Done:
-    """Record the bricks that now hold a segment's shards."""
-    if len(op.new) != len(op.old) or has_twice(op.new):
+def has_bucket(state: State) -> bool:
+    """Return whether the volume has a bucket brick that has not been removed."""
+    return any(is_bucket(one.id) and one.standing is not BrickAdminState.REMOVED for one in state.bricks())
+
+
+def _check_new_bucket(state: State) -> None:
+    if state.version < EXTERNAL_STORAGE:
+        return  # such ids have no special meaning yet
+    if state.volume.region:
+        raise NamespaceRefusal(errno.EOPNOTSUPP)
+    if has_bucket(state):
+        raise NamespaceRefusal(errno.EEXIST)
+
+
+def _check_reencoding(state: State, op: ReencodeSegment) -> None:
+    if state.version < EXTERNAL_STORAGE:
+        raise NamespaceRefusal(errno.EOPNOTSUPP)
+    is_sharded_in_bucket = op.protection != ONE_OBJECT and any(map(is_bucket, op.new))
+    if op.protection.k < 1 or op.protection.m < 0 or is_sharded_in_bucket or NO_BRICK in op.new:
+        raise NamespaceRefusal(errno.EINVAL)
+
+
+def rehouse(state: State, op: MigrateShards | ReencodeSegment) -> Done:
+    """Record the bricks that now hold a segment's shards and, after a re-encoding, their layout."""
+    if isinstance(op, ReencodeSegment):
+        _check_reencoding(state, op)
+    width = op.protection.width if isinstance(op, ReencodeSegment) else len(op.old)
+    if len(op.new) != width or has_twice(op.new):
         raise NamespaceRefusal(errno.EINVAL)
     segment = state.find_segment(op.segment)
     if segment is None:
@@ -43,6 +72,9 @@ def rehouse(state: State, op: MigrateShards) -> Done:
         raise NamespaceRefusal(errno.ESTALE)
     if any(_is_removed(state, brick) for brick in set(op.new) - set(op.old)):
         raise NamespaceRefusal(errno.ESTALE)
+    if isinstance(op, ReencodeSegment):
+        wanted = None if segment.meant == op.protection else segment.meant
+        segment = replace(segment, protection=op.protection, wanted=wanted)
     state.put_segment(replace(segment, bricks=op.new))
     return Done()
 

@@ -5,6 +5,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from dwd.model.cluster_version import EXTERNAL_STORAGE
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import ROOT, VolumeId, inode_number
 from dwd.model.limits import AUTHORITY_BYTES_MAX, REGION_NAME_CHARACTERS_MAX
@@ -19,6 +20,7 @@ from dwd.model.region import (
     region_bucket,
 )
 from dwd.model.schedule import DAY_MINUTES, with_rate
+from dwd.statemachine.cluster.bricks import has_bucket
 from dwd.statemachine.geo import realms
 from dwd.statemachine.schema import region_rows, unnamed_rows
 from dwd.statemachine.schema.outcomes import Done
@@ -52,7 +54,7 @@ def found_regions(state: State, op: CreateRegionGroup) -> Done:
 def _check_alone(state: State, group: bytes) -> None:
     if state.volume.region:
         raise NamespaceRefusal(errno.EEXIST)
-    if state.has_saved_rows or state.quotas.by_id:
+    if state.has_saved_rows or state.quotas.by_id or (state.version >= EXTERNAL_STORAGE and has_bucket(state)):
         raise NamespaceRefusal(errno.EOPNOTSUPP)
     if not state.exists or len(group) != _GROUP_BYTES:
         raise NamespaceRefusal(errno.EINVAL)

@@ -257,7 +257,7 @@ def _keep_new_segment(state: State, segment: Segment | None, placed: list[Packed
         live = sum(p.length for p in placed)
         invariant(live <= segment.length, "N3", segment)
         state.put_segment(replace(segment, live=live))
-        state.weak_segments += segment.wanted is not None or NO_BRICK in segment.bricks
+        state.weak_segments += segment.is_fallback or NO_BRICK in segment.bricks
         if live:
             state.put_contents(segment.id, tuple(placed))
 

@@ -241,6 +241,18 @@ class MigrateShards(msgspec.Struct, frozen=True, array_like=True, tag=19):
     new: tuple[BrickId, ...]
 
 
+class ReencodeSegment(msgspec.Struct, frozen=True, array_like=True, tag=82):
+    """Record that a segment has moved to or from a bucket. Refused if its bricks are no longer `old`.
+
+    It requires cluster version EXTERNAL_STORAGE.
+    """
+
+    segment: SegmentId
+    old: tuple[BrickId, ...]
+    protection: Protection
+    new: tuple[BrickId, ...]
+
+
 class PutBrick(msgspec.Struct, frozen=True, array_like=True, tag=20):
     """Register or update a brick. Removal is permanent. For `seen`, see dwd.statemachine.schema.version_check."""
 
@@ -512,6 +524,7 @@ Operation: TypeAlias = (
     | SetProtection
     | SetPolicy
     | MigrateShards
+    | ReencodeSegment
     | PutBrick
     | PutConversion
     | DropConversion

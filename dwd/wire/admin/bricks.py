@@ -81,7 +81,10 @@ class BrickListRequest(Request, frozen=True, kw_only=True):
 class BrickAddRequest(Request, frozen=True, kw_only=True):
     """Arguments of `dwd brick add`."""
 
-    folder: Annotated[str, argument("an empty or nonexistent directory, ideally on its own disk", PathKind.FOLDER)]
+    folder: Annotated[
+        str,
+        argument("an empty or nonexistent directory, ideally on its own disk, or s3://BUCKET/PREFIX", PathKind.BRICK),
+    ]
     weight: Annotated[float, option("placement weight relative to the other bricks (default: 1)")] = 1.0
     domain: Annotated[str, option("failure domain, as REGION/RACK/NODE (default: this node)")] = ""
     dry_run: Annotated[bool, option(_DRY_RUN)] = False
@@ -108,7 +111,7 @@ class BrickReplaceRequest(Request, frozen=True, kw_only=True):
     """Arguments of `dwd brick replace`."""
 
     id: Annotated[int, argument("the id of the lost or failing brick"), _ID]
-    folder: Annotated[str, argument("an empty or nonexistent directory for the replacement brick", PathKind.FOLDER)]
+    folder: Annotated[str, argument("an empty or nonexistent directory for the replacement brick", PathKind.BRICK)]
     wait: Annotated[bool, option("wait until the rebuild is complete")] = False
     force: Annotated[
         bool, option("proceed even if the brick is healthy or holds the only copy of some data, which is then lost")
@@ -153,7 +156,7 @@ BRICK_LS: Final = AdminCommand(
     BrickListRequest, BrickListReport, Permission.OBSERVE, AuditClass.NONE,
 )  # fmt: skip
 BRICK_ADD: Final = AdminCommand(
-    "brick add", "add an empty directory as a brick; existing data is rebalanced in the background",
+    "brick add", "add an empty directory or a bucket as a brick; existing data moves in the background",
     BrickAddRequest, BrickReport, Permission.OWN, AuditClass.CHANGE,
 )  # fmt: skip
 BRICK_DRAIN: Final = AdminCommand(

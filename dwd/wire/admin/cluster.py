@@ -156,7 +156,7 @@ class NodeJoinRequest(Request, frozen=True, kw_only=True):
     region: Annotated[str, option("the node's region")] = "default"
     zone: Annotated[str, option("the node's zone within the region")] = "default"
     rack: Annotated[str, option("the node's rack within the zone")] = "default"
-    brick: Annotated[tuple[str, ...], option(_BRICK)] = ()
+    brick: Annotated[tuple[str, ...], option(f"{_BRICK}. Or the URL of the volume's bucket")] = ()
     witness: Annotated[
         bool, option("join as a witness, which votes but has no bricks or mounts; a tiebreaker for two nodes")
     ] = False

@@ -63,7 +63,8 @@ class PathKind(enum.StrEnum):
 
     VOLUME = "volume"  # relative to the volume's root; the user may also give a path on a mount
     FOLDER = "folder"  # a path on the daemon's host
-    TARGET = "target"  # the same, or a URL, or - for a standard stream
+    BRICK = "brick"  # the same, or a URL
+    TARGET = "target"  # a path on the daemon's host, a URL, or - for a standard stream
 
 
 def option(description: str, path: PathKind | None = None, *, unit: Unit | None = None) -> msgspec.Meta:

@@ -117,6 +117,15 @@ class Redundancy(msgspec.Struct, frozen=True, kw_only=True):
     failures_tolerated: int
 
 
+class MigrationProgress(msgspec.Struct, frozen=True, kw_only=True):
+    """The data that has yet to move to or from a bucket."""
+
+    to: Literal["bucket", "disks"]
+    segments_left: int
+    bytes_left: ByteCount
+    problem: str  # why some data could not be moved
+
+
 class StatusReport(Report, frozen=True, kw_only=True):
     """A summary of the daemon and its volume."""
 
@@ -136,7 +145,7 @@ class StatusReport(Report, frozen=True, kw_only=True):
     mounts: tuple[MountStatus, ...]
     findings: int  # number of current problems
     problems: tuple[str, ...]  # each with its remedy
-    protection_now: str = ""  # the mode for new data; weaker than `protection` while that does not fit
+    protection_now: str = ""  # the mode for new data: `protection`, a weaker one that fits, or "bucket"
     healing: HealingStatus | None = None
     conversions: tuple[ConversionProgress, ...] = ()
     metrics: str = ""  # http://HOST:PORT/metrics; empty if not served
@@ -144,7 +153,8 @@ class StatusReport(Report, frozen=True, kw_only=True):
     metadata_mirrors: str = ""  # such as "2 of 3", with the reason for any shortfall
     cluster_version: int = BASELINE
     newest_version: int = BASELINE  # the newest cluster version that this node supports
-    redundancy: Redundancy | None = None
+    redundancy: Redundancy | None = None  # None while a bucket is in service
+    migration: MigrationProgress | None = None  # reported by the leader
 
 
 class StatisticsReport(Report, frozen=True, kw_only=True):

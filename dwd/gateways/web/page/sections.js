@@ -72,12 +72,7 @@ function tiles(overview) {
       title: "Protection",
       figure: overview.protection_now,
       state: protectionState(overview),
-      lines: [
-        overview.protection_now === overview.protection
-          ? `new data tolerates ${many(overview.margin, "brick failure")}`
-          : `fallback mode; target is ${overview.protection}`,
-        margins(overview),
-      ],
+      lines: [newData(overview), margins(overview)],
     },
     {
       title: "Repair",
@@ -112,11 +107,17 @@ function elsewhere(overview) {
   return leader ? `see the leader, node ${leader.name}` : "no leader";
 }
 
+function newData({ protection, protection_now: now, margin }) {
+  if (now === "bucket") return "the object store provides the redundancy";
+  if (now === protection) return `new data tolerates ${many(margin, "brick failure")}`;
+  return `fallback mode; target is ${protection}`;
+}
+
 // With spare bricks, new writes can be fully protected while existing data is degraded, so check both.
 function protectionState({ repair, bricks, protection, protection_now: now }) {
   if (repair?.healing.lost) return "error";
   const degraded = repair === null ? bricks.some((brick) => brick.state !== "online") : repair.healing.degraded;
-  return degraded || now !== protection ? "warning" : "ok";
+  return degraded || (now !== protection && now !== "bucket") ? "warning" : "ok";
 }
 
 function margins(overview) {

@@ -1,0 +1,224 @@
+"""Migration of segments from the disks to a bucket brick that is in service, and back from one that is draining.
+
+A segment is re-encoded under its own id, so files, snapshots and clones keep referring to it. Its record changes only
+after the new shards are durable, and the old shards are removed only after that change is durable. No progress is
+stored, because the records show what remains.
+
+On disks, one id must always have the same layout, or a cached or leftover shard could be read as part of another. A
+segment is therefore re-encoded only from and to its intended mode. Data that has or would get a fallback mode is copied
+to a new segment, as the healer does.
+"""
+
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import suppress
+from itertools import islice
+from typing import Final
+
+import attrs
+import trio
+from msgspec.structs import replace
+
+from dwd.consensus.leader_term import still_holds
+from dwd.maintenance.compaction import Compactor
+from dwd.maintenance.core.conversion_plan import plan_upgrade
+from dwd.maintenance.segment_locks import SegmentLocks
+from dwd.maintenance.throttle import BackgroundThrottle
+from dwd.metadata.metadata import Metadata
+from dwd.model.buckets import ONE_OBJECT, is_bucket
+from dwd.model.errors import BrickFault, NamespaceRefusal, NoSpace, SegmentLost
+from dwd.model.ids import NO_BRICK, BrickId, SegmentId, ShardIndex
+from dwd.model.segment import Segment
+from dwd.model.topology import BrickAdminState
+from dwd.placement.rendezvous import ShardPlacer
+from dwd.placement.usage import shard_bytes
+from dwd.runtime.concurrency import for_each
+from dwd.runtime.time_slicing import TimeSlicer
+from dwd.segments.segments import Segments
+from dwd.statemachine.schema.commands import ReencodeSegment
+
+_CHUNK: Final = 64  # segments examined between yields
+_AT_ONCE: Final = 4  # segments in memory at a time
+_RECHECK_S: Final = 1.0  # first pause between passes, which catch writes that were in flight; it then doubles
+_RETRY_S: Final = 10.0  # longest pause while segments remain
+_PERIOD_S: Final = 600.0
+_REST_FACTOR: Final = 10  # a pause is at least this multiple of the time that a scan takes
+
+
+@attrs.frozen
+class Direction:
+    """A bucket, and whether data belongs in it or on the disks."""
+
+    bucket: BrickId
+    to_bucket: bool
+
+    def moves(self, segment: Segment) -> bool:
+        """Return whether a segment is on the wrong side."""
+        return segment.in_bucket != self.to_bucket
+
+
+@attrs.define
+class Backlog:
+    """What a pass has yet to move."""
+
+    direction: Direction
+    segments: int = 0
+    bytes: int = 0
+    by_brick: Counter[BrickId] = attrs.Factory(Counter)  # shard bytes
+
+    def count(self, segment: Segment, sign: int) -> None:
+        """Add a segment to the totals, or subtract it."""
+        self.segments = max(0, self.segments + sign)
+        self.bytes = max(0, self.bytes + sign * segment.length)
+        for brick in set(segment.bricks) - {NO_BRICK}:
+            self.by_brick[brick] += sign * shard_bytes(segment)
+
+
+class BucketMigrator:
+    """The leader's task that moves segments between the disks and the bucket."""
+
+    def __init__(
+        self,
+        metadata: Metadata,
+        segments: Segments,
+        claims: SegmentLocks,
+        compactor: Compactor,
+        pacer: BackgroundThrottle,
+    ) -> None:
+        self._metadata = metadata
+        self._segments = segments
+        self._bricks = segments.brick_set
+        self._claims = claims
+        self._compactor = compactor
+        self._pacer = pacer
+        self._backlog: Backlog | None = None
+        self._failure = ""  # the last one in this pass
+        self.bytes_moved = 0  # since startup
+        self.problem = ""  # why segments remain; cleared by a pass without failures
+
+    @property
+    def backlog(self) -> Backlog | None:
+        """The remaining work; None if there is none or this node is not the leader."""
+        found = self._backlog
+        return found if found is not None and found.segments and found.direction == self._direction() else None
+
+    def _direction(self) -> Direction | None:
+        for number, record in self._bricks.records().items():
+            if is_bucket(number) and record.standing is not BrickAdminState.REMOVED:
+                return Direction(number, to_bucket=record.standing.takes_new)
+        return None
+
+    async def run(self) -> None:
+        """Migrate until cancelled."""
+        pause = _RECHECK_S
+        try:
+            while True:
+                changed, began = self._bricks.changed, trio.current_time()
+                self._backlog = backlog = await self._count()
+                scan_s, moved = trio.current_time() - began, self.bytes_moved
+                self._failure = ""
+                if backlog is not None and backlog.segments:
+                    await self._pass(backlog)
+                self.problem = self._failure
+                limit = _PERIOD_S if self.backlog is None else _RETRY_S
+                pause = _RECHECK_S if self.bytes_moved > moved else min(2 * pause, limit)
+                with trio.move_on_after(max(pause, _REST_FACTOR * scan_s)):
+                    await changed.wait()
+                    pause = _RECHECK_S / 2
+                await trio.sleep(scan_s)
+        finally:
+            self._backlog, self.problem = None, ""
+
+    def _chunks(self, direction: Direction) -> Iterator[list[Segment]]:
+        found = self._metadata.state.segments(b"S")
+        while direction == self._direction() and (chunk := list(islice(found, _CHUNK))):
+            yield list(filter(direction.moves, chunk))
+
+    async def _count(self) -> Backlog | None:
+        direction = self._direction()
+        if direction is None:
+            return None
+        backlog, leisure = Backlog(direction), TimeSlicer()
+        for chunk in self._chunks(direction):
+            for segment in chunk:
+                backlog.count(segment, 1)
+            await leisure.rest()
+        return backlog
+
+    async def _pass(self, backlog: Backlog) -> None:
+        direction, leisure = backlog.direction, TimeSlicer()
+
+        async def move(segment: Segment) -> None:
+            if direction != self._direction():
+                return
+            if self._bricks.find(direction.bucket) is None:
+                why = self._bricks.condition(direction.bucket).evidence
+                self._failure = f"brick {direction.bucket} is offline: {why}"
+                return
+            try:
+                is_moved = await self._move(segment.id, direction)
+            except (SegmentLost, NoSpace, BrickFault) as failure:
+                self.problem = self._failure = str(failure)
+                return
+            if is_moved:
+                backlog.count(segment, -1)
+                self.bytes_moved += segment.length
+
+        for chunk in self._chunks(direction):
+            await for_each(chunk, _AT_ONCE, move)
+            await leisure.rest()
+
+    async def _move(self, number: SegmentId, direction: Direction) -> bool:
+        """Move a segment. Return False if it is locked or has changed. Raises SegmentLost, NoSpace, BrickFault."""
+        segment = self._metadata.state.find_segment(number)
+        if segment is None or not direction.moves(segment):
+            return False
+        mode = segment.meant
+        await self._pacer.spend(round(segment.length * (1 + mode.overhead)), 1 + mode.width)
+        if direction != self._direction():
+            return False
+        if segment.is_fallback or not (direction.to_bucket or self._bricks.in_service.holds(mode)):
+            return await self._copy(number)
+        if direction.to_bucket:
+            wanted = None if mode == ONE_OBJECT else mode
+            new = replace(segment, protection=ONE_OBJECT, bricks=(direction.bucket,), wanted=wanted)
+        else:
+            chosen = ShardPlacer(self._bricks.writable()).place(number, mode)
+            new = replace(segment, protection=mode, bricks=tuple(chosen), wanted=None)
+        with self._claims.claim(number) as ours:
+            return ours and await self._reencode(segment, new)
+
+    async def _reencode(self, old: Segment, new: Segment) -> bool:
+        now = self._metadata.state.find_segment(old.id)
+        if now is None or now.bricks != old.bricks:
+            return False
+        await self._segments.reencode(old, new)
+        self._pacer.excuse(old.length)
+        try:
+            await self._metadata.perform(ReencodeSegment(old.id, old.bricks, new.protection, new.bricks))
+        except NamespaceRefusal:
+            now = self._metadata.state.find_segment(old.id)
+            if now is None or now.bricks == old.bricks:
+                await self._remove(new)
+            return False
+        await self._metadata.barrier()
+        await self._remove(old)
+        return True
+
+    async def _remove(self, segment: Segment) -> None:
+        for index, brick in enumerate(segment.bricks):
+            if still_holds():
+                with suppress(BrickFault):  # the sweep removes it later
+                    await self._segments.remove_shard(segment.id, ShardIndex(index), brick)
+
+    async def _copy(self, number: SegmentId) -> bool:
+        """Copy a segment's live data to new segments, in several steps if it has many extents."""
+        state = self._metadata.state
+        while (segment := state.find_segment(number)) is not None:
+            plan = plan_upgrade(state, segment)
+            if not plan.moves or not await self._compactor.perform(plan):
+                if state.find_segment(number) == segment:
+                    raise SegmentLost(f"segment {number:016x} cannot be read; see `dwd fsck`")
+                return False
+            self._pacer.excuse(2 * plan.bytes)
+        return True

@@ -1,0 +1,65 @@
+"""Clusters whose nodes all reach one bucket."""
+
+import pytest
+
+from tests.cluster.conftest import clusters  # noqa: F401  fixture
+from tests.external.test_migration import assert_clean, load, modes, on_disks, shards, verify, write
+from tests.mount.volume import dwd, environment, wait_until
+
+pytestmark = [pytest.mark.mount, pytest.mark.slow]
+
+
+def prepare(verb, machine, *words, **options):
+    return dwd(verb, "--data", machine.data, "--name", machine.name, "--listen", machine.address, *words, **options)
+
+
+def test_nodes_without_disks(url, clusters):  # noqa: F811
+    cluster, digests = clusters(), {}
+    first, second, third = (cluster.machine() for _ in range(3))
+    prepare("init", first, "--brick", url)
+    first.serve()
+    token = first.token()
+    denied = environment() | {"AWS_SECRET_ACCESS_KEY": "another-dummy"}
+    assert "must reach the bucket" in prepare("join", second, "--token", token, check=False, env=denied).stderr
+    prepare("join", second, "--token", token)
+    second.launch()
+    prepare("join", third, "--token", first.token(), "--brick", url)
+    third.serve()
+    cluster.wait_for_voters(3)
+    write(second.mount(), "f", 5 << 20, digests)
+    assert list(shards(third)) == [1001]
+    assert not (second.data / "bricks").exists()
+    assert_clean(first)
+    assert_clean(second)
+    assert first.ask("node ok-to-stop", "n1")["zero_margin"] == 0
+
+    first.kill()
+    write(second.path, "g", 5 << 20, digests)
+    verify(third.mount(), digests)
+    second.ask("node drain", "n1")
+    second.ask("node remove", "n1")
+    assert [(row["id"], row["standing"]) for row in second.ask("brick ls")["bricks"]] == [(1001, "active")]
+    write(third.path, "h", 1 << 20, digests)
+    verify(second.path, digests)
+
+
+@pytest.mark.long
+def test_migration_continues_under_a_new_leader(url, clusters):  # noqa: F811
+    cluster, digests = clusters(), {}
+    cluster.begin(3)
+    leader = cluster.leader()
+    other = next(one for one in cluster.machines if one is not leader)
+    wait_until(lambda: [row["state"] for row in other.ask("brick ls")["bricks"]] == ["online"] * 6, "all bricks work")
+    write(other.mount(), "big", 40 << 20, digests)
+    leader.ask("heal set", "--rate", "8M", check=False)
+    with load(other.path, digests):
+        other.ask("brick add", url)
+        wait_until(lambda: "bucket" in modes(other, "/big"), "the migration has begun")
+        leader.kill()
+        wait_until(lambda: not on_disks(other), "the disks are empty")
+        leader.serve()
+        wait_until(lambda: {row["state"] for row in other.ask("brick ls")["bricks"]} == {"online"}, "all bricks work")
+        other.ask("brick drain", "1001", "--wait")
+    other.ask("brick remove", "1001")
+    assert modes(other, "/big") == {"4+2"}
+    verify(leader.mount(), digests)

@@ -1,0 +1,174 @@
+"""Online migration from disks to a bucket and back, and what a bucket volume reports and refuses."""
+
+import hashlib
+import os
+import threading
+import time
+from contextlib import contextmanager
+
+import pytest
+
+from tests.harness.external import keys_below, new_prefix
+from tests.mount.volume import durably, dwd, run, wait_until
+
+pytestmark = [pytest.mark.mount, pytest.mark.slow]
+
+
+@contextmanager
+def load(root, digests):
+    """Write and verify files in a thread. `digests` gets every file that was synced."""
+    stop, errors = threading.Event(), []
+
+    def work():
+        try:
+            while not stop.wait(0.2):
+                write(root, f"load{len(digests)}", 300_000, digests)
+                verify(root, dict([list(digests.items())[time.monotonic_ns() % len(digests)]]))
+        except (OSError, AssertionError) as error:
+            errors.append(error)
+
+    thread = threading.Thread(target=work)
+    thread.start()
+    try:
+        yield
+    finally:
+        stop.set()
+        thread.join()
+    assert not errors
+
+
+def write(root, name, size, digests):
+    content = os.urandom(size)
+    durably(root / name, content)
+    digests[name] = hashlib.sha256(content).digest()
+
+
+def verify(root, digests):
+    for name, digest in digests.items():
+        with (root / name).open("rb") as file:
+            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+            assert hashlib.sha256(file.read()).digest() == digest, name
+
+
+def shards(node):
+    return {row["id"]: row["shards"] for row in node.ask("brick ls")["bricks"]}
+
+
+def on_disks(node):
+    return sum(count for number, count in shards(node).items() if number != 1001)
+
+
+def modes(node, path):
+    return {row["protection"] for row in node.ask("where", path)["segments"]}
+
+
+def refusal(node, *words):
+    return str(node.ask(*words, check=False)["error"])
+
+
+def assert_clean(node):
+    wait_until(lambda: node.ask("heal status", check=False)["healing"]["state"] == "whole", "healing is idle")
+    status = node.ask("status")
+    assert (status["state"], status["problems"], status["protection_now"]) == ("serving", [], "bucket")
+    assert (status["redundancy"], status["migration"], status["space"]["total"]) == (None, None, 1 << 50)
+    assert not node.ask("heal status")["healing"]["at_fallback"]
+    assert node.ask("health")["codes"] == []
+    assert node.ask("where", "/")["zero_margin"] == 0
+
+
+def kill_midway(volume, to):
+    """Kill the daemon when some of the data has moved, then lift the rate limit."""
+    wait_until(lambda: volume.ask("status", check=False)["migration"], "the migration has begun")
+    first = volume.ask("status", check=False)["migration"]
+    assert first["to"] == to
+    wait_until(lambda: volume.ask("status", check=False)["migration"]["bytes_left"] < first["bytes_left"], "it moves")
+    assert volume.ask("heal status", check=False)["draining"]
+    volume.wait_for_another_daemon(volume.kill_daemon())
+    assert shards(volume)[1001]
+    assert on_disks(volume)
+    volume.ask("heal set", "--rate", "0", check=False)
+
+
+def wait_until_sound(volume):
+    wait_until(lambda: volume.ask("fsck", check=False)["findings_total"] == 0, "fsck finds nothing", 20)
+
+
+def test_to_a_bucket_and_back_under_load_with_kills(url, volumes):
+    volume, digests = volumes(), {}
+    root = volume.mount()
+    (root / "copies").mkdir()
+    volume.ask("protect", "/copies", "Replica2")
+    for name, size in (("big", 40 << 20), ("copies/f", 1 << 20), ("old", 1 << 20)):
+        write(root, name, size, digests)
+    run("cp", "--reflink=auto", root / "big", root / "clone")
+    digests["clone"] = digests["big"]
+    volume.ask("snapshot create", "before")
+    (root / "old").unlink()
+    digests[".snapshots/before/old"] = digests.pop("old")
+
+    assert volume.ask("brick add", url, "--dry-run")["bytes_to_move"] >= 42 << 20
+    assert keys_below(url) == []
+    volume.ask("heal set", "--rate", "16M")
+    with load(root, digests):
+        assert volume.ask("brick add", url)["id"] == 1001
+        kill_midway(volume, "bucket")
+        wait_until(lambda: not on_disks(volume), "the disks are empty")
+    wait_until_sound(volume)
+    assert not list(volume.data.glob("bricks/*/shards/*/*"))
+    for number in range(1, 7):
+        volume.ask("brick remove", str(number))
+    assert modes(volume, "/") == {"bucket"}
+    assert_clean(volume)
+    verify(volume.remount(), digests)
+
+    for number in range(6):
+        volume.ask("brick add", str(volume.root / f"disk{number}"))
+    write(root, "copies/new", 1 << 20, digests)
+    assert not on_disks(volume)
+    volume.ask("heal set", "--rate", "16M")
+    with load(root, digests):
+        volume.ask("brick drain", "1001")
+        kill_midway(volume, "disks")
+        volume.ask("brick drain", "1001", "--wait")
+    wait_until_sound(volume)
+    assert keys_below(url, "shards/") == []
+    volume.ask("brick remove", "1001")
+    assert (modes(volume, "/big"), modes(volume, "/copies")) == ({"4+2"}, {"Replica2"})
+    big, clone = (volume.ask("where", path)["segments"] for path in ("/big", "/clone"))
+    assert {row["segment"] for row in big} == {row["segment"] for row in clone}
+    assert volume.ask("status")["space"]["total"] < 1 << 50
+    verify(volume.remount(), digests)
+
+
+def test_refusals_fallback_and_cancel(url, volumes):
+    volume, digests = volumes(), {}
+    root = volume.mount("--brick", url)
+    write(root, "f", 5 << 20, digests)
+    assert_clean(volume)
+    assert "provided by the bucket" in dwd("status", "--data", volume.data).stdout
+    assert volume.ask("what-if lose", "1001", check=False)["exposed"][0]["fate"] == "unreadable"
+    for words, text in {
+        ("brick add", url): "already brick 1001",
+        ("brick add", new_prefix()): "only one bucket",
+        ("brick add", new_prefix(), "--weight", "2"): "no weight",
+        ("brick weigh", "1001", "2"): "no weight",
+        ("brick replace", "1001", str(volume.root / "new")): "cannot be replaced",
+        ("brick replace", "1001", url): "only by a directory",
+        ("brick drain", "1001"): "no other brick is writable",
+        ("protect", "/", "Replica2"): "do not apply",
+        ("region token create",): "cannot have regions",
+    }.items():
+        assert text in refusal(volume, *words)
+    restore = dwd("backup", "restore", volume.root, "--data", volume.root / "copy", "--brick", url, check=False)
+    assert "restored to directories" in restore.stderr
+
+    for number in range(2):
+        volume.ask("brick add", str(volume.root / f"disk{number}"))
+    assert "would be stored as Replica2" in refusal(volume, "brick drain", "1001")
+    volume.ask("brick drain", "1001", "--force", "--yes", "--wait", check=False)
+    assert modes(volume, "/f") == {"Replica2"}
+    volume.ask("brick drain", "1001", "--cancel")
+    wait_until(lambda: not on_disks(volume), "the disks are empty")
+    assert_clean(volume)
+    verify(root, digests)
+    wait_until_sound(volume)
