@@ -39,7 +39,7 @@ from dwd.host.fast_import import loading
 from dwd.host.mountinfo import path_in_volume
 from dwd.host.user_files import expand_home, user_path
 from dwd.host.version import program_version
-from dwd.model.buckets import is_url, split_bricks
+from dwd.model.buckets import bucket_url, is_url, split_bricks
 from dwd.model.errors import DwError, NotPermitted, Unreachable
 from dwd.model.escaping import read_name, shown_name
 from dwd.model.tiers import Availability, Tier, parse_availability, parse_tier
@@ -148,7 +148,7 @@ def _complete(data: Path, kind: PathKind, typed: str) -> str:
     if kind is PathKind.TARGET and (typed == "-" or "://" in typed):
         return shown_name(raw)
     if kind is PathKind.BRICK and is_url(typed):
-        return shown_name(raw)
+        return shown_name(os.fsencode(bucket_url(typed)))  # a URL with credentials must not reach the audit log
     if kind is not PathKind.VOLUME:
         return shown_name(os.path.abspath(raw))
     with open_admin(data) as connection:

@@ -17,6 +17,7 @@ from dwd.bricks.ejector import Ejector
 from dwd.bricks.io.directory import BrickDirectory, open_brick
 from dwd.bricks.io.free_space import room_of
 from dwd.bricks.io.locations import BrickLocations
+from dwd.bricks.io.new_prefix import NewPrefixes
 from dwd.bricks.roster import BrickRoster
 from dwd.cluster.ca_rotation import CaRotator
 from dwd.cluster.cluster import Cluster
@@ -503,7 +504,12 @@ def _answering(
     metadata, segments, pacer, healer, mover = serving.metadata, serving.segments, work.pacer, work.healer, work.mover
     snapshot = partial(open_snapshot, folder.store)
     register = BrickRegistry(
-        metadata, segments, places, lambda id_: open_brick(places.path(id_), identity.volume, id_), serving.buckets
+        metadata,
+        segments,
+        places,
+        lambda id_: open_brick(places.path(id_), identity.volume, id_),
+        serving.buckets,
+        NewPrefixes(identity.volume),
     )
     rate = partial(eta.rate, pacer, healer)
     protecting = ProtectionOperations(register, work.converter, snapshots, identity.protection, rate)

@@ -79,6 +79,16 @@ class BrickDirectories(Protocol):
         """Remove a brick from the list."""
 
 
+class BucketPrefixes(Protocol):
+    """The preparation of new bucket bricks. The methods block, and raise VolumeMismatch or a Fault."""
+
+    def check(self, url: str, brick: BrickId) -> None:
+        """Run the checks of `initialize` without changing anything."""
+
+    def initialize(self, url: str, brick: BrickId) -> bytes:
+        """Make an empty prefix this brick, unless it already is, and return its UUID."""
+
+
 @attrs.define(eq=False)
 class BrickRegistry:
     """The registry shared by all operations that change bricks."""
@@ -88,6 +98,7 @@ class BrickRegistry:
     places: BrickDirectories
     open_brick: Callable[[BrickId], Brick]  # opens the brick now in that directory; blocks
     buckets: Buckets | None = None
+    prefixes: BucketPrefixes | None = None
     _changing: trio.Lock = attrs.field(factory=trio.Lock, init=False)
 
     @property

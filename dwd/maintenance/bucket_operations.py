@@ -6,7 +6,6 @@ import attrs
 import trio
 
 from dwd.bricks.buckets import Buckets
-from dwd.bricks.io.bucket_identity import check_superblock, examine_prefix, make_bucket_brick
 from dwd.maintenance.brick_registry import BrickRegistry
 from dwd.metadata.read_views import BEAT_EVERY, QueryProgressCallback, ReadViews
 from dwd.model import cluster_version
@@ -34,21 +33,20 @@ async def add_bucket(register: BrickRegistry, views: ReadViews, text: str, *, dr
         UpgradeBlocked, BadConfig, NothingToDo: the volume cannot have this bucket, or has it already.
         VolumeMismatch, Fault: the prefix is not empty, or cannot be reached.
     """
-    url, buckets, volume = bucket_url(text), register.buckets, register.places.identity.volume
-    if buckets is None:
+    url, buckets, prefixes = bucket_url(text), register.buckets, register.prefixes
+    if buckets is None or prefixes is None:
         raise BadConfig("this node does not support bricks in S3")
     await register.metadata.refresh()
     _check_addition(register.metadata.state, buckets, url)
     number = buckets.next_id(url)
-    if (found := await trio.to_thread.run_sync(examine_prefix, url, abandon_on_cancel=True)) is not None:
-        check_superblock(url, found, volume, number)
+    await trio.to_thread.run_sync(prefixes.check, url, number, abandon_on_cancel=True)
     size = (await views.ask(lambda state, beat: _bytes_by_mode(state, beat, in_bucket=False))).total()
     if not dry_run:
         async with register.changing():
             _check_addition(register.metadata.state, buckets, url)
-            made = await trio.to_thread.run_sync(make_bucket_brick, url, volume, number)
+            uuid = await trio.to_thread.run_sync(prefixes.initialize, url, number)
             try:
-                await buckets.register(number, url, made.uuid)
+                await buckets.register(number, url, uuid)
             except NamespaceRefusal as refusal:
                 _check_addition(register.metadata.state, buckets, url)
                 raise Overloaded("another node has changed the volume's bricks: try again") from refusal

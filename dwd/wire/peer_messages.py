@@ -290,7 +290,7 @@ class JoinAccepted(msgspec.Struct, frozen=True, array_like=True, tag=42):
     version: int = BASELINE  # the cluster version
 
 
-class BucketJoinAccepted(JoinAccepted, frozen=True, array_like=True, tag=120):
+class BucketJoinAccepted(JoinAccepted, frozen=True, array_like=True, tag=69):
     """JoinAccepted from a volume with a bucket brick, which requires cluster version 3."""
 
     bucket: str = ""  # its URL

@@ -9,6 +9,7 @@ from contextlib import contextmanager
 import pytest
 
 from tests.harness.external import keys_below, new_prefix
+from tests.harness.ports import free_port
 from tests.mount.volume import durably, dwd, run, wait_until
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow]
@@ -93,6 +94,13 @@ def wait_until_sound(volume):
     wait_until(lambda: volume.ask("fsck", check=False)["findings_total"] == 0, "fsck finds nothing", 20)
 
 
+def verify_remounted(volume, digests, in_snapshot):
+    volume.unmount()
+    verify(volume.mount("-o", "snapshot=before"), in_snapshot)
+    volume.options = ()
+    verify(volume.remount(), digests)
+
+
 def test_to_a_bucket_and_back_under_load_with_kills(url, volumes):
     volume, digests = volumes(), {}
     root = volume.mount()
@@ -104,7 +112,8 @@ def test_to_a_bucket_and_back_under_load_with_kills(url, volumes):
     digests["clone"] = digests["big"]
     volume.ask("snapshot create", "before")
     (root / "old").unlink()
-    digests[".snapshots/before/old"] = digests.pop("old")
+    in_snapshot = dict(digests)
+    del digests["old"]
 
     assert volume.ask("brick add", url, "--dry-run")["bytes_to_move"] >= 42 << 20
     assert keys_below(url) == []
@@ -119,7 +128,7 @@ def test_to_a_bucket_and_back_under_load_with_kills(url, volumes):
         volume.ask("brick remove", str(number))
     assert modes(volume, "/") == {"bucket"}
     assert_clean(volume)
-    verify(volume.remount(), digests)
+    verify_remounted(volume, digests, in_snapshot)
 
     for number in range(6):
         volume.ask("brick add", str(volume.root / f"disk{number}"))
@@ -137,7 +146,7 @@ def test_to_a_bucket_and_back_under_load_with_kills(url, volumes):
     big, clone = (volume.ask("where", path)["segments"] for path in ("/big", "/clone"))
     assert {row["segment"] for row in big} == {row["segment"] for row in clone}
     assert volume.ask("status")["space"]["total"] < 1 << 50
-    verify(volume.remount(), digests)
+    verify_remounted(volume, digests, in_snapshot)
 
 
 def test_refusals_fallback_and_cancel(url, volumes):
@@ -151,6 +160,7 @@ def test_refusals_fallback_and_cancel(url, volumes):
         ("brick add", url): "already brick 1001",
         ("brick add", new_prefix()): "only one bucket",
         ("brick add", new_prefix(), "--weight", "2"): "no weight",
+        ("brick add", "s3://user:secret@bucket/prefix"): "must not contain credentials",
         ("brick weigh", "1001", "2"): "no weight",
         ("brick replace", "1001", str(volume.root / "new")): "cannot be replaced",
         ("brick replace", "1001", url): "only by a directory",
@@ -172,3 +182,42 @@ def test_refusals_fallback_and_cancel(url, volumes):
     assert_clean(volume)
     verify(root, digests)
     wait_until_sound(volume)
+
+
+def test_an_unreadable_segment_is_reported_and_blocks_nothing(url, volumes):
+    volume, digests = volumes(), {}
+    root = volume.mount("--bricks", "1", "--protection", "None")
+    write(root, "lost", 1 << 20, {})
+    write(root, "kept", 1 << 20, digests)
+    (row,) = volume.ask("where", "/lost")["segments"]
+    (shard,) = volume.data.glob(f"bricks/*/shards/*/{row['segment']}.0")
+    shard.write_bytes(bytes(shard.stat().st_size))
+    volume.ask("brick add", url)
+    wait_until(lambda: "DWFS_MIGRATION_STALLED" in str(volume.ask("health", check=False)), "health reports it")
+    wait_until(lambda: shards(volume) == {1: 1, 1001: 1}, "the readable segment has moved")
+    assert "holds 1 shards" in refusal(volume, "brick remove", "1")
+    series = {one["metric"]: one["value"] for one in volume.ask("metrics show")["series"]}
+    assert series["dwfs_migration_left_bytes"] == 1 << 20
+    verify(root, digests)
+
+
+def test_an_unusable_prefix_and_regions_are_refused(url, volumes):
+    volume, other = volumes(), volumes()
+    volume.mount()
+    other.mount("--brick", url)
+    assert "specify a new prefix" in refusal(volume, "brick add", url)
+    assert "no-such-bucket" in refusal(volume, "brick add", "s3://no-such-bucket/prefix")
+    volume.ask("region token create", "--listen", f"127.0.0.1:{free_port()}")
+    assert "with regions" in refusal(volume, "brick add", new_prefix())
+    assert 1001 not in shards(volume)
+
+
+@pytest.mark.long
+def test_drills_and_upgrade_checks_run(url, volumes):
+    volume = volumes()
+    write(volume.mount("--brick", url), "f", 1 << 20, {})
+    drill = dwd("drill", "run", "brick", "--data", volume.data, "--json", check=False)
+    assert "whose redundancy this drill does not test" in drill.stdout, drill
+    preflight = dwd("upgrade", "preflight", "--data", volume.data, check=False)
+    print(drill, preflight)
+    assert "Traceback" not in preflight.stderr

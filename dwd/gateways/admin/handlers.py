@@ -209,17 +209,18 @@ def _series(reading: Reading) -> Iterator[metrics.SeriesRow]:
         )
 
 
+async def _add_brick(bricks: BrickOperations, request: verbs_bricks.BrickAddRequest, _: ShowProgress) -> BrickReport:
+    if is_url(request.folder):
+        url = os.fsdecode(read_name(request.folder))
+        return await bricks.add_bucket(url, request.weight, request.domain, dry_run=request.dry_run)
+    if request.dry_run:
+        return await bricks.would_add(_folder(request.folder), request.weight, request.domain)
+    return await bricks.add(_folder(request.folder), request.weight, request.domain)
+
+
 def _served_bricks(bricks: BrickOperations) -> list[BoundAdminCommand]:
     async def show_bricks(_: verbs_bricks.BrickListRequest, __: ShowProgress) -> BrickListReport:
         return await bricks.list()
-
-    async def add(request: verbs_bricks.BrickAddRequest, _: ShowProgress) -> BrickReport:
-        if is_url(request.folder):
-            url = os.fsdecode(read_name(request.folder))
-            return await bricks.add_bucket(url, request.weight, request.domain, dry_run=request.dry_run)
-        if request.dry_run:
-            return await bricks.would_add(_folder(request.folder), request.weight, request.domain)
-        return await bricks.add(_folder(request.folder), request.weight, request.domain)
 
     async def drain(request: verbs_bricks.BrickDrainRequest, show: ShowProgress) -> BrickReport:
         number = BrickId(request.id)
@@ -241,7 +242,7 @@ def _served_bricks(bricks: BrickOperations) -> list[BoundAdminCommand]:
 
     return [
         serve_verb(verbs_bricks.BRICK_LS, show_bricks),
-        serve_verb(verbs_bricks.BRICK_ADD, add),
+        serve_verb(verbs_bricks.BRICK_ADD, partial(_add_brick, bricks)),
         serve_verb(verbs_bricks.BRICK_DRAIN, drain),
         serve_verb(verbs_bricks.BRICK_WEIGH, weigh),
         serve_verb(verbs_bricks.BRICK_BALANCE, balance),

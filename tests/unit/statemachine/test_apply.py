@@ -44,6 +44,7 @@ from dwd.statemachine.schema.commands import (
     Reap,
     RecallLeases,
     RecordScrub,
+    ReencodeSegment,
     Relocate,
     Relocation,
     RemoveDirectory,
@@ -163,6 +164,7 @@ def random_operation(volume: Volume, draw: random.Random, newest: int = 3) -> Op
     ]
     if newest > 2:
         choices += version_3_operations(volume, draw, parent, name, number)
+        choices.append(ReencodeSegment(segment.id, segment.bricks, Protection(1, 0), (BrickId(1001),)))
         assert {type(c) for c in choices} == set(get_args(Operation))
     return draw.choice(choices)
 

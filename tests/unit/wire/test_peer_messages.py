@@ -130,10 +130,20 @@ LENDING = Heartbeat(NodeId(1), NodeId(2), Term(3), LogIndex(4), 5, Grant((1 << 6
 ASKING = HeartbeatReply(NodeId(2), NodeId(1), Term(3), 5, (1 << 62) + 6, 7)
 
 
+BUCKET_JOIN = wire.BucketJoinAccepted(
+    NodeId(3), VOLUME, 7, Protection(4, 2), b"certificate", b"ca", b"key", (), version=3, bucket="s3://b/p"
+)
+
+
+def test_the_reply_to_a_joiner_of_a_bucket_volume_has_not_changed() -> None:
+    raw = bytes.fromhex((GOLDEN / "bucket_join_v3.txt").read_text().split()[1])
+    assert (wire.encode_peer(BUCKET_JOIN), wire.decode_peer_reply(raw)) == (raw, BUCKET_JOIN)
+
+
 def test_every_message_has_an_example() -> None:
     """A message that is added is tested by what follows."""
     assert {type(m) for m in REQUESTS} == set(get_args(wire.PeerRequest))
-    assert {type(m) for m in REPLIES} == set(get_args(wire.PeerReply))
+    assert {type(m) for m in (*REPLIES, BUCKET_JOIN)} == set(get_args(wire.PeerReply))
     assert {type(m) for m in BRICK_REQUESTS} == set(get_args(brick.BrickRequest))
     assert {type(m) for m in BRICK_REPLIES} == set(get_args(brick.BrickReply))
 

@@ -5,10 +5,19 @@ import errno
 import pytest
 from msgspec.structs import replace
 
+from dwd.model.buckets import ONE_OBJECT
 from dwd.model.ids import NO_BRICK, BrickId, LogIndex, NodeId, SegmentId
 from dwd.model.segment import Segment
 from dwd.model.topology import BrickAdminState
-from dwd.statemachine.schema.commands import MigrateShards, PutBrick, RecordScrub, SetAttributes
+from dwd.statemachine.schema.commands import (
+    MigrateShards,
+    PutBrick,
+    RaiseVersion,
+    RecordScrub,
+    ReencodeSegment,
+    SetAttributes,
+)
+from dwd.statemachine.schema.region_commands import CreateRegionGroup
 from tests.unit.statemachine.volume import MIRROR, Volume
 
 ONE, TWO, THREE = BrickId(1), BrickId(2), BrickId(3)
@@ -85,6 +94,24 @@ def test_rehouse(volume: Volume) -> None:
         found = volume.state.find_segment(segment.id)
         assert found is not None
         assert (found.bricks, found.live, found.digest) == (new, segment.live, segment.digest)
+
+
+def test_reencoding_keeps_the_intended_protection(volume: Volume) -> None:
+    segment, bucket = mirrored(volume), (BrickId(1001),)
+    there = ReencodeSegment(segment.id, (ONE, TWO), ONE_OBJECT, bucket)
+    assert volume.refused(there) == errno.EOPNOTSUPP
+    for version in (2, 3):
+        volume.do(RaiseVersion(version))
+    volume.do(put(1001))
+    assert volume.refused(put(1002)) == errno.EEXIST
+    assert volume.refused(CreateRegionGroup(b"g" * 16, "east")) == errno.EOPNOTSUPP
+    assert volume.refused(ReencodeSegment(segment.id, (ONE, TWO), MIRROR, (ONE, *bucket))) == errno.EINVAL
+    volume.do(there)
+    assert volume.refused(there) == errno.ESTALE
+    moved = volume.state.find_segment(segment.id)
+    assert (moved.protection, moved.wanted, moved.is_fallback) == (ONE_OBJECT, MIRROR, False)
+    volume.do(ReencodeSegment(segment.id, bucket, MIRROR, (ONE, TWO)))
+    assert replace(volume.state.find_segment(segment.id), changed=segment.changed) == segment
 
 
 def test_rehouse_that_comes_too_late(volume: Volume) -> None:
