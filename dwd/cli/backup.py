@@ -106,7 +106,7 @@ def _restore(invocation: Invocation) -> Report:
     if any(map(is_url, request.brick)):
         raise BadConfig("a backup is restored to directories; afterward, `dwd brick add s3://...` moves it to a bucket")
     options = ServeOptions(
-        invocation.data, request.bricks, tuple(map(user_path, request.brick)), request.protection or None
+        invocation.data, request.bricks, tuple(map(user_path, request.brick)), protection=request.protection or None
     )
     signers = accepted_signers(request.key, None)
     return restore(_path(request.target), options, backup=request.backup, signers=signers, show=invocation.show)

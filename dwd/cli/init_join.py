@@ -22,7 +22,7 @@ from dwd.daemon.create_volume import plan_for
 from dwd.host.data_dir import DataDirectory, read_identity
 from dwd.host.wall_clock import SystemClock
 from dwd.metastore.discovery import find_volume
-from dwd.model.buckets import split_bricks
+from dwd.model.buckets import BUCKET_MODE, split_bricks
 from dwd.model.cluster import Address, Labels, check_node_name, parse_address
 from dwd.model.cluster_version import NEWEST
 from dwd.model.errors import BadConfig, DwError, NothingToDo, VolumeMismatch
@@ -69,7 +69,7 @@ def init(options: ServeOptions, request: InitRequest) -> InitReport:
         name=settings.name,
         address=settings.address,
         bricks=_shown_bricks(data, identity),
-        protection=identity.protection.name,
+        protection=BUCKET_MODE if identity.bucket else identity.protection.name,
     )
 
 

@@ -492,6 +492,18 @@ def _own_brick(places: BrickLocations, bricks: Bricks, number: BrickId) -> Brick
     return bricks.find(number) if any(place.id == number for place in places.identity.bricks) else None
 
 
+def _registry(places: BrickLocations, serving: _FileServices) -> BrickRegistry:
+    volume = places.identity.volume
+    return BrickRegistry(
+        serving.metadata,
+        serving.segments,
+        places,
+        lambda id_: open_brick(places.path(id_), volume, id_),
+        serving.buckets,
+        NewPrefixes(volume),
+    )
+
+
 def _answering(
     ground: NodeResources,
     serving: _FileServices,
@@ -503,14 +515,7 @@ def _answering(
     folder, identity, places = ground.folder, ground.identity, ground.places
     metadata, segments, pacer, healer, mover = serving.metadata, serving.segments, work.pacer, work.healer, work.mover
     snapshot = partial(open_snapshot, folder.store)
-    register = BrickRegistry(
-        metadata,
-        segments,
-        places,
-        lambda id_: open_brick(places.path(id_), identity.volume, id_),
-        serving.buckets,
-        NewPrefixes(identity.volume),
-    )
+    register = _registry(places, serving)
     rate = partial(eta.rate, pacer, healer)
     protecting = ProtectionOperations(register, work.converter, snapshots, identity.protection, rate)
     administration = StatusService(

@@ -41,6 +41,8 @@ _CHUNK: Final = 64  # segments examined between yields
 _AT_ONCE: Final = 4  # segments in memory at a time
 _RECHECK_S: Final = 1.0  # first pause between passes, which catch writes that were in flight; it then doubles
 _RETRY_S: Final = 10.0  # longest pause while segments remain
+_GRACE_S: Final = 5.0  # old shards outlive their record, which another node may still be reading from
+_RETIRING_MAX: Final = 1024  # segments whose old shards await removal
 _PERIOD_S: Final = 600.0
 _REST_FACTOR: Final = 10  # a pause is at least this multiple of the time that a scan takes
 
@@ -92,6 +94,7 @@ class BucketMigrator:
         self._compactor = compactor
         self._pacer = pacer
         self._backlog: Backlog | None = None
+        self._retiring = trio.Semaphore(_RETIRING_MAX)
         self._failure = ""  # the last one in this pass
         self.bytes_moved = 0  # since startup
         self.problem = ""  # why segments remain; cleared by a pass without failures
@@ -118,7 +121,9 @@ class BucketMigrator:
                 scan_s, moved = trio.current_time() - began, self.bytes_moved
                 self._failure = ""
                 if backlog is not None and backlog.segments:
-                    await self._pass(backlog)
+                    self._retiring = trio.Semaphore(_RETIRING_MAX)
+                    async with trio.open_nursery() as removals:  # they end before a pass in the other direction
+                        await self._pass(backlog, removals)
                 self.problem = self._failure
                 limit = _PERIOD_S if self.backlog is None else _RETRY_S
                 pause = _RECHECK_S if self.bytes_moved > moved else min(2 * pause, limit)
@@ -145,7 +150,7 @@ class BucketMigrator:
             await leisure.rest()
         return backlog
 
-    async def _pass(self, backlog: Backlog) -> None:
+    async def _pass(self, backlog: Backlog, removals: trio.Nursery) -> None:
         direction, leisure = backlog.direction, TimeSlicer()
 
         async def move(segment: Segment) -> None:
@@ -156,7 +161,7 @@ class BucketMigrator:
                 self._failure = f"brick {direction.bucket} is offline: {why}"
                 return
             try:
-                is_moved = await self._move(segment.id, direction)
+                is_moved = await self._move(segment.id, direction, removals)
             except (SegmentLost, NoSpace, BrickFault) as failure:
                 self.problem = self._failure = str(failure)
                 return
@@ -168,7 +173,7 @@ class BucketMigrator:
             await for_each(chunk, _AT_ONCE, move)
             await leisure.rest()
 
-    async def _move(self, number: SegmentId, direction: Direction) -> bool:
+    async def _move(self, number: SegmentId, direction: Direction, removals: trio.Nursery) -> bool:
         """Move a segment. Return False if it is locked or has changed. Raises SegmentLost, NoSpace, BrickFault."""
         segment = self._metadata.state.find_segment(number)
         if segment is None or not direction.moves(segment):
@@ -186,7 +191,20 @@ class BucketMigrator:
             chosen = ShardPlacer(self._bricks.writable()).place(number, mode)
             new = replace(segment, protection=mode, bricks=tuple(chosen), wanted=None)
         with self._claims.claim(number) as ours:
-            return ours and await self._reencode(segment, new)
+            if not (ours and await self._reencode(segment, new)):
+                return False
+            if sum(node.is_present for node in self._metadata.state.nodes()) <= 1:
+                await self._remove(segment)
+                return True
+        await self._retiring.acquire()
+        removals.start_soon(self._remove_later, segment)
+        return True
+
+    async def _remove_later(self, old: Segment) -> None:
+        with self._claims.claim(old.id):  # only to keep the sweep away; no other task writes to the old location
+            await trio.sleep(_GRACE_S)
+            await self._remove(old)
+        self._retiring.release()
 
     async def _reencode(self, old: Segment, new: Segment) -> bool:
         now = self._metadata.state.find_segment(old.id)
@@ -202,7 +220,6 @@ class BucketMigrator:
                 await self._remove(new)
             return False
         await self._metadata.barrier()
-        await self._remove(old)
         return True
 
     async def _remove(self, segment: Segment) -> None:

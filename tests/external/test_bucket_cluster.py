@@ -4,6 +4,7 @@ import pytest
 
 from tests.cluster.conftest import clusters  # noqa: F401  fixture
 from tests.external.test_migration import assert_clean, load, modes, on_disks, shards, verify, write
+from tests.harness.external import keys_below
 from tests.mount.volume import dwd, environment, wait_until
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow]
@@ -60,6 +61,7 @@ def test_migration_continues_under_a_new_leader(url, clusters):  # noqa: F811
         leader.serve()
         wait_until(lambda: {row["state"] for row in other.ask("brick ls")["bricks"]} == {"online"}, "all bricks work")
         other.ask("brick drain", "1001", "--wait")
+    wait_until(lambda: not keys_below(url, "shards/"), "the old objects are deleted")
     other.ask("brick remove", "1001")
     assert modes(other, "/big") == {"4+2"}
     verify(leader.mount(), digests)

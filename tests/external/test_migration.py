@@ -1,13 +1,16 @@
 """Online migration from disks to a bucket and back, and what a bucket volume reports and refuses."""
 
 import hashlib
+import json
 import os
 import threading
 import time
-from contextlib import contextmanager
+from contextlib import closing, contextmanager, suppress
 
 import pytest
 
+from dwd.model.buckets import parse_s3_url
+from dwd.net.s3 import S3Bucket
 from tests.harness.external import keys_below, new_prefix
 from tests.harness.ports import free_port
 from tests.mount.volume import durably, dwd, run, wait_until
@@ -154,6 +157,7 @@ def test_refusals_fallback_and_cancel(url, volumes):
     root = volume.mount("--brick", url)
     write(root, "f", 5 << 20, digests)
     assert_clean(volume)
+    assert os.statvfs(root).f_blocks * os.statvfs(root).f_frsize == 1 << 50
     assert "provided by the bucket" in dwd("status", "--data", volume.data).stdout
     assert volume.ask("what-if lose", "1001", check=False)["exposed"][0]["fate"] == "unreadable"
     for words, text in {
@@ -201,6 +205,34 @@ def test_an_unreadable_segment_is_reported_and_blocks_nothing(url, volumes):
     verify(root, digests)
 
 
+def test_no_disk_is_used_during_an_outage(url, volumes):
+    volume, digests = volumes(), {}
+    volume.announce("1001|bucket")
+    root = volume.mount()
+    write(root, "f", 1 << 20, digests)
+    volume.ask("brick add", url)
+    wait_until(lambda: not on_disks(volume), "the disks are empty")
+
+    def write_if_possible():
+        with suppress(OSError):
+            durably(root / "during", os.urandom(1 << 20))
+
+    name, prefix = parse_s3_url(url)
+    with closing(S3Bucket(name)) as bucket:
+        superblock = bucket.get(prefix + "superblock", 1 << 20)
+        bucket.delete([prefix + "superblock"])
+        wait_until(lambda: volume.ask("brick ls")["bricks"][-1]["state"] != "online", "the bucket is offline")
+        writer = threading.Thread(target=write_if_possible)
+        writer.start()
+        writer.join(2)
+        assert not list(volume.data.glob("bricks/*/shards/*/*"))
+        bucket.put(prefix + "superblock", superblock)
+    writer.join()
+    wait_until(lambda: volume.ask("brick ls")["bricks"][-1]["state"] == "online", "the bucket is back")
+    assert volume.ask("brick ls")["bricks"][-1]["standing"] == "active"
+    verify(root, digests)
+
+
 def test_an_unusable_prefix_and_regions_are_refused(url, volumes):
     volume, other = volumes(), volumes()
     volume.mount()
@@ -218,6 +250,9 @@ def test_drills_and_upgrade_checks_run(url, volumes):
     write(volume.mount("--brick", url), "f", 1 << 20, {})
     drill = dwd("drill", "run", "brick", "--data", volume.data, "--json", check=False)
     assert "whose redundancy this drill does not test" in drill.stdout, drill
-    preflight = dwd("upgrade", "preflight", "--data", volume.data, check=False)
-    print(drill, preflight)
-    assert "Traceback" not in preflight.stderr
+    report = json.loads(drill.stdout)
+    assert (report["problems"], report["writes_lost"]) == ([], 0), report
+    assert volume.ask("upgrade preflight")["state"] == "ready"
+    assert (
+        json.loads(dwd("drill", "run", "site", "--data", volume.data, "--json", check=False).stdout)["problems"] == []
+    )

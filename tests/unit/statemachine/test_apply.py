@@ -90,10 +90,11 @@ def protection_operations(volume, draw, name):
     ]
 
 
-def version_3_operations(volume, draw, parent, name, number):
+def version_3_operations(volume, draw, parent, name, number, *, segment):
     project = draw.choice([0, *volume.state.quotas.by_id])
     replacement = ReplaceEntry(parent, name, draw.choice([0, number]))
-    return [replacement, PutQuota(parent, 50, draw.choice([None, 3])), ScanQuota(project), DropQuota(project)]
+    move = ReencodeSegment(segment.id, segment.bricks, Protection(1, 0), (BrickId(1001),))
+    return [replacement, move, PutQuota(parent, 50, draw.choice([None, 3])), ScanQuota(project), DropQuota(project)]
 
 
 def random_operation(volume: Volume, draw: random.Random, newest: int = 3) -> Operation:
@@ -163,8 +164,7 @@ def random_operation(volume: Volume, draw: random.Random, newest: int = 3) -> Op
         *region_operations(volume, draw),
     ]
     if newest > 2:
-        choices += version_3_operations(volume, draw, parent, name, number)
-        choices.append(ReencodeSegment(segment.id, segment.bricks, Protection(1, 0), (BrickId(1001),)))
+        choices += version_3_operations(volume, draw, parent, name, number, segment=segment)
         assert {type(c) for c in choices} == set(get_args(Operation))
     return draw.choice(choices)
 
