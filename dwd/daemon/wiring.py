@@ -17,6 +17,7 @@ from dwd.bricks.ejector import Ejector
 from dwd.bricks.io.directory import BrickDirectory, open_brick
 from dwd.bricks.io.free_space import room_of
 from dwd.bricks.io.locations import BrickLocations
+from dwd.bricks.io.new_prefix import NewPrefixes
 from dwd.bricks.roster import BrickRoster
 from dwd.cluster.ca_rotation import CaRotator
 from dwd.cluster.cluster import Cluster
@@ -68,6 +69,7 @@ from dwd.maintenance import eta
 from dwd.maintenance.brick_operations import BrickOperations
 from dwd.maintenance.brick_registry import BrickRegistry
 from dwd.maintenance.brick_replacement import BrickReplacer
+from dwd.maintenance.bucket_migration import BucketMigrator
 from dwd.maintenance.compaction import Compactor
 from dwd.maintenance.conversion import Converter
 from dwd.maintenance.convert_mixed import MixedSegmentConverter
@@ -97,6 +99,7 @@ from dwd.monitoring.health import Health
 from dwd.monitoring.health_scan import every_symptom
 from dwd.monitoring.history import History
 from dwd.monitoring.locks import lock_symptoms
+from dwd.monitoring.migration import MigrationMonitor
 from dwd.monitoring.overview import Overview
 from dwd.monitoring.rejections import Rejections
 from dwd.monitoring.sources import MonitoringSource, MonitoringSources
@@ -256,6 +259,7 @@ class _MaintenanceServices:
     healer: Healer
     damage: DamageReports
     mover: Rebalancer
+    migrator: BucketMigrator
     scrubber: Scrubber
     garbage: GarbageCollector
     converter: Converter
@@ -266,7 +270,7 @@ class _MaintenanceServices:
     def of_the_leader(self) -> Sequence[Callable[[], Awaitable[None]]]:
         """Tasks that run only on the leader."""
         services = (self.garbage, self.repacker, self.healer, self.mover, self.scrubber, self.converter, self.ejector)
-        return [service.run for service in services]
+        return [service.run for service in (*services, self.migrator)]
 
 
 def _background(ground: NodeResources, serving: _FileServices) -> _MaintenanceServices:
@@ -285,12 +289,14 @@ def _background(ground: NodeResources, serving: _FileServices) -> _MaintenanceSe
     scrubber = Scrubber(metadata, segments, refitter, pacer, SystemClock(), period_s=period_s)
     mirroring = MirrorMaintainer(ground.consensus, metadata.state, ground.opened.mirrors)
     scrubber.at_the_end.append(mirroring.scrub)
+    migrator = BucketMigrator(metadata, segments, claims, repacker, pacer)
     return _MaintenanceServices(
         pacer=pacer,
         repacker=repacker,
         healer=healer,
         damage=damage,
-        mover=Rebalancer(metadata, segments, rehousing),
+        mover=Rebalancer(metadata, segments, rehousing, migrator=migrator),
+        migrator=migrator,
         scrubber=scrubber,
         garbage=GarbageCollector(metadata, segments, serving.space, claims, ground.part),
         converter=Converter(metadata, segments, repacker, pacer, partial(open_snapshot, ground.folder.store)),
@@ -321,6 +327,8 @@ def connect(ground: NodeResources, state: State) -> Node:
     conflicts = ConflictMonitor(abroad.conflicts)
     features = _features(ground, serving, work, snapshots, files, answering)
     features.append(Feature(monitoring=MonitoringSource(conflicts.symptoms), tasks=(conflicts.run,)))
+    migration = MigrationMonitor(work.migrator)
+    features.append(Feature(monitoring=MonitoringSource(migration.symptoms, migration.readings, migration.rows)))
     sources.sources.extend(feature.monitoring for feature in features)
     beginning = _join_up(ground, serving, work, answering, abroad)
     serving.mounts.problems = answering.administration.problems
@@ -398,7 +406,13 @@ def _cluster(
 ) -> ClusterServices:
     consensus, peering, metadata = ground.consensus, ground.peering, serving.metadata
     cluster = Cluster(
-        ground.identity, metadata, SystemClock(), peering, ground.options.choices, lambda: ground.identity.version
+        ground.identity,
+        metadata,
+        SystemClock(),
+        peering,
+        ground.options.choices,
+        lambda: ground.identity.version,
+        serving.buckets,
     )
     nodes = NodeOperations(
         consensus, peering, metadata, ground.bricks, snapshots, work.healer.bad_shards, membership, work.mover.wake
@@ -481,6 +495,18 @@ def _own_brick(places: BrickLocations, bricks: Bricks, number: BrickId) -> Brick
     return bricks.find(number) if any(place.id == number for place in places.identity.bricks) else None
 
 
+def _registry(places: BrickLocations, serving: _FileServices) -> BrickRegistry:
+    volume = places.identity.volume
+    return BrickRegistry(
+        serving.metadata,
+        serving.segments,
+        places,
+        lambda id_: open_brick(places.path(id_), volume, id_),
+        serving.buckets,
+        NewPrefixes(volume),
+    )
+
+
 def _answering(
     ground: NodeResources,
     serving: _FileServices,
@@ -492,9 +518,7 @@ def _answering(
     folder, identity, places = ground.folder, ground.identity, ground.places
     metadata, segments, pacer, healer, mover = serving.metadata, serving.segments, work.pacer, work.healer, work.mover
     snapshot = partial(open_snapshot, folder.store)
-    register = BrickRegistry(
-        metadata, segments, places, lambda id_: open_brick(places.path(id_), identity.volume, id_), serving.buckets
-    )
+    register = _registry(places, serving)
     rate = partial(eta.rate, pacer, healer)
     protecting = ProtectionOperations(register, work.converter, snapshots, identity.protection, rate)
     administration = StatusService(
@@ -512,6 +536,7 @@ def _answering(
         register,
         protecting,
         healer,
+        MigrationMonitor(work.migrator).progress,
     )
     history = History()
     symptoms = partial(every_symptom, administration, history, work.scrubber, led.authority, led.regions.lag)
