@@ -292,6 +292,8 @@ SETTINGS: Final[Mapping[str, Mapping[str, tuple[str, str, str]]]] = {
             spread. One of {_code(Level)}. A cluster uses at least `node`, unless this is `brick`."""),
         "checkpoint_interval_s": ("integer", "600", """The interval in seconds between
             [metadata checkpoints](../runbooks/metadata-recovery.md) on the bricks, up to 30 days. 0 disables them."""),
+        "cache_mib": ("integer", "1024", """The size in MiB of the [disk cache](../guides/buckets.md#cache) for data
+            that is read from a bucket. 0 disables it."""),
         "scrub_days": ("integer", "from `tier`", f"""The period in which the scrub reads all data once, 1 to
             {SCRUB_DAYS_MAX:,} days."""),
         "metadata_mirrors": ("integer", "m+1, on separate devices", f"""The number of bricks that

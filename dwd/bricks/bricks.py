@@ -16,6 +16,7 @@ import trio
 from dwd.bricks.conditions import BrickCondition, Condition
 from dwd.bricks.in_service import InServiceBricks
 from dwd.bricks.locality import NodeLocality
+from dwd.model.buckets import BUCKET_PROBE_S, is_bucket
 from dwd.model.cluster import FIRST_NODE
 from dwd.model.errors import BrickFault, DwError, NoSpace, Refusal, ShardMissing, is_exhaustion
 from dwd.model.ids import BrickId, NodeId
@@ -34,6 +35,7 @@ _T = TypeVar("_T")
 _PERIOD_S: Final = 1.0
 _PERIOD_S_MIN: Final = 0.05  # minimum time between probe rounds, however many errors occur
 _ANSWER_S_MAX: Final = 5.0  # probe timeout; a slower brick is treated as offline
+_BUCKET_ANSWER_S_MAX: Final = 15.0  # longer than the timeout of its client, whose error names the cause
 _PROBES_MAX: Final = 8  # probe threads; a hung probe holds its thread until the disk responds
 _MEASURE_S_MAX: Final = 0.5  # after this timeout a brick keeps its previous measurement
 _UNBOUNDED: Final = trio.CapacityLimiter(float("inf"))  # measuring threads, at most one per brick
@@ -110,6 +112,7 @@ class Bricks:
         self._appearances = 0
         self._looks = ProbeIntervals()
         self._standpoint: NodeLocality | None = None
+        self.bucket: BrickId | None = None  # the bucket brick, online or not
         self.changed = trio.Event()  # replaced whenever the set, a record or a condition changes
 
     def spread_over(self, level: Level) -> None:
@@ -340,7 +343,7 @@ class Bricks:
                 doubted, self._doubt = self._doubt.is_set(), trio.Event()
                 self._looks.begin_round(trio.current_time())
                 for place in list(self._places.values()):
-                    if place.look is None and (doubted or self._is_due(place)):
+                    if place.look is None and self._is_due(place, doubted=doubted):
                         nursery.start_soon(self._look, place)
                 self._judge()
                 if doubted:
@@ -348,9 +351,11 @@ class Bricks:
                 with until_next_beat(_PERIOD_S):
                     await self._doubt.wait()
 
-    def _is_due(self, place: _BrickEntry) -> bool:
+    def _is_due(self, place: _BrickEntry, *, doubted: bool) -> bool:
         unseen_s, is_sound = trio.current_time() - place.looked, place.state.condition is Condition.ONLINE
-        return not is_sound or self._looks.is_due(unseen_s, is_near=place.record.node == self._here)
+        if is_bucket(place.record.id):
+            return unseen_s >= (BUCKET_PROBE_S if is_sound and not doubted else _SLACK_S)
+        return doubted or not is_sound or self._looks.is_due(unseen_s, is_near=place.record.node == self._here)
 
     async def inspect(self, number: BrickId) -> bool:
         """Probe a brick now and return whether it is online."""
@@ -380,7 +385,8 @@ class Bricks:
 
     async def _look_bounded(self, place: _BrickEntry) -> None:
         brick = place.brick
-        async with allowing(_ANSWER_S_MAX) as allowance:
+        timeout_s = _BUCKET_ANSWER_S_MAX if is_bucket(place.record.id) else _ANSWER_S_MAX
+        async with allowing(timeout_s) as allowance:
             try:
                 if brick is not None:
                     began = trio.current_time()
@@ -394,7 +400,7 @@ class Bricks:
             except Refusal as refusal:
                 self._vanish(place, Condition.FOREIGN, str(refusal))
         if allowance.scope.cancelled_caught:
-            self._vanish(place, Condition.FAULTED, f"it has not responded for {_ANSWER_S_MAX:.0f} s")
+            self._vanish(place, Condition.FAULTED, f"it has not responded for {timeout_s:.0f} s")
 
     async def _in_thread(self, place: _BrickEntry, function: Callable[[], _T]) -> _T:
         def perform() -> _T:
@@ -417,7 +423,9 @@ class Bricks:
             place.room = _room_of(brick)
 
     def _judge(self) -> None:
-        here = {number: place for number, place in self._places.items() if place.brick is not None}
+        """Assess the online disks. A bucket is never suspected: it has no peers, and nothing could take its data."""
+        disks = ((number, place) for number, place in self._places.items() if not is_bucket(number))
+        here = {number: place for number, place in disks if place.brick is not None}
         peers, now = peer_medians({number: place.health.latency for number, place in here.items()}), trio.current_time()
         for number, place in here.items():
             before, place.verdict = place.verdict, place.health.judge(now, peers[number])
@@ -465,6 +473,7 @@ class Bricks:
             self._online.pop(number, None)
 
     def _announce(self) -> None:
+        self.bucket = max(filter(is_bucket, self._places), default=None)
         self.in_service = InServiceBricks(self._wanted_level, self.records().values())
         taking = (place.record.domain for place in self._places.values() if _takes_new(place))
         self.level = level_to_spread_over(self._wanted_level, taking)

@@ -20,6 +20,7 @@ from dwd.codec.buffer_pool import Buffer
 from dwd.consensus.leader_term import still_holds
 from dwd.ec.layout import ShardRange
 from dwd.ec.segment_image import ShardImage
+from dwd.model.buckets import BUCKET_CALL_S_MAX, is_bucket
 from dwd.model.errors import BrickFault, CorruptShard, DwError, FormatTooNew, ShardMissing, is_exhaustion
 from dwd.model.ids import BrickId, SegmentId, ShardIndex
 from dwd.model.trace import SpanScope
@@ -177,7 +178,11 @@ class BrickCalls:
     def __init__(self, bricks: Bricks) -> None:
         self._bricks = bricks
         self._calls = trio.CapacityLimiter(_CALLS_MAX)
+        self._bucket_calls = trio.CapacityLimiter(_CALLS_MAX)  # separate, so that an outage does not block the disks
         self.left_behind: Counter[BrickId] = Counter()  # unreferenced shards that may remain, per brick
+
+    def _limiter(self, brick: Brick) -> trio.CapacityLimiter:
+        return self._bucket_calls if is_bucket(brick.id) else self._calls
 
     async def call(self, brick: Brick, function: Callable[[], _T], *, timed: bool = False) -> _T:
         """Run a brick operation in a worker thread. Cancellation abandons the thread.
@@ -187,7 +192,7 @@ class BrickCalls:
         Raises:
             BrickFault: the call timed out.
         """
-        async with self._calls:
+        async with self._limiter(brick):
             began = trio.current_time()
             failure: DwError | None = None
             try:
@@ -274,7 +279,7 @@ class BrickCalls:
     async def write(self, write: ShardWrite, image: ShardImage) -> None:
         """Write a shard. The outcome is recorded in `write`, even if a deadline cancels this call."""
         when_late = self.when_late(write)
-        async with self._calls:
+        async with self._limiter(write.brick):
             try:
                 await trio.to_thread.run_sync(
                     write.perform, image, when_late, limiter=_UNBOUNDED, abandon_on_cancel=True
@@ -306,8 +311,9 @@ class BrickCalls:
 
 
 async def _answer_of(brick: Brick, function: Callable[[], _T]) -> _T:
-    failure: DwError = BrickFault(f"brick {brick.id} has not responded for {_ANSWER_S_MAX:.0f} s")
-    async with allowing(_ANSWER_S_MAX):
+    timeout_s = BUCKET_CALL_S_MAX if is_bucket(brick.id) else _ANSWER_S_MAX
+    failure: DwError = BrickFault(f"brick {brick.id} has not responded for {timeout_s:.0f} s")
+    async with allowing(timeout_s):
         try:
             return await trio.to_thread.run_sync(function, limiter=_UNBOUNDED, abandon_on_cancel=True)
         except DwError as raised:  # raising here would wrap it in an exception group

@@ -16,7 +16,7 @@ from dwd.codec.undecodable import UNDECODABLE
 from dwd.codec.user_text import abridged, decode_toml
 from dwd.host.durable_files import replace_file
 from dwd.host.user_files import expand_home, read_user_text, user_path
-from dwd.model.buckets import split_bricks
+from dwd.model.buckets import BUCKET_SCRUB_DAYS, split_bricks
 from dwd.model.cluster import EVERYWHERE, Area, parse_address, parse_area
 from dwd.model.errors import BadConfig, Refusal
 from dwd.model.escaping import shown_name
@@ -41,6 +41,7 @@ NOWHERE: Final = "off"
 LogFormatName: TypeAlias = Literal["console", "json"]
 _CHECKPOINT_S: Final = 600
 _CHECKPOINT_S_MAX: Final = 30 * 86_400
+_CACHE_MIB: Final = 1024
 _MEASURE_S: Final = 5.0
 METRICS_INTERVAL_S: Final = (0.5, 3600.0)
 _TRACE_SLOW_MS: Final = 1000.0
@@ -49,6 +50,7 @@ _LAG_S_MAX: Final = 7 * 24 * HOUR_S
 _QUANTITIES: Final[dict[str, tuple[Callable[[str, Unit], float], Unit]]] = {
     "scrub_days": (parse_whole_number, Unit.DAYS),
     "snapshot_mib": (parse_whole_number, Unit.MEBIBYTES),
+    "cache_mib": (parse_whole_number, Unit.MEBIBYTES),
     "snapshot_hours": (parse_whole_number, Unit.HOURS),
     "checkpoint_interval_s": (parse_whole_number, Unit.SECONDS),
     "metrics_interval_s": (parse_number, Unit.SECONDS),
@@ -75,6 +77,7 @@ class ServeOptions:
     snapshot_entries: int | None = None  # in a cluster: snapshot thresholds, which keep the log short
     snapshot_mib: int | None = None
     snapshot_hours: int | None = None
+    cache_mib: int | None = None  # size of the disk cache for a bucket; 0 disables it
     lead_in: Area = EVERYWHERE  # in a cluster: preferred location of the leader
     existing: bool = False  # never create a volume; fail unless one exists or can be restored
     strict: bool = True  # bricks or protection were given for this start, so an existing volume must match
@@ -107,6 +110,7 @@ class ServeOptions:
             "snapshot_mib": None if self.snapshot_mib is None else str(self.snapshot_mib),
             "snapshot_hours": None if self.snapshot_hours is None else str(self.snapshot_hours),
             "checkpoint_interval_s": None if self.checkpoint_interval_s is None else str(self.checkpoint_interval_s),
+            "cache_mib": None if self.cache_mib is None else str(self.cache_mib),
             "lead_in": "/".join(self.lead_in.labels) or None,
             "admin_group": self.admin_group,
             "metrics_listen": self.metrics_listen,
@@ -141,6 +145,16 @@ class ServeOptions:
     def checkpoint_s(self) -> int:
         """The interval in seconds between metadata checkpoints, or 0 if they are disabled."""
         return _CHECKPOINT_S if self.checkpoint_interval_s is None else self.checkpoint_interval_s
+
+    @property
+    def cache_bytes(self) -> int:
+        """The size limit of the disk cache for a bucket."""
+        return (_CACHE_MIB if self.cache_mib is None else self.cache_mib) << 20
+
+    @property
+    def bucket_scrub_days(self) -> int:
+        """The scrub period of a volume that has a bucket."""
+        return BUCKET_SCRUB_DAYS if self.scrub_days is None and self.tier is None else self.policy.scrub_days
 
     @property
     def measure_s(self) -> float:
@@ -213,6 +227,7 @@ class ConfigFile(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
     snapshot_mib: int | None = None
     snapshot_hours: int | None = None
     checkpoint_interval_s: Annotated[int, msgspec.Meta(ge=0, le=_CHECKPOINT_S_MAX)] | None = None
+    cache_mib: Annotated[int, msgspec.Meta(ge=0, le=SNAPSHOT_SETTING_MAX)] | None = None
     lead_in: str | None = None
     admin_group: str | None = None
     metrics_listen: str | None = None
@@ -326,6 +341,7 @@ def with_config(given: ServeOptions) -> ServeOptions:
         snapshot_mib=file.snapshot_mib,
         snapshot_hours=file.snapshot_hours,
         checkpoint_interval_s=file.checkpoint_interval_s,
+        cache_mib=file.cache_mib,
         lead_in=_read(path, parse_area, file.lead_in) or EVERYWHERE,
         admin_group=given.admin_group or file.admin_group,
         metrics_listen=given.metrics_listen or file.metrics_listen,

@@ -14,6 +14,8 @@ import trio
 from dwd.bricks.bricks import Bricks
 from dwd.bricks.buckets import Buckets
 from dwd.bricks.ejector import Ejector
+from dwd.bricks.io.bucket import BucketOpener
+from dwd.bricks.io.bucket_traffic import BucketTraffic
 from dwd.bricks.io.directory import BrickDirectory, open_brick
 from dwd.bricks.io.free_space import room_of
 from dwd.bricks.io.locations import BrickLocations
@@ -217,6 +219,7 @@ class _FileServices:
     mounts: Mounts
     tracing: Tracing
     buckets: Buckets
+    traffic: BucketTraffic
 
     def mount_services(self, consensus: Consensus, abroad: GeoServices) -> MountServices:
         """Return the services used by a mount connection."""
@@ -240,9 +243,10 @@ def _serving(ground: NodeResources, state: State) -> _FileServices:
     mounts = Mounts(identity.volume, metadata, orphans, space, measures, ground.part)
     mounts.tracing = tracing.wanted
     away = OfflineSessions(identity.node, metadata, consensus.standing.silence_s)
-    buckets = Buckets(metadata, bucket_wiring.opener(ground.options, identity.volume))
+    traffic = BucketTraffic()
+    buckets = Buckets(metadata, BucketOpener(identity.volume, traffic))
     reaper = Reaper(metadata, away.holding)
-    return _FileServices(metadata, segments, space, away, reaper, orphans, mounts, tracing, buckets)
+    return _FileServices(metadata, segments, space, away, reaper, orphans, mounts, tracing, buckets, traffic)
 
 
 @attrs.frozen
@@ -281,6 +285,7 @@ def _background(ground: NodeResources, serving: _FileServices) -> _MaintenanceSe
     refitter = MixedSegmentConverter(metadata, segments, repacker, pacer)
     period_s = ground.options.policy.scrub_days * DAY_S
     scrubber = Scrubber(metadata, segments, refitter, pacer, SystemClock(), period_s=period_s)
+    scrubber.bucket_period_s = ground.options.bucket_scrub_days * DAY_S
     mirroring = MirrorMaintainer(ground.consensus, metadata.state, ground.opened.mirrors)
     scrubber.at_the_end.append(mirroring.scrub)
     return _MaintenanceServices(
@@ -381,6 +386,7 @@ def _features(
     wirings = (snapshot_wiring, backup_wiring, recovery_wiring, drill_wiring, upgrade_wiring, user_wiring, quota_wiring)
     return [
         *(wiring.connect(context) for wiring in wirings),
+        bucket_wiring.connect(context, serving.traffic),
         Feature(commands=served_schedules(scheduler), monitoring=reports, tasks=(scheduler.run,)),
     ]
 

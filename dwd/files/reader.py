@@ -1,19 +1,24 @@
 """File reads: extents come from the namespace and data from segments. Only holes read as zeros."""
 
 from collections.abc import Callable
+from itertools import islice
 
 import trio
 
 from dwd.codec.buffer_pool import Buffer, joined
+from dwd.files.streams import Streams
 from dwd.model.errors import DataMissing, SegmentLost
 from dwd.model.ids import InodeNumber
 from dwd.model.segment import Extent, Segment
+from dwd.model.units import MIB
+from dwd.segments.bucket_reads import is_one_object
 from dwd.segments.segments import Segments
 from dwd.statemachine.geo.missing_data import is_being_copied
 from dwd.statemachine.namespace.queries import extents_within
 from dwd.statemachine.schema.state import State
 
 _ATTEMPTS_MAX = 3  # compaction may remove a segment between the lookup and the read
+_PREFETCHED_MAX = 16  # extents per read
 
 
 class FileReader:
@@ -24,6 +29,7 @@ class FileReader:
         self._state = state
         self._segments = segments
         self._pause_s = pause_s
+        self._streams = Streams()
 
     def with_state(self, state: State) -> "FileReader":
         """Return a reader of another view of the same volume, such as a snapshot."""
@@ -32,6 +38,7 @@ class FileReader:
     def read_nowait(self, number: InodeNumber, offset: int, length: int) -> Buffer | None:
         """Return the data if all of it is in memory, otherwise None. Raises NamespaceRefusal, DataMissing."""
         length = self._length(number, offset, length)
+        self._read_ahead(number, offset, length)
         pieces: list[Buffer] = []
         position = offset
         for start, extent in self._extents(number, offset, length):
@@ -71,6 +78,7 @@ class FileReader:
 
     async def _read(self, number: InodeNumber, offset: int, length: int) -> list[Buffer]:
         length = self._length(number, offset, length)
+        self._read_ahead(number, offset, length)
         pieces: list[Buffer] = []
         position = offset
         for start, extent in self._extents(number, offset, length):
@@ -82,6 +90,23 @@ class FileReader:
             position = start + extent.length
         pieces.append(bytes(offset + length - position))
         return pieces
+
+    def _read_ahead(self, number: InodeNumber, offset: int, length: int) -> None:
+        """Start fetching from the bucket what a sequential reader needs next."""
+        if self._segments.brick_set.bucket is None:
+            return
+        stream = self._streams.note(number, offset, length)
+        if not (ahead := stream.ahead()):
+            return
+        for start, extent in islice(extents_within(self._state, number, ahead.start, ahead.stop), _PREFETCHED_MAX):
+            segment = None if extent.inline or extent.missing else self._state.find_segment(extent.segment)
+            if segment is not None and is_one_object(segment):
+                # A long extent, or one that the window cuts off, probably continues to the end of its segment.
+                continues = extent.length >= MIB or start + extent.length == ahead.stop
+                wanted = segment.length - extent.at if continues else extent.length
+                if not self._segments.bucket_reader.prefetch(segment, extent.at, wanted):
+                    return
+            stream.fetched = start + extent.length
 
     def _extents(self, number: InodeNumber, offset: int, length: int) -> list[tuple[int, Extent]]:
         """Return the extents as a list, because the state may change while their segments are read."""

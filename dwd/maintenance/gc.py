@@ -34,6 +34,7 @@ from dwd.files.space import SpaceTracker
 from dwd.maintenance.garbage_holds import GarbageHolds
 from dwd.maintenance.segment_locks import SegmentLocks
 from dwd.metadata.metadata import Metadata
+from dwd.model.buckets import BUCKET_LISTING_S, is_bucket
 from dwd.model.errors import BrickFault, Overloaded, Unreachable
 from dwd.model.ids import BrickId, LogIndex, SegmentId, ShardIndex, segment_epoch
 from dwd.model.segment import Segment
@@ -246,7 +247,8 @@ class GarbageCollector:
         known = self._swept[brick]
         age = trio.current_time() - known.at
         littered = known.leavings != self._segments.leavings(brick)
-        return age >= _SWEEP_S or (self._part.leads() and not known.leading) or (littered and age >= _GRACE_S)
+        period_s = BUCKET_LISTING_S if is_bucket(brick) else _SWEEP_S
+        return age >= period_s or (self._part.leads() and not known.leading) or (littered and age >= _GRACE_S)
 
     def _doubt(self, brick: BrickId, strays: list[ShardFile]) -> None:
         self._doubtful.pop(brick, None)

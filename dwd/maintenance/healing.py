@@ -26,6 +26,7 @@ from dwd.maintenance.read_repair import ReadRepairer
 from dwd.maintenance.restripe import RestripePolicy
 from dwd.maintenance.shard_migration import ShardMigrator
 from dwd.metadata.metadata import Metadata
+from dwd.model.buckets import BUCKET_LISTING_S, is_bucket
 from dwd.model.errors import BrickFault, NoSpace, SegmentLost
 from dwd.model.ids import BrickId, SegmentId
 from dwd.model.segment import Segment
@@ -146,7 +147,8 @@ class Healer:
                 continue  # it went offline while others were being listed
             appearances = self._bricks.appearances(number)
             known, taken = self._censused.get(number, (None, 0.0))
-            if known == appearances and trio.current_time() - taken < _CENSUS_S:
+            period_s = BUCKET_LISTING_S if is_bucket(number) else _CENSUS_S
+            if known == appearances and trio.current_time() - taken < period_s:
                 continue
             census = ShardInventory(min((*self._segments.in_flight, self._metadata.state.segments_end())))
             try:

@@ -31,6 +31,7 @@ _NOTE_S: Final = 60.0
 _NOTE_SEGMENTS: Final = 1000
 _CHUNK: Final = 64  # rows
 _PAUSE_S: Final = 3600.0  # maximum interval between two segments, and between recounts of the remaining bytes
+_OUTAGE_S: Final = 5.0  # poll interval while the bucket is offline
 _SHOW_S: Final = 0.5
 _HURRIED_AT_ONCE: Final = 4  # segments read concurrently by a manually started pass
 
@@ -92,7 +93,8 @@ class Scrubber:
         self._refitter = refitter
         self._pacer = pacer
         self._clock = clock
-        self._period_s = period_s
+        self._disk_period_s = period_s
+        self.bucket_period_s = period_s  # applies while the volume has a bucket
         # scrubs of non-shard data; each returns its damage count
         self.at_the_end: list[Callable[[], Awaitable[int]]] = []
         self._pass = _load(metadata.state.scrub())
@@ -132,6 +134,10 @@ class Scrubber:
             if self._counted is not self._pass or trio.current_time() - self._counted_at > _PAUSE_S:
                 await self.count()
             await self.step()
+
+    @property
+    def _period_s(self) -> float:
+        return self._disk_period_s if self._segments.brick_set.bucket is None else self.bucket_period_s
 
     @property
     def _is_over(self) -> bool:
@@ -186,9 +192,12 @@ class Scrubber:
 
     async def _read(self, current: _Pass, segment: Segment) -> None:
         here = self._segments.bricks
+        faults = self._bucket_faults(segment)
         problems = await self._segments.verify(segment)  # also reports damage to the healer
         now = self._metadata.state.find_segment(segment.id)
         unread = sum(segment.bricks[index] not in here for index, _ in problems)
+        if self._bucket_faults(segment) != faults:
+            unread = len(problems)  # a failed request is not damage
         if now is not None and now.bricks == segment.bricks:
             current.damaged += len(problems) - unread
             current.unread += unread
@@ -197,11 +206,21 @@ class Scrubber:
         current.bytes += _bytes_on_bricks(segment) - unread * segment.protection.shard_length(segment.length)
         self._bytes_left = max(0, self._bytes_left - _bytes_on_bricks(segment))
 
+    def _bucket_faults(self, segment: Segment) -> int:
+        bricks = self._segments.brick_set
+        return bricks.faults(bricks.bucket) if bricks.bucket is not None and bricks.bucket in segment.bricks else 0
+
+    def _is_bucket_offline(self) -> bool:
+        bricks = self._segments.brick_set
+        return bricks.bucket is not None and bricks.find(bricks.bucket) is None
+
     async def _pace(self, chunk: list[Segment]) -> None:
         """Wait until the pace and the budget allow these segments to be read."""
         length = sum(map(_bytes_on_bricks, chunk))
         if not self._hurried:
             await self._pause(length / max(length / _PAUSE_S, self._bytes_per_s()))
+        while not self._hurried and self._is_bucket_offline():  # what is skipped stays unread until the next pass
+            await self._pause(_OUTAGE_S)
         await self._pacer.spend(length, sum(s.protection.width for s in chunk))
 
     def _bytes_per_s(self) -> float:

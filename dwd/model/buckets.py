@@ -13,6 +13,12 @@ FIRST_BUCKET: Final = BrickId(BUCKET_BRICKS.start)
 NO_NODE: Final = NodeId(0)  # the node in a bucket brick's record
 BUCKET_DOMAIN: Final = "external/external/bucket"
 ONE_OBJECT: Final = Protection(1, 0)  # how a bucket stores a segment; the object store provides the redundancy
+OUTAGE_WAIT_S: Final = 30.0  # how long reads and writes wait for a bucket that has stopped answering
+BUCKET_CALL_S_MAX: Final = 120.0  # per shard, with that wait and a slow link
+BUCKET_PROBE_S: Final = 15.0  # every request is billed, so a bucket is probed and listed less often than a disk
+BUCKET_LISTING_S: Final = 86_400.0
+BUCKET_SCRUB_DAYS: Final = 90  # a scrub downloads everything
+CACHE_BLOCK_BYTES: Final = 64 * 1024  # the least that is read from a bucket or its cache
 _URL: Final = re.compile(r"\s*[A-Za-z][A-Za-z0-9+.-]*://")
 _URL_BYTES_MAX: Final = 900  # an S3 key has at most 1024 bytes
 

@@ -3,21 +3,49 @@
 It may be used from several threads. Errors never include credentials or request headers.
 """
 
-from collections.abc import Iterator, Sequence
-from contextlib import closing, contextmanager
-from typing import Final, NamedTuple
+import logging
+import random
+import re
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import closing, suppress
+from functools import partial
+from http import HTTPStatus
+from typing import Final, NamedTuple, Protocol, TypeAlias, TypedDict, TypeVar
 
-from dwd.model.errors import BadConfig, Fault, NoSpace, NotFound, NotPermitted
+from dwd.model.errors import BadConfig, DwError, Fault, NoSpace, NotFound, NotPermitted
+from dwd.net.s3_replies import InvalidReplyError, checked_status, range_length
+
+_T = TypeVar("_T")
+OnRequest: TypeAlias = Callable[[str, str, int], None]  # operation, outcome, and bytes of object data transferred
 
 _CONNECT_S: Final = 5
-_READ_S: Final = 30
 _ATTEMPTS: Final = 3
-_CONNECTIONS: Final = 16
+_THROTTLED_ATTEMPTS: Final = 8
+_BACKOFF_S: Final = 0.1  # before the second attempt; doubled for each further one
+_CONNECTIONS: Final = 32
 _DELETES_MAX: Final = 1000  # per request; the limit of S3
-_FORBIDDEN: Final = 403
+_EMPTY_PAGES_MAX: Final = 10_000  # in a row; a server may return empty pages while it skips deleted keys
+_MESSAGE_MAX: Final = 200  # characters quoted from a server's error
 _FULL: Final = frozenset(
     {"XMinioStorageFull", "XMinioAdminBucketQuotaExceeded", "QuotaExceeded", "InsufficientStorage"}
 )
+_THROTTLED: Final = frozenset({HTTPStatus.TOO_MANY_REQUESTS, HTTPStatus.SERVICE_UNAVAILABLE})
+_TRANSIENT: Final = frozenset({"RequestTimeout", "ConditionalRequestConflict", "OperationAborted", "IncompleteBody"})
+_ABOUT_CREDENTIALS: Final = re.compile(r"Authorization|Token|AccessKey|Signature")  # the message may quote them
+_USER_INFO: Final = re.compile(r"//.*@")
+
+
+class S3Unavailable(Fault):
+    """A request failed in a way that may pass: no connection, a server error or an invalid reply."""
+
+
+class S3Throttled(S3Unavailable):
+    """The server asked for fewer requests."""
+
+
+class _AbsentError(Exception):
+    """The key does not exist."""
 
 
 class S3Object(NamedTuple):
@@ -31,24 +59,33 @@ class S3Object(NamedTuple):
 class S3Bucket:
     """A bucket. Every method may raise BadConfig, NotFound (the bucket), NotPermitted, NoSpace or Fault."""
 
-    def __init__(self, name: str) -> None:
+    def __init__(
+        self, name: str, *, timeout_s: float = 30, retry_s: float = 60, on_request: OnRequest = lambda *_: None
+    ) -> None:
+        """Create a client. A request fails after `timeout_s` of silence, and is not repeated after `retry_s`."""
         import botocore.config  # noqa: PLC0415 - botocore takes longer to import than most commands take to run
         import botocore.session  # noqa: PLC0415
 
+        logging.getLogger("botocore").setLevel(logging.ERROR)  # its other messages can quote credentials
         self._name = name
+        self._retry_s = retry_s
+        self._on_request = on_request
         config = botocore.config.Config(
             connect_timeout=_CONNECT_S,
-            read_timeout=_READ_S,
-            retries={"mode": "standard", "total_max_attempts": _ATTEMPTS},
+            read_timeout=timeout_s,
+            retries={"mode": "standard", "total_max_attempts": 1},  # see _request
             max_pool_connections=_CONNECTIONS,
             request_checksum_calculation="when_required",  # many compatible servers reject trailing checksums
             response_checksum_validation="when_required",
         )
-        with self._errors(""):
-            try:
-                self._client = botocore.session.Session().create_client("s3", config=config)
-            except ValueError as error:
-                raise BadConfig(f"s3://{name}: the endpoint URL or region is invalid") from error
+        try:
+            self._client = botocore.session.Session().create_client("s3", config=config)
+        except ValueError:
+            raise BadConfig(f"s3://{name}: the endpoint URL or region is invalid") from None
+        except _failures() as error:
+            raise _translated(error, f"s3://{name}", "the server") from None
+        self._endpoint = _USER_INFO.sub("//", self._client.meta.endpoint_url)
+        self._client.meta.events.register_first("before-parse.s3", _check_reply)
 
     def close(self) -> None:
         """Close the connections."""
@@ -56,111 +93,212 @@ class S3Bucket:
 
     def put(self, key: str, content: bytes) -> None:
         """Store an object atomically and durably."""
-        with self._errors(key):
-            self._client.put_object(Bucket=self._name, Key=key, Body=content)
+        send = partial(self._client.put_object, Bucket=self._name, Key=key, Body=content)
+        self._request("put", key, send, len(content))
 
     def create(self, key: str, content: bytes) -> bool:
         """Store an object unless the key exists, and return whether it was stored."""
-        with self._errors(key):
+
+        def send() -> bool:
             try:
                 self._client.put_object(Bucket=self._name, Key=key, Body=content, IfNoneMatch="*")
             except self._client.exceptions.ClientError as error:
-                if error.response.get("Error", {}).get("Code") != "PreconditionFailed":
+                if _code(error) != "PreconditionFailed":
                     raise
                 return False
-        return True
+            return True
+
+        return self._request("put", key, send, len(content))
 
     def move(self, source: str, target: str) -> bool:
         """Copy an object on the server and delete the original. Return False if it does not exist."""
-        with self._errors(source):
-            try:
-                self._client.copy_object(
-                    Bucket=self._name, Key=target, CopySource={"Bucket": self._name, "Key": source}
-                )
-            except self._client.exceptions.NoSuchKey:
-                return False
+        origin = {"Bucket": self._name, "Key": source}
+        try:
+            send = partial(self._client.copy_object, Bucket=self._name, Key=target, CopySource=origin)
+            self._request("copy", source, send)
+        except _AbsentError:
+            return False
+        except Fault as fault:  # SeaweedFS reports a missing source as an invalid argument
+            if isinstance(fault, S3Unavailable) or self.get(source, 1) is not None:
+                raise
+            return False
         self.delete([source])
         return True
 
     def get(self, key: str, limit: int, start: int = 0) -> bytes | None:
         """Return at most `limit` bytes of an object from `start`, or None if it does not exist."""
-        from botocore.exceptions import HTTPClientError, IncompleteReadError  # noqa: PLC0415 - see __init__
+        try:
+            return self._request("get", key, partial(self._get, key, limit, start))
+        except _AbsentError:
+            return None
 
-        attempts = _ATTEMPTS
-        with self._errors(key):
-            while True:
-                try:
-                    span = {"Range": f"bytes={start}-{start + limit - 1}"} if start else {}
-                    body = self._client.get_object(Bucket=self._name, Key=key, **span)["Body"]
-                except self._client.exceptions.NoSuchKey:
-                    return None
-                try:
-                    with closing(body):
-                        parts: list[bytes] = []
-                        while limit > sum(map(len, parts)) and (part := body.read(limit - sum(map(len, parts)))):
-                            parts.append(part)
-                        return b"".join(parts)
-                except (HTTPClientError, IncompleteReadError):  # botocore does not retry once the body has begun
-                    attempts -= 1
-                    if not attempts:
-                        raise
+    def _get(self, key: str, limit: int, start: int) -> bytes:
+        try:
+            reply = self._client.get_object(Bucket=self._name, Key=key, Range=f"bytes={start}-{start + limit - 1}")
+        except self._client.exceptions.ClientError as error:
+            if _code(error) != "InvalidRange":
+                raise
+            return b""  # the object ends before `start`
+        with closing(reply["Body"]) as body:
+            about = reply["ResponseMetadata"]
+            left = range_length(about["HTTPStatusCode"], about["HTTPHeaders"], start, limit)
+            parts: list[bytes] = []
+            while left and (part := body.read(left)):
+                parts.append(part)
+                left -= len(part)
+            if left or body.read(1):
+                raise InvalidReplyError("the body does not have the announced length")
+            return b"".join(parts)
 
     def delete(self, keys: Sequence[str]) -> None:
         """Delete objects. Missing ones are ignored."""
         for first in range(0, len(keys), _DELETES_MAX):
             batch = keys[first : first + _DELETES_MAX]
-            with self._errors(batch[0]):
-                if len(batch) == 1 or not self._delete_at_once(batch):
-                    for key in batch:
-                        self._client.delete_object(Bucket=self._name, Key=key)
+            if len(batch) == 1 or not self._delete_at_once(batch):
+                for key in batch:
+                    with suppress(_AbsentError):
+                        self._request("delete", key, partial(self._client.delete_object, Bucket=self._name, Key=key))
 
     def _delete_at_once(self, keys: Sequence[str]) -> bool:
         """Try one request for all keys. Servers differ in the checksums that they accept for it."""
+        objects = {"Objects": [{"Key": key} for key in keys], "Quiet": True}
         try:
-            objects = {"Objects": [{"Key": key} for key in keys], "Quiet": True}
-            return not self._client.delete_objects(Bucket=self._name, Delete=objects).get("Errors")
-        except self._client.exceptions.ClientError:
+            send = partial(self._client.delete_objects, Bucket=self._name, Delete=objects)
+            return not self._request("delete", keys[0], send).get("Errors")
+        except (DwError, _AbsentError):
             return False
 
     def list(self, prefix: str) -> Iterator[S3Object]:
         """Yield all objects with a prefix. A listing that the server cannot complete is a Fault."""
-        position: dict[str, str] = {}
+        token: str | None = None
+        seen: set[int] = set()  # hashes of each page's token and first key
+        empty = 0
         while True:
-            with self._errors(prefix):
-                page = self._client.list_objects_v2(Bucket=self._name, Prefix=prefix, **position)
-            for one in page.get("Contents", ()):
-                yield S3Object(one["Key"], one["Size"], one["LastModified"].timestamp())
-            if page.get("IsTruncated") is False:
+            objects, token = self._request("list", prefix, partial(self._page, prefix, token))
+            marks = {hash(one.key) for one in objects[:1]} | {hash((token,))}
+            empty = 0 if objects else empty + 1
+            if marks & seen or empty > _EMPTY_PAGES_MAX:
+                raise Fault(f"s3://{self._name}/{prefix}: the server returned a listing that does not advance")
+            seen |= marks
+            yield from objects
+            if token is None:
                 return
-            token = page.get("NextContinuationToken")
-            if not token or token == position.get("ContinuationToken"):
-                raise Fault(f"s3://{self._name}/{prefix}: the server returned an incomplete listing")
-            position = {"ContinuationToken": token}
 
-    @contextmanager
-    def _errors(self, key: str) -> Iterator[None]:
-        from botocore import exceptions  # noqa: PLC0415 - see __init__
-
-        url = f"s3://{self._name}/{key}"
+    def _page(self, prefix: str, token: str | None) -> tuple[Sequence[S3Object], str | None]:
+        """Return one page of a listing, and the token of the next page."""
+        position = {} if token is None else {"ContinuationToken": token}
         try:
-            yield
-        except exceptions.ClientError as error:
-            details = error.response.get("Error", {})
-            code, message = details.get("Code", ""), details.get("Message", "")
-            if code == "NoSuchBucket":
-                raise NotFound(f"s3://{self._name}: the bucket does not exist; create it first") from error
-            if code in _FULL:
-                raise NoSpace(f"{url}: the bucket is full ({code})") from error
-            if error.response.get("ResponseMetadata", {}).get("HTTPStatusCode") == _FORBIDDEN:
-                raise NotPermitted(f"{url}: the server refused access ({code}); check the AWS credentials") from error
-            raise Fault(f"{url}: {message} ({code})") from error
-        except (exceptions.NoCredentialsError, exceptions.PartialCredentialsError) as error:
-            raise BadConfig(
-                f"{url}: no AWS credentials were found; set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_PROFILE"
-            ) from error
-        except (exceptions.ProfileNotFound, exceptions.ConfigParseError, exceptions.ParamValidationError) as error:
-            raise BadConfig(f"{url}: {error}") from error
-        except exceptions.BotoCoreError as error:
-            # The text of an unclassified client error can quote a request header.
-            cause = "the request is invalid" if type(error) is exceptions.HTTPClientError else error
-            raise Fault(f"{url}: {cause}") from error
+            page = self._client.list_objects_v2(Bucket=self._name, Prefix=prefix, **position)
+            objects = [
+                S3Object(one["Key"], one["Size"], one["LastModified"].timestamp()) for one in page.get("Contents", ())
+            ]
+        except (KeyError, ValueError, TypeError, RuntimeError):
+            raise InvalidReplyError("the listing has an invalid entry") from None
+        if not all(one.key.startswith(prefix) for one in objects):
+            raise InvalidReplyError("the listing has keys outside the prefix")
+        if page["IsTruncated"] and not page.get("NextContinuationToken"):
+            raise InvalidReplyError("the listing is incomplete and has no continuation token")
+        return objects, page["NextContinuationToken"] if page["IsTruncated"] else None
+
+    def _request(self, operation: str, key: str, send: Callable[[], _T], sent: int = 0) -> _T:
+        """Send a request, and repeat it with exponential backoff after a failure that may pass."""
+        deadline, attempts = time.monotonic() + self._retry_s, 0
+        while True:
+            try:
+                result = send()
+            except _failures() as error:
+                if _code(error) == "NoSuchKey" and operation in {"get", "copy", "delete"}:
+                    self._on_request(operation, "missing", 0)
+                    raise _AbsentError from None
+                failure = _translated(error, f"s3://{self._name}/{key}", self._endpoint)
+            else:
+                self._on_request(operation, "ok", len(result) if isinstance(result, bytes) else sent)
+                return result
+            is_throttled = isinstance(failure, S3Throttled)
+            self._on_request(operation, "throttled" if is_throttled else "error", 0)
+            pause_s = _BACKOFF_S * 2**attempts * random.uniform(0.5, 1)  # noqa: S311 - jitter
+            attempts += 1
+            is_last = attempts >= (_THROTTLED_ATTEMPTS if is_throttled else _ATTEMPTS)
+            if is_last or not isinstance(failure, S3Unavailable) or time.monotonic() + pause_s > deadline:
+                raise failure  # outside the handler, so that no traceback shows botocore's error
+            time.sleep(pause_s)
+
+
+class _Operation(Protocol):
+    name: str
+
+
+class _RawReply(TypedDict):
+    status_code: int
+    headers: Mapping[str, str]
+    body: object
+
+
+def _check_reply(operation_model: _Operation, response_dict: _RawReply, **_: object) -> None:
+    body = response_dict["body"]
+    response_dict["status_code"] = checked_status(
+        operation_model.name,
+        response_dict["status_code"],
+        response_dict["headers"],
+        body if isinstance(body, bytes) else None,
+    )
+
+
+def _failures() -> tuple[type[Exception], ...]:
+    """Return the exceptions that a request can raise."""
+    from botocore import exceptions, parsers  # noqa: PLC0415 - see S3Bucket.__init__
+    from urllib3.exceptions import HTTPError  # noqa: PLC0415
+
+    return exceptions.ClientError, exceptions.BotoCoreError, parsers.ResponseParserError, HTTPError, InvalidReplyError
+
+
+def _code(error: Exception) -> str:
+    """Return the S3 error code of an exception, if it has one."""
+    response = getattr(error, "response", None)
+    return str(response.get("Error", {}).get("Code", "")) if isinstance(response, dict) else ""
+
+
+def _translated(error: Exception, url: str, endpoint: str) -> DwError:
+    from botocore import exceptions  # noqa: PLC0415 - see S3Bucket.__init__
+
+    if isinstance(error, exceptions.ClientError):
+        status = error.response.get("ResponseMetadata", {}).get("HTTPStatusCode", 0)
+        return _server_error(error.response.get("Error", {}), status, url, endpoint)
+    if isinstance(error, InvalidReplyError):
+        kind = S3Throttled if error.status in _THROTTLED else S3Unavailable
+        return kind(f"{url}: invalid reply from {endpoint}: {error}; check that AWS_ENDPOINT_URL is an S3 server")
+    if isinstance(error, exceptions.NoCredentialsError | exceptions.PartialCredentialsError):
+        return BadConfig(
+            f"{url}: no AWS credentials were found; set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_PROFILE"
+        )
+    if isinstance(error, exceptions.ProfileNotFound | exceptions.ConfigParseError | exceptions.ParamValidationError):
+        return BadConfig(f"{url}: {error}")
+    # The text of any other error can quote a request header or the output of a credential process.
+    causes = {
+        exceptions.SSLError: "TLS failed; check the endpoint's scheme and AWS_CA_BUNDLE",
+        exceptions.ConnectionError: "cannot connect; check the server and AWS_ENDPOINT_URL",
+        exceptions.ReadTimeoutError: "the server did not respond in time",
+        exceptions.CredentialRetrievalError: "the AWS credential provider failed",
+    }
+    cause = next((text for kind, text in causes.items() if isinstance(error, kind)), type(error).__name__)
+    return S3Unavailable(f"{url}: the request to {endpoint} failed: {cause}")
+
+
+def _server_error(details: Mapping[str, object], status: int, url: str, endpoint: str) -> DwError:
+    code, message = _quoted(details.get("Code")), _quoted(details.get("Message"))
+    if code == "NoSuchBucket":
+        return NotFound(f"s3://{url.split('/')[2]}: the bucket does not exist; create it first (at {endpoint})")
+    if code in _FULL:
+        return NoSpace(f"{url}: the bucket is full ({code})")
+    if status in {HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN} or _ABOUT_CREDENTIALS.search(code):
+        remedy = "this machine's clock" if code == "RequestTimeTooSkewed" else "the AWS credentials"
+        return NotPermitted(f"{url}: the server refused access ({code}); check {remedy}")
+    text = f"{url}: {message or 'the request failed'} ({code})"
+    if status in _THROTTLED or code == "SlowDown":
+        return S3Throttled(text)
+    is_transient = status >= HTTPStatus.INTERNAL_SERVER_ERROR and status != HTTPStatus.NOT_IMPLEMENTED
+    return S3Unavailable(text) if is_transient or code in _TRANSIENT else Fault(text)
+
+
+def _quoted(text: object) -> str:
+    return "".join(filter(str.isprintable, str(text or "")[:_MESSAGE_MAX]))

@@ -19,12 +19,14 @@ from dwd.bricks.reprobe import seek
 from dwd.codec.buffer_pool import Buffer, joined
 from dwd.ec.layout import ShardRange, shard_ranges
 from dwd.ec.reed_solomon import Codec
+from dwd.model.buckets import is_bucket
 from dwd.model.errors import BrickFault, CorruptShard, FormatTooNew, SegmentLost, ShardMissing, is_exhaustion
 from dwd.model.ids import SegmentId, ShardIndex
 from dwd.model.segment import Segment
 from dwd.placement.locality import ShardLocality, nearest_copy, nearest_first
 from dwd.ports import Brick
 from dwd.runtime.pausable_timeout import allowing
+from dwd.segments.bucket_reads import BucketReader, is_one_object
 from dwd.segments.counters import SegmentStatistics
 from dwd.segments.hedging import HedgePolicy
 from dwd.segments.partial_reconstruction import Problems, in_halves
@@ -56,9 +58,14 @@ class SegmentReader:
         self._hedging = HedgePolicy()
         self._computed = ReconstructedShardCache()
         self._computing: dict[SegmentId, trio.Event] = {}
+        self.bucket = BucketReader(bricks, self.try_shard)
 
     def read_nowait(self, segment: Segment, at: int, length: int) -> Buffer | None:
         """Return bytes [at, at+length) if they are in memory and intact; otherwise None, and `read` is needed."""
+        if is_one_object(segment):
+            if (held := self.bucket.read_nowait(segment, at, length)) is not None:
+                self._count(length)
+            return held
         pieces: list[Buffer] = []
         for asked in shard_ranges(at, length, segment.protection.shard_length(segment.length)):
             part = self._nearest(segment, asked)
@@ -72,9 +79,12 @@ class SegmentReader:
             if piece is None:
                 return None
             pieces.append(piece)
+        self._count(length)
+        return joined(pieces)
+
+    def _count(self, length: int) -> None:
         self._counters.reads += 1
         self._counters.bytes_read += length
-        return joined(pieces)
 
     async def read(self, segment: Segment, at: int, length: int) -> Buffer:
         """Read and verify bytes [at, at+length) of a segment. Raises the same errors as `read_pieces`."""
@@ -88,6 +98,11 @@ class SegmentReader:
         """
         shard_length = segment.protection.shard_length(segment.length)
         problems: Problems = []
+        if is_one_object(segment):
+            if (fetched := await self.bucket.read(segment, at, length, problems)) is None:
+                raise lost(segment, problems)
+            self._count(length)
+            return fetched
         pieces: list[Buffer] = []
         for part in shard_ranges(at, length, shard_length):
             away = [number for number in segment.bricks if number not in self._online]
@@ -101,8 +116,7 @@ class SegmentReader:
             if piece is None:
                 raise lost(segment, problems)
             pieces.append(piece)
-        self._counters.reads += 1
-        self._counters.bytes_read += length
+        self._count(length)
         return pieces
 
     async def is_readable(self, segment: Segment) -> bool:
@@ -208,7 +222,8 @@ class SegmentReader:
             problems.append(fault)
             await self.report(segment.id, part.index, brick, fault)
         finally:
-            self._hedging.note(brick.id, trio.current_time() - began)
+            if not is_bucket(brick.id):
+                self._hedging.note(brick.id, trio.current_time() - began)
         return None
 
     async def report(
@@ -218,6 +233,8 @@ class SegmentReader:
         if isinstance(fault, CorruptShard):
             self._counters.damaged += 1
             self._on_damage(segment, index)
+        elif is_bucket(brick.id) and not isinstance(fault, ShardMissing):
+            return  # a failed request says nothing about the object
         elif isinstance(fault, BrickFault) and not is_exhaustion(fault) and await self._bricks.inspect(brick.id):
             self._counters.missing += isinstance(fault, ShardMissing)
             self._on_damage(segment, index)
@@ -380,6 +397,8 @@ def _cut(body: Buffer, offset: int, length: int) -> Buffer:
 def lost(segment: Segment, problems: Problems) -> SegmentLost:
     """Return the error to raise when too few shards are readable."""
     why = "; ".join(dict.fromkeys(map(str, problems)))
+    if is_one_object(segment) and not any(isinstance(one, CorruptShard | ShardMissing) for one in problems):
+        return SegmentLost(f"segment {segment.id:016x} cannot be read now ({why})")
     return SegmentLost(
         f"segment {segment.id:016x}: fewer than the {segment.protection.k} required shards are readable ({why}); "
         "bring a missing brick back, or restore the files from a backup"

@@ -50,6 +50,7 @@ class Segments:
         self._rebuilder = Rebuilder(volume, bricks, self._calls, self._reader, self.counters)
         self.read_nowait = self._reader.read_nowait
         self.read = self._reader.read
+        self.bucket_reader = self._reader.bucket
         self.read_pieces = self._reader.read_pieces
         self.is_readable = self._reader.is_readable
         self.rebuild = self._rebuilder.rebuild

@@ -14,11 +14,13 @@ import attrs
 import trio
 
 from dwd.bricks.bricks import Bricks
+from dwd.bricks.bucket_outage import wait_for_writable_bucket
 from dwd.bricks.calls import BrickCalls, ShardWrite
 from dwd.bricks.conditions import Condition
 from dwd.bricks.reprobe import RemoteBrickProber
 from dwd.codec.buffer_pool import Writable
 from dwd.ec.segment_image import SegmentImage, ShardImage, build_shards
+from dwd.model.buckets import BUCKET_CALL_S_MAX, is_bucket
 from dwd.model.errors import BrickFault, NoSpace
 from dwd.model.ids import NO_BRICK, BrickId, LogIndex, SegmentId, ShardIndex, VolumeId
 from dwd.model.limits import FLIGHTS_MAX
@@ -100,6 +102,7 @@ class SegmentWriter:
         avoided: set[BrickId] = set()
         full = False
         for _ in range(_TRIES_MAX):
+            await wait_for_writable_bucket(self._bricks)
             await self._seeker.seek(avoided)
             placement = self._place(segment, wanted, margin, avoided, full=full)
             image = await self._encode(segment, placement.protection, buffer, length)
@@ -179,8 +182,9 @@ class SegmentWriter:
                 await self._seeker.seek({target})
                 target = self._take_spare(attempt)
 
+        timeout_s = BUCKET_CALL_S_MAX if is_bucket(attempt.placement.bricks[0]) else _SHARD_WRITE_S_MAX
         # Shielded, so that a disconnecting mount does not leave late writes that block the bricks for others.
-        async with allowing(_SHARD_WRITE_S_MAX, shield=True) as allowance, trio.open_nursery() as nursery:
+        async with allowing(timeout_s, shield=True) as allowance, trio.open_nursery() as nursery:
             for index, (brick, shard) in enumerate(zip(attempt.placement.bricks, image.shards, strict=True)):
                 nursery.start_soon(store, ShardIndex(index), brick, shard, allowance)
         await trio.lowlevel.checkpoint_if_cancelled()

@@ -115,6 +115,11 @@ METADATA_MIRRORS: Final = _code(
     "METADATA_MIRRORS", Severity.WARNING, "metadata mirrors (copies of the log and state store) are missing",
     "Free up space on the listed bricks, or add a brick on another device.",
 )  # fmt: skip
+BUCKET_UNAVAILABLE: Final = _code(
+    "BUCKET_UNAVAILABLE", Severity.ERROR, "requests to the volume's bucket are failing",
+    "Check the object store, the network, and the daemon's AWS endpoint and credentials. The volume resumes "
+    "automatically.",
+)  # fmt: skip
 BRICK_MISSING: Final = _code(
     "BRICK_MISSING", Severity.WARNING, "a brick is missing",
     "Mount its disk or start its node. If it is lost, run `dwd brick replace ID DIR`.",
@@ -255,7 +260,7 @@ CODES: Final = MappingProxyType(
         for code in (
             *(NO_LEADER, NODE_REMOVED, NODE_RECOVERING, NODE_UNREACHABLE, REPLICAS_DIFFER, SNAPSHOT_FAILED, CLOCK_SKEW),
             *(ROTATION_WAITS, REGION_AWAY, REGION_REMOVED, REGION_LAGS, REGION_DIFFERS, REGION_UNSHIPPED),
-            *(REGION_CONFLICTS, BYTES_MISSING),
+            *(REGION_CONFLICTS, BYTES_MISSING, BUCKET_UNAVAILABLE),
             *(BRICK_MISSING, BRICK_FAULTED, BRICK_SUSPECTED, BRICK_FOREIGN, BRICK_EJECTED, METADATA_MIRRORS),
             *(BRICKS_FULL, PROTECTION_FALLBACK, SEGMENTS_LOST, ZERO_MARGIN, DEGRADED, DAMAGED, AT_FALLBACK),
             *(DATA_ON_ONE_NODE, FEW_DOMAINS, SHARED_DEVICE, SETTING_UNMET),

@@ -285,6 +285,24 @@ USERS: Final = gauge("dwfs_users", "Number of users.")
 REMOTE_MOUNTS: Final = gauge("dwfs_remote_mounts", "Client-only mounts connected to this node.")
 GATEWAYS: Final = gauge("dwfs_gateways", "REST and S3 gateways connected to this node; `dwfs_mounts` includes them.")
 
+# ---- bucket ----
+
+BUCKET_REQUESTS: Final = counter(
+    "dwfs_bucket_requests_total",
+    "Requests for the bucket brick, each retry included.",
+    Label("operation", ("get", "put", "list", "copy", "delete")),
+    Label("outcome", ("ok", "missing", "throttled", "error")),
+)
+BUCKET_READ: Final = counter("dwfs_bucket_read_bytes_total", "Object data downloaded from the bucket.")
+BUCKET_WRITTEN: Final = counter("dwfs_bucket_written_bytes_total", "Object data uploaded to the bucket.")
+BUCKET_CACHE_HITS: Final = counter(
+    "dwfs_bucket_cache_hits_total",
+    "Reads of bucket data that needed no request of their own.",
+    Label("cache", ("memory", "disk")),
+)
+BUCKET_CACHE_MISSES: Final = counter("dwfs_bucket_cache_misses_total", "Ranges that were fetched from the bucket.")
+BUCKET_CACHE_SIZE: Final = gauge("dwfs_bucket_cache_size_bytes", "Disk space used by the cache of bucket data.")
+
 NODE_METRICS: Final = (
     *(INPUT_REJECTED, USERS, REMOTE_MOUNTS, GATEWAYS),
     *(JOB_OK, JOB_SUCCEEDED, SNAPSHOTS, BACKUP_CREATED, DRILL_RPO, DRILL_RTO),
@@ -292,6 +310,7 @@ NODE_METRICS: Final = (
     *(BUILD_INFO, VOLUME_INFO, CLUSTER_VERSION, CLUSTER_VERSION_SUPPORTED, FILE_LOCKS, SCRAPE_SECONDS),
     *(VOLUME_SIZE, VOLUME_AVAILABLE, VOLUME_USED, VOLUME_STORED, VOLUME_INLINE, VOLUME_INODES, METADATA_FREE),
     *(BRICK_SIZE, BRICK_FREE, BRICK_ONLINE, BRICK_FAULTS, BRICK_LATENCY, BRICKS, BRICKS_STANDING),
+    *(BUCKET_REQUESTS, BUCKET_READ, BUCKET_WRITTEN, BUCKET_CACHE_HITS, BUCKET_CACHE_MISSES, BUCKET_CACHE_SIZE),
     *(SEGMENTS_WRITTEN, SEGMENT_WRITTEN, SHARDS_FAILED, SEGMENT_FALLBACKS, SEGMENT_READS, SEGMENT_READ),
     *(
         SEGMENT_COMPUTED,

@@ -3,6 +3,7 @@
 import pytest
 
 from tests.harness.external import new_prefix
+from tests.harness.s3_proxy import s3_proxy
 from tests.harness.s3_server import s3_server
 from tests.mount.conftest import volume, volumes  # noqa: F401  fixtures
 
@@ -19,3 +20,11 @@ def s3(tmp_path_factory):
 @pytest.fixture
 def url(s3):
     return new_prefix()
+
+
+@pytest.fixture
+def proxy(s3, monkeypatch):
+    """A fault-injecting proxy that all new clients use. List it before `volumes`, so that it outlives them."""
+    with s3_proxy(s3["AWS_ENDPOINT_URL"]) as running:
+        monkeypatch.setenv("AWS_ENDPOINT_URL", running.endpoint)
+        yield running

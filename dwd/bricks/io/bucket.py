@@ -1,21 +1,28 @@
 """The `Brick` implementation for a prefix in an S3 bucket. A shard is one object, with the layout of a shard file."""
 
 import re
+import threading
 import time
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
-from typing import Final
+from collections import OrderedDict
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from functools import partial
+from typing import Final, TypeVar
 
-from dwd.bricks.io.bucket_identity import check_superblock, read_superblock
-from dwd.codec.blocks import covering_blocks, verify_blocks
+from dwd.bricks.io.bucket_identity import TIMEOUT_S, check_superblock, read_superblock
+from dwd.bricks.io.bucket_traffic import BucketTraffic
+from dwd.codec.blocks import block_bytes, covering_blocks, verify_blocks
 from dwd.codec.buffer_pool import Buffer
 from dwd.codec.shard_header import HEADER_BYTES, ShardHeader, decode_shard_header
-from dwd.model.buckets import parse_s3_url
+from dwd.model.buckets import OUTAGE_WAIT_S, parse_s3_url
 from dwd.model.errors import BrickFault, CorruptShard, DwError, FormatTooNew, NoSpace, ShardMissing, VolumeMismatch
 from dwd.model.ids import BrickId, SegmentId, ShardIndex, VolumeId
 from dwd.model.limits import SEGMENT_BYTES_MAX
-from dwd.net.s3 import S3Bucket
+from dwd.model.units import KIB, round_up
+from dwd.net.s3 import S3Bucket, S3Unavailable
 from dwd.ports import BrickSpace
+
+_T = TypeVar("_T")
 
 SHARDS: Final = "shards/"
 STRAYS: Final = "strays/"
@@ -24,6 +31,12 @@ _OBJECT_BYTES_MAX: Final = HEADER_BYTES + 2 * SEGMENT_BYTES_MAX
 _CAPACITY: Final = 1 << 50  # an object store reports no capacity
 _DEVICE: Final = -2  # no local device has this number
 _QUARANTINE_S: Final = 86_400
+_HEADERS_MAX: Final = 2048  # 8 MiB of headers, for up to 16 GiB of data
+_WITH_HEADER_BYTES_MAX: Final = 128 * KIB  # transferring this much more costs less than a second request
+_BLOCK_BYTES_MAX: Final = block_bytes(SEGMENT_BYTES_MAX)
+_RETRY_S: Final = 3.0  # only reads and writes are repeated for longer: a late deletion could remove a newer object
+_PAUSE_S: Final = 0.5
+_CLIENT_S: Final = 10.0
 
 
 def shard_key(segment: SegmentId, index: int) -> str:
@@ -42,16 +55,41 @@ def shard_of(key: str) -> tuple[SegmentId, ShardIndex] | None:
     return None if found is None else (SegmentId(int(found[1], 16)), ShardIndex(int(found[2])))
 
 
-class BucketBrick:
-    """An open bucket brick. See `dwd.ports.Brick` for the guarantees of its methods."""
+class BucketOpener:
+    """The function with which a node opens its volume's bucket bricks. It blocks."""
 
-    def __init__(self, url: str, volume: VolumeId, brick: BrickId) -> None:
-        """Open an existing brick. Blocks. Raises BrickFault, VolumeMismatch, FormatTooNew."""
-        self._url = url
-        name, self._prefix = parse_s3_url(url)
+    def __init__(self, volume: VolumeId, traffic: BucketTraffic) -> None:
+        self._volume = volume
+        self._traffic = traffic
+        self._recent: tuple[str, float, S3Bucket] | None = None
+
+    def __call__(self, url: str, brick: BrickId) -> "BucketBrick":
+        """Open an existing brick. Raises BrickFault, VolumeMismatch, FormatTooNew."""
         with _as_brick_faults():
-            self._bucket = S3Bucket(name)
-            self._superblock = check_superblock(url, read_superblock(self._bucket, url), volume, brick)
+            opened = BucketBrick(self._client(url), url, self._volume, brick, self._traffic)
+        self._traffic.recovered()
+        return opened
+
+    def _client(self, url: str) -> S3Bucket:
+        """Return a client. A new one rereads the credentials, but is too expensive for every probe of an outage."""
+        if self._recent is None or self._recent[0] != url or time.monotonic() - self._recent[1] > _CLIENT_S:
+            name = parse_s3_url(url)[0]
+            client = S3Bucket(name, timeout_s=TIMEOUT_S, retry_s=_RETRY_S, on_request=self._traffic.count)
+            self._recent = url, time.monotonic(), client
+        return self._recent[2]
+
+
+class BucketBrick:
+    """An open bucket brick. See `dwd.ports.Brick` for the guarantees of its methods. It caches only shard headers."""
+
+    def __init__(self, bucket: S3Bucket, url: str, volume: VolumeId, brick: BrickId, traffic: BucketTraffic) -> None:
+        self._bucket = bucket
+        self._url = url
+        self._prefix = parse_s3_url(url)[1]
+        self._traffic = traffic
+        self._superblock = check_superblock(url, read_superblock(bucket, url), volume, brick)
+        self._pages: OrderedDict[tuple[SegmentId, ShardIndex], bytes] = OrderedDict()  # headers, oldest first
+        self._lock = threading.Lock()
 
     @property
     def id(self) -> BrickId:
@@ -79,30 +117,47 @@ class BucketBrick:
     def write_shard(self, segment: SegmentId, index: ShardIndex, image: Sequence[bytes | memoryview]) -> None:
         """Store a shard. An existing object is never overwritten."""
         key, content = self._prefix + shard_key(segment, index), b"".join(image)
-        with _as_brick_faults():
-            # A repeated request finds the object of its first attempt.
-            if not self._bucket.create(key, content) and self._bucket.get(key, HEADER_BYTES) != content[:HEADER_BYTES]:
-                raise BrickFault(f"{self._url}: shard {shard_name(segment, index)} already exists with other contents")
+        is_new = self._patiently("write", partial(self._bucket.create, key, content))
+        # A repeated request finds the object of its first attempt.
+        if not is_new and self._fetch(segment, index, 0, _OBJECT_BYTES_MAX) != content:
+            raise BrickFault(f"{self._url}: shard {shard_name(segment, index)} already exists with other contents")
+        self._remember(segment, index, content[:HEADER_BYTES])
 
     def read(self, segment: SegmentId, index: ShardIndex, offset: int, length: int, *, wait: bool) -> Buffer | None:
         """Read and verify a range of a shard's body."""
         if not wait:
             return None
+        if 0 <= offset <= _WITH_HEADER_BYTES_MAX and length >= 0:  # one request for the header and the range
+            data = self._fetch(segment, index, 0, HEADER_BYTES + round_up(offset + length, _BLOCK_BYTES_MAX))
+            header = self._header(segment, index, data[:HEADER_BYTES])
+            return self._range(header, offset, length, lambda start, end: memoryview(data)[start:end])
+
+        def fetch(start: int, end: int) -> Buffer:
+            return self._fetch(segment, index, start, end - start) if end > start else b""
+
+        if (page := self._pages.get((segment, index))) is not None:
+            with suppress(CorruptShard):  # only the stored header can prove damage
+                return self._range(decode_shard_header(page), offset, length, fetch)
         header = self._header(segment, index, self._fetch(segment, index, 0, HEADER_BYTES))
-        if not 0 <= offset <= offset + length <= header.shard_length:
-            raise CorruptShard(f"{self._url}: the range is outside shard {shard_name(segment, index)}")
-        start, end = covering_blocks(offset, length, header.shard_length)
-        data = self._fetch(segment, index, HEADER_BYTES + start, end - start)
-        if len(data) != end - start:
-            raise CorruptShard(f"{self._url}: shard {shard_name(segment, index)} is truncated")
-        verify_blocks(header.checksums, start, data, header.shard_length)
+        return self._range(header, offset, length, fetch)
+
+    def _range(self, header: ShardHeader, offset: int, length: int, fetch: Callable[[int, int], Buffer]) -> Buffer:
+        """Return a verified range of a body. `fetch` returns a range of the object."""
+        with self._naming(header.segment, header.index):
+            if not 0 <= offset <= offset + length <= header.shard_length:
+                raise CorruptShard(f"requested bytes {offset} to {offset + length} are outside its body")
+            start, end = covering_blocks(offset, length, header.shard_length)
+            data = fetch(HEADER_BYTES + start, HEADER_BYTES + end)
+            if len(data) != end - start:
+                raise CorruptShard("it is truncated")
+            verify_blocks(header.checksums, start, data, header.shard_length)
         return memoryview(data)[offset - start : offset - start + length]
 
     def read_into(self, segment: SegmentId, index: ShardIndex, body: memoryview) -> None:
         """Read and verify a shard's entire body."""
         found = self._body(segment, index)
         if len(found) != len(body):
-            raise CorruptShard(f"{self._url}: shard {shard_name(segment, index)} has the wrong length")
+            raise CorruptShard(f"{self._url}: shard {shard_name(segment, index)}: its body has {len(found)} bytes")
         body[:] = found
 
     def verify_shard(self, segment: SegmentId, index: ShardIndex) -> None:
@@ -156,26 +211,60 @@ class BucketBrick:
     def _stray_key(self, segment: SegmentId, index: ShardIndex) -> str:
         return self._prefix + STRAYS + shard_name(segment, index)
 
-    def _fetch(self, segment: SegmentId, index: ShardIndex, start: int, length: int) -> bytes:
+    def _patiently(self, activity: str, request: Callable[[], _T]) -> _T:
+        """Repeat a request until it succeeds, or requests of its kind have been failing for OUTAGE_WAIT_S."""
+        deadline = time.monotonic() + OUTAGE_WAIT_S
         with _as_brick_faults():
-            data = self._bucket.get(self._prefix + shard_key(segment, index), length, start)
+            while True:
+                began = time.monotonic()
+                try:
+                    result = request()
+                except DwError as error:
+                    failure = self._traffic.failed(activity, str(error), began)
+                    deadline = min(deadline, failure.first + OUTAGE_WAIT_S)
+                    if not isinstance(error, S3Unavailable) or failure.last >= deadline:
+                        raise
+                    time.sleep(_PAUSE_S)
+                else:
+                    self._traffic.recovered(activity)
+                    return result
+
+    def _fetch(self, segment: SegmentId, index: ShardIndex, start: int, length: int) -> bytes:
+        key = self._prefix + shard_key(segment, index)
+        data = self._patiently("read", partial(self._bucket.get, key, length, start))
         if data is None:
             raise ShardMissing(f"{self._url}: shard {shard_name(segment, index)} does not exist")
         return data
 
     def _header(self, segment: SegmentId, index: ShardIndex, page: bytes) -> ShardHeader:
-        header = decode_shard_header(page)
-        if (header.volume, header.segment, header.index) != (self._superblock.volume, segment, index):
-            raise CorruptShard(f"{self._url}: the object of shard {shard_name(segment, index)} holds another shard")
+        with self._naming(segment, index):
+            header = decode_shard_header(page)
+            if (header.volume, header.segment, header.index) != (self._superblock.volume, segment, index):
+                raise CorruptShard("its object holds another shard")
+        self._remember(segment, index, page)
         return header
+
+    def _remember(self, segment: SegmentId, index: ShardIndex, page: bytes) -> None:
+        with self._lock:
+            self._pages[segment, index] = page
+            if len(self._pages) > _HEADERS_MAX:
+                self._pages.popitem(last=False)
 
     def _body(self, segment: SegmentId, index: ShardIndex) -> memoryview:
         data = self._fetch(segment, index, 0, _OBJECT_BYTES_MAX)
         header, body = self._header(segment, index, data[:HEADER_BYTES]), memoryview(data)[HEADER_BYTES:]
-        if len(body) != header.shard_length:
-            raise CorruptShard(f"{self._url}: shard {shard_name(segment, index)} has the wrong length")
-        verify_blocks(header.checksums, 0, body, header.shard_length)
+        with self._naming(segment, index):
+            if len(body) != header.shard_length:
+                raise CorruptShard(f"its body has {len(body)} bytes instead of {header.shard_length}")
+            verify_blocks(header.checksums, 0, body, header.shard_length)
         return body
+
+    @contextmanager
+    def _naming(self, segment: SegmentId, index: ShardIndex) -> Iterator[None]:
+        try:
+            yield
+        except CorruptShard as damage:
+            raise CorruptShard(f"{self._url}: shard {shard_name(segment, index)}: {damage}") from damage
 
 
 @contextmanager

@@ -16,6 +16,7 @@ from dwd.model.ids import BrickId, VolumeId
 from dwd.net.s3 import S3Bucket
 
 SUPERBLOCK: Final = "superblock"
+TIMEOUT_S: Final = 10.0  # of silence, after which a request to a bucket brick fails
 
 
 def read_superblock(bucket: S3Bucket, url: str) -> Superblock | None:
@@ -34,7 +35,7 @@ def examine_prefix(url: str) -> Superblock | None:
         VolumeMismatch: the prefix holds other objects, or lies within another volume's prefix.
     """
     name, prefix = parse_s3_url(url)
-    with closing(S3Bucket(name)) as bucket:
+    with closing(S3Bucket(name, timeout_s=TIMEOUT_S, retry_s=TIMEOUT_S / 2)) as bucket:
         first = next(bucket.list(prefix), None)
         if first is not None:
             if (found := read_superblock(bucket, url)) is not None:
@@ -63,7 +64,7 @@ def make_bucket_brick(url: str, volume: VolumeId, brick: BrickId) -> Superblock:
     if found is None:
         name, prefix = parse_s3_url(url)
         new = Superblock(volume, brick, secrets.token_bytes(16), time.time_ns())
-        with closing(S3Bucket(name)) as bucket:
+        with closing(S3Bucket(name, timeout_s=TIMEOUT_S, retry_s=TIMEOUT_S / 2)) as bucket:
             bucket.create(prefix + SUPERBLOCK, encode_superblock(new))
             found = read_superblock(bucket, url)  # another volume may have been first
     return check_superblock(url, found, volume, brick)
@@ -81,5 +82,5 @@ def check_superblock(url: str, found: Superblock | None, volume: VolumeId, brick
 def replace_superblock(url: str, superblock: Superblock) -> None:
     """Overwrite the superblock of a prefix."""
     name, prefix = parse_s3_url(url)
-    with closing(S3Bucket(name)) as bucket:
+    with closing(S3Bucket(name, timeout_s=TIMEOUT_S, retry_s=TIMEOUT_S / 2)) as bucket:
         bucket.put(prefix + SUPERBLOCK, encode_superblock(superblock))

@@ -1,0 +1,52 @@
+"""Detection of files that are read in order, so that their next segments can be fetched from a bucket in advance.
+
+A mount's own read-ahead covers one segment, which does not hide the latency of an object store.
+"""
+
+from collections import OrderedDict
+from typing import Final
+
+import attrs
+
+from dwd.model.ids import InodeNumber
+from dwd.model.units import MIB
+
+_STREAMS_MAX: Final = 64
+_STREAM_BYTES_LEAST: Final = 2 * MIB  # read in order before anything is fetched in advance
+_WINDOW_BYTES_MAX: Final = 32 * MIB
+_STEP_BYTES: Final = 4 * MIB  # the window advances by at least this much
+_REORDERED_BYTES_MAX: Final = 10 * MIB  # a mount's reads may trail its own read-ahead by this much
+
+
+@attrs.define
+class Stream:
+    """The position of one file's reader."""
+
+    end: int  # of the furthest read
+    streamed: int = 0
+    fetched: int = 0  # the offset up to which data has been requested
+
+    def ahead(self) -> range:
+        """Return the file range to fetch now. It grows with the stream."""
+        wanted = range(max(self.end, self.fetched), self.end + min(4 * self.streamed, _WINDOW_BYTES_MAX))
+        return wanted if self.streamed >= _STREAM_BYTES_LEAST and len(wanted) >= _STEP_BYTES else range(0)
+
+
+class Streams:
+    """The most recently read files."""
+
+    def __init__(self) -> None:
+        self._streams: OrderedDict[InodeNumber, Stream] = OrderedDict()
+
+    def note(self, number: InodeNumber, offset: int, length: int) -> Stream:
+        """Record a read and return its stream. Recording a read twice has no effect."""
+        stream, end = self._streams.pop(number, None), offset + length
+        if stream is None or not stream.end - _REORDERED_BYTES_MAX <= offset <= stream.end + 2 * length:
+            stream = Stream(end)
+        elif end > stream.end:
+            stream.streamed += min(length, end - stream.end)
+            stream.end = end
+        self._streams[number] = stream
+        if len(self._streams) > _STREAMS_MAX:
+            self._streams.popitem(last=False)
+        return stream
