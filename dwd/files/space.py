@@ -173,7 +173,9 @@ class SpaceTracker:
         """
         rooms, writable = self._bricks.rooms(), self._bricks.writable()
         takers = [candidate for candidate in writable if candidate.brick in rooms]
-        if self._bricks.full() and len(writable) <= self._bricks.margin_due(self._protection):
+        if self._bricks.bucket is not None and not takers and not self._available:
+            self._available = _PLENTY_BYTES  # the node started during an outage, and writes wait for the bucket
+        elif self._bricks.full() and len(writable) <= self._bricks.margin_due(self._protection):
             self._available = 0
         elif takers:
             fitting = ShardPlacer(takers).fitting(self._bricks.in_service.cap(self._protection))

@@ -3,7 +3,7 @@
 A mount's own read-ahead covers one segment, which does not hide the latency of an object store.
 """
 
-from collections import OrderedDict
+from collections import OrderedDict, deque
 from typing import Final
 
 import attrs
@@ -11,16 +11,17 @@ import attrs
 from dwd.model.ids import InodeNumber
 from dwd.model.units import MIB
 
-_STREAMS_MAX: Final = 64
+_FILES_MAX: Final = 64
+_STREAMS_MAX: Final = 8  # per file
 _STREAM_BYTES_LEAST: Final = 2 * MIB  # read in order before anything is fetched in advance
 _WINDOW_BYTES_MAX: Final = 32 * MIB
 _STEP_BYTES: Final = 4 * MIB  # the window advances by at least this much
 _REORDERED_BYTES_MAX: Final = 10 * MIB  # a mount's reads may trail its own read-ahead by this much
 
 
-@attrs.define
+@attrs.define(eq=False)
 class Stream:
-    """The position of one file's reader."""
+    """The position of one reader of a file."""
 
     end: int  # of the furthest read
     streamed: int = 0
@@ -33,20 +34,21 @@ class Stream:
 
 
 class Streams:
-    """The most recently read files."""
+    """The readers of the most recently read files."""
 
     def __init__(self) -> None:
-        self._streams: OrderedDict[InodeNumber, Stream] = OrderedDict()
+        self._files: OrderedDict[InodeNumber, deque[Stream]] = OrderedDict()
 
     def note(self, number: InodeNumber, offset: int, length: int) -> Stream:
         """Record a read and return its stream. Recording a read twice has no effect."""
-        stream, end = self._streams.pop(number, None), offset + length
-        if stream is None or not stream.end - _REORDERED_BYTES_MAX <= offset <= stream.end + 2 * length:
-            stream = Stream(end)
-        elif end > stream.end:
-            stream.streamed += min(length, end - stream.end)
-            stream.end = end
-        self._streams[number] = stream
-        if len(self._streams) > _STREAMS_MAX:
-            self._streams.popitem(last=False)
-        return stream
+        streams = self._files[number] = self._files.pop(number, None) or deque(maxlen=_STREAMS_MAX)
+        if len(self._files) > _FILES_MAX:
+            self._files.popitem(last=False)
+        end = offset + length
+        for stream in streams:
+            if stream.end - _REORDERED_BYTES_MAX <= offset <= stream.end + 2 * length:
+                stream.streamed += max(0, min(length, end - stream.end))
+                stream.end = max(stream.end, end)
+                return stream
+        streams.append(Stream(end))
+        return streams[-1]

@@ -30,6 +30,7 @@ _GROWTH: Final = 8  # factor by which each request of a sequential reader exceed
 _GAP_BYTES_MAX: Final = 256 * KIB  # between requests that count as sequential
 _SCATTERED_MAX: Final = 8  # requests for one segment, after which they extend to its end
 _IDLE_S: Final = 2.0  # a range that was not used for this long may be evicted
+_RELEASE_S: Final = 30.0  # and is evicted after this long, even if there is room
 _CACHE_THREADS: Final = 8
 
 TryShard: TypeAlias = Callable[[Segment, ShardRange, Brick, Problems], Awaitable[Buffer | None]]
@@ -144,7 +145,7 @@ class BucketReader:
 
     def release(self) -> None:
         """Free the memory of the ranges that are no longer in use."""
-        self._evict(lambda one: trio.current_time() - one.used_at > _IDLE_S, 0)
+        self._evict(lambda one: trio.current_time() - one.used_at > _RELEASE_S, 0)
 
     async def _read_some(self, segment: Segment, at: int, end: int, problems: Problems) -> Buffer | None:
         """Return a range, or a nonempty start of it."""

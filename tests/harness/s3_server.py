@@ -51,7 +51,7 @@ def _seaweedfs(folder: Path, port: int) -> tuple[list[str], dict[str, str]]:
     arguments += ["-s3.port.iceberg=0", "-s3.localSocket=s3.sock", "-filer.localSocket=filer.sock"]
     for part in ("master", "volume", "filer"):
         arguments += [f"-{part}.port={free_port()}", f"-{part}.port.grpc={free_port()}"]
-    return arguments, {}
+    return arguments, {"WEED_MASTER_VOLUME_GROWTH_COPY_1": "1"}
 
 
 SERVERS = {"minio": ("minio", _minio), "seaweedfs": ("weed", _seaweedfs)}
@@ -62,7 +62,8 @@ def _has_bucket(client) -> bool:
     try:
         with suppress(client.exceptions.BucketAlreadyOwnedByYou, client.exceptions.BucketAlreadyExists):
             client.create_bucket(Bucket=BUCKET)
-        client.put_object(Bucket=BUCKET, Key="ready", Body=bytes(4096))
+        for _ in range(2):  # SeaweedFS delays its second write until 15 s after startup
+            client.put_object(Bucket=BUCKET, Key="ready", Body=bytes(4096))
         client.delete_object(Bucket=BUCKET, Key="ready")
     except (BotoCoreError, ClientError):
         return False
