@@ -1,19 +1,29 @@
 """File reads: extents come from the namespace and data from segments. Only holes read as zeros."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Sequence
+from itertools import islice
 
 import trio
 
 from dwd.codec.buffer_pool import Buffer, joined
-from dwd.model.errors import DataMissing, SegmentLost
-from dwd.model.ids import InodeNumber
+from dwd.files.read_plan import SegmentRead, plan_read
+from dwd.files.streams import Streams
+from dwd.model.errors import DataMissing, DwError, SegmentLost
+from dwd.model.ids import InodeNumber, SegmentId
 from dwd.model.segment import Extent, Segment
+from dwd.model.units import MIB
+from dwd.runtime.concurrency import for_each
+from dwd.segments.bucket_reads import is_one_object
 from dwd.segments.segments import Segments
 from dwd.statemachine.geo.missing_data import is_being_copied
 from dwd.statemachine.namespace.queries import extents_within
 from dwd.statemachine.schema.state import State
 
 _ATTEMPTS_MAX = 3  # compaction may remove a segment between the lookup and the read
+_READS_AT_ONCE = 8
+_SCATTERED = 8  # segment reads for one range, from which a file counts as fragmented
+_PIECES_MAX = 16  # more are copied into one
+_PREFETCHED_MAX = 16  # extents per read
 
 
 class FileReader:
@@ -24,6 +34,7 @@ class FileReader:
         self._state = state
         self._segments = segments
         self._pause_s = pause_s
+        self._streams = Streams()
 
     def with_state(self, state: State) -> "FileReader":
         """Return a reader of another view of the same volume, such as a snapshot."""
@@ -32,20 +43,13 @@ class FileReader:
     def read_nowait(self, number: InodeNumber, offset: int, length: int) -> Buffer | None:
         """Return the data if all of it is in memory, otherwise None. Raises NamespaceRefusal, DataMissing."""
         length = self._length(number, offset, length)
-        pieces: list[Buffer] = []
-        position = offset
-        for start, extent in self._extents(number, offset, length):
-            pieces.append(bytes(start - position))
-            piece: Buffer | None = (
-                extent.data
-                if extent.inline
-                else self._segments.read_nowait(self._segment(extent), extent.at, extent.length)
-            )
-            if piece is None:
+        self._read_ahead(number, offset, length)
+        pieces, reads = plan_read(self._extents(number, offset, length), offset, length)
+        for read in reads:
+            data = self._segments.read_nowait(self._segment(read.segment), read.at, read.length)
+            if data is None:
                 return None
-            pieces.append(piece)
-            position = start + extent.length
-        pieces.append(bytes(offset + length - position))
+            read.fill(pieces, data)
         return joined(pieces)
 
     async def read(self, number: InodeNumber, offset: int, length: int) -> Buffer:
@@ -71,17 +75,63 @@ class FileReader:
 
     async def _read(self, number: InodeNumber, offset: int, length: int) -> list[Buffer]:
         length = self._length(number, offset, length)
-        pieces: list[Buffer] = []
-        position = offset
-        for start, extent in self._extents(number, offset, length):
-            pieces.append(bytes(start - position))
-            if extent.inline:
-                pieces.append(extent.data)
-            else:
-                pieces += await self._segments.read_pieces(self._segment(extent), extent.at, extent.length)
-            position = start + extent.length
-        pieces.append(bytes(offset + length - position))
-        return pieces
+        self._read_ahead(number, offset, length)
+        pieces, reads = plan_read(self._extents(number, offset, length), offset, length)
+        if len(pieces) == len(reads) == 1:
+            return await self._segments.read_pieces(self._segment(reads[0].segment), reads[0].at, reads[0].length)
+        if len(reads) >= _SCATTERED:
+            self._fetch_small_objects(reads)
+        await self._supply_all(pieces, reads)
+        return [joined(pieces)] if len(pieces) > _PIECES_MAX else pieces
+
+    async def _supply_all(self, pieces: list[Buffer], reads: Sequence[SegmentRead]) -> None:
+        failures: list[DwError] = []
+
+        async def supply(read: SegmentRead) -> None:
+            try:
+                if not failures:
+                    await self._supply(pieces, read)
+            except DwError as failure:  # raising here would wrap it in an exception group
+                failures.append(failure)
+
+        await for_each(reads, min(len(reads), _READS_AT_ONCE), supply)
+        if failures:
+            raise failures[0]
+
+    async def _supply(self, pieces: list[Buffer], read: SegmentRead) -> None:
+        segment = self._segment(read.segment)
+        try:
+            data = self._segments.read_nowait(segment, read.at, read.length)
+            read.fill(pieces, await self._segments.read(segment, read.at, read.length) if data is None else data)
+        except SegmentLost:
+            if len(read.parts) == 1:
+                raise
+            for part in read.apart():  # the damage may be between them
+                await self._supply(pieces, part)
+
+    def _fetch_small_objects(self, reads: Iterable[SegmentRead]) -> None:
+        """Fetch a fragmented file's small objects whole, because its next ranges are scattered over the same ones."""
+        if self._segments.brick_set.bucket is not None:
+            for segment in map(self._segment, {read.segment for read in reads}):
+                if is_one_object(segment) and segment.length <= MIB:
+                    self._segments.bucket_reader.prefetch(segment, 0, segment.length)
+
+    def _read_ahead(self, number: InodeNumber, offset: int, length: int) -> None:
+        """Start fetching from the bucket what a sequential reader needs next."""
+        if self._segments.brick_set.bucket is None:
+            return
+        stream = self._streams.note(number, offset, length)
+        if not (ahead := stream.ahead()):
+            return
+        for start, extent in islice(extents_within(self._state, number, ahead.start, ahead.stop), _PREFETCHED_MAX):
+            segment = None if extent.inline or extent.missing else self._state.find_segment(extent.segment)
+            if segment is not None and is_one_object(segment):
+                # A long extent, or one that the window cuts off, probably continues to the end of its segment.
+                continues = extent.length >= MIB or start + extent.length == ahead.stop
+                wanted = segment.length - extent.at if continues else extent.length
+                if not self._segments.bucket_reader.prefetch(segment, extent.at, wanted):
+                    return
+            stream.fetched = start + extent.length
 
     def _extents(self, number: InodeNumber, offset: int, length: int) -> list[tuple[int, Extent]]:
         """Return the extents as a list, because the state may change while their segments are read."""
@@ -97,10 +147,10 @@ class FileReader:
     def _length(self, number: InodeNumber, offset: int, length: int) -> int:
         return max(0, min(length, self._state.inode(number).size - offset))
 
-    def _segment(self, extent: Extent) -> Segment:
-        found = self._state.find_segment(extent.segment)
+    def _segment(self, number: SegmentId) -> Segment:
+        found = self._state.find_segment(number)
         if found is None:
-            raise SegmentLost(f"segment {extent.segment:016x} was replaced during the read")
+            raise SegmentLost(f"segment {number:016x} was replaced during the read")
         return found
 
 
