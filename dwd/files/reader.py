@@ -1,5 +1,6 @@
 """File reads: extents come from the namespace and data from segments. Only holes read as zeros."""
 
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from itertools import islice
 
@@ -13,7 +14,7 @@ from dwd.model.ids import InodeNumber, SegmentId
 from dwd.model.segment import Extent, Segment
 from dwd.model.units import MIB
 from dwd.runtime.concurrency import for_each
-from dwd.segments.bucket_reads import is_one_object
+from dwd.segments.bucket_reads import SMALL_BYTES_MAX, is_one_object
 from dwd.segments.segments import Segments
 from dwd.statemachine.geo.missing_data import is_being_copied
 from dwd.statemachine.namespace.queries import extents_within
@@ -80,7 +81,7 @@ class FileReader:
         if len(pieces) == len(reads) == 1:
             return await self._segments.read_pieces(self._segment(reads[0].segment), reads[0].at, reads[0].length)
         if len(reads) >= _SCATTERED:
-            self._fetch_small_objects(reads)
+            self._fetch_scattered(reads)
         await self._supply_all(pieces, reads)
         return [joined(pieces)] if len(pieces) > _PIECES_MAX else pieces
 
@@ -109,12 +110,18 @@ class FileReader:
             for part in read.apart():  # the damage may be between them
                 await self._supply(pieces, part)
 
-    def _fetch_small_objects(self, reads: Iterable[SegmentRead]) -> None:
-        """Fetch a fragmented file's small objects whole, because its next ranges are scattered over the same ones."""
-        if self._segments.brick_set.bucket is not None:
-            for segment in map(self._segment, {read.segment for read in reads}):
-                if is_one_object(segment) and segment.length <= MIB:
-                    self._segments.bucket_reader.prefetch(segment, 0, segment.length)
+    def _fetch_scattered(self, reads: Iterable[SegmentRead]) -> None:
+        """Fetch a fragmented file's objects in few requests, because its next ranges are scattered over the same."""
+        if self._segments.brick_set.bucket is None:
+            return
+        starts: defaultdict[SegmentId, list[int]] = defaultdict(list)
+        for read in reads:
+            starts[read.segment].append(read.at)
+        for segment in filter(is_one_object, map(self._segment, starts)):
+            is_small = segment.length <= SMALL_BYTES_MAX
+            if is_small or len(starts[segment.id]) >= _SCATTERED:
+                start = 0 if is_small else min(starts[segment.id])
+                self._segments.bucket_reader.prefetch(segment, start, segment.length - start)
 
     def _read_ahead(self, number: InodeNumber, offset: int, length: int) -> None:
         """Start fetching from the bucket what a sequential reader needs next."""

@@ -24,6 +24,8 @@ from dwd.model.units import KIB, MIB, round_up
 from dwd.ports import Brick
 from dwd.segments.partial_reconstruction import Problems
 
+SMALL_BYTES_MAX: Final = 1 * MIB  # a request costs more than the transfer of such a segment
+_KEEPING_MAX: Final = 16  # new segments that wait for the disk cache; further ones are not cached
 _HELD_BYTES_MAX: Final = 64 * MIB  # in memory or being fetched; beyond this, only what a read needs is fetched
 _SEGMENTS_MAX: Final = 512  # with ranges in memory or a remembered access pattern
 _GROWTH: Final = 8  # factor by which each request of a sequential reader exceeds the previous one
@@ -90,6 +92,7 @@ class BucketReader:
         self._try_shard = try_shard
         self._segments: OrderedDict[SegmentId, _Access] = OrderedDict()  # least recently used first
         self._held = 0
+        self._keeping = 0
         self._threads = trio.CapacityLimiter(_CACHE_THREADS)
         self._nursery: trio.Nursery | None = None
         self.cache: SegmentCache | None = None
@@ -142,6 +145,19 @@ class BucketReader:
                 found = self._start(self._nursery, segment, access, _Range(start, stop))
             start = found.end
         return True
+
+    def keep_written(self, segment: Segment, data: Buffer) -> None:
+        """Copy a small new segment to the disk cache. Fetching it again would cost a request for little data."""
+        is_wanted = is_one_object(segment) and segment.length <= SMALL_BYTES_MAX and self._keeping < _KEEPING_MAX
+        if is_wanted and self.cache is not None and self._nursery is not None:
+            self._keeping += 1
+            self._nursery.start_soon(self._keep, partial(self.cache.put, segment, 0, bytes(data)))
+
+    async def _keep(self, put: Callable[[], None]) -> None:
+        try:
+            await trio.to_thread.run_sync(put, limiter=self._threads, abandon_on_cancel=True)
+        finally:
+            self._keeping -= 1
 
     def release(self) -> None:
         """Free the memory of the ranges that are no longer in use."""

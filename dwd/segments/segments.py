@@ -93,6 +93,7 @@ class Segments:
             if written is None:
                 self.in_flight.discard(segment)
         self.on_written(segment, memoryview(buffer)[:length])
+        self.bucket_reader.keep_written(written, memoryview(buffer)[:length])
         return written
 
     async def abandon(self, segments: Iterable[Segment]) -> None:

@@ -25,7 +25,8 @@ def test_the_pieces_are_the_extents_and_the_holes(seed):
         at += length
     expected += bytes(draw.choice((0, 9)))
     pieces, reads = plan_read(extents, 500, len(expected))
-    for read in reads if seed % 2 else [part for read in reads for part in read.apart()]:
+    apart = [part for read in reads for part in read.apart()]
+    for read in reads if seed % 2 else apart:
         read.fill(pieces, SEGMENTS[read.segment][read.at : read.at + read.length])
     assert b"".join(pieces) == expected
 

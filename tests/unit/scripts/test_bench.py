@@ -13,7 +13,18 @@ from scripts.benchmarks.labels import label
 BENCH = Path(__file__).parents[3] / "scripts" / "bench"
 ALIASES = {name: name for name in ("cluster", "cores", "graph", "growth", "leases", "peers", "regions")}
 ALIASES |= {"healing": "repair", "watching": "monitoring"}
-NAMES = ["mount", "deployments", "workloads", "sparse", "snapshots", "backup", "upgrade", "gateway", *ALIASES.values()]
+NAMES = [
+    "mount",
+    "deployments",
+    "workloads",
+    "sparse",
+    "snapshots",
+    "backup",
+    "upgrade",
+    "gateway",
+    "external",
+    *ALIASES.values(),
+]
 SMALL = ["create_s", "write4k_s", "create_write4k_s", "stat_s", "read4k_warm_s", "list_s", "rename_s", "unlink_s"]
 
 
