@@ -41,7 +41,7 @@ class Streams:
 
     def note(self, number: InodeNumber, offset: int, length: int) -> Stream:
         """Record a read and return its stream. Recording a read twice has no effect."""
-        streams = self._files[number] = self._files.pop(number, None) or deque(maxlen=_STREAMS_MAX)
+        streams = self._files[number] = self._files.pop(number, deque(maxlen=_STREAMS_MAX))
         if len(self._files) > _FILES_MAX:
             self._files.popitem(last=False)
         end = offset + length

@@ -68,7 +68,7 @@ def test_ranges_cost_one_request_once_the_header_is_known(bucket, subject):
 
 
 def test_a_shard_is_never_overwritten(subject):
-    image = shards()[INDEX]
+    image = shards(length=8_000_000)[INDEX]
     subject.brick.write_shard(SEGMENT, INDEX, image)
     subject.brick.write_shard(SEGMENT, INDEX, image)  # as after a lost reply
     with pytest.raises(BrickFault, match="already exists"):

@@ -98,10 +98,17 @@ class _Handler(BaseHTTPRequestHandler):
 
     def _forward(self, request: Request, body: bytes) -> Reply:
         assert self.server.upstream is not None
-        self._upstream.request(request.method, request.path, body or None, dict(request.headers))  # Host is signed
-        answer = self._upstream.getresponse()
+        upstream, asks_first = self._upstream, "expect" in request.headers
+        upstream.request(request.method, request.path, None if asks_first else body or None, dict(request.headers))
+        is_refused = asks_first and not upstream.sock.recv(12, socket.MSG_PEEK).endswith(b" 100")
+        if asks_first and not is_refused:
+            upstream.send(body)
+        answer = upstream.getresponse()
         headers = {name.title(): value for name, value in answer.getheaders() if name.lower() != "transfer-encoding"}
-        return Reply(answer.status, answer.read(), headers)
+        reply = Reply(answer.status, answer.read(), headers)
+        if is_refused:
+            upstream.close()
+        return reply
 
     do_GET = do_PUT = do_POST = do_DELETE = do_HEAD = _serve  # noqa: N815
 
