@@ -20,6 +20,7 @@ from tests.mount.volume import durably, dwd, wait_until
 pytestmark = [pytest.mark.mount, pytest.mark.slow]
 
 MIB = 1 << 20
+OUTAGE_CODES = {"DWFS_BUCKET_UNAVAILABLE", "DWFS_BRICK_MISSING", "DWFS_BRICK_SUSPECTED", "DWFS_SEGMENTS_LOST"}
 HTML = Reply(200, b"<html>Please log in</html>", {"Content-Type": "text/html"})
 
 
@@ -70,6 +71,9 @@ def test_streams_use_few_requests_and_the_cache(proxy, url, volumes):
     assert (volume.mount() / "f").read_bytes() == data
     assert {path[-18:-2] for _, path, _ in requests} == {damaged.name[:16]}
     assert figure(volume, "dwfs_bucket_cache_hits_total", "disk")
+    before = proxy.counts.total()
+    time.sleep(2.5)
+    assert proxy.counts.total() - before <= 1, "a disk is probed every second, but a bucket must not be"
 
 
 def test_a_short_outage_is_waited_out(proxy, url, volumes):
@@ -87,7 +91,7 @@ def test_a_short_outage_is_waited_out(proxy, url, volumes):
         proxy.fault = lambda _: None
         assert reading.result(10) == old
         writing.result(10)
-    wait_until(lambda: not {code for code in findings(volume) if "BUCKET" in code or "BRICK" in code}, "it clears", 5)
+    wait_until(lambda: not OUTAGE_CODES & findings(volume).keys(), "it clears", 5)
 
     volume.announce("SEGMENTS_LOST|brick 1001")
     volume.unmount()
@@ -102,7 +106,7 @@ def test_a_short_outage_is_waited_out(proxy, url, volumes):
         assert reading.result(10) == new
         writing.result(10)
     volume.assert_sound()
-    wait_until(lambda: volume.ask("health", check=False)["status"] == "HEALTH_OK", "it clears", 5)
+    wait_until(lambda: not OUTAGE_CODES & findings(volume).keys(), "it clears", 5)
     assert not (volume.data / "cache").exists()
 
 
@@ -141,7 +145,9 @@ def test_maintenance(url, volumes, tmp_path):
     wait_until(lambda: keys_below(url, "shards/") == kept, "only the snapshot's data is left")
     volume.ask("snapshot restore", "before", volume.path / "f")
     assert (volume.path / "f").read_bytes() == data  # now in the cache
-    assert volume.ask("scrub start", "--wait")["damaged"] == 0
+    scrub = volume.ask("scrub start", "--wait")
+    assert scrub["damaged"] == 0
+    assert scrub["margin_s"] > 89 * 86_400
     volume.assert_sound()
 
     restored = volumes()
