@@ -147,7 +147,7 @@ def test_maintenance(url, volumes, tmp_path):
     assert (volume.path / "f").read_bytes() == data  # now in the cache
     scrub = volume.ask("scrub start", "--wait")
     assert scrub["damaged"] == 0
-    assert scrub["margin_s"] > 89 * 86_400
+    assert scrub["margin"] > 89 * 86_400
     volume.assert_sound()
 
     restored = volumes()

@@ -5,6 +5,7 @@ from pathlib import Path
 import pytest
 import trio
 
+from dwd.bricks.bricks import Bricks
 from dwd.maintenance.scrub import DAY_S, Scrubber
 from dwd.model.protection import Protection
 from dwd.model.units import NS_PER_S
@@ -128,6 +129,7 @@ class _Instant:
 
     def __init__(self) -> None:
         self.bricks: dict[int, object] = {}
+        self.brick_set = Bricks()
         self.at: list[float] = []
 
     async def verify(self, _: object) -> list[object]:
