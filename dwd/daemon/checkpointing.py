@@ -126,7 +126,7 @@ class Checkpointer:
     def _current_layout(self) -> object:
         """Return what a recovery from the bricks alone must not miss: the bricks, version, members and addresses."""
         nodes = [(node.id, node.address) for node in self._context.metadata.state.nodes() if node.is_present]
-        return self._context.places.identity, nodes
+        return self._context.places.identity, nodes, self._context.buckets.present
 
     def _bricks(self) -> list[Path]:
         places, online = self._context.places, self._context.segments.bricks

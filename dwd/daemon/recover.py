@@ -257,6 +257,7 @@ class _Recovery:
             recovered.forget_authority()
         recovered.close_sessions(keep_own=self._is_complete(newest))
         recovered.match_bricks(identity, self.survivor.superblocks)
+        recovered.follow_migration(survey)
         recovered.follow_moved_shards(survey)
         recovered.skip_used_numbers(survey)
         recovered.flush(index)

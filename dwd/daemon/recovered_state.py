@@ -14,7 +14,7 @@ from dwd.codec.superblock import Superblock
 from dwd.codec.volume_identity import VolumeIdentity
 from dwd.maintenance.loss_impact import expose, judge_loss
 from dwd.metastore.sqlite_store import SqliteStore
-from dwd.model.buckets import NO_NODE
+from dwd.model.buckets import NO_NODE, ONE_OBJECT
 from dwd.model.cluster import NodeAdminState
 from dwd.model.errors import VolumeMismatch
 from dwd.model.ids import NO_BRICK, BrickId, Epoch, InodeNumber, LogIndex, NodeId, ShardIndex, segment_epoch
@@ -124,6 +124,22 @@ class RecoveredState:
         state, brick = self.state, self.state.find_brick(number)
         if brick is not None and brick.standing is not standing:
             state.put_brick(replace(brick, changed=state.index, standing=standing, note=note, since=state.time))
+
+    def follow_migration(self, survey: ShardSurvey) -> None:
+        """Record the segments that have moved between the disks and the bucket since this state."""
+        if survey.bucket is None:
+            return
+        for segment in self.state.segments(b"S"):
+            if survey.bucket.holds(segment.id):
+                if segment.in_bucket or len(_missing(survey, segment)) <= segment.protection.m:
+                    continue
+                mode, bricks = ONE_OBJECT, [survey.bucket.brick]
+            elif segment.in_bucket and (found := survey.protection_on_disks(segment.id, segment.digest)):
+                mode, bricks = found, [NO_BRICK] * found.width  # follow_moved_shards() finds them
+            else:
+                continue
+            wanted = None if segment.meant == mode else segment.meant
+            self.state.put_segment(replace(segment, protection=mode, wanted=wanted, bricks=tuple(bricks)))
 
     def follow_moved_shards(self, survey: ShardSurvey) -> None:
         """Record the shards that have moved to another brick since this state; a sweep would delete them."""

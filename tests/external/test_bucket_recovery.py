@@ -98,3 +98,36 @@ def test_a_damaged_checkpoint_is_passed_over_and_a_running_daemon_loses_the_buck
     assert (new.remount() / "third").read_bytes() == data
     assert (new.path / "first").stat().st_size == 1 << 20
     new.assert_sound()
+
+
+def lose_metadata(volume):
+    """Kill the daemon, and delete everything in its data directory but the bricks."""
+    os.kill(volume.pid, signal.SIGSTOP)
+    volume.kill_daemon()
+    kill_mount(volume)
+    for path in (volume.data / "wal", volume.data / "store"):
+        shutil.rmtree(path)
+
+
+def held(volume):
+    return {row["id"]: row["shards"] for row in volume.ask("brick ls")["bricks"] if row["shards"]}
+
+
+def test_recovery_finds_data_that_has_migrated_since_the_checkpoint(url, volumes):
+    volume, data = volumes(), os.urandom(20 << 20)
+    save(volume.mount() / "f", data)
+    for command, bricks in ((("brick add", url), {1001}), (("brick drain", 1001), set(range(1, 7)))):
+        volume.ask("heal set", "--rate", "8M", check=False)
+        volume.ask(*command)
+        before = sorted(volume.data.glob("bricks/*/checkpoints/*.checkpoint"))
+        volume.ask("schedule run", "checkpoint")
+        wait_until(
+            lambda old=before: sorted(volume.data.glob("bricks/*/checkpoints/*.checkpoint")) != old, "it is taken"
+        )
+        assert held(volume).keys() != bricks
+        wait_until(lambda goal=bricks: held(volume).keys() == goal, "the data has moved", 60)
+        wait_until(lambda: bool(keys_below(url, "shards/")) != any(volume.data.glob("bricks/*/shards/*/*")), "one copy")
+        lose_metadata(volume)
+        assert volume.ask("recover", "--yes")["damaged_files_total"] == 0
+        assert (volume.mount() / "f").read_bytes() == data
+        assert held(volume).keys() == bricks

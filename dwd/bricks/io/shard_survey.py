@@ -3,6 +3,7 @@
 import os
 import re
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -11,8 +12,11 @@ import attrs
 from dwd.bricks.io.bucket_survey import BucketSurvey
 from dwd.bricks.io.faults import brick_errors
 from dwd.bricks.io.identity import SHARD_FOLDERS, SHARDS, shard_directory
-from dwd.host.durable_files import make_directories, sync_directory
+from dwd.codec.shard_header import HEADER_BYTES, decode_shard_header
+from dwd.host.durable_files import make_directories, read_beginning, sync_directory
+from dwd.model.errors import CorruptShard
 from dwd.model.ids import BrickId, SegmentId
+from dwd.model.protection import Protection
 
 UNREFERENCED: Final = "unreferenced"  # shards that recovered metadata does not know; never deleted automatically
 _STRAYS: Final = "strays"
@@ -34,6 +38,15 @@ class ShardSurvey:
             return False
         folders = (Path(SHARDS, shard_directory(segment % SHARD_FOLDERS)), _STRAYS)
         return any(os.path.isfile(self.bricks[brick] / folder / f"{segment:016x}.{index}") for folder in folders)
+
+    def protection_on_disks(self, segment: SegmentId, digest: bytes) -> Protection | None:
+        """Return the mode in which the disks hold a segment with this digest, if they do. Raises BrickFault."""
+        for brick in self.bricks.values():
+            for path in (brick / SHARDS / shard_directory(segment % SHARD_FOLDERS)).glob(f"{segment:016x}.*"):
+                with brick_errors(brick, "read a shard header"), suppress(CorruptShard):  # another may be intact
+                    if (header := decode_shard_header(read_beginning(path, HEADER_BYTES))).digest == digest:
+                        return header.protection
+        return None
 
     def highest_segment(self) -> SegmentId:
         """Return the highest segment ID on any brick, or 0. Raises BrickFault."""
