@@ -279,7 +279,8 @@ SETTINGS: Final[Mapping[str, Mapping[str, tuple[str, str, str]]]] = {
             {BRICKS_MADE_MAX}. The default is higher if `tier` selects a mode that needs more. Cannot be combined with
             `brick_paths`."""),
         "brick_paths": ("list of paths", "unset", """For a new volume: the brick directories, such as
-            `["/disk1/dw", "/disk2/dw"]`."""),
+            `["/disk1/dw", "/disk2/dw"]`, or one [bucket](../guides/buckets.md) URL."""),
+        "metadata": ("string", "unset", "The URL of a [PostgreSQL database](../guides/postgresql.md) for the log."),
         "protection": ("string", "from `tier`", f"""For a new volume: the [protection mode](../concepts/protection.md).
             One of `None`, `ReplicaN`, `RAID6`, `RAIDZ3` or `k+m` (such as `"4+2"`), with at most {SHARDS_MAX} shards.
             It must fit the bricks."""),

@@ -25,8 +25,13 @@ def checkpoint(volume, url):
     """Wait until the bucket has a checkpoint of the current state."""
     applied = volume.ask("status")["log"]["applied"]
 
+    def is_idle():
+        (job,) = volume.ask("schedule ls", check=False)["jobs"]
+        return job["state"] == "ok" and job["next_run"] > time.time() + 60
+
     def is_taken():
         volume.ask("schedule run", "checkpoint")
+        wait_until(is_idle, "no further checkpoint is due")
         return any(int(key.split("/")[1].split("-")[0]) >= applied for key in seals(url))
 
     wait_until(is_taken, "a checkpoint is uploaded")

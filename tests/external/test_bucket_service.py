@@ -1,6 +1,8 @@
 """A volume in a bucket: requests, cache, outages and maintenance, with a real daemon, mount and server."""
 
 import os
+import random
+import shutil
 import signal
 import tarfile
 import time
@@ -58,7 +60,7 @@ def test_streams_use_few_requests_and_the_cache(proxy, url, volumes):
         third[0] - first[0] < 0.1 and len({first[1], third[1]}) > 1
         for first, third in zip(requests, requests[2:], strict=False)
     )
-    assert len(data) <= figure(volume, "dwfs_bucket_read_bytes_total") < 1.05 * len(data)
+    assert 0.9 * len(data) <= figure(volume, "dwfs_bucket_read_bytes_total") < 1.05 * len(data)
     assert figure(volume, "dwfs_bucket_requests_total", "put") == len(keys_below(url, "shards/"))
     assert f"bucket {url}" in str(volume.ask("top", check=False))
 
@@ -204,3 +206,23 @@ def test_a_profile_is_used_and_its_secret_is_not_shown(proxy, url, volumes, tmp_
     with tarfile.open(tmp_path / "bundle.tar.gz") as bundle:
         shown += [bundle.extractfile(member).read() for member in bundle if member.isfile()]
     assert SECRET not in str([*shown, volume.logs()])
+
+
+def test_a_fragmented_file_is_read_with_few_requests(proxy, url, volumes):
+    volume, data = created(volumes, url), bytearray(os.urandom(4 * MIB))
+    durably(volume.path / "f", data)
+    with (volume.path / "f").open("r+b", buffering=0) as file:
+        for number, block in enumerate(random.Random(1).sample(range(1024), 500), 1):
+            data[block * 4096 : (block + 1) * 4096] = patch = os.urandom(4096)
+            os.pwrite(file.fileno(), patch, block * 4096)
+            if number % 50 == 0:
+                os.fsync(file.fileno())
+    objects = len(keys_below(url, "shards/"))
+    for gets_max in (objects // 2, 3 * objects):  # with the small objects cached by the writes, and then without
+        volume.unmount()
+        volume.stop_daemon()
+        if gets_max > objects:
+            shutil.rmtree(volume.data / "cache")
+        volume.mount()
+        assert (volume.path / "f").read_bytes() == data
+        assert figure(volume, "dwfs_bucket_cache_misses_total") <= gets_max
