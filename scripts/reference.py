@@ -24,6 +24,7 @@ from dwd.cli import main as dwd_cli
 from dwd.cli.arguments import _FIELD
 from dwd.daemon import config
 from dwd.host import cli_exit
+from dwd.model.database_url import METADATA_VARIABLE
 from dwd.model.limits import BRICKS_MADE_MAX, SHARDS_MAX
 from dwd.model.region import LagTarget
 from dwd.model.snapshot_policy import SnapshotPolicy
@@ -344,7 +345,7 @@ SETTINGS: Final[Mapping[str, Mapping[str, tuple[str, str, str]]]] = {
 ENVIRONMENT: Final = {
     config.DATA_VARIABLE: (f"`{_DEFAULT_DATA}`", "The data directory when `--data` is omitted."),
     "DWFS_TOKEN": ("unset", "The token of the [Python client](../guides/python.md) or of a client-only mount."),
-    "DWFS_METADATA": ("unset", "The value of `--metadata`; see [PostgreSQL](../guides/postgresql.md)."),
+    METADATA_VARIABLE: ("unset", "The value of `--metadata`; see [PostgreSQL](../guides/postgresql.md)."),
     "DWFS_ENDPOINT": ("`http://127.0.0.1:7480`", "The gateway of the Python client."),
     "DWFS_CA_FILE": ("unset", "The certificate authorities that the Python client trusts instead of the system's."),
     "XDG_RUNTIME_DIR": ("`~/.cache`", "Mount lock files go in `dwfs/` below it. Root always uses `/run/dwfs`."),
@@ -361,7 +362,7 @@ def _variables_read() -> set[str]:
     """Return the environment variables that the programs read by name."""
     sources = (path.read_text(encoding="utf-8") for top in ("dwd", "dwfs") for path in (ROOT / top).rglob("*.py"))
     read = re.compile(r'\bos\.(?:environ\.get\(|environ\[|getenv\()"(\w+)"')
-    return {config.DATA_VARIABLE, *(name for source in sources for name in read.findall(source))}
+    return {config.DATA_VARIABLE, METADATA_VARIABLE, *(name for source in sources for name in read.findall(source))}
 
 
 def _configuration() -> Iterator[str]:

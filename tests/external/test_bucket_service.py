@@ -217,12 +217,14 @@ def test_a_fragmented_file_is_read_with_few_requests(proxy, url, volumes):
             os.pwrite(file.fileno(), patch, block * 4096)
             if number % 50 == 0:
                 os.fsync(file.fileno())
-    objects = len(keys_below(url, "shards/"))
-    for gets_max in (objects // 2, 3 * objects):  # with the small objects cached by the writes, and then without
+    objects, fetched = len(keys_below(url, "shards/")), []
+    proxy.fault = lambda one: fetched.append(one.path) if one.operation == "GET" and "/shards/" in one.path else None
+    for is_cached in (True, False):
         volume.unmount()
         volume.stop_daemon()
-        if gets_max > objects:
+        if not is_cached:
             shutil.rmtree(volume.data / "cache")
-        volume.mount()
-        assert (volume.path / "f").read_bytes() == data
-        assert figure(volume, "dwfs_bucket_cache_misses_total") <= gets_max
+        fetched.clear()
+        assert (volume.mount() / "f").read_bytes() == data
+        assert (len(set(fetched)) < objects / 2) == is_cached  # the writes have cached the small objects
+        assert len(fetched) <= 5 * objects

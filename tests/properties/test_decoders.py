@@ -22,6 +22,8 @@ _READS: Final = {"decode", "unpack", "unpack_from", "iter_unpack", "b32decode", 
 _NAMED: Final = ("decode_", "parse", "_parse", "unseal", "scan", "unpack_")
 _ELSEWHERE: Final = {
     **GATEWAY_ELSEWHERE,
+    "dwd.daemon.recovered_state.RecoveredState.bucket_url": "a row of the state store, which has checksums",
+    "dwd.metastore.log_database.LogDatabase.records": "rows whose checksums it has verified",
     "dwd.cli.recovery._recover": "converts a request that was already validated",
     "dwd.cli.recovery._set_address": "the same",
     "dwfs.client.autostart.EmbeddedDaemon.start": "the output of our own dwd serve",
