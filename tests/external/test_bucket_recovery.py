@@ -24,9 +24,13 @@ def seals(url):
 def checkpoint(volume, url):
     """Wait until the bucket has a checkpoint of the current state."""
     applied = volume.ask("status")["log"]["applied"]
+    ask_at = 0.0
 
     def is_taken():
-        volume.ask("schedule run", "checkpoint")
+        nonlocal ask_at
+        if time.monotonic() >= ask_at:  # a request during the upload would queue a later checkpoint
+            volume.ask("schedule run", "checkpoint")
+            ask_at = time.monotonic() + 10
         return any(int(key.split("/")[1].split("-")[0]) >= applied for key in seals(url))
 
     wait_until(is_taken, "a checkpoint is uploaded")
