@@ -14,6 +14,7 @@ from dwd.model.errors import BrickFault, NamespaceRefusal, Overloaded
 from dwd.model.ids import BrickId, LogIndex
 from dwd.model.topology import BrickAdminState
 from dwd.ports import Brick
+from dwd.statemachine.cluster.documents import find_document
 from dwd.statemachine.schema.commands import PutBrick
 from dwd.statemachine.schema.records import BrickRecord
 from dwd.statemachine.schema.state import State
@@ -32,6 +33,13 @@ def present_bucket(state: State) -> BrickRecord | None:
     """Return the record of the bucket brick that has not been removed. A volume has at most one."""
     buckets = (one for one in state.bricks() if is_bucket(one.id))
     return next((one for one in buckets if one.standing is not BrickAdminState.REMOVED), None)
+
+
+def present_bucket_url(state: State) -> str | None:
+    """Return the URL of the bucket brick that has not been removed."""
+    record = present_bucket(state)
+    document = None if record is None else find_document(state, DOCUMENT_KIND, str(record.id))
+    return None if document is None else msgspec.json.decode(document.value, type=BucketLocation).url
 
 
 class Buckets:

@@ -23,6 +23,7 @@ from dwd.daemon.create_volume import check_same, make_bricks, open_bricks, plan_
 from dwd.daemon.database_plan import DatabasePlan, plan_database
 from dwd.daemon.ownership import Ownership, StandBy, refuse_to_stand_by
 from dwd.daemon.peering import Peering
+from dwd.daemon.stale_metadata import check_not_stale
 from dwd.daemon.wiring import Node, NodeResources, connect
 from dwd.host.data_dir import DataDirectory
 from dwd.host.version import program_version
@@ -161,6 +162,8 @@ async def _build(
     wal = opened.wal if ownership is None else ownership.wrap(opened.wal, identity)
     consensus = Consensus(raft, recovery.positions, wal, store, state, replicas)
     consensus.hashes.mark = partial(mark_diverged, folder.path)
+    if consensus.alone:
+        await check_not_stale(folder.path, identity.volume, state, max(recovery.last_index, store.applied_index))
     consensus.start()
     level = options.cluster_level if peering.is_member else policy.level
     places = BrickLocations(folder, identity, opened.mirrors.identity_changed, witness=group.witness)

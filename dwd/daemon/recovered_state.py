@@ -7,7 +7,7 @@ import attrs
 import msgspec
 from msgspec.structs import replace
 
-from dwd.bricks.buckets import DOCUMENT_KIND, BucketLocation, present_bucket
+from dwd.bricks.buckets import DOCUMENT_KIND, BucketLocation, present_bucket, present_bucket_url
 from dwd.bricks.io.shard_survey import ShardSurvey
 from dwd.cluster.node_operations import DRAINED_WITH_NODE
 from dwd.codec.superblock import Superblock
@@ -23,7 +23,6 @@ from dwd.model.topology import BrickAdminState, default_domain
 from dwd.placement.loss_analysis import SegmentCondition
 from dwd.raft.types import Entry, EntryKind
 from dwd.statemachine.apply import apply
-from dwd.statemachine.cluster.documents import find_document
 from dwd.statemachine.namespace.sessions import close_session
 from dwd.statemachine.schema import keys, records
 from dwd.statemachine.schema.commands import CloseSession, decode_command
@@ -107,9 +106,7 @@ class RecoveredState:
 
     def bucket_url(self) -> str | None:
         """Return the URL of the state's bucket brick, if it has one."""
-        record = present_bucket(self.state)
-        document = None if record is None else find_document(self.state, DOCUMENT_KIND, str(record.id))
-        return None if document is None else msgspec.json.decode(document.value, type=BucketLocation).url
+        return present_bucket_url(self.state)
 
     def match_bucket(self, url: str, superblock: Superblock) -> None:
         """Record a bucket brick's URL, which differs for a copy of the bucket, and its UUID. Raises VolumeMismatch."""

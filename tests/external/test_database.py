@@ -281,6 +281,24 @@ def test_recovery_without_the_database_makes_its_log_obsolete(url, options, volu
     volume.daemon()
 
 
+@pytest.mark.long
+def test_a_former_owner_cannot_start_with_its_outdated_log(url, options, database, volumes):
+    former, current = volumes(), volumes()
+    for volume in (former, current):
+        save(volume.mount(*options) / "f", os.urandom(1 << 20))
+        volume.unmount()
+        volume.stop_daemon()
+        expire(database)
+    current.ask("serve", "--background", "--metadata", "embedded")
+    current.stop_daemon()
+    before = keys_below(url)
+    answers = [former.ask("serve", "--background", "--metadata", "embedded", check=False) for _ in range(2)]
+    former.find_daemon()
+    assert "is outdated" in answers[0]["error"]["message"]
+    assert answers[1] == answers[0]
+    assert keys_below(url) == before
+
+
 def test_wrong_options_are_refused_before_anything_is_written(postgres, url, database, volumes):
     taken, volume = volumes(), volumes()
     taken.ask("serve", "--background", "--brick", other := new_prefix())
