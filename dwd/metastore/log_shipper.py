@@ -66,7 +66,7 @@ class LogShipper:
             self._queue.extend(records)
 
     def commit(self, sequence: int) -> None:
-        """Wait until the database has committed the records up to `sequence`. Raises Fenced, WalFault."""
+        """Wait until the database has committed the records up to `sequence`. Raises Fault."""
         began = lease_clock()
         with self._changed:
             self._wanted = max(self._wanted, sequence)
@@ -75,7 +75,7 @@ class LogShipper:
                 if self.failure is not None:
                     raise self.failure
                 if lease_clock() > min(began + _SYNC_S_MAX, max(began, self._stopped_at) + _STOP_S_MAX):
-                    raise WalFault(
+                    raise DatabaseUnavailable(
                         f"the latest changes are not committed to {self._database.name}, and remain only in the data "
                         f"directory: {self.problem or 'the server does not respond'}"
                     )

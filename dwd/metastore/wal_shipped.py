@@ -40,7 +40,7 @@ class ShippedWal:
         self._queued = self._local.appended_sequence
 
     def sync(self) -> None:
-        """Make every record so far durable in both places. Blocks. Raises Fenced, WalFault."""
+        """Make every record so far durable in both places. Blocks. Raises Fault."""
         target = self._queued
         self._local.sync()
         if self.shipper is not None:

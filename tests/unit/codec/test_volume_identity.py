@@ -79,7 +79,14 @@ def test_what_is_no_identity(raw: bytes, failure: type[Exception]) -> None:
 
 def test_later_fields_are_passed_over() -> None:
     """A field added at the end does not keep this program from reading the others."""
-    assert decode_identity(sealed(b"\x98" + BODY[1:] + b"\x01\x07")) == IDENTITY
+    assert decode_identity(sealed(b"\x9a" + BODY[1:] + b"\x01\xa0\xc2\x07")) == IDENTITY
+
+
+def test_the_fields_of_external_storage_are_pinned() -> None:
+    """They follow the version, and are stored only if they are used."""
+    identity = replace(IDENTITY, version=3, bucket="s3://b/p", database=True)
+    assert encode_identity(identity)[24:] == b"\x99" + BODY[1:] + b"\x03\xa8s3://b/p\xc3"
+    assert decode_identity(encode_identity(identity)) == identity
 
 
 def test_format_2_is_pinned() -> None:

@@ -95,6 +95,7 @@ class Services:
     abroad: Abroad = attrs.Factory(Abroad)
     haste: SyncPressure = attrs.Factory(SyncPressure)
     is_roomy: bool = True
+    may_serve: Callable[[], bool] = lambda: True
 
     def level(self, _: InodeNumber) -> ReadLevel:
         """Everything is to be fresh."""
