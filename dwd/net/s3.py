@@ -4,6 +4,7 @@ It may be used from several threads. Errors never include credentials or request
 """
 
 import logging
+import os
 import random
 import re
 import time
@@ -63,6 +64,8 @@ class S3Bucket:
         self, name: str, *, timeout_s: float = 30, retry_s: float = 60, on_request: OnRequest = lambda *_: None
     ) -> None:
         """Create a client. A request fails after `timeout_s` of silence, and is not repeated after `retry_s`."""
+        # The native signer copies each body to hash it, which slows uploads by a seventh.
+        os.environ.setdefault("BOTO_DISABLE_CRT", "true")
         import botocore.config  # noqa: PLC0415 - botocore takes longer to import than most commands take to run
         import botocore.session  # noqa: PLC0415
 
