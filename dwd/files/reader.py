@@ -21,6 +21,7 @@ from dwd.statemachine.namespace.queries import extents_within
 from dwd.statemachine.schema.state import State
 
 _ATTEMPTS_MAX = 3  # compaction may remove a segment between the lookup and the read
+_SHORT_BYTES = MIB // 8
 _READS_AT_ONCE = 8
 _SCATTERED = 8  # segment reads for one range, from which a file counts as fragmented
 _PIECES_MAX = 16  # more are copied into one
@@ -45,6 +46,8 @@ class FileReader:
         """Return the data if all of it is in memory, otherwise None. Raises NamespaceRefusal, DataMissing."""
         length = self._length(number, offset, length)
         self._read_ahead(number, offset, length)
+        if length > _SHORT_BYTES and self._is_fragmented(number, offset, length):
+            return None  # a miss would have to repeat the whole lookup
         pieces, reads = plan_read(self._extents(number, offset, length), offset, length)
         for read in reads:
             data = self._segments.read_nowait(self._segment(read.segment), read.at, read.length)
@@ -147,6 +150,9 @@ class FileReader:
         if any(extent.missing for _, extent in found) or (is_short and self._is_being_copied(number)):
             raise DataMissing(f"data of inode {number} from offset {offset} has not been replicated to this region")
         return found
+
+    def _is_fragmented(self, number: InodeNumber, offset: int, length: int) -> bool:
+        return sum(1 for _ in self._state.extents(number, offset, offset + length, _PIECES_MAX)) == _PIECES_MAX
 
     def _is_being_copied(self, number: InodeNumber) -> bool:
         return is_being_copied(self._state, self._state.inode(number))

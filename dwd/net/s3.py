@@ -10,7 +10,7 @@ import re
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing, suppress
-from functools import partial
+from functools import cache, partial
 from http import HTTPStatus
 from typing import Final, NamedTuple, Protocol, TypeAlias, TypedDict, TypeVar
 
@@ -57,6 +57,14 @@ class S3Object(NamedTuple):
     modified: float  # by the server's clock, in seconds since 1970
 
 
+@cache
+def _model_loader() -> object:
+    """Return the process's loader of botocore's service models. Each copy of them lengthens every full GC pass."""
+    import botocore.loaders  # noqa: PLC0415 - see S3Bucket
+
+    return botocore.loaders.create_loader()
+
+
 class S3Bucket:
     """A bucket. Every method may raise BadConfig, NotFound (the bucket), NotPermitted, NoSpace or Fault."""
 
@@ -82,7 +90,9 @@ class S3Bucket:
             response_checksum_validation="when_required",
         )
         try:
-            self._client = botocore.session.Session().create_client("s3", config=config)
+            session = botocore.session.Session()  # rereads the configuration and the credentials
+            session.register_component("data_loader", _model_loader())
+            self._client = session.create_client("s3", config=config)
         except ValueError:
             raise BadConfig(f"s3://{name}: the endpoint URL or region is invalid") from None
         except _failures() as error:
