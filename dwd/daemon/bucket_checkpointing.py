@@ -105,8 +105,8 @@ class BucketCheckpointer:
 
     def readings(self) -> Iterator[Reading]:
         """Yield the time of the newest checkpoint, on the leader."""
-        if (as_of := self._as_of()) is not None:
-            yield Reading(metrics_node.BUCKET_CHECKPOINT, {(): as_of})
+        as_of = self._as_of()
+        yield Reading(metrics_node.BUCKET_CHECKPOINT, {} if as_of is None else {(): as_of})
 
     def rows(self) -> Iterator[ProtectionRow]:
         """Yield the dashboard's row, on the leader."""

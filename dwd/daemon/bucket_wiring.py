@@ -46,8 +46,6 @@ class _BucketMonitor:
             yield Symptom(health.BUCKET_UNAVAILABLE, url, f"the bucket {url} is unavailable: {problem}")
 
     def readings(self) -> Iterator[Reading]:
-        if self._buckets.present is None:
-            return
         traffic, reader = self._traffic, self._segments.bucket_reader
         yield Reading(metrics_node.BUCKET_REQUESTS, traffic.requests())
         yield Reading(metrics_node.BUCKET_READ, {(): traffic.bytes_read})

@@ -68,8 +68,8 @@ class ServeOptions:
     data: Path
     bricks: int | None = None  # number of brick directories in the data directory
     brick_paths: tuple[Path, ...] = ()  # or explicit brick directories
-    bucket: str | None = None  # or the URL of a bucket brick
-    metadata: str | None = attrs.field(default=None, repr=False)  # the database URL, which can contain a password
+    bucket: str | None = attrs.field(default=None, kw_only=True)  # or the URL of a bucket brick
+    metadata: str | None = attrs.field(default=None, kw_only=True, repr=False)  # a database URL; may have a password
     protection: str | None = None
     metadata_mirrors: int | None = None  # number of mirrors, even if they share a device
     tier: Tier | None = None  # supplies defaults for unset options

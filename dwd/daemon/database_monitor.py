@@ -16,6 +16,12 @@ _SILENT_S: Final = 3.0
 _POLL_S: Final = 1.0
 
 
+def no_readings() -> list[Reading]:
+    """Return the metrics of a volume without a database, which have no samples."""
+    metrics = (metrics_node.DATABASE_UP, metrics_node.DATABASE_COMMITS, metrics_node.DATABASE_WRITTEN)
+    return [Reading(metric, {}) for metric in metrics]
+
+
 @attrs.frozen
 class DatabaseMonitor:
     """The observer of one daemon's ownership."""

@@ -4,7 +4,7 @@ from functools import partial
 
 from dwd.daemon.bucket_checkpointing import BucketCheckpointer
 from dwd.daemon.checkpointing import Checkpointer
-from dwd.daemon.database_monitor import DatabaseMonitor
+from dwd.daemon.database_monitor import DatabaseMonitor, no_readings
 from dwd.daemon.feature import Feature, FeatureContext
 from dwd.daemon.ownership import Ownership
 from dwd.gateways.admin.server import serve_verb
@@ -40,7 +40,7 @@ def connect(context: FeatureContext, ownership: Ownership | None) -> list[Featur
         at_stop=[on_disks.at_stop, in_bucket.at_stop],
     )
     if ownership is None or monitor is None:
-        return [addresses, checkpoints]
+        return [addresses, checkpoints, Feature(monitoring=MonitoringSource(readings=no_readings))]
     context.consensus.log_needed_from = lambda durable: min(durable, in_bucket.needed_from() or LogIndex(0))
     context.files.mounts.may_serve = monitor.has_lease
     database = Feature(

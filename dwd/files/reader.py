@@ -85,7 +85,8 @@ class FileReader:
             return await self._segments.read_pieces(self._segment(reads[0].segment), reads[0].at, reads[0].length)
         if len(reads) >= _SCATTERED:
             self._fetch_scattered(reads)
-        await self._supply_all(pieces, reads)
+        if reads:
+            await self._supply_all(pieces, reads)
         return [joined(pieces)] if len(pieces) > _PIECES_MAX else pieces
 
     async def _supply_all(self, pieces: list[Buffer], reads: Sequence[SegmentRead]) -> None:

@@ -13,6 +13,7 @@ from typing import Any, Final, cast
 import attrs
 import trio
 
+from dwd.bricks.bricks import Bricks
 from dwd.consensus.reply_batching import ReplyBatch
 from dwd.consensus.role import NodeRole
 from dwd.files.api import FileApi
@@ -44,6 +45,7 @@ from tests.unit.fixtures.fakes import NoSyncs
 _ROOM: Final = SimpleNamespace(available=1 << 40)
 _SPACE: Final[Any] = SimpleNamespace(room=lambda: _ROOM, check_metadata=lambda: None, is_roomy=True)
 _NO_REGIONS: Final[Any] = SimpleNamespace(is_sent=lambda _: False, is_far=lambda _: False, realm_of=lambda _: None)
+_NO_SEGMENTS: Final[Any] = SimpleNamespace(brick_set=Bricks())
 _UNUSED: Final[Any] = None  # bricks: all bytes are few enough for the log; the reaper: no inode is ever forgotten
 
 
@@ -140,7 +142,7 @@ class Daemon(Process):
         mounts = Mounts(VolumeId(bytes(16)), metadata, orphans, _SPACE, MountMetricsAggregator(clock, 0.0), part)
         writer = FileWriter(metadata, _UNUSED, _SPACE, mounts.recalling)
         api = FileApi(metadata, writer, _SPACE, mounts.recalling, _NO_REGIONS, _NO_REGIONS)
-        files = (FileReader(self.state, _UNUSED), api)
+        files = (FileReader(self.state, _NO_SEGMENTS), api)
         freshness, tracing = ReadConsistency(self.state, self, self), Tracing(clock, None, "")
         return MountServices(
             metadata, mounts, orphans, *files, _SPACE, freshness, lambda _: 0, tracing, *[_NO_REGIONS] * 2

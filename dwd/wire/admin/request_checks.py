@@ -21,7 +21,7 @@ def check_request(request: Request) -> None:
         for text in value if parameter.many else (value,):
             if not isinstance(text, str):
                 continue
-            if parameter.path is PathKind.FOLDER:
+            if parameter.path in {PathKind.FOLDER, PathKind.BRICK}:
                 check_host_path(parameter.name, read_name(text))
             elif parameter.path is not None or isinstance(request, ScheduleAddRequest):  # its words are escaped too
                 check_no_nul(parameter.name, read_name(text))
