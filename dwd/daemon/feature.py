@@ -7,6 +7,7 @@ import attrs
 
 from dwd.bricks.buckets import Buckets
 from dwd.bricks.io.locations import BrickLocations
+from dwd.codec.encryption import SecretKey
 from dwd.consensus.consensus import Consensus
 from dwd.daemon.config import ServeOptions
 from dwd.daemon.peering import Peering
@@ -43,6 +44,7 @@ class FeatureContext:
     admin: AdminServices
     scheduler: Scheduler
     buckets: Buckets
+    key: SecretKey | None = None  # the volume key, if the volume is encrypted
 
 
 @attrs.frozen(kw_only=True)

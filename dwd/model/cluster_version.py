@@ -9,7 +9,8 @@ SHARED_FILES: Final = 2  # cluster-wide locks, atomic appends, fallocate, clones
 DATA_PROTECTION: Final = 2  # snapshots, the documents that store schedules, and portable conflict names
 NETWORK_ACCESS: Final = 3  # content versions and ReplaceEntry, which the HTTP gateway needs, and directory quotas
 EXTERNAL_STORAGE: Final = 3  # bucket bricks, and the log in PostgreSQL
-NEWEST: Final = 3
+SECURITY: Final = 4  # encryption, compression, the audit log, retention and compliance profiles
+NEWEST: Final = 4
 
 _FEATURES: Final = {
     SHARED_FILES: (
@@ -22,6 +23,7 @@ _FEATURES: Final = {
         "schedules",
     ),
     NETWORK_ACCESS: ("the HTTP gateway", "directory quotas", "bricks in S3"),
+    SECURITY: ("retention and legal holds", "compliance profiles"),
 }
 
 

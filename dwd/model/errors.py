@@ -333,6 +333,19 @@ class CorruptIdentity(Fault):
     code = "corrupt-identity"
 
 
+class WrongKey(Refusal):
+    """The key of an encrypted volume or backup is missing, unusable or not the right one."""
+
+    code = "wrong-key"
+    errno = errno.EACCES
+
+
+class DecryptionFailed(Fault):
+    """Encrypted data does not authenticate, although its checksum matches."""
+
+    code = "decryption-failed"
+
+
 def is_exhaustion(error: BaseException | None) -> bool:
     """Return whether an error, or its cause, means that the process ran out of descriptors. No disk is at fault."""
     cause = error if isinstance(error, OSError) or error is None else error.__cause__

@@ -77,6 +77,8 @@ REMEDIES: Final[Mapping[str, str]] = MappingProxyType(
         "upgrade-blocked": "Upgrade, start or remove the listed nodes, then try again; see `dwd upgrade status`.",
         "usage": "Run the command with `--help`.",
         "volume-mismatch": "Use a data directory and bricks that belong to the same volume.",
+        "wrong-key": "Give the current key with `--key-file` or `--key-command`.",
+        "decryption-failed": "Find out who can write to the storage, and restore the data from a backup.",
         "wal-fault": "Repair the disk that holds the WAL, then restart the daemon.",
     }
 )
