@@ -11,6 +11,7 @@ from typing import Final
 import attrs
 
 from dwd.codec.access_token import access_key_of
+from dwd.host.key_source import KeySource, encryption_arguments
 from dwd.host.user_files import read_user_text, user_path
 from dwd.model.cluster import Address, parse_address
 from dwd.model.errors import BadConfig, Refusal, Unauthenticated
@@ -123,6 +124,8 @@ class VolumeOptions:
     availability: Availability | None = None
     remote: RemoteOptions | None = None
     bucket: str | None = None  # in place of the brick directories
+    key: KeySource | None = None
+    compresses: bool | None = None
 
     @property
     def source(self) -> str:
@@ -144,7 +147,7 @@ class VolumeOptions:
             arguments += ["--availability", self.availability]
         if self.metadata_mirrors is not None:
             arguments += ["--metadata-mirrors", str(self.metadata_mirrors)]
-        return arguments
+        return arguments + encryption_arguments(self.key, compresses=self.compresses)
 
 
 def default_data() -> Path:

@@ -140,12 +140,12 @@ class BackupSource:
         for _ in range(_READ_ATTEMPTS - 1):
             segment = self._find(number)
             try:
-                return await self._segments.read_pieces(segment, 0, segment.length)
+                return await self._segments.read_stored(segment, 0, segment.stored_length)
             except SegmentLost:
                 await trio.sleep(_RETRY_S)
         segment = self._find(number)
         try:
-            return await self._segments.read_pieces(segment, 0, segment.length)
+            return await self._segments.read_stored(segment, 0, segment.stored_length)
         except SegmentLost as error:
             raise SegmentLost(f"{error}{await self._owners(number)}") from error
 

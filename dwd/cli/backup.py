@@ -18,11 +18,13 @@ from dwd.cli.admin_client import NotRunning, open_admin
 from dwd.cli.arguments import Usage
 from dwd.cli.invocation import Invocation, Performer
 from dwd.daemon.config import ServeOptions
+from dwd.host.key_source import remembered, source_of
 from dwd.host.user_files import user_path
 from dwd.model.buckets import is_url
 from dwd.model.errors import BadConfig, DwError, NotFound
 from dwd.model.escaping import read_name
 from dwd.model.quantities import parse_duration
+from dwd.model.segment_settings import parse_compression
 from dwd.wire.admin import backup as commands
 from dwd.wire.admin.protocol import Failed, failed
 from dwd.wire.admin.reports import Report
@@ -96,6 +98,7 @@ def _verify(invocation: Invocation) -> Report:
         signers=accepted_signers(request.key, invocation.data),
         max_age_s=parse_duration(request.max_age) if request.max_age else 0,
         show=invocation.show,
+        keys=partial(remembered, invocation.data),
     )
 
 
@@ -106,7 +109,12 @@ def _restore(invocation: Invocation) -> Report:
     if any(map(is_url, request.brick)):
         raise BadConfig("a backup is restored to directories; afterward, `dwd brick add s3://...` moves it to a bucket")
     options = ServeOptions(
-        invocation.data, request.bricks, tuple(map(user_path, request.brick)), protection=request.protection or None
+        invocation.data,
+        request.bricks,
+        tuple(map(user_path, request.brick)),
+        protection=request.protection or None,
+        key=source_of(request),
+        compresses=parse_compression(request.compression),
     )
     signers = accepted_signers(request.key, None)
     return restore(_path(request.target), options, backup=request.backup, signers=signers, show=invocation.show)

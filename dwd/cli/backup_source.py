@@ -25,9 +25,11 @@ from dwd.backup.io.create import Checkpoint, check_volume, write_backup
 from dwd.backup.io.repository import ShowProgress, open_repository
 from dwd.backup.io.signing import signing_key
 from dwd.cli.admin_client import AdminConnection, open_admin
+from dwd.daemon.unlocking import unlock
 from dwd.host.data_dir import read_identity
 from dwd.host.mountinfo import covering_mount, list_mounts
 from dwd.host.unix_socket import connect
+from dwd.metastore.keyring import key_of
 from dwd.metastore.sqlite_snapshot import open_checkpoint
 from dwd.model.errors import DwError, NotFound, Refusal, Unreachable
 from dwd.model.ids import SegmentId
@@ -116,6 +118,7 @@ def create(
     identity = read_identity(data)
     if identity is None:
         raise NotFound(f"{data} contains no volume")
+    unlock(data, None, identity)
     if not temporary and "://" not in location:
         _check_directory(data, location)
     with ExitStack() as stack:
@@ -133,7 +136,7 @@ def create(
         store, index = stack.enter_context(open_checkpoint(data / "store" / CHECKPOINT_NAME))
         try:
             source = _SegmentSource(stack.enter_context(_connect(data)))
-            checkpoint = Checkpoint(identity, State(store), index, created_ns, source.read)
+            checkpoint = Checkpoint(identity, State(store), index, created_ns, source.read, key_of(identity.volume))
             report = write_backup(repository, checkpoint, key, show, full=request.full)
         except _Disconnected:
             if (outcome := call.wait_ended()) is None:

@@ -15,6 +15,7 @@ from dwd.cli.admin_client import open_admin
 from dwd.cli.child_commands import ChildCommands
 from dwd.cli.drill_risks import ask, unreadable_files
 from dwd.daemon.config import CONFIG_NAME
+from dwd.host.key_source import KeySource
 from dwd.model.errors import Fault
 from dwd.wire.admin.bricks import BRICK_LS, BrickListRequest
 from dwd.wire.admin.cluster import NODE_LS, TOKEN_CREATE, NodeListRequest, TokenCreateRequest
@@ -40,6 +41,17 @@ class Deployment:
     area: ScratchArea
     layout: Layout
     show: Callable[[Progress], None]
+    key: KeySource | None = None  # of an encrypted volume
+
+    @property
+    def key_arguments(self) -> list[str]:
+        """The options for a command that creates a node."""
+        return [] if self.key is None else [self.key.argument]
+
+    @property
+    def key_settings(self) -> list[str]:
+        """The same, as parameters of a runbook."""
+        return [one.removeprefix("--").replace("-", "_", 1) for one in self.key_arguments]
 
     @property
     def commands(self) -> ChildCommands:
@@ -73,7 +85,12 @@ class Deployment:
         self.show(Progress(0, 0, "", "restoring the scratch copy"))
         self.prepare(1)
         self.dwd(
-            1, "backup restore", *restore_arguments, f"--bricks={first}", f"--protection={self.layout.protection.name}"
+            1,
+            "backup restore",
+            *restore_arguments,
+            *self.key_arguments,
+            f"--bricks={first}",
+            f"--protection={self.layout.protection.name}",
         )
         self.dwd(1, "serve", "--background", "--existing")
         for number, count in enumerate(others, 2):
@@ -81,7 +98,15 @@ class Deployment:
             self.prepare(number)
             token = self.token(1, free_address() if number == 2 else "")  # noqa: PLR2004 - the first to join
             bricks = (f"--brick={path}" for path in self.bricks(number, count))
-            self.dwd(number, "join", f"--name=n{number}", f"--listen={free_address()}", f"--token={token}", *bricks)
+            self.dwd(
+                number,
+                "join",
+                f"--name=n{number}",
+                f"--listen={free_address()}",
+                f"--token={token}",
+                *bricks,
+                *self.key_arguments,
+            )
             self.dwd(number, "serve", "--background", "--existing")
 
     def token(self, number: int, listen: str = "") -> str:

@@ -31,6 +31,7 @@ from dwd.cli.drill_scenarios import PREPARATIONS, Failure
 from dwd.cli.render import shown_bytes
 from dwd.cli.runbook_plan import SHIPPED, load_runbook, plan_runbook
 from dwd.cli.runbook_steps import StepRunner, pending_rows, problems_of
+from dwd.host.key_source import KeySource, remembered, source_of
 from dwd.host.mountinfo import is_on_mount
 from dwd.model.errors import BadConfig, CorruptStore, DataBusy, DwError, Fault, NoSpace
 from dwd.model.escaping import read_name, shown_error
@@ -74,7 +75,7 @@ def run_drill(data: Path, request: DrillRunRequest, show: Callable[[Progress], N
             rto_target_seconds=rto,
         )
         records.put(report.id, replace(report, problems=("the drill has not finished: it is running or was killed",)))
-        drill = _Drill(data, backup, signers, area, show, report)
+        drill = _Drill(data, backup, signers, area, show, report, source_of(request))
         began = time.monotonic()
         try:
             drill.run()
@@ -162,6 +163,7 @@ class _Drill:
     _area: ScratchArea
     _show: Callable[[Progress], None]
     report: DrillReport
+    _key: KeySource | None = None
 
     def _note(self, **fields: object) -> None:
         self.report = replace(self.report, **fields)
@@ -178,10 +180,12 @@ class _Drill:
     def run(self) -> None:
         self._area.create()
         location = self._backup or self._copy_volume()
-        with scratch_database() as database, closing(VolumeClient()) as client:
-            expected, canary = ExpectedContent(database), Canary(client)
+        sources = [self._key] if self._key else remembered(self._data)
+        with scratch_database(encrypted=bool(sources)) as database, closing(VolumeClient()) as client:
+            expected, canary = ExpectedContent(database, sources), Canary(client)
             manifest = self._newest_intact(location, expected)
-            deployment = Deployment(self._area, self._plan(manifest, expected), self._show)
+            key = None if manifest.key is None else sources[0]
+            deployment = Deployment(self._area, self._plan(manifest, expected), self._show, key)
             rebuild_s = _REBUILD_S_MIN + expected.segment_bytes // _REBUILD_BYTES_PER_S_MIN
             if self._backup and self.report.scenario == "site":
                 node = self._restore_real_backup(deployment, manifest, canary)
@@ -262,6 +266,8 @@ class _Drill:
         file = load_runbook(SHIPPED / f"{self.report.scenario}-loss.toml")
         if "timeout" in file.runbook.parameters:
             settings = [*settings, f"timeout={rebuild_s}s"]
+        if "key_file" in file.runbook.parameters:
+            settings = [*settings, *deployment.key_settings]
         plan = plan_runbook(file, with_defaults(file.runbook, given_values(file.runbook, settings)), data)
         rows = pending_rows(plan)
         for _ in StepRunner(plan, deployment.commands, self._show).run(rows):

@@ -17,9 +17,12 @@ from dwd.bricks.io.identity import check_unused
 from dwd.codec.join_token import JoinToken, decode_token
 from dwd.codec.node_settings import NodeSettings
 from dwd.codec.volume_identity import BrickLocation, VolumeIdentity, written_path
+from dwd.codec.wrapped_key import key_id
 from dwd.daemon.config import ServeOptions, keep_choices
 from dwd.daemon.create_volume import plan_for
+from dwd.daemon.unlocking import check_compression, check_location, unlock
 from dwd.host.data_dir import DataDirectory, read_identity
+from dwd.host.key_source import remember, source_of
 from dwd.host.wall_clock import SystemClock
 from dwd.metastore.discovery import find_volume
 from dwd.model.buckets import BUCKET_MODE, split_bricks
@@ -35,7 +38,7 @@ from dwd.security.pki.cluster_dir import ClusterDirectory
 from dwd.security.pki.metrics_tls import READER_DAYS, write_reader
 from dwd.wire.admin.cluster import InitReport, InitRequest, JoinReport, NodeJoinRequest
 from dwd.wire.admin.metrics import MetricsCertificateReport
-from dwd.wire.peer_messages import BucketJoinAccepted, JoinAccepted, JoinRequest
+from dwd.wire.peer_messages import BucketJoinAccepted, EncodedJoinAccepted, JoinAccepted, JoinRequest, KeyedJoinRequest
 
 _BRICKS: Final = 6  # default brick count of a node, the same as for a new volume
 
@@ -55,8 +58,11 @@ def init(options: ServeOptions, request: InitRequest) -> InitReport:
             "directory, or run `dwd token create` to make that volume the first node of a cluster"
         )
     identity = plan_for(options) if found is None else found.identity
+    source = options.key if found is None else unlock(data, options.key, identity)
+    check_compression(identity, options)
     with _owned(data) as folder:
         keep_choices(options)
+        remember(data, source)
         folder.put_identity(identity)
         cluster = ClusterDirectory(data)
         if cluster.exists:
@@ -96,16 +102,20 @@ def join(data: Path, bricks: Sequence[Path], request: NodeJoinRequest) -> JoinRe
     for path in bricks:
         check_unused(path)
     written = () if request.witness else _written(bricks)
+    if (source := source_of(request)) is not None:
+        check_location(source, [data, *bricks])
+    root_id = None if source is None else key_id(source.read())
     with _owned(data) as folder:
-        accepted = _ask(cluster, token, settings)
-        bucket = accepted.bucket if isinstance(accepted, BucketJoinAccepted) else None
+        accepted = _ask(cluster, token, settings, root_id)
+        bucket = (accepted.bucket or None) if isinstance(accepted, BucketJoinAccepted) else None
         if url not in {None, bucket}:
             raise BadConfig(f"the volume does not use {url}; run this command again without --brick")
-        if isinstance(accepted, BucketJoinAccepted):
+        if bucket and isinstance(accepted, BucketJoinAccepted):
             _check_bucket(accepted.bucket, token.volume)
             if url or (accepted.in_service and not bricks):
                 written = ()
         keep_choices(_chosen(data, accepted))
+        remember(data, source)
         identity = _joined(accepted, written)
         folder.put_identity(identity)
         cluster.adopt(accepted, settings)
@@ -159,9 +169,10 @@ def _check_held(data: Path, held: VolumeIdentity | None, token: JoinToken, *, jo
         )
 
 
-def _ask(cluster: ClusterDirectory, token: JoinToken, settings: NodeSettings) -> JoinAccepted:
+def _ask(cluster: ClusterDirectory, token: JoinToken, settings: NodeSettings, root_id: str | None) -> JoinAccepted:
     place = (settings.name, settings.address, settings.region, settings.zone, settings.rack)
-    return ask_to_join(token, JoinRequest(token.secret, cluster.joining_request(), *place, settings.witness, NEWEST))
+    fields = (token.secret, cluster.joining_request(), *place, settings.witness, NEWEST)
+    return ask_to_join(token, JoinRequest(*fields) if root_id is None else KeyedJoinRequest(*fields, root_id))
 
 
 def _chosen(data: Path, accepted: JoinAccepted) -> ServeOptions:
@@ -184,6 +195,8 @@ def _joined(accepted: JoinAccepted, written: Sequence[str]) -> VolumeIdentity:
         places,
         made=False,
         version=accepted.version,
+        key=accepted.key if isinstance(accepted, EncodedJoinAccepted) else None,
+        compresses=isinstance(accepted, EncodedJoinAccepted) and accepted.compresses,
     )
 
 

@@ -36,6 +36,7 @@ from dwd.host.completion import (
     print_completion,
 )
 from dwd.host.fast_import import loading
+from dwd.host.key_source import add_encryption_options, encryption_arguments, key_source, source_of
 from dwd.host.mountinfo import path_in_volume
 from dwd.host.user_files import expand_home, user_path
 from dwd.host.version import program_version
@@ -43,11 +44,13 @@ from dwd.model.buckets import bucket_url, is_url, split_bricks
 from dwd.model.database_url import METADATA_HELP, METADATA_VARIABLE, database_url
 from dwd.model.errors import DwError, NotPermitted, Standby, Unreachable
 from dwd.model.escaping import read_name, shown_name
+from dwd.model.segment_settings import parse_compression
 from dwd.model.tiers import Availability, Tier, parse_availability, parse_tier
 from dwd.wire.admin.backup import BackupKeyReport
 from dwd.wire.admin.cluster import INIT, JOIN, TOKEN_CREATE, InitRequest, NodeJoinRequest, TokenReport
 from dwd.wire.admin.command import PathKind
 from dwd.wire.admin.debug import DEBUG_BUNDLE, DebugBundleRequest
+from dwd.wire.admin.keys import CONFLICT_EXTRACT, ConflictExtractRequest
 from dwd.wire.admin.metrics import (
     METRICS_CERTIFICATE,
     METRICS_WRITE,
@@ -235,6 +238,7 @@ def build_parser() -> Parser:
         "--protection", metavar="P", help="for a new volume: protection mode (None, Replica2, Replica3, 4+2, ...)"
     )
     serve.add_argument("--metadata", metavar="URL", help=METADATA_HELP)
+    add_encryption_options(serve)
     serve.add_argument("--tier", metavar="T", help=f"for a new volume: tier ({', '.join(Tier)})")
     serve.add_argument(
         "--availability", metavar="A", help=f"for a new volume: availability level ({', '.join(Availability)})"
@@ -276,6 +280,8 @@ def _serve(parsed: argparse.Namespace, data: Path, *, as_json: bool) -> int:
         brick_paths=tuple(map(user_path, directories)),
         bucket=bucket,
         metadata=database_url(database) if database else None,
+        key=key_source(parsed.key_file, parsed.key_command),
+        compresses=parse_compression(parsed.compression),
         protection=parsed.protection,
         tier=parse_tier(parsed.tier) if parsed.tier else None,
         availability=parse_availability(parsed.availability) if parsed.availability else None,
@@ -344,6 +350,7 @@ def _arguments(options: ServeOptions) -> list[str]:
         arguments += ["--brick", str(path.absolute())]
     if options.bucket is not None:
         arguments += ["--brick", options.bucket]
+    arguments += encryption_arguments(options.key, compresses=options.compresses)
     for name, text in attrs.evolve(options, brick_paths=(), bucket=None, metadata=None).settings().items():
         arguments += [f"--{name.replace('_', '-')}", text]
     return [*arguments, "--existing"] if options.existing else arguments
@@ -412,6 +419,8 @@ def _init(invocation: Invocation) -> Report | Failed:
         invocation.data,
         brick_paths=tuple(map(user_path, directories)),
         bucket=bucket,
+        key=source_of(request),
+        compresses=parse_compression(request.compression),
         protection=request.protection or None,
         tier=parse_tier(request.tier) if request.tier else None,
         availability=parse_availability(request.availability) if request.availability else None,
@@ -474,6 +483,12 @@ def _debug_bundle(invocation: Invocation) -> Report | Failed:
     return make_bundle(invocation.data.absolute(), msgspec.convert(invocation.request, DebugBundleRequest))
 
 
+def _conflict_extract(invocation: Invocation) -> Report | Failed:
+    from dwd.cli.conflict_extract import extract  # noqa: PLC0415 - see _serve
+
+    return extract(invocation.data.absolute(), msgspec.convert(invocation.request, ConflictExtractRequest))
+
+
 def _schedule_add(invocation: Invocation) -> Report | Failed:
     """Check the job's command as if it ran now, and schedule it with its paths resolved."""
     request = msgspec.convert(invocation.request, ScheduleAddRequest)
@@ -505,6 +520,7 @@ _PERFORMED_HERE: Final[Mapping[str, Performer]] = {
     METRICS_WRITE.name: _metrics_write,
     METRICS_CERTIFICATE.name: _metrics_certificate,
     DEBUG_BUNDLE.name: _debug_bundle,
+    CONFLICT_EXTRACT.name: _conflict_extract,
     SCHEDULE_ADD.name: _schedule_add,
     **backup.PERFORMED_HERE,
     **drills.PERFORMED_HERE,

@@ -20,6 +20,7 @@ from dwd.cluster.token_expiry import TokenExpiry
 from dwd.codec.join_token import SECRET_BYTES, JoinToken, TokenKind, encode_token, token_hash
 from dwd.codec.node_settings import NodeSettings
 from dwd.codec.volume_identity import VolumeIdentity
+from dwd.codec.wrapped_key import WrappedKey
 from dwd.metadata.cas_retry import change_record
 from dwd.metadata.metadata import Metadata
 from dwd.model.cluster import Labels, NodeAdminState, check_node_name, parse_address
@@ -34,6 +35,7 @@ from dwd.model.errors import (
     NotPermitted,
     Overloaded,
     Refusal,
+    WrongKey,
 )
 from dwd.model.ids import LogIndex, NodeId
 from dwd.model.tiers import NOTHING_CHOSEN, PlacementSettings
@@ -43,7 +45,7 @@ from dwd.statemachine.cluster.ca import is_rotating
 from dwd.statemachine.cluster.nodes import node_named
 from dwd.statemachine.schema.commands import PutNode, PutToken, UseToken
 from dwd.wire.admin.cluster import TokenReport
-from dwd.wire.peer_messages import BucketJoinAccepted, JoinAccepted, JoinRequest
+from dwd.wire.peer_messages import BucketJoinAccepted, EncodedJoinAccepted, JoinAccepted, JoinRequest, KeyedJoinRequest
 
 TOKEN_S_MAX: Final = 30 * 86_400
 _TOKEN_ADDRESSES_MAX: Final = 8
@@ -67,6 +69,7 @@ class Cluster:
     choices: PlacementSettings = NOTHING_CHOSEN
     prepared: Callable[[], int] = lambda: BASELINE  # the version that this node is prepared for; it may be ahead
     buckets: Buckets | None = None
+    wrapped_key: Callable[[], WrappedKey | None] = lambda: None
     lives: TokenExpiry = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -172,6 +175,8 @@ class Cluster:
         if self.lives.is_over(hashed):
             raise BadToken(_EXPIRED)
         check_supported(_JOINER, request.supports, max(self.prepared(), self.metadata.state.version))
+        wrapped = self.wrapped_key()
+        _check_key(request, wrapped)
         if request.witness:
             await self._check_use_for_witness(request.name)
         place = (request.name, request.address, request.region, request.zone, request.rack)
@@ -195,10 +200,16 @@ class Cluster:
             choices=self.choices,
             version=version,
         )
-        if self.buckets is None or (bucket := self.buckets.present) is None:
+        return self._with_storage(accepted, wrapped)
+
+    def _with_storage(self, accepted: JoinAccepted, key: WrappedKey | None) -> JoinAccepted:
+        """Add the volume's bucket, encryption and compression to a reply, if it uses them."""
+        if self.buckets is not None and (bucket := self.buckets.present) is not None:
+            url, in_service = self.buckets.url(bucket.id), bucket.standing.takes_new
+            accepted = BucketJoinAccepted(**msgspec.structs.asdict(accepted), bucket=url, in_service=in_service)
+        if key is None and not self.identity.compresses:
             return accepted
-        fields = msgspec.structs.asdict(accepted)
-        return BucketJoinAccepted(**fields, bucket=self.buckets.url(bucket.id), in_service=bucket.standing.takes_new)
+        return EncodedJoinAccepted(**msgspec.structs.asdict(accepted), key=key, compresses=self.identity.compresses)
 
     async def _check_use_for_witness(self, name: str) -> None:
         """Reject a witness that the group would leave waiting indefinitely. Raises BadConfig, Unreachable."""
@@ -258,6 +269,15 @@ def _check_joiner(request: JoinRequest) -> None:
     Labels(request.region, request.zone, request.rack).domain(request.name)
     if len(request.secret) != SECRET_BYTES:
         raise BadRequest(f"a token's secret must be {SECRET_BYTES} bytes long")
+
+
+def _check_key(request: JoinRequest, wrapped: WrappedKey | None) -> None:
+    theirs = request.key_id if isinstance(request, KeyedJoinRequest) else None
+    if wrapped is None and theirs is not None:
+        raise BadConfig("the volume is not encrypted; join without a key. The token is still valid")
+    if wrapped is not None and theirs != wrapped.key_id:
+        given = "no key was given" if theirs is None else f"wrong key: the joining node has key {theirs[:32]}"
+        raise WrongKey(f"{given}; the volume is encrypted with key {wrapped.key_id}. The token is still valid")
 
 
 def _declined(refusal: NamespaceRefusal, request: JoinRequest) -> Refusal:

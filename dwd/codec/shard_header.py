@@ -1,8 +1,8 @@
 """The shard header page: the shard's identity, coding parameters and block checksums.
 
 Version 1 is a sealed page (dwd.codec.page) that holds the fields, the transform, padding, and finally a table of 256
-block checksums. The transform describes how the segment was compressed and encrypted before erasure coding. Version 1
-writes zeros there, and its reader rejects anything else.
+block checksums. The transform is reserved and must be zero. The header describes the stored bytes; only the segment's
+record says how they were compressed and encrypted.
 """
 
 import struct
@@ -15,7 +15,7 @@ from dwd.codec.page import BODY_BYTES, PAGE_BYTES, seal, unseal
 from dwd.model.errors import CorruptShard, FormatTooNew
 from dwd.model.ids import SegmentId, ShardIndex, VolumeId
 from dwd.model.invariants import invariant
-from dwd.model.limits import BLOCKS_MAX, SEGMENT_BYTES_MAX, SHARDS_MAX
+from dwd.model.limits import BLOCKS_MAX, SHARDS_MAX, STORED_BYTES_MAX
 from dwd.model.protection import Protection
 
 HEADER_BYTES: Final = PAGE_BYTES
@@ -82,7 +82,7 @@ def decode_shard_header(page: bytes) -> ShardHeader:
     protection = Protection(k, m)
     if not (k >= 1 and index < protection.width <= SHARDS_MAX):
         raise CorruptShard(f"invalid header: shard {index} of {k}+{m}")
-    if not (length <= SEGMENT_BYTES_MAX and shard_length == protection.shard_length(length)):
+    if not (length <= STORED_BYTES_MAX and shard_length == protection.shard_length(length)):
         raise CorruptShard(f"invalid header: shards of {shard_length} bytes for a segment of {length} bytes in {k}+{m}")
     if block != block_bytes(shard_length):
         raise FormatTooNew(f"the shard has blocks of {block} bytes; this program expects {block_bytes(shard_length)}")

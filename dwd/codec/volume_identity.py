@@ -9,6 +9,7 @@ from typing import Final
 import msgspec
 
 from dwd.codec.sealed_value import seal_value, unseal_value
+from dwd.codec.wrapped_key import WrappedKey
 from dwd.model.cluster_version import BASELINE, NEWEST
 from dwd.model.errors import BadConfig
 from dwd.model.ids import BrickId, NodeId, VolumeId
@@ -36,6 +37,8 @@ class VolumeIdentity(msgspec.Struct, frozen=True, array_like=True):
     version: int = BASELINE  # raised before the log holds a command of that cluster version
     bucket: str = ""  # the URL of the bucket brick that the volume is created with; afterward, the state has it
     database: bool = False  # the log is in PostgreSQL
+    key: WrappedKey | None = None  # if the volume is encrypted
+    compresses: bool = False  # new segments are compressed
 
 
 _decoder = msgspec.msgpack.Decoder(VolumeIdentity)
@@ -63,7 +66,9 @@ def identity_fields(identity: VolumeIdentity) -> tuple[object, ...]:
 def versioned_fields(identity: VolumeIdentity) -> tuple[object, ...]:
     """Return the fields up to the version, and the later ones if the volume uses them."""
     fields = msgspec.structs.astuple(identity)
-    return fields if identity.bucket or identity.database else fields[:-2]
+    if identity.key is not None or identity.compresses:
+        return fields
+    return fields[:-2] if identity.bucket or identity.database else fields[:-4]
 
 
 def encode_identity(identity: VolumeIdentity) -> bytes:

@@ -17,13 +17,15 @@ from typing import Final
 import attrs
 from xxhash import xxh3_64_intdigest
 
+from dwd.codec.encryption import SEAL_OVERHEAD
 from dwd.model.errors import CorruptWal, FormatTooNew, VolumeMismatch
 from dwd.model.ids import VolumeId
 from dwd.model.limits import WAL_RECORD_BYTES_MAX
 from dwd.model.units import KIB, round_up
 
 PAGE_BYTES: Final = 4 * KIB  # the unit that a device may rewrite; acknowledged pages are never written again
-VERSION: Final = 1
+VERSION: Final = 2
+_PLAIN_VERSION: Final = 1  # version 2 differs only in that each payload is sealed (dwd.codec.encryption)
 
 _ALIGNMENT: Final = 8
 _SECTOR_BYTES: Final = 512  # the unit that a device writes atomically
@@ -51,6 +53,7 @@ class FileHeader:
     volume: VolumeId
     number: int  # 1-based, without gaps
     first_sequence: int  # of the first record that is or will be in the file
+    is_sealed: bool = False
 
 
 class Tail(Enum):
@@ -88,7 +91,8 @@ def framed_length(payload_length: int) -> int:
 
 def encode_file_header(header: FileHeader) -> bytes:
     """Encode the first page of a WAL file."""
-    fields = _FILE_FIELDS.pack(_FILE_MAGIC, VERSION, 0, header.volume, header.number, header.first_sequence)
+    version = VERSION if header.is_sealed else _PLAIN_VERSION
+    fields = _FILE_FIELDS.pack(_FILE_MAGIC, version, 0, header.volume, header.number, header.first_sequence)
     return (fields + _DIGEST.pack(xxh3_64_intdigest(fields))).ljust(PAGE_BYTES, b"\0")
 
 
@@ -112,7 +116,7 @@ def decode_file_header(data: bytes, volume: VolumeId, name: str) -> FileHeader:
         raise FormatTooNew(f"{name} has WAL format {version}, but this dwd supports up to {VERSION}; run a newer dwd")
     if owner != volume:
         raise VolumeMismatch(f"{name} belongs to volume {owner.hex()}, not to {volume.hex()}")
-    return FileHeader(VolumeId(owner), number, first_sequence)
+    return FileHeader(VolumeId(owner), number, first_sequence, version > _PLAIN_VERSION)
 
 
 def encode_record(payload: bytes, sequence: int, durable: int, number: int, at: int) -> bytes:
@@ -226,7 +230,7 @@ def _read_header(data: bytes, offset: int, number: int) -> _RecordHeader | None:
     if xxh3_64_intdigest(fields, number) != stored:
         return None
     _, length, kind, flags, empty_sectors, sequence, durable, payload_digest = _RECORD_FIELDS.unpack(fields)
-    if kind != _KIND_PAYLOAD or flags != 0 or length > WAL_RECORD_BYTES_MAX:
+    if kind != _KIND_PAYLOAD or flags != 0 or length > WAL_RECORD_BYTES_MAX + SEAL_OVERHEAD:
         return None
     return _RecordHeader(length, empty_sectors, sequence, durable, payload_digest)
 

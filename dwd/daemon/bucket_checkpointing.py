@@ -140,7 +140,9 @@ class BucketCheckpointer:
         context, logged, over = self._context, self._logged_bytes(), threading.Event()
         durable, indexes = context.consensus.statistics().durable, [one.applied for one in self._retained or ()]
         # A second checkpoint of an idle volume releases the garbage that the older one holds.
-        if indexes and indexes[-1 if context.metadata.state.has_garbage else 0] == durable:
+        keys = {one.identity.key and one.identity.key.key_id for one in self._retained or ()}
+        has_key = keys == {(key := context.places.identity.key) and key.key_id}
+        if has_key and indexes[-1 if context.metadata.state.has_garbage else 0] == durable:
             self._verified_at, self._logged_before = time.time(), logged
             return
         if (record := context.buckets.present) is not None:

@@ -15,6 +15,7 @@ import msgspec
 from dwd.codec.undecodable import UNDECODABLE
 from dwd.codec.user_text import abridged, decode_toml
 from dwd.host.durable_files import replace_file
+from dwd.host.key_source import KeySource
 from dwd.host.user_files import expand_home, read_user_text, user_path
 from dwd.model.buckets import BUCKET_SCRUB_DAYS, split_bricks
 from dwd.model.cluster import EVERYWHERE, Area, parse_address, parse_area
@@ -70,6 +71,8 @@ class ServeOptions:
     brick_paths: tuple[Path, ...] = ()  # or explicit brick directories
     bucket: str | None = attrs.field(default=None, kw_only=True)  # or the URL of a bucket brick
     metadata: str | None = attrs.field(default=None, kw_only=True, repr=False)  # a database URL; may have a password
+    key: KeySource | None = attrs.field(default=None, kw_only=True)  # of the root key; None: the remembered one
+    compresses: bool | None = attrs.field(default=None, kw_only=True)
     protection: str | None = None
     metadata_mirrors: int | None = None  # number of mirrors, even if they share a device
     tier: Tier | None = None  # supplies defaults for unset options
@@ -334,6 +337,8 @@ def with_config(given: ServeOptions) -> ServeOptions:
         brick_paths=tuple(brick.absolute() for brick in (given.brick_paths if bricks_given else file_bricks)),
         bucket=given.bucket if bricks_given else file_bucket,
         metadata=given.metadata or _read(path, database_url, file.metadata),
+        key=given.key,
+        compresses=given.compresses,
         protection=given.protection or file.protection,
         existing=given.existing,
         strict=bricks_given or given.protection is not None,

@@ -22,6 +22,7 @@ from dwd.bricks.io.faults import brick_errors
 from dwd.bricks.io.identity import check_unused
 from dwd.codec.volume_identity import BrickLocation, VolumeIdentity, written_path
 from dwd.daemon.config import ServeOptions
+from dwd.daemon.unlocking import with_encoding
 from dwd.host.data_dir import DataDirectory
 from dwd.metastore.mirror import brick_at
 from dwd.model.buckets import FIRST_BUCKET
@@ -42,6 +43,10 @@ def plan_for(options: ServeOptions) -> VolumeIdentity:
     Raises:
         Refusal, Fault: as `plan_volume`, or the bucket cannot be used.
     """
+    return with_encoding(_plan_storage(options), options)
+
+
+def _plan_storage(options: ServeOptions) -> VolumeIdentity:
     tier = None if options.tier is None else options.policy.protection
     if options.bucket is None:
         return plan_volume(options.data, options.bricks, options.brick_paths, options.protection, tier)

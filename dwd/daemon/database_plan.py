@@ -10,11 +10,12 @@ from dwd.bricks.io.bucket_identity import examine_prefix
 from dwd.codec.volume_identity import VolumeIdentity
 from dwd.daemon.config import ServeOptions
 from dwd.host.data_dir import holds_remains, read_identity
+from dwd.metastore.bucket_checkpoints import BucketCheckpoints
 from dwd.metastore.database_file import read_link
 from dwd.metastore.log_database import LogDatabase, VolumeRow
 from dwd.model import cluster_version
 from dwd.model.database_url import EMBEDDED
-from dwd.model.errors import BadConfig, CorruptIdentity, VolumeMismatch
+from dwd.model.errors import BadConfig, CorruptIdentity, CorruptStore, VolumeMismatch
 from dwd.model.ids import VolumeId
 from dwd.model.units import NS_PER_S
 
@@ -32,6 +33,7 @@ class DatabasePlan:
     replaces: bytes = b""  # the token of a row that `dwd recover` has made obsolete
     attaches: bool = False  # the data directory does not have the volume yet
     leaves: bool = False  # the log is to be moved back to the data directory
+    bucket: str = ""  # set if the identity in its checkpoints is needed: the local one is absent or may have an old key
 
 
 def plan_database(options: ServeOptions) -> DatabasePlan | None:
@@ -55,6 +57,16 @@ def plan_database(options: ServeOptions) -> DatabasePlan | None:
         if plan.volume is None and not leaves:
             database.check_can_register()
     return plan
+
+
+def checkpoint_identities(plan: DatabasePlan) -> list[VolumeIdentity]:
+    """Return the identity in the bucket's newest checkpoint, if the plan needs it. Blocks. Raises Refusal, Fault."""
+    if plan.volume is None or not plan.bucket:
+        return []
+    seals = BucketCheckpoints(plan.bucket, plan.volume).find()
+    if plan.attaches and not seals:
+        raise CorruptStore(f"{plan.bucket} has no checkpoint; start the daemon that last served the volume")
+    return [seal.identity for seal in seals[:1]]
 
 
 def _identity(options: ServeOptions) -> VolumeIdentity | None:
@@ -89,7 +101,9 @@ def _for_empty_directory(
     superblock = examine_prefix(bucket)
     if superblock is None or (begun is not None and begun.volume == superblock.volume):
         row = None if begun is None else database.find(begun.volume)
-        return plan if row is None or begun is None else attrs.evolve(plan, volume=begun.volume, attaches=True)
+        if row is None or begun is None:
+            return plan
+        return attrs.evolve(plan, volume=begun.volume, attaches=True, bucket=bucket)
     deadline = time.monotonic() + min(_CREATION_S, superblock.created_ns / NS_PER_S + _CREATION_S - time.time())
     while (row := database.find(superblock.volume)) is None and time.monotonic() < deadline:
         time.sleep(_POLL_S)
@@ -98,7 +112,7 @@ def _for_empty_directory(
             f"{bucket} holds volume {superblock.volume.hex()}, whose current log is not in {database.name}; check both "
             f"URLs. If its log is lost, run `dwd recover --brick {bucket}`"
         )
-    return attrs.evolve(plan, volume=superblock.volume, attaches=True)
+    return attrs.evolve(plan, volume=superblock.volume, attaches=True, bucket=bucket)
 
 
 def _for_volume(plan: DatabasePlan, database: LogDatabase, identity: VolumeIdentity) -> DatabasePlan:
@@ -111,7 +125,8 @@ def _for_volume(plan: DatabasePlan, database: LogDatabase, identity: VolumeIdent
             )
         return plan
     if row.token == plan.token or _is_current(row, identity):
-        return attrs.evolve(plan, volume=identity.volume)
+        is_outdated = identity.key is not None and row.token != plan.token
+        return attrs.evolve(plan, volume=identity.volume, bucket=row.bucket if is_outdated else "")
     if identity.database and plan.token:
         raise VolumeMismatch(f"the volume in {row.bucket} has been recovered elsewhere; this directory is outdated")
     return attrs.evolve(plan, replaces=row.token)

@@ -45,6 +45,7 @@ class FeatureContext:
     scheduler: Scheduler
     buckets: Buckets
     key: SecretKey | None = None  # the volume key, if the volume is encrypted
+    checkpointers: list[Task] = attrs.Factory(list)  # each writes a metadata checkpoint unless the newest is current
 
 
 @attrs.frozen(kw_only=True)

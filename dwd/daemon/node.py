@@ -20,12 +20,14 @@ from dwd.consensus.consensus import Consensus
 from dwd.consensus.replicas import LEASE_NS, Replicas
 from dwd.daemon.config import ServeOptions, keep_choices
 from dwd.daemon.create_volume import check_same, make_bricks, open_bricks, plan_for
-from dwd.daemon.database_plan import DatabasePlan, plan_database
+from dwd.daemon.database_plan import DatabasePlan, checkpoint_identities, plan_database
 from dwd.daemon.ownership import Ownership, StandBy, refuse_to_stand_by
 from dwd.daemon.peering import Peering
 from dwd.daemon.stale_metadata import check_not_stale
+from dwd.daemon.unlocking import check_compression, unlock
 from dwd.daemon.wiring import Node, NodeResources, connect
 from dwd.host.data_dir import DataDirectory
+from dwd.host.key_source import remember
 from dwd.host.version import program_version
 from dwd.host.wall_clock import BootClock, SystemClock
 from dwd.metastore.discovery import DiscoveredVolume, find_startable, find_volume
@@ -63,6 +65,8 @@ async def open_node(
     _, planned = find_or_plan(options, database, existing=existing)
     with closing(DataDirectory.open(options.data)) as folder, ExitStack() as stack:
         check_not_diverged(folder.path)
+        if options.key is not None:  # it has been verified
+            remember(folder.path, options.key)
         ownership = None if database is None else stack.enter_context(closing(Ownership(database, folder)))
         if database is not None and ownership is not None:
             await ownership.acquire(refuse_to_stand_by if database.leaves else stand_by)
@@ -121,13 +125,26 @@ async def _open_volume(
 def find_or_plan(
     options: ServeOptions, database: DatabasePlan | None, *, existing: bool = False
 ) -> tuple[DiscoveredVolume | None, VolumeIdentity | None]:
-    """Return either the existing volume or the plan for a new one, and change nothing. Raises Refusal, Fault."""
+    """Unlock and return either the existing volume or the plan for a new one, and change no file.
+
+    Raises:
+        Refusal, Fault: the volume cannot be opened or created.
+    """
+    uploaded = [] if database is None else checkpoint_identities(database)
     if database is not None and database.attaches:
+        _unlock(options, *uploaded)
         return None, None
     found = find_startable(options.data, options.brick_paths)
+    if found is not None:
+        _unlock(options, found.identity, *uploaded)
     if found is None and existing:
         raise CorruptStore(f"{options.data} contains no volume")
     return found, None if found else msgspec.structs.replace(plan_for(options), database=database is not None)
+
+
+def _unlock(options: ServeOptions, identity: VolumeIdentity, *others: VolumeIdentity) -> None:
+    unlock(options.data, options.key, identity, *others)
+    check_compression(identity, options)
 
 
 def _begun(folder: DataDirectory, planned: VolumeIdentity | None, options: ServeOptions) -> DiscoveredVolume:
@@ -135,6 +152,7 @@ def _begun(folder: DataDirectory, planned: VolumeIdentity | None, options: Serve
     if planned is None:
         raise CorruptStore(f"the volume in {folder.path} disappeared while it was being opened")
     keep_choices(options)
+    remember(folder.path, options.key)
     folder.put_identity(planned)
     return DiscoveredVolume(planned, None, None, planned)
 

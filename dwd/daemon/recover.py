@@ -28,9 +28,11 @@ from dwd.daemon.fencing import check_may_force, fence, has_peers, known_peers
 from dwd.daemon.recovered_state import RecoveredState
 from dwd.daemon.surviving_bucket import SurvivingBucket, find_bucket
 from dwd.daemon.surviving_volume import SurvivingVolume, find_survivor
+from dwd.daemon.unlocking import unlock
 from dwd.host.brick_claims import claim_brick
 from dwd.host.data_dir import DIVERGED, DataDirectory
 from dwd.host.durable_files import sync_directory, sync_file
+from dwd.host.key_source import remember, source_of
 from dwd.host.user_files import expand_home
 from dwd.metastore.checkpoints import write_checkpoint
 from dwd.metastore.database_file import read_link
@@ -92,6 +94,7 @@ def recover(options: ServeOptions, request: RecoverRequest, show: Callable[[Prog
         raise Refusal(_DATABASE)
     try:
         survivor = find_survivor(data, named, options.brick_paths, urls.pop() if urls else options.bucket)
+        source = unlock(data, source_of(request), survivor.identity)
         with ExitStack() as stack:
             folder = None
             if not request.dry_run or (data / "lock").exists():
@@ -104,6 +107,7 @@ def recover(options: ServeOptions, request: RecoverRequest, show: Callable[[Prog
             if folder is None or request.dry_run:
                 scratch = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="dwd-recover-"))) / "state.db"
                 return _Recovery(data, None, survivor, request, scratch, show).run()
+            remember(data, source)
             folder.finish_restoring()
             scratch = folder.begin_restoring().store
             stack.callback(shutil.rmtree, scratch.parent.parent, ignore_errors=True)

@@ -30,6 +30,7 @@ def connect(context: FeatureContext, ownership: Ownership | None) -> list[Featur
         finally:
             await in_bucket.take()
 
+    context.checkpointers.append(take_both)
     context.consensus.log_needed_from = on_disks.log_needed_from
     context.garbage.holds.checkpoint = in_bucket.needed_from
     context.scheduler.add_builtin("checkpoint", context.options.checkpoint_s, on_disks.last_success, take_both)

@@ -5,6 +5,7 @@ volume in it. The marker lists the bricks, which lets the next restore remove wh
 """
 
 import os
+import secrets
 import shutil
 import threading
 from collections.abc import Callable, Iterator, Mapping
@@ -18,24 +19,30 @@ import attrs
 from msgspec.structs import replace
 
 from dwd.backup.core.manifest import Manifest
-from dwd.backup.core.objects import Entry, Kind, Row, decode_rows
+from dwd.backup.core.objects import Entry, Kind, Row
 from dwd.backup.core.standalone import is_backed_up, release_leftovers, without_regions
 from dwd.backup.io.bounded import in_parallel
+from dwd.backup.io.decryption import BackupDecoder, unlock_backup
 from dwd.backup.io.directory_target import file_errors
 from dwd.backup.io.repository import UNPINNED, Repository, ShowProgress, Signers, no_progress, open_repository
 from dwd.bricks.io.directory import BrickDirectory, create_brick
+from dwd.codec.encryption import SALT_BYTES
+from dwd.codec.segment_frames import FrameCodec, stored_bytes_max
 from dwd.codec.undecodable import UNDECODABLE
 from dwd.codec.volume_identity import VolumeIdentity, decode_identity, encode_identity
 from dwd.daemon.config import CONFIG_NAME, ServeOptions, keep_choices, with_config
 from dwd.daemon.create_volume import plan_volume
+from dwd.daemon.unlocking import with_encoding
 from dwd.ec.segment_image import build_shards
 from dwd.host.data_dir import DRILLS, RUNBOOKS, DataDirectory
 from dwd.host.durable_files import read_small, replace_file
+from dwd.host.key_source import remember
+from dwd.metastore.keyring import key_of
 from dwd.metastore.mirror import brick_at
 from dwd.metastore.sqlite_file import SqliteFile
 from dwd.metastore.sqlite_store import SqliteStore
 from dwd.metastore.wal_file import open_wal
-from dwd.model.cluster_version import NEWEST
+from dwd.model.cluster_version import NEWEST, SECURITY
 from dwd.model.errors import CorruptStore, FormatTooNew, VolumeMismatch
 from dwd.model.escaping import shown_name
 from dwd.model.ids import ROOT, BrickId, LogIndex, NodeId, SessionId, ShardIndex, Term
@@ -48,8 +55,8 @@ from dwd.placement.rendezvous import Candidate, ShardPlacer
 from dwd.raft.configuration import Configuration
 from dwd.raft.record import encode_begin_behind
 from dwd.raft.types import HardState
-from dwd.segments.segments import new_buffer
-from dwd.statemachine.schema import records
+from dwd.segments.segments import PAYLOAD_SLACK
+from dwd.statemachine.schema import keys, records
 from dwd.statemachine.schema.state import State
 from dwd.wire.admin.backup import BackupRestoreReport
 from dwd.wire.admin.protocol import Progress
@@ -64,7 +71,8 @@ def restore(
 ) -> BackupRestoreReport:
     """Restore a backup (by default the latest) into the empty directory `options.data`. Blocks.
 
-    The options for bricks and protection apply as they do for any new volume. A failure leaves no volume behind.
+    The options for bricks and protection apply as they do for any new volume. A root key opens an encrypted backup,
+    and encrypts the new volume under a new volume key. A failure leaves no volume behind.
 
     Raises:
         NotTrusted: the signer is not among `signers`.
@@ -77,14 +85,19 @@ def restore(
         manifest = repository.load(repository.choose(backup)).manifest
         if manifest.cluster_version > NEWEST:
             raise FormatTooNew(f"backup {manifest.id} has cluster version {manifest.cluster_version}; upgrade dwd")
+        decoder = unlock_backup(repository, manifest, [options.key] if options.key else [])
+        if options.compresses is None:
+            options = attrs.evolve(options, compresses=manifest.compresses)
         with closing(DataDirectory.open(options.data)) as folder:
             _check_empty(folder.path)
             _remove_incomplete(folder)
             default = parse_protection(manifest.protection) if options.tier is None else options.policy.protection
             identity = plan_volume(folder.path, options.bricks, options.brick_paths, options.protection, default)
+            identity = with_encoding(identity, options)
             with _incomplete(folder, identity):
-                version = _Restore(repository, manifest, folder, identity, show).run()
+                version = _Restore(repository, manifest, decoder, folder, identity, show).run()
                 keep_choices(options)
+                remember(folder.path, options.key)
                 folder.put_identity(replace(identity, made=True, version=version))
     return BackupRestoreReport(
         id=manifest.id,
@@ -154,6 +167,7 @@ class _Restore:
 
     _repository: Repository
     _manifest: Manifest
+    _decoder: BackupDecoder
     _folder: DataDirectory
     _identity: VolumeIdentity
     _show: ShowProgress
@@ -176,6 +190,8 @@ class _Restore:
                 self._repository.target.finish()
                 state.begin(applied, 0, 0, SessionId(b""))
                 release_leftovers(state)
+                if self._codec.is_active and state.version < SECURITY:
+                    state.put_version(SECURITY)
                 store.mark_applied(applied)
                 store.begin_flush()
                 store.write_flush()
@@ -189,6 +205,10 @@ class _Restore:
             wal.append(encode_begin_behind(HardState(Term(1), NodeId(0), applied), applied, members))
             wal.sync()
         return version
+
+    @property
+    def _codec(self) -> FrameCodec:
+        return FrameCodec(key_of(self._identity.volume), self._identity.compresses)
 
     def _advance(self) -> None:
         self._done += 1
@@ -212,7 +232,7 @@ class _Restore:
             batch: list[Row] = []
             size = 0
             for content in in_parallel(reads()):
-                rows = (row for row in decode_rows(content) if row[0] and is_backed_up(row[0]))
+                rows = (row for row in self._decoder.rows(content) if row[0] and is_backed_up(row[0]))
                 batch += ((key, self._converted(key, value, placer, original)) for key, value in rows)
                 size += len(content)
                 if size >= _BATCH_BYTES:
@@ -235,9 +255,9 @@ class _Restore:
         return records.SEGMENT.encode(replace(segment, protection=mode, bricks=bricks, wanted=fallback))
 
     def _load_segments(self, state: State, entries: Iterator[Entry]) -> None:
-        def writes() -> Iterator[tuple[int, Callable[[], None]]]:
+        def writes() -> Iterator[tuple[int, Callable[[], Segment | None]]]:
             for segment, entry in zip_longest(state.segments(b"S"), entries):
-                if segment is None or entry != Entry(Kind.SEGMENT, segment.digest, segment.length):
+                if segment is None or entry != Entry(Kind.SEGMENT, segment.digest, segment.stored_length):
                     raise CorruptStore(f"the objects of backup {self._manifest.id} do not match its segment table")
                 yield entry.length, partial(self._write, bricks, segment, self._repository.reader(entry))
 
@@ -246,7 +266,9 @@ class _Restore:
             for place in self._identity.bricks:
                 brick = create_brick(self._folder.brick(place.path), self._identity.volume, place.id)
                 bricks[place.id] = (stack.enter_context(closing(brick)), threading.Lock())
-            for _ in in_parallel(writes()):
+            for changed in in_parallel(writes()):
+                if changed is not None:
+                    state.store.put(keys.segment(changed.id), records.SEGMENT.encode(changed))
                 self._advance()
 
     def _write(
@@ -254,11 +276,18 @@ class _Restore:
         bricks: Mapping[BrickId, tuple[BrickDirectory, threading.Lock]],
         segment: Segment,
         read: Callable[[], bytes],
-    ) -> None:
-        buffer = new_buffer(segment.length)
-        buffer[: segment.length] = read()
-        image = build_shards(self._identity.volume, segment.id, segment.protection, buffer, segment.length)
+    ) -> Segment | None:
+        """Write a segment with the new volume's key and compression, and return its record if that has changed."""
+        data, codec = self._decoder.data(segment, read()), self._codec
+        buffer = bytearray(stored_bytes_max(segment.length) + PAYLOAD_SLACK)
+        transform = codec.encode(data, secrets.token_bytes(SALT_BYTES), buffer) if codec.is_active else None
+        if transform is None:
+            buffer[: segment.length] = data
+        length = segment.length if transform is None else transform.stored_length
+        image = build_shards(self._identity.volume, segment.id, segment.protection, buffer, length)
         for index, (number, shard) in enumerate(zip(segment.bricks, image.shards, strict=True)):
             brick, writing = bricks[number]
             with writing:
                 brick.write_shard(segment.id, ShardIndex(index), shard)
+        written = replace(segment, descriptor=image.digest).transformed(transform, segment.length)
+        return None if written == segment else written

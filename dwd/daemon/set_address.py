@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from dwd.cluster.membership import with_standing
 from dwd.codec.node_settings import NodeSettings
 from dwd.codec.volume_identity import VolumeIdentity
+from dwd.daemon.unlocking import unlock
 from dwd.host.data_dir import DataDirectory, read_identity
 from dwd.metastore.sqlite_store import SqliteStore
 from dwd.model.cluster import Address, parse_address
@@ -96,6 +97,7 @@ def set_address_offline(data: Path, request: SetAddressRequest) -> SetAddressRep
     identity = read_identity(data) if cluster.exists else None
     if identity is None:
         raise BadConfig(f"{data} is not the data directory of a cluster member, so it has no addresses")
+    unlock(data, None, identity)
     with closing(DataDirectory.open(data)) as folder:
         addresses = cluster.addresses()
         change = plan_change(request, identity.node, cluster.settings(), _records(folder, identity), addresses)

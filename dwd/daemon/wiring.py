@@ -27,6 +27,8 @@ from dwd.cluster.membership import Membership
 from dwd.cluster.node_operations import NodeOperations
 from dwd.cluster.offline_sessions import OfflineSessions
 from dwd.cluster.users import Users
+from dwd.codec.encryption import SecretKey
+from dwd.codec.segment_frames import FrameCodec
 from dwd.codec.volume_identity import VolumeIdentity
 from dwd.consensus.consensus import Consensus
 from dwd.consensus.role import NodeRole
@@ -34,6 +36,7 @@ from dwd.daemon import (
     backup_wiring,
     bucket_wiring,
     drill_wiring,
+    key_wiring,
     quota_wiring,
     recovery_wiring,
     snapshot_wiring,
@@ -63,6 +66,7 @@ from dwd.gateways.admin.schedules import served_schedules
 from dwd.gateways.mount.services import MountServices
 from dwd.gateways.web.logins import Logins
 from dwd.geo.conflicts.monitor import ConflictMonitor
+from dwd.geo.io.sealed_branches import SealedBranches
 from dwd.geo.io.unshipped_store import UnshippedStore
 from dwd.host.data_dir import DataDirectory
 from dwd.host.version import program_version
@@ -91,6 +95,7 @@ from dwd.maintenance.throttle import BackgroundThrottle
 from dwd.metadata.metadata import Metadata
 from dwd.metadata.read_consistency import ReadConsistency
 from dwd.metadata.read_views import ReadViews
+from dwd.metastore.keyring import key_of
 from dwd.metastore.loader import OpenMetadata
 from dwd.metastore.sqlite_snapshot import open_snapshot
 from dwd.model.cluster import Area
@@ -141,6 +146,11 @@ class NodeResources:
     def identity(self) -> VolumeIdentity:
         """The identity of the volume and this node."""
         return self.places.identity
+
+    @property
+    def key(self) -> SecretKey | None:
+        """The volume key, if the volume is encrypted."""
+        return key_of(self.identity.volume)
 
     @property
     def part(self) -> NodeRole:
@@ -241,7 +251,7 @@ class _FileServices:
 def _serving(ground: NodeResources, state: State) -> _FileServices:
     identity, bricks, consensus, tracing = ground.identity, ground.bricks, ground.consensus, ground.tracing
     metadata = Metadata(consensus, state, FileClock())
-    segments = Segments(identity.volume, bricks, identity.protection)
+    segments = Segments(identity.volume, bricks, identity.protection, FrameCodec(ground.key, identity.compresses))
     space = SpaceTracker(bricks, identity.protection, state, ground.folder.space, lambda: consensus.pending_bytes)
     orphans = OrphanTracker(metadata, ground.peering.let_go)
     measures = MountMetricsAggregator(SystemClock(), ground.measure_s)
@@ -317,11 +327,12 @@ def connect(ground: NodeResources, state: State) -> Node:
     work = _background(ground, serving)
     snapshots = ReadViews(consensus, partial(open_snapshot, ground.folder.store))
     membership = Membership(consensus, peering, serving.metadata, serving.mounts.share, ground.lead_in)
+    branches = SealedBranches(ground.folder.path, ground.key) if ground.key else UnshippedStore(ground.folder.path)
     abroad = connect_regions(
         *(ground.identity, consensus, peering, serving.metadata, serving.segments, serving.space, serving.mounts),
         *(
             snapshots,
-            UnshippedStore(ground.folder.path),
+            branches,
             partial(open_snapshot, ground.folder.store),
             ground.lag_target,
         ),
@@ -391,12 +402,14 @@ def _features(
         admin=admin,
         scheduler=scheduler,
         buckets=serving.buckets,
+        key=ground.key,
     )
     reports = MonitoringSource(scheduler.symptoms, scheduler.readings, scheduler.protection_rows)
     wirings = (snapshot_wiring, backup_wiring, drill_wiring, upgrade_wiring, user_wiring, quota_wiring)
     return [
         *(wiring.connect(context) for wiring in wirings),
         *recovery_wiring.connect(context, ground.ownership),
+        key_wiring.connect(context),
         bucket_wiring.connect(context, serving.traffic),
         Feature(commands=served_schedules(scheduler), monitoring=reports, tasks=(scheduler.run,)),
     ]
@@ -419,6 +432,7 @@ def _cluster(
         ground.options.choices,
         lambda: ground.identity.version,
         serving.buckets,
+        lambda: ground.identity.key,
     )
     nodes = NodeOperations(
         consensus, peering, metadata, ground.bricks, snapshots, work.healer.bad_shards, membership, work.mover.wake

@@ -14,7 +14,7 @@ from dwd.codec.shard_header import ShardHeader, encode_shard_header
 from dwd.ec.reed_solomon import Codec
 from dwd.model.ids import SegmentId, ShardIndex, VolumeId
 from dwd.model.invariants import invariant
-from dwd.model.limits import SEGMENT_BYTES_MAX
+from dwd.model.limits import STORED_BYTES_MAX
 from dwd.model.protection import Protection
 
 ShardImage: TypeAlias = tuple[bytes, memoryview]  # the content of a shard file: header page and body
@@ -38,7 +38,7 @@ def build_shards(
     shard_length = protection.shard_length(length)
     end = protection.k * shard_length
     view = memoryview(buffer)
-    invariant(length <= SEGMENT_BYTES_MAX, "E7", length)
+    invariant(length <= STORED_BYTES_MAX, "E7", length)
     invariant(len(view) >= end, "E1", (len(view), end))
     view[length:end] = bytes(end - length)
     bodies = [view[i * shard_length : (i + 1) * shard_length] for i in range(protection.k)]

@@ -125,7 +125,7 @@ class FileReader:
             is_small = segment.length <= SMALL_BYTES_MAX
             if is_small or len(starts[segment.id]) >= _SCATTERED:
                 start = 0 if is_small else min(starts[segment.id])
-                self._segments.bucket_reader.prefetch(segment, start, segment.length - start)
+                self._segments.prefetch(segment, start, segment.length - start)
 
     def _read_ahead(self, number: InodeNumber, offset: int, length: int) -> None:
         """Start fetching from the bucket what a sequential reader needs next."""
@@ -140,7 +140,7 @@ class FileReader:
                 # A long extent, or one that the window cuts off, probably continues to the end of its segment.
                 continues = extent.length >= MIB or start + extent.length == ahead.stop
                 wanted = segment.length - extent.at if continues else extent.length
-                if not self._segments.bucket_reader.prefetch(segment, extent.at, wanted):
+                if not self._segments.prefetch(segment, extent.at, wanted):
                     return
             stream.fetched = start + extent.length
 

@@ -58,7 +58,7 @@ from dwd.statemachine.schema.region_commands import (
 from dwd.statemachine.schema.state import State
 from dwd.wire.admin.cluster import TokenReport
 from dwd.wire.admin.regions import RegionAdminStateName, RegionReport
-from dwd.wire.region_messages import JoinRegion, RegionAccepted
+from dwd.wire.region_messages import EncryptedJoinRegion, JoinRegion, RegionAccepted
 
 ADDRESSES_MAX: Final = 8  # per region; any of its nodes can serve requests
 _GROUP_BYTES: Final = 16
@@ -225,6 +225,9 @@ class Regions:
             await self.metadata.refresh()  # another node may have just created it
         if self.metadata.state.find_token(hashed) is None:  # keep guesses out of the log
             raise BadToken("this group has no such token: it was not created here, or has expired")
+        if isinstance(request, EncryptedJoinRegion) != (self.identity.key is not None):
+            remedy = "an unencrypted volume" if self.identity.key is None else "a volume created with --key-file"
+            raise RegionRefused(f"either all regions of a group are encrypted or none is: join with {remedy}")
         user = blake3(request.volume + request.authority).digest()
         try:
             await self.metadata.perform(SpendToken(hashed, user))
@@ -274,7 +277,8 @@ class Regions:
         own = (self.identity.volume, self.name, self.addresses(self.listening.address or ""))
         await self.share()
         await self._until_empty()  # all mounts have flushed their changes by now
-        request = JoinRegion(token.secret, *own, self.listening.authorities, witness, self.metadata.state.version)
+        kind = JoinRegion if self.identity.key is None else EncryptedJoinRegion
+        request = kind(token.secret, *own, self.listening.authorities, witness, self.metadata.state.version)
         accepted = await self.ask_to_enter(token, request)
         await self._enter(accepted)
         await self.metadata.barrier()

@@ -16,6 +16,7 @@ bricks/       the bricks, unless they were placed elsewhere
 diverged      marks a replica that diverged and must not be started (dwd.metastore.diverged_file)
 backup.key    the key that signs this node's backups (dwd.backup.io.signing)
 database      the PostgreSQL database that keeps the log, if any (dwd.metastore.database_file)
+key-source    where the root key of an encrypted volume comes from (dwd.host.key_source)
 upgrade/      the journal of the latest rolling upgrade, and the installation that it selected
 drills/       the reports of recovery drills (dwd.backup.io.run_records)
 runbooks/     the operator's runbooks, and the runs of all runbooks in history/
@@ -40,6 +41,7 @@ from dwd.codec.volume_identity import VolumeIdentity, decode_identity, encode_id
 from dwd.host.devices import device_of
 from dwd.host.durable_files import make_directories, read_small, replace_file, sync_directory, sync_names
 from dwd.host.installation import UPGRADE
+from dwd.host.key_source import KEY_SOURCE
 from dwd.model.errors import CorruptIdentity, DataBusy, FormatTooNew, StoreFailed, VolumeMismatch
 from dwd.model.escaping import shown_name
 from dwd.ports import BrickSpace
@@ -70,7 +72,7 @@ _OURS: Final = frozenset(
     {
         *(_LOCK, _IDENTITY + ".new", _SET, _SET + ".new", _RESTORED, _RENEWED, _DAMAGED),
         *(_REACH, _REACH + ".new", _SNAPSHOTS, "dwd.toml", "dwd.toml.new", "bricks", CACHE),
-        *(DATABASE, DATABASE + ".new"),
+        *(DATABASE, DATABASE + ".new", KEY_SOURCE, KEY_SOURCE + ".new"),
         *(UPGRADE, "unshipped", "cluster", "cluster.new"),  # see dwd.security.pki.cluster_dir
         *(BUDGET, BUDGET + ".new", BACKUP_KEY, BACKUP_KEY + ".new", DRILLS, RUNBOOKS),
         *(DIVERGED, HTTP_PORT, MUTES, MUTES + ".new", ADMIN_SOCKET, MOUNT_SOCKET, "lost+found", *_LOGS),

@@ -71,7 +71,7 @@ class Backlog:
     def count(self, segment: Segment, sign: int) -> None:
         """Add a segment to the totals, or subtract it."""
         self.segments = max(0, self.segments + sign)
-        self.bytes = max(0, self.bytes + sign * segment.length)
+        self.bytes = max(0, self.bytes + sign * segment.stored_length)
         for brick in set(segment.bricks) - {NO_BRICK}:
             self.by_brick[brick] += sign * shard_bytes(segment)
 
@@ -167,7 +167,7 @@ class BucketMigrator:
                 return
             if is_moved:
                 backlog.count(segment, -1)
-                self.bytes_moved += segment.length
+                self.bytes_moved += segment.stored_length
 
         for chunk in self._chunks(direction):
             await for_each(chunk, _AT_ONCE, move)
@@ -179,7 +179,7 @@ class BucketMigrator:
         if segment is None or not direction.moves(segment):
             return False
         mode = segment.meant
-        await self._pacer.spend(round(segment.length * (1 + mode.overhead)), 1 + mode.width)
+        await self._pacer.spend(round(segment.stored_length * (1 + mode.overhead)), 1 + mode.width)
         if direction != self._direction():
             return False
         if segment.is_fallback or not (direction.to_bucket or self._bricks.in_service.holds(mode)):
@@ -211,7 +211,7 @@ class BucketMigrator:
         if now is None or now.bricks != old.bricks:
             return False
         await self._segments.reencode(old, new)
-        self._pacer.excuse(old.length)
+        self._pacer.excuse(old.stored_length)
         try:
             await self._metadata.perform(ReencodeSegment(old.id, old.bricks, new.protection, new.bricks))
         except NamespaceRefusal:

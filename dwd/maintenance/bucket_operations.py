@@ -96,5 +96,5 @@ def _bytes_by_mode(state: State, beat: QueryProgressCallback, *, in_bucket: bool
         if done % BEAT_EVERY == 0:
             beat(done)
         if segment.in_bucket == in_bucket:
-            sizes[segment.meant] += segment.length
+            sizes[segment.meant] += segment.stored_length
     return sizes

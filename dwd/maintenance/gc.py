@@ -173,11 +173,11 @@ class GarbageCollector:
             return False
         # With fewer than k bricks online, space is only unavailable, as at startup before all disks are mounted.
         is_here = sum(brick in self._segments.bricks for brick in segment.bricks) >= segment.protection.k
-        if is_here and kept.bytes + segment.length > self._space.room().available:
+        if is_here and kept.bytes + segment.stored_length > self._space.room().available:
             kept.given_up += is_awaited
             kept.released += not is_awaited
             return False
-        kept.segments, kept.bytes = kept.segments + 1, kept.bytes + segment.length
+        kept.segments, kept.bytes = kept.segments + 1, kept.bytes + segment.stored_length
         return True
 
     async def _collect(self, batch: list[Segment]) -> None:

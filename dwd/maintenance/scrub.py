@@ -203,7 +203,7 @@ class Scrubber:
             current.unread += unread
             await self._refitter.refit(now)
         current.segments += 1
-        current.bytes += _bytes_on_bricks(segment) - unread * segment.protection.shard_length(segment.length)
+        current.bytes += _bytes_on_bricks(segment) - unread * segment.protection.shard_length(segment.stored_length)
         self._bytes_left = max(0, self._bytes_left - _bytes_on_bricks(segment))
 
     def _bucket_faults(self, segment: Segment) -> int:
@@ -264,7 +264,7 @@ class Scrubber:
 
 
 def _bytes_on_bricks(segment: Segment) -> int:
-    return segment.protection.width * segment.protection.shard_length(segment.length)
+    return segment.protection.width * segment.protection.shard_length(segment.stored_length)
 
 
 def _load(record: ScrubRecord | None) -> _Pass:

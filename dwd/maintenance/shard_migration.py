@@ -108,7 +108,7 @@ class ShardMigrator:
         self._done = ShardMigrationStatus(
             was.segments + (made > 0),
             was.shards + made,
-            was.bytes + made * rebuild.segment.protection.shard_length(rebuild.segment.length),
+            was.bytes + made * rebuild.segment.protection.shard_length(rebuild.segment.stored_length),
             was.passed_over,
         )
         return True
@@ -152,4 +152,4 @@ def _cost(rebuild: Rebuild) -> tuple[int, int]:
     """Return the bytes and operations needed to reconstruct and write a segment's shards."""
     segment = rebuild.segment
     touched = segment.protection.k + len(rebuild.targets)
-    return touched * segment.protection.shard_length(segment.length), touched
+    return touched * segment.protection.shard_length(segment.stored_length), touched

@@ -210,8 +210,12 @@ def _prune(bricks: Sequence[Path], identity: VolumeIdentity, copies: int) -> Non
 
 
 def _retained(newest_first: Sequence[Checkpoint], copies: int) -> Iterator[Checkpoint]:
-    """Yield the two newest generations, and older ones on other bricks while too few bricks have a checkpoint."""
-    generations = sorted({one.seal.generation for one in newest_first})[-_GENERATIONS:]
+    """Yield the two newest generations, and older ones on other bricks while too few bricks have a checkpoint.
+
+    A generation from before a key rotation does not count among the newest, because the old root key opens it.
+    """
+    current = (one for one in newest_first if one.seal.identity.key == newest_first[0].seal.identity.key)
+    generations = sorted({one.seal.generation for one in current})[-_GENERATIONS:]
     holders: set[Path] = set()
     for one in newest_first:
         if one.seal.generation in generations or (len(holders) < copies and one.path.parent not in holders):

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 import msgspec
 import xxhash
 
+from dwd.metastore.wal_sealing import RecordSealer
 from dwd.model.database_url import shown_database
 from dwd.model.errors import BadConfig, CorruptWal, DatabaseUnavailable, FormatTooNew
 from dwd.model.ids import VolumeId
@@ -210,7 +211,7 @@ class LogDatabase:
 
     def records(self, volume: VolumeId, last: int) -> Iterator[Record]:
         """Yield the log, which must end with record `last`. Raises CorruptWal."""
-        after = 0
+        after, sealer = 0, RecordSealer(volume)
         while after < last:
             with self._session() as connection:
                 rows = connection.execute(_PAGE, (volume, after, _PAGE_ROWS, _PAGE_BYTES), binary=True).fetchall()
@@ -222,7 +223,8 @@ class LogDatabase:
                 payloads = msgspec.msgpack.decode(raw, type=list[bytes])
                 if after and end - len(payloads) != after:
                     raise CorruptWal(f"{self.name}: records after {after} are missing from the log")
-                yield from enumerate(payloads, end - len(payloads) + 1)
+                for sequence, stored in enumerate(payloads, end - len(payloads) + 1):
+                    yield sequence, sealer.open(sequence, stored, self.name)
                 after = end
 
     @staticmethod
@@ -256,6 +258,7 @@ class LogDatabase:
 
 
 def _append_arguments(volume: VolumeId, token: bytes, before: int, batch: Sequence[Record]) -> dict[str, object]:
-    raw, last = msgspec.msgpack.encode([payload for _, payload in batch]), batch[-1][0]
+    sealer = RecordSealer(volume)
+    raw, last = msgspec.msgpack.encode([sealer.seal(*record) for record in batch]), batch[-1][0]
     checksum = xxhash.xxh3_64_digest(raw, last)
     return {"volume": volume, "token": token, "before": before, "last": last, "checksum": checksum, "records": raw}

@@ -14,7 +14,8 @@ checksum is never returned.
 
 Format: application_id "DWFS"; tables kv and meta, both (k, v), with v = value + xxh3_64(k + value) big-endian; meta has
 "volume" (16 bytes) and "applied" (u64, big-endian). user_version is the cluster version. It changes in the transaction
-that writes the version row, and snapshots and mirrors inherit it.
+that writes the version row, and snapshots and mirrors inherit it. SQLCipher encrypts every page of an encrypted
+volume's store, including this header (dwd.metastore.sqlite_connection).
 """
 
 import fcntl
@@ -25,11 +26,12 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing
 from pathlib import Path
 from typing import Final, Self
-from urllib.parse import quote
 
 import xxhash
 
 from dwd.host.durable_files import rewrite_file
+from dwd.metastore.keyring import key_of, locked
+from dwd.metastore.sqlite_connection import SALT_BYTES, connect, connect_copy, sql_errors
 from dwd.model.cluster_version import BASELINE, NEWEST
 from dwd.model.errors import CorruptStore, DataBusy, Fault, FormatTooNew, StoreFailed, VolumeMismatch
 from dwd.model.ids import LogIndex, VolumeId
@@ -45,7 +47,6 @@ _index: Final = struct.Struct(">Q")
 _header: Final = struct.Struct(">16s2xBB40xI4xI")  # magic, write and read versions, user_version, application_id
 _MAGIC: Final = b"SQLite format 3\0"
 _JOURNALS: Final = {1, 2}  # the file format versions that SQLite knows; others are read-only or unreadable
-SQL_ERRORS: Final = (sqlite3.Error, UnicodeDecodeError)  # the latter if a message quotes damaged bytes
 
 _READER_CACHE: Final = 12 * MIB  # interior pages and hot leaves; each batch clears it, so more would not help
 SNAPSHOT_CACHE: Final = 4 * MIB
@@ -68,15 +69,24 @@ _COUNT: Final = "SELECT count(*) FROM (SELECT 1 FROM kv WHERE k >= ? AND k < ? L
 _META: Final = "SELECT v FROM meta WHERE k = ?"
 _SET_META: Final = "REPLACE INTO meta VALUES (?, ?)"
 
+# The volumes of the open stores. A view cannot read the file's header, because closing it would release SQLite's locks.
+_open_stores: dict[Path, VolumeId] = {}
+
 
 class SqliteFile:
     """An open store file. Only write(), check() and close() may be called outside the owner's thread."""
 
     def __init__(
-        self, path: Path, reader: sqlite3.Connection, writer: sqlite3.Connection, applied_index: LogIndex
+        self,
+        path: Path,
+        volume: VolumeId,
+        reader: sqlite3.Connection,
+        writer: sqlite3.Connection,
+        applied_index: LogIndex,
     ) -> None:
         self.applied_index: Final = applied_index  # at the time the file was opened
         self._path = path
+        self._volume = _open_stores[path] = volume
         self._reader = reader
         self._writer = writer
         self._write_failed = False
@@ -99,7 +109,7 @@ class SqliteFile:
         try:
             for left_over in (draft, _log_of(draft)):
                 left_over.unlink(missing_ok=True)
-            with closing(_connect(draft, "rwc", _WRITER_CACHE)) as connection:
+            with closing(_connect(draft, volume, "rwc", _WRITER_CACHE)) as connection:
                 connection.execute("BEGIN")
                 for statement in _SCHEMA:
                     connection.execute(statement)
@@ -108,7 +118,7 @@ class SqliteFile:
                 connection.execute("COMMIT")
             draft.rename(path)
             _sync_folder(path.parent)
-        except SQL_ERRORS as error:
+        except sql_errors() as error:
             raise _fault(path, error) from error
         except OSError as error:
             raise StoreFailed(f"{path}: {error.strerror}; nothing was created: check the disk and try again") from error
@@ -124,19 +134,19 @@ class SqliteFile:
             DataBusy: another process has it open.
             StoreFailed: the disk failed.
         """
-        _check_header(path)
+        _check_header(path, volume)
         _rewrite_log(path)
         try:
-            writer = _connect(path, "rw", _WRITER_CACHE)
-        except SQL_ERRORS as error:
+            writer = _connect(path, volume, "rw", _WRITER_CACHE)
+        except sql_errors() as error:
             raise _fault(path, error) from error
         try:
             _check_version(path, _version_of(path, writer))
             _check_volume(path, writer, volume)
             writer.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
             applied = applied_index_of(path, writer)
-            return cls(path, _connect(path, "ro", _READER_CACHE), writer, applied)
-        except SQL_ERRORS as error:
+            return cls(path, volume, _connect(path, volume, "ro", _READER_CACHE), writer, applied)
+        except sql_errors() as error:
             writer.close()
             raise _fault(path, error) from error
         except (CorruptStore, FormatTooNew, VolumeMismatch):
@@ -147,7 +157,7 @@ class SqliteFile:
         """Return the value of a key, or None."""
         try:
             row = self._rows.execute(_GET, (key,)).fetchone()
-        except SQL_ERRORS as error:
+        except sql_errors() as error:
             raise _fault(self._path, error) from error
         return None if row is None else unseal(self._path, key, row[0])
 
@@ -155,7 +165,7 @@ class SqliteFile:
         """Return the rows that exist for `keys`, which may number a few hundred."""
         try:
             found = self._rows.execute(_select(len(keys)), list(map(bytearray, keys))).fetchall()
-        except SQL_ERRORS as error:
+        except sql_errors() as error:
             raise _fault(self._path, error) from error
         return {key: unseal(self._path, key, sealed) for key, sealed in found}
 
@@ -163,7 +173,7 @@ class SqliteFile:
         """Return the first `rows_max` rows of [start, end), or with `reverse` the last ones in descending order."""
         try:
             found = self._rows.execute(_PAGE_REVERSE if reverse else _PAGE, (start, end, rows_max)).fetchall()
-        except SQL_ERRORS as error:
+        except sql_errors() as error:
             raise _fault(self._path, error) from error
         return [(key, unseal(self._path, key, sealed)) for key, sealed in found]
 
@@ -171,14 +181,14 @@ class SqliteFile:
         """Return at most `most` keys of [start, end), without verifying their rows."""
         try:
             return [key for (key,) in self._rows.execute(_KEYS, (start, end, most)).fetchall()]
-        except SQL_ERRORS as error:
+        except sql_errors() as error:
             raise _fault(self._path, error) from error
 
     def count(self, start: bytes, end: bytes, most: int) -> int:
         """Count the rows of [start, end), up to `most`. Counting 100,000 takes a few milliseconds."""
         try:
             (found,) = self._rows.execute(_COUNT, (start, end, most)).fetchone()
-        except SQL_ERRORS as error:
+        except sql_errors() as error:
             raise _fault(self._path, error) from error
         return int(found)
 
@@ -199,7 +209,7 @@ class SqliteFile:
                 run(f"PRAGMA user_version = {version}")
             run("COMMIT")
             run("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
-        except SQL_ERRORS as error:
+        except sql_errors() as error:
             self._write_failed = True
             raise _fault(self._path, error) from error
 
@@ -212,16 +222,16 @@ class SqliteFile:
             CorruptStore, VolumeMismatch, FormatTooNew: the file is not a usable store of this volume.
             StoreFailed: the replacement is not durable; the process must exit.
         """
-        _check_header(path)
+        _check_header(path, volume)
         try:
-            with closing(sqlite3.connect(f"file:{quote(os.fsencode(path))}?mode=ro&immutable=1", uri=True)) as source:
+            with closing(connect_copy(path)) as source:
                 source.text_factory = bytes
                 _check_version(path, _version_of(path, source))
                 _check_volume(path, source, volume)
                 applied = applied_index_of(path, source)
                 source.backup(self._writer)
             self._writer.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
-        except SQL_ERRORS as error:
+        except sql_errors() as error:
             self._write_failed = True
             raise _fault(self._path, error) from error
         return applied
@@ -229,13 +239,13 @@ class SqliteFile:
     def check(self) -> list[str]:
         """Read the whole file and return any problems in SQLite's structure or in the rows. Blocks."""
         try:
-            with closing(_connect(self._path, "ro", _READER_CACHE)) as connection:
+            with closing(_connect(self._path, self._volume, "ro", _READER_CACHE)) as connection:
                 verdict = [
                     line.decode(errors="backslashreplace") for (line,) in connection.execute("PRAGMA quick_check")
                 ]
                 structure = [f"{self._path}: {line}" for line in verdict if line != "ok"]
                 return structure or list(_damaged_rows(self._path, connection))
-        except SQL_ERRORS as error:
+        except sql_errors() as error:
             return [str(_fault(self._path, error))]
 
     def close(self) -> None:
@@ -245,6 +255,7 @@ class SqliteFile:
         pages: SQLite does not copy them again, and the kernel has marked them clean. The read-only connection, which
         cannot checkpoint, then closes last, and the next open replays the whole log.
         """
+        _open_stores.pop(self._path, None)
         if self._write_failed:
             self._writer.close()
         self._reader.close()
@@ -254,15 +265,9 @@ class SqliteFile:
 _REMEDY: Final = "restore it from a backup or another copy of the metadata; do not create a new store over it"
 
 
-def _connect(path: Path, mode: str, cache_bytes: int) -> sqlite3.Connection:
+def _connect(path: Path, volume: bytes, mode: str, cache_bytes: int) -> sqlite3.Connection:
     """Open a connection and access the file, so that a file that is not a database fails here."""
-    connection = sqlite3.connect(
-        f"file:{quote(os.fsencode(path))}?mode={mode}&vfs=unix-excl",
-        uri=True,
-        timeout=_LOCK_WAIT_S,
-        isolation_level=None,
-        check_same_thread=False,  # the writer is used by one worker thread after another, never by two at once
-    )
+    connection = connect(path, f"mode={mode}&vfs=unix-excl", volume, key_of(volume), _LOCK_WAIT_S)
     connection.text_factory = bytes
     try:
         for setting in (
@@ -275,24 +280,32 @@ def _connect(path: Path, mode: str, cache_bytes: int) -> sqlite3.Connection:
             "secure_delete = OFF",
         ):
             connection.execute(f"PRAGMA {setting}").fetchall()
-    except SQL_ERRORS:
+    except sql_errors():
         connection.close()
         raise
     return connection
 
 
 def connect_snapshot(path: Path, cache_bytes: int) -> sqlite3.Connection:
-    """Open a separate connection for a long read transaction. Raises SQL_ERRORS."""
-    return _connect(path, "ro", cache_bytes)
+    """Open a separate connection for a long read transaction. Raises sql_errors()."""
+    return _connect(path, _open_stores.get(path) or _salt_of(path), "ro", cache_bytes)
+
+
+def _salt_of(path: Path) -> bytes:
+    try:
+        with path.open("rb") as file:
+            return file.read(SALT_BYTES)
+    except OSError as error:
+        raise CorruptStore(f"{path}: {error.strerror}") from error
 
 
 def applied_index_of(path: Path, connection: sqlite3.Connection) -> LogIndex:
-    """Return the index of the last command applied to the file. Raises SQL_ERRORS, CorruptStore."""
+    """Return the index of the last command applied to the file. Raises sql_errors(), CorruptStore."""
     (applied,) = _index.unpack(_read_meta(path, connection, _APPLIED))
     return LogIndex(applied)
 
 
-def _check_header(path: Path) -> None:
+def _check_header(path: Path, volume: VolumeId) -> None:
     """Validate the file's header before SQLite can modify the file."""
     try:
         with path.open("rb") as file:
@@ -301,6 +314,12 @@ def _check_header(path: Path) -> None:
         raise CorruptStore(f"{path} is missing") from error
     except OSError as error:
         raise StoreFailed(f"{path}: {error.strerror}; check the disk and restart") from error
+    if (key := key_of(volume)) is not None or header.startswith(volume):
+        if key is None:
+            raise locked(path)
+        if not header.startswith(volume):
+            raise CorruptStore(f"{path} is not an encrypted state store of this volume; {_REMEDY}")
+        return
     magic, written, read, version, application = _header.unpack(header.ljust(_header.size, b"\0"))
     if (magic, application) != (_MAGIC, _APPLICATION) or not {written, read} <= _JOURNALS:
         raise CorruptStore(f"{path} is not a state store; {_REMEDY}")
@@ -418,7 +437,7 @@ def _damaged_rows(path: Path, connection: sqlite3.Connection) -> Iterator[str]:
             yield str(damage)
 
 
-def _fault(path: Path, error: sqlite3.Error | UnicodeDecodeError) -> Fault | DataBusy:
+def _fault(path: Path, error: Exception) -> Fault | DataBusy:
     """Translate an SQLite error.
 
     SQLITE_ERROR means that a statement does not match the schema. The statements are fixed, so the schema is corrupt.

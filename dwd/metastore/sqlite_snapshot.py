@@ -10,10 +10,10 @@ from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Final
-from urllib.parse import quote
 
 from dwd.metastore.copy_throttle import STEPS, CopyThrottle
-from dwd.metastore.sqlite_file import SNAPSHOT_CACHE, SQL_ERRORS, applied_index_of, connect_snapshot, unseal
+from dwd.metastore.sqlite_connection import connect_copy, sql_errors
+from dwd.metastore.sqlite_file import SNAPSHOT_CACHE, applied_index_of, connect_snapshot, unseal
 from dwd.model.errors import CorruptStore
 from dwd.model.ids import LogIndex
 from dwd.model.invariants import InvariantViolated
@@ -85,9 +85,9 @@ def copy_state(path: Path, target: Path, pace: CopyThrottle | None = None) -> Lo
         with closing(connect_snapshot(path, SNAPSHOT_CACHE)) as connection:
             connection.set_progress_handler(pace, STEPS)
             connection.execute("VACUUM INTO CAST(? AS TEXT)", (os.fsencode(target),))  # paths may not be UTF-8
-        with closing(_connect_copy(target)) as copy:
+        with closing(connect_copy(target)) as copy:
             return applied_index_of(target, copy)
-    except SQL_ERRORS as error:
+    except sql_errors() as error:
         raise CorruptStore(f"{path}: could not be copied to {target}: {error}") from error
 
 
@@ -96,35 +96,32 @@ def copy_bytes(path: Path) -> int:
     try:
         with closing(connect_snapshot(path, SNAPSHOT_CACHE)) as connection:
             return int(connection.execute(_USED_BYTES).fetchone()[0])
-    except SQL_ERRORS as error:
+    except sql_errors() as error:
         raise CorruptStore(f"{path}: {error}") from error
 
 
 def has_sound_rows(copy: Path, *, rests: bool = True) -> bool:
     """Return whether every row of a copy is readable and matches its checksum. Blocks; `rests` adds short pauses."""
     try:
-        with closing(_connect_copy(copy)) as connection:
+        with closing(connect_copy(copy)) as connection:
             if rests:
                 connection.set_progress_handler(lambda: time.sleep(_REST_S), _CHECK_STEPS)
             for key, sealed in connection.execute("SELECT k, v FROM kv"):
                 unseal(copy, key, sealed)
-    except (*SQL_ERRORS, CorruptStore):
+    except sql_errors():
+        return False
+    except CorruptStore:
         return False
     return True
-
-
-def _connect_copy(path: Path) -> sqlite3.Connection:
-    """Open a copy as immutable, so that SQLite creates no side files next to it."""
-    return sqlite3.connect(f"file:{quote(os.fsencode(path))}?mode=ro&immutable=1", uri=True)
 
 
 @contextmanager
 def open_checkpoint(path: Path) -> Iterator[tuple[SqliteSnapshot, LogIndex]]:
     """Open a file that copy_state() wrote, with its applied index. It may then be unlinked. Raises CorruptStore."""
     try:
-        with closing(_connect_copy(path)) as connection:
+        with closing(connect_copy(path)) as connection:
             yield SqliteSnapshot(path, connection), applied_index_of(path, connection)
-    except SQL_ERRORS as error:
+    except sql_errors() as error:
         raise CorruptStore(f"{path}: {error}") from error
 
 
@@ -140,5 +137,5 @@ def open_snapshot(path: Path) -> Iterator[SqliteSnapshot]:
             connection.execute("BEGIN")
             connection.execute("SELECT k FROM kv LIMIT 1").fetchall()  # the first read fixes the transaction's view
             yield SqliteSnapshot(path, connection)
-    except SQL_ERRORS as error:
+    except sql_errors() as error:
         raise CorruptStore(f"{path}: {error}") from error

@@ -25,7 +25,6 @@ from dwd.codec.wal_frame import (
     FileHeader,
     Scan,
     Tail,
-    decode_file_header,
     durable_sequence,
     encode_file_header,
     encode_record,
@@ -34,6 +33,7 @@ from dwd.codec.wal_frame import (
     scan,
 )
 from dwd.host.durable_files import read_beginning
+from dwd.metastore.wal_sealing import RecordSealer, new_header, read_header
 from dwd.model.errors import CorruptWal, NoSpace, WalFault
 from dwd.model.ids import VolumeId
 from dwd.model.invariants import invariant
@@ -65,6 +65,7 @@ class FileWal:
         """Use open_wal(). `files` maps file numbers to first sequences; `end` is the offset past the last record."""
         self._directory = directory
         self._volume = volume
+        self._sealer = RecordSealer(volume)
         self._files = files
         self._number = max(files)
         self._descriptor = os.open(_path(directory, self._number), os.O_RDWR | os.O_CLOEXEC)
@@ -135,7 +136,7 @@ class FileWal:
         with self._lock:
             self._check_usable()
             try:
-                self._append(payload)
+                self._append(self._sealer.seal(self._next_sequence, payload))
             except OSError as error:
                 raise self._failure("append to", error) from error
 
@@ -236,7 +237,7 @@ class FileWal:
         self._synced_sequence = self.appended_sequence
         number, first = self._number + 1, self._next_sequence
         try:
-            _create_file(self._directory, FileHeader(self._volume, number, first))
+            _create_file(self._directory, new_header(self._volume, number, first))
         except OSError as error:
             if error.errno not in (errno.ENOSPC, errno.EDQUOT):
                 raise
@@ -273,7 +274,7 @@ def begin_wal(directory: Path, volume: VolumeId, first_sequence: int) -> FileWal
     """
     with _opening(directory):
         directory.mkdir(mode=0o700, exist_ok=True)
-        _create_file(directory, FileHeader(volume, 1, first_sequence))
+        _create_file(directory, new_header(volume, 1, first_sequence))
         return FileWal(directory, volume, {1: first_sequence}, first_sequence, PAGE_BYTES)
 
 
@@ -311,7 +312,7 @@ def check_end(directory: Path, volume: VolumeId, end: WalEnd) -> None:
 
 def _check_last_record(path: Path, volume: VolumeId) -> None:
     data = read_beginning(path, WAL_FILE_BYTES)
-    header = decode_file_header(data[:PAGE_BYTES], volume, str(path))
+    header = read_header(data, volume, str(path))
     content = scan(data, header.first_sequence, header.number)
     at = overwritten_header(data, content, header.number) if content.tail is Tail.TORN else None
     if at is not None:
@@ -347,7 +348,7 @@ def _open(directory: Path, volume: VolumeId) -> tuple[FileWal, Iterator[tuple[in
     (directory / _UNNAMED).unlink(missing_ok=True)
     paths = sorted(directory.glob(f"*{_SUFFIX}"))
     if not paths:
-        _create_file(directory, FileHeader(volume, 1, 1))
+        _create_file(directory, new_header(volume, 1, 1))
         paths = [_path(directory, 1)]
     files = [_recover(path, volume) for path in paths[:-1]]
     data = read_beginning(paths[-1], WAL_FILE_BYTES + 1)
@@ -366,7 +367,7 @@ def _recover(path: Path, volume: VolumeId) -> _RecoveredFile:
 
 
 def _parse(path: Path, data: bytes, volume: VolumeId) -> _RecoveredFile:
-    header = decode_file_header(data[:PAGE_BYTES], volume, str(path))
+    header = read_header(data, volume, str(path))
     if len(data) > WAL_FILE_BYTES:
         raise CorruptWal(f"{path}: byte {WAL_FILE_BYTES}: the file exceeds the maximum log file size; {_REMEDY}")
     if path.name != _name(header.number):
@@ -422,9 +423,9 @@ def _proven_durable_end(last: _RecoveredFile, data: bytes) -> int:
 
 def _payloads(files: list[_RecoveredFile]) -> Iterator[tuple[int, bytes]]:
     for file in files:
-        data = read_beginning(file.path, WAL_FILE_BYTES)
+        data, sealer = read_beginning(file.path, WAL_FILE_BYTES), RecordSealer(file.header.volume)
         for sequence, (offset, length) in enumerate(file.content.spans, file.header.first_sequence):
-            yield sequence, data[offset : offset + length]
+            yield sequence, sealer.open(sequence, data[offset : offset + length], file.path)
 
 
 def _create_file(directory: Path, header: FileHeader) -> None:

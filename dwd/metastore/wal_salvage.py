@@ -15,9 +15,10 @@ from contextlib import suppress
 from pathlib import Path
 
 from dwd.codec import wal_frame
-from dwd.codec.wal_frame import PAGE_BYTES, Tail, decode_file_header, sound_runs
+from dwd.codec.wal_frame import Tail, sound_runs
 from dwd.host.durable_files import make_directories, read_beginning
 from dwd.metastore.wal_file import begin_wal
+from dwd.metastore.wal_sealing import RecordSealer, read_header
 from dwd.model.errors import CorruptWal
 from dwd.model.ids import LogIndex, VolumeId
 from dwd.model.limits import WAL_FILE_BYTES
@@ -31,13 +32,14 @@ def sound_records(directory: Path, volume: VolumeId) -> list[tuple[int, bytes]]:
 
     Raises:
         OSError: a file cannot be read.
+        CorruptWal: an encrypted record was altered.
         VolumeMismatch, FormatTooNew: a file belongs to another volume or a newer version.
     """
     found: list[tuple[int, bytes]] = []
     for path in sorted(directory.glob("*.wal"), reverse=True):
         data = read_beginning(path, WAL_FILE_BYTES)
         try:
-            header = decode_file_header(data[:PAGE_BYTES], volume, str(path))
+            header = read_header(data, volume, str(path))
         except CorruptWal:
             break
         first, content = sound_runs(data, header.first_sequence, header.number)[-1]
@@ -48,19 +50,24 @@ def sound_records(directory: Path, volume: VolumeId) -> list[tuple[int, bytes]]:
         found[:0] = [(sequence, data[at : at + length]) for sequence, (at, length) in spans]
         if first != header.first_sequence:
             break
-    return found
+    return _opened(found, directory, volume)
 
 
 def whole_parts(directory: Path, volume: VolumeId) -> list[list[tuple[int, bytes]]]:
     """Return each contiguous run of intact records. Blocks. Raises as sound_records()."""
-    return wal_frame.whole_parts(_readable(directory, volume))
+    return [_opened(part, directory, volume) for part in wal_frame.whole_parts(_readable(directory, volume))]
+
+
+def _opened(records: list[tuple[int, bytes]], directory: Path, volume: VolumeId) -> list[tuple[int, bytes]]:
+    sealer = RecordSealer(volume)
+    return [(sequence, sealer.open(sequence, stored, directory)) for sequence, stored in records]
 
 
 def _readable(directory: Path, volume: VolumeId) -> Iterator[tuple[bytes, int, int]]:
     for path in sorted(directory.glob("*.wal")):
         data = read_beginning(path, WAL_FILE_BYTES)
         with suppress(CorruptWal):
-            header = decode_file_header(data[:PAGE_BYTES], volume, str(path))
+            header = read_header(data, volume, str(path))
             yield data, header.first_sequence, header.number
 
 

@@ -18,6 +18,8 @@ XATTR_BYTES_PER_INODE_MAX: Final = 1 * MIB  # refuse: ENOSPC; one inode must not
 XATTR_LIST_BYTES_MAX: Final = 64 * KIB  # refuse: E2BIG; XATTR_LIST_MAX of Linux: names, each with its NUL
 
 SEGMENT_BYTES_MAX: Final = 8 * MIB  # refuse; the unit of encoding, framing and repair
+SEGMENT_PADDING_BYTES: Final = 32 * KIB  # a large encrypted or compressed segment is a multiple of this
+STORED_BYTES_MAX: Final = SEGMENT_BYTES_MAX + SEGMENT_PADDING_BYTES  # refuse; a segment with its tags and padding
 SEGMENT_RANGES_MAX: Final = 4096  # refuse; bounds the time of one apply
 CONTENTS_RANGES_MAX: Final = 8192  # refuse: EOPNOTSUPP; file ranges that refer to one segment, clones included
 EXTENTS_EDITED_MAX: Final = 512  # per file and Allocate or CloneRange; the mount continues with another command

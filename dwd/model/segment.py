@@ -1,6 +1,7 @@
 """Segments and the extents that point into them."""
 
-from typing import Final
+from struct import Struct
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -9,6 +10,20 @@ from dwd.model.ids import BrickId, InodeNumber, LogIndex, SegmentId
 from dwd.model.protection import Protection
 
 NOWHERE: Final = 1 << 32  # sentinel segment offset: a remote region could not supply this range
+_DIGEST_BYTES: Final = 32
+_TRANSFORM: Final = Struct("<IB")  # stored length, length of the salt; then the salt and the sizes
+
+
+class Transform(NamedTuple):
+    """How a segment was compressed and encrypted (dwd.codec.segment_frames)."""
+
+    stored_length: int
+    salt: bytes  # empty if it is not encrypted
+    sizes: bytes  # u16 per frame: its compressed size, or 0 if it is not compressed; empty if none is
+
+    def encode(self) -> bytes:
+        """Return the bytes that follow the digest in a segment's descriptor."""
+        return _TRANSFORM.pack(self.stored_length, len(self.salt)) + self.salt + self.sizes
 
 
 class PackedRange(msgspec.Struct, frozen=True, array_like=True):
@@ -26,11 +41,37 @@ class Segment(msgspec.Struct, frozen=True, array_like=True):
     changed: LogIndex
     id: SegmentId
     protection: Protection
-    length: int
+    length: int  # of its data, to which extents refer
     live: int  # bytes still referenced by extents
     bricks: tuple[BrickId, ...]
-    digest: bytes  # BLAKE3 of its data
+    descriptor: bytes  # the digest, then the transform if it has one
     wanted: Protection | None = None  # target protection if written with a fallback mode or in a bucket
+
+    @property
+    def digest(self) -> bytes:
+        """The BLAKE3 hash of the stored bytes."""
+        return self.descriptor[:_DIGEST_BYTES]
+
+    @property
+    def transform(self) -> Transform | None:
+        """How the stored bytes derive from the data, or None if they are the same."""
+        if len(self.descriptor) <= _DIGEST_BYTES:
+            return None
+        stored_length, salt_bytes = _TRANSFORM.unpack_from(self.descriptor, _DIGEST_BYTES)
+        rest = self.descriptor[_DIGEST_BYTES + _TRANSFORM.size :]
+        return Transform(stored_length, rest[:salt_bytes], rest[salt_bytes:])
+
+    @property
+    def stored_length(self) -> int:
+        """The number of bytes that are cut into shards."""
+        if len(self.descriptor) <= _DIGEST_BYTES:
+            return self.length
+        return int(_TRANSFORM.unpack_from(self.descriptor, _DIGEST_BYTES)[0])
+
+    def transformed(self, transform: Transform | None, length: int) -> "Segment":
+        """Return the record of a segment that was written as the stored form of `length` bytes of data."""
+        suffix = b"" if transform is None else transform.encode()
+        return msgspec.structs.replace(self, length=length, descriptor=self.digest + suffix)
 
     @property
     def meant(self) -> Protection:

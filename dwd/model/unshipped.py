@@ -14,3 +14,4 @@ class UnshippedDirectory:
     size: int  # total size of the listed files
     more: bool  # the list is truncated
     notes: str  # file describing what the files alone do not show; empty if there is none
+    is_sealed: bool = False  # the files are encrypted, and must be extracted

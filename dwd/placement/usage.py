@@ -20,7 +20,7 @@ class BrickUsage:
 
 def shard_bytes(segment: Segment) -> int:
     """Return the size in bytes of each of the segment's shard files."""
-    return HEADER_BYTES + segment.protection.shard_length(segment.length)
+    return HEADER_BYTES + segment.protection.shard_length(segment.stored_length)
 
 
 def holdings(segments: Iterable[Segment]) -> BrickUsage:

@@ -120,7 +120,7 @@ class BucketReader:
 
     async def read(self, segment: Segment, at: int, length: int, problems: Problems) -> list[Buffer] | None:
         """Return a verified range in pieces. On failure, add to `problems` and return None."""
-        if at + length > segment.length:
+        if at + length > segment.stored_length:
             problems.append(CorruptShard(f"bytes {at} to {at + length} are outside the segment"))
             return None
         pieces: list[Buffer] = []
@@ -148,7 +148,7 @@ class BucketReader:
 
     def keep_written(self, segment: Segment, data: Buffer) -> None:
         """Copy a small new segment to the disk cache. Fetching it again would cost a request for little data."""
-        is_wanted = is_one_object(segment) and segment.length <= SMALL_BYTES_MAX and self._keeping < _KEEPING_MAX
+        is_wanted = is_one_object(segment) and segment.stored_length <= SMALL_BYTES_MAX and self._keeping < _KEEPING_MAX
         if is_wanted and self.cache is not None and self._nursery is not None:
             self._keeping += 1
             self._nursery.start_soon(self._keep, partial(self.cache.put, segment, 0, bytes(data)))
@@ -263,13 +263,13 @@ class BucketReader:
 
 
 def _blocks(segment: Segment, start: int, end: int) -> tuple[int, int]:
-    return start - start % CACHE_BLOCK_BYTES, min(round_up(end, CACHE_BLOCK_BYTES), segment.length)
+    return start - start % CACHE_BLOCK_BYTES, min(round_up(end, CACHE_BLOCK_BYTES), segment.stored_length)
 
 
 def _widened(segment: Segment, access: _Access, start: int, end: int) -> int:
     """Return where a request should end, given the earlier requests for its segment."""
     if access.requests >= _SCATTERED_MAX:
-        return segment.length
+        return segment.stored_length
     if access.last and 0 <= start - access.last.stop <= _GAP_BYTES_MAX:
         return _blocks(segment, start, max(end, start + _GROWTH * len(access.last)))[1]
     return end

@@ -9,6 +9,7 @@ class SegmentStatistics:
 
     segments_written: int = 0
     bytes_written: int = 0
+    data_written: int = 0  # before compression and encryption
     shards_failed: int = 0  # could not be written; the segment was kept without them
     fallbacks: int = 0  # segments written with weaker protection than wanted
     reads: int = 0

@@ -22,7 +22,7 @@ async def in_halves(
 
     The whole span has already failed with `problems`. Bisection can help only if they include corruption.
     """
-    block = block_bytes(segment.protection.shard_length(segment.length))
+    block = block_bytes(segment.protection.shard_length(segment.stored_length))
     first, last = span.start // block, (span.stop - 1) // block
     if first >= last or not any(isinstance(problem, CorruptShard) for problem in problems):
         return None

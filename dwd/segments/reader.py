@@ -67,7 +67,7 @@ class SegmentReader:
                 self._count(length)
             return held
         pieces: list[Buffer] = []
-        for asked in shard_ranges(at, length, segment.protection.shard_length(segment.length)):
+        for asked in shard_ranges(at, length, segment.protection.shard_length(segment.stored_length)):
             part = self._nearest(segment, asked)
             brick = self._online.get(segment.bricks[part.index])
             try:
@@ -96,7 +96,7 @@ class SegmentReader:
         Raises:
             SegmentLost: fewer than k shards are readable.
         """
-        shard_length = segment.protection.shard_length(segment.length)
+        shard_length = segment.protection.shard_length(segment.stored_length)
         problems: Problems = []
         if is_one_object(segment):
             if (fetched := await self.bucket.read(segment, at, length, problems)) is None:
@@ -123,7 +123,7 @@ class SegmentReader:
         """Return whether k shards are intact at every offset, even if fewer than k are entirely intact."""
         problems: Problems = []
         for index in range(segment.protection.width):
-            part = ShardRange(ShardIndex(index), 0, segment.protection.shard_length(segment.length))
+            part = ShardRange(ShardIndex(index), 0, segment.protection.shard_length(segment.stored_length))
             if not (await self._from_bricks(segment, part, problems) or await self._salvage(segment, part, problems)):
                 return False
         return True
@@ -267,7 +267,7 @@ class SegmentReader:
         lacking = {
             ShardIndex(index) for index in range(protection.k) if self._bricks.doubtful(segment.bricks[index])
         } | {part.index}
-        length = protection.shard_length(segment.length)
+        length = protection.shard_length(segment.stored_length)
         both = await self._compute(segment, lacking, 0, length, problems)
         if both is None:
             return None

@@ -82,10 +82,10 @@ class Rebuilder:
 
     async def reencode(self, old: Segment, new: Segment) -> None:
         """Write all shards of a segment in another layout, on other bricks. Raises the same errors as `rebuild`."""
-        buffer = bytearray(new.protection.k * new.protection.shard_length(old.length))
-        buffer[: old.length] = await self._reader.read(old, 0, old.length)
+        buffer = bytearray(new.protection.k * new.protection.shard_length(old.stored_length))
+        buffer[: old.stored_length] = await self._reader.read(old, 0, old.stored_length)
         image = await self._calls.compute(
-            lambda: build_shards(self._volume, old.id, new.protection, buffer, old.length)
+            lambda: build_shards(self._volume, old.id, new.protection, buffer, old.stored_length)
         )
         if image.digest != old.digest:
             raise SegmentLost(f"segment {old.id:016x}: its data does not match its digest; see `dwd fsck`")
@@ -94,7 +94,7 @@ class Rebuilder:
 
     def _count(self, segment: Segment, made: int) -> None:
         self._counters.shards_rebuilt += made
-        self._counters.bytes_rebuilt += made * segment.protection.shard_length(segment.length)
+        self._counters.bytes_rebuilt += made * segment.protection.shard_length(segment.stored_length)
 
     # -- Batched rebuilds ----------------------------------------------------------------------------------------------
 
@@ -139,7 +139,7 @@ class Rebuilder:
         )
 
     async def _bodies(self, segment: Segment, targets: Mapping[ShardIndex, BrickId]) -> dict[ShardIndex, Buffer]:
-        length = segment.protection.shard_length(segment.length)
+        length = segment.protection.shard_length(segment.stored_length)
         problems: Problems = []
         bodies: dict[ShardIndex, Buffer] = {}
         for index in targets:
@@ -158,7 +158,7 @@ class Rebuilder:
         async def compute(span: range) -> dict[ShardIndex, Buffer] | None:
             return await self._reader.compute(segment, missing, span.start, len(span), problems)
 
-        everything = range(segment.protection.shard_length(segment.length))
+        everything = range(segment.protection.shard_length(segment.stored_length))
         whole = await compute(everything)
         pieces = await in_halves(segment, everything, compute, problems) if whole is None else [whole]
         if pieces is None:

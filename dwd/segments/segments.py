@@ -4,6 +4,7 @@ A segment returned by `write` is durable on its bricks, so a command may referen
 raises; data that one brick cannot supply is reconstructed from any k other shards.
 """
 
+import secrets
 from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Final
 
@@ -11,15 +12,18 @@ import trio
 
 from dwd.bricks.bricks import Bricks
 from dwd.bricks.calls import UNREADABLE, BrickCalls
-from dwd.codec.buffer_pool import Buffer, Writable
+from dwd.codec.buffer_pool import RECEIVED, Buffer, Writable
+from dwd.codec.encryption import SALT_BYTES
+from dwd.codec.segment_frames import FrameCodec, FrameRange, stored_bytes_max
 from dwd.ec.layout import ShardRange
 from dwd.model.errors import BrickFault, CorruptShard, FormatTooNew, NoSpace, is_exhaustion
 from dwd.model.ids import BrickId, SegmentId, ShardIndex, VolumeId
 from dwd.model.limits import FLIGHTS_MAX, SEGMENT_BYTES_MAX, SHARDS_MAX
 from dwd.model.protection import Protection
-from dwd.model.segment import Segment
+from dwd.model.segment import Segment, Transform
 from dwd.ports import Brick
 from dwd.segments.counters import SegmentStatistics
+from dwd.segments.frame_reader import FrameReader
 from dwd.segments.partial_reconstruction import Problems
 from dwd.segments.quarantine import ShardQuarantine
 from dwd.segments.reader import SegmentReader
@@ -35,7 +39,10 @@ _EXHAUSTED_S: Final = 1.0
 class Segments:
     """All segments of a volume, accessed through this node's brick set."""
 
-    def __init__(self, volume: VolumeId, bricks: Bricks, protection: Protection) -> None:
+    def __init__(
+        self, volume: VolumeId, bricks: Bricks, protection: Protection, codec: FrameCodec | None = None
+    ) -> None:
+        self.codec = codec or FrameCodec()
         self.brick_set = bricks
         self.protection = protection  # default for writes
         self.counters = SegmentStatistics()
@@ -48,10 +55,12 @@ class Segments:
         self._writer = SegmentWriter(volume, bricks, self._calls, self.counters)
         self._reader = SegmentReader(bricks, self._calls, self.counters, self._damaged)
         self._rebuilder = Rebuilder(volume, bricks, self._calls, self._reader, self.counters)
-        self.read_nowait = self._reader.read_nowait
-        self.read = self._reader.read
+        data = FrameReader(self._reader, self.codec, self._calls) if self.codec.is_active else self._reader
+        self.read_nowait = data.read_nowait
+        self.read = data.read
+        self.read_pieces = data.read_pieces
+        self.read_stored = self._reader.read_pieces
         self.bucket_reader = self._reader.bucket
-        self.read_pieces = self._reader.read_pieces
         self.is_readable = self._reader.is_readable
         self.rebuild = self._rebuilder.rebuild
         self.reencode = self._rebuilder.reencode
@@ -88,13 +97,33 @@ class Segments:
         written = None
         try:
             async with self._writing:
-                written = await self._writer.write(segment, buffer, length, wanted or self.protection, margin)
+                stored, transform = await self._transform(buffer, length)
+                stored_length = length if transform is None else transform.stored_length
+                written = await self._writer.write(segment, stored, stored_length, wanted or self.protection, margin)
         finally:
             if written is None:
                 self.in_flight.discard(segment)
+        if transform is not None:
+            written = written.transformed(transform, length)
+        self.counters.data_written += length
         self.on_written(segment, memoryview(buffer)[:length])
-        self.bucket_reader.keep_written(written, memoryview(buffer)[:length])
+        self.bucket_reader.keep_written(written, memoryview(stored)[: written.stored_length])
         return written
+
+    async def _transform(self, buffer: Writable, length: int) -> tuple[Writable, Transform | None]:
+        """Return the buffer with the bytes to store, which are compressed and encrypted if the volume asks for it."""
+        if not self.codec.is_active:
+            return buffer, None
+        stored, salt = RECEIVED.allocate(stored_bytes_max(length) + PAYLOAD_SLACK), secrets.token_bytes(SALT_BYTES)
+        transform = await self._calls.compute(lambda: self.codec.encode(memoryview(buffer)[:length], salt, stored))
+        return (buffer if transform is None else stored), transform
+
+    def prefetch(self, segment: Segment, at: int, length: int) -> bool:
+        """Start fetching a range of data from the bucket. Return False if there is no memory for it."""
+        if (transform := segment.transform) is not None:
+            frames = FrameRange(transform, segment.length, at, length)
+            at, length = frames.start, frames.end - frames.start
+        return self.bucket_reader.prefetch(segment, at, length)
 
     async def abandon(self, segments: Iterable[Segment]) -> None:
         """Delete the shards of segments that will never be committed, even if cancelled. Leftovers are swept."""
@@ -160,7 +189,7 @@ class Segments:
         missing: list[tuple[ShardIndex, str]] = []
         for index, number in enumerate(segment.bricks):
             problems: Problems = [BrickFault(f"shard {index} is on brick {number}, which is offline")]
-            part, brick = ShardRange(ShardIndex(index), 0, min(1, segment.length)), self.brick_set.find(number)
+            part, brick = ShardRange(ShardIndex(index), 0, min(1, segment.stored_length)), self.brick_set.find(number)
             if brick is None or await self._reader.try_shard(segment, part, brick, problems) is None:
                 missing.append((part.index, str(problems[-1])))
         return missing

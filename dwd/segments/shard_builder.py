@@ -38,7 +38,7 @@ def shard_image(volume: VolumeId, segment: Segment, index: ShardIndex, body: Buf
         segment=segment.id,
         index=index,
         protection=segment.protection,
-        segment_length=segment.length,
+        segment_length=segment.stored_length,
         digest=segment.digest,
         checksums=block_checksums(memoryview(body)),
     )
@@ -61,7 +61,7 @@ class ShardBuilder:
         self._copied = copied
         self._computed = computed
         self._sources = sources
-        self._length = segment.protection.shard_length(segment.length)
+        self._length = segment.protection.shard_length(segment.stored_length)
         self._seconds: list[tuple[BrickId, float]] = []
         self._asked: tuple[BrickId, float] | None = None  # the brick being read, and the start time
         self._given_up = False

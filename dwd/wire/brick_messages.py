@@ -13,12 +13,12 @@ from dwd.codec.shard_header import HEADER_BYTES
 from dwd.codec.undecodable import UNDECODABLE
 from dwd.model.errors import BadRequest
 from dwd.model.ids import BrickId, SegmentId, ShardIndex
-from dwd.model.limits import SEGMENT_BYTES_MAX
+from dwd.model.limits import STORED_BYTES_MAX
 from dwd.model.units import KIB
 from dwd.wire.peer_messages import PeerDone, PeerFailed, Traced, checked_context
 
 NAMES_MAX: Final = 4096  # shards per ShardNames reply
-IMAGE_BYTES_MAX: Final = HEADER_BYTES + SEGMENT_BYTES_MAX  # largest shard: a header and a whole segment
+IMAGE_BYTES_MAX: Final = HEADER_BYTES + STORED_BYTES_MAX  # largest shard: a header and a whole segment
 BRICK_BODY_BYTES_MAX: Final = 128 * KIB
 ASIDE_SINCE: Final = 7  # first protocol version with SetAside, ListAside and TakeBack
 

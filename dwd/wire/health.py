@@ -194,6 +194,10 @@ VOLUME_FILLS: Final = _code(
     "VOLUME_FILLS", Severity.WARNING, "the volume is nearly full or will fill up within days",
     "Delete files, or add capacity with `dwd brick add DIR`, before the volume fills up.",
 )  # fmt: skip
+KEYS_DIFFER: Final = _code(
+    "KEYS_DIFFER", Severity.WARNING, "the nodes have different root keys",
+    "Finish the rotation: run `dwd key rotate` with the new key on each node that `dwd key status` shows without it.",
+)  # fmt: skip
 QUOTA_FULL: Final = _code(
     "QUOTA_FULL", Severity.WARNING, "a directory has used 90% or more of its quota",
     "Delete files below it, or raise the limit with `dwd quota set`; `dwd quota ls` shows the usage.",
@@ -273,6 +277,7 @@ CODES: Final = MappingProxyType(
             *(BRICKS_FULL, PROTECTION_FALLBACK, SEGMENTS_LOST, ZERO_MARGIN, DEGRADED, DAMAGED, AT_FALLBACK),
             *(DATA_ON_ONE_NODE, FEW_DOMAINS, SHARED_DEVICE, SETTING_UNMET, MIGRATION_STALLED),
             *(CONVERSION_WAITS, VOLUME_FULL, VOLUME_FILLS, METADATA_FULL, QUOTA_FULL, SCRUB_LATE, METRICS_UNSERVED),
+            KEYS_DIFFER,
             *(LOCKS_LOST, UPGRADE_FAILED, UPGRADE_PENDING, CHECKPOINT_FAILED, BACKUP_FAILED, DRILL_FAILED, JOB_FAILED),
             *(CREDENTIAL_EXPIRING, DATABASE_UNAVAILABLE),
         )

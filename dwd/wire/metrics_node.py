@@ -72,6 +72,11 @@ SHARDS_FAILED: Final = counter(
 SEGMENT_FALLBACKS: Final = counter(
     "dwfs_segment_fallbacks_total", "Segments written with weaker protection than configured."
 )
+SEGMENT_DATA_BYTES: Final = counter(
+    "dwfs_segment_data_bytes_total", "File data written to segments, before compression and encryption."
+)
+ENCRYPTED: Final = gauge("dwfs_encrypted", "1 if the volume is encrypted.")
+KEY_ROTATED: Final = gauge("dwfs_root_key_timestamp_seconds", "Time at which this node's root key came into use.")
 SEGMENT_READS: Final = counter("dwfs_segment_reads_total", "Segment ranges read.")
 SEGMENT_READ: Final = counter("dwfs_segment_read_bytes_total", "Bytes read from segments.")
 SEGMENT_COMPUTED: Final = counter(
@@ -315,6 +320,7 @@ NODE_METRICS: Final = (
     *(INPUT_REJECTED, USERS, REMOTE_MOUNTS, GATEWAYS),
     *(JOB_OK, JOB_SUCCEEDED, SNAPSHOTS, BACKUP_CREATED, DRILL_RPO, DRILL_RTO),
     *(BUCKET_CHECKPOINT, DATABASE_UP, DATABASE_COMMITS, DATABASE_WRITTEN),
+    *(SEGMENT_DATA_BYTES, ENCRYPTED, KEY_ROTATED),
     *(QUOTA_USED_BYTES, QUOTA_LIMIT_BYTES, QUOTA_USED_INODES, QUOTA_LIMIT_INODES),
     *(BUILD_INFO, VOLUME_INFO, CLUSTER_VERSION, CLUSTER_VERSION_SUPPORTED, FILE_LOCKS, SCRAPE_SECONDS),
     *(VOLUME_SIZE, VOLUME_AVAILABLE, VOLUME_USED, VOLUME_STORED, VOLUME_INLINE, VOLUME_INODES, METADATA_FREE),

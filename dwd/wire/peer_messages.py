@@ -17,6 +17,7 @@ from typing import Final, TypeAlias
 import msgspec
 
 from dwd.codec.undecodable import UNDECODABLE
+from dwd.codec.wrapped_key import WrappedKey
 from dwd.model.cluster_version import BASELINE
 from dwd.model.errors import BadRequest, ProtocolMismatch
 from dwd.model.ids import InodeNumber, LogIndex, NodeId, RequestNumber, SegmentId, SessionId, ShardIndex, VolumeId
@@ -36,6 +37,7 @@ from dwd.wire.region_messages import (
     BeginComparing,
     CompressedReply,
     ConfirmRead,
+    EncryptedJoinRegion,
     JoinRegion,
     PackedRequest,
     RegionAccepted,
@@ -153,6 +155,12 @@ class JoinRequest(msgspec.Struct, frozen=True, array_like=True, tag=10):
     supports: int = BASELINE  # as in PeerHello
 
 
+class KeyedJoinRequest(JoinRequest, frozen=True, array_like=True, tag=70):
+    """JoinRequest from a node that has a root key, which requires cluster version 4."""
+
+    key_id: str = ""
+
+
 class FoundDamaged(msgspec.Struct, frozen=True, array_like=True, tag=11):
     """Report shards that could not be read from online bricks, for the leader to repair. Reply: PeerDone."""
 
@@ -193,11 +201,13 @@ PeerRequest: TypeAlias = (
     | RenewRequest
     | AuthorityRequest
     | JoinRequest
+    | KeyedJoinRequest
     | FoundDamaged
     | AskAuthority
     | TakeAuthority
     | PrepareVersion
     | JoinRegion
+    | EncryptedJoinRegion
     | RegionRequest
     | PackedRequest
 )
@@ -297,6 +307,13 @@ class BucketJoinAccepted(JoinAccepted, frozen=True, array_like=True, tag=69):
     in_service: bool = True  # False while it is draining
 
 
+class EncodedJoinAccepted(BucketJoinAccepted, frozen=True, array_like=True, tag=71):
+    """JoinAccepted from an encrypted or compressed volume. `bucket` is empty if it has none."""
+
+    key: WrappedKey | None = None
+    compresses: bool = False
+
+
 class CaStatusReply(msgspec.Struct, frozen=True, array_like=True, tag=43):
     """A node's CA state. Each CA is identified by the SHA-256 fingerprint of its certificate."""
 
@@ -319,6 +336,7 @@ PeerReply: TypeAlias = (
     | AuthorityAnswer
     | JoinAccepted
     | BucketJoinAccepted
+    | EncodedJoinAccepted
     | CaStatusReply
     | RegionAccepted
     | RegionReply

@@ -48,6 +48,10 @@ class JoinRegion(msgspec.Struct, frozen=True, array_like=True, tag=15):
     version: int = BASELINE  # its cluster version
 
 
+class EncryptedJoinRegion(JoinRegion, frozen=True, array_like=True, tag=72):
+    """JoinRegion from an encrypted volume. A release that cannot require encryption does not understand it."""
+
+
 class AskFeed(msgspec.Struct, frozen=True, array_like=True, tag=16):
     """Long-poll for the commands that the remote region accepted after `after`. Reply: Feed."""
 

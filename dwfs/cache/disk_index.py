@@ -9,6 +9,7 @@ pieces.
 """
 
 from collections import deque
+from itertools import count
 from typing import Final
 
 import attrs
@@ -32,6 +33,7 @@ class Piece:
     length: int
     at: int  # offset in the cache file
     checksum: int | None = None  # None until written
+    serial: int = attrs.field(factory=count().__next__, repr=False)  # unique in the process: the nonce of its content
 
 
 @attrs.define(eq=False)

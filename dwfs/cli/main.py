@@ -25,6 +25,7 @@ from dwd.host.completion import (
     print_completion,
 )
 from dwd.host.fast_import import loading
+from dwd.host.key_source import add_encryption_options, key_source
 from dwd.host.mountinfo import MountPoint
 from dwd.host.user_files import user_path
 from dwd.host.version import program_version
@@ -34,6 +35,7 @@ from dwd.model.errors import BadConfig, DwError
 from dwd.model.escaping import shown_error, shown_name
 from dwd.model.protection import parse_protection
 from dwd.model.quantities import parse_duration
+from dwd.model.segment_settings import parse_compression
 from dwd.model.tiers import Availability, Tier, parse_availability, parse_tier
 from dwd.wire.admin.protocol import Failed
 from dwd.wire.admin.remedies import REMEDIES
@@ -212,6 +214,7 @@ def _add_mount(commands: "argparse._SubParsersAction[_Parser]") -> None:
     mount.add_argument(
         "--metadata-mirrors", type=int, metavar="N", help="mirror the metadata on N bricks, even if they share a device"
     )
+    add_encryption_options(mount)
     mount.add_argument("--cache-memory", metavar="SIZE", help="size of the in-memory read cache (default 96M)")
     mount.add_argument(
         "--cache-dir", type=user_path, metavar="DIR", help="directory for a disk read cache, which lasts until unmount"
@@ -293,7 +296,8 @@ def _mount(parsed: argparse.Namespace) -> int:
 
 
 def _remote_volume(parsed: argparse.Namespace, options: MountOptions) -> VolumeOptions:
-    for name in ("data", "bricks", "brick", "protection", "tier", "availability", "metadata", "metadata_mirrors"):
+    storage = ("data", "bricks", "brick", "protection", "tier", "availability", "metadata", "metadata_mirrors")
+    for name in (*storage, "key_file", "key_command", "compression"):
         if getattr(parsed, name) not in (None, []):
             raise _Usage(f"--{name.replace('_', '-')} applies to a local volume and cannot be used with --server")
     servers, inherited = parse_servers(parsed.server), os.environ.pop(TOKEN_VARIABLE, None)
@@ -334,6 +338,8 @@ def _volume(parsed: argparse.Namespace, options: MountOptions) -> VolumeOptions:
         tier=parse_tier(parsed.tier) if parsed.tier else None,
         availability=parse_availability(parsed.availability) if parsed.availability else None,
         bucket=bucket,
+        key=key_source(parsed.key_file, parsed.key_command),
+        compresses=parse_compression(parsed.compression),
     )
 
 

@@ -12,12 +12,14 @@ from pathlib import Path
 from typing import Final
 
 from dwd.codec.volume_identity import VolumeIdentity, decode_identity
+from dwd.host.durable_files import read_small
+from dwd.host.key_source import KeySource, find_key, not_encrypted
 from dwd.host.mountinfo import MountPoint
 from dwd.model.database_url import EMBEDDED, METADATA_VARIABLE
-from dwd.model.errors import BadConfig, DwError
+from dwd.model.errors import BadConfig, CorruptIdentity, DwError
 from dwd.model.protection import parse_protection
 from dwd.model.units import MIB
-from dwfs.config import MountOptions, VolumeOptions, default_data
+from dwfs.config import SOCKET_NAME, MountOptions, VolumeOptions, default_data
 from dwfs.mounts import CannotMount, check_not_taken, find_mount
 
 _FUSE_DEVICE: Final = Path("/dev/fuse")
@@ -57,11 +59,29 @@ def check_can_mount(mountpoint: Path, volume: VolumeOptions, options: MountOptio
     resolved = mountpoint.resolve()
     _check_free(resolved, find_mount(resolved))
     _check_data(volume, resolved)
+    if volume.key is not None:
+        _check_key(volume.data, volume.key, resolved)
     if volume.remote is None and (not options.create or options.snapshot is not None):
         _check_exists(volume)
     if os.geteuid() != 0:
         _check_user(resolved, options)
     return resolved
+
+
+def _check_key(data: Path, source: KeySource, mountpoint: Path) -> None:
+    """Check a key that no daemon will see, because one is running. Raises WrongKey, BadConfig."""
+    if source.file and Path(source.file).resolve().is_relative_to(mountpoint):
+        raise CannotMount(f"the mount would hide {source.name}; keep it elsewhere")
+    try:
+        if not (data / SOCKET_NAME).exists():
+            return
+        identity = decode_identity(read_small(data / "identity"))
+    except (OSError, CorruptIdentity):
+        return  # the daemon that this mount starts reports it
+    if identity.key is None:
+        raise not_encrypted(data)
+    if not identity.database:  # otherwise a takeover may bring a newer key
+        find_key(f"the volume in {data}", [source], [identity.key])
 
 
 def _check_machine() -> None:

@@ -1,8 +1,9 @@
 """Read cache on a local disk for data fetched from the daemon (dwfs.cache.disk_index, ADR 30).
 
-The cache is a single unnamed file, so it is private and disappears with the process. All disk I/O runs in threads, and
-any disk failure is a cache miss. Data is used only if it matches the checksum held in memory. A read waits at most
-READ_S_MAX, after which the cache is bypassed for REST_S. No request waits for a cache write.
+The cache is a single unnamed file, so it is private and disappears with the process. Its content is encrypted with a
+key that is never stored. All disk I/O runs in threads, and any disk failure is a cache miss. Data is used only if it
+matches the checksum held in memory. A read waits at most READ_S_MAX, after which the cache is bypassed for REST_S.
+No request waits for a cache write.
 
 A new connection clears the cache, because a daemon restored from an older copy may reuse a revision.
 
@@ -13,6 +14,7 @@ including hung ones.
 import logging
 import math
 import os
+import secrets
 import tempfile
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
@@ -36,6 +38,7 @@ _OPEN_S_MAX: Final = 5.0
 _READERS_MAX: Final = 4
 _WARNING_S: Final = 600.0  # minimum interval between logged warnings
 _PRIVATE: Final = 0o700
+_KEY: Final = secrets.token_bytes(32)
 
 _Unwritten: TypeAlias = tuple[Piece, memoryview]
 
@@ -175,11 +178,20 @@ def _open(folder: Path) -> int:
         return os.dup(file.fileno())
 
 
+def _crypt(piece: Piece, data: Buffer) -> bytes:
+    """Encrypt or decrypt a piece with AES-256 in counter mode."""
+    from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes  # noqa: PLC0415  # slow to load
+
+    counter = (piece.serial << 64).to_bytes(16)
+    return Cipher(algorithms.AES(_KEY), modes.CTR(counter)).encryptor().update(data)
+
+
 def _read(descriptor: int, pieces: Sequence[Piece]) -> bytes | None:
     """Read and join the pieces; return None on a checksum mismatch."""
     parts, end = [], pieces[0].start
     for piece in pieces:
         data = os.pread(descriptor, piece.length, piece.at)
+        data = _crypt(piece, data)
         if xxhash.xxh3_128_intdigest(data) != piece.checksum:
             return None
         parts.append(data[end - piece.start :])
@@ -190,5 +202,5 @@ def _read(descriptor: int, pieces: Sequence[Piece]) -> bytes | None:
 def _write(descriptor: int, batch: Sequence[_Unwritten]) -> list[int]:
     """Write the pieces and return their checksums. A short write later fails its checksum."""
     for piece, data in batch:
-        os.pwrite(descriptor, data, piece.at)
+        os.pwrite(descriptor, _crypt(piece, data), piece.at)
     return [xxhash.xxh3_128_intdigest(data) for _, data in batch]

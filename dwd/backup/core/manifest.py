@@ -9,10 +9,12 @@ import msgspec
 
 from dwd.backup.core.objects import INDEX_BYTES_MAX, Entry, Kind
 from dwd.codec.undecodable import UNDECODABLE
+from dwd.codec.wrapped_key import WrappedKey
 from dwd.model.errors import CorruptStore, FormatTooNew
 from dwd.model.units import MIB
 
-FORMAT: Final = 1
+FORMAT: Final = 2
+PLAIN_FORMAT: Final = 1  # of a volume without encryption and compression
 MANIFEST_BYTES_MAX: Final = 32 * MIB  # enough for 100 million objects
 BACKUP_ID: Final = re.compile(r"[0-9]{8}T[0-9]{6}\.[0-9]{6}Z")
 
@@ -24,7 +26,7 @@ class _Versioned(msgspec.Struct, frozen=True):
     format: int
 
 
-class Manifest(_Versioned, frozen=True, kw_only=True):
+class Manifest(_Versioned, frozen=True, kw_only=True, omit_defaults=True):
     """One backup. The indexes list all chunks of rows in key order, and then the segments in the order of table S."""
 
     id: str
@@ -40,6 +42,8 @@ class Manifest(_Versioned, frozen=True, kw_only=True):
     merkle_root: _Hex32  # over those entries
     public_key: _Hex32
     indexes: tuple[tuple[_Hex32, Annotated[int, msgspec.Meta(ge=0, le=INDEX_BYTES_MAX)]], ...]  # digest and length
+    key: WrappedKey | None = None
+    compresses: bool = False
 
     @property
     def signer(self) -> str:

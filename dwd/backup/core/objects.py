@@ -4,6 +4,7 @@ Everything decoded here comes from a target, and is checked against a digest and
 """
 
 import enum
+import hmac
 import struct
 from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple, TypeAlias
@@ -13,14 +14,15 @@ import xxhash
 import zstandard
 from blake3 import blake3
 
+from dwd.codec.encryption import SALT_BYTES, Sealer, SecretKey
 from dwd.codec.undecodable import UNDECODABLE
-from dwd.model.errors import CorruptStore
-from dwd.model.limits import SEGMENT_BYTES_MAX
+from dwd.model.errors import CorruptStore, DecryptionFailed
+from dwd.model.limits import STORED_BYTES_MAX
 from dwd.model.units import KIB, MIB
 
 Row: TypeAlias = tuple[bytes, bytes]
 
-CONTENT_BYTES_MAX: Final = SEGMENT_BYTES_MAX
+CONTENT_BYTES_MAX: Final = STORED_BYTES_MAX
 _CHECKSUM_BYTES: Final = 8
 OVERHEAD_BYTES: Final = 1 + _CHECKSUM_BYTES  # the most by which an object exceeds its content
 _PLAIN: Final = b"\0"
@@ -31,6 +33,7 @@ _INDEX_ENTRIES: Final = 256  # the mean length of an index
 _INDEX_ENTRIES_MAX: Final = 4096
 _ENTRY: Final = struct.Struct(">B32sI")
 INDEX_BYTES_MAX: Final = _INDEX_ENTRIES_MAX * _ENTRY.size
+_ROWS_PURPOSE: Final = "backup rows"
 _rows_decoder: Final = msgspec.msgpack.Decoder(list[Row])
 
 
@@ -122,6 +125,21 @@ def decode_rows(content: bytes) -> list[Row]:
         return _rows_decoder.decode(content)
     except UNDECODABLE as error:
         raise CorruptStore(f"a metadata chunk of the backup cannot be decoded: {error}") from error
+
+
+def seal_rows(key: SecretKey, chunk: bytes) -> bytes:
+    """Compress and encrypt a chunk. The salt is a keyed hash, so an unchanged chunk is the same object again."""
+    compressed = zstandard.ZstdCompressor(level=1).compress(chunk)
+    salt = hmac.digest(key.derive("backup salt"), compressed, "sha256")[:SALT_BYTES]
+    return Sealer(key, _ROWS_PURPOSE, salt).seal(compressed)
+
+
+def open_rows(key: SecretKey, content: bytes) -> bytes:
+    """Return the chunk that seal_rows() was given. Raises CorruptStore."""
+    try:
+        return zstandard.ZstdDecompressor().decompress(Sealer(key, _ROWS_PURPOSE, b"").open(content))
+    except (DecryptionFailed, zstandard.ZstdError) as error:
+        raise CorruptStore(f"a metadata chunk of the backup cannot be decrypted: {error}") from error
 
 
 def ends_index(entry: Entry, count: int) -> bool:

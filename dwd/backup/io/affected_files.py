@@ -2,12 +2,14 @@
 
 import sqlite3
 from collections.abc import Collection, Iterator
+from functools import partial
 from itertools import takewhile
 from typing import Final
 
 from dwd.backup.core.manifest import Manifest
-from dwd.backup.core.objects import Kind, Row, decode_rows
+from dwd.backup.core.objects import Kind, Row
 from dwd.backup.io.bounded import scratch_database
+from dwd.backup.io.decryption import BackupDecoder
 from dwd.backup.io.repository import Repository
 from dwd.model.escaping import shown_name
 from dwd.model.ids import ROOT
@@ -17,14 +19,17 @@ _FILES_MAX: Final = 100
 _DEPTH_MAX: Final = 2048
 
 
-def affected_files(repository: Repository, manifest: Manifest, damaged: Collection[bytes]) -> list[str]:
+def affected_files(
+    repository: Repository, manifest: Manifest, damaged: Collection[bytes], decoder: BackupDecoder
+) -> list[str]:
     """Return the paths of up to 100 such files. Raises CorruptStore or UNDECODABLE if the metadata is damaged too."""
-    stored = (records.SEGMENT.decode(value) for key, value in _rows(repository, manifest) if key[:1] == b"S")
+    rows = partial(_rows, repository, manifest, decoder)
+    stored = (records.SEGMENT.decode(value) for key, value in rows() if key[:1] == b"S")
     segments = {segment.id for segment in stored if segment.digest in damaged}
     files: set[int] = set()
-    with scratch_database() as database:
+    with scratch_database(encrypted=decoder.key is not None) as database:
         database.execute("CREATE TABLE names (number BLOB PRIMARY KEY, parent BLOB, name BLOB) WITHOUT ROWID")
-        for key, value in takewhile(lambda row: row[0] < b"F" and len(files) < _FILES_MAX, _rows(repository, manifest)):
+        for key, value in takewhile(lambda row: row[0] < b"F" and len(files) < _FILES_MAX, rows()):
             if key[:1] == b"D":
                 row = (b"%d" % records.ENTRY.decode(value).number, b"%d" % keys.number_of(key), keys.entry_name(key))
                 database.execute("INSERT OR IGNORE INTO names VALUES (?, ?, ?)", row)
@@ -33,9 +38,9 @@ def affected_files(repository: Repository, manifest: Manifest, damaged: Collecti
         return sorted(_path(database, number) for number in files)
 
 
-def _rows(repository: Repository, manifest: Manifest) -> Iterator[Row]:
+def _rows(repository: Repository, manifest: Manifest, decoder: BackupDecoder) -> Iterator[Row]:
     for entry in takewhile(lambda entry: entry.kind is Kind.ROWS, repository.entries(manifest)):
-        yield from decode_rows(repository.read(entry))
+        yield from decoder.rows(repository.read(entry))
 
 
 def _path(database: sqlite3.Connection, number: int) -> str:

@@ -1,12 +1,17 @@
 """A set and a thread pool whose memory use does not grow with the size of a backup."""
 
+import secrets
 import sqlite3
+import tempfile
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import closing, contextmanager
+from pathlib import Path
 from typing import Final, TypeVar
 
+from dwd.codec.encryption import KEY_BYTES, SecretKey
+from dwd.metastore.sqlite_connection import SALT_BYTES, connect, sql_errors
 from dwd.model.errors import Fault
 from dwd.model.units import MIB
 
@@ -18,15 +23,32 @@ T = TypeVar("T")
 
 
 @contextmanager
-def scratch_database() -> Iterator[sqlite3.Connection]:
-    """Open a database that spills to an unlinked temporary file. Raises Fault."""
+def scratch_database(*, encrypted: bool = False) -> Iterator[sqlite3.Connection]:
+    """Open a database that spills to a temporary file, which may be encrypted with a throwaway key. Raises Fault."""
     try:
-        with closing(sqlite3.connect("")) as connection:
+        with _encrypted_database() if encrypted else closing(sqlite3.connect("")) as connection:
             connection.execute("PRAGMA journal_mode = OFF")
             connection.execute("PRAGMA cache_size = -32768")
             yield connection
-    except sqlite3.Error as error:
-        raise Fault(f"cannot use a temporary file: {error}; set TMPDIR to a directory with free space") from error
+    except sql_errors() as error:
+        raise _unusable(error) from error
+
+
+@contextmanager
+def _encrypted_database() -> Iterator[sqlite3.Connection]:
+    try:
+        file = tempfile.NamedTemporaryFile(prefix="dwd-scratch-")  # noqa: SIM115 - closed below
+    except OSError as error:
+        raise _unusable(error) from error
+    key = SecretKey(secrets.token_bytes(KEY_BYTES))
+    with file, closing(connect(Path(file.name), "mode=rw", bytes(SALT_BYTES), key)) as connection:
+        connection.execute("PRAGMA synchronous = OFF")
+        connection.isolation_level = "DEFERRED"  # one transaction, as in a plain scratch database
+        yield connection
+
+
+def _unusable(error: Exception) -> Fault:
+    return Fault(f"cannot use a temporary file: {error}; set TMPDIR to a directory with free space")
 
 
 class DigestSet:

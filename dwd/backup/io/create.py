@@ -12,13 +12,22 @@ from typing import TypeAlias
 import attrs
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from dwd.backup.core.manifest import FORMAT, Manifest, backup_id, encode_manifest, manifest_name, signature_name
+from dwd.backup.core.manifest import (
+    FORMAT,
+    PLAIN_FORMAT,
+    Manifest,
+    backup_id,
+    encode_manifest,
+    manifest_name,
+    signature_name,
+)
 from dwd.backup.core.merkle import MerkleTree
-from dwd.backup.core.objects import Entry, Kind, chunk_rows, encode_object, ends_index
+from dwd.backup.core.objects import Entry, Kind, chunk_rows, encode_object, ends_index, seal_rows
 from dwd.backup.core.source_protocol import SEGMENTS_PER_REQUEST
 from dwd.backup.core.standalone import check_complete, is_backed_up
 from dwd.backup.io.bounded import DigestSet, in_parallel, scratch_database
 from dwd.backup.io.repository import UNUSABLE, Repository, ShowProgress, digest_of, mark_name
+from dwd.codec.encryption import SecretKey
 from dwd.codec.volume_identity import VolumeIdentity
 from dwd.model.errors import CorruptShard, DwError, VolumeMismatch
 from dwd.model.ids import LogIndex, SegmentId
@@ -39,6 +48,7 @@ class Checkpoint:
     index: LogIndex
     created_ns: int
     read: Callable[[Sequence[SegmentId]], Iterator[bytes]]
+    key: SecretKey | None = None
 
 
 def check_volume(repository: Repository, identity: VolumeIdentity) -> None:
@@ -71,14 +81,15 @@ class _Uploader:
 
     def uploads(self) -> Iterator[_Upload]:
         """List every object in the indexes, and yield the uploads of those that the target lacks."""
-        state = self.checkpoint.state
-        for chunk in chunk_rows(row for row in state.store.range(b"\0", b"\xff") if is_backed_up(row[0])):
+        state, key = self.checkpoint.state, self.checkpoint.key
+        for rows in chunk_rows(row for row in state.store.range(b"\0", b"\xff") if is_backed_up(row[0])):
+            chunk = rows if key is None else seal_rows(key, rows)
             entry = Entry.of(Kind.ROWS, chunk)
             yield from self._if_absent(entry, chunk)
             yield from self._list(entry)
         segments = state.segments(b"S")
         while batch := list(islice(segments, SEGMENTS_PER_REQUEST)):
-            entries = {one.id: Entry(Kind.SEGMENT, one.digest, one.length) for one in batch}
+            entries = {one.id: Entry(Kind.SEGMENT, one.digest, one.stored_length) for one in batch}
             absent = [number for number, entry in entries.items() if self.present.add(entry.digest)]
             for number, content in zip(absent, self.checkpoint.read(absent), strict=True):
                 yield len(content), partial(self._put_segment, number, entries[number], content)
@@ -134,7 +145,7 @@ def write_backup(
             sent_objects, sent_bytes = sent_objects + 1, sent_bytes + size
             show(Progress(sent_bytes, 0, "bytes", "sent"))
     manifest = Manifest(
-        format=FORMAT,
+        format=FORMAT if checkpoint.identity.key or checkpoint.identity.compresses else PLAIN_FORMAT,
         id=backup_id(checkpoint.created_ns),
         volume=checkpoint.identity.volume.hex(),
         node=checkpoint.identity.node,
@@ -148,6 +159,8 @@ def write_backup(
         merkle_root=uploader.tree.root().hex(),
         public_key=key.public_key().public_bytes_raw().hex(),
         indexes=tuple((index.digest.hex(), index.length) for index in uploader.indexes),
+        key=checkpoint.identity.key,
+        compresses=checkpoint.identity.compresses,
     )
     stored = encode_manifest(manifest)
     target.put(signature_name(manifest.id), key.sign(stored))

@@ -5,7 +5,7 @@ side depends on the restore or on the recovery between them. A restore keeps ino
 """
 
 import sqlite3
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Final
 
@@ -14,11 +14,14 @@ import msgspec
 from blake3 import blake3
 
 from dwd.backup.core.manifest import Manifest
-from dwd.backup.core.objects import Entry, Kind, decode_rows
+from dwd.backup.core.objects import Entry, Kind
 from dwd.backup.io.bounded import in_parallel
+from dwd.backup.io.decryption import BackupDecoder, unlock_backup
 from dwd.backup.io.repository import Repository, ShowProgress
 from dwd.backup.io.volume_client import VolumeClient
+from dwd.codec.buffer_pool import Buffer
 from dwd.codec.undecodable import UNDECODABLE
+from dwd.host.key_source import KeySource
 from dwd.model.errors import CorruptStore, Fault, Unreachable
 from dwd.model.escaping import shown_name
 from dwd.model.ids import ROOT, InodeNumber
@@ -35,7 +38,7 @@ CREATE INDEX by_number ON entries (number);
 CREATE TABLE xattrs (number BLOB, name BLOB, digest BLOB);
 CREATE TABLE extents (number BLOB, offset INTEGER, length INTEGER, segment BLOB, at INTEGER, digest BLOB);
 CREATE INDEX by_segment ON extents (segment);
-CREATE TABLE segments (id BLOB);
+CREATE TABLE segments (id BLOB, record BLOB);
 """
 
 
@@ -47,7 +50,7 @@ def _number(key: bytes) -> InodeNumber:
     return InodeNumber(int.from_bytes(key))
 
 
-def _digest(content: bytes) -> bytes:
+def _digest(content: Buffer) -> bytes:
     return blake3(content).digest(16)
 
 
@@ -71,7 +74,8 @@ class Comparison:
 class ExpectedContent:
     """The content of one backup, without its snapshots, in an empty scratch database."""
 
-    def __init__(self, database: sqlite3.Connection) -> None:
+    def __init__(self, database: sqlite3.Connection, sources: Sequence[KeySource] = ()) -> None:
+        self._sources = sources
         database.executescript(_SCHEMA)
         self._run = database.execute
         self.segment_bytes = 0
@@ -81,15 +85,15 @@ class ExpectedContent:
         self.segment_bytes = 0
         for table in ("inodes", "entries", "xattrs", "extents", "segments"):
             self._run(f"DELETE FROM {table}")  # noqa: S608 - constant names
-        segments = 0
+        segments, decoder = 0, unlock_backup(repository, manifest, self._sources)
         for done, (entry, content) in enumerate(in_parallel(_reads(repository, manifest))):
             show(Progress(done, manifest.objects, "objects", "reading the copy"))
             if entry.kind is not Kind.ROWS:
                 segments += 1
-                self._add_segment(segments, content)
+                self._add_segment(segments, content, decoder)
                 continue
             try:
-                for key, value in decode_rows(content):
+                for key, value in decoder.rows(content):
                     self._add_row(key, value)
             except UNDECODABLE as error:
                 raise CorruptStore(f"backup {manifest.id} has a row that cannot be decoded: {error}") from error
@@ -110,11 +114,15 @@ class ExpectedContent:
             extent = (number, keys.extent_offset(key), one.length, _key(one.segment), one.at, _digest(one.data))
             self._run("INSERT INTO extents VALUES (?, ?, ?, ?, ?, ?)", extent)
         elif table == b"S":
-            self._run("INSERT INTO segments VALUES (?)", (number,))
+            self._run("INSERT INTO segments VALUES (?, ?)", (number, value))
 
-    def _add_segment(self, position: int, content: bytes) -> None:
+    def _add_segment(self, position: int, stored: bytes, decoder: BackupDecoder) -> None:
         """Record the digests of the extents in a segment. A backup lists segments in the order of their table."""
-        self.segment_bytes += len(content)
+        self.segment_bytes += len(stored)
+        record = self._run("SELECT record FROM segments WHERE rowid = ?", (position,)).fetchone()
+        if record is None:
+            raise CorruptStore("the backup has more segments than segment records")
+        content = decoder.data(records.SEGMENT.decode(record[0]), stored)
         query = "SELECT rowid, at, length FROM extents WHERE segment = (SELECT id FROM segments WHERE rowid = ?)"
         for row, at, length in self._run(query, (position,)).fetchall():
             self._run("UPDATE extents SET digest = ? WHERE rowid = ?", (_digest(content[at : at + length]), row))

@@ -5,7 +5,7 @@ It takes no lock, so that it works on read-only media. Its only writes are the m
 
 import errno
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Final
@@ -16,6 +16,7 @@ from dwd.backup.core.manifest import Manifest
 from dwd.backup.core.objects import Entry
 from dwd.backup.io.affected_files import affected_files
 from dwd.backup.io.bounded import DigestSet, in_parallel, scratch_database
+from dwd.backup.io.decryption import unlock_backup
 from dwd.backup.io.repository import (
     UNPINNED,
     UNUSABLE,
@@ -28,7 +29,8 @@ from dwd.backup.io.repository import (
     open_repository,
 )
 from dwd.codec.undecodable import UNDECODABLE
-from dwd.model.errors import CorruptStore, DwError
+from dwd.host.key_source import KeySource
+from dwd.model.errors import CorruptStore, DwError, WrongKey
 from dwd.wire.admin.backup import BackupVerifyReport
 from dwd.wire.admin.protocol import Progress
 
@@ -40,6 +42,7 @@ class _Verifier:
     repository: Repository
     intact: DigestSet
     show: ShowProgress
+    keys: Callable[[], Sequence[KeySource]]
     objects: int = 0
     read_bytes: int = 0
     verified: list[str] = attrs.field(factory=list)
@@ -61,8 +64,7 @@ class _Verifier:
             self._check_objects(manifest, problems, damaged)
             self.repository.target.finish()
             if damaged and not self.affected and not self.repository.target.is_stream:
-                with suppress(CorruptStore, *UNDECODABLE):  # damaged metadata is among the problems already
-                    self.affected = affected_files(self.repository, manifest, damaged)
+                self._name_files(manifest, damaged)
         except UNUSABLE as error:
             problems.append(str(error))
             if isinstance(error, ObjectDamaged):
@@ -71,6 +73,15 @@ class _Verifier:
             self.verified.append(backup)
         elif self.repository.target.is_stream or backup in self.repository.ids():  # else it was pruned meanwhile
             self.problems += (f"backup {backup}: {problem}" for problem in problems)
+
+    def _name_files(self, manifest: Manifest, damaged: set[bytes]) -> None:
+        try:
+            decoder = unlock_backup(self.repository, manifest, self.keys())
+        except WrongKey as error:
+            self.warnings.append(f"cannot name the affected files: {error}")
+            return
+        with suppress(CorruptStore, *UNDECODABLE):  # damaged metadata is among the problems already
+            self.affected = affected_files(self.repository, manifest, damaged, decoder)
 
     def _check_objects(self, manifest: Manifest, problems: list[str], damaged: set[bytes]) -> None:
         count = 0
@@ -117,11 +128,17 @@ def _damage(entry: Entry, read: Callable[[], bytes]) -> tuple[Entry, str]:
 
 
 def verify(
-    location: str, *, backup: str = "", signers: Signers = None, max_age_s: int = 0, show: ShowProgress = no_progress
+    location: str,
+    *,
+    backup: str = "",
+    signers: Signers = None,
+    max_age_s: int = 0,
+    show: ShowProgress = no_progress,
+    keys: Callable[[], Sequence[KeySource]] = tuple,
 ) -> BackupVerifyReport:
     """Verify one backup, or all. Damage is reported; Refusal or Fault is raised if the target cannot be accessed."""
     with open_repository(location, signers) as repository, scratch_database() as database:
-        verifier = _Verifier(repository, DigestSet(database), show)
+        verifier = _Verifier(repository, DigestSet(database), show, keys)
         try:
             ids = [repository.choose(backup)] if backup else repository.ids()
         except CorruptStore as error:  # the beginning of a stream

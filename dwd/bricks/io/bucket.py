@@ -17,7 +17,7 @@ from dwd.codec.shard_header import HEADER_BYTES, ShardHeader, decode_shard_heade
 from dwd.model.buckets import OUTAGE_WAIT_S, parse_s3_url
 from dwd.model.errors import BrickFault, CorruptShard, DwError, FormatTooNew, NoSpace, ShardMissing, VolumeMismatch
 from dwd.model.ids import BrickId, SegmentId, ShardIndex, VolumeId
-from dwd.model.limits import SEGMENT_BYTES_MAX
+from dwd.model.limits import STORED_BYTES_MAX
 from dwd.model.units import KIB, round_up
 from dwd.net.s3 import S3Bucket, S3Unavailable
 from dwd.ports import BrickSpace
@@ -27,13 +27,13 @@ _T = TypeVar("_T")
 SHARDS: Final = "shards/"
 STRAYS: Final = "strays/"
 _NAME: Final = re.compile(r"([0-9a-f]{16})\.(0|[1-9][0-9]{0,2})")
-_OBJECT_BYTES_MAX: Final = HEADER_BYTES + 2 * SEGMENT_BYTES_MAX
+_OBJECT_BYTES_MAX: Final = HEADER_BYTES + 2 * STORED_BYTES_MAX
 _CAPACITY: Final = 1 << 50  # an object store reports no capacity
 _DEVICE: Final = -2  # no local device has this number
 _QUARANTINE_S: Final = 86_400
 _HEADERS_MAX: Final = 2048  # 8 MiB of headers, for up to 16 GiB of data
 _WITH_HEADER_BYTES_MAX: Final = 128 * KIB  # transferring this much more costs less than a second request
-_BLOCK_BYTES_MAX: Final = block_bytes(SEGMENT_BYTES_MAX)
+_BLOCK_BYTES_MAX: Final = block_bytes(STORED_BYTES_MAX)
 _RETRY_S: Final = 3.0  # only reads and writes are repeated for longer: a late deletion could remove a newer object
 _PAUSE_S: Final = 0.5
 _CLIENT_S: Final = 10.0

@@ -1,7 +1,7 @@
 """The locations of this node's bricks, as recorded in the data directory's identity and its mirrors.
 
 A directory is initialized as a brick before the identity refers to it, and each change is atomic. All methods block and
-must not be called concurrently, except for raise_version().
+must not be called concurrently, except for raise_version() and set_key().
 """
 
 import os
@@ -14,6 +14,7 @@ import msgspec
 from dwd.bricks.io.directory import create_brick
 from dwd.bricks.io.identity import check_unused
 from dwd.codec.volume_identity import BrickLocation, VolumeIdentity, written_path
+from dwd.codec.wrapped_key import WrappedKey
 from dwd.host.data_dir import DataDirectory
 from dwd.host.mountinfo import is_on_mount
 from dwd.model.errors import BadConfig
@@ -92,6 +93,11 @@ class BrickLocations:
         with self._writing:
             if version > self._identity.version:
                 self._store(msgspec.structs.replace(self._identity, version=version))
+
+    def set_key(self, key: WrappedKey) -> None:
+        """Durably replace the wrapped volume key in the directory and its mirrors. Raises StoreFailed."""
+        with self._writing:
+            self._store(msgspec.structs.replace(self._identity, key=key))
 
     def _make(self, path: Path, id_: BrickId, others: tuple[BrickLocation, ...]) -> BrickLocation:
         check_unused(path)

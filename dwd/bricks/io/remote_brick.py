@@ -18,7 +18,7 @@ import xxhash
 from dwd.codec.buffer_pool import Buffer
 from dwd.model.errors import BadRequest, BrickFault, CorruptShard, DwError, Fault, NoSpace, Refusal, is_exhaustion
 from dwd.model.ids import BrickId, NodeId, SegmentId, ShardIndex
-from dwd.model.limits import SEGMENT_BYTES_MAX
+from dwd.model.limits import STORED_BYTES_MAX
 from dwd.model.trace import TRACE, SpanKind, SpanScope
 from dwd.net.blocking_connection import BlockingConnection
 from dwd.net.peer_dialer import check_welcome, hello
@@ -358,7 +358,7 @@ class RemoteBrick:
     def _hear(self, line: BlockingConnection, into: memoryview | None) -> tuple[BrickReply, bytearray]:
         """Receive a reply and its payload. Raises the remote brick's error, or BrickFault if none arrives."""
         try:
-            body, data = line.receive(BRICK_BODY_BYTES_MAX, SEGMENT_BYTES_MAX, into)
+            body, data = line.receive(BRICK_BODY_BYTES_MAX, STORED_BYTES_MAX, into)
             reply = decode_brick_reply(body)
         except BadRequest as refusal:
             line.close()

@@ -22,7 +22,7 @@ from dwd.codec.shard_header import HEADER_BYTES, decode_shard_header
 from dwd.gateways.peer.frames import PeerFrames
 from dwd.model.errors import BadRequest, BrickFault, CorruptShard, DwError, VolumeMismatch
 from dwd.model.ids import BrickId, SegmentId, ShardIndex, VolumeId
-from dwd.model.limits import SEGMENT_BYTES_MAX
+from dwd.model.limits import STORED_BYTES_MAX
 from dwd.ports import Brick
 from dwd.runtime.tracing import Tracing
 from dwd.wire.brick_messages import (
@@ -180,8 +180,8 @@ def _some(names: Iterator[tuple[SegmentId, ShardIndex]]) -> tuple[tuple[SegmentI
 
 
 def _check_length(length: int) -> None:
-    if not 0 <= length <= SEGMENT_BYTES_MAX:
-        raise BadRequest(f"invalid shard read length {length}; the maximum is {SEGMENT_BYTES_MAX} bytes")
+    if not 0 <= length <= STORED_BYTES_MAX:
+        raise BadRequest(f"invalid shard read length {length}; the maximum is {STORED_BYTES_MAX} bytes")
 
 
 def _read(brick: Brick, request: ReadShard) -> tuple[BrickReply, Buffer]:

@@ -86,7 +86,9 @@ class ConflictBranches:
 
     async def refuse_diff(self, conflict: str) -> NothingToDo:
         """Return the error that explains why a branch has no diff. Raises UnknownConflict."""
-        _, folder = await self._find(conflict)
+        name, folder = await self._find(conflict)
+        if folder.is_sealed:
+            return NothingToDo(f"a branch has no diff: {self._advice(name, folder)}")
         return NothingToDo(
             f"a branch is a directory of plain files: on node {self.node}, run `diff -r {folder.path} MOUNT`"
         )
@@ -137,7 +139,8 @@ class ConflictBranches:
 
     def _advice(self, name: str, folder: UnshippedDirectory) -> str:
         notes = f" ({folder.notes} lists all local changes, including names and modes)" if folder.notes else ""
+        place = f"the files from `dwd conflict extract {self.node}:{name} DIR`" if folder.is_sealed else folder.path
         return (
-            f"review {folder.path} on node {self.node}{notes}, and copy the files you need to a mount in the "
+            f"review {place} on node {self.node}{notes}, and copy the files you need to a mount in the "
             f"primary region; then delete the branch with `dwd conflict resolve {self.node}:{name} --keep winner`"
         )

@@ -30,19 +30,19 @@ from dwd.model.escaping import shown_name
 from dwd.model.unshipped import UnshippedDirectory
 
 FOLDER: Final = "unshipped"
-_NEW: Final = ".new"
+NEW: Final = ".new"
 _NOTES: Final = ".txt"
 _PATH_BYTES_MAX: Final = 4095  # PATH_MAX less the final NUL
 _DEPTH_MAX: Final = 256  # creating, walking and removing directories recurses once per level
-_LOOKED_AT_MAX: Final = 10_000  # files listed per directory; beyond this, only the existence of more is reported
+LOOKED_AT_MAX: Final = 10_000  # files listed per directory; beyond this, only the existence of more is reported
 
 
 class UnshippedStore:
     """The conflict branches in DATA/unshipped, one directory each. All methods block."""
 
-    def __init__(self, data: Path) -> None:
+    def __init__(self, data: Path, folder: str = FOLDER) -> None:
         """Use the unshipped directory inside the data directory `data`."""
-        self._path: Final = data / FOLDER
+        self._path: Final = data / folder
 
     def has(self, name: str) -> bool:
         """Return whether a complete branch with this name exists."""
@@ -58,19 +58,19 @@ class UnshippedStore:
             found = list(self._path.iterdir())
         except OSError:  # there are none, or an operator has just removed them
             return ()
-        return sorted(one.name for one in found if one.suffix not in {_NEW, _NOTES})
+        return sorted(one.name for one in found if one.suffix not in {NEW, _NOTES})
 
     def look(self, name: str) -> UnshippedDirectory | None:
         """Describe a branch's contents, or return None if it does not exist."""
         top, notes = self._path / name, self._path / (name + _NOTES)
         try:
             status = top.stat()
-            found = list(islice(_files(top), _LOOKED_AT_MAX + 1))
+            found = list(islice(_files(top), LOOKED_AT_MAX + 1))
             noted = _shown(notes) if notes.exists() else ""
         except OSError:
             return None
-        files = tuple(f"/{_shown(file.relative_to(top))}" for file, _ in found[:_LOOKED_AT_MAX])
-        size = sum(size for _, size in found[:_LOOKED_AT_MAX])
+        files = tuple(f"/{_shown(file.relative_to(top))}" for file, _ in found[:LOOKED_AT_MAX])
+        size = sum(size for _, size in found[:LOOKED_AT_MAX])
         return UnshippedDirectory(
             _shown(top), int(status.st_mtime), status.st_uid, files, size, len(found) > len(files), noted
         )
@@ -87,10 +87,10 @@ class UnshippedStore:
     def begin(self, name: str) -> None:
         """Start a new branch, replacing any incomplete one with that name. Raises StoreFailed."""
         try:
-            shutil.rmtree(self._path / (name + _NEW), ignore_errors=True)
-            make_directories(self._path / (name + _NEW))
+            shutil.rmtree(self._path / (name + NEW), ignore_errors=True)
+            make_directories(self._path / (name + NEW))
         except OSError as error:
-            raise _failed(self._path, error) from error
+            raise save_failed(self._path, error) from error
 
     def append(self, name: str, path: bytes, offset: int, content: bytes) -> None:
         """Append data to a file in a branch, leaving a hole up to `offset`. Raises StoreFailed."""
@@ -101,7 +101,7 @@ class UnshippedStore:
                 opened.truncate(offset)
                 opened.write(content)
         except OSError as error:
-            raise _failed(self._path, error) from error
+            raise save_failed(self._path, error) from error
 
     def link(self, name: str, path: bytes, target: bytes) -> None:
         """Add a symbolic link to a branch. Raises StoreFailed."""
@@ -110,7 +110,7 @@ class UnshippedStore:
             link.parent.mkdir(parents=True, exist_ok=True)
             link.symlink_to(os.fsdecode(target))
         except OSError as error:
-            raise _failed(self._path, error) from error
+            raise save_failed(self._path, error) from error
 
     def note(self, name: str, text: str) -> None:
         """Write a notes file next to a branch, for metadata that its files do not show. Raises StoreFailed."""
@@ -118,11 +118,11 @@ class UnshippedStore:
             (self._path / (name + _NOTES)).write_text(text, encoding="utf-8")
             sync_file(self._path / (name + _NOTES))
         except OSError as error:
-            raise _failed(self._path, error) from error
+            raise save_failed(self._path, error) from error
 
     def finish(self, name: str) -> None:
         """Make a branch durable and rename it into place. Raises StoreFailed."""
-        new = self._path / (name + _NEW)
+        new = self._path / (name + NEW)
         try:
             for folder, _, files in os.walk(new, topdown=False):
                 for file in files:
@@ -132,7 +132,7 @@ class UnshippedStore:
             new.rename(self._path / name)
             sync_directory(self._path)
         except OSError as error:
-            raise _failed(self._path, error) from error
+            raise save_failed(self._path, error) from error
 
     def _inside(self, name: str, path: bytes) -> Path:
         """Map a volume path to a location inside an incomplete branch. Raises OSError.
@@ -140,7 +140,7 @@ class UnshippedStore:
         Path components are never '..' or empty, but a path can have any length. Users control symbolic link targets and
         the daemon may run as root, so nothing is ever written through a link.
         """
-        top = self._path / (name + _NEW)
+        top = self._path / (name + NEW)
         place = top / os.fsdecode(path.lstrip(b"/"))
         if len(os.fsencode(place)) <= _PATH_BYTES_MAX and path.count(b"/") <= _DEPTH_MAX and _is_direct(top, place):
             return place
@@ -171,7 +171,8 @@ def _shown(path: Path) -> str:
     return shown_name(os.fsencode(path))
 
 
-def _failed(path: Path, error: OSError) -> StoreFailed:
+def save_failed(path: Path, error: OSError) -> StoreFailed:
+    """Return the error for a branch that cannot be written."""
     return StoreFailed(
         f"{path}: {error.strerror}: unshipped changes cannot be saved there, so they will not be overwritten"
     )

@@ -13,7 +13,15 @@ from dwd.wire.admin.reports import StatusReport
 FREE_BYTES_MIN: Final = 256 * MIB
 _BACKUP_AGE_S_MAX: Final = 86_400
 _HOUR_S: Final = 3600
-_CREATION_OPTIONS: Final = (b"--bricks", b"--brick", b"--protection", b"--metadata")
+_CREATION_OPTIONS: Final = (
+    b"--bricks",
+    b"--brick",
+    b"--protection",
+    b"--key-file",
+    b"--key-command",
+    b"--compression",
+    b"--metadata",
+)
 
 
 def incompatibility(old: Build, new: Build, cluster_version: int) -> str:

@@ -17,6 +17,7 @@ from dwd.wire.admin.command import (
     argument,
     option,
 )
+from dwd.wire.admin.keys import KeyCommand
 from dwd.wire.admin.reports import ByteCount, Report, UnixTime
 
 STANDARD_STREAM: Final = "-"
@@ -139,6 +140,11 @@ class BackupRestoreRequest(Request, frozen=True, kw_only=True):
     bricks: Annotated[int | None, option("number of bricks to create in the data directory")] = None
     brick: Annotated[tuple[str, ...], option("a brick directory; repeat for each brick")] = ()
     protection: Annotated[str, option("protection mode of the new volume (default: that of the original)")] = ""
+    key_file: Annotated[
+        str | None, option("file with the root key of the backup; it also encrypts the new volume", PathKind.FOLDER)
+    ] = None
+    key_command: KeyCommand = None
+    compression: Annotated[str | None, option("none or zstd (default: that of the original)")] = None
 
 
 class BackupRestoreReport(Report, frozen=True, kw_only=True):

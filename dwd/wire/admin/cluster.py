@@ -8,6 +8,7 @@ from dwd.model.quantities import Unit
 from dwd.model.tiers import Availability, Tier
 from dwd.wire.admin.bricks import ExposureRow
 from dwd.wire.admin.command import AdminCommand, AuditClass, PathKind, Permission, Request, Routing, argument, option
+from dwd.wire.admin.keys import Compression, KeyCommand, KeyFile, NewKeyFile
 from dwd.wire.admin.reports import Report, UnixTime
 
 _DRY_RUN: Final = "show what would be done, without doing it"
@@ -144,6 +145,9 @@ class InitRequest(Request, frozen=True, kw_only=True):
     protection: Annotated[str, option("protection mode: None, Replica2, Replica3, 4+2, ...")] = ""
     tier: Annotated[str, option(", ".join(Tier))] = ""
     availability: Annotated[str, option(", ".join(Availability))] = ""
+    key_file: NewKeyFile = None
+    key_command: KeyCommand = None
+    compression: Compression = None
 
 
 class NodeJoinRequest(Request, frozen=True, kw_only=True):
@@ -160,6 +164,8 @@ class NodeJoinRequest(Request, frozen=True, kw_only=True):
     witness: Annotated[
         bool, option("join as a witness, which votes but has no bricks or mounts; a tiebreaker for two nodes")
     ] = False
+    key_file: KeyFile = None
+    key_command: KeyCommand = None
 
 
 class TokenCreateRequest(Request, frozen=True, kw_only=True):

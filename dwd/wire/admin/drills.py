@@ -17,6 +17,7 @@ from dwd.wire.admin.command import (
     argument,
     option,
 )
+from dwd.wire.admin.keys import KeyCommand, KeyFile
 from dwd.wire.admin.reports import ByteCount, Report, Seconds, UnixTime
 
 Scenario: TypeAlias = Literal["brick", "node", "quorum", "site"]
@@ -50,6 +51,8 @@ class DrillRunRequest(Request, frozen=True, kw_only=True):
     rpo: Annotated[str, option("the longest acceptable period of lost writes, such as 0 or 26h")] = ""
     rto: Annotated[str, option("the longest acceptable time until reads and writes work, such as 15m")] = ""
     strict: Annotated[bool, option("also fail if the real volume would not survive the scenario")] = False
+    key_file: KeyFile = None
+    key_command: KeyCommand = None
 
     @property
     def lost(self) -> Scenario:

@@ -11,6 +11,7 @@ from dwd.wire.admin.command import (
     argument,
     option,
 )
+from dwd.wire.admin.keys import KeyCommand, KeyFile
 from dwd.wire.admin.reports import Report, Seconds, UnixTime
 
 DAMAGED_FILES_MAX: Final = 100_000
@@ -29,6 +30,8 @@ class RecoverRequest(Request, frozen=True, kw_only=True):
         ),
     ] = ()
     dry_run: Annotated[bool, option("report what would be restored and lost, and change nothing")] = False
+    key_file: KeyFile = None
+    key_command: KeyCommand = None
 
     @property
     def endangers(self) -> bool:

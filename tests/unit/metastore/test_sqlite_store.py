@@ -125,7 +125,7 @@ def test_a_reader_in_the_way_delays_only_the_checkpoint(path: Path, monkeypatch:
     monkeypatch.setattr(sqlite_file, "_LOCK_WAIT_S", 0.01)
     log = path.with_name("state-wal")
     with closing(SqliteStore.open(path, VOLUME)) as store:
-        with closing(sqlite_file._connect(path, "ro", 1 << 20)) as reader:
+        with closing(sqlite_file._connect(path, VOLUME, "ro", 1 << 20)) as reader:
             reader.execute("BEGIN")
             reader.execute("SELECT * FROM kv").fetchall()
             store.put(b"a", b"1")

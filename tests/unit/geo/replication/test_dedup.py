@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 async def test_what_is_not_as_its_digest_says_is_fetched(harm: str) -> None:
     """Whatever has become of ours since it was noted."""
     volume, content = Volume(), b"x" * 256 * KIB
-    ours = replace(volume.segment(content), digest=blake3(content).digest())
+    ours = replace(volume.segment(content), descriptor=blake3(content).digest())
     volume.do(StoreData(ours, (FileData(volume.make(b"file").number, ((0, len(content), 0),)),)))
     segments = MemorySegments(volume, Protection(1, 0))
     known = DedupIndex(volume.state, cast("Segments", segments))
