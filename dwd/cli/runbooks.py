@@ -42,7 +42,7 @@ class RunRecord(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def _history(data: Path) -> RunRecords[RunRecord]:
-    return RunRecords(data / RUNBOOKS / "history", RunRecord, lambda record: record.report.runbook)
+    return RunRecords(data / RUNBOOKS / "history", RunRecord, lambda record: record.report.runbook, data)
 
 
 def list_runbooks(data: Path) -> RunbookListReport:

@@ -65,7 +65,7 @@ BRICKS_STANDING: Final = gauge(
 # ---- segments: writing, reading, erasure code ----
 
 SEGMENTS_WRITTEN: Final = counter("dwfs_segments_written_total", "Segments written for file data.")
-SEGMENT_WRITTEN: Final = counter("dwfs_segment_written_bytes_total", "Bytes of file data written to segments.")
+SEGMENT_WRITTEN: Final = counter("dwfs_segment_written_bytes_total", "File data written to segments, after compression.")
 SHARDS_FAILED: Final = counter(
     "dwfs_shards_failed_total", "Shard writes that failed while the rest of the segment was written."
 )

@@ -113,10 +113,10 @@ class Machine:
         """Make it the first node."""
         dwd("init", "--data", self.data, "--name", self.name, "--listen", self.address, *options, *self._bricks())
 
-    def join(self, token: str) -> None:
+    def join(self, token: str, *options: str) -> None:
         """Make it one more."""
         names = ("--name", self.name, "--listen", self.address, "--token", token, *["--witness"] * self.witness)
-        run(*self._there, sys.executable, "-m", "dwd", "join", "--data", self.data, *names, *self._bricks())
+        run(*self._there, sys.executable, "-m", "dwd", "join", "--data", self.data, *names, *options, *self._bricks())
 
     def launch(self) -> None:
         """Run its daemon, and do not wait until it serves."""

@@ -119,6 +119,22 @@ def _bricks(trial: Trial) -> Outcome:
     return trial.outcome(_change_bricks)
 
 
+def _rotate_key(driver: Driver) -> None:
+    done = dwd("key", "rotate", "--key-command", f"echo {'c3' * 32}", "--data", driver.client.data)
+    assert done.code == 0, done
+    driver.perform([Operation("create", b"z", sync=True)])
+
+
+def _rotating(trial: Trial) -> Outcome:
+    trial = attrs.evolve(trial, encrypted=True, mirrors=1)
+    trial.prepare(few)
+    return trial.outcome(_rotate_key)
+
+
+def _making_encrypted(trial: Trial) -> Outcome:
+    return _making_with_mirrors(attrs.evolve(trial, encrypted=True))
+
+
 def _log_files(trial: Trial) -> Outcome:
     return trial.outcome(_much)
 
@@ -132,6 +148,8 @@ LIVES: Final[Mapping[str, Callable[[Trial], Outcome]]] = {
     "a start, and mirrors of the metadata on two bricks": _mirroring,
     "large segments on 4+2, garbage, a flush of the state": _erasure_code,
     "a brick is added, another drained and removed": _bricks,
+    "an encrypted volume is created": _making_encrypted,
+    "the root key is rotated": _rotating,
     "a second file of the log": _log_files,
 }
 

@@ -9,6 +9,7 @@ import pytest
 from tests.harness.sizes import size
 from tests.power_cuts.lives import LIVES
 from tests.power_cuts.running import life_outcome, pairs, together, triples
+from tests.power_cuts.trial import ENCRYPTED_VARIABLE
 
 pytestmark = [
     pytest.mark.slow,
@@ -26,6 +27,13 @@ def test_drawn_pairs_survive_every_cut() -> None:
     outcome = together(pairs(_SEED, _PAIRS))
     assert not outcome.losses, (f"DWFS_TEST_CUTS_SEED={_SEED}", outcome.losses[:10])
     assert outcome.sequences == _PAIRS
+    assert outcome.restarts > 2 * outcome.sequences
+
+
+def test_drawn_pairs_survive_every_cut_on_an_encrypted_volume(monkeypatch) -> None:
+    monkeypatch.setenv(ENCRYPTED_VARIABLE, "1")
+    outcome = together(pairs(_SEED, _PAIRS))
+    assert not outcome.losses, (f"DWFS_TEST_CUTS_SEED={_SEED}", outcome.losses[:10])
     assert outcome.restarts > 2 * outcome.sequences
 
 

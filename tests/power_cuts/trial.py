@@ -1,5 +1,6 @@
 """One trial: record a daemon at work, then cut its power at every moment, and judge what a start makes of it."""
 
+import os
 import random
 import re
 import shutil
@@ -16,6 +17,7 @@ from typing import Final
 import attrs
 
 from dwd.daemon.config import ServeOptions
+from dwd.host.key_source import KeySource
 from dwd.model.errors import DwError
 from dwd.model.invariants import InvariantViolated
 from tests.integration.daemon import PROJECT, Daemon
@@ -27,6 +29,8 @@ from tests.power_cuts.operations import Expected
 from tests.power_cuts.recording import Change, Mark, Recorder, interposer
 from tests.power_cuts.restarting import Shown, restart
 
+ENCRYPTED_VARIABLE: Final = "DWFS_TEST_CUTS_ENCRYPTED"
+_KEY: Final = KeySource(command=f"echo {'5a' * 32}")
 _START_S_MAX: Final = 120.0  # many run side by side, and each is recorded
 
 Work = Callable[[Driver], None]
@@ -114,6 +118,7 @@ class Trial:
     every: int = 1  # one moment in so many is cut
     somebody_makes_it: bool = False  # the data folder, and does not sync its name
     unsynced: str = ""  # syncs of paths that match this pattern are as if they had never been asked for
+    encrypted: bool = attrs.Factory(lambda: os.environ.get(ENCRYPTED_VARIABLE) == "1")  # and compressed
     expected: Expected = attrs.Factory(Expected)
     _owed: Debt = attrs.field(factory=lambda: Debt(0, 0), init=False)
 
@@ -181,8 +186,11 @@ class Trial:
     def _judged(self, debt: Debt) -> str | None:
         """What is wrong with the image, if anything is."""
         data = self.folder / "image" / "data"
+        options = ServeOptions(data, self.bricks, (), self.protection, self.mirrors, strict=False)
+        if self.encrypted and not (data / "identity").exists():  # otherwise the remembered source must work
+            options = attrs.evolve(options, key=_KEY, compresses=True)
         try:
-            found = restart(ServeOptions(data, self.bricks, (), self.protection, self.mirrors, strict=False))
+            found = restart(options)
         except (DwError, InvariantViolated, OSError, AssertionError, BaseExceptionGroup) as failure:
             return f"it does not start: {failure!r}"
         if found.findings:
@@ -203,6 +211,8 @@ class Trial:
         options = ["--bricks", str(self.bricks), "--protection", self.protection]
         if self.mirrors is not None:
             options += ["--metadata-mirrors", str(self.mirrors)]
+        if self.encrypted:
+            options += [_KEY.argument, "--compression=zstd"]
         daemon = _Recorded(self._disk / "data", tuple(options), wrapper, start_s_max=_START_S_MAX)
         try:
             yield daemon.start()

@@ -31,13 +31,13 @@ def sites(request: pytest.FixtureRequest) -> Iterator[Callable[[str], Site]]:
     made: list[Site] = request.node.stash.setdefault(_SITES, [])
     root = Path(tempfile.mkdtemp(prefix="dwr-"))
 
-    def make(name: str, disk_mib: int = 0, module: str = "dwd") -> Site:
+    def make(name: str, disk_mib: int = 0, module: str = "dwd", options: tuple[str, ...] = ()) -> Site:
         made.append(make_site(root, name))
         made[-1].module = module
         if disk_mib:
             made[-1].disk = disk = SmallDisk(root / f"disk-{name}")
             disk.begin(disk_mib)
-        made[-1].begin()
+        made[-1].begin(*options)
         return made[-1]
 
     yield make

@@ -41,9 +41,9 @@ class Site(Machine):
         self.launch()
         wait_until(lambda: self.is_there, "the daemon listens", _BEGIN_S_MAX)
 
-    def begin(self) -> None:
+    def begin(self, *options: str) -> None:
         """Make its volume, and run it."""
-        self.init()
+        self.init(*options)
         self.serve()
 
     def region_token(self) -> str:

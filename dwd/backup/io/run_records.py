@@ -12,14 +12,18 @@ import attrs
 import msgspec
 
 from dwd.backup.io.directory_target import file_errors
+from dwd.codec.encryption import Sealer
 from dwd.codec.undecodable import UNDECODABLE
-from dwd.host.data_dir import DRILLS
+from dwd.host.data_dir import DRILLS, read_identity
 from dwd.host.durable_files import make_directories, read_beginning, replace_file
-from dwd.model.errors import CorruptStore, DataBusy
+from dwd.host.key_source import find_key, remembered
+from dwd.metastore.keyring import add_key, key_of, new_sealer
+from dwd.model.errors import CorruptIdentity, CorruptStore, DataBusy, DecryptionFailed, VolumeMismatch
 from dwd.model.units import MIB
 from dwd.wire.admin.drills import DrillListReport, DrillReport, DrillRow
 
 _RECORD_BYTES_MAX: Final = 4 * MIB
+_SEALED: Final = b"dwfs-sealed\n"
 _KEPT_PER_KIND: Final = 25
 _KEPT_MAX: Final = 500
 _FILE_NAME: Final = re.compile(r"([0-9]{1,18})\.json")
@@ -42,6 +46,7 @@ class RunRecords(Generic[T]):
     folder: Path
     _type: type[T]
     _kind_of: Callable[[T], str]  # a frequent kind of run must not displace the others
+    _data: Path | None = None  # if it holds an encrypted volume, records are encrypted, because they may name files
 
     def _numbers(self) -> list[int]:
         with file_errors(self.folder):
@@ -55,7 +60,9 @@ class RunRecords(Generic[T]):
             path = self.folder / f"{number}.json"
             with file_errors(path), suppress(FileNotFoundError):  # removed by a concurrent run
                 try:
-                    records[str(number)] = decode_record(read_beginning(path, _RECORD_BYTES_MAX), self._type)
+                    records[str(number)] = decode_record(
+                        self._opened(read_beginning(path, _RECORD_BYTES_MAX)), self._type
+                    )
                 except CorruptStore as error:
                     warnings.append(f"{path} is damaged and can be deleted: {error}")
         return records, tuple(warnings)
@@ -67,9 +74,31 @@ class RunRecords(Generic[T]):
     def put(self, id_: str, record: T) -> None:
         """Store a record durably."""
         path = self.folder / f"{id_}.json"
+        raw, sealer = msgspec.json.encode(record), self._sealer()
         with file_errors(path):
-            replace_file(path, msgspec.json.encode(record))
+            replace_file(path, raw if sealer is None else _SEALED + sealer.seal(raw))
             _inherit_owner(path)
+
+    def _opened(self, stored: bytes) -> bytes:
+        if not stored.startswith(_SEALED) or (sealer := self._sealer()) is None:
+            return stored
+        try:
+            return sealer.open(stored.removeprefix(_SEALED))
+        except DecryptionFailed as error:
+            raise CorruptStore(str(error)) from error
+
+    def _sealer(self) -> Sealer | None:
+        if self._data is None:
+            return None
+        try:
+            identity = read_identity(self._data)
+        except (CorruptIdentity, VolumeMismatch):
+            return None  # a runbook may be recovering the volume
+        if identity is None or identity.key is None:
+            return None
+        if key_of(identity.volume) is None:
+            add_key(identity.volume, find_key(f"the volume in {self._data}", remembered(self._data), [identity.key])[0])
+        return new_sealer(identity.volume, "run record")
 
     def prune(self) -> None:
         """Remove the oldest records beyond the limits."""
@@ -118,7 +147,7 @@ def _inherit_owner(path: Path) -> None:
 
 def drill_records(data: Path) -> RunRecords[DrillReport]:
     """Return the drill reports of a data directory."""
-    return RunRecords(data / DRILLS, DrillReport, lambda report: report.scenario)
+    return RunRecords(data / DRILLS, DrillReport, lambda report: report.scenario, data)
 
 
 def list_drills(data: Path) -> DrillListReport:

@@ -22,6 +22,7 @@ NAMES = [
     "backup",
     "upgrade",
     "gateway",
+    "encryption",
     "external",
     *ALIASES.values(),
 ]
