@@ -2,16 +2,26 @@
 
 import base64
 import random
+import shutil
+from contextlib import closing
+from pathlib import Path
 
 import pytest
 
 from dwd.codec.encryption import Sealer, SecretKey
 from dwd.codec.segment_frames import FRAME_BYTES, FrameCodec, FrameRange, stored_bytes_max
+from dwd.codec.volume_identity import decode_identity, encode_identity
 from dwd.codec.wrapped_key import parse_root_key, unwrap, wrap
+from dwd.metastore.keyring import add_key
+from dwd.metastore.sqlite_store import SqliteStore
+from dwd.metastore.wal_sealing import RecordSealer
 from dwd.model.errors import DecryptionFailed, WrongKey
 from dwd.model.limits import SEGMENT_BYTES_MAX, STORED_BYTES_MAX
+from dwd.statemachine.schema import records
+from tests.unit.statemachine.schema.test_version_2_formats import pinned
 
 KEY, OTHER = SecretKey(bytes(range(32))), SecretKey(bytes(range(200, 232)))
+GOLDEN = Path(__file__).parents[2] / "golden"
 SALT = b"s" * 16
 
 
@@ -103,3 +113,19 @@ def test_a_root_key_is_accepted_as_tools_save_it(raw):
 def test_anything_else_is_refused(raw):
     with pytest.raises(WrongKey, match=f"it has {len(raw)} bytes"):
         parse_root_key(raw, "it")
+
+
+def test_stored_samples_stay_readable(tmp_path):
+    """An identity, a log record, a segment with its record, and a state store, all under the root key OTHER."""
+    golden = pinned("encryption_v4.txt")
+    identity, segment = decode_identity(golden["identity"]), records.SEGMENT.decode(golden["record"])
+    assert (identity.compresses, unwrap(identity.key, OTHER)) == (True, KEY)
+    assert (encode_identity(identity), records.SEGMENT.encode(segment)) == (golden["identity"], golden["record"])
+    data = decoded(FrameCodec(KEY), segment.transform, golden["segment"], segment.length, 0, segment.length)
+    assert data == bytes(FRAME_BYTES) + b"tail"
+    add_key(identity.volume, KEY)
+    assert RecordSealer(identity.volume).open(7, golden["log"], "") == b"payload"
+    with closing(
+        SqliteStore.open(Path(shutil.copy(GOLDEN / "store_v4.sqlcipher", tmp_path)), identity.volume)
+    ) as store:
+        assert store.get(b"key") == b"value"

@@ -63,7 +63,7 @@ def test_truncated(length: int) -> None:
 @pytest.mark.parametrize(
     ("raw", "failure"),
     [
-        (sealed(BODY, version=4), FormatTooNew),
+        (sealed(BODY, version=99), FormatTooNew),
         (sealed(BODY, version=0), CorruptIdentity),
         (sealed(BODY, magic=b"dwfs-bad"), CorruptIdentity),
         (sealed(BODY) + b"x", CorruptIdentity),
@@ -79,7 +79,7 @@ def test_what_is_no_identity(raw: bytes, failure: type[Exception]) -> None:
 
 def test_later_fields_are_passed_over() -> None:
     """A field added at the end does not keep this program from reading the others."""
-    assert decode_identity(sealed(b"\x9a" + BODY[1:] + b"\x01\xa0\xc2\x07")) == IDENTITY
+    assert decode_identity(sealed(b"\x9c" + BODY[1:] + b"\x01\xa0\xc2\xc0\xc2\x07")) == IDENTITY
 
 
 def test_the_fields_of_external_storage_are_pinned() -> None:

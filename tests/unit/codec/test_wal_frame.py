@@ -202,8 +202,8 @@ def test_file_of_another_volume_is_refused() -> None:
 
 def test_newer_format_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     """A file of a later version is left alone."""
-    monkeypatch.setattr("dwd.codec.wal_frame.VERSION", 2)
-    page = encode_file_header(FileHeader(VOLUME, 1, 1))
+    monkeypatch.setattr("dwd.codec.wal_frame.VERSION", 3)
+    page = encode_file_header(FileHeader(VOLUME, 1, 1, is_sealed=True))
     monkeypatch.undo()
     with pytest.raises(FormatTooNew):
         decode_file_header(page, VOLUME, "f")

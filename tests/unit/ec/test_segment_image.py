@@ -12,7 +12,7 @@ from dwd.ec.reed_solomon import Codec
 from dwd.ec.segment_image import build_shards
 from dwd.model.ids import SegmentId, ShardIndex, VolumeId
 from dwd.model.invariants import InvariantViolated
-from dwd.model.limits import BLOCK_BYTES, SEGMENT_BYTES_MAX
+from dwd.model.limits import BLOCK_BYTES, SEGMENT_BYTES_MAX, STORED_BYTES_MAX
 from dwd.model.protection import Protection
 
 VOLUME = VolumeId(b"v" * 16)
@@ -83,7 +83,7 @@ def test_widest_shard_fits() -> None:
 def test_too_long_segment_stops() -> None:
     """More than a segment can hold is a bug (E7)."""
     with pytest.raises(InvariantViolated, match="E7"):
-        build_shards(VOLUME, SEGMENT, Protection(1, 0), bytearray(SEGMENT_BYTES_MAX + 64), SEGMENT_BYTES_MAX + 1)
+        build_shards(VOLUME, SEGMENT, Protection(1, 0), bytearray(STORED_BYTES_MAX + 64), STORED_BYTES_MAX + 1)
 
 
 def test_buffer_without_room_for_the_padding_stops() -> None:

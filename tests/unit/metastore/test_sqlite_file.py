@@ -13,6 +13,7 @@ import pytest
 
 from dwd.metastore.sqlite_snapshot import copy_state
 from dwd.metastore.sqlite_store import SqliteStore
+from dwd.model.cluster_version import NEWEST
 from dwd.model.errors import CorruptStore, FormatTooNew, StoreFailed, VolumeMismatch
 from dwd.model.ids import LogIndex, VolumeId
 from dwd.statemachine.schema import keys, records
@@ -111,8 +112,8 @@ def test_another_programs_database_is_not_a_store(tmp_path: Path) -> None:
 
 def test_a_newer_format_is_not_touched(path: Path) -> None:
     """A store of a later version is refused, with both numbers."""
-    edit(path, "PRAGMA user_version = 4")
-    with pytest.raises(FormatTooNew, match=r"format 4, .* supports only 3"):
+    edit(path, "PRAGMA user_version = 99")
+    with pytest.raises(FormatTooNew, match=rf"format 99, .* supports only {NEWEST}"):
         SqliteStore.open(path, VOLUME)
 
 
@@ -132,10 +133,10 @@ def test_copies_and_replacements_carry_the_cluster_version(path: Path, tmp_path:
 def test_a_newer_version_row_is_refused(path: Path) -> None:
     """The row counts even if the header does not show it, as when a crash precedes the checkpoint."""
     with closing(SqliteStore.open(path, VOLUME)) as store:
-        store.put(keys.VERSION, records.VERSION.encode(records.VersionRecord(LogIndex(7), 4)))
+        store.put(keys.VERSION, records.VERSION.encode(records.VersionRecord(LogIndex(7), 99)))
         flush(store, 7)
     edit(path, "PRAGMA user_version = 2")
-    with pytest.raises(FormatTooNew, match="format 4"):
+    with pytest.raises(FormatTooNew, match="format 99"):
         SqliteStore.open(path, VOLUME)
 
 

@@ -9,6 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from dwd.codec.wrapped_key import WrappedKey
 from dwd.model.errors import BadRequest, ProtocolMismatch
 from dwd.model.ids import (
     BrickId,
@@ -29,6 +30,7 @@ from dwd.raft.types import Append, Entry, EntryKind, Grant, Heartbeat, Heartbeat
 from dwd.statemachine.schema.commands import Unlink
 from dwd.wire import brick_messages as brick
 from dwd.wire import peer_messages as wire
+from dwd.wire.region_messages import EncryptedJoinRegion
 from tests.unit.fixtures.golden_labels import label_of
 from tests.unit.wire.region_examples import REGION_REPLIES, REGION_REQUESTS
 
@@ -140,10 +142,26 @@ def test_the_reply_to_a_joiner_of_a_bucket_volume_has_not_changed() -> None:
     assert (wire.encode_peer(BUCKET_JOIN), wire.decode_peer_reply(raw)) == (raw, BUCKET_JOIN)
 
 
+KEYED_JOINS = (
+    wire.KeyedJoinRequest(b"s" * 32, b"csr", "c", "10.0.0.3:7420", "eu", "a", "r1", False, 4, "0123456789abcdef"),
+    EncryptedJoinRegion(b"s" * 32, VOLUME, "eu", ("10.0.0.3:7420",), b"ca", version=4),
+)
+ENCODED_JOIN = wire.EncodedJoinAccepted(
+    NodeId(3), VOLUME, 7, Protection(4, 2), b"certificate", b"ca", b"key", (), version=4,
+    key=WrappedKey("0123456789abcdef", b"sealed", 5), compresses=True,
+)  # fmt: skip
+
+
+def test_the_joins_of_an_encrypted_volume_have_not_changed() -> None:
+    stored = [bytes.fromhex(line) for line in (GOLDEN / "encrypted_join_v4.txt").read_text().split()]
+    assert [wire.encode_peer(one) for one in (*KEYED_JOINS, ENCODED_JOIN)] == stored
+    assert wire.decode_peer_reply(stored[-1]) == ENCODED_JOIN
+
+
 def test_every_message_has_an_example() -> None:
     """A message that is added is tested by what follows."""
-    assert {type(m) for m in REQUESTS} == set(get_args(wire.PeerRequest))
-    assert {type(m) for m in (*REPLIES, BUCKET_JOIN)} == set(get_args(wire.PeerReply))
+    assert {type(m) for m in (*REQUESTS, *KEYED_JOINS)} == set(get_args(wire.PeerRequest))
+    assert {type(m) for m in (*REPLIES, BUCKET_JOIN, ENCODED_JOIN)} == set(get_args(wire.PeerReply))
     assert {type(m) for m in BRICK_REQUESTS} == set(get_args(brick.BrickRequest))
     assert {type(m) for m in BRICK_REPLIES} == set(get_args(brick.BrickReply))
 
