@@ -25,7 +25,7 @@ from dwd.model.ids import InodeNumber
 from dwd.model.inode import Inode
 from dwd.model.limits import SEGMENT_BYTES_MAX
 from dwd.runtime.concurrency import for_each
-from dwd.statemachine.namespace import quotas
+from dwd.statemachine.namespace import quotas, retention
 from dwd.statemachine.namespace.allocation import find_data
 from dwd.statemachine.namespace.queries import list_directory, list_xattrs, lookup
 from dwd.statemachine.namespace.tree_diff import is_same
@@ -152,6 +152,8 @@ class TreeRestorer:
             existing, number = self._existing(to), _NEW
             if existing is not None and existing.is_directory:
                 return _Directory(source, existing.number, to.path)
+            if existing is not None:
+                retention.check_unsealed(existing)
             if self.session is not None:
                 if existing is not None:
                     await self.session.change(Unlink(to.parent, to.name))
@@ -172,6 +174,8 @@ class TreeRestorer:
                 self._remember(source, source.number)
                 self.totals.unchanged += 1
                 return
+            if existing is not None:
+                retention.check_unsealed(existing)
             if self.session is not None:
                 await self._put(self.session, source, to, replaces=existing is not None)
             elif source.number not in self._copies:
@@ -191,7 +195,7 @@ class TreeRestorer:
 
     async def _put(self, session: LocalSession, source: Inode, to: Destination, *, replaces: bool) -> None:
         name = f".dwfs-restore-{secrets.token_hex(8)}".encode() if replaces else to.name
-        if source.number in self._copies and self._is_in_same_quota(self._copies[source.number], to.parent):
+        if source.number in self._copies and self._can_link(self._copies[source.number], to.parent):
             await session.change(Link(self._copies[source.number], to.parent, name))
         elif source.is_regular:
             make = MakeUnnamed(to.parent, _NEW, stat.S_IFREG, source.uid, source.gid)
@@ -216,10 +220,10 @@ class TreeRestorer:
                 if self.current.find_entry(to.parent, name) is not None:
                     await session.change(Unlink(to.parent, name))
 
-    def _is_in_same_quota(self, copy: InodeNumber, parent: InodeNumber) -> bool:
+    def _can_link(self, copy: InodeNumber, parent: InodeNumber) -> bool:
         """Return whether a file can be linked into a directory. Otherwise it is copied again."""
-        state = self.current
-        return state.live_project(state.inode(copy)) == state.live_project(state.inode(parent))
+        state, inode = self.current, self.current.inode(copy)
+        return not inode.is_sealed and state.live_project(inode) == state.live_project(state.inode(parent))
 
     async def _write(self, session: LocalSession, target: InodeNumber, offset: int, data: Buffer) -> None:
         inode = self.current.inode(target)
@@ -244,8 +248,12 @@ class TreeRestorer:
     async def _attributes(self, source: Inode, target: InodeNumber) -> None:
         if self.session is None:
             return
+        if (inode := self.current.inode(target)).is_sealed:  # an existing directory
+            if not is_same(self.snapshot, source, self.current, inode):
+                retention.check_unsealed(inode)
+            return
         wanted = list_xattrs(self.snapshot, source.number) if source.xattr_bytes else []
-        if self.current.inode(target).xattr_bytes:  # for example an ACL inherited from the new parent
+        if inode.xattr_bytes:  # for example an ACL inherited from the new parent
             for name in set(list_xattrs(self.current, target)).difference(wanted):
                 await self.session.change(RemoveXattr(target, name))
         for name in wanted:

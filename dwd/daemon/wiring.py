@@ -36,6 +36,7 @@ from dwd.daemon import (
     drill_wiring,
     quota_wiring,
     recovery_wiring,
+    retention_wiring,
     snapshot_wiring,
     upgrade_wiring,
     user_wiring,
@@ -397,6 +398,7 @@ def _features(
     return [
         *(wiring.connect(context) for wiring in wirings),
         *recovery_wiring.connect(context, ground.ownership),
+        retention_wiring.connect(context),
         bucket_wiring.connect(context, serving.traffic),
         Feature(commands=served_schedules(scheduler), monitoring=reports, tasks=(scheduler.run,)),
     ]

@@ -8,6 +8,7 @@ Results are delivered by callback, so that a change which need not wait uses no 
 `Metadata.pump` after submitting a batch.
 """
 
+import errno
 from collections.abc import Awaitable, Callable, Collection
 from functools import partial
 from typing import Final, Protocol
@@ -34,6 +35,7 @@ from dwd.wire.messages import Mutate, Mutation, Store
 
 # refused when metadata space is low
 _GROWING: Final = frozenset({MakeNode, Link, SetXattr, LeaveWhiteout, CloneRange, MakeUnnamed})
+_SEALED: Final = Refused(errno.EPERM)
 
 
 class PrimaryForwarder(Protocol):
@@ -111,6 +113,10 @@ class FileApi:
         self._leases.submit(asked, partial(self._changed, request, pending))
         return True
 
+    def submit(self, asked: SessionOperation, done: Callable[[Outcome], None]) -> None:
+        """Submit a command that mounts cannot send, once no lease conflicts with it. Raises Overloaded."""
+        self._leases.submit(asked, done)
+
     def store(
         self, session: SessionId, request: Store, payload: Writable, length: int, pending: PendingRequest
     ) -> bool:
@@ -171,8 +177,9 @@ class FileApi:
             pending.finish(as_told(self._metadata.state, request.operation, outcome))
 
     def _stored(self, request: Store, pending: PendingRequest, outcome: Outcome, *, is_forwarded: bool) -> None:
-        if isinstance(outcome, Refused) or outcome.value:  # value: files whose primary region is remote
-            refusal = outcome if isinstance(outcome, Refused) else NOT_AT_HOME
+        if isinstance(outcome, Refused) or outcome.value:  # value: files that were skipped; the others were written
+            skipped = NOT_AT_HOME if self._metadata.state.volume.region else _SEALED
+            refusal = outcome if isinstance(outcome, Refused) else skipped
             if refusal == NOT_AT_HOME and not is_forwarded:
                 pending.start(_finish_with(self._forwarder.declined(StoreData(None, request.files)), pending))
             else:

@@ -12,10 +12,12 @@ import attrs
 import trio
 
 from dwd.codec.buffer_pool import Buffer
+from dwd.consensus.leader_term import ANYBODYS
 from dwd.files.api import FileApi
 from dwd.files.mounts import Mount, Mounts
 from dwd.metadata.metadata import Metadata
 from dwd.metadata.request_numbers import RequestSequence
+from dwd.metadata.routing import SessionOperation
 from dwd.model.cluster_version import NEWEST
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import InodeNumber, RequestNumber, SessionId
@@ -23,6 +25,7 @@ from dwd.model.limits import INLINE_BYTES_MAX
 from dwd.segments.segments import new_buffer
 from dwd.statemachine.schema.commands import FileData
 from dwd.statemachine.schema.outcomes import Done, Outcome, Refused
+from dwd.statemachine.schema.retention_commands import PlaceHold, Retain
 from dwd.wire.messages import PROTOCOL_VERSION, FlushRequested, Hello, Mutate, Mutation, Push, Recall, Store
 
 _SESSION_BYTES: Final = 16
@@ -88,6 +91,14 @@ class LocalSession:
         return await self._request(
             lambda number, pending: self._files.change(
                 self.id, Mutate(number, self._numbers.answered, operation), pending
+            )
+        )
+
+    async def seal(self, operation: Retain | PlaceHold) -> Done:
+        """Seal inodes, after recalling the leases on them. Raises NamespaceRefusal, Overloaded."""
+        return await self._request(
+            lambda number, pending: self._files.submit(
+                SessionOperation(operation, self.id, number, self._numbers.answered, ANYBODYS), pending.finish
             )
         )
 

@@ -142,11 +142,15 @@ class FileWriter:
     ) -> None:
         kind = AppendData if request.append and self._metadata.state.version >= SHARED_FILES else StoreData
         asked = SessionOperation(kind(segment, request.files), session, request.request, request.answered)
-        if self._eventually is None or not self._eventually.suffices(request.files):
+        if self._eventually is None or not self._eventually.suffices(request.files) or self._has_sealed(request):
             self._ask(asked, done)
             return
         self._ask(asked, partial(self._ended, asked.key, done))
         self._metadata.early.wanted[asked.key] = partial(self._eventually.tell, *asked.key)
+
+    def _has_sealed(self, request: Store) -> bool:
+        inodes = (self._metadata.state.find_inode(file.number) for file in request.files)
+        return any(inode is not None and inode.is_sealed for inode in inodes)
 
     def _ended(self, key: Key, done: Callable[[Outcome], None], outcome: Outcome) -> None:
         self._metadata.early.wanted.pop(key, None)

@@ -55,6 +55,7 @@ from dwd.statemachine.schema.region_commands import (
     PutRegion,
     SpendToken,
 )
+from dwd.statemachine.schema.retention_rows import is_in_use
 from dwd.statemachine.schema.state import State
 from dwd.wire.admin.cluster import TokenReport
 from dwd.wire.admin.regions import RegionAdminStateName, RegionReport
@@ -136,6 +137,8 @@ class Regions:
             raise RegionRefused("a volume with a bucket brick cannot have regions: drain and remove the bucket first")
         if self.metadata.state.quotas.by_id:
             raise RegionRefused("a volume with quotas cannot have regions: remove them with `dwd quota rm` first")
+        if is_in_use(self.metadata.state):
+            raise RegionRefused("a volume with files under retention or a legal hold cannot have regions")
         if self.metadata.state.has_saved_rows:
             raise RegionRefused(
                 "a volume with snapshots cannot have regions: delete them, and wait until `dwd snapshot ls` shows that "

@@ -1,6 +1,7 @@
 """The inode: a file's attributes, as kept in the state store and presented by the mount."""
 
 import stat
+from typing import Final
 
 import msgspec
 
@@ -9,6 +10,8 @@ from dwd.model.ids import InodeNumber, LogIndex
 from dwd.model.protection import Protection
 from dwd.model.region import ROOT_REALM, RealmId
 
+SEALED: Final = 1  # under retention or a legal hold
+PINNED: Final = 2  # a directory above a sealed inode, which cannot be renamed
 _PERMISSIONS = 0o7777
 _STAT_BLOCK_BYTES = 512
 
@@ -41,6 +44,12 @@ class Inode(msgspec.Struct, frozen=True, array_like=True, gc=False):
     realm: RealmId = ROOT_REALM  # the realm whose primary region accepts changes to it
     content: int = 0  # local log index of the last change to its bytes or size; 0: none since cluster version 3
     project: int = 0  # id of the directory quota that it counts toward; 0: none
+    retention: int = 0  # the flags SEALED and PINNED
+
+    @property
+    def is_sealed(self) -> bool:
+        """Whether it is under retention or a legal hold."""
+        return bool(self.retention & SEALED)
 
     @property
     def is_directory(self) -> bool:

@@ -38,6 +38,7 @@ from dwd.statemachine.namespace import (
     policies,
     quotas,
     read_levels,
+    retention,
     sessions,
     snapshots,
     tree,
@@ -57,6 +58,7 @@ from dwd.statemachine.schema.file_commands import Allocate, CloneRange, MakeUnna
 from dwd.statemachine.schema.outcomes import Done, Outcome, Refused
 from dwd.statemachine.schema.protection_commands import CreateSnapshot, DeleteSnapshot, DropSavedRows, PutDocument
 from dwd.statemachine.schema.quota_commands import DropQuota, PutQuota, ScanQuota
+from dwd.statemachine.schema.retention_commands import AdvanceRetentionClock, PlaceHold, ReleaseHold, Retain
 from dwd.statemachine.schema.state import State
 
 _ClusterSetting: TypeAlias = (
@@ -187,6 +189,8 @@ def _dispatch(state: State, operation: Operation) -> Done:  # noqa: C901, PLR091
             return snapshots.perform(state, operation)
         case PutQuota() | DropQuota() | ScanQuota():
             return quotas.perform(state, operation)
+        case Retain() | PlaceHold() | ReleaseHold() | AdvanceRetentionClock():
+            return retention.perform(state, operation)
         case _:
             return _dispatch_regions(state, operation)
 

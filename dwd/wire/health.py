@@ -198,6 +198,10 @@ QUOTA_FULL: Final = _code(
     "QUOTA_FULL", Severity.WARNING, "a directory has used 90% or more of its quota",
     "Delete files below it, or raise the limit with `dwd quota set`; `dwd quota ls` shows the usage.",
 )  # fmt: skip
+RETENTION_CLOCK_BEHIND: Final = _code(
+    "RETENTION_CLOCK_BEHIND", Severity.WARNING, "files stay sealed past their date, because less time was measured",
+    "Check the leader's system clock. After downtime no action is needed; `dwd retention show PATH` shows the expiry.",
+)  # fmt: skip
 DATABASE_UNAVAILABLE: Final = _code(
     "DATABASE_UNAVAILABLE", Severity.ERROR, "the PostgreSQL database that keeps the log does not commit: mounts wait",
     "Restore the database or the connection to it. The daemon then continues by itself.",
@@ -273,6 +277,7 @@ CODES: Final = MappingProxyType(
             *(BRICKS_FULL, PROTECTION_FALLBACK, SEGMENTS_LOST, ZERO_MARGIN, DEGRADED, DAMAGED, AT_FALLBACK),
             *(DATA_ON_ONE_NODE, FEW_DOMAINS, SHARED_DEVICE, SETTING_UNMET, MIGRATION_STALLED),
             *(CONVERSION_WAITS, VOLUME_FULL, VOLUME_FILLS, METADATA_FULL, QUOTA_FULL, SCRUB_LATE, METRICS_UNSERVED),
+            RETENTION_CLOCK_BEHIND,
             *(LOCKS_LOST, UPGRADE_FAILED, UPGRADE_PENDING, CHECKPOINT_FAILED, BACKUP_FAILED, DRILL_FAILED, JOB_FAILED),
             *(CREDENTIAL_EXPIRING, DATABASE_UNAVAILABLE),
         )

@@ -250,6 +250,11 @@ QUOTA_USED_BYTES: Final = gauge("dwfs_quota_used_bytes", "File data below a dire
 QUOTA_LIMIT_BYTES: Final = gauge("dwfs_quota_limit_bytes", "Byte limit of a quota, if it has one.", _PATH)
 QUOTA_USED_INODES: Final = gauge("dwfs_quota_used_inodes", "Inodes below a directory with a quota.", _PATH)
 QUOTA_LIMIT_INODES: Final = gauge("dwfs_quota_limit_inodes", "Inode limit of a quota, if it has one.", _PATH)
+RETENTION_SEALED_FILES: Final = gauge("dwfs_retention_sealed_files", "Files under retention or a legal hold.")
+RETENTION_HOLDS: Final = gauge("dwfs_retention_holds", "Named legal holds.")
+RETENTION_CLOCK_LAG: Final = gauge(
+    "dwfs_retention_clock_lag_seconds", "Time by which the retention clock is behind the leader's system clock."
+)
 BACKUP_CREATED: Final = gauge("dwfs_backup_timestamp_seconds", "Unix time of the state in the latest backup.")
 BUCKET_CHECKPOINT: Final = gauge(
     "dwfs_bucket_checkpoint_timestamp_seconds", "Unix time of the state in the bucket's newest checkpoint; leader only."
@@ -316,6 +321,7 @@ NODE_METRICS: Final = (
     *(JOB_OK, JOB_SUCCEEDED, SNAPSHOTS, BACKUP_CREATED, DRILL_RPO, DRILL_RTO),
     *(BUCKET_CHECKPOINT, DATABASE_UP, DATABASE_COMMITS, DATABASE_WRITTEN),
     *(QUOTA_USED_BYTES, QUOTA_LIMIT_BYTES, QUOTA_USED_INODES, QUOTA_LIMIT_INODES),
+    *(RETENTION_SEALED_FILES, RETENTION_HOLDS, RETENTION_CLOCK_LAG),
     *(BUILD_INFO, VOLUME_INFO, CLUSTER_VERSION, CLUSTER_VERSION_SUPPORTED, FILE_LOCKS, SCRAPE_SECONDS),
     *(VOLUME_SIZE, VOLUME_AVAILABLE, VOLUME_USED, VOLUME_STORED, VOLUME_INLINE, VOLUME_INODES, METADATA_FREE),
     *(BRICK_SIZE, BRICK_FREE, BRICK_ONLINE, BRICK_FAULTS, BRICK_LATENCY, BRICKS, BRICKS_STANDING),

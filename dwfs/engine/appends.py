@@ -113,7 +113,9 @@ class Appender:
         try:
             await self.append(await self._inodes.get(number), part.data, durable=False)
         except DwError as error:
-            self._handles.failed(number, errno.ENOSPC if isinstance(error, NoSpace) else errno.EIO)
+            is_sealed = isinstance(error, NamespaceRefusal) and error.number == errno.EPERM
+            other = errno.ENOSPC if isinstance(error, NoSpace) else errno.EIO
+            self._handles.failed(number, errno.EPERM if is_sealed else other)
         finally:
             del self.held[number]
             part.gone.set()

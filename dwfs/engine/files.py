@@ -100,8 +100,11 @@ class Files:
         is_member: Callable[[int], bool] = lambda _: True,
     ) -> int:
         """Open a file and return its handle. See `mode_to_set` for `is_member`."""
-        if flags & os.O_ACCMODE != os.O_RDONLY and self._inodes.was_read_only(number):
-            await self._inodes.get_to_write(number)
+        if flags & (os.O_ACCMODE | os.O_TRUNC):
+            if self._inodes.was_read_only(number) or self._inodes.may_be_sealed(number):
+                await self._inodes.get_to_write(number)
+        elif self._handles.is_open_for_writing(number) and await self._is_sealed(number):
+            self._handles.refused.add(number)  # an older mapping may have changed the kernel's pages
         if flags & os.O_TRUNC:
             await self._truncate_at_open(number, privileged=privileged, is_member=is_member)
         fh = self.opened(number, flags, opener)
@@ -112,6 +115,9 @@ class Files:
         elif (file := self._dirty.get(number)) is None or not file.bytes:
             self._reading.opened(fh, number)
         return fh
+
+    async def _is_sealed(self, number: InodeNumber) -> bool:
+        return self._inodes.may_be_sealed(number) and (await self._inodes.get(number)).is_sealed
 
     def opened(self, number: InodeNumber, flags: int, opener: int = 0) -> int:
         """Register an open file and return its handle."""
@@ -162,7 +168,11 @@ class Files:
         """Write to a file. `flags` are the descriptor's current flags or MAPPED; None means those of the open."""
         handle = self._handles.file(fh)
         self._hint_error(handle)
-        inode = await self._inodes.get_to_write(handle.number)
+        try:
+            inode = await self._inodes.get_to_write(handle.number)
+        except NamespaceRefusal:
+            self._handles.refused.add(handle.number)  # the kernel's pages may have the data
+            raise
         spell = self._coherence.spell
         if offset + len(data) > FILE_BYTES_MAX:
             raise NamespaceRefusal(errno.EFBIG)

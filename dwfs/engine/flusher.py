@@ -378,6 +378,8 @@ class Flusher:
             await self._store_each(flight, durable=durable)
         elif _is_fence(error):
             self._fail(flight, errno.EIO)
+        elif _is_seal(error):
+            self._fail(flight, errno.EPERM)
         elif not flight.bytes and isinstance(error, NamespaceRefusal) and error.number == errno.EROFS:
             self._land(flight, ())  # only an atime update, and the primary is another region
         else:
@@ -471,9 +473,13 @@ class Flusher:
 
 
 def _is_for_some(flight: InflightWrite, error: DwError) -> bool:
-    """Return whether a refusal may apply to only some files: realms may have changed since batching."""
+    """Return whether a refusal may apply to only some files: realms and seals may have changed since batching."""
     is_of_a_realm = isinstance(error, NamespaceRefusal) and error.number in {errno.EROFS, errno.EAGAIN}
-    return _is_fence(error) or (is_of_a_realm and bool(flight.bytes))
+    return _is_fence(error) or _is_seal(error) or (is_of_a_realm and bool(flight.bytes))
+
+
+def _is_seal(error: DwError) -> bool:
+    return isinstance(error, NamespaceRefusal) and error.number == errno.EPERM
 
 
 def _is_fence(error: DwError) -> bool:

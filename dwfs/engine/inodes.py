@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import InodeNumber
 from dwd.model.inode import Inode
+from dwd.statemachine.namespace.retention import check_unsealed
 from dwd.statemachine.schema.commands import FileData
 from dwd.statemachine.schema.outcomes import Done
 from dwd.wire.messages import Found, GetInode, Stored
@@ -74,8 +75,12 @@ class Inodes:
         return inode
 
     async def get_to_write(self, number: InodeNumber) -> Inode:
-        """Return an inode for writing. Like `get`, but raises EROFS if its primary is another region."""
+        """Return an inode for writing. Like `get`, but raises EPERM if it is sealed, and EROFS if it is remote."""
         inode = await self.get(number)
+        if inode.retention:
+            self.cache.drop(number)  # caches are not recalled when a seal ends
+            inode = await self.get(number)
+            check_unsealed(inode)
         if number in self._read_only and not self._coherence.exclusive:
             raise NamespaceRefusal(errno.EROFS)
         return inode
@@ -83,6 +88,11 @@ class Inodes:
     def was_read_only(self, number: InodeNumber) -> bool:
         """Return whether the daemon recently reported an inode as read-only. This is only a hint."""
         return number in self._read_only
+
+    def may_be_sealed(self, number: InodeNumber) -> bool:
+        """Return False if an inode was not sealed when the kernel checked its permissions. This is only a hint."""
+        inode = self.known(number) or self._told.get(number)
+        return inode is None or inode.is_sealed
 
     def last_told(self, number: InodeNumber) -> Inode | None:
         """Return a possibly stale version of an inode, for use as a hint and never in a reply."""

@@ -129,7 +129,7 @@ def check_rows(state: State, op: Transfer | PromotePartialResync) -> None:
 def put_inode(state: State, row: Inode) -> None:
     """Write an inode's user-visible attributes, leaving its entries, data and region-local properties alone."""
     known = state.find_inode(row.number)
-    row = replace(row, content=state.content_version if row.is_regular else 0, project=0)
+    row = replace(row, content=state.content_version if row.is_regular else 0, project=0, retention=0)
     if known is None:
         state.volume.inodes += 1
         state.put_inode(replace(row, changed=state.index, allocated=0, protection=None, read_level=None))

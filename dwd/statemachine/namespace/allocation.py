@@ -9,6 +9,7 @@ from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import InodeNumber
 from dwd.model.inode import Inode, without_privileges
 from dwd.model.limits import EXTENTS_EDITED_MAX, FILE_BYTES_MAX
+from dwd.statemachine.namespace import retention
 from dwd.statemachine.namespace.files import ExtentEdit
 from dwd.statemachine.namespace.queries import extents_within
 from dwd.statemachine.schema import keys
@@ -23,6 +24,7 @@ _SCAN_EXTENTS: Final = 1024  # per query
 def allocate(state: State, op: Allocate) -> Done:
     """Apply an Allocate command."""
     inode = regular_file(state, op.number)
+    retention.check_unsealed(inode)
     end = op.offset + op.length
     if end > FILE_BYTES_MAX:
         raise NamespaceRefusal(errno.EFBIG)

@@ -5,7 +5,7 @@ import errno
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.inode import Inode, without_privileges
 from dwd.model.limits import FILE_BYTES_MAX, XATTR_BYTES_PER_INODE_MAX, XATTR_NAME_BYTES_MAX, XATTR_VALUE_BYTES_MAX
-from dwd.statemachine.namespace import acl
+from dwd.statemachine.namespace import acl, retention
 from dwd.statemachine.namespace.files import resize
 from dwd.statemachine.schema import keys
 from dwd.statemachine.schema.commands import RemoveXattr, SetAttributes, SetXattr
@@ -16,6 +16,8 @@ from dwd.statemachine.schema.state import State
 def set_attributes(state: State, op: SetAttributes) -> Done:
     """Change the size, owner, mode and times of an inode, and update its ctime."""
     inode = state.inode(op.number)
+    if inode.retention and not (inode.is_directory and (op.mode, op.uid, op.gid) == (None, None, None)):
+        retention.check_unsealed(inode)  # the times of a sealed directory change with its entries anyway
     mode = _new_mode(inode, op)
     if op.size is not None:
         _check_size(inode, op.size)
@@ -71,6 +73,7 @@ def check_xattr(name: bytes, value: bytes) -> None:
 def set_xattr(state: State, op: SetXattr) -> Done:
     """Set an extended attribute. Setting an access ACL also changes the mode."""
     inode = state.inode(op.number)
+    retention.check_unsealed(inode)
     check_xattr(op.name, op.value)
     old = state.find_xattr(inode.number, op.name)
     if old is not None and op.create:
@@ -116,4 +119,5 @@ def remove_xattr(state: State, op: RemoveXattr) -> Done:
     old = state.find_xattr(inode.number, op.name)
     if old is None:
         raise NamespaceRefusal(errno.ENODATA)
+    retention.check_unsealed(inode)
     return Done((_drop(state, inode, op.name, old, inode.mode),))

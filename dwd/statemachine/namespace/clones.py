@@ -17,7 +17,7 @@ from dwd.model.limits import CONTENTS_RANGES_MAX, EXTENTS_EDITED_MAX, FILE_BYTES
 from dwd.model.protection import Protection
 from dwd.model.segment import Extent, PackedRange
 from dwd.model.units import KIB
-from dwd.statemachine.namespace import quotas
+from dwd.statemachine.namespace import quotas, retention
 from dwd.statemachine.namespace.allocation import bounded_end, modified, regular_file
 from dwd.statemachine.namespace.files import ExtentEdit, Pieces
 from dwd.statemachine.namespace.queries import extents_within
@@ -36,6 +36,7 @@ _PRUNED_EXTENTS: Final = 4  # extents examined per range; a range with more is k
 def clone_range(state: State, op: CloneRange) -> Done:
     """Apply a CloneRange command. EOPNOTSUPP means that the data cannot be shared and must be copied."""
     source, target = regular_file(state, op.source), regular_file(state, op.number)
+    retention.check_unsealed(target)
     length = min(op.length, source.size - op.source_offset)
     if length <= 0:
         return Done((target,))

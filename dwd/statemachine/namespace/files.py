@@ -216,14 +216,18 @@ def settle(state: State, freed: Counter[SegmentId]) -> None:
 
 
 def store_data(state: State, op: StoreData) -> Done:
-    """Write data into files. Data for a file that no longer exists is dead on arrival."""
+    """Write data into files. Data for a file that no longer exists, or is sealed, is dead on arrival."""
     check_epoch(state, op.segment)
     edit = ExtentEdit(state)
     placed: list[PackedRange] = []
     touched: list[Inode] = []
+    sealed = 0
     for data in op.files:
         inode = state.find_inode(data.number)
         if inode is None or not inode.is_regular:
+            continue
+        if inode.retention and (data.ranges or data.inline or data.mtime is not None):
+            sealed += 1
             continue
         touched.append(lay(state, edit, inode, data, _pieces(state, data, op.segment)))
         placed.extend(
@@ -231,7 +235,7 @@ def store_data(state: State, op: StoreData) -> Done:
         )
     _keep_new_segment(state, op.segment, placed)
     edit.finish()
-    return Done(tuple(touched))
+    return Done(tuple(touched), value=sealed)
 
 
 def resolve_append(state: State, op: AppendData) -> StoreData:

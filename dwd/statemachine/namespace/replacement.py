@@ -5,7 +5,7 @@ import errno
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.inode import Inode
 from dwd.model.limits import XATTR_BYTES_PER_INODE_MAX
-from dwd.statemachine.namespace import acl, attributes, policies, quotas, tree
+from dwd.statemachine.namespace import acl, attributes, policies, quotas, retention, tree
 from dwd.statemachine.schema import unnamed_rows
 from dwd.statemachine.schema.commands import Unlink
 from dwd.statemachine.schema.file_commands import ReplaceEntry
@@ -47,6 +47,8 @@ def _check_old(op: ReplaceEntry, old: Inode | None) -> None:
         raise NamespaceRefusal(errno.EEXIST)
     if op.expected is not None and (old is None or op.expected != (old.number, old.content, old.mtime)):
         raise NamespaceRefusal(errno.ESTALE)
+    if old is not None:
+        retention.check_unsealed(old)
 
 
 def _xattr_bytes(state: State, inode: Inode, xattrs: dict[bytes, bytes]) -> int:

@@ -11,7 +11,7 @@ from dwd.model.ids import ROOT, InodeNumber
 from dwd.model.inode import Inode
 from dwd.model.invariants import invariant
 from dwd.model.limits import LINKS_MAX, NAME_BYTES_MAX, SYMLINK_BYTES_MAX
-from dwd.statemachine.namespace import acl, policies, quotas, sessions
+from dwd.statemachine.namespace import acl, policies, quotas, retention, sessions
 from dwd.statemachine.schema import unnamed_rows
 from dwd.statemachine.schema.commands import LeaveWhiteout, Link, MakeNode, RemoveDirectory, Rename, Unlink
 from dwd.statemachine.schema.outcomes import Done
@@ -139,6 +139,7 @@ def link(state: State, op: Link) -> Done:
     parent = _free_name(state, op.parent, op.name)
     if inode.is_directory:
         raise NamespaceRefusal(errno.EPERM)
+    retention.check_unsealed(inode)
     if inode.links == 0 and not unnamed_rows.exists(state, state.session, inode.number):
         raise NamespaceRefusal(errno.ENOENT)
     if inode.links >= LINKS_MAX:
@@ -158,6 +159,7 @@ def unlink(state: State, op: Unlink) -> Done:
     inode = state.inode(state.entry(op.parent, op.name).number)
     if inode.is_directory:
         raise NamespaceRefusal(errno.EISDIR)
+    retention.check_unsealed(inode)
     state.delete_entry(op.parent, op.name)
     left = drop_link(state, inode)
     return Done((left, change_directory(state, parent, -1)), _orphaned(left))
@@ -171,6 +173,7 @@ def remove_directory(state: State, op: RemoveDirectory) -> Done:
         raise NamespaceRefusal(errno.ENOTDIR)
     if inode.size:
         raise NamespaceRefusal(errno.ENOTEMPTY)
+    retention.check_unsealed(inode)
     state.delete_entry(op.parent, op.name)
     left = drop_link(state, inode)
     return Done((left, change_directory(state, parent, -1, links=-1)), _orphaned(left))
@@ -205,8 +208,10 @@ def rename(state: State, op: Rename) -> Done:
         raise NamespaceRefusal(errno.EEXIST)
     if victim is not None and victim.number == moved.number:
         return Done((moved,))
+    retention.check_movable(moved)
     if victim is not None:
         _check_replaceable(moved, victim)
+        retention.check_unsealed(victim)
     moved = quotas.adopt(state, moved, quotas.check_rename(state, source, target, moved))
     return _move(state, op, moved, victim, source, target)
 
@@ -289,6 +294,8 @@ def _exchange(state: State, op: Rename, moved: Inode, other: Inode | None, sourc
     check_no_cycle(state, other, op.parent)
     if other.number == moved.number:
         return Done((moved,))
+    retention.check_movable(moved)
+    retention.check_movable(other)
     project = quotas.check_rename(state, source, target, moved, other)
     moved, other = quotas.adopt(state, moved, project), quotas.adopt(state, other, project)
     swing = (1 if other.is_directory else 0) - (1 if moved.is_directory else 0)

@@ -14,6 +14,7 @@ import attrs
 from dwd.model.ids import InodeNumber
 from dwd.statemachine.schema import commands, file_commands, protection_commands, quota_commands, region_commands
 from dwd.statemachine.schema.commands import Operation, Shippable
+from dwd.statemachine.schema.retention_commands import AdvanceRetentionClock, PlaceHold, ReleaseHold, Retain
 from dwd.statemachine.schema.state import State
 
 _Command = TypeVar("_Command", bound=Operation)
@@ -45,6 +46,17 @@ def _replaced_and_new(state: State, op: file_commands.ReplaceEntry) -> list[Inod
 def _written_files(_: State, op: commands.StoreData) -> list[InodeNumber]:
     """Leave out atime updates, because otherwise every reader would recall the leases of all others."""
     return [file.number for file in op.files if file.ranges or file.inline or file.mtime is not None]
+
+
+def _sealed_and_pinned(state: State, op: Retain | PlaceHold) -> list[InodeNumber]:
+    """Return the targets, and the directories above them that are not pinned yet."""
+    above: dict[InodeNumber, None] = {}
+    for parent in {parent: None for target in op.targets for parent, _ in target.entries}:
+        directory = state.find_inode(parent)
+        while directory is not None and not directory.retention and directory.number not in above:
+            above[directory.number] = None
+            directory = state.find_inode(directory.parent)
+    return [*(target.number for target in op.targets), *above]
 
 
 def _no_inodes(_: State, __: Operation) -> list[InodeNumber]:
@@ -123,6 +135,10 @@ RULES: Final = checked_rules([
     *_internal(protection_commands.PutDocument, *get_args(protection_commands.SnapshotOperation)),
     # A volume with regions refuses quotas, and a scan is refused while there are leases.
     *_internal(*get_args(quota_commands.QuotaOperation)),
+    # It also refuses retention. A mount asks the daemon before it refuses a change, so unsealing needs no recall.
+    _rule(Retain, _sealed_and_pinned, replicated=False),
+    _rule(PlaceHold, _sealed_and_pinned, replicated=False),
+    *_internal(ReleaseHold, AdvanceRetentionClock),
     # Geo-replication itself. Where other regions must learn of these, their own handlers write the outbox.
     *_internal(
         commands.Replicate, commands.Transfer, region_commands.CreateRegionGroup, region_commands.JoinRegionGroup,

@@ -29,6 +29,7 @@ from dwd.statemachine.schema.region_commands import (
     RegionControlOperation,
     StableCut,
 )
+from dwd.statemachine.schema.retention_commands import RetentionOperation
 
 
 class MakeNode(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=1):
@@ -141,7 +142,10 @@ class FileData(msgspec.Struct, frozen=True, array_like=True):
 
 
 class StoreData(msgspec.Struct, frozen=True, array_like=True, tag=9):
-    """Commit file data that is durable on bricks or carried inline. Files that no longer exist are skipped."""
+    """Commit file data that is durable on bricks or carried inline. Files that no longer exist are skipped.
+
+    Sealed files are skipped too, unless only their access time changes. The outcome's value is their number.
+    """
 
     segment: Segment | None
     files: tuple[FileData, ...]
@@ -544,6 +548,7 @@ Operation: TypeAlias = (
     | PutDocument
     | SnapshotOperation
     | QuotaOperation
+    | RetentionOperation
     | GeoOperation
 )
 

@@ -448,16 +448,19 @@ class Format(Generic[_T]):
 
 _encode = msgspec.msgpack.Encoder().encode
 _SHORT_INODE: Final = b"\xdc\x00\x12"  # the msgpack header of an array of 18
+_VERSION_3_INODE: Final = b"\xdc\x00\x14"  # of 20
 
 
 class _InodeFormat(Format[Inode]):
-    """Table I. `content` and `project` are omitted if both are 0, which gives the row of cluster versions 1 and 2."""
+    """Table I. The fields that cluster versions 3 and 4 added are omitted if they are 0, which gives the older rows."""
 
     @staticmethod
     def encode(inode: Inode) -> bytes:
         """Encode an inode."""
         raw = _encode(inode)
-        return raw if inode.content or inode.project else _SHORT_INODE + raw[3:-2]
+        if inode.retention:
+            return raw
+        return _VERSION_3_INODE + raw[3:-1] if inode.content or inode.project else _SHORT_INODE + raw[3:-3]
 
 
 VOLUME = Format(VolumeRecord)

@@ -72,6 +72,7 @@ from dwd.statemachine.schema.outcomes import Done, Outcome, Refused, pack_outcom
 from dwd.statemachine.schema.protection_commands import CreateSnapshot, DeleteSnapshot, DropSavedRows, PutDocument
 from dwd.statemachine.schema.quota_commands import DropQuota, PutQuota, ScanQuota
 from dwd.statemachine.schema.records import ConversionState
+from dwd.statemachine.schema.retention_commands import RetentionOperation
 from dwd.statemachine.schema.state import State
 from dwd.statemachine.schema.store_memory import MemoryStore
 from tests.unit.statemachine.geo.random_regions import region_operations
@@ -165,7 +166,8 @@ def random_operation(volume: Volume, draw: random.Random, newest: int = 3) -> Op
     ]
     if newest > 2:
         choices += version_3_operations(volume, draw, parent, name, number, segment=segment)
-        assert {type(c) for c in choices} == set(get_args(Operation))
+        # tests/security/test_retention_state.py mixes the retention commands with these.
+        assert {type(c) for c in choices} == set(get_args(Operation)) - set(get_args(RetentionOperation))
     return draw.choice(choices)
 
 

@@ -1,0 +1,24 @@
+"""Wiring of retention and legal holds."""
+
+from dwd.daemon.feature import Feature, FeatureContext
+from dwd.gateways.admin.server import serve_verb
+from dwd.maintenance.retention import RetentionService
+from dwd.maintenance.retention_clock import RetentionClock
+from dwd.monitoring.sources import MonitoringSource
+from dwd.wire.admin.retention import RETENTION_HOLD, RETENTION_RELEASE, RETENTION_SET, RETENTION_SHOW
+
+
+def connect(context: FeatureContext) -> Feature:
+    """Return the feature's commands, tasks and reports."""
+    clock = RetentionClock(context.metadata)
+    service = RetentionService(context.metadata, context.files.mounts, context.files.files, context.views)
+    return Feature(
+        commands=(
+            serve_verb(RETENTION_SET, service.retain),
+            serve_verb(RETENTION_HOLD, service.hold),
+            serve_verb(RETENTION_RELEASE, service.release),
+            serve_verb(RETENTION_SHOW, service.show),
+        ),
+        monitoring=MonitoringSource(symptoms=clock.symptoms, readings=clock.readings, rows=clock.rows),
+        leader_tasks=(clock.run,),
+    )
