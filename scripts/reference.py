@@ -432,6 +432,7 @@ METADATA_FINDINGS: Final = {
     "wrong-policy": "An inode's protection mode differs from its policy",
     "wrong-quota": "An inode is not in the quota of its directory, or a quota's directory does not exist",
     "wrong-quota-count": "A quota's count of bytes, inodes or unscanned directories is wrong",
+    "wrong-retention": "An inode's retention flags, or a count of sealed inodes or legal holds, is wrong",
     "wrong-shard-count": "A segment lists a different number of bricks than it has shards",
     "wrong-stored-total": "The volume's count of stored bytes is wrong",
 }

@@ -58,9 +58,7 @@ class RetentionService:
 
         def is_wanted(inode: Inode, record: SealRecord) -> bool:
             nonlocal longer
-            if (request.only_new and record.until) or not (
-                newest is None or inode.is_directory or inode.ctime <= newest
-            ):
+            if (request.only_new and record.until) or not (newest is None or inode.ctime <= newest):
                 return False
             longer += record.until > until
             return record.until < until
@@ -126,7 +124,11 @@ class RetentionService:
                 if refusal.number == errno.EOPNOTSUPP:
                     raise Refusal(_WITH_REGIONS) from refusal
                 raise
-        return totals, [f"the mount at {label} did not respond; its buffered writes may be refused" for label in silent]
+        older = [one.label for one in self.mounts.all() if one.peer is not None and one.version < SECURITY]
+        return totals, [
+            *(f"the mount at {label} did not respond; its buffered writes may be refused" for label in silent),
+            *(f"the mount at {label} is of an older release and reports refusals late; remount it" for label in older),
+        ]
 
     async def release(self, request: wire.ReleaseRequest, show: ShowProgress) -> wire.RetentionChangeReport:
         """Release files from a legal hold. Raises NotFound if none below the path is in it."""

@@ -1,6 +1,8 @@
 """The traversal of a directory tree for the retention commands, and the sealing of what it finds in batches."""
 
-from collections.abc import AsyncIterator, Callable
+import os
+import stat
+from collections.abc import AsyncGenerator, Callable
 from functools import partial
 from typing import Final, TypeAlias
 
@@ -8,7 +10,6 @@ import attrs
 
 from dwd.files.local_session import LocalSession
 from dwd.metadata.read_views import QueryProgressCallback, ReadViews
-from dwd.model.errors import NamespaceRefusal
 from dwd.model.escaping import shown_name
 from dwd.model.ids import ROOT, InodeNumber
 from dwd.model.inode import Inode
@@ -62,16 +63,22 @@ class Totals:
 def find(state: State, path: bytes) -> Found:
     """Resolve a path. Raises NamespaceRefusal."""
     inode, (above, _, name) = resolve(state, path), path.rstrip(b"/").rpartition(b"/")
-    if inode.number == ROOT or name in {b".", b".."}:
-        return Found(inode, path, ())
-    try:
-        return Found(inode, path, ((resolve(state, above + b"/.").number, name),))
-    except NamespaceRefusal:
-        return Found(inode, path, ())
+    parent = resolve(state, above + b"/.").number
+    entry = state.find_entry(parent, name)
+    return Found(inode, path, ((parent, name),) if entry is not None and entry.number == inode.number else ())
 
 
-async def walk(state: State, top: Found) -> AsyncIterator[list[Found]]:
-    """Yield an inode and everything below it in pages, each directory before its entries. Links are not followed."""
+def _is_upload_area(found: Found) -> bool:
+    """Return whether this is where the gateway keeps unfinished multipart uploads. Other users cannot imitate one."""
+    is_private = found.inode.mode & ~stat.S_ISGID == stat.S_IFDIR | stat.S_IRWXU
+    return is_private and found.path.endswith(b"/.dwfs-uploads") and found.inode.uid in {0, os.geteuid()}
+
+
+async def walk(state: State, top: Found) -> AsyncGenerator[list[Found], None]:
+    """Yield an inode and everything below it in pages, each directory before its entries.
+
+    Symbolic links are not followed. Unfinished multipart uploads are left out, because they must stay removable.
+    """
     yield [top]
     slicer = TimeSlicer()
     pending = [(top.inode.number, top.path.rstrip(b"/"), b"")] if top.inode.is_directory else []
@@ -84,6 +91,7 @@ async def walk(state: State, top: Found) -> AsyncIterator[list[Found]]:
             pending.append((directory, path, rows[-1][0] + b"\0"))
         named = ((keys.entry_name(key), state.inode(records.ENTRY.decode(raw).number)) for key, raw in rows)
         page = [Found(inode, path + b"/" + name, ((directory, name),)) for name, inode in named]
+        page = [one for one in page if not _is_upload_area(one)]
         pending += [(one.inode.number, one.path, b"") for one in page if one.inode.is_directory]
         yield page
 

@@ -100,8 +100,8 @@ class Files:
         is_member: Callable[[int], bool] = lambda _: True,
     ) -> int:
         """Open a file and return its handle. See `mode_to_set` for `is_member`."""
-        if flags & (os.O_ACCMODE | os.O_TRUNC):
-            if self._inodes.was_read_only(number) or self._inodes.may_be_sealed(number):
+        if flags & os.O_ACCMODE != os.O_RDONLY:
+            if self._inodes.was_read_only(number) or (not flags & os.O_TRUNC and self._inodes.may_be_sealed(number)):
                 await self._inodes.get_to_write(number)
         elif self._handles.is_open_for_writing(number) and await self._is_sealed(number):
             self._handles.refused.add(number)  # an older mapping may have changed the kernel's pages
@@ -371,6 +371,8 @@ class Files:
         self, number: InodeNumber, *, privileged: bool, is_member: Callable[[int], bool]
     ) -> None:
         inode = await self._inodes.get_stored(number)
+        if inode.is_sealed:
+            inode = await self._inodes.get_to_write(number)
         await self._prepare_truncate(inode, 0)
         if not inode.size:  # a write may have completed in the meantime
             inode = await self._inodes.get(number)

@@ -332,6 +332,8 @@ def require_regular(inode: Inode) -> None:
 def describe(refusal: NamespaceRefusal) -> str:
     """Return the message of a refusal with the errno spelled out."""
     detail = str(refusal).replace(errno.errorcode[refusal.number], "").strip()
+    if refusal.number == errno.EPERM and not detail:
+        detail = "it may be under retention or a legal hold"
     return os.strerror(refusal.number) + (f": {detail}" if detail else "")
 
 

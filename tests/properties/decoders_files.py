@@ -15,7 +15,7 @@ from dwd.model.ids import VolumeId
 from dwd.model.units import KIB, MIB
 from dwd.security.pki import token_file
 from dwd.statemachine.geo import outbox, pinned_segments, witness_log
-from dwd.statemachine.schema import merge_rows, records
+from dwd.statemachine.schema import merge_rows, records, retention_rows
 from dwd.wire.mount_counters import MountCounters, OperationTimes
 from dwfs import starting
 from dwfs.diagnostics import reports
@@ -124,7 +124,7 @@ def tables(seeds: tuple[bytes, ...]) -> list[Decoder]:
             f"records.{name}", one.decode, NATURAL, (*seeds, *_example(module, name)), (f"{module.__name__}.{name}",),
             VALUES,
         )
-        for module in (records, outbox, merge_rows, witness_log, pinned_segments)
+        for module in (records, outbox, merge_rows, witness_log, pinned_segments, retention_rows)
         for name, one in sorted(vars(module).items())
         if isinstance(one, records.Format)
     ]  # fmt: skip
@@ -132,7 +132,7 @@ def tables(seeds: tuple[bytes, ...]) -> list[Decoder]:
 
 def _example(module: ModuleType, name: str) -> tuple[bytes, ...]:
     """A row where no golden file has one."""
-    if module in (records, outbox):
+    if module in (records, outbox, retention_rows):
         return ()
     named_apart = {"HEARD": "PeerPosition", "LOST": "LostUpdates", "PUT_OFF": "DeferredCopy"}
     return (encoded(getattr(module, f"{named_apart.get(name, name.title().replace('_', ''))}Record")),)

@@ -8,6 +8,7 @@ import subprocess
 import sys
 import tempfile
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -123,8 +124,10 @@ def test_a_tree_on_an_exclusive_mount(node, top):
     assert "printable" in str(node.ask("retention hold", path, "--name", "a\nb", check=False))
     schedule = ("schedule", "add", "seal", "--every", "1h", "--data", node.data, "--", "retention", "set", path)
     assert "--only-new" in dwd(*schedule, "--for", "7y", "--yes", check=False).stderr
+    dwd(*schedule, "--for", "7y", "--only-new", "--min-age", "1h", "--yes")
 
 
+@pytest.mark.long
 def test_descriptors_and_release_on_an_exclusive_mount(node, top):
     wait_until(lambda: node.ask("status")["mounts"][0]["exclusive"], "the mount is exclusive", 30)
     check_open_descriptors(node, top)
@@ -162,7 +165,10 @@ def test_the_gateway(node, gateways):  # noqa: F811
     s3, key = gateway.s3(root), {"Bucket": "records", "Key": "a/sealed"}
     s3.create_bucket(Bucket="records")
     s3.put_object(**key, Body=b"record")
+    unfinished = s3.create_multipart_upload(Bucket="records", Key="large")["UploadId"]
     node.ask("retention hold", "/records")
+    s3.abort_multipart_upload(Bucket="records", Key="large", UploadId=unfinished)
+    assert not list((node.path / "records").glob(".dwfs-uploads/*"))
     s3.put_object(Bucket="records", Key="a/new", Body=b"new")
 
     def multipart(**where):
@@ -185,7 +191,8 @@ def test_the_gateway(node, gateways):  # noqa: F811
     result = s3.delete_objects(Bucket="records", Delete={"Objects": [{"Key": "a/sealed"}, {"Key": "a/new"}]})
     assert ([one["Code"] for one in result["Errors"]], result["Deleted"]) == (["AccessDenied"], [{"Key": "a/new"}])
     for method, body in (("PUT", b"x"), ("DELETE", None)):
-        assert gateway.request(root, method, url_of(b"records/a/sealed"), body).status == 403
+        reply = gateway.request(root, method, url_of(b"records/a/sealed"), body)
+        assert (reply.status, "legal hold" in str(reply)) == (403, True)
     assert s3.get_object(**key)["Body"].read() == b"record"
 
 
@@ -202,6 +209,29 @@ def test_two_mounts_with_leases_and_expiry(node, top):
     wait_until(lambda: not node.ask("retention show", top / "0")["sealed"], "the retention has ended")
     assert time.time() >= until
     (second / "0").write_text("expired")
+
+
+def test_a_writer_that_races_with_the_seal_loses_nothing_silently(node, top):
+    with (
+        (top / "sealed").open("wb", 0) as sealed,
+        (top / "other").open("wb", 0) as other,
+        ThreadPoolExecutor(1) as pool,
+    ):
+        holding, accepted = pool.submit(node.ask, "retention hold", f"/{top.name}/sealed"), 0
+        with pytest.raises(PermissionError):  # noqa: PT012
+            while not holding.done() or holding.result():
+                other.write(b"o" * 100)
+                accepted += sealed.write(b"s" * 100)
+        holding.result()
+        other.write(b"o" * 100)
+        os.fsync(other.fileno())
+        try:
+            os.fsync(sealed.fileno())
+        except PermissionError:
+            assert len((top / "sealed").read_bytes()) < accepted
+        else:
+            assert (top / "sealed").read_bytes() == b"s" * accepted
+    assert (top / "other").read_bytes() == b"o" * (accepted + 200)
 
 
 def test_a_volume_that_is_not_finalized(volumes):  # noqa: F811

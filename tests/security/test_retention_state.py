@@ -49,9 +49,9 @@ CLASSES = {
     "needs regions, which exclude retention": """Replicate Transfer CreateRegionGroup JoinRegionGroup PutRegion
         LimitRegion PutRealm PromotePartialResync Acked AwaitSync ScheduleCopy DeferCopy SpendToken RestoreShadowed
         Promise CastVote EndVoting YieldPrimary Confirm PruneStableChanges MergeByName MarkConflictResolved""",
-    "changes no file": """OpenSession OpenEpoch RaiseVersion PutBrick RecordScrub PutNode PutToken UseToken BeginRotation
+    "changes no file": """OpenSession OpenEpoch RaiseVersion PutBrick RecordScrub PutNode PutToken UseToken
         AdvanceRotation TakeNumbers TakeLease ReturnLeases RecallLeases RevokeLeases PutLocks RenewLocks ExpireLocks
-        PutDocument CreateSnapshot DeleteSnapshot""",
+        BeginRotation PutDocument CreateSnapshot DeleteSnapshot""",
 }
 
 
@@ -278,9 +278,17 @@ def test_random_commands_never_change_a_sealed_inode(seed):
     for number, one in seals.items():
         assert (one.pins, v.inode(number).retention) == (pins[number], SEALED * one.is_sealed | PINNED * (one.pins > 0))
     assert summary.files + summary.directories == sum(one.is_sealed for one in seals.values())
+    assert "wrong-retention" not in [defect.code for defect in v.survey().defects]
     again = MemoryStore()
     replayed(v.log, again, 0)
     assert dict(again.range(b"", b"\xff")) == v.rows()
+
+
+def test_fsck_finds_a_lost_seal():
+    v = Archive()
+    v.hold(v.file)
+    v.state.change(v.inode(v.file), retention=0)
+    assert [defect.code for defect in v.survey().defects] == ["wrong-retention"]
 
 
 def test_periods():
@@ -310,7 +318,7 @@ ROWS = {
 
 
 def test_formats_have_not_changed():
-    golden = pinned("retention_v4.txt")
+    golden = pinned("commands_v4_retention.txt") | pinned("records_v4_retention.txt")
     for operation in OPERATIONS:
         command, raw = c.Command(1, operation), golden[type(operation).__name__]
         assert (c.encode_command(command), c.decode_command(raw)) == (raw, command)

@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterator
 
 import attrs
 
+from dwd.maintenance.core.retention_check import check_retention
 from dwd.model.ids import NO_BRICK, ROOT, BrickId, InodeNumber, SegmentId
 from dwd.model.inode import Inode
 from dwd.model.segment import Segment
@@ -47,6 +48,7 @@ class MetadataCheckResult:
     bricks: set[BrickId] = attrs.field(factory=set)
     unnamed: set[InodeNumber] = attrs.field(factory=set)
     quotas: Counter[tuple[int, str]] = attrs.field(factory=Counter)  # by id and field of QuotaRecord
+    retention: dict[InodeNumber, int] = attrs.field(factory=dict)  # the inodes with retention flags
     shared: int = 0  # total of table u
     lengths: dict[SegmentId, int] = attrs.field(factory=dict)  # segment lengths; -1: no record
 
@@ -59,7 +61,8 @@ def survey(state: State, progress: Callable[[int], None]) -> MetadataCheckResult
     """Cross-check the rows of all tables. `progress` is called periodically with the number of rows checked."""
     result = MetadataCheckResult()
     seen = 0
-    for step in (_bricks, _entries, _extents, _missing, _held, _unnamed, _inodes, _segments, _policies, _conversions):
+    steps = (_bricks, _entries, _extents, _missing, _held, _unnamed, _inodes, _segments, _policies, _conversions)
+    for step in (*steps, _retention):
         for _ in step(state, result):
             seen += 1
             if seen % _REPORT_EVERY == 0:
@@ -228,6 +231,8 @@ def _inodes(state: State, result: MetadataCheckResult) -> Iterator[None]:
                 result.found(code, subject, f"recorded {have}, counted {want}")
         if state.live_project(inode):
             _count_in_quota(state, result, inode)
+        if inode.retention:
+            result.retention[inode.number] = inode.retention
         last = state.last_extent(inode.number)
         if last is not None and last[0] + last[1].length > inode.size:
             result.found(
@@ -235,6 +240,13 @@ def _inodes(state: State, result: MetadataCheckResult) -> Iterator[None]:
             )
         if (inode.links == 0 and inode.number not in result.unnamed) != state.is_orphan(inode.number):
             result.found("wrong-orphan", subject, "is unlinked but not an orphan, or is an orphan but still linked")
+        yield
+
+
+def _retention(state: State, result: MetadataCheckResult) -> Iterator[None]:
+    for defect in check_retention(state, result.retention):
+        if defect is not None:
+            result.found("wrong-retention", *defect)
         yield
 
 

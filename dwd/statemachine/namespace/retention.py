@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from dwd.model.cluster_version import SECURITY
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import ROOT, InodeNumber
-from dwd.model.inode import PINNED, SEALED, Inode
+from dwd.model.inode import SEALED, Inode
 from dwd.model.units import NS_PER_S
 from dwd.statemachine.schema import retention_rows as rows
 from dwd.statemachine.schema.outcomes import Done
@@ -182,7 +182,7 @@ def _update(state: State, number: InodeNumber, before: SealRecord, after: SealRe
 def _store(state: State, inode: Inode, before: SealRecord, after: SealRecord) -> list[tuple[InodeNumber, int]]:
     """Store an inode's record and flags, and return the resulting changes to the pin counts of its parents."""
     rows.put_seal(state, inode.number, before, after)
-    flags = (SEALED if after.is_sealed else 0) | (PINNED if after.pins else 0)
+    flags = after.flags
     if flags != inode.retention:
         state.change(inode, retention=flags)
     change = bool(flags) - bool(inode.retention)

@@ -8,8 +8,9 @@ import msgspec
 from msgspec.structs import replace
 
 from dwd.model.ids import InodeNumber, LogIndex
-from dwd.statemachine.schema import keys
-from dwd.statemachine.schema.records import ANY, AnyRecord, Format
+from dwd.model.inode import PINNED, SEALED
+from dwd.statemachine.schema import keys, records
+from dwd.statemachine.schema.records import AnyRecord, Format
 from dwd.statemachine.schema.state import State
 
 
@@ -46,6 +47,11 @@ class SealRecord(msgspec.Struct, frozen=True, array_like=True):
     def is_sealed(self) -> bool:
         """Whether the inode has a retention period or a legal hold."""
         return bool(self.until or self.holds)
+
+    @property
+    def flags(self) -> int:
+        """The inode's `retention` field."""
+        return (SEALED if self.is_sealed else 0) | (PINNED if self.pins else 0)
 
 
 class HoldRecord(msgspec.Struct, frozen=True, array_like=True):
@@ -108,8 +114,8 @@ def put_seal(state: State, number: InodeNumber, before: SealRecord, after: SealR
         if before.until:
             state.delete(_EXPIRY_KEY.pack(b"re", before.due, number))
         if after.until:
-            state.put(_EXPIRY_KEY.pack(b"re", after.due, number), ANY.encode(AnyRecord(state.index)))
-    if after.is_sealed or after.pins:
+            state.put(_EXPIRY_KEY.pack(b"re", after.due, number), records.ANY.encode(AnyRecord(state.index)))
+    if after.flags:
         state.put(_seal_key(number), SEAL.encode(replace(after, changed=state.index)))
     else:
         state.delete(_seal_key(number))
@@ -117,7 +123,7 @@ def put_seal(state: State, number: InodeNumber, before: SealRecord, after: SealR
 
 def next_to_expire(state: State, count: int) -> list[tuple[InodeNumber, SealRecord]]:
     """Return the `count` retained inodes that are due first."""
-    numbers = [_EXPIRY_KEY.unpack(key)[2] for key, _ in state.store.range(b"re", b"rf", count)]
+    numbers = [InodeNumber(keys.number_of(key[-9:])) for key, _ in state.store.range(b"re", b"rf", count)]
     return [(number, record) for number in numbers if (record := find_seal(state, number)) is not None]
 
 

@@ -69,7 +69,7 @@ class RetentionSetRequest(Request, frozen=True, kw_only=True):
         str, option("retain until this date or time, such as 2035-01-01 (UTC unless it has an offset)")
     ] = ""
     only_new: Annotated[bool, option("do not extend the retention of files that already have one")] = False
-    min_age: Annotated[str, option("skip files that were changed more recently than this, such as 1h")] = ""
+    min_age: Annotated[str, option("skip whatever has changed more recently than this, such as 1h")] = ""
     dry_run: Annotated[bool, option("count the files without protecting them")] = False
 
     @property

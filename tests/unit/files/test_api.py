@@ -91,6 +91,12 @@ async def test_a_durable_write_is_acknowledged_after_the_sync():
     assert node.events == ["logged", "released", Done()]
 
 
+async def test_a_store_that_skipped_a_sealed_file_is_refused():
+    node = Node(outcome=Done(value=1))
+    node.api.store(SESSION, WRITE, bytearray(), 0, node)
+    assert await node.run() == ["logged", Refused(errno.EPERM)]
+
+
 async def test_no_acknowledgment_without_the_quorum():
     async def unreachable(_):
         raise Unreachable("no quorum")

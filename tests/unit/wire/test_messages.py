@@ -152,7 +152,9 @@ def test_bytes_have_not_changed() -> None:
     """A mount and a daemon of different builds understand each other: docs/internals/formats.md has the tags."""
     said = [f"{label_of(m)} {wire.encode_message(m).hex()}" for m in (*REQUESTS, *ANSWERS)]
     said.append(f"Traced {wire.encode_traced(REQUESTS[1], CONTEXT).hex()}")
-    assert said == (GOLDEN / "mount_messages_v1.18.txt").read_text().splitlines()
+    assert said == (GOLDEN / "mount_messages_v1.19.txt").read_text().splitlines()
+    for line in set((GOLDEN / "mount_messages_v1.18.txt").read_text().splitlines()) - set(said):  # no retention flags
+        assert wire.decode_answer(bytes.fromhex(line.split()[1])) in ANSWERS
     before = set((GOLDEN / "mount_messages_v1.17.txt").read_text().splitlines())
     assert before > set((GOLDEN / "mount_messages_v1.16.txt").read_text().splitlines())
     for line in before - set(said):  # inodes without a content version and a project

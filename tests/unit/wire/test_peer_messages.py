@@ -173,7 +173,9 @@ def test_bytes_have_not_changed() -> None:
     said = [f"{label_of(m)} {wire.encode_peer(m).hex()}" for m in (HELLO, *REQUESTS, *REPLIES, RAFT)]
     said += [f"{label_of(m)} {brick.encode_brick(m).hex()}" for m in (*BRICK_REQUESTS, *BRICK_REPLIES)]
     said += [f"Traced {wire.in_envelope(body, CONTEXT).hex()}" for body in TRACED]
-    assert said == (GOLDEN / "peer_messages_v9.1.txt").read_text().splitlines()
+    assert said == (GOLDEN / "peer_messages_v9.2.txt").read_text().splitlines()
+    for line in set((GOLDEN / "peer_messages_v9.1.txt").read_text().splitlines()) - set(said):  # no retention flags
+        assert wire.decode_peer_reply(bytes.fromhex(line.split()[1])) in REPLIES
     for line in set((GOLDEN / "peer_messages_v9.txt").read_text().splitlines()) - set(said):  # shorter inodes
         assert wire.decode_peer_reply(bytes.fromhex(line.split()[1])) in REPLIES
     older = dict(line.split() for line in (GOLDEN / "peer_messages_v6.1.txt").read_text().splitlines())

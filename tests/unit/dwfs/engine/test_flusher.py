@@ -144,6 +144,19 @@ async def test_files_that_have_come_to_two_realms_go_one_by_one(
     assert [world.stored(made.number) for made, _ in opened] == [b"content"] * 2
 
 
+async def test_a_sealed_file_fails_alone(world: World, autojump_clock: MockClock) -> None:
+    """The daemon refuses the batch, and then the sealed file."""
+    (sealed, sealed_fh), (other, other_fh) = [await world.open(name) for name in (b"sealed", b"other")]
+    world.client.failures.extend([NamespaceRefusal(errno.EPERM)] * 2)
+    for fh in (sealed_fh, other_fh):
+        await world.files.write(fh, 0, b"content")
+    await trio.sleep(10)
+    await world.files.fsync(other_fh)
+    with pytest.raises(NamespaceRefusal, match="EPERM"):
+        await world.files.fsync(sealed_fh)
+    assert (world.stored(sealed.number), world.stored(other.number)) == (b"", b"content")
+
+
 async def test_bytes_wait_for_a_realm_that_stays_closed(world: World, autojump_clock: MockClock) -> None:
     """Each such answer takes the daemon 25 s, and a realm is opened within two minutes."""
     made, fh = await world.open()

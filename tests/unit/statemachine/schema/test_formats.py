@@ -109,6 +109,7 @@ from dwd.statemachine.schema.region_commands import (
     SpendToken,
     YieldPrimary,
 )
+from dwd.statemachine.schema.retention_commands import RetentionOperation
 from tests.unit.fixtures.golden_labels import label_of
 from tests.unit.statemachine.geo.merge_examples import EXAMPLES
 from tests.unit.statemachine.schema import test_version_2_formats, test_version_3_formats
@@ -373,11 +374,13 @@ def pinned(name: str) -> dict[str, bytes]:
 
 def test_commands_have_not_changed() -> None:
     """Every log that was ever written can be replayed, and the same commands are written as ever."""
-    golden, before = pinned("commands_v1.22.txt"), pinned("commands_v1.21.txt")
-    assert all(decode_command(raw) == decode_command(golden[label]) for label, raw in before.items())
+    golden = pinned("commands_v1.23.txt")
+    for before in map(pinned, ("commands_v1.21.txt", "commands_v1.22.txt")):
+        assert all(decode_command(raw) == decode_command(golden[label]) for label, raw in before.items())
     later = test_version_2_formats  # and test_leases.py
     elsewhere = {
         *get_args(LeaseOperation),
+        *get_args(RetentionOperation),  # tests/security/test_retention_state.py
         *map(type, (*later.OPERATIONS, *later.PROTECTION, *test_version_3_formats.OPERATIONS)),
     }
     assert {type(o) for o in OPERATIONS} == set(get_args(Operation)) - elsewhere
