@@ -56,9 +56,21 @@ from dwd.statemachine.schema.commands import (
 )
 from dwd.statemachine.schema.file_commands import Allocate, CloneRange, MakeUnnamed, ReleaseUnnamed, ReplaceEntry
 from dwd.statemachine.schema.outcomes import Done, Outcome, Refused
-from dwd.statemachine.schema.protection_commands import CreateSnapshot, DeleteSnapshot, DropSavedRows, PutDocument
-from dwd.statemachine.schema.quota_commands import DropQuota, PutQuota, ScanQuota
-from dwd.statemachine.schema.retention_commands import AdvanceRetentionClock, PlaceHold, ReleaseHold, Retain
+from dwd.statemachine.schema.protection_commands import (
+    CreateSnapshot,
+    DeleteSnapshot,
+    DropSavedRows,
+    PutDocument,
+    SnapshotOperation,
+)
+from dwd.statemachine.schema.quota_commands import DropQuota, PutQuota, QuotaOperation, ScanQuota
+from dwd.statemachine.schema.retention_commands import (
+    AdvanceRetentionClock,
+    PlaceHold,
+    ReleaseHold,
+    Retain,
+    RetentionOperation,
+)
 from dwd.statemachine.schema.state import State
 
 _ClusterSetting: TypeAlias = (
@@ -69,6 +81,7 @@ _ClusterSetting: TypeAlias = (
     | commands.SetVolumeReadLevel
     | PutDocument
 )
+_FeatureOperation: TypeAlias = SnapshotOperation | QuotaOperation | RetentionOperation
 
 
 def _make_volume(state: State, op: commands.MakeVolume) -> Done:
@@ -185,6 +198,12 @@ def _dispatch(state: State, operation: Operation) -> Done:  # noqa: C901, PLR091
             return leases.perform(state, operation)
         case commands.PutLocks() | commands.RenewLocks() | commands.ExpireLocks():
             return locks.perform(state, operation)
+        case _:
+            return _dispatch_features(state, operation)
+
+
+def _dispatch_features(state: State, operation: _FeatureOperation | GeoOperation) -> Done:
+    match operation:
         case CreateSnapshot() | DeleteSnapshot() | DropSavedRows():
             return snapshots.perform(state, operation)
         case PutQuota() | DropQuota() | ScanQuota():

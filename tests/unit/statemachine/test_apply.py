@@ -166,7 +166,6 @@ def random_operation(volume: Volume, draw: random.Random, newest: int = 3) -> Op
     ]
     if newest > 2:
         choices += version_3_operations(volume, draw, parent, name, number, segment=segment)
-        # tests/security/test_retention_state.py mixes the retention commands with these.
         assert {type(c) for c in choices} == set(get_args(Operation)) - set(get_args(RetentionOperation))
     return draw.choice(choices)
 
