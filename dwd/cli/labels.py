@@ -22,6 +22,7 @@ _LABELS: Final = {
     "bytes_left": "remaining",
     "bytes_total": "total",
     "changing": "membership changing",
+    "clock_lag_s": "clock lag",
     "closed": "frozen",
     "compared_seconds": "since last comparison",
     "evidence": "reason",

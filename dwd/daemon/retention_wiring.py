@@ -11,6 +11,7 @@ from dwd.wire.admin.retention import RETENTION_HOLD, RETENTION_RELEASE, RETENTIO
 def connect(context: FeatureContext) -> Feature:
     """Return the feature's commands, tasks and reports."""
     clock = RetentionClock(context.metadata)
+    context.consensus.on_applied.append(clock.applied)
     service = RetentionService(context.metadata, context.files.mounts, context.files.files, context.views)
     return Feature(
         commands=(

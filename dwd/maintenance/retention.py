@@ -173,7 +173,7 @@ class RetentionService:
             sealed_directories=counts["directories"],
             unsealed_files=None if top is None else counts["unsealed"],
             retained=counts["retained"],
-            held=counts["held"],
+            on_hold=counts["held"],
             clock_lag_s=round(summary.lag / NS_PER_S, 3),
             holds=tuple(
                 wire.HoldRow(name=one.name, reason=one.reason, placed=one.placed // NS_PER_S, inodes=one.inodes)

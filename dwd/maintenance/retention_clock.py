@@ -13,7 +13,9 @@ from dwd.model.ids import LogIndex
 from dwd.model.units import NS_PER_S
 from dwd.runtime.aligned_ticks import next_beat
 from dwd.statemachine.schema import retention_rows as rows
-from dwd.statemachine.schema.retention_commands import AdvanceRetentionClock
+from dwd.statemachine.schema.commands import Command
+from dwd.statemachine.schema.outcomes import Outcome
+from dwd.statemachine.schema.retention_commands import AdvanceRetentionClock, Retain
 from dwd.wire import health, metrics_node
 from dwd.wire.admin.overview import ProtectionRow
 from dwd.wire.health import Symptom
@@ -31,16 +33,26 @@ class RetentionClock:
     """A node's part in keeping and reporting the retention clock."""
 
     _metadata: Metadata
+    _started: trio.Event = attrs.field(factory=trio.Event, init=False)
+
+    def applied(self, command: Command, _: Outcome) -> None:
+        """Observe an applied command, which may have started the clock."""
+        if type(command.operation) is Retain:
+            self._started.set()
 
     async def run(self) -> None:
         """Log the monotonic time that passes while any inode is retained, until cancelled. Runs on the leader."""
         state, step, since = self._metadata.state, LogIndex(0), 0.0
         while True:
             summary, now = rows.summary(state), trio.current_time()
+            if not summary.retained:
+                self._started = trio.Event()
+                await self._started.wait()
+                continue
             if summary.step != step:  # only time that has passed since this node saw that step may count
                 step, since = summary.step, now
             elapsed = int((now - since) * NS_PER_S)
-            first = rows.next_to_expire(state, 1) if summary.retained else ()
+            first = rows.next_to_expire(state, 1)
             if not first or elapsed < min(_STEP_S * NS_PER_S, first[0][1].due - summary.clock):
                 await next_beat(_POLL_S)
                 continue

@@ -53,7 +53,7 @@ class RetentionReport(Report, frozen=True, kw_only=True):
     sealed_directories: int
     unsealed_files: int | None  # None: not counted
     retained: int  # files and directories with a retention period
-    held: int  # files and directories under a legal hold
+    on_hold: int  # files and directories under a legal hold
     clock_lag_s: Seconds
     holds: tuple[HoldRow, ...]
 
