@@ -39,6 +39,7 @@ from dwd.daemon import (
     key_wiring,
     quota_wiring,
     recovery_wiring,
+    retention_wiring,
     snapshot_wiring,
     upgrade_wiring,
     user_wiring,
@@ -410,6 +411,7 @@ def _features(
         *(wiring.connect(context) for wiring in wirings),
         *recovery_wiring.connect(context, ground.ownership),
         key_wiring.connect(context),
+        retention_wiring.connect(context),
         bucket_wiring.connect(context, serving.traffic),
         Feature(commands=served_schedules(scheduler), monitoring=reports, tasks=(scheduler.run,)),
     ]
