@@ -19,7 +19,7 @@ from typing import Final
 import attrs
 import msgspec
 
-from dwd.cli import backup, drills, recovery, upgrade
+from dwd.cli import audit, backup, drills, recovery, upgrade
 from dwd.cli.admin_client import AdminConnection, NotRunning, ProcessHandle, open_admin
 from dwd.cli.arguments import NotConfirmed, Parser, Usage, add_common, add_verbs, request_of
 from dwd.cli.daemonize import start_background
@@ -506,6 +506,7 @@ _PERFORMED_HERE: Final[Mapping[str, Performer]] = {
     METRICS_CERTIFICATE.name: _metrics_certificate,
     DEBUG_BUNDLE.name: _debug_bundle,
     SCHEDULE_ADD.name: _schedule_add,
+    **audit.PERFORMED_HERE,
     **backup.PERFORMED_HERE,
     **drills.PERFORMED_HERE,
     **recovery.PERFORMED_HERE,

@@ -11,6 +11,7 @@ import trio
 from dwd.codec import access_token
 from dwd.metadata.documents import Documents
 from dwd.metadata.metadata import Metadata
+from dwd.model import cluster_version
 from dwd.model.errors import BadRequest, NameTaken, NotFound, Refusal, Unauthenticated
 from dwd.model.identity import Identity, Role
 from dwd.model.limits import USERS_MAX
@@ -94,6 +95,8 @@ class Users:
             return User(identity, credential.created, (credential,))
 
         await self._metadata.refresh()
+        if identity.role is Role.AUDITOR:  # an older node could not decode the user
+            cluster_version.require(self._metadata.state.version, cluster_version.SECURITY, "auditors")
         await self._documents.update(access_token.user_key(identity.name), create)
         return _issued(identity, credential, token)
 

@@ -145,6 +145,7 @@ async def _serve(options: ServeOptions) -> None:
             patience=StallTimeout(node.peering.stalled),
             role_of=node.answering.users.role_of,
             rejections=node.answering.rejections,
+            observers=[feature.observer for feature in node.features if feature.observer is not None],
         )
         async with trio.open_nursery() as nursery:
             nursery.start_soon(node.run)
@@ -167,6 +168,7 @@ async def _serve(options: ServeOptions) -> None:
             systemd.notify("STOPPING=1")
             node.answering.administration.stopping = True
             _log.info("stopping")
+            await node.stopping()
             await node.step_down()
             nursery.cancel_scope.cancel()
 
@@ -191,11 +193,12 @@ async def _observe(
                 listener.address.is_loopback and securing is None,
                 token,
                 dashboard,
+                node.audit.logins,
             )
             administration.metrics_at = f"{at}{METRICS_PATH}"
             administration.ui_at = "" if dashboard is None else f"{at}{ROOT}"
             task_status.started()
-            await serve_http(listener, observation.answer, {LOGIN_PATH})
+            await serve_http(listener, observation.answer, {LOGIN_PATH}, observation.untrusted)
     except DwError as failure:
         administration.metrics_problem = str(failure)
         _log.warning("cannot serve metrics: %s", failure)

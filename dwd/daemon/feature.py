@@ -5,6 +5,7 @@ from typing import TypeAlias
 
 import attrs
 
+from dwd.audit.trail import AuditTrail
 from dwd.bricks.buckets import Buckets
 from dwd.bricks.io.locations import BrickLocations
 from dwd.codec.encryption import SecretKey
@@ -12,7 +13,7 @@ from dwd.consensus.consensus import Consensus
 from dwd.daemon.config import ServeOptions
 from dwd.daemon.peering import Peering
 from dwd.gateways.admin.handlers import AdminServices
-from dwd.gateways.admin.server import BoundAdminCommand
+from dwd.gateways.admin.server import BoundAdminCommand, CommandObserver
 from dwd.gateways.mount.services import MountServices
 from dwd.host.data_dir import DataDirectory
 from dwd.maintenance.compaction import Compactor
@@ -44,6 +45,7 @@ class FeatureContext:
     admin: AdminServices
     scheduler: Scheduler
     buckets: Buckets
+    audit: AuditTrail
     key: SecretKey | None = None  # the volume key, if the volume is encrypted
 
 
@@ -52,8 +54,12 @@ class Feature:
     """What a feature adds to a node."""
 
     commands: Sequence[BoundAdminCommand] = ()  # served on the receiving node
+    peer_commands: Sequence[BoundAdminCommand] = ()  # served to the other nodes, by any node
+    observer: CommandObserver | None = None  # told of every admin command
     monitoring: MonitoringSource = attrs.field(factory=MonitoringSource)
     at_start: Sequence[Task] = ()  # run on a standalone node before it serves; a failure prevents the start
+    early_tasks: Sequence[Task] = ()  # run on every node from its start, even without a leader
     tasks: Sequence[Task] = ()  # run on every node, once it can serve
     leader_tasks: Sequence[Task] = ()
+    before_stop: Sequence[Task] = ()  # run when a clean stop begins, while changes can still be logged
     at_stop: Sequence[Task] = ()  # run after a clean stop, once the state store is flushed

@@ -4,6 +4,7 @@ from collections.abc import Awaitable, Callable
 
 import attrs
 
+from dwd.audit.logins import LoginMonitor
 from dwd.consensus.consensus import Consensus
 from dwd.files.orphans import OrphanTracker
 from dwd.files.reaper import Reaper
@@ -37,6 +38,7 @@ class LocalServices:
     tracing: Tracing
     prepare_version: Callable[[int], Awaitable[None]]
     mount_server: Callable[[], RemoteMountServer]
+    logins: LoginMonitor | None = None
 
     @property
     def state(self) -> State:

@@ -225,6 +225,7 @@ class PeerStack:
             bricks=BrickServer(self._volume, ours.find_brick, ours.tracing),
             version=lambda: ours.state.version,
             mounts=ours.mount_server,
+            logins=ours.logins,
         )
 
     @property

@@ -11,7 +11,7 @@ from dwd.wire.admin import users as verbs
 def connect(context: FeatureContext) -> Feature:
     """Return the feature's commands, tasks and reports."""
     users, rejections = context.admin.users, context.admin.rejections
-    mounts = RemoteMountServer(users, context.files, rejections, context.peering.enroll_mount)
+    mounts = RemoteMountServer(users, context.files, rejections, context.peering.enroll_mount, context.audit.logins)
     monitor = AccessMonitor(users, rejections, lambda: mounts.connected)
 
     async def accept_mounts() -> None:

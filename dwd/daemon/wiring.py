@@ -11,6 +11,7 @@ from itertools import chain
 import attrs
 import trio
 
+from dwd.audit.trail import AuditTrail
 from dwd.bricks.bricks import Bricks
 from dwd.bricks.buckets import Buckets
 from dwd.bricks.ejector import Ejector
@@ -31,6 +32,7 @@ from dwd.codec.volume_identity import VolumeIdentity
 from dwd.consensus.consensus import Consensus
 from dwd.consensus.role import NodeRole
 from dwd.daemon import (
+    audit_wiring,
     backup_wiring,
     bucket_wiring,
     drill_wiring,
@@ -60,6 +62,7 @@ from dwd.files.writer import EarlyAckHooks, FileWriter
 from dwd.gateways.admin.cluster import ClusterServices
 from dwd.gateways.admin.handlers import AdminServices, served_to_nodes
 from dwd.gateways.admin.schedules import served_schedules
+from dwd.gateways.admin.server import with_commands
 from dwd.gateways.mount.services import MountServices
 from dwd.gateways.web.logins import Logins
 from dwd.geo.conflicts.monitor import ConflictMonitor
@@ -170,6 +173,7 @@ class Node:
     answering: AdminServices
     tracing: Tracing
     features: Sequence[Feature]
+    audit: AuditTrail
 
     async def run(self) -> None:
         """Run all background tasks. The first failure cancels the rest."""
@@ -178,6 +182,8 @@ class Node:
             for service in (self.mirroring, self.space, self.answering.health, self.answering.overview, self.abroad):
                 nursery.start_soon(service.run)
             nursery.start_soon(self.consensus.standing.while_leading, self._lead)
+            for task in chain.from_iterable(feature.early_tasks for feature in self.features):
+                nursery.start_soon(task)
             await self.mounts.loaded.wait()
             for task in chain.from_iterable(feature.tasks for feature in self.features):
                 nursery.start_soon(task)
@@ -191,6 +197,11 @@ class Node:
             nursery.start_soon(self.answering.upgrade.run)
             if not self.mounts.loaded.is_set():
                 nursery.start_soon(partial(self.beginning.perform, in_cluster=True))
+
+    async def stopping(self) -> None:
+        """Run the features' tasks that precede a clean stop."""
+        for task in chain.from_iterable(feature.before_stop for feature in self.features):
+            await task()
 
     async def stopped(self) -> None:
         """Run the features' final tasks, after a clean stop."""
@@ -225,6 +236,7 @@ class _FileServices:
     tracing: Tracing
     buckets: Buckets
     traffic: BucketTraffic
+    audit: AuditTrail
 
     def mount_services(self, consensus: Consensus, abroad: GeoServices) -> MountServices:
         """Return the services used by a mount connection."""
@@ -251,7 +263,8 @@ def _serving(ground: NodeResources, state: State) -> _FileServices:
     traffic = BucketTraffic()
     buckets = Buckets(metadata, BucketOpener(identity.volume, traffic))
     reaper = Reaper(metadata, away.holding)
-    return _FileServices(metadata, segments, space, away, reaper, orphans, mounts, tracing, buckets, traffic)
+    audit = AuditTrail(metadata, SystemClock())
+    return _FileServices(metadata, segments, space, away, reaper, orphans, mounts, tracing, buckets, traffic, audit)
 
 
 @attrs.frozen
@@ -335,7 +348,7 @@ def connect(ground: NodeResources, state: State) -> Node:
     migration = MigrationMonitor(work.migrator)
     features.append(Feature(monitoring=MonitoringSource(migration.symptoms, migration.readings, migration.rows)))
     sources.sources.extend(feature.monitoring for feature in features)
-    beginning = _join_up(ground, serving, work, answering, abroad)
+    beginning = _join_up(ground, serving, work, answering, abroad, features)
     serving.mounts.problems = answering.administration.problems
     return Node(
         identity=ground.identity,
@@ -364,6 +377,7 @@ def connect(ground: NodeResources, state: State) -> Node:
         answering=answering,
         tracing=ground.tracing,
         features=features,
+        audit=serving.audit,
     )
 
 
@@ -391,12 +405,14 @@ def _features(
         admin=admin,
         scheduler=scheduler,
         buckets=serving.buckets,
+        audit=serving.audit,
     )
     reports = MonitoringSource(scheduler.symptoms, scheduler.readings, scheduler.protection_rows)
     wirings = (snapshot_wiring, backup_wiring, drill_wiring, upgrade_wiring, user_wiring, quota_wiring)
     return [
         *(wiring.connect(context) for wiring in wirings),
         *recovery_wiring.connect(context, ground.ownership),
+        audit_wiring.connect(context),
         bucket_wiring.connect(context, serving.traffic),
         Feature(commands=served_schedules(scheduler), monitoring=reports, tasks=(scheduler.run,)),
     ]
@@ -434,6 +450,7 @@ def _join_up(
     work: _MaintenanceServices,
     answering: AdminServices,
     abroad: GeoServices,
+    features: Sequence[Feature],
 ) -> NodeStartup:
     """Register the callbacks between services and return the startup sequence."""
     consensus, peering, bricks, metadata = ground.consensus, ground.peering, ground.bricks, serving.metadata
@@ -457,6 +474,7 @@ def _join_up(
         await beginning.enter_cluster()
         await beginning.settle_domains()
 
+    for_peers = [command for feature in features for command in feature.peer_commands]
     peering.bind(
         LocalServices(
             consensus=consensus,
@@ -468,11 +486,12 @@ def _join_up(
             join=led.cluster.join,
             join_region=abroad.regions.admit,
             region_services=abroad.services,
-            admin=abroad.closing.beside(served_to_nodes(answering)),
+            admin=abroad.closing.beside(with_commands(for_peers, served_to_nodes(answering))),
             begun=begun,
             tracing=ground.tracing,
             prepare_version=answering.upgrade.prepare,
             mount_server=peering.mount_server,
+            logins=serving.audit.logins,
         )
     )
     stand()

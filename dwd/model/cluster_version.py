@@ -23,7 +23,7 @@ _FEATURES: Final = {
         "schedules",
     ),
     NETWORK_ACCESS: ("the HTTP gateway", "directory quotas", "bricks in S3"),
-    SECURITY: ("retention and legal holds", "compliance profiles"),
+    SECURITY: ("the audit log", "retention and legal holds", "compliance profiles"),
 }
 
 

@@ -320,6 +320,12 @@ class StoreFailed(Fault):
     code = "store-failed"
 
 
+class AuditDamaged(Fault):
+    """An audit log or its export was altered, truncated or corrupted."""
+
+    code = "audit-damaged"
+
+
 class Unreachable(Fault):
     """The daemon did not reply before the timeout."""
 

@@ -12,6 +12,7 @@ class Role(enum.StrEnum):
     VIEWER = "viewer"  # admin commands that view state
     OPERATOR = "operator"  # also those that start work without lasting changes
     ADMIN = "admin"  # all admin commands, and client-only mounts
+    AUDITOR = "auditor"  # what a viewer may, and reading the audit log; from cluster version 4
     MOUNT = "mount"  # client-only mounts, which are trusted with every file; no admin commands
 
 

@@ -261,6 +261,34 @@ CREDENTIAL_EXPIRING: Final = _code(
     "CREDENTIAL_EXPIRING", Severity.WARNING, "a user's last credential expires within 7 days",
     "Issue another with `dwd user credential add NAME` and give it to the user's clients, or run `dwd user rm NAME`.",
 )  # fmt: skip
+AUDIT_GAP: Final = _code(
+    "AUDIT_GAP", Severity.WARNING, "an audit log is missing or was altered",
+    "Run `dwd audit verify` and find the cause. Then record it with `dwd audit acknowledge LOG --reason TEXT`.",
+)  # fmt: skip
+AUDIT_FAILING: Final = _code(
+    "AUDIT_FAILING", Severity.WARNING, "the audit log cannot be written",
+    "Repair the disk that holds the data directory, or free up space on it. Queued events are then written.",
+)  # fmt: skip
+AUDIT_DROPPED: Final = _code(
+    "AUDIT_DROPPED", Severity.WARNING, "audit events were lost within the last hour, because a queue was full",
+    "`dwd audit ls --action gap` shows when and how many. Check the daemon's log and the data directory's disk.",
+)  # fmt: skip
+SIEM_LAGS: Final = _code(
+    "SIEM_LAGS", Severity.WARNING, "a SIEM sink is more than a minute behind the audit log",
+    "`dwd audit sink ls` shows the cause. Delivery resumes automatically once the receiver is reachable.",
+)  # fmt: skip
+BRUTE_FORCE: Final = _code(
+    "BRUTE_FORCE", Severity.WARNING, "repeated failures to authenticate were throttled within the last hour",
+    "`dwd audit failures` shows the sources. Correct the client's credential, or block its address in a firewall.",
+)  # fmt: skip
+MASS_DELETION: Final = _code(
+    "MASS_DELETION", Severity.WARNING, "a mount or gateway deleted unusually many entries within the last hour",
+    "If it was not intended, stop the client and restore a snapshot. `dwd audit set` changes the threshold.",
+)  # fmt: skip
+PRIVILEGE_CHANGED: Final = _code(
+    "PRIVILEGE_CHANGED", Severity.INFO, "privileges or audit settings were changed within the last hour",
+    "Check that the change was intended; `dwd audit ls --kind admin` shows who made it.",
+)  # fmt: skip
 
 CODES: Final = MappingProxyType(
     {
@@ -274,6 +302,7 @@ CODES: Final = MappingProxyType(
             *(DATA_ON_ONE_NODE, FEW_DOMAINS, SHARED_DEVICE, SETTING_UNMET, MIGRATION_STALLED),
             *(CONVERSION_WAITS, VOLUME_FULL, VOLUME_FILLS, METADATA_FULL, QUOTA_FULL, SCRUB_LATE, METRICS_UNSERVED),
             *(LOCKS_LOST, UPGRADE_FAILED, UPGRADE_PENDING, CHECKPOINT_FAILED, BACKUP_FAILED, DRILL_FAILED, JOB_FAILED),
+            *(AUDIT_GAP, AUDIT_FAILING, AUDIT_DROPPED, SIEM_LAGS, BRUTE_FORCE, MASS_DELETION, PRIVILEGE_CHANGED),
             *(CREDENTIAL_EXPIRING, DATABASE_UNAVAILABLE),
         )
     }

@@ -311,7 +311,17 @@ BUCKET_CACHE_HITS: Final = counter(
 BUCKET_CACHE_MISSES: Final = counter("dwfs_bucket_cache_misses_total", "Ranges that were fetched from the bucket.")
 BUCKET_CACHE_SIZE: Final = gauge("dwfs_bucket_cache_size_bytes", "Disk space used by the cache of bucket data.")
 
+_SINK: Final = Label("sink", most=8)
+AUDIT_RECORDS: Final = gauge("dwfs_audit_records", "Records in this node's audit log, including pruned ones.")
+AUDIT_UNANCHORED: Final = gauge("dwfs_audit_unanchored_records", "Audit records that no anchor covers yet.")
+AUDIT_DROPPED: Final = counter("dwfs_audit_dropped_total", "Audit events that were lost because a queue was full.")
+AUTH_FAILURES: Final = counter("dwfs_auth_failures_total", "Wrong credentials given to this node and its gateways.")
+AUTH_THROTTLED: Final = gauge("dwfs_auth_throttled", "Principals and source addresses that are being throttled.")
+SIEM_PENDING: Final = gauge("dwfs_siem_pending_records", "Audit records whose delivery is not confirmed.", _SINK)
+SIEM_LAG: Final = gauge("dwfs_siem_lag_seconds", "Age of the oldest audit record that is pending.", _SINK)
+
 NODE_METRICS: Final = (
+    *(AUDIT_RECORDS, AUDIT_UNANCHORED, AUDIT_DROPPED, AUTH_FAILURES, AUTH_THROTTLED, SIEM_PENDING, SIEM_LAG),
     *(INPUT_REJECTED, USERS, REMOTE_MOUNTS, GATEWAYS),
     *(JOB_OK, JOB_SUCCEEDED, SNAPSHOTS, BACKUP_CREATED, DRILL_RPO, DRILL_RTO),
     *(BUCKET_CHECKPOINT, DATABASE_UP, DATABASE_COMMITS, DATABASE_WRITTEN),

@@ -14,6 +14,7 @@ from dwd.host.systemd import notify
 from dwd.model.cluster import Address
 from dwd.model.errors import BadConfig
 from dwfs.gateway.admin_client import AdminClient
+from dwfs.gateway.auditor import Auditor
 from dwfs.gateway.authentication import Authenticator
 from dwfs.gateway.http.connection import Service
 from dwfs.gateway.http.exchange import Backend
@@ -50,7 +51,8 @@ async def run(options: GatewayOptions, ready: Callable[[bool], None]) -> None:
     sessions = Sessions(options, label)
     # Lookups have their own connections, so that slow admin commands cannot delay authentication.
     authenticator = Authenticator(AdminClient(options.data), options.rate_limit)
-    backend = Backend(options, sessions, authenticator, AdminClient(options.data), GatewayMetrics())
+    auditor = Auditor(AdminClient(options.data))
+    backend = Backend(options, sessions, authenticator, AdminClient(options.data), GatewayMetrics(), auditor)
     with ExitStack() as sockets:
         listeners = {api: sockets.enter_context(open_listener(at, options.data)) for api, at in addresses.items()}
         servers = []
@@ -63,7 +65,11 @@ async def run(options: GatewayOptions, ready: Callable[[bool], None]) -> None:
             gc.freeze()
             background = trio.CancelScope()
             outer.start_soon(_run_background, backend, listeners.values(), background)
-            await _serve(servers, options, lambda: ready(sessions.daemon.has_created), background)
+            async with trio.open_nursery() as auditing:
+                auditing.start_soon(auditor.run)
+                await _serve(servers, options, lambda: ready(sessions.daemon.has_created), background)
+                await auditor.drain()
+                auditing.cancel_scope.cancel()
             sessions.stop()
 
 

@@ -1,14 +1,26 @@
 """The Merkle tree hash of RFC 6962, computed incrementally in logarithmic space."""
 
+from collections.abc import Iterable
 from hashlib import sha256
 
 
 class MerkleTree:
     """The hash of a growing list of leaves."""
 
-    def __init__(self) -> None:
-        self._count = 0
-        self._subtrees: list[bytes] = []  # roots of complete subtrees, one per set bit of the count
+    def __init__(self, size: int = 0, subtrees: Iterable[bytes] = ()) -> None:
+        """Start an empty tree, or continue one from its `size` and `subtrees`."""
+        self._count = size
+        self._subtrees = list(subtrees)
+
+    @property
+    def size(self) -> int:
+        """The number of leaves."""
+        return self._count
+
+    @property
+    def subtrees(self) -> tuple[bytes, ...]:
+        """The roots of the complete subtrees, one per set bit of the size, largest first."""
+        return tuple(self._subtrees)
 
     def add(self, leaf: bytes) -> None:
         """Append a leaf."""

@@ -13,9 +13,10 @@ after that, because it may already be in some node's log.
 
 import math
 import secrets
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import suppress
 from functools import partial
-from typing import Final, TypeAlias, TypeVar
+from typing import Final, Protocol, TypeAlias, TypeVar
 
 import attrs
 import msgspec
@@ -52,7 +53,7 @@ from dwd.wire.admin.protocol import (
     failed,
     result,
 )
-from dwd.wire.admin.registry import VERBS
+from dwd.wire.admin.registry import STOP, VERBS
 from dwd.wire.admin.reports import Report
 from dwd.wire.admin.request_checks import check_request
 from dwd.wire.admin.users import USER_NAME
@@ -104,6 +105,30 @@ def serve_verb(
         return await handler(decode_arguments(verb, arguments), show)
 
     return BoundAdminCommand(verb, perform)
+
+
+def with_commands(
+    commands: Iterable[BoundAdminCommand], otherwise: Callable[[str, bytes], Awaitable[bytes]]
+) -> Callable[[str, bytes], Awaitable[bytes]]:
+    """Extend the handler for the calls of other nodes with commands that any node serves."""
+    served = {one.verb.name: one for one in commands}
+
+    async def answer(verb: str, arguments: bytes) -> bytes:
+        if verb not in served:
+            return await otherwise(verb, arguments)
+        return bytes(result(await served[verb].perform(msgspec.Raw(arguments), lambda _: None)).report)
+
+    return answer
+
+
+class CommandObserver(Protocol):
+    """A recorder of admin commands (dwd.audit.activity)."""
+
+    def command(self, record: AuditRecord, request: Request | None) -> None:
+        """Note the outcome of a call. `request` is None if its arguments are not available."""
+
+    async def settle(self) -> None:
+        """Wait briefly until the calls so far are recorded durably."""
 
 
 @attrs.define(eq=False)
@@ -211,9 +236,11 @@ class AdminGateway:
         patience: StallTimeout,
         role_of: Callable[[str], Awaitable[Role | None]] | None = None,
         rejections: Rejections | None = None,
+        observers: Sequence[CommandObserver] = (),
     ) -> None:
         """Initialize the server. Without `role_of`, every delegated call is refused."""
         self._role_of = role_of
+        self._observers = observers
         self._rejections = rejections or Rejections()
         self._served = {one.verb.name: one for one in served}
         self._owner_uid = owner_uid
@@ -285,12 +312,24 @@ class AdminGateway:
             answer, outcome, reason = failed(error), error.code, _REASONS.get(error.reason)
         finally:
             record = self._record(caller.peer, call, served, outcome)
-            self._audit(record)
+            self._publish(record, call, served)
             if outcome in _REJECTIONS:
                 by = f" by user {record.user}" if record.user else ""
                 self._reject(caller.peer, reason or _REJECTIONS[outcome], f"admin call `{record.verb}`{by}")
             REQUEST_ID.set("")
+        if record.audit in {AuditClass.CHANGE, AuditClass.DESTRUCTIVE} and record.verb != STOP.name:
+            for observer in self._observers:
+                await observer.settle()
         return answer is not None and await caller.send(correlation, answer)
+
+    def _publish(self, record: AuditRecord, call: AnyCall, served: BoundAdminCommand | None) -> None:
+        self._audit(record)
+        request = None
+        if self._observers and served is not None and record.audit is not AuditClass.NONE:
+            with suppress(BadRequest):  # the outcome already says that the arguments are invalid
+                request = decode_arguments(served.verb, call.arguments)
+        for observer in self._observers:
+            observer.command(record, request)
 
     def _record(self, peer: Peer, call: AnyCall, served: BoundAdminCommand | None, outcome: str) -> AuditRecord:
         known = VERBS.get(call.verb) if served is None else served.verb
@@ -355,7 +394,7 @@ class AdminGateway:
             if why:
                 self._left -= 1
                 outcome = _outcome(outcomes[0]) if outcomes else "interrupted"
-                self._audit(self._record(caller.peer, call, served, outcome))
+                self._publish(self._record(caller.peer, call, served, outcome), call, served)
 
         caller.changes.start_soon(perform)
         why = await self._patience.until(done, lambda: None)

@@ -13,6 +13,7 @@ from typing import Final
 import attrs
 import trio
 
+from dwd.audit.logins import LoginMonitor, principal_of
 from dwd.cluster.users import Users
 from dwd.codec.access_token import access_key_of
 from dwd.gateways.mount.rpc import MountConnection
@@ -76,6 +77,7 @@ class RemoteMountServer:
     _services: MountServices
     _rejections: Rejections
     _issue: Callable[[str, bytes], Enrolled]  # takes an access key and a CSR
+    _logins: LoginMonitor
     _places: ConnectionSlots = attrs.field(factory=lambda: ConnectionSlots(CONNECTIONS_MAX))
 
     @property
@@ -89,9 +91,13 @@ class RemoteMountServer:
             if isinstance(request, Enroll):
                 raise BadRequest("enrollment must begin with a challenge")
             _check_protocol(request.protocol)
-            if isinstance(request, Attach):
-                return await self._admit(frames.stream)
-            await self._enroll(frames, request)
+            source = frames.stream.remote.partition(" port ")[0]
+            if isinstance(request, Attach):  # a certificate cannot be guessed, so this is never throttled
+                with self._logins.attempt("mount", principal_of(frames.stream.access_key), source):
+                    return await self._admit(frames.stream)
+            self._logins.admit("mount-enrollment", principal_of(request.access_key), source)
+            with self._logins.attempt("mount-enrollment", principal_of(request.access_key), source):
+                await self._enroll(frames, request)
         except DwError as failure:
             self._rejected(frames.stream, failure)
             raise
@@ -113,6 +119,8 @@ class RemoteMountServer:
         request = decode_remote_request(received[0].body)
         if not isinstance(request, Enroll):
             raise BadRequest("a challenge must be followed by a request for a certificate")
+        if access_key_of(request.token) != challenge.access_key:
+            raise Unauthenticated("the token does not belong to the access key of the challenge")
         user = _check_role((await self._users.lookup(CredentialRequest(token=request.token))).identity)
         _reply(frames, self._issue(access_key_of(request.token), request.csr))
         _log.info("issued a mount certificate to user %s at %s", user.name, frames.stream.remote)

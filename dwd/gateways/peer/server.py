@@ -11,12 +11,14 @@ limited. A malformed stream closes its connection and never stops the daemon.
 
 import logging
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from types import MappingProxyType
 from typing import Final
 
 import attrs
 import trio
 
+from dwd.audit.logins import LoginMonitor
 from dwd.gateways.peer.bricks import BrickServer
 from dwd.gateways.peer.calls import CallServices, PeerCallServer
 from dwd.gateways.peer.frames import PeerFrames
@@ -89,6 +91,7 @@ class PeerServices:
     bricks: BrickServer
     version: Callable[[], int]  # the cluster version; other regions have their own
     mounts: Callable[[], RemoteMountServer]  # raises DwError if this node does not serve mounts
+    logins: LoginMonitor | None = None
 
 
 @attrs.define(eq=False)
@@ -304,15 +307,25 @@ class PeerGateway:
                         case AuthorityRequest():
                             reply: PeerReply = AuthorityAnswer(self._services.issuer.ca)
                         case JoinRequest():
-                            reply = await self._services.join(request)
+                            with self._token_attempt(frames.stream, "node-join"):
+                                reply = await self._services.join(request)
                         case JoinRegion():
-                            reply = await self._services.join_region(request)
+                            with self._token_attempt(frames.stream, "region-join"):
+                                reply = await self._services.join_region(request)
                         case _:
                             raise NotTrusted("a node without a certificate may only join")
                 except DwError as failure:
                     reply = failed(failure)
                 self._reply(frames, frame.correlation, reply)
             place.rest()
+
+    def _token_attempt(self, stream: PeerStream, via: str) -> AbstractContextManager[None]:
+        """Return the context that records the use of a join token. Raises Overloaded if the peer is throttled."""
+        if (logins := self._services.logins) is None:
+            return nullcontext()
+        source = stream.remote.partition(" port ")[0]
+        logins.admit(via, "(join token)", source)
+        return logins.attempt(via, "(join token)", source)
 
 
 def _of_a_mount(body: bytes) -> RemoteRequest | None:

@@ -13,14 +13,19 @@ from typing import Final
 import attrs
 import trio
 
-from dwd.gateways.web.dashboard import ROOT, WebUi
+from dwd.audit.logins import LoginMonitor
+from dwd.gateways.web.dashboard import LOGIN_PATH, ROOT, WebUi
 from dwd.gateways.web.http import HttpRequest, HttpResponse, HttpStreamingResponse, plain
 from dwd.model.cluster import Address
+from dwd.model.errors import Overloaded
+from dwd.wire.admin.audit import OK, WRONG_CREDENTIAL
 from dwd.wire.metric import Reading
 
 METRICS_PATH: Final = "/metrics"
 ALIVE_PATH: Final = "/healthz"  # the process responds
 READY_PATH: Final = "/readyz"  # the node serves files
+_LINK: Final = "(dashboard link)"  # principals in the audit log
+_SCRAPER: Final = "(metrics token)"
 
 
 @attrs.frozen
@@ -32,6 +37,7 @@ class MonitoringEndpoints:
     is_local: bool  # listening on loopback only
     token: str | None  # None: no authentication
     dashboard: WebUi | None = None  # None: the web UI is disabled
+    logins: LoginMonitor | None = None  # None: attempts are not recorded
 
     async def answer(self, asked: HttpRequest) -> HttpResponse | HttpStreamingResponse:
         """Return the response to a request."""
@@ -41,11 +47,26 @@ class MonitoringEndpoints:
             return plain(HTTPStatus.OK, "alive")
         if asked.path == READY_PATH:
             return self._ready()
-        if self.dashboard is not None and f"{asked.path}/".startswith(ROOT):
-            return await self.dashboard.answer(asked)
-        if asked.path != METRICS_PATH:
-            return plain(HTTPStatus.NOT_FOUND)
-        return await self._metrics(asked)
+        try:
+            if self.dashboard is not None and f"{asked.path}/".startswith(ROOT):
+                return await self._dashboard(self.dashboard, asked)
+            return await self._metrics(asked) if asked.path == METRICS_PATH else plain(HTTPStatus.NOT_FOUND)
+        except Overloaded as throttled:
+            return plain(HTTPStatus.TOO_MANY_REQUESTS, str(throttled))
+
+    def untrusted(self, client: str) -> None:
+        """Record that a client had no acceptable certificate."""
+        if self.logins is not None:
+            self.logins.note("metrics", "(metrics certificate)", client, WRONG_CREDENTIAL)
+
+    async def _dashboard(self, dashboard: WebUi, asked: HttpRequest) -> HttpResponse | HttpStreamingResponse:
+        if self.logins is None or asked.path != LOGIN_PATH:
+            return await dashboard.answer(asked)
+        self.logins.admit("dashboard", _LINK, asked.client)
+        page = await dashboard.answer(asked)
+        is_admitted = isinstance(page, HttpResponse) and page.status is HTTPStatus.OK
+        self.logins.note("dashboard", _LINK, asked.client, OK if is_admitted else WRONG_CREDENTIAL)
+        return page
 
     def _ready(self) -> HttpResponse:
         reasons = self.unready()
@@ -57,7 +78,14 @@ class MonitoringEndpoints:
         if self.token is None:
             return True
         given = asked.headers.get("authorization", "").encode("latin-1")
-        return compare_digest(given, f"Bearer {self.token}".encode())
+        is_valid = compare_digest(given, f"Bearer {self.token}".encode())
+        if self.logins is not None:
+            self.logins.admit("metrics", _SCRAPER, asked.client)
+            if is_valid:
+                self.logins.trust(_SCRAPER, asked.client)
+            else:
+                self.logins.note("metrics", _SCRAPER, asked.client, WRONG_CREDENTIAL)
+        return is_valid
 
     async def _metrics(self, asked: HttpRequest) -> HttpResponse:
         """Collect the readings without yielding, then render them in a worker thread."""

@@ -46,6 +46,7 @@ class HttpRequest:
     path: str
     headers: Mapping[str, str]
     method: str = "GET"
+    client: str = ""  # the address
 
 
 @attrs.frozen
@@ -76,20 +77,43 @@ def plain(status: HTTPStatus, text: str = "") -> HttpResponse:
 HttpHandler = Callable[[HttpRequest], Awaitable[HttpResponse | HttpStreamingResponse]]
 
 
-async def serve_http(listener: Listener, answer: HttpHandler, posts: Collection[str] = ()) -> None:
-    """Serve HTTP until cancelled. The paths in `posts` accept only POST."""
+async def serve_http(
+    listener: Listener,
+    answer: HttpHandler,
+    posts: Collection[str] = (),
+    untrusted: Callable[[str], None] = lambda _: None,
+) -> None:
+    """Serve HTTP until cancelled. The paths in `posts` accept only POST.
+
+    `untrusted` is called with the address of a client whose TLS handshake is refused.
+    """
     places = ConnectionSlots(CONNECTIONS_MAX)
 
     async def serve_one(stream: trio.SocketStream, place: ConnectionSlot) -> None:
+        client = _address_of(stream)
+
+        async def answer_client(asked: HttpRequest) -> HttpResponse | HttpStreamingResponse:
+            return await answer(attrs.evolve(asked, client=client))
+
         try:
             async with stream:
-                await _Connection(await listener.secure(stream), place, answer, posts).run()
-        except (Unreachable, NotTrusted):
+                await _Connection(await listener.secure(stream), place, answer_client, posts).run()
+        except NotTrusted:
+            untrusted(client)
+        except Unreachable:
             return  # the peer could not read an error response
         except DwError as failure:  # during the handshake or a streaming response, so no status can be sent
             _log.warning("closing an HTTP connection: %s", failure)
 
     await attend(listener, serve_one, lambda _: places)
+
+
+def _address_of(stream: trio.SocketStream) -> str:
+    try:
+        peer = stream.socket.getpeername()
+    except OSError:  # already disconnected
+        return ""
+    return str(peer[0]) if peer else ""
 
 
 class _Connection:

@@ -55,6 +55,7 @@ class Delegation(enum.Enum):
 
     BY_PERMISSION = enum.auto()  # those whose role has the command's permission
     OWNERS = enum.auto()  # those whose role has OWN, because the reply holds a secret or file contents
+    AUDITORS = enum.auto()  # those whose role has OWN, and auditors
     NEVER = enum.auto()
 
 
@@ -124,6 +125,7 @@ AnyAdminCommand: TypeAlias = AdminCommand[Request, Report]
 
 _GRANTS: Final[Mapping[Role, frozenset[Permission]]] = {
     Role.VIEWER: frozenset({Permission.OBSERVE}),
+    Role.AUDITOR: frozenset({Permission.OBSERVE}),
     Role.OPERATOR: frozenset({Permission.OBSERVE, Permission.OPERATE}),
     Role.ADMIN: frozenset({Permission.OBSERVE, Permission.OPERATE, Permission.OWN}),
 }
@@ -131,5 +133,7 @@ _GRANTS: Final[Mapping[Role, frozenset[Permission]]] = {
 
 def allows(role: Role, verb: AnyAdminCommand) -> bool:
     """Return whether a user with this role may run a command. A role without grants may run none."""
+    if verb.delegation is Delegation.AUDITORS:
+        return role in {Role.ADMIN, Role.AUDITOR}
     needed = Permission.OWN if verb.delegation is Delegation.OWNERS else verb.permission
     return verb.delegation is not Delegation.NEVER and needed in _GRANTS.get(role, ())

@@ -11,6 +11,7 @@ from typing import Annotated, Final
 from dwd.model.errors import Refusal
 from dwd.model.invariants import invariant
 from dwd.wire.admin import (
+    audit,
     backup,
     bricks,
     ca,
@@ -131,6 +132,7 @@ VERBS: Final = _registry(
     *upgrade.COMMANDS,
     *locks.COMMANDS,
     *users.COMMANDS,
+    *audit.COMMANDS,
     *quotas.COMMANDS,
     *snapshots.COMMANDS,
     *backup.COMMANDS,

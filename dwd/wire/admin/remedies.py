@@ -6,6 +6,7 @@ from typing import Final
 
 REMEDIES: Final[Mapping[str, str]] = MappingProxyType(
     {
+        "audit-damaged": "Run `dwd audit verify`, and find out who can write to the data directory.",
         "bad-config": "Correct the setting or option, and verify it with `dwd config check`.",
         "bad-request": "Use the same version of `dwd` as the daemon; see `dwd version`.",
         "bad-token": "Get a new token from a member: `dwd token create --data DIR`, or `dwd region token create`.",

@@ -40,7 +40,7 @@ class UserAddRequest(Request, frozen=True, kw_only=True):
     gid: Annotated[int | None, option("the primary group id (default: the uid)")] = None
     groups: Annotated[str, option("supplementary group ids, such as 100,2000")] = ""
     role: Annotated[
-        Literal["user", "viewer", "operator", "admin", "mount"],
+        Literal["user", "viewer", "operator", "admin", "auditor", "mount"],
         option("what the user may do besides accessing files (default: user, which is nothing)"),
     ] = "user"
     expires: Annotated[str, option(_EXPIRES)] = _LIFETIME

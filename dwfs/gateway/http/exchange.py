@@ -1,5 +1,6 @@
 """The handling that every request gets: framing checks, a request id, error responses and metrics."""
 
+import errno
 import logging
 import secrets
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
@@ -15,12 +16,17 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
-from dwd.model.errors import DwError, Fault, NamespaceRefusal, NoSpace, Refusal
+from dwd.codec.access_token import user_key_of
+from dwd.model.errors import DwError, Fault, NamespaceRefusal, NoSpace, Refusal, Unauthenticated
 from dwd.model.identity import Identity
 from dwd.model.request_id import REQUEST_ID
+from dwd.model.throttle import UNKNOWN_PRINCIPAL
 from dwd.model.validation import InvalidInput, Reason, parse_query, parse_text
+from dwd.wire.admin.audit import OK, THROTTLED, WRONG_CREDENTIAL, GatewayEvent
 from dwfs.gateway.admin_client import AdminClient
+from dwfs.gateway.auditor import PATH_BYTES_MAX, Auditor, now_ms
 from dwfs.gateway.authentication import Authenticator
+from dwfs.gateway.core.s3_errors import S3Error
 from dwfs.gateway.filesystem import FileSystem
 from dwfs.gateway.metrics import GatewayMetrics
 from dwfs.gateway.options import GatewayOptions
@@ -28,6 +34,7 @@ from dwfs.gateway.sessions import Sessions
 
 _METHODS: Final = frozenset({"GET", "HEAD", "PUT", "POST", "DELETE"})
 _REQUEST_ID_BYTES: Final = 8
+_PROBES: Final = frozenset({b"/healthz", b"/readyz", b"/metrics"})  # polled, and therefore not audited
 _AUTHORIZATION_FAILURES: Final = {
     HTTPStatus.UNAUTHORIZED.value: "unauthenticated",
     HTTPStatus.FORBIDDEN.value: "not-permitted",
@@ -52,6 +59,10 @@ class NoRoute(Refusal):
         self.status, self.headers = status, headers
 
 
+class LoginThrottled(InvalidInput):
+    """The credential was not checked, because too many attempts have failed."""
+
+
 @attrs.frozen
 class Backend:
     """The services that requests use."""
@@ -61,12 +72,13 @@ class Backend:
     authenticator: Authenticator
     admin: AdminClient
     metrics: GatewayMetrics
+    auditor: Auditor
 
 
 class Exchange:
     """One request, and the resources that it holds until its response has been sent."""
 
-    def __init__(self, backend: Backend, scope: Scope, receive: Receive, resources: AsyncExitStack) -> None:
+    def __init__(self, backend: Backend, scope: Scope, receive: Receive, resources: AsyncExitStack, api: str) -> None:
         self.id = secrets.token_hex(_REQUEST_ID_BYTES)
         self.backend = backend
         self.resources = resources
@@ -79,6 +91,12 @@ class Exchange:
             self.headers[name] = f"{self.headers[name]},{value}" if name in self.headers else value
         self._raw_query: bytes = scope["query_string"]
         self._receive = receive
+        # What the audit log says about the request. Handlers fill it in as they learn it.
+        self.api = api
+        self.user = self.principal = ""
+        self.action = self.method.lower()[:32]
+        self.path = self.target = b""
+        self.detail: dict[str, str] = {}
 
     @cached_property
     def query_items(self) -> list[tuple[str, bytes]]:
@@ -94,8 +112,33 @@ class Exchange:
         """Return a query parameter as text. Raises InvalidInput."""
         return parse_text(name, self.query[name]) if name in self.query else default
 
+    def event(self, outcome: str = OK, status: int = 0) -> GatewayEvent:
+        """Return the audit event for this request. It has no query, which may hold a signature."""
+        detail = {"request": self.id, **self.detail}
+        if status:
+            detail["status"] = str(status)
+        if self.principal:
+            detail["principal"] = self.principal
+        if not self.path:
+            detail["url"] = self.raw_path[:256].decode("latin-1")
+        paths = (self.path[:PATH_BYTES_MAX], self.target[:PATH_BYTES_MAX])
+        return GatewayEvent(now_ms(), "access", self.api, self.action, outcome, self.user, self.client, *paths, detail)
+
+    def login_event(self, outcome: str) -> GatewayEvent:
+        """Return the audit event for a failure to authenticate."""
+        detail = {"request": self.id, "principal": self.principal or UNKNOWN_PRINCIPAL}
+        return GatewayEvent(now_ms(), "auth", self.api, "login", outcome, source=self.client, detail=detail)
+
+    def claim(self, access_key: str) -> None:
+        """Note the credential that is about to be checked. Raises InvalidInput if it is throttled."""
+        self.principal = access_key if user_key_of(access_key) else UNKNOWN_PRINCIPAL
+        if self.backend.auditor.throttle.refuses(self.principal, self.client, trio.current_time()):
+            raise LoginThrottled(Reason.RATE, "too many attempts to authenticate from this address have failed")
+
     def admit(self, user: Identity) -> None:
         """Count this request against the limits of its authenticated user."""
+        self.user = user.name
+        self.backend.auditor.throttle.trust(self.principal, self.client)
         self.resources.enter_context(self.backend.authenticator.admit(user))
 
     async def files(self, snapshot: str | None = None) -> FileSystem:
@@ -180,19 +223,36 @@ class Boundary:
             await send(message)
 
         async with AsyncExitStack() as resources:
-            scope["exchange"] = exchange = Exchange(self._backend, scope, receive, resources)
+            scope["exchange"] = exchange = Exchange(self._backend, scope, receive, resources, self._api)
             scope["app"] = self  # makes Starlette raise its 405 instead of answering it
             REQUEST_ID.set(exchange.id)
+            outcome = "interrupted"
             try:
                 error = await self._attempt(exchange, scope, receive, respond)
+                outcome = _outcome(error, status)
+                if error is not None and not exchange.user:
+                    await self._audit_login(exchange, error, outcome)
                 if error is not None and status:
                     log.warning("a response was cut off: %s", error)
                 elif error is not None:
                     await self._failure(exchange, error)(scope, receive, respond)
             except ConnectionResetError:
                 log.debug("the client disconnected")
+            finally:
+                if self._api != "rest" or exchange.raw_path not in _PROBES:
+                    self._backend.auditor.record(exchange.event(outcome, status))
         metrics.requests.labels(self._api, exchange.method if exchange.method in _METHODS else "other", status).inc()
         metrics.duration.labels(self._api).observe(trio.current_time() - began)
+
+    async def _audit_login(self, exchange: Exchange, error: DwError, outcome: str) -> None:
+        """Record a failure to authenticate. Only a wrong credential counts toward throttling."""
+        auditor = self._backend.auditor
+        if exchange.principal and outcome in {Unauthenticated.code, "SignatureDoesNotMatch"}:
+            await auditor.record_failure(exchange.login_event(WRONG_CREDENTIAL))
+        elif isinstance(error, Unauthenticated):
+            auditor.record(exchange.login_event("no-credential"))
+        elif isinstance(error, LoginThrottled) or (isinstance(error, S3Error) and outcome != "NotImplemented"):
+            auditor.record(exchange.login_event(outcome))
 
     async def _attempt(self, exchange: Exchange, scope: Scope, receive: Receive, send: Send) -> DwError | None:
         if "content-length" in exchange.headers and "transfer-encoding" in exchange.headers:
@@ -225,3 +285,13 @@ class Boundary:
         if "transfer-encoding" in exchange.headers:
             response.headers["connection"] = "close"
         return response
+
+
+def _outcome(error: DwError | None, status: int) -> str:
+    if error is None:
+        return OK if status < HTTPStatus.BAD_REQUEST else "failed"
+    if isinstance(error, LoginThrottled):
+        return THROTTLED
+    if isinstance(error, NamespaceRefusal):
+        return errno.errorcode[error.number]
+    return error.s3_code if isinstance(error, S3Error) else error.code

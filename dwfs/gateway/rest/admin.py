@@ -21,7 +21,7 @@ CONFIRMATION: Final = "yes"
 _COMMAND_LINE_ONLY: Final = (
     *("stop", "config check", "init", "join", "recover", "node set-address", "ui", "debug bundle"),
     *("metrics write", "metrics certificate", "schedule add", "backup ", "drill ", "runbook "),
-    *("upgrade preflight", "upgrade start", "upgrade rollback"),
+    *("upgrade preflight", "upgrade start", "upgrade rollback", "audit export", "audit sink add"),
 )
 COMMANDS: Final = tuple(command for name, command in VERBS.items() if not name.startswith(_COMMAND_LINE_ONLY))
 
@@ -38,6 +38,7 @@ def is_safe(command: AnyAdminCommand) -> bool:
 
 async def handle(command: AnyAdminCommand, exchange: Exchange) -> Response:
     """Run a command on behalf of the caller. GET has its arguments in the query, and POST in a JSON object."""
+    exchange.action = f"admin {command.name}"
     user = await authenticate(exchange)
     if not allows(user.role, command):
         raise NotPermitted(f"the role '{user.role}' may not run '{command.name}'")

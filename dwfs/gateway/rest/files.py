@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from contextlib import aclosing
 from http import HTTPStatus
 from typing import Final
+from urllib.parse import unquote_to_bytes
 
 import attrs
 from starlette.responses import Response
@@ -31,6 +32,7 @@ PAGE_ENTRIES_MAX: Final = 1000
 _CURSOR_MAX: Final = (1 << 63) - 1
 _MODE: Final = re.compile(r"0?[01]?[0-7]{3}")
 _DIGEST: Final = re.compile(r"(sha-256|sha-512)=:([^:]*):")
+_ACTIONS: Final = {"GET": "read", "HEAD": "stat", "PUT": "write", "POST": "post", "DELETE": "delete"}
 _FILE_HEADERS: Final = {
     "content-type": "application/octet-stream",
     "content-security-policy": "sandbox",
@@ -65,6 +67,8 @@ class _Operation:
 
 async def handle(exchange: Exchange) -> Response:
     """Handle a request for a path."""
+    exchange.path = unquote_to_bytes(exchange.raw_path.removeprefix(PREFIX.encode())) or b"/"
+    exchange.action = _ACTIONS[exchange.method]
     user = await authenticate(exchange)
     path = parse_url_path(exchange.raw_path.removeprefix(PREFIX.encode()))
     method, name = "GET" if exchange.method == "HEAD" else exchange.method, exchange.parameter("op")
@@ -73,6 +77,7 @@ async def handle(exchange: Exchange) -> Response:
     if (operation := _OPERATIONS[method].get(name)) is None:
         valid = ", ".join(filter(None, _OPERATIONS[method])) or "none"
         raise InvalidInput(Reason.MALFORMED, f"{method} does not support op={excerpt(name)}; valid values: {valid}")
+    _describe(exchange, name)
     if method != "GET" and "snapshot" in exchange.query:
         raise NamespaceRefusal(errno.EROFS, "a snapshot cannot be changed")
     accept_parameters(exchange, ("op", *operation.parameters))
@@ -80,6 +85,16 @@ async def handle(exchange: Exchange) -> Response:
         await exchange.body(0)
     files = await exchange.files(exchange.parameter("snapshot") if "snapshot" in exchange.query else None)
     return await operation.perform(_Request(exchange, user, files, path))
+
+
+def _describe(exchange: Exchange, operation: str) -> None:
+    """Complete the audit event of a request."""
+    exchange.action = operation or exchange.action
+    if target := exchange.query.get("to"):
+        exchange.target = b"/" + target.lstrip(b"/")
+    for name in ("snapshot", "recursive"):
+        if name in exchange.query:
+            exchange.detail[name] = exchange.parameter(name)[:256]
 
 
 def validators_of(inode: Inode) -> Validators:
@@ -108,6 +123,7 @@ async def _send_file(request: _Request, inode: Inode) -> Response:
 
 async def _list_directory(request: _Request, directory: Inode) -> Response:
     exchange = request.exchange
+    exchange.action = "list"
     limit = parse_integer("limit", exchange.parameter("limit", str(PAGE_ENTRIES_MAX)), 1, _CURSOR_MAX)
     cursor = parse_integer("cursor", exchange.parameter("cursor") or "0", 0, _CURSOR_MAX)
     if not directory.is_directory:

@@ -6,6 +6,7 @@ from http import HTTPStatus
 import msgspec
 from starlette.responses import Response
 
+from dwd.codec.access_token import access_key_of
 from dwd.model.errors import Unauthenticated
 from dwd.model.identity import Identity
 from dwd.model.validation import InvalidInput, Reason, excerpt, parse_boolean
@@ -18,9 +19,17 @@ async def authenticate(exchange: Exchange) -> Identity:
     scheme, _, token = exchange.headers.get("authorization", "").partition(" ")
     if scheme.lower() != "bearer":
         raise Unauthenticated("send a token from `dwd user add` in the header `Authorization: Bearer TOKEN`")
+    exchange.claim(_claimed_key(token.strip()))
     found = await exchange.backend.authenticator.look_up(CredentialRequest(token=token.strip()), exchange.client)
     exchange.admit(found.identity)
     return found.identity
+
+
+def _claimed_key(token: str) -> str:
+    try:
+        return access_key_of(token)
+    except Unauthenticated:
+        return ""  # the lookup refuses it
 
 
 def accept_parameters(exchange: Exchange, known: Collection[str]) -> None:

@@ -3,6 +3,7 @@
 import time
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Final, TypeAlias
+from urllib.parse import unquote_to_bytes
 
 from starlette.responses import Response
 from starlette.routing import Route, Router
@@ -74,6 +75,7 @@ def build(backend: Backend) -> ASGIApp:
         selected = "&".join(name for name in _SUBRESOURCES if name in exchange.query)
         if (operation := operations.get((target, exchange.method, selected))) is None:
             raise not_implemented(f"{exchange.method} {'?' + selected if selected else 'itself'} on the {target}")
+        _describe(request, operation)
         return await operation(request)
 
     route = Route("/{path:path}", endpoint(handle), methods=("GET", "PUT", "POST", "DELETE"))
@@ -83,8 +85,10 @@ def build(backend: Backend) -> ASGIApp:
 
 async def _authenticate(exchange: Exchange) -> S3Request:
     in_host = _bucket_in_host(exchange)
+    exchange.path = (b"/" + in_host if in_host else b"") + unquote_to_bytes(exchange.raw_path)
     signed = SignedRequest(exchange.method, exchange.raw_path, exchange.query_items, exchange.headers)
     signature = parse_signature(signed, time.time(), in_host)
+    exchange.claim(signature.access_key)
     credential = CredentialRequest(access_key=signature.access_key)
     found = await exchange.backend.authenticator.look_up(credential, exchange.client)
     signature.verify(signed, found.secret_key)
@@ -105,6 +109,19 @@ async def _authenticate(exchange: Exchange) -> S3Request:
         payload_hash, signer = signature.payload_hash, ChunkSigner(signature, found.secret_key)
     names = (percent_decode(bucket), percent_decode(key))
     return S3Request(exchange, found.identity, await exchange.files(), *names, headers, payload_hash, signer)
+
+
+def _describe(request: S3Request, operation: _Operation) -> None:
+    """Complete the audit event of a request. That of a copy has the source as its path."""
+    exchange = request.exchange
+    is_head = exchange.method == "HEAD" and bool(request.key)
+    exchange.action = "head_object" if is_head else operation.__name__
+    if exchange.method == "PUT" and request.key and (source := request.headers.get(objects.COPY_SOURCE)):
+        exchange.action = "copy_part" if "uploadId" in exchange.query else "copy_object"
+        source_path = unquote_to_bytes(source.encode("latin-1").partition(b"?")[0])
+        exchange.path, exchange.target = b"/" + source_path.lstrip(b"/"), exchange.path
+    elif not request.key:
+        exchange.target = exchange.query.get("prefix", b"")
 
 
 def _bucket_in_host(exchange: Exchange) -> bytes:

@@ -8,11 +8,14 @@ from typing import Final
 
 import attrs
 import trio
+from msgspec.structs import replace
 from starlette.responses import Response
 
 from dwd.model.errors import DwError, NamespaceRefusal
 from dwd.model.inode import Inode
 from dwd.statemachine.namespace.acl import ACCESS, DEFAULT, decode_acl
+from dwd.wire.admin.audit import OK
+from dwfs.gateway.auditor import PATH_BYTES_MAX
 from dwfs.gateway.core.conditions import Conditions, PreconditionFailed
 from dwfs.gateway.core.s3_errors import S3Error, not_implemented
 from dwfs.gateway.core.s3_xml import Field
@@ -49,6 +52,7 @@ async def delete_objects(request: S3Request) -> Response:
         for index, one in pending:
             key, version = one.findtext("Key", ""), one.findtext("VersionId") or None
             error = await _try_delete(attrs.evolve(request, key=key.encode()), version, one.findtext("ETag"))
+            _audit(request, key.encode(), error)
             named: list[Field] = [("Key", key), ("VersionId", version)]
             if error is not None:
                 results[index] = ("Error", [*named, ("Code", error.s3_code), ("Message", str(error))])
@@ -59,6 +63,12 @@ async def delete_objects(request: S3Request) -> Response:
         for _ in range(min(_AT_ONCE, len(objects))):
             nursery.start_soon(work)
     return xml_response("DeleteResult", [results[index] for index in sorted(results)])
+
+
+def _audit(request: S3Request, key: bytes, error: S3Error | None) -> None:
+    """Record the deletion of one key of a batch."""
+    event, path = request.exchange.event(OK if error is None else error.s3_code), b"/%s/%s" % (request.bucket, key)
+    request.exchange.backend.auditor.record(replace(event, action="delete_object", path=path[:PATH_BYTES_MAX]))
 
 
 async def _try_delete(request: S3Request, version: str | None, etag: str | None) -> S3Error | None:

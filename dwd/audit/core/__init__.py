@@ -1,0 +1,1 @@
+"""The formats and rules of the audit log, without I/O."""

@@ -1,0 +1,1 @@
+"""The files and network connections of the audit log."""
