@@ -10,7 +10,7 @@ from dwd.audit.core.records import Event, event_of
 from dwd.audit.trail import AuditTrail
 from dwd.cluster.users import Users
 from dwd.metadata.metadata import Metadata
-from dwd.model.escaping import shown_name
+from dwd.model.escaping import shown_text
 from dwd.model.identity import Role
 from dwd.model.ids import SessionId
 from dwd.model.throttle import UNKNOWN_PRINCIPAL
@@ -67,7 +67,7 @@ class ActivityMonitor:
 
     def _privilege_change(self, request: Request | None) -> str:
         match request:
-            case UserAddRequest(name=name, role=role, uid=uid) if role != Role.USER or not uid:
+            case UserAddRequest(name=name, role=role, uid=uid) if Role(role) is not Role.USER or not uid:
                 return f"added user {name} with role {role} and uid {uid}"
             case CredentialAddRequest(name=name):
                 found = (user.identity for user in self._users.stored() if user.identity.name == name)
@@ -126,6 +126,6 @@ class ActivityMonitor:
     def _report_deletion(self, session: SessionId, count: int) -> None:
         for found, record in self._metadata.state.sessions():
             if found == session and not record.daemon and record.node in {0, self._node}:
-                client = shown_name(record.label)
+                client = shown_text(record.label)
                 text = f"the client at {client} deleted {count} entries within {DELETION_WINDOW_S // 60} minutes"
                 self._trail.report(health.MASS_DELETION, client, text)

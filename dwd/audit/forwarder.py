@@ -130,6 +130,8 @@ class Forwarder:
         await self._find_oldest(delivery, log)
         async with aclosing(await self.connector.connect(delivery.sink, log.origin)) as connection:
             while delivery.cursor < log.head.size:
+                if not delivery.oldest_ms:
+                    await self._find_oldest(delivery, log)
                 ends = trio.current_time() + connection.round_s
                 while True:
                     if records := await trio.to_thread.run_sync(_read, log, position):

@@ -73,26 +73,27 @@ class AuditWriter:
     async def _flush(self) -> bool:
         async with self._writing:
             with trio.CancelScope(shield=True):
-                taken: list[Submission] = []
-                try:
-                    if not self.opened.is_set():
-                        await self._open()
-                    taken = self._trail.take()
-                    await self._append([event for one in taken for event in one.events])
-                except DwError as failure:
-                    self._trail.problem = str(failure)
-                    taken += self._trail.take()
-                    self._trail.put_back([one for one in taken if one.done is None])
-                    _finish(taken, failure)
-                    return False
-                self._trail.problem = ""
-                _finish(taken, None)
-                if count := self._trail.take_dropped():
-                    self._trail.record(Event(kind="system", action="gap", detail={"dropped": str(count)}))
-                    self._trail.report(
-                        health.AUDIT_DROPPED, "audit log", f"{self._trail.dropped} audit events were lost"
-                    )
-                return True
+                await self._write_queued()
+        return not self._trail.problem
+
+    async def _write_queued(self) -> None:
+        taken: list[Submission] = []
+        try:
+            if not self.opened.is_set():
+                await self._open()
+            taken = self._trail.take()
+            await self._append([event for one in taken for event in one.events])
+        except DwError as failure:
+            self._trail.problem = str(failure)
+            taken += self._trail.take()
+            self._trail.put_back([one for one in taken if one.done is None])
+            _finish(taken, failure)
+            return
+        self._trail.problem = ""
+        _finish(taken, None)
+        if count := self._trail.take_dropped():
+            self._trail.record(Event(kind="system", action="gap", detail={"dropped": str(count)}))
+            self._trail.report(health.AUDIT_DROPPED, "audit log", f"{self._trail.dropped} audit events were lost")
 
     async def _open(self) -> None:
         if current := await trio.to_thread.run_sync(self._store.current):

@@ -63,13 +63,13 @@ def url_of(path):
 class Gateway:
     """One `dwfs gateway` process."""
 
-    def __init__(self, data: Path, log: Path, *options: object, ports=None, ca=None) -> None:
+    def __init__(self, data: Path, log: Path, *options: object, ports=None, ca=None, program=("-m", "dwfs")) -> None:
         self.data, self.log, self.ca = Path(data), Path(log), ca
         self.port, self.s3_port = self.ports = ports or (free_port(), free_port())
         scheme = "https" if ca else "http"
         self.url, self.s3_url = (f"{scheme}://127.0.0.1:{port}" for port in self.ports)
         addresses = ("--listen", f"127.0.0.1:{self.port}", "--s3-listen", f"127.0.0.1:{self.s3_port}")
-        command = [sys.executable, "-m", "dwfs", "gateway", "--json", "--data", data, *addresses, *options]
+        command = [sys.executable, *program, "gateway", "--json", "--data", data, *addresses, *options]
         with self.log.open("ab") as errors:
             self.process = subprocess.Popen(
                 list(map(str, command)), stdout=subprocess.PIPE, stderr=errors, env=environment()

@@ -7,7 +7,7 @@ import msgspec
 from dwd.codec.undecodable import UNDECODABLE
 from dwd.model.errors import AuditDamaged
 from dwd.model.escaping import shown_name, shown_text
-from dwd.wire.admin.audit import OK, EventKind, GatewayEvent
+from dwd.wire.admin.audit import OK, EventKind, GatewayEvent, TimeMs
 
 _TEXT_CHARACTERS_MAX: Final = 20_000  # holds the longest path, even if every byte is escaped
 _DETAILS_MAX: Final = 32
@@ -25,7 +25,7 @@ class Event(msgspec.Struct, frozen=True, kw_only=True):
     via: str = ""  # the interface, such as s3
     path: str = ""  # escaped by shown_name()
     detail: dict[str, str] = {}
-    time_ms: int = 0  # since 1970; 0 stands for the time at which it is recorded
+    time_ms: TimeMs = 0  # 0 stands for the time at which it is recorded
 
 
 class Record(Event, frozen=True, kw_only=True):

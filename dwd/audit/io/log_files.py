@@ -65,6 +65,7 @@ class LogFiles:
         self._is_signed = partial(is_signed, self.public_key)
         self._tree = MerkleTree()
         self._file = self._length = self._file_began_s = 0  # the last file's first record, valid length and uptime
+        self._has_remains = False  # of a failed append, which the next one overwrites
         self._uptime_offset = -clock()
         self._hints: dict[int, tuple[int, int]] = {}  # the file and offset of the block that begins with a record
 
@@ -127,7 +128,8 @@ class LogFiles:
     def append(self, events: Sequence[Event]) -> None:
         """Append events durably. Raises NoSpace or StoreFailed, after which it may be called again."""
         tree, uptime_s = MerkleTree(self._tree.size, self._tree.subtrees), self._uptime_s()
-        is_new = not self._length or self._length >= FILE_BYTES or uptime_s - self._file_began_s >= FILE_S
+        is_full = self._length >= FILE_BYTES or uptime_s - self._file_began_s >= FILE_S
+        is_new = not self._length or (is_full and not self._has_remains)
         subtrees, head = tree.subtrees if is_new else (), self.head
         data, records, size = bytearray(), [], 0
         for number, event in enumerate(events, 1):
@@ -141,7 +143,9 @@ class LogFiles:
                 records, size, subtrees = [], 0, ()
         if is_new:
             self._file, self._length, self._file_began_s = self._tree.size, 0, uptime_s
+        self._has_remains = True
         self._write(data)
+        self._has_remains = False
         self._length, self._tree, self.head = self._length + len(data), tree, head
 
     def _write(self, data: bytearray) -> None:

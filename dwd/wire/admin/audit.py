@@ -19,6 +19,10 @@ from dwd.wire.admin.reports import Report, Seconds, UnixTime
 
 EventKind: TypeAlias = Literal["admin", "auth", "access", "finding", "system"]
 SinkFormat: TypeAlias = Literal["ocsf", "cef"]
+TimeMs: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=1 << 47)]  # since 1970; the limit keeps it a valid date
+_Number: TypeAlias = Annotated[int, msgspec.Meta(ge=0)]
+_Days: TypeAlias = Annotated[int, msgspec.Meta(ge=1, le=36_500)]
+_Entries: TypeAlias = Annotated[int, msgspec.Meta(ge=1, le=1_000_000_000)]
 OK: Final = "ok"
 WRONG_CREDENTIAL: Final = "unauthenticated"  # the outcome that counts toward throttling
 THROTTLED: Final = "throttled"
@@ -29,7 +33,7 @@ _TIME: Final = "a date or time such as 2030-01-31T12:00 (UTC unless it has an of
 class GatewayEvent(msgspec.Struct, frozen=True, array_like=True):
     """An event in a gateway. Paths are raw bytes, which the daemon escapes."""
 
-    time_ms: int
+    time_ms: TimeMs
     kind: Literal["auth", "access", "system"]
     via: str
     action: str
@@ -66,9 +70,7 @@ class AuditListRequest(Request, frozen=True, kw_only=True):
     failed: Annotated[bool, option("only events whose outcome is not ok")] = False
     since: Annotated[str, option(f"only events from then on: {_TIME}")] = ""
     until: Annotated[str, option("only events before then")] = ""
-    start: Annotated[
-        int | None, option("list from this record number on (default: the newest records)"), msgspec.Meta(ge=0)
-    ] = None
+    start: Annotated[_Number | None, option("list from this record number on (default: the newest records)")] = None
     limit: Annotated[int, option("list at most this many records (default: 50)"), msgspec.Meta(ge=1, le=1000)] = 50
     log: Annotated[str, option(_LOG)] = ""
 
@@ -182,13 +184,10 @@ class AuditStatusReport(Report, frozen=True, kw_only=True):
 class AuditSetRequest(Request, frozen=True, kw_only=True):
     """Arguments of `dwd audit set`."""
 
-    retention_days: Annotated[
-        int | None, option("keep records for this many days (initially 365)"), msgspec.Meta(ge=1, le=36_500)
-    ] = None
+    retention_days: Annotated[_Days | None, option("keep records for this many days (initially 365)")] = None
     mass_deletion: Annotated[
-        int | None,
+        _Entries | None,
         option("report a mount or gateway that deletes this many entries in 5 minutes (initially 10000)"),
-        msgspec.Meta(ge=1, le=1_000_000_000),
     ] = None
     dry_run: Annotated[bool, option("check and show the settings without changing them")] = False
 
