@@ -53,6 +53,8 @@ def test_tokens(one: Cluster) -> None:
     third.join(used)
     other = one.machine()
     assert try_to_join(other, used)["code"] == "bad-token"
+    (refused,) = first.ask("audit ls", "--kind", "auth", "--failed")["records"]
+    assert (refused["via"], refused["outcome"]) == ("node-join", "unauthenticated")
     assert "used" in try_to_join(other, used)["message"]
     short = first.ask("token create", "--expires", "0.01")["token"]
     assert "expired" in try_to_join(other, short)["message"]

@@ -21,13 +21,11 @@ from dwd.model.errors import Unreachable, UpgradeBlocked
 from dwd.wire.admin.audit import GatewayEvent
 from dwfs.gateway import auditor
 from dwfs.gateway.admin_client import AdminClient
-from tests.gateway.conftest import gateways, site  # noqa: F401  fixtures
 from tests.gateway.harness import add_user, url_of
 from tests.harness.ports import free_port
 from tests.harness.versions import create_baseline_volume
-from tests.mount.conftest import volumes  # noqa: F401  a fixture
 from tests.mount.volume import dwd, environment, wait_until
-from tests.security.audit_harness import codes, current_log, events, records, run_guide_script, serve, states
+from tests.security.audit.harness import codes, current_log, events, records, run_guide_script, serve, states
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow]
 

@@ -19,10 +19,10 @@ from dwd.model.throttle import Throttle
 from dwd.wire.admin.audit import SinkAddRequest
 from dwd.wire.admin.cluster import NodeJoinRequest
 from dwd.wire.admin.users import CredentialRevokeRequest
-from tests.security.audit_harness import events
+from tests.security.audit.harness import events
 
 DAY = 86_400
-GOLDEN = Path(__file__).parents[1] / "golden/audit-v4"
+GOLDEN = Path(__file__).parents[2] / "golden/audit-v4"
 
 
 class Clock:

@@ -8,6 +8,7 @@ import socket
 import subprocess
 import threading
 import time
+from functools import partial
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import jsonschema
@@ -18,9 +19,8 @@ from dwd.audit.core.records import Record
 from dwd.audit.core.siem import OCSF_VERSION, Reporter, formatted
 from tests.gateway.harness import self_signed
 from tests.harness.ports import free_port
-from tests.mount.conftest import volumes  # noqa: F401  a fixture
 from tests.mount.volume import ROOT, wait_until
-from tests.security.audit_harness import codes, records, serve, submit
+from tests.security.audit.harness import codes, records, serve, submit
 
 REPORTER = Reporter("host", "1.0", "dwfs/00/1/abc")
 daemon = pytest.mark.slow
@@ -86,13 +86,15 @@ def test_rsyslog_gets_every_event_although_it_is_restarted_and_killed(receivers,
             submit(volume.data, [b"/file"] * 20, time.time_ns() // 1_000_000)
             time.sleep(0.05)
 
+    def have_more(before):
+        stream(0.1)
+        return all(len(one.numbers()) > before[name] for name, one in receivers.items())
+
     stream(1)
     for number in (signal.SIGTERM, signal.SIGKILL):
-        before = {name: len(one.numbers()) for name, one in receivers.items()}
         if number == signal.SIGKILL:  # what is sent now stays in its socket buffer and is lost
             wait_until(
-                lambda: (stream(0.1), all(len(one.numbers()) > before[n] for n, one in receivers.items()))[1],
-                "both receive",
+                partial(have_more, {name: len(one.numbers()) for name, one in receivers.items()}), "both receive"
             )
             for receiver in receivers.values():
                 receiver.process.send_signal(signal.SIGSTOP)
@@ -164,8 +166,14 @@ def test_a_webhook_resumes_from_its_cursor_and_its_lag_is_a_finding(volumes, tmp
 
 @pytest.mark.parametrize(
     ("kind", "name"),
-    [("auth", "authentication"), ("finding", "detection_finding"), ("access", "api_activity"), ("system", "api_activity"), ("admin", "api_activity")],
-)  # fmt: skip
+    [
+        ("auth", "authentication"),
+        ("finding", "detection_finding"),
+        ("access", "api_activity"),
+        ("system", "api_activity"),
+        ("admin", "api_activity"),
+    ],
+)
 def test_ocsf_events_match_the_schema(kind, name):
     schema = OcsfJsonSchemaEmbedded(get_ocsf_schema(version=OCSF_VERSION)).get_class_schema(name)
     full = {"user": "u", "source": "::1", "via": "s3", "path": "/p", "outcome": "EACCES", "detail": {"text": "t"}}

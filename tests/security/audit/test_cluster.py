@@ -2,9 +2,8 @@
 
 import pytest
 
-from tests.cluster.conftest import clusters, three  # noqa: F401  fixtures
 from tests.mount.volume import dwfs, umount
-from tests.security.audit_harness import records
+from tests.security.audit.harness import records
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow]
 
