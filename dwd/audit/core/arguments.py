@@ -11,7 +11,7 @@ from dwd.wire.admin.command import Request
 REDACTED: Final = "(redacted)"
 _SECRET_NAME: Final = re.compile(r"(?:.*_)?(?:token|secret|secret_key|password|passphrase|key_command)")
 _SECRET_TEXT: Final = re.compile(
-    r"(?<=://)[^/\s]*(?=@)"  # the user and password of a URL
+    r'(?<=://)[^\s"]{0,512}(?=@)'  # the user and password of a URL
     r"|\bdwfs_[\w-]{40,}"  # a token given in the wrong place
 )
 _QUERY: Final = re.compile(r"(://[^\s?]{0,2048}\?)\S+")

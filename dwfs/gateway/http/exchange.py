@@ -34,6 +34,7 @@ from dwfs.gateway.sessions import Sessions
 
 _METHODS: Final = frozenset({"GET", "HEAD", "PUT", "POST", "DELETE"})
 _REQUEST_ID_BYTES: Final = 8
+_ANONYMOUS_BYTES_MAX: Final = 256  # of a path in the audit log, so that strangers cannot fill it quickly
 _PROBES: Final = frozenset({b"/healthz", b"/readyz", b"/metrics"})  # polled, and therefore not audited
 _AUTHORIZATION_FAILURES: Final = {
     HTTPStatus.UNAUTHORIZED.value: "unauthenticated",
@@ -120,8 +121,9 @@ class Exchange:
         if self.principal:
             detail["principal"] = self.principal
         if not self.path:
-            detail["url"] = self.raw_path[:256].decode("latin-1")
-        paths = (self.path[:PATH_BYTES_MAX], self.target[:PATH_BYTES_MAX])
+            detail["url"] = self.raw_path[:_ANONYMOUS_BYTES_MAX].decode("latin-1")
+        limit = PATH_BYTES_MAX if self.user else _ANONYMOUS_BYTES_MAX
+        paths = (self.path[:limit], self.target[:limit])
         return GatewayEvent(now_ms(), "access", self.api, self.action, outcome, self.user, self.client, *paths, detail)
 
     def login_event(self, outcome: str) -> GatewayEvent:
