@@ -24,7 +24,7 @@ from dwfs.gateway.admin_client import AdminClient
 QUEUED_BYTES_MAX: Final = 8 * MIB  # as encoded: about 40,000 ordinary events
 PATH_BYTES_MAX: Final = 4 * KIB + 1  # longer than any valid path, and short enough that an event fits in a call
 _BATCH_BYTES_MAX: Final = CALL_BYTES_MAX - 256
-_GATHER_S: Final = 0.1
+_GATHER_S: Final = 0.25
 _RETRY_S: Final = 0.25
 _DURABLE_S_MAX: Final = 10.0
 _STOP_S_MAX: Final = 2.0

@@ -17,6 +17,7 @@ from typing import Final
 
 from dwd.audit.core.records import Event
 from dwd.audit.io.directory import AuditDirectory
+from dwfs.sdk import Client
 from scripts.benchmarks.command_line import (
     KIB,
     SCRATCH_HELP,
@@ -26,7 +27,7 @@ from scripts.benchmarks.command_line import (
     positive,
     write_json,
 )
-from tests.gateway.harness import Gateway, User, add_user, url_of
+from tests.gateway.harness import Gateway, User, add_user
 from tests.mount.volume import Volume, dwd, run
 
 _WITHOUT_AUDITING: Final = """
@@ -41,6 +42,7 @@ import atexit, runpy, sys
 atexit.register(lambda: print(open("/proc/self/status").read(), file=sys.stderr))
 runpy.run_module("dwd", run_name="__main__")
 """
+_URL: Final = "/v1/fs/small"
 _BATCH: Final = 1000
 
 
@@ -60,7 +62,7 @@ def read_round(gateway: Gateway, daemon: int, user: User, count: int) -> tuple[f
     with closing(http.client.HTTPConnection("127.0.0.1", gateway.port)) as connection:
         before, began = [cpu_seconds(pid) for pid in pids], time.perf_counter()
         for _ in range(count):
-            connection.request("GET", url_of("small"), headers=headers)
+            connection.request("GET", _URL, headers=headers)
             if len(connection.getresponse().read()) != 4 * KIB:
                 raise RuntimeError("a request failed")
         rate = count / (time.perf_counter() - began)
@@ -79,7 +81,7 @@ def gateway_cost(volume: Volume, args: argparse.Namespace) -> dict[str, dict[str
             log = volume.root / f"{name}.log"
             gateways[name] = Gateway(volume.data, log, "--rate-limit", 1_000_000, program=program)
             stack.callback(gateways[name].stop)
-        gateways["plain"].request(user, "PUT", url_of("small"), bytes(4 * KIB))
+        Client(gateways["plain"].url, user.token).write("small", bytes(4 * KIB))
         for _ in range(args.rounds + 1):
             for name, gateway in gateways.items():
                 rounds[name].append(read_round(gateway, volume.daemon(), user, args.requests))

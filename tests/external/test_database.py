@@ -115,6 +115,7 @@ def test_a_standby_has_every_synced_byte_after_the_owner_and_its_disk_are_lost(o
     with under_load(first.path) as synced:
         wait_for_more(synced)
         first.ask("schedule run", "checkpoint")
+        (audited,) = first.ask("audit verify")["logs"]
         wait_for_more(synced, 150)
         os.kill(first.pid, signal.SIGSTOP)  # or the mount would restart the daemon
         first.kill_daemon()
@@ -122,6 +123,9 @@ def test_a_standby_has_every_synced_byte_after_the_owner_and_its_disk_are_lost(o
     shutil.rmtree(first.data)
     wait_until(lambda: serves(second), "the standby serves", 40)
     assert second.daemon() == standby
+    assert second.ask("audit verify", check=False)["logs"][0]["state"] == "missing"
+    second.ask("audit acknowledge", audited["log"], "--reason", "the disk was lost")
+    second.ask("audit verify")
     verify(second.mount(), synced)
     save(second.path / "after", os.urandom(300_000))
     second.assert_sound()

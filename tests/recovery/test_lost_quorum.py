@@ -60,6 +60,7 @@ def _lose_quorum(cluster: Cluster, files: Mapping[str, bytes]) -> tuple[Machine,
     survivor, other = (one for one in cluster.machines if one is not leader)
     job = ("job", "--every", "1d", "--at", "00:00", "--replace", "--", "backup", "verify", cluster.root / "backups")
     dwd("schedule", "add", "--data", other.data, *job)
+    other.ask("audit verify")  # anchors every log
     other.mount()
     for name, content in files.items():
         durably(other.path / name, content)
@@ -92,6 +93,12 @@ def test_a_follower_becomes_the_cluster(cluster: Cluster) -> None:
     _start_all(cluster)
     (job,) = (row for row in survivor.ask("schedule ls", check=False)["jobs"] if row["name"] == "job")
     assert "has been removed" in job["problem"]
+    logs = survivor.ask("audit verify", check=False)["logs"]
+    assert {row["state"] for row in logs} == {"ok", "missing"}  # its own log, and those of the lost nodes
+    for row in logs:
+        if row["state"] == "missing":
+            survivor.ask("audit acknowledge", row["log"], "--reason", "the node was lost")
+    survivor.ask("audit verify")
     survivor.mount()
     for name, content in files.items():
         if f"/{name}" not in report["damaged_files"]:

@@ -193,13 +193,13 @@ class AuditSetRequest(Request, frozen=True, kw_only=True):
 
     @property
     def endangers(self) -> bool:
-        """Whether the retention period is really set."""
-        return self.retention_days is not None and not self.dry_run
+        """Whether the settings are really changed."""
+        return not self.dry_run
 
     @property
     def risk(self) -> str:
         """The risk, for the confirmation prompt."""
-        return "deletes the audit records that are older than the new retention period"
+        return "can weaken monitoring, and deletes the audit records that are older than the retention period"
 
 
 class AuditSettingsReport(Report, frozen=True, kw_only=True):

@@ -5,7 +5,7 @@ import pytest
 from tests.mount.volume import dwfs, umount
 from tests.security.audit.harness import records
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow]
+pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.long]
 
 
 def test_verification_covers_every_node_or_names_the_one_it_missed(three, tmp_path):

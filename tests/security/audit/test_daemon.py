@@ -147,7 +147,7 @@ def test_an_export_verifies_offline_and_with_the_script_of_the_guide(site, tmp_p
 
 
 def test_mass_deletion_through_a_mount_is_a_finding(site):
-    site.volume.ask("audit set", "--mass-deletion", "30")
+    site.volume.ask("audit set", "--mass-deletion", "30", "--yes")
     (folder := site.volume.path / "many").mkdir()
     for number in range(40):
         (folder / str(number)).touch()
@@ -337,6 +337,7 @@ def test_policies_refuse_settings_and_a_failing_disk_loses_nothing(volumes, monk
             daemon.terminate()
 
 
+@pytest.mark.long
 def test_wrong_metrics_tokens_are_recorded_and_throttled(volumes):
     volume, port = volumes(), free_port()
     (token := volume.root / "token").touch(0o600)

@@ -18,6 +18,7 @@ NAMES = [
     "deployments",
     "workloads",
     "sparse",
+    "audit",
     "snapshots",
     "backup",
     "upgrade",

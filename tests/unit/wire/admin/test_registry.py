@@ -83,6 +83,16 @@ MATRIX = {
     "quota set": (Permission.OWN, AuditClass.CHANGE),
     "quota ls": (Permission.OBSERVE, AuditClass.NONE),
     "quota rm": (Permission.OWN, AuditClass.CHANGE),
+    "audit status": (Permission.OBSERVE, AuditClass.NONE),
+    "audit ls": (Permission.OWN, AuditClass.READ),
+    "audit verify": (Permission.OWN, AuditClass.READ),
+    "audit export": (Permission.OWN, AuditClass.READ),
+    "audit failures": (Permission.OWN, AuditClass.READ),
+    "audit set": (Permission.OWN, AuditClass.DESTRUCTIVE),
+    "audit acknowledge": (Permission.OWN, AuditClass.CHANGE),
+    "audit sink add": (Permission.OWN, AuditClass.CHANGE),
+    "audit sink ls": (Permission.OWN, AuditClass.NONE),
+    "audit sink rm": (Permission.OWN, AuditClass.DESTRUCTIVE),
     "backup create": (Permission.OWN, AuditClass.READ),
     "backup ls": (Permission.OWN, AuditClass.READ),
     "backup verify": (Permission.OWN, AuditClass.READ),
@@ -121,15 +131,19 @@ MATRIX = {
 }
 # A login link outlives its user's credentials, and a diff shows files regardless of their modes.
 FOR_ADMINS_ONLY = {"ui", "conflict diff"}
+FOR_AUDITORS = {"audit ls", "audit verify", "audit failures", "audit sink ls"}
+FOR_NO_ROLE = {"audit export", "audit sink add"}  # they use files on the daemon's host
 
 
 def is_allowed(role: Role, name: str) -> bool:
     """Whether a role is meant to run a command."""
+    if name in FOR_AUDITORS | FOR_NO_ROLE:
+        return name in FOR_AUDITORS and role in {Role.AUDITOR, Role.ADMIN}
     permission = Permission.OWN if name in FOR_ADMINS_ONLY else MATRIX[name][0]
     return (
         role
         in {
-            Permission.OBSERVE: {Role.VIEWER, Role.OPERATOR, Role.ADMIN},
+            Permission.OBSERVE: {Role.VIEWER, Role.AUDITOR, Role.OPERATOR, Role.ADMIN},
             Permission.OPERATE: {Role.OPERATOR, Role.ADMIN},
             Permission.OWN: {Role.ADMIN},
         }[permission]
