@@ -76,10 +76,10 @@ def _files(data: Path) -> dict[Path, bytes]:
     return {path: path.read_bytes() for path in data.rglob("*") if path.is_file()}
 
 
-def _assert_refused(release: Release, data: Path, command: str = "serve") -> None:
+def _assert_refused(release: Release, data: Path, command: str = "serve", code: str = "format-too-new") -> None:
     before = _files(data)
     done = release.run(command, "--json", "--data", data)
-    assert (done.returncode, json.loads(done.stdout)["error"]["code"]) == (_REFUSED, "format-too-new")
+    assert (done.returncode, json.loads(done.stdout)["error"]["code"]) == (_REFUSED, code)
     assert "Traceback" not in done.stderr
     assert _files(data) == before
 
@@ -126,7 +126,10 @@ def test_a_single_node_rolls_back_until_finalized(
     _assert_refused(release, data)
     (data / "identity").unlink()
     (data / "mirrors").unlink()
+    _assert_refused(release, data, code="volume-mismatch")  # it does not know the audit directory
+    shutil.move(data / "audit", data.with_name("audit"))
     _assert_refused(release, data)  # it would otherwise restore the volume from a mirror
+    shutil.move(data.with_name("audit"), data / "audit")
 
     daemon.start()
     _check(data, b"release", b"new")
