@@ -19,7 +19,7 @@ from typing import Final
 import attrs
 import msgspec
 
-from dwd.cli import backup, drills, recovery, upgrade
+from dwd.cli import audit, backup, drills, recovery, upgrade
 from dwd.cli.admin_client import AdminConnection, NotRunning, ProcessHandle, open_admin
 from dwd.cli.arguments import NotConfirmed, Parser, Usage, add_common, add_verbs, request_of
 from dwd.cli.daemonize import start_background
@@ -522,6 +522,7 @@ _PERFORMED_HERE: Final[Mapping[str, Performer]] = {
     DEBUG_BUNDLE.name: _debug_bundle,
     CONFLICT_EXTRACT.name: _conflict_extract,
     SCHEDULE_ADD.name: _schedule_add,
+    **audit.PERFORMED_HERE,
     **backup.PERFORMED_HERE,
     **drills.PERFORMED_HERE,
     **recovery.PERFORMED_HERE,
