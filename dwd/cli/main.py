@@ -19,7 +19,7 @@ from typing import Final
 import attrs
 import msgspec
 
-from dwd.cli import backup, drills, recovery, upgrade
+from dwd.cli import backup, cve, drills, recovery, upgrade
 from dwd.cli.admin_client import AdminConnection, NotRunning, ProcessHandle, open_admin
 from dwd.cli.arguments import NotConfirmed, Parser, Usage, add_common, add_verbs, request_of
 from dwd.cli.daemonize import start_background
@@ -49,6 +49,7 @@ from dwd.model.tiers import Availability, Tier, parse_availability, parse_tier
 from dwd.wire.admin.backup import BackupKeyReport
 from dwd.wire.admin.cluster import INIT, JOIN, TOKEN_CREATE, InitRequest, NodeJoinRequest, TokenReport
 from dwd.wire.admin.command import PathKind
+from dwd.wire.admin.cve import SbomReport
 from dwd.wire.admin.debug import DEBUG_BUNDLE, DebugBundleRequest
 from dwd.wire.admin.keys import CONFLICT_EXTRACT, ConflictExtractRequest
 from dwd.wire.admin.metrics import (
@@ -189,7 +190,9 @@ def _show(answer: Report | Failed, *, as_json: bool, wide: bool = False) -> int:
     if isinstance(answer, Failed):
         return _fail(answer, as_json=as_json)
     with written():
-        if as_json:
+        if isinstance(answer, SbomReport) and answer.document:  # already one JSON object
+            print(answer.document, end="")
+        elif as_json:
             print(report_json(answer))
         elif isinstance(answer, TokenReport | UiReport):  # print only the value, for use in scripts
             print(answer.token if isinstance(answer, TokenReport) else answer.address)
@@ -523,6 +526,7 @@ _PERFORMED_HERE: Final[Mapping[str, Performer]] = {
     CONFLICT_EXTRACT.name: _conflict_extract,
     SCHEDULE_ADD.name: _schedule_add,
     **backup.PERFORMED_HERE,
+    **cve.PERFORMED_HERE,
     **drills.PERFORMED_HERE,
     **recovery.PERFORMED_HERE,
     **upgrade.PERFORMED_HERE,

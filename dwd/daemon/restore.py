@@ -34,7 +34,7 @@ from dwd.daemon.config import CONFIG_NAME, ServeOptions, keep_choices, with_conf
 from dwd.daemon.create_volume import plan_volume
 from dwd.daemon.unlocking import with_encoding
 from dwd.ec.segment_image import build_shards
-from dwd.host.data_dir import DRILLS, RUNBOOKS, DataDirectory
+from dwd.host.data_dir import CVE, DRILLS, RUNBOOKS, DataDirectory
 from dwd.host.durable_files import read_small, replace_file
 from dwd.host.key_source import remember
 from dwd.metastore.keyring import key_of
@@ -62,7 +62,7 @@ from dwd.wire.admin.backup import BackupRestoreReport
 from dwd.wire.admin.protocol import Progress
 
 _MARKER: Final = "incomplete-restore"
-_HARMLESS: Final = frozenset({"lock", "lost+found", CONFIG_NAME, DRILLS, RUNBOOKS, f"{_MARKER}.new"})
+_HARMLESS: Final = frozenset({"lock", "lost+found", CONFIG_NAME, CVE, DRILLS, RUNBOOKS, f"{_MARKER}.new"})
 _BATCH_BYTES: Final = 8 * MIB  # of rows per transaction
 
 

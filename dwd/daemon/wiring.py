@@ -35,6 +35,7 @@ from dwd.consensus.role import NodeRole
 from dwd.daemon import (
     backup_wiring,
     bucket_wiring,
+    cve_wiring,
     drill_wiring,
     key_wiring,
     quota_wiring,
@@ -410,6 +411,7 @@ def _features(
     return [
         *(wiring.connect(context) for wiring in wirings),
         *recovery_wiring.connect(context, ground.ownership),
+        cve_wiring.connect(context),
         key_wiring.connect(context),
         retention_wiring.connect(context),
         bucket_wiring.connect(context, serving.traffic),

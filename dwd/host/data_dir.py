@@ -20,6 +20,7 @@ key-source    where the root key of an encrypted volume comes from (dwd.host.key
 upgrade/      the journal of the latest rolling upgrade, and the installation that it selected
 drills/       the reports of recovery drills (dwd.backup.io.run_records)
 runbooks/     the operator's runbooks, and the runs of all runbooks in history/
+cve/          imported advisories, exceptions and the latest vulnerability scans (dwd.cve.io.store)
 mutes         temporarily muted health findings
 http.port     the most recently used HTTP port
 dwd.sock, mount.sock, dwd.toml, dwd.log, dwfs.log
@@ -53,6 +54,7 @@ DIVERGED: Final = "diverged"  # see dwd.metastore.diverged_file
 BUDGET: Final = "budget"  # see dwd.daemon.operator_files
 BACKUP_KEY: Final = "backup.key"  # see dwd.backup.io.signing
 DATABASE: Final = "database"  # see dwd.metastore.database_file
+CVE: Final = "cve"
 DRILLS: Final = "drills"
 RUNBOOKS: Final = "runbooks"
 HTTP_PORT: Final = "http.port"  # see dwd.net.http_listener
@@ -74,7 +76,7 @@ _OURS: Final = frozenset(
         *(_REACH, _REACH + ".new", _SNAPSHOTS, "dwd.toml", "dwd.toml.new", "bricks", CACHE),
         *(DATABASE, DATABASE + ".new", KEY_SOURCE, KEY_SOURCE + ".new"),
         *(UPGRADE, "unshipped", "cluster", "cluster.new"),  # see dwd.security.pki.cluster_dir
-        *(BUDGET, BUDGET + ".new", BACKUP_KEY, BACKUP_KEY + ".new", DRILLS, RUNBOOKS),
+        *(BUDGET, BUDGET + ".new", BACKUP_KEY, BACKUP_KEY + ".new", DRILLS, RUNBOOKS, CVE),
         *(DIVERGED, HTTP_PORT, MUTES, MUTES + ".new", ADMIN_SOCKET, MOUNT_SOCKET, "lost+found", *_LOGS),
     }
 )

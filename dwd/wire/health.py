@@ -261,6 +261,15 @@ DRILL_FAILED: Final = _code(
     "DRILL_FAILED", Severity.WARNING, "a scheduled recovery drill failed or missed its targets",
     "`dwd drill report` shows the failed step. Fix it, then run `dwd schedule run NAME`.",
 )  # fmt: skip
+VULNERABLE_PACKAGES: Final = _code(
+    "VULNERABLE_PACKAGES", Severity.WARNING, "installed packages have known vulnerabilities",
+    "`dwd cve report --environment` lists the fixed versions. Upgrade and run `dwd cve scan`, or accept the risk with "
+    "`dwd cve ignore`.",
+)  # fmt: skip
+CVE_SCAN_INCOMPLETE: Final = _code(
+    "CVE_SCAN_INCOMPLETE", Severity.WARNING, "the latest vulnerability scan is incomplete, or its data is stale",
+    "`dwd cve status` shows the cause. Import current advisories with `dwd cve import`, then run `dwd cve scan`.",
+)  # fmt: skip
 JOB_FAILED: Final = _code(
     "JOB_FAILED", Severity.WARNING, "a scheduled job failed or is overdue",
     "`dwd schedule history NAME` shows the cause. Fix it, then run `dwd schedule run NAME`.",
@@ -283,6 +292,7 @@ CODES: Final = MappingProxyType(
             *(CONVERSION_WAITS, VOLUME_FULL, VOLUME_FILLS, METADATA_FULL, QUOTA_FULL, SCRUB_LATE, METRICS_UNSERVED),
             KEYS_DIFFER,
             RETENTION_CLOCK_BEHIND,
+            *(VULNERABLE_PACKAGES, CVE_SCAN_INCOMPLETE),
             *(LOCKS_LOST, UPGRADE_FAILED, UPGRADE_PENDING, CHECKPOINT_FAILED, BACKUP_FAILED, DRILL_FAILED, JOB_FAILED),
             *(CREDENTIAL_EXPIRING, DATABASE_UNAVAILABLE),
         )

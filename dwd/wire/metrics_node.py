@@ -271,6 +271,14 @@ DATABASE_COMMITS: Final = counter("dwfs_database_commits_total", "Batches of log
 DATABASE_WRITTEN: Final = counter("dwfs_database_written_bytes_total", "Bytes of the log committed to PostgreSQL.")
 DRILL_RPO: Final = gauge("dwfs_drill_rpo_seconds", "Recovery point measured by the latest drill.", _SCENARIO)
 DRILL_RTO: Final = gauge("dwfs_drill_rto_seconds", "Recovery time measured by the latest drill.", _SCENARIO)
+CVE_VULNERABILITIES: Final = gauge(
+    "dwfs_cve_vulnerabilities",
+    "Vulnerabilities without an exception in the latest scan of the installed packages.",
+    Label("severity", ("low", "medium", "high", "critical", "unknown")),
+)
+CVE_SCAN_OK: Final = gauge("dwfs_cve_scan_ok", "1 while the latest vulnerability scan passes and its data is current.")
+CVE_SCANNED: Final = gauge("dwfs_cve_scan_timestamp_seconds", "Time of the latest vulnerability scan.")
+CVE_DATA_MODIFIED: Final = gauge("dwfs_cve_data_timestamp_seconds", "Time of the newest advisory in the latest scan.")
 
 # ---- access ----
 
@@ -326,6 +334,7 @@ BUCKET_CACHE_SIZE: Final = gauge("dwfs_bucket_cache_size_bytes", "Disk space use
 NODE_METRICS: Final = (
     *(INPUT_REJECTED, USERS, REMOTE_MOUNTS, GATEWAYS),
     *(JOB_OK, JOB_SUCCEEDED, SNAPSHOTS, BACKUP_CREATED, DRILL_RPO, DRILL_RTO),
+    *(CVE_VULNERABILITIES, CVE_SCAN_OK, CVE_SCANNED, CVE_DATA_MODIFIED),
     *(BUCKET_CHECKPOINT, DATABASE_UP, DATABASE_COMMITS, DATABASE_WRITTEN),
     *(SEGMENT_DATA_BYTES, ENCRYPTED, KEY_ROTATED),
     *(QUOTA_USED_BYTES, QUOTA_LIMIT_BYTES, QUOTA_USED_INODES, QUOTA_LIMIT_INODES),

@@ -77,7 +77,7 @@ class RunRecords(Generic[T]):
         raw, sealer = msgspec.json.encode(record), self._sealer()
         with file_errors(path):
             replace_file(path, raw if sealer is None else _SEALED + sealer.seal(raw))
-            _inherit_owner(path)
+            inherit_owner(path)
 
     def _opened(self, stored: bytes) -> bytes:
         if not stored.startswith(_SEALED) or (sealer := self._sealer()) is None:
@@ -118,7 +118,7 @@ class RunRecords(Generic[T]):
             make_directories(self.folder)
             if missing and (missing[0].parent / "identity").exists():
                 for one in missing:
-                    _inherit_owner(one)
+                    inherit_owner(one)
             lock = os.open(self.folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
             try:
@@ -138,7 +138,7 @@ class RunRecords(Generic[T]):
             return True
 
 
-def _inherit_owner(path: Path) -> None:
+def inherit_owner(path: Path) -> None:
     """Keep what root creates usable by the daemon's user, who runs the scheduled jobs."""
     if os.geteuid() == 0:
         parent = path.parent.stat()

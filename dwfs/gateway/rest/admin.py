@@ -22,6 +22,7 @@ _COMMAND_LINE_ONLY: Final = (
     *("stop", "config check", "init", "join", "recover", "node set-address", "ui", "debug bundle"),
     *("metrics write", "metrics certificate", "schedule add", "backup ", "drill ", "runbook "),
     *("upgrade preflight", "upgrade start", "upgrade rollback"),
+    *("cve ", "sbom"),
 )
 COMMANDS: Final = tuple(command for name, command in VERBS.items() if not name.startswith(_COMMAND_LINE_ONLY))
 

@@ -8,7 +8,7 @@ import trio
 
 from dwd.codec.budget import Budget
 from dwd.model.topology import BrickAdminState
-from dwd.wire.admin import backup, drills, keys, quotas, recovery, retention, schedules, snapshots, upgrade, users
+from dwd.wire.admin import backup, cve, drills, keys, quotas, recovery, retention, schedules, snapshots, upgrade, users
 from dwd.wire.admin.protection import (
     HealReport,
     HealSetRequest,
@@ -36,7 +36,7 @@ async def test_every_verb_is_served_but_some(office: Office) -> None:
     """Features bring their own handlers, which tests/recovery/test_schedules.py checks on a real daemon."""
     of_features = {
         one.name
-        for group in (backup, drills, keys, quotas, recovery, retention, schedules, snapshots, upgrade, users)
+        for group in (backup, cve, drills, keys, quotas, recovery, retention, schedules, snapshots, upgrade, users)
         for one in group.COMMANDS
     }
     assert set(VERBS) - set(office.served) - of_features == {

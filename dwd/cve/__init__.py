@@ -1,0 +1,1 @@
+"""Vulnerability scans of the installed packages, and the software bill of materials."""

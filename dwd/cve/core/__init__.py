@@ -1,0 +1,1 @@
+"""Advisories, version matching and verdicts, without I/O."""

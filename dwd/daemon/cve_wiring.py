@@ -1,0 +1,91 @@
+"""Wiring of vulnerability scans. They run in the command line's process, and the daemon publishes their results."""
+
+import time
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Final
+
+import attrs
+import trio
+
+from dwd.cve.core.verdict import summary_of
+from dwd.cve.io.store import CveState, CveStore
+from dwd.daemon.feature import Feature, FeatureContext
+from dwd.gateways.admin.server import ShowProgress, serve_verb
+from dwd.model.errors import DwError
+from dwd.monitoring.sources import MonitoringSource
+from dwd.wire import health, metrics_node
+from dwd.wire.admin.cve import CVE_STATUS, RATINGS, CveStatusReport, CveStatusRequest
+from dwd.wire.admin.overview import ProtectionRow
+from dwd.wire.health import Symptom
+from dwd.wire.metric import Reading
+
+_SUBJECT: Final = "vulnerability scan"
+
+
+@attrs.define(eq=False)
+class _ScanResults:
+    """A cache of the store. Every `cve status` refreshes it, and each command that writes ends with that call."""
+
+    _store: CveStore
+    _state: CveState = attrs.field(factory=CveState)
+    _unreadable: str = ""
+    _reading: trio.Lock = attrs.field(factory=trio.Lock)
+
+    async def status(self, _: CveStatusRequest, __: ShowProgress) -> CveStatusReport:
+        await self._refresh()
+        return self._state.status(time.time())
+
+    async def load(self) -> None:
+        with suppress(DwError):  # reported as a health finding
+            await self._refresh()
+
+    async def _refresh(self) -> None:
+        async with self._reading:
+            try:
+                self._state, self._unreadable = await trio.to_thread.run_sync(self._store.state), ""
+            except DwError as error:
+                self._state, self._unreadable = CveState(), str(error)
+                raise
+
+    def symptoms(self) -> Iterator[Symptom]:
+        if self._unreadable:
+            yield Symptom(health.CVE_SCAN_INCOMPLETE, _SUBJECT, self._unreadable)
+        if (report := self._state.report(time.time())) is None:
+            return
+        if failing := [one for one in report.vulnerabilities if one.fails]:
+            yield Symptom(health.VULNERABLE_PACKAGES, _SUBJECT, summary_of(failing), len(failing))
+        if report.gaps:
+            yield Symptom(health.CVE_SCAN_INCOMPLETE, _SUBJECT, report.gaps[0].detail, len(report.gaps))
+
+    def readings(self) -> Iterator[Reading]:
+        reports = [report] if (report := self._state.report(time.time())) else []
+        counts = {
+            (severity,): sum(one.severity == severity and one.state != "ignored" for one in scan.vulnerabilities)
+            for scan in reports
+            for severity in RATINGS
+            if scan.packages
+        }
+        yield Reading(metrics_node.CVE_VULNERABILITIES, counts)
+        yield Reading(metrics_node.CVE_SCAN_OK, {(): one.clean for one in reports})
+        yield Reading(metrics_node.CVE_SCANNED, {(): one.scanned for one in reports})
+        yield Reading(metrics_node.CVE_DATA_MODIFIED, {(): one.data_modified for one in reports if one.data_modified})
+
+    def rows(self) -> Iterator[ProtectionRow]:
+        if report := self._state.report(time.time()):
+            yield ProtectionRow(
+                subject=_SUBJECT,
+                ok=report.clean,
+                last_success=report.scanned if report.clean else None,
+                detail=f"{report.outcome}: {next(iter(report.problems), f'{report.packages} packages')}",
+            )
+
+
+def connect(context: FeatureContext) -> Feature:
+    """Return the feature's commands, tasks and reports."""
+    results = _ScanResults(CveStore(context.folder.path))
+    return Feature(
+        commands=(serve_verb(CVE_STATUS, results.status),),
+        monitoring=MonitoringSource(results.symptoms, results.readings, results.rows),
+        tasks=(results.load,),
+    )

@@ -1,0 +1,230 @@
+"""The cve and sbom commands and the CI script, with the real pip-audit and cyclonedx-py and loopback servers."""
+
+import hashlib
+import json
+import os
+import subprocess
+import sys
+import threading
+import time
+import zipfile
+from datetime import UTC, datetime, timedelta
+from http.server import BaseHTTPRequestHandler, HTTPServer
+from pathlib import Path
+
+import pytest
+import xxhash
+import yaml
+from cyclonedx.schema import SchemaVersion
+from cyclonedx.validation.json import JsonStrictValidator
+
+from dwd.cli.main import main
+from dwd.cve.io.store import latest_scan
+from tests.mount.volume import asked, dwd, wait_until
+from tests.security.advisories import CRITICAL, advisory
+
+pytestmark = pytest.mark.slow
+ROOT = Path(__file__).parents[2]
+PLANTED = advisory("GHSA-test-1", "Trio", aliases=["CVE-2099-1"], severity=[{"type": "CVSS_V3", "score": CRITICAL}])
+WATCHER = """import sys
+def watch(event, arguments):
+    if event in ("socket.connect", "socket.getaddrinfo"):
+        host, port = (arguments[1] if event == "socket.connect" else arguments)[:2]
+        with open({log!r}, "a") as log:
+            print(host, port, file=log)
+        assert host == "127.0.0.1"
+sys.addaudithook(watch)
+"""
+
+
+@pytest.fixture(autouse=True)
+def workplace(tmp_path, monkeypatch):
+    for name in [name for name in os.environ if name.lower().endswith("_proxy") or name == "DWFS_ADVISORIES"]:
+        monkeypatch.delenv(name)
+    monkeypatch.setenv("DWFS_DATA", str(tmp_path / "data"))
+
+
+@pytest.fixture
+def cli(capsys):
+    def run(*words, status=0):
+        code = main([*map(str, words), "--json"])
+        output = capsys.readouterr().out
+        assert code == status, output
+        return json.loads(output)
+
+    return run
+
+
+@pytest.fixture
+def write(tmp_path):
+    def put(name, content):
+        path = tmp_path / name
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(content if isinstance(content, str) else json.dumps(content))
+        return path
+
+    return put
+
+
+@pytest.fixture
+def server():
+    class Handler(BaseHTTPRequestHandler):
+        def do_GET(self):
+            served.requests.append(self.rfile.read(int(self.headers.get("Content-Length", 0))))
+            self.send_response(200 if served.replies else 503)
+            self.end_headers()
+            self.wfile.write(served.replies.pop(0) if served.replies else b"")
+
+        def do_POST(self):
+            self.do_GET()
+
+        def log_message(self, *_):
+            pass
+
+    with HTTPServer(("127.0.0.1", 0), Handler) as served:
+        served.requests, served.replies, served.url = [], [], f"http://127.0.0.1:{served.server_port}/"
+        threading.Thread(target=served.serve_forever, args=(0.02,), daemon=True).start()
+        yield served
+        served.shutdown()
+
+
+def gaps(report):
+    return [gap["kind"] for gap in report["gaps"]]
+
+
+def test_import_formats_merging_and_refusals(cli, write, server, tmp_path):
+    write("db/vulns/a/PYSEC-1.yaml", yaml.safe_dump(advisory("PYSEC-1", "a", age_days=30)))
+    write("db/.github/workflow.yml", "{")
+    write("db/schema.json", {"type": "object"})
+    first = cli("cve", "import", tmp_path / "db")
+    assert (first["imported"], first["unrelated"]) == (1, 1)
+    assert time.time() - first["data_modified"] == pytest.approx(30 * 86400, abs=600)
+    with zipfile.ZipFile(tmp_path / "all.zip", "w", zipfile.ZIP_DEFLATED) as archive:
+        archive.writestr("GHSA-test-1.json", json.dumps(PLANTED))
+    raw = (tmp_path / "all.zip").read_bytes()
+    server.replies = [raw, raw, raw[:-30]]
+    assert cli("cve", "import", server.url, "--sha256", hashlib.sha256(raw).hexdigest())["advisories"] == 2
+    with zipfile.ZipFile(tmp_path / "big.zip", "w", zipfile.ZIP_DEFLATED) as archive:
+        archive.writestr("big.json", " " * (17 << 20))
+    for cause, *arguments in (
+        ("digest", server.url, "--sha256", "0" * 64),
+        ("zip file", server.url),
+        ("larger than", tmp_path / "big.zip"),
+        ("no advisory", write("empty.json", [])),
+        ("modified", write("bad.json", [PLANTED, {"id": "X-1"}])),
+        ("future", write("future.json", advisory("X-1", "a", age_days=-9))),
+        ("aliases", write("alias.yaml", "a: &a [1]\nb: *a")),
+        ("credentials", server.url.replace("//", "//user:secret@")),
+    ):
+        assert cause in cli("cve", "import", *arguments, "--replace", status=3)["error"]["message"]
+    assert cli("cve", "import", tmp_path / "all.zip", "--replace", "--dry-run")["advisories"] == 1
+    assert cli("cve", "status", status=1)["advisories"] == 2
+    assert cli("cve", "import", tmp_path / "all.zip", "--replace")["advisories"] == 1
+
+
+def test_an_offline_scan_contacts_only_its_own_endpoint(cli, write, server, tmp_path, monkeypatch):
+    low = advisory("GHSA-test-2", "attrs", "introduced=0 fixed=2", database_specific={"severity": "LOW"})
+    cli("cve", "import", write("a.json", [PLANTED, low, advisory("PYSEC-1", "trio", aliases=["CVE-2099-1"])]))
+    log = tmp_path / "connections"
+    monkeypatch.setenv("PYTHONPATH", str(write("site/sitecustomize.py", WATCHER.format(log=str(log))).parent))
+    for name in ("http_proxy", "HTTPS_PROXY", "ALL_PROXY", "PIP_AUDIT_OSV_URL", "PIP_INDEX_URL"):
+        monkeypatch.setenv(name, server.url)
+    lock = write("lock", "trio==1\nattrs==1\nattrs==2; python_version<'3'\n")
+    report = cli("cve", "scan", "--requirements", lock, "--sarif", tmp_path / "sarif", status=1)
+    assert (report["outcome"], report["packages"], report["gaps"]) == ("vulnerable", 3, [])
+    assert [(one["id"], one["severity"], one["state"]) for one in report["vulnerabilities"]] == [
+        ("CVE-2099-1", "critical", "failing"),
+        ("GHSA-test-2", "low", "below-threshold"),
+    ]
+    assert len(set(log.read_text().splitlines())) == 1
+    assert not server.requests
+    results = json.loads((tmp_path / "sarif").read_text())["runs"][0]["results"]
+    assert [one["level"] for one in results] == ["error", "note"]
+    cli("cve", "ignore", "PYSEC-1", "--until", "2020-01-01", "--reason", "unused", status=3)
+    cli("cve", "ignore", "PYSEC-1", "--until", "30d", "--reason", "unused")
+    assert cli("cve", "report")["outcome"] == "passed"
+    cli("cve", "unignore", "PYSEC-1")
+    cli("cve", "report", status=1)
+    assert latest_scan(tmp_path / "data", time.time()) == (None, None)  # a lock file says nothing about this node
+
+
+def test_an_incomplete_scan_is_never_clean(cli, write, tmp_path, monkeypatch):
+    scan = ("cve", "scan", "--requirements", write("lock", "attrs==1\n"))
+    assert gaps(cli(*scan, status=1)) == ["no-data"]
+    cli("cve", "import", write("a.json", advisory("GHSA-1", "other", age_days=8)))
+    assert cli(*scan, "--max-age", "9d")["outcome"] == "clean"
+    assert gaps(cli(*scan[:3], write("loose", "attrs>=1"), status=1)) == ["package-skipped", "stale-data"]
+    write("broken/pip_audit/__init__.py", "")
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path / "broken"))
+    for code, kind in (("1 / 0", "scanner-failed"), ("""print('{"dependencies": []}')""", "package-skipped")):
+        write("broken/pip_audit/__main__.py", code)
+        assert gaps(cli(*scan, "--max-age", "9d", status=1)) == [kind]
+    write("data/cve/advisories.jsonl", "damaged")
+    assert gaps(cli(*scan, status=1)) == ["no-data"]
+    monkeypatch.setitem(sys.modules, "pip_audit", None)
+    assert "scripts/setup --dev" in cli(*scan, status=3)["error"]["message"]
+
+
+def test_an_online_scan_follows_pages_and_reports_a_failing_service(cli, write, server):
+    scan = ("cve", "scan", "--requirements", write("lock", "trio==1"), "--online", "--osv-url", server.url)
+    server.replies = [b'{"next_page_token": "2"}', json.dumps({"vulns": [PLANTED]}).encode(), b'{"error": 1}', b"<p>"]
+    assert cli(*scan, status=1)["vulnerabilities"][0]["severity"] == "critical"
+    assert json.loads(server.requests[1])["page_token"] == "2"
+    for _ in range(3):
+        assert gaps(cli(*scan, status=1)) == ["scanner-failed"]
+
+
+@pytest.mark.parametrize("options", [(), ("--requirements", ROOT / "requirements.lock")])
+def test_the_sbom_is_valid_and_lists_native_libraries(cli, options):
+    bom = cli("sbom", *options)
+    assert JsonStrictValidator(SchemaVersion.V1_6).validate_str(json.dumps(bom)) is None
+    assert "trio" in {one["name"] for one in bom["components"]}
+    versions = {one["bom-ref"].rpartition(":")[0]: one.get("version") for one in bom["components"]}
+    assert versions["native:xxhash:xxHash"] == xxhash.XXHASH_VERSION
+    for name in (
+        *("cryptography:OpenSSL", "sqlcipher3:OpenSSL", "psycopg-binary:OpenSSL", "psycopg-binary:libpq"),
+        *("sqlcipher3:SQLCipher", "sqlcipher3:SQLite", "pyeclib:ISA-L", "zstandard:zstd", "awscrt:AWS-LC"),
+        "system:libfuse",
+    ):
+        assert versions[f"native:{name}"], name
+
+
+def test_the_ci_step_fails_on_a_planted_advisory(write, monkeypatch):
+    def step(*options):
+        done = subprocess.run([ROOT / "scripts/scan_dependencies", *options], capture_output=True, check=False)
+        return done.returncode, (done.stdout + done.stderr).decode()
+
+    def until(days):
+        day = datetime.now(UTC).date() + timedelta(days=days)
+        return "--exceptions", write("ignore.toml", f'[[ignore]]\nid = "CVE-2099-1"\nuntil = {day}\nreason = "unused"')
+
+    status, output = step()
+    assert (status, "DID NOT RUN" in output, "clean" in output) == (0, True, False)
+    monkeypatch.setenv("DWFS_ADVISORIES", str(write("planted.json", PLANTED)))
+    for days, expected in ((None, (1, "failing")), (1, (0, "ignored")), (-1, (1, "exception-expired"))):
+        status, output = step(*(until(days) if days else ()))
+        assert (status, expected[1] in output, "CVE-2099-1" in output) == (expected[0], True, True), output
+
+
+def test_a_scheduled_scan_appears_in_health_metrics_and_the_dashboard(cli, write, tmp_path):
+    data = tmp_path / "data"
+
+    def health():
+        return json.dumps(asked(data, "health", check=False))
+
+    cli("cve", "import", write("a.json", advisory("GHSA-test-1", "trio", age_days=2)))
+    dwd("serve", "--background", "--data", data)  # creates a volume beside the imported data
+    try:
+        assert "VULNERABLE" not in health()
+        dwd("schedule", "add", "scan", "--data", data, "--every", "1d", "--", "cve", "scan", "--max-age", "1d")
+        dwd("schedule", "run", "scan", "--data", data, check=False)
+        wait_until(lambda: "DWFS_VULNERABLE_PACKAGES" in health(), "the scan is reported")
+        assert "DWFS_CVE_SCAN_INCOMPLETE" in health()
+        assert "dwfs_cve_vulnerabilities" in json.dumps(asked(data, "metrics show"))
+        assert not next(row for row in asked(data, "top")["data_protection"] if "vulnerability" in row["subject"])["ok"]
+        report, age = latest_scan(data, time.time())
+        assert (report.vulnerabilities[0].package, round(age / 86400)) == ("trio", 2)
+        cli("cve", "ignore", "GHSA-test-1", "--until", "1d", "--reason", "unused")
+        assert "DWFS_VULNERABLE_PACKAGES" not in health()
+    finally:
+        dwd("stop", "--data", data)
