@@ -13,8 +13,7 @@ from dwd.cve.io.lookups import OSV_URL, Lookup, imported_lookup, query_service
 from dwd.cve.io.native import native_libraries
 from dwd.cve.io.scanner import audit
 from dwd.cve.io.store import CveStore, summarized
-from dwd.cve.io.tools import ToolFailed
-from dwd.model.errors import BadRequest, CorruptStore
+from dwd.model.errors import BadRequest, CorruptStore, ToolFailed
 from dwd.model.quantities import parse_duration
 from dwd.wire.admin.cve import ENVIRONMENT, CveReport, CveScanRequest, ProblemKind, ScanProblem
 

@@ -59,17 +59,14 @@ class _ScanResults:
             yield Symptom(health.CVE_SCAN_INCOMPLETE, _SUBJECT, report.gaps[0].detail, len(report.gaps))
 
     def readings(self) -> Iterator[Reading]:
-        reports = [report] if (report := self._state.report(time.time())) else []
-        counts = {
-            (severity,): sum(one.severity == severity and one.state != "ignored" for one in scan.vulnerabilities)
-            for scan in reports
-            for severity in RATINGS
-            if scan.packages
-        }
-        yield Reading(metrics_node.CVE_VULNERABILITIES, counts)
-        yield Reading(metrics_node.CVE_SCAN_OK, {(): one.clean for one in reports})
-        yield Reading(metrics_node.CVE_SCANNED, {(): one.scanned for one in reports})
-        yield Reading(metrics_node.CVE_DATA_MODIFIED, {(): one.data_modified for one in reports if one.data_modified})
+        report = self._state.report(time.time())
+        found = [one.severity for one in report.vulnerabilities if one.state != "ignored"] if report else []
+        severities = RATINGS if report and report.packages else ()  # without a scan, zero would be misleading
+        yield Reading(metrics_node.CVE_VULNERABILITIES, {(one,): found.count(one) for one in severities})
+        yield Reading(metrics_node.CVE_SCAN_OK, {(): report.clean} if report else {})
+        yield Reading(metrics_node.CVE_SCANNED, {(): report.scanned} if report else {})
+        modified = report.data_modified if report else None
+        yield Reading(metrics_node.CVE_DATA_MODIFIED, {} if modified is None else {(): modified})
 
     def rows(self) -> Iterator[ProtectionRow]:
         if report := self._state.report(time.time()):

@@ -340,6 +340,18 @@ class WrongKey(Refusal):
     errno = errno.EACCES
 
 
+class ExtraMissing(Refusal):
+    """An optional dependency is not installed."""
+
+    code = "extra-missing"
+
+
+class ToolFailed(Fault):
+    """An external program or service gave no usable result."""
+
+    code = "tool-failed"
+
+
 class DecryptionFailed(Fault):
     """Encrypted data does not authenticate, although its checksum matches."""
 

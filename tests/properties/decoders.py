@@ -51,6 +51,7 @@ from dwd.wire.admin import protocol
 from dwd.wire.admin.registry import VERBS
 from dwfs import config as mount_config
 from tests.properties.backup_decoders import backups
+from tests.properties.cve_decoders import vulnerability_scans
 from tests.properties.decoder import NATURAL, Decoder
 from tests.properties.decoders_files import files, looks, tables
 from tests.properties.decoders_http import over_http
@@ -442,6 +443,7 @@ DECODERS: Final = tuple(
             *backups(),
             *upgrades(),
             *drills(),
+            *vulnerability_scans(),
             *gateway(),
             *user_input(),
         ),

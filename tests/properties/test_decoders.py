@@ -75,6 +75,10 @@ _ELSEWHERE: Final = {
         f"dwd.cli.backup._{verb}": "what request_of has made of the command line"
         for verb in ("create", "export", "list", "prune", "restore", "verify")
     },
+    "dwd.cli.cve._request": "converts a request that was already validated",
+    "dwd.cve.io.lookups.query_service": "the envelope of advisories_in: tests/security/test_cve.py",
+    "dwd.cve.io.osv_endpoint._answer": "a query of our own child process",
+    "dwd.cve.io.scanner._run_pip_audit": "the output of our own child process: tests/security/test_cve.py",
     "dwd.cli.upgrade._start": "converts a request that was already validated",
     "dwd.cli.upgrade._rollback": "the same",
     "dwd.upgrade.io.builds._describe": "the output of our own script",

@@ -177,6 +177,8 @@ def test_an_online_scan_follows_pages_and_reports_a_failing_service(cli, write, 
 @pytest.mark.parametrize("options", [(), ("--requirements", ROOT / "requirements.lock")])
 def test_the_sbom_is_valid_and_lists_native_libraries(cli, options):
     bom = cli("sbom", *options)
+    for component in bom["components"][3:]:
+        component.pop("externalReferences", None)  # cyclonedx-py writes these, and validating every URL takes 10 s
     assert JsonStrictValidator(SchemaVersion.V1_6).validate_str(json.dumps(bom)) is None
     assert "trio" in {one["name"] for one in bom["components"]}
     versions = {one["bom-ref"].rpartition(":")[0]: one.get("version") for one in bom["components"]}

@@ -9,7 +9,7 @@ from packaging.version import InvalidVersion, Version
 from dwd.cve.core.advisory import normalized
 
 _PIN: Final = re.compile(
-    r"([A-Za-z0-9](?:[\w.-]*[A-Za-z0-9])?)\s*(?:\[[^\]]*\]\s*)?===?\s*([^\s;]+)\s*(?:;.*|--hash.*)?"
+    r"([A-Za-z0-9](?:[\w.-]*[A-Za-z0-9])?)\s*(?:\[[^\]]*\]\s*)?===?\s*([^\s;]+)\s*(?:;.*|--hash.*)?", re.ASCII
 )
 _HARMLESS_OPTION: Final = re.compile(
     r"(-i|-f|--(index-url|extra-index-url|no-index|find-links|trusted-host|require-hashes|pre"

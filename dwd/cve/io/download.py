@@ -6,7 +6,7 @@ from typing import IO, Final
 from urllib.error import HTTPError
 from urllib.request import Request, urlopen
 
-from dwd.cve.io.tools import ToolFailed
+from dwd.model.errors import ToolFailed
 from dwd.model.units import MIB
 
 _SILENCE_S: Final = 30

@@ -12,8 +12,7 @@ from dwd.cve.core.advisory import ECOSYSTEM, Advisory, advisories_in
 from dwd.cve.core.matching import affects
 from dwd.cve.core.pins import Pin
 from dwd.cve.io.download import download, shown_url
-from dwd.cve.io.tools import ToolFailed
-from dwd.model.errors import BadRequest
+from dwd.model.errors import BadRequest, ToolFailed
 from dwd.model.units import MIB
 
 OSV_URL: Final = "https://api.osv.dev/v1/query"

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from http import HTTPStatus
 from http.server import BaseHTTPRequestHandler, HTTPServer
-from typing import Final
+from typing import ClassVar, Final
 
 import msgspec
 
@@ -37,7 +37,7 @@ def osv_endpoint(known: Mapping[Pin, Sequence[Vulnerability]]) -> Iterator[str]:
     path = f"/{secrets.token_hex(16)}/v1/query"  # other users of the host cannot guess it
 
     class Handler(BaseHTTPRequestHandler):
-        timeout = 5
+        timeout: ClassVar[float | None] = 5
 
         def do_POST(self) -> None:
             try:

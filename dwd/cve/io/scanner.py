@@ -13,7 +13,8 @@ from dwd.cve.core.matching import vulnerabilities
 from dwd.cve.core.pins import Pin
 from dwd.cve.io.lookups import Lookup
 from dwd.cve.io.osv_endpoint import osv_endpoint
-from dwd.cve.io.tools import ToolFailed, failure_of, run_tool
+from dwd.cve.io.tools import failure_of, run_tool
+from dwd.model.errors import ToolFailed
 from dwd.wire.admin.cve import Vulnerability
 
 

@@ -16,9 +16,8 @@ from dwd.backup.io.directory_target import file_errors
 from dwd.cve.core.advisory import Advisory, advisories_in, decode_advisories
 from dwd.cve.core.exceptions import DAY_S
 from dwd.cve.io.download import download, shown_url
-from dwd.cve.io.tools import ExtraMissing
 from dwd.host.durable_files import read_beginning
-from dwd.model.errors import BadRequest, NotFound
+from dwd.model.errors import BadRequest, ExtraMissing, NotFound
 from dwd.model.units import MIB
 
 _DOCUMENT_BYTES_MAX: Final = 16 * MIB

@@ -46,7 +46,7 @@ def summarized(advisories: Sequence[Advisory]) -> DataSummary:
 class CveState:
     """Everything in the store that determines a node's health."""
 
-    data: DataSummary = DataSummary()
+    data: DataSummary = attrs.field(factory=DataSummary)
     exceptions: tuple[CveException, ...] = ()
     scan: CveReport | None = None  # of the installed packages
 

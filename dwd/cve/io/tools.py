@@ -7,22 +7,10 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Final
 
-from dwd.model.errors import Fault, Refusal
+from dwd.model.errors import ExtraMissing, ToolFailed
 
 _TIMEOUT_S: Final = 900
 _INHERITED: Final = ("PATH", "HOME", "LD_LIBRARY_PATH", "PYTHONHOME", "PYTHONPATH", "PYTHONUSERBASE")
-
-
-class ExtraMissing(Refusal):
-    """An optional dependency is not installed."""
-
-    code = "extra-missing"
-
-
-class ToolFailed(Fault):
-    """An external program or service gave no usable result."""
-
-    code = "tool-failed"
 
 
 def require(*modules: str) -> None:
