@@ -25,8 +25,10 @@ _LABELS: Final = {
     "clock_lag_s": "clock lag",
     "closed": "frozen",
     "compared_seconds": "since last comparison",
+    "data_modified": "data as of",
     "evidence": "reason",
     "exposed": "data at risk",
+    "fail_on": "severity threshold",
     "fails_over": "auto failover",
     "fate": "impact",
     "foreground": "foreground I/O",
@@ -103,7 +105,7 @@ _WIDE: Final = {
 # Fields that hold sentences, lists or structs. Without --wide they are printed below their row, unless empty.
 _NOTES: Final = frozenset({
     "advice", "detail", "differing_paths", "evidence", "kept", "muted_until", "problem", "remedy", "some", "summary",
-    "uncompared", "waits", "winner", "ConflictBranch.files",
+    "uncompared", "waits", "winner", "ConflictBranch.files", "CveException.reason",
 })  # fmt: skip
 
 
