@@ -37,6 +37,7 @@ from dwd.daemon import (
     audit_wiring,
     backup_wiring,
     bucket_wiring,
+    cve_wiring,
     drill_wiring,
     key_wiring,
     quota_wiring,
@@ -425,6 +426,7 @@ def _features(
     return [
         *(wiring.connect(context) for wiring in wirings),
         *recovery_wiring.connect(context, ground.ownership),
+        cve_wiring.connect(context),
         key_wiring.connect(context),
         retention_wiring.connect(context),
         audit_wiring.connect(context),

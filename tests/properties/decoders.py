@@ -52,6 +52,7 @@ from dwd.wire.admin.registry import VERBS
 from dwfs import config as mount_config
 from tests.properties.audit_decoders import audit
 from tests.properties.backup_decoders import backups
+from tests.properties.cve_decoders import vulnerability_scans
 from tests.properties.decoder import NATURAL, Decoder
 from tests.properties.decoders_files import files, looks, tables
 from tests.properties.decoders_http import over_http
@@ -444,6 +445,7 @@ DECODERS: Final = tuple(
             *backups(),
             *upgrades(),
             *drills(),
+            *vulnerability_scans(),
             *gateway(),
             *user_input(),
         ),
