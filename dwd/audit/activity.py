@@ -71,7 +71,9 @@ class ActivityMonitor:
                 return f"added user {name} with role {role} and uid {uid}"
             case CredentialAddRequest(name=name):
                 found = (user.identity for user in self._users.stored() if user.identity.name == name)
-                is_privileged = any(who.role is not Role.USER or not who.uid for who in found)
+                is_privileged = (
+                    any(who.role is not Role.USER or not who.uid for who in found) or name in self._users.grants()
+                )
                 return f"issued a credential to privileged user {name}" if is_privileged else ""
             case UserRemoveRequest(name=name):
                 return f"removed user {name}"

@@ -172,8 +172,8 @@ class AuditCommands:
         if not given:
             raise Refusal("give --retention-days or --mass-deletion; `dwd audit status` shows the settings")
 
-        def change(before: AuditSettings | None) -> AuditSettings:
-            after = replace(before or AuditSettings(), **given)
+        def change(_: AuditSettings | None) -> AuditSettings:
+            after = replace(self.trail.settings, **given)
             for policy in self.trail.policies:
                 policy(after)
             return after

@@ -42,6 +42,7 @@ class AuditTrail:
         self.setting_documents = Documents(metadata, "audit settings", AuditSettings, 1)
         self.sink_documents = Documents(metadata, "audit sinks", Sink, SINKS_MAX)
         self.policies: list[Policy] = []  # each may raise Refusal for new settings or a new sink
+        self.required_days: Callable[[], int] = lambda: 0  # the retention that compliance profiles require
         self.logins = LoginMonitor(self.record, self.report, lambda: self.now_ms() / 1000)
         self.problem = ""  # why events cannot be written at present
         self.dropped = 0  # since the daemon started
@@ -63,8 +64,9 @@ class AuditTrail:
 
     @property
     def settings(self) -> AuditSettings:
-        """The settings in this node's state."""
-        return self.setting_documents.get(SETTINGS) or AuditSettings()
+        """The settings in this node's state. A restored volume has profiles but no settings, so they set a minimum."""
+        stored = self.setting_documents.get(SETTINGS) or AuditSettings()
+        return msgspec.structs.replace(stored, retention_days=max(stored.retention_days, self.required_days()))
 
     @property
     def sinks(self) -> dict[str, Sink]:

@@ -43,6 +43,15 @@ class Signer(msgspec.Struct, frozen=True):
     latest: int  # the time of its latest backup, in seconds since 1970
 
 
+def _signers_of(metadata: Metadata) -> Documents[Signer]:
+    return Documents(metadata, "backup signers", Signer, _SIGNERS_MAX)
+
+
+def latest_backup(metadata: Metadata) -> int:
+    """Return the time of the latest backup that any node has recorded, or 0."""
+    return max((signer.latest for signer in _signers_of(metadata).all().values()), default=0)
+
+
 @attrs.define(eq=False)
 class BackupSource:
     """The backups that this node serves."""
@@ -59,7 +68,7 @@ class BackupSource:
 
     @property
     def _signers(self) -> Documents[Signer]:
-        return Documents(self._metadata, "backup signers", Signer, _SIGNERS_MAX)
+        return _signers_of(self._metadata)
 
     def public_keys(self) -> list[bytes]:
         """Return the keys that have signed this volume's backups on any node."""
@@ -173,7 +182,7 @@ class BackupSource:
         return records.SEGMENT.decode(raw)
 
     def _latest_backup(self) -> int:
-        return max([self._latest, *(signer.latest for signer in self._signers.all().values())])
+        return max(self._latest, latest_backup(self._metadata))
 
     def readings(self) -> Iterator[Reading]:
         """Yield the time of the latest backup, if there is one."""

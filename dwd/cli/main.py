@@ -19,7 +19,7 @@ from typing import Final
 import attrs
 import msgspec
 
-from dwd.cli import audit, backup, drills, recovery, upgrade
+from dwd.cli import audit, backup, compliance, drills, recovery, upgrade
 from dwd.cli.admin_client import AdminConnection, NotRunning, ProcessHandle, open_admin
 from dwd.cli.arguments import NotConfirmed, Parser, Usage, add_common, add_verbs, request_of
 from dwd.cli.daemonize import start_background
@@ -49,6 +49,7 @@ from dwd.model.tiers import Availability, Tier, parse_availability, parse_tier
 from dwd.wire.admin.backup import BackupKeyReport
 from dwd.wire.admin.cluster import INIT, JOIN, TOKEN_CREATE, InitRequest, NodeJoinRequest, TokenReport
 from dwd.wire.admin.command import PathKind
+from dwd.wire.admin.compliance import RenderedReport
 from dwd.wire.admin.debug import DEBUG_BUNDLE, DebugBundleRequest
 from dwd.wire.admin.keys import CONFLICT_EXTRACT, ConflictExtractRequest
 from dwd.wire.admin.metrics import (
@@ -195,6 +196,8 @@ def _show(answer: Report | Failed, *, as_json: bool, wide: bool = False) -> int:
             print(answer.token if isinstance(answer, TokenReport) else answer.address)
         elif isinstance(answer, BackupKeyReport):
             print(answer.pem, end="")
+        elif isinstance(answer, RenderedReport):
+            print(answer.document, end="")
         elif isinstance(answer, StatusReport) and not wide:
             print_status(console(), answer)
         else:
@@ -524,6 +527,7 @@ _PERFORMED_HERE: Final[Mapping[str, Performer]] = {
     SCHEDULE_ADD.name: _schedule_add,
     **audit.PERFORMED_HERE,
     **backup.PERFORMED_HERE,
+    **compliance.PERFORMED_HERE,
     **drills.PERFORMED_HERE,
     **recovery.PERFORMED_HERE,
     **upgrade.PERFORMED_HERE,

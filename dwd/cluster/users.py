@@ -3,6 +3,7 @@
 import hmac
 import re
 import secrets
+from collections.abc import Callable
 from typing import Final
 
 import msgspec
@@ -57,6 +58,26 @@ class Credential(msgspec.Struct, frozen=True):
         """Return whether the credential has not expired."""
         return self.expires is None or now < self.expires
 
+    @property
+    def lifetime(self) -> int | None:
+        """The seconds from its creation to its expiry, or None if it never expires."""
+        return None if self.expires is None else self.expires - self.created
+
+
+class Grant(msgspec.Struct, frozen=True):
+    """A user's permission to access protected data."""
+
+    granted: int
+    expires: int
+    reason: str
+
+
+class AccessRules(msgspec.Struct, frozen=True, kw_only=True):
+    """What the enabled compliance profiles require of gateways."""
+
+    requires_tls: bool = False
+    is_protected: bool = False
+
 
 class User(msgspec.Struct, frozen=True):
     """A stored user."""
@@ -64,6 +85,7 @@ class User(msgspec.Struct, frozen=True):
     identity: Identity
     created: int
     credentials: tuple[Credential, ...] = ()
+    grant: Grant | msgspec.UnsetType = msgspec.UNSET  # from cluster version 4; not encoded when unset
 
 
 class Users:
@@ -73,6 +95,8 @@ class Users:
         self._metadata = metadata
         self._clock = clock
         self._documents = Documents(metadata, "users", User, USERS_MAX)
+        self.check_lifetime: Callable[[int | None], None] = lambda _: None  # of a new credential; raises Refusal
+        self.access_rules: Callable[[], AccessRules] = AccessRules
 
     def now(self) -> float:
         """Return the time against which expiry is checked."""
@@ -92,6 +116,7 @@ class Users:
                 raise NameTaken(
                     f"user {before.identity.name!r} already exists; `dwd user credential add` issues a new credential"
                 )
+            self.check_lifetime(credential.lifetime)
             return User(identity, credential.created, (credential,))
 
         await self._metadata.refresh()
@@ -121,6 +146,7 @@ class Users:
         def extend(user: User | None) -> User:
             if user is None or user.identity != identity:
                 raise NotFound(f"user {identity.name!r} has been removed")
+            self.check_lifetime(credential.lifetime)
             kept = [one for one in user.credentials if one.is_valid(self.now())]
             if len(kept) >= CREDENTIALS_MAX:
                 raise Refusal(f"a user can have {CREDENTIALS_MAX} credentials; revoke one of {identity.name!r} first")
@@ -153,6 +179,28 @@ class Users:
         rows = (self._credential_row(credential),)
         return CredentialsReport(name=identity.name, credentials=rows, dry_run=request.dry_run)
 
+    def grants(self) -> dict[str, Grant]:
+        """Return the grants in this node's state by user name, including expired ones."""
+        return {user.identity.name: user.grant for user in self.stored() if isinstance(user.grant, Grant)}
+
+    async def set_grant(self, name: str, grant: Grant | None) -> Grant | None:
+        """Replace a user's grant, and return the earlier one once no gateway relies on it. Raises NotFound."""
+        before = await self._named(name)
+        cluster_version.require(self._metadata.state.version, cluster_version.SECURITY, "grants")
+
+        def change(user: User | None) -> User:
+            if user is None or user.identity != before.identity:
+                raise NotFound(f"user {name!r} has been removed")
+            return msgspec.structs.replace(user, grant=grant or msgspec.UNSET)
+
+        await self._documents.update(access_token.user_key(name), change)
+        await trio.sleep(CREDENTIAL_CACHE_S)
+        return before.grant if isinstance(before.grant, Grant) else None
+
+    def _granted_s(self, name: str) -> float:
+        user = self._documents.get(access_token.user_key(name))
+        return user.grant.expires - self.now() if user and isinstance(user.grant, Grant) else 0
+
     async def role_of(self, name: str) -> Role | None:
         """Return a user's role, or None if there is no such user."""
         try:
@@ -176,7 +224,16 @@ class Users:
         if left_s <= 0:
             raise Unauthenticated("the credential has expired")
         secret_key = "" if request.token else credential.secret_key
-        return CredentialReport(identity=identity, valid_s=min(left_s, CREDENTIAL_CACHE_S), secret_key=secret_key)
+        rules = self.access_rules()
+        granted_s = self._granted_s(identity.name) if rules.is_protected else 0
+        return CredentialReport(
+            identity=identity,
+            valid_s=min(left_s, CREDENTIAL_CACHE_S, granted_s if granted_s > 0 else left_s),
+            secret_key=secret_key,
+            requires_tls=rules.requires_tls,
+            is_protected=rules.is_protected,
+            is_granted=granted_s > 0,
+        )
 
     async def current(self, access_key: str) -> Credential:
         """Return a credential, which may have expired. Raises Unauthenticated."""

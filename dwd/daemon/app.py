@@ -5,8 +5,8 @@ import logging
 import os
 import signal
 import sys
-from collections.abc import AsyncIterator, Callable
-from contextlib import AsyncExitStack
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import AsyncExitStack, contextmanager
 from functools import partial
 
 import trio
@@ -28,7 +28,8 @@ from dwd.host.data_dir import ADMIN_SOCKET, MOUNT_SOCKET
 from dwd.host.log_format import FIELDS, NEVER_DROPPED, start_logging
 from dwd.host.wall_clock import SystemClock
 from dwd.metastore.discovery import find_volume
-from dwd.model.errors import BadConfig, DwError
+from dwd.model.cluster import Address, parse_address
+from dwd.model.errors import BadConfig, DwError, NotPermitted
 from dwd.monitoring.readiness import unready
 from dwd.net.http_listener import TlsHandshake, open_http_listener
 from dwd.net.unix_listener import check_group, open_listener, peer_of
@@ -39,6 +40,7 @@ from dwd.wire.admin import registry
 from dwd.wire.admin.command import AuditClass
 from dwd.wire.admin.protocol import AuditRecord, Progress
 from dwd.wire.admin.reports import FsckReport
+from dwd.wire.clients import Client, ClientKind
 from dwd.wire.otlp import parse_endpoint
 
 _log = logging.getLogger("dwd.daemon")
@@ -146,6 +148,7 @@ async def _serve(options: ServeOptions) -> None:
             role_of=node.answering.users.role_of,
             rejections=node.answering.rejections,
             observers=[feature.observer for feature in node.features if feature.observer is not None],
+            guards=[feature.guard for feature in node.features if feature.guard is not None],
         )
         async with trio.open_nursery() as nursery:
             nursery.start_soon(node.run)
@@ -159,9 +162,7 @@ async def _serve(options: ServeOptions) -> None:
             nursery.start_soon(_tell_problems, node)
             nursery.start_soon(_give_back_memory)
             if options.trace_endpoint is not None:
-                from dwd.monitoring.io.otlp_http import send_spans  # noqa: PLC0415  # most daemons run without tracing
-
-                nursery.start_soon(node.tracing.run, partial(send_spans, parse_endpoint(options.trace_endpoint)))
+                nursery.start_soon(_export_traces, node, options.trace_endpoint)
             await nursery.start(_observe, node, options)
             systemd.notify("READY=1")
             await stop.wait()
@@ -173,6 +174,37 @@ async def _serve(options: ServeOptions) -> None:
             nursery.cancel_scope.cancel()
 
 
+@contextmanager
+def _while_permitted(node: Node, plaintext: str | None) -> Iterator[None]:
+    """Run a block that uses a remote endpoint without TLS, if one is named, until a compliance profile refuses it.
+
+    Raises NotPermitted.
+    """
+    gate = node.mounts.gate
+    with trio.CancelScope() as scope:
+        if plaintext is not None:
+            gate.enter(Client(ClientKind.PLAINTEXT_ENDPOINT, plaintext), scope.cancel)
+        try:
+            yield
+        finally:
+            gate.leave(scope.cancel)
+    if scope.cancelled_caught:
+        raise NotPermitted(f"a compliance profile refuses {plaintext}, which does not use TLS")
+
+
+async def _export_traces(node: Node, url: str) -> None:
+    from dwd.monitoring.io.otlp_http import send_spans  # noqa: PLC0415  # most daemons run without tracing
+
+    endpoint = parse_endpoint(url)
+    host = endpoint.hostname or ""
+    is_safe = endpoint.scheme == "https" or Address(host, endpoint.port or 80).is_loopback
+    try:
+        with _while_permitted(node, None if is_safe else f"trace_endpoint at {host}"):
+            await node.tracing.run(partial(send_spans, endpoint))
+    except NotPermitted as failure:
+        _log.warning("cannot export traces: %s", failure)
+
+
 async def _observe(
     node: Node, options: ServeOptions, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
 ) -> None:
@@ -180,11 +212,14 @@ async def _observe(
     if options.metrics_listen == NOWHERE:
         task_status.started()
         return
-    administration = node.answering.administration
+    administration, listen = node.answering.administration, options.metrics_listen
+    is_safe = listen is None or options.metrics_tls or parse_address(listen).is_loopback
     try:
         token = None if options.metrics_token_file is None else read_token(options.metrics_token_file)
         securing = await trio.to_thread.run_sync(_securing, node, options) if options.metrics_tls else None
-        async with open_http_listener(options.data, options.metrics_listen, securing) as listener:
+        async with AsyncExitStack() as stack:
+            stack.enter_context(_while_permitted(node, None if is_safe else f"metrics_listen = {listen}"))
+            listener = await stack.enter_async_context(open_http_listener(options.data, listen, securing))
             at = f"{'http' if securing is None else 'https'}://{listener.address.text}"
             dashboard = _dashboard(node) if listener.address.is_loopback and securing is None else None
             observation = MonitoringEndpoints(
@@ -202,7 +237,9 @@ async def _observe(
     except DwError as failure:
         administration.metrics_problem = str(failure)
         _log.warning("cannot serve metrics: %s", failure)
-        task_status.started()
+        if not administration.metrics_at:
+            task_status.started()
+        administration.metrics_at = ""
 
 
 def _securing(node: Node, options: ServeOptions) -> TlsHandshake:

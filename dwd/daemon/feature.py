@@ -23,6 +23,7 @@ from dwd.metadata.read_views import ReadViews
 from dwd.monitoring.sources import MonitoringSource
 from dwd.scheduler.scheduler import Scheduler
 from dwd.segments.segments import Segments
+from dwd.wire.admin.command import AnyAdminCommand
 
 Task: TypeAlias = Callable[[], Awaitable[None]]
 
@@ -57,6 +58,7 @@ class Feature:
     commands: Sequence[BoundAdminCommand] = ()  # served on the receiving node
     peer_commands: Sequence[BoundAdminCommand] = ()  # served to the other nodes, by any node
     observer: CommandObserver | None = None  # told of every admin command
+    guard: Callable[[AnyAdminCommand], None] | None = None  # may refuse any admin command
     monitoring: MonitoringSource = attrs.field(factory=MonitoringSource)
     at_start: Sequence[Task] = ()  # run on a standalone node before it serves; a failure prevents the start
     early_tasks: Sequence[Task] = ()  # run on every node from its start, even without a leader

@@ -37,6 +37,7 @@ from dwd.daemon import (
     audit_wiring,
     backup_wiring,
     bucket_wiring,
+    compliance_wiring,
     drill_wiring,
     key_wiring,
     quota_wiring,
@@ -422,7 +423,7 @@ def _features(
     )
     reports = MonitoringSource(scheduler.symptoms, scheduler.readings, scheduler.protection_rows)
     wirings = (snapshot_wiring, backup_wiring, drill_wiring, upgrade_wiring, user_wiring, quota_wiring)
-    return [
+    features = [
         *(wiring.connect(context) for wiring in wirings),
         *recovery_wiring.connect(context, ground.ownership),
         key_wiring.connect(context),
@@ -431,6 +432,7 @@ def _features(
         bucket_wiring.connect(context, serving.traffic),
         Feature(commands=served_schedules(scheduler), monitoring=reports, tasks=(scheduler.run,)),
     ]
+    return [*features, compliance_wiring.connect(context, features)]
 
 
 def _cluster(

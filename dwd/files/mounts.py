@@ -21,6 +21,7 @@ import trio
 
 from dwd.consensus.role import ALONE, NodeRole
 from dwd.files.cache_invalidation import ReplyInvalidator
+from dwd.files.client_gate import ClientGate
 from dwd.files.lease_recall import LeaseRecaller
 from dwd.files.lock_monitor import LockMonitor
 from dwd.files.mount_metrics import MountMetricsAggregator
@@ -116,6 +117,7 @@ class Mounts:
         self.is_lag_bounded = False  # if set, any change may have to wait for another region
         self.may_serve: Callable[[], bool] = lambda: True  # false while another daemon may have taken over
         self.measures = measures
+        self.gate = ClientGate()
         self._part = part
         self._recalls = 0  # recalls of the volume lease since startup
         self.recalling = LeaseRecaller(metadata, self)

@@ -202,6 +202,14 @@ QUOTA_FULL: Final = _code(
     "QUOTA_FULL", Severity.WARNING, "a directory has used 90% or more of its quota",
     "Delete files below it, or raise the limit with `dwd quota set`; `dwd quota ls` shows the usage.",
 )  # fmt: skip
+COMPLIANCE_DRIFT: Final = _code(
+    "COMPLIANCE_DRIFT", Severity.WARNING, "a requirement of an enabled compliance profile is not met",
+    "Run `dwd compliance status`, which lists each problem with its remedy.",
+)  # fmt: skip
+COMPLIANCE_DISABLED: Final = _code(
+    "COMPLIANCE_DISABLED", Severity.WARNING, "a compliance profile was disabled within the last hour",
+    "See `dwd audit ls --action compliance`. If it was not intended, run `dwd compliance enable`.",
+)  # fmt: skip
 RETENTION_CLOCK_BEHIND: Final = _code(
     "RETENTION_CLOCK_BEHIND", Severity.WARNING, "files stay sealed past their date, because less time was measured",
     "Check the leader's system clock. After downtime no action is needed; `dwd retention show PATH` shows the expiry.",
@@ -310,7 +318,7 @@ CODES: Final = MappingProxyType(
             *(DATA_ON_ONE_NODE, FEW_DOMAINS, SHARED_DEVICE, SETTING_UNMET, MIGRATION_STALLED),
             *(CONVERSION_WAITS, VOLUME_FULL, VOLUME_FILLS, METADATA_FULL, QUOTA_FULL, SCRUB_LATE, METRICS_UNSERVED),
             KEYS_DIFFER,
-            RETENTION_CLOCK_BEHIND,
+            *(RETENTION_CLOCK_BEHIND, COMPLIANCE_DRIFT, COMPLIANCE_DISABLED),
             *(LOCKS_LOST, UPGRADE_FAILED, UPGRADE_PENDING, CHECKPOINT_FAILED, BACKUP_FAILED, DRILL_FAILED, JOB_FAILED),
             *(AUDIT_GAP, AUDIT_FAILING, AUDIT_DROPPED, SIEM_LAGS, BRUTE_FORCE, MASS_DELETION, PRIVILEGE_CHANGED),
             *(CREDENTIAL_EXPIRING, DATABASE_UNAVAILABLE),

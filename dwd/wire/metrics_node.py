@@ -258,6 +258,11 @@ QUOTA_LIMIT_BYTES: Final = gauge("dwfs_quota_limit_bytes", "Byte limit of a quot
 QUOTA_USED_INODES: Final = gauge("dwfs_quota_used_inodes", "Inodes below a directory with a quota.", _PATH)
 QUOTA_LIMIT_INODES: Final = gauge("dwfs_quota_limit_inodes", "Inode limit of a quota, if it has one.", _PATH)
 RETENTION_SEALED_FILES: Final = gauge("dwfs_retention_sealed_files", "Files under retention or a legal hold.")
+_PROFILE: Final = Label("profile", ("hipaa", "soc2", "iso27001"))
+COMPLIANCE_ENABLED: Final = gauge("dwfs_compliance_enabled", "1 if a compliance profile is enabled.", _PROFILE)
+COMPLIANCE_UNMET: Final = gauge(
+    "dwfs_compliance_unmet", "Unmet requirements of an enabled compliance profile, as this node sees them.", _PROFILE
+)
 RETENTION_HOLDS: Final = gauge("dwfs_retention_holds", "Named legal holds.")
 RETENTION_CLOCK_LAG: Final = gauge(
     "dwfs_retention_clock_lag_seconds", "Time by which the retention clock is behind the leader's system clock."
@@ -339,7 +344,7 @@ NODE_METRICS: Final = (
     *(BUCKET_CHECKPOINT, DATABASE_UP, DATABASE_COMMITS, DATABASE_WRITTEN),
     *(SEGMENT_DATA_BYTES, ENCRYPTED, KEY_ROTATED),
     *(QUOTA_USED_BYTES, QUOTA_LIMIT_BYTES, QUOTA_USED_INODES, QUOTA_LIMIT_INODES),
-    *(RETENTION_SEALED_FILES, RETENTION_HOLDS, RETENTION_CLOCK_LAG),
+    *(RETENTION_SEALED_FILES, RETENTION_HOLDS, RETENTION_CLOCK_LAG, COMPLIANCE_ENABLED, COMPLIANCE_UNMET),
     *(BUILD_INFO, VOLUME_INFO, CLUSTER_VERSION, CLUSTER_VERSION_SUPPORTED, FILE_LOCKS, SCRAPE_SECONDS),
     *(VOLUME_SIZE, VOLUME_AVAILABLE, VOLUME_USED, VOLUME_STORED, VOLUME_INLINE, VOLUME_INODES, METADATA_FREE),
     *(BRICK_SIZE, BRICK_FREE, BRICK_ONLINE, BRICK_FAULTS, BRICK_LATENCY, BRICKS, BRICKS_STANDING),

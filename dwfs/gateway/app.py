@@ -13,6 +13,7 @@ from dwd.codec.buffer_pool import GIVE_BACK_S, give_back_freed_memory
 from dwd.host.systemd import notify
 from dwd.model.cluster import Address
 from dwd.model.errors import BadConfig
+from dwd.wire.clients import gateway_label
 from dwfs.gateway.admin_client import AdminClient
 from dwfs.gateway.auditor import Auditor
 from dwfs.gateway.authentication import Authenticator
@@ -47,7 +48,7 @@ async def run(options: GatewayOptions, ready: Callable[[bool], None]) -> None:
     addresses = _addresses(options)
     _check_addresses(addresses, is_secure=options.tls_cert is not None)
     tls = None if options.tls_cert is None else tls_context(options.tls_cert, options.tls_key)
-    label = " ".join(("gateway", *(f"{api}={url}" for api, url in urls_of(options).items())))
+    label = gateway_label(urls_of(options))
     sessions = Sessions(options, label)
     # Lookups have their own connections, so that slow admin commands cannot delay authentication.
     authenticator = Authenticator(AdminClient(options.data), options.rate_limit)

@@ -15,11 +15,12 @@ _OF_THE_CLUSTER: Final = b"ACGKNUYZd"  # CA, scrub, garbage, bricks, nodes, toke
 _OF_SESSIONS: Final = b"MQfks"  # sessions, outcomes, locks and leases
 _OF_REGIONS: Final = b"FHRWahlmnpwxy"  # table L holds references to segments, so release_leftovers() removes it
 _OMITTED: Final = frozenset(_OF_THE_CLUSTER + _OF_SESSIONS + _OF_REGIONS)
+_PROFILES: Final = keys.document(keys.COMPLIANCE_PROFILES, "")  # protected data stays protected when it is restored
 
 
 def is_backed_up(key: bytes) -> bool:
     """Return whether a row belongs in a backup."""
-    return key[0] not in _OMITTED
+    return key[0] not in _OMITTED or key.startswith(_PROFILES)
 
 
 def check_complete(state: State) -> None:

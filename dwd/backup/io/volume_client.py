@@ -23,6 +23,7 @@ from dwd.model.limits import DIRECTORY_PAGE_ENTRIES_MAX, READ_BYTES_MAX
 from dwd.statemachine.namespace.queries import ListedEntry
 from dwd.statemachine.schema.commands import FileData, MakeNode
 from dwd.wire import messages
+from dwd.wire.clients import DRILL_LABEL
 
 _ANSWER_S_MAX: Final = 60
 
@@ -51,7 +52,7 @@ class VolumeClient:
             raise Unreachable(f"{data}: cannot connect to the daemon: {error.strerror}") from error
         self._reader, self._frames, self._requests = FrameReader(), deque(), 0
         session = SessionId(secrets.token_bytes(16))
-        hello = messages.Hello(messages.PROTOCOL_VERSION, session, "drill", RequestNumber(1), (), version=NEWEST)
+        hello = messages.Hello(messages.PROTOCOL_VERSION, session, DRILL_LABEL, RequestNumber(1), (), version=NEWEST)
         self._call(hello, messages.Welcome)
         self._data = data
 

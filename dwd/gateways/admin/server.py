@@ -237,10 +237,12 @@ class AdminGateway:
         role_of: Callable[[str], Awaitable[Role | None]] | None = None,
         rejections: Rejections | None = None,
         observers: Sequence[CommandObserver] = (),
+        guards: Sequence[Callable[[AnyAdminCommand], None]] = (),
     ) -> None:
         """Initialize the server. Without `role_of`, every delegated call is refused."""
         self._role_of = role_of
         self._observers = observers
+        self._guards = guards
         self._rejections = rejections or Rejections()
         self._served = {one.verb.name: one for one in served}
         self._owner_uid = owner_uid
@@ -362,6 +364,8 @@ class AdminGateway:
             return failed(UnknownAdminCommand(f"this daemon does not support the command {excerpt(call.verb)}"))
         try:
             await self._authorize(caller, call, served.verb)
+            for guard in self._guards:
+                guard(served.verb)
             request = decode_arguments(served.verb, call.arguments)
         except DwError as error:
             return failed(error)

@@ -28,6 +28,7 @@ from dwd.model.cluster_version import SHARED_FILES
 from dwd.model.errors import BadRequest, DwError, NamespaceRefusal, Overloaded, Unreachable
 from dwd.model.ids import LeaseId
 from dwd.model.limits import CONNECTIONS_MAX, FRAME_PAYLOAD_BYTES_MAX
+from dwd.model.names import NAME_CHARACTERS_MAX
 from dwd.net.accept_loop import attend
 from dwd.net.channel import Channel
 from dwd.net.connection_slots import ConnectionSlot, ConnectionSlots
@@ -36,6 +37,7 @@ from dwd.statemachine.schema.commands import LeaveWhiteout, PutLocks, RenewLocks
 from dwd.statemachine.schema.outcomes import Done, Outcome, Refused
 from dwd.wire import messages as wire
 from dwd.wire.checks import check_request
+from dwd.wire.clients import Client, kind_of
 
 _HELLO_S_MAX: Final = 10.0  # a silent connection must not occupy one of the CONNECTIONS_MAX slots
 _JOIN_BYTES_MAX: Final = 64 * 1024  # payloads up to this are copied into one send
@@ -94,6 +96,7 @@ class MountConnection:
             if self._mount is not None:
                 self._services.mounts.disconnected(self._mount, self)
             self._services.mounts.lasting.forget(self.push)
+            self._services.mounts.gate.leave(self.disconnect)
             self._channel.close()
 
     def push(self, message: wire.Push) -> None:
@@ -322,10 +325,14 @@ class MountConnection:
         return wire.CacheableFound(answer.inode)
 
     async def _hello(self, hello: wire.Hello | wire.OpenSnapshot) -> wire.Reply:
+        gate = self._services.mounts.gate
         if isinstance(hello, wire.OpenSnapshot):
+            gate.enter(gate.snapshot_reader(hello.name[:NAME_CHARACTERS_MAX], self._pid), self.disconnect)
             self._snapshot, opened = await open_snapshot(self._services, hello)
             return opened
         check_request(hello)
+        kind = kind_of(hello.label, hello.version, is_remote=self._is_remote)
+        gate.enter(Client(kind, hello.label, self._pid), self.disconnect)
         self._mount, welcome = await self._services.mounts.hello(self, hello, is_remote=self._is_remote)
         self._mount.pid = self._pid
         return welcome
@@ -333,6 +340,7 @@ class MountConnection:
     async def _goodbye(self, mount: Mount) -> wire.Reply:
         mount.peer = None  # so that closing the session does not cut off the reply
         self._mount = None
+        self._services.mounts.gate.leave(self.disconnect)
         await self._services.mounts.close(mount)
         return wire.Acknowledged()
 

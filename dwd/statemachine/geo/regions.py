@@ -21,8 +21,10 @@ from dwd.model.region import (
 )
 from dwd.model.schedule import DAY_MINUTES, with_rate
 from dwd.statemachine.cluster.bricks import has_bucket
+from dwd.statemachine.cluster.documents import find_document
 from dwd.statemachine.geo import realms
 from dwd.statemachine.schema import region_rows, retention_rows, unnamed_rows
+from dwd.statemachine.schema.keys import COMPLIANCE_PROFILES
 from dwd.statemachine.schema.outcomes import Done
 from dwd.statemachine.schema.records import RealmRecord, RegionRecord
 from dwd.statemachine.schema.region_commands import CreateRegionGroup, JoinRegionGroup, LimitRegion, PutRegion
@@ -56,7 +58,7 @@ def _check_alone(state: State, group: bytes) -> None:
         raise NamespaceRefusal(errno.EEXIST)
     if state.has_saved_rows or state.quotas.by_id or (state.version >= EXTERNAL_STORAGE and has_bucket(state)):
         raise NamespaceRefusal(errno.EOPNOTSUPP)
-    if retention_rows.is_in_use(state):
+    if retention_rows.is_in_use(state) or find_document(state, COMPLIANCE_PROFILES, "hipaa"):
         raise NamespaceRefusal(errno.EOPNOTSUPP)
     if not state.exists or len(group) != _GROUP_BYTES:
         raise NamespaceRefusal(errno.EINVAL)

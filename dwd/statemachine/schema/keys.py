@@ -345,6 +345,9 @@ def saved_between(start: bytes, end: bytes) -> tuple[bytes, bytes]:
     return saved(start, 0), saved(end, 0)
 
 
+COMPLIANCE_PROFILES: Final = "compliance profiles"  # the only kind of document that backups contain
+
+
 def document(kind: str, name: str) -> bytes:
     """Return a key of table d: the documents of services, by kind and name."""
     return b"d" + kind.encode() + b"\0" + name.encode()

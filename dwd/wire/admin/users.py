@@ -30,6 +30,9 @@ class CredentialReport(Report, frozen=True, kw_only=True):
     identity: Identity
     valid_s: float  # how long the result may be cached: at most CREDENTIAL_CACHE_S, and never past the expiry
     secret_key: str = ""  # for an access key
+    requires_tls: bool = False  # a compliance profile is enabled
+    is_protected: bool = False  # access to files needs a grant, and must be recorded beforehand
+    is_granted: bool = False
 
 
 class UserAddRequest(Request, frozen=True, kw_only=True):

@@ -11,18 +11,19 @@ from typing import Final, TypeAlias
 
 import attrs
 import trio
+from msgspec.structs import replace
 from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import Response
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from dwd.codec.access_token import user_key_of
-from dwd.model.errors import DwError, Fault, NamespaceRefusal, NoSpace, Refusal, Unauthenticated
-from dwd.model.identity import Identity
+from dwd.model.errors import DwError, Fault, NamespaceRefusal, NoSpace, NotPermitted, Refusal, Unauthenticated
 from dwd.model.request_id import REQUEST_ID
 from dwd.model.throttle import UNKNOWN_PRINCIPAL
 from dwd.model.validation import InvalidInput, Reason, parse_query, parse_text
 from dwd.wire.admin.audit import OK, THROTTLED, WRONG_CREDENTIAL, GatewayEvent
+from dwd.wire.admin.users import CredentialReport
 from dwfs.gateway.admin_client import AdminClient
 from dwfs.gateway.auditor import PATH_BYTES_MAX, Auditor, now_ms
 from dwfs.gateway.authentication import Authenticator
@@ -92,6 +93,7 @@ class Exchange:
             self.headers[name] = f"{self.headers[name]},{value}" if name in self.headers else value
         self._raw_query: bytes = scope["query_string"]
         self._receive = receive
+        self._caller: CredentialReport | None = None
         # What the audit log says about the request. Handlers fill it in as they learn it.
         self.api = api
         self.user = self.principal = ""
@@ -137,14 +139,35 @@ class Exchange:
         if self.backend.auditor.throttle.refuses(self.principal, self.client, trio.current_time()):
             raise LoginThrottled(Reason.RATE, "too many attempts to authenticate from this address have failed")
 
-    def admit(self, user: Identity) -> None:
-        """Count this request against the limits of its authenticated user."""
-        self.user = user.name
+    def admit(self, caller: CredentialReport) -> None:
+        """Count this request against the limits of its authenticated user. Raises NotPermitted, InvalidInput."""
+        user = caller.identity
+        self._caller, self.user = caller, user.name
+        if caller.requires_tls and self.backend.options.tls_cert is None:
+            raise NotPermitted("a compliance profile requires TLS, which this gateway does not use")
         self.backend.auditor.throttle.trust(self.principal, self.client)
         self.resources.enter_context(self.backend.authenticator.admit(user))
 
+    async def authorize_files(self) -> None:
+        """On a protected volume, require a grant, and record the request durably before it touches any file.
+
+        Raises:
+            NotPermitted: the user has no grant.
+            Unreachable, Overloaded: the request could not be recorded.
+        """
+        if self._caller is None or not self._caller.is_protected:
+            return
+        if not self._caller.is_granted:
+            raise NotPermitted(
+                f"this volume holds protected data, and user {self.user!r} has no valid grant; an administrator can "
+                "give one with `dwd compliance grant`"
+            )
+        event = self.event()
+        await self.backend.auditor.record_durably(replace(event, detail={**event.detail, "stage": "authorized"}))
+
     async def files(self, snapshot: str | None = None) -> FileSystem:
-        """Return the files of the volume or of a snapshot."""
+        """Return the files of the volume or of a snapshot. Describe the request first: see authorize_files()."""
+        await self.authorize_files()
         return await self.resources.enter_async_context(self.backend.sessions.use(snapshot))
 
     async def stream(self, limit: int) -> AsyncGenerator[bytes, None]:

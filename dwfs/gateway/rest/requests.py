@@ -21,7 +21,7 @@ async def authenticate(exchange: Exchange) -> Identity:
         raise Unauthenticated("send a token from `dwd user add` in the header `Authorization: Bearer TOKEN`")
     exchange.claim(_claimed_key(token.strip()))
     found = await exchange.backend.authenticator.look_up(CredentialRequest(token=token.strip()), exchange.client)
-    exchange.admit(found.identity)
+    exchange.admit(found)
     return found.identity
 
 

@@ -76,6 +76,7 @@ def build(backend: Backend) -> ASGIApp:
         if (operation := operations.get((target, exchange.method, selected))) is None:
             raise not_implemented(f"{exchange.method} {'?' + selected if selected else 'itself'} on the {target}")
         _describe(request, operation)
+        await exchange.authorize_files()
         return await operation(request)
 
     route = Route("/{path:path}", endpoint(handle), methods=("GET", "PUT", "POST", "DELETE"))
@@ -92,7 +93,7 @@ async def _authenticate(exchange: Exchange) -> S3Request:
     credential = CredentialRequest(access_key=signature.access_key)
     found = await exchange.backend.authenticator.look_up(credential, exchange.client)
     signature.verify(signed, found.secret_key)
-    exchange.admit(found.identity)
+    exchange.admit(found)
     path = exchange.raw_path.removeprefix(b"/")
     bucket, _, key = (in_host, b"", path) if in_host else path.partition(b"/")
     headers = exchange.headers
@@ -108,7 +109,8 @@ async def _authenticate(exchange: Exchange) -> S3Request:
     if isinstance(signature, SignatureV4):
         payload_hash, signer = signature.payload_hash, ChunkSigner(signature, found.secret_key)
     names = (percent_decode(bucket), percent_decode(key))
-    return S3Request(exchange, found.identity, await exchange.files(), *names, headers, payload_hash, signer)
+    files = await exchange.resources.enter_async_context(exchange.backend.sessions.use())  # authorized once described
+    return S3Request(exchange, found.identity, files, *names, headers, payload_hash, signer)
 
 
 def _describe(request: S3Request, operation: _Operation) -> None:

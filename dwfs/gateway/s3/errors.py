@@ -37,6 +37,7 @@ _BY_CODE: Final = {
     **{error.code: "ServiceUnavailable" for error in (errors.Unreachable, errors.NotLeader, errors.Stalled)},
     errors.Overloaded.code: "SlowDown",
     errors.Unauthenticated.code: "InvalidAccessKeyId",
+    errors.NotPermitted.code: "AccessDenied",
     errors.NoSpace.code: "InsufficientStorage",
     PreconditionFailed.code: "PreconditionFailed",
     RangeNotSatisfiable.code: "InvalidRange",

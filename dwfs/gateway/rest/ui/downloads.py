@@ -5,7 +5,7 @@ posts a form that contains the token. The gateway keeps no state for this, so an
 """
 
 from typing import Final
-from urllib.parse import quote
+from urllib.parse import quote, unquote_to_bytes
 
 from starlette.responses import Response
 
@@ -28,14 +28,18 @@ _HEADERS: Final = {  # a file must never be rendered in the origin that holds th
 
 async def handle(exchange: Exchange) -> Response:
     """Send a file as an attachment, if the owner of the form's token may read it."""
+    exchange.action, exchange.path = "download", unquote_to_bytes(exchange.raw_path.removeprefix(PREFIX.encode()))
     form = dict(parse_query(await exchange.body(_FORM_BYTES_MAX)))
     if "token" not in form:
         raise Unauthenticated("send a token from `dwd user add` in the form field `token`")
     credential = CredentialRequest(token=parse_text("token", form["token"]))
-    user = (await exchange.backend.authenticator.look_up(credential, exchange.client)).identity
-    exchange.admit(user)
+    found = await exchange.backend.authenticator.look_up(credential, exchange.client)
+    exchange.admit(found)
+    user = found.identity
     accept_parameters(exchange, ("snapshot",))
     path = parse_url_path(exchange.raw_path.removeprefix(PREFIX.encode()))
+    if "snapshot" in exchange.query:
+        exchange.detail["snapshot"] = exchange.parameter("snapshot")[:256]
     files = await exchange.files(exchange.parameter("snapshot") if "snapshot" in exchange.query else None)
     inode = (await files.locate(user, path)).existing
     exchange.resources.enter_context(files.hold(inode))

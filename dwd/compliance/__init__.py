@@ -1,0 +1,1 @@
+"""Compliance profiles: their enforcement, evidence and reports."""

@@ -1,0 +1,1 @@
+"""The rules, controls and report formats of the compliance profiles."""

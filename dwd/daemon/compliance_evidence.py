@@ -1,0 +1,111 @@
+"""The evidence that other features supply to compliance reports. Most providers run one of their admin commands."""
+
+from collections.abc import Sequence
+from typing import Final, TypeVar, cast
+
+import attrs
+import msgspec
+
+from dwd.audit.forwarder import LAG_S_MAX
+from dwd.backup.source import latest_backup
+from dwd.compliance.core.html_report import timestamp
+from dwd.compliance.core.rules import DAY_S
+from dwd.compliance.evidence import Observation, Provider, judged
+from dwd.daemon.feature import Feature, FeatureContext
+from dwd.model.errors import NotFound
+from dwd.statemachine.schema import retention_rows
+from dwd.wire import health
+from dwd.wire.admin import audit, drills
+from dwd.wire.admin.command import AdminCommand, Request
+from dwd.wire.admin.reports import Report
+
+_BACKUP_DAYS_MAX: Final = 7
+_DRILL_DAYS_MAX: Final = 365
+
+ReportT = TypeVar("ReportT", bound=Report)
+
+
+def providers(context: FeatureContext, features: Sequence[Feature]) -> dict[str, Provider]:
+    """Return the providers, by the names that dwd.compliance.core.controls uses."""
+    sources = _Sources(context, features)
+    return {
+        "audit-integrity": sources.audit_integrity,
+        "authentication": sources.authentication,
+        "backup": sources.backup,
+        "drill": sources.drill,
+        "grants": sources.grants,
+        "health": sources.health,
+        "retention": sources.retention,
+        "siem": sources.siem,
+    }
+
+
+@attrs.frozen
+class _Sources:
+    _context: FeatureContext
+    _features: Sequence[Feature]
+
+    async def _run(self, verb: AdminCommand[Request, ReportT]) -> ReportT:
+        """Run a feature's command with its default arguments."""
+        for feature in self._features:
+            for command in feature.commands:
+                if command.verb.name == verb.name:
+                    report = await command.perform(msgspec.Raw(msgspec.msgpack.encode({})), lambda _: None)
+                    return cast("ReportT", report)
+        raise NotFound(f"this node does not serve `{verb.name}`")
+
+    def _recent(self, what: str, when: int, days: int) -> Observation:
+        is_recent = self._context.admin.users.now() - when <= days * DAY_S
+        return judged(f"{what} is from {timestamp(when)}; it may be {days} days old", passes=is_recent)
+
+    async def audit_integrity(self) -> Observation:
+        logs = (await self._run(audit.AUDIT_VERIFY)).logs
+        states = {row.state for row in logs}
+        detail = "; ".join(f"node {row.node}: {row.state}, {row.problem or f'{row.records} records'}" for row in logs)
+        if states & {"damaged", "missing"}:
+            return Observation("fail", detail)
+        return Observation("pass" if logs and states <= {"ok", "acknowledged"} else "unknown", detail or "no logs")
+
+    async def authentication(self) -> Observation:
+        trail = self._context.audit
+        trail.require()
+        detail = f"{trail.logins.failures} failed logins counted on this node; {len(trail.logins.blocks())} throttled"
+        return judged(detail, passes=not trail.problem)
+
+    async def backup(self) -> Observation:
+        if not (latest := latest_backup(self._context.metadata)):
+            return Observation("fail", "no backup has been made; run `dwd backup create`")
+        return self._recent("the latest backup", latest, _BACKUP_DAYS_MAX)
+
+    async def drill(self) -> Observation:
+        if not (rows := (await self._run(drills.DRILL_LS)).drills):
+            return Observation("unknown", "this node has no drill report; run `dwd drill run`")
+        latest = {row.scenario: row for row in rows}.values()
+        if failed := [row.scenario for row in latest if row.outcome != "passed"]:
+            return Observation("fail", f"the latest drill did not pass: {', '.join(failed)}")
+        return self._recent("the latest passed drill", max(row.started for row in latest), _DRILL_DAYS_MAX)
+
+    async def grants(self) -> Observation:
+        users = self._context.admin.users
+        valid = [
+            f"{name} until {timestamp(grant.expires)} ({grant.reason})"
+            for name, grant in users.grants().items()
+            if users.now() < grant.expires
+        ]
+        return Observation("pass", f"{len(valid)} valid grants: {'; '.join(valid) or 'none'}")
+
+    async def health(self) -> Observation:
+        """Muted findings count too."""
+        found = {one.code for one in self._context.admin.health.detail().findings}
+        errors = [code for code in found if health.CODES[code].severity is health.Severity.ERROR]
+        return judged(f"health findings on this node: {', '.join(sorted(found)) or 'none'}", passes=not errors)
+
+    async def retention(self) -> Observation:
+        files = retention_rows.summary(self._context.metadata.state).files
+        return Observation("pass" if files else "manual", f"{files} files are under retention or a legal hold")
+
+    async def siem(self) -> Observation:
+        if not (sinks := (await self._run(audit.SINK_LS)).sinks):
+            return Observation("manual", "no SIEM sink is configured; review the records with `dwd audit ls`")
+        detail = "; ".join(f"{row.name}: {row.problem or f'{row.pending} records pending'}" for row in sinks)
+        return judged(detail, passes=not any(row.problem or row.lag > LAG_S_MAX for row in sinks))
