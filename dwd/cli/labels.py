@@ -26,6 +26,10 @@ _LABELS: Final = {
     "closed": "frozen",
     "compared_seconds": "since last comparison",
     "evidence": "reason",
+    "AssessmentReport.evidence": "evidence",
+    "ControlRow.evidence": "evidence",
+    "fips_provider": "FIPS provider",
+    "nist_approved": "NIST-approved",
     "exposed": "data at risk",
     "fails_over": "auto failover",
     "fate": "impact",
@@ -103,7 +107,7 @@ _WIDE: Final = {
 # Fields that hold sentences, lists or structs. Without --wide they are printed below their row, unless empty.
 _NOTES: Final = frozenset({
     "advice", "detail", "differing_paths", "evidence", "kept", "muted_until", "problem", "remedy", "some", "summary",
-    "uncompared", "waits", "winner", "ConflictBranch.files",
+    "uncompared", "waits", "winner", "ConflictBranch.files", "operator_duty",
 })  # fmt: skip
 
 

@@ -11,6 +11,7 @@ from dwd.model.topology import BrickAdminState
 from dwd.wire.admin import (
     audit,
     backup,
+    compliance,
     drills,
     keys,
     quotas,
@@ -48,7 +49,10 @@ async def test_every_verb_is_served_but_some(office: Office) -> None:
     """Features bring their own handlers, which tests/recovery/test_schedules.py checks on a real daemon."""
     of_features = {
         one.name
-        for group in (audit, backup, drills, keys, quotas, recovery, retention, schedules, snapshots, upgrade, users)
+        for group in (
+            *(audit, backup, compliance, drills, keys, quotas, recovery),
+            *(retention, schedules, snapshots, upgrade, users),
+        )
         for one in group.COMMANDS
     }
     assert set(VERBS) - set(office.served) - of_features == {

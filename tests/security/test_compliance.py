@@ -1,0 +1,339 @@
+"""Compliance profiles on real daemons, gateways and mounts."""
+
+import json
+import os
+import socket
+import time
+import urllib.parse
+
+import attrs
+import pytest
+from botocore.exceptions import ClientError
+
+from dwd.codec.frame import FrameReader, encode_header
+from dwd.compliance.core import controls
+from dwd.host.data_dir import MOUNT_SOCKET
+from dwd.host.unix_socket import connect
+from dwd.wire.admin.compliance import EvidenceRow
+from dwd.wire.clients import ClientKind, kind_of
+from dwd.wire.messages import PROTOCOL_VERSION, Hello, decode_answer, encode_message
+from tests.cluster.conftest import clusters  # noqa: F401
+from tests.gateway.conftest import gateways, volumes  # noqa: F401
+from tests.gateway.harness import Gateway, User, add_user, self_signed, url_of
+from tests.harness.ports import free_port
+from tests.mount.conftest import _end, _new_volume
+from tests.mount.volume import Volume, dwd, dwfs, wait_until
+from tests.security.audit.harness import codes, records
+
+pytestmark = [pytest.mark.mount, pytest.mark.slow]
+SECRET = b"diagnosis: planted"
+MARKUP = "<script>alert(1)</script>"
+
+
+def new_key(directory):
+    (key := directory / "root.key").touch(0o600)
+    key.write_bytes(os.urandom(32))
+    return key
+
+
+def serve(volume, *options):
+    dwd("serve", "--background", "--data", volume.data, *options)
+    return volume
+
+
+def enable(node, profile):
+    node.ask("audit set", "--retention-days", "2190", "--yes")
+    assert node.ask("compliance enable", profile, "--yes")["enabled"]
+
+
+def refusal(node, verb, *arguments):
+    return node.ask(verb, *arguments, check=False)["error"]["message"]
+
+
+def unmet(node, profile):
+    return node.ask("compliance enable", profile, "--dry-run", check=False)["unmet"]
+
+
+def refused_mount(data, at, *options):
+    at.mkdir(exist_ok=True)
+    done = dwfs("mount", *(("--data", data) if data else ()), *options, at, check=False)
+    assert not os.path.ismount(at)
+    return done.stderr
+
+
+def assessed(node, profile):
+    return {one["id"]: one["status"] for one in node.ask("compliance report", profile, check=False)["controls"]}
+
+
+@pytest.fixture
+def port():
+    """A local port that this test holds, and that refuses connections."""
+    with socket.socket() as held:
+        held.bind(("127.0.0.1", 0))
+        yield held.getsockname()[1]
+
+
+@attrs.frozen
+class Clinic:
+    volume: Volume
+    gateway: Gateway
+    doctor: User  # has a grant
+    root: User  # uid 0 and the admin role, without a grant
+
+
+@pytest.fixture(scope="module")
+def clinic():
+    volume, gateway = _new_volume(), None
+    try:
+        serve(volume, "--key-file", new_key(volume.root))
+        certificate, key = self_signed(volume.root)
+        tls = ("--tls-cert", certificate, "--tls-key", key)
+        gateway = Gateway(volume.data, volume.root / "gateway.log", *tls, ca=certificate)
+        doctor, root = add_user(volume.data, "doctor", 0), add_user(volume.data, "root", 0, "--role", "admin")
+        gateway.s3(root).create_bucket(Bucket="ward")
+        gateway.s3(root).put_object(Bucket="ward", Key="chart", Body=SECRET)
+        volume.ask("snapshot create", "before")
+        volume.ask("compliance grant", "doctor", "--reason", MARKUP)
+        enable(volume, "hipaa")
+        yield Clinic(volume, gateway, doctor, root)
+        volume.assert_sound()
+    finally:
+        try:
+            if gateway is not None:
+                gateway.stop()
+        finally:
+            _end([volume])
+
+
+def rest_reads(gateway, user):
+    chart, form = url_of("/ward/chart"), urllib.parse.urlencode({"token": user.token})
+    return [
+        gateway.request(user, "GET", chart),
+        gateway.request(user, "HEAD", chart),
+        gateway.request(user, "GET", url_of("/ward")),
+        gateway.request(user, "GET", chart + "?snapshot=before"),
+        gateway.request(None, "POST", "/ui/download/ward/chart", form),
+    ]
+
+
+def s3_reads(gateway, user):
+    s3 = gateway.s3(user)
+    return [
+        lambda: s3.get_object(Bucket="ward", Key="chart")["Body"].read(),
+        lambda: s3.head_object(Bucket="ward", Key="chart"),
+        lambda: s3.list_objects_v2(Bucket="ward"),
+        s3.list_buckets,
+        lambda: s3.copy_object(Bucket="ward", Key="copy", CopySource="ward/chart"),
+    ]
+
+
+def test_enable_lists_every_unmet_prerequisite_and_changes_nothing(volumes, gateways, port):
+    volume = serve(volumes())
+    gateways(volume.data)
+    volume.mount()
+    add_user(volume.data, "forever", 1, "--expires", "never")
+    add_user(volume.data, "long", 2, "--expires", "100d")
+    volume.ask("audit sink add", "plain", f"tcp://127.0.0.1:{port}")
+    rows = unmet(volume, "hipaa")
+    expected = ["access-paths", "audit-retention", "credentials", "credentials", "encryption", "transport", "transport"]
+    assert sorted(row["requirement"] for row in rows) == expected
+    message = refusal(volume, "compliance enable", "hipaa", "--yes")
+    assert all(row["problem"] in message and row["remedy"] in message for row in rows)
+    assert not any(row["enabled"] for row in volume.ask("compliance status")["profiles"])
+    assert {row["requirement"] for row in unmet(volume, "soc2")} == {"credentials", "encryption", "transport"}
+    report = volume.ask("compliance report", "iso27001", check=False)
+    assert (report["enabled"], report["status"]) == (False, "fail")
+
+
+def test_root_cannot_read_without_a_grant(clinic):
+    assert [reply.status for reply in rest_reads(clinic.gateway, clinic.root)] == [403] * 5
+    for read in s3_reads(clinic.gateway, clinic.root):
+        with pytest.raises(ClientError, match=r"AccessDenied|403"):
+            read()
+    assert clinic.gateway.request(clinic.root, "GET", "/v1/admin/status").status == 200
+
+
+def test_every_read_is_recorded_before_it_is_answered(clinic):
+    replies = rest_reads(clinic.gateway, clinic.doctor)
+    assert [reply.status for reply in replies] == [200] * 5
+    assert replies[0].body == replies[3].body == replies[4].body == SECRET
+    for read in s3_reads(clinic.gateway, clinic.doctor):
+        read()
+    found = [one for one in records(clinic.volume, "--user", "doctor") if "authorized" in str(one["detail"])]
+    chart = "/ward/chart"
+    assert [one["path"] for one in found[-10:]] == [chart, chart, "/ward", *[chart] * 4, "/ward", "/", chart]
+    assert [one["action"] for one in found[-6:-4]] == ["download", "get_object"]
+
+
+def test_a_grant_ends_when_it_is_revoked_or_expires_or_its_user_is_removed(clinic):
+    volume = clinic.volume
+
+    def status():
+        return clinic.gateway.request(nurse, "GET", url_of("/ward/chart")).status
+
+    nurse = add_user(volume.data, "nurse", 0)
+    volume.ask("compliance grant", "nurse", "--reason", "shift")
+    assert status() == 200
+    volume.ask("compliance revoke", "nurse")
+    assert status() == 403
+    (grant,) = volume.ask("compliance grant", "nurse", "--reason", "shift", "--expires", "2s")["grants"]
+    assert status() == 200
+    time.sleep(max(0, grant["expires"] - time.time()))
+    assert status() == 403
+    volume.ask("user rm", "nurse", "--yes")
+    nurse = add_user(volume.data, "nurse", 0)
+    assert "has no grant" in refusal(volume, "compliance revoke", "nurse")
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        ("audit set", "--retention-days", "2189", "--yes"),
+        ("audit sink add", "plain", "tcp://127.0.0.1:{port}"),
+        ("audit sink add", "plain", "http://127.0.0.1:{port}/"),
+        ("user add", "forever", "--uid", "5", "--expires", "never"),
+        ("user credential add", "doctor", "--expires", "91d"),
+        ("snapshot diff", "before"),
+        ("region token create",),
+    ],
+)
+def test_violations_are_refused(clinic, command, port):
+    assert "compliance profile hipaa" in refusal(clinic.volume, *(word.format(port=port) for word in command))
+
+
+def test_mounts_and_plaintext_gateways_are_refused(clinic):
+    volume = clinic.volume
+    assert "refuses this mount" in refused_mount(volume.data, volume.root / "mnt")
+    assert "refuses this snapshot mount" in refused_mount(volume.data, volume.root / "mnt", "-o", "snapshot=before")
+    done = dwfs("gateway", "--data", volume.data, "--listen", f"127.0.0.1:{free_port()}", check=False)
+    assert done.returncode
+    assert "refuses this gateway without TLS" in done.stderr
+    assert {"mount", "snapshot mount"} <= {one["action"] for one in records(volume, "--failed")}
+
+
+def test_a_gateway_of_an_earlier_release_is_refused(clinic):
+    hello = Hello(PROTOCOL_VERSION, os.urandom(16), "gateway rest=https://localhost:1", 1, (), version=3)
+    body, reader = encode_message(hello), FrameReader()
+    with connect(clinic.volume.data, MOUNT_SOCKET, 10) as connection:
+        connection.sendall(encode_header(0, len(body), 0) + body)
+        (frame,) = reader.received(connection.recv_into(reader.space()))
+    assert "refuses this gateway of an earlier release" in decode_answer(frame.body).message
+
+
+def test_reports(clinic, tmp_path):
+    from trestle.oscal.assessment_results import AssessmentResults  # noqa: PLC0415  # slow to import
+
+    volume = clinic.volume
+    assert assessed(volume, "hipaa")["164.308(a)(7)(ii)(A)"] == "fail"
+    volume.ask("backup create", tmp_path / "backups")
+    auditor = add_user(volume.data, "auditor", 7, "--role", "auditor")
+    assert clinic.gateway.request(auditor, "GET", "/v1/admin/compliance/status").status == 200
+    assert clinic.gateway.request(clinic.doctor, "GET", "/v1/admin/compliance/status").status == 403
+    assert clinic.gateway.request(auditor, "POST", "/v1/admin/compliance/grant", b"{}").status == 403
+    report = clinic.gateway.request(auditor, "GET", "/v1/admin/compliance/report?profile=hipaa").json
+    statuses = {one["id"]: one["status"] for one in report["controls"]}
+    assert {statuses[one] for one in ("164.312(a)(1)", "164.312(b)", "164.312(e)(1)", "164.308(a)(7)(ii)(A)")} == {
+        "pass"
+    }
+    assert (statuses["164.308(a)(7)(ii)(D)"], statuses["164.310"]) == ("unknown", "manual")
+    assert len([one for one in report["libraries"] if one["fips_provider"] != "unknown"]) == 3
+    page = dwd("compliance", "report", "hipaa", "--format", "html", "--data", volume.data, check=False).stdout
+    assert page.startswith("<!doctype html>")
+    assert "&lt;script&gt;" in page
+    assert "<script" not in page
+    assert "compliant" not in page.lower()
+    volume.ask("compliance report", "hipaa", "--format", "oscal", "--output", tmp_path / "ar.json", check=False)
+    (result,) = AssessmentResults.oscal_read(tmp_path / "ar.json").results
+    assert len(result.findings) == len(statuses)
+    volume.ask("compliance report", "soc2", "--output", tmp_path / "soc2.json", check=False)
+    assert not json.loads((tmp_path / "soc2.json").read_text())["enabled"]
+    assert "hipaa profile" in json.dumps(volume.ask("top"))
+
+
+@pytest.mark.long
+def test_a_restored_volume_stays_protected_until_the_profile_is_disabled(clinic, volumes, tmp_path, port):
+    restored, key = volumes(), clinic.volume.root / "root.key"
+    clinic.volume.ask("backup create", tmp_path / "backups")
+    restored.ask("backup restore", tmp_path / "backups", "--key-file", key)
+    (token := tmp_path / "token").touch(0o600)
+    token.write_text("t" * 40)
+    settings = f'metrics_listen = "0.0.0.0:{free_port()}"\nmetrics_token_file = "{token}"\n'
+    settings += f'trace_endpoint = "http://0.0.0.0:{port}/v1/traces"\ntrace_rate = 0.0\n'
+    (restored.data / "dwd.toml").write_text(settings)
+    restored.announce("cannot serve metrics|metrics are not served|compliance profile")
+    serve(restored)
+    assert "DWFS_METRICS_UNSERVED" in codes(restored)
+    assert "cannot export traces: the compliance profile" in (restored.data / "dwd.log").read_text()
+    assert restored.ask("audit status")["retention_days"] == 2190
+    assert "refuses this mount" in refused_mount(restored.data, restored.root / "mnt")
+    restored.ask("compliance disable", "hipaa", "--reason", "moved elsewhere", "--yes")
+    assert "DWFS_COMPLIANCE_DISABLED" in codes(restored)
+    assert "moved elsewhere" in str(records(restored, "--action", "compliance disable"))
+    assert (restored.mount() / "ward/chart").read_bytes() == SECRET
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("scenario", ["site", "node"])
+def test_drills_work(clinic, tmp_path, scenario):
+    options = ()
+    if scenario == "site":
+        clinic.volume.ask("backup create", tmp_path / "backups")
+        options = ("--backup", tmp_path / "backups")
+    assert clinic.volume.ask("drill run", scenario, *options)["outcome"] == "scratch-only"  # it has one node
+
+
+@pytest.mark.long
+def test_reads_fail_and_drift_is_reported_while_the_audit_log_cannot_be_written(clinic):
+    volume = clinic.volume
+    volume.announce("audit log|profile hipaa")
+    log, aside = volume.data / "audit", volume.root / "audit-aside"
+    log.rename(aside)
+    log.touch()
+    try:
+        reply = clinic.gateway.request(clinic.doctor, "GET", url_of("/ward/chart"))
+        assert (reply.status, SECRET in reply.body) == (503, False)
+        assert "DWFS_COMPLIANCE_DRIFT" in codes(volume)
+        assert assessed(volume, "hipaa")["164.312(b)"] == "fail"
+        assert "error" in volume.ask("compliance disable", "hipaa", "--reason", "unseen", "--yes", check=False)
+    finally:
+        log.unlink()
+        aside.rename(log)
+    wait_until(lambda: "DWFS_COMPLIANCE_DRIFT" not in codes(volume), "the log is written again")
+
+
+@pytest.mark.long
+def test_a_profile_covers_every_node_across_restarts(clusters, tmp_path):
+    cluster, key = clusters(), new_key(tmp_path)
+    first, second = cluster.machine(), cluster.machine()
+    first.init("--key-file", key)
+    first.serve()
+    second.join(first.token(), "--key-file", key)
+    second.serve()
+    first.ask("audit set", "--retention-days", "2190", "--yes")
+    second.mount()
+    assert [row["problem"].partition(":")[0] for row in unmet(first, "hipaa")] == ["mount on node 2"]
+    enable(first, "soc2")
+    second.unmount()
+    enable(first, "hipaa")
+    second.stop()
+    assert {row["requirement"] for row in first.ask("compliance status", check=False)["unmet"]} == {"nodes"}
+    second.serve()
+    assert "refuses this mount" in refused_mount(second.data, tmp_path / "mnt")
+    (token := tmp_path / "token").touch(0o600)
+    token.write_text(second.ask("user add", "m", "--uid", "0", "--role", "mount")["token"])
+    remote = ("--server", second.address, "--token-file", token)
+    assert "refuses this mount" in refused_mount(None, tmp_path / "mnt", *remote)
+
+
+def test_only_a_local_gateway_of_this_release_counts_as_one():
+    label = "gateway rest=https://localhost:1"
+    assert kind_of(label, 4, is_remote=False) is ClientKind.GATEWAY
+    assert kind_of(label, 3, is_remote=False) is ClientKind.OLD_GATEWAY
+    assert {kind_of(one, 4, is_remote=True) for one in (label, "drill")} == {ClientKind.MOUNT}
+    assert kind_of(f"/{label}", 4, is_remote=False) is ClientKind.MOUNT
+
+
+@pytest.mark.parametrize("profile", controls.CONTROLS)
+def test_missing_evidence_is_never_a_pass(profile):
+    only = [EvidenceRow(name="profile", status="pass", collected=0, detail="")]
+    assert {row.status for row in controls.assess(profile, only)} == {"unknown", "manual"}
