@@ -133,7 +133,7 @@ class ComplianceCommands:
             profile=profile.name,
             title=profile.title,
             enabled=is_enabled,
-            status=controls.worst(control.status for control in assessed),
+            status=controls.worst(control.status for control in assessed if control.status != "manual"),
             volume=self.volume,
             node=self.survey.node,
             generated=self._now(),

@@ -47,6 +47,7 @@ _ELSEWHERE: Final = {
     "dwd.audit.writer.AuditWriter.keep_failures": "typed JSON of our own; anything else resets the counts",
     "dwd.cli.audit._export": "converts a request that was already validated",
     "dwd.cli.audit._verify": "the same",
+    "dwd.cli.compliance._report": "the same",
     "dwfs.gateway.http.exchange.Exchange.event": "Latin-1, which takes any bytes",
     "dwd.model.escaping._meant": "a part of read_name",
     "dwd.host.mountinfo._parse": "the kernel's, with names of anybody: tests/mount/test_shown.py",

@@ -7,11 +7,14 @@ import time
 import urllib.parse
 
 import attrs
+import msgspec
 import pytest
 from botocore.exceptions import ClientError
 
+from dwd.cluster import users
 from dwd.codec.frame import FrameReader, encode_header
 from dwd.compliance.core import controls
+from dwd.compliance.enforcement import Enabled
 from dwd.host.data_dir import MOUNT_SOCKET
 from dwd.host.unix_socket import connect
 from dwd.wire.admin.compliance import EvidenceRow
@@ -22,7 +25,7 @@ from tests.gateway.conftest import gateways, volumes  # noqa: F401
 from tests.gateway.harness import Gateway, User, add_user, self_signed, url_of
 from tests.harness.ports import free_port
 from tests.mount.conftest import _end, _new_volume
-from tests.mount.volume import Volume, dwd, dwfs, wait_until
+from tests.mount.volume import ROOT, Volume, dwd, dwfs, wait_until
 from tests.security.audit.harness import codes, records
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow]
@@ -323,6 +326,14 @@ def test_a_profile_covers_every_node_across_restarts(clusters, tmp_path):
     token.write_text(second.ask("user add", "m", "--uid", "0", "--role", "mount")["token"])
     remote = ("--server", second.address, "--token-file", token)
     assert "refuses this mount" in refused_mount(None, tmp_path / "mnt", *remote)
+
+
+def test_stored_documents_keep_their_encoding():
+    profile, user = (ROOT / "tests/golden/documents_v4_compliance.txt").read_bytes().splitlines()
+    assert msgspec.json.encode(Enabled(1_800_000_000)) == profile
+    stored = msgspec.json.decode(user, type=users.User)
+    assert (stored.grant, msgspec.json.encode(stored)) == (users.Grant(2, 3, "ward"), user)
+    assert b"grant" not in msgspec.json.encode(users.User(stored.identity, 1))
 
 
 def test_only_a_local_gateway_of_this_release_counts_as_one():

@@ -105,9 +105,9 @@ def evidence_names(profile: str) -> list[str]:
 
 
 def worst(statuses: Iterable[Status]) -> Status:
-    """Combine statuses. The result is `pass` only if one passes and none fails or is unknown."""
+    """Combine statuses. The result is `pass` only if there are some and all pass."""
     found = set(statuses)
-    order: tuple[Status, ...] = ("fail", "unknown", "pass")
+    order: tuple[Status, ...] = ("fail", "unknown", "manual", "pass")
     return next((status for status in order if status in found), "manual")
 
 

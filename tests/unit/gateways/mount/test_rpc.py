@@ -14,6 +14,7 @@ import trio.testing
 from dwd.codec.frame import Frame, FrameReader, encode_header
 from dwd.files.api import FileApi
 from dwd.files.cache_invalidation import ReplyInvalidator
+from dwd.files.client_gate import ClientGate
 from dwd.files.mounts import Mount, Mounts
 from dwd.files.orphans import OrphanTracker
 from dwd.files.reader import FileReader
@@ -117,6 +118,11 @@ class Services:
         await self.disks.wait()
         self.reading -= 1
         return [b"x"]
+
+    @property
+    def gate(self) -> ClientGate:
+        """No profile is enabled."""
+        return ClientGate()
 
     async def hello(self, *_: object, **__: object) -> tuple[Mount, wire.Welcome]:
         """Let everybody in."""

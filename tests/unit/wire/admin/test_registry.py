@@ -145,7 +145,7 @@ MATRIX = {
 # A login link outlives its user's credentials, and a diff shows files regardless of their modes.
 LOCAL_ONLY = {"key rotate", "conflict extract"}  # they run a shell command on the daemon's host
 FOR_ADMINS_ONLY = {"ui", "conflict diff"}
-FOR_AUDITORS = {"audit ls", "audit verify", "audit failures", "audit sink ls"}
+FOR_AUDITORS = {"audit ls", "audit verify", "audit failures", "audit sink ls", "compliance status", "compliance report"}
 FOR_NO_ROLE = {"audit export", "audit sink add"}  # they use files on the daemon's host
 
 
@@ -212,7 +212,8 @@ def least(verb: AnyAdminCommand, **more: object) -> Request:
     """A request with nothing but what it must have."""
     needed = {one.name: 1 if one.kind in {int, float} else "x" for one in parameters(verb.request) if one.required}
     many = {one.name: ("1",) for one in parameters(verb.request) if one.required and one.many}
-    return msgspec.convert(needed | many | more, verb.request)
+    chosen = {one.name: one.choices[0] for one in parameters(verb.request) if one.required and one.choices}
+    return msgspec.convert(needed | many | chosen | more, verb.request)
 
 
 @every_verb
