@@ -20,8 +20,6 @@ from dwd.host.unix_socket import connect
 from dwd.wire.admin.compliance import EvidenceRow
 from dwd.wire.clients import ClientKind, kind_of
 from dwd.wire.messages import PROTOCOL_VERSION, Hello, decode_answer, encode_message
-from tests.cluster.conftest import clusters  # noqa: F401
-from tests.gateway.conftest import gateways, volumes  # noqa: F401
 from tests.gateway.harness import Gateway, User, add_user, self_signed, url_of
 from tests.harness.ports import free_port
 from tests.mount.conftest import _end, _new_volume
@@ -122,7 +120,7 @@ def rest_reads(gateway, user):
 def s3_reads(gateway, user):
     s3 = gateway.s3(user)
     return [
-        lambda: s3.get_object(Bucket="ward", Key="chart")["Body"].read(),
+        lambda: b"".join(s3.get_object(Bucket="ward", Key="chart")["Body"]),
         lambda: s3.head_object(Bucket="ward", Key="chart"),
         lambda: s3.list_objects_v2(Bucket="ward"),
         s3.list_buckets,
@@ -321,6 +319,7 @@ def test_a_profile_covers_every_node_across_restarts(clusters, tmp_path):
     second.stop()
     assert {row["requirement"] for row in first.ask("compliance status", check=False)["unmet"]} == {"nodes"}
     second.serve()
+    wait_until(lambda: "error" not in second.ask("user ls", check=False), "the node has a leader", 60)
     assert "refuses this mount" in refused_mount(second.data, tmp_path / "mnt")
     (token := tmp_path / "token").touch(0o600)
     token.write_text(second.ask("user add", "m", "--uid", "0", "--role", "mount")["token"])
