@@ -21,7 +21,7 @@ CONFIRMATION: Final = "yes"
 _COMMAND_LINE_ONLY: Final = (
     *("stop", "config check", "init", "join", "recover", "node set-address", "ui", "debug bundle"),
     *("metrics write", "metrics certificate", "schedule add", "backup ", "drill ", "runbook "),
-    *("upgrade preflight", "upgrade start", "upgrade rollback", "audit export", "audit sink add"),
+    *("upgrade preflight", "upgrade start", "upgrade rollback", "audit export", "audit sink add", "conflict extract"),
 )
 COMMANDS: Final = tuple(command for name, command in VERBS.items() if not name.startswith(_COMMAND_LINE_ONLY))
 
