@@ -27,6 +27,10 @@ _LABELS: Final = {
     "compared_seconds": "since last comparison",
     "data_modified": "data as of",
     "evidence": "reason",
+    "AssessmentReport.evidence": "evidence",
+    "ControlRow.evidence": "evidence",
+    "fips_provider": "FIPS provider",
+    "nist_approved": "NIST-approved",
     "exposed": "data at risk",
     "fail_on": "severity threshold",
     "fails_over": "auto failover",
@@ -105,7 +109,7 @@ _WIDE: Final = {
 # Fields that hold sentences, lists or structs. Without --wide they are printed below their row, unless empty.
 _NOTES: Final = frozenset({
     "advice", "detail", "differing_paths", "evidence", "kept", "muted_until", "problem", "remedy", "some", "summary",
-    "uncompared", "waits", "winner", "ConflictBranch.files", "CveException.reason",
+    "uncompared", "waits", "winner", "ConflictBranch.files", "CveException.reason", "operator_duty",
 })  # fmt: skip
 
 
