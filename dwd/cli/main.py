@@ -19,7 +19,7 @@ from typing import Final
 import attrs
 import msgspec
 
-from dwd.cli import audit, backup, cve, drills, recovery, upgrade
+from dwd.cli import audit, backup, cve, drills, recovery, security, upgrade
 from dwd.cli.admin_client import AdminConnection, NotRunning, ProcessHandle, open_admin
 from dwd.cli.arguments import NotConfirmed, Parser, Usage, add_common, add_verbs, request_of
 from dwd.cli.daemonize import start_background
@@ -530,6 +530,7 @@ _PERFORMED_HERE: Final[Mapping[str, Performer]] = {
     **cve.PERFORMED_HERE,
     **drills.PERFORMED_HERE,
     **recovery.PERFORMED_HERE,
+    **security.PERFORMED_HERE,
     **upgrade.PERFORMED_HERE,
 }
 

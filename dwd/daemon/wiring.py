@@ -40,6 +40,7 @@ from dwd.daemon import (
     cve_wiring,
     drill_wiring,
     key_wiring,
+    posture_wiring,
     quota_wiring,
     recovery_wiring,
     retention_wiring,
@@ -429,7 +430,8 @@ def _features(
         cve_wiring.connect(context),
         key_wiring.connect(context),
         retention_wiring.connect(context),
-        audit_wiring.connect(context),
+        audit_log := audit_wiring.connect(context),
+        posture_wiring.connect(context, audit_log),
         bucket_wiring.connect(context, serving.traffic),
         Feature(commands=served_schedules(scheduler), monitoring=reports, tasks=(scheduler.run,)),
     ]

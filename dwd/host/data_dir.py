@@ -22,6 +22,7 @@ upgrade/      the journal of the latest rolling upgrade, and the installation th
 drills/       the reports of recovery drills (dwd.backup.io.run_records)
 runbooks/     the operator's runbooks, and the runs of all runbooks in history/
 cve/          imported advisories, exceptions and the latest vulnerability scans (dwd.cve.io.store)
+security-audit  the latest security audit (dwd.posture.io.store)
 mutes         temporarily muted health findings
 http.port     the most recently used HTTP port
 dwd.sock, mount.sock, dwd.toml, dwd.log, dwfs.log
@@ -57,12 +58,13 @@ BACKUP_KEY: Final = "backup.key"  # see dwd.backup.io.signing
 DATABASE: Final = "database"  # see dwd.metastore.database_file
 AUDIT: Final = "audit"
 CVE: Final = "cve"
+SECURITY_AUDIT: Final = "security-audit"
 DRILLS: Final = "drills"
 RUNBOOKS: Final = "runbooks"
 HTTP_PORT: Final = "http.port"  # see dwd.net.http_listener
 _IDENTITY: Final = "identity"
 _LOCK: Final = "lock"
-_LOGS: Final = ("dwd.log", "dwd.log.1", "dwfs.log", "dwfs.log.1")
+LOGS: Final = ("dwd.log", "dwd.log.1", "dwfs.log", "dwfs.log.1")
 _SET: Final = "mirrors"
 _REACH: Final = "reach"
 _RESTORED: Final = "restored"
@@ -79,7 +81,8 @@ _OURS: Final = frozenset(
         *(DATABASE, DATABASE + ".new", KEY_SOURCE, KEY_SOURCE + ".new", AUDIT),
         *(UPGRADE, "unshipped", "cluster", "cluster.new"),  # see dwd.security.pki.cluster_dir
         *(BUDGET, BUDGET + ".new", BACKUP_KEY, BACKUP_KEY + ".new", DRILLS, RUNBOOKS, CVE),
-        *(DIVERGED, HTTP_PORT, MUTES, MUTES + ".new", ADMIN_SOCKET, MOUNT_SOCKET, "lost+found", *_LOGS),
+        *(SECURITY_AUDIT, SECURITY_AUDIT + ".new"),
+        *(DIVERGED, HTTP_PORT, MUTES, MUTES + ".new", ADMIN_SOCKET, MOUNT_SOCKET, "lost+found", *LOGS),
     }
 )
 

@@ -4,13 +4,13 @@ import importlib.metadata
 from functools import cache
 from typing import Final
 
-_DISTRIBUTION: Final = "datawarehouse-fs"
+DISTRIBUTION: Final = "datawarehouse-fs"
 
 
 @cache
 def program_version() -> str:
     """Return the version of the installed package."""
     try:
-        return importlib.metadata.version(_DISTRIBUTION)
+        return importlib.metadata.version(DISTRIBUTION)
     except importlib.metadata.PackageNotFoundError:
         return "0+not-installed"  # running from a source checkout

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Final, Literal
 
 import attrs
+import msgspec
 import trio
 
 from dwd.cluster.node_operations import NodeOperations
@@ -22,10 +23,12 @@ from dwd.monitoring.status import StatusService, shown_healing, shown_scrub
 from dwd.ports import WallClock
 from dwd.runtime.aligned_ticks import next_beat
 from dwd.statemachine.schema.shared_rows import used_bytes
-from dwd.wire.admin.overview import OverviewReport, ProtectionRow, Repair
+from dwd.wire.admin.health import HealthFinding
+from dwd.wire.admin.overview import OverviewReport, ProtectionRow, Repair, SecurityOverview
 from dwd.wire.admin.protection import DrainRow
 from dwd.wire.admin.regions import RegionRow
 from dwd.wire.admin.reports import BrickStatus
+from dwd.wire.health import BRUTE_FORCE, MASS_DELETION, PRIVILEGE_CHANGED, SIEM_LAGS
 from dwd.wire.metrics_mount import OPERATIONS
 
 FINDINGS_SHOWN: Final = 100
@@ -33,9 +36,16 @@ BRICKS_SHOWN: Final = 512
 _READS: Final = ("read",)
 _WRITES: Final = ("write", "flush", "fsync", "fsyncdir")
 _NAMES: Final = tuple(name for name in OPERATIONS if name not in {*_READS, *_WRITES})
+# The evidence of these findings names users, client addresses or receivers. Auditors read it with the given command.
+_FOR_AUDITORS: Final = {
+    BRUTE_FORCE.name: "dwd audit failures",
+    MASS_DELETION.name: "dwd audit ls --kind finding",
+    PRIVILEGE_CHANGED.name: "dwd audit ls --kind finding",
+    SIEM_LAGS.name: "dwd audit sink ls",
+}
 
 
-@attrs.frozen(eq=False)
+@attrs.define(eq=False)
 class Overview:
     """The source of a node's overview for `dwd top` and the web UI."""
 
@@ -49,6 +59,7 @@ class Overview:
     regions: Callable[[], Sequence[RegionRow]]
     history: History
     protection_rows: Callable[[], Iterable[ProtectionRow]] = tuple
+    security: Callable[[], SecurityOverview | None] = lambda: None  # set by the security audit
 
     async def run(self) -> None:
         """Record history samples until cancelled."""
@@ -78,7 +89,7 @@ class Overview:
             leads=services.consensus.leads,
             health=health.status,
             codes=health.codes,
-            findings=detail.findings[:FINDINGS_SHOWN],
+            findings=tuple(map(_public_finding, detail.findings[:FINDINGS_SHOWN])),
             findings_total=detail.findings_total,
             protection=facts.identity.protection.name,
             protection_now=services.protection_now(),
@@ -97,7 +108,8 @@ class Overview:
             cluster_version=services.metadata.state.version,
             newest_version=NEWEST,
             file_locks=services.metadata.state.locks.count,
-            data_protection=tuple(self.protection_rows()),
+            data_protection=tuple(map(_public_row, self.protection_rows())),
+            security=self.security(),
         )
 
     def _repair(self) -> Repair:
@@ -126,6 +138,18 @@ class Overview:
             segment_written=segments.bytes_written,
             background=self.pacer.status().bytes_spent,
         )
+
+
+def _public_finding(finding: HealthFinding) -> HealthFinding:
+    if (command := _FOR_AUDITORS.get(finding.code)) is None:
+        return finding
+    return msgspec.structs.replace(finding, subject="audit log", evidence=f"auditors can see the details: `{command}`")
+
+
+def _public_row(row: ProtectionRow) -> ProtectionRow:
+    if row.ok or not row.subject.startswith("audit sink "):
+        return row
+    return msgspec.structs.replace(row, detail="delivery is late or failing; `dwd audit sink ls` shows the cause")
 
 
 def _worst_first(bricks: tuple[BrickStatus, ...]) -> tuple[BrickStatus, ...]:

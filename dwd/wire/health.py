@@ -270,6 +270,10 @@ CVE_SCAN_INCOMPLETE: Final = _code(
     "CVE_SCAN_INCOMPLETE", Severity.WARNING, "the latest vulnerability scan is incomplete, or its data is stale",
     "`dwd cve status` shows the cause. Import current advisories with `dwd cve import`, then run `dwd cve scan`.",
 )  # fmt: skip
+SECURITY_AUDIT_FAILED: Final = _code(
+    "SECURITY_AUDIT_FAILED", Severity.WARNING, "the latest security audit failed or is incomplete",
+    "`dwd security report` shows the evidence and the remedies. Apply them, then run `dwd security audit`.",
+)  # fmt: skip
 JOB_FAILED: Final = _code(
     "JOB_FAILED", Severity.WARNING, "a scheduled job failed or is overdue",
     "`dwd schedule history NAME` shows the cause. Fix it, then run `dwd schedule run NAME`.",
@@ -320,7 +324,7 @@ CODES: Final = MappingProxyType(
             *(CONVERSION_WAITS, VOLUME_FULL, VOLUME_FILLS, METADATA_FULL, QUOTA_FULL, SCRUB_LATE, METRICS_UNSERVED),
             KEYS_DIFFER,
             RETENTION_CLOCK_BEHIND,
-            *(VULNERABLE_PACKAGES, CVE_SCAN_INCOMPLETE),
+            *(VULNERABLE_PACKAGES, CVE_SCAN_INCOMPLETE, SECURITY_AUDIT_FAILED),
             *(LOCKS_LOST, UPGRADE_FAILED, UPGRADE_PENDING, CHECKPOINT_FAILED, BACKUP_FAILED, DRILL_FAILED, JOB_FAILED),
             *(AUDIT_GAP, AUDIT_FAILING, AUDIT_DROPPED, SIEM_LAGS, BRUTE_FORCE, MASS_DELETION, PRIVILEGE_CHANGED),
             *(CREDENTIAL_EXPIRING, DATABASE_UNAVAILABLE),

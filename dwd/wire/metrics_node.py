@@ -279,6 +279,14 @@ CVE_VULNERABILITIES: Final = gauge(
 CVE_SCAN_OK: Final = gauge("dwfs_cve_scan_ok", "1 while the latest vulnerability scan passes and its data is current.")
 CVE_SCANNED: Final = gauge("dwfs_cve_scan_timestamp_seconds", "Time of the latest vulnerability scan.")
 CVE_DATA_MODIFIED: Final = gauge("dwfs_cve_data_timestamp_seconds", "Time of the newest advisory in the latest scan.")
+SECURITY_FAILED: Final = gauge(
+    "dwfs_security_audit_failed_rules",
+    "Rules that failed in the latest security audit.",
+    Label("severity", ("low", "medium", "high", "critical")),
+)
+SECURITY_ERRORS: Final = gauge("dwfs_security_audit_error_rules", "Rules that the latest security audit could not run.")
+SECURITY_OK: Final = gauge("dwfs_security_audit_ok", "1 if the latest security audit passed.")
+SECURITY_AUDITED: Final = gauge("dwfs_security_audit_timestamp_seconds", "Time of the latest security audit.")
 
 # ---- access ----
 
@@ -345,6 +353,7 @@ NODE_METRICS: Final = (
     *(INPUT_REJECTED, USERS, REMOTE_MOUNTS, GATEWAYS),
     *(JOB_OK, JOB_SUCCEEDED, SNAPSHOTS, BACKUP_CREATED, DRILL_RPO, DRILL_RTO),
     *(CVE_VULNERABILITIES, CVE_SCAN_OK, CVE_SCANNED, CVE_DATA_MODIFIED),
+    *(SECURITY_FAILED, SECURITY_ERRORS, SECURITY_OK, SECURITY_AUDITED),
     *(BUCKET_CHECKPOINT, DATABASE_UP, DATABASE_COMMITS, DATABASE_WRITTEN),
     *(SEGMENT_DATA_BYTES, ENCRYPTED, KEY_ROTATED),
     *(QUOTA_USED_BYTES, QUOTA_LIMIT_BYTES, QUOTA_USED_INODES, QUOTA_LIMIT_INODES),

@@ -1,5 +1,6 @@
-"""A scan report as a SARIF 2.1.0 log."""
+"""SARIF 2.1.0 logs, and a scan report as one."""
 
+from collections.abc import Iterable
 from typing import Final
 from urllib.parse import quote
 
@@ -11,24 +12,38 @@ from dwd.wire.admin.cve import CveReport, Vulnerability
 _SCORES: Final = {"low": "2.0", "medium": "5.5", "high": "8.0", "unknown": "8.0", "critical": "9.5"}
 
 
-def encode_sarif(report: CveReport, location: str, version: str) -> bytes:
-    """Return the log. `location` is the path of what was scanned, and `version` that of this program."""
+def sarif_rule(rule_id: str, summary: str, severity: str) -> dict[str, object]:
+    """Return the description of a rule."""
+    properties = {"security-severity": _SCORES[severity]}
+    return {"id": rule_id, "shortDescription": {"text": summary}, "properties": properties}
+
+
+def encode_log(
+    tool: str,
+    version: str,
+    rules: Iterable[object],
+    results: Iterable[dict[str, object]],
+    location: str,
+    *,
+    is_complete: bool,
+) -> bytes:
+    """Return a log with one run, all of whose results concern the path `location`."""
     where = [{"physicalLocation": {"artifactLocation": {"uri": quote(location, errors="surrogateescape")}}}]
-    rules: dict[str, object] = {gap.kind: {"id": gap.kind} for gap in report.gaps}
-    for one in report.vulnerabilities:
-        rules[one.id] = {
-            "id": one.id,
-            "shortDescription": {"text": one.summary or one.id},
-            "properties": {"security-severity": _SCORES[one.severity]},
-        }
-    results = [_result(report, one) for one in report.vulnerabilities]
-    results += [{"ruleId": gap.kind, "level": "error", "message": {"text": gap.detail}} for gap in report.gaps]
     run = {
-        "tool": {"driver": {"name": "dwd cve", "version": version, "rules": list(rules.values())}},
-        "invocations": [{"executionSuccessful": not report.gaps}],
+        "tool": {"driver": {"name": tool, "version": version, "rules": list(rules)}},
+        "invocations": [{"executionSuccessful": is_complete}],
         "results": [result | {"locations": where} for result in results],
     }
     return msgspec.json.format(msgspec.json.encode({"version": "2.1.0", "runs": [run]})) + b"\n"
+
+
+def encode_sarif(report: CveReport, location: str, version: str) -> bytes:
+    """Return the log. `location` is the path of what was scanned, and `version` that of this program."""
+    rules: dict[str, object] = {gap.kind: {"id": gap.kind} for gap in report.gaps}
+    rules |= {one.id: sarif_rule(one.id, one.summary or one.id, one.severity) for one in report.vulnerabilities}
+    results = [_result(report, one) for one in report.vulnerabilities]
+    results += [{"ruleId": gap.kind, "level": "error", "message": {"text": gap.detail}} for gap in report.gaps]
+    return encode_log("dwd cve", version, rules.values(), results, location, is_complete=not report.gaps)
 
 
 def _result(report: CveReport, found: Vulnerability) -> dict[str, object]:

@@ -35,7 +35,7 @@ _KINDS: Final = {
 }
 FILES: Final = (
     *("index.html", "icon.svg", "style.css"),
-    *("app.js", "charts.js", "dom.js", "figures.js", "sections.js"),
+    *("app.js", "charts.js", "dom.js", "figures.js", "sections.js", "security.js"),
 )
 _POLICY: Final = (
     "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; "

@@ -23,6 +23,7 @@ from dwd.wire.admin.reports import (
     SpaceStatus,
     UnixTime,
 )
+from dwd.wire.admin.security import RuleSeverity, RuleStatus
 
 Column: TypeAlias = tuple[float, ...]
 Gaps: TypeAlias = tuple[float | None, ...]  # None: there were no requests in that interval
@@ -72,6 +73,43 @@ class ProtectionRow(msgspec.Struct, frozen=True, kw_only=True):
     detail: str
 
 
+class SinkLag(msgspec.Struct, frozen=True, kw_only=True):
+    """How far this node is behind in sending to one SIEM sink."""
+
+    name: str
+    pending: int
+    lag: Seconds
+
+
+class FailingRule(msgspec.Struct, frozen=True, kw_only=True):
+    """A rule that failed or could not run, without its evidence."""
+
+    id: str
+    status: RuleStatus
+    severity: RuleSeverity
+    title: str
+    remedy: str
+
+
+class AuditSummary(msgspec.Struct, frozen=True, kw_only=True):
+    """The latest security audit."""
+
+    outcome: str
+    audited: UnixTime
+    passed: int
+    skipped: int
+    failing: tuple[FailingRule, ...]  # most severe first
+
+
+class SecurityOverview(msgspec.Struct, frozen=True, kw_only=True):
+    """What the security view shows besides the protection rows. It has nothing that is reserved for auditors."""
+
+    auth_failures: int  # since the daemon started
+    auth_throttled: int
+    sinks: tuple[SinkLag, ...]
+    audit: AuditSummary | None  # None: no audit has run
+
+
 class OverviewReport(Report, frozen=True, kw_only=True):
     """An overview of a node and its volume. Findings and bricks are truncated; the totals count all."""
 
@@ -106,6 +144,7 @@ class OverviewReport(Report, frozen=True, kw_only=True):
     newest_version: int = BASELINE  # the newest cluster version that this node supports
     file_locks: int = 0  # held or awaited
     data_protection: tuple[ProtectionRow, ...] = ()
+    security: SecurityOverview | None = None
 
 
 class UiReport(Report, frozen=True, kw_only=True):

@@ -4,6 +4,7 @@ import { Chart } from "./charts.js";
 import { byId, mark, say } from "./dom.js";
 import { duration, latency, perSecond, rate } from "./figures.js";
 import { showBricks, showGateways, showHealth, showMounts, showNodes, showProtection, showRegions, showTiles, showWork } from "./sections.js";
+import { showSecurity } from "./security.js";
 
 const SAMPLES_MAX = 720;
 const AGAIN_MS = 3000;
@@ -63,7 +64,7 @@ function show(told) {
   byId("closed").hidden = true;
   byId("all").hidden = false;
   showHead();
-  for (const part of [showHealth, showTiles, showBricks, showWork, showProtection, showNodes, showRegions, showGateways, showMounts]) part(overview);
+  for (const part of [showHealth, showTiles, showBricks, showWork, showProtection, showSecurity, showNodes, showRegions, showGateways, showMounts]) part(overview);
   showCharts();
   live("live", "live");
   clearTimeout(silence);

@@ -48,10 +48,10 @@ function changeCode(item, code, overview) {
   say(item.querySelector("summary"), `Evidence (${found.length})`);
   keep(
     item.querySelector("ul"),
-    found,
-    (finding) => `${finding.subject}\n${finding.evidence}`,
+    [...new Set(found.map((finding) => finding.evidence))], // withheld evidence has the same text each time
+    (evidence) => evidence,
     () => make("li"),
-    (line, finding) => sayWithCode(line, finding.evidence),
+    sayWithCode,
   );
 }
 
@@ -175,13 +175,13 @@ function fill(bar, part) {
 
 // ---- tables ----
 
-function chip(cell, text, level) {
+export function chip(cell, text, level) {
   if (cell.firstElementChild === null) cell.append(make("span", { class: "chip" }));
   say(cell.firstElementChild, text);
   mark(cell.firstElementChild, "data-level", level);
 }
 
-function none(place, text) {
+export function none(place, text) {
   if (place.querySelector(".none") === null) place.replaceChildren(make("p", { class: "faint none" }));
   sayWithCode(place.firstElementChild, text);
 }

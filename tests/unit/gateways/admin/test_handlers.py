@@ -18,6 +18,7 @@ from dwd.wire.admin import (
     recovery,
     retention,
     schedules,
+    security,
     snapshots,
     upgrade,
     users,
@@ -47,7 +48,10 @@ async def office(tmp_path: Path) -> AsyncIterator[Office]:
 
 async def test_every_verb_is_served_but_some(office: Office) -> None:
     """Features bring their own handlers, which tests/recovery/test_schedules.py checks on a real daemon."""
-    groups = (*(audit, backup, cve, drills, keys, quotas, recovery, retention, schedules, snapshots, upgrade, users),)
+    groups = (
+        *(audit, backup, cve, drills, keys, quotas, recovery, retention, schedules, snapshots, upgrade, users),
+        security,
+    )
     of_features = {one.name for group in groups for one in group.COMMANDS}
     assert set(VERBS) - set(office.served) - of_features == {
         "config check",

@@ -1,0 +1,1 @@
+"""The security audit: rules that check a running deployment."""

@@ -1,0 +1,1 @@
+"""The rules of the security audit, as pure functions of collected facts."""

@@ -1,0 +1,116 @@
+"""Facts about the files of a node. They need no daemon. Methods block, and raise OSError or DwError."""
+
+import os
+import stat
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+from typing import Final
+
+import attrs
+
+from dwd.bricks.io.identity import SHARDS
+from dwd.codec.volume_identity import VolumeIdentity
+from dwd.host import data_dir
+from dwd.host.devices import device_of
+from dwd.host.key_source import KEY_SOURCE, remembered
+from dwd.model.buckets import is_url
+from dwd.model.errors import NotFound
+from dwd.model.escaping import shown_name
+from dwd.posture.core import facts
+from dwd.security.pki import cluster_files
+from dwd.security.pki.cluster_dir import CLUSTER
+
+_ANY_ACCESS: Final = 0o077
+_WRITING: Final = 0o022
+_PRIVATE: Final = ("wal", "store", "snapshots", "unshipped", CLUSTER, data_dir.AUDIT, data_dir.CACHE)
+_CLUSTER_KEYS: Final = (cluster_files.CA_KEY, cluster_files.CA_NEXT, cluster_files.NODE_KEY)
+
+
+def shown(path: Path) -> str:
+    """Return a path as evidence shows it."""
+    return shown_name(os.fsencode(path))
+
+
+def _modes(paths: Iterable[Path], forbidden: int = _ANY_ACCESS, *, required: bool = False) -> Iterator[facts.FileMode]:
+    for path in paths:
+        try:
+            found = path.stat()
+        except FileNotFoundError:
+            if required:
+                raise
+        else:
+            yield facts.FileMode(shown(path), found.st_uid, stat.S_IMODE(found.st_mode), forbidden)
+
+
+@attrs.frozen
+class NodeFiles:
+    """The files of the node in a data directory."""
+
+    data: Path
+    owner: int  # the daemon's user
+
+    def _identity(self) -> VolumeIdentity:
+        identity = data_dir.read_identity(self.data) if self.data.exists() else None
+        if identity is None:
+            raise NotFound(f"there is no volume in {shown(self.data)}")
+        return identity
+
+    def _bricks(self) -> list[Path]:
+        return [self.data / one.path for one in self._identity().bricks if not is_url(one.path)]
+
+    def _root_keys(self) -> list[Path]:
+        sources = remembered(self.data) if self._identity().key else []
+        return [Path(one.file) for one in sources if one.file]
+
+    def sockets(self, *, has_admin_group: bool) -> facts.Sockets:
+        """Return the modes of a running daemon's sockets."""
+        admin = _modes([self.data / data_dir.ADMIN_SOCKET], 0o007 if has_admin_group else _ANY_ACCESS, required=True)
+        return facts.Sockets(self.owner, (*admin, *_modes([self.data / data_dir.MOUNT_SOCKET])))
+
+    def data_files(self) -> facts.DataFiles:
+        """Return the modes of the data directory, of the directories with metadata, and of the configuration."""
+        self._identity()
+        top = _modes([self.data], _WRITING | stat.S_IROTH, required=True)
+        private = _modes(self.data / name for name in _PRIVATE)
+        return facts.DataFiles(self.owner, (*top, *private, *_modes([self.data / "dwd.toml"], _WRITING)))
+
+    def brick_files(self) -> facts.BrickFiles:
+        """Return the modes of the brick directories that are present."""
+        bricks = self._bricks()
+        return facts.BrickFiles(self.owner, (*_modes(bricks, _WRITING), *_modes(one / SHARDS for one in bricks)))
+
+    def key_files(self, configured: Iterable[Path] = ()) -> facts.KeyFiles:
+        """Return the modes of the files with secrets. `configured` are those that the settings name."""
+        own = [self.data / name for name in (KEY_SOURCE, data_dir.BACKUP_KEY, data_dir.DATABASE)]
+        own += [self.data / CLUSTER / name for name in _CLUSTER_KEYS]
+        return facts.KeyFiles(self.owner, tuple(_modes([*self._root_keys(), *own, *configured])))
+
+    def log_files(self) -> facts.LogFiles:
+        """Return the modes of the log files, which a group may read."""
+        self._identity()
+        return facts.LogFiles(self.owner, tuple(_modes((self.data / name for name in data_dir.LOGS), 0o027)))
+
+    def root_key(self) -> facts.RootKey:
+        """Return the age of the root key."""
+        key = self._identity().key
+        return facts.RootKey(None if key is None else key.since)
+
+    def key_location(self) -> facts.KeyLocation:
+        """Return the directories that share a disk with the root key."""
+        keys = self._root_keys()
+        disks = {device_of(one.resolve(strict=True).parent).failure_domain for one in keys}
+        present = [one for one in (self.data, *self._bricks()) if one.exists()]
+        shared = (shown(one) for one in present if device_of(one).failure_domain in disks)
+        return facts.KeyLocation(tuple(map(shown, keys)), tuple(shared))
+
+    def certificates(self) -> list[facts.Certificate]:
+        """Return the certificates of the node and its CAs."""
+        from cryptography import x509  # noqa: PLC0415 - slow to import
+
+        if not (folder := self.data / CLUSTER).is_dir():
+            return []
+        return [
+            facts.Certificate(shown(path), one.not_valid_after_utc.timestamp())
+            for path in (folder / cluster_files.NODE, folder / cluster_files.CA)
+            for one in x509.load_pem_x509_certificates(path.read_bytes())
+        ]
