@@ -36,7 +36,8 @@ def _without_daemon(invocation: Invocation) -> commands.SecurityReport:
     import trio
 
     from dwd.backup.io.directory_target import file_errors
-    from dwd.posture.audit import host_collectors, run_audit
+    from dwd.daemon.posture_host import host_collectors
+    from dwd.posture.audit import run_audit
     from dwd.posture.io.files import NodeFiles
     from dwd.posture.io.store import NEVER_RUN, latest_report
 

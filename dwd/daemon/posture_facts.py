@@ -12,13 +12,14 @@ import trio
 
 from dwd.codec.segment_frames import FrameRange
 from dwd.daemon.feature import FeatureContext
+from dwd.daemon.posture_host import host_collectors
 from dwd.model.cluster_version import NEWEST
 from dwd.model.errors import DecryptionFailed, NotFound, SegmentLost
 from dwd.model.escaping import read_name
 from dwd.model.ids import SegmentId
 from dwd.model.segment import Segment
 from dwd.model.units import NS_PER_S
-from dwd.posture.audit import Collector, host_collectors, in_thread
+from dwd.posture.audit import Collector, in_thread
 from dwd.posture.core import facts
 from dwd.posture.io import processes
 from dwd.posture.io.files import NodeFiles

@@ -8,13 +8,9 @@ from typing import Final, TypeAlias
 
 import trio
 
-from dwd.cve.io.store import latest_scan
 from dwd.model.errors import DwError
 from dwd.model.escaping import shown_text
-from dwd.posture.core import facts
 from dwd.posture.core.evaluation import Unavailable, evaluate, selected
-from dwd.posture.io.files import NodeFiles
-from dwd.posture.io.installation import installed_files
 from dwd.wire.admin.protocol import Progress
 from dwd.wire.admin.security import SecurityAuditRequest, SecurityReport
 
@@ -27,19 +23,6 @@ _log = logging.getLogger("dwd.posture")
 def in_thread(collect: Callable[[], object]) -> Collector:
     """Return a collector that calls a blocking function."""
     return partial(trio.to_thread.run_sync, collect, abandon_on_cancel=True)
-
-
-def host_collectors(files: NodeFiles) -> dict[type, Collector]:
-    """Return the collectors that need no daemon."""
-    return {
-        facts.DataFiles: in_thread(files.data_files),
-        facts.BrickFiles: in_thread(files.brick_files),
-        facts.LogFiles: in_thread(files.log_files),
-        facts.RootKey: in_thread(files.root_key),
-        facts.KeyLocation: in_thread(files.key_location),
-        facts.VulnerabilityScan: in_thread(lambda: facts.VulnerabilityScan(*latest_scan(files.data, time.time()))),
-        facts.InstalledFiles: in_thread(installed_files),
-    }
 
 
 async def run_audit(

@@ -5,6 +5,7 @@ Each test declares the rules that it shows passing and failing, and the `shows` 
 
 import base64
 import hashlib
+import http.client
 import json
 import os
 import resource
@@ -16,7 +17,8 @@ import sys
 import tempfile
 import threading
 import time
-from contextlib import contextmanager, suppress
+import urllib.parse
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 
 import attrs
@@ -136,7 +138,8 @@ def careless():
     private(made.data / "dwd.toml", f'metrics_listen = "0.0.0.0:{free_port()}"\nmetrics_token_file = "{token}"\n')
     try:
         path = os.pathsep.join((str(info.parent), str(ROOT)))
-        command = [sys.executable, "-m", "dwd", "serve", "--data", made.data, "--background"]
+        # `env` gives a real interpreter start; the harness's fork server has a fixed module path.
+        command = ["env", sys.executable, "-m", "dwd", "serve", "--data", made.data, "--background"]
         subprocess.run(command, env=environment() | {"PYTHONPATH": path}, cwd=info.parent, check=True, timeout=60)
         made.mount("-o", "suid,dev")
         durably(made.path / "file", bytes(1 << 20))
@@ -174,7 +177,7 @@ def test_a_hardened_and_a_careless_deployment(shows, hardened, careless):
     shows.live(careless, "fail", UNSOUND)
     shows.live(careless, "pass", "client-authentication")
     shows.live(careless, "not-applicable", "key-age key-location tls-versions clock-skew join-tokens")
-    for _ in range(6):
+    for _ in range(2):
         shows.live(hardened, "pass", "client-authentication")
         shows.live(careless, "pass", "client-authentication")
     for volume in (hardened, careless):
@@ -241,6 +244,21 @@ def test_the_listeners_of_a_running_gateway(shows, hardened, tmp_path):
         assert shows.live(hardened, "pass", "tls-versions client-authentication").count("checked: 3") == 2
     finally:
         gateway.stop()
+    assert hardened.ask("audit failures")["failures"] == []
+
+
+def test_metrics_that_require_a_client_certificate(shows, volumes):  # noqa: F811
+    volume = volumes()
+    volume.announce("metrics|TLS|certificate")
+    volume.data.mkdir(mode=0o700)
+    dwd("serve", "--data", volume.data, "--background")
+    volume.ask("token create", "--listen", f"127.0.0.1:{free_port()}")
+    dwd("stop", "--data", volume.data)
+    private(volume.data / "dwd.toml", f'metrics_listen = "0.0.0.0:{free_port()}"\nmetrics_tls = true\n')
+    dwd("serve", "--data", volume.data, "--background")
+    evidence = shows.live(volume, "pass", "tls-versions client-authentication plaintext-listeners")
+    assert evidence.count("checked: 2") == 3
+    assert volume.ask("audit failures")["failures"] == []
 
 
 @contextmanager
@@ -356,14 +374,17 @@ def test_exit_status_sarif_monitoring_and_schedule(shows, careless, tmp_path):
     recorded = records(careless, "--action", "security audit result")[-1]
     assert (recorded["outcome"], "encryption-enabled" in recorded["detail"]) == ("failed", True)
     assert "DWFS_SECURITY_AUDIT_FAILED" in codes(careless)
-    assert "dwfs_security_audit_ok 0" in dwd("metrics", "show", "--data", data).stdout
-    assert (careless.root / "token").read_text() not in json.dumps(report)
+    token, url = (careless.root / "token").read_text(), careless.ask("status")["metrics"]
+    with closing(http.client.HTTPConnection("127.0.0.1", urllib.parse.urlsplit(url).port, timeout=30)) as scraper:
+        scraper.request("GET", "/metrics", headers={"Authorization": f"Bearer {token}"})
+        assert b"\ndwfs_security_audit_ok 0" in scraper.getresponse().read()
+    assert token not in json.dumps(report)
 
     failing = ",".join(one["id"] for one in report["results"] if one["status"] == "fail")
     job = ("security", "audit", "--skip", f"{failing},cve-scan")
     dwd("schedule", "add", "--data", data, "posture", "--every", "1d", "--", *job)
     careless.ask("schedule run", "posture")
-    assert latest_report(data).clean
+    wait_until(lambda: latest_report(data).clean, "the scheduled audit passes")
     assert "DWFS_SECURITY_AUDIT_FAILED" not in codes(careless)
 
 

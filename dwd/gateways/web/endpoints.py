@@ -22,6 +22,7 @@ from dwd.wire.admin.audit import OK, WRONG_CREDENTIAL
 from dwd.wire.metric import Reading
 
 METRICS_PATH: Final = "/metrics"
+_NO_CREDENTIAL: Final = "no-credential"  # recorded, but not a guess, so it does not count toward throttling
 ALIVE_PATH: Final = "/healthz"  # the process responds
 READY_PATH: Final = "/readyz"  # the node serves files
 _LINK: Final = "(dashboard link)"  # principals in the audit log
@@ -84,7 +85,7 @@ class MonitoringEndpoints:
             if is_valid:
                 self.logins.trust(_SCRAPER, asked.client)
             else:
-                self.logins.note("metrics", _SCRAPER, asked.client, WRONG_CREDENTIAL)
+                self.logins.note("metrics", _SCRAPER, asked.client, WRONG_CREDENTIAL if given else _NO_CREDENTIAL)
         return is_valid
 
     async def _metrics(self, asked: HttpRequest) -> HttpResponse:

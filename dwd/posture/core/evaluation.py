@@ -1,12 +1,12 @@
 """Selection of rules, and the report that follows from their facts."""
 
 from collections.abc import Mapping, Sequence
-from typing import Any, Final, Literal
+from typing import Final, Literal
 
 import attrs
 
-from dwd.codec.user_text import abridged
 from dwd.model.errors import BadRequest
+from dwd.model.validation import excerpt
 from dwd.posture.core.checks import Verdict
 from dwd.posture.core.rules import RULES, Rule
 from dwd.wire.admin.security import SEVERITIES, RuleResult, RuleSeverity, SecurityAuditRequest, SecurityReport
@@ -21,7 +21,7 @@ class Unavailable:
     cause: str
 
 
-def selected(request: SecurityAuditRequest) -> list[Rule[Any]]:
+def selected(request: SecurityAuditRequest) -> list[Rule]:
     """Return the rules that a request asks for. Raises BadRequest."""
     only, skipped = _ids(request.rule), _ids(request.skip)
     rules = [one for one in RULES if (not only or one.id in only) and one.id not in skipped]
@@ -33,7 +33,7 @@ def selected(request: SecurityAuditRequest) -> list[Rule[Any]]:
 def _ids(given: Sequence[str]) -> set[str]:
     ids = {one.strip() for text in given for one in text.split(",")}
     if unknown := ids - {one.id for one in RULES}:
-        raise BadRequest(f"there is no rule {abridged(repr(min(unknown)))}; `dwd security rules` lists them")
+        raise BadRequest(f"there is no rule {excerpt(min(unknown))}; `dwd security rules` lists them")
     return ids
 
 
@@ -43,9 +43,7 @@ def blocks(result: RuleResult, fail_on: RuleSeverity) -> bool:
     return result.status == "error" or (result.status == "fail" and is_severe)
 
 
-def evaluate(
-    rules: Sequence[Rule[Any]], facts: Mapping[type, object], fail_on: RuleSeverity, now: float
-) -> SecurityReport:
+def evaluate(rules: Sequence[Rule], facts: Mapping[type, object], fail_on: RuleSeverity, now: float) -> SecurityReport:
     """Return the report. `facts` has an instance or Unavailable for each type that the rules need."""
     results = tuple(_result(rule, facts[rule.needs], now) for rule in rules)
     failed = [one.id for one in results if one.status == "fail" and blocks(one, fail_on)]
@@ -62,7 +60,7 @@ def evaluate(
     )
 
 
-def _result(rule: Rule[Any], facts: object, now: float) -> RuleResult:
+def _result(rule: Rule, facts: object, now: float) -> RuleResult:
     status, evidence = Verdict("error", facts.cause) if isinstance(facts, Unavailable) else rule.check(facts, now)
     remedy = {"fail": rule.remedy, "error": _ERROR_REMEDY}.get(status, "")
     return RuleResult(

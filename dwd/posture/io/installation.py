@@ -35,8 +35,9 @@ def installed_files() -> InstalledFiles:
 def _distributions() -> Iterator[importlib.metadata.Distribution]:
     waiting, seen = [DISTRIBUTION], {DISTRIBUTION}
     while waiting:
+        name = waiting.pop()
         try:
-            distribution = importlib.metadata.distribution(name := waiting.pop())
+            distribution = importlib.metadata.distribution(name)
         except importlib.metadata.PackageNotFoundError:
             if name == DISTRIBUTION:
                 raise NotFound("the program is not installed as a package, so it has no recorded hashes") from None
