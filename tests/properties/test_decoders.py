@@ -88,6 +88,7 @@ _ELSEWHERE: Final = {
     "dwd.cve.io.lookups.query_service": "the envelope of advisories_in: tests/security/test_cve.py",
     "dwd.cve.io.osv_endpoint._answer": "a query of our own child process",
     "dwd.cve.io.scanner._run_pip_audit": "the output of our own child process: tests/security/test_cve.py",
+    "dwd.posture.io.installation._difference": "decodes only the base64 that it has just encoded",
     "dwd.cli.upgrade._start": "converts a request that was already validated",
     "dwd.cli.upgrade._rollback": "the same",
     "dwd.upgrade.io.builds._describe": "the output of our own script",

@@ -350,7 +350,12 @@ def test_drills_and_skew_from_given_facts(shows):
 
 @pytest.mark.long
 def test_a_real_drill_counts(shows, hardened):
-    hardened.ask("drill run", "brick")
+    target = str(
+        (hardened.root / "key").resolve().with_name("backups")
+    )  # on another disk, or the drill is scratch-only
+    hardened.ask("backup create", target)
+    drill = hardened.ask("drill run", "site", "--backup", target)
+    assert drill["outcome"] == "passed", drill["volume_risks"]
     shows.live(hardened, "pass", "drill-age")
 
 

@@ -133,9 +133,8 @@ def audit_logs(found: facts.AuditLogs, _: float) -> Verdict:
     if found.logs is None:
         return Verdict("fail", "this cluster version has no audit log; run `dwd upgrade finalize`")
     bad = [one for one in found.logs if one.state not in {"ok", "acknowledged"}]
-    verdict = _verdict(
-        (f"log {one.log} of node {one.node} is {one.state}" for one in bad), f"logs verified: {len(found.logs)}"
-    )
+    states = (f"log {one.log} of node {one.node} is {one.state}" for one in bad)
+    verdict = _checked(len(found.logs), "audit logs", states)
     return verdict._replace(status="error") if {one.state for one in bad} == {"unreachable"} else verdict
 
 

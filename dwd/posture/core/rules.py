@@ -167,7 +167,7 @@ RULES: Final[tuple[Rule, ...]] = (
     _rule(
         "drill-age", "low", facts.Recoverability, checks.drill_age,
         f"A recovery drill passed in the last {checks.DRILL_DAYS_MAX} days",
-        "Run `dwd drill run`, and schedule it with `dwd schedule add`.",
+        "Run `dwd drill run site --backup TARGET`, and schedule it with `dwd schedule add`.",
     ),
     _rule(
         "clock-skew", "medium", facts.Clock, checks.clock,

@@ -149,7 +149,7 @@ MATRIX = {
 # A login link outlives its user's credentials, and a diff shows files regardless of their modes.
 LOCAL_ONLY = {"key rotate", "conflict extract"}  # they run a shell command on the daemon's host
 FOR_ADMINS_ONLY = {"ui", "conflict diff"}
-FOR_AUDITORS = {"audit ls", "audit verify", "audit failures", "audit sink ls"}
+FOR_AUDITORS = {"audit ls", "audit verify", "audit failures", "security report", "audit sink ls"}
 FOR_NO_ROLE = {"audit export", "audit sink add"}  # they use files on the daemon's host
 
 
