@@ -1,18 +1,21 @@
 """The evidence that other features supply to compliance reports. Most providers run one of their admin commands."""
 
 from collections.abc import Sequence
-from typing import Final, TypeVar, cast
+from typing import Final, Literal, TypeVar, cast
 
 import attrs
 import msgspec
+import trio
 
 from dwd.audit.forwarder import LAG_S_MAX
 from dwd.backup.source import latest_backup
 from dwd.compliance.core.html_report import timestamp
 from dwd.compliance.core.rules import DAY_S
 from dwd.compliance.evidence import Observation, Provider, judged
+from dwd.cve.io.store import latest_scan
 from dwd.daemon.feature import Feature, FeatureContext
 from dwd.model.errors import NotFound
+from dwd.posture.io.store import latest_report
 from dwd.statemachine.schema import retention_rows
 from dwd.wire import health
 from dwd.wire.admin import audit, drills
@@ -20,6 +23,7 @@ from dwd.wire.admin.command import AdminCommand, Request
 from dwd.wire.admin.reports import Report
 
 _BACKUP_DAYS_MAX: Final = 7
+_SCAN_DAYS_MAX: Final = 31
 _DRILL_DAYS_MAX: Final = 365
 
 ReportT = TypeVar("ReportT", bound=Report)
@@ -32,10 +36,12 @@ def providers(context: FeatureContext, features: Sequence[Feature]) -> dict[str,
         "audit-integrity": sources.audit_integrity,
         "authentication": sources.authentication,
         "backup": sources.backup,
+        "cve-scan": sources.cve_scan,
         "drill": sources.drill,
         "grants": sources.grants,
         "health": sources.health,
         "retention": sources.retention,
+        "security-audit": sources.security_audit,
         "siem": sources.siem,
     }
 
@@ -76,6 +82,25 @@ class _Sources:
         if not (latest := latest_backup(self._context.metadata)):
             return Observation("fail", "no backup has been made; run `dwd backup create`")
         return self._recent("the latest backup", latest, _BACKUP_DAYS_MAX)
+
+    async def cve_scan(self) -> Observation:
+        now = self._context.admin.users.now()
+        report = (await trio.to_thread.run_sync(latest_scan, self._context.folder.path, now)).report
+        if report is None:
+            return Observation("unknown", "this node has no vulnerability scan; run `dwd cve scan`")
+        if not report.clean:
+            return Observation("fail", f"the latest vulnerability scan: {'; '.join(report.problems[:3])}")
+        return self._recent("the latest vulnerability scan, which passed,", report.scanned, _SCAN_DAYS_MAX)
+
+    async def security_audit(self) -> Observation:
+        report = await trio.to_thread.run_sync(latest_report, self._context.folder.path)
+        if report is None or report.audited is None:
+            return Observation("unknown", "this node has no security audit; run `dwd security audit`")
+        if not report.clean:
+            status: Literal["fail", "unknown"] = "fail" if report.outcome == "failed" else "unknown"
+            return Observation(status, f"the latest security audit: {'; '.join(report.problems[:3])}")
+        skipped = f" without the rules {', '.join(report.skipped)}" if report.skipped else ""
+        return self._recent(f"the latest security audit, which passed{skipped},", report.audited, _SCAN_DAYS_MAX)
 
     async def drill(self) -> Observation:
         if not (rows := (await self._run(drills.DRILL_LS)).drills):

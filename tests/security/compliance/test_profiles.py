@@ -237,6 +237,11 @@ def test_reports(clinic, tmp_path):
         "pass"
     }
     assert (statuses["164.308(a)(7)(ii)(D)"], statuses["164.310"]) == ("unknown", "manual")
+    assert (statuses["164.308(a)(1)(ii)(B)"], statuses["164.308(a)(8)"]) == ("unknown", "unknown")
+    volume.ask("cve scan", check=False)  # it has no advisories
+    volume.ask("security audit", "--fail-on", "low", check=False)
+    after = {one["id"]: one["status"] for one in volume.ask("compliance report", "hipaa", check=False)["controls"]}
+    assert (after["164.308(a)(1)(ii)(B)"], after["164.308(a)(8)"]) == ("fail", "fail")
     assert len([one for one in report["libraries"] if one["fips_provider"] != "unknown"]) == 3
     page = dwd("compliance", "report", "hipaa", "--format", "html", "--data", volume.data, check=False).stdout
     assert page.startswith("<!doctype html>")

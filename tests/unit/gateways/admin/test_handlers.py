@@ -19,6 +19,7 @@ from dwd.wire.admin import (
     recovery,
     retention,
     schedules,
+    security,
     snapshots,
     upgrade,
     users,
@@ -52,7 +53,7 @@ async def test_every_verb_is_served_but_some(office: Office) -> None:
         one.name
         for group in (
             *(audit, backup, compliance, cve, drills, keys, quotas, recovery),
-            *(retention, schedules, snapshots, upgrade, users),
+            *(retention, schedules, security, snapshots, upgrade, users),
         )
         for one in group.COMMANDS
     }

@@ -122,6 +122,9 @@ MATRIX = {
     "cve status": (Permission.OBSERVE, AuditClass.NONE),
     "cve ignore": (Permission.OWN, AuditClass.CHANGE),
     "cve unignore": (Permission.OWN, AuditClass.CHANGE),
+    "security audit": (Permission.OWN, AuditClass.CHANGE),
+    "security report": (Permission.OWN, AuditClass.READ),
+    "security rules": (Permission.OBSERVE, AuditClass.NONE),
     "sbom": (Permission.OWN, AuditClass.READ),
     "drill ls": (Permission.OBSERVE, AuditClass.NONE),
     "drill run": (Permission.OWN, AuditClass.CHANGE),
@@ -152,7 +155,15 @@ MATRIX = {
 # A login link outlives its user's credentials, and a diff shows files regardless of their modes.
 LOCAL_ONLY = {"key rotate", "conflict extract"}  # they run a shell command on the daemon's host
 FOR_ADMINS_ONLY = {"ui", "conflict diff"}
-FOR_AUDITORS = {"audit ls", "audit verify", "audit failures", "audit sink ls", "compliance status", "compliance report"}
+FOR_AUDITORS = {
+    "audit ls",
+    "audit verify",
+    "audit failures",
+    "audit sink ls",
+    "compliance status",
+    "compliance report",
+    "security report",
+}
 FOR_NO_ROLE = {"audit export", "audit sink add"}  # they use files on the daemon's host
 
 
