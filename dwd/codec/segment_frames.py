@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 import attrs
 
-from dwd.codec.buffer_pool import Buffer, Writable, uncleared
+from dwd.codec.buffer_pool import REBUILT, Buffer, Writable
 from dwd.codec.encryption import TAG_BYTES, SecretKey, nonce_of
 from dwd.model.errors import DecryptionFailed
 from dwd.model.limits import SEGMENT_BYTES_MAX, SEGMENT_PADDING_BYTES
@@ -76,7 +76,7 @@ class FrameCodec:
             DecryptionFailed: the stored bytes are not those that were written.
         """
         first, sizes = frames.first, frames.sizes
-        out = memoryview(uncleared(frames.length))
+        out = memoryview(REBUILT.allocate(frames.length))
         cipher = self._cipher(frames.salt)
         for index, frame in enumerate(_cut(stored, frames.offsets)):
             place = out[index * FRAME_BYTES : (index + 1) * FRAME_BYTES]

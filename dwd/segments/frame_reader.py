@@ -4,13 +4,14 @@ from collections.abc import Sequence
 from typing import Final
 
 import attrs
+import trio
 
 from dwd.bricks.calls import BrickCalls
 from dwd.codec.buffer_pool import Buffer, joined
 from dwd.codec.segment_frames import FrameCodec, FrameRange
 from dwd.model.errors import DecryptionFailed, SegmentLost
 from dwd.model.segment import Segment
-from dwd.model.units import MIB
+from dwd.model.units import MIB, round_up
 from dwd.segments.reader import SegmentReader
 
 _INLINE_BYTES_MAX: Final = MIB // 2  # decoding up to this much is cheaper than a thread handoff
@@ -48,7 +49,7 @@ class FrameReader:
         if transform is None or not length:
             return await self._reader.read_pieces(segment, at, length)
         frames = FrameRange(transform, segment.length, at, length)
-        stored: Sequence[Buffer] = await self._reader.read_pieces(segment, frames.start, frames.end - frames.start)
+        stored = await self._read_stored(segment, frames.start, frames.end)
         try:
             if length <= _INLINE_BYTES_MAX:
                 return [self._codec.decode(frames, stored)]
@@ -58,3 +59,25 @@ class FrameReader:
                 f"segment {segment.id:016x}: {error}, although its checksums match; find out who can write to the "
                 "bricks, and restore the files from a backup"
             ) from error
+
+    async def _read_stored(self, segment: Segment, start: int, end: int) -> Sequence[Buffer]:
+        """Read stored bytes. Tags shift the data, so a stream's reads span two shards; those are read concurrently."""
+        shard_length = segment.protection.shard_length(segment.stored_length)
+        middle = round_up(start + 1, shard_length)
+        if middle >= end:
+            return await self._reader.read_pieces(segment, start, end - start)
+        halves: dict[int, list[Buffer]] = {}
+        failures: list[SegmentLost] = []
+
+        async def read(at: int, stop: int) -> None:
+            try:
+                halves[at] = await self._reader.read_pieces(segment, at, stop - at)
+            except SegmentLost as failure:  # raising here would wrap it in an exception group
+                failures.append(failure)
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(read, start, middle)
+            await read(middle, end)
+        if failures:
+            raise failures[0]
+        return halves[start] + halves[middle]
