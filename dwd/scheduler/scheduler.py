@@ -24,6 +24,7 @@ from dwd.model.limits import JOBS_MAX
 from dwd.model.names import check_name
 from dwd.model.quantities import parse_duration
 from dwd.model.schedule import minute_of
+from dwd.model.secret_arguments import without_secrets
 from dwd.model.units import NS_PER_S
 from dwd.ports import WallClock
 from dwd.runtime.aligned_ticks import next_beat
@@ -212,7 +213,7 @@ class Scheduler:
             state, problem = "failed", f"{runner} has been removed; add the job on another node with --replace"
         return JobRow(
             name=name,
-            command=shlex.join(job.command),
+            command=shlex.join(without_secrets(job.command)),
             every=job.every_s,
             node=job.node or None,
             state=state,

@@ -6,10 +6,10 @@ from typing import Final
 import msgspec
 
 from dwd.codec.access_token import user_key_of
+from dwd.model.secret_arguments import REDACTED, is_secret, without_secrets
 from dwd.wire.admin.command import Request
+from dwd.wire.admin.schedules import ScheduleAddRequest
 
-REDACTED: Final = "(redacted)"
-_SECRET_NAME: Final = re.compile(r"(?:.*_)?(?:token|secret|secret_key|password|passphrase|key_command)")
 _SECRET_TEXT: Final = re.compile(
     r'(?<=://)[^\s"]{0,512}(?=@)'  # the user and password of a URL
     r"|\bdwfs_[\w-]{40,}"  # a token given in the wrong place
@@ -19,13 +19,15 @@ _QUERY: Final = re.compile(r"(://[^\s?]{0,2048}\?)\S+")
 
 def recorded_arguments(request: Request) -> dict[str, str]:
     """Return the arguments that differ from their defaults."""
+    if isinstance(request, ScheduleAddRequest):
+        request = msgspec.structs.replace(request, command=without_secrets(request.command))
     arguments = {}
     for field in msgspec.structs.fields(request):
         value = getattr(request, field.name)
         if value == field.default:
             continue
         text = value if isinstance(value, str) else msgspec.json.encode(value).decode()
-        if _SECRET_NAME.fullmatch(field.name) or (field.name == "access_key" and user_key_of(text) is None):
+        if is_secret(field.name) or (field.name == "access_key" and user_key_of(text) is None):
             text = REDACTED
         arguments[field.name] = _QUERY.sub(rf"\1{REDACTED}", _SECRET_TEXT.sub(REDACTED, text))
     return arguments

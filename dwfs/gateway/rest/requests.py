@@ -19,8 +19,13 @@ async def authenticate(exchange: Exchange) -> Identity:
     scheme, _, token = exchange.headers.get("authorization", "").partition(" ")
     if scheme.lower() != "bearer":
         raise Unauthenticated("send a token from `dwd user add` in the header `Authorization: Bearer TOKEN`")
-    exchange.claim(_claimed_key(token.strip()))
-    found = await exchange.backend.authenticator.look_up(CredentialRequest(token=token.strip()), exchange.client)
+    return await authenticate_token(exchange, token.strip())
+
+
+async def authenticate_token(exchange: Exchange, token: str) -> Identity:
+    """Return the owner of a token. Raises Unauthenticated, or InvalidInput if the attempt is throttled."""
+    exchange.claim(_claimed_key(token))
+    found = await exchange.backend.authenticator.look_up(CredentialRequest(token=token), exchange.client)
     exchange.admit(found)
     return found.identity
 

@@ -216,6 +216,33 @@ def test_brute_force_is_throttled_across_restarts_and_locks_out_nobody_else(volu
     wait_until(lambda: status_from("127.0.0.2", again, alice.token) == 429, "the new gateway has the blocks", 5)
 
 
+def test_downloads_of_the_file_browser_are_throttled(volumes, gateways):
+    volume = serve(volumes())
+    gateway, alice = gateways(volume.data), add_user(volume.data, "alice", 1000)
+
+    def download(token):
+        return gateway.request(None, "POST", "/ui/download/missing", urllib.parse.urlencode({"token": token})).status
+
+    assert download(alice.token) == 404
+    seen = [download(wrong(alice.token)) for _ in range(25)]
+    assert (set(seen[:20]), seen[-1], download(alice.token)) == ({401}, 429, 429)
+    assert "alice" in {row["user"] for row in volume.ask("audit failures")["failures"]}
+
+
+def test_secrets_of_scheduled_commands_are_not_shown_or_recorded(volumes):
+    volume = serve(volumes())
+    jobs = {
+        "drill": ("drill", "run", "brick", "--key-command", "echo hunter2"),
+        "runbook": ("runbook", "run", "node-loss", "--set", "token=hunter2", "--set", "key_command=echo hunter2"),
+    }
+    later = time.strftime("%H:%M", time.gmtime(time.time() + 7200))
+    for name, job in jobs.items():
+        dwd("schedule", "add", name, "--every", "1d", "--at", later, "--data", volume.data, "--", *job)
+    for shown in (volume.ask("schedule ls"), volume.ask("top"), records(volume)):
+        assert "--key-command=(redacted)" in str(shown)
+        assert "hunter2" not in str(shown)
+
+
 def test_crashes_raise_no_alarm_but_tampering_and_loss_do(volumes):
     volume = serve(volumes())
     volume.ask("status")

@@ -12,10 +12,9 @@ from starlette.responses import Response
 from dwd.model.errors import Unauthenticated
 from dwd.model.units import KIB
 from dwd.model.validation import parse_query, parse_text, parse_url_path
-from dwd.wire.admin.users import CredentialRequest
 from dwfs.gateway.http.downloads import part_of
 from dwfs.gateway.http.exchange import Exchange
-from dwfs.gateway.rest.requests import accept_parameters
+from dwfs.gateway.rest.requests import accept_parameters, authenticate_token
 
 PREFIX: Final = "/ui/download"
 _FORM_BYTES_MAX: Final = 1 * KIB
@@ -32,10 +31,7 @@ async def handle(exchange: Exchange) -> Response:
     form = dict(parse_query(await exchange.body(_FORM_BYTES_MAX)))
     if "token" not in form:
         raise Unauthenticated("send a token from `dwd user add` in the form field `token`")
-    credential = CredentialRequest(token=parse_text("token", form["token"]))
-    found = await exchange.backend.authenticator.look_up(credential, exchange.client)
-    exchange.admit(found)
-    user = found.identity
+    user = await authenticate_token(exchange, parse_text("token", form["token"]))
     accept_parameters(exchange, ("snapshot",))
     path = parse_url_path(exchange.raw_path.removeprefix(PREFIX.encode()))
     if "snapshot" in exchange.query:
