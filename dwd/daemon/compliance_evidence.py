@@ -25,6 +25,8 @@ from dwd.wire.admin.reports import Report
 _BACKUP_DAYS_MAX: Final = 7
 _SCAN_DAYS_MAX: Final = 31
 _DRILL_DAYS_MAX: Final = 365
+_MINOR: Final = frozenset({"low", "medium"})
+_THRESHOLD: Final = "a report counts high severity as a failure, whatever --fail-on was"
 
 ReportT = TypeVar("ReportT", bound=Report)
 
@@ -90,7 +92,11 @@ class _Sources:
             return Observation("unknown", "this node has no vulnerability scan; run `dwd cve scan`")
         if not report.clean:
             return Observation("fail", f"the latest vulnerability scan: {'; '.join(report.problems[:3])}")
-        return self._recent("the latest vulnerability scan, which passed,", report.scanned, _SCAN_DAYS_MAX)
+        tolerated = [one for one in report.vulnerabilities if one.state == "below-threshold"]
+        if severe := [one.id for one in tolerated if one.severity not in _MINOR]:
+            return Observation("fail", f"the latest vulnerability scan tolerated {', '.join(severe)}; {_THRESHOLD}")
+        what = f"the data of the latest scan, which passed with {len(report.vulnerabilities)} vulnerabilities,"
+        return self._recent(what, min(report.scanned, report.data_modified or report.scanned), _SCAN_DAYS_MAX)
 
     async def security_audit(self) -> Observation:
         report = await trio.to_thread.run_sync(latest_report, self._context.folder.path)
@@ -99,8 +105,14 @@ class _Sources:
         if not report.clean:
             status: Literal["fail", "unknown"] = "fail" if report.outcome == "failed" else "unknown"
             return Observation(status, f"the latest security audit: {'; '.join(report.problems[:3])}")
+        failed = [one for one in report.results if one.status == "fail"]
+        if severe := [one.id for one in failed if one.severity not in _MINOR]:
+            return Observation("fail", f"the latest security audit tolerated {', '.join(severe)}; {_THRESHOLD}")
+        despite = f" despite the failed rules {', '.join(one.id for one in failed)}" if failed else ""
         skipped = f" without the rules {', '.join(report.skipped)}" if report.skipped else ""
-        return self._recent(f"the latest security audit, which passed{skipped},", report.audited, _SCAN_DAYS_MAX)
+        return self._recent(
+            f"the latest security audit, which passed{despite}{skipped},", report.audited, _SCAN_DAYS_MAX
+        )
 
     async def drill(self) -> Observation:
         if not (rows := (await self._run(drills.DRILL_LS)).drills):

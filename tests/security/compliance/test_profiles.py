@@ -24,6 +24,7 @@ from tests.gateway.harness import Gateway, User, add_user, self_signed, url_of
 from tests.harness.ports import free_port
 from tests.mount.conftest import _end, _new_volume
 from tests.mount.volume import ROOT, Volume, dwd, dwfs, wait_until
+from tests.security.advisories import advisory
 from tests.security.audit.harness import codes, records
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow]
@@ -254,6 +255,19 @@ def test_reports(clinic, tmp_path):
     volume.ask("compliance report", "soc2", "--output", tmp_path / "soc2.json", check=False)
     assert not json.loads((tmp_path / "soc2.json").read_text())["enabled"]
     assert "hipaa profile" in json.dumps(volume.ask("top"))
+
+
+@pytest.mark.long
+def test_lenient_thresholds_do_not_make_evidence_pass(volumes, tmp_path):
+    volume = serve(volumes())  # it is not encrypted, which fails a rule of high severity
+    (source := tmp_path / "advisory.json").write_text(
+        json.dumps(advisory("GHSA-test", "trio", database_specific={"severity": "HIGH"}))
+    )
+    volume.ask("cve import", source)
+    assert volume.ask("cve scan", "--fail-on", "critical")["outcome"] == "passed"
+    assert volume.ask("security audit", "--fail-on", "critical", "--skip", "installed-files")["outcome"] == "passed"
+    statuses = assessed(volume, "soc2")
+    assert (statuses["CC4.1"], statuses["CC7.1"]) == ("fail", "fail")
 
 
 @pytest.mark.long
