@@ -205,7 +205,7 @@ class MetricsCollector:
 
     def _tracing(self) -> Iterator[Reading]:
         tracing = self.tracing
-        yield Reading(m.TRACE_SPANS, {("exported",): tracing.exported, ("dropped",): tracing.dropped})
+        yield Reading(m.TRACE_SPANS, {(fate,): getattr(tracing, fate) for fate in m.TRACE_FATES})
         yield _one(m.TRACE_FAILURES, tracing.failed)
 
     def _mounts(self) -> Iterator[Reading]:

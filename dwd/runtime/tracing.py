@@ -1,11 +1,13 @@
 """Buffering and export of the spans of a node and its mounts.
 
 At most SPANS_MAX spans are buffered; further ones are dropped and counted. A slow or unavailable collector therefore
-loses spans but never delays an operation. A batch that fails to export is retried with exponential backoff.
+loses spans but never delays an operation. A batch that fails to export is retried with exponential backoff and jitter,
+and no sooner than the collector asks.
 """
 
 import logging
 import os
+import random
 import threading
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
@@ -19,17 +21,19 @@ from dwd.model.errors import DwError, Fault
 from dwd.model.trace import SPAN_BYTES, TRACE, ActiveSpan, Span, SpanKind, SpanScope, derived_context, span_of, trace_of
 from dwd.ports import WallClock
 from dwd.wire.messages import TracingPolicy
-from dwd.wire.otlp import encode_spans
+from dwd.wire.otlp import CollectorBusy, encode_spans
 
 SPANS_MAX: Final = 4096
 BATCH_MAX: Final = 512
 _GATHER_S: Final = 1.0  # between two batches
 _AGAIN_MOST_S: Final = 30.0
+_RETRY_AFTER_S_MAX: Final = 3600.0
+_JITTER: Final = 0.5
 _MOUNT, _DAEMON = "dwfs", "dwd"
 
 log = logging.getLogger("dwd.runtime")
 
-Send = Callable[[bytes], Awaitable[None]]
+Send = Callable[[bytes], Awaitable[tuple[int, str]]]  # returns the number of rejected spans, and why
 
 
 @attrs.frozen
@@ -48,8 +52,10 @@ class Tracing:
     instance: str  # identifies the node
     exported: int = attrs.field(default=0, init=False)
     dropped: int = attrs.field(default=0, init=False)
+    rejected: int = attrs.field(default=0, init=False)  # by a collector that accepted the rest of the batch
     failed: int = attrs.field(default=0, init=False)  # failed export attempts
     _is_failing: bool = attrs.field(default=False, init=False)
+    _is_partial: bool = attrs.field(default=False, init=False)
     _held: deque[_BufferedSpan] = attrs.field(factory=deque, init=False)
     _lock: threading.Lock = attrs.field(factory=threading.Lock, init=False)
 
@@ -120,28 +126,35 @@ class Tracing:
 
     async def run(self, send: Send) -> None:
         """Export spans until cancelled. `send` raises a Fault if a retry may help, and a Refusal otherwise."""
-        pause_s = _GATHER_S
+        pause_s = backoff_s = _GATHER_S
         while True:
             await trio.sleep(pause_s)
-            pause_s = _GATHER_S if await self._give(send) else min(_AGAIN_MOST_S, 2 * pause_s)
+            if (asked_s := await self._give(send)) is None:
+                pause_s = backoff_s = _GATHER_S
+            else:
+                backoff_s = min(_AGAIN_MOST_S, 2 * backoff_s)
+                pause_s = min(asked_s, _RETRY_AFTER_S_MAX) + backoff_s * random.uniform(1 - _JITTER, 1)  # noqa: S311
 
-    async def _give(self, send: Send) -> bool:
-        """Export all buffered spans. Return False if the collector is unavailable."""
+    async def _give(self, send: Send) -> float | None:
+        """Export all buffered spans. If the collector is unavailable, return the delay that it asks for."""
         while batch := self._batch():
             try:
-                await send(encode_spans(_by_resource(batch)))
+                rejected, message = await send(encode_spans(_by_resource(batch)))
             except Fault as fault:
                 self._note_failure("the trace collector is unavailable; buffering spans and retrying: %s", fault)
-                return False
+                return fault.after_s if isinstance(fault, CollectorBusy) else 0.0
             except DwError as refusal:  # permanent failure
                 self._note_failure("the trace collector rejected spans; dropping them: %s", refusal)
-                self._forget(len(batch), taken=False)
+                self._forget(len(batch), dropped=len(batch))
             else:
-                self._forget(len(batch), taken=True)
+                self._forget(len(batch), rejected=min(rejected, len(batch)))
+                if (rejected or message) and not self._is_partial:
+                    log.warning("the trace collector rejected %d spans of a batch: %r", rejected, message[:200])
+                self._is_partial = bool(rejected or message)
                 if self._is_failing:
                     self._is_failing = False
                     log.info("the trace collector is accepting spans again")
-        return True
+        return None
 
     def _note_failure(self, event: str, error: DwError) -> None:
         """Count a failure, and log it only if the previous export succeeded."""
@@ -154,12 +167,13 @@ class Tracing:
         with self._lock:
             return [self._held[index] for index in range(min(BATCH_MAX, len(self._held)))]
 
-    def _forget(self, count: int, *, taken: bool) -> None:
+    def _forget(self, count: int, *, dropped: int = 0, rejected: int = 0) -> None:
         with self._lock:
             for _ in range(count):
                 self._held.popleft()
-            self.exported += count if taken else 0
-            self.dropped += 0 if taken else count
+            self.exported += count - dropped - rejected
+            self.dropped += dropped
+            self.rejected += rejected
 
     def _hold(self, held: _BufferedSpan) -> None:
         with self._lock:

@@ -234,10 +234,10 @@ FINDINGS_MUTED: Final = gauge("dwfs_findings_muted", "Active health codes that a
 
 # ---- traces ----
 
-TRACE_FATES: Final = ("exported", "dropped")
+TRACE_FATES: Final = ("exported", "dropped", "rejected")
 TRACE_SPANS: Final = counter(
     "dwfs_trace_spans_total",
-    "Spans from this node and its mounts that were exported to the collector or dropped.",
+    "Spans from this node and its mounts that were exported, dropped, or rejected in a partial success.",
     Label("fate", TRACE_FATES),
 )
 TRACE_FAILURES: Final = counter("dwfs_trace_export_failures_total", "Failed attempts to export spans to the collector.")

@@ -9,19 +9,30 @@ from typing import Final
 from urllib.parse import SplitResult, urlsplit
 
 from dwd.model.cluster import is_host
-from dwd.model.errors import BadConfig
+from dwd.model.errors import BadConfig, BadRequest, Unreachable
 from dwd.model.trace import Span
 
 CONTENT_TYPE: Final = "application/x-protobuf"
 PORTS: Final = {"http": 80, "https": 443}  # default ports
 _VARINT, _FIXED64, _BYTES = 0, 1, 2  # protobuf wire types
+TRACES_PATH: Final = "/v1/traces"
+_FIXED_BYTES: Final = {_FIXED64: 8, 5: 4}
+_VARINT_BYTES_MAX: Final = 10
 _STATUS_ERROR: Final = 2
 _MORE: Final = 0x80
 _SCOPE: Final = "dwfs"
 
 
+class CollectorBusy(Unreachable):
+    """The collector has asked for a retry after at least `after_s` seconds."""
+
+    def __init__(self, message: str, after_s: float) -> None:
+        super().__init__(message)
+        self.after_s = after_s
+
+
 def parse_endpoint(text: str) -> SplitResult:
-    """Parse the collector's URL. Raises BadConfig if it is not a valid http:// or https:// URL."""
+    """Parse the collector's http:// or https:// URL. Without a path, it gets the standard one. Raises BadConfig."""
     try:
         found = urlsplit(text)
         port = found.port
@@ -32,7 +43,41 @@ def parse_endpoint(text: str) -> SplitResult:
     )
     if not sound or not text.isascii() or not text.isprintable() or " " in text:
         raise BadConfig(f"{text!r} is not a valid URL; expected one such as http://127.0.0.1:4318/v1/traces")
-    return found
+    return found if found.path.strip("/") else found._replace(path=TRACES_PATH)
+
+
+def decode_partial_success(body: bytes) -> tuple[int, str]:
+    """Return the number of rejected spans and the message in an ExportTraceServiceResponse. Raises BadRequest."""
+    partial = _fields(body).get(1, b"")
+    fields = _fields(partial) if isinstance(partial, bytes) else {}
+    rejected, message = fields.get(1, 0), fields.get(2, b"")
+    if not (isinstance(rejected, int) and isinstance(message, bytes)):
+        raise BadRequest("partial_success has a field of the wrong type")
+    return rejected if rejected < 1 << 63 else 0, message.decode(errors="replace")
+
+
+def _fields(message: bytes) -> dict[int, int | bytes]:
+    fields: dict[int, int | bytes] = {}
+    at = 0
+    while at < len(message):
+        tag, at = _read_varint(message, at)
+        if (kind := tag & 7) == _VARINT:
+            fields[tag >> 3], at = _read_varint(message, at)
+            continue
+        length, at = _read_varint(message, at) if kind == _BYTES else (_FIXED_BYTES.get(kind, len(message)), at)
+        if at + length > len(message):
+            raise BadRequest("the response is not a protobuf message")
+        fields[tag >> 3], at = message[at : at + length], at + length
+    return fields
+
+
+def _read_varint(message: bytes, at: int) -> tuple[int, int]:
+    value = 0
+    for place, byte in enumerate(message[at : at + _VARINT_BYTES_MAX]):
+        value |= (byte & ~_MORE) << 7 * place
+        if not byte & _MORE:
+            return value, at + place + 1
+    raise BadRequest("the response is not a protobuf message")
 
 
 def encode_spans(groups: Iterable[tuple[Mapping[str, str], Sequence[Span]]]) -> bytes:

@@ -33,6 +33,8 @@ class Collector:
     status: int = 200
     spans: list[Seen] = attrs.field(factory=list)
     posts: int = 0
+    headers: dict[str, str] = attrs.field(factory=dict)  # of each response
+    answer: bytes = b""
 
     @property
     def endpoint(self) -> str:
@@ -81,8 +83,11 @@ def collecting() -> Iterator[Collector]:
             if collector.status == 200:
                 collector.spans.extend(read_spans(body))
             self.send_response(collector.status)
-            self.send_header("Content-Length", "0")
+            for name, value in collector.headers.items():
+                self.send_header(name, value)
+            self.send_header("Content-Length", str(len(collector.answer)))
             self.end_headers()
+            self.wfile.write(collector.answer)
 
         def log_message(self, *_: object) -> None:
             """Say nothing."""

@@ -13,6 +13,7 @@ from dwd.model.errors import BadRequest, ShardMissing, Unreachable
 from dwd.model.trace import TRACE, Span, SpanKind, SpanScope, derived_context, span_of, trace_of
 from dwd.runtime.tracing import BATCH_MAX, SPANS_MAX, Tracing
 from dwd.wire.messages import TracingPolicy
+from dwd.wire.otlp import CollectorBusy
 from tests.tracing.collector import Seen, read_spans
 
 CONTEXT = b"t" * 16 + b"p" * 8
@@ -35,6 +36,7 @@ async def given(one: Tracing, seconds: float = 60.0) -> list[Seen]:
     async def send(body: bytes) -> None:
         await trio.lowlevel.checkpoint()
         found.extend(read_spans(body))
+        return 0, ""
 
     with trio.move_on_after(seconds):
         await one.run(send)
@@ -93,6 +95,7 @@ async def test_a_collector_that_is_down(autojump_clock: MockClock, caplog: pytes
         asked.append(trio.current_time())
         if len(asked) < 8:
             raise Unreachable("down")
+        return 0, ""
 
     began = trio.current_time()
     with trio.move_on_after(200):
@@ -105,8 +108,9 @@ async def test_a_collector_that_is_down(autojump_clock: MockClock, caplog: pytes
     assert (one.exported, one.failed) == (SPANS_MAX, 7)
     assert len(asked) == 7 + SPANS_MAX // BATCH_MAX
     pauses = [after - before for before, after in pairwise(asked[:8])]
-    assert pauses == sorted(pauses)
-    assert pauses[-1] == 30.0
+    limits = (2, 4, 8, 16, 30, 30, 30)
+    assert all(limit / 2 <= pause < limit for pause, limit in zip(pauses, limits, strict=True))
+    assert len(set(pauses[-3:])) == 3
     assert [record.levelname for record in caplog.records] == ["WARNING", "INFO"]  # once each, for seven failures
 
 
@@ -117,9 +121,29 @@ async def test_a_collector_that_does_not_want_them(autojump_clock: MockClock) ->
     async def send(body: bytes) -> None:
         if len(list(read_spans(body))) == BATCH_MAX:
             raise BadRequest("no")
+        return 0, ""
 
     for number in range(BATCH_MAX + 1):
         one.record(span(number))
     with trio.move_on_after(10):
         await one.run(send)
     assert (one.exported, one.dropped, one.failed) == (1, BATCH_MAX, 1)
+
+
+async def test_retry_after_is_obeyed_and_rejected_spans_are_counted(autojump_clock, caplog):
+    one, asked = tracing(), []
+
+    async def send(body):
+        asked.append(trio.current_time())
+        if len(asked) == 1:
+            raise CollectorBusy("busy", 120)
+        return 2, "too old"
+
+    for number in range(5):
+        one.record(span(number))
+    with trio.move_on_after(1000):
+        await one.run(send)
+    first, second = asked
+    assert 120 <= second - first <= 122
+    assert (one.exported, one.rejected, one.dropped) == (3, 2, 0)
+    assert "too old" in caplog.text

@@ -1,15 +1,18 @@
 """Batches to a collector over a real socket: what it answers, and what becomes of one that does not."""
 
+import time
 from collections.abc import Callable
+from email.utils import formatdate
 
 import pytest
 import trio
+from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceResponse
 
 from dwd.model.errors import BadRequest, Unreachable
 from dwd.model.trace import Span
 from dwd.monitoring.io import otlp_http
 from dwd.monitoring.io.otlp_http import send_spans
-from dwd.wire.otlp import encode_spans, parse_endpoint
+from dwd.wire.otlp import CollectorBusy, encode_spans, parse_endpoint
 from tests.tracing.collector import collecting
 
 BODY = encode_spans(
@@ -25,7 +28,8 @@ async def test_a_batch_arrives() -> None:
 
 
 @pytest.mark.parametrize(
-    ("status", "raised"), [(503, Unreachable), (429, Unreachable), (400, BadRequest), (404, BadRequest)]
+    ("status", "raised"),
+    [*((one, Unreachable) for one in (429, 502, 503, 504)), *((one, BadRequest) for one in (400, 404, 408, 500, 501))],
 )
 async def test_what_it_answers(status: int, raised: type[Exception]) -> None:
     """Later, or never."""
@@ -33,6 +37,29 @@ async def test_what_it_answers(status: int, raised: type[Exception]) -> None:
         collector.status = status
         with pytest.raises(raised):
             await send_spans(parse_endpoint(collector.endpoint), BODY)
+
+
+@pytest.mark.parametrize(("value", "seconds"), [("7", 7), ("date", 100), ("soon", 0), ("-5", 0), ("", 0)])
+async def test_retry_after(value, seconds):
+    with collecting() as collector:
+        collector.status = 503
+        collector.headers = {"Retry-After": formatdate(time.time() + 100, usegmt=True) if value == "date" else value}
+        with pytest.raises(CollectorBusy) as busy:
+            await send_spans(parse_endpoint(collector.endpoint), BODY)
+    assert busy.value.after_s == pytest.approx(seconds, abs=5 * (value == "date"))
+
+
+async def test_partial_success_and_the_default_path():
+    with collecting() as collector:
+        endpoint = parse_endpoint(f"http://127.0.0.1:{collector.port}")
+        assert endpoint.geturl() == collector.endpoint
+        assert await send_spans(endpoint, BODY) == (0, "")
+        response = ExportTraceServiceResponse(partial_success={"rejected_spans": 300, "error_message": "too old"})
+        collector.answer = response.SerializeToString()
+        assert await send_spans(endpoint, BODY) == (300, "too old")
+        for collector.answer in (b"<html>", response.SerializeToString()[:-1], b"\xff" * 20):
+            assert "cannot be read" in (await send_spans(endpoint, BODY))[1]
+    assert parse_endpoint("http://127.0.0.1/custom").path == "/custom"
 
 
 async def test_nobody_listens() -> None:
