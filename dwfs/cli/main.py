@@ -1,4 +1,4 @@
-"""The command line: `dwfs mount`, `dwfs umount`, `dwfs why-slow`, `dwfs top`, `dwfs version`.
+"""The command line: `dwfs mount`, `dwfs umount`, `dwfs why-slow`, `dwfs top`, `dwfs bench`, `dwfs version`.
 
 Results go to stdout and errors to stderr; with --json, either is a single object on stdout. Exit codes are stable,
 because scripts depend on them (docs/reference/errors.md). An error message gives the object, the cause and the next
@@ -39,7 +39,7 @@ from dwd.model.segment_settings import parse_compression
 from dwd.model.tiers import Availability, Tier, parse_availability, parse_tier
 from dwd.wire.admin.protocol import Failed
 from dwd.wire.admin.remedies import REMEDIES
-from dwfs.cli import gateway
+from dwfs.cli import bench, gateway
 from dwfs.cli.background import LOG_NAME, MountFailed, is_fault, mount_in_background
 from dwfs.cli.diagnostics_client import mounts_of
 from dwfs.cli.preflight import absolute, check_can_mount, data_directory
@@ -68,7 +68,7 @@ REFUSED: Final = 3
 _EPILOG: Final = """\
 exit codes:
   0   success
-  1   why-slow found a cause of slowness
+  1   why-slow found a cause of slowness, or bench found a regression
   2   invalid command line
   3   refused: the request cannot be carried out; retrying gives the same result
   4   failed: the message gives the cause; retrying may help
@@ -139,6 +139,7 @@ def build_parser() -> argparse.ArgumentParser:
     umount.add_argument("--lazy", action="store_true", help="detach the mount even if it is in use, and do not wait")
     umount.add_argument("--json", action="store_true", help="print one JSON object on stdout")
     gateway.add_arguments(commands.add_parser("gateway", help="serve the volume over REST and S3 until stopped"))
+    bench.add_arguments(commands.add_parser("bench", help="measure a directory and compare it with a baseline"))
     _add_why_slow(commands)
     _add_top(commands)
     version = commands.add_parser("version", help="show the version")
@@ -245,6 +246,10 @@ def _run(words: Sequence[str]) -> int:
         answer = why_slow(subject_of(parsed.where), parse_duration(parsed.last))
         _show(answer, "\n".join(lines_of(answer)), as_json=parsed.json)
         return FOUND if answer.slow else OK
+    elif parsed.command == "bench":
+        report = bench.run(parsed)
+        _show(report, "\n".join(bench.lines_of(report)), as_json=parsed.json)
+        return FOUND if report.regressions else OK
     elif parsed.command == "top":
         return _top(mounts_of(parsed.path), as_json=parsed.json)
     else:

@@ -22,6 +22,8 @@ _READS: Final = {"decode", "unpack", "unpack_from", "iter_unpack", "b32decode", 
 _NAMED: Final = ("decode_", "parse", "_parse", "unseal", "scan", "unpack_")
 _ELSEWHERE: Final = {
     **GATEWAY_ELSEWHERE,
+    "dwd.wire.otlp.decode_partial_success": "tests/unit/monitoring/io/test_otlp_http.py",
+    "dwfs.bench.baselines.load": "tests/insight/test_bench.py",
     "dwd.cli.main._conflict_extract": "converts a request that was already validated",
     "dwd.codec.segment_frames.FrameRange.__init__": "a row of the state store, which has checksums",
     "dwd.model.segment.Segment.stored_length": "the same",
