@@ -1,5 +1,6 @@
 """The daemon's part of a backup: it holds garbage collection, writes a checkpoint and serves the segments."""
 
+import zlib
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager
 from typing import Final
@@ -8,6 +9,7 @@ import attrs
 import msgspec
 import trio
 
+from dwd.backup.core.history import HISTORY, HISTORY_MAX, CompletedBackup
 from dwd.backup.core.manifest import fingerprint
 from dwd.backup.core.source_protocol import LENGTH, READY, REQUEST_BYTES_MAX, Finish, SourceRequest
 from dwd.codec.buffer_pool import Buffer
@@ -74,7 +76,7 @@ class BackupSource:
         """Return the keys that have signed this volume's backups on any node."""
         return [signer.public_key for signer in self._signers.all().values()]
 
-    async def serve(self, show: ShowProgress) -> BackupCreateReport:
+    async def serve(self, show: ShowProgress, target: str) -> BackupCreateReport:
         """Serve one `dwd backup create`, and return its report. Raises Refusal, Fault."""
         if self._running >= _BACKUPS_MAX:
             raise Overloaded(f"{_BACKUPS_MAX} backups are in progress on this node; wait for one to finish")
@@ -94,17 +96,27 @@ class BackupSource:
         finally:
             self._running -= 1
         if not finish.temporary:
-            await self._record(finish)
+            await self._record(finish, target)
         warnings = (
             f"the mount at {label} did not respond, so its buffered writes are not included" for label in silent
         )
         return msgspec.structs.replace(finish.report, warnings=tuple(warnings))
 
-    async def _record(self, finish: Finish) -> None:
+    async def _record(self, finish: Finish, target: str) -> None:
         self._latest = finish.report.created
         if self._signers.is_available:
             signer = Signer(finish.public_key, finish.report.created)
             await self._signers.update(fingerprint(finish.public_key), lambda _: signer)
+            await self._add_to_history(finish.report, target)
+
+    async def _add_to_history(self, report: BackupCreateReport, target: str) -> None:
+        history = Documents(self._metadata, HISTORY, CompletedBackup, 2 * HISTORY_MAX)  # nodes may add at once
+        sizes = (report.inodes, report.data_bytes, report.sent_bytes)
+        backup = CompletedBackup(report.id, report.created, target, *sizes, report.signer)
+        name = f"{report.created:012} {report.id} {zlib.crc32(target.encode()):08x}"
+        await history.update(name, lambda _: backup)
+        for oldest in list(history.all())[:-HISTORY_MAX]:
+            await history.update(oldest, lambda _: None)
 
     async def _connected(self, show: ShowProgress) -> trio.SocketStream:
         async with self._offering, self._offer() as listener:

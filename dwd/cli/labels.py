@@ -8,6 +8,10 @@ from typing import Final
 
 # Keys are "field", or "Struct.field" where the meaning depends on the response.
 _LABELS: Final = {
+    "UsageReport.age_s": "age of the data",
+    "UsageReport.as_of": "data as of",
+    "UsageReport.largest": "largest subdirectories",
+    "UsageReport.more": "further subdirectories",
     "answered_by": "reported by",
     "arrived": "changes received",
     "arrived_in_time": "received within target",

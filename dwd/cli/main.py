@@ -25,6 +25,7 @@ from dwd.cli.arguments import NotConfirmed, Parser, Usage, add_common, add_verbs
 from dwd.cli.daemonize import start_background
 from dwd.cli.invocation import Invocation, Performer, ask_daemon
 from dwd.cli.render import confirm, console, print_failure, print_report, print_warnings, progress_bar, report_json
+from dwd.cli.sql import print_result
 from dwd.cli.status import print_status
 from dwd.daemon.config import ServeOptions, default_data, with_config
 from dwd.host.cli_exit import BUG, FAULT, end_with_bug, failure_json, run_command, written
@@ -47,6 +48,7 @@ from dwd.model.escaping import read_name, shown_name
 from dwd.model.segment_settings import parse_compression
 from dwd.model.tiers import Availability, Tier, parse_availability, parse_tier
 from dwd.wire.admin.backup import BackupKeyReport
+from dwd.wire.admin.catalog import SqlReport, SqlRequest
 from dwd.wire.admin.cluster import INIT, JOIN, TOKEN_CREATE, InitRequest, NodeJoinRequest, TokenReport
 from dwd.wire.admin.command import PathKind
 from dwd.wire.admin.compliance import RenderedReport
@@ -134,6 +136,7 @@ def _run(arguments: Sequence[str], *, as_json: bool) -> int:
     verb = VERBS[parsed.verb]
     perform = _PERFORMED_HERE.get(verb.name, ask_daemon)
     request = request_of(verb, parsed, partial(_complete, data))
+    as_json = as_json or (isinstance(request, SqlRequest) and request.format == "json")
     if request.endangers and not parsed.yes:
         refused = _ask_first(perform, Invocation(verb, request, data, _silent), as_json=as_json)
         if refused is not None:
@@ -143,6 +146,10 @@ def _run(arguments: Sequence[str], *, as_json: bool) -> int:
     is_silent = as_json or not verb.streams
     with nullcontext(_silent) if is_silent else progress_bar(console(stderr=True), verb.name) as show:
         answer = perform(Invocation(verb, request, data, show))
+    if isinstance(request, SqlRequest) and isinstance(answer, SqlReport) and not as_json:
+        with written():
+            print_result(answer, is_csv=request.format == "csv")
+        return OK if answer.clean else FINDINGS
     return _show(answer, as_json=as_json, wide=parsed.wide)
 
 

@@ -6,15 +6,15 @@ from functools import partial
 
 import trio
 
+from dwd.audit.core.arguments import recorded_arguments
 from dwd.backup.core.public_keys import key_report
 from dwd.backup.core.source_protocol import CHECKPOINT_NAME, SOCKET_NAME
 from dwd.backup.source import BackupSource
 from dwd.daemon.feature import Feature, FeatureContext
+from dwd.daemon.store_copies import remove_copy, write_copy
 from dwd.gateways.admin.server import ShowProgress, serve_verb
 from dwd.host.data_dir import DataDirectory
-from dwd.metastore.sqlite_snapshot import copy_bytes, copy_state
-from dwd.model.errors import BrickFault, NoSpace, NotServed, StoreFailed
-from dwd.model.units import MIB
+from dwd.model.errors import BrickFault, NoSpace, NotServed
 from dwd.monitoring.sources import MonitoringSource
 from dwd.net.unix_listener import open_listener
 from dwd.statemachine.schema import region_rows
@@ -26,8 +26,6 @@ from dwd.wire.admin.backup import (
     BackupKeyReport,
     BackupKeyRequest,
 )
-
-_SPARE_BYTES = 64 * MIB  # left to the log and the state store while the checkpoint exists
 
 
 def connect(context: FeatureContext) -> Feature:
@@ -42,8 +40,8 @@ def connect(context: FeatureContext) -> Feature:
     )
     _remove_checkpoint(context.folder)
 
-    async def create(_: BackupCreateRequest, show: ShowProgress) -> BackupCreateReport:
-        return await source.serve(show)
+    async def create(request: BackupCreateRequest, show: ShowProgress) -> BackupCreateReport:
+        return await source.serve(show, recorded_arguments(request)["target"])
 
     async def key(_: BackupKeyRequest, __: ShowProgress) -> BackupKeyReport:
         return key_report(source.public_keys())
@@ -75,27 +73,12 @@ async def _offer(context: FeatureContext) -> AsyncIterator[trio.SocketListener]:
     await context.consensus.flush()
     await context.metadata.barrier()
     try:
-        await trio.to_thread.run_sync(_write_checkpoint, folder)
+        await trio.to_thread.run_sync(write_copy, folder, folder.store.with_name(CHECKPOINT_NAME), "a backup")
         async with open_listener(folder.store.parent, SOCKET_NAME) as listener:
             yield listener
     finally:
         _remove_checkpoint(folder)
 
 
-def _write_checkpoint(folder: DataDirectory) -> None:
-    needed, free = copy_bytes(folder.store) + _SPARE_BYTES, folder.space().free
-    if needed > free:
-        raise NoSpace(
-            f"a backup needs {needed // MIB} MiB in {folder.path} for a temporary copy of the metadata, but only "
-            f"{free // MIB} MiB are free"
-        )
-    copy_state(folder.store, folder.store.with_name(CHECKPOINT_NAME))
-
-
 def _remove_checkpoint(folder: DataDirectory) -> None:
-    for name in (CHECKPOINT_NAME, f"{CHECKPOINT_NAME}-journal", SOCKET_NAME):
-        path = folder.store.with_name(name)
-        try:
-            path.unlink(missing_ok=True)
-        except OSError as error:
-            raise StoreFailed(f"{path}: {error.strerror}") from error
+    remove_copy(folder.store.with_name(CHECKPOINT_NAME), folder.store.with_name(SOCKET_NAME))

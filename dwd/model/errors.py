@@ -156,6 +156,30 @@ class Overloaded(Refusal):
     errno = errno.EAGAIN
 
 
+class RateLimited(Refusal):
+    """The user has sent too many queries in a short time."""
+
+    code = "rate-limited"
+
+
+class SqlDenied(Refusal):
+    """A query is not a single SELECT statement, or uses a table or function that is not allowed."""
+
+    code = "sql-denied"
+
+
+class SqlInvalid(Refusal):
+    """A query has an error, or its values do not match its placeholders."""
+
+    code = "sql-invalid"
+
+
+class SqlLimit(Refusal):
+    """A query, or the tables that it needs, exceeded a limit on time, memory or size."""
+
+    code = "sql-limit"
+
+
 class BadToken(Refusal):
     """A join token is malformed, unknown, expired or already used."""
 

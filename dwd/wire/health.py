@@ -310,6 +310,14 @@ BRUTE_FORCE: Final = _code(
     "BRUTE_FORCE", Severity.WARNING, "repeated failures to authenticate were throttled within the last hour",
     "`dwd audit failures` shows the sources. Correct the client's credential, or block its address in a firewall.",
 )  # fmt: skip
+SUSPICIOUS_SQL: Final = _code(
+    "SUSPICIOUS_SQL", Severity.WARNING, "a query was denied or resembled SQL injection within the last hour",
+    "`dwd audit ls --action sql` shows the query and its user. If it was not intended, revoke the user's credentials.",
+)  # fmt: skip
+CATALOG_FAILED: Final = _code(
+    "CATALOG_FAILED", Severity.WARNING, "the tables for SQL queries could not be built",
+    "Run `dwd usage --fresh`, which tries again and shows the cause.",
+)  # fmt: skip
 MASS_DELETION: Final = _code(
     "MASS_DELETION", Severity.WARNING, "a mount or gateway deleted unusually many entries within the last hour",
     "If it was not intended, stop the client and restore a snapshot. `dwd audit set` changes the threshold.",
@@ -331,6 +339,7 @@ CODES: Final = MappingProxyType(
             *(DATA_ON_ONE_NODE, FEW_DOMAINS, SHARED_DEVICE, SETTING_UNMET, MIGRATION_STALLED),
             *(CONVERSION_WAITS, VOLUME_FULL, VOLUME_FILLS, METADATA_FULL, QUOTA_FULL, SCRUB_LATE, METRICS_UNSERVED),
             KEYS_DIFFER,
+            *(SUSPICIOUS_SQL, CATALOG_FAILED),
             *(RETENTION_CLOCK_BEHIND, COMPLIANCE_DRIFT, COMPLIANCE_DISABLED),
             *(VULNERABLE_PACKAGES, CVE_SCAN_INCOMPLETE, SECURITY_AUDIT_FAILED),
             *(LOCKS_LOST, UPGRADE_FAILED, UPGRADE_PENDING, CHECKPOINT_FAILED, BACKUP_FAILED, DRILL_FAILED, JOB_FAILED),

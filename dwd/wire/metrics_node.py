@@ -263,6 +263,15 @@ COMPLIANCE_ENABLED: Final = gauge("dwfs_compliance_enabled", "1 if a compliance 
 COMPLIANCE_UNMET: Final = gauge(
     "dwfs_compliance_unmet", "Unmet requirements of an enabled compliance profile, as this node sees them.", _PROFILE
 )
+SQL_QUERIES: Final = counter(
+    "dwfs_sql_queries_total",
+    "SQL and usage queries, by outcome.",
+    Label("outcome", ("ok", "invalid", "denied", "limit", "busy", "failed")),
+)
+SQL_SUSPICIOUS: Final = counter("dwfs_sql_suspicious_total", "SQL queries that were denied or resembled injection.")
+CATALOG_BUILDS: Final = counter("dwfs_catalog_builds_total", "Completed builds of the tables for SQL queries.")
+CATALOG_SIZE: Final = gauge("dwfs_catalog_size_bytes", "Memory that the tables for SQL queries occupy.")
+CATALOG_BUILD_SECONDS: Final = gauge("dwfs_catalog_build_seconds", "Duration of the latest build of the SQL tables.")
 RETENTION_HOLDS: Final = gauge("dwfs_retention_holds", "Named legal holds.")
 RETENTION_CLOCK_LAG: Final = gauge(
     "dwfs_retention_clock_lag_seconds", "Time by which the retention clock is behind the leader's system clock."
@@ -360,6 +369,7 @@ NODE_METRICS: Final = (
     *(CVE_VULNERABILITIES, CVE_SCAN_OK, CVE_SCANNED, CVE_DATA_MODIFIED),
     *(SECURITY_FAILED, SECURITY_ERRORS, SECURITY_OK, SECURITY_AUDITED),
     *(BUCKET_CHECKPOINT, DATABASE_UP, DATABASE_COMMITS, DATABASE_WRITTEN),
+    *(SQL_QUERIES, SQL_SUSPICIOUS, CATALOG_BUILDS, CATALOG_SIZE, CATALOG_BUILD_SECONDS),
     *(SEGMENT_DATA_BYTES, ENCRYPTED, KEY_ROTATED),
     *(QUOTA_USED_BYTES, QUOTA_LIMIT_BYTES, QUOTA_USED_INODES, QUOTA_LIMIT_INODES),
     *(RETENTION_SEALED_FILES, RETENTION_HOLDS, RETENTION_CLOCK_LAG, COMPLIANCE_ENABLED, COMPLIANCE_UNMET),

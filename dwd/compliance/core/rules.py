@@ -18,7 +18,9 @@ CREDENTIALS: Final = "credentials"
 ACCESS_PATHS: Final = "access-paths"
 NODES: Final = "nodes"
 # These list file names or copy files elsewhere, without a grant or a record of each read.
-UNAUDITED_COMMANDS: Final = frozenset({"snapshot diff", "conflict diff", "region token create", "region add"})
+UNAUDITED_COMMANDS: Final = frozenset(
+    {"snapshot diff", "conflict diff", "region token create", "region add", "sql", "usage"}
+)
 _ROWS_MAX: Final = 50  # per requirement and profile; the rest are counted
 
 

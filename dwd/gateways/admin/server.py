@@ -23,6 +23,7 @@ import msgspec
 import trio
 
 from dwd.codec.frame import Frame, FrameReader, encode_header
+from dwd.model.caller import CALLER
 from dwd.model.credentials import Peer
 from dwd.model.errors import BadConfig, BadRequest, DwError, NotPermitted, Refusal, Unauthenticated, Unreachable
 from dwd.model.identity import Role
@@ -370,6 +371,7 @@ class AdminGateway:
         except DwError as error:
             return failed(error)
         check_request(request)
+        CALLER.set(call.user if isinstance(call, DelegatedCall) else f"uid:{caller.peer.uid}")
         if served.verb.streams:
             return await self._stream(caller, correlation, served, call.arguments)
         if served.verb.audit in {AuditClass.CHANGE, AuditClass.DESTRUCTIVE}:

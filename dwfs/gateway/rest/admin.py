@@ -23,6 +23,7 @@ _COMMAND_LINE_ONLY: Final = (
     *("metrics write", "metrics certificate", "schedule add", "backup ", "drill ", "runbook "),
     *("upgrade preflight", "upgrade start", "upgrade rollback", "audit export", "audit sink add"),
     *("cve ", "sbom", "key rotate", "conflict extract"),
+    "sql",  # has its own route, which keeps queries out of URLs
 )
 COMMANDS: Final = tuple(command for name, command in VERBS.items() if not name.startswith(_COMMAND_LINE_ONLY))
 

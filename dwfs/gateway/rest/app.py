@@ -13,7 +13,7 @@ from dwd.model.errors import Unreachable
 from dwd.model.ids import ROOT
 from dwd.wire.messages import GetInode
 from dwfs.gateway.http.exchange import Backend, Boundary, Exchange, endpoint, no_route
-from dwfs.gateway.rest import admin, files, openapi
+from dwfs.gateway.rest import admin, files, openapi, sql
 from dwfs.gateway.rest.entries import PREFIX
 from dwfs.gateway.rest.problems import error_response
 from dwfs.gateway.rest.requests import authenticate, json_response
@@ -28,6 +28,7 @@ def build(backend: Backend) -> ASGIApp:
     routes = [
         Route(PREFIX + "/{path:path}", endpoint(files.handle), methods=_FILE_METHODS),
         Route(PREFIX, endpoint(files.handle), methods=_FILE_METHODS),
+        Route(sql.PATH, endpoint(sql.handle), methods=("POST",)),
         Route("/v1/user", endpoint(_user)),
         Route("/healthz", endpoint(_alive)),
         Route("/readyz", endpoint(_ready)),

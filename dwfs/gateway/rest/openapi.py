@@ -8,9 +8,10 @@ import msgspec
 
 from dwd.host.version import program_version
 from dwd.model.identity import Identity, Role
+from dwd.wire.admin.catalog import SQL, SqlReport
 from dwd.wire.admin.command import AnyAdminCommand, AuditClass, allows
 from dwd.wire.admin.parameters import parameters
-from dwfs.gateway.rest import admin
+from dwfs.gateway.rest import admin, sql
 from dwfs.gateway.rest.entries import PREFIX, Entry, Listing
 from dwfs.gateway.rest.files import PAGE_ENTRIES_MAX
 from dwfs.gateway.rest.problems import MEDIA_TYPE, Problem
@@ -27,11 +28,13 @@ _BYTES: Final[_Json] = {"application/octet-stream": {"schema": {"type": "string"
 def document() -> bytes:
     """Return the description as JSON."""
     types = [Entry, Listing, Problem, Identity, *(kind for one in admin.COMMANDS for kind in (one.request, one.report))]
+    types += [sql.Query, SqlReport]
     references, components = msgspec.json.schema_components(types, ref_template="#/components/schemas/{name}")
     schemas = dict(zip(types, references, strict=True))
     paths = {
         f"{PREFIX}/{{path}}": _files(schemas),
         "/v1/user": {"get": _operation("getUser", "Show the caller", [], {200: _json("the user", schemas[Identity])})},
+        sql.PATH: _sql(schemas),
         **{admin.path_of(command): _command(command, schemas) for command in admin.COMMANDS},
         "/healthz": _public("getLiveness", "Check that the gateway is running"),
         "/readyz": _public("getReadiness", "Check that the gateway can serve files; 503 if it cannot"),
@@ -99,6 +102,16 @@ def _files(schemas: _Schemas) -> _Json:
         ),
         "delete": _operation("deletePath", "Remove a file or directory", removing, {204: _described("removed")}),
     }
+
+
+def _sql(schemas: _Schemas) -> _Json:
+    roles = ", ".join(role for role in Role if allows(role, SQL))
+    content = {"application/json": {"schema": schemas[SqlReport]}, sql.CSV: {"schema": _STRING}}
+    operation = _operation(
+        "runSql", "Run a read-only SQL query", [], {200: {"description": "rows", "content": content}}
+    )
+    body = {"required": True, "content": {"application/json": {"schema": schemas[sql.Query]}}}
+    return {"post": {**operation, "description": f"`dwd sql`. Roles: {roles}.", "requestBody": body}}
 
 
 def _command(command: AnyAdminCommand, schemas: _Schemas) -> _Json:

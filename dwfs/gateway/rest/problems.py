@@ -41,6 +41,10 @@ _BY_CODE: Final = {
         error.code: HTTPStatus.SERVICE_UNAVAILABLE
         for error in (errors.Unreachable, errors.Overloaded, errors.NotLeader, errors.Stalled)
     },
+    errors.SqlInvalid.code: HTTPStatus.BAD_REQUEST,
+    errors.SqlDenied.code: HTTPStatus.FORBIDDEN,
+    errors.SqlLimit.code: HTTPStatus.UNPROCESSABLE_ENTITY,
+    errors.RateLimited.code: HTTPStatus.TOO_MANY_REQUESTS,
     InvalidInput.code: HTTPStatus.BAD_REQUEST,
     errors.Unauthenticated.code: HTTPStatus.UNAUTHORIZED,
     errors.NotPermitted.code: HTTPStatus.FORBIDDEN,

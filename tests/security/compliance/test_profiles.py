@@ -366,3 +366,10 @@ def test_only_a_local_gateway_of_this_release_counts_as_one():
 def test_missing_evidence_is_never_a_pass(profile):
     only = [EvidenceRow(name="profile", status="pass", collected=0, detail="")]
     assert {row.status for row in controls.assess(profile, only)} == {"unknown", "manual"}
+
+
+def test_hipaa_refuses_sql_and_usage(clinic):
+    assert "hipaa refuses `sql`" in refusal(clinic.volume, "sql", "SELECT path FROM files")
+    assert "hipaa refuses `usage`" in refusal(clinic.volume, "usage", "--cached")
+    reply = clinic.gateway.request(clinic.root, "POST", "/v1/sql", '{"query": "SELECT path FROM files"}')
+    assert (reply.status, reply.json["code"]) == (403, "not-permitted")

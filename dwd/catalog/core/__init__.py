@@ -1,0 +1,1 @@
+"""The tables, limits and checks of SQL queries."""

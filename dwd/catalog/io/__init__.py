@@ -1,0 +1,1 @@
+"""The child processes that build and query the projection."""

@@ -1,0 +1,89 @@
+"""The child process that builds the projection from a checkpoint. It copies only the columns of the schema."""
+
+import os
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+from typing import Final
+
+import apsw
+import msgspec
+
+from dwd.audit.io.directory import AuditDirectory
+from dwd.backup.core.history import HISTORY, CompletedBackup
+from dwd.catalog.core.messages import Advanced, BuildJob, Built, Row
+from dwd.catalog.core.schema import SCHEMA, USAGE_QUERY
+from dwd.catalog.io.audit_table import fill_audit
+from dwd.catalog.io.child import send, serve
+from dwd.catalog.io.file_tables import FileTables
+from dwd.catalog.io.memory_database import open_database
+from dwd.codec.encryption import SecretKey
+from dwd.metastore.keyring import add_key
+from dwd.metastore.sqlite_snapshot import open_checkpoint
+from dwd.model.errors import SqlLimit
+from dwd.model.ids import VolumeId
+from dwd.model.units import KIB, MIB, NS_PER_S
+from dwd.statemachine.schema import keys, records
+from dwd.statemachine.schema.state import State
+from dwd.wire.admin.catalog import USAGE_ROWS_MAX
+
+_PAGE_BYTES: Final = 16 * KIB  # each page costs a call into Python
+
+
+def build(job: BuildJob) -> Built:
+    """Fill the memory file. Raises SqlLimit, CorruptStore."""
+    key = None if job.key is None else SecretKey(job.key)
+    if key is not None:
+        add_key(VolumeId(job.volume), key)
+    database = open_database(job.descriptor, writable=True)
+    database.pragma("page_size", _PAGE_BYTES)
+    database.pragma("journal_mode", "OFF")
+    database.pragma("max_page_count", job.bytes_max // _PAGE_BYTES)
+    try:
+        database.execute("BEGIN;" + SCHEMA)
+        warning = fill_audit(database, AuditDirectory(Path(os.fsdecode(job.audit)), "", key))
+        with open_checkpoint(Path(os.fsdecode(job.checkpoint))) as (store, _):
+            state = State(store)
+            total = state.volume.inodes
+            FileTables(database, store, job.protection, lambda done: send(Advanced(done, max(done, total)))).fill()
+            for table, rows in _other_tables(state, job):
+                marks = ", ".join("?" * len(database.execute(f"PRAGMA table_info({table})").fetchall()))
+                database.executemany(f"INSERT INTO {table} VALUES ({marks})", rows)  # noqa: S608 - our own names
+        database.execute("COMMIT")
+    except apsw.FullError as error:
+        raise SqlLimit(f"the tables of this volume exceed their limit of {job.bytes_max // MIB} MiB") from error
+    return Built(tuple(database.execute(USAGE_QUERY, ("/", USAGE_ROWS_MAX + 2))), warning)
+
+
+def _other_tables(state: State, job: BuildJob) -> Iterable[tuple[str, Iterable[Row]]]:
+    segments = (
+        (f"{one.id:016x}", one.protection.name, one.meant.name, one.length, one.stored_length, one.live)
+        for one in state.segments(b"S")
+    )
+    shards = ((f"{one.id:016x}", *shard) for one in state.segments(b"S") for shard in enumerate(one.bricks))
+    snapshots = (
+        (one.changed, one.name, one.series, one.created // NS_PER_S, one.expires // NS_PER_S or None, one.inodes)
+        for one in state.read_snapshots().by_id.values()
+    )
+    tables: dict[str, Iterable[Row]] = {"segments": segments, "shards": shards, "snapshots": snapshots}
+    return (tables | {"bricks": _bricks(state, job), "nodes": _nodes(state), "backups": _backups(state)}).items()
+
+
+def _bricks(state: State, job: BuildJob) -> Iterator[Row]:
+    for one in state.bricks():
+        facts = msgspec.structs.astuple(job.bricks[one.id]) if one.id in job.bricks else (None,) * 4
+        yield one.id, one.node, one.domain, one.weight, one.standing.name.lower(), *facts
+
+
+def _nodes(state: State) -> Iterator[Row]:
+    for one in state.nodes():
+        place = (one.address, one.region, one.zone, one.rack)
+        yield one.id, one.name, *place, one.standing.name.lower(), one.witness, one.joined // NS_PER_S
+
+
+def _backups(state: State) -> Iterator[Row]:
+    for _, raw in state.store.range(*keys.documents(HISTORY)):
+        yield msgspec.structs.astuple(msgspec.json.decode(records.DOCUMENT.decode(raw).value, type=CompletedBackup))
+
+
+if __name__ == "__main__":
+    serve(BuildJob, build)

@@ -1,0 +1,63 @@
+"""Wiring of SQL queries over the catalog."""
+
+import os
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+import trio
+
+from dwd.catalog.commands import CatalogCommands
+from dwd.catalog.core.messages import Advanced, BrickFacts, BuildJob, Built
+from dwd.catalog.io.processes import MemoryFile, projection_bytes_max, run_build, run_query
+from dwd.catalog.monitor import CatalogMonitor
+from dwd.catalog.projections import Projections
+from dwd.daemon.feature import Feature, FeatureContext
+from dwd.daemon.store_copies import remove_copy, write_copy
+from dwd.gateways.admin.server import serve_verb
+from dwd.host.data_dir import AUDIT
+from dwd.host.wall_clock import SystemClock
+from dwd.monitoring.sources import MonitoringSource
+from dwd.wire.admin.catalog import SQL, USAGE
+
+_CHECKPOINT_NAME: Final = "catalog.db"  # next to the state store, and encrypted like it
+
+
+def connect(context: FeatureContext) -> Feature:
+    """Return the feature's commands, tasks and reports."""
+    checkpoint = context.folder.store.with_name(_CHECKPOINT_NAME).absolute()
+    remove_copy(checkpoint)
+    projections = Projections(partial(_build, context, checkpoint), SystemClock())
+    commands = CatalogCommands(projections, context.audit, context.files.mounts.flush, run_query)
+    monitor = CatalogMonitor(projections, commands)
+    return Feature(
+        commands=(serve_verb(SQL, commands.sql), serve_verb(USAGE, commands.usage)),
+        monitoring=MonitoringSource(monitor.symptoms, monitor.readings, monitor.rows),
+        tasks=(projections.run,),
+    )
+
+
+async def _build(
+    context: FeatureContext, checkpoint: Path, advance: Callable[[Advanced], None]
+) -> tuple[MemoryFile, Built]:
+    identity, file = context.places.identity, MemoryFile()
+    await context.audit.settle()
+    await context.consensus.flush()
+    bricks = context.admin.administration.bricks()
+    job = BuildJob(
+        descriptor=file.descriptor,
+        checkpoint=os.fsencode(checkpoint),
+        audit=os.fsencode(context.folder.path.absolute() / AUDIT),
+        volume=identity.volume,
+        key=None if context.key is None else context.key.secret,
+        protection=identity.protection.name,
+        bricks={one.id: BrickFacts(one.path, one.state, one.total, one.free) for one in bricks},
+        bytes_max=projection_bytes_max(),
+    )
+    try:
+        await trio.to_thread.run_sync(write_copy, context.folder, checkpoint, "a query")
+        return file, await run_build(job, advance)
+    finally:
+        with trio.CancelScope(shield=True):
+            await trio.to_thread.run_sync(remove_copy, checkpoint)

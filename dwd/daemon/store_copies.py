@@ -1,0 +1,31 @@
+"""Temporary copies of the state store, for other processes to read."""
+
+from pathlib import Path
+from typing import Final
+
+from dwd.host.data_dir import DataDirectory
+from dwd.metastore.sqlite_snapshot import copy_bytes, copy_state
+from dwd.model.errors import NoSpace, StoreFailed
+from dwd.model.units import MIB
+
+_SPARE_BYTES: Final = 64 * MIB  # left to the log and the state store while the copy exists
+
+
+def write_copy(folder: DataDirectory, target: Path, user: str) -> None:
+    """Copy the state as of the last flush. `user` names what needs it. Blocks. Raises NoSpace, CorruptStore."""
+    needed, free = copy_bytes(folder.store) + _SPARE_BYTES, folder.space().free
+    if needed > free:
+        raise NoSpace(
+            f"{user} needs {needed // MIB} MiB in {folder.path} for a temporary copy of the metadata, but only "
+            f"{free // MIB} MiB are free"
+        )
+    copy_state(folder.store, target)
+
+
+def remove_copy(target: Path, *others: Path) -> None:
+    """Remove a copy, its journal and any related files, if they exist. Raises StoreFailed."""
+    for path in (target, target.with_name(f"{target.name}-journal"), *others):
+        try:
+            path.unlink(missing_ok=True)
+        except OSError as error:
+            raise StoreFailed(f"{path}: {error.strerror}") from error
