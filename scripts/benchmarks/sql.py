@@ -67,7 +67,7 @@ def measure(populated: PopulatedVolume) -> dict[str, float]:
     results["command_s"] = _seconds(lambda: dwd("sql", "--data", volume.data, _LARGEST))
     results["scan_of_files_s"] = _seconds(lambda: volume.ask("sql", _SCAN))
     du = ["du", "--max-depth=1", str(volume.mount())]
-    results["du_s"] = _seconds(lambda: subprocess.run(du, check=True, stdout=subprocess.DEVNULL), 1)  # noqa: S603
+    results["du_s"] = _seconds(lambda: subprocess.run(du, check=True, stdout=subprocess.DEVNULL), 1)
     results["query_speedup"] = results["du_s"] / results["query_s"]
     results["command_speedup"] = results["du_s"] / results["command_s"]
     return results

@@ -36,7 +36,7 @@ class Site:
         return self.gateway.request(user or self.auditor, "POST", "/v1/sql", json.dumps({"query": query, **fields}))
 
     def findings(self, user):
-        report = json.dumps(self.volume.ask("health", check=False))
+        report = json.dumps(self.volume.ask("health detail", check=False))
         return "DWFS_SUSPICIOUS_SQL" in report and f"{user.name} sent" in report
 
     def new_auditor(self, name):
@@ -177,7 +177,7 @@ def test_denied_statements_are_audited(site):
 
 
 def test_runaway_queries_end_without_disturbing_the_daemon(site):
-    daemon = site.volume.daemon
+    daemon = site.volume.daemon()
     with ThreadPoolExecutor(2) as pool:
         slow = pool.submit(site.post, COUNTING + "SELECT max(i) FROM n", timeout=1)
         large = pool.submit(site.post, COUNTING + "SELECT printf('%50000d', i) FROM n ORDER BY 1 DESC", timeout=60)
@@ -185,7 +185,7 @@ def test_runaway_queries_end_without_disturbing_the_daemon(site):
     assert (slow.result().status, large.result().status) == (422, 422)
     assert "time limit of 1 s" in slow.result().json["detail"]
     assert "memory limit" in large.result().json["detail"]
-    assert site.volume.daemon == daemon
+    assert site.volume.daemon() == daemon
 
 
 def test_roles_bad_requests_and_the_rate_limit(site):
@@ -202,7 +202,7 @@ def test_roles_bad_requests_and_the_rate_limit(site):
 
 def test_the_projection_has_no_secrets_and_reaches_no_disk(site):
     assert site.rows("SELECT count(*) FROM files WHERE name = ?", "--param", MARKER.decode()) == [[1]]
-    descriptors = Path(f"/proc/{site.volume.daemon}/fd").iterdir()
+    descriptors = Path(f"/proc/{site.volume.daemon()}/fd").iterdir()
     (projection,) = (one.read_bytes() for one in descriptors if "dwfs-catalog" in os.path.realpath(one))
     assert MARKER in projection
     assert not [
@@ -225,8 +225,9 @@ def test_a_failed_build_is_reported_until_one_succeeds(site):
 
 def test_a_plain_volume_shows_inherited_protection(volumes):  # noqa: F811
     volume = volumes()
+    dwd("serve", "--background", "--data", volume.data, "--bricks", 2, "--protection", "None")
     (folder := volume.mount() / "scratch").mkdir()
-    volume.ask("protect", "/scratch", "None", "--yes")
+    volume.ask("protect", "/scratch", "Replica2")
     (folder / "file").touch()
     query = "SELECT protection FROM files WHERE path = '/scratch/file'"
-    assert volume.ask("sql", query, "--fresh")["rows"] == [["None"]]
+    assert volume.ask("sql", query, "--fresh")["rows"] == [["Replica2"]]

@@ -46,6 +46,7 @@ def query():
     [
         *("ATTACH ':memory:' AS other", "PRAGMA query_only = OFF", "EXPLAIN SELECT 1", "BEGIN", "SELECT 1; SELECT 2"),
         *("DELETE FROM audit", "WITH x AS (SELECT 1) INSERT INTO shards SELECT 1, 2, 3", "CREATE TEMP TABLE t (a)"),
+        *("SELECT count(*) FROM carray(1)", "SELECT count(*) FROM (WITH carray AS (SELECT 1) SELECT 1), carray(1)"),
         *("VACUUM", "SELECT load_extension('x')", "SELECT randomblob(9)", "SELECT sqlite_version()"),
         *("SELECT * FROM pragma_database_list", "SELECT count(*) FROM pragma_table_list"),
         *(
@@ -60,7 +61,7 @@ def test_the_authorizer_denies(query, text):
         query(text)
 
 
-@pytest.mark.parametrize("table", ["dbstat", "fts3tokenize", "carray(1)"])
+@pytest.mark.parametrize("table", ["dbstat", "fts3tokenize"])
 def test_other_virtual_tables_do_not_exist(query, table):
     with pytest.raises(SqlInvalid, match="no such table"):
         query(f"SELECT count(*) FROM {table}")
@@ -73,6 +74,7 @@ def test_ordinary_queries_run(query):
         "WITH a AS MATERIALIZED (SELECT 1) SELECT count(*) FROM a",
         "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 3) SELECT count(*) FROM n",
         "SELECT count(*) FROM FILES",
+        "WITH RECURSIVE json_n(i) AS (SELECT 1 UNION ALL SELECT 1 FROM json_n LIMIT 3) SELECT count(*) FROM json_n",
         "SELECT rank() OVER (ORDER BY 1), '{\"a\": 1}' ->> 'a', 'a' LIKE 'A'",
     ):
         check_statement(text)
@@ -188,7 +190,8 @@ def test_builds_are_shared_reused_retried_and_released():
             descriptor = projections.current.file.descriptor
             await trio.sleep(limits.KEEP_S + 1)
             assert (projections.builds, projections.failure) == (3, "")
-            assert not os.path.exists(f"/proc/self/fd/{descriptor}")
+            with pytest.raises(OSError, match="Bad file descriptor"):
+                os.fstat(descriptor)
             nursery.cancel_scope.cancel()
 
     trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))

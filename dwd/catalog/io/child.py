@@ -35,7 +35,7 @@ def serve(kind: type[JobT], perform: Callable[[JobT], Message]) -> None:
     os.nice(_NICENESS)
     lower_limit(resource.RLIMIT_CORE, 0)
     # If memory runs out, the kernel should end this process and not the daemon. Some containers forbid the setting.
-    with suppress(OSError), open("/proc/self/oom_score_adj", "wb", buffering=0) as score:  # noqa: PTH123
+    with suppress(OSError), open("/proc/self/oom_score_adj", "wb", buffering=0) as score:
         score.write(b"1000")
     try:
         send(perform(msgspec.json.decode(sys.stdin.buffer.read(), type=kind)))

@@ -79,7 +79,7 @@ async def _run(
     except OSError as error:
         raise Fault(f"cannot start a process for the query: {error.strerror}") from error
     stream = process.stdio
-    assert stream is not None  # noqa: S101 - both pipes were requested
+    assert stream is not None
     try:
         with suppress(trio.BrokenResourceError):  # its exit is reported below
             await stream.send_all(msgspec.json.encode(job))

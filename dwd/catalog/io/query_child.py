@@ -30,6 +30,7 @@ class _Guard:
         self.denial = ""
         self.reads_audit = False
         self.columns: tuple[str, ...] = ()
+        self._unresolved: set[str] = set()
 
     def authorize(self, action: int, first: str | None, second: str | None, schema: str | None, _: str | None) -> int:
         if action in {apsw.SQLITE_SELECT, apsw.SQLITE_RECURSIVE}:
@@ -41,9 +42,23 @@ class _Guard:
             return self._deny("only SELECT on the documented tables is allowed")
         table = str(first).lower()
         self.reads_audit |= table == "audit"
-        # A table of which no column is used is reported as it was written, even if the query defines it in WITH.
-        is_own = not second and schema is None and not table.startswith(("pragma_", "json", "sqlite_"))
-        return apsw.SQLITE_OK if table in READABLE or is_own else self._deny(f"the table {table} is not allowed")
+        if table in READABLE:
+            return apsw.SQLITE_OK
+        if not second and schema is None:  # no column is used; this is also reported for a table defined in WITH
+            self._unresolved.add(table)
+            return apsw.SQLITE_OK
+        return self._deny(f"the table {table} is not allowed")
+
+    def _check_unresolved(self, database: apsw.Connection) -> None:
+        """Deny those names that exist outside the query too, as the built-in virtual tables do."""
+        for table in sorted(self._unresolved):
+            quoted = table.replace('"', '""')
+            try:
+                database.execute(f'SELECT * FROM "{quoted}"')  # noqa: S608 - a quoted identifier
+            except apsw.Error as error:
+                if str(error).startswith("no such table"):
+                    continue
+            raise SqlDenied(f"the table {table} is not allowed")
 
     def _deny(self, reason: str) -> int:
         self.denial = self.denial or reason
@@ -57,10 +72,11 @@ class _Guard:
         self.columns = tuple(name for name, _ in cursor.get_description())
         if cursor.is_explain or not cursor.is_readonly or not self.columns:
             raise SqlDenied("only SELECT is allowed")
+        self._check_unresolved(cursor.connection)
         return True
 
 
-def _escape_name(*values: apsw.SQLiteValue) -> str | None:
+def _escape_name(*values: object) -> str | None:
     (value,) = values
     return None if value is None else escaped(value if isinstance(value, bytes) else str(value).encode())
 
