@@ -4,6 +4,7 @@ import posixpath
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
+from typing import Final
 
 import attrs
 import trio
@@ -24,7 +25,13 @@ from dwd.model.escaping import read_name
 from dwd.wire import health
 from dwd.wire.admin.catalog import TIMEOUT_S_DEFAULT, SqlReport, SqlRequest, UsageReport, UsageRequest, UsageRow
 
-_OUTCOMES = {SqlDenied: "denied", SqlInvalid: "invalid", SqlLimit: "limit", RateLimited: "busy", Overloaded: "busy"}
+_OUTCOMES: Final[dict[type[DwError], str]] = {
+    SqlDenied: "denied",
+    SqlInvalid: "invalid",
+    SqlLimit: "limit",
+    RateLimited: "busy",
+    Overloaded: "busy",
+}
 
 
 @attrs.define(eq=False)

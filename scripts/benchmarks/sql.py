@@ -65,6 +65,7 @@ def measure(populated: PopulatedVolume) -> dict[str, float]:
     results["files"] = files
     results["query_s"] = _seconds(lambda: volume.ask("sql", _LARGEST))
     results["command_s"] = _seconds(lambda: dwd("sql", "--data", volume.data, _LARGEST))
+    results["usage_s"] = _seconds(lambda: volume.ask("usage"))
     results["scan_of_files_s"] = _seconds(lambda: volume.ask("sql", _SCAN))
     du = ["du", "--max-depth=1", str(volume.mount())]
     results["du_s"] = _seconds(lambda: subprocess.run(du, check=True, stdout=subprocess.DEVNULL), 1)

@@ -10,6 +10,7 @@ from pathlib import Path
 import attrs
 import pytest
 
+from tests.cluster.conftest import clusters  # noqa: F401 - a fixture
 from tests.encryption.plaintext import MARKER, leaks, new_key
 from tests.gateway.harness import Gateway, User, add_user
 from tests.insight.sql_samples import INJECTIONS, QUERIES
@@ -231,3 +232,16 @@ def test_a_plain_volume_shows_inherited_protection(volumes):  # noqa: F811
     (folder / "file").touch()
     query = "SELECT protection FROM files WHERE path = '/scratch/file'"
     assert volume.ask("sql", query, "--fresh")["rows"] == [["Replica2"]]
+
+
+@pytest.mark.long
+def test_a_fresh_query_sees_the_mounts_of_other_nodes(clusters):  # noqa: F811
+    cluster = clusters()
+    first, second = cluster.machine(), cluster.machine()
+    first.init()
+    first.serve()
+    second.join(first.token())
+    second.serve()
+    (first.mount() / "remote").write_bytes(b"12345")
+    query = "SELECT (SELECT count(*) FROM nodes), size FROM files WHERE name = 'remote'"
+    assert second.ask("sql", query, "--fresh")["rows"] == [[2, 5]]

@@ -9,19 +9,25 @@ import pytest
 import trio
 import trio.testing
 
+from dwd.audit.core.records import Event
+from dwd.audit.io.directory import AuditDirectory
+from dwd.catalog.commands import CatalogCommands
 from dwd.catalog.core import limits
 from dwd.catalog.core.hard_links import meeting_points
-from dwd.catalog.core.messages import Built, QueryJob
+from dwd.catalog.core.messages import Answered, BuildJob, Built, QueryJob
 from dwd.catalog.core.rate_limit import RateLimit
 from dwd.catalog.core.schema import SCHEMA, TABLES
 from dwd.catalog.core.statements import check_statement, parse_bindings
 from dwd.catalog.core.suspicion import suspicion
+from dwd.catalog.io.audit_table import fill_audit
+from dwd.catalog.io.build_child import build
 from dwd.catalog.io.memory_database import open_database
 from dwd.catalog.io.processes import MemoryFile
 from dwd.catalog.io.query_child import run_query
 from dwd.catalog.projections import Projections
 from dwd.host.wall_clock import SystemClock
-from dwd.model.errors import NoSpace, RateLimited, SqlDenied, SqlInvalid, SqlLimit
+from dwd.model.errors import NoSpace, Overloaded, RateLimited, SqlDenied, SqlInvalid, SqlLimit
+from dwd.wire.admin.catalog import SqlRequest
 from tests.insight.sql_samples import GUIDE, INJECTIONS, QUERIES
 
 COUNTING = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) "
@@ -161,14 +167,14 @@ def test_the_rate_limit_is_per_user_and_recovers():
 def test_builds_are_shared_reused_retried_and_released():
     failures, shown = [], []
 
-    async def build(_):
+    async def slow_build(_):
         await trio.sleep(10)
         if failures:
             raise failures.pop()
         return MemoryFile(), Built((), "")
 
     async def main():
-        projections = Projections(build, SystemClock())
+        projections = Projections(slow_build, SystemClock())
 
         async def get(delay=0, fresh=False):
             await trio.sleep(delay)
@@ -195,3 +201,54 @@ def test_builds_are_shared_reused_retried_and_released():
             nursery.cancel_scope.cancel()
 
     trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
+
+
+def test_queries_beyond_the_limits_wait_or_are_refused():
+    outcomes = []
+
+    async def empty_build(_):
+        return MemoryFile(), Built((), "")
+
+    async def slow_query(_):
+        await trio.sleep(1)
+        return Answered((), (), "", reads_audit=False)
+
+    async def ask(commands):
+        began = trio.current_time()
+        try:
+            await commands.sql(SqlRequest(query="SELECT 1"), lambda _: None)
+            outcomes.append(round(trio.current_time() - began))
+        except Overloaded:
+            outcomes.append("refused")
+
+    async def main():
+        projections = Projections(empty_build, SystemClock())
+        commands = CatalogCommands(projections, None, None, slow_query)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(projections.run)
+            async with trio.open_nursery() as callers:
+                for _ in range(limits.REQUESTS_MAX + 1):
+                    callers.start_soon(ask, commands)
+            nursery.cancel_scope.cancel()
+
+    trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
+    assert Counter(outcomes) == {"refused": 1, **dict.fromkeys(range(1, 9), limits.QUERIES_AT_ONCE)}
+
+
+def test_the_projection_has_a_size_limit():
+    file = MemoryFile()
+    with pytest.raises(SqlLimit, match="exceed their limit"):
+        build(BuildJob(file.descriptor, b"", b"", b"", None, "None", {}, 1 << 16))
+
+
+def test_the_audit_table_keeps_the_newest_records_and_says_so(tmp_path, monkeypatch):
+    monkeypatch.setattr(limits, "AUDIT_RECORDS_MAX", 7)
+    monkeypatch.setattr("dwd.audit.io.log_files.FILE_BYTES", 1)
+    directory, file = AuditDirectory(tmp_path, "test", None), MemoryFile()
+    log = directory.create()
+    for _ in range(4):
+        log.append([Event(kind="system", action="test")] * 3)
+    database = open_database(file.descriptor, writable=True)
+    database.execute("PRAGMA journal_mode = OFF;" + SCHEMA).fetchall()
+    assert "only the newest 7 records" in fill_audit(database, directory)
+    assert database.execute("SELECT seq FROM audit").get == list(range(5, 12))

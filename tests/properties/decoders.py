@@ -19,6 +19,7 @@ import msgspec
 import xxhash
 import zstandard
 
+from dwd.catalog.core.statements import parse_bindings
 from dwd.cli import arguments, main
 from dwd.codec import (
     budget,
@@ -368,6 +369,10 @@ def _texts() -> list[Decoder]:
         Decoder(
             "servers", _text(mount_config.parse_servers), bad, (b"a:1,[::1]:7420",),
             (_named(mount_config.parse_servers),), WORDS,
+        ),
+        Decoder(
+            "SQL values", _text(partial(parse_bindings, ())), (errors.SqlInvalid,), (b'["a", 7, null]', b'{"a": 1.5}'),
+            (_named(parse_bindings),), WORDS,
         ),
         Decoder("time of the day", _text(schedule.minute_of), (errors.Refusal,), (b"07:30", b":00"), (), WORDS),
         Decoder(

@@ -60,7 +60,7 @@ def parse_bindings(params: Sequence[str], document: str) -> Bindings:
         raise SqlInvalid("give either --param or --bind")
     try:
         bindings: Bindings = msgspec.json.decode(document, type=Bindings)
-    except UNDECODABLE as error:
+    except (*UNDECODABLE, UnicodeEncodeError) as error:
         raise SqlInvalid(f"the values must be a JSON array or object of strings, numbers and null: {error}") from error
     if any(isinstance(value, int) and not -INTEGER_MAX - 1 <= value <= INTEGER_MAX for value in values_of(bindings)):
         raise SqlInvalid("an integer value must fit in 64 bits")

@@ -27,8 +27,8 @@ _BYTES: Final[_Json] = {"application/octet-stream": {"schema": {"type": "string"
 @cache
 def document() -> bytes:
     """Return the description as JSON."""
-    types = [Entry, Listing, Problem, Identity, *(kind for one in admin.COMMANDS for kind in (one.request, one.report))]
-    types += [sql.Query, SqlReport]
+    types: list[type] = [Entry, Listing, Problem, Identity, sql.Query, SqlReport]
+    types += (kind for one in admin.COMMANDS for kind in (one.request, one.report))
     references, components = msgspec.json.schema_components(types, ref_template="#/components/schemas/{name}")
     schemas = dict(zip(types, references, strict=True))
     paths = {

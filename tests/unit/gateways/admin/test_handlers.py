@@ -11,6 +11,7 @@ from dwd.model.topology import BrickAdminState
 from dwd.wire.admin import (
     audit,
     backup,
+    catalog,
     compliance,
     cve,
     drills,
@@ -53,6 +54,7 @@ async def test_every_verb_is_served_but_some(office: Office) -> None:
         one.name
         for group in (
             *(audit, backup, compliance, cve, drills, keys, quotas, recovery),
+            catalog,
             *(retention, schedules, security, snapshots, upgrade, users),
         )
         for one in group.COMMANDS

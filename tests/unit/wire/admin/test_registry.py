@@ -84,6 +84,8 @@ MATRIX = {
     "snapshot diff": (Permission.OWN, AuditClass.READ),
     "snapshot restore": (Permission.OWN, AuditClass.DESTRUCTIVE),
     "quota set": (Permission.OWN, AuditClass.CHANGE),
+    "sql": (Permission.OWN, AuditClass.READ),
+    "usage": (Permission.OWN, AuditClass.READ),
     "quota ls": (Permission.OBSERVE, AuditClass.NONE),
     "quota rm": (Permission.OWN, AuditClass.CHANGE),
     "compliance enable": (Permission.OWN, AuditClass.DESTRUCTIVE),
@@ -156,6 +158,7 @@ MATRIX = {
 LOCAL_ONLY = {"key rotate", "conflict extract"}  # they run a shell command on the daemon's host
 FOR_ADMINS_ONLY = {"ui", "conflict diff"}
 FOR_AUDITORS = {
+    *("sql", "usage"),
     "audit ls",
     "audit verify",
     "audit failures",
