@@ -9,6 +9,7 @@ from typing import Final, Literal
 
 import attrs
 
+from dwd.backup.snapshot_pins import SnapshotPins
 from dwd.backup.snapshot_restore import TreeRestorer
 from dwd.files.api import FileApi
 from dwd.files.local_session import local_session
@@ -79,7 +80,7 @@ class Snapshots:
             raise _explained(refusal, name) from refusal
         row = _row(_find(state, name))
         members = [one for one in state.snapshots.by_id.values() if series and one.series == series]
-        removed = [one for one in members[: -(keep or 1)] if one.changed < done.value]
+        removed = [one for one in members[: -(keep or 1)] if one.changed < done.value and not self._is_pinned(one)]
         for snapshot in removed:
             await self._delete(snapshot)
         await self.metadata.barrier()
@@ -91,6 +92,9 @@ class Snapshots:
             removed=tuple(one.name for one in removed),
             warnings=tuple(f"the mount at {one} did not respond; its latest writes may be missing" for one in silent),
         )
+
+    def _is_pinned(self, snapshot: SnapshotRecord) -> bool:
+        return SnapshotPins(self.metadata).until(snapshot, self.clock.now_ns() / NS_PER_S) is not None
 
     def _timed_name(self, series: str) -> str:
         now = datetime.fromtimestamp(self.clock.now_ns() // NS_PER_S, UTC).strftime("%Y%m%dT%H%M%SZ")
@@ -176,7 +180,7 @@ class Snapshots:
             await next_beat(_POLL_S)
             try:
                 for snapshot in state.snapshots.by_id.values():
-                    if 0 < snapshot.expires <= self.clock.now_ns():
+                    if 0 < snapshot.expires <= self.clock.now_ns() and not self._is_pinned(snapshot):
                         await self._delete(snapshot)
                 if deletion := pending_deletion(state):
                     await self._reclaim(deletion)

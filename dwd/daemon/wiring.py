@@ -34,6 +34,7 @@ from dwd.codec.volume_identity import VolumeIdentity
 from dwd.consensus.consensus import Consensus
 from dwd.consensus.role import NodeRole
 from dwd.daemon import (
+    anomaly_wiring,
     audit_wiring,
     backup_wiring,
     bucket_wiring,
@@ -431,6 +432,7 @@ def _features(
         *recovery_wiring.connect(context, ground.ownership),
         cve_wiring.connect(context),
         key_wiring.connect(context),
+        anomaly_wiring.connect(context),
         catalog_wiring.connect(context),
         retention_wiring.connect(context),
         audit_log := audit_wiring.connect(context),

@@ -23,6 +23,7 @@ drills/       the reports of recovery drills (dwd.backup.io.run_records)
 runbooks/     the operator's runbooks, and the runs of all runbooks in history/
 cve/          imported advisories, exceptions and the latest vulnerability scans (dwd.cve.io.store)
 security-audit  the latest security audit (dwd.posture.io.store)
+baselines     what anomaly detection has learned
 mutes         temporarily muted health findings
 http.port     the most recently used HTTP port
 dwd.sock, mount.sock, dwd.toml, dwd.log, dwfs.log
@@ -59,6 +60,7 @@ DATABASE: Final = "database"  # see dwd.metastore.database_file
 AUDIT: Final = "audit"
 CVE: Final = "cve"
 SECURITY_AUDIT: Final = "security-audit"
+BASELINES: Final = "baselines"  # see dwd.daemon.anomaly_wiring
 DRILLS: Final = "drills"
 RUNBOOKS: Final = "runbooks"
 HTTP_PORT: Final = "http.port"  # see dwd.net.http_listener
@@ -79,6 +81,7 @@ _OURS: Final = frozenset(
         *(_LOCK, _IDENTITY + ".new", _SET, _SET + ".new", _RESTORED, _RENEWED, _DAMAGED),
         *(_REACH, _REACH + ".new", _SNAPSHOTS, "dwd.toml", "dwd.toml.new", "bricks", CACHE),
         *(DATABASE, DATABASE + ".new", KEY_SOURCE, KEY_SOURCE + ".new", AUDIT),
+        *(BASELINES, BASELINES + ".new"),
         *(UPGRADE, "unshipped", "cluster", "cluster.new"),  # see dwd.security.pki.cluster_dir
         *(BUDGET, BUDGET + ".new", BACKUP_KEY, BACKUP_KEY + ".new", DRILLS, RUNBOOKS, CVE),
         *(SECURITY_AUDIT, SECURITY_AUDIT + ".new"),

@@ -194,6 +194,14 @@ VOLUME_FILLS: Final = _code(
     "VOLUME_FILLS", Severity.WARNING, "the volume is nearly full or will fill up within days",
     "Delete files, or add capacity with `dwd brick add DIR`, before the volume fills up.",
 )  # fmt: skip
+ANOMALY: Final = _code(
+    "ANOMALY", Severity.WARNING, "latency, errors, growth or deletes are far above their usual level",
+    "See `dwd anomaly status`, and `dwfs top` for the responsible process.",
+)  # fmt: skip
+MASS_REWRITE: Final = _code(
+    "MASS_REWRITE", Severity.WARNING, "far more files than usual are being rewritten",
+    "If this is unexpected, stop the writer (`dwfs top`) and restore from the snapshot in `dwd anomaly status`.",
+)  # fmt: skip
 KEYS_DIFFER: Final = _code(
     "KEYS_DIFFER", Severity.WARNING, "the nodes have different root keys",
     "Finish the rotation: run `dwd key rotate` with the new key on each node that `dwd key status` shows without it.",
@@ -338,7 +346,7 @@ CODES: Final = MappingProxyType(
             *(BRICKS_FULL, PROTECTION_FALLBACK, SEGMENTS_LOST, ZERO_MARGIN, DEGRADED, DAMAGED, AT_FALLBACK),
             *(DATA_ON_ONE_NODE, FEW_DOMAINS, SHARED_DEVICE, SETTING_UNMET, MIGRATION_STALLED),
             *(CONVERSION_WAITS, VOLUME_FULL, VOLUME_FILLS, METADATA_FULL, QUOTA_FULL, SCRUB_LATE, METRICS_UNSERVED),
-            KEYS_DIFFER,
+            *(KEYS_DIFFER, ANOMALY, MASS_REWRITE),
             *(SUSPICIOUS_SQL, CATALOG_FAILED),
             *(RETENTION_CLOCK_BEHIND, COMPLIANCE_DRIFT, COMPLIANCE_DISABLED),
             *(VULNERABLE_PACKAGES, CVE_SCAN_INCOMPLETE, SECURITY_AUDIT_FAILED),

@@ -79,6 +79,10 @@ SEGMENT_DATA_BYTES: Final = counter(
 )
 ENCRYPTED: Final = gauge("dwfs_encrypted", "1 if the volume is encrypted.")
 KEY_ROTATED: Final = gauge("dwfs_root_key_timestamp_seconds", "Time at which this node's root key came into use.")
+_SERIES: Final = Label("series", ("latency", "errors", "growth", "deletes", "rewrites"))
+ANOMALY_OBSERVED: Final = gauge("dwfs_anomaly_observed", "A series' value in the current five minutes.", _SERIES)
+ANOMALY_EXPECTED: Final = gauge("dwfs_anomaly_expected", "A series' usual value at this time, once learned.", _SERIES)
+ANOMALY_LIMIT: Final = gauge("dwfs_anomaly_limit", "The value above which a series is anomalous.", _SERIES)
 SEGMENT_READS: Final = counter("dwfs_segment_reads_total", "Segment ranges read.")
 SEGMENT_READ: Final = counter("dwfs_segment_read_bytes_total", "Bytes read from segments.")
 SEGMENT_COMPUTED: Final = counter(
@@ -370,6 +374,7 @@ NODE_METRICS: Final = (
     *(SECURITY_FAILED, SECURITY_ERRORS, SECURITY_OK, SECURITY_AUDITED),
     *(BUCKET_CHECKPOINT, DATABASE_UP, DATABASE_COMMITS, DATABASE_WRITTEN),
     *(SQL_QUERIES, SQL_SUSPICIOUS, CATALOG_BUILDS, CATALOG_SIZE, CATALOG_BUILD_SECONDS),
+    *(ANOMALY_OBSERVED, ANOMALY_EXPECTED, ANOMALY_LIMIT),
     *(SEGMENT_DATA_BYTES, ENCRYPTED, KEY_ROTATED),
     *(QUOTA_USED_BYTES, QUOTA_LIMIT_BYTES, QUOTA_USED_INODES, QUOTA_LIMIT_INODES),
     *(RETENTION_SEALED_FILES, RETENTION_HOLDS, RETENTION_CLOCK_LAG, COMPLIANCE_ENABLED, COMPLIANCE_UNMET),

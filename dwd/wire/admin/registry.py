@@ -11,6 +11,7 @@ from typing import Annotated, Final
 from dwd.model.errors import Refusal
 from dwd.model.invariants import invariant
 from dwd.wire.admin import (
+    anomalies,
     audit,
     backup,
     bricks,
@@ -142,6 +143,7 @@ VERBS: Final = _registry(
     *quotas.COMMANDS,
     *catalog.COMMANDS,
     *keys.COMMANDS,
+    *anomalies.COMMANDS,
     *retention.COMMANDS,
     *compliance.COMMANDS,
     *snapshots.COMMANDS,

@@ -24,6 +24,7 @@ NAMES = [
     "upgrade",
     "gateway",
     "encryption",
+    "anomalies",
     "external",
     *ALIASES.values(),
 ]

@@ -9,6 +9,7 @@ import trio
 from dwd.codec.budget import Budget
 from dwd.model.topology import BrickAdminState
 from dwd.wire.admin import (
+    anomalies,
     audit,
     backup,
     catalog,
@@ -55,7 +56,7 @@ async def test_every_verb_is_served_but_some(office: Office) -> None:
         for group in (
             *(audit, backup, compliance, cve, drills, keys, quotas, recovery),
             catalog,
-            *(retention, schedules, security, snapshots, upgrade, users),
+            *(anomalies, retention, schedules, security, snapshots, upgrade, users),
         )
         for one in group.COMMANDS
     }

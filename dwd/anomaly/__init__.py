@@ -1,0 +1,1 @@
+"""Anomaly detection on seasonal baselines."""

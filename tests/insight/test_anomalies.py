@@ -1,0 +1,124 @@
+"""Seasonal baselines, and anomalies on a real volume."""
+
+import os
+import time
+
+import pytest
+
+from dwd.anomaly.core.baseline import Baseline
+from dwd.anomaly.core.series import KINDS, LATENCY, Series
+from dwd.anomaly.monitor import AnomalyMonitor
+from dwd.daemon.anomaly_wiring import encode_baselines
+from dwd.files.mount_metrics import MountTotals
+from dwd.model.units import GIB
+from dwd.wire.metric import SECONDS_BOUNDS
+from scripts.benchmarks.anomalies import seasonal, steady
+from tests.mount.conftest import volumes  # noqa: F401 - fixture
+from tests.mount.volume import wait_until
+from tests.unit.statemachine.volume import Volume
+
+DAY = 86_400
+
+
+def test_the_nightly_level_is_anomalous_only_by_day():
+    history = [point for point in steady(0) if point[0] < 10 * DAY]
+    for hour, is_flagged in ((2, False), (14, True)):
+        now = 10 * DAY + hour * 3600
+        assert (now in seasonal([*history, (now, 500)], len(history))) == is_flagged
+
+
+def test_steady_load_has_under_one_false_anomaly_a_week():
+    assert sum(len(list(seasonal(steady(seed), 0))) for seed in range(5)) < 5 * 8
+
+
+def test_a_new_job_is_learned_and_one_incident_hides_no_other():
+    def days_flagged(days):
+        points = [(at, 900 if at // DAY in days and at % DAY == 7200 else 5) for at in range(0, 30 * DAY, 1800)]
+        return [at // DAY for at in seasonal(points, 0)]
+
+    assert days_flagged(range(10, 30)) == [10, 11]
+    assert days_flagged(range(5, 30, 7)) == [5]
+    assert days_flagged({10, 13}) == [10, 13]
+
+
+def test_latency_is_judged_at_the_end_of_an_interval_and_the_anomaly_clears():
+    series = Series(LATENCY)
+    series.observe(0, 0.01, is_final=True)
+    series.observe(DAY, 5, is_final=False)
+    assert series.anomaly is None
+    series.observe(DAY + 300, 5, is_final=True)
+    assert (series.anomaly.observed, series.anomaly.band.expected) == (5, 0.01)
+    series.observe(DAY + 900, None, is_final=True)
+    assert series.anomaly is None
+
+
+def test_latency_errors_and_growth_are_sampled():
+    class Mounts:
+        failed, latencies = 0, [0] * (len(SECONDS_BOUNDS) + 1)
+
+        def totals(self):
+            return MountTotals(0, 0, self.failed)
+
+        def counts(self, _):
+            return tuple(self.latencies)
+
+    volume, mounts, now = Volume(), Mounts(), [0]
+    monitor = AnomalyMonitor(volume.state, mounts, lambda: now[0])
+    for now[0] in range(300, DAY + 3600, 300):
+        mounts.latencies[0] += 1000
+        monitor.sample()
+    assert list(monitor.symptoms()) == []
+    mounts.failed, mounts.latencies[-1], now[0] = 50, 1000, now[0] + 300
+    done = volume.write(volume.make(b"file").number, 0, b"x")
+    volume.state.volume.stored_bytes += 2 * GIB
+    monitor.applied(volume.log[-1], done)
+    monitor.sample()
+    found = {one.subject: one.text for one in monitor.symptoms()}
+    assert found.keys() == {"latency", "errors", "growth"}
+    assert "observed 50 failed operations in 5 minutes; expected 0, at most 10" in found["errors"]
+
+
+@pytest.mark.mount
+@pytest.mark.slow
+def test_a_mass_rewrite_alerts_and_pins_the_earlier_snapshot(volumes):  # noqa: F811
+    volume, baseline = volumes(), Baseline()
+    volume.mount()
+    volume.unmount()
+    volume.stop_daemon()
+    for at in range(-3 * DAY, 0, 1800):
+        baseline.add(time.time() + at, 3)
+    (volume.data / "baselines").write_bytes(encode_baselines({kind.name: baseline for kind in KINDS}))
+    top = volume.mount()
+    paths = [top / str(number) for number in range(600)]
+    for path in paths:
+        path.write_bytes(b"original")
+
+    def snapshot():
+        return volume.ask("snapshot create", "auto", "--keep", "1")["name"]
+
+    def series():
+        return {row["series"]: row for row in volume.ask("anomaly status")["series"]}
+
+    before = snapshot()
+    for path in paths[:200]:
+        path.write_bytes(b"truncated")
+    for path in paths[200:400]:
+        with path.open("r+b") as file:
+            file.write(b"in place")
+    volume.ask("snapshot create", "during")
+    for path in paths[400:]:
+        (top / "new").write_bytes(b"replaced")
+        os.rename(top / "new", path)
+    wait_until(lambda: volume.ask("anomaly status")["pins"], "a snapshot is pinned")
+    wait_until(lambda: series()["rewrites"]["observed"] == 600, "every kind of rewrite is counted")
+    assert series()["deletes"]["state"] == "normal"
+    (finding,) = (one for one in volume.ask("health detail", check=False)["findings"] if "REWRITE" in one["code"])
+    assert "observed 600 files rewritten in 5 minutes; expected 3," in str(finding)
+
+    snapshot()
+    assert [pin["snapshot"] for pin in volume.ask("anomaly status")["pins"]] == [before]
+    volume.ask("snapshot restore", before, "/7", "--to", "/restored")
+    assert (top / "restored").read_bytes() == b"original"
+    volume.ask("anomaly unpin", before, "--yes")
+    snapshot()
+    assert before not in {one["name"] for one in volume.ask("snapshot ls")["snapshots"]}
