@@ -152,6 +152,8 @@ def unheeded(volume: VolumeOptions) -> Iterator[str]:
             f"--protection applies only to a new volume: this one was created with {identity.protection.name}; see "
             "`dwd protect`"
         )
+    if volume.compresses not in {None, identity.compresses}:
+        yield "--compression applies only to a new volume; `dwd key status` shows this one's"
     if (database := os.environ.get(METADATA_VARIABLE)) and identity.database == (database == EMBEDDED):
         yield "--metadata has no effect on a running daemon; unmount, run `dwd stop`, and mount again"
     if volume.bucket is not None and identity.bucket not in {"", volume.bucket}:

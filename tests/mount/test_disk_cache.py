@@ -50,12 +50,8 @@ def _kept(volume: Volume, name: str, mount: int = 0) -> tuple[Path, bytes]:
     content, path = os.urandom(_LENGTH), volume.mounts[mount].path / name
     (volume.mounts[1].path / name).write_bytes(content)
 
-    def is_kept() -> bool:
-        assert _read(path) == content
-        there = _cache_file(volume, mount).read_bytes()
-        return all(content[at : at + 16] in there for at in range(0, _LENGTH, 1 << 16))
-
-    wait_until(is_kept, "it is on the disk", 20)
+    wait_until(partial(_needs_no_bricks, volume, path, content), "it is on the disk", 20)
+    assert content[:16] not in _cache_file(volume, mount).read_bytes()
     return path, content
 
 
