@@ -95,6 +95,8 @@ _VALUES: Final = {
 
 # Columns that only --wide shows.
 _WIDE: Final = {
+    "AlertRow": {"nodes", "acknowledged", "notified"},
+    "ReceiverRow": {"to", "group_wait", "repeat"},
     "BrickRow": {"domain", "held", "metadata", "since"},
     "BackupRow": {"volume", "signer"},
     "ConversionProgress": {"started", "files", "files_total"},
@@ -108,6 +110,7 @@ _WIDE: Final = {
 }  # fmt: skip
 # Fields that hold sentences, lists or structs. Without --wide they are printed below their row, unless empty.
 _NOTES: Final = frozenset({
+    "AlertRow.comment",
     "advice", "detail", "differing_paths", "evidence", "kept", "muted_until", "problem", "remedy", "some", "summary",
     "uncompared", "waits", "winner", "ConflictBranch.files", "CveException.reason", "operator_duty",
 })  # fmt: skip

@@ -46,6 +46,7 @@ from dwd.model.errors import DwError, NotPermitted, Standby, Unreachable
 from dwd.model.escaping import read_name, shown_name
 from dwd.model.segment_settings import parse_compression
 from dwd.model.tiers import Availability, Tier, parse_availability, parse_tier
+from dwd.wire.admin.alerts import AlertRulesReport
 from dwd.wire.admin.backup import BackupKeyReport
 from dwd.wire.admin.cluster import INIT, JOIN, TOKEN_CREATE, InitRequest, NodeJoinRequest, TokenReport
 from dwd.wire.admin.command import PathKind
@@ -197,6 +198,8 @@ def _show(answer: Report | Failed, *, as_json: bool, wide: bool = False) -> int:
             print(report_json(answer))
         elif isinstance(answer, TokenReport | UiReport):  # print only the value, for use in scripts
             print(answer.token if isinstance(answer, TokenReport) else answer.address)
+        elif isinstance(answer, AlertRulesReport) and answer.document is not None:
+            print(answer.document, end="")
         elif isinstance(answer, BackupKeyReport):
             print(answer.pem, end="")
         elif isinstance(answer, RenderedReport):

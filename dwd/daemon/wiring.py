@@ -34,6 +34,7 @@ from dwd.codec.volume_identity import VolumeIdentity
 from dwd.consensus.consensus import Consensus
 from dwd.consensus.role import NodeRole
 from dwd.daemon import (
+    alert_wiring,
     audit_wiring,
     backup_wiring,
     bucket_wiring,
@@ -428,6 +429,7 @@ def _features(
     features = [
         *(wiring.connect(context) for wiring in wirings),
         *recovery_wiring.connect(context, ground.ownership),
+        alert_wiring.connect(context),
         cve_wiring.connect(context),
         key_wiring.connect(context),
         retention_wiring.connect(context),

@@ -14,6 +14,7 @@ damaged.N/    those that were replaced earlier, kept by `dwd recover`
 unshipped/    local changes that never reached another region (dwd.geo.io.unshipped_store)
 bricks/       the bricks, unless they were placed elsewhere
 diverged      marks a replica that diverged and must not be started (dwd.metastore.diverged_file)
+alerts        alerts, their history and silences (dwd.alerting.io.state_file)
 audit/        the audit log (dwd.audit.io.directory)
 backup.key    the key that signs this node's backups (dwd.backup.io.signing)
 database      the PostgreSQL database that keeps the log, if any (dwd.metastore.database_file)
@@ -56,6 +57,7 @@ DIVERGED: Final = "diverged"  # see dwd.metastore.diverged_file
 BUDGET: Final = "budget"  # see dwd.daemon.operator_files
 BACKUP_KEY: Final = "backup.key"  # see dwd.backup.io.signing
 DATABASE: Final = "database"  # see dwd.metastore.database_file
+ALERTS: Final = "alerts"
 AUDIT: Final = "audit"
 CVE: Final = "cve"
 SECURITY_AUDIT: Final = "security-audit"
@@ -79,6 +81,7 @@ _OURS: Final = frozenset(
         *(_LOCK, _IDENTITY + ".new", _SET, _SET + ".new", _RESTORED, _RENEWED, _DAMAGED),
         *(_REACH, _REACH + ".new", _SNAPSHOTS, "dwd.toml", "dwd.toml.new", "bricks", CACHE),
         *(DATABASE, DATABASE + ".new", KEY_SOURCE, KEY_SOURCE + ".new", AUDIT),
+        *(ALERTS, ALERTS + ".new"),
         *(UPGRADE, "unshipped", "cluster", "cluster.new"),  # see dwd.security.pki.cluster_dir
         *(BUDGET, BUDGET + ".new", BACKUP_KEY, BACKUP_KEY + ".new", DRILLS, RUNBOOKS, CVE),
         *(SECURITY_AUDIT, SECURITY_AUDIT + ".new"),

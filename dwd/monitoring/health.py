@@ -85,6 +85,12 @@ class Health:
         """Return the active codes, most severe first, with causes before their effects."""
         return self._states(self._symptoms())
 
+    def symptoms(self) -> list[tuple[Symptom, bool]]:
+        """Return every current symptom, and whether its code is muted."""
+        symptoms = list(self._symptoms())
+        muted = {state.code.name for state in self._states(symptoms) if not state.counts}
+        return [(symptom, symptom.code.name in muted) for symptom in symptoms]
+
     def _states(self, symptoms: Iterable[Symptom]) -> list[CodeState]:
         now, counts = self._clock.now_ns(), dict[str, int]()
         for symptom in symptoms:

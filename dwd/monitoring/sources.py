@@ -5,6 +5,7 @@ from itertools import chain
 
 import attrs
 
+from dwd.wire.admin.alerts import AlertsReport
 from dwd.wire.admin.overview import ProtectionRow
 from dwd.wire.health import Symptom
 from dwd.wire.metric import Reading
@@ -17,6 +18,7 @@ class MonitoringSource:
     symptoms: Callable[[], Iterable[Symptom]] = tuple
     readings: Callable[[], Iterable[Reading]] = tuple
     rows: Callable[[], Iterable[ProtectionRow]] = tuple
+    alerts: Callable[[], AlertsReport] | None = attrs.field(default=None, kw_only=True)
 
 
 @attrs.frozen(eq=False)
@@ -36,3 +38,7 @@ class MonitoringSources:
     def rows(self) -> Iterable[ProtectionRow]:
         """Return the dashboard rows."""
         return chain.from_iterable(source.rows() for source in self.sources)
+
+    def alerts(self) -> AlertsReport:
+        """Return the cluster's current alerts and silences."""
+        return next((source.alerts() for source in self.sources if source.alerts), AlertsReport(alerts=()))

@@ -290,6 +290,10 @@ CREDENTIAL_EXPIRING: Final = _code(
     "CREDENTIAL_EXPIRING", Severity.WARNING, "a user's last credential expires within 7 days",
     "Issue another with `dwd user credential add NAME` and give it to the user's clients, or run `dwd user rm NAME`.",
 )  # fmt: skip
+ALERTING_FAILING: Final = _code(
+    "ALERTING_FAILING", Severity.WARNING, "an alert receiver cannot be notified, or the alert state cannot be saved",
+    "Fix the reported cause, then run `dwd alert test`. Undelivered notices are retried automatically.",
+)  # fmt: skip
 AUDIT_GAP: Final = _code(
     "AUDIT_GAP", Severity.WARNING, "an audit log is missing or was altered",
     "Run `dwd audit verify` and find the cause. Then record it with `dwd audit acknowledge LOG --reason TEXT`.",
@@ -331,6 +335,7 @@ CODES: Final = MappingProxyType(
             *(DATA_ON_ONE_NODE, FEW_DOMAINS, SHARED_DEVICE, SETTING_UNMET, MIGRATION_STALLED),
             *(CONVERSION_WAITS, VOLUME_FULL, VOLUME_FILLS, METADATA_FULL, QUOTA_FULL, SCRUB_LATE, METRICS_UNSERVED),
             KEYS_DIFFER,
+            ALERTING_FAILING,
             *(RETENTION_CLOCK_BEHIND, COMPLIANCE_DRIFT, COMPLIANCE_DISABLED),
             *(VULNERABLE_PACKAGES, CVE_SCAN_INCOMPLETE, SECURITY_AUDIT_FAILED),
             *(LOCKS_LOST, UPGRADE_FAILED, UPGRADE_PENDING, CHECKPOINT_FAILED, BACKUP_FAILED, DRILL_FAILED, JOB_FAILED),

@@ -344,6 +344,20 @@ BUCKET_CACHE_HITS: Final = counter(
 BUCKET_CACHE_MISSES: Final = counter("dwfs_bucket_cache_misses_total", "Ranges that were fetched from the bucket.")
 BUCKET_CACHE_SIZE: Final = gauge("dwfs_bucket_cache_size_bytes", "Disk space used by the cache of bucket data.")
 
+_RECEIVER: Final = Label("receiver", most=16)
+ALERTS: Final = gauge(
+    "dwfs_alerts",
+    "The cluster's current alerts, including silenced and acknowledged ones.",
+    Label("severity", ("info", "warning", "critical")),
+)
+ALERT_NOTICES: Final = counter(
+    "dwfs_alert_notices_total",
+    "Attempts by this node to deliver a notice.",
+    _RECEIVER,
+    Label("outcome", ("delivered", "failed")),
+)
+ALERT_FAILING: Final = gauge("dwfs_alert_receiver_failing", "1 while this node cannot notify a receiver.", _RECEIVER)
+
 _SINK: Final = Label("sink", most=8)
 AUDIT_RECORDS: Final = gauge("dwfs_audit_records", "Records in this node's audit log, including pruned ones.")
 AUDIT_UNANCHORED: Final = gauge("dwfs_audit_unanchored_records", "Audit records that no anchor covers yet.")
@@ -355,6 +369,7 @@ SIEM_LAG: Final = gauge("dwfs_siem_lag_seconds", "Age of the oldest audit record
 
 NODE_METRICS: Final = (
     *(AUDIT_RECORDS, AUDIT_UNANCHORED, AUDIT_DROPPED, AUTH_FAILURES, AUTH_THROTTLED, SIEM_PENDING, SIEM_LAG),
+    *(ALERTS, ALERT_NOTICES, ALERT_FAILING),
     *(INPUT_REJECTED, USERS, REMOTE_MOUNTS, GATEWAYS),
     *(JOB_OK, JOB_SUCCEEDED, SNAPSHOTS, BACKUP_CREATED, DRILL_RPO, DRILL_RTO),
     *(CVE_VULNERABILITIES, CVE_SCAN_OK, CVE_SCANNED, CVE_DATA_MODIFIED),

@@ -50,6 +50,7 @@ from dwd.wire import brick_messages, messages, otlp, peer_messages, region_messa
 from dwd.wire.admin import protocol
 from dwd.wire.admin.registry import VERBS
 from dwfs import config as mount_config
+from tests.properties.alert_decoders import alerts
 from tests.properties.audit_decoders import audit
 from tests.properties.backup_decoders import backups
 from tests.properties.cve_decoders import vulnerability_scans
@@ -441,6 +442,7 @@ DECODERS: Final = tuple(
             *files(),
             *looks(),
             *over_http(),
+            *alerts(),
             *audit(),
             *backups(),
             *upgrades(),

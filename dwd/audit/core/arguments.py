@@ -7,6 +7,7 @@ import msgspec
 
 from dwd.codec.access_token import user_key_of
 from dwd.model.secret_arguments import REDACTED, is_secret, without_secrets
+from dwd.wire.admin.alerts import ReceiverAddRequest
 from dwd.wire.admin.command import Request
 from dwd.wire.admin.schedules import ScheduleAddRequest
 
@@ -14,6 +15,7 @@ _SECRET_TEXT: Final = re.compile(
     r'(?<=://)[^\s"]{0,512}(?=@)'  # the user and password of a URL
     r"|\bdwfs_[\w-]{40,}"  # a token given in the wrong place
 )
+_PATH: Final = re.compile(r"\A((?:[\w+]+://)?+[^/?#]*)[/?#].*", re.DOTALL)
 _QUERY: Final = re.compile(r"(://[^\s?]{0,2048}\?)\S+")
 
 
@@ -21,6 +23,9 @@ def recorded_arguments(request: Request) -> dict[str, str]:
     """Return the arguments that differ from their defaults."""
     if isinstance(request, ScheduleAddRequest):
         request = msgspec.structs.replace(request, command=without_secrets(request.command))
+    if isinstance(request, ReceiverAddRequest):  # the path of a webhook is often its credential
+        name, url = (_PATH.sub(rf"\1/{REDACTED}", _SECRET_TEXT.sub("", one)) for one in (request.name, request.url))
+        request = msgspec.structs.replace(request, name=name, url=url)
     arguments = {}
     for field in msgspec.structs.fields(request):
         value = getattr(request, field.name)

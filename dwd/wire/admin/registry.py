@@ -11,6 +11,7 @@ from typing import Annotated, Final
 from dwd.model.errors import Refusal
 from dwd.model.invariants import invariant
 from dwd.wire.admin import (
+    alerts,
     audit,
     backup,
     bricks,
@@ -153,6 +154,7 @@ VERBS: Final = _registry(
     *geo.COMMANDS,
     *conflicts.COMMANDS,
     *health.COMMANDS,
+    *alerts.COMMANDS,
     *metrics.COMMANDS,
     *overview.COMMANDS,
     *debug.COMMANDS,

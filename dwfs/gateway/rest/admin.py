@@ -22,6 +22,7 @@ _COMMAND_LINE_ONLY: Final = (
     *("stop", "config check", "init", "join", "recover", "node set-address", "ui", "debug bundle"),
     *("metrics write", "metrics certificate", "schedule add", "backup ", "drill ", "runbook "),
     *("upgrade preflight", "upgrade start", "upgrade rollback", "audit export", "audit sink add"),
+    "alert receiver add",
     *("cve ", "sbom", "key rotate", "conflict extract"),
 )
 COMMANDS: Final = tuple(command for name, command in VERBS.items() if not name.startswith(_COMMAND_LINE_ONLY))

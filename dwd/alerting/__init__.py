@@ -1,0 +1,1 @@
+"""Alerts: rules over health findings and metrics, and the delivery of notices."""

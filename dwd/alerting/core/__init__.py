@@ -1,0 +1,1 @@
+"""The pure parts of alerting. Times are parameters, in seconds since 1970."""

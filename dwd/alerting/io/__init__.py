@@ -1,0 +1,1 @@
+"""The drivers of alerting: the state file, and connections to receivers."""

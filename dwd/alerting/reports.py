@@ -1,0 +1,54 @@
+"""The health findings, metrics and dashboard rows of alerting."""
+
+from collections import Counter
+from collections.abc import Iterator
+
+import attrs
+
+from dwd.alerting.core.routing import receiver_subject
+from dwd.alerting.core.rules import RANKS
+from dwd.alerting.dispatcher import Dispatcher
+from dwd.alerting.replica import Replica
+from dwd.wire import metrics_node
+from dwd.wire.admin.overview import ProtectionRow
+from dwd.wire.health import ALERTING_FAILING, Symptom
+from dwd.wire.metric import Reading
+
+
+@attrs.frozen
+class AlertReports:
+    """The monitoring source of one node's alerting."""
+
+    _replica: Replica
+    _dispatcher: Dispatcher
+
+    def symptoms(self) -> Iterator[Symptom]:
+        """Yield the findings."""
+        problems = self._problems()
+        for name, problem in problems.items():
+            if problem:
+                yield Symptom(ALERTING_FAILING, receiver_subject(name), f"cannot notify receiver {name}: {problem}")
+        if problems and self._replica.problem:
+            text = f"notices may be repeated after a restart: {self._replica.problem}"
+            yield Symptom(ALERTING_FAILING, f"node {self._dispatcher.node}", text)
+
+    def readings(self) -> Iterator[Reading]:
+        """Yield the metrics."""
+        firing = Counter(alert.severity for alert in self._replica.state.firing())
+        receivers, outcomes = self._replica.settings.receivers, self._dispatcher.outcomes
+        yield Reading(metrics_node.ALERTS, {(severity,): firing[severity] for severity in RANKS})
+        yield Reading(metrics_node.ALERT_FAILING, {(name,): int(bool(why)) for name, why in self._problems().items()})
+        yield Reading(
+            metrics_node.ALERT_NOTICES,
+            {(name, how): outcomes[one.id, how] for name, one in receivers.items() for how in ("delivered", "failed")},
+        )
+
+    def rows(self) -> Iterator[ProtectionRow]:
+        """Yield a dashboard row for each receiver."""
+        for name, receiver in self._replica.settings.receivers.items():
+            problem = self._dispatcher.problem(receiver)
+            detail = problem or f"{receiver.kind}, severity {receiver.severity} and above"
+            yield ProtectionRow(subject=f"alert receiver {name}", ok=not problem, last_success=None, detail=detail)
+
+    def _problems(self) -> dict[str, str]:
+        return {name: self._dispatcher.problem(one) for name, one in self._replica.settings.receivers.items()}
