@@ -48,6 +48,7 @@ class Engine:
             nursery.start_soon(self._publish)
             if self.peers.others():  # their links and bricks are not yet known
                 await trio.sleep(PERIOD_S)
+            self.peers.settled.set()
             while True:
                 with until_next_beat(PERIOD_S):
                     await self._woken.wait()
@@ -72,7 +73,7 @@ class Engine:
                 self._changed()
         if not _is_in_charge(own, reports):
             return False
-        seen, now = [own, *(report.observation for report in reports)], self.replica.now()
+        seen, now = [own, *(report.observation for report in reports if report.is_settled)], self.replica.now()
         silent = set[int](self.peers.others()) - {one.node for one in seen}
         self._evaluator = self._evaluator or Evaluator()
         state = self._evaluator.step(self.replica.state, settings.all_rules(), seen, silent, now)

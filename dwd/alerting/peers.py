@@ -37,6 +37,7 @@ class ObserveReport(Report, frozen=True, kw_only=True):
     observation: Observation
     state: State | None
     is_witness: bool
+    is_settled: bool
 
 
 class MergeRequest(Request, frozen=True, kw_only=True):
@@ -64,6 +65,7 @@ class Peers:
     observer: Observer
     is_witness: Callable[[], bool]
     ask_node: Callable[[NodeId, str, bytes], Awaitable[bytes]]
+    settled: trio.Event = attrs.Factory(trio.Event)  # set once this node has had time to reach the others
 
     def others(self, *, witnesses: bool = True) -> list[NodeId]:
         """Return the other members."""
@@ -106,7 +108,8 @@ class Peers:
         """Answer poll()."""
         is_witness = self.is_witness()
         state = None if is_witness or request.digest == self.replica.digest else self.replica.state
-        return ObserveReport(observation=self.observer.observe(request.metrics), state=state, is_witness=is_witness)
+        seen = self.observer.observe(request.metrics)
+        return ObserveReport(observation=seen, state=state, is_witness=is_witness, is_settled=self.settled.is_set())
 
     async def serve_merge(self, request: MergeRequest) -> Report:
         """Answer publish()."""

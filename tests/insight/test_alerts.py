@@ -65,7 +65,7 @@ def test_an_alert_reaches_each_kind_of_receiver_once_across_a_restart(clusters, 
         assert node.ask("alert test", "hook")["deliveries"][0]["delivered"]
         assert "status 500" in node.ask("alert test", "broken", check=False)["deliveries"][0]["problem"]
         node.ask("alert ack", hook.alerts("inodes", "firing")[0]["id"], "--comment", "mine")
-        silence = node.ask("alert silence", "DWFS_BRICK_*", "1h")["silences"]
+        silence = node.ask("alert silence", "DWFS_BRICK_*", "--for", "1h")["silences"]
         wait_until(lambda: hook.alerts("DWFS_ALERTING_FAILING", "firing"), "the broken receiver is an alert")
         shown = [node.ask(verb) for verb in ("alert receiver ls", "alert ls", "audit ls")]
         assert "SECRET" not in str(shown) + node.log
@@ -103,7 +103,7 @@ def test_a_failed_brick_of_an_idle_volume_reaches_a_webhook_within_15_s(clusters
     print(f"notified after {alert['at'] - lost:.1f} s")  # noqa: T201
     assert str(brick) in alert["summary"]
     assert "dwd brick replace" in alert["remedy"]
-    node.ask("health mute", "DWFS_BRICK_MISSING", "1h")
+    node.ask("health mute", "DWFS_BRICK_MISSING", "--for", "1h")
     wait_until(lambda: states(node)["DWFS_BRICK_MISSING"] == "muted", "the mute applies")
     away.rename(brick)
     wait_until(lambda: hook.alerts("DWFS_BRICK_MISSING", "resolved"), "it is resolved", 30)
@@ -117,7 +117,8 @@ def test_a_healthy_volume_writes_nothing_and_a_profile_refuses_plaintext(cluster
     time.sleep(6)
     assert (node.data / "alerts").exists() == bool(node.ask("alert history")["alerts"])
     assert "dwd alert receiver add" in refusal(node, "test")
-    node.ask("compliance enable", "soc2", check=False)
+    node.ask("audit set", "--retention-days", "2190", "--yes")
+    node.ask("compliance enable", "soc2", "--yes")
     # A rule that cannot fire, so that nothing would be sent even if the receiver were accepted.
     words = ("receiver", "add", "plain", "http://receiver.invalid/", "--rule", "DWFS_REGION_REMOVED")
     assert "requires TLS" in refusal(node, *words)
@@ -129,6 +130,7 @@ def test_a_cluster_notifies_once_through_a_change_of_leader_and_a_loss_of_quorum
     cluster.begin(3)
     leader = cluster.leader()
     second, survivor = (one for one in cluster.machines if one is not leader)
+    wait_until(lambda: "DWFS_NODE_UNREACHABLE" not in states(leader), "the alerts of joining nodes end", 40)
     second.ask("alert receiver add", "hook", hook.url)
     second.ask("alert rule set", "everywhere", *ALWAYS)
     follows = ("--metric", "dwfs_raft_role", "--label", "role=follower", "--when", "== 1")

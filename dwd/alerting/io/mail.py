@@ -31,7 +31,7 @@ def send_mail(receiver: Receiver, notice: Notice, tls: ssl.SSLContext | None, lo
             if login:
                 user, _, password = login.partition(":")
                 server.login(user, password)
-            refused = server.send_message(_message(receiver, notice), receiver.sender, list(receiver.to))
+            refused = server.sendmail(receiver.sender, list(receiver.to), _message(receiver, notice))
             with suppress(OSError):  # the message is already accepted
                 server.quit()
     except smtplib.SMTPAuthenticationError as error:
@@ -42,7 +42,7 @@ def send_mail(receiver: Receiver, notice: Notice, tls: ssl.SSLContext | None, lo
         raise Unreachable(f"the mail server refused the recipients {', '.join(refused)}")
 
 
-def _message(receiver: Receiver, notice: Notice) -> EmailMessage:
+def _message(receiver: Receiver, notice: Notice) -> bytes:
     message = EmailMessage(SMTP)
     message["From"], message["To"] = receiver.sender, ", ".join(receiver.to)
     # The email package decodes encoded words in a header's value, and these can hold line breaks.
@@ -51,4 +51,4 @@ def _message(receiver: Receiver, notice: Notice) -> EmailMessage:
     message["Message-ID"] = make_msgid(domain=receiver.sender.partition("@")[2])
     message["Auto-Submitted"] = "auto-generated"
     message.set_content(f"{notice.text}\n\nVolume {notice.volume}, node {notice.node}.\n", cte="quoted-printable")
-    return message
+    return message.as_bytes()

@@ -30,11 +30,11 @@ class AlertAckRequest(Request, frozen=True, kw_only=True):
     comment: Annotated[str, option("a note for other operators")] = ""
 
 
-class AlertSilenceRequest(Request, frozen=True, kw_only=True):
+class AlertSilenceRequest(Request, frozen=True, kw_only=True, rename={"duration": "for"}):
     """Arguments of `dwd alert silence`."""
 
     rule: Annotated[str, argument("a rule, or a pattern such as 'DWFS_BRICK_*'")]
-    duration: Annotated[str, argument("how long the silence lasts, such as 2h")]
+    duration: Annotated[str, option("how long the silence lasts, such as 2h")]
     subject: Annotated[str, option("silence only the subjects that match this pattern, such as 'brick 3'")] = "*"
     comment: Annotated[str, option("the reason")] = ""
 
@@ -51,7 +51,7 @@ class AlertRulesRequest(Request, frozen=True, kw_only=True):
     prometheus: Annotated[bool, option("print the enabled rules as a Prometheus rules file")] = False
 
 
-class AlertRuleSetRequest(Request, frozen=True, kw_only=True):
+class AlertRuleSetRequest(Request, frozen=True, kw_only=True, rename={"duration": "for"}):
     """Arguments of `dwd alert rule set`, which replace those of an earlier rule of the same name."""
 
     name: Annotated[str, argument("a name for the rule, or a health code to override its built-in rule")]
