@@ -47,7 +47,7 @@ def test_a_url_in_a_request_is_not_fetched(site):
         url = f"http://127.0.0.1:{bait.getsockname()[1]}/file"
         with pytest.raises(ClientError):
             s3.copy_object(Bucket="copies", Key="copy", CopySource=url)
-        for route in ("audit/sink/add", "backup/create", "cve/import", "schedule/add"):
+        for route in ("alert/receiver/add", "audit/sink/add", "backup/create", "cve/import", "schedule/add"):
             assert send(site.root, "POST", f"/v1/admin/{route}", json.dumps({"name": "a", "url": url})).status == 404
         assert select.select([bait], [], [], 0.2)[0] == []
     written = site.volume.root / "audit.sarif"

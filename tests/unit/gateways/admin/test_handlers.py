@@ -9,6 +9,7 @@ import trio
 from dwd.codec.budget import Budget
 from dwd.model.topology import BrickAdminState
 from dwd.wire.admin import (
+    alerts,
     audit,
     backup,
     compliance,
@@ -52,6 +53,7 @@ async def test_every_verb_is_served_but_some(office: Office) -> None:
     of_features = {
         one.name
         for group in (
+            alerts,
             *(audit, backup, compliance, cve, drills, keys, quotas, recovery),
             *(retention, schedules, security, snapshots, upgrade, users),
         )

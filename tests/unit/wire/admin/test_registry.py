@@ -106,6 +106,18 @@ MATRIX = {
     "audit sink add": (Permission.OWN, AuditClass.CHANGE),
     "audit sink ls": (Permission.OWN, AuditClass.NONE),
     "audit sink rm": (Permission.OWN, AuditClass.DESTRUCTIVE),
+    "alert ls": (Permission.OBSERVE, AuditClass.NONE),
+    "alert history": (Permission.OBSERVE, AuditClass.NONE),
+    "alert ack": (Permission.OPERATE, AuditClass.CHANGE),
+    "alert silence": (Permission.OWN, AuditClass.CHANGE),
+    "alert unsilence": (Permission.OWN, AuditClass.CHANGE),
+    "alert test": (Permission.OPERATE, AuditClass.READ),
+    "alert rules": (Permission.OBSERVE, AuditClass.NONE),
+    "alert rule set": (Permission.OWN, AuditClass.CHANGE),
+    "alert rule rm": (Permission.OWN, AuditClass.DESTRUCTIVE),
+    "alert receiver add": (Permission.OWN, AuditClass.CHANGE),
+    "alert receiver ls": (Permission.OBSERVE, AuditClass.NONE),
+    "alert receiver rm": (Permission.OWN, AuditClass.DESTRUCTIVE),
     "backup create": (Permission.OWN, AuditClass.READ),
     "backup ls": (Permission.OWN, AuditClass.READ),
     "backup verify": (Permission.OWN, AuditClass.READ),
@@ -164,7 +176,7 @@ FOR_AUDITORS = {
     "compliance report",
     "security report",
 }
-FOR_NO_ROLE = {"audit export", "audit sink add"}  # they use files on the daemon's host
+FOR_NO_ROLE = {"alert receiver add", "audit export", "audit sink add"}  # they use files on the daemon's host
 
 
 def is_allowed(role: Role, name: str) -> bool:
