@@ -34,6 +34,7 @@ from dwd.codec.volume_identity import VolumeIdentity
 from dwd.consensus.consensus import Consensus
 from dwd.consensus.role import NodeRole
 from dwd.daemon import (
+    alert_wiring,
     anomaly_wiring,
     audit_wiring,
     backup_wiring,
@@ -430,6 +431,7 @@ def _features(
     features = [
         *(wiring.connect(context) for wiring in wirings),
         *recovery_wiring.connect(context, ground.ownership),
+        alert_wiring.connect(context),
         cve_wiring.connect(context),
         key_wiring.connect(context),
         anomaly_wiring.connect(context),
