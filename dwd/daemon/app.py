@@ -20,9 +20,11 @@ from dwd.gateways.admin.handlers import served
 from dwd.gateways.admin.server import AdminGateway
 from dwd.gateways.mount.rpc import serve_mounts
 from dwd.gateways.mount.witness import refuse_mounts
-from dwd.gateways.web.dashboard import LOGIN_PATH, ROOT, WebUi
+from dwd.gateways.web.dashboard import LOGIN_PATH, ROOT, USAGE_PATH, WebUi
 from dwd.gateways.web.endpoints import METRICS_PATH, MonitoringEndpoints
 from dwd.gateways.web.http import serve_http
+from dwd.gateways.web.usage import UsageView
+from dwd.wire.admin.catalog import USAGE
 from dwd.host import systemd
 from dwd.host.data_dir import ADMIN_SOCKET, MOUNT_SOCKET
 from dwd.host.log_format import FIELDS, NEVER_DROPPED, start_logging
@@ -233,7 +235,7 @@ async def _observe(
             administration.metrics_at = f"{at}{METRICS_PATH}"
             administration.ui_at = "" if dashboard is None else f"{at}{ROOT}"
             task_status.started()
-            await serve_http(listener, observation.answer, {LOGIN_PATH}, observation.untrusted)
+            await serve_http(listener, observation.answer, {LOGIN_PATH, USAGE_PATH}, observation.untrusted)
     except DwError as failure:
         administration.metrics_problem = str(failure)
         _log.warning("cannot serve metrics: %s", failure)
@@ -251,7 +253,10 @@ def _securing(node: Node, options: ServeOptions) -> TlsHandshake:
 
 def _dashboard(node: Node) -> WebUi:
     name = f"dwfs-{node.identity.volume.hex()[:8]}-{node.identity.node}"
-    return WebUi(node.answering.overview.report, node.answering.logins, name)
+    command = next(one for feature in node.features for one in feature.commands if one.verb is USAGE)
+    guards = [feature.guard for feature in node.features if feature.guard is not None]
+    usage = UsageView(command, {"uid:0", f"uid:{os.geteuid()}"}, guards, node.audit.record)
+    return WebUi(node.answering.overview.report, node.answering.logins, name, usage)
 
 
 async def _tell_problems(node: Node) -> None:

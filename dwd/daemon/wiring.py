@@ -618,7 +618,7 @@ def _answering(
         watched,
         Overview(
             *(administration, watched, led.nodes, work.scrubber, mover, pacer, SystemClock()),
-            *(led.regions.lag.shown, history, sources.rows),
+            *(led.regions.lag.shown, history, sources.rows, lambda: sources.alerts().alerts, sources.budgets),
         ),
         Logins(trio.current_time),
         upgrade,

@@ -28,7 +28,9 @@ from dwd.wire.admin.overview import OverviewReport, ProtectionRow, Repair, Secur
 from dwd.wire.admin.protection import DrainRow
 from dwd.wire.admin.regions import RegionRow
 from dwd.wire.admin.reports import BrickStatus
-from dwd.wire.health import BRUTE_FORCE, MASS_DELETION, PRIVILEGE_CHANGED, SIEM_LAGS
+from dwd.wire.admin.alerts import AlertRow
+from dwd.wire.admin.slo import ObjectiveRow
+from dwd.wire.health import SUSPICIOUS_SQL, BRUTE_FORCE, MASS_DELETION, PRIVILEGE_CHANGED, SIEM_LAGS
 from dwd.wire.metrics_mount import OPERATIONS
 
 FINDINGS_SHOWN: Final = 100
@@ -36,11 +38,13 @@ BRICKS_SHOWN: Final = 512
 _READS: Final = ("read",)
 _WRITES: Final = ("write", "flush", "fsync", "fsyncdir")
 _NAMES: Final = tuple(name for name in OPERATIONS if name not in {*_READS, *_WRITES})
+_SEVERITIES: Final = ("critical", "warning", "info")
 # The evidence of these findings names users, client addresses or receivers. Auditors read it with the given command.
 _FOR_AUDITORS: Final = {
     BRUTE_FORCE.name: "dwd audit failures",
     MASS_DELETION.name: "dwd audit ls --kind finding",
     PRIVILEGE_CHANGED.name: "dwd audit ls --kind finding",
+    SUSPICIOUS_SQL.name: "dwd audit ls --kind finding",
     SIEM_LAGS.name: "dwd audit sink ls",
 }
 
@@ -59,6 +63,8 @@ class Overview:
     regions: Callable[[], Sequence[RegionRow]]
     history: History
     protection_rows: Callable[[], Iterable[ProtectionRow]] = tuple
+    alerts: Callable[[], Iterable[AlertRow]] = tuple
+    budgets: Callable[[], Iterable[ObjectiveRow]] = tuple
     security: Callable[[], SecurityOverview | None] = lambda: None  # set by the security audit
 
     async def run(self) -> None:
@@ -76,6 +82,7 @@ class Overview:
         (health, detail), shown = self.health.both(), self.nodes.show()
         mine = next((row.name for row in shown.nodes if row.id == shown.answered_by), "")
         bricks = services.bricks()
+        alerts = sorted(self.alerts(), key=lambda one: (one.state != "firing", _SEVERITIES.index(one.severity)))
         state: Literal["serving", "degraded"] = "degraded" if services.symptoms() else "serving"
         return OverviewReport(
             time=self.clock.now_ns() // NS_PER_S,
@@ -110,6 +117,9 @@ class Overview:
             file_locks=services.metadata.state.locks.count,
             data_protection=tuple(map(_public_row, self.protection_rows())),
             security=self.security(),
+            alerts=tuple(map(_public_alert, alerts[:FINDINGS_SHOWN])),
+            alerts_total=len(alerts),
+            budgets=tuple(self.budgets()),
         )
 
     def _repair(self) -> Repair:
@@ -144,6 +154,12 @@ def _public_finding(finding: HealthFinding) -> HealthFinding:
     if (command := _FOR_AUDITORS.get(finding.code)) is None:
         return finding
     return msgspec.structs.replace(finding, subject="audit log", evidence=f"auditors can see the details: `{command}`")
+
+
+def _public_alert(alert: AlertRow) -> AlertRow:
+    if (command := _FOR_AUDITORS.get(alert.rule)) is None:
+        return alert
+    return msgspec.structs.replace(alert, subject="audit log", summary=f"auditors can see the details: `{command}`")
 
 
 def _public_row(row: ProtectionRow) -> ProtectionRow:

@@ -26,6 +26,7 @@ from dwd.maintenance.rebalance import Rebalancer
 from dwd.maintenance.scrub import Scrubber
 from dwd.maintenance.throttle import BackgroundThrottle
 from dwd.model.buckets import is_bucket, is_url
+from dwd.model.caller import CALLER
 from dwd.model.errors import BadConfig, NotServed, Refusal
 from dwd.model.escaping import read_name
 from dwd.model.ids import BrickId
@@ -181,7 +182,7 @@ def _served_overview(services: AdminServices) -> list[BoundAdminCommand]:
                 "daemon can bind, without metrics_tls; see `dwd health`"
             )
         expires = services.overview.clock.now_ns() // NS_PER_S + round(WORD_S)
-        return UiReport(address=f"{where}#{services.logins.offer()}", expires=expires)
+        return UiReport(address=f"{where}#{services.logins.offer(CALLER.get())}", expires=expires)
 
     return [
         serve_verb(verbs_overview.TOP, top),

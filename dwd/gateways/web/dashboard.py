@@ -17,12 +17,14 @@ import trio
 
 from dwd.gateways.web.http import HttpRequest, HttpResponse, HttpStreamingResponse, plain
 from dwd.gateways.web.logins import SESSION_S, Logins
+from dwd.gateways.web.usage import UsageView
 from dwd.wire.admin.overview import OverviewReport
 
 ROOT: Final = "/ui/"
 LOGIN_PATH: Final = "/ui/login"
 SESSION_PATH: Final = "/ui/session"
 EVENTS_PATH: Final = "/ui/events"
+USAGE_PATH: Final = "/ui/usage"
 LOGIN_HEADER: Final = "x-dwfs-login"  # a cross-origin page cannot send this header without CORS permission
 LISTENERS_MAX: Final = 8  # further ones are refused; the server allows 32 connections
 _EVERY_S: Final = 1.0
@@ -35,7 +37,7 @@ _KINDS: Final = {
 }
 FILES: Final = (
     *("index.html", "icon.svg", "style.css"),
-    *("app.js", "charts.js", "dom.js", "figures.js", "sections.js", "security.js"),
+    *("app.js", "charts.js", "dom.js", "figures.js", "sections.js", "security.js", "service.js", "usage.js"),
 )
 _POLICY: Final = (
     "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; "
@@ -58,6 +60,7 @@ class WebUi:
     overview: Callable[[float], OverviewReport]  # includes the samples taken after the given time
     logins: Logins
     cookie: str  # cookie name; unique per node, because all ports of a host share cookies
+    usage: UsageView | None = None
     _listeners: int = attrs.field(default=0, init=False)
 
     async def answer(self, asked: HttpRequest) -> HttpResponse | HttpStreamingResponse:
@@ -68,6 +71,9 @@ class WebUi:
             page = HttpResponse(HTTPStatus.OK, msgspec.json.encode({"open": self._may_read(asked)}), "application/json")
         elif asked.path == EVENTS_PATH:
             page = self._events(asked)
+        elif asked.path == USAGE_PATH and self.usage is not None:
+            caller = self._caller(asked)
+            page = _not_logged_in() if caller is None else await self.usage.answer(asked, caller)
         elif asked.path == ROOT.rstrip("/"):
             page = attrs.evolve(plain(HTTPStatus.PERMANENT_REDIRECT), headers=(("Location", ROOT),))
         else:
@@ -91,7 +97,7 @@ class WebUi:
 
     def _events(self, asked: HttpRequest) -> HttpResponse | HttpStreamingResponse:
         if not self._may_read(asked):
-            return plain(HTTPStatus.UNAUTHORIZED, "not logged in: run dwd ui to get a login link")
+            return _not_logged_in()
         if self._listeners >= LISTENERS_MAX:
             return plain(
                 HTTPStatus.SERVICE_UNAVAILABLE, f"the limit of {LISTENERS_MAX} connected browsers has been reached"
@@ -104,8 +110,12 @@ class WebUi:
         self._listeners -= 1
 
     def _may_read(self, asked: HttpRequest) -> bool:
+        return self._caller(asked) is not None
+
+    def _caller(self, asked: HttpRequest) -> str | None:
         pairs = (pair.strip().partition("=") for pair in asked.headers.get("cookie", "").split(";"))
-        return _is_own(asked) and any(name == self.cookie and self.logins.admits(value) for name, _, value in pairs)
+        callers = (self.logins.caller_of(value) for name, _, value in pairs if name == self.cookie and _is_own(asked))
+        return next((one for one in callers if one is not None), None)
 
 
 class _OverviewEventStream:
@@ -125,6 +135,10 @@ class _OverviewEventStream:
         self._since = max((self._since, *report.samples.time[-1:]))
         self._pause_s = max(_EVERY_S, _SHARE * (trio.current_time() - begun))
         return b"id: %r\ndata: %s\n\n" % (self._since, body)
+
+
+def _not_logged_in() -> HttpResponse:
+    return plain(HTTPStatus.UNAUTHORIZED, "not logged in: run dwd ui to get a login link")
 
 
 def _since(asked: HttpRequest) -> float:

@@ -22,30 +22,35 @@ class Logins:
     def __init__(self, now: Callable[[], float]) -> None:
         """Start with no tokens or sessions. `now` must be a monotonic clock."""
         self._now = now
-        self._words: dict[bytes, float] = {}  # expiry time by token hash
-        self._sessions: dict[bytes, float] = {}
+        self._words: dict[bytes, tuple[float, str]] = {}  # expiry time and caller, by token hash
+        self._sessions: dict[bytes, tuple[float, str]] = {}
 
-    def offer(self) -> str:
-        """Create a one-time login token."""
-        return self._keep(self._words, WORDS_MAX, WORD_S)
+    def offer(self, caller: str = "") -> str:
+        """Create a one-time login token for the caller of an admin command."""
+        return self._keep(self._words, WORDS_MAX, WORD_S, caller)
 
     def enter(self, word: str) -> str | None:
         """Exchange a one-time token for a session cookie. Return None if the token is invalid or expired."""
-        until = self._words.pop(_hash(word), 0.0)
-        return self._keep(self._sessions, SESSIONS_MAX, SESSION_S) if self._now() < until else None
+        until, caller = self._words.pop(_hash(word), (0.0, ""))
+        return self._keep(self._sessions, SESSIONS_MAX, SESSION_S, caller) if self._now() < until else None
 
     def admits(self, cookie: str) -> bool:
         """Return whether a cookie belongs to a valid session."""
-        return self._now() < self._sessions.get(_hash(cookie), 0.0)
+        return self.caller_of(cookie) is not None
 
-    def _keep(self, kept: dict[bytes, float], most: int, seconds: float) -> str:
+    def caller_of(self, cookie: str) -> str | None:
+        """Return who obtained the token of a valid session, or None."""
+        until, caller = self._sessions.get(_hash(cookie), (0.0, ""))
+        return caller if self._now() < until else None
+
+    def _keep(self, kept: dict[bytes, tuple[float, str]], most: int, seconds: float, caller: str) -> str:
         now = self._now()
-        for old in [one for one, until in kept.items() if until <= now]:
+        for old in [one for one, (until, _) in kept.items() if until <= now]:
             del kept[old]
         while len(kept) >= most:
             del kept[next(iter(kept))]
         secret = secrets.token_urlsafe(_SECRET_BYTES)
-        kept[_hash(secret)] = now + seconds
+        kept[_hash(secret)] = (now + seconds, caller)
         return secret
 
 

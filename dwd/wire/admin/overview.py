@@ -7,6 +7,8 @@ import msgspec
 from dwd.model.cluster_version import BASELINE
 from dwd.model.quantities import Unit
 from dwd.wire.admin.cluster import NodeRow
+from dwd.wire.admin.alerts import AlertRow
+from dwd.wire.admin.slo import ObjectiveRow
 from dwd.wire.admin.command import AdminCommand, AuditClass, Delegation, Permission, Request, option
 from dwd.wire.admin.delays import DelaysReport
 from dwd.wire.admin.health import HealthFinding, HealthRow
@@ -145,6 +147,9 @@ class OverviewReport(Report, frozen=True, kw_only=True):
     file_locks: int = 0  # held or awaited
     data_protection: tuple[ProtectionRow, ...] = ()
     security: SecurityOverview | None = None
+    alerts: tuple[AlertRow, ...] = ()  # the most severe
+    alerts_total: int = 0
+    budgets: tuple[ObjectiveRow, ...] = ()
 
 
 class UiReport(Report, frozen=True, kw_only=True):

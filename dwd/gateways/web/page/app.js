@@ -5,6 +5,8 @@ import { byId, mark, say } from "./dom.js";
 import { duration, latency, perSecond, rate } from "./figures.js";
 import { showBricks, showGateways, showHealth, showMounts, showNodes, showProtection, showRegions, showTiles, showWork } from "./sections.js";
 import { showSecurity } from "./security.js";
+import { showAlerts, showBudgets } from "./service.js";
+import { startUsage } from "./usage.js";
 
 const SAMPLES_MAX = 720;
 const AGAIN_MS = 3000;
@@ -59,12 +61,13 @@ function showHead() {
 }
 
 function show(told) {
+  if (overview === null) startUsage();
   take(told.samples);
   overview = { ...told, samples };
   byId("closed").hidden = true;
   byId("all").hidden = false;
   showHead();
-  for (const part of [showHealth, showTiles, showBricks, showWork, showProtection, showSecurity, showNodes, showRegions, showGateways, showMounts]) part(overview);
+  for (const part of [showHealth, showTiles, showAlerts, showBudgets, showBricks, showWork, showProtection, showSecurity, showNodes, showRegions, showGateways, showMounts]) part(overview);
   showCharts();
   live("live", "live");
   clearTimeout(silence);

@@ -164,11 +164,11 @@ export function showTiles(overview) {
   );
 }
 
-function gauge(cell) {
+export function gauge(cell) {
   if (cell.firstElementChild === null) cell.append(make("div", { class: "bar", "aria-hidden": "true" }, make("span")), make("span"));
 }
 
-function fill(bar, part) {
+export function fill(bar, part) {
   bar.firstElementChild.style.width = `${(part * 100).toFixed(1)}%`;
   mark(bar, "data-level", part > 0.95 ? "error" : part > 0.85 ? "warning" : "ok");
 }

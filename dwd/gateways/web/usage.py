@@ -1,0 +1,50 @@
+"""The dashboard's usage by directory. It names files, so it is checked and audited as `dwd usage` is."""
+
+from collections.abc import Callable, Collection, Sequence
+from http import HTTPStatus
+from typing import Final
+from urllib.parse import unquote
+
+import attrs
+import msgspec
+
+from dwd.audit.core.records import Event
+from dwd.gateways.admin.server import BoundAdminCommand
+from dwd.gateways.web.http import HttpRequest, HttpResponse
+from dwd.model.caller import CALLER
+from dwd.model.errors import DwError, NotPermitted
+from dwd.wire.admin.audit import OK
+from dwd.wire.admin.catalog import UsageRequest
+from dwd.wire.admin.command import AnyAdminCommand
+from dwd.wire.admin.protocol import failed
+from dwd.wire.admin.request_checks import check_request
+
+PATH_HEADER: Final = "x-dwfs-path"  # escaped as in reports, then percent-encoded
+MODE_HEADER: Final = "x-dwfs-usage"  # cached, fresh or anything else for the default
+
+
+@attrs.frozen
+class UsageView:
+    """The handler of one request for a directory's usage."""
+
+    _command: BoundAdminCommand
+    _owners: Collection[str]  # the callers that may run the command
+    _guards: Sequence[Callable[[AnyAdminCommand], None]]
+    _record: Callable[[Event], object]
+
+    async def answer(self, asked: HttpRequest, caller: str) -> HttpResponse:
+        """Return the report, or an error, as JSON. `caller` is who obtained the session's login link."""
+        path, mode = unquote(asked.headers.get(PATH_HEADER, "/")), asked.headers.get(MODE_HEADER)
+        request, outcome = UsageRequest(path=path, cached=mode == "cached", fresh=mode == "fresh"), OK
+        try:
+            if caller not in self._owners:
+                raise NotPermitted("usage by directory needs a login link that the daemon's owner has created")
+            for guard in self._guards:
+                guard(self._command.verb)
+            check_request(request)
+            CALLER.set(caller)
+            body: object = await self._command.perform(msgspec.Raw(msgspec.msgpack.encode(request)), lambda _: None)
+        except DwError as error:
+            body, outcome = {"error": failed(error).message}, error.code
+        self._record(Event(kind="admin", action="usage", outcome=outcome, user=caller, via="dashboard", path=path))
+        return HttpResponse(HTTPStatus.OK, msgspec.json.encode(body), "application/json")
