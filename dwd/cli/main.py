@@ -19,7 +19,7 @@ from typing import Final
 import attrs
 import msgspec
 
-from dwd.cli import audit, backup, compliance, cve, drills, recovery, security, upgrade
+from dwd.cli import audit, backup, compliance, cve, drills, recovery, security, slo, upgrade
 from dwd.cli.admin_client import AdminConnection, NotRunning, ProcessHandle, open_admin
 from dwd.cli.arguments import NotConfirmed, Parser, Usage, add_common, add_verbs, request_of
 from dwd.cli.daemonize import start_background
@@ -79,6 +79,7 @@ from dwd.wire.admin.registry import (
 )
 from dwd.wire.admin.reports import Report, StartReport, StatusReport, StopReport, VersionReport
 from dwd.wire.admin.schedules import SCHEDULE_ADD, ScheduleAddRequest
+from dwd.wire.admin.slo import RenderedSloReport
 
 OK: Final = 0
 FINDINGS: Final = 1
@@ -206,7 +207,7 @@ def _show(answer: Report | Failed, *, as_json: bool, wide: bool = False) -> int:
             print(answer.token if isinstance(answer, TokenReport) else answer.address)
         elif isinstance(answer, BackupKeyReport):
             print(answer.pem, end="")
-        elif isinstance(answer, RenderedReport):
+        elif isinstance(answer, RenderedReport | RenderedSloReport):
             print(answer.document, end="")
         elif isinstance(answer, StatusReport) and not wide:
             print_status(console(), answer)
@@ -539,6 +540,7 @@ _PERFORMED_HERE: Final[Mapping[str, Performer]] = {
     **backup.PERFORMED_HERE,
     **cve.PERFORMED_HERE,
     **compliance.PERFORMED_HERE,
+    **slo.PERFORMED_HERE,
     **drills.PERFORMED_HERE,
     **recovery.PERFORMED_HERE,
     **security.PERFORMED_HERE,

@@ -16,9 +16,11 @@ from dwd.cve.io.store import latest_scan
 from dwd.daemon.feature import Feature, FeatureContext
 from dwd.model.errors import NotFound
 from dwd.posture.io.store import latest_report
+from dwd.slo.core.evidence import verdict
+from dwd.slo.core.months import month_of
 from dwd.statemachine.schema import retention_rows
 from dwd.wire import health
-from dwd.wire.admin import audit, drills
+from dwd.wire.admin import audit, drills, slo
 from dwd.wire.admin.command import AdminCommand, Request
 from dwd.wire.admin.reports import Report
 
@@ -45,6 +47,7 @@ def providers(context: FeatureContext, features: Sequence[Feature]) -> dict[str,
         "retention": sources.retention,
         "security-audit": sources.security_audit,
         "siem": sources.siem,
+        "slo": sources.service_level,
     }
 
 
@@ -53,12 +56,12 @@ class _Sources:
     _context: FeatureContext
     _features: Sequence[Feature]
 
-    async def _run(self, verb: AdminCommand[Request, ReportT]) -> ReportT:
-        """Run a feature's command with its default arguments."""
+    async def _run(self, verb: AdminCommand[Request, ReportT], **arguments: str) -> ReportT:
+        """Run a feature's command."""
         for feature in self._features:
             for command in feature.commands:
                 if command.verb.name == verb.name:
-                    report = await command.perform(msgspec.Raw(msgspec.msgpack.encode({})), lambda _: None)
+                    report = await command.perform(msgspec.Raw(msgspec.msgpack.encode(arguments)), lambda _: None)
                     return cast("ReportT", report)
         raise NotFound(f"this node does not serve `{verb.name}`")
 
@@ -140,6 +143,11 @@ class _Sources:
     async def retention(self) -> Observation:
         files = retention_rows.summary(self._context.metadata.state).files
         return Observation("pass" if files else "manual", f"{files} files are under retention or a legal hold")
+
+    async def service_level(self) -> Observation:
+        previous = month_of(month_of(self._context.admin.users.now()).start - 1)
+        status, month = await self._run(slo.SLO_STATUS), await self._run(slo.SLO_REPORT, month=previous.name)
+        return Observation(*verdict(status, month))
 
     async def siem(self) -> Observation:
         if not (sinks := (await self._run(audit.SINK_LS)).sinks):

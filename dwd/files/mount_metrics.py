@@ -38,8 +38,8 @@ def _risen(total: int, by: int, most: int) -> int:
 
 
 @attrs.define
-class _Sum:
-    """The totals of one operation over all mounts since startup."""
+class RequestTotals:
+    """The totals of one operation over all mounts."""
 
     counts: list[int] = attrs.Factory(lambda: [0] * (len(SECONDS_BOUNDS) + 1))
     seconds: float = 0.0
@@ -80,16 +80,20 @@ class MountMetricsAggregator:
         """Initialize the totals. Mounts are asked to report every `every_s` seconds."""
         self._clock = clock
         self.every_s = every_s
-        self._sums = {operation: _Sum() for operation in m.OPERATIONS}
+        self._sums = {operation: RequestTotals() for operation in m.OPERATIONS}
         self._totals = dict.fromkeys(_SUMMED, 0)
         self._told: dict[SessionId, _LastReport] = {}
+        self._untaken: dict[str, RequestTotals] = {}
 
     def tell(self, session: SessionId, label: str, report: Measured) -> None:
         """Add a report already validated by `dwd.wire.checks`. Operations unknown to this version are ignored."""
         before = self._told.get(session)
         operations = {one.operation: one for one in report.operations if one.operation in _KNOWN}
         for name, times in operations.items():
-            self._sums[name].add(times, None if before is None else before.operations.get(name))
+            earlier = None if before is None else before.operations.get(name)
+            self._sums[name].add(times, earlier)
+            if before is not None or report.figures.connections <= 1:
+                self._untaken.setdefault(name, RequestTotals()).add(times, earlier)
         old = _NOTHING if before is None else before.figures
         for name in _SUMMED:
             more = getattr(report.figures, name) - getattr(old, name)
@@ -99,6 +103,14 @@ class MountMetricsAggregator:
     def forget(self, session: SessionId) -> None:
         """Drop the last report of a mount that has gone."""
         self._told.pop(session, None)
+
+    def take_requests(self) -> dict[str, RequestTotals]:
+        """Return the requests reported since the previous call, by operation, for totals that outlive this process.
+
+        The first report of a mount that has reconnected is left out: it repeats what an earlier daemon has counted.
+        """
+        taken, self._untaken = self._untaken, {}
+        return taken
 
     def totals(self) -> MountTotals:
         """Return the bytes read, bytes written and failed operations of all mounts."""

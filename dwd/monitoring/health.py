@@ -85,6 +85,10 @@ class Health:
         """Return the active codes, most severe first, with causes before their effects."""
         return self._states(self._symptoms())
 
+    def was_active(self, code: HealthCode) -> bool:
+        """Return whether the latest evaluation found a code, muted or not."""
+        return code.name in self._since
+
     def _states(self, symptoms: Iterable[Symptom]) -> list[CodeState]:
         now, counts = self._clock.now_ns(), dict[str, int]()
         for symptom in symptoms:

@@ -6,6 +6,7 @@ from itertools import chain
 import attrs
 
 from dwd.wire.admin.overview import ProtectionRow
+from dwd.wire.admin.slo import ObjectiveRow
 from dwd.wire.health import Symptom
 from dwd.wire.metric import Reading
 
@@ -17,6 +18,7 @@ class MonitoringSource:
     symptoms: Callable[[], Iterable[Symptom]] = tuple
     readings: Callable[[], Iterable[Reading]] = tuple
     rows: Callable[[], Iterable[ProtectionRow]] = tuple
+    budgets: Callable[[], Iterable[ObjectiveRow]] = attrs.field(default=tuple, kw_only=True)
 
 
 @attrs.frozen(eq=False)
@@ -36,3 +38,7 @@ class MonitoringSources:
     def rows(self) -> Iterable[ProtectionRow]:
         """Return the dashboard rows."""
         return chain.from_iterable(source.rows() for source in self.sources)
+
+    def budgets(self) -> Iterable[ObjectiveRow]:
+        """Return this node's error budgets."""
+        return chain.from_iterable(source.budgets() for source in self.sources)

@@ -202,6 +202,26 @@ QUOTA_FULL: Final = _code(
     "QUOTA_FULL", Severity.WARNING, "a directory has used 90% or more of its quota",
     "Delete files below it, or raise the limit with `dwd quota set`; `dwd quota ls` shows the usage.",
 )  # fmt: skip
+SLO_FAST_BURN: Final = _code(
+    "SLO_FAST_BURN", Severity.ERROR, "at the current rate, a 30-day error budget lasts less than five days",
+    "Fix the cause that `dwd health detail` or `dwd slo report` shows. The finding ends within 30 minutes of recovery.",
+)  # fmt: skip
+SLO_SLOW_BURN: Final = _code(
+    "SLO_SLOW_BURN", Severity.WARNING, "at the current rate, a 30-day error budget lasts less than 30 days",
+    "`dwd slo report` lists the incidents. For latency, check for a slow brick with `dwd brick ls`.",
+)  # fmt: skip
+SLO_BUDGET_EXHAUSTED: Final = _code(
+    "SLO_BUDGET_EXHAUSTED", Severity.ERROR, "a service level objective was missed over the last 30 days",
+    "`dwd slo report` lists the incidents. Postpone risky changes, or change the objective with `dwd slo set`.",
+)  # fmt: skip
+SLO_BUDGET_LOW: Final = _code(
+    "SLO_BUDGET_LOW", Severity.WARNING, "more than 75% of a 30-day error budget is spent",
+    "`dwd slo status` shows what is left. Postpone maintenance that needs downtime.",
+)  # fmt: skip
+SLO_HISTORY_FAILING: Final = _code(
+    "SLO_HISTORY_FAILING", Severity.WARNING, "the service level history cannot be saved",
+    "Repair the disk that holds the data directory, or free up space on it. Unsaved time would count as downtime.",
+)  # fmt: skip
 COMPLIANCE_DRIFT: Final = _code(
     "COMPLIANCE_DRIFT", Severity.WARNING, "a requirement of an enabled compliance profile is not met",
     "Run `dwd compliance status`, which lists each problem with its remedy.",
@@ -345,6 +365,7 @@ CODES: Final = MappingProxyType(
             *(LOCKS_LOST, UPGRADE_FAILED, UPGRADE_PENDING, CHECKPOINT_FAILED, BACKUP_FAILED, DRILL_FAILED, JOB_FAILED),
             *(AUDIT_GAP, AUDIT_FAILING, AUDIT_DROPPED, SIEM_LAGS, BRUTE_FORCE, MASS_DELETION, PRIVILEGE_CHANGED),
             *(CREDENTIAL_EXPIRING, DATABASE_UNAVAILABLE),
+            *(SLO_FAST_BURN, SLO_SLOW_BURN, SLO_BUDGET_EXHAUSTED, SLO_BUDGET_LOW, SLO_HISTORY_FAILING),
         )
     }
 )

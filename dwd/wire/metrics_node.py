@@ -5,6 +5,7 @@ from typing import Final
 
 from dwd.model.limits import JOBS_MAX, NODES_MAX
 from dwd.model.region import REGIONS_MAX
+from dwd.wire.burn_rates import OBJECTIVES, WINDOWS_S
 from dwd.wire.health import CODES, SEVERITIES
 from dwd.wire.metric import SERIES_MAX, Label, counter, gauge, histogram
 
@@ -259,6 +260,23 @@ QUOTA_USED_INODES: Final = gauge("dwfs_quota_used_inodes", "Inodes below a direc
 QUOTA_LIMIT_INODES: Final = gauge("dwfs_quota_limit_inodes", "Inode limit of a quota, if it has one.", _PATH)
 RETENTION_SEALED_FILES: Final = gauge("dwfs_retention_sealed_files", "Files under retention or a legal hold.")
 _PROFILE: Final = Label("profile", ("hipaa", "soc2", "iso27001"))
+_OBJECTIVE: Final = Label("objective", OBJECTIVES)
+SLO_ALERTS: Final = gauge("dwfs_slo_alerts_enabled", "1 if the service level objectives raise alerts.")
+SLO_TARGET: Final = gauge("dwfs_slo_target_ratio", "The target of a service level objective.", _OBJECTIVE)
+SLO_ACHIEVED: Final = gauge(
+    "dwfs_slo_achieved_ratio", "This node's service level over 30 days; absent without data.", _OBJECTIVE
+)
+SLO_BUDGET_SPENT: Final = gauge(
+    "dwfs_slo_budget_spent_ratio", "The share of this node's 30-day error budget that is spent.", _OBJECTIVE
+)
+SLO_BURN_RATE: Final = gauge(
+    "dwfs_slo_burn_rate",
+    "The rate at which this node spent its error budget in a window; at 1, the budget lasts 30 days.",
+    _OBJECTIVE,
+    Label("window", tuple(WINDOWS_S)),
+)
+SLO_DOWNTIME: Final = gauge("dwfs_slo_downtime_seconds", "This node's downtime in the last 30 days.")
+SLO_COVERAGE: Final = gauge("dwfs_slo_coverage_ratio", "The share of the last 30 days for which this node has data.")
 COMPLIANCE_ENABLED: Final = gauge("dwfs_compliance_enabled", "1 if a compliance profile is enabled.", _PROFILE)
 COMPLIANCE_UNMET: Final = gauge(
     "dwfs_compliance_unmet", "Unmet requirements of an enabled compliance profile, as this node sees them.", _PROFILE
@@ -371,6 +389,7 @@ NODE_METRICS: Final = (
     *(BUCKET_CHECKPOINT, DATABASE_UP, DATABASE_COMMITS, DATABASE_WRITTEN),
     *(SQL_QUERIES, SQL_SUSPICIOUS, CATALOG_BUILDS, CATALOG_SIZE, CATALOG_BUILD_SECONDS),
     *(SEGMENT_DATA_BYTES, ENCRYPTED, KEY_ROTATED),
+    *(SLO_ALERTS, SLO_TARGET, SLO_ACHIEVED, SLO_BUDGET_SPENT, SLO_BURN_RATE, SLO_DOWNTIME, SLO_COVERAGE),
     *(QUOTA_USED_BYTES, QUOTA_LIMIT_BYTES, QUOTA_USED_INODES, QUOTA_LIMIT_INODES),
     *(RETENTION_SEALED_FILES, RETENTION_HOLDS, RETENTION_CLOCK_LAG, COMPLIANCE_ENABLED, COMPLIANCE_UNMET),
     *(BUILD_INFO, VOLUME_INFO, CLUSTER_VERSION, CLUSTER_VERSION_SUPPORTED, FILE_LOCKS, SCRAPE_SECONDS),

@@ -100,6 +100,8 @@ _ELSEWHERE: Final = {
     "dwd.cli.upgrade._rollback": "the same",
     "dwd.upgrade.io.builds._describe": "the output of our own script",
     "dwd.monitoring.history.History.since": "columns of our own",
+    "dwd.slo.core.file_format.decode_history": "tests/insight/test_slo_core.py",
+    "dwd.slo.core.months.parse_month": "one regular expression: tests/insight/test_slo_core.py",
 } | dict.fromkeys(
     (
         f"dwd.cli.main._{verb}"

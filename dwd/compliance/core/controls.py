@@ -30,6 +30,7 @@ _REVIEW: Final = "Review the records and findings regularly, and respond to them
 _LOGS: Final = "Keep exports or a SIEM on another system, and synchronize the clocks."
 _BACKUPS: Final = "Schedule backups, keep a copy at another site, and keep its key available."
 _DRILLS: Final = "Write a recovery plan, set its objectives, and rehearse it with the staff."
+_CAPACITY: Final = "Route the alerts, plan capacity, and agree on the service level objectives."
 _PATCHES: Final = "Install fixes promptly, and scan the operating system as well."
 _PREMISES: Final = "Control access to the premises, and erase or destroy retired disks."
 _SETTINGS: Final = "Assess the risks of the whole environment, and act on the findings."
@@ -72,7 +73,7 @@ CONTROLS: Final[Mapping[str, tuple[Control, ...]]] = {
                 "profile audit-log audit-integrity audit-retention siem", _REVIEW),
         Control("CC7.4", "Incidents are handled by plan", "", "Write an incident response plan and assign its roles."),
         Control("CC8.1", "Changes are traceable", "audit-log", "Approve and test changes before making them."),
-        Control("A1.1", "Capacity and health are watched", "health", "Route the alerts, and plan capacity."),
+        Control("A1.1", "Capacity, health and service levels are watched", "health slo", _CAPACITY),
         Control("A1.2", "A recent copy of the data exists", "backup encryption", _BACKUPS),
         Control("A1.3", "Recovery is rehearsed", "drill", _DRILLS),
         Control("C1.1", "Confidential records are kept as long as needed", "retention",
@@ -86,7 +87,7 @@ CONTROLS: Final[Mapping[str, tuple[Control, ...]]] = {
                 "Classify the data, and set its retention periods."),
         Control("A.7.1", "Premises and media are protected", "", _PREMISES),
         Control("A.8.5", "Logins resist guessing", "authentication", "Protect the hosts with multi-factor login."),
-        Control("A.8.6", "Capacity and health are watched", "health", "Route the alerts, and plan capacity."),
+        Control("A.8.6", "Capacity, health and service levels are watched", "health slo", _CAPACITY),
         Control("A.8.8", "Known weaknesses are found", "cve-scan", _PATCHES),
         Control("A.8.9", "Settings are checked regularly", "security-audit", _SETTINGS),
         Control("A.8.13", "A recent copy of the data exists", "backup encryption", _BACKUPS),

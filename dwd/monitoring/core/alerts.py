@@ -13,6 +13,7 @@ from dwd.model.units import GIB
 from dwd.monitoring.core.promql import RULE
 from dwd.wire import metrics_mount as mount
 from dwd.wire import metrics_node as node
+from dwd.wire.burn_rates import BUDGET_LOW, CONDITIONS
 from dwd.wire.health import CODES, HealthCode, Severity
 
 _LAG_ENTRIES: Final = 100_000  # a follower this far behind is sent a snapshot
@@ -95,7 +96,25 @@ def _others() -> Iterator[Alert]:
     )
 
 
-ALERTS: Final = (*(_of_code(code) for code in CODES.values()), *_others())
+def _service_levels() -> Iterator[Alert]:
+    """Yield the SLO rules. The daemon computes the burn rates, because scraped counters miss its own downtime."""
+    if_enabled = f"* ignoring (objective) group_left () {RULE.now(node.SLO_ALERTS)}"
+    subject = "the {{ $labels.objective }} error budget of {{ $labels.instance }}"
+    remedy = "See `dwd slo status`, and `dwd slo report` for the incidents."
+    for one in CONDITIONS:
+        lower = f'min without (window) ({RULE.now(node.SLO_BURN_RATE)}{{window=~"{one.long}|{one.short}"}})'
+        yield Alert(
+            *(f"DwfsErrorBudgetBurn{one.long}", f"{lower} {if_enabled} > {one.factor:g}", "0s"),
+            "critical" if one.is_critical else "warning",
+            *(f"{subject} has a burn rate above {one.factor:g} over {one.long} and {one.short}", remedy),
+        )
+    spent = f"{RULE.now(node.SLO_BUDGET_SPENT)} {if_enabled}"
+    yield Alert("DwfsErrorBudgetSpent", f"{spent} > 1", "0s", "critical", f"{subject} is exhausted", remedy)
+    low = f"{subject} is more than {BUDGET_LOW:.0%} spent"
+    yield Alert("DwfsErrorBudgetLow", f"{spent} > {BUDGET_LOW:g}", "0s", "warning", low, remedy)
+
+
+ALERTS: Final = (*(_of_code(code) for code in CODES.values()), *_others(), *_service_levels())
 
 
 def in_yaml() -> str:

@@ -42,7 +42,9 @@ def test_what_is_encoded_is_what_is_read(groups: list[list[Span]]) -> None:
     assert list(read_spans(encode_spans(said))) == expected
 
 
-@pytest.mark.parametrize("text", ["http://127.0.0.1:4318/v1/traces", "https://[::1]/x?y=1", "http://host.example/v1/traces"])
+@pytest.mark.parametrize(
+    "text", ["http://127.0.0.1:4318/v1/traces", "https://[::1]/x?y=1", "http://host.example/v1/traces"]
+)
 def test_an_endpoint(text: str) -> None:
     """With or without a port."""
     assert parse_endpoint(text).geturl() == text

@@ -21,6 +21,7 @@ from dwd.wire.admin import (
     retention,
     schedules,
     security,
+    slo,
     snapshots,
     upgrade,
     users,
@@ -55,6 +56,7 @@ async def test_every_verb_is_served_but_some(office: Office) -> None:
         for group in (
             *(audit, backup, compliance, cve, drills, keys, quotas, recovery),
             catalog,
+            slo,
             *(retention, schedules, security, snapshots, upgrade, users),
         )
         for one in group.COMMANDS

@@ -1,0 +1,1 @@
+"""Service level objectives: indicators, error budgets and monthly reports."""

@@ -1,0 +1,1 @@
+"""The arithmetic of service levels. Time is always a parameter."""

@@ -1,0 +1,1 @@
+"""The file that keeps the service level history."""
