@@ -32,7 +32,7 @@ def render_html(report: SloMonthReport) -> str:
     facts = (
         f"Volume {report.volume}, tier {report.tier}, nodes {', '.join(map(str, report.nodes)) or 'none'}.",
         f"Generated at {_time(report.generated)}. The month is {'over' if report.complete else 'not over yet'}.",
-        f"Data coverage: {report.coverage_percent:g}%. Downtime: {report.downtime_s:.1f} s. "
+        f"Data coverage: {report.coverage_percent:g}%. Downtime: {report.downtime_s:.1f} s.",
         f"Failed requests: {report.failed_requests} of {report.requests}.",
         *(f"Warning: {text}" for text in report.warnings),
     )
