@@ -10,6 +10,7 @@ import pytest
 
 from dwd.slo.core.samples import PROBE_S
 from tests.cluster.conftest import clusters  # noqa: F401 - a fixture
+from tests.harness.versions import create_baseline_volume
 from tests.mount.conftest import volumes  # noqa: F401 - a fixture
 from tests.mount.volume import durably, dwd, wait_until, wait_until_ended
 
@@ -71,7 +72,6 @@ def test_an_outage_from_the_probe_to_the_reports(volumes, tmp_path):  # noqa: F8
 
 
 @pytest.mark.long
-@pytest.mark.timeout(200)
 @pytest.mark.parametrize("outage", ["kill", "stop", "freeze"])
 def test_a_minute_of_outage(volumes, outage):  # noqa: F811
     volume = volumes()
@@ -118,7 +118,6 @@ def test_refusals_are_good_and_a_restart_counts_no_request_twice(volumes):  # no
 
 
 @pytest.mark.long
-@pytest.mark.timeout(200)
 def test_a_cluster_sums_its_nodes_and_counts_time_without_a_quorum(clusters):  # noqa: F811
     cluster = clusters()
     cluster.begin(3)
@@ -137,3 +136,17 @@ def test_a_cluster_sums_its_nodes_and_counts_time_without_a_quorum(clusters):  #
         other.launch()
     wait_until(lambda: status(first)["downtime_s"] > 50, "the downtime of all nodes is summed", 60)
     assert "the cluster had no leader" in {row["cause"] for row in first.ask("slo report")["incidents"]}
+
+
+def test_cluster_version_1_keeps_the_settings_on_the_node(volumes):  # noqa: F811
+    volume = volumes()
+    create_baseline_volume(volume.data)
+    serve(volume)
+    assert "only to this node" in volume.ask("slo set", "--availability", "90")["warnings"][0]
+    volume.kill_daemon()
+    serve(volume)
+    found = status(volume)
+    assert (found["alerts"], found["objectives"][0]["target_percent"]) == (True, 90)
+    assert found["downtime_s"] > 0
+    volume.stop_daemon()
+    wait_until_ended(volume.daemons[-1])

@@ -101,7 +101,7 @@ class Machine:
 
 
 @pytest.fixture
-def machine(autojump_clock, monkeypatch):
+def machine(monkeypatch):
     async def inline(function, *arguments):  # the clock would jump while a thread works
         return function(*arguments)
 
@@ -137,7 +137,7 @@ async def test_a_minute_of_outage_counts_once(machine, autojump_clock, outage, p
 
 
 @pytest.mark.parametrize("jump", [-3600, 3600, -1.7e9, 2e9])
-async def test_a_clock_jump_adds_and_loses_nothing(machine, jump):
+async def test_a_clock_jump_adds_and_loses_nothing(machine, autojump_clock, jump):
     async with machine.daemon():
         await trio.sleep(100.1)
         machine.wall_offset += jump
@@ -155,7 +155,7 @@ def test_a_reboot_is_measured_by_a_plausible_wall_clock(wall, down):
     assert after_restart(Moment(START, 10, 1), Moment(START + wall, 30, 2)).tally == Tally(down, down)
 
 
-async def test_a_full_disk_is_reported_and_loses_nothing(machine):
+async def test_a_full_disk_is_reported_and_loses_nothing(machine, autojump_clock):
     async with machine.daemon() as tracker:
         await trio.sleep(11)
         machine.file.is_full = True
