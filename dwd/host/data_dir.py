@@ -5,6 +5,7 @@ lock          held by the daemon that owns the directory
 wal/          the write-ahead log
 store/        the state store
 snapshots/    state store snapshots for other nodes, if any (dwd.metastore.snapshot_files)
+              and slo-history (dwd.slo.core.file_format), because earlier releases refuse unknown top-level names
 mirrors       the current set of metadata mirrors, if any (dwd.codec.mirror_set)
 reach         high-water marks of this node's term and log length (dwd.codec.high_water_mark)
 restored/     an incomplete replacement for a damaged log and state store
@@ -23,7 +24,6 @@ drills/       the reports of recovery drills (dwd.backup.io.run_records)
 runbooks/     the operator's runbooks, and the runs of all runbooks in history/
 cve/          imported advisories, exceptions and the latest vulnerability scans (dwd.cve.io.store)
 security-audit  the latest security audit (dwd.posture.io.store)
-slo-history   the service level history (dwd.slo.core.file_format)
 mutes         temporarily muted health findings
 http.port     the most recently used HTTP port
 dwd.sock, mount.sock, dwd.toml, dwd.log, dwfs.log
@@ -60,7 +60,7 @@ DATABASE: Final = "database"  # see dwd.metastore.database_file
 AUDIT: Final = "audit"
 CVE: Final = "cve"
 SECURITY_AUDIT: Final = "security-audit"
-SLO_HISTORY: Final = "slo-history"
+SLO_HISTORY: Final = "snapshots/slo-history"
 DRILLS: Final = "drills"
 RUNBOOKS: Final = "runbooks"
 HTTP_PORT: Final = "http.port"  # see dwd.net.http_listener
@@ -84,7 +84,6 @@ _OURS: Final = frozenset(
         *(UPGRADE, "unshipped", "cluster", "cluster.new"),  # see dwd.security.pki.cluster_dir
         *(BUDGET, BUDGET + ".new", BACKUP_KEY, BACKUP_KEY + ".new", DRILLS, RUNBOOKS, CVE),
         *(SECURITY_AUDIT, SECURITY_AUDIT + ".new"),
-        *(SLO_HISTORY, SLO_HISTORY + ".new", SLO_HISTORY + ".damaged"),
         *(DIVERGED, HTTP_PORT, MUTES, MUTES + ".new", ADMIN_SOCKET, MOUNT_SOCKET, "lost+found", *LOGS),
     }
 )

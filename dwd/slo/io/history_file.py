@@ -8,7 +8,7 @@ from typing import Final
 
 import attrs
 
-from dwd.host.durable_files import read_beginning, replace_file
+from dwd.host.durable_files import make_directories, read_beginning, replace_file
 from dwd.model.errors import StoreFailed
 from dwd.model.units import MIB
 
@@ -34,6 +34,7 @@ class HistoryFile:
     def replace(self, content: bytes) -> None:
         """Replace the file atomically and durably."""
         with self._errors():
+            make_directories(self._path.parent)
             replace_file(self._path, content)
 
     def set_aside(self) -> None:
