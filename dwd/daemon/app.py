@@ -24,7 +24,6 @@ from dwd.gateways.web.dashboard import LOGIN_PATH, ROOT, USAGE_PATH, WebUi
 from dwd.gateways.web.endpoints import METRICS_PATH, MonitoringEndpoints
 from dwd.gateways.web.http import serve_http
 from dwd.gateways.web.usage import UsageView
-from dwd.wire.admin.catalog import USAGE
 from dwd.host import systemd
 from dwd.host.data_dir import ADMIN_SOCKET, MOUNT_SOCKET
 from dwd.host.log_format import FIELDS, NEVER_DROPPED, start_logging
@@ -39,6 +38,7 @@ from dwd.runtime.aligned_ticks import next_beat
 from dwd.runtime.stall_timeout import StallTimeout
 from dwd.security.pki.token_file import read_token
 from dwd.wire.admin import registry
+from dwd.wire.admin.catalog import USAGE
 from dwd.wire.admin.command import AuditClass
 from dwd.wire.admin.protocol import AuditRecord, Progress
 from dwd.wire.admin.reports import FsckReport

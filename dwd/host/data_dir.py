@@ -5,6 +5,7 @@ lock          held by the daemon that owns the directory
 wal/          the write-ahead log
 store/        the state store
 snapshots/    state store snapshots for other nodes, if any (dwd.metastore.snapshot_files)
+              and slo-history (dwd.slo.core.file_format), because earlier releases refuse unknown top-level names
 mirrors       the current set of metadata mirrors, if any (dwd.codec.mirror_set)
 reach         high-water marks of this node's term and log length (dwd.codec.high_water_mark)
 restored/     an incomplete replacement for a damaged log and state store
@@ -63,6 +64,7 @@ AUDIT: Final = "audit"
 CVE: Final = "cve"
 SECURITY_AUDIT: Final = "security-audit"
 BASELINES: Final = "baselines"  # see dwd.daemon.anomaly_wiring
+SLO_HISTORY: Final = "snapshots/slo-history"
 DRILLS: Final = "drills"
 RUNBOOKS: Final = "runbooks"
 HTTP_PORT: Final = "http.port"  # see dwd.net.http_listener

@@ -91,6 +91,10 @@ class Health:
         muted = {state.code.name for state in self._states(symptoms) if not state.counts}
         return [(symptom, symptom.code.name in muted) for symptom in symptoms]
 
+    def was_active(self, code: HealthCode) -> bool:
+        """Return whether the latest evaluation found a code, muted or not."""
+        return code.name in self._since
+
     def _states(self, symptoms: Iterable[Symptom]) -> list[CodeState]:
         now, counts = self._clock.now_ns(), dict[str, int]()
         for symptom in symptoms:

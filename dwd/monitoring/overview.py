@@ -23,14 +23,14 @@ from dwd.monitoring.status import StatusService, shown_healing, shown_scrub
 from dwd.ports import WallClock
 from dwd.runtime.aligned_ticks import next_beat
 from dwd.statemachine.schema.shared_rows import used_bytes
+from dwd.wire.admin.alerts import AlertRow
 from dwd.wire.admin.health import HealthFinding
 from dwd.wire.admin.overview import OverviewReport, ProtectionRow, Repair, SecurityOverview
 from dwd.wire.admin.protection import DrainRow
 from dwd.wire.admin.regions import RegionRow
 from dwd.wire.admin.reports import BrickStatus
-from dwd.wire.admin.alerts import AlertRow
 from dwd.wire.admin.slo import ObjectiveRow
-from dwd.wire.health import SUSPICIOUS_SQL, BRUTE_FORCE, MASS_DELETION, PRIVILEGE_CHANGED, SIEM_LAGS
+from dwd.wire.health import BRUTE_FORCE, MASS_DELETION, PRIVILEGE_CHANGED, SIEM_LAGS, SUSPICIOUS_SQL
 from dwd.wire.metrics_mount import OPERATIONS
 
 FINDINGS_SHOWN: Final = 100

@@ -7,6 +7,7 @@ import attrs
 
 from dwd.wire.admin.alerts import AlertsReport
 from dwd.wire.admin.overview import ProtectionRow
+from dwd.wire.admin.slo import ObjectiveRow
 from dwd.wire.health import Symptom
 from dwd.wire.metric import Reading
 
@@ -19,6 +20,7 @@ class MonitoringSource:
     readings: Callable[[], Iterable[Reading]] = tuple
     rows: Callable[[], Iterable[ProtectionRow]] = tuple
     alerts: Callable[[], AlertsReport] | None = attrs.field(default=None, kw_only=True)
+    budgets: Callable[[], Iterable[ObjectiveRow]] = attrs.field(default=tuple, kw_only=True)
 
 
 @attrs.frozen(eq=False)
@@ -42,3 +44,7 @@ class MonitoringSources:
     def alerts(self) -> AlertsReport:
         """Return the cluster's current alerts and silences."""
         return next((source.alerts() for source in self.sources if source.alerts), AlertsReport(alerts=()))
+
+    def budgets(self) -> Iterable[ObjectiveRow]:
+        """Return this node's error budgets."""
+        return chain.from_iterable(source.budgets() for source in self.sources)

@@ -6,9 +6,8 @@ import msgspec
 
 from dwd.model.cluster_version import BASELINE
 from dwd.model.quantities import Unit
-from dwd.wire.admin.cluster import NodeRow
 from dwd.wire.admin.alerts import AlertRow
-from dwd.wire.admin.slo import ObjectiveRow
+from dwd.wire.admin.cluster import NodeRow
 from dwd.wire.admin.command import AdminCommand, AuditClass, Delegation, Permission, Request, option
 from dwd.wire.admin.delays import DelaysReport
 from dwd.wire.admin.health import HealthFinding, HealthRow
@@ -26,6 +25,7 @@ from dwd.wire.admin.reports import (
     UnixTime,
 )
 from dwd.wire.admin.security import RuleSeverity, RuleStatus
+from dwd.wire.admin.slo import ObjectiveRow
 
 Column: TypeAlias = tuple[float, ...]
 Gaps: TypeAlias = tuple[float | None, ...]  # None: there were no requests in that interval

@@ -23,6 +23,7 @@ from dwd.wire.admin import (
     retention,
     schedules,
     security,
+    slo,
     snapshots,
     upgrade,
     users,
@@ -59,6 +60,7 @@ async def test_every_verb_is_served_but_some(office: Office) -> None:
             *(audit, backup, compliance, cve, drills, keys, quotas, recovery),
             catalog,
             *(anomalies, retention, schedules, security, snapshots, upgrade, users),
+            slo,
         )
         for one in group.COMMANDS
     }
