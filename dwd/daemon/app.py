@@ -255,7 +255,7 @@ def _dashboard(node: Node) -> WebUi:
     name = f"dwfs-{node.identity.volume.hex()[:8]}-{node.identity.node}"
     command = next(one for feature in node.features for one in feature.commands if one.verb is USAGE)
     guards = [feature.guard for feature in node.features if feature.guard is not None]
-    usage = UsageView(command, {"uid:0", f"uid:{os.geteuid()}"}, guards, node.audit.record)
+    usage = UsageView(command.perform, {"uid:0", f"uid:{os.geteuid()}"}, guards, node.audit.record)
     return WebUi(node.answering.overview.report, node.answering.logins, name, usage)
 
 

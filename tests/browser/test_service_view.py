@@ -5,11 +5,9 @@ import os
 import pytest
 import trio
 
-from dwd.gateways.admin.server import BoundAdminCommand
 from dwd.gateways.web.http import HttpRequest
 from dwd.gateways.web.usage import UsageView
 from dwd.model.errors import NotPermitted
-from dwd.wire.admin.catalog import USAGE
 from tests.browser.page import LIVE, address, violations
 from tests.mount.volume import durably
 
@@ -29,7 +27,7 @@ def test_alerts_budgets_and_usage(volumes, browser):
     browser.wait(LIVE)
 
     def wait(selector, text):
-        browser.wait(f"document.querySelector({selector!r}).innerText.includes({text!r})")
+        browser.wait(f"document.querySelector({selector!r})?.innerText.includes({text!r})")
 
     wait("#alerts", "has-files")
     (alert,) = (one for one in volume.ask("alert ls", check=False)["alerts"] if one["rule"] == "has-files")
@@ -59,6 +57,6 @@ def test_usage_is_refused_to_viewers_and_under_a_guard(caller, is_guarded):
         raise NotPermitted("hipaa")
 
     events = []
-    view = UsageView(BoundAdminCommand(USAGE, pytest.fail), {"uid:0"}, [guard] * is_guarded, events.append)
+    view = UsageView(pytest.fail, {"uid:0"}, [guard] * is_guarded, events.append)
     assert b'"error"' in trio.run(view.answer, HttpRequest("/ui/usage", {}, "POST"), caller).body
     assert [(one.user, one.outcome) for one in events] == [(caller, "not-permitted")]

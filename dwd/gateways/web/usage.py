@@ -1,6 +1,6 @@
 """The dashboard's usage by directory. It names files, so it is checked and audited as `dwd usage` is."""
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from http import HTTPStatus
 from typing import Final
 from urllib.parse import unquote
@@ -9,14 +9,13 @@ import attrs
 import msgspec
 
 from dwd.audit.core.records import Event
-from dwd.gateways.admin.server import BoundAdminCommand
 from dwd.gateways.web.http import HttpRequest, HttpResponse
 from dwd.model.caller import CALLER
 from dwd.model.errors import DwError, NotPermitted
 from dwd.wire.admin.audit import OK
-from dwd.wire.admin.catalog import UsageRequest
+from dwd.wire.admin.catalog import USAGE, UsageRequest
 from dwd.wire.admin.command import AnyAdminCommand
-from dwd.wire.admin.protocol import failed
+from dwd.wire.admin.protocol import Progress, failed
 from dwd.wire.admin.request_checks import check_request
 
 PATH_HEADER: Final = "x-dwfs-path"  # escaped as in reports, then percent-encoded
@@ -27,7 +26,7 @@ MODE_HEADER: Final = "x-dwfs-usage"  # cached, fresh or anything else for the de
 class UsageView:
     """The handler of one request for a directory's usage."""
 
-    _command: BoundAdminCommand
+    _perform: Callable[[msgspec.Raw, Callable[[Progress], None]], Awaitable[object]]  # of the bound command
     _owners: Collection[str]  # the callers that may run the command
     _guards: Sequence[Callable[[AnyAdminCommand], None]]
     _record: Callable[[Event], object]
@@ -40,10 +39,10 @@ class UsageView:
             if caller not in self._owners:
                 raise NotPermitted("usage by directory needs a login link that the daemon's owner has created")
             for guard in self._guards:
-                guard(self._command.verb)
+                guard(USAGE)
             check_request(request)
             CALLER.set(caller)
-            body: object = await self._command.perform(msgspec.Raw(msgspec.msgpack.encode(request)), lambda _: None)
+            body: object = await self._perform(msgspec.Raw(msgspec.msgpack.encode(request)), lambda _: None)
         except DwError as error:
             body, outcome = {"error": failed(error).message}, error.code
         self._record(Event(kind="admin", action="usage", outcome=outcome, user=caller, via="dashboard", path=path))
