@@ -1,5 +1,6 @@
 """The sampling of a node's series, and the findings and metrics that result."""
 
+from collections import deque
 from collections.abc import Callable, Iterator, Mapping
 from typing import Final
 
@@ -13,6 +14,7 @@ from dwd.model.units import NS_PER_S
 from dwd.monitoring.history import quantile
 from dwd.statemachine.schema.commands import Command
 from dwd.statemachine.schema.outcomes import Done, Outcome
+from dwd.statemachine.schema.protection_commands import CreateSnapshot
 from dwd.statemachine.schema.state import State
 from dwd.wire import health, metrics_node
 from dwd.wire.admin.anomalies import SeriesRow
@@ -23,6 +25,7 @@ from dwd.wire.metric import Reading
 _OPERATIONS: Final = ("lookup", "getattr", "create", "read", "write", "fsync", "rename", "unlink", "mkdir")
 _OPERATIONS_MIN: Final = 200  # in an interval; fewer give no useful percentile
 _SLOWEST: Final = 0.99
+_BURSTS_MAX: Final = 32
 
 
 @attrs.frozen
@@ -45,6 +48,8 @@ class AnomalyMonitor:
         self._used = state.volume.used if state.exists else 0
         self._growth = 0
         self._changes, self._earlier = Changes(), Changes()
+        self._run = Changes()  # since the start of the interval or the latest snapshot, whichever is later
+        self._bursts: deque[int] = deque(maxlen=_BURSTS_MAX)  # the log times at which large runs began
 
     def restore(self, baselines: Mapping[str, Baseline]) -> None:
         """Continue from stored baselines."""
@@ -58,7 +63,15 @@ class AnomalyMonitor:
             growth, self._used = used - self._used, used
             if command.time >= self._started_ns:
                 self._growth += growth
-                self._changes.count(command.operation, outcome, growth, command.time)
+                self._count(command, outcome)
+
+    def _count(self, command: Command, done: Done) -> None:
+        if isinstance(command.operation, CreateSnapshot):
+            self._run = Changes()
+        for changes in (self._changes, self._run):
+            changes.count(command.operation, done, self._state.overwritten, command.time)
+        if self._run.is_burst and self._run.first_ns not in self._bursts:
+            self._bursts.append(self._run.first_ns)
 
     def replaced(self) -> None:
         """Ignore the change in size when a follower installs a snapshot."""
@@ -82,6 +95,7 @@ class AnomalyMonitor:
             series.observe(now.time, values[kind], is_final=is_final, prior=prior)
         if is_final:
             self._start, self._growth, self._earlier, self._changes = now, 0, self._changes, Changes()
+            self._run = Changes()
 
     def _counters(self, time: float) -> _Start:
         return _Start(time, self._mounts.totals().failed, self._mounts.counts(_OPERATIONS))
@@ -89,6 +103,11 @@ class AnomalyMonitor:
     def onsets_ns(self) -> list[int]:
         """Return the log times at which the changes of the last two intervals began."""
         return [one.first_ns for one in (self._earlier, self._changes) if one.first_ns]
+
+    def bursts_ns(self) -> list[int]:
+        """Return the log times of the last two intervals at which many changes began with no snapshot among them."""
+        onsets = self.onsets_ns()
+        return [one for one in self._bursts if onsets and one >= onsets[0]]
 
     def describe(self) -> Iterator[SeriesRow]:
         """Yield the state of each series."""

@@ -16,6 +16,7 @@ from dwd.model.quantities import parse_duration
 from dwd.wire.admin.anomalies import AnomalyReport, AnomalySetRequest, AnomalyUnpinRequest, PinRow
 
 _NAME: Final = "settings"
+_ONSETS_MAX: Final = 32  # a follower keeps them in case it becomes the leader
 
 _log = logging.getLogger("dwd.monitoring")
 
@@ -32,6 +33,7 @@ class AnomalyResponder:
         self._settings = Documents(metadata, "anomaly settings", _Settings, 1)
         self._pins = SnapshotPins(metadata)
         self._onsets: list[int] | None = None  # of the current anomaly; emptied once its snapshots are pinned
+        self._burst_ns = 0  # the latest burst that has been added to the onsets
         self._has_warned = False
 
     @property
@@ -45,6 +47,12 @@ class AnomalyResponder:
             return
         if self._onsets is None:
             self._onsets = self._monitor.onsets_ns()
+        # A snapshot may have been taken between the first change and the burst, or between two bursts.
+        for burst_ns in self._monitor.bursts_ns():
+            if burst_ns > self._burst_ns:
+                self._burst_ns = burst_ns
+                if burst_ns not in self._onsets and len(self._onsets) < _ONSETS_MAX:
+                    self._onsets.append(burst_ns)
         try:
             while leads and self._onsets and self._pin_s:
                 await self._pin_before(self._onsets[0])

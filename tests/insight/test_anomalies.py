@@ -11,6 +11,9 @@ from dwd.anomaly.monitor import AnomalyMonitor
 from dwd.daemon.anomaly_wiring import encode_baselines
 from dwd.files.mount_metrics import MountTotals
 from dwd.model.units import GIB
+from dwd.statemachine.schema.commands import SetAttributes
+from dwd.statemachine.schema.records import SnapshotRecord
+from dwd.statemachine.schema.snapshot_table import SnapshotTable
 from dwd.wire.metric import SECONDS_BOUNDS
 from scripts.benchmarks.anomalies import seasonal, steady
 from tests.mount.conftest import volumes  # noqa: F401 - fixture
@@ -18,6 +21,17 @@ from tests.mount.volume import wait_until
 from tests.unit.statemachine.volume import Volume
 
 DAY = 86_400
+
+
+class Mounts:
+    def __init__(self):
+        self.failed, self.latencies = 0, [0] * (len(SECONDS_BOUNDS) + 1)
+
+    def totals(self):
+        return MountTotals(0, 0, self.failed)
+
+    def counts(self, _):
+        return tuple(self.latencies)
 
 
 def test_the_nightly_level_is_anomalous_only_by_day():
@@ -53,15 +67,6 @@ def test_latency_is_judged_at_the_end_of_an_interval_and_the_anomaly_clears():
 
 
 def test_latency_errors_and_growth_are_sampled():
-    class Mounts:
-        failed, latencies = 0, [0] * (len(SECONDS_BOUNDS) + 1)
-
-        def totals(self):
-            return MountTotals(0, 0, self.failed)
-
-        def counts(self, _):
-            return tuple(self.latencies)
-
     volume, mounts, now = Volume(), Mounts(), [0]
     monitor = AnomalyMonitor(volume.state, mounts, lambda: now[0])
     for now[0] in range(300, DAY + 3600, 300):
@@ -76,6 +81,47 @@ def test_latency_errors_and_growth_are_sampled():
     found = {one.subject: one.text for one in monitor.symptoms()}
     assert found.keys() == {"latency", "errors", "growth"}
     assert "observed 50 failed operations in 5 minutes; expected 0, at most 10" in found["errors"]
+
+
+def test_rewrites_count_although_a_snapshot_holds_the_old_data():
+    volume = Volume()
+    numbers = [volume.make(b"%d" % number).number for number in range(4)]
+    for number in numbers:
+        volume.write(number, 0, b"original")
+    volume.state.snapshots = SnapshotTable([SnapshotRecord(len(volume.log), "s", "", 0, 0, volume.next_number, 5)])
+    monitor = AnomalyMonitor(volume.state, Mounts(), lambda: 0)
+    for change in (
+        lambda: volume.write(numbers[0], 0, b"in place"),
+        lambda: volume.write(numbers[0], 0, b"again"),
+        lambda: volume.do(SetAttributes(numbers[1], size=0)),
+        lambda: volume.write(numbers[2], 8, b"appended"),
+        lambda: volume.do(SetAttributes(numbers[3], size=100)),
+        lambda: volume.write(numbers[3], 50, b"into a hole"),
+    ):
+        done = change()
+        monitor.applied(volume.log[-1], done)
+    monitor.sample()
+    assert {row.series: row.observed for row in monitor.describe()}["rewrites"] == 2
+
+
+@pytest.mark.mount
+@pytest.mark.slow
+def test_each_burst_pins_the_snapshot_just_before_it(volumes):  # noqa: F811
+    volume = volumes()
+    top = volume.mount()
+    paths = [top / str(number) for number in range(511)]
+    for path in paths:
+        path.write_bytes(b"o" * 9000)
+    paths.pop().unlink()  # an ordinary change, which precedes every snapshot
+    for names in (["first"], ["first", "second"]):
+        volume.ask("snapshot create", names[-1])
+        for path in paths:
+            with path.open("r+b") as file:
+                file.write(b"x" * 9000)
+        wait_until(
+            lambda names=names: [pin["snapshot"] for pin in volume.ask("anomaly status")["pins"]] == names,
+            f"{names[-1]} is pinned",
+        )
 
 
 @pytest.mark.mount

@@ -286,8 +286,10 @@ def lay(state: State, edit: ExtentEdit, inode: Inode, data: FileData, pieces: Pi
         if not extent.length:
             continue  # an empty extent would replace the extent that begins there
         end = offset + extent.length
-        if offset < size:
-            allocated -= edit.cut(inode.number, offset, end, covers=extent.missing)
+        if offset < size and (removed := edit.cut(inode.number, offset, end, covers=extent.missing)):
+            allocated -= removed
+            if offset < inode.size:
+                state.overwritten.append(inode.number)
         edit.put(inode.number, offset, extent)
         allocated += extent.length
         size, content = max(size, end), state.content_version
@@ -305,6 +307,8 @@ def resize(state: State, inode: Inode, size: int) -> Inode:
         edit = ExtentEdit(state)
         allocated -= edit.cut(inode.number, size, FILE_BYTES_MAX)
         edit.finish()
+        if allocated < inode.allocated:
+            state.overwritten.append(inode.number)
     content = inode.content if size == inode.size else state.content_version
     return state.change(inode, size=size, allocated=allocated, content=content)
 

@@ -77,6 +77,7 @@ class State:
         self.undo: Undo | None = None  # undo log of the current command, if it may be rolled back
         self._entry_key = lru_cache(1)(keys.named)  # a name is usually looked up, then written or removed
         self.saved_extents: list[Extent] = []  # saved by the current command, and not yet counted as live
+        self.overwritten: list[InodeNumber] = []  # files whose data the latest command replaced or cut; not stored
         self.volume = self._read_volume()
         self.snapshots = self.read_snapshots()
         self.quotas = self._read_quotas()
@@ -130,6 +131,7 @@ class State:
 
     def begin(self, index: LogIndex, logged: int, stamp: int, session: SessionId) -> None:
         """Set the context for the next command."""
+        self.overwritten.clear()
         self.index, self.logged, self.time, self.session = index, logged, stamp or logged, session
         self.is_acknowledged = stamp != 0
 
