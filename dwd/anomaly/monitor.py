@@ -98,7 +98,9 @@ class AnomalyMonitor:
             self._run = Changes()
 
     def _counters(self, time: float) -> _Start:
-        return _Start(time, self._mounts.totals().failed, self._mounts.counts(_OPERATIONS))
+        totals = self._mounts.recent()
+        latencies = tuple(map(sum, zip(*(totals[name].counts for name in _OPERATIONS), strict=True)))
+        return _Start(time, sum(one.failed for one in totals.values()), latencies)
 
     def onsets_ns(self) -> list[int]:
         """Return the log times at which the changes of the last two intervals began."""

@@ -81,18 +81,24 @@ class MountMetricsAggregator:
         self._clock = clock
         self.every_s = every_s
         self._sums = {operation: RequestTotals() for operation in m.OPERATIONS}
+        self._recent = {operation: RequestTotals() for operation in m.OPERATIONS}
         self._totals = dict.fromkeys(_SUMMED, 0)
         self._told: dict[SessionId, _LastReport] = {}
         self._untaken: dict[str, RequestTotals] = {}
 
-    def tell(self, session: SessionId, label: str, report: Measured) -> None:
-        """Add a report already validated by `dwd.wire.checks`. Operations unknown to this version are ignored."""
+    def tell(self, session: SessionId, label: str, report: Measured, *, is_resumed: bool = False) -> None:
+        """Add a report already validated by `dwd.wire.checks`. Operations unknown to this version are ignored.
+
+        `is_resumed` means that the session began with another daemon. The report's number of connections does not show
+        that, because a report that was prepared during an outage is sent unchanged after it.
+        """
         before = self._told.get(session)
         operations = {one.operation: one for one in report.operations if one.operation in _KNOWN}
         for name, times in operations.items():
             earlier = None if before is None else before.operations.get(name)
             self._sums[name].add(times, earlier)
-            if before is not None or report.figures.connections <= 1:
+            if before is not None or not (is_resumed or report.figures.connections > 1):
+                self._recent[name].add(times, earlier)
                 self._untaken.setdefault(name, RequestTotals()).add(times, earlier)
         old = _NOTHING if before is None else before.figures
         for name in _SUMMED:
@@ -111,6 +117,10 @@ class MountMetricsAggregator:
         """
         taken, self._untaken = self._untaken, {}
         return taken
+
+    def recent(self) -> Mapping[str, RequestTotals]:
+        """Return the totals by operation, without the requests that mounts made before they reached this process."""
+        return self._recent
 
     def totals(self) -> MountTotals:
         """Return the bytes read, bytes written and failed operations of all mounts."""

@@ -99,6 +99,7 @@ class Mount:
     awaited_until: float = -math.inf  # until then it may resend write-back changes from before startup
     recalled: trio.Event = attrs.field(factory=trio.Event)
     flushed: int = 0  # the latest flush request that it has confirmed
+    is_resumed: bool = False  # its session began with an earlier process or on another node
 
 
 class Mounts:
@@ -143,7 +144,9 @@ class Mounts:
         for session, record in self._metadata.state.sessions():
             ours = (record.node or FIRST_NODE) == self._part.node and not record.daemon
             if ours and session not in self._mounts:
-                self._mounts[session] = Mount(session, record.label, away_since=now, awaited_until=math.inf)
+                self._mounts[session] = Mount(
+                    session, record.label, away_since=now, awaited_until=math.inf, is_resumed=True
+                )
         self._orphans.load(self._mounts)
         self.loaded.set()
         self.recalling.look()
@@ -365,7 +368,7 @@ class Mounts:
         return record is not None and (record.node or FIRST_NODE) == self._part.node and not record.daemon
 
     def _adopt(self, session: SessionId, label: str) -> None:
-        self._mounts.setdefault(session, Mount(session, label)).away_since = trio.current_time()
+        self._mounts.setdefault(session, Mount(session, label, is_resumed=True)).away_since = trio.current_time()
         self._orphans.hold_all(session)
 
     def attached(self, session: SessionId) -> None:

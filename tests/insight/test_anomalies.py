@@ -9,12 +9,13 @@ from dwd.anomaly.core.baseline import Baseline
 from dwd.anomaly.core.series import KINDS, LATENCY, Series
 from dwd.anomaly.monitor import AnomalyMonitor
 from dwd.daemon.anomaly_wiring import encode_baselines
-from dwd.files.mount_metrics import MountTotals
+from dwd.files.mount_metrics import RequestTotals
 from dwd.model.units import GIB
 from dwd.statemachine.schema.commands import SetAttributes
 from dwd.statemachine.schema.records import SnapshotRecord
 from dwd.statemachine.schema.snapshot_table import SnapshotTable
 from dwd.wire.metric import SECONDS_BOUNDS
+from dwd.wire.metrics_mount import OPERATIONS
 from scripts.benchmarks.anomalies import seasonal, steady
 from tests.mount.conftest import volumes  # noqa: F401 - fixture
 from tests.mount.volume import wait_until
@@ -27,11 +28,9 @@ class Mounts:
     def __init__(self):
         self.failed, self.latencies = 0, [0] * (len(SECONDS_BOUNDS) + 1)
 
-    def totals(self):
-        return MountTotals(0, 0, self.failed)
-
-    def counts(self, _):
-        return tuple(self.latencies)
+    def recent(self):
+        idle = {name: RequestTotals() for name in OPERATIONS}
+        return idle | {"read": RequestTotals(list(self.latencies), failed=self.failed)}
 
 
 def test_the_nightly_level_is_anomalous_only_by_day():
@@ -106,6 +105,7 @@ def test_rewrites_count_although_a_snapshot_holds_the_old_data():
 
 @pytest.mark.mount
 @pytest.mark.slow
+@pytest.mark.long
 def test_each_burst_pins_the_snapshot_just_before_it(volumes):  # noqa: F811
     volume = volumes()
     top = volume.mount()

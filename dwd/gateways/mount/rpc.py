@@ -302,7 +302,7 @@ class MountConnection:
                 mount.recalled.set()
                 self._answer(correlation, wire.Acknowledged())
             case wire.Measured():
-                services.mounts.measures.tell(mount.session, mount.label, request)
+                services.mounts.measures.tell(mount.session, mount.label, request, is_resumed=mount.is_resumed)
                 self._answer(correlation, wire.Acknowledged())
             case wire.Spans(spans=spans, dropped=dropped):
                 services.tracing.told(mount.label, spans, dropped)

@@ -85,3 +85,13 @@ def test_no_report_makes_a_sum_that_cannot_be_told() -> None:
     for count in ((1 << 63) - 1, 0) * 4:
         measures.tell(ONE, "/a", report(count, read_bytes=count, failed=count))
     assert max(*measures.counts(["read"]), measures.totals().read, measures.totals().failed) < 1 << 63
+
+
+def test_the_first_report_of_a_resumed_session_has_no_new_requests():
+    measures = MountMetricsAggregator(SystemClock(), 5.0)
+    measures.tell(ONE, "/a", report(30, 0.5, failed=20), is_resumed=True)
+    assert measures.take_requests() == {}
+    measures.tell(ONE, "/a", report(32, 0.6, failed=21), is_resumed=True)
+    for totals in (measures.take_requests(), measures.recent()):
+        assert sum(one.failed for one in totals.values()) == 1
+    assert measures.totals().failed == 21
