@@ -78,6 +78,6 @@ class SloCommands:
 
         async with trio.open_nursery() as nursery:
             for one in self.metadata.state.nodes():
-                if one.is_present and one.id != self.node:
+                if one.is_present and not one.witness and one.id != self.node:
                     nursery.start_soon(ask, one.id)
         return Answers(sorted(nodes, key=lambda one: one.node), silent)

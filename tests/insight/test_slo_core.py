@@ -3,6 +3,7 @@
 import json
 import subprocess
 from contextlib import asynccontextmanager
+from types import SimpleNamespace
 
 import attrs
 import pytest
@@ -10,9 +11,10 @@ import trio
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dwd.model.errors import Refusal, StoreFailed
+from dwd.model.errors import Refusal, StoreFailed, Unreachable
 from dwd.model.tiers import Tier
 from dwd.monitoring.core.alerts import ALERTS, in_yaml
+from dwd.slo.commands import SloCommands
 from dwd.slo.core import file_format
 from dwd.slo.core.budgets import by_window, conditions
 from dwd.slo.core.evidence import verdict
@@ -311,3 +313,14 @@ def test_prometheus_fires_in_the_same_minute_as_the_daemon(tmp_path):
     (tmp_path / "test.yml").write_text(json.dumps({"rule_files": [str(rules)], "tests": tests}))
     done = subprocess.run(["promtool", "test", "rules", tmp_path / "test.yml"], capture_output=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
+
+
+async def test_a_witness_that_is_down_is_not_a_silent_node(machine):
+    async def refuse(*_):
+        raise Unreachable("it is down")
+
+    members = [SimpleNamespace(id=number, is_present=True, witness=number == 3) for number in (1, 2, 3)]
+    metadata = SimpleNamespace(state=SimpleNamespace(nodes=lambda: members))
+    async with machine.daemon() as tracker:
+        commands = SloCommands(node=1, volume="", metadata=metadata, tracker=tracker, settings=None, ask_node=refuse)
+        assert (await commands._gather("")).silent.keys() == {2}
