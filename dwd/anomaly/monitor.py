@@ -82,12 +82,14 @@ class AnomalyMonitor:
         start, now = self._start, self._counters(self._now())
         is_final = not 0 <= now.time - start.time < INTERVAL_S
         latencies = [new - old for new, old in zip(now.latencies, start.latencies, strict=True)]
+        # The previous interval fades out, so that a burst across the boundary is not halved.
+        overlap = 0 if is_final else 1 - (now.time - start.time) / INTERVAL_S
         values = {
             LATENCY: quantile(latencies, _SLOWEST) if sum(latencies) >= _OPERATIONS_MIN else None,
             ERRORS: now.failed - start.failed,
             GROWTH: max(0, self._growth),
-            DELETES: self._changes.deletes,
-            REWRITES: self._changes.rewrites,
+            DELETES: self._changes.deletes + round(overlap * self._earlier.deletes),
+            REWRITES: self._changes.rewrites + round(overlap * self._earlier.rewrites_not_in(self._changes)),
         }
         for kind, series in self.series.items():
             # A snapshot can be saved on the first day too, so rewrites do not wait for a baseline then.

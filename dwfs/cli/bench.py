@@ -25,6 +25,7 @@ from dwfs.bench import baselines, workloads
 from dwfs.bench.comparison import Row, compare
 
 _ROUNDS: Final = range(3, 101)
+_NOISE_MAX: Final = 0.5
 _PERCENT: Final = 100
 
 Samples = dict[str, list[float]]
@@ -86,6 +87,8 @@ def run(parsed: argparse.Namespace) -> BenchReport:
         )
     elif baseline.host != host:
         warnings.append(f"the baseline was measured on another host, {baseline.host!r}")
+    if noisy := [row.workload for row in rows if row.noise > _NOISE_MAX]:
+        warnings.append(f"too noisy to show most regressions: {', '.join(noisy)}; measure again on a quiet machine")
     return BenchReport(
         path=shown_name(os.fsencode(path)),
         tier=tier,

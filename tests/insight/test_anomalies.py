@@ -6,10 +6,11 @@ import time
 import pytest
 
 from dwd.anomaly.core.baseline import Baseline
-from dwd.anomaly.core.series import KINDS, LATENCY, Series
+from dwd.anomaly.core.series import KINDS, LATENCY, REWRITES, Series
 from dwd.anomaly.monitor import AnomalyMonitor
 from dwd.daemon.anomaly_wiring import encode_baselines
-from dwd.files.mount_metrics import RequestTotals
+from dwd.files.mount_metrics import MountMetricsAggregator, RequestTotals
+from dwd.host.wall_clock import SystemClock
 from dwd.model.units import GIB
 from dwd.statemachine.schema.commands import SetAttributes
 from dwd.statemachine.schema.records import SnapshotRecord
@@ -168,3 +169,19 @@ def test_a_mass_rewrite_alerts_and_pins_the_earlier_snapshot(volumes):  # noqa: 
     volume.ask("anomaly unpin", before, "--yes")
     snapshot()
     assert before not in {one["name"] for one in volume.ask("snapshot ls")["snapshots"]}
+
+
+@pytest.mark.parametrize(("second", "is_anomaly"), [(range(300, 600), True), (range(300), False)])
+def test_a_burst_across_an_interval_boundary_counts_whole(second, is_anomaly):
+    volume, now = Volume(), [0]
+    monitor = AnomalyMonitor(volume.state, MountMetricsAggregator(SystemClock(), 5), lambda: now[0])
+    monitor.series[REWRITES].baseline.add(-DAY, 0)
+    files = [volume.make(b"%d" % number).number for number in range(600)]
+    for number in files:
+        volume.write(number, 0, b"old", inline=True)
+    for now[0], burst in ((300, range(300)), (305, second)):
+        for index in burst:
+            done = volume.write(files[index], 0, b"new", inline=True)
+            monitor.applied(volume.log[-1], done)
+        monitor.sample()
+    assert bool(list(monitor.symptoms())) == is_anomaly

@@ -41,6 +41,10 @@ class Changes:
         if not self.first_ns and (self.deletes or self.rewrites):
             self.first_ns = time_ns
 
+    def rewrites_not_in(self, later: "Changes") -> int:
+        """Return the number of rewritten files that a later period has not rewritten again."""
+        return self.rewrites - len(self._rewritten & later._rewritten)
+
     def _rewrite(self, numbers: Collection[InodeNumber]) -> None:
         new = set(numbers) - self._rewritten
         self.rewrites += len(new)
