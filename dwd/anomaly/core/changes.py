@@ -21,7 +21,7 @@ class Changes:
     deletes: int = 0
     rewrites: int = 0
     first_ns: int = 0  # the log time of the first of them
-    _rewritten: set[InodeNumber] = attrs.Factory(set)
+    rewritten: set[InodeNumber] = attrs.Factory(set)
 
     @property
     def is_burst(self) -> bool:
@@ -43,10 +43,10 @@ class Changes:
 
     def rewrites_not_in(self, later: "Changes") -> int:
         """Return the number of rewritten files that a later period has not rewritten again."""
-        return self.rewrites - len(self._rewritten & later._rewritten)
+        return self.rewrites - len(self.rewritten & later.rewritten)
 
     def _rewrite(self, numbers: Collection[InodeNumber]) -> None:
-        new = set(numbers) - self._rewritten
+        new = set(numbers) - self.rewritten
         self.rewrites += len(new)
-        if len(self._rewritten) < _DISTINCT_MAX:
-            self._rewritten |= new
+        if len(self.rewritten) < _DISTINCT_MAX:
+            self.rewritten |= new
