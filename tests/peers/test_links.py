@@ -264,9 +264,10 @@ async def test_a_call_that_is_traced(
         TRACE.reset(token)
         told: list[Seen] = []
 
-        async def send(body: bytes) -> None:
+        async def send(body: bytes) -> tuple[int, str]:
             await trio.lowlevel.checkpoint()
             told.extend(read_spans(body))
+            return 0, ""
 
         with trio.move_on_after(1.5):
             await one.office.tracing.run(send)

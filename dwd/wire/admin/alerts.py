@@ -249,7 +249,7 @@ ALERT_UNSILENCE: Final = AdminCommand(
 )  # fmt: skip
 ALERT_TEST: Final = AdminCommand(
     "alert test", "send a test notice from this node; exit code 1 if it is not delivered",
-    AlertTestRequest, AlertTestReport, Permission.OPERATE, AuditClass.READ,
+    AlertTestRequest, AlertTestReport, Permission.OPERATE, AuditClass.CHANGE,
 )  # fmt: skip
 ALERT_RULES: Final = AdminCommand(
     "alert rules", "list the alert rules, or export them for Prometheus",

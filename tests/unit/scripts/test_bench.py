@@ -25,6 +25,7 @@ NAMES = [
     "gateway",
     "encryption",
     "anomalies",
+    "sql",
     "external",
     *ALIASES.values(),
 ]

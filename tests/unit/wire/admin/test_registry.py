@@ -119,7 +119,7 @@ MATRIX = {
     "alert ack": (Permission.OPERATE, AuditClass.CHANGE),
     "alert silence": (Permission.OWN, AuditClass.CHANGE),
     "alert unsilence": (Permission.OWN, AuditClass.CHANGE),
-    "alert test": (Permission.OPERATE, AuditClass.READ),
+    "alert test": (Permission.OPERATE, AuditClass.CHANGE),
     "alert rules": (Permission.OBSERVE, AuditClass.NONE),
     "alert rule set": (Permission.OWN, AuditClass.CHANGE),
     "alert rule rm": (Permission.OWN, AuditClass.DESTRUCTIVE),
