@@ -128,6 +128,8 @@ def test_a_single_node_rolls_back_until_finalized(
     (data / "mirrors").unlink()
     _assert_refused(release, data, code="volume-mismatch")  # it does not know the audit directory
     shutil.move(data / "audit", data.with_name("audit"))
+    for name in ("alerts", "alerts.new", "baselines"):  # nor these, which appear with time
+        (data / name).unlink(missing_ok=True)
     _assert_refused(release, data)  # it would otherwise restore the volume from a mirror
     shutil.move(data.with_name("audit"), data / "audit")
 
