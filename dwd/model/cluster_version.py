@@ -10,7 +10,8 @@ DATA_PROTECTION: Final = 2  # snapshots, the documents that store schedules, and
 NETWORK_ACCESS: Final = 3  # content versions and ReplaceEntry, which the HTTP gateway needs, and directory quotas
 EXTERNAL_STORAGE: Final = 3  # bucket bricks, and the log in PostgreSQL
 SECURITY: Final = 4  # encryption, compression, the audit log, retention and compliance profiles
-NEWEST: Final = 4
+LEASES_WITH_REGIONS: Final = 5  # inode leases in a volume that has regions
+NEWEST: Final = 5
 
 _FEATURES: Final = {
     SHARED_FILES: (
@@ -24,6 +25,7 @@ _FEATURES: Final = {
     ),
     NETWORK_ACCESS: ("the HTTP gateway", "directory quotas", "bricks in S3"),
     SECURITY: ("the audit log", "retention and legal holds", "compliance profiles"),
+    LEASES_WITH_REGIONS: ("caching in volumes with regions",),
 }
 
 
