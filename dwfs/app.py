@@ -52,6 +52,7 @@ from dwfs.fuse.diagnostics_server import DiagnosticsServer
 from dwfs.fuse.inherited_fds import given_up
 from dwfs.fuse.init_hook import InitRelay
 from dwfs.fuse.interrupts import Interrupter
+from dwfs.fuse.invalidation import KernelInvalidator
 from dwfs.fuse.lock_operations import LockOperations
 from dwfs.fuse.mount_flags import forbid_symlinks
 from dwfs.fuse.operations import Operations
@@ -157,17 +158,20 @@ async def run(
         nursery.start_soon(parts.reporter.run_spans)
         nursery.start_soon(_give_back_memory)
         with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
-            relay = _mount(mountpoint, volume, options, parts)
+            relay = _mount(mountpoint, volume, options, parts, nursery)
             await _serve(mountpoint, parts, partial(ready, problems, parts.daemon.has_created), signals)
         if relay is not None:
             relay.end()  # in case of a stop before INIT reached libfuse
         loss = await _finish(parts)
+        await NOTICES.end()
         pyfuse3.close(unmount=True)
         nursery.cancel_scope.cancel()
     return loss
 
 
-def _mount(mountpoint: Path, volume: VolumeOptions, options: MountOptions, parts: MountComponents) -> InitRelay | None:
+def _mount(
+    mountpoint: Path, volume: VolumeOptions, options: MountOptions, parts: MountComponents, nursery: trio.Nursery
+) -> InitRelay | None:
     parts.shim.configure(forwards_locks=not options.local_locks)
     try:
         pyfuse3.init(parts.operations, str(mountpoint), options.for_fuse(volume.source))
@@ -185,6 +189,8 @@ def _mount(mountpoint: Path, volume: VolumeOptions, options: MountOptions, parts
         raise
     relay = init_hook.install(descriptor)
     parts.engine.files.maps_direct = relay is not None and relay.maps_direct
+    invalidator = KernelInvalidator(descriptor, expires_names=relay is not None and relay.expires_names)
+    parts.engine.kernel.attach(invalidator, nursery)
     return relay
 
 

@@ -11,6 +11,7 @@ NETWORK_ACCESS: Final = 3  # content versions and ReplaceEntry, which the HTTP g
 EXTERNAL_STORAGE: Final = 3  # bucket bricks, and the log in PostgreSQL
 SECURITY: Final = 4  # encryption, compression, the audit log, retention and compliance profiles
 LEASES_WITH_REGIONS: Final = 5  # inode leases in a volume that has regions
+DIRECTORY_PREFETCH: Final = 5  # TryReadDirectory
 NEWEST: Final = 5
 
 _FEATURES: Final = {

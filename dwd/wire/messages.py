@@ -102,6 +102,10 @@ class ReadDirectory(msgspec.Struct, frozen=True, array_like=True, tag=4):
         return max(1, min(self.limit, DIRECTORY_PAGE_ENTRIES_MAX))
 
 
+class TryReadDirectory(ReadDirectory, frozen=True, array_like=True, tag=25):
+    """Like ReadDirectory, but fails with EWOULDBLOCK where that would recall a lease. Requires cluster version 5."""
+
+
 class ReadHashes(msgspec.Struct, frozen=True, array_like=True, tag=19):
     """List the hashes of a directory's names, from `start` upward. Reply: Hashes."""
 
@@ -258,6 +262,7 @@ Request: TypeAlias = (
     | Lookup
     | GetInode
     | ReadDirectory
+    | TryReadDirectory
     | GetXattr
     | ListXattrs
     | Read

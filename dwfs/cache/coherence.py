@@ -1,32 +1,18 @@
-"""Cache coherence: what may be cached, for how long, and when the kernel's copies expire.
-
-While the mount has exclusive access to the volume, the kernel may cache replies for CACHE_LIFETIME_S. After a recall
-nothing new is cached, and the recall is acknowledged once everything handed out earlier has expired.
-
-On a shared volume, dwfs caches what its leases cover, and the kernel caches only attributes. Attributes can be
-invalidated at any time. A directory entry cannot be while its directory is locked by a call, and that call may be
-waiting for a mount that is waiting for this one.
-"""
-
-from typing import Final
+"""Cache coherence: whether a mount may cache an inode, because it has exclusive access or a lease."""
 
 from dwd.model.cluster_version import BASELINE
 from dwd.model.ids import InodeNumber
 from dwfs.cache.leases import Leases
 
-# for the kernel's entries, negative entries and attributes; bounds the duration of a recall
-CACHE_LIFETIME_S: Final = 5.0
-
 
 class Coherence:
-    """The caching state of one mount: exclusive or shared. Times are monotonic seconds."""
+    """The caching state of one mount: exclusive or shared."""
 
     def __init__(self, leases: Leases) -> None:
         self.leases = leases
         self.exclusive = False
         self.version = BASELINE  # the cluster version
         self._spells = 0
-        self._expires = 0.0
 
     @property
     def spell(self) -> int:
@@ -51,13 +37,6 @@ class Coherence:
         """Return whether no other mount can have changed an inode since a request sent at change `asked`."""
         return self.exclusive or self.leases.covers(number, asked)
 
-    def lifetime(self, now: float) -> float:
-        """Return how long the kernel may cache a reply given now, and record its expiry."""
-        if not self.exclusive:
-            return 0.0
-        self._expires = now + CACHE_LIFETIME_S
-        return CACHE_LIFETIME_S
-
     def welcome(self, *, exclusive: bool) -> None:
         """Start a new period, exclusive or shared. Other mounts may have changed the volume before it."""
         self.exclusive = exclusive
@@ -66,7 +45,3 @@ class Coherence:
     def recall(self) -> None:
         """Give up exclusive access. From now on, only leased inodes are cached."""
         self.exclusive = False
-
-    def expires(self) -> float:
-        """Return the time by which everything that the kernel was allowed to cache has expired."""
-        return self._expires

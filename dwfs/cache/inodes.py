@@ -49,6 +49,11 @@ class InodeCache:
             self._inodes[number] = inode
         return inode
 
+    def revision(self, number: InodeNumber) -> int | None:
+        """Return the `changed` field of a cached inode, or None."""
+        inode = self._inodes.get(number)
+        return None if inode is None else inode.changed
+
     def all_of(self, numbers: Iterable[InodeNumber]) -> list[Inode] | None:
         """Return several inodes, or None if any is not cached.
 

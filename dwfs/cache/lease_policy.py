@@ -1,13 +1,15 @@
 """Policy for which leases to request. Pure; times are seconds on a single clock.
 
-A lease costs one log entry; a conflict costs three more and delays the other mount. A read lease is therefore requested
-only for an inode seen unchanged twice, some time apart, and a write lease only for an inode changed twice. After a
-write lease is recalled or denied, requests for it back off exponentially, so two mounts that contend for a directory
-soon work as if there were no leases.
+A lease costs one log entry; a conflict costs three more and delays the other mount. An inode is leased at its first use
+(dwfs.engine.first_use), unless another mount has recently needed it. Otherwise a read lease is requested for an inode
+seen unchanged twice, some time apart, and a write lease for an inode changed repeatedly. After a write lease is
+recalled or denied, requests for it back off exponentially, so two mounts that contend for a directory soon work as if
+there were no leases.
 
 Each table holds at most _REMEMBERED_MAX inodes; the older half is then evicted.
 """
 
+import math
 from collections.abc import Iterable
 from itertools import islice
 from typing import Final, TypeVar
@@ -20,10 +22,12 @@ from dwd.statemachine.schema.commands import TakeLease
 UNCHANGED_S: Final = 0.25  # an inode unchanged for this long is worth a read lease
 BUSY_S: Final = 0.02  # minimum gap between two changes; a program's few changes to one inode are closer
 _BUSY_S_MAX: Final = 0.5  # less frequent changes gain nothing from write-back
+_BUSY_ENTRIES: Final = 3  # this many changes to a directory's entries need no gap
+CONTENDED_S: Final = 5.0  # after a conflict, an inode is not leased at first use for this long
 PAUSE_S_MIN: Final = 0.25
 PAUSE_S_MAX: Final = 60.0
 _CALM_S: Final = 5.0  # this long after a backoff without a recall, the backoff is reset
-_NUMBERS: Final = 1 << 14  # inode numbers lent with a lease on a directory in which files are created
+NUMBERS_LENT: Final = 1 << 14  # inode numbers lent with a lease on a directory in which files are created
 _REMEMBERED_MAX: Final = 1 << 15
 
 _Value = TypeVar("_Value")
@@ -34,7 +38,8 @@ class LeasePolicy:
 
     def __init__(self) -> None:
         self._seen: dict[InodeNumber, tuple[LogIndex, float]] = {}  # revision, and when it was first seen
-        self._changed: dict[InodeNumber, float] = {}
+        self._changed: dict[InodeNumber, tuple[float, int]] = {}  # time of the first recent change, and their count
+        self._contended: dict[InodeNumber, float] = {}  # until when
         self._paused: dict[InodeNumber, tuple[float, float]] = {}  # backoff end and duration
         self._to_read: dict[InodeNumber, None] = {}
         self._to_write: dict[InodeNumber, bool] = {}  # whether files are created in it
@@ -53,14 +58,35 @@ class LeasePolicy:
             del self._seen[inode.number]
             _keep(self._to_read, inode.number, None)
 
-    def changed(self, number: InodeNumber, now: float, *, makes: bool = False) -> None:
-        """Record a change to an unleased inode; `makes` means that an entry was created in it."""
-        since = self._changed.get(number)
-        if since is None or now - since > _BUSY_S_MAX or self._is_paused(number, now):
-            _keep(self._changed, number, now)
-        elif now - since >= BUSY_S:
+    def changed(self, number: InodeNumber, now: float, *, entry: bool = False, makes: bool = False) -> None:
+        """Record a change to an unleased inode, or to an `entry` of it; `makes` means that the entry was created."""
+        since, count = self._changed.get(number, (-math.inf, 0))
+        if now - since > _BUSY_S_MAX or self._is_paused(number, now):
+            _keep(self._changed, number, (now, 1))
+        elif now - since >= BUSY_S or (entry and count + 1 >= _BUSY_ENTRIES and self.is_uncontended(number, now)):
             del self._changed[number]
             _keep(self._to_write, number, makes or self._to_write.get(number, False))
+        else:
+            self._changed[number] = since, count + 1
+
+    def read(self, number: InodeNumber) -> None:
+        """Queue a read lease."""
+        _keep(self._to_read, number, None)
+
+    def conflicted(self, numbers: Iterable[InodeNumber], now: float) -> None:
+        """Record that a lease on these inodes was recalled or denied."""
+        for number in numbers:
+            _keep(self._contended, number, now + CONTENDED_S)
+
+    def is_uncontended(self, number: InodeNumber, now: float) -> bool:
+        """Return whether an inode should be leased at its first use."""
+        return now >= self._contended.get(number, now)
+
+    def granted(self, numbers: Iterable[InodeNumber]) -> None:
+        """Drop the queued read leases on inodes that have been leased by another request."""
+        if self._to_read:
+            for number in numbers:
+                self._to_read.pop(number, None)
 
     def emptied(self, directory: InodeNumber) -> None:
         """Record that an entry for an unleased inode was removed from a leased directory."""
@@ -91,7 +117,7 @@ class LeasePolicy:
         making = next((number for number, makes in self._to_write.items() if makes), None)
         if making is not None:
             del self._to_write[making]
-            return TakeLease((making,), writes=True, count=_NUMBERS)
+            return TakeLease((making,), writes=True, count=NUMBERS_LENT)
         wished = self._to_write or self._to_read
         numbers = tuple(islice(wished, LEASE_INODES_MAX))
         for number in numbers:

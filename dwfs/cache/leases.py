@@ -33,9 +33,10 @@ from dwfs.cache.lease_policy import LeasePolicy
 WRITE_IDLE_S: Final = 5.0  # an idle write lease is then returned, so that no mount waits for one that has finished
 IDLE_S: Final = 60.0  # all leases are returned if none is used for this long
 _RENEWAL_S: Final = LEASE_TERM_S / 2  # renew this long before expiry
-_SHOWN_S: Final = 0.5  # kernel attribute timeout, if the term allows; the kernel starts it slightly later
-_LEASES_MAX: Final = 512
+KERNEL_S: Final = 1.0  # the kernel's timeout, if the term allows; also the longest that it can delay a recall
+_LEASES_MAX: Final = 2048
 _INODES_MAX: Final = 49_152  # below the capacity of the inode cache
+_KEPT_PART: Final = 15 / 16  # of those limits, once one is exceeded
 
 
 @attrs.define(eq=False)
@@ -51,6 +52,8 @@ class Lease:
     numbers_end: InodeNumber
     next_number: InodeNumber = attrs.Factory(lambda self: self.first_number, takes_self=True)
     opened: set[InodeNumber] = attrs.field(factory=set)
+    asked_at: float = -math.inf  # when it was requested
+    uses: int = 0  # the named inodes for which no newer lease has replaced it
 
     @property
     def made(self) -> range:
@@ -70,7 +73,6 @@ class Leases:
         self.wants_renewal = False
         self._held: dict[LeaseId, Lease] = {}  # oldest first
         self._of: dict[InodeNumber, Lease] = {}  # the newest lease covering each inode
-        self._shown: dict[InodeNumber, float] = {}  # when the kernel's attributes of each covered inode expire
         self._until = -math.inf
         self._owed: dict[LeaseId, float] = {}  # expiry of possible write leases that are being returned
 
@@ -113,6 +115,25 @@ class Leases:
         lease = self._of.get(number)
         return lease is not None and (lease.writes or not self.changes_asked) and self._is_in_term()
 
+    def is_valid(self, number: InodeNumber) -> bool:
+        """Return whether an inode is leased and the term has not ended."""
+        return number in self._of and self._is_in_term()
+
+    @property
+    def is_expired(self) -> bool:
+        """Whether the held leases, and any that is added to them, must be renewed before they are trusted."""
+        return bool(self._held) and self._until <= self.clock()
+
+    @property
+    def is_full(self) -> bool:
+        """Whether further leases will displace held ones."""
+        return len(self._held) > _KEPT_PART**2 * _LEASES_MAX or len(self._of) > _KEPT_PART**2 * _INODES_MAX
+
+    @property
+    def is_over_limit(self) -> bool:
+        """Whether some leases must be returned."""
+        return len(self._held) > _LEASES_MAX or len(self._of) > _INODES_MAX
+
     def trusts_all(self, directory: InodeNumber) -> bool:
         """Return whether the cached state of a directory and of every cached inode is current."""
         return not self.changes_asked and self.trusts(directory)
@@ -151,17 +172,8 @@ class Leases:
         return is_known
 
     def lifetime(self, number: InodeNumber) -> float:
-        """Return how long the kernel may cache the inode's attributes, and record their expiry."""
-        now = self.clock()
-        if not self.trusts(number) or now + _SHOWN_S > self._until:
-            return 0.0
-        self._shown[number] = self._until
-        return _SHOWN_S
-
-    def take_shown(self, numbers: list[InodeNumber]) -> list[InodeNumber]:
-        """Return those of `numbers` whose attributes the kernel may still have cached, and stop tracking them."""
-        now = self.clock()
-        return [number for number in numbers if self._shown.pop(number, now) > now]
+        """Return how long the kernel may cache an inode."""
+        return max(0.0, min(KERNEL_S, self._until - self.clock())) if self.trusts(number) else 0.0
 
     # Deciding which leases to request
 
@@ -172,6 +184,15 @@ class Leases:
         self.wishes.seen(inode, self.clock())
         self._wake_for_wishes()
         return False
+
+    def is_uncontended(self, number: InodeNumber) -> bool:
+        """Return whether an inode should be leased at its first use."""
+        return self.wishes.is_uncontended(number, self.clock())
+
+    def wish_to_read(self, number: InodeNumber) -> None:
+        """Request a read lease in the background."""
+        self.wishes.read(number)
+        self.wake()
 
     def write(self, number: InodeNumber) -> LeaseId:
         """Record a write to a file; return the lease under which it may be buffered, or NO_LEASE."""
@@ -186,13 +207,13 @@ class Leases:
             case MakeNode(parent=parent):
                 lease = self._of.get(parent)
                 if lease is None or lease.next_number == lease.numbers_end:
-                    self.wishes.changed(parent, self.clock(), makes=True)
+                    self.wishes.changed(parent, self.clock(), entry=True, makes=True)
             case Unlink(parent=parent) | RemoveDirectory(parent=parent) | Rename(parent=parent):
                 if self.is_written(parent):
                     self.wishes.emptied(parent)
-                self._wish_to_write(parent)
-                if isinstance(operation, Rename):
-                    self._wish_to_write(operation.new_parent)
+                self._wish_to_write(parent, entry=True)
+                if isinstance(operation, Rename) and operation.new_parent != parent:
+                    self._wish_to_write(operation.new_parent, entry=True)
             case (
                 SetAttributes(number=number)
                 | SetXattr(number=number)
@@ -204,9 +225,9 @@ class Leases:
                 pass
         self._wake_for_wishes()
 
-    def _wish_to_write(self, number: InodeNumber) -> None:
+    def _wish_to_write(self, number: InodeNumber, *, entry: bool = False) -> None:
         if not self.is_written(number):
-            self.wishes.changed(number, self.clock())
+            self.wishes.changed(number, self.clock(), entry=entry)
             self._wake_for_wishes()
 
     def _wake_for_wishes(self) -> None:
@@ -218,12 +239,16 @@ class Leases:
     def add(self, lease: Lease, asked_at: float) -> list[InodeNumber]:
         """Add a granted lease; return its inodes that other mounts may have changed since last trusted."""
         new = [number for number in lease.named if not (number in self._of and self._is_in_term())]
-        if not self._held:
-            self._until = asked_at + LEASE_TERM_S
-        self._held[lease.id] = lease
+        self._until = min(self._until if self._held else math.inf, asked_at + LEASE_TERM_S)
+        self._held[lease.id], lease.asked_at = lease, asked_at
         for number in lease.named:
-            if lease.writes or not self.is_written(number):
+            older = self._of.get(number)
+            if older is None or lease.writes or not older.writes:
                 self._of[number] = lease
+                lease.uses += 1
+                if older is not None:
+                    older.uses -= 1
+        self.wishes.granted(lease.named)
         return new
 
     def remove(self, lease: Lease) -> list[InodeNumber]:
@@ -251,14 +276,16 @@ class Leases:
         self._until = asked_at + LEASE_TERM_S
 
     def spare(self) -> list[Lease]:
-        """Return the leases to give back voluntarily: idle ones and those over the limits."""
+        """Return the leases to give back voluntarily: idle and replaced ones, and those over the limits."""
         now = self.clock()
         if now > self._until + IDLE_S:
             return self.all()
         spare: list[Lease] = []
         leases, inodes = len(self._held), len(self._of)
+        part = _KEPT_PART if self.is_over_limit else 1
         for lease in self._held.values():
-            if leases > _LEASES_MAX or inodes > _INODES_MAX or (lease.writes and now > lease.used + WRITE_IDLE_S):
+            is_unused = now > lease.used + WRITE_IDLE_S if lease.writes else not lease.uses
+            if is_unused or leases > part * _LEASES_MAX or inodes > part * _INODES_MAX:
                 spare.append(lease)
                 leases, inodes = leases - 1, inodes - len(lease.named) - len(lease.made)
         return spare

@@ -8,7 +8,7 @@ A reply from the daemon may predate local changes to the directory, so each requ
 (`asked`). Later local changes take precedence. If one of them is no longer cached, the reply is ignored.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from itertools import islice
 from typing import Final
 
@@ -56,6 +56,11 @@ class NameCache:
         """Return whether all names of a directory with `entries` entries are cached."""
         directory = self._directories.get(parent)
         return entries == (0 if directory is None else directory.taken)
+
+    def cached(self, parent: InodeNumber) -> Mapping[bytes, InodeNumber]:
+        """Return a view of a directory's cached entries, including negative ones."""
+        directory = self._directories.get(parent)
+        return {} if directory is None else directory.names
 
     def listed(self, parent: InodeNumber) -> dict[bytes, InodeNumber]:
         """Return a directory's cached positive entries."""

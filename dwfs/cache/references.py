@@ -62,10 +62,6 @@ class References:
             self._disowned.add(number)
             self._free_if_unheld(number)
 
-    def was_known(self, number: InodeNumber) -> bool:
-        """Return whether the kernel already knew an inode before the latest lookup."""
-        return self._lookups.get(number, 0) > 1
-
     def is_open(self, number: InodeNumber) -> bool:
         """Return whether an inode has an open handle."""
         return number in self._opens

@@ -21,9 +21,11 @@ from dwfs.engine.appends import Appender
 from dwfs.engine.directories import Directories
 from dwfs.engine.disk_cache import DiskCache
 from dwfs.engine.files import Files
+from dwfs.engine.first_use import FirstUse
 from dwfs.engine.flusher import Flusher
 from dwfs.engine.handles import Handles
 from dwfs.engine.inodes import Inodes
+from dwfs.engine.kernel_cache import KernelCache
 from dwfs.engine.leases import LeaseManager
 from dwfs.engine.listener import Listener
 from dwfs.engine.locks import FileLocks
@@ -63,11 +65,14 @@ class Engine:
         self.names, self.handles, self.dirty = NameCache(), Handles(), WriteBuffer()
         self.inodes = Inodes(client, self.coherence, self.dirty)
         self._foresight = SpeculativeState(self.inodes.cache, self.names)
+        self.kernel = KernelCache(self.coherence, self.inodes.cache, self.names)
         common = _Common(client=client, coherence=self.coherence, inodes=self.inodes)
         self._add_caches(common, options, patience, feed_pages)
         self._add_file_operations(common, options, patience)
         self._add_namespace_operations(common, options)
-        listener.introduce((client, self.orphans, self.flusher, self.feeder, self._ahead, self.leasing, self.locks))
+        listener.introduce(
+            (client, self.orphans, self.flusher, self.feeder, self._ahead, self.leasing, self.locks, self.kernel)
+        )
 
     async def start(self, nursery: trio.Nursery) -> None:
         """Start the engine's background tasks, except those of `sync` and `disk`, which the caller runs.
@@ -80,7 +85,7 @@ class Engine:
             nursery.start_soon(part.run)
         if self._subdir:
             try:
-                self.root = self.directories.root = await find_root(self.namespace, self._subdir)
+                self.root = self.directories.root = self.kernel.root = await find_root(self.namespace, self._subdir)
             except BadConfig:
                 await self._client.call(Goodbye())
                 raise
@@ -156,18 +161,25 @@ class Engine:
     def _add_namespace_operations(self, common: _Common, options: MountOptions) -> None:
         names, references, handles = self.names, self.references, self.handles
         self.unnamed = UnnamedFiles(**common, references=references, orphans=self.orphans)
-        self.directories = Directories(
-            **common, names=names, ahead=self._ahead, files=self.files, references=references, handles=handles
-        )
         self.leasing = LeaseManager(
             **common,
             options=options,
             names=names,
             foresight=self._foresight,
             flusher=self.flusher,
-            directories=self.directories,
+            read_names=lambda number, limit: self.directories.read_names(number, limit),  # noqa: PLW0108  # set below
             locks=self.locks,
-            drop_attributes=self._drop_attributes,
+            kernel=self.kernel,
+        )
+        first_use = FirstUse(**common, names=names, leasing=self.leasing)
+        self.directories = Directories(
+            **common,
+            names=names,
+            ahead=self._ahead,
+            files=self.files,
+            references=references,
+            handles=handles,
+            first_use=first_use,
         )
         self.namespace = Namespace(
             **common,
@@ -182,6 +194,7 @@ class Engine:
             handles=handles,
             files=self.files,
             directories=self.directories,
+            first_use=first_use,
             sync=self.sync,
             quotas=self.quotas,
         )

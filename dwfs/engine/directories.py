@@ -4,10 +4,11 @@ from collections.abc import Callable
 from time import monotonic
 from typing import Final, TypeAlias
 
+from dwd.model.cluster_version import DIRECTORY_PREFETCH
 from dwd.model.ids import ROOT, InodeNumber
 from dwd.model.inode import Inode
 from dwd.model.limits import DIRECTORY_PAGE_ENTRIES_MAX
-from dwd.wire.messages import Barrier, Entries, ReadDirectory
+from dwd.wire.messages import Barrier, Entries, ReadDirectory, TryReadDirectory
 from dwfs.cache.coherence import Coherence
 from dwfs.cache.inodes import CacheCounters
 from dwfs.cache.names import LEARNT_MAX, NameCache
@@ -18,6 +19,7 @@ from dwfs.client.client import Client
 from dwfs.client.replies import expect
 from dwfs.diagnostics.slow_ops import LATELY, listed
 from dwfs.engine.files import Files
+from dwfs.engine.first_use import FirstUse
 from dwfs.engine.handles import DirectoryHandle, Handles
 from dwfs.engine.inodes import Inodes
 from dwfs.engine.metadata_writeback import MetadataWriteback
@@ -43,6 +45,7 @@ class Directories:
         files: Files,
         references: References,
         handles: Handles,
+        first_use: FirstUse,
     ) -> None:
         self._client = client
         self._coherence = coherence
@@ -52,6 +55,7 @@ class Directories:
         self._inodes = inodes
         self._references = references
         self._handles = handles
+        self._first_use = first_use
         self.root = ROOT  # of the mount; it is its own parent
 
     def open(self, number: InodeNumber, opener: int = 0) -> int:
@@ -63,14 +67,19 @@ class Directories:
         """Close a directory handle and return its inode number."""
         return self._handles.close_directory(fh).number
 
-    async def feed(self, fh: int, cookie: int, take: DirectoryFiller) -> None:
-        """Pass the entries after a cookie to `take`, until it returns False or the directory ends."""
+    async def feed(self, fh: int, cookie: int, take: DirectoryFiller, *, is_atomic: bool = False) -> None:
+        """Pass the entries after a cookie to `take`, until it returns False or the directory ends.
+
+        With `is_atomic`, this also stops where it might have to wait after passing an entry other than "." and "..".
+        """
         handle, began = self._handles.directory(fh), monotonic()
-        await self._feed(handle, cookie, take)
+        await self._feed(handle, cookie, take, is_atomic=is_atomic)
         if handle.listing is not None:
             listed(handle.listing, began)
 
-    async def _feed(self, handle: DirectoryHandle, cookie: int, take: DirectoryFiller) -> None:
+    async def _feed(self, handle: DirectoryHandle, cookie: int, take: DirectoryFiller, *, is_atomic: bool) -> None:
+        if not self._coherence.exclusive:
+            await self._first_use.enter(handle.number)
         if cookie < DOT_DOT_COOKIE:
             dots = await self._dots(handle.number)
             handle.listing = LATELY.lists(handle.number, dots[0][1].size, handle.opener)
@@ -79,27 +88,33 @@ class Directories:
                     return
         position: int | None = cookie if cookie > DOT_DOT_COOKIE else 0
         while position is not None:
-            position = await self._hand_over(await self._page(handle, position), position, take)
+            position = await self._hand_over(await self._page(handle, position), position, take, is_atomic=is_atomic)
 
-    async def _hand_over(self, page: DirectoryPage, position: int, take: DirectoryFiller) -> int | None:
+    async def _hand_over(
+        self, page: DirectoryPage, position: int, take: DirectoryFiller, *, is_atomic: bool
+    ) -> int | None:
         """Pass a page's entries to `take`; return the cookie at which to continue, or None to stop.
 
         This returns early after any wait, because the page may have become stale.
         """
         shown, newest, looked_up = self._inodes.shown, self._inodes.cache.newest, self._references.looked_up
         is_open = self._handles.is_open
+        must_stop = False
         for entry in page.behind(position):
             stored = newest(entry.inode)
             inode = shown(stored)
             waits = (inode is not stored or is_open(inode.number)) and self._files.needs_waiting(inode.number)
+            if waits and must_stop:
+                return None
             if waits:
                 inode = await self._files.published(stored)
             if not take(entry.name, inode, entry.cookie):
                 return None
             looked_up(inode.number)
+            must_stop = is_atomic
             if waits:
-                return entry.cookie
-        return page.end
+                return None if must_stop else entry.cookie
+        return None if must_stop else page.end
 
     def removed(self, parent: InodeNumber, name: bytes) -> None:
         """Hide a removed name in the pages that open handles have already read."""
@@ -121,11 +136,12 @@ class Directories:
     def read_names(self, number: InodeNumber, entries_max: int) -> None:
         """Prefetch a directory's names in the background to answer negative lookups, unless it is too large."""
         directory = self._inodes.cache.get(number)
-        if directory is not None and directory.size <= min(entries_max, LEARNT_MAX):
+        if directory is not None and 0 < directory.size <= min(entries_max, LEARNT_MAX):
             self._read_names(number, 0)
 
     def _read_names(self, number: InodeNumber, position: int) -> None:
-        asked, call = self._ask(ReadDirectory(number, position, DIRECTORY_PAGE_ENTRIES_MAX))
+        kind = TryReadDirectory if self._coherence.version >= DIRECTORY_PREFETCH else ReadDirectory
+        asked, call = self._ask(kind(number, position, DIRECTORY_PAGE_ENTRIES_MAX))
 
         def heard(call: Call) -> None:
             if not isinstance(call.reply, Entries) or asked.forgotten != self._inodes.forgotten:
@@ -148,8 +164,7 @@ class Directories:
             if known is None:
                 await self._read_page(handle, position)
             else:
-                handle.page, handle.forgotten = known, self._inodes.forgotten
-            handle.sheds = self._inodes.cache.sheds
+                handle.page, handle.forgotten, handle.sheds = known, self._inodes.forgotten, self._inodes.cache.sheds
         return handle.page
 
     def _is_void(self, handle: DirectoryHandle) -> bool:
@@ -164,6 +179,9 @@ class Directories:
             handle.ahead = self._ask(_request(handle.number, handle.page.end))
         self._inodes.learn((entry.inode for entry in entries.entries), asked)
         self._learn_names(handle.number, entries, asked)
+        handle.sheds = self._inodes.cache.sheds
+        if not self._coherence.exclusive:
+            await self._first_use.listed(handle.number, entries)
 
     def _asked(self, handle: DirectoryHandle, position: int) -> tuple[CacheCounters, Call]:
         """Return the prefetch call if it is for this position; otherwise send a new request."""

@@ -8,9 +8,9 @@ pyfuse3 is imported on first use, so that importing the engine does not load it 
 # ruff: noqa: PLC0415
 
 import logging
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
-from typing import Final, TypeAlias
+from typing import Final, Protocol, TypeAlias
 
 import trio
 
@@ -19,6 +19,18 @@ from dwd.model.ids import InodeNumber
 DropAttributes: TypeAlias = Callable[[Sequence[InodeNumber]], Awaitable[None]]
 
 log = logging.getLogger("dwfs.engine")
+
+
+class EntryInvalidator(Protocol):
+    """The means to invalidate the kernel's cached names and attributes."""
+
+    expires_names: bool  # otherwise they can only time out
+
+    async def delivered(self, threads: Mapping[int, float]) -> None:
+        """Wait until these threads have processed the replies that they were sent at these times."""
+
+    async def expire(self, inodes: Sequence[InodeNumber], names: Sequence[tuple[InodeNumber, bytes]]) -> bool:
+        """Invalidate attributes and names; return whether that succeeded. It can block on a directory's lock."""
 
 
 class KernelNotifier:

@@ -1,11 +1,11 @@
-"""Background acquisition, renewal and return of leases (dwfs.cache.leases). No operation waits for it.
+"""Acquisition, renewal and return of leases (dwfs.cache.leases).
 
-One acquisition or renewal is outstanding at a time, and its reply is processed on arrival, in order with other replies.
-A renewal therefore covers all held leases, and nothing received after a grant is older than the grant.
+Replies are processed on arrival, in order with other replies, so nothing received after a grant is older than the
+grant. An operation waits for a grant for _WAIT_S at most, and then proceeds without it.
 
-A lease ends locally at once. The kernel's attributes are then invalidated and the data written under the lease is
-flushed, and the locks granted under it are stored. Finally the lease is returned to the daemon, which orders the return
-after the namespace changes made under it.
+A lease ends locally at once. The data written under it is then flushed, the locks granted under it are stored, and the
+kernel's cached names and attributes are invalidated. Finally the lease is returned to the daemon, which orders the
+return after the namespace changes made under it.
 """
 
 import logging
@@ -25,22 +25,25 @@ from dwd.statemachine.schema.commands import ReturnLeases, TakeLease
 from dwd.wire.messages import Leased, LeaseStatusReply, Renew
 from dwfs.cache.coherence import Coherence
 from dwfs.cache.inodes import CacheCounters
+from dwfs.cache.lease_policy import PAUSE_S_MIN
 from dwfs.cache.leases import Lease
 from dwfs.cache.names import NameCache
 from dwfs.cache.speculative_apply import SpeculativeState
 from dwfs.client.calls import Call
 from dwfs.client.client import Client
 from dwfs.config import MountOptions
-from dwfs.engine.directories import Directories
 from dwfs.engine.flusher import Flusher
 from dwfs.engine.inodes import Inodes
-from dwfs.engine.kernel_notify import DropAttributes
+from dwfs.engine.kernel_cache import KernelCache
 from dwfs.engine.locks import FileLocks
 
 _LOOK_S: Final = 1.0  # interval between checks for idle leases
-_GATHER_S: Final = 0.01  # pause between requests, so that wanted leases are batched
+_GATHER_S: Final = 0.01  # pause between background requests, so that wanted leases are batched
+_WISHES_MAX: Final = 4  # background requests at a time
+_REQUESTS_MAX: Final = 64  # with this many outstanding, no operation requests more
+_WAIT_S: Final = 0.1
 _FAILED_S: Final = 0.5  # pause after a failed request
-_REFUSED_S: Final = 2.0  # pause after a refusal: there are regions or older nodes, or a mount is awaited
+_REFUSED_S: Final = 2.0  # pause after a refusal: the cluster version is too low, or a mount is awaited
 _SENDING_S: Final = 2.0  # keepalive interval while a lease is being returned
 _LISTED_MAX: Final = 4096  # largest directory that is read in full when it is write-leased
 
@@ -54,12 +57,20 @@ class _EndedLease:
 
     id: LeaseId
     writes: bool = False
-    shown: Sequence[InodeNumber] = ()  # inodes whose attributes the kernel may have cached
     numbers: Sequence[InodeNumber] = ()  # the inodes that it covered
 
 
+@attrs.define(eq=False)
+class _Request:
+    """An outstanding acquisition or renewal."""
+
+    sent: float
+    is_renewal: bool
+    answered: trio.Event = attrs.field(factory=trio.Event)
+
+
 class LeaseManager:
-    """The lease manager: one task for requests, and one task per return."""
+    """The lease manager: one task for background requests, and one task per return."""
 
     def __init__(  # noqa: PLR0913  # connects the engine's components
         self,
@@ -71,9 +82,9 @@ class LeaseManager:
         names: NameCache,
         foresight: SpeculativeState,
         flusher: Flusher,
-        directories: Directories,
+        read_names: Callable[[InodeNumber, int], None],
         locks: FileLocks,
-        drop_attributes: DropAttributes,
+        kernel: KernelCache,
     ) -> None:
         self._client = client
         self._may_write = not options.sync
@@ -83,17 +94,21 @@ class LeaseManager:
         self._names = names
         self._foresight = foresight
         self._flusher = flusher
-        self._directories = directories
+        self._read_names = read_names
         self._locks = locks
-        self._drop_attributes = drop_attributes
+        self._kernel = kernel
         self._grants = False  # whether the daemon supports leases
         self._refused_until = -math.inf
-        self._is_taking = False
+        self._recalled_at = -math.inf  # when a write lease was last recalled
+        self._renew_from = -math.inf  # infinite while a renewal is outstanding
+        self._requests: dict[_Request, None] = {}  # oldest first
+        self._takes = 0  # the acquisitions among them
+        self._requested: set[InodeNumber] = set()  # and their inodes
         self._early: set[LeaseId] = set()  # recalled while a grant, possibly their own, was in transit
         self._returning: set[LeaseId] = set()
         self._ended: list[_EndedLease] = []  # not yet handed to a task
         self._to_ask, self._to_return = trio.Event(), trio.Event()
-        self._leases.wake = lambda: self._to_ask.set()  # noqa: PLW0108  # the event is replaced after each use
+        self._leases.wake = self._wake
 
     async def run(self) -> None:
         """Request, renew and return leases until cancelled."""
@@ -129,11 +144,14 @@ class LeaseManager:
             lease = self._leases.find(one)
             if lease is not None:
                 self._end(lease)
+                now = self._leases.clock()
+                self._leases.wishes.conflicted(lease.named, now)
                 if lease.writes:
-                    self._leases.wishes.lost(lease.named, self._leases.clock())
+                    self._leases.wishes.lost(lease.named, now)
+                    self._recalled_at = now
             elif one in self._returning:
                 continue
-            elif self._is_taking:
+            elif self._takes:
                 self._early.add(one)
             else:
                 self._leases.owe(one)
@@ -141,18 +159,59 @@ class LeaseManager:
 
     # Requesting
 
+    @property
+    def may_ask(self) -> bool:
+        """Whether a lease request can be sent now."""
+        if self._coherence.exclusive or not (self._grants and self._client.is_connected):
+            return False
+        return len(self._requests) < _REQUESTS_MAX and self._leases.clock() >= self._refused_until
+
+    @property
+    def may_write_new(self) -> bool:
+        """Whether a new directory should be write-leased: not just after a recall, whose cause may be waiting."""
+        return self._may_write and self.may_ask and self._leases.clock() >= self._recalled_at + PAUSE_S_MIN
+
+    def is_requested(self, number: InodeNumber) -> bool:
+        """Return whether a request for a lease on an inode is outstanding."""
+        return number in self._requested
+
+    def request(self, wish: TakeLease) -> None:
+        """Send a lease request without waiting. The caller has checked `may_ask`."""
+        self._requested.update(wish.numbers)
+        self._takes += 1
+        heard = partial(self._granted, wish, self._begin_request(), self._inodes.asking())
+        self._client.tell(wish, 0, heard, at_once=True)
+
+    async def acquire(self, wishes: Iterable[TakeLease]) -> None:
+        """Request leases, and wait briefly for all outstanding requests. The caller has checked `may_ask`."""
+        if self._leases.is_expired:
+            self._renew()
+        for wish in wishes:
+            self.request(wish)
+        requests = list(self._requests)
+        if requests and (left := requests[0].sent + _WAIT_S - self._leases.clock()) > 0:
+            with trio.move_on_after(left):
+                for request in requests:
+                    await request.answered.wait()
+
     async def _ask_on(self) -> None:
         while True:
             await self._to_ask.wait()
             self._to_ask = trio.Event()
-            if self._leases.wants_renewal:
-                await self._renew()
-            wish = self._next_wish()
-            if wish is not None:
-                await self._take(wish)
+            for _ in range(_WISHES_MAX):
+                if (wish := self._next_wish()) is not None:
+                    self.request(wish)
             if self._leases.wishes:
                 self._to_ask.set()
             await trio.sleep(_GATHER_S)
+            for request in [one for one in self._requests if not one.is_renewal]:
+                await request.answered.wait()
+
+    def _wake(self) -> None:
+        if self._leases.wants_renewal:
+            self._renew()
+        if self._leases.wishes:
+            self._to_ask.set()
 
     def _next_wish(self) -> TakeLease | None:
         """Return the next lease request. One that cannot be granted now is dropped, and recurs if needed."""
@@ -162,42 +221,56 @@ class LeaseManager:
             entries = self._names.listed(emptied).values()
             leases.wishes.entries((number for number in entries if not leases.is_written(number)), now)
         wish = leases.wishes.take()
-        if wish is None or self._coherence.exclusive or not self._grants or now < self._refused_until:
-            return None
-        return wish if self._may_write or not wish.writes else None
+        return wish if wish is not None and self.may_ask and (self._may_write or not wish.writes) else None
 
-    async def _renew(self) -> None:
-        if self._leases and self._grants:
-            heard = partial(self._renewed, self._leases.clock())
-            if (await _answer(lambda then: self._client.ask(Renew()).when_over(then), heard)).failure is not None:
-                await trio.sleep(_FAILED_S)
+    def _begin_request(self, *, is_renewal: bool = False) -> _Request:
+        request = _Request(self._leases.clock(), is_renewal)
+        self._requests[request] = None
+        return request
+
+    def _end_request(self, request: _Request) -> None:
+        del self._requests[request]
+        request.answered.set()
+
+    def _renew(self) -> None:
+        is_possible = self._leases and self._grants and self._leases.clock() >= self._renew_from
+        if is_possible:
+            self._renew_from = math.inf
+            heard = partial(self._renewed, self._begin_request(is_renewal=True))
+            self._client.ask(Renew()).when_over(heard)
+        self._leases.wants_renewal = self._renew_from == math.inf
+
+    def _renewed(self, request: _Request, call: Call) -> None:
+        self._end_request(request)
         self._leases.wants_renewal = False
-
-    def _renewed(self, asked_at: float, call: Call) -> None:
+        self._renew_from = self._leases.clock() + _FAILED_S
         if isinstance(call.reply, LeaseStatusReply):
             held = set(call.reply.held)
-            self.recalled({lease.id for lease in self._leases.all()} - held)
-            self.recalled((*call.reply.recalled, *(one for one in held if self._leases.find(one) is None)))
-            self._leases.renewed(asked_at)
+            self.recalled({lease.id for lease in self._leases.all() if lease.asked_at <= request.sent} - held)
+            self.recalled(call.reply.recalled)
+            if not self._takes:
+                self.recalled(one for one in held if self._leases.find(one) is None)
+            self._leases.renewed(request.sent)
+            self._renew_from = -math.inf
 
-    async def _take(self, wish: TakeLease) -> None:
-        self._is_taking = True
-        heard = partial(self._granted, wish, self._leases.clock(), self._inodes.asking())
-        call = await _answer(partial(self._client.tell, wish, 0), heard)
-        if call.failure is not None:
+    def _granted(self, wish: TakeLease, request: _Request, asked: CacheCounters, call: Call) -> None:
+        self._end_request(request)
+        self._takes -= 1
+        self._requested.difference_update(wish.numbers)
+        if isinstance(call.reply, Leased):
+            self._accept(wish, call.reply, request.sent, asked)
+        else:
             log.debug("no lease was granted: %s", call.failure)
             self._refused_until = self._leases.clock() + _REFUSED_S
-
-    def _granted(self, wish: TakeLease, asked_at: float, asked: CacheCounters, call: Call) -> None:
-        self._is_taking = False
-        if isinstance(call.reply, Leased):
-            self._accept(wish, call.reply, asked_at, asked)
         early, self._early = self._early, set()
         self.recalled(sorted(early))
 
     def _accept(self, wish: TakeLease, granted: Leased, asked_at: float, asked: CacheCounters) -> None:
+        denied = set(wish.numbers).difference(granted.numbers)
         if wish.writes:
-            self._leases.wishes.lost(set(wish.numbers) - set(granted.numbers), self._leases.clock())
+            self._leases.wishes.lost(denied, self._leases.clock())
+        else:
+            self._leases.wishes.conflicted(denied, self._leases.clock())
         if granted.id and self._coherence.exclusive:
             self._have_returned(_EndedLease(granted.id))
         elif granted.id:
@@ -210,8 +283,9 @@ class LeaseManager:
         self._forget(self._leases.add(lease, asked_at))
         cache.put_all(inode for inode in granted.inodes if not cache.is_older(inode.number, asked.changes))
         if writes and len(granted.inodes) == 1 and granted.inodes[0].is_directory:
-            self._directories.read_names(granted.inodes[0].number, _LISTED_MAX)
-        self._to_return.set()  # start checking for idle leases
+            self._read_names(granted.inodes[0].number, _LISTED_MAX)
+        if len(self._leases) == 1 or self._leases.is_over_limit:
+            self._to_return.set()  # start checking for idle leases, or return the oldest
 
     # Returning
 
@@ -220,7 +294,7 @@ class LeaseManager:
         self._forget(numbers)
         if lease.writes:
             self._inodes.forgotten += 1  # directory pages may predate changes made under the lease
-        self._have_returned(_EndedLease(lease.id, lease.writes, self._leases.take_shown(numbers), numbers))
+        self._have_returned(_EndedLease(lease.id, lease.writes, numbers))
 
     def _forget(self, numbers: list[InodeNumber]) -> None:
         self._inodes.cache.changes += 1
@@ -246,14 +320,19 @@ class LeaseManager:
     async def _say_still_sending(self) -> None:
         while True:
             await trio.sleep(_SENDING_S)
-            await _answer(partial(self._client.tell, ReturnLeases(()), 0), lambda _: None)
+            await self._tell(ReturnLeases(()))
+
+    async def _tell(self, operation: ReturnLeases) -> None:
+        answered = trio.Event()
+        self._client.tell(operation, 0, lambda _: answered.set())
+        await answered.wait()
 
     async def _return(self, ended: Sequence[_EndedLease]) -> None:
         """Return leases, retrying while the daemon is offline.
 
         A lease revoked in the meantime is never recalled again, and fences this mount until it is returned.
         """
-        await self._drop_attributes([number for one in ended for number in one.shown])
+        await self._kernel.invalidate([number for one in ended for number in one.numbers])
         ids = tuple(one.id for one in ended)
         # there is no notification when the daemon recovers
         while await self._is_unanswered(ReturnLeases(ids)):  # noqa: ASYNC110
@@ -268,17 +347,3 @@ class LeaseManager:
             log.warning("%d leases could not be returned: %s", len(returning.ids), error)
             return isinstance(error, Unreachable)
         return False
-
-
-async def _answer(ask: Callable[[Callable[[Call], None]], None], heard: Callable[[Call], None]) -> Call:
-    """Send a request and return the completed call. `heard` is called as soon as the reply arrives."""
-    over, calls = trio.Event(), []
-
-    def then(call: Call) -> None:
-        heard(call)
-        calls.append(call)
-        over.set()
-
-    ask(then)
-    await over.wait()
-    return calls[0]

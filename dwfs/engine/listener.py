@@ -1,7 +1,7 @@
 """Handling of daemon notifications: new connections, orphans made by other mounts, grants and recalls.
 
-On a recall, the mount stops caching immediately, flushes dirty data and waits for the kernel's cached entries to
-expire. It then drops the pages of open files, from a thread because that may block on a handler, and acknowledges the
+On a recall, the mount stops caching immediately, flushes dirty data and invalidates the kernel's cached
+entries. It then drops the pages of open files, from a thread because that may block on a handler, and acknowledges the
 recall.
 
 A grant takes effect after a short delay. Otherwise an operation answered before the grant could let the kernel cache
@@ -39,6 +39,7 @@ from dwfs.client.client import Client
 from dwfs.client.tracing import KEPT
 from dwfs.engine import kernel_notify
 from dwfs.engine.flusher import Flusher
+from dwfs.engine.kernel_cache import KernelCache
 from dwfs.engine.leases import LeaseManager
 from dwfs.engine.locks import FileLocks
 from dwfs.engine.metadata_writeback import MetadataWriteback
@@ -49,7 +50,9 @@ _SETTLED_S: Final = 0.1  # delay before a grant takes effect
 _SENDING_MAX_S: Final = 14.0  # together with the cache lifetime, fits within the daemon's recall timeout
 _DELEGATIONS_MAX_S: Final = 1.0  # likewise; a delegation that has not ended still excludes other mounts
 
-_Parts: TypeAlias = tuple[Client, Orphans, Flusher, PageCacheFiller, MetadataWriteback, LeaseManager, FileLocks]
+_Parts: TypeAlias = tuple[
+    Client, Orphans, Flusher, PageCacheFiller, MetadataWriteback, LeaseManager, FileLocks, KernelCache
+]
 
 log = logging.getLogger("dwfs.engine")
 
@@ -93,7 +96,7 @@ class Listener:
 
     def welcomed(self, welcome: Welcome) -> None:
         """Handle a new connection. Other mounts may have changed anything while disconnected."""
-        _, orphans, flusher, _, ahead, leasing, locks = self._known_parts()
+        _, orphans, flusher, _, ahead, leasing, locks, _ = self._known_parts()
         flusher.available = welcome.available
         self.coherence.version = welcome.version
         ahead.welcomed(lends=welcome.lends, seed=welcome.seed)
@@ -163,7 +166,7 @@ class Listener:
             log.warning("could not acknowledge the cache recall to the daemon: %s", error)
 
     async def _flush(self, request: int) -> None:
-        client, _, flusher, _, ahead, _, _ = self._known_parts()
+        client, _, flusher, _, ahead, *_ = self._known_parts()
         with trio.move_on_after(_SENDING_MAX_S):
             await flusher.send_closed()
             await ahead.settle()
@@ -173,12 +176,12 @@ class Listener:
                 log.warning("could not acknowledge the flush request to the daemon: %s", error)
 
     async def _give_up_caches(self) -> None:
-        _, _, flusher, feeder, ahead, _, locks = self._known_parts()
+        _, _, flusher, feeder, ahead, _, locks, kernel = self._known_parts()
         with trio.move_on_after(_SENDING_MAX_S):
             await flusher.send_closed()
             await ahead.settle()
         await feeder.idle()
-        await trio.sleep_until(self.coherence.expires())
+        await kernel.invalidate()
         for number in self.references.open_numbers():
             await self.drop_pages(number)
         with trio.move_on_after(_DELEGATIONS_MAX_S):

@@ -38,6 +38,7 @@ from dwfs.client.replies import expect
 from dwfs.config import MountOptions
 from dwfs.engine.directories import Directories
 from dwfs.engine.files import CAPABILITIES, Files
+from dwfs.engine.first_use import FirstUse
 from dwfs.engine.flusher import Flusher
 from dwfs.engine.handles import Handles
 from dwfs.engine.inodes import Inodes
@@ -75,6 +76,7 @@ class Namespace:
         handles: Handles,
         files: Files,
         directories: Directories,
+        first_use: FirstUse,
         sync: MountSync,
         quotas: Quotas,
     ) -> None:
@@ -93,6 +95,7 @@ class Namespace:
         self._files = files
         self._quotas = quotas
         self._directories = directories
+        self._first_use = first_use
         self._changed = sync.changed
         self._surveys = NameFilterLoader(client=client, coherence=coherence, inodes=inodes, filters=names.filters)
 
@@ -109,14 +112,6 @@ class Namespace:
         """Return an inode as applications see it."""
         return await self._files.attributes(number, thread)
 
-    def found_lifetime(self, number: InodeNumber) -> float:
-        """Return how long a lease lets the kernel cache the attributes of an inode just looked up.
-
-        This is 0 for an inode that is new to the kernel, whose attributes cannot be invalidated until the kernel has
-        processed the reply.
-        """
-        return self._coherence.leases.lifetime(number) if self._references.was_known(number) else 0.0
-
     async def make(self, node: MakeNode) -> Inode:
         """Create a file, directory, symbolic link or special file under an unused name."""
         _check_name(node.name)
@@ -124,6 +119,9 @@ class Namespace:
         is_checked = parent is not None and parent.project != 0 and not await self._quotas.may_create(parent)
         made = (await self._mutate(node, by_daemon=is_checked)).inodes[0]
         self._references.looked_up(made.number)
+        if made.is_directory and not (self._coherence.exclusive or self._coherence.leases.covers(made.number)):
+            await self._first_use.made(made.number)
+            made = self._inodes.cache.newest(made)
         return made
 
     async def make_to_open(self, node: MakeNode, *, exclusively: bool) -> tuple[Inode, bool]:
@@ -290,12 +288,22 @@ class Namespace:
         if name == b"..":
             return await self._inodes.get((await self._inodes.get(parent)).parent or ROOT)
         _check_name(name)
-        if self._coherence.trusts(parent):
-            if self._foresight.is_free(parent, name):
-                return None
-            known = self._inodes.known(self._names.get(parent, name) or FREE)
-            if known is not None:
-                return known
+        is_cached, known = self._cached(parent, name)
+        if not (is_cached or self._coherence.exclusive):
+            await self._first_use.missed(parent)
+            is_cached, known = self._cached(parent, name)
+        return known if is_cached else await self._fetch(parent, name)
+
+    def _cached(self, parent: InodeNumber, name: bytes) -> tuple[bool, Inode | None]:
+        """Return whether the caches can answer a lookup, and the answer."""
+        if not self._coherence.trusts(parent):
+            return False, None
+        if self._foresight.is_free(parent, name):
+            return True, None
+        known = self._inodes.known(self._names.get(parent, name) or FREE)
+        return known is not None, known
+
+    async def _fetch(self, parent: InodeNumber, name: bytes) -> Inode | None:
         asked = self._inodes.asking()
         inode = expect(await self._client.call(Lookup(parent, name)), Found).inode
         is_kept = self._coherence.may_keep(parent, asked.changes)
@@ -304,7 +312,11 @@ class Namespace:
         if is_kept and inode is None:
             self._directories.read_names(parent, self._names.missed(parent))
             self._surveys.missed(parent)
-        return None if inode is None else await self._inodes.current(inode, asked)
+        if inode is None:
+            return None
+        if not self._coherence.exclusive:
+            self._first_use.found(parent, inode)
+        return await self._inodes.current(inode, asked)
 
     def _is_free(self, parent: InodeNumber, name: bytes) -> bool:
         return self._coherence.trusts(parent) and self._foresight.is_free(parent, name)

@@ -13,10 +13,13 @@
 
 #define FUSE_USE_VERSION 32
 #include <dlfcn.h>
+#include <errno.h>
 #include <fcntl.h>
 #include <fuse3/fuse_lowlevel.h>
 #include <stdbool.h>
+#include <stddef.h>
 #include <sys/file.h>
+#include <unistd.h>
 
 #define EXPORTED __attribute__((visibility("default")))
 
@@ -25,6 +28,8 @@ enum { OPCODE_ACCESS = 34, OPCODE_CREATE = 35, OPCODE_SYNCFS = 50, OPCODE_TMPFIL
 struct request_head {
     uint32_t length;
     uint32_t opcode;
+    uint64_t unique, node;
+    uint32_t uid, gid, thread;
 };
 
 static struct fuse_lowlevel_ops original; /* pyfuse3's handlers */
@@ -42,6 +47,7 @@ static struct {
 
 /* Fields of the latest request that pyfuse3 drops. */
 static uint32_t last_opcode;
+static uint32_t last_thread;
 static int last_write_flags;
 static int last_xattr_flags;
 static uint64_t last_lock_owner;
@@ -206,6 +212,7 @@ void process_buffer(struct fuse_session *session, const struct fuse_buf *buffer)
     if (is_active && !(buffer->flags & FUSE_BUF_IS_FD) && buffer->size >= sizeof(struct request_head)) {
         struct request_head *head = buffer->mem;
         last_opcode = head->opcode;
+        last_thread = head->thread;
         if (last_opcode == OPCODE_TMPFILE) {
             head->opcode = OPCODE_CREATE;
         } else if (last_opcode == OPCODE_SYNCFS) {
@@ -222,6 +229,38 @@ static PyObject *py_write_flags(PyObject *module, PyObject *unused) { return PyL
 static PyObject *py_xattr_flags(PyObject *module, PyObject *unused) { return PyLong_FromLong(last_xattr_flags); }
 static PyObject *py_lock_owner(PyObject *module, PyObject *unused) { return PyLong_FromLongLong(last_lock_owner); }
 static PyObject *py_statfs_inode(PyObject *module, PyObject *unused) { return PyLong_FromLongLong(last_statfs_inode); }
+static PyObject *py_thread(PyObject *module, PyObject *unused) { return PyLong_FromUnsignedLong(last_thread); }
+
+static int write_notifications(int descriptor, const char *next, const char *end)
+{
+    uint32_t length;
+    while (end - next >= (ptrdiff_t)sizeof length) {
+        memcpy(&length, next, sizeof length);
+        if (length < sizeof length || length > end - next) {
+            return EINVAL;
+        }
+        if (write(descriptor, next, length) >= 0 || errno == ENOENT) { /* ENOENT: the kernel has not cached it */
+            next += length;
+        } else if (errno != EINTR) {
+            return errno;
+        }
+    }
+    return 0;
+}
+
+static PyObject *py_notify(PyObject *module, PyObject *arguments)
+{
+    int descriptor, status;
+    const char *messages;
+    Py_ssize_t size;
+    if (!PyArg_ParseTuple(arguments, "iy#", &descriptor, &messages, &size)) {
+        return NULL;
+    }
+    Py_BEGIN_ALLOW_THREADS
+    status = write_notifications(descriptor, messages, messages + size);
+    Py_END_ALLOW_THREADS
+    return PyLong_FromLong(status);
+}
 
 static PyObject *py_configure(PyObject *module, PyObject *arguments)
 {
@@ -340,6 +379,8 @@ static PyMethodDef functions[] = {
     {"xattr_flags", py_xattr_flags, METH_NOARGS, NULL},
     {"lock_owner", py_lock_owner, METH_NOARGS, NULL},
     {"statfs_inode", py_statfs_inode, METH_NOARGS, NULL},
+    {"thread", py_thread, METH_NOARGS, NULL},
+    {"notify", py_notify, METH_VARARGS, NULL},
     {"take", py_take, METH_NOARGS, NULL},
     {"caller", py_caller, METH_O, NULL},
     {"watch", py_watch, METH_O, NULL},

@@ -6,11 +6,15 @@ from collections.abc import Callable
 def configure(forwards_locks: bool, on_interrupt: Callable[[int], None], /) -> None: ...  # before pyfuse3.init
 def is_active() -> bool: ...  # whether pyfuse3 created its session through the shim
 
+# Writes concatenated notifications to the FUSE descriptor, without the GIL. Returns 0 or the errno that stopped it.
+def notify(descriptor: int, messages: bytes, /) -> int: ...
+
 # Fields of the request that a pyfuse3 handler has just received. They are valid until its first await.
 def write_flags() -> int: ...  # the descriptor's current flags, or -1 for the write-back of a mapped page
 def xattr_flags() -> int: ...
 def lock_owner() -> int: ...  # of a flush
 def statfs_inode() -> int: ...
+def thread() -> int: ...
 def take() -> tuple[str, int, tuple[int, ...]] | None: ...  # operation, request and arguments
 def caller(request: int, /) -> tuple[int, int, int]: ...  # thread id, uid and gid
 def watch(request: int, /) -> None: ...  # calls on_interrupt if the kernel interrupts, or has interrupted, the request

@@ -23,6 +23,7 @@ _HANDLE_KILLPRIV_V2: Final = 1 << 28
 _IF_OFFERED: Final = _PARALLEL_DIROPS | _HANDLE_KILLPRIV_V2
 _INIT_EXT: Final = 1 << 30  # the messages have a second word of flags
 DIRECT_IO_ALLOW_MMAP: Final = 1 << 4  # in the second word
+HAS_EXPIRE_ONLY: Final = 1 << 3  # only offered: the kernel can expire a name without dropping it
 _HAS_SYNCFS: Final = 1 << 12
 _EXTENDED_IF_OFFERED: Final = DIRECT_IO_ALLOW_MMAP | _HAS_SYNCFS
 _FLAGS2: Final = struct.Struct("=I")

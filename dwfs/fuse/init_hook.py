@@ -25,7 +25,7 @@ from typing import Final
 
 import pyfuse3
 
-from dwfs.fuse.init_flags import DIRECT_IO_ALLOW_MMAP, extended_offer, with_our_wishes
+from dwfs.fuse.init_flags import DIRECT_IO_ALLOW_MMAP, HAS_EXPIRE_ONLY, extended_offer, with_our_wishes
 from dwfs.fuse.request_wait import FUNCTION
 
 _INIT_MS_MAX: Final = 5_000
@@ -53,6 +53,11 @@ class InitRelay:
     def maps_direct(self) -> bool:
         """Whether the kernel will allow shared mappings of handles that use direct I/O."""
         return bool(extended_offer(self._init) & DIRECT_IO_ALLOW_MMAP)
+
+    @property
+    def expires_names(self) -> bool:
+        """Whether the kernel can expire a cached name without dropping it (Linux 6.5)."""
+        return bool(extended_offer(self._init) & HAS_EXPIRE_ONLY)
 
     async def wait(self) -> bool:
         """Replace the wait for kernel requests until INIT is answered."""

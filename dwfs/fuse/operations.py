@@ -23,7 +23,9 @@ from dwd.model.inode import Inode
 from dwd.model.limits import NAME_BYTES_MAX
 from dwd.model.units import KIB
 from dwd.statemachine.schema.commands import LeaveWhiteout, MakeNode, Rename, SetAttributes
+from dwfs.cache.pages import DOT_DOT_COOKIE
 from dwfs.engine.assembly import Engine
+from dwfs.engine.kernel_cache import Listing
 from dwfs.engine.metrics import Traffic
 from dwfs.fuse import _shim
 from dwfs.fuse.errno_map import answering
@@ -55,12 +57,13 @@ class Operations(pyfuse3.Operations):
         self._files = engine.files
         self._directories = engine.directories
         self._orphans = engine.orphans
-        self._coherence = engine.coherence
+        self._kernel = engine.kernel
         self._locks = engine.locks
         self._lost = engine.locks.lost
         self._sync = engine.sync
         self._quotas = engine.quotas
         self._unnamed = engine.unnamed
+        self._renames = 0
         self.traffic: Final = Traffic()
         self.initialized = trio.Event()
 
@@ -75,12 +78,13 @@ class Operations(pyfuse3.Operations):
         """Look up a name. A missing name is cached as a negative entry, with inode number 0."""
         if parent_inode == ROOT and name == b"..":
             name = b"."
-        inode = await self._namespace.lookup(self._number(parent_inode), name)
+        parent, renames = self._number(parent_inode), self._renames
+        inode = await self._namespace.lookup(parent, name)
         if inode is None:
-            return self._absent()
-        entry = self._packed(inode)
-        if not self._coherence.exclusive:
-            entry.attr_timeout = self._namespace.found_lifetime(inode.number)
+            return self._absent(parent, name, ctx)
+        entry = self._named(parent, name, inode, ctx)
+        if renames != self._renames:  # the kernel may have moved the entry that it is revalidating
+            entry.entry_timeout = 0
         if inode.number == self._engine.root and name in {b".", b".."}:
             entry.st_ino = pyfuse3.InodeT(ROOT)
         return entry
@@ -92,10 +96,7 @@ class Operations(pyfuse3.Operations):
     @answering
     async def getattr(self, inode: pyfuse3.InodeT, ctx: pyfuse3.RequestContext) -> pyfuse3.EntryAttributes:
         """Return an inode's attributes."""
-        entry = self._packed(await self._namespace.attributes(self._number(inode), ctx.pid))
-        if not self._coherence.exclusive:
-            entry.attr_timeout = self._coherence.leases.lifetime(self._number(inode))
-        return entry
+        return self._attributes(await self._namespace.attributes(self._number(inode), ctx.pid), ctx)
 
     @answering
     async def setattr(
@@ -128,7 +129,7 @@ class Operations(pyfuse3.Operations):
             mtime=_storable(attr.st_mtime_ns) if fields.update_mtime else None,
             privileged=ctx.uid == 0,
         )
-        return self._packed(await self._namespace.set_attributes(change))
+        return self._attributes(await self._namespace.set_attributes(change), ctx)
 
     @answering
     async def readlink(self, inode: pyfuse3.InodeT, ctx: pyfuse3.RequestContext) -> pyfuse3.FileNameT:
@@ -147,7 +148,7 @@ class Operations(pyfuse3.Operations):
         """Create a regular file, device, FIFO or socket."""
         if self._lost.files:
             self._lost.check_thread(ctx.pid)
-        return self._packed(await self._namespace.make(_node(self._number(parent_inode), name, mode, ctx, device=rdev)))
+        return await self._make(_node(self._number(parent_inode), name, mode, ctx, device=rdev), ctx)
 
     @answering
     async def mkdir(
@@ -160,7 +161,7 @@ class Operations(pyfuse3.Operations):
         """Create a directory."""
         if self._lost.files:
             self._lost.check_thread(ctx.pid)
-        return self._packed(await self._namespace.make(_node(self._number(parent_inode), name, mode, ctx)))
+        return await self._make(_node(self._number(parent_inode), name, mode, ctx), ctx)
 
     @answering
     async def symlink(
@@ -174,7 +175,10 @@ class Operations(pyfuse3.Operations):
         if self._lost.files:
             self._lost.check_thread(ctx.pid)
         node = _node(self._number(parent_inode), name, stat.S_IFLNK | _ALL_PERMISSIONS, ctx, target=target)
-        return self._packed(await self._namespace.make(node))
+        return await self._make(node, ctx)
+
+    async def _make(self, node: MakeNode, ctx: pyfuse3.RequestContext) -> pyfuse3.EntryAttributes:
+        return self._named(node.parent, node.name, await self._namespace.make(node), ctx)
 
     @answering
     async def unlink(self, parent_inode: pyfuse3.InodeT, name: pyfuse3.FileNameT, ctx: pyfuse3.RequestContext) -> None:
@@ -212,6 +216,8 @@ class Operations(pyfuse3.Operations):
             await self._namespace.rename(LeaveWhiteout(old, name_old, new, name_new, replace, *left))
         else:
             await self._namespace.rename(Rename(old, name_old, new, name_new, replace, exchange))
+        self._renames += 1
+        self._kernel.renamed((old, name_old), (new, name_new), ctx.pid)
 
     @answering
     async def link(
@@ -224,7 +230,8 @@ class Operations(pyfuse3.Operations):
         """Create a hard link."""
         if self._lost.files:
             self._lost.check_thread(ctx.pid)
-        return self._packed(await self._namespace.link(self._number(inode), self._number(new_parent_inode), new_name))
+        parent = self._number(new_parent_inode)
+        return self._named(parent, new_name, await self._namespace.link(self._number(inode), parent, new_name), ctx)
 
     @answering
     async def create(
@@ -240,11 +247,12 @@ class Operations(pyfuse3.Operations):
             self._lost.check_thread(ctx.pid)
         node = _node(self._number(parent_inode), name, stat.S_IFREG | stat.S_IMODE(mode), ctx)
         if flags & os.O_TMPFILE == os.O_TMPFILE:
-            inode, is_new = await self._unnamed.create(node), True
-        else:
-            inode, is_new = await self._namespace.make_to_open(node, exclusively=bool(flags & os.O_EXCL))
+            inode = await self._unnamed.create(node)
+            return self._file_info(self._files.opened(inode.number, flags, ctx.pid)), self._attributes(inode, ctx)
+        inode, is_new = await self._namespace.make_to_open(node, exclusively=bool(flags & os.O_EXCL))
         if is_new:
-            return self._file_info(self._files.opened(inode.number, flags, ctx.pid)), self._packed(inode)
+            info = self._file_info(self._files.opened(inode.number, flags, ctx.pid))
+            return info, self._named(node.parent, name, inode, ctx)
         try:
             return await self._open_existing(node.parent, inode, flags, ctx)
         except DwError:
@@ -258,8 +266,7 @@ class Operations(pyfuse3.Operations):
         acl = await self._namespace.access_acl(inode)
         check_open(inode, acl, await self._namespace.attributes(parent), flags, ctx)
         fh = await self._open(inode.number, flags, ctx)
-        entry = self._packed(inode)
-        entry.attr_timeout = 0
+        entry = _pack(inode, 0.0, 0.0)
         if flags & os.O_TRUNC:
             entry.st_size = 0
         return self._file_info(fh), entry
@@ -320,16 +327,25 @@ class Operations(pyfuse3.Operations):
     @answering
     async def readdir(self, fh: pyfuse3.FileHandleT, start_id: int, token: pyfuse3.ReaddirToken) -> None:
         """Reply with as many entries, including attributes, as fit."""
-        lifetime = self._coherence.lifetime(trio.current_time())
-
-        directory, other = _entry(lifetime, _LISTED_BYTES), _entry(lifetime, _PREFERRED_BYTES)  # pyfuse3 copies them
+        kernel, thread, parent = self._kernel, _shim.thread(), self._engine.handles.directory(fh).number
+        directory, other = _entry(_LISTED_BYTES), _entry(_PREFERRED_BYTES)  # pyfuse3 copies them
+        listing: Listing | None = None
 
         def take(name: bytes, shown: Inode, cookie: int) -> bool:
+            nonlocal listing
             entry = directory if stat.S_ISDIR(shown.mode) else other
             _fill(entry, shown)
+            if cookie > DOT_DOT_COOKIE:  # the kernel does not cache "." and ".."
+                listing, number = listing or kernel.listing(parent, thread), shown.number
+                if listing.current is None or (listing.current.get(name) == number and kernel.is_current(shown)):
+                    entry.entry_timeout = entry.attr_timeout = listing.timeout
+                    listing.names[name] = number
+                    listing.inodes.add(number)
+                else:
+                    entry.entry_timeout = entry.attr_timeout = 0
             return pyfuse3.readdir_reply(token, name, entry, cookie)
 
-        await self._directories.feed(fh, start_id, take)
+        await self._directories.feed(fh, start_id, take, is_atomic=True)
 
     @answering
     async def releasedir(self, fh: pyfuse3.FileHandleT) -> None:
@@ -402,13 +418,16 @@ class Operations(pyfuse3.Operations):
         """Return the inode for a node id. The kernel's id of the mount's root is always 1."""
         return self._engine.root if node == ROOT else cast("InodeNumber", node)
 
-    def _packed(self, inode: Inode) -> pyfuse3.EntryAttributes:
-        return _pack(inode, self._coherence.lifetime(trio.current_time()))
+    def _attributes(self, inode: Inode, ctx: pyfuse3.RequestContext) -> pyfuse3.EntryAttributes:
+        return _pack(inode, 0.0, self._kernel.attributes(inode, ctx.pid))
 
-    def _absent(self) -> pyfuse3.EntryAttributes:
-        lifetime = self._coherence.lifetime(trio.current_time())
-        if not lifetime:
-            raise NamespaceRefusal(errno.ENOENT)
+    def _named(
+        self, parent: InodeNumber, name: bytes, inode: Inode, ctx: pyfuse3.RequestContext
+    ) -> pyfuse3.EntryAttributes:
+        return _pack(inode, *self._kernel.entry(parent, name, inode, ctx.pid))
+
+    def _absent(self, parent: InodeNumber, name: bytes, ctx: pyfuse3.RequestContext) -> pyfuse3.EntryAttributes:
+        lifetime = self._kernel.absent(parent, name, ctx.pid)
         entry = pyfuse3.EntryAttributes()
         entry.st_ino = pyfuse3.InodeT(0)
         entry.entry_timeout = entry.attr_timeout = lifetime
@@ -418,20 +437,20 @@ class Operations(pyfuse3.Operations):
         return pyfuse3.FileInfo(pyfuse3.FileHandleT(fh), self._files.is_direct(fh), self._files.keeps_cache(fh))
 
 
-def _pack(inode: Inode, lifetime: float) -> pyfuse3.EntryAttributes:
-    entry = _entry(lifetime, _LISTED_BYTES if inode.is_directory else _PREFERRED_BYTES)
+def _pack(inode: Inode, name_s: float, attributes_s: float) -> pyfuse3.EntryAttributes:
+    entry = _entry(_LISTED_BYTES if inode.is_directory else _PREFERRED_BYTES)
+    entry.entry_timeout, entry.attr_timeout = name_s, attributes_s
     _fill(entry, inode)
     return entry
 
 
-def _entry(lifetime: float, preferred_bytes: int) -> pyfuse3.EntryAttributes:
+def _entry(preferred_bytes: int) -> pyfuse3.EntryAttributes:
     """Return an entry with the fields that do not depend on the inode.
 
     The C library reads a directory in chunks of its st_blksize, but at least 32 KiB. With 512 KiB, a program would wait
     for thousands of entries before getting the first, and the daemon would then wait for the program.
     """
     entry = pyfuse3.EntryAttributes()
-    entry.entry_timeout = entry.attr_timeout = lifetime
     entry.st_blksize = preferred_bytes
     return entry
 

@@ -43,9 +43,11 @@ class _Client(Client):
         self._note(operation, is_foreseen=False)
         return await super().mutate(operation)
 
-    def tell(self, operation: NamespaceOperation, stamp: int, heard: Callable[[Call], None]) -> None:
+    def tell(
+        self, operation: NamespaceOperation, stamp: int, heard: Callable[[Call], None], *, at_once: bool = False
+    ) -> None:
         self._note(operation, is_foreseen=True)
-        super().tell(operation, stamp, heard)
+        super().tell(operation, stamp, heard, at_once=at_once)
 
     def _note(self, operation: NamespaceOperation, *, is_foreseen: bool) -> None:
         deed = self.deeds.get(trio.lowlevel.current_task())

@@ -22,6 +22,7 @@ _NUMBER: Final = attrgetter("number")
 QUERIES: Final[dict[type[wire.Request], Callable[[wire.Request], InodeNumber]]] = {
     wire.Lookup: attrgetter("parent"),
     **dict.fromkeys((wire.GetInode, wire.ReadDirectory, wire.GetXattr, wire.ListXattrs, wire.Read), _NUMBER),
+    wire.TryReadDirectory: _NUMBER,
     wire.ReadHashes: _NUMBER,
     wire.FindData: _NUMBER,
     wire.VolumeSpace: lambda _: ROOT,

@@ -278,6 +278,8 @@ class MountConnection:
             self._submitted = False
             services.metadata.pump()  # read your writes, even within one socket read
         if in_the_way(state, mount.session, request):
+            if type(request) is wire.TryReadDirectory:
+                raise NamespaceRefusal(errno.EWOULDBLOCK)
             self._barred.add(mount.session, request, partial(self._perform, frame, request, mount, is_fresh=True))
             return
         match request:

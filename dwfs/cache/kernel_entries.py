@@ -1,0 +1,102 @@
+"""A record of the names and attributes that the kernel may have cached, so that they can be invalidated. Pure.
+
+Replies are grouped by time into generations, and a generation is discarded as a whole once all of it has expired. While
+more than ENTRIES_MAX are recorded, replies get a short timeout, which bounds the record by the rate of requests.
+"""
+
+import math
+from collections import defaultdict
+from collections.abc import Set as AbstractSet
+from typing import Final
+
+import attrs
+
+from dwd.model.ids import InodeNumber
+
+DELIVERY_S: Final = 0.5  # the kernel is assumed to process a reply, and to start its timeout, within this time
+ENTRIES_MAX: Final = 1 << 17  # about 15 MiB
+CROWDED_S: Final = 0.25  # the timeout while the record is full
+_GENERATION_S: Final = 0.5
+
+
+@attrs.define(eq=False)
+class Generation:
+    """The cacheable replies of one interval."""
+
+    ends: float
+    timeout_max: float  # the limit for its replies
+    timeout: float = 0.0  # the longest that one of them has
+    # by directory; 0 in place of an inode is a negative entry
+    names: defaultdict[InodeNumber, dict[bytes, InodeNumber]] = attrs.field(factory=lambda: defaultdict(dict))
+    inodes: set[InodeNumber] = attrs.field(factory=set)
+    threads: dict[int, float] = attrs.field(factory=dict)  # when each thread received its last reply
+    size: int = 0  # counted when the generation ends
+
+    @property
+    def expires(self) -> float:
+        """The time after which the kernel uses none of these replies."""
+        return self.ends + DELIVERY_S + self.timeout
+
+
+@attrs.define(eq=False)
+class Selection:
+    """Cached entries that are to be invalidated."""
+
+    names: dict[tuple[InodeNumber, bytes], None] = attrs.field(factory=dict)
+    inodes: set[InodeNumber] = attrs.field(factory=set)
+    threads: dict[int, float] = attrs.field(factory=dict)  # those that may not have processed their reply yet
+    timeout: float = 0.0  # the longest among them
+
+
+class KernelEntries:
+    """The unexpired generations of one mount. Times are seconds on a single clock."""
+
+    def __init__(self) -> None:
+        self._current = Generation(-math.inf, 0.0)
+        self._generations: list[Generation] = []
+
+    def replying(self, thread: int, now: float, timeout: float) -> tuple[Generation, float]:
+        """Return the generation in which the caller must record a reply, and the timeout to give it."""
+        generation = self._current if now < self._current.ends else self._begin(now)
+        generation.threads[thread] = now
+        if timeout > generation.timeout:
+            timeout = generation.timeout = min(timeout, generation.timeout_max)
+        return generation, timeout
+
+    def rename(self, old: tuple[InodeNumber, bytes], new: tuple[InodeNumber, bytes]) -> None:
+        """Exchange the records of two names. A renamed entry keeps its timeout in the kernel."""
+        for generation in self._generations:
+            names = generation.names
+            moved = names[old[0]].pop(old[1], None) if old[0] in names else None
+            other = names[new[0]].pop(new[1], None) if new[0] in names else None
+            if moved is not None:
+                names[new[0]][new[1]] = moved
+            if other is not None:
+                names[old[0]][old[1]] = other
+
+    def select(self, numbers: AbstractSet[InodeNumber] | None, now: float) -> Selection:
+        """Return the unexpired attributes of these inodes and the names that refer to them; None selects all."""
+        selection = Selection()
+        for generation in (one for one in self._generations if one.expires > now):
+            selection.threads |= {thread: at for thread, at in generation.threads.items() if now < at + DELIVERY_S}
+            inodes = generation.inodes if numbers is None else generation.inodes & numbers
+            if inodes or (numbers is None and generation.names):
+                selection.inodes |= inodes
+                selection.timeout = max(selection.timeout, generation.timeout)
+                selection.names |= {
+                    (parent, name): None
+                    for parent, names in generation.names.items()
+                    if numbers is None or not inodes.isdisjoint(names.values())
+                    for name, number in names.items()
+                    if numbers is None or number in inodes
+                }
+        return selection
+
+    def _begin(self, now: float) -> Generation:
+        last = self._current
+        last.size = max(len(last.inodes), sum(map(len, last.names.values())))
+        self._generations = [one for one in self._generations if one.expires > now]
+        is_full = sum(one.size for one in self._generations) > ENTRIES_MAX
+        self._current = Generation(now + _GENERATION_S, CROWDED_S if is_full else math.inf)
+        self._generations.append(self._current)
+        return self._current

@@ -1,0 +1,108 @@
+"""Leases taken at the first lookup, listing or mkdir, so that uncontended work is cached from the start (ADR 58).
+
+A directory is leased before it is read, which makes its names cacheable. A listing then leases the entries of each
+page. A lookup leases only its result, in the background, but several lookups in one directory prefetch its entries.
+None of this recalls a lease. Inodes that other mounts have recently needed are left to dwfs.cache.lease_policy.
+"""
+
+from collections.abc import Iterable
+from typing import Final
+
+from dwd.model.cluster_version import DIRECTORY_PREFETCH
+from dwd.model.errors import NamespaceRefusal
+from dwd.model.ids import InodeNumber
+from dwd.model.inode import Inode
+from dwd.model.limits import DIRECTORY_PAGE_ENTRIES_MAX, LEASE_INODES_MAX
+from dwd.statemachine.schema.commands import TakeLease
+from dwd.wire.messages import Entries, TryReadDirectory
+from dwfs.cache.coherence import Coherence
+from dwfs.cache.lease_policy import NUMBERS_LENT
+from dwfs.cache.lookup_runs import LookupRuns
+from dwfs.cache.names import LEARNT_MAX, NameCache
+from dwfs.client.client import Client
+from dwfs.client.replies import expect
+from dwfs.engine.inodes import Inodes
+from dwfs.engine.leases import LeaseManager
+
+_FIRST_ENTRIES: Final = 256
+
+
+class FirstUse:
+    """The lease requests that operations on a shared volume make. Each waits only briefly, and may obtain nothing."""
+
+    def __init__(
+        self, *, client: Client, coherence: Coherence, inodes: Inodes, names: NameCache, leasing: LeaseManager
+    ) -> None:
+        self._client = client
+        self._coherence = coherence
+        self._leases = coherence.leases
+        self._inodes = inodes
+        self._names = names
+        self._leasing = leasing
+        self._runs = LookupRuns()
+
+    async def enter(self, directory: InodeNumber) -> None:
+        """Lease a directory that is about to be read, or renew its lease."""
+        if self._leasing.may_ask and not self._leases.is_valid(directory):
+            if self._leases.covers(directory) or self._leasing.is_requested(directory):
+                await self._leasing.acquire(())
+            elif self._leases.is_uncontended(directory):
+                self._runs.forget(directory)
+                await self._leasing.acquire((TakeLease((directory,), writes=False),))
+
+    async def missed(self, directory: InodeNumber) -> None:
+        """Prepare for a lookup that the caches could not answer. Raises as `Client.call` does."""
+        if not self._leases.trusts(directory):
+            await self.enter(directory)
+            return
+        inode = self._inodes.cache.get(directory)
+        if inode is None or inode.size > LEARNT_MAX or self._coherence.version < DIRECTORY_PREFETCH:
+            return
+        cookie = self._runs.missed(directory, is_full=self._leases.is_full) if self._leasing.may_ask else None
+        if cookie is not None:
+            await self._prefetch(directory, cookie)
+
+    def found(self, directory: InodeNumber, inode: Inode) -> None:
+        """Request a lease on the result of a lookup. A contended directory's files are likely to be contended too."""
+        if self._leasing.may_ask and self._is_wanted(inode.number):
+            if inode.is_directory:
+                self._leasing.request(TakeLease((inode.number,), writes=False))
+            elif self._leases.covers(directory):
+                self._leases.wish_to_read(inode.number)
+
+    async def listed(self, directory: InodeNumber, entries: Entries) -> None:
+        """Lease the entries of a page. Subdirectories change more often than files, so they get separate leases."""
+        inode = self._inodes.cache.get(directory)
+        if inode is None or inode.size > LEARNT_MAX or not (self._leasing.may_ask and self._leases.covers(directory)):
+            return
+        wanted = [entry.inode for entry in entries.entries if self._is_wanted(entry.inode.number)]
+        if wanted:
+            files = _batches(one.number for one in wanted if not one.is_directory)
+            await self._leasing.acquire(files + _batches(one.number for one in wanted if one.is_directory))
+
+    async def made(self, directory: InodeNumber) -> None:
+        """Take a write lease on a directory that the daemon has just created for this mount."""
+        if self._leasing.may_write_new:
+            await self._leasing.acquire((TakeLease((directory,), writes=True, count=NUMBERS_LENT),))
+
+    async def _prefetch(self, directory: InodeNumber, cookie: int) -> None:
+        asked = self._inodes.asking()
+        request = TryReadDirectory(directory, cookie, DIRECTORY_PAGE_ENTRIES_MAX if cookie else _FIRST_ENTRIES)
+        try:
+            entries = expect(await self._client.call(request), Entries)
+        except NamespaceRefusal:
+            return  # another mount is writing there, or the lookup is about to report the same error
+        if not entries.complete and entries.entries:
+            self._runs.resume(directory, entries.entries[-1].cookie)
+        if self._coherence.may_keep(directory, asked.changes):
+            self._names.learn(directory, ((one.name, one.inode.number) for one in entries.entries), asked.changes)
+            await self.listed(directory, entries)
+
+    def _is_wanted(self, number: InodeNumber) -> bool:
+        is_held = self._leases.covers(number) or self._leasing.is_requested(number)
+        return not is_held and self._leases.is_uncontended(number)
+
+
+def _batches(numbers: Iterable[InodeNumber]) -> list[TakeLease]:
+    every = tuple(dict.fromkeys(numbers))
+    return [TakeLease(every[at : at + LEASE_INODES_MAX], writes=False) for at in range(0, len(every), LEASE_INODES_MAX)]

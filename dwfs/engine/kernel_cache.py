@@ -1,0 +1,169 @@
+"""The timeouts of the kernel's cached names and attributes, and their invalidation before a lease ends (ADR 58).
+
+The kernel may cache everything during exclusive access. Otherwise it may cache a leased inode and the names that refer
+to it: removing or moving a name changes its inode, so that inode's lease protects the name too. Negative entries have
+no inode, and are not cached on a shared volume.
+
+Invalidating a name locks its directory in the kernel. A call can hold that lock while it waits for a mount that is
+waiting for this one. An invalidation is therefore awaited only until the entries have expired by themselves.
+
+A handler must reply without yielding after it has obtained a timeout here.
+"""
+
+from collections.abc import Collection, Mapping
+from typing import Final
+
+import attrs
+import trio
+
+from dwd.model.ids import ROOT, InodeNumber
+from dwd.model.inode import Inode
+from dwfs.cache.coherence import Coherence
+from dwfs.cache.inodes import InodeCache
+from dwfs.cache.kernel_entries import KernelEntries, Selection
+from dwfs.cache.names import FREE, NameCache
+from dwfs.engine.kernel_notify import EntryInvalidator
+
+EXCLUSIVE_S: Final = 5.0
+EXPIRING_S: Final = 1.0  # the timeout during exclusive access if the kernel cannot invalidate names
+_TICK_S: Final = 0.02  # the kernel rounds a timeout up to its clock tick
+_INVALIDATIONS_MAX: Final = 4  # threads; each can be blocked on a directory
+
+_Name = tuple[InodeNumber, bytes]
+
+
+@attrs.define(eq=False)
+class Listing:
+    """The entries of one reply to a directory read that the kernel may cache."""
+
+    timeout: float
+    names: dict[bytes, InodeNumber]  # the caller adds each entry to which it gives the timeout, to this and the next
+    inodes: set[InodeNumber]
+    current: Mapping[bytes, InodeNumber] | None  # the names known to be current; None: all are
+
+
+@attrs.define(eq=False)
+class _Invalidation:
+    left: Selection
+    names: set[_Name]  # all that it has been given
+    done: trio.Event = attrs.field(factory=trio.Event)
+    scope: trio.CancelScope = attrs.field(factory=trio.CancelScope)
+
+
+class KernelCache:
+    """What the kernel may cache of one mount. `thread` is the one that receives a reply."""
+
+    def __init__(self, coherence: Coherence, inodes: InodeCache, names: NameCache) -> None:
+        self._coherence = coherence
+        self._leases = coherence.leases
+        self._inodes = inodes
+        self._names = names
+        self._entries = KernelEntries()
+        self._invalidator: EntryInvalidator | None = None
+        self._exclusive_s = EXPIRING_S
+        self._expires_names = False
+        self._running: set[_Invalidation] = set()
+        self._slots = trio.Semaphore(_INVALIDATIONS_MAX)
+        self._nursery: trio.Nursery | None = None
+        self.root = ROOT  # of the mount; the kernel knows it as inode 1
+        self.has_slow_changes = False  # a change can hold its directory until this mount's own leases have ended
+
+    def attach(self, invalidator: EntryInvalidator, nursery: trio.Nursery) -> None:
+        """Connect to the kernel. An engine without one obtains no timeouts."""
+        self._invalidator, self._nursery = invalidator, nursery
+        self._expires_names = invalidator.expires_names
+        self._exclusive_s = EXCLUSIVE_S if invalidator.expires_names else EXPIRING_S
+
+    def attributes(self, inode: Inode, thread: int) -> float:
+        """Return the timeout for an inode's attributes."""
+        timeout = self._exclusive_s if self._coherence.exclusive else self._leased(inode)
+        if timeout:
+            generation, timeout = self._entries.replying(thread, trio.current_time(), timeout)
+            generation.inodes.add(inode.number)
+        return timeout
+
+    def entry(self, parent: InodeNumber, name: bytes, inode: Inode, thread: int) -> tuple[float, float]:
+        """Return the timeouts for a name and for the attributes of its inode."""
+        if self._coherence.exclusive:
+            timeout = self._exclusive_s
+        elif not (timeout := self._leased(inode)):
+            return 0.0, 0.0
+        elif not (self._caches_names and self._leases.trusts(parent) and self._names.get(parent, name) == inode.number):
+            return 0.0, self.attributes(inode, thread)
+        generation, timeout = self._entries.replying(thread, trio.current_time(), timeout)
+        generation.inodes.add(inode.number)
+        generation.names[parent][name] = inode.number
+        return timeout, timeout
+
+    def absent(self, parent: InodeNumber, name: bytes, thread: int) -> float:
+        """Return the timeout for a negative entry."""
+        if not self._coherence.exclusive:
+            return 0.0
+        generation, timeout = self._entries.replying(thread, trio.current_time(), self._exclusive_s)
+        generation.names[parent][name] = FREE
+        return timeout
+
+    def listing(self, parent: InodeNumber, thread: int) -> Listing:
+        """Begin a reply to a directory read. Under leases, an entry must also pass `is_current`."""
+        if self._coherence.exclusive:
+            timeout, current = self._exclusive_s, None
+        elif self._caches_names and self._leases.trusts_all(parent):
+            timeout, current = self._leases.lifetime(parent), self._names.cached(parent)
+        else:
+            return Listing(0.0, {}, set(), {})
+        generation, timeout = self._entries.replying(thread, trio.current_time(), timeout)
+        return Listing(timeout, generation.names[parent], generation.inodes, current)
+
+    def is_current(self, inode: Inode) -> bool:
+        """Return whether a lease covers an inode, and this is its latest version."""
+        return self._inodes.revision(inode.number) == inode.changed and self._leases.covers(inode.number)
+
+    def renamed(self, old: _Name, new: _Name, thread: int) -> None:
+        """Record a rename or an exchange, which the kernel performs on its entries when it receives the reply."""
+        self._entries.rename(old, new)
+        now = trio.current_time()
+        self._entries.replying(thread, now, 0.0)
+        for one in self._running:
+            if old in one.names or new in one.names:
+                one.names.update((old, new))
+                one.left.names |= {old: None, new: None}
+                one.left.threads[thread] = now
+
+    async def invalidate(self, numbers: Collection[InodeNumber] | None = None) -> None:
+        """Return once the kernel uses no earlier reply about these inodes, or about any if they are None."""
+        selection = self._entries.select(None if numbers is None else frozenset(numbers), trio.current_time())
+        if not selection.timeout or self._invalidator is None or self._nursery is None:
+            return
+        invalidation = _Invalidation(selection, set(selection.names))
+        self._running.add(invalidation)
+        try:
+            threads, selection.threads = selection.threads, {}
+            await self._invalidator.delivered(threads)
+            with trio.move_on_after(selection.timeout + _TICK_S):
+                self._nursery.start_soon(self._notify, self._invalidator, invalidation)
+                await invalidation.done.wait()
+        finally:
+            invalidation.scope.cancel()
+            self._running.remove(invalidation)
+
+    @property
+    def _caches_names(self) -> bool:
+        return self._expires_names and not self.has_slow_changes
+
+    def _leased(self, inode: Inode) -> float:
+        return self._leases.lifetime(inode.number) if self._inodes.revision(inode.number) == inode.changed else 0.0
+
+    async def _notify(self, invalidator: EntryInvalidator, invalidation: _Invalidation) -> None:
+        """Invalidate the selection and what is renamed meanwhile. If that fails, the caller waits for the timeout."""
+        with invalidation.scope:
+            async with self._slots:
+                while invalidation.left.names or invalidation.left.inodes:
+                    batch, invalidation.left = invalidation.left, Selection()
+                    await invalidator.delivered(batch.threads)
+                    inodes = [self._node(number) for number in batch.inodes]
+                    if not await invalidator.expire(inodes, [(self._node(at), name) for at, name in batch.names]):
+                        return
+            invalidation.done.set()
+
+    def _node(self, number: InodeNumber) -> InodeNumber:
+        return ROOT if number == self.root else number
