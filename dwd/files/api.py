@@ -105,7 +105,11 @@ class FileApi:
                 operation = replace(operation, default=self._writer.default_protection)
         if self._forwarder.is_sent(operation):
             self._check_fence(session, operation)
-            pending.start(_finish_with(self._forwarder.change(session, request), pending))
+            pending.start(
+                _finish_with(
+                    self._forward(session, operation, partial(self._forwarder.change, session, request)), pending
+                )
+            )
             return False
         if type(operation) in _GROWING or (type(operation) is ReplaceEntry and operation.number):
             self._check_metadata_space(session, request)
@@ -135,7 +139,8 @@ class FileApi:
 
         async def store() -> None:
             if is_forwarded:
-                stored(await self._forwarder.store(session, request, bytes(memoryview(payload)[:length])))
+                send = partial(self._forwarder.store, session, request, bytes(memoryview(payload)[:length]))
+                stored(await self._forward(session, StoreData(None, request.files), send))
             else:
                 stored(await self._writer.store(session, request, payload, length))
 
@@ -153,6 +158,16 @@ class FileApi:
         if self._space.is_roomy:
             self._metadata.haste.note()
         self._metadata.when_durable(durable)
+
+    async def _forward(
+        self, session: SessionId, operation: Mutation | StoreData, send: Callable[[], Awaitable[Outcome]]
+    ) -> Outcome:
+        """Forward a change, and return its outcome once the other mounts of this region see it."""
+        touched = leases.touched(self._metadata.state, operation)
+        outcome = await send()
+        if isinstance(outcome, Done):
+            await self._leases.until_seen(session, touched)
+        return outcome
 
     def _check_fence(self, session: SessionId, operation: Mutation | StoreData) -> None:
         """Refuse to forward a change for a session that has lost its locks, which the primary does not know."""

@@ -47,6 +47,7 @@ class ApplyEventDispatcher:
         self.mounts.lasting.end()
         if not isinstance(outcome, Done):
             return
+        self.mounts.recalling.applied()
         if outcome.orphans:
             self.mounts.orphaned(outcome.orphans, command.session)
         if type(command.operation) in _WATCHED:

@@ -11,7 +11,8 @@ are refused.
 
 import logging
 import math
-from collections.abc import Callable, Container
+from collections.abc import Callable, Container, Iterable, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Final, Protocol, TypeAlias
 
@@ -20,21 +21,26 @@ import trio
 
 from dwd.metadata.metadata import Metadata
 from dwd.metadata.routing import SessionOperation
+from dwd.model.cluster_version import LEASES_WITH_REGIONS
 from dwd.model.errors import DwError, Overloaded
-from dwd.model.ids import LeaseId, SessionId
+from dwd.model.ids import InodeNumber, LeaseId, SessionId
 from dwd.model.limits import LEASE_IDS_MAX, LEASE_TERM_S
 from dwd.runtime.delays import DELAYS, DelayTimer
+from dwd.statemachine.geo.realms import blocking_leases
 from dwd.statemachine.namespace import leases
 from dwd.statemachine.namespace.sessions import find_session
-from dwd.statemachine.schema.commands import RecallLeases, RevokeLeases
+from dwd.statemachine.schema.commands import Operation, RecallLeases, RevokeLeases
 from dwd.statemachine.schema.outcomes import Outcome
 from dwd.statemachine.schema.records import InodeLeaseState, LeaseRecord
+from dwd.statemachine.schema.region_commands import PutRealm
 from dwd.wire.messages import LeasesRecalled, Push
 
 _LOOK_S: Final = 0.1
 _TERM_LOOKS: Final = math.ceil(1.25 * LEASE_TERM_S / _LOOK_S)  # allows for a slower clock at the holder
 _SILENT_LOOKS: Final = 100  # limit for a silent write lease holder, whose unsent changes may be lost
 _SENDING_LOOKS_MAX: Final = 600  # limit for a holder that reports it is still flushing
+_SUSPECT_LOOKS: Final = 15  # a reader that has not responded by then loses all its read leases, not one after another
+_REPLICATION_LOOKS: Final = 5  # the longest that a change from another region waits for a lease
 _WAITING_MAX: Final = 4096
 
 FindBlockingLeases: TypeAlias = Callable[[], set[LeaseId]]
@@ -58,6 +64,7 @@ class _Waiter:
     go_on: Callable[[], None]  # raises DwError if it must be retried later
     delay: DelayTimer
     known: set[LeaseId]  # cached obstacles: computing them for a listing takes milliseconds
+    is_left: Callable[[LeaseId], bool]  # whether one of those is still an obstacle
 
 
 @attrs.define(eq=False)
@@ -102,20 +109,56 @@ class LeaseRecaller:
         else:
             done(outcome)
 
-    def when_clear(self, obstacles: FindBlockingLeases, go_on: Callable[[], None]) -> None:
+    def when_clear(
+        self, obstacles: FindBlockingLeases, go_on: Callable[[], None], is_left: Callable[[LeaseId], bool] | None = None
+    ) -> None:
         """Recall conflicting leases and call `go_on` as soon as none remains. Raises Overloaded."""
         if len(self._waiting) >= _WAITING_MAX:
             raise Overloaded(f"{_WAITING_MAX} requests are waiting for mounts to return their leases; try again later")
-        self._wait(obstacles, go_on)
+        self._wait(obstacles, go_on, is_left)
 
     async def recall_writers(self, but: Container[SessionId]) -> None:
         """Wait until the current write leases of all other sessions have ended. Raises Overloaded."""
         records = leases.table(self._metadata.state).by_id.values()
-        held = {one.id for one in records if one.writes and one.session not in but}
-        if held:
+        await self._until_ended({one.id for one in records if one.writes and one.session not in but}, self._stands)
+
+    async def recall_for(self, operations: Sequence[Operation]) -> None:
+        """Recall the leases that changes from another region, or to a realm, would overtake (ADR 59).
+
+        Unresponsive holders are awaited only briefly, except for the write leases that block a local realm change.
+        """
+        state = self._metadata.state
+        if not leases.table(state).by_id:
+            return
+        wanted: set[LeaseId] = set()
+        with suppress(Overloaded):  # the command then recalls them itself, or is refused
+            for operation in operations:
+                if isinstance(operation, PutRealm) and operation.home == state.volume.region:
+                    await self._until_ended(blocking_leases(state, operation), self._stands)
+                if isinstance(operation, PutRealm):
+                    wanted |= leases.in_force(state)
+                wanted |= leases.obstacles(state, SessionId(b""), leases.touched(state, operation), to_write=True)
+            await self._until_ended(wanted, self._is_worth_waiting)
+
+    async def until_seen(self, session: SessionId, numbers: Iterable[InodeNumber]) -> None:
+        """Wait until no other mount relies on a lease that a forwarded change has overtaken. Raises Overloaded."""
+        state = self._metadata.state
+        overtaken = leases.obstacles(state, session, numbers, to_write=True) & leases.table(state).recalled
+        await self._until_ended(overtaken, self._stands)
+
+    async def _until_ended(self, some: set[LeaseId], is_left: Callable[[LeaseId], bool]) -> None:
+        if any(map(is_left, some)):
             ended = trio.Event()
-            self.when_clear(lambda: set(filter(self._stands, held)), ended.set)
+            self.when_clear(lambda: set(filter(is_left, some)), ended.set, is_left)
             await ended.wait()
+
+    def _is_worth_waiting(self, lease: LeaseId) -> bool:
+        return self._stands(lease) and (lease not in self._recalls or self._recalls[lease].age < _REPLICATION_LOOKS)
+
+    def applied(self) -> None:
+        """Notify the holders if the command just applied has recalled leases as a side effect."""
+        if self._metadata.state.recalled_at == self._metadata.state.index:
+            self.look()
 
     def look(self) -> None:
         """Signal that leases were recalled or have ended, or that a holder has reconnected."""
@@ -148,11 +191,13 @@ class LeaseRecaller:
         touched = leases.touched(state, asked.operation)
         return leases.obstacles(state, asked.session, touched, to_write=leases.changes_inodes(asked.operation))
 
-    def _wait(self, obstacles: FindBlockingLeases, go_on: Callable[[], None]) -> None:
+    def _wait(
+        self, obstacles: FindBlockingLeases, go_on: Callable[[], None], is_left: Callable[[LeaseId], bool] | None = None
+    ) -> None:
         known = obstacles()
         delay = DELAYS.during("recall", self._holder_of(known))
         DELAYS.begin(delay)
-        self._waiting.append(_Waiter(obstacles, go_on, delay, known))
+        self._waiting.append(_Waiter(obstacles, go_on, delay, known, is_left or self._stands))
         self.look()
 
     def _holder_of(self, some: set[LeaseId]) -> str:
@@ -165,7 +210,7 @@ class LeaseRecaller:
         waiting, self._waiting = self._waiting, []
         wanted: set[LeaseId] = set()
         for waiter in waiting:
-            waiter.known = set(filter(self._stands, waiter.known)) or waiter.obstacles()
+            waiter.known = set(filter(waiter.is_left, waiter.known)) or waiter.obstacles()
             wanted |= waiter.known
             if waiter.known or not _goes_on(waiter):
                 self._waiting.append(waiter)
@@ -176,9 +221,9 @@ class LeaseRecaller:
         return record is not None and record.standing is not InodeLeaseState.REVOKED
 
     def _among_regions(self) -> set[LeaseId]:
-        """Return all leases if the volume is multi-region, where replicated changes cannot wait for recalls."""
+        """Return all leases if the volume has regions, but its version does not support leases with them."""
         state = self._metadata.state
-        return set(leases.table(state).by_id) if state.volume.region else set()
+        return set(leases.table(state).by_id) if state.volume.region and state.version < LEASES_WITH_REGIONS else set()
 
     def _recall(self, wanted: set[LeaseId]) -> None:
         known = leases.table(self._metadata.state).by_id
@@ -231,10 +276,14 @@ class LeaseRecaller:
         table = leases.table(self._metadata.state)
         records = [table.by_id[lease] for lease in recalls if lease in table.recalled]
         over = [one for one in records if self._is_over(one, recalls[one.id]) and one.id not in self._proposed]
-        for one in over:
+        for one in {(one.session, one.id if one.writes else 0): one for one in over}.values():
             what = "; changes not yet sent under it may be lost" if one.writes else ""
             log.warning("mount %s did not return lease %d: revoking it%s", self._holder_of({one.id}), one.id, what)
         self._propose(RevokeLeases, [one.id for one in over])
+        if silent := {
+            one.session for one in records if recalls[one.id].absence or recalls[one.id].silence >= _SUSPECT_LOOKS
+        }:
+            self._recall({one.id for one in table.by_id.values() if one.session in silent and not one.writes})
         self._metadata.pump()
 
     def _is_over(self, record: LeaseRecord, recall: _Recall) -> bool:

@@ -29,7 +29,7 @@ from dwd.files.orphans import OrphanTracker
 from dwd.files.space import SpaceTracker
 from dwd.metadata.metadata import Metadata
 from dwd.model.cluster import FIRST_NODE
-from dwd.model.cluster_version import BASELINE
+from dwd.model.cluster_version import BASELINE, LEASES_WITH_REGIONS
 from dwd.model.errors import BadRequest, DwError, NamespaceRefusal, Overloaded, VolumeMismatch
 from dwd.model.escaping import shown_text
 from dwd.model.ids import InodeNumber, RequestNumber, SessionId, VolumeId
@@ -122,6 +122,7 @@ class Mounts:
         self._part = part
         self._recalls = 0  # recalls of the volume lease since startup
         self.recalling = LeaseRecaller(metadata, self)
+        metadata.recall_for = self.recalling.recall_for
         self.locks = LockMonitor(metadata, self)
         self.lasting = ReplyInvalidator()
         self._is_shared = False  # permanent once set: other nodes may have mounts
@@ -207,17 +208,17 @@ class Mounts:
         """Return whether a mount was connected to this process and has disconnected."""
         return session in self._mounts and self._mounts[session].has_hung_up
 
-    @property
-    def grants_leases(self) -> bool:
-        """Whether leases may be granted.
+    def grants_leases(self, to: Mount) -> bool:
+        """Return whether leases may be granted to a mount.
 
-        They are not granted in a multi-region volume, because replicated changes cannot wait for a recall, or while any
-        node runs a version without leases. Nor are they granted while a possibly exclusive mount is expected to
-        reconnect, because no lease may block the changes that it has already acknowledged.
+        All nodes must support leases, and in a volume with regions the mount must support them there too. None are
+        granted while a possibly exclusive mount is expected to reconnect, because no lease may block the changes that
+        it has already acknowledged.
         """
         state, now = self._metadata.state, trio.current_time()
         is_awaited = self._part.is_alone() and any(now < mount.awaited_until for mount in self._mounts.values())
-        return not (state.volume.region or is_awaited) and all_nodes_are(state, WITH_LEASES)
+        is_unsupported = state.volume.region and min(state.version, to.version) < LEASES_WITH_REGIONS
+        return not (is_unsupported or is_awaited) and all_nodes_are(state, WITH_LEASES)
 
     async def hello(self, peer: MountPeer, hello: Hello, *, is_remote: bool = False) -> tuple[Mount, Welcome]:
         """Accept a mount's connection and return its session and the `Welcome` reply.

@@ -44,7 +44,7 @@ class FileWriter:
         recalling: LeaseRecaller | None = None,
         eventually: EarlyAckHooks | None = None,
     ) -> None:
-        """Initialize the writer. Omit `recalling` for mounts of other regions, where leases are not used."""
+        """Initialize the writer. Without `recalling`, a write that conflicts with a lease is refused."""
         self._ask = metadata.ask if recalling is None else recalling.submit
         self._metadata = metadata
         self._segments = segments

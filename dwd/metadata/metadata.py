@@ -5,7 +5,8 @@ ids. In a cluster, operations are routed to the leader (`dwd.metadata.routing`),
 Each daemon then has a session for its own operations, so that they too are applied exactly once.
 """
 
-from collections.abc import Callable, Collection, Iterable, Sequence
+import errno
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 
 import trio
 from msgspec.structs import replace
@@ -15,13 +16,14 @@ from dwd.consensus.leader_term import deciding_term
 from dwd.metadata.early_acks import EarlyAcks
 from dwd.metadata.request_numbers import RequestSequence
 from dwd.metadata.routing import Router, SessionOperation
-from dwd.model.errors import NamespaceRefusal, Unreachable
+from dwd.model.errors import NamespaceRefusal, Overloaded, Unreachable
 from dwd.model.ids import Epoch, InodeNumber, NodeId, RequestNumber, SegmentId, SessionId, inode_bucket, segment_id
 from dwd.model.invariants import invariant
 from dwd.model.units import NS_PER_S
 from dwd.ports import WallClock
 from dwd.runtime.io_priority import SyncPressure
 from dwd.statemachine.cluster.version import DAEMON_LABEL
+from dwd.statemachine.geo.realms import blocking_leases
 from dwd.statemachine.namespace.sessions import find_outcome
 from dwd.statemachine.schema.commands import (
     CloseSession,
@@ -36,11 +38,17 @@ from dwd.statemachine.schema.commands import (
 )
 from dwd.statemachine.schema.file_commands import MakeUnnamed
 from dwd.statemachine.schema.outcomes import Done, Outcome, Refused
+from dwd.statemachine.schema.region_commands import PutRealm
 from dwd.statemachine.schema.state import State
 
 _STANDSTILL_NS_MAX = 60 * NS_PER_S  # longest that command timestamps stand still while the clock catches up
 _NONE = RequestNumber(0)
 _NOBODY = SessionId(b"")  # the session id of a standalone daemon
+_RECALLS_MAX = 16  # attempts to change a realm while mounts take new write leases
+
+
+async def _no_leases(_: Sequence[Operation]) -> None:
+    """Stand in for the lease recaller on a node that serves no mounts."""
 
 
 class Metadata:
@@ -59,6 +67,8 @@ class Metadata:
         self.early = EarlyAcks()
         self.syncs = consensus.syncs
         self.is_awaited_abroad: Callable[[Iterable[Operation]], bool] = lambda _: False
+        # Recalls the leases that these changes of a realm or from another region conflict with.
+        self.recall_for: Callable[[Sequence[Operation]], Awaitable[None]] = _no_leases
         self.haste = SyncPressure()
         self.epoch = Epoch(0)
 
@@ -188,6 +198,18 @@ class Metadata:
             NamespaceRefusal: the operation was refused.
             Unreachable: the daemon has not found a leader since it started.
         """
+        if type(operation) is PutRealm:
+            for _ in range(_RECALLS_MAX):
+                await self.recall_for((operation,))
+                try:
+                    return await self._perform(operation, then)
+                except NamespaceRefusal as refusal:
+                    if refusal.number != errno.EWOULDBLOCK or not blocking_leases(self.state, operation):
+                        raise
+            raise Overloaded("mounts keep taking write leases, so the realm cannot be changed; try again")
+        return await self._perform(operation, then)
+
+    async def _perform(self, operation: Operation, then: Callable[[], None] | None) -> Done:
         finished = trio.Event()
         outcomes: list[Outcome] = []
 

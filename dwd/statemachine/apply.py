@@ -7,7 +7,7 @@ its fence.
 
 import errno
 import stat
-from typing import TypeAlias, assert_never
+from typing import Final, TypeAlias, assert_never
 
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import ROOT, LogIndex
@@ -15,6 +15,7 @@ from dwd.model.inode import Inode
 from dwd.model.invariants import invariant
 from dwd.statemachine.cluster import bricks, ca, documents, epochs, nodes, version
 from dwd.statemachine.geo import (
+    lease_conflicts,
     merge,
     outbox,
     partial_resync,
@@ -82,6 +83,7 @@ _ClusterSetting: TypeAlias = (
     | PutDocument
 )
 _FeatureOperation: TypeAlias = SnapshotOperation | QuotaOperation | RetentionOperation
+_JOINING: Final = frozenset({region_commands.CreateRegionGroup, region_commands.JoinRegionGroup})
 
 
 def _make_volume(state: State, op: commands.MakeVolume) -> Done:
@@ -121,7 +123,11 @@ def _perform(state: State, command: Command) -> Outcome:
     try:
         if type(operation) is commands.AppendData:
             operation = files.resolve_append(state, operation)
-        done = shipping.perform(state, operation, _dispatch) if state.volume.region else _dispatch(state, operation)
+        if state.volume.region or type(operation) in _JOINING:
+            is_watched = lease_conflicts.can_overtake(state, operation)
+            done = lease_conflicts.perform(state, operation, _ship) if is_watched else _ship(state, operation)
+        else:
+            done = _dispatch(state, operation)
     except NamespaceRefusal as refusal:
         invariant(state.writes == writes, "N6", command)
         state.volume.clock = clock
@@ -132,6 +138,10 @@ def _perform(state: State, command: Command) -> Outcome:
     else:
         state.volume.clock = clock  # match the stored value: a restarted replica must continue from the same clock
     return done
+
+
+def _ship(state: State, operation: Operation) -> Done:
+    return shipping.perform(state, operation, _dispatch) if state.volume.region else _dispatch(state, operation)
 
 
 def _dispatch(state: State, operation: Operation) -> Done:  # noqa: C901, PLR0911, PLR0912  # one line per command

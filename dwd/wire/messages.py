@@ -418,6 +418,13 @@ class Leased(msgspec.Struct, frozen=True, array_like=True, tag=43):
     end: InodeNumber = InodeNumber(0)
 
 
+class LeasedInRegion(Leased, frozen=True, array_like=True, tag=51):
+    """Like Leased, in a volume with regions. Requires cluster version 5."""
+
+    read_only: tuple[InodeNumber, ...] = ()  # those for which Found would report it
+    forwards: bool = False  # this region forwards the changes of some realm
+
+
 class LeaseStatusReply(msgspec.Struct, frozen=True, array_like=True, tag=44):
     """The session's leases: those still held, and those that the mount must return."""
 
@@ -448,7 +455,16 @@ _QueryReply: TypeAlias = (
     Found | CacheableFound | Entries | Hashes | Value | Names | Bytes | DataRun | Space | QuotaUsage | LeaseStatusReply
 )
 Reply: TypeAlias = (
-    Welcome | SnapshotOpened | _QueryReply | LockFound | Changed | Stored | Leased | Acknowledged | Failed
+    Welcome
+    | SnapshotOpened
+    | _QueryReply
+    | LockFound
+    | Changed
+    | Stored
+    | Leased
+    | LeasedInRegion
+    | Acknowledged
+    | Failed
 )
 
 

@@ -96,11 +96,14 @@ class SpeculativeState(State):
     def touched(self, operation: Operation) -> list[InodeNumber] | None:
         """Return the inodes on which an operation needs write leases; None if unknown or no lease suffices.
 
-        No lease covers moving a directory to another parent, because the cycle check depends on all ancestors.
+        No lease covers moving a directory to another parent, because the cycle check depends on all ancestors. Nor
+        does one cover a change in two realms, which the daemon refuses.
         """
         self._new_inodes, self._new_names = {}, {}
         try:
             numbers = leases.touched(self, operation)
+            if len(numbers) > 1 and len({self.find_inode(number).realm for number in numbers}) > 1:
+                return None
             if isinstance(operation, Rename) and operation.parent != operation.new_parent:
                 moved = set(numbers) - {operation.parent, operation.new_parent}
                 if any(self.find_inode(number).is_directory for number in moved):

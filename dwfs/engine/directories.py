@@ -4,6 +4,8 @@ from collections.abc import Callable
 from time import monotonic
 from typing import Final, TypeAlias
 
+from msgspec.structs import replace
+
 from dwd.model.cluster_version import DIRECTORY_PREFETCH
 from dwd.model.ids import ROOT, InodeNumber
 from dwd.model.inode import Inode
@@ -199,9 +201,9 @@ class Directories:
             self._names.learn(number, ((entry.name, entry.inode.number) for entry in entries.entries), asked.changes)
 
     async def _dots(self, number: InodeNumber) -> list[tuple[bytes, Inode, int]]:
-        """Return the "." and ".." entries, for which the kernel counts no lookup."""
+        """Return the "." and ".." entries, for which the kernel counts no lookup and uses only number and type."""
         inode = await self._inodes.get(number)
-        parent = await self._inodes.get(number if number == self.root else inode.parent or ROOT)
+        parent = replace(inode, number=number if number == self.root else inode.parent or ROOT)
         return [(b".", inode, DOT_COOKIE), (b"..", parent, DOT_DOT_COOKIE)]
 
 

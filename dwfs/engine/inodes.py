@@ -39,6 +39,7 @@ class Inodes:
         self.cache = InodeCache()
         self._told: dict[InodeNumber, Inode] = {}  # recent results of get(), cacheable or not
         self._read_only: set[InodeNumber] = set()  # those that the daemon reported as read-only
+        self._leased_read_only: set[InodeNumber] = set()  # likewise, when it granted a lease that is still held
         self.forgotten = 0  # count of full invalidations, which also invalidate older state kept elsewhere
 
     async def get(self, number: InodeNumber) -> Inode:
@@ -81,13 +82,21 @@ class Inodes:
             self.cache.drop(number)  # caches are not recalled when a seal ends
             inode = await self.get(number)
             check_unsealed(inode)
-        if number in self._read_only and not self._coherence.exclusive:
+        if self.was_read_only(number) and not self._coherence.exclusive:
             raise NamespaceRefusal(errno.EROFS)
         return inode
 
     def was_read_only(self, number: InodeNumber) -> bool:
         """Return whether the daemon recently reported an inode as read-only. This is only a hint."""
-        return number in self._read_only
+        return number in self._read_only or number in self._leased_read_only
+
+    def leased(self, numbers: Iterable[InodeNumber], read_only: Iterable[InodeNumber]) -> None:
+        """Record which inodes are read-only at the start or end of a lease. A change to that recalls the lease."""
+        if self._read_only or self._leased_read_only:
+            numbers = set(numbers)
+            self._read_only -= numbers
+            self._leased_read_only -= numbers
+        self._leased_read_only.update(read_only)
 
     def may_be_sealed(self, number: InodeNumber) -> bool:
         """Return False if an inode was not sealed when the kernel checked its permissions. This is only a hint."""

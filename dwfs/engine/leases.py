@@ -22,7 +22,7 @@ from dwd.model.errors import DwError, Unreachable
 from dwd.model.ids import InodeNumber, LeaseId
 from dwd.model.limits import LEASE_IDS_MAX
 from dwd.statemachine.schema.commands import ReturnLeases, TakeLease
-from dwd.wire.messages import Leased, LeaseStatusReply, Renew
+from dwd.wire.messages import Leased, LeasedInRegion, LeaseStatusReply, Renew
 from dwfs.cache.coherence import Coherence
 from dwfs.cache.inodes import CacheCounters
 from dwfs.cache.lease_policy import PAUSE_S_MIN
@@ -281,6 +281,8 @@ class LeaseManager:
         cache.changes += 1  # distinguishes earlier requests from later ones
         lease = Lease(granted.id, writes, granted.numbers, cache.changes, asked_at, granted.first, granted.end)
         self._forget(self._leases.add(lease, asked_at))
+        self._inodes.leased(granted.numbers, granted.read_only if isinstance(granted, LeasedInRegion) else ())
+        self._kernel.has_slow_changes = isinstance(granted, LeasedInRegion) and granted.forwards
         cache.put_all(inode for inode in granted.inodes if not cache.is_older(inode.number, asked.changes))
         if writes and len(granted.inodes) == 1 and granted.inodes[0].is_directory:
             self._read_names(granted.inodes[0].number, _LISTED_MAX)
@@ -292,6 +294,7 @@ class LeaseManager:
     def _end(self, lease: Lease) -> None:
         numbers = self._leases.remove(lease)
         self._forget(numbers)
+        self._inodes.leased(numbers, ())
         if lease.writes:
             self._inodes.forgotten += 1  # directory pages may predate changes made under the lease
         self._have_returned(_EndedLease(lease.id, lease.writes, numbers))

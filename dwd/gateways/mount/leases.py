@@ -1,23 +1,28 @@
 """Lease handling for mount requests: conflicts with queries, grants, and ordering of write-back changes."""
 
+import errno
 from collections import deque
 from collections.abc import Callable
 from typing import Final
 
 import trio
 
+from dwd.files.mounts import Mount
 from dwd.gateways.mount.services import MountServices
-from dwd.model.errors import Overloaded
+from dwd.model.errors import NamespaceRefusal, Overloaded
 from dwd.model.ids import NO_LEASE, InodeNumber, LeaseId, SessionId
-from dwd.model.limits import NAME_BYTES_MAX
+from dwd.model.limits import LEASE_TERM_S, NAME_BYTES_MAX
+from dwd.statemachine.geo.realms import is_changed_here, is_read_only
 from dwd.statemachine.namespace import leases, queries
+from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.command_rules import entry_inodes
+from dwd.statemachine.schema.commands import TakeLease
 from dwd.statemachine.schema.records import InodeLeaseState
 from dwd.statemachine.schema.state import State
 from dwd.wire import messages as wire
 
 _BARRED_MAX: Final = 256  # further queries are refused; a mount has at most 100 kernel requests in flight
-_NONE: Final = wire.Leased(NO_LEASE, (), ())
+DENIED: Final = wire.Leased(NO_LEASE, (), ())
 
 
 def in_the_way(state: State, session: SessionId, query: wire.Request) -> set[LeaseId]:
@@ -41,6 +46,19 @@ def _shown(state: State, query: wire.Request) -> list[InodeNumber]:
             return []
 
 
+def is_denied(services: MountServices, mount: Mount, wish: TakeLease) -> bool:
+    """Return whether this node's limits on replication lag rule out a lease.
+
+    Raises:
+        NamespaceRefusal: EOPNOTSUPP, the mount gets no leases at present.
+    """
+    if not services.mounts.grants_leases(mount):
+        raise NamespaceRefusal(errno.EOPNOTSUPP, "leases are not being granted at present")
+    if not services.metadata.state.volume.region:
+        return False
+    return (wish.writes and services.mounts.is_lag_bounded) or not services.recent.lasts(LEASE_TERM_S)
+
+
 def granted(state: State, lease: LeaseId) -> wire.Leased:
     """Build the reply to a lease request from the current inodes.
 
@@ -48,15 +66,21 @@ def granted(state: State, lease: LeaseId) -> wire.Leased:
     """
     record = leases.table(state).by_id.get(lease)
     if record is None or record.standing is not InodeLeaseState.HELD:
-        return _NONE
-    inodes = (inode for inode in map(state.find_inode, record.numbers) if inode is not None)
+        return DENIED
+    inodes = [inode for inode in map(state.find_inode, record.numbers) if inode is not None]
     short = tuple(inode for inode in inodes if len(inode.target) <= NAME_BYTES_MAX)  # so that the reply fits in a frame
-    return wire.Leased(lease, record.numbers, short, record.first, record.end)
+    if not state.volume.region:
+        return wire.Leased(lease, record.numbers, short, record.first, record.end)
+    read_only = tuple(inode.number for inode in inodes if is_read_only(state, inode))
+    forwards = any(one.forwards and not is_changed_here(state, one) for one in region_rows.realms(state).values())
+    return wire.LeasedInRegion(lease, record.numbers, short, record.first, record.end, read_only, forwards)
 
 
-def standing(state: State, session: SessionId) -> wire.LeaseStatusReply:
+def standing(services: MountServices, session: SessionId) -> wire.LeaseStatusReply:
     """Return a session's held and recalled leases. The state must be up to date."""
-    own = [record for record in leases.table(state).by_id.values() if record.session == session]
+    own = [record for record in leases.table(services.metadata.state).by_id.values() if record.session == session]
+    if not services.recent.lasts(LEASE_TERM_S):  # cached reads would exceed the limit on staleness
+        return wire.LeaseStatusReply((), tuple(record.id for record in own))
     held = tuple(record.id for record in own if record.standing is InodeLeaseState.HELD)
     return wire.LeaseStatusReply(
         held, tuple(record.id for record in own if record.standing is not InodeLeaseState.HELD)

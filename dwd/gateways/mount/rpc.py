@@ -17,7 +17,15 @@ from dwd.codec.frame import Frame, FrameReader, encode_header
 from dwd.files.mounts import Mount
 from dwd.files.reader import FileReader
 from dwd.gateways.mount.inflight import InflightLimiter
-from dwd.gateways.mount.leases import LeaseBlockedQueries, PendingWritebacks, granted, in_the_way, standing
+from dwd.gateways.mount.leases import (
+    DENIED,
+    LeaseBlockedQueries,
+    PendingWritebacks,
+    granted,
+    in_the_way,
+    is_denied,
+    standing,
+)
 from dwd.gateways.mount.queries import answer_to, brings, changed, level_of
 from dwd.gateways.mount.request_traces import RequestTraces
 from dwd.gateways.mount.services import MountServices
@@ -291,7 +299,7 @@ class MountConnection:
                 self._changes = self._submitted = True
                 self._store(frame, request, mount)
             case wire.Renew():
-                self._answer(correlation, standing(state, mount.session))
+                self._answer(correlation, standing(services, mount.session))
             case wire.GetLock(number=number, wanted=wanted):
                 conflicts = state.locks.conflicts(number, mount.session, wanted)
                 self._answer(correlation, wire.LockFound(next((lock for _, lock in conflicts), None)))
@@ -351,8 +359,9 @@ class MountConnection:
         self._changes = self._submitted = True
         if kind is LeaveWhiteout and not services.mounts.leaves_whiteouts:
             raise NamespaceRefusal(errno.EINVAL, "whiteouts are not supported in a cluster")
-        if kind is TakeLease and not services.mounts.grants_leases:
-            raise NamespaceRefusal(errno.EOPNOTSUPP, "leases are not being granted at present")
+        if type(request.operation) is TakeLease and is_denied(services, mount, request.operation):
+            self._answer(frame.correlation, DENIED)
+            return
         if kind in _LOCKING and services.metadata.state.version < SHARED_FILES:
             raise NamespaceRefusal(errno.EOPNOTSUPP, "cluster-wide locks need `dwd upgrade finalize`")
         if services.files.change(mount.session, request, _Pending(self, frame, request)) and request.stamp:

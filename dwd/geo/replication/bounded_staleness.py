@@ -60,6 +60,13 @@ class BoundedStaleness:
         realm = region_rows.realm_of(self.metadata.state, number)
         return None if self._unheard(realm) is None else realm
 
+    def lasts(self, seconds: float) -> bool:
+        """Return whether every realm will still be within the limit after this time, even if nothing more arrives."""
+        if self.bound_s is None:
+            return True
+        homes = map(self._home_of, region_rows.realms(self.metadata.state).values())
+        return all(self._now() + seconds - self._complete_at(home) <= self.bound_s for home in homes if home)
+
     async def until_recent(self, realm: RealmId) -> None:
         """Wait until a realm may be read, at any read level. Raises Unreachable if it may be too stale."""
         if self.bound_s is None:

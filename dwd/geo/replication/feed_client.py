@@ -326,6 +326,7 @@ class FeedClient:
     async def _log(self, pull: FetchPlanner, effect: LogEntries) -> None:
         """Log the entries. Their segments stay in flight until the outcome is known, even if this is cancelled."""
         await self._metadata.catch_up()  # a backlog may arrive faster than the state store can flush
+        await self._metadata.recall_for([entry.operation for entry in effect.entries])
         entries = fitting([self._ours(entry) for entry in effect.entries])  # missing data adds ranges
         if len(entries) < len(effect.entries):
             effect = LogEntries(effect.after, effect.entries[: len(entries)], entries[-1].index)

@@ -167,13 +167,14 @@ class ForwardedWriteHandler:
     sessions: RemoteSessions
     levels: WriteQuorum
     recall: Callable[[], Awaitable[None]]  # recalls a mount's exclusive lease on the volume
+    submit: Callable[[SessionOperation, Callable[[Outcome], None]], None]  # logs a change once no lease conflicts
 
     async def change(self, region: RegionId, request: ChangeThere) -> ForwardedChangeReply:
         """Apply a change forwarded from another region's mount."""
         await self.sessions.open(region, request.session)
         await self.recall()
         asked = SessionOperation(request.operation, request.session, request.request, request.answered)
-        outcome = await self._told(partial(self.metadata.ask, asked))
+        outcome = await self._told(partial(self.submit, asked))
         return await self._answer(request.operation, as_told(self.metadata.state, request.operation, outcome))
 
     async def store(self, region: RegionId, request: StoreThere) -> ForwardedChangeReply:

@@ -17,13 +17,15 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from dwd.model.cluster_version import LEASES_WITH_REGIONS
 from dwd.model.errors import NamespaceRefusal
-from dwd.model.ids import InodeNumber, LogIndex
+from dwd.model.ids import InodeNumber, LeaseId, LogIndex
 from dwd.model.inode import Inode
 from dwd.model.limits import REALM_INODES_MAX, REALMS_MAX
 from dwd.model.region import NO_REGION, ROOT_REALM, VOTERS_MIN, GeoLevel, RealmId, RealmMode, realm_id, realm_maker
 from dwd.statemachine.cluster.version import WITH_CUTS, WITH_MIXTURES, all_apply_as
 from dwd.statemachine.geo import outbox
+from dwd.statemachine.namespace import leases
 from dwd.statemachine.schema import keys, merge_rows, records, region_rows
 from dwd.statemachine.schema.commands import (
     Link,
@@ -168,6 +170,8 @@ def put_realm(state: State, op: PutRealm) -> Done:
     """Create a realm, become its primary, or update a local primary realm. The outcome's value is its epoch."""
     if op.home != state.volume.region or op.home == 0:
         raise NamespaceRefusal(errno.EROFS)
+    if blocking_leases(state, op):
+        raise NamespaceRefusal(errno.EWOULDBLOCK)
     known = region_rows.realms(state).get(op.id)
     if known is None:
         made = _made(state, op)
@@ -181,6 +185,13 @@ def put_realm(state: State, op: PutRealm) -> Done:
     kept = region_rows.realms(state)[made.id] if all_apply_as(state, WITH_CUTS) else made
     outbox.append(state, shown(kept), made.id)
     return Done(value=made.epoch)
+
+
+def blocking_leases(state: State, op: PutRealm) -> set[LeaseId]:
+    """Return the write leases that must end first, because the realm could reject changes made under them."""
+    known = region_rows.realms(state).get(op.id)
+    is_writable = known is None or region_rows.allows_lease(state, known, to_write=True)
+    return leases.in_force(state, only_writers=True) if is_writable and state.version >= LEASES_WITH_REGIONS else set()
 
 
 def shown(realm: RealmRecord) -> PutRealm:

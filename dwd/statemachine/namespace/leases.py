@@ -16,11 +16,12 @@ from typing import Final, assert_never
 
 from msgspec.structs import replace
 
+from dwd.model.cluster_version import LEASES_WITH_REGIONS
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import InodeNumber, LeaseId, SessionId
 from dwd.model.invariants import invariant
 from dwd.model.limits import LEASE_INODES_MAX, LEASED_INODES_MAX, LEASES_MAX
-from dwd.statemachine.schema import keys, records
+from dwd.statemachine.schema import keys, records, region_rows
 from dwd.statemachine.schema.command_rules import RULES
 from dwd.statemachine.schema.commands import (
     Command,
@@ -69,9 +70,18 @@ def obstacles(state: State, session: SessionId, numbers: Iterable[InodeNumber], 
     return {one.id for number in numbers for one in leases.covering(number) if _bars(one, session, to_write=to_write)}
 
 
-def in_force(state: State) -> set[LeaseId]:
-    """Return all leases that have not been revoked."""
-    return {one.id for one in table(state).by_id.values() if one.standing is not InodeLeaseState.REVOKED}
+def in_force(state: State, *, only_writers: bool = False) -> set[LeaseId]:
+    """Return the leases that have not been revoked."""
+    every = (one for one in table(state).by_id.values() if one.writes or not only_writers)
+    return {one.id for one in every if one.standing is not InodeLeaseState.REVOKED}
+
+
+def recall(state: State, ids: Iterable[LeaseId]) -> None:
+    """Recall those of these existing leases that are held, because the current command has overtaken them."""
+    for record in [table(state).by_id[lease] for lease in sorted(ids)]:
+        if record.standing is InodeLeaseState.HELD:
+            _put(state, replace(record, standing=InodeLeaseState.RECALLED))
+            state.recalled_at = state.index
 
 
 def _bars(lease: LeaseRecord, session: SessionId, *, to_write: bool) -> bool:
@@ -190,7 +200,8 @@ def _take(state: State, op: TakeLease) -> Done:
     leases = table(state)
     numbers = tuple(number for number in dict.fromkeys(op.numbers) if _is_free(state, number, to_write=op.writes))
     is_full = len(leases.by_id) >= LEASES_MAX or leases.named + len(numbers) > LEASED_INODES_MAX
-    if not numbers or is_full or state.volume.region or state.quotas.scanning:
+    is_unsupported = state.volume.region and state.version < LEASES_WITH_REGIONS
+    if not numbers or is_full or is_unsupported or state.quotas.scanning:
         return Done()
     record = LeaseRecord(state.index, LeaseId(state.index), state.session, op.writes, InodeLeaseState.HELD, numbers)
     if op.count:
@@ -217,7 +228,10 @@ def _is_free(state: State, number: InodeNumber, *, to_write: bool) -> bool:
         one.standing is InodeLeaseState.RECALLED or _bars(one, state.session, to_write=to_write) for one in covering
     ):
         return False
-    return state.find_inode(number) is not None
+    inode = state.find_inode(number)
+    if inode is None or not state.volume.region:
+        return inode is not None
+    return region_rows.allows_lease(state, region_rows.realms(state).get(inode.realm), to_write=to_write)
 
 
 def _put(state: State, record: LeaseRecord) -> None:

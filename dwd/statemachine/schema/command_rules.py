@@ -113,7 +113,7 @@ RULES: Final = checked_rules([
     _rule(file_commands.MakeUnnamed, lambda _, op: [op.parent], replicated=False),
     _rule(file_commands.ReplaceEntry, _replaced_and_new, replicated=False),
     *_internal(file_commands.ReleaseUnnamed),
-    # A volume with regions grants no leases.
+    # The leases that it overtakes are recalled afterwards (geo.lease_conflicts).
     _rule(region_commands.MarkConflictResolved, _no_inodes, replicated=True),
     # Each region stores, protects and reclaims its own copy of the data. File contents do not change.
     *_internal(

@@ -97,6 +97,20 @@ def is_leased(realm: RealmRecord) -> bool:
     return bool(realm.voters or realm.former_voters)
 
 
+def allows_lease(state: State, realm: RealmRecord | None, *, to_write: bool) -> bool:
+    """Return whether mounts may lease the inodes of a realm.
+
+    At level strong, every read must be confirmed by other regions. A write lease also requires that no other region
+    makes changes or has to acknowledge them, since it would not see what the holder has buffered.
+    """
+    if realm is None or realm.level is GeoLevel.STRONG or realm.stray is not None or is_copied(state, realm):
+        return False
+    if not to_write:
+        return True
+    is_sole_writer = (realm.home, realm.mode) == (state.volume.region, RealmMode.HOME) and realm.promised <= realm.epoch
+    return is_sole_writer and realm.level < GeoLevel.QUORUM and not (realm.forwards or realm.closed or is_leased(realm))
+
+
 def is_promised(realm: RealmRecord) -> bool:
     """Return whether acknowledged changes in a realm must survive the loss of its primary."""
     return realm.level >= GeoLevel.QUORUM or is_leased(realm)

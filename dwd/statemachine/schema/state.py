@@ -78,6 +78,8 @@ class State:
         self._entry_key = lru_cache(1)(keys.named)  # a name is usually looked up, then written or removed
         self.saved_extents: list[Extent] = []  # saved by the current command, and not yet counted as live
         self.overwritten: list[InodeNumber] = []  # files whose data the latest command replaced or cut; not stored
+        self.changed_inodes: set[InodeNumber] | None = None  # if set, collects the inodes whose rows are written
+        self.recalled_at = LogIndex(0)  # the latest command that recalled leases as a side effect; not stored
         self.volume = self._read_volume()
         self.snapshots = self.read_snapshots()
         self.quotas = self._read_quotas()
@@ -147,6 +149,8 @@ class State:
             self.undo.note(self.store, key)
         if self.snapshots.latest is not None and key[0] in VERSIONED_TABLES:
             self._save(key, self.snapshots.latest)
+        if self.changed_inodes is not None and key[0] in VERSIONED_TABLES:
+            self.changed_inodes.add(InodeNumber(keys.number_of(key)))
         self.store.put(key, value)
 
     def delete(self, key: bytes) -> None:
@@ -156,6 +160,8 @@ class State:
             self.undo.note(self.store, key)
         if self.snapshots.latest is not None and key[0] in VERSIONED_TABLES:
             self._save(key, self.snapshots.latest)
+        if self.changed_inodes is not None and key[0] in VERSIONED_TABLES:
+            self.changed_inodes.add(InodeNumber(keys.number_of(key)))
         self.store.delete(key)
 
     def _save(self, key: bytes, latest: SnapshotRecord) -> None:

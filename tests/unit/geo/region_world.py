@@ -87,6 +87,9 @@ class ObservedMetadata(DirectMetadata):
     async def barrier(self) -> None:
         """All is durable."""
 
+    async def recall_for(self, operations) -> None:
+        """There are no mounts."""
+
     async def catch_up(self) -> None:
         """The state is in memory."""
 

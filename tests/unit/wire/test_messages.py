@@ -112,7 +112,8 @@ ANSWERS += [
 
 LOCK = FileLock(-7, False, True, 10, 20, 4321)
 REQUESTS += [wire.GetLock(NUMBER, LOCK), wire.FindData(NUMBER, 4096)]
-REQUESTS += [wire.GetQuota(9)]
+REQUESTS += [wire.GetQuota(9), wire.TryReadDirectory(9, 0, 10)]
+ANSWERS += [wire.LeasedInRegion(3, (9,), (), 0, 0, (9,), True)]
 ANSWERS += [wire.QuotaUsage(True, 1, 2, 3, 4, 5)]
 ANSWERS += [wire.LockFound(LOCK), wire.DataRun(1, 2, True), wire.VersionRaised(2), wire.LocksAvailable(NUMBER)]
 ANSWERS += [wire.LocksLost(), wire.FlushRequested(3), wire.SnapshotOpened(9, ANSWERS[0])]
@@ -152,7 +153,9 @@ def test_bytes_have_not_changed() -> None:
     """A mount and a daemon of different builds understand each other: docs/internals/formats.md has the tags."""
     said = [f"{label_of(m)} {wire.encode_message(m).hex()}" for m in (*REQUESTS, *ANSWERS)]
     said.append(f"Traced {wire.encode_traced(REQUESTS[1], CONTEXT).hex()}")
-    assert said == (GOLDEN / "mount_messages_v1.19.txt").read_text().splitlines()
+    added = (GOLDEN / "mount_messages_v1.20.txt").read_text().splitlines()
+    assert set(added) <= set(said)
+    assert [one for one in said if one not in added] == (GOLDEN / "mount_messages_v1.19.txt").read_text().splitlines()
     for line in set((GOLDEN / "mount_messages_v1.18.txt").read_text().splitlines()) - set(said):  # no retention flags
         assert wire.decode_answer(bytes.fromhex(line.split()[1])) in ANSWERS
     before = set((GOLDEN / "mount_messages_v1.17.txt").read_text().splitlines())

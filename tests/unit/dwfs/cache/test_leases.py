@@ -46,7 +46,7 @@ def test_a_lease_is_trusted_for_its_term_from_the_question() -> None:
     assert leases.trusts(FILE)
     mount.now += 0.9 * LEASE_TERM_S
     assert not leases.wants_renewal
-    assert leases.lifetime(FILE) == 0, "the kernel would keep it beyond the term"
+    assert 0 < leases.lifetime(FILE) < 0.11 * LEASE_TERM_S, "the kernel must not keep it beyond the term"
     assert leases.wants_renewal
     asked_at = mount.now
     mount.hold(ROOT, writes=False)
@@ -75,7 +75,7 @@ def test_read_leases_are_not_trusted_while_the_daemon_makes_a_change() -> None:
 
 
 def test_what_ends_with_a_lease() -> None:
-    """What was made under it, too; not what a later one has taken over. The kernel is told of what it was shown."""
+    """What was made under it, too; not what a later one has taken over."""
     mount = Mount()
     leases = mount.leases
     read, written = mount.hold(ROOT, FILE, writes=False), mount.hold(ROOT, writes=True, lent=1)
@@ -84,8 +84,7 @@ def test_what_ends_with_a_lease() -> None:
     assert (leases.open(FILE), leases.open(FILE)) == (False, True)
     assert leases.remove(read) == [FILE]
     assert not leases.open(FILE)
-    ended = leases.remove(written)
-    assert (ended, leases.take_shown(ended)) == ([ROOT, 50], [ROOT])
+    assert leases.remove(written) == [ROOT, 50]
 
 
 def test_what_is_not_used_is_returned() -> None:
@@ -103,7 +102,7 @@ def test_the_oldest_go_when_there_are_too_many() -> None:
     """No more inodes are covered than are cached."""
     mount = Mount()
     held = [mount.hold(*map(InodeNumber, range(256 * i, 256 * i + 256)), writes=False) for i in range(194)]
-    assert mount.leases.spare() == held[:2]
+    assert mount.leases.spare() == held[:14]
 
 
 def test_a_read_lease_is_wished_for_what_stays_as_it_is() -> None:

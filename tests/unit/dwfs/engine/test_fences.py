@@ -66,7 +66,7 @@ async def test_a_recall_is_not_forgotten_for_a_grant_that_never_comes(
     """It may be the last: a lease that is revoked meanwhile is not asked back at each look."""
     asked: list[NamespaceOperation] = []
 
-    def tell(operation: NamespaceOperation, _: int, heard: Callable[[Call], None]) -> None:
+    def tell(operation: NamespaceOperation, _: int, heard: Callable[[Call], None], **_options) -> None:
         asked.append(operation)
         world.listener.pushed(LeasesRecalled((_LOST,)))
         heard(Call(0, Barrier(), [], 0.0, 0.0, 0, failure=Unreachable("it was given up")))

@@ -5,25 +5,29 @@ from trio.testing import MockClock
 
 from dwd.model.ids import ROOT
 from dwd.wire.messages import GetInode, Granted, Orphaned, Recall, Recalled, Release
-from dwfs.cache.coherence import CACHE_LIFETIME_S
 from tests.unit.dwfs.engine.conftest import World
+from tests.unit.dwfs.engine.test_kernel_cache import FakeInvalidator
 
 
-async def test_a_recall_is_answered_when_nothing_is_cached_any_more(world: World, autojump_clock: MockClock) -> None:
-    """Dirty bytes are stored, the kernel's copies run out, the pages of open files are dropped; in that order."""
+async def test_a_recall_is_answered_when_nothing_is_cached_any_more(
+    world: World, autojump_clock: MockClock, nursery
+) -> None:
+    """Dirty data is stored, the kernel's entries are invalidated and the pages of open files dropped, in that order."""
+    kernel, invalidator = world.listener._known_parts()[-1], FakeInvalidator()
+    kernel.attach(invalidator, nursery)
+    invalidator.unlocked = trio.Event()
     made, fh = await world.open()
     await world.files.write(fh, 0, b"content")
-    world.coherence.lifetime(trio.current_time())
-    begun = trio.current_time()
+    assert kernel.attributes(made, 1) > 0
     world.listener.pushed(Recall())
-    assert world.coherence.lifetime(trio.current_time()) == 0, "from this moment on"
-    await trio.sleep(CACHE_LIFETIME_S - 0.01)
+    assert kernel.attributes(made, 1) == 0, "from this moment on"
+    await trio.sleep(1)
     assert world.stored(made.number) == b"content"
     assert world.client.asked_for(Recalled) == 0
-    await trio.sleep(1)
+    invalidator.unlocked.set()
+    await trio.sleep(0.1)
     assert set(world.dropped) == {made.number}
     assert world.client.asked_for(Recalled) == 1
-    assert trio.current_time() - begun < CACHE_LIFETIME_S + 2
 
 
 async def test_a_recall_is_answered_although_the_daemon_takes_nothing(world: World, autojump_clock: MockClock) -> None:
