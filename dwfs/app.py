@@ -48,6 +48,7 @@ from dwfs.engine.listener import Listener
 from dwfs.engine.metrics_push import Reporter
 from dwfs.fuse import init_hook, request_wait
 from dwfs.fuse.allocation_operations import AllocationOperations
+from dwfs.fuse.cached_replies import CachedReplies
 from dwfs.fuse.diagnostics_server import DiagnosticsServer
 from dwfs.fuse.inherited_fds import given_up
 from dwfs.fuse.init_hook import InitRelay
@@ -93,6 +94,7 @@ def build(mountpoint: Path, volume: VolumeOptions, options: MountOptions) -> Mou
     engine = Engine(client, listener, options, patience, feed_pages)
     operations = Operations(engine)
     shim = ShimRequests()
+    shim.answer_from(CachedReplies(engine))
     shim.register("syncfs", lambda _request, _arguments: operations.syncfs())
     LockOperations(engine.locks).register(shim)
     AllocationOperations(engine.allocation).register(shim)

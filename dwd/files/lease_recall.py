@@ -122,6 +122,11 @@ class LeaseRecaller:
         records = leases.table(self._metadata.state).by_id.values()
         await self._until_ended({one.id for one in records if one.writes and one.session not in but}, self._stands)
 
+    def recall_readers(self, session: SessionId, number: InodeNumber) -> None:
+        """Recall other sessions' read leases on an inode without waiting, so that a later write lease is granted."""
+        covering = leases.table(self._metadata.state).covering(number)
+        self._recall({one.id for one in covering if one.session != session and not one.writes})
+
     async def recall_for(self, operations: Sequence[Operation]) -> None:
         """Recall the leases that changes from another region, or to a realm, would overtake (ADR 59).
 

@@ -304,6 +304,12 @@ class Files:
             await self._pages.prepare_reply(inode, shown, thread)
         return shown
 
+    def published_at_once(self, inode: Inode) -> Inode | None:
+        """Return the same as `published`, or None if that might have to wait."""
+        if self.needs_waiting(inode.number) or inode.number in self._appender.held:
+            return None
+        return self._inodes.shown(inode)
+
     async def attributes(self, number: InodeNumber, thread: int = 0) -> Inode:
         """Return an inode's attributes for the kernel, which requests them on behalf of a thread."""
         if not self._coherence.exclusive:

@@ -288,13 +288,13 @@ class Namespace:
         if name == b"..":
             return await self._inodes.get((await self._inodes.get(parent)).parent or ROOT)
         _check_name(name)
-        is_cached, known = self._cached(parent, name)
+        is_cached, known = self.find_cached(parent, name)
         if not (is_cached or self._coherence.exclusive):
             await self._first_use.missed(parent)
-            is_cached, known = self._cached(parent, name)
+            is_cached, known = self.find_cached(parent, name)
         return known if is_cached else await self._fetch(parent, name)
 
-    def _cached(self, parent: InodeNumber, name: bytes) -> tuple[bool, Inode | None]:
+    def find_cached(self, parent: InodeNumber, name: bytes) -> tuple[bool, Inode | None]:
         """Return whether the caches can answer a lookup, and the answer."""
         if not self._coherence.trusts(parent):
             return False, None

@@ -35,7 +35,7 @@ struct request_head {
 static struct fuse_lowlevel_ops original; /* pyfuse3's handlers */
 static bool is_active;
 static bool forwards_locks = true;
-static PyObject *on_interrupt;
+static PyObject *on_interrupt, *cached_lookup, *cached_getattr;
 
 /* The request that Python has not collected yet. */
 static struct {
@@ -145,6 +145,77 @@ static void on_setxattr(fuse_req_t request, fuse_ino_t inode, const char *name, 
     original.setxattr(request, inode, name, value, size, 0);
 }
 
+/* Requests that the caches may be able to answer; see dwfs/fuse/cached_replies.py */
+
+enum { NS_PER_S = 1000000000 };
+
+static struct timespec as_timespec(long long nanoseconds)
+{
+    long long seconds = nanoseconds / NS_PER_S, rest = nanoseconds % NS_PER_S;
+    return (struct timespec){.tv_sec = seconds - (rest < 0), .tv_nsec = rest < 0 ? rest + NS_PER_S : rest};
+}
+
+/* Consume the result of a callback. Returns false if pyfuse3 must handle the request. */
+static bool take_entry(PyObject *result, PyObject *callback, struct fuse_entry_param *entry)
+{
+    unsigned long long number = 0, mode = 0, links = 0, uid = 0, gid = 0, device = 0, size = 0, blocks = 0, block = 0;
+    long long atime = 0, mtime = 0, ctime = 0;
+    bool is_cached = result != NULL && result != Py_None &&
+                     PyArg_ParseTuple(result, "d|dKKKKKKKKKLLL", &entry->entry_timeout, &entry->attr_timeout, &number,
+                                      &mode, &links, &uid, &gid, &device, &size, &blocks, &block, &atime, &mtime, &ctime);
+    if (PyErr_Occurred()) { /* the handler runs the same code, and ends the mount if that fails again */
+        PyErr_WriteUnraisable(callback);
+    }
+    Py_XDECREF(result);
+    entry->ino = number;
+    entry->attr = (struct stat){
+        .st_ino = number, .st_mode = mode, .st_nlink = links, .st_uid = uid, .st_gid = gid, .st_rdev = device,
+        .st_size = size, .st_blocks = blocks, .st_blksize = block,
+        .st_atim = as_timespec(atime), .st_mtim = as_timespec(mtime), .st_ctim = as_timespec(ctime),
+    };
+    return is_cached;
+}
+
+/* A reply fails only if the file system has been unmounted, and libfuse reports that itself. */
+static void on_lookup(fuse_req_t request, fuse_ino_t parent, const char *name)
+{
+    struct fuse_entry_param entry = {0};
+    PyGILState_STATE state = PyGILState_Ensure();
+    bool is_cached = cached_lookup != NULL &&
+                     take_entry(PyObject_CallFunction(cached_lookup, "KyI", (unsigned long long)parent, name, last_thread),
+                                cached_lookup, &entry);
+    PyGILState_Release(state);
+    if (is_cached) {
+        fuse_reply_entry(request, &entry);
+    } else {
+        original.lookup(request, parent, name);
+    }
+}
+
+static void on_getattr(fuse_req_t request, fuse_ino_t inode, struct fuse_file_info *file)
+{
+    struct fuse_entry_param entry = {0};
+    PyGILState_STATE state = PyGILState_Ensure();
+    bool is_cached = cached_getattr != NULL &&
+                     take_entry(PyObject_CallFunction(cached_getattr, "KI", (unsigned long long)inode, last_thread),
+                                cached_getattr, &entry);
+    PyGILState_Release(state);
+    if (is_cached) {
+        fuse_reply_attr(request, &entry.attr, entry.attr_timeout);
+    } else {
+        original.getattr(request, inode, file);
+    }
+}
+
+/* pyfuse3 replies with a copy of the structure that it receives. */
+static void on_open(fuse_req_t request, fuse_ino_t inode, struct fuse_file_info *file)
+{
+#if FUSE_VERSION >= FUSE_MAKE_VERSION(3, 11)
+    file->noflush = !forwards_locks && (file->flags & (O_ACCMODE | O_TRUNC)) == O_RDONLY;
+#endif
+    original.open(request, inode, file);
+}
+
 /* The libfuse functions that pyfuse3 calls */
 
 static struct fuse_lowlevel_ops completed(const struct fuse_lowlevel_ops *given, size_t size)
@@ -154,10 +225,14 @@ static struct fuse_lowlevel_ops completed(const struct fuse_lowlevel_ops *given,
     if (all.flush == on_flush) { /* one of libfuse's constructors has called the other */
         return all;
     }
-    if (!all.access || !all.write_buf || !all.flush || !all.setxattr || !all.statfs) { /* not a known pyfuse3 */
+    if (!all.access || !all.write_buf || !all.flush || !all.setxattr || !all.statfs || !all.lookup || !all.getattr ||
+        !all.open) { /* not a known pyfuse3 */
         return all;
     }
     original = all;
+    all.lookup = on_lookup;
+    all.getattr = on_getattr;
+    all.open = on_open;
     all.access = on_access;
     all.write_buf = on_write_buf;
     all.flush = on_flush;
@@ -274,6 +349,17 @@ static PyObject *py_configure(PyObject *module, PyObject *arguments)
     Py_RETURN_NONE;
 }
 
+static PyObject *py_answer_from(PyObject *module, PyObject *arguments)
+{
+    PyObject *lookup, *getattr;
+    if (!PyArg_ParseTuple(arguments, "OO", &lookup, &getattr)) {
+        return NULL;
+    }
+    Py_XSETREF(cached_lookup, Py_NewRef(lookup));
+    Py_XSETREF(cached_getattr, Py_NewRef(getattr));
+    Py_RETURN_NONE;
+}
+
 static PyObject *py_take(PyObject *module, PyObject *unused)
 {
     if (pending.name == NULL) {
@@ -374,6 +460,7 @@ static PyObject *py_reply_lock(PyObject *module, PyObject *arguments)
 
 static PyMethodDef functions[] = {
     {"configure", py_configure, METH_VARARGS, NULL},
+    {"answer_from", py_answer_from, METH_VARARGS, NULL},
     {"is_active", py_is_active, METH_NOARGS, NULL},
     {"write_flags", py_write_flags, METH_NOARGS, NULL},
     {"xattr_flags", py_xattr_flags, METH_NOARGS, NULL},

@@ -1,9 +1,14 @@
 from collections.abc import Callable
 
+from dwd.model.ids import InodeNumber
+
 # A request is identified by its address. It must receive exactly one reply, after which the address is invalid. The
 # reply functions return 0 or a negative errno.
 
 def configure(forwards_locks: bool, on_interrupt: Callable[[int], None], /) -> None: ...  # before pyfuse3.init
+def answer_from(
+    lookup: Callable[[InodeNumber, bytes, int], object], attributes: Callable[[InodeNumber, int], object], /
+) -> None: ...
 def is_active() -> bool: ...  # whether pyfuse3 created its session through the shim
 
 # Writes concatenated notifications to the FUSE descriptor, without the GIL. Returns 0 or the errno that stopped it.

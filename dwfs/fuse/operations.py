@@ -33,8 +33,8 @@ from dwfs.fuse.open_permissions import check_open
 
 _BLOCK_BYTES: Final = 4 * KIB  # block size reported by statfs
 _FIELDS: Final = attrgetter(*(f"update_{name}" for name in ("mode", "uid", "gid", "size", "atime", "mtime")))
-_PREFERRED_BYTES: Final = 512 * KIB  # st_blksize of a file: what cp reads and writes at a time
-_LISTED_BYTES: Final = 4 * KIB  # st_blksize of a directory: see _entry
+PREFERRED_BYTES: Final = 512 * KIB  # st_blksize of a file: what cp reads and writes at a time
+LISTED_BYTES: Final = 4 * KIB  # st_blksize of a directory: see _entry
 _ALL_PERMISSIONS: Final = 0o777  # the mode of a symbolic link, and the only bits that a umask clears
 _RENAME_WHITEOUT: Final = 4  # renameat2(2) flag that pyfuse3 does not define
 _RENAME_FLAGS: Final = pyfuse3.RENAME_EXCHANGE | pyfuse3.RENAME_NOREPLACE | _RENAME_WHITEOUT
@@ -328,7 +328,7 @@ class Operations(pyfuse3.Operations):
     async def readdir(self, fh: pyfuse3.FileHandleT, start_id: int, token: pyfuse3.ReaddirToken) -> None:
         """Reply with as many entries, including attributes, as fit."""
         kernel, thread, parent = self._kernel, _shim.thread(), self._engine.handles.directory(fh).number
-        directory, other = _entry(_LISTED_BYTES), _entry(_PREFERRED_BYTES)  # pyfuse3 copies them
+        directory, other = _entry(LISTED_BYTES), _entry(PREFERRED_BYTES)  # pyfuse3 copies them
         listing: Listing | None = None
 
         def take(name: bytes, shown: Inode, cookie: int) -> bool:
@@ -438,7 +438,7 @@ class Operations(pyfuse3.Operations):
 
 
 def _pack(inode: Inode, name_s: float, attributes_s: float) -> pyfuse3.EntryAttributes:
-    entry = _entry(_LISTED_BYTES if inode.is_directory else _PREFERRED_BYTES)
+    entry = _entry(LISTED_BYTES if inode.is_directory else PREFERRED_BYTES)
     entry.entry_timeout, entry.attr_timeout = name_s, attributes_s
     _fill(entry, inode)
     return entry

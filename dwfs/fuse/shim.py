@@ -17,6 +17,7 @@ import trio
 
 from dwd.model.errors import Fault
 from dwfs.fuse import _shim
+from dwfs.fuse.cached_replies import CachedReplies
 
 Result: TypeAlias = "int | tuple[int, int, int, int] | Deferred | None"
 _Handler: TypeAlias = Callable[[int, tuple[int, ...]], Awaitable[Result]]
@@ -59,8 +60,16 @@ class ShimRequests:
         """Set the handler of an operation. It receives the request and the arguments that _shim.c lists."""
         self._handlers[operation] = handler
 
+    @staticmethod
+    def answer_from(replies: CachedReplies) -> None:
+        """Let the shim answer the lookups and attribute requests that need no handler."""
+        _shim.answer_from(replies.lookup, replies.getattr)
+
     def configure(self, *, forwards_locks: bool) -> None:
-        """Prepare the shim for `pyfuse3.init`. Without `forwards_locks`, the kernel keeps locks to itself."""
+        """Prepare the shim for `pyfuse3.init`. Without `forwards_locks`, the kernel keeps locks to itself.
+
+        Only then does closing a read-only descriptor need no request, since it otherwise releases the process's locks.
+        """
         _shim.configure(forwards_locks, self._interrupted)
 
     @staticmethod

@@ -44,7 +44,9 @@ from tests.unit.fixtures.fakes import NoSyncs
 
 _ROOM: Final = SimpleNamespace(available=1 << 40)
 _SPACE: Final[Any] = SimpleNamespace(room=lambda: _ROOM, check_metadata=lambda: None, is_roomy=True)
-_NO_REGIONS: Final[Any] = SimpleNamespace(is_sent=lambda _: False, is_far=lambda _: False, realm_of=lambda _: None)
+_NO_REGIONS: Final[Any] = SimpleNamespace(
+    is_sent=lambda _: False, is_far=lambda _: False, realm_of=lambda _: None, lasts=lambda _: True
+)
 _NO_SEGMENTS: Final[Any] = SimpleNamespace(brick_set=Bricks())
 _UNUSED: Final[Any] = None  # bricks: all bytes are few enough for the log; the reaper: no inode is ever forgotten
 

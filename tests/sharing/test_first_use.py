@@ -180,3 +180,25 @@ def test_a_second_mount_invalidates_what_the_first_has_cached(volume):
     finally:
         stop.set()
         looking.join()
+
+
+def test_the_shim_and_the_handler_report_the_same_attributes(both):
+    """The first lookups reach the handler; the shim answers most of a rapid series. O_EXCL makes the kernel ask."""
+    path = written_by_other(both, 0) / NAMES[0]
+    os.utime(path, ns=(-1_500_000_001, 2**62))
+    os.chown(path, 2**32 - 2, 7)
+    wanted = (both[1] / "0" / NAMES[0]).stat()
+    os.listdir(path.parent)
+    for _ in range(300):
+        with pytest.raises(FileExistsError):
+            os.open(path, os.O_CREAT | os.O_EXCL)
+        assert not path.with_name("absent").exists()
+        found = path.stat()
+        fields = [name for name in dir(found) if name.startswith("st_") and name != "st_dev"]
+        assert [getattr(found, name) for name in fields] == [getattr(wanted, name) for name in fields]
+
+
+def test_a_reader_closes_without_a_request_if_locks_are_local(volume):
+    (volume.mount("-o", "local_locks", at="second") / "file").write_text("text")
+    descriptor = os.open(volume.path.with_name("second") / "file", os.O_RDONLY)
+    assert completes_without(mount_process(volume.path.with_name("second")), partial(os.close, descriptor), 10)

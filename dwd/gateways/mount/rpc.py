@@ -359,9 +359,12 @@ class MountConnection:
         self._changes = self._submitted = True
         if kind is LeaveWhiteout and not services.mounts.leaves_whiteouts:
             raise NamespaceRefusal(errno.EINVAL, "whiteouts are not supported in a cluster")
-        if type(request.operation) is TakeLease and is_denied(services, mount, request.operation):
-            self._answer(frame.correlation, DENIED)
-            return
+        if type(wish := request.operation) is TakeLease:
+            if is_denied(services, mount, wish):
+                self._answer(frame.correlation, DENIED)
+                return
+            if wish.writes and len(wish.numbers) == 1:  # it may be for file locks, which recall no reader themselves
+                services.mounts.recalling.recall_readers(mount.session, wish.numbers[0])
         if kind in _LOCKING and services.metadata.state.version < SHARED_FILES:
             raise NamespaceRefusal(errno.EOPNOTSUPP, "cluster-wide locks need `dwd upgrade finalize`")
         if services.files.change(mount.session, request, _Pending(self, frame, request)) and request.stamp:
