@@ -43,11 +43,11 @@ class LeasePolicy:
         self._paused: dict[InodeNumber, tuple[float, float]] = {}  # backoff end and duration
         self._to_read: dict[InodeNumber, None] = {}
         self._to_write: dict[InodeNumber, bool] = {}  # whether files are created in it
-        self._emptied: dict[InodeNumber, None] = {}  # directories whose entries should be leased too
+        self._removals = -math.inf, 0  # time and length of the current run, in any directories
 
     def __bool__(self) -> bool:
         """Return whether any lease is wanted."""
-        return bool(self._to_read or self._to_write or self._emptied)
+        return bool(self._to_read or self._to_write)
 
     def seen(self, inode: Inode, now: float) -> None:
         """Record that an inode was fetched from the daemon."""
@@ -61,7 +61,7 @@ class LeasePolicy:
     def changed(self, number: InodeNumber, now: float, *, entry: bool = False, makes: bool = False) -> None:
         """Record a change to an unleased inode, or to an `entry` of it; `makes` means that the entry was created."""
         since, count = self._changed.get(number, (-math.inf, 0))
-        if now - since > _BUSY_S_MAX or self._is_paused(number, now):
+        if now - since > _BUSY_S_MAX or self.is_paused(number, now):
             _keep(self._changed, number, (now, 1))
         elif now - since >= BUSY_S or (entry and count + 1 >= _BUSY_ENTRIES and self.is_uncontended(number, now)):
             del self._changed[number]
@@ -82,24 +82,18 @@ class LeasePolicy:
         """Return whether an inode should be leased at its first use."""
         return now >= self._contended.get(number, now)
 
-    def granted(self, numbers: Iterable[InodeNumber]) -> None:
-        """Drop the queued read leases on inodes that have been leased by another request."""
-        if self._to_read:
-            for number in numbers:
-                self._to_read.pop(number, None)
+    def granted(self, numbers: Iterable[InodeNumber], *, writes: bool) -> None:
+        """Drop the queued requests that a lease on these inodes satisfies."""
+        for number in numbers if self else ():
+            self._to_read.pop(number, None)
+            if writes and not self._to_write.get(number, True):
+                del self._to_write[number]
 
-    def emptied(self, directory: InodeNumber) -> None:
-        """Record that an entry for an unleased inode was removed from a leased directory."""
-        _keep(self._emptied, directory, None)
-
-    def take_emptied(self) -> InodeNumber | None:
-        """Pop a directory recorded by `emptied`. The caller passes its entries to `entries`."""
-        return self._emptied.popitem()[0] if self._emptied else None
-
-    def entries(self, numbers: Iterable[InodeNumber], now: float) -> None:
-        """Queue write leases for the first of these inodes, which are likely to be changed next."""
-        for number in islice((one for one in numbers if not self._is_paused(one, now)), LEASE_INODES_MAX):
-            _keep(self._to_write, number, self._to_write.get(number, False))
+    def removed(self, directory: InodeNumber, now: float) -> bool:
+        """Record a synchronous removal or rename; return whether the directory's other files are likely to follow."""
+        last, count = self._removals
+        self._removals = now, (count + 1 if now - last <= _BUSY_S_MAX else 1)
+        return self._removals[1] >= _BUSY_ENTRIES and not self.is_paused(directory, now)
 
     def lost(self, numbers: Iterable[InodeNumber], now: float) -> None:
         """Back off from write leases on these inodes, which other mounts are using."""
@@ -124,7 +118,8 @@ class LeasePolicy:
             del wished[number]
         return TakeLease(numbers, writes=wished is self._to_write) if numbers else None
 
-    def _is_paused(self, number: InodeNumber, now: float) -> bool:
+    def is_paused(self, number: InodeNumber, now: float) -> bool:
+        """Return whether write leases on an inode are backing off."""
         return number in self._paused and now < self._paused[number][0]
 
 

@@ -209,8 +209,6 @@ class Leases:
                 if lease is None or lease.next_number == lease.numbers_end:
                     self.wishes.changed(parent, self.clock(), entry=True, makes=True)
             case Unlink(parent=parent) | RemoveDirectory(parent=parent) | Rename(parent=parent):
-                if self.is_written(parent):
-                    self.wishes.emptied(parent)
                 self._wish_to_write(parent, entry=True)
                 if isinstance(operation, Rename) and operation.new_parent != parent:
                     self._wish_to_write(operation.new_parent, entry=True)
@@ -248,7 +246,7 @@ class Leases:
                 lease.uses += 1
                 if older is not None:
                     older.uses -= 1
-        self.wishes.granted(lease.named)
+        self.wishes.granted(lease.named, writes=lease.writes)
         return new
 
     def remove(self, lease: Lease) -> list[InodeNumber]:

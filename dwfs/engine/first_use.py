@@ -6,6 +6,7 @@ None of this recalls a lease. Inodes that other mounts have recently needed are 
 """
 
 from collections.abc import Iterable
+from itertools import chain, islice
 from typing import Final
 
 from dwd.model.cluster_version import DIRECTORY_PREFETCH
@@ -25,6 +26,7 @@ from dwfs.engine.inodes import Inodes
 from dwfs.engine.leases import LeaseManager
 
 _FIRST_ENTRIES: Final = 256
+_EXAMINED_MAX: Final = 2 * DIRECTORY_PAGE_ENTRIES_MAX  # cached names, after a removal
 
 
 class FirstUse:
@@ -82,8 +84,21 @@ class FirstUse:
 
     async def made(self, directory: InodeNumber) -> None:
         """Take a write lease on a directory that the daemon has just created for this mount."""
-        if self._leasing.may_write_new:
+        if self._leasing.may_write_now:
             await self._leasing.acquire((TakeLease((directory,), writes=True, count=NUMBERS_LENT),))
+
+    async def removed(self, directory: InodeNumber) -> None:
+        """Take write leases on a directory and its files if the daemon has just made one of a run of removals.
+
+        Subdirectories are leased when the run reaches them, after its first removal there has recalled their readers.
+        """
+        leases, now = self._leases, self._leases.clock()
+        if not (leases.wishes.removed(directory, now) and self._leasing.may_write_now):
+            return
+        entries = map(self._inodes.cache.get, islice(self._names.cached(directory).values(), _EXAMINED_MAX))
+        numbers = chain((directory,), (one.number for one in entries if one is not None and not one.is_directory))
+        wanted = (one for one in numbers if not (leases.is_written(one) or leases.wishes.is_paused(one, now)))
+        await self._leasing.acquire(_batches(islice(wanted, DIRECTORY_PAGE_ENTRIES_MAX), writes=True))
 
     async def _prefetch(self, directory: InodeNumber, cookie: int) -> None:
         asked = self._inodes.asking()
@@ -103,6 +118,6 @@ class FirstUse:
         return not is_held and self._leases.is_uncontended(number)
 
 
-def _batches(numbers: Iterable[InodeNumber]) -> list[TakeLease]:
+def _batches(numbers: Iterable[InodeNumber], *, writes: bool = False) -> list[TakeLease]:
     every = tuple(dict.fromkeys(numbers))
-    return [TakeLease(every[at : at + LEASE_INODES_MAX], writes=False) for at in range(0, len(every), LEASE_INODES_MAX)]
+    return [TakeLease(every[at : at + LEASE_INODES_MAX], writes) for at in range(0, len(every), LEASE_INODES_MAX)]

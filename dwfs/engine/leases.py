@@ -167,8 +167,8 @@ class LeaseManager:
         return len(self._requests) < _REQUESTS_MAX and self._leases.clock() >= self._refused_until
 
     @property
-    def may_write_new(self) -> bool:
-        """Whether a new directory should be write-leased: not just after a recall, whose cause may be waiting."""
+    def may_write_now(self) -> bool:
+        """Whether an operation may request a write lease: not just after a recall, whose cause may be waiting."""
         return self._may_write and self.may_ask and self._leases.clock() >= self._recalled_at + PAUSE_S_MIN
 
     def is_requested(self, number: InodeNumber) -> bool:
@@ -215,12 +215,7 @@ class LeaseManager:
 
     def _next_wish(self) -> TakeLease | None:
         """Return the next lease request. One that cannot be granted now is dropped, and recurs if needed."""
-        leases, now = self._leases, self._leases.clock()
-        emptied = leases.wishes.take_emptied()
-        if emptied is not None:
-            entries = self._names.listed(emptied).values()
-            leases.wishes.entries((number for number in entries if not leases.is_written(number)), now)
-        wish = leases.wishes.take()
+        wish = self._leases.wishes.take()
         return wish if wish is not None and self.may_ask and (self._may_write or not wish.writes) else None
 
     def _begin_request(self, *, is_renewal: bool = False) -> _Request:

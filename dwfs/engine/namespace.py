@@ -53,6 +53,7 @@ _ACCESS_ACL: Final = b"system.posix_acl_access"
 _ACLS: Final = frozenset({_ACCESS_ACL, b"system.posix_acl_default"})
 _TRUSTED: Final = b"trusted."
 _INODE_CHANGES: Final = (SetAttributes, SetXattr, RemoveXattr)  # the mutations that change no directory
+_REMOVALS: Final = (Unlink, RemoveDirectory, Rename)
 _CREATE_TRIES_MAX: Final = 1000  # each retry needs another mount to create and remove the name again
 
 
@@ -324,6 +325,7 @@ class Namespace:
     async def _mutate(self, operation: NamespaceOperation, *, by_daemon: bool = False) -> Done:
         is_durable = self._options.sync or (self._options.dirsync and not isinstance(operation, _INODE_CHANGES))
         done = None if is_durable or by_daemon else await self._ahead.perform(operation)
+        is_synchronous = done is None
         if done is None:
             asked = self._inodes.cache.changes
             done = await self._inodes.change(operation)
@@ -336,6 +338,8 @@ class Namespace:
             await self._client.call(Barrier())
         else:
             self._changed()
+            if is_synchronous and isinstance(operation, _REMOVALS) and not self._coherence.exclusive:
+                await self._first_use.removed(operation.parent)
         return done
 
     def _note_names(self, operation: NamespaceOperation, number: InodeNumber, asked: int) -> None:

@@ -202,3 +202,23 @@ def test_a_reader_closes_without_a_request_if_locks_are_local(volume):
     (volume.mount("-o", "local_locks", at="second") / "file").write_text("text")
     descriptor = os.open(volume.path.with_name("second") / "file", os.O_RDONLY)
     assert completes_without(mount_process(volume.path.with_name("second")), partial(os.close, descriptor), 10)
+
+
+def test_a_run_of_removals_is_written_back(deployment, both):
+    def attempt(number):
+        directory = opened(written_by_other(both, number))
+
+        def remove(names):
+            for name in names:
+                os.unlink(name, dir_fd=directory)
+
+        try:
+            os.listdir(directory)
+            remove(NAMES[:4])
+            is_local = completes_without(deployment.daemon, partial(remove, NAMES[4:]))
+        finally:
+            os.close(directory)
+        assert os.listdir(both[1] / str(number)) == []
+        return is_local
+
+    assert in_some_attempt(attempt)

@@ -7,7 +7,7 @@ import attrs
 from dwd.model.ids import ROOT, InodeNumber, LeaseId, LogIndex
 from dwd.model.inode import Inode
 from dwd.model.limits import LEASE_TERM_S
-from dwd.statemachine.schema.commands import MakeNode, Unlink
+from dwd.statemachine.schema.commands import MakeNode
 from dwfs.cache.lease_policy import BUSY_S, PAUSE_S_MAX, PAUSE_S_MIN, UNCHANGED_S, LeasePolicy
 from dwfs.cache.leases import IDLE_S, WRITE_IDLE_S, Lease, Leases
 
@@ -119,7 +119,7 @@ def test_a_read_lease_is_wished_for_what_stays_as_it_is() -> None:
 
 
 def test_a_write_lease_is_wished_for_where_work_goes_on() -> None:
-    """With numbers where something is made; and then for the entries, where names go."""
+    """With numbers where something is made. A run of removals also leases the other entries."""
     mount = Mount()
     for _ in range(2):
         assert not mount.leases.wishes
@@ -128,9 +128,7 @@ def test_a_write_lease_is_wished_for_where_work_goes_on() -> None:
     wish = mount.leases.wishes.take()
     assert wish is not None
     assert (wish.numbers, wish.writes, wish.count > 0) == ((ROOT,), True, True)
-    mount.hold(ROOT, writes=True, lent=5)
-    mount.leases.changed(Unlink(ROOT, b"old"))
-    assert mount.leases.wishes.take_emptied() == ROOT
+    assert [mount.leases.wishes.removed(ROOT, now) for now in (0, 1, 1.1, 1.2)] == [False, False, False, True]
 
 
 def test_who_fights_over_a_directory_backs_off() -> None:
