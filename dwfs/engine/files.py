@@ -126,7 +126,7 @@ class Files:
         fh = self._handles.open_file(number, flags, durable=self._options.sync, opener=opener, spell=spell)
         handle, is_mappable = self._handles.file(fh), flags & os.O_ACCMODE == os.O_RDWR
         if not spell:
-            handle.keeps_pages = self._coherence.leases.open(number)
+            handle.keeps_pages = self._coherence.leases.open(number) or self._pages.is_unchanged(number)
         if handle.append and handle.writes and (not is_mappable or (self.maps_direct and not spell)):
             self._handles.make_direct(fh)  # the kernel neither splits its writes nor caches them at a stale size
         if self._handles.refused.take(number):

@@ -2,7 +2,8 @@
 
 For each open file, the mount records a revision that none of the kernel's pages predate. When the file has another
 revision, the pages are dropped: before its attributes are returned, after a lock is granted, and otherwise within about
-a second, since a mapping is read without any request. Closed files need nothing, because an open drops their pages.
+a second, since a mapping is read without any request. An open drops the pages of a closed file, unless a
+lease shows that its content has not changed since that revision.
 
 Three properties of the kernel shape the order of these steps:
 
@@ -17,6 +18,7 @@ Growth past a cached last page is therefore published by dropping the pages and 
 import logging
 import math
 from collections.abc import Awaitable, Callable
+from itertools import islice
 from typing import Final
 
 import attrs
@@ -26,6 +28,7 @@ from dwd.model.errors import DwError
 from dwd.model.ids import InodeNumber
 from dwd.model.inode import Inode
 from dwfs.cache.coherence import Coherence
+from dwfs.cache.inodes import AHEAD, INODES_MAX
 from dwfs.client.client import Client
 from dwfs.engine.handles import Handles
 from dwfs.engine.inodes import Inodes
@@ -74,6 +77,7 @@ class PageCache:
         self._drop_pages = drop_pages
         self._store_pages = store_pages
         self._files: dict[InodeNumber, _OpenFile] = {}
+        self._closed: dict[InodeNumber, int] = {}  # the revision of each closed file that has pages, oldest first
 
     async def run(self) -> None:
         """Revalidate the files whose attributes the kernel is not requesting, until cancelled."""
@@ -85,10 +89,16 @@ class PageCache:
                 except DwError as error:
                     log.debug("the cached pages of inode %d were not revalidated: %s", number, error)
 
+    def is_unchanged(self, number: InodeNumber) -> bool:
+        """Return whether the pages that a closed file has left in the kernel are known to be current."""
+        known = self._inodes.known(number) if number in self._closed else None
+        return known is not None and (known.content or known.changed) <= self._closed[number]
+
     def opened(self, number: InodeNumber, *, keeps_pages: bool, is_mappable: bool) -> None:
         """Record an open. The kernel keeps the file's pages only if they are current."""
         file = self._files.get(number)
         if file is None:
+            self._closed.pop(number, None)
             known, period = self._inodes.last_told(number), self._coherence.period(number)
             revision = 0 if known is None else known.changed
             file = self._files[number] = _OpenFile(number, known, revision, period, keeps_pages, keeps_pages)
@@ -96,8 +106,13 @@ class PageCache:
 
     def closed(self, number: InodeNumber) -> None:
         """Record that a handle was closed."""
-        if not self._handles.is_open(number):
-            del self._files[number]
+        if self._handles.is_open(number):
+            return
+        file = self._files.pop(number)
+        if file.has_pages and file.revision < AHEAD and not self._coherence.exclusive:
+            if len(self._closed) >= INODES_MAX:
+                self._closed = dict(islice(self._closed.items(), INODES_MAX // 2, None))
+            self._closed[number] = file.revision
 
     def filled(self, number: InodeNumber, end: int) -> None:
         """Record that the kernel is caching pages of a file up to an offset."""

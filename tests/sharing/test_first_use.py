@@ -222,3 +222,24 @@ def test_a_run_of_removals_is_written_back(deployment, both):
         return is_local
 
     assert in_some_attempt(attempt)
+
+
+def test_pages_outlast_a_lease_until_the_content_changes(deployment, both):
+    def attempt(number):
+        path, other = written_by_other(both, number) / "large", both[1] / str(number) / "large"
+        other.write_bytes(b"a" * 500_000)
+        times = other.stat()
+        assert path.read_bytes() == b"a" * 500_000  # opened before its lease arrives
+        time.sleep(0.1)
+        with path.open("rb", buffering=0) as file:
+            is_kept = completes_without(deployment.daemon, partial(os.pread, file.fileno(), 500_000, 0))
+        with other.open("r+b") as file:
+            file.write(b"b" * 500_000)
+        os.utime(other, ns=(times.st_atime_ns, times.st_mtime_ns))
+        for _ in range(3):  # until it is leased again
+            path.stat()
+            time.sleep(0.15)
+        assert path.read_bytes() == b"b" * 500_000
+        return is_kept
+
+    assert in_some_attempt(attempt)
