@@ -89,6 +89,11 @@ class LeaseRecaller:
         self._recalled = trio.Event()
         self.recalls = 0  # recalls requested by this node since startup
 
+    @property
+    def held(self) -> int:
+        """The number of leases in the volume."""
+        return len(leases.table(self._metadata.state).by_id)
+
     def submit(self, asked: SessionOperation, done: Callable[[Outcome], None]) -> None:
         """Submit a request like `Metadata.ask`, once no lease conflicts with it.
 

@@ -214,6 +214,7 @@ class MetricsCollector:
         yield Reading(m.MOUNTS, {("connected",): connected, ("away",): len(mounts) - connected})
         yield _one(m.GATEWAYS, sum(mount.peer is not None and mount.label.startswith("gateway ") for mount in mounts))
         yield _one(m.MOUNTS_EXCLUSIVE, sum(mount.exclusive for mount in mounts))
+        yield _one(m.LEASES, self.administration.mounts.recalling.held)
         yield _one(m.LEASE_RECALLS, self.administration.mounts.recalls)
         reads = self.administration.consensus.reads
         yield Reading(m.FRESH_READS, {("lease",): reads.served, ("asked",): reads.asked})

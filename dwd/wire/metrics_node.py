@@ -216,6 +216,7 @@ MOUNTS: Final = gauge(
 MOUNTS_EXCLUSIVE: Final = gauge(
     "dwfs_mounts_exclusive", "Mounts with an exclusive lease, which allows caching and write-back."
 )
+LEASES: Final = gauge("dwfs_leases", "Inode leases held by the mounts of all nodes.")
 LEASE_RECALLS: Final = counter(
     "dwfs_lease_recalls_total", "Leases recalled from a mount because another mount needed access."
 )
@@ -440,6 +441,7 @@ NODE_METRICS: Final = (
     *(
         MOUNTS,
         MOUNTS_EXCLUSIVE,
+        LEASES,
         LEASE_RECALLS,
         FRESH_READS,
         FINDING,

@@ -104,3 +104,24 @@ def test_an_active_active_directory_leaves_write_back_to_the_others(two):
     home.ask("geo level", "/busy", "quorum")
     (busy / "later").write_text("later")
     assert sorted(os.listdir(there / "busy")) == ["file", "later"]
+
+
+@pytest.mark.long
+def test_cached_reads_obey_the_limit_on_staleness(sites):
+    home, away = sites("home"), sites("away")
+    away.stop()
+    (away.data / "dwd.toml").write_text("region_stale_reads_s = 4\n")
+    away.serve()
+    away.enter(home)
+    here, there = home.mount(), away.mount()
+    filled(here / "d")
+    wait_until((there / "d/file").exists, "replicated")
+    assert in_some_attempt(lambda _: is_cached(away, there / "d"))
+    home.stop()
+    stopped = time.monotonic()
+    while time.monotonic() < stopped + 4.5:  # keeps the leases in use
+        os.access(there / "d/file", os.F_OK)
+        time.sleep(0.1)
+    with pytest.raises(OSError, match=os.strerror(errno.EIO)):
+        (there / "d/file").stat()
+    home.serve()

@@ -184,6 +184,7 @@ PERFORMANCE: Final = Dashboard(
                     _PER_S,
                     (PanelQuery(BOARD.rate(node.FRESH_READS, ("by",)), "{{by}}"),),
                 ),
+                _now("Leases", _COUNT, node.LEASES),
                 _rates("Lease recalls", _PER_S, node.LEASE_RECALLS),
             ),
         ),
