@@ -41,6 +41,7 @@ _SILENT_LOOKS: Final = 100  # limit for a silent write lease holder, whose unsen
 _SENDING_LOOKS_MAX: Final = 600  # limit for a holder that reports it is still flushing
 _SUSPECT_LOOKS: Final = 15  # a reader that has not responded by then loses all its read leases, not one after another
 _REPLICATION_LOOKS: Final = 5  # the longest that a change from another region waits for a lease
+_NO_SESSION: Final = SessionId(b"")
 _WAITING_MAX: Final = 4096
 
 FindBlockingLeases: TypeAlias = Callable[[], set[LeaseId]]
@@ -132,22 +133,28 @@ class LeaseRecaller:
         covering = leases.table(self._metadata.state).covering(number)
         self._recall({one.id for one in covering if one.session != session and not one.writes})
 
-    async def recall_for(self, operations: Sequence[Operation]) -> None:
-        """Recall the leases that changes from another region, or to a realm, would overtake (ADR 59).
+    def blocking(self, operation: Operation) -> set[LeaseId]:
+        """Return the leases for which the state machine would refuse one of the daemon's own operations."""
+        state = self._metadata.state
+        if isinstance(operation, PutRealm):
+            return blocking_leases(state, operation)
+        return leases.obstacles(state, _NO_SESSION, leases.touched(state, operation), to_write=True)
 
-        Unresponsive holders are awaited only briefly, except for the write leases that block a local realm change.
-        """
+    async def recall_for_local(self, operation: Operation) -> None:
+        """Wait until the leases that block one of the daemon's own operations have ended. Raises Overloaded."""
+        await self._until_ended(self.blocking(operation), self._stands)
+        await self.recall_for((operation,))
+
+    async def recall_for(self, operations: Sequence[Operation]) -> None:
+        """Recall the leases that changes from another region would overtake, and wait briefly for them (ADR 59)."""
         state = self._metadata.state
         if not leases.table(state).by_id:
             return
-        wanted: set[LeaseId] = set()
-        with suppress(Overloaded):  # the command then recalls them itself, or is refused
-            for operation in operations:
-                if isinstance(operation, PutRealm) and operation.home == state.volume.region:
-                    await self._until_ended(blocking_leases(state, operation), self._stands)
-                if isinstance(operation, PutRealm):
-                    wanted |= leases.in_force(state)
-                wanted |= leases.obstacles(state, SessionId(b""), leases.touched(state, operation), to_write=True)
+        if any(isinstance(one, PutRealm) for one in operations):
+            wanted = leases.in_force(state)
+        else:
+            wanted = {lease for one in operations for lease in self.blocking(one)}
+        with suppress(Overloaded):  # the command then recalls them itself
             await self._until_ended(wanted, self._is_worth_waiting)
 
     async def until_seen(self, session: SessionId, numbers: Iterable[InodeNumber]) -> None:

@@ -122,7 +122,7 @@ class Mounts:
         self._part = part
         self._recalls = 0  # recalls of the volume lease since startup
         self.recalling = LeaseRecaller(metadata, self)
-        metadata.recall_for = self.recalling.recall_for
+        metadata.recaller = self.recalling
         self.locks = LockMonitor(metadata, self)
         self.lasting = ReplyInvalidator()
         self._is_shared = False  # permanent once set: other nodes may have mounts

@@ -6,7 +6,8 @@ Each daemon then has a session for its own operations, so that they too are appl
 """
 
 import errno
-from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
+from typing import Protocol
 
 import trio
 from msgspec.structs import replace
@@ -17,13 +18,23 @@ from dwd.metadata.early_acks import EarlyAcks
 from dwd.metadata.request_numbers import RequestSequence
 from dwd.metadata.routing import Router, SessionOperation
 from dwd.model.errors import NamespaceRefusal, Overloaded, Unreachable
-from dwd.model.ids import Epoch, InodeNumber, NodeId, RequestNumber, SegmentId, SessionId, inode_bucket, segment_id
+from dwd.model.ids import (
+    Epoch,
+    InodeNumber,
+    LeaseId,
+    NodeId,
+    RequestNumber,
+    SegmentId,
+    SessionId,
+    inode_bucket,
+    segment_id,
+)
 from dwd.model.invariants import invariant
 from dwd.model.units import NS_PER_S
 from dwd.ports import WallClock
 from dwd.runtime.io_priority import SyncPressure
 from dwd.statemachine.cluster.version import DAEMON_LABEL
-from dwd.statemachine.geo.realms import blocking_leases
+from dwd.statemachine.geo.shipping import CHANGES
 from dwd.statemachine.namespace.sessions import find_outcome
 from dwd.statemachine.schema.commands import (
     CloseSession,
@@ -44,11 +55,36 @@ from dwd.statemachine.schema.state import State
 _STANDSTILL_NS_MAX = 60 * NS_PER_S  # longest that command timestamps stand still while the clock catches up
 _NONE = RequestNumber(0)
 _NOBODY = SessionId(b"")  # the session id of a standalone daemon
-_RECALLS_MAX = 16  # attempts to change a realm while mounts take new write leases
+_RECALLS_MAX = 16  # attempts at an operation while mounts take new leases
 
 
-async def _no_leases(_: Sequence[Operation]) -> None:
-    """Stand in for the lease recaller on a node that serves no mounts."""
+_LEASE_CHECKED = CHANGES | {PutRealm}  # none of them may be given a `then` callback, since it can be logged again
+
+
+class Recaller(Protocol):
+    """Recalls leases on behalf of the daemon's own operations (dwd.files.lease_recall)."""
+
+    def blocking(self, operation: Operation) -> set[LeaseId]:
+        """Return the leases for which the state machine would refuse an operation."""
+
+    async def recall_for_local(self, operation: Operation) -> None:
+        """Wait until those leases have ended. Raises Overloaded."""
+
+    async def recall_for(self, operations: Sequence[Operation]) -> None:
+        """Recall the leases that changes from another region would overtake, and wait briefly for them."""
+
+
+class _NoMounts:
+    """The `Recaller` of a node that serves no mounts."""
+
+    def blocking(self, operation: Operation) -> set[LeaseId]:  # noqa: ARG002
+        return set()
+
+    async def recall_for_local(self, operation: Operation) -> None:
+        pass
+
+    async def recall_for(self, operations: Sequence[Operation]) -> None:
+        pass
 
 
 class Metadata:
@@ -67,8 +103,7 @@ class Metadata:
         self.early = EarlyAcks()
         self.syncs = consensus.syncs
         self.is_awaited_abroad: Callable[[Iterable[Operation]], bool] = lambda _: False
-        # Recalls the leases that these changes of a realm or from another region conflict with.
-        self.recall_for: Callable[[Sequence[Operation]], Awaitable[None]] = _no_leases
+        self.recaller: Recaller = _NoMounts()
         self.haste = SyncPressure()
         self.epoch = Epoch(0)
 
@@ -198,16 +233,20 @@ class Metadata:
             NamespaceRefusal: the operation was refused.
             Unreachable: the daemon has not found a leader since it started.
         """
-        if type(operation) is PutRealm:
-            for _ in range(_RECALLS_MAX):
-                await self.recall_for((operation,))
-                try:
-                    return await self._perform(operation, then)
-                except NamespaceRefusal as refusal:
-                    if refusal.number != errno.EWOULDBLOCK or not blocking_leases(self.state, operation):
-                        raise
-            raise Overloaded("mounts keep taking write leases, so the realm cannot be changed; try again")
-        return await self._perform(operation, then)
+        if type(operation) not in _LEASE_CHECKED:
+            return await self._perform(operation, then)
+        for _ in range(_RECALLS_MAX):
+            await self.recaller.recall_for_local(operation)
+            try:
+                return await self._perform(operation, then)
+            except NamespaceRefusal as refusal:
+                if refusal.number != errno.EWOULDBLOCK or not self.recaller.blocking(operation):
+                    raise
+        raise Overloaded("mounts keep taking leases that conflict with this change; try again")
+
+    async def recall_for(self, operations: Sequence[Operation]) -> None:
+        """Recall the leases that changes from another region would overtake, and wait briefly for them."""
+        await self.recaller.recall_for(operations)
 
     async def _perform(self, operation: Operation, then: Callable[[], None] | None) -> Done:
         finished = trio.Event()
