@@ -16,6 +16,7 @@ from typing import Final, TypeAlias, TypeVar
 import trio
 
 from dwd.bricks.bricks import Bricks
+from dwd.bricks.remote_reads import RemoteReads, SentRead
 from dwd.codec.buffer_pool import Buffer
 from dwd.consensus.leader_term import still_holds
 from dwd.ec.layout import ShardRange
@@ -171,6 +172,29 @@ class ShardRead:
             with suppress(trio.RunFinishedError):
                 token.run_sync_soon(self.answered.set)
 
+    async def receive(self, sent: SentRead) -> None:
+        """Wait for the reply to a remote read. If this is cancelled, a thread continues to wait."""
+        try:
+            with DELAYS.during("brick", str(self.brick.id)):
+                await sent.arrival()
+        except BaseException:
+            token = trio.lowlevel.current_trio_token()
+            trio.lowlevel.start_thread_soon(lambda: self._finish_late(sent, token), lambda _: None)
+            raise
+        self._finish(sent)
+
+    def _finish(self, sent: SentRead) -> None:
+        try:
+            self.found = sent.finish()
+        except UNREADABLE as failure:
+            self.failure = failure
+
+    def _finish_late(self, sent: SentRead, token: trio.lowlevel.TrioToken) -> None:
+        with DELAYS.during("brick", str(self.brick.id)):
+            self._finish(sent)
+        with suppress(trio.RunFinishedError):
+            token.run_sync_soon(self.answered.set)
+
 
 class BrickCalls:
     """The single entry point for shard reads and writes."""
@@ -259,14 +283,19 @@ class BrickCalls:
 
     async def ask(self, asked: ShardRead, patience_s: float) -> float:
         """Run a read and return the seconds waited. After `patience_s`, the result arrives later or never."""
-        async with self._calls:
-            began = trio.current_time()
-            with trio.move_on_after(patience_s):
-                await trio.to_thread.run_sync(
-                    asked.perform, trio.lowlevel.current_trio_token(), limiter=_UNBOUNDED, abandon_on_cancel=True
-                )
-            asked.given_up = True
-            seconds = trio.current_time() - began
+        brick, began = asked.brick, trio.current_time()
+        if isinstance(brick, RemoteReads) and (sent := brick.send_read(asked.segment, asked.part)) is not None:
+            with trio.move_on_at(began + patience_s):
+                await asked.receive(sent)
+        else:
+            async with self._calls:
+                began = trio.current_time()
+                with trio.move_on_after(patience_s):
+                    await trio.to_thread.run_sync(
+                        asked.perform, trio.lowlevel.current_trio_token(), limiter=_UNBOUNDED, abandon_on_cancel=True
+                    )
+        asked.given_up = True
+        seconds = trio.current_time() - began
         self._bricks.report(asked.brick.id, seconds, asked.failure)
         return seconds
 

@@ -49,7 +49,7 @@ def verify_blocks(checksums: Sequence[int], start: int, data: Buffer, body_lengt
     invariant(start + len(data) <= body_length, "E8", (start, len(data), body_length))
     block = block_bytes(body_length)
     first, found = start // block, _checksums(data, block)
-    if found == checksums[first : first + len(found)]:  # a single comparison: this runs on every read
+    if found == tuple(checksums[first : first + len(found)]):  # a single comparison: this runs on every read
         return
     for number, checksum in enumerate(found, first):
         if checksum != checksums[number]:

@@ -7,6 +7,7 @@ from itertools import islice
 import trio
 
 from dwd.codec.buffer_pool import Buffer, joined
+from dwd.files.extent_hints import ExtentHints
 from dwd.files.read_plan import SegmentRead, plan_read
 from dwd.files.streams import Streams
 from dwd.model.errors import DataMissing, DwError, SegmentLost
@@ -37,15 +38,18 @@ class FileReader:
         self._segments = segments
         self._pause_s = pause_s
         self._streams = Streams()
+        self._hints = ExtentHints(state)
 
     def with_state(self, state: State) -> "FileReader":
         """Return a reader of another view of the same volume, such as a snapshot."""
         return FileReader(state, self._segments, self._pause_s)
 
     def read_nowait(self, number: InodeNumber, offset: int, length: int) -> Buffer | None:
-        """Return the data if all of it is in memory, otherwise None. Raises NamespaceRefusal, DataMissing."""
+        """Return the data if it needs no more than a brief wait, otherwise None. Raises NamespaceRefusal, DataMissing."""
         length = self._length(number, offset, length)
         self._read_ahead(number, offset, length)
+        if (extent := self._single_extent(number, offset, length)) is not None:
+            return extent.data or self._segments.read_nowait(self._segment(extent.segment), extent.at, length, poll=True)
         if length > _SHORT_BYTES and self._is_fragmented(number, offset, length):
             return None  # a miss would have to repeat the whole lookup
         pieces, reads = plan_read(self._extents(number, offset, length), offset, length)
@@ -80,6 +84,8 @@ class FileReader:
     async def _read(self, number: InodeNumber, offset: int, length: int) -> list[Buffer]:
         length = self._length(number, offset, length)
         self._read_ahead(number, offset, length)
+        if (extent := self._single_extent(number, offset, length)) is not None and not extent.inline:
+            return await self._segments.read_pieces(self._segment(extent.segment), extent.at, length)
         pieces, reads = plan_read(self._extents(number, offset, length), offset, length)
         if len(pieces) == len(reads) == 1:
             return await self._segments.read_pieces(self._segment(reads[0].segment), reads[0].at, reads[0].length)
@@ -151,6 +157,13 @@ class FileReader:
         if any(extent.missing for _, extent in found) or (is_short and self._is_being_copied(number)):
             raise DataMissing(f"data of inode {number} from offset {offset} has not been replicated to this region")
         return found
+
+    def _single_extent(self, number: InodeNumber, offset: int, length: int) -> Extent | None:
+        """Return the part of an extent that holds all the data of a small range, if there is one."""
+        if not 0 < length <= _SHORT_BYTES:
+            return None
+        extent = self._hints.covering(number, offset, length) or self._hints.learn(number, offset, length)
+        return None if extent is None or extent.missing else extent
 
     def _is_fragmented(self, number: InodeNumber, offset: int, length: int) -> bool:
         return sum(1 for _ in self._state.extents(number, offset, offset + length, _PIECES_MAX)) == _PIECES_MAX

@@ -16,7 +16,7 @@ _HOW: Final = struct.pack("=QQQ", os.O_RDONLY | os.O_CLOEXEC, 0, _RESOLVE_CACHED
 _CANNOT_SAY: Final = frozenset({errno.EAGAIN, errno.ENOSYS, errno.EINVAL, errno.EPERM})
 
 
-def open_cached(path: Path) -> int | None:
+def open_cached(path: Path | str) -> int | None:
     """Open a file for reading and return its descriptor, or None if opening it might block.
 
     Raises:

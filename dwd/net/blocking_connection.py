@@ -4,6 +4,7 @@ Any failure other than an error reply from the peer closes the connection, becau
 unknown.
 """
 
+import errno
 import select
 import socket
 import ssl
@@ -11,6 +12,8 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from time import monotonic
 from typing import Final
+
+import trio
 
 from dwd.codec.frame import HEADER_BYTES, decode_header, encode_header
 from dwd.model.cluster import parse_address
@@ -56,6 +59,8 @@ class BlockingConnection:
             raise NotTrusted(f"{where}: {refusal}") from refusal
         self._deadline = 0.0
         self._is_sound = True
+        self._lost: OSError | None = None  # met by `arrival`, and raised by `receive`
+        self._early = bytearray()  # received by `arrival`, and not yet returned by `receive`
         self.protocol = 0  # the negotiated protocol version, set after the handshake
 
     def _failure(self, error: OSError) -> Unreachable | NotTrusted:
@@ -66,7 +71,7 @@ class BlockingConnection:
     @property
     def is_usable(self) -> bool:
         """Whether another request can be sent: nothing has failed and the peer has not disconnected."""
-        if not self._is_sound:
+        if not self._is_sound or self._early:
             return False
         poll = select.poll()
         poll.register(self._socket, select.POLLIN)
@@ -105,6 +110,29 @@ class BlockingConnection:
                 self._bound()
                 sent += self._socket.send(view[sent:])
 
+    async def arrival(self, body_max: int, payload_max: int) -> None:
+        """Wait in the event loop until `receive` can return a frame, or fail, without blocking."""
+        early, wanted = self._early, HEADER_BYTES
+        self._socket.settimeout(0)
+        await trio.lowlevel.wait_readable(self._socket)
+        while len(early) < wanted:
+            try:
+                if not (more := self._socket.recv(_SEND_JOIN_BYTES)):
+                    raise ConnectionResetError(0, "connection closed by the peer")
+                early += more
+                if len(early) >= HEADER_BYTES:
+                    wanted = HEADER_BYTES + sum(decode_header(early[:HEADER_BYTES], body_max, payload_max)[1:])
+            except ssl.SSLWantReadError:
+                await trio.lowlevel.wait_readable(self._socket)
+            except ssl.SSLWantWriteError:
+                await trio.lowlevel.wait_writable(self._socket)
+            except BadRequest as refusal:
+                self._lost = OSError(errno.EPROTO, str(refusal))
+                return
+            except OSError as error:
+                self._lost = error
+                return
+
     def receive(self, body_max: int, payload_max: int, into: memoryview | None = None) -> tuple[bytes, bytearray]:
         """Receive a frame and return its body and payload.
 
@@ -135,7 +163,10 @@ class BlockingConnection:
         return buffer
 
     def _fill(self, view: memoryview) -> None:
-        filled = 0
+        filled = min(len(view), len(self._early))
+        if filled:
+            view[:filled] = self._early[:filled]
+            del self._early[:filled]
         while filled < len(view):
             self._bound()
             count = self._socket.recv_into(view[filled:])
@@ -144,6 +175,8 @@ class BlockingConnection:
             filled += count
 
     def _bound(self) -> None:
+        if self._lost is not None:
+            raise self._lost
         left = self._deadline - monotonic()
         if left <= 0:
             raise TimeoutError

@@ -25,15 +25,15 @@ class FrameReader:
     _codec: FrameCodec
     _calls: BrickCalls
 
-    def read_nowait(self, segment: Segment, at: int, length: int) -> Buffer | None:
+    def read_nowait(self, segment: Segment, at: int, length: int, *, poll: bool = False) -> Buffer | None:
         """Return a range if it is in memory and intact; otherwise None, and `read` is needed."""
         transform = segment.transform
         if transform is None or not length:
-            return self._reader.read_nowait(segment, at, length)
+            return self._reader.read_nowait(segment, at, length, poll=poll)
         if length > _INLINE_BYTES_MAX:
             return None
         frames = FrameRange(transform, segment.length, at, length)
-        stored = self._reader.read_nowait(segment, frames.start, frames.end - frames.start)
+        stored = self._reader.read_nowait(segment, frames.start, frames.end - frames.start, poll=poll)
         try:
             return None if stored is None else self._codec.decode(frames, [stored])
         except DecryptionFailed:

@@ -15,6 +15,7 @@ import trio
 
 from dwd.bricks.bricks import Bricks
 from dwd.bricks.calls import UNREADABLE, BrickCalls, ShardRead
+from dwd.bricks.remote_reads import RemoteReads
 from dwd.bricks.reprobe import seek
 from dwd.codec.buffer_pool import Buffer, joined
 from dwd.ec.layout import ShardRange, shard_ranges
@@ -30,6 +31,7 @@ from dwd.segments.bucket_reads import BucketReader, is_one_object
 from dwd.segments.counters import SegmentStatistics
 from dwd.segments.hedging import HedgePolicy
 from dwd.segments.partial_reconstruction import Problems, in_halves
+from dwd.segments.polling import POLL_BYTES_MAX, DiskPoller
 from dwd.segments.reconstruction_cache import ReconstructedShardCache
 
 _ANSWER_S_MAX: Final = 5.0  # brick timeout when no hedge is possible
@@ -56,12 +58,16 @@ class SegmentReader:
         self._counters = counters
         self._on_damage = on_damage
         self._hedging = HedgePolicy()
+        self._poller = DiskPoller()
         self._computed = ReconstructedShardCache()
         self._computing: dict[SegmentId, trio.Event] = {}
         self.bucket = BucketReader(bricks, self.try_shard)
 
-    def read_nowait(self, segment: Segment, at: int, length: int) -> Buffer | None:
-        """Return bytes [at, at+length) if they are in memory and intact; otherwise None, and `read` is needed."""
+    def read_nowait(self, segment: Segment, at: int, length: int, *, poll: bool = False) -> Buffer | None:
+        """Return bytes [at, at+length) if they are in memory and intact; otherwise None, and `read` is needed.
+
+        With `poll`, a small read also succeeds if a local disk supplies the data promptly (`dwd.segments.polling`).
+        """
         if is_one_object(segment):
             if (held := self.bucket.read_nowait(segment, at, length)) is not None:
                 self._count(length)
@@ -74,6 +80,8 @@ class SegmentReader:
                 piece = self._computed.find(segment.id, part) if self._computed.any else None
                 if piece is None and brick is not None:
                     piece = brick.read(segment.id, part.index, part.offset, part.length, wait=False)
+                    if piece is None and poll and length <= POLL_BYTES_MAX and not isinstance(brick, RemoteReads):
+                        piece = self._poll(brick, segment.id, part)
             except UNREADABLE:
                 return None
             if piece is None:
@@ -81,6 +89,14 @@ class SegmentReader:
             pieces.append(piece)
         self._count(length)
         return joined(pieces)
+
+    def _poll(self, brick: Brick, segment: SegmentId, part: ShardRange) -> Buffer | None:
+        began = perf_counter()
+        piece = self._poller.poll(brick, segment, part)
+        if piece is not None:
+            self._counters.polled += 1
+            self._hedging.note(brick.id, perf_counter() - began)  # or only slow disks would set the threshold
+        return piece
 
     def _count(self, length: int) -> None:
         self._counters.reads += 1

@@ -1,17 +1,18 @@
 """Policy for prefetching whole files that receive repeated small random reads.
 
-The kernel reads such a file page by page, at one request per page. After MISSES_LEAST misses, the file is fetched in
-windows and pushed into the kernel's page cache, which ends the requests. A file is fetched once per revision (the log
-index of its inode's last change).
+The kernel reads such a file page by page, at one request per page. After as many misses as the file has windows, and
+at least MISSES_LEAST, it is fetched and pushed into the kernel's page cache, which ends the requests. A file is fetched
+once per revision (the log index of its inode's last change).
 """
 
 from collections.abc import Iterator
 from typing import Final
 
 from dwd.model.ids import InodeNumber, LogIndex
-from dwd.model.units import GIB, MIB
+from dwd.model.units import GIB, KIB, MIB
 
-WINDOW_BYTES: Final = 1 * MIB  # the maximum size of one read
+WINDOW_BYTES: Final = 256 * KIB  # a demand read may have to wait for one window
+FILE_BYTES_MIN: Final = 1 * MIB  # the block cache serves smaller files with a few requests
 MISSES_LEAST: Final = 16  # small read misses; fewer may just be a header or index lookup
 FILE_BYTES_MAX: Final = 1 * GIB  # larger files are skipped: most of their data would never be read
 _FILES_MAX: Final = 1024  # files tracked; the oldest is evicted and may be fetched again
@@ -26,14 +27,14 @@ class ReadAround:
 
     def missed(self, number: InodeNumber, changed: LogIndex, size: int) -> bool:
         """Count a small read miss; return True once per revision, when the file should be fetched."""
-        if not WINDOW_BYTES < size <= self._file_bytes_max:
+        if not FILE_BYTES_MIN < size <= self._file_bytes_max:
             return False
         revision, count = self._misses.pop(number, (changed, 0))
         count = count + 1 if revision == changed else 1
         self._misses[number] = (changed, count)
         if len(self._misses) > _FILES_MAX:
             del self._misses[next(iter(self._misses))]
-        return count == MISSES_LEAST
+        return count == max(MISSES_LEAST, size // WINDOW_BYTES)
 
 
 def windows(size: int) -> Iterator[tuple[int, int]]:

@@ -86,7 +86,11 @@ class DiskCache:
 
     def has(self, inode: Inode) -> bool:
         """Return whether the whole file appears to be cached."""
-        return self._is_usable() and self._index.find(inode, 0, inode.size) is not None
+        return self.has_range(inode, 0, inode.size)
+
+    def has_range(self, inode: Inode, offset: int, length: int) -> bool:
+        """Return whether a range of a file appears to be cached."""
+        return self._is_usable() and self._index.find(inode, offset, length) is not None
 
     async def read(self, inode: Inode, offset: int, length: int, fetch: Callable[[], Awaitable[Buffer]]) -> Buffer:
         """Read a range of a file at this revision from the cache, or else with `fetch`.

@@ -24,6 +24,7 @@ from dwfs.cache.coherence import Coherence
 from dwfs.cache.dirty import WriteBuffer
 from dwfs.cache.readaround import FILE_BYTES_MAX, ReadAround, windows
 from dwfs.client.client import Client
+from dwfs.engine.demand_reads import DemandReads
 from dwfs.engine.disk_cache import DiskCache
 from dwfs.engine.handles import Handles
 from dwfs.engine.inodes import Inodes
@@ -66,6 +67,7 @@ class PageCacheFiller:
         self._feeding: InodeNumber | None = None  # the file being pushed to the kernel
         self._told = trio.Event()  # replaced after each push
         self.fed_bytes = 0
+        self.demand = DemandReads(client)  # no window is requested while one of these is outstanding
 
     async def run(self) -> None:
         """Fill the page cache with the files queued by `missed`, until cancelled."""
@@ -103,6 +105,7 @@ class PageCacheFiller:
 
     async def _feed(self, inode: Inode) -> None:
         for offset, length in windows(inode.size):
+            await self.demand.until_none()
             if not self._may_feed(inode):
                 return
             fetch = partial(self._client.read, inode.number, offset, length)

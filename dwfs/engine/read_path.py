@@ -10,6 +10,7 @@ from functools import partial
 from dwd.codec.buffer_pool import Buffer
 from dwd.model.ids import InodeNumber
 from dwd.model.inode import Inode
+from dwfs.cache.block_policy import BlockPolicy
 from dwfs.cache.blocks import BLOCK_BYTES, SMALL_BYTES_MAX, BlockCache
 from dwfs.cache.coherence import Coherence
 from dwfs.cache.readahead import Span
@@ -20,7 +21,7 @@ from dwfs.engine.inodes import Inodes
 from dwfs.engine.metrics import BLOCKS
 from dwfs.engine.open_prefetch import OpenPrefetcher
 from dwfs.engine.page_cache_fill import PageCacheFiller
-from dwfs.engine.readahead import ReadAhead
+from dwfs.engine.readahead import Predicted, ReadAhead
 
 
 class ReadPath:
@@ -44,7 +45,9 @@ class ReadPath:
         self._disk = disk
         self._feeder = feeder
         self._openings = OpenPrefetcher(client, inodes)
-        self._ahead = ReadAhead(client, inodes, patience)
+        self._demand = feeder.demand
+        self._ahead = ReadAhead(client, inodes, patience, self._demand)
+        self._policy = BlockPolicy()
 
     def opened(self, fh: int, number: InodeNumber) -> None:
         """Start prefetching a file that was opened for reading, if it is small and not cached."""
@@ -61,7 +64,7 @@ class ReadPath:
         self._ahead.drop(fh)
 
     async def read(self, fh: int, inode: Inode, offset: int, length: int) -> Buffer:
-        """Read a range of a file at this revision. A small read also caches the surrounding block."""
+        """Read a range of a file at this revision. A small read may also cache the surrounding block."""
         if not self._coherence.trusts(inode.number):
             self._ahead.drop(fh)
             return await self._fetch(fh, inode, offset, length)
@@ -75,7 +78,12 @@ class ReadPath:
         else:
             BLOCKS.misses += 1
             around = Span(start, min(start + BLOCK_BYTES, inode.size))
-            ask = partial(self._ask_for_block, fh, inode, Span(offset, offset + length), around)
+            is_tracked = inode.size > BLOCK_BYTES and not self._disk.has_range(inode, offset, length)
+            early = self._ahead.predicted(fh, inode, Span(offset, offset + length)) if is_tracked else None
+            if not self._policy.widens(inode.number, inode.size, index) and early is None:
+                self._feeder.missed(inode)
+                return await self._fetch(fh, inode, offset, length)
+            ask = partial(self._ask_for_block, fh, inode, around, early)
             block = bytes(await self._disk.read(inode, start, around.length, ask))
             self._blocks.put(inode.number, index, inode.changed, block)
             self._feeder.missed(inode)
@@ -88,10 +96,12 @@ class ReadPath:
         whole = await self._openings.take(fh, inode)
         if whole is not None:
             return whole[offset : offset + length]
+        if length <= BLOCK_BYTES < inode.size:
+            return await self._demand.read(fh, inode.number, offset, length)
         return await self._client.read(inode.number, offset, length)
 
-    async def _ask_for_block(self, fh: int, inode: Inode, read: Span, block: Span) -> Buffer:
-        early = await self._ahead.read_block(fh, inode, read, block) if inode.size > BLOCK_BYTES else None
+    async def _ask_for_block(self, fh: int, inode: Inode, block: Span, predicted: Predicted | None) -> Buffer:
+        early = None if predicted is None else await predicted(block)
         return await self._ask(fh, inode, block.start, block.length) if early is None else early
 
     async def _ask_in_stream(self, fh: int, inode: Inode, offset: int, length: int) -> Buffer:

@@ -5,11 +5,14 @@ cache has not been invalidated since. Files with dirty data bypass this module.
 
 A failed prefetch is not reported. The read sends its own request, and read-ahead stops for that handle and revision. A
 piece counts against the memory limit until it is both answered and released.
+
+A stream is not prefetched while another handle makes small reads, whose replies would queue behind its pieces.
 """
 
 from collections import deque
+from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Final
+from typing import Final, TypeAlias
 
 import attrs
 import trio
@@ -25,10 +28,13 @@ from dwfs.cache.strides import StrideDetector
 from dwfs.client.calls import Call
 from dwfs.client.client import Client
 from dwfs.client.waits import WaitRegistry
+from dwfs.engine.demand_reads import DemandReads
 from dwfs.engine.inodes import Inodes
 
 HELD_BYTES_MAX: Final = 32 * MIB  # per mount; beyond this, nothing more is prefetched
 IDLE_S: Final = 1.0  # a reader idle for this long gives up its pieces to active readers
+
+Predicted: TypeAlias = Callable[[Span], Awaitable[Buffer | None]]
 
 
 @attrs.frozen(eq=False)
@@ -49,6 +55,7 @@ class _Piece:
 class _Reader:
     """The read-ahead state of one handle at one file revision."""
 
+    fh: int
     changed: LogIndex
     forgotten: int
     pattern: SequentialDetector = attrs.field(factory=SequentialDetector)
@@ -62,7 +69,8 @@ class _Reader:
 class ReadAhead:
     """The read-ahead of a mount. It has no task: reads send requests and the client delivers replies."""
 
-    def __init__(self, client: Client, inodes: Inodes, patience: WaitRegistry) -> None:
+    def __init__(self, client: Client, inodes: Inodes, patience: WaitRegistry, demand: DemandReads) -> None:
+        self._demand = demand
         self._client = client
         self._inodes = inodes
         self._patience = patience
@@ -82,10 +90,11 @@ class ReadAhead:
         record = self._in_stride(reader, inode, read)
         return await self._answer(reader, inode, read, self._in_stream(reader, inode, read) or record)
 
-    async def read_block(self, fh: int, inode: Inode, read: Span, block: Span) -> Buffer | None:
-        """Return the prefetched block around a small, non-sequential read. Otherwise like `read`."""
+    def predicted(self, fh: int, inode: Inode, read: Span) -> Predicted | None:
+        """Record a small read. If it was prefetched, return a function that returns its block as `read` would."""
         reader = self._reader(fh, inode)
-        return await self._answer(reader, inode, block, self._in_stride(reader, inode, read))
+        pieces = self._in_stride(reader, inode, read)
+        return (lambda block: self._answer(reader, inode, block, pieces)) if pieces else None
 
     def drop(self, fh: int) -> None:
         """Discard everything prefetched for a handle."""
@@ -100,7 +109,9 @@ class ReadAhead:
             return []
         pieces = [piece for piece in reader.pieces if piece.span.start < read.end and read.start < piece.span.end]
         self._let_go(reader, read.end)
-        reader.pieces.extend(self._ask(inode, span) for span in reader.pattern.ahead(inode.size, self._room(reader)))
+        room = self._room(reader)
+        if not self._demand.compete_with(reader.fh):
+            reader.pieces.extend(self._ask(inode, span) for span in reader.pattern.ahead(inode.size, room))
         self._note_holding(reader)
         return pieces
 
@@ -132,7 +143,7 @@ class ReadAhead:
         reader = self._readers.get(fh)
         if reader is None or not self._is_current(reader, inode):
             self.drop(fh)
-            reader = self._readers[fh] = _Reader(inode.changed, self._inodes.forgotten)
+            reader = self._readers[fh] = _Reader(fh, inode.changed, self._inodes.forgotten)
         return reader
 
     def _is_current(self, reader: _Reader, inode: Inode) -> bool:

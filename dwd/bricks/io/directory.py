@@ -9,6 +9,7 @@ import errno
 import os
 import re
 import shutil
+from array import array
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -27,6 +28,7 @@ from dwd.bricks.io.identity import (
 )
 from dwd.bricks.io.quarantine import QuarantineDirectory
 from dwd.bricks.io.shard_files import OpenShard, OpenShards, OpenShardsStatistics
+from dwd.bricks.io.shard_prefetch import ShardPrefetcher
 from dwd.codec.blocks import covering_blocks, verify_blocks
 from dwd.codec.buffer_pool import Buffer
 from dwd.codec.shard_header import HEADER_BYTES, ShardHeader, decode_shard_header
@@ -39,13 +41,13 @@ from dwd.host.durable_files import create_file
 from dwd.model.errors import BrickFault, CorruptShard, FormatTooNew
 from dwd.model.ids import BrickId, SegmentId, ShardIndex, VolumeId
 from dwd.model.limits import BLOCK_BYTES
+from dwd.model.units import round_up
 from dwd.ports import BrickSpace
 
 _SPARE: Final = "spare"
 _STRAYS: Final = "strays"
 _OWN_LINKS: Final = 2  # a directory's link count, not counting one per subdirectory
 _SHARD_NAME: Final = re.compile(r"([0-9a-f]{16})\.(0|[1-9][0-9]?)")
-_PREFETCH_AT: Final = 2  # disk waits on a shard before it is prefetched, so that one small read does not load all of it
 _VERIFY_BYTES: Final = 16 * BLOCK_BYTES  # bytes per read
 # EOPNOTSUPP: the file system does not support RWF_NOWAIT
 _WOULD_WAIT: Final = frozenset({errno.EAGAIN, errno.EOPNOTSUPP})
@@ -75,6 +77,8 @@ class BrickDirectory:
         self._path = path
         self._superblock = superblock
         self._open = OpenShards()
+        self._prefetcher = ShardPrefetcher(self._open)
+        self._shards = os.path.join(path, SHARDS)  # a str: building a Path takes longer than opening the file
         with brick_errors(path, "access its directory"):
             self._folder = _folder_id(path)
             self._staging = DirectIo() if can_go_around(path / SUPERBLOCK) else None
@@ -174,7 +178,7 @@ class BrickDirectory:
         """
         key = (segment, index)
         try:
-            shard = self._open.borrow(key, lambda: self._open_shard(segment, index, wait=wait))
+            shard = self._open.borrow(key, lambda: self._open_shard(segment, index, offset, length, wait=wait))
             if shard is None:
                 return None
             try:
@@ -188,14 +192,14 @@ class BrickDirectory:
             raise self._located(segment, index, error) from error
 
     def _read_verified(self, shard: OpenShard, offset: int, length: int, *, wait: bool) -> Buffer | None:
-        body_length = shard.header.shard_length
+        body_length = shard.length
         if not 0 <= offset <= offset + length <= body_length:
             raise CorruptShard(f"requested bytes {offset} to {offset + length} are outside the {body_length}-byte body")
         start, end = covering_blocks(offset, length, body_length)
         data = self._read_blocks(shard, HEADER_BYTES + start, end - start, wait=wait)
         if data is None:
             return None
-        verify_blocks(shard.header.checksums, start, data, body_length)
+        verify_blocks(shard.checksums, start, data, body_length)
         if (start, end - start) == (offset, length):
             return data
         return memoryview(data)[offset - start : offset - start + length]
@@ -208,10 +212,9 @@ class BrickDirectory:
         staging = self._staging
         if staging is not None and _is_first_stream(shard, length):
             return self._stream(staging, shard, at, length) if wait else None
-        if not wait:
-            return _read_cached(shard.fd, at, length)
-        data = _read(shard.fd, at, length)
-        _prefetch_if_asked_often(shard)
+        data = _read(shard.fd, at, length) if wait else _read_cached(shard.fd, at, length)
+        if wait or data is None:
+            self._prefetcher.missed(shard, at)
         return data
 
     def _stream(self, staging: DirectIo, shard: OpenShard, at: int, length: int) -> Buffer:
@@ -221,7 +224,7 @@ class BrickDirectory:
         """
         shard.streamed += length
         with suppress(OSError):
-            data = staging.read(self._file(shard.header.segment, shard.header.index), at, length)
+            data = staging.read(self._file(*shard.key), at, length)
             if len(data) == length:
                 return data
         return _read(shard.fd, at, length)
@@ -311,10 +314,9 @@ class BrickDirectory:
 
     def list_shards(self) -> Iterator[tuple[SegmentId, ShardIndex]]:
         """List all shards in arbitrary order, skipping other files. Blocks."""
-        shards = os.path.join(self._path, SHARDS)  # a str: building a Path takes longer than listing the directory
         for number in range(SHARD_FOLDERS):
             with brick_errors(self._path, "list its shards"):
-                names = os.listdir(f"{shards}/{shard_directory(number)}")
+                names = os.listdir(f"{self._shards}/{shard_directory(number)}")
             for name in names:
                 match = _SHARD_NAME.fullmatch(name)
                 if match is not None and int(match[1], 16) % 256 == number:
@@ -339,16 +341,23 @@ class BrickDirectory:
     def _located(self, segment: SegmentId, index: ShardIndex, error: CorruptShard | FormatTooNew) -> Exception:
         return type(error)(f"brick {self.id} ({self._path}), shard {segment:016x}.{index}: {error}")
 
-    def _open_shard(self, segment: SegmentId, index: ShardIndex, *, wait: bool) -> OpenShard | None:
-        path = self._file(segment, index)
+    def _open_shard(
+        self, segment: SegmentId, index: ShardIndex, offset: int, length: int, *, wait: bool
+    ) -> OpenShard | None:
+        """Open a shard for a read of the given range."""
+        path = f"{self._shards}/{shard_directory(segment % 256)}/{segment:016x}.{index}"
         fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC) if wait else open_cached(path)
         if fd is None:
             return None
         shard = None
         try:
-            page = _read(fd, 0, HEADER_BYTES) if wait else _read_cached(fd, 0, HEADER_BYTES)
+            page: Buffer | None = _read_cached(fd, 0, HEADER_BYTES)
+            if page is None:
+                _start_reading(fd, offset, length)
+                page = _read(fd, 0, HEADER_BYTES) if wait else _read_cached(fd, 0, HEADER_BYTES)
             if page is not None:
-                shard = OpenShard(fd, self._decode_header(bytes(page), fd, segment, index))
+                header = self._decode_header(bytes(page), fd, segment, index)
+                shard = OpenShard(fd, (segment, index), header.shard_length, array("Q", header.checksums))
             return shard
         finally:
             if shard is None:
@@ -375,14 +384,14 @@ class BrickDirectory:
 
 def _is_first_stream(shard: OpenShard, length: int) -> bool:
     """Return whether a read is large and its shard has been neither fully streamed nor prefetched."""
-    return length >= DIRECT_BYTES_MIN and shard.streamed < shard.header.shard_length and shard.waits < _PREFETCH_AT
+    return length >= DIRECT_BYTES_MIN and shard.streamed < shard.length and not shard.is_prefetched
 
 
-def _prefetch_if_asked_often(shard: OpenShard) -> None:
-    """Prefetch the whole shard after repeated disk waits, because small reads tend to come in groups."""
-    shard.waits += 1
-    if shard.waits == _PREFETCH_AT:
-        os.posix_fadvise(shard.fd, HEADER_BYTES, 0, os.POSIX_FADV_WILLNEED)
+def _start_reading(fd: int, offset: int, length: int) -> None:
+    """Start the disk I/O for a small range of the body, so that it overlaps with that for the header."""
+    if offset >= 0 and 0 < length < DIRECT_BYTES_MIN:
+        start = offset - offset % BLOCK_BYTES
+        _read_cached(fd, HEADER_BYTES + start, round_up(offset + length, BLOCK_BYTES) - start)
 
 
 def _read(fd: int, offset: int, length: int) -> bytes:

@@ -9,13 +9,16 @@ import errno
 import ssl
 import threading
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from time import monotonic
 from typing import Final
 
 import attrs
 import xxhash
 
+from dwd.bricks.remote_reads import RemoteReads, SentRead
 from dwd.codec.buffer_pool import Buffer
+from dwd.ec.layout import ShardRange
 from dwd.model.errors import BadRequest, BrickFault, CorruptShard, DwError, Fault, NoSpace, Refusal, is_exhaustion
 from dwd.model.ids import BrickId, NodeId, SegmentId, ShardIndex
 from dwd.model.limits import STORED_BYTES_MAX
@@ -58,12 +61,22 @@ _REFUSED_S: Final = 30.0  # the same, after the node refused this one
 _PROBE_S_MAX: Final = 4.0  # shorter than the probe timeout in `Bricks`
 _ANSWER_S_MAX: Final = 15.0  # longer than the remote node's disk timeout, so that it can report that error
 _DEVICE_BITS: Final = 64
+_SENT_BYTES_MAX: Final = 128 * 1024  # a larger reply is decrypted in a thread
 
 
 @attrs.frozen
 class _IdleConnection:
     line: BlockingConnection
     since: float
+
+
+@attrs.frozen
+class _SentRead:
+    line: BlockingConnection
+    finish: Callable[[], Buffer]
+
+    async def arrival(self) -> None:
+        await self.line.arrival(BRICK_BODY_BYTES_MAX, _SENT_BYTES_MAX)
 
 
 class BrickConnectionPool:
@@ -117,6 +130,15 @@ class BrickConnectionPool:
         except BaseException:
             self._places.release()
             raise
+
+    def borrow_idle(self) -> BlockingConnection | None:
+        """Take a ready connection without blocking, or return None. See `borrow`."""
+        if not self._places.acquire(blocking=False):
+            return None
+        line = self._take_idle()
+        if line is None:
+            self._places.release()
+        return line
 
     def give_back(self, line: BlockingConnection) -> None:
         """Return a connection to the pool, or close it if it is unusable or outdated."""
@@ -185,7 +207,7 @@ class BrickConnectionPool:
         return line
 
 
-class RemoteBrick:
+class RemoteBrick(RemoteReads):
     """The `Brick` implementation for a brick on another node, created by open_remote_brick."""
 
     def __init__(self, lines: BrickConnectionPool, brick: BrickId, uuid: bytes) -> None:
@@ -236,6 +258,25 @@ class RemoteBrick:
             raise CorruptShard(f"brick {self._brick}: invalid byte range {offset} to {offset + length}")
         request = ReadShard(self._brick, self._uuid, segment, index, offset, length)
         return self._read(request, length, None)
+
+    def send_read(self, segment: SegmentId, part: ShardRange) -> SentRead | None:
+        """Send a small, untraced read request on an idle connection, whose empty buffer accepts it at once."""
+        if part.length > _SENT_BYTES_MAX or TRACE.get() is not None or (line := self._lines.borrow_idle()) is None:
+            return None
+        request = ReadShard(self._brick, self._uuid, segment, part.index, part.offset, part.length)
+        try:
+            self._ask(line, request, (), _ANSWER_S_MAX)
+        except BrickFault:
+            self._lines.give_back(line)
+            return None  # the thread tries another connection, and reports the failure
+        return _SentRead(line, partial(self._finish_read, line, request))
+
+    def _finish_read(self, line: BlockingConnection, request: ReadShard) -> Buffer:
+        try:
+            reply, data = self._hear(line, None)
+        finally:
+            self._lines.give_back(line)
+        return self._verified(request, request.length, reply, data)
 
     def read_into(self, segment: SegmentId, index: ShardIndex, body: memoryview) -> None:
         """Read and verify a shard's entire body into a buffer of that length. Blocks. Raises as read() does."""
@@ -322,7 +363,9 @@ class RemoteBrick:
 
     def _read(self, request: ReadShard | ReadBody, length: int, into: memoryview | None) -> Buffer:
         reply, data = self._exchange(request, _ANSWER_S_MAX, (), into)
-        found: Buffer = data if into is None or data else into
+        return self._verified(request, length, reply, data if into is None or data else into)
+
+    def _verified(self, request: ReadShard | ReadBody, length: int, reply: BrickReply, found: Buffer) -> Buffer:
         if not isinstance(reply, ShardBytes) or len(found) != length:
             raise BrickFault(
                 f"brick {self._brick} sent an unexpected reply: {type(reply).__name__} with {len(found)} bytes"

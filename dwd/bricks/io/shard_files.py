@@ -6,31 +6,36 @@ cached.
 """
 
 import os
+import resource
 import threading
 from collections import OrderedDict
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Final, TypeAlias
+from weakref import WeakSet
 
 import attrs
 
-from dwd.codec.shard_header import ShardHeader
 from dwd.model.ids import SegmentId, ShardIndex
 from dwd.model.invariants import invariant
 
-OPEN_SHARDS_MAX: Final = 128  # per brick, with LRU eviction; six bricks stay below 1024 open files
+OPEN_SHARDS_MAX: Final = 8192  # per process, divided among its bricks, with LRU eviction; about 1.5 KiB each
+_FILE_LIMIT_SHARE: Final = 4  # they use at most a quarter of the limit on open files,
+_BRICK_SHARDS_MIN: Final = 128  # unless that leaves fewer than this per brick; six bricks stay below 1024 open files
 
 ShardKey: TypeAlias = tuple[SegmentId, ShardIndex]
 
 
 @attrs.define(eq=False)
 class OpenShard:
-    """An open shard file and its decoded header."""
+    """An open shard file and what reads need of its header."""
 
     fd: int
-    header: ShardHeader
+    key: ShardKey
+    length: int  # of the body
+    checksums: Sequence[int]
     readers: int = 1  # initially the thread that opened it
     kept: bool = False  # whether it is in the cache
-    waits: int = 0  # reads that had to wait for the disk
+    is_prefetched: bool = False
     streamed: int = 0  # bytes read with direct I/O
 
     @property
@@ -57,6 +62,8 @@ class OpenShards:
         self._drops = 0
         self._hits = 0
         self._misses = 0
+        self._file_limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+        _CACHES.add(self)
 
     def borrow(self, key: ShardKey, opened: Callable[[], OpenShard | None]) -> OpenShard | None:
         """Return a shard's cached file, or open it with `opened`, which may return None.
@@ -110,13 +117,18 @@ class OpenShards:
     def _keep(self, key: ShardKey, shard: OpenShard) -> OpenShard | None:
         shard.kept = True
         self._kept[key] = shard
-        return self._shed(next(iter(self._kept))) if len(self._kept) > OPEN_SHARDS_MAX else None
+        share = min(OPEN_SHARDS_MAX, self._file_limit // _FILE_LIMIT_SHARE) // len(_CACHES)
+        is_full = len(self._kept) > min(OPEN_SHARDS_MAX, max(_BRICK_SHARDS_MIN, share))
+        return self._shed(next(iter(self._kept))) if is_full else None
 
     def _shed(self, key: ShardKey) -> OpenShard | None:
         """Evict a shard, and return it if the caller must close it after releasing the lock."""
         shard = self._kept.pop(key)
         shard.kept = False
         return shard if shard.unused else None
+
+
+_CACHES: Final[WeakSet[OpenShards]] = WeakSet()
 
 
 def _close(shard: OpenShard | None) -> None:

@@ -1,6 +1,7 @@
 """The server that exposes this node's bricks to other nodes.
 
-Each connection carries one request at a time, which runs in a worker thread. A shard is stored only after its header
+Each connection carries one request at a time, which runs in a worker thread unless it is a small read that
+the disk answers promptly. A shard is stored only after its header
 and every block have been verified. A hung disk blocks only its own brick's threads, and the caller gets a fault before
 it times out. A request that the caller has abandoned may still complete; the sweep for unreferenced shards finds what
 it leaves behind.
@@ -19,12 +20,14 @@ from dwd.codec.blocks import verify_blocks
 from dwd.codec.buffer_pool import Buffer
 from dwd.codec.frame import Frame
 from dwd.codec.shard_header import HEADER_BYTES, decode_shard_header
+from dwd.ec.layout import ShardRange
 from dwd.gateways.peer.frames import PeerFrames
 from dwd.model.errors import BadRequest, BrickFault, CorruptShard, DwError, VolumeMismatch
 from dwd.model.ids import BrickId, SegmentId, ShardIndex, VolumeId
 from dwd.model.limits import STORED_BYTES_MAX
 from dwd.ports import Brick
 from dwd.runtime.tracing import Tracing
+from dwd.segments.polling import POLL_BYTES_MAX, DiskPoller
 from dwd.wire.brick_messages import (
     NAMES_MAX,
     AskSpace,
@@ -65,6 +68,7 @@ class BrickServer:
         self._tracing = tracing
         self._find_brick = find_brick
         self._threads: dict[BrickId, trio.CapacityLimiter] = {}
+        self._poller = DiskPoller()
 
     async def serve(self, frames: PeerFrames) -> None:
         """Serve a connection until it closes."""
@@ -90,11 +94,19 @@ class BrickServer:
             if isinstance(request, ListShards | ListAside):
                 names = brick.list_shards() if isinstance(request, ListShards) else brick.list_aside()
                 return await self._list(frames, frame.correlation, brick, names)
+            if type(request) is ReadShard and (data := self._read_promptly(brick, request)) is not None:
+                return _send(frames, frame.correlation, ShardBytes(xxhash.xxh3_64_intdigest(data)), data)
             image = memoryview(frame.payload)[: frame.payload_length]
             reply, payload = await self._in_thread(brick, lambda: self._perform(brick, request, image))
         except DwError as failure:
             reply = failed(failure)
         return _send(frames, frame.correlation, reply, payload)
+
+    def _read_promptly(self, brick: Brick, request: ReadShard) -> Buffer | None:
+        if not 0 < request.length <= POLL_BYTES_MAX:
+            return None
+        data = brick.read(request.segment, request.index, request.offset, request.length, wait=False)
+        return data or self._poller.poll(brick, request.segment, ShardRange(request.index, request.offset, request.length))
 
     def _brick(self, request: BrickRequest) -> Brick:
         brick = self._find_brick(request.brick)
