@@ -1,4 +1,4 @@
-"""Small reads from another node's brick that wait in the event loop, because a thread handoff costs more than they do."""
+"""Small reads from remote bricks that wait in the event loop, because a thread handoff costs more than they do."""
 
 from abc import ABC, abstractmethod
 from typing import Protocol

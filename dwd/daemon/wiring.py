@@ -91,6 +91,7 @@ from dwd.maintenance.compaction import Compactor
 from dwd.maintenance.conversion import Converter
 from dwd.maintenance.convert_mixed import MixedSegmentConverter
 from dwd.maintenance.damage_reports import DamageReports
+from dwd.maintenance.defragmentation import Defragmenter
 from dwd.maintenance.fsck import Fsck
 from dwd.maintenance.gc import GarbageCollector
 from dwd.maintenance.healing import Healer
@@ -113,6 +114,7 @@ from dwd.model.cluster import Area
 from dwd.model.ids import BrickId
 from dwd.model.region import LagTarget
 from dwd.monitoring.collector import MetricsCollector
+from dwd.monitoring.defragmentation import DefragmentationMonitor
 from dwd.monitoring.health import Health
 from dwd.monitoring.health_scan import every_symptom
 from dwd.monitoring.history import History
@@ -298,6 +300,7 @@ class _MaintenanceServices:
     scrubber: Scrubber
     garbage: GarbageCollector
     converter: Converter
+    defragmenter: Defragmenter
     ejector: Ejector
     mirroring: MirrorMaintainer
 
@@ -305,7 +308,7 @@ class _MaintenanceServices:
     def of_the_leader(self) -> Sequence[Callable[[], Awaitable[None]]]:
         """Tasks that run only on the leader."""
         services = (self.garbage, self.repacker, self.healer, self.mover, self.scrubber, self.converter, self.ejector)
-        return [service.run for service in (*services, self.migrator)]
+        return [service.run for service in (*services, self.migrator, self.defragmenter)]
 
 
 def _background(ground: NodeResources, serving: _FileServices) -> _MaintenanceServices:
@@ -326,6 +329,9 @@ def _background(ground: NodeResources, serving: _FileServices) -> _MaintenanceSe
     mirroring = MirrorMaintainer(ground.consensus, metadata.state, ground.opened.mirrors)
     scrubber.at_the_end.append(mirroring.scrub)
     migrator = BucketMigrator(metadata, segments, claims, repacker, pacer)
+    garbage = GarbageCollector(metadata, segments, serving.space, claims, ground.part)
+    defragmenter = Defragmenter(metadata, repacker, pacer, serving.space, garbage.holds, segments.protection)
+    ground.consensus.on_applied.append(defragmenter.applied)
     return _MaintenanceServices(
         pacer=pacer,
         repacker=repacker,
@@ -334,7 +340,8 @@ def _background(ground: NodeResources, serving: _FileServices) -> _MaintenanceSe
         mover=Rebalancer(metadata, segments, rehousing, migrator=migrator),
         migrator=migrator,
         scrubber=scrubber,
-        garbage=GarbageCollector(metadata, segments, serving.space, claims, ground.part),
+        garbage=garbage,
+        defragmenter=defragmenter,
         converter=Converter(metadata, segments, repacker, pacer, partial(open_snapshot, ground.folder.store)),
         ejector=Ejector(metadata, ground.bricks, ground.identity.protection),
         mirroring=mirroring,
@@ -366,6 +373,8 @@ def connect(ground: NodeResources, state: State) -> Node:
     features.append(Feature(monitoring=MonitoringSource(conflicts.symptoms), tasks=(conflicts.run,)))
     migration = MigrationMonitor(work.migrator)
     features.append(Feature(monitoring=MonitoringSource(migration.symptoms, migration.readings, migration.rows)))
+    defragmentation = DefragmentationMonitor(work.defragmenter)
+    features.append(Feature(monitoring=MonitoringSource(readings=defragmentation.readings, rows=defragmentation.rows)))
     sources.sources.extend(feature.monitoring for feature in features)
     beginning = _join_up(ground, serving, work, answering, abroad, features)
     serving.mounts.problems = answering.administration.problems
@@ -592,6 +601,7 @@ def _answering(
         protecting,
         healer,
         MigrationMonitor(work.migrator).progress,
+        work.defragmenter.statistics,
     )
     history = History()
     symptoms = partial(every_symptom, administration, history, work.scrubber, led.authority, led.regions.lag)

@@ -1,6 +1,6 @@
 """File reads: extents come from the namespace and data from segments. Only holes read as zeros."""
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from itertools import islice
 
@@ -9,6 +9,7 @@ import trio
 from dwd.codec.buffer_pool import Buffer, joined
 from dwd.files.extent_hints import ExtentHints
 from dwd.files.read_plan import SegmentRead, plan_read
+from dwd.files.scattered_cache import ScatteredCache
 from dwd.files.streams import Streams
 from dwd.model.errors import DataMissing, DwError, SegmentLost
 from dwd.model.ids import InodeNumber, SegmentId
@@ -25,6 +26,7 @@ _ATTEMPTS_MAX = 3  # compaction may remove a segment between the lookup and the 
 _SHORT_BYTES = MIB // 8
 _READS_AT_ONCE = 8
 _SCATTERED = 8  # segment reads for one range, from which a file counts as fragmented
+_BYTES_PER_READ = MIB  # a segment is read whole if a fragmented range needs a read from it for each of these
 _PIECES_MAX = 16  # more are copied into one
 _PREFETCHED_MAX = 16  # extents per read
 
@@ -39,17 +41,22 @@ class FileReader:
         self._pause_s = pause_s
         self._streams = Streams()
         self._hints = ExtentHints(state)
+        self._scattered = ScatteredCache(segments)
 
     def with_state(self, state: State) -> "FileReader":
         """Return a reader of another view of the same volume, such as a snapshot."""
         return FileReader(state, self._segments, self._pause_s)
 
     def read_nowait(self, number: InodeNumber, offset: int, length: int) -> Buffer | None:
-        """Return the data if it needs no more than a brief wait, otherwise None. Raises NamespaceRefusal, DataMissing."""
+        """Return the data if it needs at most a brief wait, otherwise None. Raises NamespaceRefusal, DataMissing."""
+        if self._scattered.held_bytes:
+            self._scattered.expire()
         length = self._length(number, offset, length)
         self._read_ahead(number, offset, length)
         if (extent := self._single_extent(number, offset, length)) is not None:
-            return extent.data or self._segments.read_nowait(self._segment(extent.segment), extent.at, length, poll=True)
+            return extent.data or self._segments.read_nowait(
+                self._segment(extent.segment), extent.at, length, poll=True
+            )
         if length > _SHORT_BYTES and self._is_fragmented(number, offset, length):
             return None  # a miss would have to repeat the whole lookup
         pieces, reads = plan_read(self._extents(number, offset, length), offset, length)
@@ -91,9 +98,33 @@ class FileReader:
             return await self._segments.read_pieces(self._segment(reads[0].segment), reads[0].at, reads[0].length)
         if len(reads) >= _SCATTERED:
             self._fetch_scattered(reads)
+            if length >= _SHORT_BYTES:
+                reads = await self._supply_scattered(pieces, reads)
         if reads:
             await self._supply_all(pieces, reads)
         return [joined(pieces)] if len(pieces) > _PIECES_MAX else pieces
+
+    async def _supply_scattered(self, pieces: list[Buffer], reads: Sequence[SegmentRead]) -> list[SegmentRead]:
+        """Supply a fragmented range from whole segments where that saves reads, and return the remaining reads."""
+        cache = self._scattered
+        cache.expire()
+        counts = Counter(read.segment for read in reads if cache.find(read.segment, 0, 0) is None)
+        wanted = [
+            segment
+            for segment in map(self._segment, counts)
+            if not is_one_object(segment) and segment.length <= counts[segment.id] * _BYTES_PER_READ
+        ]
+        await for_each(wanted, min(len(wanted), _READS_AT_ONCE), cache.load)
+        remaining = []
+        for read in reads:
+            data = cache.find(read.segment, read.at, read.length)
+            if data is None:  # this attempt also starts the disk I/O, for all reads at once
+                data = self._segments.read_nowait(self._segment(read.segment), read.at, read.length)
+            if data is None:
+                remaining.append(read)
+            else:
+                read.fill(pieces, data)
+        return remaining
 
     async def _supply_all(self, pieces: list[Buffer], reads: Sequence[SegmentRead]) -> None:
         failures: list[DwError] = []

@@ -18,20 +18,23 @@ from dwd.model.errors import BrickFault, NoSpace, SegmentLost
 from dwd.model.ids import SegmentId
 from dwd.model.limits import INLINE_VOLUME_BYTES_HIGH
 from dwd.runtime.aligned_ticks import next_beat
+from dwd.runtime.concurrency import for_each
 from dwd.runtime.io_priority import YieldBudget
 from dwd.runtime.time_slicing import TimeSlicer
 from dwd.segments.segments import Segments, new_buffer
 from dwd.statemachine.namespace.queries import Move
-from dwd.statemachine.schema.commands import Relocate
+from dwd.statemachine.schema.commands import Relocate, Relocation
 
 _PERIOD_S = 1.0
+_READS_AT_ONCE = 4
+_IN_LOOP_BYTES_MAX = 128 * 1024  # copying this much from memory is cheaper than a thread handoff
 _INLINE_PLANS_MAX = 8  # plans per round; together somewhat more than the high-water mark
 _INLINE_AGE_S = 30.0  # inline data is packed after this long even if there is little of it
 
 _Plan = TypeVar("_Plan")
 
 
-async def _at_leisure(planning: Generator[None, None, _Plan]) -> _Plan:
+async def at_leisure(planning: Generator[None, None, _Plan]) -> _Plan:
     """Run a planner to completion, yielding to other tasks because it may scan many extents."""
     leisure = TimeSlicer()
     while True:
@@ -52,6 +55,7 @@ class Compactor:
         self._courtesy = YieldBudget(metadata.haste)
         self._position = SegmentId(0)
         self._inline_since = float("-inf")
+        self.turn = trio.Lock()  # shared with defragmentation, so that the two do not copy the same extents
         self.segments_written = 0
         self.bytes_moved = 0
 
@@ -60,9 +64,10 @@ class Compactor:
         while True:
             await next_beat(_PERIOD_S)
             try:
-                await self._inline()
-                if not self._courtesy.gives_way(_PERIOD_S):
-                    await self._compact()
+                async with self.turn:
+                    await self._inline()
+                    if not self._courtesy.gives_way(_PERIOD_S):
+                        await self._compact()
             except (NoSpace, BrickFault):
                 # Nothing was changed, and the next plan finds the same work again.
                 continue
@@ -81,7 +86,7 @@ class Compactor:
         """Move the current inline data into segments. Raises NoSpace, BrickFault."""
         waiting = self._metadata.state.volume.inline_bytes
         for _ in range(_INLINE_PLANS_MAX):
-            plan = await _at_leisure(planning_inline(self._metadata.state, self._segments.protection))
+            plan = await at_leisure(planning_inline(self._metadata.state, self._segments.protection))
             if not plan.moves:
                 return
             await self.perform(plan)
@@ -91,7 +96,7 @@ class Compactor:
 
     async def _compact(self) -> None:
         planning = planning_compaction(self._metadata.state, self._position, self._segments.protection)
-        plan, following = await _at_leisure(planning)
+        plan, following = await at_leisure(planning)
         if not (plan.moves or following):
             self._courtesy.caught_up()
         moved = 0
@@ -108,14 +113,8 @@ class Compactor:
         Raises:
             NoSpace, BrickFault: nothing was changed.
         """
-        buffer = new_buffer(plan.bytes)
-        position = 0
-        relocations = []
-        for run in runs_of(plan.moves):
-            for move, raw in await self._readable(run):
-                buffer[position : position + move.extent.length] = raw
-                relocations.append(move.relocation(position))
-                position += move.extent.length
+        buffer, relocations = await self._copy(plan)
+        position = sum(relocation.length for relocation in relocations)
         if not relocations:
             return 0
         margin = self._margin(plan)
@@ -125,6 +124,24 @@ class Compactor:
         self.segments_written += 1
         self.bytes_moved += position
         return done.value
+
+    async def _copy(self, plan: CompactionPlan) -> tuple[bytearray, list[Relocation]]:
+        """Read a plan's data in the order in which it is stored, and lay it out in the order of the plan."""
+        found: dict[int, bytes] = {}  # by the identity of the move
+
+        async def read(run: list[Move]) -> None:
+            found.update((id(move), bytes(raw)) for move, raw in await self._readable(run))
+            await trio.lowlevel.checkpoint()
+
+        stored = sorted((m for m in plan.moves if not m.extent.inline), key=lambda m: (m.extent.segment, m.extent.at))
+        await for_each(runs_of(stored), _READS_AT_ONCE, read)
+        buffer, position, relocations = new_buffer(plan.bytes), 0, []
+        for move in plan.moves:
+            if raw := move.extent.data or found.pop(id(move), b""):
+                buffer[position : position + len(raw)] = raw
+                relocations.append(move.relocation(position))
+                position += len(raw)
+        return buffer, relocations
 
     def _margin(self, plan: CompactionPlan) -> int:
         """Return the redundancy to preserve: the best among the source segments, capped at the plan's parity."""
@@ -137,8 +154,6 @@ class Compactor:
     async def _readable(self, run: list[Move]) -> list[tuple[Move, Buffer]]:
         """Return the readable moves of a run with their data. Damage in or between them blocks no others."""
         first, last = run[0].extent, run[-1].extent
-        if first.inline:
-            return [(run[0], first.data)]
         try:
             raw = memoryview(await self._read(first.segment, first.at, last.at + last.length - first.at))
         except SegmentLost:
@@ -149,4 +164,5 @@ class Compactor:
         segment = self._metadata.state.find_segment(number)
         if segment is None:
             raise SegmentLost(f"segment {number:016x} was freed after the plan was made")
-        return await self._segments.read(segment, at, length)
+        data = self._segments.read_nowait(segment, at, length) if length <= _IN_LOOP_BYTES_MAX else None
+        return data or await self._segments.read(segment, at, length)

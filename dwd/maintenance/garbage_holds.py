@@ -40,6 +40,10 @@ class GarbageHolds:
             if record.daemon and record.label.startswith(_LABEL) and (index := record.label[len(_LABEL) :]).isdecimal()
         }
 
+    def by_backups(self) -> bool:
+        """Return whether a running backup holds garbage."""
+        return bool(self._holds())
+
     def oldest(self) -> LogIndex | None:
         """Return the index after which dead segments must be kept, or None if there is no hold."""
         return min((one for one in (*self._holds().values(), self.checkpoint()) if one is not None), default=None)

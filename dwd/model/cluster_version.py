@@ -11,6 +11,7 @@ NETWORK_ACCESS: Final = 3  # content versions and ReplaceEntry, which the HTTP g
 EXTERNAL_STORAGE: Final = 3  # bucket bricks, and the log in PostgreSQL
 SECURITY: Final = 4  # encryption, compression, the audit log, retention and compliance profiles
 LEASES_WITH_REGIONS: Final = 5  # inode leases in a volume that has regions
+JOINED_EXTENTS: Final = 5  # Relocate joins adjacent extents
 NEWEST: Final = 5
 
 _FEATURES: Final = {
@@ -25,7 +26,7 @@ _FEATURES: Final = {
     ),
     NETWORK_ACCESS: ("the HTTP gateway", "directory quotas", "bricks in S3"),
     SECURITY: ("the audit log", "retention and legal holds", "compliance profiles"),
-    LEASES_WITH_REGIONS: ("caching in volumes with regions",),
+    LEASES_WITH_REGIONS: ("caching in volumes with regions", "joining the extents of fragmented files"),
 }
 
 

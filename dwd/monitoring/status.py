@@ -15,6 +15,7 @@ from dwd.files.reaper import Reaper
 from dwd.files.space import SpaceTracker
 from dwd.maintenance.brick_registry import BrickRegistry
 from dwd.maintenance.compaction import Compactor
+from dwd.maintenance.defragmentation import DefragmentStatistics
 from dwd.maintenance.gc import GarbageCollector
 from dwd.maintenance.healing import Healer
 from dwd.maintenance.healing_status import HealingStatus as HealerStatus
@@ -99,6 +100,7 @@ class StatusService:
     protecting: ProtectionOperations
     healer: Healer
     migration: Callable[[], MigrationProgress | None] = lambda: None
+    defragmentation: Callable[[], DefragmentStatistics] = DefragmentStatistics
     stopping: bool = False
     metrics_at: str = ""  # URL of the metrics endpoint, once it is served
     metrics_problem: str = ""  # why metrics are not served
@@ -255,6 +257,7 @@ class StatusService:
             "store": self.store.statistics(),
             "segments": self.segments.counters,
             "space": self.space.room(),
+            "defragmentation": self.defragmentation(),
         }
         values: dict[str, int | float] = {
             "leases.held": len(leases.table(self.metadata.state).by_id),

@@ -149,6 +149,9 @@ GARBAGE_SEGMENTS: Final = counter("dwfs_garbage_segments_total", "Dead segments 
 GARBAGE_STRAYS: Final = counter("dwfs_garbage_strays_total", "Unreferenced shards removed by garbage collection.")
 REPACKED_SEGMENTS: Final = counter("dwfs_repacked_segments_total", "Segments written by compaction.")
 REPACKED: Final = counter("dwfs_repacked_bytes_total", "Bytes moved by compaction.")
+DEFRAGMENT_WAITING: Final = gauge("dwfs_defragment_waiting_files", "Files waiting to be examined for fragmentation.")
+DEFRAGMENTED_EXTENTS: Final = counter("dwfs_defragmented_extents_total", "Extents rewritten by defragmentation.")
+DEFRAGMENTED: Final = counter("dwfs_defragmented_bytes_total", "Bytes rewritten by defragmentation.")
 
 # ---- Raft, the WAL and the state store ----
 
@@ -433,6 +436,7 @@ NODE_METRICS: Final = (
     *(SCRUB_RUNNING, SCRUB_VERIFIED, SCRUB_LEFT, SCRUB_DAMAGED, SCRUB_FINISHED, SCRUB_MARGIN),
     *(BACKGROUND_BYTES, BACKGROUND_OPERATIONS, CONVERSIONS, ORPHANS, ORPHANS_REAPED, GARBAGE_SEGMENTS),
     *(GARBAGE_STRAYS, REPACKED_SEGMENTS, REPACKED, MIGRATION_LEFT, MIGRATED),
+    *(DEFRAGMENT_WAITING, DEFRAGMENTED_EXTENTS, DEFRAGMENTED),
     *(RAFT_ROLE, RAFT_TERM, RAFT_HAS_LEADER, RAFT_LEADERLESS, RAFT_VOTERS, RAFT_LAST, RAFT_COMMITTED, RAFT_APPLIED),
     *(RAFT_DURABLE, RAFT_LAG, NODE_HEARD, WAL_SIZE, WAL_RECORDS, WAL_SYNCS, WAL_SYNC_SECONDS, WAL_BARRIERS),
     *(STORE_PENDING_ROWS, STORE_PENDING, STORE_CACHED_ROWS, STORE_CACHED, STORE_READS, STORE_FLUSHES, STORE_FLUSHED),

@@ -8,11 +8,15 @@ from pathlib import Path
 
 import pytest
 import trio
+import trio.testing
 
+from dwd.bricks.bricks import Bricks
+from dwd.bricks.calls import BrickCalls, ShardRead
 from dwd.bricks.io import quarantine
 from dwd.bricks.io.directory import BrickDirectory, create_brick
 from dwd.bricks.io.remote_brick import BrickConnectionPool, open_remote_brick
 from dwd.codec.shard_header import HEADER_BYTES, decode_shard_header
+from dwd.ec.layout import ShardRange
 from dwd.ec.segment_image import build_shards
 from dwd.gateways.peer import bricks
 from dwd.model.errors import BrickFault, CorruptShard, ShardMissing, VolumeMismatch
@@ -354,3 +358,34 @@ def test_a_node_that_is_away_says_nothing_against_its_bricks(remote: Subject) ->
         assert caught.value.__cause__.errno == 113
     remote.node = Node(remote.cluster, remote.directory)
     assert remote.brick.read(SEGMENT, INDEX, 0, 10, wait=True) == body[:10]
+
+
+@pytest.mark.parametrize("how", ["promptly", "late", "damaged", "disconnected"])
+async def test_a_small_remote_read_waits_without_a_thread(remote: Subject, how: str, monkeypatch) -> None:
+    page, body = shards()[INDEX]
+    remote.directory.write_shard(SEGMENT, INDEX, (page, body))
+    gate, read = threading.Event(), remote.directory.read
+
+    def read_late(*arguments, wait):
+        return read(*arguments, wait=True) if wait and gate.wait(10) else None
+
+    if how == "damaged":
+        flip(file_of(remote.directory), HEADER_BYTES)
+    elif how != "promptly":
+        monkeypatch.setattr(remote.directory, "read", read_late)
+    monkeypatch.setattr(ShardRead, "perform", None)
+    asked = ShardRead(remote.brick, SEGMENT, ShardRange(INDEX, 1, len(body) - 1))
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(BrickCalls(Bricks()).ask, asked, 0.01 if how == "late" else 10)
+        if how == "disconnected":
+            await trio.testing.wait_all_tasks_blocked()
+            await trio.to_thread.run_sync(remote.node.end)
+    assert asked.ended == (how != "late")
+    gate.set()
+    if how == "late":
+        await asked.answered.wait()
+    if how in {"promptly", "late"}:
+        assert asked.found == body[1:]
+    else:
+        assert isinstance(asked.failure, CorruptShard if how == "damaged" else BrickFault)
+    assert remote.lines._used == []

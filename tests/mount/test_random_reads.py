@@ -12,7 +12,7 @@ from typing import Final
 import pytest
 
 from tests.harness.sizes import size
-from tests.mount.volume import Volume
+from tests.mount.volume import Volume, durably
 
 pytestmark = pytest.mark.mount
 
@@ -110,3 +110,16 @@ def _change(path: Path, shadow: bytearray, chance: random.Random, step: int) -> 
             shadow[place : place + len(data)] = data
         if step % 4 == 1:
             os.fsync(file.fileno())
+
+
+def test_random_reads_of_a_large_file_fetch_little_more_than_they_need(volume: Volume) -> None:
+    chance, length, reads = random.Random(4), 96 << 20, 60
+    content = chance.randbytes(1 << 20)
+    path = volume.path / "file"
+    durably(path, content * (length >> 20))
+    _drop_cached_pages(path)
+    before = volume.ask("statistics")["values"]["segments.bytes_read"]
+    with path.open("r+b", buffering=0) as file:
+        for offset in chance.sample(range(0, length, _PAGE), reads):
+            assert os.pread(file.fileno(), _PAGE, offset) == content[offset % len(content) :][:_PAGE]
+    assert reads * _PAGE <= volume.ask("statistics")["values"]["segments.bytes_read"] - before < 3 * reads * _PAGE

@@ -106,7 +106,9 @@ class BrickServer:
         if not 0 < request.length <= POLL_BYTES_MAX:
             return None
         data = brick.read(request.segment, request.index, request.offset, request.length, wait=False)
-        return data or self._poller.poll(brick, request.segment, ShardRange(request.index, request.offset, request.length))
+        return data or self._poller.poll(
+            brick, request.segment, ShardRange(request.index, request.offset, request.length)
+        )
 
     def _brick(self, request: BrickRequest) -> Brick:
         brick = self._find_brick(request.brick)

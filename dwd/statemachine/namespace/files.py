@@ -10,6 +10,7 @@ from typing import TypeAlias
 
 from msgspec.structs import replace
 
+from dwd.model.cluster_version import JOINED_EXTENTS
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import NO_BRICK, InodeNumber, LogIndex, SegmentId
 from dwd.model.inode import Inode
@@ -26,6 +27,7 @@ from dwd.statemachine.schema.outcomes import Done
 from dwd.statemachine.schema.state import State
 
 _PAGE_ROWS = 1024  # rows read at a time, so that truncating a large file uses bounded memory
+_PATCH_BYTES_MAX = 128 * 1024  # larger writes do not fragment a file
 _REAP_ROWS = 512  # rows removed per Reap; an fsync queued behind it waits a few milliseconds
 
 
@@ -291,6 +293,8 @@ def lay(state: State, edit: ExtentEdit, inode: Inode, data: FileData, pieces: Pi
             if offset < inode.size:
                 state.overwritten.append(inode.number)
         edit.put(inode.number, offset, extent)
+        if size and extent.length <= _PATCH_BYTES_MAX:
+            state.patched.append(inode.number)
         allocated += extent.length
         size, content = max(size, end), state.content_version
     invariant(size <= FILE_BYTES_MAX, "N5", size)
@@ -314,16 +318,23 @@ def resize(state: State, inode: Inode, size: int) -> Inode:
 
 
 def relocate(state: State, op: Relocate) -> Done:
-    """Point extents at their relocated data, skipping any extent that has changed since it was copied."""
+    """Point extents at their relocated data, skipping any extent that has changed since it was copied.
+
+    Successive moves that are adjacent both in the file and in the segment become one extent, where `may_join` allows.
+    """
     check_epoch(state, op.segment)
     edit = ExtentEdit(state)
     placed: list[PackedRange] = []
     lacking = {number for number in {move.number for move in op.moves} if state.store.get(keys.missing(number))}
     # Decide this first: writing one part of a placeholder changes the rest.
     filling = {move for move in op.moves if move.number in lacking and _fills(state, move)}
+    joining = {number for number in {move.number for move in op.moves} - lacking if may_join(state, number)}
+    joined: list[PackedRange] = []
+    moved = 0
     for move in op.moves:
         if state.has_saved_rows and edit.move_in_snapshots(move, op.segment.id):
             placed.append(PackedRange(move.number, move.offset, move.length, move.at))
+            moved += 1
             continue
         extent = state.find_extent(move.number, move.offset)
         if move in filling:
@@ -332,11 +343,31 @@ def relocate(state: State, op: Relocate) -> Done:
             edit.drop(move.number, extent, extent.length)
         else:
             continue
-        edit.put(move.number, move.offset, Extent(state.index, move.length, op.segment.id, move.at))
-        placed.append(PackedRange(move.number, move.offset, move.length, move.at))
-    _keep_new_segment(state, op.segment, placed)
+        if move.number in joining:
+            state.delete(keys.extent(move.number, move.offset))
+            _join(joined, move)
+        else:
+            edit.put(move.number, move.offset, Extent(state.index, move.length, op.segment.id, move.at))
+            placed.append(PackedRange(move.number, move.offset, move.length, move.at))
+        moved += 1
+    for one in joined:
+        edit.put(one.inode, one.offset, Extent(state.index, one.length, op.segment.id, one.at))
+    _keep_new_segment(state, op.segment, placed + joined)
     edit.finish()
-    return Done(value=len(placed))
+    return Done(value=moved)
+
+
+def may_join(state: State, number: InodeNumber) -> bool:
+    """Return whether Relocate joins a file's extents. A rollback needs them as they are: it restores by offset."""
+    return state.version >= JOINED_EXTENTS and not (state.volume.region and is_unsettled(state, number))
+
+
+def _join(joined: list[PackedRange], move: Relocation) -> None:
+    last = joined[-1] if joined else None
+    if last and (last.inode, last.offset + last.length, last.at + last.length) == (move.number, move.offset, move.at):
+        joined[-1] = PackedRange(last.inode, last.offset, last.length + move.length, last.at)
+    else:
+        joined.append(PackedRange(move.number, move.offset, move.length, move.at))
 
 
 def _fills(state: State, move: Relocation) -> bool:

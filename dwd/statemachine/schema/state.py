@@ -78,6 +78,7 @@ class State:
         self._entry_key = lru_cache(1)(keys.named)  # a name is usually looked up, then written or removed
         self.saved_extents: list[Extent] = []  # saved by the current command, and not yet counted as live
         self.overwritten: list[InodeNumber] = []  # files whose data the latest command replaced or cut; not stored
+        self.patched: list[InodeNumber] = []  # a file for each small extent that it added to other data; not stored
         self.volume = self._read_volume()
         self.snapshots = self.read_snapshots()
         self.quotas = self._read_quotas()
@@ -132,6 +133,7 @@ class State:
     def begin(self, index: LogIndex, logged: int, stamp: int, session: SessionId) -> None:
         """Set the context for the next command."""
         self.overwritten.clear()
+        self.patched.clear()
         self.index, self.logged, self.time, self.session = index, logged, stamp or logged, session
         self.is_acknowledged = stamp != 0
 

@@ -129,3 +129,21 @@ async def test_a_recall_waits_for_what_is_being_given(world: World, autojump_clo
     await trio.sleep(1)
     assert world.dropped == [made.number]
     assert slow.given == 1
+
+
+async def test_no_window_is_requested_while_a_small_read_waits(world: World, autojump_clock: MockClock, monkeypatch):
+    made, _ = await _stored(world)
+    fh, read = await _open(world, made), world.client.read
+
+    async def read_slowly(number, offset, length):
+        await trio.sleep(1 if offset == 3 * MIB else 0)
+        return await read(number, offset, length)
+
+    monkeypatch.setattr(world.client, "read", read_slowly)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(world.read, fh, 3 * MIB, _PAGE)
+        await _read_at_random(world, fh)
+        await trio.sleep(0.5)
+        assert world.fed == []
+    await trio.sleep(2)
+    assert world.feeder.fed_bytes == _SIZE

@@ -15,6 +15,7 @@ from dwd.statemachine.schema.commands import SetAttributes
 from dwd.wire.messages import Read
 from dwfs.cache.readahead import PIECE_BYTES, STREAM_BYTES_LEAST
 from dwfs.client.calls import Call
+from dwfs.engine.demand_reads import RECENT_S
 from dwfs.engine.readahead import HELD_BYTES_MAX, IDLE_S
 from tests.unit.dwfs.engine.conftest import TIMEOUT_S, World
 
@@ -125,3 +126,14 @@ async def test_all_handles_share_one_bound(world: World, autojump_clock: MockClo
     for one in (fh, *others):
         world.files.release(one)
     assert _held(world) == 0
+
+
+async def test_a_stream_gives_way_to_small_reads_of_another_handle(world: World, autojump_clock: MockClock) -> None:
+    made, fh = await _stored(world)
+    other = await world.files.open(made.number, os.O_RDWR, privileged=False)
+    await world.read(other, 15 * MIB, 4 * KIB)
+    await _stream(world, fh)
+    assert _held(world) == 0
+    await trio.sleep(2 * RECENT_S)
+    await _stream(world, fh, _NEXT, _NEXT + MIB)
+    assert _held(world) > 0

@@ -9,6 +9,7 @@ import pytest
 
 from dwd.geo.core.resync_source import begin
 from dwd.geo.core.resync_target import opening
+from dwd.model.cluster_version import JOINED_EXTENTS
 from dwd.model.ids import ROOT, InodeNumber, LogIndex
 from dwd.model.region import ROOT_REALM, GeoLevel, RealmMode, RegionAdminState, RegionId
 from dwd.statemachine.geo import change_effects, merge, outbox, resolution, stable_cut
@@ -357,3 +358,19 @@ def test_portable_names_are_valid_git_references(name):
     for made in islice(portable_conflict_names(name, "eu west:1/~", NOON, is_directory=False), 3):
         assert len(made) <= 255
         subprocess.run(["git", "check-ref-format", b"refs/heads/" + made], check=True)
+
+
+@pytest.mark.parametrize("is_stable", [False, True])
+def test_extents_are_joined_only_when_no_write_can_be_rolled_back(both: list[Site], *, is_stable: bool) -> None:
+    eu, us = both
+    eu.do(RaiseVersion(JOINED_EXTENTS), NOON)
+    for step, piece in enumerate((b"e1", b"e2", b"e3")):
+        eu.do(write(FIRST, 2 * step, piece, inline=True), NOON + 1 + 2 * step)
+    if is_stable:
+        quieten(both, NOON + 10)
+    eu.housekeep(NOON + 11)
+    assert len(list(eu.state.extents(FIRST, 0, 6))) == (1 if is_stable else 3)
+    us.do(write(FIRST, 0, b"u1"), NOON + 2)
+    exchange(both, NOON + 12)
+    eu.check()
+    assert sorted(names(eu).values()) == sorted(names(us).values())
