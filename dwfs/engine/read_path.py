@@ -106,4 +106,4 @@ class ReadPath:
 
     async def _ask_in_stream(self, fh: int, inode: Inode, offset: int, length: int) -> Buffer:
         early = await self._ahead.read(fh, inode, offset, length)
-        return await self._client.read(inode.number, offset, length) if early is None else early
+        return await self._demand.read_large(fh, inode.number, offset, length) if early is None else early

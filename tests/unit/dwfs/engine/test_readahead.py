@@ -15,7 +15,7 @@ from dwd.statemachine.schema.commands import SetAttributes
 from dwd.wire.messages import Read
 from dwfs.cache.readahead import PIECE_BYTES, STREAM_BYTES_LEAST
 from dwfs.client.calls import Call
-from dwfs.engine.demand_reads import RECENT_S
+from dwfs.engine.demand_reads import RECENT_S, STEP_BYTES
 from dwfs.engine.readahead import HELD_BYTES_MAX, IDLE_S
 from tests.unit.dwfs.engine.conftest import TIMEOUT_S, World
 
@@ -132,8 +132,9 @@ async def test_a_stream_gives_way_to_small_reads_of_another_handle(world: World,
     made, fh = await _stored(world)
     other = await world.files.open(made.number, os.O_RDWR, privileged=False)
     await world.read(other, 15 * MIB, 4 * KIB)
+    before = world.client.asked_for(Read)
     await _stream(world, fh)
-    assert _held(world) == 0
+    assert (_held(world), world.client.asked_for(Read) - before) == (0, _NEXT // STEP_BYTES)
     await trio.sleep(2 * RECENT_S)
     await _stream(world, fh, _NEXT, _NEXT + MIB)
     assert _held(world) > 0
