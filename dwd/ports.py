@@ -4,6 +4,7 @@ Methods that can block say so, and services run them in worker threads. A driver
 the method documents, and never a bare OSError.
 """
 
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import Literal, Protocol
 
@@ -28,6 +29,24 @@ class BrickSpace:
     device: int  # bricks with the same value share free space
     disk: str = ""  # the disks that hold it; empty for another node's brick
     st_dev: int = 0  # differs between the partitions and subvolumes of one disk
+
+
+class SentRead(Protocol):
+    """A read whose request has been sent. `finish` must be called exactly once."""
+
+    async def arrival(self) -> None:
+        """Wait until `finish` will not block."""
+
+    def finish(self) -> Buffer:
+        """Return the verified data. Blocks unless `arrival` has returned. Raises as `Brick.read` does."""
+
+
+class RemoteReads(ABC):
+    """A remote brick whose small reads can wait in the event loop, which costs less than a thread handoff."""
+
+    @abstractmethod
+    def send_read(self, segment: SegmentId, index: ShardIndex, offset: int, length: int) -> SentRead | None:
+        """Send a read request without blocking. Return None if the read must be made in a thread."""
 
 
 class Brick(Protocol):

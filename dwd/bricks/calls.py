@@ -16,7 +16,6 @@ from typing import Final, TypeAlias, TypeVar
 import trio
 
 from dwd.bricks.bricks import Bricks
-from dwd.bricks.remote_reads import RemoteReads, SentRead
 from dwd.codec.buffer_pool import Buffer
 from dwd.consensus.leader_term import still_holds
 from dwd.ec.layout import ShardRange
@@ -25,7 +24,7 @@ from dwd.model.buckets import BUCKET_CALL_S_MAX, is_bucket
 from dwd.model.errors import BrickFault, CorruptShard, DwError, FormatTooNew, ShardMissing, is_exhaustion
 from dwd.model.ids import BrickId, SegmentId, ShardIndex
 from dwd.model.trace import SpanScope
-from dwd.ports import Brick
+from dwd.ports import Brick, RemoteReads, SentRead
 from dwd.runtime.delays import DELAYS
 from dwd.runtime.pausable_timeout import allowing
 
@@ -172,6 +171,13 @@ class ShardRead:
             with suppress(trio.RunFinishedError):
                 token.run_sync_soon(self.answered.set)
 
+    def send(self) -> SentRead | None:
+        """Send the request to a remote brick, or return None if the read needs a thread."""
+        brick, part = self.brick, self.part
+        if not isinstance(brick, RemoteReads):
+            return None
+        return brick.send_read(self.segment, part.index, part.offset, part.length)
+
     async def receive(self, sent: SentRead) -> None:
         """Wait for the reply to a remote read. If this is cancelled, a thread continues to wait."""
         try:
@@ -283,8 +289,8 @@ class BrickCalls:
 
     async def ask(self, asked: ShardRead, patience_s: float) -> float:
         """Run a read and return the seconds waited. After `patience_s`, the result arrives later or never."""
-        brick, began = asked.brick, trio.current_time()
-        if isinstance(brick, RemoteReads) and (sent := brick.send_read(asked.segment, asked.part)) is not None:
+        began = trio.current_time()
+        if (sent := asked.send()) is not None:
             with trio.move_on_at(began + patience_s):
                 await asked.receive(sent)
         else:

@@ -15,7 +15,6 @@ import trio
 
 from dwd.bricks.bricks import Bricks
 from dwd.bricks.calls import UNREADABLE, BrickCalls, ShardRead
-from dwd.bricks.remote_reads import RemoteReads
 from dwd.bricks.reprobe import seek
 from dwd.codec.buffer_pool import Buffer, joined
 from dwd.ec.layout import ShardRange, shard_ranges
@@ -25,7 +24,7 @@ from dwd.model.errors import BrickFault, CorruptShard, FormatTooNew, SegmentLost
 from dwd.model.ids import SegmentId, ShardIndex
 from dwd.model.segment import Segment
 from dwd.placement.locality import ShardLocality, nearest_copy, nearest_first
-from dwd.ports import Brick
+from dwd.ports import Brick, RemoteReads
 from dwd.runtime.pausable_timeout import allowing
 from dwd.segments.bucket_reads import BucketReader, is_one_object
 from dwd.segments.counters import SegmentStatistics

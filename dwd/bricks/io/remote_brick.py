@@ -16,16 +16,14 @@ from typing import Final
 import attrs
 import xxhash
 
-from dwd.bricks.remote_reads import RemoteReads, SentRead
 from dwd.codec.buffer_pool import Buffer
-from dwd.ec.layout import ShardRange
 from dwd.model.errors import BadRequest, BrickFault, CorruptShard, DwError, Fault, NoSpace, Refusal, is_exhaustion
 from dwd.model.ids import BrickId, NodeId, SegmentId, ShardIndex
 from dwd.model.limits import STORED_BYTES_MAX
 from dwd.model.trace import TRACE, SpanKind, SpanScope
 from dwd.net.blocking_connection import BlockingConnection
 from dwd.net.peer_dialer import check_welcome, hello
-from dwd.ports import BrickSpace
+from dwd.ports import BrickSpace, RemoteReads, SentRead
 from dwd.security.pki.credentials import Credentials
 from dwd.wire.brick_messages import (
     ASIDE_SINCE,
@@ -259,11 +257,11 @@ class RemoteBrick(RemoteReads):
         request = ReadShard(self._brick, self._uuid, segment, index, offset, length)
         return self._read(request, length, None)
 
-    def send_read(self, segment: SegmentId, part: ShardRange) -> SentRead | None:
+    def send_read(self, segment: SegmentId, index: ShardIndex, offset: int, length: int) -> SentRead | None:
         """Send a small, untraced read request on an idle connection, whose empty buffer accepts it at once."""
-        if part.length > _SENT_BYTES_MAX or TRACE.get() is not None or (line := self._lines.borrow_idle()) is None:
+        if length > _SENT_BYTES_MAX or TRACE.get() is not None or (line := self._lines.borrow_idle()) is None:
             return None
-        request = ReadShard(self._brick, self._uuid, segment, part.index, part.offset, part.length)
+        request = ReadShard(self._brick, self._uuid, segment, index, offset, length)
         try:
             self._ask(line, request, (), _ANSWER_S_MAX)
         except BrickFault:
