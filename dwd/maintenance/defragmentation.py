@@ -14,7 +14,7 @@ import trio
 from dwd.files.space import SpaceTracker
 from dwd.maintenance.compaction import Compactor, at_leisure
 from dwd.maintenance.core.compaction_plan import CompactionPlan
-from dwd.maintenance.core.defragment_plan import Window, planning_window, scan_files
+from dwd.maintenance.core.defragment_plan import Window, find_candidates, planning_window
 from dwd.maintenance.core.defragment_queue import WRITES_MIN, DefragmentQueue
 from dwd.maintenance.garbage_holds import GarbageHolds
 from dwd.maintenance.throttle import BackgroundThrottle
@@ -116,7 +116,7 @@ class Defragmenter:
         return self._metadata.state.volume.changed
 
     async def _scan(self, queue: DefragmentQueue, first: InodeNumber) -> InodeNumber | None:
-        found, following = scan_files(self._metadata.state, first)
+        found, following = find_candidates(self._metadata.state, first)
         for number in found:
             if number not in queue.waiting:
                 await self._defragment(queue, number, None)

@@ -37,7 +37,7 @@ class Window:
     rows: int  # extents examined
 
 
-def scan_files(state: State, first: InodeNumber) -> tuple[list[InodeNumber], InodeNumber | None]:
+def find_candidates(state: State, first: InodeNumber) -> tuple[list[InodeNumber], InodeNumber | None]:
     """Return the next files, from `first` on, that have enough extents to be fragmented, and where to resume."""
     rows = state.store.range(keys.extent(first, 0), keys.table(b"E")[1], _SCAN_ROWS)
     counts = Counter(InodeNumber(keys.number_of(key)) for key, _ in rows)

@@ -11,7 +11,7 @@ import trio
 from dwd.codec.budget import Budget
 from dwd.files.space import AvailableSpace, SpaceTracker
 from dwd.maintenance.compaction import Compactor
-from dwd.maintenance.core.defragment_plan import scan_files
+from dwd.maintenance.core.defragment_plan import find_candidates
 from dwd.maintenance.core.defragment_queue import BUSY_S, FILES_MAX, WRITES_MIN, DefragmentQueue
 from dwd.maintenance.defragmentation import FIRST_SCAN_S, RESCAN_S, RETRY_S, Defragmenter
 from dwd.maintenance.garbage_holds import GarbageHolds
@@ -141,8 +141,8 @@ def test_a_scan_finds_a_file_that_begins_at_the_end_of_a_page():
         world.write(world.make(b"%d" % name).number, 0, b"small")
     number = world.file()
     world.patch(number, 20)
-    assert scan_files(world.state, InodeNumber(0)) == ([], number)
-    assert scan_files(world.state, number) == ([number], None)
+    assert find_candidates(world.state, InodeNumber(0)) == ([], number)
+    assert find_candidates(world.state, number) == ([number], None)
 
 
 async def test_a_few_patches_do_not_justify_a_rewrite(autojump_clock):
