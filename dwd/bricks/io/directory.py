@@ -40,7 +40,7 @@ from dwd.host.direct_io import DIRECT_BYTES_MIN, DirectIo, can_go_around, is_ali
 from dwd.host.durable_files import create_file
 from dwd.model.errors import BrickFault, CorruptShard, FormatTooNew
 from dwd.model.ids import BrickId, SegmentId, ShardIndex, VolumeId
-from dwd.model.limits import BLOCK_BYTES
+from dwd.model.limits import BLOCK_BYTES, STORED_BYTES_MAX
 from dwd.model.units import round_up
 from dwd.ports import BrickSpace
 
@@ -389,7 +389,7 @@ def _is_first_stream(shard: OpenShard, length: int) -> bool:
 
 def _start_reading(fd: int, offset: int, length: int) -> None:
     """Start the disk I/O for a small range of the body, so that it overlaps with that for the header."""
-    if offset >= 0 and 0 < length < DIRECT_BYTES_MIN:
+    if 0 <= offset < STORED_BYTES_MAX and 0 < length < DIRECT_BYTES_MIN:
         start = offset - offset % BLOCK_BYTES
         _read_cached(fd, HEADER_BYTES + start, round_up(offset + length, BLOCK_BYTES) - start)
 

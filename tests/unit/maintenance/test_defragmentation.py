@@ -21,6 +21,7 @@ from dwd.model.cluster_version import JOINED_EXTENTS
 from dwd.model.ids import InodeNumber, LogIndex, NodeId, SessionId
 from dwd.model.limits import FILE_BYTES_MAX
 from dwd.model.units import KIB, MIB
+from dwd.monitoring.defragmentation import DefragmentationMonitor
 from dwd.segments.segments import Segments
 from dwd.statemachine.schema.commands import CloseSession, OpenSession, RaiseVersion, SetAttributes
 from dwd.statemachine.schema.file_commands import CloneRange
@@ -237,6 +238,9 @@ async def test_rewriting_pauses_and_resumes(autojump_clock, problem):
         world.patch(number)
         await trio.sleep(5)
         assert (world.defragmenter.problem, world.rewritten) == (problem, 0)
+        monitor = DefragmentationMonitor(world.defragmenter)
+        assert [row.detail for row in monitor.rows()] == [f"0 MiB rewritten; files waiting: 1; paused: {problem}"]
+        assert len(list(monitor.readings())) == 3
         world.do(CloseSession(session))
         world.free = 1 << 40
         await trio.sleep(2 * RETRY_S)
