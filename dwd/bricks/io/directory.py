@@ -354,7 +354,7 @@ class BrickDirectory:
             page: Buffer | None = _read_cached(fd, 0, HEADER_BYTES)
             if page is None:
                 _start_reading(fd, offset, length)
-                page = _read(fd, 0, HEADER_BYTES) if wait else _read_cached(fd, 0, HEADER_BYTES)
+                page = _read(fd, 0, HEADER_BYTES) if wait else None
             if page is not None:
                 header = self._decode_header(bytes(page), fd, segment, index)
                 shard = OpenShard(fd, (segment, index), header.shard_length, array("Q", header.checksums))
