@@ -80,6 +80,7 @@ class State:
         self.overwritten: list[InodeNumber] = []  # files whose data the latest command replaced or cut; not stored
         self.changed_inodes: set[InodeNumber] | None = None  # if set, collects the inodes whose rows are written
         self.recalled_at = LogIndex(0)  # the latest command that recalled leases as a side effect; not stored
+        self.patched: list[InodeNumber] = []  # a file for each small extent that it added to other data; not stored
         self.volume = self._read_volume()
         self.snapshots = self.read_snapshots()
         self.quotas = self._read_quotas()
@@ -134,6 +135,7 @@ class State:
     def begin(self, index: LogIndex, logged: int, stamp: int, session: SessionId) -> None:
         """Set the context for the next command."""
         self.overwritten.clear()
+        self.patched.clear()
         self.index, self.logged, self.time, self.session = index, logged, stamp or logged, session
         self.is_acknowledged = stamp != 0
 
