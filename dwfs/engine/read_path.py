@@ -15,6 +15,7 @@ from dwfs.cache.blocks import BLOCK_BYTES, SMALL_BYTES_MAX, BlockCache
 from dwfs.cache.coherence import Coherence
 from dwfs.cache.readahead import Span
 from dwfs.client.client import Client
+from dwfs.client.replies import DaemonFault
 from dwfs.client.waits import WaitRegistry
 from dwfs.engine.disk_cache import DiskCache
 from dwfs.engine.inodes import Inodes
@@ -84,7 +85,12 @@ class ReadPath:
                 self._feeder.missed(inode)
                 return await self._fetch(fh, inode, offset, length)
             ask = partial(self._ask_for_block, fh, inode, around, early)
-            block = bytes(await self._disk.read(inode, start, around.length, ask))
+            try:
+                block = bytes(await self._disk.read(inode, start, around.length, ask))
+            except DaemonFault:
+                if length >= around.length:
+                    raise
+                return await self._fetch(fh, inode, offset, length)  # the lost data may lie outside the range
             self._blocks.put(inode.number, index, inode.changed, block)
             self._feeder.missed(inode)
         return block[offset - start : offset - start + length]
