@@ -46,13 +46,19 @@ def call(program: str, *arguments: object, check: bool = True) -> str:
     return done.stdout.strip()
 
 
-def start_node(stack: ExitStack, data: Path, bricks: int, *creation: str) -> Path:
-    """Create a node with `dwd init` or `dwd join`, start it, and return its data directory."""
+def create_node(data: Path, bricks: int, *creation: str) -> Path:
+    """Create a node with `dwd init` or `dwd join` and return its data directory."""
     paths = [data.with_name(f"{data.name}-brick{i}") for i in range(bricks)]
     for path in paths:
         path.mkdir()
     options = ["--name", data.name, "--listen", f"127.0.0.1:{free_port()}", *(f"--brick={path}" for path in paths)]
     call("dwd", *creation, "--data", data, *options)
+    return data
+
+
+def start_node(stack: ExitStack, data: Path, bricks: int, *creation: str) -> Path:
+    """Create a node, start it, and return its data directory."""
+    create_node(data, bricks, *creation)
     stack.callback(call, "dwd", "stop", "--data", data, check=False)
     call("dwd", "serve", "--data", data, "--background")
     return data

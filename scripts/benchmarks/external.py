@@ -17,7 +17,7 @@ from contextlib import AbstractContextManager, ExitStack, contextmanager
 from pathlib import Path
 from typing import Final, TypeAlias
 
-from scripts.benchmarks import peers
+from scripts.benchmarks import peers, systems
 from scripts.benchmarks.command_line import (
     KIB,
     MIB,
@@ -45,9 +45,9 @@ def juicefs(work: Path, database: str, endpoint: str) -> Iterator[Path]:
     """Mount JuiceFS."""
     url, path = f"{database.replace('postgresql:', 'postgres:')}?sslmode=disable", Path(tempfile.mkdtemp(dir=work))
     bucket = ("--storage", "s3", "--bucket", f"{endpoint}/{BUCKET}", "--trash-days", 0)
-    peers.run("juicefs", "format", *bucket, url, "juicefs")
+    systems.run("juicefs", "format", *bucket, url, "juicefs")
     client = ("juicefs", "mount", "--no-usage-report", "--cache-dir", tempfile.mkdtemp(dir=work), url, path)
-    with peers.process(work / "juicefs.log", *client), peers.mounted(path):
+    with systems.process(work / "juicefs.log", *client), systems.mounted(path):
         yield path
 
 
@@ -142,7 +142,7 @@ def main(argv: Sequence[str]) -> int:
     if not shutil.which("juicefs"):
         parser.error("juicefs is not on PATH")
     exit_on_sigterm()
-    peers.isolate_network()
+    systems.isolate_network()
     with ExitStack() as stack:
         work = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="bench-external-", dir=args.directory)))
         os.environ.update(stack.enter_context(s3_server(work / "server")))

@@ -24,7 +24,7 @@ from botocore.client import BaseClient
 from botocore.exceptions import BotoCoreError, ClientError
 
 from dwfs.sdk import Client
-from scripts.benchmarks import peers
+from scripts.benchmarks import systems
 from scripts.benchmarks.command_line import (
     KIB,
     MIB,
@@ -53,7 +53,7 @@ def s3_client(endpoint: str, access_key: str, secret_key: str) -> BaseClient:
 @contextmanager
 def seaweedfs(work: Path) -> Iterator[BaseClient]:
     """Run SeaweedFS with authentication, and yield its client."""
-    (data,) = peers.directories(work, "seaweedfs")
+    (data,) = systems.directories(work, "seaweedfs")
     identity = {"name": "bench", "credentials": [{"accessKey": "dummy", "secretKey": "dummy"}], "actions": ["Admin"]}
     (work / "s3.json").write_text(json.dumps({"identities": [identity]}))
     server = ["server", f"-dir={data}", "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-master.telemetry=false"]
@@ -70,7 +70,7 @@ def seaweedfs(work: Path) -> Iterator[BaseClient]:
             return False
         return True
 
-    with peers.process(work / "seaweedfs.log", peers.weed_path(), *server):
+    with systems.process(work / "seaweedfs.log", systems.weed_path(), *server):
         wait_until(is_ready, "SeaweedFS is ready", 120)
         yield client
 
@@ -135,7 +135,7 @@ def listing_seconds(client: BaseClient, bucket: str, count: int) -> float:
 
 def measure(work: Path, args: argparse.Namespace) -> tuple[dict[str, dict[str, float]], dict[str, float]]:
     """Return the rates of both servers, and the figures of the gateway alone."""
-    (root,) = peers.directories(work, "dwfs")
+    (root,) = systems.directories(work, "dwfs")
     volume = Volume(root, root / "data")
     with ExitStack() as stack:
         stack.callback(lambda: print(*volume.end(), sep="\n", file=sys.stderr))
@@ -165,8 +165,8 @@ def main(argv: Sequence[str]) -> int:
     parser.add_argument("--gib", metavar="N", type=positive, default=5, help="size of the transfer that measures RSS")
     args = parser.parse_args(argv)
     exit_on_sigterm()
-    peers.install_seaweedfs()
-    peers.isolate_network()
+    systems.install_seaweedfs()
+    systems.isolate_network()
     with tempfile.TemporaryDirectory(prefix="bench-gateway-", dir=args.directory) as directory:
         rates, alone = measure(Path(directory), args)
     print(comparison_table(rates), comparison_table({"dwfs": alone}), sep="\n")

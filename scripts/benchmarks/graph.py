@@ -1,20 +1,19 @@
-"""Draw the results of `bench peers` as an SVG chart and print them as a Markdown table.
+"""Draw the results of `bench compare` or `bench peers` as an SVG chart and print them as Markdown tables.
 
-The input has the form {system: {row: rate}}; higher is better. --json writes the ratios of dwfs to its baselines.
-The exit status is 2 if the input is invalid.
+The results of `bench peers` have the form {system: {row: rate}}; higher is better. Those of `bench compare` are drawn
+relative to dwfs with two mounts. --json writes the ratios of dwfs to its baselines. The exit status is 2 if the input
+is invalid.
 """
 
 import json
 import math
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from html import escape
 from itertools import cycle
 from pathlib import Path
-from typing import TypeAlias
 
 from scripts.benchmarks.command_line import new_parser, write_json
-
-Figures: TypeAlias = Mapping[str, Mapping[str, float]]
+from scripts.benchmarks.ratios import CLUSTER, REGIONS, SHARED, SINGLE, Figures, compare, report
 
 OURS, OURS_SINGLE, DISK, EMPTY = "dwfs", "dwfs-none", "native", "empty"
 WITH_COPIES, WITH_ONE_COPY = ("moosefs", "glusterfs"), ("juicefs", "seaweedfs")
@@ -25,6 +24,7 @@ METADATA = (
     "untar_files_s", "copy_files_s", "remove_files_s",
 )  # fmt: skip
 DISK_TARGETS = {WRITTEN: 0.4, "read_stream_cold_MBs": 0.7, "read_stream_warm_MBs": 0.9}  # 0.4: 0.6 with parity
+LEGEND = {SHARED: "dwfs with two mounts", CLUSTER: "dwfs, three nodes", SINGLE: "dwfs, one mount"}
 COLORS = (
     "#999999",
     "#0072b2",
@@ -86,19 +86,21 @@ def place(ratio: float) -> int:
     return LEFT + round(WIDTH * math.log(min(most, max(least, ratio)) / least, most / least))
 
 
-def picture(figures: Figures) -> Iterator[str]:
+def picture(figures: Figures, reference: str = OURS) -> Iterator[str]:
     """Yield the SVG chart: one line per row, with a dot for each other system."""
-    bottom, right = TOP + LINE * len(figures[OURS]), LEFT + WIDTH
+    bottom, right = TOP + LINE * len(figures[reference]), LEFT + WIDTH
     yield f'<svg xmlns="http://www.w3.org/2000/svg" width="{right + 30}" height="{bottom + 30}">'
     yield '<rect width="100%" height="100%" fill="white"/><g font-family="sans-serif" font-size="12">'
-    yield f'<text x="{LEFT}" y="20">Throughput relative to {OURS}; systems left of the line are slower</text>'
+    yield f'<text x="{LEFT}" y="20">Throughput relative to {reference}; systems left of the line are slower</text>'
     for tick in TICKS:
         yield f'<path d="M{place(tick)} {TOP - 12}V{bottom}" stroke="{"black" if tick == 1 else "#ddd"}"/>'
         yield f'<text x="{place(tick)}" y="{bottom + 16}" text-anchor="middle">{tick}</text>'
-    others = list(zip((name for name in figures if name != OURS), cycle(COLORS)))
-    for number, (name, color) in enumerate(others):
-        yield f'<text x="{LEFT + 85 * number}" y="42" fill="{color}">&#9679; {escape(name)}</text>'
-    for number, (row, ours) in enumerate(figures[OURS].items()):
+    others = list(zip((name for name in figures if name != reference), cycle(COLORS)))
+    x = LEFT
+    for name, color in others:
+        yield f'<text x="{x}" y="42" fill="{color}">&#9679; {escape(name)}</text>'
+        x += 24 + 6 * len(name)
+    for number, (row, ours) in enumerate(figures[reference].items()):
         y = TOP + LINE * number
         yield f'<text x="10" y="{y + 4}">{escape(row)}</text><path d="M{LEFT} {y}H{right}" stroke="#eee"/>'
         for name, color in others:
@@ -110,11 +112,17 @@ def picture(figures: Figures) -> Iterator[str]:
 def main() -> None:
     """Write the chart and print the table."""
     parser = new_parser("graph", __doc__)
-    parser.add_argument("figures", type=Path, metavar="JSON", help="results written by `bench peers --json`")
+    parser.add_argument("figures", type=Path, metavar="JSON", help="results written by `bench compare` or `peers`")
     parser.add_argument("picture", type=Path, metavar="SVG", help="chart to write")
     options = parser.parse_args()
     try:
         figures = json.loads(options.figures.read_bytes())
+        if "runs" in figures:
+            rates = {LEGEND.get(name, name): rows for name, rows in figures["rates"].items() if name != REGIONS}
+            options.picture.write_text("\n".join(picture(rates, LEGEND[SHARED])), encoding="utf-8")
+            print("\n".join(report(figures["runs"])))
+            write_json(options.json, compare(figures["rates"]))
+            return
         options.picture.write_text("\n".join(picture(figures)), encoding="utf-8")
     except (OSError, ValueError, KeyError, TypeError) as error:
         parser.error(f"cannot draw {options.figures}, which must contain results for {OURS} and its peers: {error!r}")

@@ -68,9 +68,19 @@ class PopulatedVolume:
         dwd("serve", "--background", "--data", self.volume.data)
         return time.perf_counter() - began
 
-    def mount(self) -> None:
-        """Mount the volume and look up its directories."""
-        self._folders = sorted(self.volume.mount().glob("load-*"))
+    def mount(self, *, shared: bool = False) -> None:
+        """Mount the volume and look up its directories. With `shared`, add a second mount that stays idle."""
+        self.volume.mount()
+        if shared:
+            self.volume.mount(at="idle")
+        self._folders = sorted(self.volume.path.glob("load-*"))
+
+    def remount(self) -> None:
+        """Replace the mounts with new ones, which have nothing cached."""
+        shared = len(self.volume.mounts) > 1
+        while self.volume.mounts:
+            self.volume.unmount()
+        self.mount(shared=shared)
 
     def create(self, turn: int) -> None:
         """Create empty files in the existing directories."""
@@ -149,7 +159,7 @@ def entry_ratios(volumes: Sequence[PopulatedVolume]) -> dict[int, float]:
     }
 
 
-def measure(directory: Path, sizes: Sequence[int]) -> Figures:
+def measure(directory: Path, sizes: Sequence[int], *, shared: bool = False) -> Figures:
     """Run all measurements on volumes of the given sizes."""
     figures: Figures = defaultdict(dict)
     with ExitStack() as stack:
@@ -158,14 +168,14 @@ def measure(directory: Path, sizes: Sequence[int]) -> Figures:
             note(f"creating {populated.files:,} files")
             figures["start_s"][populated.files] = populated.fill()
         for populated in volumes:
-            populated.mount()
+            populated.mount(shared=shared)
         for work in (PopulatedVolume.stat, PopulatedVolume.read, PopulatedVolume.create, PopulatedVolume.fsync):
             figures[f"{work.__name__} ratio"] = dict(zip(sizes, cost_ratios(volumes, work, ROUNDS), strict=True))
         figures["list ratio"] = entry_ratios(volumes)
         for populated in volumes:
             figures["dwd_MiB"][populated.files] = peak_mib(populated.volume.daemon())
             figures["dwfs_MiB"][populated.files] = peak_mib(populated.volume.pid)
-            populated.volume.remount()
+            populated.remount()
         figures["cold list ratio"] = entry_ratios(volumes)
     return figures
 
@@ -177,9 +187,20 @@ def main(argv: Sequence[str]) -> int:
     parser.add_argument(
         "--most", metavar="POWER", type=int, choices=(5, 6, 7), default=6, help="largest volume: 10^POWER files"
     )
+    parser.add_argument(
+        "--least",
+        metavar="POWER",
+        type=int,
+        choices=(4, 5, 6),
+        default=4,
+        help="smallest volume, to which the ratios refer: 10^POWER files",
+    )
+    parser.add_argument("--shared", action="store_true", help="give each volume a second mount, which stays idle")
     args = parser.parse_args(argv)
-    sizes = [10**power for power in range(4, args.most + 1)]
-    figures = measure(args.directory, sizes)
+    if args.least >= args.most:
+        parser.error("--least must be less than --most")
+    sizes = [10**power for power in range(args.least, args.most + 1)]
+    figures = measure(args.directory, sizes, shared=args.shared)
     print(f"{'files':16}{''.join(f'{files:12,}' for files in sizes)}{'limit':>10}")
     for name, row in figures.items():
         wanted = LIMITS[name.split()[-1]]

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from scripts.benchmarks import mount, peers, workloads
+from scripts.benchmarks import mount, peers, systems, workloads
 from scripts.benchmarks.labels import label
 
 BENCH = Path(__file__).parents[3] / "scripts" / "bench"
@@ -16,6 +16,7 @@ ALIASES |= {"healing": "repair", "watching": "monitoring"}
 NAMES = [
     "mount",
     "deployments",
+    "compare",
     "workloads",
     "sparse",
     "audit",
@@ -168,7 +169,7 @@ def test_seaweedfs_without_micromamba(tmp_path: Path, monkeypatch: pytest.Monkey
     monkeypatch.setenv("PATH", str(tmp_path))
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
     with pytest.raises(SystemExit, match="micromamba is required"):
-        peers.install_seaweedfs()
+        systems.install_seaweedfs()
 
 
 def test_labels() -> None:
