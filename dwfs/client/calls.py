@@ -69,6 +69,7 @@ class Calls:
         self._correlation = 0
         self.next_request = RequestNumber(1)
         self.early_words = 0  # early acknowledgments delivered
+        self.parked = 0  # tasks in `wait`
 
     def daemon_left(self, now: float) -> None:
         """Record that the connection was lost."""
@@ -138,9 +139,11 @@ class Calls:
 
         call.task = task = trio.lowlevel.current_task()
         began = monotonic()
+        self.parked += 1
         try:
             await trio.lowlevel.wait_task_rescheduled(abort)
         finally:
+            self.parked -= 1
             LATELY.waited(task, began, type(call.request).__name__)
 
     def answer(self, correlation: int, reply: Reply, payload: memoryview) -> bool:

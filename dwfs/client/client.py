@@ -62,6 +62,7 @@ from dwfs.client.tracing import KEPT, TRACER
 from dwfs.client.waits import Interrupted, Wait
 
 _EXPIRY_PERIOD_S: Final = 0.25
+_STORE_PATIENCE: Final = 4  # 8 ms, which covers a cluster's commit; only while no other task waits for a reply
 _PUSHES: Final = (
     Recall,
     Orphaned,
@@ -118,6 +119,7 @@ class Client:
         self._observer = observer
         self._watch = watch
         self._answers = SpinPolicy()
+        self._stores = SpinPolicy(patience=_STORE_PATIENCE)
         self._lasting = ReplyCache()
         self.silence = TimeoutPolicy(options.timeout)  # timeout policy
         self._calls = Calls(self.silence)
@@ -226,6 +228,14 @@ class Client:
             except OSError:
                 self._lose(self._line)
 
+    def send_told(self) -> None:
+        """Send the mutations that `tell` is holding back, because a task is about to wait for their replies."""
+        if self._line is not None:
+            try:
+                self._line.outbox.send(())
+            except OSError:
+                self._lose(self._line)
+
     async def store(
         self,
         files: tuple[FileData, ...],
@@ -260,7 +270,7 @@ class Client:
         If no reply has arrived, the caller must wait in `stored`, because nothing else keeps the data.
         """
         call = self._begin(Store(self._calls.number(logged), self._calls.answered(), files, durable), patient=True)
-        if self.answer_comes(call):
+        if self._poll_for(call, self._answers if self._calls.parked else self._stores):
             _keep(call)
         return call
 
@@ -268,6 +278,7 @@ class Client:
         """Wait, with no timeout, for the result of `begin_store`. Raises the same as `store`."""
         if not call.is_over:
             await self._wait_parked(call)
+            self._stores.came_after(trio.current_time() - call.since)
             _keep(call)
         return expect(call.result(), Stored)
 
@@ -317,9 +328,12 @@ class Client:
 
     def answer_comes(self, call: Call) -> bool:
         """Poll for a reply without yielding, until other work is ready; return whether it arrived."""
+        return self._poll_for(call, self._answers)
+
+    def _poll_for(self, call: Call, policy: SpinPolicy) -> bool:
         words = self._calls.early_words
         while call.reply is None and self._line is not None and words == self._calls.early_words:
-            ready = self._watch.wait(self._answers)
+            ready = self._watch.wait(policy)
             if not ready.daemon or not self._take_in(self._line):
                 break
         return call.reply is not None

@@ -14,7 +14,7 @@ import attrs
 from dwfs.cache.spin_policy import SpinPolicy
 
 SPIN_S: Final = 60e-6  # busy phase: longer than a program's gap between calls, or a daemon reply without disk I/O
-SLEEP_MS: Final = 2  # sleep phase: the longest that trio's timers and threads are delayed
+SLEEP_MS: Final = 2  # sleep phase: trio's timers and threads are delayed meanwhile
 
 
 @attrs.define
@@ -93,8 +93,8 @@ class FdPoller:
         return ready
 
     def wait_asleep(self, policy: SpinPolicy) -> Ready:
-        """Run the sleep phase of a wait, for up to SLEEP_MS."""
-        ready = self.look(SLEEP_MS)
+        """Run the sleep phase of a wait, for up to SLEEP_MS times the policy's patience."""
+        ready = self.look(policy.patience * SLEEP_MS)
         if ready is NOTHING:
             policy.missed()
         else:

@@ -1,7 +1,8 @@
 """The send queue of a socket. What fits is written immediately, and a background task writes the rest.
 
 Messages that no caller waits for may be coalesced briefly, because a system call and a receiver wakeup for each would
-dominate the cost of a small change. Order is always preserved.
+dominate the cost of a small change, and in a cluster each batch also costs a Raft round and a sync on every node. A
+batch stays open while messages keep arriving, up to a limit of size and age. Order is always preserved.
 """
 
 import socket
@@ -13,9 +14,9 @@ from typing import Final
 import trio
 
 _BUFFERS_MAX: Final = 512  # per vectored write; IOV_MAX is 1,024
-_GATHERED_MAX: Final = 32  # coalesced messages are sent at this count
-# or after this delay; at 20 ms, an admin command could overtake the mkdir that it refers to
-_GATHERING_S: Final = 0.002
+_GATHERED_MAX: Final = 64  # coalesced messages are sent at this count,
+_GATHERING_S_MAX: Final = 0.02  # when the first is this old,
+_PAUSE_S: Final = 0.002  # or this long after the last, so that an admin command does not overtake a preceding mkdir
 
 
 class SendQueue:
@@ -27,9 +28,13 @@ class SendQueue:
         self._wanted = trio.Event()
         self._gathered: list[bytes | memoryview] = []
         self._gathering = trio.Event()
+        self._first_at = self._last_at = 0.0  # when the first and the last of `_gathered` were queued
 
     def gather(self, buffer: bytes | memoryview) -> None:
         """Queue a buffer to be sent shortly with later ones. Raises OSError if the connection is lost."""
+        self._last_at = trio.current_time()
+        if not self._gathered:
+            self._first_at = self._last_at
         self._gathered.append(buffer)
         if len(self._gathered) >= _GATHERED_MAX:
             self.send(())
@@ -40,9 +45,12 @@ class SendQueue:
         """Send coalesced buffers until cancelled. Raises OSError if the connection is lost."""
         while True:
             await self._gathering.wait()
-            await trio.sleep(_GATHERING_S)
-            self._gathering = trio.Event()
-            self.send(())
+            due = min(self._last_at + _PAUSE_S, self._first_at + _GATHERING_S_MAX)
+            if due > trio.current_time():
+                await trio.sleep_until(due)  # later buffers may have postponed it by then
+            else:
+                self._gathering = trio.Event()
+                self.send(())
 
     def send(self, buffers: Sequence[bytes | memoryview]) -> None:
         """Write as much as the socket accepts now, and leave the rest to `run`.

@@ -221,6 +221,7 @@ class MetadataWriteback:
 
     async def _wait_until_fewer(self, count: int) -> None:
         while len(self._unanswered) >= count:
+            self._client.send_told()
             if self._answered is None:
                 self._answered = trio.Event()
             await self._answered.wait()

@@ -295,4 +295,5 @@ def test_a_disk_is_slow_after_some_slow_syncs_and_not_after_one(
         return consensus._durability.is_quick
 
     assert is_quick_after(*[0.0002] * 20, 0.05)
-    assert not is_quick_after(*[0.002] * 4)
+    assert is_quick_after(*[0.001] * 20)
+    assert not is_quick_after(*[0.005] * 4)

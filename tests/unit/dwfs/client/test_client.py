@@ -17,9 +17,10 @@ from dwd.statemachine.schema.commands import FileData, RemoveDirectory
 from dwd.statemachine.schema.outcomes import Done
 from dwd.wire import messages as wire
 from dwfs.cache import spin_policy
+from dwfs.client import send_queue
 from dwfs.client.calls import EARLY_MAX
 from dwfs.client.client import Client
-from dwfs.client.fd_poller import FdPoller
+from dwfs.client.fd_poller import NOTHING, FdPoller, Ready
 from dwfs.client.handshake import ClientOptions
 from dwfs.client.replies import DaemonFault
 from dwfs.client.waits import Interrupted
@@ -369,3 +370,32 @@ async def test_slow_answers_do_not_end_the_looking_for_good(tmp_path: Path, monk
         for _ in range(4 * spin_policy.MISSES_MAX):
             await world.client.call(wire.Barrier())
     assert any(looks[2 * spin_policy.MISSES_MAX :])
+
+
+async def test_told_changes_are_sent_on_demand(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A task that waits for their replies does not also wait for the batch to close."""
+    monkeypatch.setattr(send_queue, "_PAUSE_S", 60.0)
+    monkeypatch.setattr(send_queue, "_GATHERING_S_MAX", 60.0)
+    async with connected(tmp_path / "socket") as world:
+        world.client.tell(_operation(b"a"), 1, lambda _: None)
+        world.client.send_told()
+        await _until(lambda: world.daemon.was_asked(_operation(b"a")))
+
+
+async def test_a_store_polls_longer_unless_another_task_waits(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The other task could not take its reply while the store polls."""
+    timeouts: list[int] = []
+
+    def look(_: FdPoller, timeout_ms: int = 0) -> Ready:
+        timeouts.append(timeout_ms)
+        return NOTHING
+
+    async with connected(tmp_path / "socket") as world:
+        world.daemon.answers = False
+        monkeypatch.setattr(FdPoller, "look", look)
+        world.client.begin_store((), durable=True)
+        assert timeouts[-1] == 8
+        world.nursery.start_soon(world.client.mutate, _operation(b"a"))
+        await _until(lambda: world.daemon.was_asked(_operation(b"a")))
+        world.client.begin_store((), durable=True)
+        assert timeouts[-1] == 2

@@ -148,6 +148,9 @@ class FakeClient(Client):
             raise NamespaceRefusal(outcome.number)
         return outcome
 
+    def send_told(self) -> None:
+        """Nothing is held back here."""
+
     async def store(
         self,
         files: tuple[FileData, ...],
