@@ -26,10 +26,12 @@ class Generation:
     ends: float
     timeout_max: float  # the limit for its replies
     timeout: float = 0.0  # the longest that one of them has
+    name_timeout: float = 0.0  # likewise for names; the caller raises it
     # by directory; 0 in place of an inode is a negative entry
     names: defaultdict[InodeNumber, dict[bytes, InodeNumber]] = attrs.field(factory=lambda: defaultdict(dict))
     inodes: set[InodeNumber] = attrs.field(factory=set)
     threads: dict[int, float] = attrs.field(factory=dict)  # when each thread received its last reply
+    fragile: set[int] = attrs.field(factory=set)  # threads that can block while they process their reply
     size: int = 0  # counted when the generation ends
 
     @property
@@ -45,7 +47,9 @@ class Selection:
     names: dict[tuple[InodeNumber, bytes], None] = attrs.field(factory=dict)
     inodes: set[InodeNumber] = attrs.field(factory=set)
     threads: dict[int, float] = attrs.field(factory=dict)  # those that may not have processed their reply yet
+    fragile: set[int] = attrs.field(factory=set)
     timeout: float = 0.0  # the longest among them
+    name_timeout: float = 0.0
 
 
 class KernelEntries:
@@ -63,6 +67,11 @@ class KernelEntries:
             timeout = generation.timeout = min(timeout, generation.timeout_max)
         return generation, timeout
 
+    def heard_from(self, thread: int) -> None:
+        """Record that a thread has made a request, and so has processed its earlier replies."""
+        for generation in self._generations:
+            generation.fragile.discard(thread)
+
     def rename(self, old: tuple[InodeNumber, bytes], new: tuple[InodeNumber, bytes]) -> None:
         """Exchange the records of two names. A renamed entry keeps its timeout in the kernel."""
         for generation in self._generations:
@@ -79,17 +88,22 @@ class KernelEntries:
         selection = Selection()
         for generation in (one for one in self._generations if one.expires > now):
             selection.threads |= {thread: at for thread, at in generation.threads.items() if now < at + DELIVERY_S}
+            selection.fragile |= generation.fragile
             inodes = generation.inodes if numbers is None else generation.inodes & numbers
             if inodes or (numbers is None and generation.names):
                 selection.inodes |= inodes
                 selection.timeout = max(selection.timeout, generation.timeout)
-                selection.names |= {
+                cached = {
                     (parent, name): None
                     for parent, names in generation.names.items()
                     if numbers is None or not inodes.isdisjoint(names.values())
                     for name, number in names.items()
                     if numbers is None or number in inodes
                 }
+                left = min(generation.name_timeout, generation.ends + DELIVERY_S + generation.name_timeout - now)
+                if cached and left > 0:
+                    selection.names |= cached
+                    selection.name_timeout = max(selection.name_timeout, left)
         return selection
 
     def _begin(self, now: float) -> Generation:

@@ -10,6 +10,7 @@ Each table holds at most _REMEMBERED_MAX inodes; the older half is then evicted.
 """
 
 import math
+from collections import deque
 from collections.abc import Iterable
 from itertools import islice
 from typing import Final, TypeVar
@@ -24,6 +25,8 @@ BUSY_S: Final = 0.02  # minimum gap between two changes; a program's few changes
 _BUSY_S_MAX: Final = 0.5  # less frequent changes gain nothing from write-back
 _BUSY_ENTRIES: Final = 3  # this many changes to a directory's entries need no gap
 CONTENDED_S: Final = 5.0  # after a conflict, an inode is not leased at first use for this long
+STORM_RECALLS: Final = 6  # this many recalls within _STORM_S suspend leasing at first use for twice that time
+_STORM_S: Final = 1.0
 PAUSE_S_MIN: Final = 0.25
 PAUSE_S_MAX: Final = 60.0
 _CALM_S: Final = 5.0  # this long after a backoff without a recall, the backoff is reset
@@ -40,6 +43,8 @@ class LeasePolicy:
         self._seen: dict[InodeNumber, tuple[LogIndex, float]] = {}  # revision, and when it was first seen
         self._changed: dict[InodeNumber, tuple[float, int]] = {}  # time of the first recent change, and their count
         self._contended: dict[InodeNumber, float] = {}  # until when
+        self._recalls: deque[float] = deque(maxlen=STORM_RECALLS)
+        self.calm_from = -math.inf  # nothing is leased at first use before then
         self._paused: dict[InodeNumber, tuple[float, float]] = {}  # backoff end and duration
         self._to_read: dict[InodeNumber, None] = {}
         self._to_write: dict[InodeNumber, bool] = {}  # whether files are created in it
@@ -78,9 +83,15 @@ class LeasePolicy:
         for number in numbers:
             _keep(self._contended, number, now + CONTENDED_S)
 
+    def recalled(self, now: float) -> None:
+        """Count a recall. Mounts that keep meeting in new directories lose more by first-use leases than they gain."""
+        self._recalls.append(now)
+        if len(self._recalls) == STORM_RECALLS and now - self._recalls[0] <= _STORM_S:
+            self.calm_from = now + 2 * _STORM_S
+
     def is_uncontended(self, number: InodeNumber, now: float) -> bool:
         """Return whether an inode should be leased at its first use."""
-        return now >= self._contended.get(number, now)
+        return now >= self.calm_from and now >= self._contended.get(number, now)
 
     def granted(self, numbers: Iterable[InodeNumber], *, writes: bool) -> None:
         """Drop the queued requests that a lease on these inodes satisfies."""

@@ -65,7 +65,7 @@ class Engine:
         self.names, self.handles, self.dirty = NameCache(), Handles(), WriteBuffer()
         self.inodes = Inodes(client, self.coherence, self.dirty)
         self._foresight = SpeculativeState(self.inodes.cache, self.names)
-        self.kernel = KernelCache(self.coherence, self.inodes.cache, self.names)
+        self.kernel = KernelCache(self.coherence, self.inodes.cache, self.names, self.references)
         common = _Common(client=client, coherence=self.coherence, inodes=self.inodes)
         self._add_caches(common, options, patience, feed_pages)
         self._add_file_operations(common, options, patience)

@@ -5,11 +5,13 @@ to it: removing or moving a name changes its inode, so that inode's lease protec
 no inode, and are not cached on a shared volume.
 
 Invalidating a name locks its directory in the kernel. A call can hold that lock while it waits for a mount that is
-waiting for this one. An invalidation is therefore awaited only until the entries have expired by themselves.
+waiting for this one. An invalidation is therefore awaited only until the entries have expired by themselves. After
+a conflict, names get a short timeout for a while, so that such a wait does not recur.
 
 A handler must reply without yielding after it has obtained a timeout here.
 """
 
+import math
 from collections.abc import Collection, Mapping
 from typing import Final
 
@@ -20,12 +22,17 @@ from dwd.model.ids import ROOT, InodeNumber
 from dwd.model.inode import Inode
 from dwfs.cache.coherence import Coherence
 from dwfs.cache.inodes import InodeCache
-from dwfs.cache.kernel_entries import KernelEntries, Selection
+from dwfs.cache.kernel_entries import Generation, KernelEntries, Selection
 from dwfs.cache.names import FREE, NameCache
+from dwfs.cache.references import References
 from dwfs.engine.kernel_notify import EntryInvalidator
 
 EXCLUSIVE_S: Final = 5.0
 EXPIRING_S: Final = 1.0  # the timeout during exclusive access if the kernel cannot invalidate names
+WARY_NAME_S: Final = 0.01  # the timeout of names after a conflict
+_RECALLED_S: Final = 2.0  # it applies for this long after a recall,
+_STALLED_S: Final = 60.0  # and for this long after names had to expire by themselves
+_DROP_S: Final = 0.1
 _TICK_S: Final = 0.02  # the kernel rounds a timeout up to its clock tick
 _INVALIDATIONS_MAX: Final = 4  # threads; each can be blocked on a directory
 
@@ -36,6 +43,7 @@ _Name = tuple[InodeNumber, bytes]
 class Listing:
     """The entries of one reply to a directory read that the kernel may cache."""
 
+    name_timeout: float
     timeout: float
     names: dict[bytes, InodeNumber]  # the caller adds each entry to which it gives the timeout, to this and the next
     inodes: set[InodeNumber]
@@ -53,11 +61,13 @@ class _Invalidation:
 class KernelCache:
     """What the kernel may cache of one mount. `thread` is the one that receives a reply."""
 
-    def __init__(self, coherence: Coherence, inodes: InodeCache, names: NameCache) -> None:
+    def __init__(self, coherence: Coherence, inodes: InodeCache, names: NameCache, references: References) -> None:
         self._coherence = coherence
         self._leases = coherence.leases
         self._inodes = inodes
         self._names = names
+        self._references = references
+        self._wary_until = -math.inf
         self._entries = KernelEntries()
         self._invalidator: EntryInvalidator | None = None
         self._exclusive_s = EXPIRING_S
@@ -84,16 +94,21 @@ class KernelCache:
 
     def entry(self, parent: InodeNumber, name: bytes, inode: Inode, thread: int) -> tuple[float, float]:
         """Return the timeouts for a name and for the attributes of its inode."""
+        if inode.is_directory and name not in {b".", b".."}:
+            self._references.named(inode.number, parent, name, may_have_moved=self._coherence.spell != 1)
         if self._coherence.exclusive:
             timeout = self._exclusive_s
         elif not (timeout := self._leased(inode)):
             return 0.0, 0.0
         elif not (self._caches_names and self._leases.trusts(parent) and self._names.get(parent, name) == inode.number):
             return 0.0, self.attributes(inode, thread)
-        generation, timeout = self._entries.replying(thread, trio.current_time(), timeout)
+        now = trio.current_time()
+        generation, timeout = self._entries.replying(thread, now, timeout)
         generation.inodes.add(inode.number)
         generation.names[parent][name] = inode.number
-        return timeout, timeout
+        if self._references.is_open(inode.number) and inode.is_regular:  # the kernel may wait for its pages
+            generation.fragile.add(thread)
+        return self._for_names(generation, timeout, now), timeout
 
     def absent(self, parent: InodeNumber, name: bytes, thread: int) -> float:
         """Return the timeout for a negative entry."""
@@ -101,7 +116,11 @@ class KernelCache:
             return 0.0
         generation, timeout = self._entries.replying(thread, trio.current_time(), self._exclusive_s)
         generation.names[parent][name] = FREE
-        return timeout
+        return self._for_names(generation, timeout, 0.0)
+
+    def reading(self, thread: int) -> None:
+        """Record that a thread has asked for more of a directory."""
+        self._entries.heard_from(thread)
 
     def listing(self, parent: InodeNumber, thread: int) -> Listing:
         """Begin a reply to a directory read. Under leases, an entry must also pass `is_current`."""
@@ -110,9 +129,13 @@ class KernelCache:
         elif self._caches_names and self._leases.trusts_all(parent):
             timeout, current = self._leases.lifetime(parent), self._names.cached(parent)
         else:
-            return Listing(0.0, {}, set(), {})
-        generation, timeout = self._entries.replying(thread, trio.current_time(), timeout)
-        return Listing(timeout, generation.names[parent], generation.inodes, current)
+            return Listing(0.0, 0.0, {}, set(), {})
+        now = trio.current_time()
+        generation, timeout = self._entries.replying(thread, now, timeout)
+        generation.fragile.add(thread)  # the kernel waits for concurrent lookups of these names
+        return Listing(
+            self._for_names(generation, timeout, now), timeout, generation.names[parent], generation.inodes, current
+        )
 
     def is_current(self, inode: Inode) -> bool:
         """Return whether a lease covers an inode, and this is its latest version."""
@@ -129,22 +152,53 @@ class KernelCache:
                 one.left.names |= {old: None, new: None}
                 one.left.threads[thread] = now
 
+    def conflicted(self) -> None:
+        """Record that a lease was recalled."""
+        self._wary_until = max(self._wary_until, trio.current_time() + _RECALLED_S)
+
     async def invalidate(self, numbers: Collection[InodeNumber] | None = None) -> None:
         """Return once the kernel uses no earlier reply about these inodes, or about any if they are None."""
         selection = self._entries.select(None if numbers is None else frozenset(numbers), trio.current_time())
-        if not selection.timeout or self._invalidator is None or self._nursery is None:
+        invalidator = self._invalidator
+        if not selection.timeout or invalidator is None or self._nursery is None:
             return
         invalidation = _Invalidation(selection, set(selection.names))
         self._running.add(invalidation)
         try:
             threads, selection.threads = selection.threads, {}
-            await self._invalidator.delivered(threads)
-            with trio.move_on_after(selection.timeout + _TICK_S):
-                self._nursery.start_soon(self._notify, self._invalidator, invalidation)
-                await invalidation.done.wait()
+            await invalidator.delivered(threads, selection.fragile)
+            began = trio.current_time()
+            if selection.names:
+                with trio.move_on_after(selection.name_timeout + _TICK_S):
+                    self._nursery.start_soon(self._expire_names, invalidator, invalidation)
+                    await invalidation.done.wait()
+                if numbers is not None and not invalidation.done.is_set() and selection.name_timeout > WARY_NAME_S:
+                    self._wary_until = trio.current_time() + _STALLED_S
+            if not await invalidator.expire([self._node(number) for number in selection.inodes], ()):
+                await trio.sleep_until(began + selection.timeout + _TICK_S)
         finally:
             invalidation.scope.cancel()
             self._running.remove(invalidation)
+
+    async def drop_name(self, parent: InodeNumber, name: bytes) -> None:
+        """Make the kernel drop a name that no longer exists. The caller may hold the lock that this needs."""
+
+        async def drop(invalidator: EntryInvalidator) -> None:
+            async with self._slots:
+                await invalidator.drop(self._node(parent), name)
+            done.set()
+
+        done = trio.Event()
+        if self._invalidator is not None and self._nursery is not None and self._slots.value:
+            self._nursery.start_soon(drop, self._invalidator)
+            with trio.move_on_after(_DROP_S):
+                await done.wait()
+
+    def _for_names(self, generation: Generation, timeout: float, now: float) -> float:
+        if now < self._wary_until and not self._coherence.exclusive:
+            timeout = min(timeout, WARY_NAME_S)
+        generation.name_timeout = max(generation.name_timeout, timeout)
+        return timeout
 
     @property
     def _caches_names(self) -> bool:
@@ -153,15 +207,14 @@ class KernelCache:
     def _leased(self, inode: Inode) -> float:
         return self._leases.lifetime(inode.number) if self._inodes.revision(inode.number) == inode.changed else 0.0
 
-    async def _notify(self, invalidator: EntryInvalidator, invalidation: _Invalidation) -> None:
-        """Invalidate the selection and what is renamed meanwhile. If that fails, the caller waits for the timeout."""
+    async def _expire_names(self, invalidator: EntryInvalidator, invalidation: _Invalidation) -> None:
+        """Expire the selected names and those renamed meanwhile. If that fails, the caller waits for the timeout."""
         with invalidation.scope:
             async with self._slots:
-                while invalidation.left.names or invalidation.left.inodes:
+                while invalidation.left.names:
                     batch, invalidation.left = invalidation.left, Selection()
-                    await invalidator.delivered(batch.threads)
-                    inodes = [self._node(number) for number in batch.inodes]
-                    if not await invalidator.expire(inodes, [(self._node(at), name) for at, name in batch.names]):
+                    await invalidator.delivered(batch.threads, ())
+                    if not await invalidator.expire((), [(self._node(parent), name) for parent, name in batch.names]):
                         return
             invalidation.done.set()
 

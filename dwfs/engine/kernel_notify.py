@@ -8,7 +8,7 @@ pyfuse3 is imported on first use, so that importing the engine does not load it 
 # ruff: noqa: PLC0415
 
 import logging
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Container, Mapping, Sequence
 from functools import partial
 from typing import Final, Protocol, TypeAlias
 
@@ -26,8 +26,11 @@ class EntryInvalidator(Protocol):
 
     expires_names: bool  # otherwise they can only time out
 
-    async def delivered(self, threads: Mapping[int, float]) -> None:
-        """Wait until these threads have processed the replies that they were sent at these times."""
+    async def delivered(self, threads: Mapping[int, float], fragile: Container[int]) -> None:
+        """Wait until these threads have processed the replies sent at these times. `fragile` ones can block in that."""
+
+    async def drop(self, parent: InodeNumber, name: bytes) -> None:
+        """Remove a name from the kernel's cache, with everything below it. It can block on the directory's lock."""
 
     async def expire(self, inodes: Sequence[InodeNumber], names: Sequence[tuple[InodeNumber, bytes]]) -> bool:
         """Invalidate attributes and names; return whether that succeeded. It can block on a directory's lock."""

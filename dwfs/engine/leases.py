@@ -144,7 +144,9 @@ class LeaseManager:
             lease = self._leases.find(one)
             if lease is not None:
                 self._end(lease)
+                self._kernel.conflicted()
                 now = self._leases.clock()
+                self._leases.wishes.recalled(now)
                 self._leases.wishes.conflicted(lease.named, now)
                 if lease.writes:
                     self._leases.wishes.lost(lease.named, now)
@@ -169,7 +171,8 @@ class LeaseManager:
     @property
     def may_write_now(self) -> bool:
         """Whether an operation may request a write lease: not just after a recall, whose cause may be waiting."""
-        return self._may_write and self.may_ask and self._leases.clock() >= self._recalled_at + PAUSE_S_MIN
+        allowed_from = max(self._recalled_at + PAUSE_S_MIN, self._leases.wishes.calm_from)
+        return self._may_write and self.may_ask and self._leases.clock() >= allowed_from
 
     def is_requested(self, number: InodeNumber) -> bool:
         """Return whether a request for a lease on an inode is outstanding."""

@@ -109,6 +109,15 @@ class Namespace:
         self._references.looked_up(inode.number)
         return shown
 
+    async def is_gone(self, parent: InodeNumber, name: bytes) -> bool:
+        """Return whether a name or its directory no longer exists."""
+        try:
+            return await self._find(parent, name) is None
+        except NamespaceRefusal as refusal:
+            if refusal.number != errno.ENOENT:
+                raise
+            return True
+
     async def attributes(self, number: InodeNumber, thread: int = 0) -> Inode:
         """Return an inode as applications see it."""
         return await self._files.attributes(number, thread)

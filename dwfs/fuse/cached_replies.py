@@ -31,6 +31,7 @@ class CachedReplies:
         self._known = engine.inodes.known
         self._published = engine.files.published_at_once
         self._kernel = engine.kernel
+        self._displaced = engine.references.displaced
 
     def lookup(self, parent: InodeNumber, name: bytes, thread: int) -> CachedReply | None:
         """Answer a lookup."""
@@ -40,7 +41,7 @@ class CachedReplies:
             parent = self._engine.root
         is_cached, stored = self._find(parent, name)
         inode = None if stored is None else self._published(stored)
-        if not is_cached or (inode is None and stored is not None):
+        if not is_cached or (stored is not None and (inode is None or stored.number in self._displaced)):
             return None
         _LOOKUPS.left -= 1
         _LOOKUPS.plain += 1

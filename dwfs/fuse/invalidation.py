@@ -1,6 +1,7 @@
 """Invalidation of the kernel's cached names and attributes (dwfs.engine.kernel_cache).
 
-Names are expired, not dropped. Dropping one would detach what is mounted on it and make getcwd(3) fail below it.
+Names that may still exist are expired, not dropped. Dropping one would detach what is mounted on it and make
+getcwd(3) fail below it.
 
 The thread that made a request processes its reply, and only then starts the timeout. An invalidation that overtook the
 reply would be undone by it, so it first waits until each such thread has gone to sleep, has run for a while or has
@@ -11,7 +12,7 @@ import errno
 import logging
 import os
 import struct
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -32,6 +33,7 @@ _EXPIRE_ONLY: Final = 1
 _BATCH: Final = 1024  # notifications between checks for cancellation
 _POLL_S: Final = 0.001
 _RESTING: Final = frozenset(b"STtZX")  # task states that cannot occur while a reply is being processed
+_BLOCKED: Final = ord("D")  # usually on a directory's lock, in a later step
 _TICKS_LEAST: Final = 3  # user and system time are each rounded down, so a smaller increase proves nothing
 
 log = logging.getLogger("dwfs.fuse")
@@ -44,13 +46,13 @@ class KernelInvalidator:
         self._descriptor = descriptor
         self.expires_names = expires_names
 
-    async def delivered(self, threads: Mapping[int, float]) -> None:
-        """Wait until these threads have processed the replies that they were sent at these times."""
+    async def delivered(self, threads: Mapping[int, float], fragile: Container[int]) -> None:
+        """Wait until these threads have processed the replies sent at these times. `fragile` ones can block in that."""
         waiting: dict[int, int | None] = dict.fromkeys(threads)
         while waiting := {one: at for one, at in waiting.items() if trio.current_time() < threads[one] + DELIVERY_S}:
             # reading /proc blocks while the thread executes a program, which may be on this mount
             with trio.move_on_at(max(threads.values()) + DELIVERY_S):
-                waiting = await trio.to_thread.run_sync(_unfinished, waiting, abandon_on_cancel=True)
+                waiting = await trio.to_thread.run_sync(_unfinished, waiting, fragile, abandon_on_cancel=True)
                 if waiting:
                     await trio.sleep(_POLL_S)
 
@@ -67,10 +69,16 @@ class KernelInvalidator:
                 return False
         return True
 
-    def _send(self, inodes: Sequence[int], names: Sequence[tuple[int, bytes]], statuses: list[int]) -> None:
+    async def drop(self, parent: InodeNumber, name: bytes) -> None:
+        """Remove a name from the kernel's cache, with everything below it. It can block on the directory's lock."""
+        await NOTICES.give(partial(self._send, (), ((parent, name),), [], flags=0))
+
+    def _send(
+        self, inodes: Sequence[int], names: Sequence[tuple[int, bytes]], statuses: list[int], flags: int = _EXPIRE_ONLY
+    ) -> None:
         messages = [_INODE.pack(_INODE.size, _NOTIFY_INODE, 0, number, _ATTRIBUTES_ONLY, 0) for number in inodes]
         messages += [
-            _ENTRY.pack(_ENTRY.size + len(name) + 1, _NOTIFY_ENTRY, 0, parent, len(name), _EXPIRE_ONLY) + name + b"\0"
+            _ENTRY.pack(_ENTRY.size + len(name) + 1, _NOTIFY_ENTRY, 0, parent, len(name), flags) + name + b"\0"
             for parent, name in names
         ]
         status = _shim.notify(self._descriptor, b"".join(messages))
@@ -79,7 +87,7 @@ class KernelInvalidator:
         statuses.append(status)
 
 
-def _unfinished(threads: Mapping[int, int | None]) -> dict[int, int | None]:
+def _unfinished(threads: Mapping[int, int | None], fragile: Container[int]) -> dict[int, int | None]:
     """Return the threads that may not have processed their reply, each with its CPU time when first examined."""
     left: dict[int, int | None] = {}
     for thread, before in threads.items():
@@ -90,7 +98,8 @@ def _unfinished(threads: Mapping[int, int | None]) -> dict[int, int | None]:
                 left[thread] = None
             continue
         ticks = int(fields[11]) + int(fields[12])
-        if fields[0][0] not in _RESTING and (before is None or ticks < before + _TICKS_LEAST):
+        is_resting = fields[0][0] in _RESTING or (fields[0][0] == _BLOCKED and thread not in fragile)
+        if not is_resting and (before is None or ticks < before + _TICKS_LEAST):
             left[thread] = ticks if before is None else before
     return left
 

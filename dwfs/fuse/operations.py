@@ -58,6 +58,7 @@ class Operations(pyfuse3.Operations):
         self._directories = engine.directories
         self._orphans = engine.orphans
         self._kernel = engine.kernel
+        self._references = engine.references
         self._locks = engine.locks
         self._lost = engine.locks.lost
         self._sync = engine.sync
@@ -82,12 +83,28 @@ class Operations(pyfuse3.Operations):
         inode = await self._namespace.lookup(parent, name)
         if inode is None:
             return self._absent(parent, name, ctx)
+        if inode.number in self._references.displaced:
+            await self._drop_old_name(inode.number)
         entry = self._named(parent, name, inode, ctx)
         if renames != self._renames:  # the kernel may have moved the entry that it is revalidating
             entry.entry_timeout = 0
         if inode.number == self._engine.root and name in {b".", b".."}:
             entry.st_ino = pyfuse3.InodeT(ROOT)
         return entry
+
+    async def _drop_old_name(self, number: InodeNumber) -> None:
+        """Drop the kernel's earlier name for a directory that another mount has moved.
+
+        The kernel normally moves its entry at the first lookup of the new name. During a rename between directories it
+        cannot, and repeats the lookup once before it returns ESTALE.
+        """
+        parent, name = self._references.displaced.pop(number)
+        try:
+            if await self._namespace.is_gone(parent, name):
+                await self._kernel.drop_name(parent, name)
+        except DwError:
+            self._orphans.forgotten([(number, 1)])
+            raise
 
     async def forget(self, inode_list: Sequence[tuple[pyfuse3.InodeT, int]]) -> None:
         """Drop the kernel's references to inodes."""
@@ -330,6 +347,7 @@ class Operations(pyfuse3.Operations):
         kernel, thread, parent = self._kernel, _shim.thread(), self._engine.handles.directory(fh).number
         directory, other = _entry(LISTED_BYTES), _entry(PREFERRED_BYTES)  # pyfuse3 copies them
         listing: Listing | None = None
+        kernel.reading(thread)
 
         def take(name: bytes, shown: Inode, cookie: int) -> bool:
             nonlocal listing
@@ -337,8 +355,10 @@ class Operations(pyfuse3.Operations):
             _fill(entry, shown)
             if cookie > DOT_DOT_COOKIE:  # the kernel does not cache "." and ".."
                 listing, number = listing or kernel.listing(parent, thread), shown.number
+                if entry is directory:
+                    self._references.named(number, parent, name, may_have_moved=False)
                 if listing.current is None or (listing.current.get(name) == number and kernel.is_current(shown)):
-                    entry.entry_timeout = entry.attr_timeout = listing.timeout
+                    entry.entry_timeout, entry.attr_timeout = listing.name_timeout, listing.timeout
                     listing.names[name] = number
                     listing.inodes.add(number)
                 else:

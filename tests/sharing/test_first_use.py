@@ -83,6 +83,7 @@ def test_the_first_file_in_a_new_directory_is_written_back(deployment, both):
 
 def test_the_kernel_caches_names(deployment, both):
     pid = mount_process(deployment.mounts[0])
+    time.sleep(2.5)  # names are cached only briefly after the recalls of earlier tests
 
     def attempt(number):
         directory = opened(written_by_other(both, number))
@@ -214,6 +215,7 @@ def test_a_run_of_removals_is_written_back(deployment, both):
 
         try:
             os.listdir(directory)
+            time.sleep(0.3)  # after a recall, a mount briefly takes no write leases
             remove(NAMES[:4])
             is_local = completes_without(deployment.daemon, partial(remove, NAMES[4:]))
         finally:
@@ -243,3 +245,13 @@ def test_pages_outlast_a_lease_until_the_content_changes(deployment, both):
         return is_kept
 
     assert in_some_attempt(attempt)
+
+
+def test_a_directory_that_another_mount_has_moved_can_be_moved_again(both):
+    here, there = both
+    for name in ("queued/job/inner", "running", "done"):
+        (there / name).mkdir(parents=True)
+    (here / "queued/job/inner").stat()
+    (there / "queued/job").rename(there / "running/job")
+    (here / "running/job").rename(here / "done/job")
+    assert os.listdir(there / "done/job") == ["inner"]

@@ -8,7 +8,7 @@ from dwd.model.ids import ROOT, InodeNumber, LeaseId, LogIndex
 from dwd.model.inode import Inode
 from dwd.model.limits import LEASE_TERM_S
 from dwd.statemachine.schema.commands import MakeNode
-from dwfs.cache.lease_policy import BUSY_S, PAUSE_S_MAX, PAUSE_S_MIN, UNCHANGED_S, LeasePolicy
+from dwfs.cache.lease_policy import BUSY_S, PAUSE_S_MAX, PAUSE_S_MIN, STORM_RECALLS, UNCHANGED_S, LeasePolicy
 from dwfs.cache.leases import IDLE_S, WRITE_IDLE_S, Lease, Leases
 
 FILE = InodeNumber(2)
@@ -150,3 +150,13 @@ def test_who_fights_over_a_directory_backs_off() -> None:
     asked.clear()
     fight(range(20_000, 20_030))
     assert asked[1] - asked[0] < 2 * PAUSE_S_MIN
+
+
+def test_frequent_recalls_suspend_leasing_at_first_use():
+    wishes = LeasePolicy()
+    for now in range(STORM_RECALLS):
+        wishes.recalled(now)
+    assert wishes.is_uncontended(FILE, STORM_RECALLS)
+    for _ in range(STORM_RECALLS):
+        wishes.recalled(20)
+    assert [wishes.is_uncontended(FILE, now) for now in (21, 23)] == [False, True]

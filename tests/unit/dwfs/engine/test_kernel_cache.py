@@ -10,7 +10,8 @@ from dwfs.cache.inodes import InodeCache
 from dwfs.cache.kernel_entries import CROWDED_S, ENTRIES_MAX
 from dwfs.cache.leases import KERNEL_S, Lease, Leases
 from dwfs.cache.names import NameCache
-from dwfs.engine.kernel_cache import EXCLUSIVE_S, EXPIRING_S, KernelCache
+from dwfs.cache.references import References
+from dwfs.engine.kernel_cache import EXCLUSIVE_S, EXPIRING_S, WARY_NAME_S, KernelCache
 
 FILE = Inode(LogIndex(5), InodeNumber(7), 0o100644, 1, 0, 0, 0, 0, 0)
 THREAD = 42
@@ -23,13 +24,14 @@ class FakeInvalidator:
         self.unlocked = trio.Event()
         self.unlocked.set()
 
-    async def delivered(self, threads):
+    async def delivered(self, threads, fragile):
         if threads:
             self.calls.append(set(threads))
 
     async def expire(self, inodes, names):
         self.calls.append((sorted(inodes), sorted(names)))
-        await self.unlocked.wait()
+        if names:
+            await self.unlocked.wait()
         return self.expires_names or not names
 
 
@@ -39,7 +41,7 @@ class Mount:
         self.coherence.welcome(exclusive=exclusive)
         self.inodes, self.names = InodeCache(), NameCache()
         self.invalidator = FakeInvalidator(expires_names=expires_names)
-        self.kernel = KernelCache(self.coherence, self.inodes, self.names)
+        self.kernel = KernelCache(self.coherence, self.inodes, self.names, References())
         self.kernel.attach(self.invalidator, nursery)
 
     def lease(self):
@@ -70,7 +72,7 @@ async def test_a_recall_of_exclusive_access_waits_for_delivery_and_not_for_the_t
     assert mount.kernel.absent(ROOT, b"b", THREAD) == EXCLUSIVE_S
     await mount.kernel.invalidate()
     assert trio.current_time() == 0
-    assert mount.invalidator.calls == [{THREAD}, ([FILE.number], [(ROOT, b"a"), (ROOT, b"b")])]
+    assert mount.invalidator.calls == [{THREAD}, ([], [(ROOT, b"a"), (ROOT, b"b")]), ([FILE.number], [])]
 
 
 async def test_a_locked_directory_delays_an_invalidation_only_until_the_timeout(nursery, autojump_clock):
@@ -82,6 +84,27 @@ async def test_a_locked_directory_delays_an_invalidation_only_until_the_timeout(
     assert trio.current_time() == 0, "a name depends on the lease of its inode"
     await mount.kernel.invalidate([FILE.number])
     assert KERNEL_S <= trio.current_time() < KERNEL_S + 0.1
+    assert mount.invalidator.calls[-1] == ([FILE.number], [])
+
+
+@pytest.mark.parametrize(("stalls", "seconds"), [(False, 1), (True, 50)])
+async def test_names_expire_quickly_after_a_conflict(nursery, autojump_clock, stalls, seconds):
+    mount = Mount(nursery)
+    mount.lease()
+    mount.invalidator.unlocked = trio.Event()
+    if stalls:
+        mount.entry()
+        await mount.kernel.invalidate([FILE.number])
+    else:
+        mount.kernel.conflicted()
+    await trio.sleep(seconds)
+    mount.coherence.leases.renewed(began := trio.current_time())
+    assert mount.entry() == (WARY_NAME_S, KERNEL_S)
+    await mount.kernel.invalidate([FILE.number])
+    assert trio.current_time() - began < 0.05
+    await trio.sleep(15)
+    mount.coherence.leases.renewed(trio.current_time())
+    assert mount.entry() == (KERNEL_S, KERNEL_S)
 
 
 @pytest.mark.parametrize("is_concurrent", [False, True])
@@ -96,7 +119,7 @@ async def test_a_renamed_entry_is_invalidated_under_its_new_name(nursery, autoju
             await trio.sleep(0.01)
         mount.kernel.renamed((ROOT, b"a"), (ROOT, b"b"), THREAD)
         mount.invalidator.unlocked.set()
-    assert (ROOT, b"b") in mount.invalidator.calls[-1][1]
+    assert (ROOT, b"b") in mount.invalidator.calls[-2][1]
 
 
 async def test_a_kernel_that_cannot_expire_names_keeps_them_briefly_or_not_at_all(nursery, autojump_clock):

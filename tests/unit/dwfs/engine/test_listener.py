@@ -18,7 +18,7 @@ async def test_a_recall_is_answered_when_nothing_is_cached_any_more(
     invalidator.unlocked = trio.Event()
     made, fh = await world.open()
     await world.files.write(fh, 0, b"content")
-    assert kernel.attributes(made, 1) > 0
+    assert all(kernel.entry(ROOT, b"name", made, 1))
     world.listener.pushed(Recall())
     assert kernel.attributes(made, 1) == 0, "from this moment on"
     await trio.sleep(1)
