@@ -12,6 +12,7 @@ from typing import Any, Final
 
 import pytest
 
+from tests.mount.test_leases import stopped
 from tests.mount.troubles import paused
 from tests.mount.volume import NOBODY, ROOT, Volume, durably, dwfs, environment, run, wait_until
 
@@ -193,7 +194,8 @@ def _schedule(pid: int, cores: set[int], nice: int) -> None:
 def test_a_mount_whose_caches_are_taken_back(volume: Volume) -> None:
     """The daemon knows for how long the second one had to wait for the first."""
     list(volume.path.iterdir())
-    volume.mount(at="second")
+    with stopped(volume.pid, 3):
+        volume.mount(at="second")
     (recall,) = [row for row in volume.ask("delays")["delays"] if row["place"] == "recall"]
     assert recall["subject"] == str(volume.path)
     assert recall["seconds"] > 0.5
