@@ -43,6 +43,7 @@ class LeasePolicy:
         self._seen: dict[InodeNumber, tuple[LogIndex, float]] = {}  # revision, and when it was first seen
         self._changed: dict[InodeNumber, tuple[float, int]] = {}  # time of the first recent change, and their count
         self._contended: dict[InodeNumber, float] = {}  # until when
+        self._recalled: dict[InodeNumber, float] = {}  # when last
         self._recalls: deque[float] = deque(maxlen=STORM_RECALLS)
         self.calm_from = -math.inf  # nothing is leased at first use before then
         self._paused: dict[InodeNumber, tuple[float, float]] = {}  # backoff end and duration
@@ -79,12 +80,19 @@ class LeasePolicy:
         _keep(self._to_read, number, None)
 
     def conflicted(self, numbers: Iterable[InodeNumber], now: float) -> None:
-        """Record that a lease on these inodes was recalled or denied."""
+        """Record that a lease on these inodes was denied, or recalled again."""
         for number in numbers:
             _keep(self._contended, number, now + CONTENDED_S)
 
-    def recalled(self, now: float) -> None:
-        """Count a recall. Mounts that keep meeting in new directories lose more by first-use leases than they gain."""
+    def recalled(self, numbers: Iterable[InodeNumber], now: float) -> None:
+        """Count the recall of a lease. Its inodes are contended if it is not their first in a while.
+
+        Mounts that keep meeting in new directories lose more by first-use leases than they gain.
+        """
+        for number in numbers:
+            if now < self._recalled.get(number, -math.inf) + CONTENDED_S:
+                self.conflicted((number,), now)
+            _keep(self._recalled, number, now)
         self._recalls.append(now)
         if len(self._recalls) == STORM_RECALLS and now - self._recalls[0] <= _STORM_S:
             self.calm_from = now + 2 * _STORM_S

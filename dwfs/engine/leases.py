@@ -146,8 +146,7 @@ class LeaseManager:
                 self._end(lease)
                 self._kernel.conflicted()
                 now = self._leases.clock()
-                self._leases.wishes.recalled(now)
-                self._leases.wishes.conflicted(lease.named, now)
+                self._leases.wishes.recalled(lease.named, now)
                 if lease.writes:
                     self._leases.wishes.lost(lease.named, now)
                     self._recalled_at = now

@@ -405,7 +405,9 @@ class Namespace:
             number = None if inode is None else inode.number
         if number is None:
             return 0
-        await self._flusher.flush_file(number, durable=False)
+        file = self._dirty.get(number)
+        if file is not None and (file.bytes or file.flights or file.mtime is not None):  # an access time can wait
+            await self._flusher.flush_file(number, durable=False)
         return self._torn.get(number, 0)
 
     def _removed(self, parent: InodeNumber, name: bytes) -> None:

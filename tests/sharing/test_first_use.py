@@ -255,3 +255,15 @@ def test_a_directory_that_another_mount_has_moved_can_be_moved_again(both):
     (there / "queued/job").rename(there / "running/job")
     (here / "running/job").rename(here / "done/job")
     assert os.listdir(there / "done/job") == ["inner"]
+
+
+def test_reads_at_level_quorum_are_not_leased(deployment, both, request):
+    if request.node.callspec.params["deployment"] == "node":
+        pytest.skip("a single node has no read levels")
+    deployment.admin.ask("read-level", f"/{both[0].name}", "quorum")
+    directory = opened(written_by_other(both, 0))
+    try:
+        os.listdir(directory)
+        assert not completes_without(deployment.daemon, partial(stat_all, directory), 0.3)
+    finally:
+        os.close(directory)

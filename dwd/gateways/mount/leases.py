@@ -9,11 +9,13 @@ import trio
 
 from dwd.files.mounts import Mount
 from dwd.gateways.mount.services import MountServices
+from dwd.model.cluster import ReadLevel
 from dwd.model.errors import NamespaceRefusal, Overloaded
 from dwd.model.ids import NO_LEASE, InodeNumber, LeaseId, SessionId
 from dwd.model.limits import LEASE_TERM_S, NAME_BYTES_MAX
 from dwd.statemachine.geo.realms import is_changed_here, is_read_only
 from dwd.statemachine.namespace import leases, queries
+from dwd.statemachine.namespace.read_levels import effective
 from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.command_rules import entry_inodes
 from dwd.statemachine.schema.commands import TakeLease
@@ -47,14 +49,19 @@ def _shown(state: State, query: wire.Request) -> list[InodeNumber]:
 
 
 def is_denied(services: MountServices, mount: Mount, wish: TakeLease) -> bool:
-    """Return whether this node's limits on replication lag rule out a lease.
+    """Return whether a read level or this node's limits on replication lag rule out a lease.
 
     Raises:
         NamespaceRefusal: EOPNOTSUPP, the mount gets no leases at present.
     """
     if not services.mounts.grants_leases(mount):
         raise NamespaceRefusal(errno.EOPNOTSUPP, "leases are not being granted at present")
-    if not services.metadata.state.volume.region:
+    state = services.metadata.state
+    if not (wish.writes or services.freshness.is_given) and any(
+        effective(state, one) is ReadLevel.QUORUM for one in wish.numbers
+    ):
+        return True  # a lease relies on clocks
+    if not state.volume.region:
         return False
     return (wish.writes and services.mounts.is_lag_bounded) or not services.recent.lasts(LEASE_TERM_S)
 

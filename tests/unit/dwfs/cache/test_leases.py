@@ -155,8 +155,16 @@ def test_who_fights_over_a_directory_backs_off() -> None:
 def test_frequent_recalls_suspend_leasing_at_first_use():
     wishes = LeasePolicy()
     for now in range(STORM_RECALLS):
-        wishes.recalled(now)
+        wishes.recalled((), now)
     assert wishes.is_uncontended(FILE, STORM_RECALLS)
     for _ in range(STORM_RECALLS):
-        wishes.recalled(20)
+        wishes.recalled((), 20)
     assert [wishes.is_uncontended(FILE, now) for now in (21, 23)] == [False, True]
+
+
+def test_an_inode_is_contended_after_its_second_recall():
+    wishes, found = LeasePolicy(), []
+    for now in (0, 10, 11):
+        wishes.recalled((FILE,), now)
+        found.append(wishes.is_uncontended(FILE, now))
+    assert found == [True, True, False]
