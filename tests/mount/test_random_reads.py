@@ -5,14 +5,13 @@ import mmap
 import os
 import random
 import threading
-import time
 from pathlib import Path
 from typing import Final
 
 import pytest
 
 from tests.harness.sizes import size
-from tests.mount.volume import Volume, durably
+from tests.mount.volume import Volume, durably, wait_until
 
 pytestmark = pytest.mark.mount
 
@@ -27,20 +26,19 @@ def _drop_cached_pages(path: Path) -> None:
         os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
 
-def _read_at_random(path: Path, chance: random.Random, count: int, *, stay_s: float = 0) -> None:
-    """As fio does it: the kernel is told not to read ahead. Then keep the file open for a while."""
+def _read_at_random(path: Path, chance: random.Random, count: int) -> None:
+    """As fio does it: the kernel is told not to read ahead."""
     descriptor = os.open(path, os.O_RDONLY)
     os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_RANDOM)
     for _ in range(count):
         os.pread(descriptor, _PAGE, chance.randrange(_SIZE // _PAGE) * _PAGE)
-    time.sleep(stay_s)
     os.close(descriptor)
 
 
 def _resident_pages(path: Path) -> int:
     """Pages of a file that the kernel has, by mincore(2)."""
     libc = ctypes.CDLL(None, use_errno=True)
-    with path.open("r+b") as file, mmap.mmap(file.fileno(), _SIZE, mmap.MAP_SHARED) as mapped:
+    with path.open("rb") as file, mmap.mmap(file.fileno(), _SIZE, mmap.MAP_PRIVATE) as mapped:
         begin = ctypes.c_char.from_buffer(mapped)
         resident = ctypes.create_string_buffer(_SIZE // _PAGE)
         assert libc.mincore(ctypes.byref(begin), ctypes.c_size_t(_SIZE), resident) == 0, ctypes.get_errno()
@@ -56,8 +54,10 @@ def test_a_file_read_at_random_comes_whole_into_the_page_cache(volume: Volume) -
     path.write_bytes(content)
     volume.remount()
     _drop_cached_pages(path)
-    _read_at_random(path, chance, 100, stay_s=3)
-    assert _resident_pages(path) > 0.9 * (_SIZE // _PAGE)  # the kernel may take some back; the reads alone bring 5 %
+    with path.open("rb"):  # the mount fills the cache only while the file is open
+        _read_at_random(path, chance, 100)
+        # The reads alone bring 5%. Look promptly, because the kernel may reclaim pages that stay idle.
+        wait_until(lambda: _resident_pages(path) > 0.9 * (_SIZE // _PAGE), "the file is in the page cache", 10)
     assert path.read_bytes() == content
 
 

@@ -13,6 +13,7 @@ from dwd.model.cluster import ReadLevel
 from dwd.model.errors import NamespaceRefusal, Overloaded
 from dwd.model.ids import NO_LEASE, InodeNumber, LeaseId, SessionId
 from dwd.model.limits import LEASE_TERM_S, NAME_BYTES_MAX
+from dwd.model.region import GeoLevel
 from dwd.statemachine.geo.realms import is_changed_here, is_read_only
 from dwd.statemachine.namespace import leases, queries
 from dwd.statemachine.namespace.read_levels import effective
@@ -49,7 +50,7 @@ def _shown(state: State, query: wire.Request) -> list[InodeNumber]:
 
 
 def is_denied(services: MountServices, mount: Mount, wish: TakeLease) -> bool:
-    """Return whether a read level or this node's limits on replication lag rule out a lease.
+    """Return whether a level or this node's limits on replication lag rule out a lease.
 
     Raises:
         NamespaceRefusal: EOPNOTSUPP, the mount gets no leases at present.
@@ -57,13 +58,24 @@ def is_denied(services: MountServices, mount: Mount, wish: TakeLease) -> bool:
     if not services.mounts.grants_leases(mount):
         raise NamespaceRefusal(errno.EOPNOTSUPP, "leases are not being granted at present")
     state = services.metadata.state
-    if not (wish.writes or services.freshness.is_given) and any(
-        effective(state, one) is ReadLevel.QUORUM for one in wish.numbers
-    ):
-        return True  # a lease relies on clocks
+    if not (wish.writes or services.freshness.is_given) and any(_is_unleasable(state, one) for one in wish.numbers):
+        return True
     if not state.volume.region:
         return False
     return (wish.writes and services.mounts.is_lag_bounded) or not services.recent.lasts(LEASE_TERM_S)
+
+
+def _is_unleasable(state: State, number: InodeNumber) -> bool:
+    """Return whether a read lease would break the promise of an inode's level in a cluster.
+
+    A lease relies on clocks, which read level quorum must not. Its recall needs a majority of nodes, for which a write
+    at replication level eventual must not wait.
+    """
+    if effective(state, number) is ReadLevel.QUORUM:
+        return True
+    inode = state.find_inode(number) if state.volume.region else None
+    realm = region_rows.realms(state).get(inode.realm) if inode is not None and inode.is_regular else None
+    return realm is not None and realm.level is GeoLevel.EVENTUAL and is_changed_here(state, realm)
 
 
 def granted(state: State, lease: LeaseId) -> wire.Leased:

@@ -47,6 +47,9 @@ class Node:
 
     store = change
 
+    async def until_seen(self, *_):
+        pass
+
     async def declined(self, _):
         return RETRY
 
