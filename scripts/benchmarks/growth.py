@@ -3,7 +3,7 @@
 Each volume is filled through the mount protocol, in eight directories. Its daemon is then killed and the restart is
 timed. All volumes are mounted and take turns at the same operations on uncached files. Finally, all files are listed
 with attributes and peak memory is recorded. The listing is repeated on new mounts, because by then a mount has cached
-small directories completely but not large ones. A run takes up to ten minutes.
+small directories completely but not large ones. A run takes up to ten minutes, or longer with --shared.
 """
 
 import os
@@ -159,7 +159,7 @@ def entry_ratios(volumes: Sequence[PopulatedVolume]) -> dict[int, float]:
     }
 
 
-def measure(directory: Path, sizes: Sequence[int], *, shared: bool = False) -> Figures:
+def measure(directory: Path, sizes: Sequence[int], *, shared: bool = False, lists: bool = True) -> Figures:
     """Run all measurements on volumes of the given sizes."""
     figures: Figures = defaultdict(dict)
     with ExitStack() as stack:
@@ -171,12 +171,14 @@ def measure(directory: Path, sizes: Sequence[int], *, shared: bool = False) -> F
             populated.mount(shared=shared)
         for work in (PopulatedVolume.stat, PopulatedVolume.read, PopulatedVolume.create, PopulatedVolume.fsync):
             figures[f"{work.__name__} ratio"] = dict(zip(sizes, cost_ratios(volumes, work, ROUNDS), strict=True))
-        figures["list ratio"] = entry_ratios(volumes)
+        if lists:
+            figures["list ratio"] = entry_ratios(volumes)
         for populated in volumes:
             figures["dwd_MiB"][populated.files] = peak_mib(populated.volume.daemon())
             figures["dwfs_MiB"][populated.files] = peak_mib(populated.volume.pid)
             populated.remount()
-        figures["cold list ratio"] = entry_ratios(volumes)
+        if lists:
+            figures["cold list ratio"] = entry_ratios(volumes)
     return figures
 
 
@@ -196,11 +198,12 @@ def main(argv: Sequence[str]) -> int:
         help="smallest volume, to which the ratios refer: 10^POWER files",
     )
     parser.add_argument("--shared", action="store_true", help="give each volume a second mount, which stays idle")
+    parser.add_argument("--no-list", action="store_true", help="omit the listings, which take longest with --shared")
     args = parser.parse_args(argv)
     if args.least >= args.most:
         parser.error("--least must be less than --most")
     sizes = [10**power for power in range(args.least, args.most + 1)]
-    figures = measure(args.directory, sizes, shared=args.shared)
+    figures = measure(args.directory, sizes, shared=args.shared, lists=not args.no_list)
     print(f"{'files':16}{''.join(f'{files:12,}' for files in sizes)}{'limit':>10}")
     for name, row in figures.items():
         wanted = LIMITS[name.split()[-1]]
