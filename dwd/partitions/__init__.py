@@ -1,0 +1,1 @@
+"""Metadata partitions: Raft groups in their own processes, splits, moves and load balancing."""

@@ -1,0 +1,1 @@
+"""The processes of groups, and the connections to them."""
