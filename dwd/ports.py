@@ -307,6 +307,32 @@ class HighWaterMarkStore(Protocol):
         """Like begin(), but never reduce the recorded log length."""
 
 
+class ByteStream(Protocol):
+    """A connection, with or without TLS."""
+
+    @property
+    def waiting_bytes(self) -> int:
+        """The number of bytes queued but not yet sent."""
+
+    async def receive_into(self, space: memoryview) -> int:
+        """Receive into `space` and return the byte count, or 0 at EOF. Raises OSError, trio.ClosedResourceError."""
+
+    def put(self, *buffers: Buffer) -> None:
+        """Queue buffers for the next flush()."""
+
+    def flush(self) -> None:
+        """Send as much as possible without blocking; run() sends the rest. Raises OSError."""
+
+    async def run(self) -> None:
+        """Send backlogged data until the connection closes or the peer stops reading for too long."""
+
+    async def drained(self) -> None:
+        """Wait until the send backlog is small."""
+
+    def close(self) -> None:
+        """Close the connection."""
+
+
 class WallClock(Protocol):
     """A wall clock."""
 

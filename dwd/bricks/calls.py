@@ -209,6 +209,7 @@ class BrickCalls:
         self._bricks = bricks
         self._calls = trio.CapacityLimiter(_CALLS_MAX)
         self._bucket_calls = trio.CapacityLimiter(_CALLS_MAX)  # separate, so that an outage does not block the disks
+        self.owns: Callable[[SegmentId], bool] = lambda _: True  # false if another group may refer to the segment
         self.left_behind: Counter[BrickId] = Counter()  # unreferenced shards that may remain, per brick
 
     def _limiter(self, brick: Brick) -> trio.CapacityLimiter:
@@ -265,7 +266,7 @@ class BrickCalls:
 
         async def remove(brick: Brick, segment: SegmentId, index: ShardIndex) -> None:
             def perform() -> None:
-                if not while_leading or still_holds():
+                if (not while_leading or still_holds()) and self.owns(segment):
                     brick.remove_shard(segment, index)
 
             with suppress(BrickFault):

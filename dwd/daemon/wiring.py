@@ -274,6 +274,7 @@ def _serving(ground: NodeResources, state: State) -> _FileServices:
     identity, bricks, consensus, tracing = ground.identity, ground.bricks, ground.consensus, ground.tracing
     metadata = Metadata(consensus, state, FileClock())
     segments = Segments(identity.volume, bricks, identity.protection, FrameCodec(ground.key, identity.compresses))
+    segments.restrict_to(lambda segment: state.partitions.owns_segment(segment))  # noqa: PLW0108 - the table is replaced
     space = SpaceTracker(bricks, identity.protection, state, ground.folder.space, lambda: consensus.pending_bytes)
     orphans = OrphanTracker(metadata, ground.peering.let_go)
     measures = MountMetricsAggregator(SystemClock(), ground.measure_s)

@@ -27,6 +27,7 @@ from dwd.statemachine.schema.commands import (
     UseToken,
 )
 from dwd.statemachine.schema.outcomes import Done, Outcome
+from dwd.statemachine.schema.partition_commands import ActivatePartition, CancelExport, FreezePartition, SyncGroup
 from dwd.statemachine.schema.region_commands import CreateRegionGroup, JoinRegionGroup, PutRegion
 
 
@@ -74,6 +75,13 @@ class ApplyEventDispatcher:
                 self.mounts.locks.changed()
             case RaiseVersion():
                 self.mounts.announce_version()
+            case ActivatePartition() | CancelExport() | FreezePartition():
+                self.mounts.reload()  # the orphans, locks and sessions have changed
+                self.mounts.locks.changed()
+            case SyncGroup():
+                self.mounts.announce_version()
+                self.roster.call()
+                self.nodes_changed()
             case PutBrick():
                 self.roster.call()
             case PutNode() | UseToken():
@@ -100,5 +108,5 @@ class ApplyEventDispatcher:
 _WATCHED = frozenset(
     {Reap, OpenSession, CloseSession, PutBrick, PutNode, UseToken, BeginRotation, AdvanceRotation, RaiseVersion}
     | {CreateRegionGroup, JoinRegionGroup, PutRegion, RecallLeases, RevokeLeases, ReturnLeases}
-    | {PutLocks, RenewLocks, ExpireLocks}
+    | {PutLocks, RenewLocks, ExpireLocks, ActivatePartition, CancelExport, FreezePartition, SyncGroup}
 )

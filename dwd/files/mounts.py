@@ -29,8 +29,8 @@ from dwd.files.orphans import OrphanTracker
 from dwd.files.space import SpaceTracker
 from dwd.metadata.metadata import Metadata
 from dwd.model.cluster import FIRST_NODE
-from dwd.model.cluster_version import BASELINE, LEASES_WITH_REGIONS
-from dwd.model.errors import BadRequest, DwError, NamespaceRefusal, Overloaded, VolumeMismatch
+from dwd.model.cluster_version import BASELINE, LEASES_WITH_REGIONS, PARTITIONS
+from dwd.model.errors import BadRequest, DwError, NamespaceRefusal, Overloaded, ProtocolMismatch, VolumeMismatch
 from dwd.model.escaping import shown_text
 from dwd.model.ids import InodeNumber, RequestNumber, SessionId, VolumeId
 from dwd.model.limits import WELCOME_PROBLEM_CHARACTERS_MAX, WELCOME_PROBLEMS_MAX
@@ -51,6 +51,7 @@ from dwd.wire.messages import (
     Hello,
     Logged,
     Orphaned,
+    PartitionsChanged,
     Push,
     Recall,
     TracingPolicy,
@@ -191,6 +192,14 @@ class Mounts:
             if mount.version > BASELINE:
                 self.tell(mount.session, VersionRaised(self._metadata.state.version))
 
+    def announce_partitions(self) -> None:
+        """Tell the mounts that the partition map has changed, and disconnect those that do not support it."""
+        for mount in self.all():
+            if mount.version >= PARTITIONS:
+                self.tell(mount.session, PartitionsChanged())
+            elif mount.peer is not None:
+                mount.peer.disconnect()
+
     def tell_logged(self, session: SessionId, request: RequestNumber) -> None:
         """Send an early acknowledgment to a mount, if its version supports that."""
         if session in self._mounts and self._mounts[session].takes_logged:
@@ -202,7 +211,7 @@ class Mounts:
         An exclusive mount does not need cacheable replies.
         """
         is_ours = self._part.is_alone() and not (self._is_shared or self._metadata.state.volume.region)
-        return is_ours and mount.takes_lasting and not mount.exclusive
+        return is_ours and mount.takes_lasting and not mount.exclusive and self._metadata.state.partitions.is_root
 
     def has_hung_up(self, session: SessionId) -> bool:
         """Return whether a mount was connected to this process and has disconnected."""
@@ -234,6 +243,8 @@ class Mounts:
                 "version of both"
             )
         await self.loaded.wait()
+        if hello.version < PARTITIONS and self._metadata.state.partitions.in_use:
+            raise ProtocolMismatch("this volume has partitions, which the mount's release does not support; upgrade it")
         if hello.session not in self._mounts and self._part.is_alone():
             await self._wait_for_earlier_mounts(hello.label)
         async with self._admission:
@@ -267,7 +278,9 @@ class Mounts:
 
     @property
     def _may_be_exclusive(self) -> bool:
-        """Whether a mount may be exclusive: no other node or region can make changes."""
+        """Whether a mount may be exclusive: no other node or region can make changes, and there is one group."""
+        if self._metadata.state.partitions.in_use:
+            return False
         if self._metadata.state.volume.region and (self.is_lag_bounded or trio.current_time() < self._unwanted_until):
             return False
         return self._part.is_alone() and not self._is_shared and _is_all_ours(self._metadata.state)

@@ -15,12 +15,14 @@ from dwd.metadata.routing import SessionOperation
 from dwd.model.cluster_version import SHARED_FILES
 from dwd.model.errors import Overloaded
 from dwd.model.ids import RequestNumber, SessionId
+from dwd.model.partition_ids import partition_of
 from dwd.model.protection import Protection
 from dwd.model.segment import Segment
 from dwd.segments.segments import Segments
+from dwd.statemachine.namespace.partitions import MOVED
 from dwd.statemachine.namespace.policies import effective, strongest
 from dwd.statemachine.schema.commands import AppendData, FileData, StoreData
-from dwd.statemachine.schema.outcomes import Outcome
+from dwd.statemachine.schema.outcomes import Outcome, Refused
 from dwd.wire.checks import check_store
 from dwd.wire.messages import Store
 
@@ -66,11 +68,19 @@ class FileWriter:
             NoSpace, BrickFault: nothing was changed.
         """
         check_store(request, length)
+        if not self._is_served(request):
+            await self._metadata.refresh()  # this node may not know yet that the partition has arrived
         outcome = self._metadata.recalled(session, request.request)
         if outcome is not None:
             return outcome
+        if not self._is_served(request):
+            return Refused(MOVED)
         with self._space.room_for(length):
             return await self._store_segment(session, request, payload, length)
+
+    def _is_served(self, request: Store) -> bool:
+        table = self._metadata.state.partitions
+        return not table.in_use or all(table.serves(partition_of(file.number)) for file in request.files)
 
     def store_inline(self, session: SessionId, request: Store, done: Callable[[Outcome], None]) -> None:
         """Store a request without a payload. `done` receives the outcome at the next `pump` or later.
@@ -88,9 +98,9 @@ class FileWriter:
         self._submit(session, request, None, done)
 
     async def _store_segment(self, session: SessionId, request: Store, payload: Writable, length: int) -> Outcome:
-        segment = await self._segments.write(
-            self._metadata.new_segment_id(), payload, length, self._protection_of(request)
-        )
+        packed = (partition_of(file.number) for file in request.files if file.ranges)
+        number = self._metadata.new_segment_id(next(packed, 0))
+        segment = await self._segments.write(number, payload, length, self._protection_of(request))
         outcome = await self._commit(session, request, segment)
         await self._settle(segment)
         return outcome

@@ -14,14 +14,16 @@ import trio
 from dwd.codec.buffer_pool import Buffer
 from dwd.maintenance.core.compaction_plan import CompactionPlan, planning_compaction, planning_inline, runs_of
 from dwd.metadata.metadata import Metadata
-from dwd.model.errors import BrickFault, NoSpace, SegmentLost
+from dwd.model.errors import BrickFault, NamespaceRefusal, NoSpace, SegmentLost
 from dwd.model.ids import SegmentId
 from dwd.model.limits import INLINE_VOLUME_BYTES_HIGH
+from dwd.model.partition_ids import partition_of
 from dwd.runtime.aligned_ticks import next_beat
 from dwd.runtime.concurrency import for_each
 from dwd.runtime.io_priority import YieldBudget
 from dwd.runtime.time_slicing import TimeSlicer
 from dwd.segments.segments import Segments, new_buffer
+from dwd.statemachine.namespace.partitions import MOVED
 from dwd.statemachine.namespace.queries import Move
 from dwd.statemachine.schema.commands import Relocate, Relocation
 
@@ -106,19 +108,32 @@ class Compactor:
         self._position = following if moved else max((m.extent.segment for m in plan.moves), default=following)
 
     async def perform(self, plan: CompactionPlan) -> int:
-        """Copy a plan's data into a new segment, repoint the extents, and return how many moved.
+        """Copy a plan's data into a new segment for each partition, repoint the extents, and return how many moved.
 
         Extents that changed concurrently stay where they are. So do unreadable ones, which scrub and fsck report.
 
         Raises:
             NoSpace, BrickFault: nothing was changed.
         """
+        moves: dict[int, list[Move]] = {}
+        for move in plan.moves:
+            moves.setdefault(partition_of(move.number), []).append(move)
+        moved = 0
+        for partition, some in moves.items():
+            try:
+                moved += await self._perform(CompactionPlan(tuple(some), plan.protection), partition)
+            except NamespaceRefusal as refusal:
+                if refusal.number != MOVED:  # otherwise the group that has the partition sweeps the new shards
+                    raise
+        return moved
+
+    async def _perform(self, plan: CompactionPlan, partition: int) -> int:
         buffer, relocations = await self._copy(plan)
         position = sum(relocation.length for relocation in relocations)
         if not relocations:
             return 0
-        margin = self._margin(plan)
-        segment = await self._segments.write(self._metadata.new_segment_id(), buffer, position, plan.protection, margin)
+        margin, number = self._margin(plan), self._metadata.new_segment_id(partition)
+        segment = await self._segments.write(number, buffer, position, plan.protection, margin)
         named = partial(self._segments.in_flight.discard, segment.id)
         done = await self._metadata.perform(Relocate(segment, tuple(relocations)), named)
         self.segments_written += 1

@@ -16,6 +16,8 @@ In a cluster, no node knows what the others have in flight, so the work is divid
 - Shards that were on an offline brick when the leader dropped their segment are removed later by that leader, because
   the node that opened their epoch may not have seen the brick go offline.
 
+All groups share the bricks. A group removes only shards of the partitions that it serves (`Segments.owns`).
+
 A brick is swept when it comes online, when this node becomes the leader, and periodically. It is also swept some time
 after a failed operation, which may have taken effect anyway, and after a failure to remove uncommitted shards.
 """
@@ -37,6 +39,7 @@ from dwd.metadata.metadata import Metadata
 from dwd.model.buckets import BUCKET_LISTING_S, is_bucket
 from dwd.model.errors import BrickFault, Overloaded, Unreachable
 from dwd.model.ids import BrickId, LogIndex, SegmentId, ShardIndex, segment_epoch
+from dwd.model.partition_ids import epoch_of, segment_generation, segment_partition
 from dwd.model.segment import Segment
 from dwd.runtime.aligned_ticks import next_beat
 from dwd.runtime.time_slicing import TimeSlicer
@@ -326,10 +329,14 @@ class GarbageCollector:
 
     def _is_ours(self, shard: ShardFile) -> bool:
         """Return whether this node is responsible for a shard whose segment has no record."""
+        state = self._metadata.state
+        if not self._segments.owns(shard.segment):
+            return False
+        if segment_generation(shard.segment) < state.partitions.generation(segment_partition(shard.segment)):
+            return self._part.leads()  # an earlier group wrote it, and can no longer commit it
         if self._part.is_alone():  # a later epoch in a bucket is that of a daemon which has taken over
             return not is_bucket(shard.brick) or segment_epoch(shard.segment) <= self._metadata.epoch
-        state = self._metadata.state
-        epoch = segment_epoch(shard.segment)
+        epoch = epoch_of(shard.segment)
         opener = epoch_opener(state, epoch)
         if opener == self._part.node:
             return True
@@ -354,6 +361,8 @@ class GarbageCollector:
                 return False
             with self._claims.claim(shard.segment):
                 await self._metadata.barrier()  # the command that moved the shard must be durable
+                if not self._segments.owns(shard.segment):
+                    return True
                 if self._record_of(shard) is not None:
                     await self._segments.remove_shard(shard.segment, shard.index, shard.brick)
                 elif not await self._segments.aside.put(shard.segment, shard.index, shard.brick):

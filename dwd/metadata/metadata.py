@@ -6,6 +6,7 @@ Each daemon then has a session for its own operations, so that they too are appl
 """
 
 import errno
+from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Protocol
 
@@ -17,7 +18,7 @@ from dwd.consensus.leader_term import deciding_term
 from dwd.metadata.early_acks import EarlyAcks
 from dwd.metadata.request_numbers import RequestSequence
 from dwd.metadata.routing import Router, SessionOperation
-from dwd.model.errors import NamespaceRefusal, Overloaded, Unreachable
+from dwd.model.errors import NamespaceRefusal, NoSpace, Overloaded, Unreachable
 from dwd.model.ids import (
     Epoch,
     InodeNumber,
@@ -30,6 +31,7 @@ from dwd.model.ids import (
     segment_id,
 )
 from dwd.model.invariants import invariant
+from dwd.model.partition_ids import PARTITION_EPOCHS_END, PARTITION_SEGMENTS_END, segment_in, sequence_of
 from dwd.model.units import NS_PER_S
 from dwd.ports import WallClock
 from dwd.runtime.io_priority import SyncPressure
@@ -49,6 +51,7 @@ from dwd.statemachine.schema.commands import (
 )
 from dwd.statemachine.schema.file_commands import MakeUnnamed
 from dwd.statemachine.schema.outcomes import Done, Outcome, Refused
+from dwd.statemachine.schema.partition_commands import ActivatePartition, RemovePartitionStub
 from dwd.statemachine.schema.region_commands import PutRealm
 from dwd.statemachine.schema.state import State
 
@@ -57,8 +60,8 @@ _NONE = RequestNumber(0)
 _NOBODY = SessionId(b"")  # the session id of a standalone daemon
 _RECALLS_MAX = 16  # attempts at an operation while mounts take new leases
 
-
-_LEASE_CHECKED = CHANGES | {PutRealm}  # none of them may be given a `then` callback, since it can be logged again
+# None of these may be given a `then` callback, since it can be logged again.
+_LEASE_CHECKED = CHANGES | {PutRealm, RemovePartitionStub}
 
 
 class Recaller(Protocol):
@@ -96,6 +99,8 @@ class Metadata:
         self._time = 0
         self._next_number = 0
         self._next_segment = 0
+        self._next_segments: Counter[int] = Counter()  # by partition
+        self._node = NodeId(0)
         self._router: Router | None = None
         self._session = _NOBODY  # the session for this daemon's own operations
         self._numbering = RequestSequence()
@@ -132,13 +137,36 @@ class Metadata:
     async def begin_epoch(self, node: NodeId) -> None:
         """Open a new epoch for this run of the daemon, so that its segment ids are unique."""
         done = await self.perform(OpenEpoch(node))
-        self.epoch = Epoch(done.value)
+        self._node, self.epoch = node, Epoch(done.value)
 
-    def new_segment_id(self) -> SegmentId:
-        """Return a segment id that has never been used."""
+    def new_segment_id(self, partition: int = 0) -> SegmentId:
+        """Return a segment id that has never been used, for the data of one partition or of none.
+
+        Raises:
+            Overloaded: the partition has used all ids of this epoch; a new epoch is being opened.
+            NoSpace: it has used all epochs.
+        """
         invariant(self.epoch > 0, "S1", "segment ids need an epoch")
-        self._next_segment += 1
-        return segment_id(self.epoch, self._next_segment)
+        if not partition:
+            self._next_segment += 1
+            return segment_id(self.epoch, self._next_segment)
+        if self.epoch >= PARTITION_EPOCHS_END:
+            raise NoSpace(f"this group has been started {self.epoch} times, and its partitions accept no more data")
+        counter = self._next_segments[partition] = self._next_segments[partition] + 1
+        if counter == PARTITION_SEGMENTS_END:
+            self.submit(OpenEpoch(self._node), self._epoch_opened)
+            self.pump()
+        if counter >= PARTITION_SEGMENTS_END:
+            raise Overloaded("the daemon is opening a new epoch; try again")
+        return segment_in(partition, self.state.partitions.generation(partition), self.epoch, counter)
+
+    def _epoch_opened(self, outcome: Outcome) -> None:
+        if isinstance(outcome, Done):
+            self.epoch, self._next_segments = Epoch(outcome.value), Counter()
+        else:  # so that the next write tries again
+            self._next_segments = Counter(
+                {one: min(used, PARTITION_SEGMENTS_END - 1) for one, used in self._next_segments.items()}
+            )
 
     def submit(self, operation: Operation, done: Callable[[Outcome], None]) -> None:
         """Propose one of the daemon's own operations. `done` gets the outcome at the next `pump()` or later.
@@ -218,6 +246,8 @@ class Metadata:
             operation = replace(operation, number=self._new_numbers(operation.count))
         elif type(operation) is TakeLease:
             operation = replace(operation, first=self._new_numbers(operation.count))
+        elif type(operation) is ActivatePartition:  # it raises the counter, and later commands are built before that
+            self._next_number = max(self._next_number, operation.next_number)
         self._time = max(self._time, now, self.state.logged, self.state.volume.clock)
         if self._time - now > _STANDSTILL_NS_MAX:  # a clock was wrong: step back once rather than freeze for hours
             self._time = max(now, self.state.volume.clock)
@@ -309,6 +339,7 @@ class Metadata:
         Mounts of other regions use other ranges, and a follower may apply an allocation before this node does.
         """
         end = InodeNumber(max(self.state.volume.next_number, self._next_number))
+        number = InodeNumber(sequence_of(number)) if self.state.partitions.in_use else number
         return 0 < number < end and inode_bucket(number) == inode_bucket(end)
 
     def _new_numbers(self, count: int) -> InodeNumber:

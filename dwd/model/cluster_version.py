@@ -13,7 +13,8 @@ SECURITY: Final = 4  # encryption, compression, the audit log, retention and com
 LEASES_WITH_REGIONS: Final = 5  # inode leases in a volume that has regions
 DIRECTORY_PREFETCH: Final = 5  # TryReadDirectory
 JOINED_EXTENTS: Final = 5  # Relocate joins adjacent extents
-NEWEST: Final = 5
+PARTITIONS: Final = 6  # metadata partitions and their groups
+NEWEST: Final = 6
 
 _FEATURES: Final = {
     SHARED_FILES: (
@@ -28,6 +29,7 @@ _FEATURES: Final = {
     NETWORK_ACCESS: ("the HTTP gateway", "directory quotas", "bricks in S3"),
     SECURITY: ("the audit log", "retention and legal holds", "compliance profiles"),
     LEASES_WITH_REGIONS: ("caching in volumes with regions", "joining the extents of fragmented files"),
+    PARTITIONS: ("metadata partitions",),
 }
 
 

@@ -55,5 +55,5 @@ def segment_id(epoch: Epoch, counter: int) -> SegmentId:
 
 
 def segment_epoch(segment: SegmentId) -> Epoch:
-    """Return the epoch in which a segment id was allocated."""
+    """Return the epoch in which a segment id was allocated. For a partition's segment, see dwd.model.partition_ids."""
     return Epoch(segment >> _SEGMENT_COUNTER_BITS)

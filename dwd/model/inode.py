@@ -12,6 +12,7 @@ from dwd.model.region import ROOT_REALM, RealmId
 
 SEALED: Final = 1  # under retention or a legal hold
 PINNED: Final = 2  # a directory above a sealed inode, which cannot be renamed
+STUB: Final = 1  # the `device` of a directory that stands in for that of a partition in another group
 _PERMISSIONS = 0o7777
 _STAT_BLOCK_BYTES = 512
 
@@ -35,7 +36,7 @@ class Inode(msgspec.Struct, frozen=True, array_like=True, gc=False):
     ctime: int
     size: int = 0  # bytes; for a directory, the number of entries
     allocated: int = 0  # bytes in extents; holes are not counted
-    device: int = 0  # device nodes only
+    device: int = 0  # device nodes only, but see STUB
     parent: InodeNumber = InodeNumber(0)  # directories only
     target: bytes = b""  # symbolic links only
     xattr_bytes: int = 0  # total size of names and values
@@ -55,6 +56,11 @@ class Inode(msgspec.Struct, frozen=True, array_like=True, gc=False):
     def is_directory(self) -> bool:
         """Whether this is a directory."""
         return stat.S_ISDIR(self.mode)
+
+    @property
+    def is_stub(self) -> bool:
+        """Whether another group has this directory's attributes and entries."""
+        return self.device == STUB and stat.S_ISDIR(self.mode)
 
     @property
     def is_regular(self) -> bool:

@@ -32,6 +32,7 @@ class Channel:
         self._on_room = on_room
         self._queue: deque[Buffer] = deque()
         self._full = trio.Event()  # replaced when the queue is empty again
+        self._drained = trio.Event()  # replaced each time a task has to wait for it
         self.waiting_bytes = 0
 
     async def receive_into(self, space: memoryview) -> int:
@@ -67,7 +68,14 @@ class Channel:
             except (OSError, trio.ClosedResourceError, trio.TooSlowError):
                 return
             self._full = trio.Event()
+            self._drained.set()
             self._on_room()
+
+    async def drained(self) -> None:
+        """Wait until nothing remains to be sent."""
+        while self.waiting_bytes:
+            self._drained = trio.Event()
+            await self._drained.wait()
 
     def _send_now(self) -> bool:
         """Send until the queue is empty (True) or the socket is full (False). Raises OSError."""

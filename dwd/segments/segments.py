@@ -135,6 +135,14 @@ class Segments:
         ]
         await self._calls.abandon(places)
 
+    def owns(self, segment: SegmentId) -> bool:
+        """Return whether this group may remove a segment's shards. Another group may have its record."""
+        return self._calls.owns(segment)
+
+    def restrict_to(self, owns: Callable[[SegmentId], bool]) -> None:
+        """Set the test of `owns`, which must be safe to call from any thread."""
+        self._calls.owns = owns
+
     def leave_behind(self, segment: Segment) -> None:
         """Leave an uncommitted segment's shards to the sweep, when no task can wait for their removal."""
         self._calls.left_behind.update(segment.bricks)
@@ -146,7 +154,7 @@ class Segments:
     async def remove_shard(self, segment: SegmentId, index: ShardIndex, number: BrickId) -> None:
         """Delete a shard if its brick is online. Raises BrickFault."""
         brick = self.brick_set.find(number)
-        if brick is not None:
+        if brick is not None and self.owns(segment):
             await self._calls.remove(brick, lambda: brick.remove_shard(segment, index))
 
     async def verify(self, segment: Segment) -> list[tuple[ShardIndex, str]]:

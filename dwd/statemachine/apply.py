@@ -36,6 +36,9 @@ from dwd.statemachine.namespace import (
     files,
     leases,
     locks,
+    partition_groups,
+    partition_moves,
+    partitions,
     policies,
     quotas,
     read_levels,
@@ -57,6 +60,14 @@ from dwd.statemachine.schema.commands import (
 )
 from dwd.statemachine.schema.file_commands import Allocate, CloneRange, MakeUnnamed, ReleaseUnnamed, ReplaceEntry
 from dwd.statemachine.schema.outcomes import Done, Outcome, Refused
+from dwd.statemachine.schema.partition_commands import (
+    EnablePartitions,
+    MoveOperation,
+    PartitionOperation,
+    RemovePartitionRoot,
+    RemovePartitionStub,
+    SyncGroup,
+)
 from dwd.statemachine.schema.protection_commands import (
     CreateSnapshot,
     DeleteSnapshot,
@@ -82,7 +93,7 @@ _ClusterSetting: TypeAlias = (
     | commands.SetVolumeReadLevel
     | PutDocument
 )
-_FeatureOperation: TypeAlias = SnapshotOperation | QuotaOperation | RetentionOperation
+_FeatureOperation: TypeAlias = SnapshotOperation | QuotaOperation | RetentionOperation | PartitionOperation
 _JOINING: Final = frozenset({region_commands.CreateRegionGroup, region_commands.JoinRegionGroup})
 
 
@@ -121,6 +132,8 @@ def _perform(state: State, command: Command) -> Outcome:
     writes, clock = state.writes, state.volume.clock
     operation = command.operation
     try:
+        if state.partitions.in_use:
+            partitions.check_operation(state, operation)
         if type(operation) is commands.AppendData:
             operation = files.resolve_append(state, operation)
         if state.volume.region or type(operation) in _JOINING:
@@ -220,6 +233,10 @@ def _dispatch_features(state: State, operation: _FeatureOperation | GeoOperation
             return quotas.perform(state, operation)
         case Retain() | PlaceHold() | ReleaseHold() | AdvanceRetentionClock():
             return retention.perform(state, operation)
+        case EnablePartitions() | SyncGroup() | RemovePartitionRoot() | RemovePartitionStub():
+            return partition_groups.perform(state, operation)
+        case _ if isinstance(operation, MoveOperation):
+            return partition_moves.perform(state, operation)
         case _:
             return _dispatch_regions(state, operation)
 

@@ -50,10 +50,13 @@ from dwd.statemachine.schema.file_commands import (
     ReleaseUnnamed,
     ReplaceEntry,
 )
+from dwd.statemachine.schema.partition_commands import RemovePartitionRoot, RemovePartitionStub
 from dwd.wire.messages import (
+    PROTOCOL_VERSION,
     FindData,
     GetInode,
     GetLock,
+    GetPartitionQuota,
     GetXattr,
     Hello,
     ListXattrs,
@@ -61,6 +64,7 @@ from dwd.wire.messages import (
     Measured,
     Mutate,
     Mutation,
+    OpenGroup,
     Read,
     ReadDirectory,
     ReadHashes,
@@ -112,6 +116,11 @@ def check_request(request: Request) -> None:  # noqa: C901, PLR0912 - one case p
             _within("inode", request.number, 0, _NUMBER_MAX)
             _within("offset", request.offset, 0, _NUMBER_MAX)
             _within("length", request.length, 0, READ_BYTES_MAX)
+        case GetPartitionQuota(number=number):
+            _within("inode", number, 0, _NUMBER_MAX)
+        case OpenGroup():
+            _within("protocol", request.protocol, PROTOCOL_VERSION, PROTOCOL_VERSION)
+            _within("label length", len(request.label), 0, LABEL_CHARACTERS_MAX)
         case GetLock():
             _check_locks(request.number, [request.wanted])
         case Measured():
@@ -192,6 +201,8 @@ def check_operation(operation: Mutation) -> None:  # noqa: C901, PLR0912 - one c
         case Link(number=number, parent=parent, name=name):
             _within("inode", number, 0, _NUMBER_MAX)
             _check_place(parent, name)
+        case RemovePartitionRoot(number=number) | RemovePartitionStub(number=number):
+            _within("inode", number, 0, _NUMBER_MAX)
         case Unlink(parent=parent, name=name) | RemoveDirectory(parent=parent, name=name):
             _check_place(parent, name)
         case Rename() | LeaveWhiteout():

@@ -36,6 +36,7 @@ from dwd.statemachine.schema.commands import (
 )
 from dwd.statemachine.schema.file_commands import FileOperation
 from dwd.statemachine.schema.outcomes import Done
+from dwd.statemachine.schema.partition_commands import RemovePartitionRoot, RemovePartitionStub
 from dwd.wire.mount_counters import MountCounters, OperationTimes
 
 PROTOCOL_VERSION = 1
@@ -56,6 +57,8 @@ Mutation: TypeAlias = (
     | ReturnLeases
     | PutLocks
     | RenewLocks
+    | RemovePartitionRoot
+    | RemovePartitionStub
 )
 
 
@@ -149,6 +152,18 @@ class GetQuota(msgspec.Struct, frozen=True, array_like=True, tag=24):
     """Get the limits and usage of the quota that is an inode's `project`. Reply: QuotaUsage."""
 
     project: int
+
+
+class GetPartitionQuota(GetQuota, frozen=True, array_like=True, tag=27):
+    """Like GetQuota, for an inode in a partition. It fails with EREMOTE if another group has that inode."""
+
+    number: InodeNumber
+
+
+class GetPartitionMap(msgspec.Struct, frozen=True, array_like=True, tag=26):
+    """List the partitions that have left the root group, from id `start` on. Reply: PartitionMap."""
+
+    start: int = 0
 
 
 class Mutate(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=9):
@@ -250,6 +265,17 @@ class OpenSnapshot(msgspec.Struct, frozen=True, array_like=True, tag=23):
     id: int = 0  # on reconnecting, so that a later snapshot with the same name is not served
 
 
+class OpenGroup(msgspec.Struct, frozen=True, array_like=True, tag=28):
+    """The first message of a connection that the daemon is to relay to a replica of a group. Reply: Acknowledged.
+
+    The mount sends nothing more until the reply has arrived, and then begins with Hello.
+    """
+
+    protocol: int
+    group: int
+    label: str  # as in Hello
+
+
 class TracingPolicy(msgspec.Struct, frozen=True, array_like=True):
     """A mount's tracing policy: a sampled fraction of operations, plus all that were slow or failed."""
 
@@ -282,6 +308,9 @@ Request: TypeAlias = (
     | GetLock
     | Flushed
     | OpenSnapshot
+    | GetPartitionQuota
+    | GetPartitionMap
+    | OpenGroup
 )
 
 
@@ -451,6 +480,23 @@ class SnapshotOpened(msgspec.Struct, frozen=True, array_like=True, tag=49):
     welcome: Welcome
 
 
+class MovedPartition(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """A partition outside the root group."""
+
+    id: int
+    group: int
+    root: InodeNumber  # its directory
+    parent: InodeNumber  # of that directory, which its own group does not know; 0 if it has been removed
+
+
+class PartitionMap(msgspec.Struct, frozen=True, array_like=True, tag=52):
+    """One page of the map. The root group has every partition that is not listed."""
+
+    groups: tuple[int, ...]  # all but the root group, including those that have no partition yet
+    moved: tuple[MovedPartition, ...]
+    complete: bool
+
+
 _QueryReply: TypeAlias = (
     Found | CacheableFound | Entries | Hashes | Value | Names | Bytes | DataRun | Space | QuotaUsage | LeaseStatusReply
 )
@@ -459,6 +505,7 @@ Reply: TypeAlias = (
     | SnapshotOpened
     | _QueryReply
     | LockFound
+    | PartitionMap
     | Changed
     | Stored
     | Leased
@@ -529,11 +576,15 @@ class FlushRequested(msgspec.Struct, frozen=True, array_like=True, tag=73):
     number: int
 
 
+class PartitionsChanged(msgspec.Struct, frozen=True, array_like=True, tag=74):
+    """Notice from the root group that the partition map has changed. It also follows Welcome if there is a map."""
+
+
 # notifications unrelated to any request
 MountNotification: TypeAlias = (
     Recall | Orphaned | Granted | LeasesRecalled | VersionRaised | LocksAvailable | LocksLost | FlushRequested
 )
-Push: TypeAlias = MountNotification | Logged | CacheInvalidated
+Push: TypeAlias = MountNotification | Logged | CacheInvalidated | PartitionsChanged
 
 _encoder = msgspec.msgpack.Encoder()
 _request_decoder: msgspec.msgpack.Decoder[Request] = msgspec.msgpack.Decoder(Request)

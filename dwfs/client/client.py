@@ -39,6 +39,7 @@ from dwd.wire.messages import (
     Mutate,
     Mutation,
     Orphaned,
+    PartitionsChanged,
     Push,
     Read,
     Recall,
@@ -74,6 +75,7 @@ _PUSHES: Final = (
     LocksAvailable,
     LocksLost,
     FlushRequested,
+    PartitionsChanged,
 )
 
 NamespaceOperation: TypeAlias = Mutation
@@ -438,7 +440,7 @@ class Client:
             self._lasting.clear()
         elif isinstance(push, Logged):
             self._calls.logged(push.request)
-        else:
+        elif not isinstance(push, PartitionsChanged):
             self._observer.pushed(push)
 
     async def _expire(self) -> None:

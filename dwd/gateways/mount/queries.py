@@ -27,6 +27,7 @@ QUERIES: Final[dict[type[wire.Request], Callable[[wire.Request], InodeNumber]]] 
     wire.FindData: _NUMBER,
     wire.VolumeSpace: lambda _: ROOT,
 }
+_STRONG: Final = frozenset({wire.Renew, wire.GetLock, wire.GetQuota, wire.GetPartitionQuota, wire.GetPartitionMap})
 
 
 ImmediateQuery: TypeAlias = (
@@ -47,7 +48,7 @@ def level_of(services: MountServices, request: wire.Request) -> ReadLevel | None
     about = QUERIES.get(type(request))
     if about is not None:
         return services.freshness.level(about(request))
-    return ReadLevel.STRONG if type(request) in {wire.Renew, wire.GetLock, wire.GetQuota} else None
+    return ReadLevel.STRONG if type(request) in _STRONG else None
 
 
 def answer_to(services: MountServices, state: State, query: ImmediateQuery) -> wire.Reply | wire.EntryRows:  # noqa: C901, PLR0911, PLR0912

@@ -26,13 +26,14 @@ from dwd.gateways.mount.leases import (
     is_denied,
     standing,
 )
+from dwd.gateways.mount.partitions import check_query, count, read_served
 from dwd.gateways.mount.queries import answer_to, brings, changed, level_of
 from dwd.gateways.mount.request_traces import RequestTraces
 from dwd.gateways.mount.services import MountServices
 from dwd.gateways.mount.snapshots import MountedSnapshot, open_snapshot
 from dwd.gateways.mount.strong_queries import MountReplyMessage, StrongQueries
 from dwd.model.cluster import ReadLevel
-from dwd.model.cluster_version import SHARED_FILES
+from dwd.model.cluster_version import PARTITIONS, SHARED_FILES
 from dwd.model.errors import BadRequest, DwError, NamespaceRefusal, Overloaded, Unreachable
 from dwd.model.ids import LeaseId
 from dwd.model.limits import CONNECTIONS_MAX, FRAME_PAYLOAD_BYTES_MAX
@@ -40,9 +41,11 @@ from dwd.model.names import NAME_CHARACTERS_MAX
 from dwd.net.accept_loop import attend
 from dwd.net.channel import Channel
 from dwd.net.connection_slots import ConnectionSlot, ConnectionSlots
+from dwd.net.relay import relay
 from dwd.segments.segments import PAYLOAD_SLACK
 from dwd.statemachine.schema.commands import LeaveWhiteout, PutLocks, RenewLocks, TakeLease
 from dwd.statemachine.schema.outcomes import Done, Outcome, Refused
+from dwd.statemachine.schema.partition_commands import RemovePartitionRoot, RemovePartitionStub
 from dwd.wire import messages as wire
 from dwd.wire.checks import check_request
 from dwd.wire.clients import Client, kind_of
@@ -54,6 +57,7 @@ _GATHERED_LEAST: Final = 16  # requests per read at which an extra event loop it
 _LEASE_POLL_S: Final = 0.05
 _CHANGES: Final = (wire.Mutate, wire.Store)
 _LOCKING: Final = frozenset({PutLocks, RenewLocks})
+_REMOVING_PARTITIONS: Final = frozenset({RemovePartitionRoot, RemovePartitionStub})
 
 
 async def serve_mounts(listener: trio.SocketListener, services: MountServices) -> None:
@@ -77,6 +81,7 @@ class MountConnection:
         self._mount: Mount | None = None
         self._snapshot: MountedSnapshot | None = None  # in place of a session
         self._greeted = False
+        self._relayed: tuple[int, wire.OpenGroup] | None = None  # also in place of a session
         self._in_turn = False  # the reader task is handling frames and will flush their replies
         self._changes = False  # this turn contains a change for the log
         self._submitted = False  # a submitted change has not been applied yet
@@ -98,6 +103,8 @@ class MountConnection:
                 nursery.start_soon(self._send)
                 nursery.start_soon(self._end_if_silent)
                 await self._read_frames()
+                if self._relayed is not None:
+                    await self._relay(*self._relayed)
                 nursery.cancel_scope.cancel()
         finally:
             self._nursery = None
@@ -106,6 +113,22 @@ class MountConnection:
             self._services.mounts.lasting.forget(self.push)
             self._services.mounts.gate.leave(self.disconnect)
             self._channel.close()
+
+    async def _relay(self, correlation: int, request: wire.OpenGroup) -> None:
+        """Pass the rest of the connection on to a replica of another group."""
+        services = self._services
+        try:
+            check_request(request)
+            client = Client(kind_of(request.label, PARTITIONS, is_remote=self._is_remote), request.label, self._pid)
+            services.mounts.gate.enter(client, self.disconnect)
+            replica = await services.partitions.connect(request.group)
+        except DwError as failure:
+            self._refuse(correlation, failure)
+            self._flush()
+            return
+        self._answer(correlation, wire.Acknowledged())
+        self._flush()
+        await relay(self._channel, replica)
 
     def push(self, message: wire.Push) -> None:
         """Send an unsolicited message."""
@@ -187,8 +210,12 @@ class MountConnection:
             if self._greeted or not self._place.hold():
                 return False
             self._greeted = True
-            self._start(frame, self._hello(request))
+            self._start(frame, self._hello(frame.correlation, request))
             return True
+        if type(request) is wire.OpenGroup:
+            self._relayed = None if self._greeted or not self._place.hold() else (frame.correlation, request)
+            self._greeted = True
+            return False
         if (mount := self._mount) is None:
             return self._take_for_snapshot(frame, request)
         if self._traces.is_on:
@@ -285,6 +312,9 @@ class MountConnection:
         if self._submitted and not isinstance(request, _CHANGES):
             self._submitted = False
             services.metadata.pump()  # read your writes, even within one socket read
+        if state.partitions.in_use:
+            check_query(state, request)
+            count(services.partitions, request)
         if in_the_way(state, mount.session, request):
             if type(request) is wire.TryReadDirectory:
                 raise NamespaceRefusal(errno.EWOULDBLOCK)
@@ -322,7 +352,9 @@ class MountConnection:
             case wire.Flushed(number=number):
                 mount.flushed = number
                 self._answer(correlation, wire.Acknowledged())
-            case wire.Hello() | wire.OpenSnapshot():
+            case wire.GetPartitionMap(start=start):
+                self._answer(correlation, services.partitions.map_from(start))
+            case wire.Hello() | wire.OpenSnapshot() | wire.OpenGroup():
                 raise BadRequest("duplicate Hello")
             case _:
                 self._answer(correlation, self._lasting(answer_to(services, state, request), mount))
@@ -334,7 +366,7 @@ class MountConnection:
         mounts.lasting.give(self.push)
         return wire.CacheableFound(answer.inode)
 
-    async def _hello(self, hello: wire.Hello | wire.OpenSnapshot) -> wire.Reply:
+    async def _hello(self, correlation: int, hello: wire.Hello | wire.OpenSnapshot) -> wire.Reply | None:
         gate = self._services.mounts.gate
         if isinstance(hello, wire.OpenSnapshot):
             gate.enter(gate.snapshot_reader(hello.name[:NAME_CHARACTERS_MAX], self._pid), self.disconnect)
@@ -345,7 +377,12 @@ class MountConnection:
         gate.enter(Client(kind, hello.label, self._pid), self.disconnect)
         self._mount, welcome = await self._services.mounts.hello(self, hello, is_remote=self._is_remote)
         self._mount.pid = self._pid
-        return welcome
+        table = self._services.metadata.state.partitions
+        if not (table.in_use and table.is_root):
+            return welcome
+        self._answer(correlation, welcome)
+        self.push(wire.PartitionsChanged())
+        return None
 
     async def _goodbye(self, mount: Mount) -> wire.Reply:
         mount.peer = None  # so that closing the session does not cut off the reply
@@ -365,6 +402,8 @@ class MountConnection:
                 return
             if wish.writes and len(wish.numbers) == 1:  # it may be for file locks, which recall no reader themselves
                 services.mounts.recalling.recall_readers(mount.session, wish.numbers[0])
+        if kind in _REMOVING_PARTITIONS and not services.metadata.state.partitions.in_use:
+            raise NamespaceRefusal(errno.EOPNOTSUPP, "the volume has no partitions")
         if kind in _LOCKING and services.metadata.state.version < SHARED_FILES:
             raise NamespaceRefusal(errno.EOPNOTSUPP, "cluster-wide locks need `dwd upgrade finalize`")
         if services.files.change(mount.session, request, _Pending(self, frame, request)) and request.stamp:
@@ -382,7 +421,7 @@ class MountConnection:
             return
 
         async def read() -> None:
-            pieces = await reader.read_pieces(request.number, request.offset, request.length)
+            pieces = await read_served(self._services.metadata.state, reader, request)
             self._answer(frame.correlation, wire.Bytes(), *pieces)
 
         self._start(frame, read(), request.length)

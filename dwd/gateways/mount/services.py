@@ -8,6 +8,7 @@ import trio
 from dwd.files.api import FileApi
 from dwd.files.mounts import Mounts
 from dwd.files.orphans import OrphanTracker
+from dwd.files.partition_access import PartitionAccess
 from dwd.files.reader import FileReader
 from dwd.files.space import SpaceTracker
 from dwd.geo.replication.bounded_staleness import BoundedStaleness
@@ -32,3 +33,4 @@ class MountServices:
     tracing: Tracing
     strong: StrongReads
     recent: BoundedStaleness
+    partitions: PartitionAccess = attrs.field(factory=PartitionAccess)

@@ -44,7 +44,7 @@ def has_bucket(state: State) -> bool:
 def _check_new_bucket(state: State) -> None:
     if state.version < EXTERNAL_STORAGE:
         return  # such ids have no special meaning yet
-    if state.volume.region:
+    if state.volume.region or state.partitions.in_use:
         raise NamespaceRefusal(errno.EOPNOTSUPP)
     if has_bucket(state):
         raise NamespaceRefusal(errno.EEXIST)

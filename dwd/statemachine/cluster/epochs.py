@@ -9,7 +9,8 @@ import errno
 
 from dwd.model.cluster import FIRST_NODE
 from dwd.model.errors import NamespaceRefusal
-from dwd.model.ids import Epoch, NodeId, segment_epoch
+from dwd.model.ids import Epoch, NodeId
+from dwd.model.partition_ids import epoch_of
 from dwd.model.segment import Segment
 from dwd.statemachine.schema.commands import OpenEpoch
 from dwd.statemachine.schema.outcomes import Done
@@ -45,7 +46,7 @@ def check_epoch(state: State, segment: Segment | None) -> None:
     """
     if segment is None:
         return
-    if is_over(state, segment_epoch(segment.id)):
+    if is_over(state, epoch_of(segment.id)):
         raise NamespaceRefusal(errno.ESTALE)
 
 

@@ -58,7 +58,7 @@ def _check_alone(state: State, group: bytes) -> None:
         raise NamespaceRefusal(errno.EEXIST)
     if state.has_saved_rows or state.quotas.by_id or (state.version >= EXTERNAL_STORAGE and has_bucket(state)):
         raise NamespaceRefusal(errno.EOPNOTSUPP)
-    if retention_rows.is_in_use(state) or find_document(state, COMPLIANCE_PROFILES, "hipaa"):
+    if state.partitions.in_use or retention_rows.is_in_use(state) or find_document(state, COMPLIANCE_PROFILES, "hipaa"):
         raise NamespaceRefusal(errno.EOPNOTSUPP)
     if not state.exists or len(group) != _GROUP_BYTES:
         raise NamespaceRefusal(errno.EINVAL)

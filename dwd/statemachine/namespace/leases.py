@@ -21,6 +21,8 @@ from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import InodeNumber, LeaseId, SessionId
 from dwd.model.invariants import invariant
 from dwd.model.limits import LEASE_INODES_MAX, LEASED_INODES_MAX, LEASES_MAX
+from dwd.model.partition_ids import inode_in, partition_of
+from dwd.statemachine.namespace import partitions
 from dwd.statemachine.schema import keys, records, region_rows
 from dwd.statemachine.schema.command_rules import RULES
 from dwd.statemachine.schema.commands import (
@@ -206,8 +208,9 @@ def _take(state: State, op: TakeLease) -> Done:
     record = LeaseRecord(state.index, LeaseId(state.index), state.session, op.writes, InodeLeaseState.HELD, numbers)
     if op.count:
         invariant(op.first >= state.volume.next_number, "N1", op.first)
-        state.volume.next_number = end = InodeNumber(op.first + op.count)
-        record = replace(record, first=op.first, end=end, next_number=op.first)
+        state.volume.next_number = op.first + op.count
+        first = inode_in(partition_of(numbers[0]), op.first)
+        record = replace(record, first=first, end=InodeNumber(first + op.count), next_number=first)
     _put(state, record)
     return Done(value=record.id)
 
@@ -219,6 +222,8 @@ def _is_free(state: State, number: InodeNumber, *, to_write: bool) -> bool:
     has the maximum number of leases on it. A write lease lets its holder grant locks, so no other session may have any.
     """
     if to_write and state.locks.is_locked_by_others(number, state.session):
+        return False
+    if state.partitions.in_use and not partitions.may_lease(state, number, to_write=to_write):
         return False
     covering = table(state).covering(number)
     own = [one for one in covering if one.session == state.session]

@@ -8,17 +8,16 @@ Writes, and creations that a mount has already acknowledged, are never refused h
 """
 
 import errno
-from collections.abc import Iterator
 from typing import Final, assert_never
 
 from msgspec.structs import replace
 
 from dwd.model.cluster_version import NETWORK_ACCESS
 from dwd.model.errors import NamespaceRefusal
-from dwd.model.ids import ROOT, InodeNumber
+from dwd.model.ids import InodeNumber
 from dwd.model.inode import Inode
 from dwd.model.limits import QUOTAS_MAX
-from dwd.statemachine.namespace import leases
+from dwd.statemachine.namespace import leases, partitions
 from dwd.statemachine.schema import keys, records
 from dwd.statemachine.schema.outcomes import Done
 from dwd.statemachine.schema.quota_commands import DropQuota, PutQuota, QuotaOperation, ScanQuota
@@ -62,9 +61,11 @@ def _put(state: State, op: PutQuota) -> Done:
 
 
 def check_new(state: State, directory: Inode) -> None:
-    """Refuse a new quota with regions (EOPNOTSUPP), if it would be nested (EEXIST), or past the limit (EOVERFLOW)."""
+    """Refuse a new quota with regions (EOPNOTSUPP), across groups (EXDEV), nested (EEXIST) or too many (EOVERFLOW)."""
     if state.volume.region:
         raise NamespaceRefusal(errno.EOPNOTSUPP)
+    if partitions.reaches_other_groups(state, directory.number):
+        raise NamespaceRefusal(errno.EXDEV)
     if overlapping(state, directory) is not None:
         raise NamespaceRefusal(errno.EEXIST)
     if len(state.quotas.by_id) >= QUOTAS_MAX:
@@ -74,20 +75,14 @@ def check_new(state: State, directory: Inode) -> None:
 def overlapping(state: State, directory: Inode) -> QuotaRecord | None:
     """Return a quota on, above or below a directory, or None."""
     table = state.quotas
-    for number in _upward(state, directory.number):
+    for number in partitions.ancestors(state, directory.number):
         if number in table.by_directory:
             return table.by_id[table.by_directory[number]]
     if directory.links == 2:  # noqa: PLR2004 - it has no subdirectories
         return None
-    return next((one for one in table.by_id.values() if directory.number in _upward(state, one.directory)), None)
-
-
-def _upward(state: State, number: InodeNumber) -> Iterator[InodeNumber]:
-    """Yield a directory and its ancestors."""
-    while number != ROOT:
-        yield number
-        number = state.inode(number).parent
-    yield ROOT
+    return next(
+        (one for one in table.by_id.values() if directory.number in partitions.ancestors(state, one.directory)), None
+    )
 
 
 def _scan(state: State, project: int) -> Done:
@@ -146,7 +141,7 @@ def enclosing(state: State, directory: Inode) -> int:
     table, project = state.quotas, state.live_project(directory)
     if project or not table.scanning:
         return project
-    above = _upward(state, directory.number)
+    above = partitions.ancestors(state, directory.number)
     return next((table.by_directory[number] for number in above if number in table.by_directory), 0)
 
 

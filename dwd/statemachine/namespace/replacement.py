@@ -5,7 +5,7 @@ import errno
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.inode import Inode
 from dwd.model.limits import XATTR_BYTES_PER_INODE_MAX
-from dwd.statemachine.namespace import acl, attributes, policies, quotas, retention, tree
+from dwd.statemachine.namespace import acl, attributes, partitions, policies, quotas, retention, tree
 from dwd.statemachine.schema import unnamed_rows
 from dwd.statemachine.schema.commands import Unlink
 from dwd.statemachine.schema.file_commands import ReplaceEntry
@@ -26,6 +26,7 @@ def replace_entry(state: State, op: ReplaceEntry) -> Done:
         return tree.unlink(state, Unlink(op.parent, op.name))
     if not unnamed_rows.exists(state, state.session, op.number):
         raise NamespaceRefusal(errno.ENOENT)
+    partitions.check_same(op.number, op.parent)
     inode, xattrs = state.inode(op.number), dict(op.xattrs)
     xattr_bytes = _xattr_bytes(state, inode, xattrs)
     inode = quotas.adopt(state, inode, quotas.check_link(state, inode, parent, old))

@@ -51,6 +51,8 @@ def _create(state: State, op: CreateSnapshot) -> None:
     volume = state.volume
     if volume.region or not state.exists:  # replication rolls rows back and replaces them, which breaks their order
         raise NamespaceRefusal(errno.EOPNOTSUPP)
+    if state.partitions.spans_groups:
+        raise NamespaceRefusal(errno.EOPNOTSUPP)
     if state.snapshots.named(op.name) is not None:
         raise NamespaceRefusal(errno.EEXIST)
     if len(state.snapshots.by_id) >= SNAPSHOTS_MAX:

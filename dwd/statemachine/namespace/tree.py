@@ -11,7 +11,8 @@ from dwd.model.ids import ROOT, InodeNumber
 from dwd.model.inode import Inode
 from dwd.model.invariants import invariant
 from dwd.model.limits import LINKS_MAX, NAME_BYTES_MAX, SYMLINK_BYTES_MAX
-from dwd.statemachine.namespace import acl, policies, quotas, retention, sessions
+from dwd.model.partition_ids import partition_of, sequence_of
+from dwd.statemachine.namespace import acl, partitions, policies, quotas, retention, sessions
 from dwd.statemachine.schema import unnamed_rows
 from dwd.statemachine.schema.commands import LeaveWhiteout, Link, MakeNode, RemoveDirectory, Rename, Unlink
 from dwd.statemachine.schema.outcomes import Done
@@ -57,7 +58,7 @@ def make_node(state: State, make: MakeNode) -> Done:
     check_kind(make.mode, make.target)
     if parent.project:
         quotas.check_create(state, parent)
-    _use_number(state, make.number)
+    make = _numbered(state, make, parent)
     state.volume.inodes += 1
     made = state.put_inode(_new_inode(state, make, parent))
     made = _inherit_acl(state, parent, made, make.masked)
@@ -68,21 +69,34 @@ def make_node(state: State, make: MakeNode) -> Done:
 def make_unlinked(state: State, make: MakeNode, parent: Inode) -> Inode:
     """Create an inode as make_node() does, but without a directory entry."""
     quotas.check_create(state, parent)
-    _use_number(state, make.number)
+    make = _numbered(state, make, parent)
     state.volume.inodes += 1
     made = state.put_inode(replace(_new_inode(state, make, parent), links=0))
     return _inherit_acl(state, parent, made, make.masked)
 
 
-def _use_number(state: State, number: InodeNumber) -> None:
-    """Consume a new inode's number, which the leader chose, the session reserved, or the origin region assigned."""
+def _numbered(state: State, make: MakeNode, parent: Inode) -> MakeNode:
+    """Consume a new inode's number, which the leader chose, the session reserved, or the origin region assigned.
+
+    A number that the leader chose is given its partition.
+    """
     if state.origin:
-        return
-    if state.session and number < state.volume.next_number:
-        sessions.use_number(state, number)
-        return
-    invariant(number >= state.volume.next_number, "N1", number)
-    state.volume.next_number = number + 1
+        return make
+    is_partitioned = state.partitions.in_use
+    sequence = sequence_of(make.number) if is_partitioned else make.number
+    if state.session and sequence < state.volume.next_number:
+        if is_partitioned and partition_of(make.number) != partition_of(parent.number):
+            raise NamespaceRefusal(errno.ESTALE)
+        sessions.use_number(state, make.number)
+        return make
+    invariant(sequence >= state.volume.next_number, "N1", make.number)
+    state.volume.next_number = sequence + 1
+    if not is_partitioned:
+        return make
+    number = partitions.new_number(
+        state, InodeNumber(sequence), parent, make.name, is_directory=stat.S_ISDIR(make.mode)
+    )
+    return replace(make, number=number)
 
 
 def check_kind(mode: int, target: bytes) -> None:
@@ -139,6 +153,7 @@ def link(state: State, op: Link) -> Done:
     parent = _free_name(state, op.parent, op.name)
     if inode.is_directory:
         raise NamespaceRefusal(errno.EPERM)
+    partitions.check_same(inode.number, parent.number)
     retention.check_unsealed(inode)
     if inode.links == 0 and not unnamed_rows.exists(state, state.session, inode.number):
         raise NamespaceRefusal(errno.ENOENT)
@@ -171,6 +186,8 @@ def remove_directory(state: State, op: RemoveDirectory) -> Done:
     inode = state.inode(state.entry(op.parent, op.name).number)
     if not inode.is_directory:
         raise NamespaceRefusal(errno.ENOTDIR)
+    if state.partitions.in_use:
+        partitions.check_served(state, (inode.number,))
     if inode.size:
         raise NamespaceRefusal(errno.ENOTEMPTY)
     retention.check_unsealed(inode)
@@ -186,6 +203,8 @@ def drop_link(state: State, inode: Inode) -> Inode:
         state.put_orphan(inode.number)
         policies.forget(state, inode)
         quotas.forget(state, inode)
+        if state.partitions.in_use and inode.is_directory:
+            partitions.forget(state, inode)
     return state.change(inode, links=links, ctime=state.time)
 
 
@@ -212,6 +231,7 @@ def rename(state: State, op: Rename) -> Done:
     if victim is not None:
         _check_replaceable(moved, victim)
         retention.check_unsealed(victim)
+    partitions.check_move(state, moved, source, target, victim)
     moved = quotas.adopt(state, moved, quotas.check_rename(state, source, target, moved))
     return _move(state, op, moved, victim, source, target)
 
@@ -274,6 +294,7 @@ def _move(state: State, op: Rename, moved: Inode, victim: Inode | None, source: 
         touched.append(change_directory(state, target, 1 - gone, links=carried - lost))
     arrived = _arrive(state, moved, source, target)
     state.put_entry(op.new_parent, op.new_name, arrived)
+    partitions.renamed(state, arrived, op.new_name)
     return Done((arrived, *touched), orphans)
 
 
@@ -296,6 +317,8 @@ def _exchange(state: State, op: Rename, moved: Inode, other: Inode | None, sourc
         return Done((moved,))
     retention.check_movable(moved)
     retention.check_movable(other)
+    partitions.check_move(state, moved, source, target, None)
+    partitions.check_move(state, other, target, source, None)
     project = quotas.check_rename(state, source, target, moved, other)
     moved, other = quotas.adopt(state, moved, project), quotas.adopt(state, other, project)
     swing = (1 if other.is_directory else 0) - (1 if moved.is_directory else 0)
@@ -304,6 +327,8 @@ def _exchange(state: State, op: Rename, moved: Inode, other: Inode | None, sourc
     here = _arrive(state, other, target, source)
     state.put_entry(op.parent, op.name, here)
     state.put_entry(op.new_parent, op.new_name, there)
+    partitions.renamed(state, here, op.name)
+    partitions.renamed(state, there, op.new_name)
     left = change_directory(state, state.inode(op.parent), 0, links=swing if apart else 0)
     if not apart:
         return Done((there, here, left))

@@ -12,7 +12,14 @@ from typing import Final, TypeVar, cast, get_args
 import attrs
 
 from dwd.model.ids import InodeNumber
-from dwd.statemachine.schema import commands, file_commands, protection_commands, quota_commands, region_commands
+from dwd.statemachine.schema import (
+    commands,
+    file_commands,
+    partition_commands,
+    protection_commands,
+    quota_commands,
+    region_commands,
+)
 from dwd.statemachine.schema.commands import Operation, Shippable
 from dwd.statemachine.schema.retention_commands import AdvanceRetentionClock, PlaceHold, ReleaseHold, Retain
 from dwd.statemachine.schema.state import State
@@ -57,6 +64,11 @@ def _sealed_and_pinned(state: State, op: Retain | PlaceHold) -> list[InodeNumber
             above[directory.number] = None
             directory = state.find_inode(directory.parent)
     return [*(target.number for target in op.targets), *above]
+
+
+def _stub_parent(state: State, op: partition_commands.RemovePartitionStub) -> list[InodeNumber]:
+    stub = state.find_inode(op.number)
+    return [] if stub is None else [stub.parent]
 
 
 def _no_inodes(_: State, __: Operation) -> list[InodeNumber]:
@@ -139,6 +151,12 @@ RULES: Final = checked_rules([
     _rule(Retain, _sealed_and_pinned, replicated=False),
     _rule(PlaceHold, _sealed_and_pinned, replicated=False),
     *_internal(ReleaseHold, AdvanceRetentionClock),
+    # It also refuses partitions. The commands that need leases to end recall them.
+    _rule(partition_commands.RemovePartitionRoot, lambda _, op: [op.number], replicated=False),
+    _rule(partition_commands.RemovePartitionStub, _stub_parent, replicated=False),
+    *_internal(
+        partition_commands.EnablePartitions, partition_commands.SyncGroup, *get_args(partition_commands.MoveOperation),
+    ),
     # Geo-replication itself. Where other regions must learn of these, their own handlers write the outbox.
     *_internal(
         commands.Replicate, commands.Transfer, region_commands.CreateRegionGroup, region_commands.JoinRegionGroup,

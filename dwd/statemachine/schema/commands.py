@@ -18,6 +18,7 @@ from dwd.model.region import RegionId, VersionVector
 from dwd.model.segment import Segment
 from dwd.model.topology import BrickAdminState
 from dwd.statemachine.schema.file_commands import FileOperation
+from dwd.statemachine.schema.partition_commands import PartitionOperation
 from dwd.statemachine.schema.protection_commands import PutDocument, SnapshotOperation
 from dwd.statemachine.schema.quota_commands import QuotaOperation
 from dwd.statemachine.schema.records import ConversionState
@@ -549,6 +550,7 @@ Operation: TypeAlias = (
     | SnapshotOperation
     | QuotaOperation
     | RetentionOperation
+    | PartitionOperation
     | GeoOperation
 )
 

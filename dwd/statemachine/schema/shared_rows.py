@@ -35,6 +35,12 @@ def update(state: State, segment: Segment, live: int) -> None:
     _put_count(state, keys.SHARED_TOTAL, total(state) + after - before)
 
 
+def add_to_total(state: State, excess: int) -> None:
+    """Count the rows of an arriving partition, or with a negative value those of a leaving one."""
+    if excess:
+        _put_count(state, keys.SHARED_TOTAL, total(state) + excess)
+
+
 def _count(state: State, key: bytes) -> int:
     raw = state.store.get(key)
     return 0 if raw is None else records.COUNT.decode(raw).count

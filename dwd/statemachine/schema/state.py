@@ -15,11 +15,14 @@ from dwd.model.ids import BrickId, Epoch, InodeNumber, LogIndex, NodeId, Request
 from dwd.model.inode import Inode
 from dwd.model.invariants import invariant
 from dwd.model.limits import FILE_BYTES_MAX, SEGMENT_BYTES_MAX
+from dwd.model.partition_ids import sequence_of
 from dwd.model.region import NO_REGION, RealmId, RegionId
 from dwd.model.segment import Extent, PackedRange, Segment
 from dwd.statemachine.schema import keys, records
 from dwd.statemachine.schema.lease_table import LeaseTable
 from dwd.statemachine.schema.lock_table import LockTable
+from dwd.statemachine.schema.partition_rows import ChangedRows, VisibleRows, ranged_partition
+from dwd.statemachine.schema.partition_table import PartitionTable
 from dwd.statemachine.schema.quota_table import QuotaTable
 from dwd.statemachine.schema.records import (
     BrickRecord,
@@ -53,7 +56,8 @@ class State:
     """The namespace state that queries read and apply() changes."""
 
     def __init__(self, store: Store) -> None:
-        self.store = store
+        self.store = store  # without the rows of partitions that are arriving or leaving
+        self.all_rows = store
         self.index = LogIndex(0)  # of the current command
         self.time = 0  # of the current command, used for file timestamps
         self.logged = 0  # its log time; decreases only after a large clock error, and never with regions
@@ -81,8 +85,20 @@ class State:
         self.changed_inodes: set[InodeNumber] | None = None  # if set, collects the inodes whose rows are written
         self.recalled_at = LogIndex(0)  # the latest command that recalled leases as a side effect; not stored
         self.patched: list[InodeNumber] = []  # a file for each small extent that it added to other data; not stored
+        self.exported: dict[int, ChangedRows] = {}  # by partition, for those that this replica is copying out
         self.volume = self._read_volume()
+        self.partitions = self._read_partitions()
         self.snapshots = self.read_snapshots()
+        self.hide_partitions()
+
+    def _read_partitions(self) -> PartitionTable:
+        return PartitionTable(self.all_rows.range(*keys.table(b"e")) if self.exists else ())
+
+    def hide_partitions(self) -> None:
+        """Update `store`, and the caches of its tables, after a change to the set of hidden partitions."""
+        self.store = VisibleRows(self.all_rows, self.partitions) if self.partitions.hidden else self.all_rows
+        self._converting = self._locks = None
+        self._bare.clear()
         self.quotas = self._read_quotas()
 
     def _read_quotas(self) -> QuotaTable:
@@ -102,12 +118,13 @@ class State:
         """Drop all caches after the contents of the store have been replaced."""
         self.newest_requests.clear()
         self.known_sessions.clear()
-        self._converting = self._version = self._locks = None
-        self._bare.clear()
+        self.exported.clear()
+        self._version = None
         self.known_realms = self.known_regions = self.known_leases = None
         self.volume = self._read_volume()
+        self.partitions = self._read_partitions()
         self.snapshots = self.read_snapshots()
-        self.quotas = self._read_quotas()
+        self.hide_partitions()
 
     @property
     def version(self) -> int:
@@ -153,6 +170,8 @@ class State:
             self._save(key, self.snapshots.latest)
         if self.changed_inodes is not None and key[0] in VERSIONED_TABLES:
             self.changed_inodes.add(InodeNumber(keys.number_of(key)))
+        if self.exported:
+            self._note_export(key)
         self.store.put(key, value)
 
     def delete(self, key: bytes) -> None:
@@ -164,12 +183,18 @@ class State:
             self._save(key, self.snapshots.latest)
         if self.changed_inodes is not None and key[0] in VERSIONED_TABLES:
             self.changed_inodes.add(InodeNumber(keys.number_of(key)))
+        if self.exported:
+            self._note_export(key)
         self.store.delete(key)
+
+    def _note_export(self, key: bytes) -> None:
+        if (changes := self.exported.get(ranged_partition(key))) is not None:
+            changes.note(key)
 
     def _save(self, key: bytes, latest: SnapshotRecord) -> None:
         """Copy a row that is about to change to table o, if a snapshot contains it (ADR 41)."""
         number = InodeNumber(keys.number_of(key))
-        raw = self.store.get(key) if number < latest.next_number else None
+        raw = self.store.get(key) if sequence_of(number) < latest.next_number else None
         if raw is None or (changed := records.ANY.decode(raw).changed) > latest.changed:
             return
         orphan = self.store.get(keys.orphan(number))  # later snapshots have no path to the inode

@@ -48,6 +48,12 @@ def orphan_all(state: State, session: SessionId | None = None) -> tuple[InodeNum
     return tuple(number for _, number in rows)
 
 
+def recount(state: State) -> None:
+    """Correct the count after a partition has been hidden or revealed."""
+    if (total := sum(1 for _ in listed(state))) != count(state):
+        _put_count(state, total)
+
+
 def _put_count(state: State, total: int) -> None:
     if total:
         state.put(keys.UNNAMED_COUNT, records.COUNT.encode(records.CountRecord(state.index, total)))

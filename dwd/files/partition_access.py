@@ -1,0 +1,24 @@
+"""What mount connections need from partitioning, which is in a higher layer: the map, relays and request counts."""
+
+from collections import Counter
+from collections.abc import Awaitable, Callable
+
+import attrs
+
+from dwd.model.errors import BadRequest
+from dwd.ports import ByteStream
+from dwd.wire.messages import PartitionMap
+
+
+async def _refuse(group: int) -> ByteStream:
+    raise BadRequest(f"this daemon does not relay connections to group {group}")
+
+
+@attrs.define(eq=False)
+class PartitionAccess:
+    """The hooks that the root group sets, and the requests that this replica has served, by partition."""
+
+    map_from: Callable[[int], PartitionMap] = lambda _: PartitionMap((), (), complete=True)
+    connect: Callable[[int], Awaitable[ByteStream]] = _refuse  # to a group's mount socket; raises DwError
+    reads: Counter[int] = attrs.field(factory=Counter)
+    writes: Counter[int] = attrs.field(factory=Counter)

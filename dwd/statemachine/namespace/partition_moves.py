@@ -1,0 +1,314 @@
+"""The steps that move a partition from one group to another (ADR 63).
+
+At most one group serves a partition (invariant N15). The source group freezes it before the target group activates it,
+and resumes only after the target group has canceled the move. The target group's log thus decides each move.
+"""
+
+import errno
+from typing import Final, assert_never
+
+from msgspec.structs import astuple, replace
+
+from dwd.model.errors import NamespaceRefusal
+from dwd.model.ids import ROOT, LeaseId, SessionId
+from dwd.model.inode import STUB
+from dwd.model.partition_ids import GENERATIONS_END, GROUP_IDS_END, partition_of, root_name
+from dwd.statemachine.namespace import leases, partitions, pending_conversions, policies, sessions, tree
+from dwd.statemachine.schema import keys, partition_rows, records, shared_rows, unnamed_rows
+from dwd.statemachine.schema.commands import OpenSession
+from dwd.statemachine.schema.outcomes import Done
+from dwd.statemachine.schema.partition_commands import (
+    ActivatePartition,
+    BeginImport,
+    CancelExport,
+    CancelImport,
+    DrainPartition,
+    FreezePartition,
+    ImportRows,
+    MoveOperation,
+    PlanMove,
+    PublishMove,
+    PurgePartition,
+    ReleasePartition,
+)
+from dwd.statemachine.schema.partition_table import PartitionRecord, Residency, Totals
+from dwd.statemachine.schema.records import LockHolderRecord, LockHolderState, PolicyRecord
+from dwd.statemachine.schema.state import State
+
+_PURGED_ROWS: Final = 512  # per command; changing this requires a new cluster version
+
+
+def perform(state: State, op: MoveOperation) -> Done:  # noqa: C901, PLR0912 - one case per step
+    """Apply a step."""
+    if not state.partitions.in_use:
+        raise NamespaceRefusal(errno.EOPNOTSUPP)
+    match op:
+        case PlanMove():
+            return _plan(state, op)
+        case CancelImport():
+            return _cancel_import(state, op)
+        case CancelExport():
+            return _cancel_export(state, op)
+        case BeginImport():
+            _begin_import(state, op)
+        case ImportRows():
+            _import(state, op)
+        case DrainPartition():
+            _drain(state, op)
+        case FreezePartition():
+            _freeze(state, op)
+        case ActivatePartition():
+            _activate(state, op)
+        case ReleasePartition():
+            _release(state, op)
+        case PublishMove():
+            _publish(state, op)
+        case PurgePartition():
+            _purge(state, op.partition)
+        case _:
+            assert_never(op)
+    return Done()
+
+
+def obstacle(state: State, record: PartitionRecord) -> str:
+    """Return why a partition cannot leave the group that serves it, or "" if it can."""
+    root = state.find_inode(record.root)
+    if record.removed or root is None:
+        return "its directory has been removed"
+    quota = state.quotas.by_id.get(root.project)
+    reasons = (
+        (state.has_saved_rows, "the volume has snapshots, and a snapshot cannot span groups; delete them first"),
+        (root.retention, "it has files under retention or a legal hold, which only the root group enforces"),
+        (
+            quota is not None and partition_of(quota.directory) != record.id,
+            "a quota above it would span groups; remove that quota, or set one on the partition itself",
+        ),
+        (state.quotas.scanning, "a new quota is still being counted; try again later"),
+        (
+            state.converting or pending_conversions.find(state, record.root) is not None,
+            "data is being converted to another protection; try again later",
+        ),
+        (record.generation + 1 >= GENERATIONS_END, f"it has changed groups {record.generation} times, the limit"),
+    )
+    return next((text for applies, text in reasons if applies), "")
+
+
+def _plan(state: State, op: PlanMove) -> Done:
+    record = state.partitions.by_id.get(op.partition)
+    if record is None or record.removed or not state.partitions.is_root:
+        raise NamespaceRefusal(errno.ENOENT)
+    if record.target:
+        raise NamespaceRefusal(errno.EBUSY)
+    if not record.group < op.target < GROUP_IDS_END:
+        raise NamespaceRefusal(errno.EINVAL)
+    if record.is_visible and obstacle(state, record):
+        raise NamespaceRefusal(errno.EOPNOTSUPP)
+    partitions.put_partition(state, replace(record, target=op.target, plan=state.index))
+    return Done(value=state.index)
+
+
+def _at(state: State, partition: int, attempt: int, *residencies: Residency) -> PartitionRecord:
+    """Return a partition's record if the move is at one of these stages in this group."""
+    record = state.partitions.by_id.get(partition)
+    if record is None or record.attempt != attempt or record.residency not in residencies:
+        raise NamespaceRefusal(errno.ESTALE)
+    return record
+
+
+def _put(state: State, record: PartitionRecord) -> None:
+    partitions.put_partition(state, record)
+    state.hide_partitions()
+    unnamed_rows.recount(state)
+
+
+def _begin_import(state: State, op: BeginImport) -> None:
+    known = state.partitions.by_id.get(op.partition)
+    if state.partitions.is_root or partition_of(op.root) != op.partition:
+        raise NamespaceRefusal(errno.EINVAL)
+    if known is not None and (op.attempt <= max(known.ended, known.attempt) or known.generation > op.generation):
+        raise NamespaceRefusal(errno.ESTALE)
+    if known is not None and known.residency is not Residency.ABSENT:
+        raise NamespaceRefusal(errno.EBUSY)  # the rows of a canceled move are still being purged
+    ended = 0 if known is None else known.ended
+    importing = (Residency.IMPORTING, op.generation)
+    _put(state, PartitionRecord(state.index, op.partition, op.root, *importing, attempt=op.attempt, ended=ended))
+
+
+def _import(state: State, op: ImportRows) -> None:
+    record = _at(state, op.partition, op.attempt, Residency.IMPORTING)
+    for key, value in op.rows:
+        found = partition_rows.ranged_partition(key) if value is None else partition_rows.row_partition(key, value)
+        if found != op.partition:
+            raise NamespaceRefusal(errno.EINVAL)
+    totals = list(astuple(record.totals))
+    for key, value in op.rows:
+        if key[:1] in b"EIu":
+            _count(totals, key, state.all_rows.get(key), -1)
+            _count(totals, key, value, 1)
+        if value is None:
+            state.all_rows.delete(key)
+        else:
+            state.all_rows.put(key, value)
+    partitions.put_partition(state, replace(record, totals=Totals(*totals)))
+
+
+def _count(totals: list[int], key: bytes, value: bytes | None, sign: int) -> None:
+    """Add a row to the fields of `Totals`, or subtract it."""
+    if value is None:
+        return
+    if key.startswith(b"I"):
+        totals[0] += sign
+    elif key.startswith(b"E"):
+        extent = records.EXTENT.decode(value)
+        totals[2 if extent.inline else 1] += sign * extent.length
+    else:
+        totals[3] += sign * records.COUNT.decode(value).count
+
+
+def _add(state: State, totals: Totals, sign: int) -> None:
+    state.volume.inodes += sign * totals.inodes
+    state.volume.stored_bytes += sign * totals.stored_bytes
+    state.volume.inline_bytes += sign * totals.inline_bytes
+    shared_rows.add_to_total(state, sign * totals.shared_bytes)
+
+
+def _leases_on(state: State, partition: int) -> set[LeaseId]:
+    held = leases.table(state).by_id.values()
+    return {one.id for one in held if any(partition_of(number) == partition for number in one.numbers)}
+
+
+def _drain(state: State, op: DrainPartition) -> None:
+    record = state.partitions.by_id.get(op.partition)
+    if record is None or not record.is_visible or op.attempt <= record.ended or op.attempt < record.attempt:
+        raise NamespaceRefusal(errno.ESTALE)
+    if state.partitions.is_root and op.attempt != record.plan:
+        raise NamespaceRefusal(errno.ESTALE)
+    partitions.put_partition(state, replace(record, residency=Residency.DRAINING, attempt=op.attempt))
+    leases.recall(state, _leases_on(state, op.partition))
+
+
+def _freeze(state: State, op: FreezePartition) -> None:
+    """Hide the rows. A fence would not follow them, so none may exist."""
+    record = _at(state, op.partition, op.attempt, Residency.DRAINING)
+    if obstacle(state, record):
+        raise NamespaceRefusal(errno.EOPNOTSUPP)
+    is_fenced = any(one.state is LockHolderState.FENCED for one in state.locks.holders.values())
+    if is_fenced or leases.table(state).revoked or _leases_on(state, op.partition):
+        raise NamespaceRefusal(errno.EBUSY)
+    if not state.partitions.is_root:
+        state.delete_entry(ROOT, root_name(op.partition))
+        tree.change_directory(state, state.inode(ROOT), -1, links=-1)
+    _put(state, replace(record, residency=Residency.FROZEN))
+    for session in [one for one in state.locks.holders if one not in state.locks.by_session]:
+        del state.locks.holders[session]
+        state.delete(keys.lock_holder(session))
+
+
+def _activate(state: State, op: ActivatePartition) -> None:
+    record = _at(state, op.partition, op.attempt, Residency.IMPORTING)
+    if state.all_rows.get(keys.inode(record.root)) is None or state.has_saved_rows:
+        raise NamespaceRefusal(errno.EINVAL)
+    for session, label in op.sessions:
+        if sessions.find_session(state, session) is None:
+            sessions.open_session(state, OpenSession(session, label, op.node))
+    state.volume.next_number = max(state.volume.next_number, op.next_number)
+    state.volume.has_read_levels |= op.has_read_levels
+    _add(state, record.totals, 1)
+    _serve(state, replace(record, arrival=op.attempt))
+    root = state.change(state.inode(record.root), parent=ROOT)
+    if root.protection is not None and not policies.has_own(state, root):  # nothing above it has a policy here
+        state.put_policy(root.number, PolicyRecord(state.index, root.protection))
+
+
+def _serve(state: State, record: PartitionRecord) -> None:
+    """Make a partition's rows visible, and end the locks and unnamed files of the sessions that have been closed."""
+    _put(state, replace(record, residency=Residency.ACTIVE))
+    if not state.partitions.is_root:
+        state.put_entry(ROOT, root_name(record.id), state.inode(record.root))
+        tree.change_directory(state, state.inode(ROOT), 1, links=1)
+    for session in [one for one in state.locks.by_session if one not in state.locks.holders]:
+        state.put(keys.lock_holder(session), records.LOCK_HOLDER.encode(_active(state, session)))
+    for session, held in list(state.locks.by_session.items()):
+        if sessions.find_session(state, session) is None or state.locks.state_of(session) is LockHolderState.FENCED:
+            for number in list(held):
+                state.delete(keys.locks(number, session))
+        if sessions.find_session(state, session) is None:
+            state.delete(keys.lock_holder(session))
+    for session in sorted({one for one, _ in unnamed_rows.listed(state)}):
+        if sessions.find_session(state, session) is None:
+            unnamed_rows.orphan_all(state, session)
+    state.hide_partitions()  # reloads the locks
+
+
+def _active(state: State, session: SessionId) -> LockHolderRecord:
+    return LockHolderRecord(state.index, session, LockHolderState.ACTIVE)
+
+
+def _cancel_import(state: State, op: CancelImport) -> Done:
+    if state.partitions.is_root:
+        raise NamespaceRefusal(errno.EINVAL)
+    record = state.partitions.by_id.get(op.partition)
+    record = record or PartitionRecord(state.index, op.partition, op.root, Residency.ABSENT)
+    if record.arrival == op.attempt:
+        return Done(value=1)
+    if op.attempt > record.ended:
+        is_importing = record.residency is Residency.IMPORTING and record.attempt <= op.attempt
+        _put(
+            state, replace(record, ended=op.attempt, residency=Residency.PURGING if is_importing else record.residency)
+        )
+    return Done()
+
+
+def _cancel_export(state: State, op: CancelExport) -> Done:
+    record = state.partitions.by_id.get(op.partition)
+    if record is None or op.attempt < record.attempt:
+        raise NamespaceRefusal(errno.ESTALE)
+    is_frozen = record.residency is Residency.FROZEN
+    if not record.is_visible and not (is_frozen and op.thaw and op.attempt == record.attempt):
+        return Done(value=1)
+    state.exported.pop(op.partition, None)
+    record = replace(record, ended=max(record.ended, op.attempt))
+    if is_frozen:
+        _serve(state, record)
+    else:
+        partitions.put_partition(state, replace(record, residency=Residency.ACTIVE))
+    return Done()
+
+
+def _release(state: State, op: ReleasePartition) -> None:
+    record = _at(state, op.partition, op.attempt, Residency.FROZEN, Residency.PURGING, Residency.ABSENT)
+    if record.residency is not Residency.FROZEN:
+        return
+    state.exported.pop(op.partition, None)
+    _add(state, op.totals, -1)
+    if state.partitions.is_root:
+        state.change(state.inode(record.root), size=0, links=2, xattr_bytes=0, project=0, device=STUB)
+        state.volume.inodes += 1
+    _put(state, replace(record, residency=Residency.PURGING, ended=op.attempt))
+
+
+def _publish(state: State, op: PublishMove) -> None:
+    record = state.partitions.by_id.get(op.partition)
+    if record is None or not record.target or record.plan != op.attempt:
+        raise NamespaceRefusal(errno.ESTALE)
+    if op.moved:
+        record = replace(record, group=record.target, generation=record.generation + 1)
+    partitions.put_partition(state, replace(record, target=0, plan=0))
+
+
+def _purge(state: State, partition: int) -> None:
+    record = state.partitions.by_id.get(partition)
+    if record is None or record.residency is not Residency.PURGING:
+        return
+    stub = partition_rows.stub_keys(state.partitions, partition)
+    found: list[bytes] = []
+    for first, end in partition_rows.ranges_of(partition):
+        if len(found) < _PURGED_ROWS and end > record.purged:
+            rows = state.all_rows.range(max(first, record.purged), end, _PURGED_ROWS - len(found) + len(stub))
+            found += [key for key, _ in rows if key not in stub]
+    for key in found or [key for key, _ in partition_rows.scattered_rows(state.all_rows, partition)]:
+        state.all_rows.delete(key)
+    if found:
+        partitions.put_partition(state, replace(record, purged=found[-1] + b"\0"))
+    else:
+        _put(state, replace(record, residency=Residency.ABSENT, purged=b""))
