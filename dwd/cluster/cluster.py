@@ -14,9 +14,9 @@ import attrs
 import msgspec
 
 from dwd.bricks.buckets import Buckets
-from dwd.cluster.membership_plan import takes_witness
 from dwd.cluster.ports import ClusterListener
 from dwd.cluster.token_expiry import TokenExpiry
+from dwd.cluster.voter_choice import VOTERS_MAX, WITNESSES_MAX, takes_witness
 from dwd.codec.join_token import SECRET_BYTES, JoinToken, TokenKind, encode_token, token_hash
 from dwd.codec.node_settings import NodeSettings
 from dwd.codec.volume_identity import VolumeIdentity
@@ -217,6 +217,11 @@ class Cluster:
         staying = [node for node in self.metadata.state.nodes() if node.standing < NodeAdminState.LEAVING]
         full = sum(not node.witness for node in staying)
         there = sum(node.witness and node.name != name for node in staying)  # the request may be a retry
+        if there >= WITNESSES_MAX and full > there + 1:
+            raise BadConfig(
+                f"a cluster has at most {VOTERS_MAX} voters, of which at most {WITNESSES_MAX} can be witnesses: "
+                "join a full node instead, or remove a witness (`dwd node remove`); the token is still valid"
+            )
         if not takes_witness(full, there):
             raise BadConfig(
                 f"a cluster needs more full nodes than witnesses, and this one would have {full} and {there + 1}: "

@@ -10,11 +10,22 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Final
 
+import attrs
 import trio
 from msgspec.structs import replace
 
-from dwd.cluster.membership_plan import MembershipStep, find_heir, find_preferred, plan_step, seen_from
+from dwd.cluster.availability import Availability
+from dwd.cluster.membership_plan import (
+    MembershipStep,
+    find_heir,
+    find_preferred,
+    is_available,
+    placed_nodes,
+    plan_step,
+    seen_from,
+)
 from dwd.cluster.ports import PeerReachability, RaftGroup
+from dwd.cluster.voter_choice import VOTERS_MAX
 from dwd.metadata.cas_retry import put
 from dwd.metadata.metadata import Metadata
 from dwd.model.cluster import EVERYWHERE, Area, NodeAdminState
@@ -28,7 +39,7 @@ from dwd.statemachine.schema.records import NodeRecord
 
 _log = logging.getLogger("dwd.cluster")
 _WORDS: Final = {
-    ChangeKind.LEARNER: "joins",
+    ChangeKind.LEARNER: "becomes a learner",
     ChangeKind.VOTER: "becomes a voter",
     ChangeKind.WITNESS: "joins as a witness",
     ChangeKind.REMOVE: "leaves",
@@ -50,17 +61,22 @@ class Membership:
         metadata: Metadata,
         before_growing: Callable[[], Awaitable[None]],
         lead_in: Area = EVERYWHERE,
+        *,
+        placement: Callable[[], frozenset[NodeId] | None] = lambda: None,
     ) -> None:
         """Initialize the task.
 
         `before_growing` is awaited before the first other node becomes a member, after which no mount may cache as if
-        it were alone.
+        it were alone. `placement` returns the nodes that are to be replicas, or None for all nodes; call `wake` when
+        its result changes.
         """
         self._group = group
         self._reach = reach
         self._metadata = metadata
         self._before_growing = before_growing
         self._lead_in = lead_in
+        self._placement = placement
+        self._availability = Availability()
         self._unfit_at = 0.0  # the last time there was no eligible preferred node
         self._wake = trio.Event()
         self.stepped = trio.Event()  # set and replaced after every step
@@ -73,6 +89,7 @@ class Membership:
     async def run(self) -> None:
         """Apply membership changes until cancelled at the end of this node's leadership."""
         self._unfit_at = trio.current_time()
+        self._availability = Availability()
         while True:
             self._wake = trio.Event()
             busy = await self._step_or_say_why_not()
@@ -97,7 +114,7 @@ class Membership:
             return True
         step = self._plan()
         if step.hand_over_to is not None:
-            await self._hand_over(step.hand_over_to)
+            await self.transfer_to(step.hand_over_to)
         elif step.changes:
             if step.grows:
                 await self._before_growing()
@@ -107,16 +124,20 @@ class Membership:
             await self._prefer()
         for node in step.gone:
             await self._remove(node)
-        return bool(step.changes or step.gone or group.members.learners)
+        has_vacancy = len(group.members.voters) < VOTERS_MAX
+        return bool(step.changes or step.gone or (has_vacancy and group.members.learners))
 
     def _plan(self) -> MembershipStep:
-        seen = seen_from(self._group, self._reach)
-        return plan_step(self._metadata.state.nodes(), self._group.members, seen)
+        nodes, members = list(self._metadata.state.nodes()), self._group.members
+        seen, history = seen_from(self._group, self._reach), self._availability
+        history.observe(trio.current_time(), {n.id: is_available(n.id, members, seen) for n in nodes if n.is_present})
+        seen = attrs.evolve(seen, lost=history.lost, steady=history.steady)
+        return plan_step(nodes, members, seen, self._lead_in, self._placement())
 
     async def _prefer(self) -> None:
         group, now = self._group, trio.current_time()
-        known = {node.id: node for node in self._metadata.state.nodes()}
-        heir = find_preferred(known, group.members, seen_from(group, self._reach), self._lead_in)
+        placed = placed_nodes(self._metadata.state.nodes(), self._placement())
+        heir = find_preferred(placed, group.members, seen_from(group, self._reach), self._lead_in)
         if heir is None:
             self._unfit_at = now
         elif now - self._unfit_at >= _FIT_S:
@@ -125,14 +146,24 @@ class Membership:
                 heir,
                 "/".join(self._lead_in.labels),
             )
-            await self._hand_over(heir)
+            await self.transfer_to(heir)
             self._unfit_at = trio.current_time()
 
-    async def _hand_over(self, heir: NodeId) -> None:
-        self._group.transfer(heir)
-        with trio.move_on_after(_HAND_OVER_S_MAX):
-            while self._group.leads:
-                await self._group.changed.wait()
+    async def transfer_to(self, voter: NodeId) -> bool:
+        """Transfer leadership to a voter, and return whether that voter is now the leader.
+
+        Nothing is attempted unless this node is the leader and the voter responds and may lead. A task that runs only
+        while this node leads is cancelled by a successful transfer.
+        """
+        group = self._group
+        if not (group.leads and group.members.may_lead(voter) and seen_from(group, self._reach).answers(voter)):
+            return group.leader == voter
+        if voter != group.node_id:
+            group.transfer(voter)
+            with trio.move_on_after(_HAND_OVER_S_MAX):
+                while group.leader in {0, group.node_id}:
+                    await group.changed.wait()
+        return group.leader == voter
 
     async def step_down(self) -> None:
         """Transfer leadership before shutdown, if possible, so that peers need not wait for a timeout."""

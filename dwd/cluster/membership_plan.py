@@ -1,9 +1,11 @@
 """Pure planning of the next step from the current Raft membership toward the node records.
 
 - A node receives the log before it becomes a voter.
+- At most five nodes vote, and the others remain learners (see `dwd.cluster.voter_choice`).
 - If one node leaves while another joins, both happen in one change, so fault tolerance does not drop in between.
 - A leaving or drained node is not the leader if another node can be.
 - A witness is added only once there are two full voters. With one, it could block all progress and add no protection.
+- A member outside the group's placement is removed only after the nodes in the placement have become voters.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -12,7 +14,8 @@ from typing import Final
 import attrs
 
 from dwd.cluster.ports import PeerReachability, RaftGroup
-from dwd.model.cluster import Area, NodeAdminState
+from dwd.cluster.voter_choice import VOTERS_MAX, VoterChoice, takes_witness
+from dwd.model.cluster import EVERYWHERE, Area, NodeAdminState
 from dwd.model.ids import NodeId
 from dwd.raft.configuration import ChangeKind, Configuration, MemberChange
 from dwd.statemachine.schema.records import NodeRecord
@@ -29,11 +32,16 @@ class MemberView:
     lag: Callable[[NodeId], int | None]
     answers: Callable[[NodeId], bool]  # whether a member currently responds
     is_linked: Callable[[NodeId], bool]  # whether a node, member or not, is connected
+    has_caught_up: Callable[[NodeId], bool] = lambda _: True  # whether a member has an entry of the current term
+    lost: frozenset[NodeId] = frozenset()  # see `dwd.cluster.availability`
+    steady: frozenset[NodeId] = frozenset()
 
 
 def seen_from(group: RaftGroup, reach: PeerReachability) -> MemberView:
     """Return the leader's current view of the members."""
-    return MemberView(group.node_id, group.lag, lambda id_: group.silence_s(id_) <= SILENCE_S_MAX, reach.is_heard)
+    return MemberView(
+        group.node_id, group.lag, lambda id_: group.silence_s(id_) <= SILENCE_S_MAX, reach.is_heard, group.has_caught_up
+    )
 
 
 @attrs.frozen
@@ -46,30 +54,92 @@ class MembershipStep:
     gone: tuple[NodeRecord, ...] = ()  # nodes that have left the group and must be marked as removed
 
 
-def plan_step(nodes: Iterable[NodeRecord], members: Configuration, seen: MemberView) -> MembershipStep:
-    """Return the next step, combining as many changes as one membership change allows."""
+def plan_step(
+    nodes: Iterable[NodeRecord],
+    members: Configuration,
+    seen: MemberView,
+    lead_in: Area = EVERYWHERE,
+    placement: frozenset[NodeId] | None = None,
+) -> MembershipStep:
+    """Return the next step. `placement` names the nodes that are to be replicas; None means all of them."""
     known = {node.id: node for node in nodes}
+    placed = placed_nodes(known.values(), placement)
     leaving = {id_ for id_ in members.members if id_ in known and known[id_].standing >= NodeAdminState.LEAVING}
     own = known.get(seen.leader)
     if own is not None and own.standing is not NodeAdminState.ACTIVE:
-        heir = find_heir(known, members, seen)
+        heir = find_heir(placed, members, seen) or find_heir(known, members, seen)
         if heir is not None:
             return MembershipStep(hand_over_to=heir)
-    come = [
-        node for node in known.values() if node.standing < NodeAdminState.LEAVING and node.id not in members.members
-    ]
+    come = [node for node in placed.values() if node.id not in members.members]
     learners = [MemberChange(ChangeKind.LEARNER, node.id) for node in come if not node.witness]
     if learners:
         return MembershipStep(tuple(learners), grows=True)
-    ready = [id_ for id_ in members.learners if id_ not in leaving and _is_ready(known.get(id_), seen)]
-    changes = [MemberChange(ChangeKind.VOTER, id_) for id_ in ready]
+    ready = [id_ for id_ in members.learners if id_ in placed and _is_ready(id_, seen)]
+    linked = [node.id for node in come if seen.is_linked(node.id)]
+    choice = VoterChoice(
+        known=known,
+        leader=seen.leader,
+        witnesses={*members.witnesses, *linked},
+        displaced=frozenset() if placement is None else members.members - placement,
+        working={id_ for id_ in members.members if is_available(id_, members, seen)},
+        lost=seen.lost,
+        steady=seen.steady,
+        lead_in=lead_in,
+    )
+    changes = _fill_and_remove(choice, members, ready, linked, leaving)
+    gone = tuple(n for n in known.values() if n.standing is NodeAdminState.LEAVING and n.id not in members.members)
+    if not changes and gone:
+        return MembershipStep(gone=gone)
+    changes = changes or _exchange(choice, set(members.voters), [*ready, *linked])
+    if not changes and choice.displaced and placement == placed.keys():
+        return _drop_displaced(choice, placed, members, seen)
+    return MembershipStep(tuple(changes), grows=any(one.kind is ChangeKind.WITNESS for one in changes))
+
+
+def placed_nodes(nodes: Iterable[NodeRecord], placement: frozenset[NodeId] | None) -> dict[NodeId, NodeRecord]:
+    """Return the nodes that are to be replicas."""
+    staying = (node for node in nodes if node.standing < NodeAdminState.LEAVING)
+    return {node.id: node for node in staying if placement is None or node.id in placement}
+
+
+def _fill_and_remove(
+    choice: VoterChoice, members: Configuration, ready: list[NodeId], linked: list[NodeId], leaving: set[NodeId]
+) -> list[MemberChange]:
+    """Return the changes that remove the leaving nodes and fill all vacant places among the voters."""
+    voters = set(members.voters) - leaving
+    witnesses = _witnesses(members, linked, leaving)[: max(0, VOTERS_MAX - len(voters))]
+    changes = [MemberChange(ChangeKind.VOTER, id_) for id_ in choice.fill({*voters, *witnesses}, ready)]
     changes += [MemberChange(ChangeKind.REMOVE, id_) for id_ in sorted(leaving)]
-    witnesses = _witnesses(members, [node.id for node in come if node.witness and seen.is_linked(node.id)], leaving)
-    changes += [MemberChange(ChangeKind.WITNESS, id_) for id_ in witnesses]
-    if changes:
-        return MembershipStep(tuple(changes), grows=bool(witnesses))
-    gone = (n for n in known.values() if n.standing is NodeAdminState.LEAVING and n.id not in members.members)
-    return MembershipStep(gone=tuple(gone))
+    return changes + [MemberChange(ChangeKind.WITNESS, id_) for id_ in witnesses]
+
+
+def _exchange(choice: VoterChoice, voters: set[NodeId], candidates: list[NodeId]) -> list[MemberChange]:
+    """Return the changes that demote one surplus voter or replace one voter, if any."""
+
+    def demote(id_: NodeId) -> MemberChange:
+        return MemberChange(ChangeKind.REMOVE if id_ in choice.witnesses else ChangeKind.LEARNER, id_)
+
+    if (surplus := choice.surplus(voters)) is not None:
+        return [demote(surplus)]
+    if (pair := choice.replacement(voters, candidates)) is None:
+        return []
+    new, old = pair
+    return [MemberChange(ChangeKind.WITNESS if new in choice.witnesses else ChangeKind.VOTER, new), demote(old)]
+
+
+def _drop_displaced(
+    choice: VoterChoice, placed: Mapping[NodeId, NodeRecord], members: Configuration, seen: MemberView
+) -> MembershipStep:
+    """Return the step that removes the members outside the placement, once the others can do without them."""
+    voters = set(members.voters)
+    staying = voters - choice.displaced
+    waiting = placed.keys() - staying
+    if seen.leader in choice.displaced:
+        is_in_the_way = len(voters) >= VOTERS_MAX and not waiting.isdisjoint(choice.working)
+        return MembershipStep(hand_over_to=find_heir(placed, members, seen) if is_in_the_way or not waiting else None)
+    if (waiting and len(staying) < VOTERS_MAX) or not choice.keeps_tolerance(voters, staying):
+        return MembershipStep()
+    return MembershipStep(tuple(MemberChange(ChangeKind.REMOVE, id_) for id_ in sorted(choice.displaced)))
 
 
 def find_heir(known: Mapping[NodeId, NodeRecord], members: Configuration, seen: MemberView) -> NodeId | None:
@@ -96,17 +166,17 @@ def find_preferred(
     return None if seen.leader in there else find_heir(there, members, seen)
 
 
-def _is_ready(node: NodeRecord | None, seen: MemberView) -> bool:
-    """Return whether a learner can be promoted: it responds and has nearly caught up."""
-    if node is None or not seen.answers(node.id):
-        return False
-    lag = seen.lag(node.id)
-    return lag is not None and lag <= PROMOTE_LAG_MAX
+def is_available(node: NodeId, members: Configuration, seen: MemberView) -> bool:
+    """Return whether a node could vote now. Of a node that is not a member, only the connection is known."""
+    if node not in members.members:
+        return seen.is_linked(node)
+    return _is_ready(node, seen) and seen.has_caught_up(node)
 
 
-def takes_witness(full: int, witnesses: int) -> bool:
-    """Return whether one more witness may be added. Witnesses must remain fewer than half of the voters."""
-    return witnesses + 1 < full
+def _is_ready(node: NodeId, seen: MemberView) -> bool:
+    """Return whether a member responds and has nearly caught up."""
+    lag = seen.lag(node)
+    return seen.answers(node) and lag is not None and lag <= PROMOTE_LAG_MAX
 
 
 def _witnesses(members: Configuration, come: list[NodeId], leaving: set[NodeId]) -> list[NodeId]:

@@ -25,7 +25,7 @@ class NodeAdminState(IntEnum):
     """The administrative state of a node."""
 
     ACTIVE = 1
-    DRAINING = 2  # its bricks are being emptied; it votes but does not become leader
+    DRAINING = 2  # its bricks are being emptied; it does not lead, and votes only if no learner can
     LEAVING = 3  # being taken out of the Raft group, before removal
     REMOVED = 4  # tombstone: its id is never reused and its certificate is rejected
 

@@ -197,3 +197,45 @@ async def test_a_leader_that_stops_hands_over(autojump_clock: trio.testing.MockC
     before = trio.current_time()
     await stage.service.step_down()
     assert 0 < trio.current_time() - before < 2
+
+
+async def test_learners_of_a_full_group_cause_no_polling() -> None:
+    """The leader returns to its idle interval although two nodes remain learners."""
+    stage = Stage(ONE, nodes=7)
+    assert [await stage.service.step() for _ in range(3)] == [True, True, False]
+    assert (len(stage.group.members.voters), len(stage.group.members.learners)) == (5, 2)
+
+
+async def test_an_unreachable_voter_is_replaced(autojump_clock: trio.testing.MockClock) -> None:
+    """The service measures how long the voter has been away."""
+    stage = Stage(*map(NodeId, range(1, 6)), nodes=6)
+    stage.group.away = {TWO}
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(stage.service.run)
+        await trio.sleep(25)
+        assert stage.group.members.learners == (6,)
+        await trio.sleep(10)
+        assert stage.group.members.learners == (2,)
+        nursery.cancel_scope.cancel()
+
+
+async def test_the_placement_names_the_replicas() -> None:
+    """Nodes outside it stay in the node table."""
+    stage = Stage(ONE, TWO, nodes=4)
+    metadata, group = cast("Metadata", DirectMetadata(stage.volume)), stage.group
+    service = Membership(group, group, metadata, stage.before_growing, placement=lambda: frozenset({ONE, THREE}))
+    assert [await service.step() for _ in range(4)] == [True, True, True, False]
+    assert group.members == Configuration((ONE, THREE))
+    assert stage.standing(TWO) is NodeAdminState.ACTIVE
+
+
+async def test_a_transfer_reports_its_result(autojump_clock: trio.testing.MockClock) -> None:
+    """It fails for a node that does not vote, does not respond or does not take over."""
+    stage = Stage(ONE, TWO, THREE, nodes=4)
+    stage.group.away = {THREE}
+    assert [await stage.service.transfer_to(NodeId(number)) for number in (1, 3, 4)] == [True, False, False]
+    stage.group.takes_the_lead = False
+    assert not await stage.service.transfer_to(TWO)
+    stage.group.takes_the_lead = True
+    assert await stage.service.transfer_to(TWO)
+    assert not await stage.service.transfer_to(ONE)
