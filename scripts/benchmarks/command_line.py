@@ -59,10 +59,10 @@ def quantile(samples: Sequence[float], fraction: float) -> float:
     return sorted(samples)[min(len(samples) - 1, int(fraction * len(samples)))]
 
 
-def comparison_table(columns: Mapping[str, Mapping[str, float]]) -> str:
+def comparison_table(columns: Mapping[str, Mapping[str, float]], digits: int = 1) -> str:
     """Format one column per system and one row per workload."""
     lines = [f"{'':24}" + "".join(f"{name:>12}" for name in columns)]
     for row in dict.fromkeys(row for rates in columns.values() for row in rates):
-        cells = (f"{rates[row]:12.1f}" if row in rates else f"{'-':>12}" for rates in columns.values())
+        cells = (f"{rates[row]:12.{digits}f}" if row in rates else f"{'-':>12}" for rates in columns.values())
         lines.append(f"{row:24}{''.join(cells)}")
     return "\n".join(lines)

@@ -26,6 +26,7 @@ NAMES = [
     "gateway",
     "encryption",
     "anomalies",
+    "balancing",
     "sql",
     "external",
     *ALIASES.values(),
