@@ -122,7 +122,7 @@ class Membership:
             _log.info("membership change: %s", ", ".join(f"node {one.node} {_WORDS[one.kind]}" for one in step.changes))
         elif not step.gone and self._lead_in != EVERYWHERE:
             await self._prefer()
-        for node in step.gone:
+        for node in step.gone if self._placement() is None else ():  # only the root group changes node records
             await self._remove(node)
         has_vacancy = len(group.members.voters) < VOTERS_MAX
         return bool(step.changes or step.gone or (has_vacancy and group.members.learners))

@@ -3,7 +3,7 @@
 The grace period ensures that no orphan is held forever. An online node expires its own mounts. A session is never
 closed merely because its node is offline: its requests must still execute exactly once, and the mount resumes when the
 node returns. The session is closed when its node is removed; a client-only mount first gets time to move to
-another node.
+another node. In a group other than the root group, so does every mount whose replica has moved.
 """
 
 import math
@@ -27,7 +27,14 @@ _MOVE_S: Final = 30.0
 class OfflineSessions:
     """A leader task that tracks the sessions of offline nodes and closes those of removed nodes."""
 
-    def __init__(self, node: NodeId, metadata: Metadata, silence_s: Callable[[NodeId], float]) -> None:
+    def __init__(
+        self,
+        node: NodeId,
+        metadata: Metadata,
+        silence_s: Callable[[NodeId], float],
+        is_replica: Callable[[NodeId], bool] = lambda _: True,
+    ) -> None:
+        self._is_replica = is_replica
         self._node = node
         self._metadata = metadata
         self._silence_s = silence_s
@@ -56,9 +63,10 @@ class OfflineSessions:
             if not record.node or record.node == self._node or self._is_present(record.node):
                 continue
             since = self._stranded[session] = earlier.get(session, now)
-            if not is_remote_label(record.label) or now - since >= _MOVE_S:
+            may_move = is_remote_label(record.label) or not self._metadata.state.partitions.is_root
+            if not may_move or now - since >= _MOVE_S:
                 await self._metadata.perform(CloseSession(session))
 
     def _is_present(self, node: NodeId) -> bool:
         record = self._metadata.state.find_node(node)
-        return record is not None and record.is_present
+        return record is not None and record.is_present and self._is_replica(node)

@@ -39,6 +39,7 @@ class VolumeIdentity(msgspec.Struct, frozen=True, array_like=True):
     database: bool = False  # the log is in PostgreSQL
     key: WrappedKey | None = None  # if the volume is encrypted
     compresses: bool = False  # new segments are compressed
+    group: int = 0  # set in the data directory of a replica of a group other than the root group
 
 
 _decoder = msgspec.msgpack.Decoder(VolumeIdentity)
@@ -66,6 +67,9 @@ def identity_fields(identity: VolumeIdentity) -> tuple[object, ...]:
 def versioned_fields(identity: VolumeIdentity) -> tuple[object, ...]:
     """Return the fields up to the version, and the later ones if the volume uses them."""
     fields = msgspec.structs.astuple(identity)
+    if identity.group:
+        return fields
+    fields = fields[:-1]
     if identity.key is not None or identity.compresses:
         return fields
     return fields[:-2] if identity.bucket or identity.database else fields[:-4]

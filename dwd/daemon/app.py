@@ -48,7 +48,7 @@ from dwd.wire.otlp import parse_endpoint
 _log = logging.getLogger("dwd.daemon")
 _TOLD_AFTER_S = 5.0  # long enough to discover the bricks of other nodes
 _TOLD_EVERY_S = 5.0
-_YOUNG_OBJECTS_MAX = 8000  # GC threshold; Python's default of 700 keeps rescanning in-flight requests
+YOUNG_OBJECTS_MAX = 8000  # GC threshold; Python's default of 700 keeps rescanning in-flight requests
 
 
 def serve(options: ServeOptions) -> int:
@@ -69,7 +69,7 @@ def serve(options: ServeOptions) -> int:
     try:
         trio.run(_serve, options)
     except BaseExceptionGroup as group:
-        raise _single(group) from group
+        raise sole_error(group) from group
     return 0
 
 
@@ -105,10 +105,10 @@ def offline_fsck(options: ServeOptions, request: registry.FsckRequest, show: Cal
     try:
         return trio.run(check)
     except BaseExceptionGroup as group:
-        raise _single(group) from group
+        raise sole_error(group) from group
 
 
-def _single(group: BaseExceptionGroup[BaseException]) -> BaseException:
+def sole_error(group: BaseExceptionGroup[BaseException]) -> BaseException:
     """Return the first `DwError` in the group, or the group itself if it contains anything else (a bug)."""
     known = group.subgroup(DwError)
     other = group.split(DwError)[1]
@@ -132,7 +132,7 @@ async def _serve(options: ServeOptions) -> None:
         if is_new and node.mount_services.metadata.epoch == 1:
             _log.info("created a new, empty volume in %s", options.data)
         gc.freeze()  # startup objects are permanent, so exclude them from garbage collection
-        gc.set_threshold(_YOUNG_OBJECTS_MAX)
+        gc.set_threshold(YOUNG_OBJECTS_MAX)
         stop = trio.Event()
         # Install the signal handlers before opening the sockets, so a client that sees the daemon running can stop it
         # cleanly.
@@ -162,7 +162,7 @@ async def _serve(options: ServeOptions) -> None:
             nursery.start_soon(_watch_signals, signals, stop)
             _log.info("serving volume %s from %s", node.identity.volume.hex(), folder)
             nursery.start_soon(_tell_problems, node)
-            nursery.start_soon(_give_back_memory)
+            nursery.start_soon(give_back_memory)
             if options.trace_endpoint is not None:
                 nursery.start_soon(_export_traces, node, options.trace_endpoint)
             await nursery.start(_observe, node, options)
@@ -276,7 +276,8 @@ async def _tell_problems(node: Node) -> None:
         await next_beat(_TOLD_EVERY_S)  # aligned with the periodic health check
 
 
-async def _give_back_memory() -> None:
+async def give_back_memory() -> None:
+    """Return freed memory to the system periodically, until cancelled."""
     while True:
         await next_beat(GIVE_BACK_S)
         give_back_freed_memory()

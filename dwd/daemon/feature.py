@@ -21,6 +21,9 @@ from dwd.maintenance.gc import GarbageCollector
 from dwd.metadata.metadata import Metadata
 from dwd.metadata.read_views import ReadViews
 from dwd.monitoring.sources import MonitoringSource
+from dwd.partitions.groups import Groups
+from dwd.partitions.paths import PartitionPaths
+from dwd.partitions.survey import Survey
 from dwd.scheduler.scheduler import Scheduler
 from dwd.segments.segments import Segments
 from dwd.wire.admin.command import AnyAdminCommand
@@ -47,6 +50,9 @@ class FeatureContext:
     scheduler: Scheduler
     buckets: Buckets
     audit: AuditTrail
+    groups: Groups  # this and the next two are used only in the root group
+    survey: Survey
+    paths: PartitionPaths
     key: SecretKey | None = None  # the volume key, if the volume is encrypted
     checkpointers: list[Task] = attrs.Factory(list)  # each writes a metadata checkpoint unless the newest is current
 

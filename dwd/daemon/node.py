@@ -37,7 +37,7 @@ from dwd.metastore.loader import OpenMetadata, open_metadata
 from dwd.metastore.snapshot_files import SnapshotFiles
 from dwd.metastore.sqlite_store import SqliteStore
 from dwd.model.cluster import FIRST_NODE
-from dwd.model.errors import CorruptStore
+from dwd.model.errors import BadConfig, CorruptStore
 from dwd.model.ids import BrickId
 from dwd.monitoring.io.source_index import rows_fingerprint
 from dwd.raft.node import Group, RaftNode
@@ -105,7 +105,7 @@ async def _open_volume(
         if found.held != identity:
             opened.mirrors.identity_changed(identity)
         made = msgspec.structs.replace(identity, made=True)
-        node = await _build(folder, made, bricks, opened, options, ownership)
+        node = await build_node(folder, made, bricks, opened, options, ownership)
         stack.callback(node.bricks.close)
         if found.held not in {None, identity}:
             node.mounts.notices.append(
@@ -114,12 +114,19 @@ async def _open_volume(
         if not identity.made:
             folder.put_identity(made)
             opened.mirrors.identity_changed(made)
-        for task in (task for feature in node.features for task in feature.at_start):
-            await task()
-        yield node
-        with trio.CancelScope(shield=True, deadline=trio.current_time() + _STOP_S_MAX):
-            await node.consensus.flush()
-        await node.stopped()
+        async with running(node):
+            yield node
+
+
+@asynccontextmanager
+async def running(node: Node) -> AsyncIterator[None]:
+    """Run the features' first tasks before a block, and flush the state and run their last tasks after it."""
+    for task in (task for feature in node.features for task in feature.at_start):
+        await task()
+    yield
+    with trio.CancelScope(shield=True, deadline=trio.current_time() + _STOP_S_MAX):
+        await node.consensus.flush()
+    await node.stopped()
 
 
 def find_or_plan(
@@ -135,6 +142,8 @@ def find_or_plan(
         _unlock(options, *uploaded)
         return None, None
     found = find_startable(options.data, options.brick_paths)
+    if found is not None and found.identity.group:
+        raise BadConfig(f"{options.data} belongs to a group; use the node's data directory, two levels above it")
     if found is not None:
         _unlock(options, found.identity, *uploaded)
     if found is None and existing:
@@ -157,7 +166,7 @@ def _begun(folder: DataDirectory, planned: VolumeIdentity | None, options: Serve
     return DiscoveredVolume(planned, None, None, planned)
 
 
-async def _build(
+async def build_node(
     folder: DataDirectory,
     identity: VolumeIdentity,
     here: Mapping[BrickId, BrickDirectory],
@@ -167,7 +176,7 @@ async def _build(
 ) -> Node:
     """Replay the log onto the state store and connect the services."""
     store, recovery, policy = opened.store, opened.recovery, options.policy
-    made_with = Voters(frozenset({identity.node})) if identity.node == FIRST_NODE else None
+    made_with = Voters(frozenset({identity.node})) if identity.node == FIRST_NODE and not identity.group else None
     peering = Peering(folder.path, identity, SystemClock())
     patience = 0 if peering.stands_in(options.lead_in) else 1
     group = Group(identity.node, made_with, witness=peering.is_witness, patience=patience, lease_ns=LEASE_NS)

@@ -13,6 +13,7 @@ from dwd.gateways.peer.remote_mounts import RemoteMountServer
 from dwd.maintenance.damage_reports import DamageReports
 from dwd.metadata.metadata import Metadata
 from dwd.model.ids import BrickId
+from dwd.partitions.replica import ReplicaService
 from dwd.ports import Brick
 from dwd.runtime.tracing import Tracing
 from dwd.statemachine.schema.state import State
@@ -39,6 +40,7 @@ class LocalServices:
     prepare_version: Callable[[int], Awaitable[None]]
     mount_server: Callable[[], RemoteMountServer]
     logins: LoginMonitor | None = None
+    replica: ReplicaService | None = None
 
     @property
     def state(self) -> State:

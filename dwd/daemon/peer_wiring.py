@@ -1,7 +1,9 @@
 """Wiring of a cluster member: its peer listener, connections, certificate and routing to the leader."""
 
+import hashlib
 import logging
 from collections.abc import Sequence
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -18,24 +20,32 @@ from dwd.daemon.remote_calls import RemoteNodeCalls, RemoteRegionCalls
 from dwd.daemon.set_address import address_update, plan_change
 from dwd.gateways.peer.bricks import BrickServer
 from dwd.gateways.peer.calls import CallServices
+from dwd.gateways.peer.groups import serve_control
+from dwd.gateways.peer.ports import PeerStream
 from dwd.gateways.peer.server import PeerGateway, PeerServices
 from dwd.geo.io.region_links import RegionLinks
+from dwd.host.data_dir import PEER_SOCKET, group_folder
 from dwd.maintenance.damage_reports import Shard
 from dwd.metadata.forwarding import PeerForwarder, log_forwarded
 from dwd.metadata.routing import Router
 from dwd.model.cluster import Labels, parse_address
-from dwd.model.errors import BadRequest, CorruptIdentity, DwError, NotLeader
+from dwd.model.cluster_version import PARTITIONS
+from dwd.model.errors import BadRequest, CorruptIdentity, DwError, NotLeader, Unreachable
 from dwd.model.ids import InodeNumber, NodeId, VolumeId
+from dwd.model.partition_ids import ROOT_GROUP
 from dwd.net.free_port import free_address, own_name
+from dwd.net.group_sockets import GROUP_SOCKETS, connect_local, hand_over
+from dwd.net.peer_dialer import PeerEndpoint, dial
 from dwd.net.peer_links import PeerLinks
 from dwd.net.peer_listener import open_peer_listener
-from dwd.ports import Brick, CertificateIssuer, WallClock
+from dwd.net.relay import relay
+from dwd.ports import Brick, ByteStream, CertificateIssuer, WallClock
 from dwd.security.pki.certificates import each_of
 from dwd.security.pki.cluster_dir import ClusterDirectory
 from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.records import BrickRecord, RegionRecord
 from dwd.wire.admin.recovery import SetAddressReport, SetAddressRequest
-from dwd.wire.peer_messages import Renewed, RenewRequest
+from dwd.wire.peer_messages import Purpose, Renewed, RenewRequest
 from dwd.wire.remote_mount import Enrolled
 
 _log = logging.getLogger("dwd.daemon")
@@ -59,7 +69,7 @@ def make_side(data: Path, volume: VolumeId, node: NodeId, clock: WallClock, list
 class PeerStack:
     """The peer networking components of a cluster member."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0913, PLR0917 - connects the components
         self,
         folder: ClusterDirectory,
         volume: VolumeId,
@@ -67,9 +77,11 @@ class PeerStack:
         ours: LocalServices,
         others: RemoteNodeCalls,
         regions: RemoteRegionCalls,
+        group: int = ROOT_GROUP,
     ) -> None:
         """Load the cluster directory. Raises CorruptIdentity, FormatTooNew or NotTrusted if it is unusable."""
         self._folder = folder
+        self._group = group
         self._clock = clock
         self._volume = volume
         self._ours = ours
@@ -87,7 +99,7 @@ class PeerStack:
         self._news = trio.Event()
         self._renewing = trio.Lock()
         self._gateway: PeerGateway | None = None  # set once the node is listening
-        self._links = PeerLinks(self._credentials, ours.consensus.unreachable, lambda: ours.state.version)
+        self._links = PeerLinks(self._credentials, ours.consensus.unreachable, lambda: ours.state.version, group)
         self._region_links = RegionLinks(self._credentials, partial(region_rows.find_region, ours.state))
         forwarding = PeerForwarder(others, ours.metadata.early)
         self._router = Router(ours.consensus, forwarding, ours.metadata.log, ours.metadata.recalled)
@@ -138,8 +150,30 @@ class PeerStack:
         address = parse_address(at)
         with trio.CancelScope() as scope:
             async with open_peer_listener(address.host, address.port, self._credentials) as listener:
+                listener.divert = self._divert
                 task_status.started(scope)
                 await gateway.serve(listener)
+
+    def _divert(self, group: int, descriptor: int) -> None:
+        hand_over(group_folder(self._folder.path.parent, group) / PEER_SOCKET, descriptor)
+
+    def shared_with_groups(self) -> tuple[tuple[tuple[NodeId, str], ...], bytes]:
+        """Return the addresses of the nodes, and a value that changes with this node's certificates."""
+        certificates = self._credentials.certificate + self._credentials.authority
+        return tuple(sorted(self._addresses.items())), hashlib.sha256(certificates).digest()
+
+    async def dial_group(self, group: int, node: NodeId, purpose: Purpose) -> ByteStream:
+        """Connect to a replica on another node. Raises DwError."""
+        if node not in self._addresses:
+            raise Unreachable(f"node {node} is not a known peer")
+        return await dial(PeerEndpoint(node, self._addresses[node], group), self._credentials, purpose, PARTITIONS)
+
+    async def _serve_for_group(self, purpose: Purpose, stream: PeerStream) -> None:
+        if purpose is Purpose.GROUP_CONTROL and self._ours.replica is not None:
+            await serve_control(stream, self._ours.replica)
+        elif self._group != ROOT_GROUP:
+            with suppress(Unreachable):  # it does not serve yet, and the caller sees the connection close
+                await relay(stream, connect_local(self._folder.path.parent / GROUP_SOCKETS[purpose], "this replica"))
 
     async def set_address(self, request: SetAddressRequest) -> SetAddressReport:
         """Change the address of this node or a peer. Raises Refusal or StoreFailed, having changed nothing."""
@@ -226,6 +260,7 @@ class PeerStack:
             version=lambda: ours.state.version,
             mounts=ours.mount_server,
             logins=ours.logins,
+            groups=self._serve_for_group,
         )
 
     @property

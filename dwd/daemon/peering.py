@@ -6,7 +6,7 @@ that (dwd.daemon.peer_wiring and the cryptography library) is imported only at t
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast
 
 import trio
 
@@ -21,17 +21,19 @@ from dwd.gateways.peer.remote_mounts import RemoteMountServer
 from dwd.model.cluster import Area
 from dwd.model.errors import BadConfig, BadRequest, BrickFault, DwError, NotAMember, NotLeader, Unreachable
 from dwd.model.ids import InodeNumber, NodeId, SegmentId, ShardIndex
-from dwd.ports import Brick, CertificateIssuer, WallClock
+from dwd.ports import Brick, ByteStream, CertificateIssuer, WallClock
 from dwd.runtime.stall_timeout import STALLED_S
 from dwd.statemachine.schema.records import BrickRecord
 from dwd.wire import health
 from dwd.wire.admin.recovery import SetAddressReport, SetAddressRequest
+from dwd.wire.group_messages import GroupSettings
 from dwd.wire.health import HealthCode, Symptom
-from dwd.wire.peer_messages import FoundDamaged, LetGo
+from dwd.wire.peer_messages import FoundDamaged, LetGo, Purpose
 from dwd.wire.region_messages import JoinRegion, RegionAccepted
 from dwd.wire.remote_mount import Enrolled
 
 if TYPE_CHECKING:
+    from dwd.daemon.group_peers import GroupPeerStack
     from dwd.daemon.peer_wiring import PeerStack
 
 _FOLDER: Final = "cluster"
@@ -48,6 +50,7 @@ class Peering:
         self._has_database = identity.database
         self._volume = identity.volume
         self._node = identity.node
+        self._group = identity.group
         self._clock = clock
         self._ours: LocalServices | None = None
         self._bound_at = 0.0  # trio's clock
@@ -96,10 +99,12 @@ class Peering:
             self._open(ours)
 
     def _open(self, ours: LocalServices) -> "PeerStack":
+        from dwd.daemon.group_peers import GroupPeerStack  # noqa: PLC0415
         from dwd.daemon.peer_wiring import PeerStack  # noqa: PLC0415
         from dwd.security.pki.cluster_dir import ClusterDirectory  # noqa: PLC0415 - see above
 
-        self._side = PeerStack(ClusterDirectory(self._data), self._volume, self._clock, ours, self.others, self.regions)
+        stack, folder = GroupPeerStack if self._group else PeerStack, ClusterDirectory(self._data)
+        self._side = stack(folder, self._volume, self._clock, ours, self.others, self.regions, self._group)
         self._begun.set()
         return self._side
 
@@ -166,6 +171,23 @@ class Peering:
         if self._side is None:
             raise BadRequest(f"node {self._node} is not a cluster member, so it has no addresses")
         return await self._side.set_address(request)
+
+    # -- Groups --
+
+    def shared_with_groups(self) -> tuple[tuple[tuple[NodeId, str], ...], bytes]:
+        """Return the addresses of the nodes, and a value that changes with this node's certificates."""
+        return ((), b"") if self._side is None else self._side.shared_with_groups()
+
+    def configure_group(self, settings: GroupSettings) -> None:
+        """In a group process, adopt those. Raises CorruptIdentity, NotTrusted."""
+        if self._side is not None:
+            cast("GroupPeerStack", self._side).configure(settings)
+
+    async def dial_group(self, group: int, node: NodeId, purpose: Purpose) -> ByteStream:
+        """Connect to a replica on another node. Raises DwError."""
+        if self._side is None:
+            raise Unreachable(f"node {node}: this node has no peer connections")
+        return await self._side.dial_group(group, node, purpose)
 
     # -- Client-only mounts --
 

@@ -57,6 +57,11 @@ class NodeStartup:
         node = self.places.identity.node
         if in_cluster:
             await self._open_session()
+        if self.places.identity.group:  # the root group provides the version, the nodes and the bricks
+            await self.metadata.begin_epoch(node)
+            await self.metadata.barrier()
+            await self._serve()
+            return
         if not self.metadata.state.exists:
             invariant(node == FIRST_NODE, "K5", "a joined node must have the cluster's existing state")
             seed = secrets.randbits(_SEED_BITS)
@@ -70,6 +75,9 @@ class NodeStartup:
             await self._register(place)
         await self._register_bucket()
         await self.settle_domains()
+        await self._serve()
+
+    async def _serve(self) -> None:
         self.attach()
         if (bucket := self.buckets.present) is not None:
             await self.bricks.inspect(bucket.id)

@@ -27,7 +27,7 @@ def with_encoding(identity: VolumeIdentity, options: ServeOptions) -> VolumeIden
     check_location(options.key, [options.data, *options.brick_paths])
     key = SecretKey(secrets.token_bytes(KEY_BYTES))
     identity = replace(identity, key=wrap_now(key, options.key.read()))
-    _use(identity, key)
+    use_key(identity, key)
     return identity
 
 
@@ -60,7 +60,7 @@ def unlock(data: Path, given: KeySource | None, identity: VolumeIdentity, *other
             raise not_encrypted(data)
         return None
     key, source = find_key(f"the volume in {data}", sources, [one.key for one in (identity, *others) if one.key])
-    _use(identity, key)
+    use_key(identity, key)
     return source
 
 
@@ -73,6 +73,7 @@ def check_compression(identity: VolumeIdentity, options: ServeOptions) -> None:
         )
 
 
-def _use(identity: VolumeIdentity, key: SecretKey) -> None:
+def use_key(identity: VolumeIdentity, key: SecretKey) -> None:
+    """Make a volume's key available to this process."""
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))  # a core file would hold the key and plaintext
     add_key(identity.volume, key)

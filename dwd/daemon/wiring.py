@@ -44,9 +44,11 @@ from dwd.daemon import (
     cve_wiring,
     drill_wiring,
     key_wiring,
+    partition_wiring,
     posture_wiring,
     quota_wiring,
     recovery_wiring,
+    replica_wiring,
     retention_wiring,
     slo_wiring,
     snapshot_wiring,
@@ -56,6 +58,7 @@ from dwd.daemon import (
 from dwd.daemon.config import ServeOptions
 from dwd.daemon.feature import Feature, FeatureContext
 from dwd.daemon.geo_wiring import GeoServices, connect_regions
+from dwd.daemon.group_host import dial_replica
 from dwd.daemon.operator_files import budget_file, mute_file
 from dwd.daemon.ownership import Ownership
 from dwd.daemon.peer_services import LocalServices
@@ -111,7 +114,7 @@ from dwd.metastore.keyring import key_of
 from dwd.metastore.loader import OpenMetadata
 from dwd.metastore.sqlite_snapshot import open_snapshot
 from dwd.model.cluster import Area
-from dwd.model.ids import BrickId
+from dwd.model.ids import BrickId, NodeId, SegmentId
 from dwd.model.region import LagTarget
 from dwd.monitoring.collector import MetricsCollector
 from dwd.monitoring.defragmentation import DefragmentationMonitor
@@ -126,11 +129,19 @@ from dwd.monitoring.sources import MonitoringSource, MonitoringSources
 from dwd.monitoring.status import NodeFacts, StatusService
 from dwd.monitoring.symptoms import lost_mirror_symptoms
 from dwd.net.unix_listener import peer_of
+from dwd.partitions.controller import Controller
+from dwd.partitions.groups import Groups
+from dwd.partitions.paths import PartitionPaths
+from dwd.partitions.replica import ReplicaService
+from dwd.partitions.survey import Survey
 from dwd.ports import Brick
 from dwd.runtime.tracing import Tracing
 from dwd.scheduler.io.job_process import run_job
 from dwd.scheduler.scheduler import Scheduler
 from dwd.segments.segments import Segments
+from dwd.statemachine.schema.commands import Command
+from dwd.statemachine.schema.outcomes import Outcome
+from dwd.statemachine.schema.partition_commands import SyncGroup
 from dwd.statemachine.schema.state import State
 from dwd.upgrade.finalize import Upgrade
 
@@ -194,6 +205,7 @@ class Node:
     tracing: Tracing
     features: Sequence[Feature]
     audit: AuditTrail
+    replica: ReplicaService
 
     async def run(self) -> None:
         """Run all background tasks. The first failure cancels the rest."""
@@ -270,17 +282,30 @@ class _FileServices:
         return MountServices(*others, self.tracing, abroad.strong, abroad.recent)
 
 
+def _owns(state: State, group: int, segment: SegmentId) -> bool:
+    """Return whether a group may remove a segment's shards. A new replica's empty state looks like the root group's."""
+    return state.partitions.group.id == group and state.partitions.owns_segment(segment)
+
+
+def _is_replica(ground: NodeResources, node: NodeId) -> bool:
+    return not ground.identity.group or node in ground.consensus.members.members
+
+
+def _placement(state: State, group: int) -> frozenset[NodeId] | None:
+    return frozenset(state.partitions.group.replicas) if group else None
+
+
 def _serving(ground: NodeResources, state: State) -> _FileServices:
     identity, bricks, consensus, tracing = ground.identity, ground.bricks, ground.consensus, ground.tracing
     metadata = Metadata(consensus, state, FileClock())
     segments = Segments(identity.volume, bricks, identity.protection, FrameCodec(ground.key, identity.compresses))
-    segments.restrict_to(lambda segment: state.partitions.owns_segment(segment))  # noqa: PLW0108 - the table is replaced
+    segments.restrict_to(partial(_owns, state, identity.group))
     space = SpaceTracker(bricks, identity.protection, state, ground.folder.space, lambda: consensus.pending_bytes)
     orphans = OrphanTracker(metadata, ground.peering.let_go)
     measures = MountMetricsAggregator(SystemClock(), ground.measure_s)
     mounts = Mounts(identity.volume, metadata, orphans, space, measures, ground.part)
     mounts.tracing = tracing.wanted
-    away = OfflineSessions(identity.node, metadata, consensus.standing.silence_s)
+    away = OfflineSessions(identity.node, metadata, consensus.standing.silence_s, partial(_is_replica, ground))
     traffic = BucketTraffic()
     buckets = Buckets(metadata, BucketOpener(identity.volume, traffic))
     reaper = Reaper(metadata, away.holding)
@@ -308,7 +333,7 @@ class _MaintenanceServices:
     @property
     def of_the_leader(self) -> Sequence[Callable[[], Awaitable[None]]]:
         """Tasks that run only on the leader."""
-        services = (self.garbage, self.repacker, self.healer, self.mover, self.scrubber, self.converter, self.ejector)
+        services = (self.garbage, self.repacker, self.healer, self.mover, self.scrubber, self.converter)
         return [service.run for service in (*services, self.migrator, self.defragmenter)]
 
 
@@ -355,7 +380,10 @@ def connect(ground: NodeResources, state: State) -> Node:
     serving = _serving(ground, state)
     work = _background(ground, serving)
     snapshots = ReadViews(consensus, partial(open_snapshot, ground.folder.store))
-    membership = Membership(consensus, peering, serving.metadata, serving.mounts.share, ground.lead_in)
+    placement = partial(_placement, state, ground.identity.group)
+    membership = Membership(
+        consensus, peering, serving.metadata, serving.mounts.share, ground.lead_in, placement=placement
+    )
     branches = SealedBranches(ground.folder.path, ground.key) if ground.key else UnshippedStore(ground.folder.path)
     abroad = connect_regions(
         *(ground.identity, consensus, peering, serving.metadata, serving.segments, serving.space, serving.mounts),
@@ -370,14 +398,18 @@ def connect(ground: NodeResources, state: State) -> Node:
     sources, files = MonitoringSources(), serving.mount_services(consensus, abroad)
     answering = _answering(ground, serving, work, snapshots, led, sources)
     conflicts = ConflictMonitor(abroad.conflicts)
-    features = _features(ground, serving, work, snapshots, files, answering)
+    replica = replica_wiring.service(consensus, files, answering, membership)
+    features = _features(ground, serving, work, snapshots, files, answering, replica)
     features.append(Feature(monitoring=MonitoringSource(conflicts.symptoms), tasks=(conflicts.run,)))
     migration = MigrationMonitor(work.migrator)
     features.append(Feature(monitoring=MonitoringSource(migration.symptoms, migration.readings, migration.rows)))
     defragmentation = DefragmentationMonitor(work.defragmenter)
     features.append(Feature(monitoring=MonitoringSource(readings=defragmentation.readings, rows=defragmentation.rows)))
     sources.sources.extend(feature.monitoring for feature in features)
-    beginning = _join_up(ground, serving, work, answering, abroad, features)
+    beginning = _join_up(ground, serving, work, answering, abroad, features, replica)
+    if ground.identity.group:
+        consensus.on_applied.append(partial(_configured, beginning, membership, work.mover))
+        consensus.on_replaced.append(beginning.attach)
     serving.mounts.problems = answering.administration.problems
     return Node(
         identity=ground.identity,
@@ -393,8 +425,7 @@ def connect(ground: NodeResources, state: State) -> Node:
             partial(abroad.orphans.run, serving.reaper),
             membership.run,
             serving.away.run,
-            led.authority.run,
-            *abroad.of_the_leader,
+            *(() if ground.identity.group else (led.authority.run, work.ejector.run, *abroad.of_the_leader)),
             *work.of_the_leader,
             *chain.from_iterable(feature.leader_tasks for feature in features),
         ),
@@ -407,17 +438,32 @@ def connect(ground: NodeResources, state: State) -> Node:
         tracing=ground.tracing,
         features=features,
         audit=serving.audit,
+        replica=replica,
     )
 
 
-def _features(
+def _configured(
+    beginning: NodeStartup, membership: Membership, mover: Rebalancer, command: Command, _: Outcome
+) -> None:
+    """Act on the nodes and bricks that the root group has passed on."""
+    if type(command.operation) is SyncGroup:
+        beginning.attach()
+        membership.wake()
+        mover.balance()
+
+
+def _features(  # noqa: PLR0913, PLR0917 - connects the services
     ground: NodeResources,
     serving: _FileServices,
     work: _MaintenanceServices,
     views: ReadViews,
     files: MountServices,
     admin: AdminServices,
+    replica: ReplicaService,
 ) -> list[Feature]:
+    node = ground.identity.node
+    groups = Groups(node, serving.metadata, replica, partial(dial_replica, ground.folder.path, node, ground.peering))
+    survey = Survey(serving.metadata, groups, ground.peering.is_heard)
     scheduler = Scheduler(serving.metadata, ground.part, SystemClock(), partial(run_job, ground.folder.path.absolute()))
     context = FeatureContext(
         folder=ground.folder,
@@ -436,12 +482,23 @@ def _features(
         buckets=serving.buckets,
         key=ground.key,
         audit=serving.audit,
+        groups=groups,
+        survey=survey,
+        paths=PartitionPaths(serving.metadata, views),
     )
     reports = MonitoringSource(scheduler.symptoms, scheduler.readings, scheduler.protection_rows)
-    wirings = (snapshot_wiring, backup_wiring, drill_wiring, upgrade_wiring, user_wiring, quota_wiring)
+    if ground.identity.group:
+        return [
+            *(wiring.connect(context) for wiring in (replica_wiring, backup_wiring, quota_wiring, catalog_wiring)),
+            *recovery_wiring.connect(context, None)[1:],
+            Feature(monitoring=reports, tasks=(scheduler.run,)),
+        ]
+    controller = Controller(serving.metadata, ground.consensus, groups, survey)
+    wirings = (replica_wiring, snapshot_wiring, backup_wiring, drill_wiring, upgrade_wiring, user_wiring, quota_wiring)
     features = [
         *(wiring.connect(context) for wiring in wirings),
         *recovery_wiring.connect(context, ground.ownership),
+        partition_wiring.connect(context, controller),
         alert_wiring.connect(context),
         cve_wiring.connect(context),
         key_wiring.connect(context),
@@ -484,13 +541,14 @@ def _cluster(
     return ClusterServices(consensus, cluster, nodes, ReadLevelOperations(metadata), rotating, peering, *of_regions)
 
 
-def _join_up(
+def _join_up(  # noqa: PLR0913, PLR0917 - connects the services
     ground: NodeResources,
     serving: _FileServices,
     work: _MaintenanceServices,
     answering: AdminServices,
     abroad: GeoServices,
     features: Sequence[Feature],
+    replica: ReplicaService,
 ) -> NodeStartup:
     """Register the callbacks between services and return the startup sequence."""
     consensus, peering, bricks, metadata = ground.consensus, ground.peering, ground.bricks, serving.metadata
@@ -532,6 +590,7 @@ def _join_up(
             prepare_version=answering.upgrade.prepare,
             mount_server=peering.mount_server,
             logins=serving.audit.logins,
+            replica=replica,
         )
     )
     stand()

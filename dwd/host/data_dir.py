@@ -13,6 +13,7 @@ renewed/      the completed replacement; if a power failure interrupts its insta
 damaged/      the log and state store that were most recently replaced
 damaged.N/    those that were replaced earlier, kept by `dwd recover`
 unshipped/    local changes that never reached another region (dwd.geo.io.unshipped_store)
+groups/N/     the data directory of this node's replica of group N (dwd.daemon.group_node)
 bricks/       the bricks, unless they were placed elsewhere
 diverged      marks a replica that diverged and must not be started (dwd.metastore.diverged_file)
 alerts        alerts, their history and silences (dwd.alerting.io.state_file)
@@ -54,6 +55,10 @@ from dwd.ports import BrickSpace
 
 ADMIN_SOCKET: Final = "dwd.sock"
 MOUNT_SOCKET: Final = "mount.sock"
+GROUPS: Final = "groups"
+PEER_SOCKET: Final = "peer.sock"  # this and the following are in a group's data directory
+GROUP_ADMIN_SOCKET: Final = "admin.sock"  # not dwd.sock, because commands must go through the root group
+GROUP_CONTROL_SOCKET: Final = "control.sock"
 MUTES: Final = "mutes"  # see dwd.daemon.operator_files
 DIVERGED: Final = "diverged"  # see dwd.metastore.diverged_file
 BUDGET: Final = "budget"  # see dwd.daemon.operator_files
@@ -86,6 +91,7 @@ _OURS: Final = frozenset(
         *(_REACH, _REACH + ".new", _SNAPSHOTS, "dwd.toml", "dwd.toml.new", "bricks", CACHE),
         *(DATABASE, DATABASE + ".new", KEY_SOURCE, KEY_SOURCE + ".new", AUDIT),
         *(BASELINES, BASELINES + ".new"),
+        *(GROUPS, PEER_SOCKET, GROUP_ADMIN_SOCKET, GROUP_CONTROL_SOCKET),
         *(ALERTS, ALERTS + ".new"),
         *(UPGRADE, "unshipped", "cluster", "cluster.new"),  # see dwd.security.pki.cluster_dir
         *(BUDGET, BUDGET + ".new", BACKUP_KEY, BACKUP_KEY + ".new", DRILLS, RUNBOOKS, CVE),
@@ -93,6 +99,11 @@ _OURS: Final = frozenset(
         *(DIVERGED, HTTP_PORT, MUTES, MUTES + ".new", ADMIN_SOCKET, MOUNT_SOCKET, "lost+found", *LOGS),
     }
 )
+
+
+def group_folder(data: Path, group: int) -> Path:
+    """Return the data directory of a node's replica of a group other than the root group."""
+    return data / GROUPS / str(group)
 
 
 class DataDirectory:

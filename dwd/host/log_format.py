@@ -118,6 +118,18 @@ def start_logging(form: LogFormat, stream: TextIO | None = None) -> None:
     root.setLevel(logging.INFO)
 
 
+def prefix_messages(prefix: str) -> None:
+    """Begin every message of this process with a text that has no format specifier."""
+    make = logging.getLogRecordFactory()
+
+    def prefixed(*arguments: object, **options: object) -> logging.LogRecord:
+        record = make(*arguments, **options)
+        record.msg = f"{prefix}{record.msg}"
+        return record
+
+    logging.setLogRecordFactory(prefixed)
+
+
 def _event(record: logging.LogRecord) -> str:
     if record.msg != _ANY:
         return str(record.msg)

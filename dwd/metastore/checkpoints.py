@@ -67,10 +67,15 @@ class Checkpoint:
             raise CorruptStore("the content does not match its checksum")
 
 
-def checkpoint_files(brick: Path) -> list[Path]:
+def checkpoint_folder(brick: Path, group: int) -> Path:
+    """Return the directory of a group's checkpoints on a brick."""
+    return brick / (f"{_FOLDER}.{group}" if group else _FOLDER)
+
+
+def checkpoint_files(brick: Path, group: int = 0) -> list[Path]:
     """Return a brick's checkpoint files, oldest first. An unreadable brick has none."""
     try:
-        return sorted(path for path in (brick / _FOLDER).glob(f"*{_SUFFIX}") if path.stem.isdecimal())
+        return sorted(path for path in checkpoint_folder(brick, group).glob(f"*{_SUFFIX}") if path.stem.isdecimal())
     except OSError:
         return []
 
@@ -89,7 +94,7 @@ def read_checkpoint(path: Path) -> Checkpoint | None:
 
 def find_checkpoints(bricks: Iterable[Path], identity: VolumeIdentity) -> list[Checkpoint]:
     """Return every copy of this node's checkpoints, newest first. Raises FormatTooNew."""
-    found = (read_checkpoint(path) for brick in bricks for path in checkpoint_files(brick))
+    found = (read_checkpoint(path) for brick in bricks for path in checkpoint_files(brick, identity.group))
     ours = (identity.volume, identity.node)
     own = [one for one in found if one and (one.seal.identity.volume, one.seal.identity.node) == ours]
     return sorted(own, key=lambda one: -one.seal.generation)
@@ -107,7 +112,9 @@ def write_checkpoint(
         StoreFailed: no copy could be written.
         CorruptStore: the state store is damaged; the earlier checkpoints remain.
     """
-    generation = 1 + max((int(path.stem) for brick in bricks for path in checkpoint_files(brick)), default=0)
+    generation = 1 + max(
+        (int(path.stem) for brick in bricks for path in checkpoint_files(brick, identity.group)), default=0
+    )
     size = copy_bytes(store)
     first: Checkpoint | None = None
     written, failures = 0, list[str]()
@@ -116,7 +123,8 @@ def write_checkpoint(
             break
         if (superblock := brick_at(brick)) is None or superblock.volume != identity.volume:
             continue  # reported as a missing brick
-        draft, path = brick / _FOLDER / _DRAFT, brick / _FOLDER / f"{generation:016d}{_SUFFIX}"
+        folder = checkpoint_folder(brick, identity.group)
+        draft, path = folder / _DRAFT, folder / f"{generation:016d}{_SUFFIX}"
         pace = None if is_over is None else CopyThrottle(draft, is_over)
         try:
             _prepare(draft, size)
@@ -202,7 +210,7 @@ def _duplicate(source: Checkpoint, draft: Path, pace: CopyThrottle | None) -> Ch
 
 def _prune(bricks: Sequence[Path], identity: VolumeIdentity, copies: int) -> None:
     kept = {one.path for one in _retained(find_checkpoints(bricks, identity), copies)}
-    for path in (path for brick in bricks for path in checkpoint_files(brick) if path not in kept):
+    for path in (path for brick in bricks for path in checkpoint_files(brick, identity.group) if path not in kept):
         try:
             path.unlink()
         except OSError as error:

@@ -41,7 +41,7 @@ class DiscoveredVolume:
         return self.own is not None and self.newest is not None and self.own.generation < self.newest.generation
 
 
-def find_volume(data: Path, named: Sequence[Path]) -> DiscoveredVolume | None:
+def find_volume(data: Path, named: Sequence[Path], group: int = 0) -> DiscoveredVolume | None:
     """Find a data directory's volume, or return None if it has none.
 
     If the directory has lost its identity, search the `named` bricks, or else those in DATA/bricks.
@@ -62,12 +62,12 @@ def find_volume(data: Path, named: Sequence[Path]) -> DiscoveredVolume | None:
     if identity is not None:
         return _with_sets(data, identity, own)
     places = [*named] or sorted((data / _BRICKS).glob("*"))
-    newest = max(_sets(places), key=lambda found: found.generation, default=None)
+    newest = max(_sets(places, group), key=lambda found: found.generation, default=None)
     if newest is None or not newest.identity.made:
         if failure is not None:
             raise failure
         return None
-    volumes = {found.identity.volume for found in _sets(places)}
+    volumes = {found.identity.volume for found in _sets(places, group)}
     if len(volumes) > 1:
         raise VolumeMismatch(f"the bricks belong to {len(volumes)} different volumes; specify the bricks of only one")
     lost = str(failure) if failure is not None else f"{data} has no identity file"
@@ -95,7 +95,9 @@ def _with_checkpoints(data: Path, named: Sequence[Path]) -> list[Path]:
 
 def _with_sets(data: Path, identity: VolumeIdentity, own: MirrorSet | None) -> DiscoveredVolume:
     places = [data / place.path for place in identity.bricks]
-    sets = [found for found in (own, *_sets(places)) if found and found.identity.volume == identity.volume]
+    sets = [
+        found for found in (own, *_sets(places, identity.group)) if found and found.identity.volume == identity.volume
+    ]
     newest = max(sets, key=lambda found: found.generation, default=None)
     if newest is not None and (own is None or own.generation < newest.generation):
         mirrored = msgspec.structs.replace(newest.identity, version=max(newest.identity.version, identity.version))
@@ -103,9 +105,9 @@ def _with_sets(data: Path, identity: VolumeIdentity, own: MirrorSet | None) -> D
     return DiscoveredVolume(_where_found(identity, data, places), newest, own, identity)
 
 
-def _sets(places: Sequence[Path]) -> Iterator[MirrorSet]:
+def _sets(places: Sequence[Path], group: int) -> Iterator[MirrorSet]:
     for path in places:
-        found = MirrorDirectory.of(path).read_set()
+        found = MirrorDirectory.of(path, group).read_set()
         brick = brick_at(path)
         if found is not None and brick is not None and brick.volume == found.identity.volume:
             yield found

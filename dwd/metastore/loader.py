@@ -104,7 +104,7 @@ def _lock_copies(folder: DataDirectory, identity: VolumeIdentity) -> dict[BrickI
     """Lock every mirror that is present against other daemons. Raises DataBusy."""
     locks: dict[BrickId, int] = {}
     for place in identity.bricks:
-        mirror = MirrorDirectory.of(folder.brick(place.path))
+        mirror = MirrorDirectory.of(folder.brick(place.path), identity.group)
         if not os.path.isdir(mirror.path):  # Path.is_dir would raise the I/O error of a dead disk
             continue
         try:
@@ -264,7 +264,7 @@ def _open_mirror(path: Path, identity: VolumeIdentity, brick: BrickId) -> _Mirro
     superblock = brick_at(path)
     if superblock is None or (superblock.volume, superblock.brick) != (identity.volume, brick):
         raise BrickFault(f"{path}: the brick is missing")
-    folder = MirrorDirectory.of(path)
+    folder = MirrorDirectory.of(path, identity.group)
     folder.check_there()
     if not has_wal(folder.wal):
         raise CorruptWal(f"there is no log in {folder.wal}")

@@ -45,9 +45,9 @@ class MirrorDirectory:
     path: Path
 
     @classmethod
-    def of(cls, brick: Path) -> "MirrorDirectory":
-        """Return the metadata directory of the brick at `brick`."""
-        return cls(brick / METADATA)
+    def of(cls, brick: Path, group: int = 0) -> "MirrorDirectory":
+        """Return a group's metadata directory on the brick at `brick`."""
+        return cls(brick / (f"{METADATA}.{group}" if group else METADATA))
 
     @property
     def wal(self) -> Path:

@@ -218,7 +218,11 @@ class MetadataMirrors:
 
     def _here(self) -> dict[BrickId, MirrorDirectory]:
         """Return the metadata directories of the online bricks."""
-        return {brick: MirrorDirectory.of(path) for brick, path in self._paths().items() if self._is_here(brick, path)}
+        return {
+            brick: MirrorDirectory.of(path, self._identity.group)
+            for brick, path in self._paths().items()
+            if self._is_here(brick, path)
+        }
 
     def _is_here(self, brick: BrickId, path: Path) -> bool:
         with suppress(BrickFault):  # the disk is unresponsive
@@ -338,7 +342,7 @@ class MetadataMirrors:
         """Create the new mirror's log and write the queued records. Blocks. Returns False if the join is aborted."""
         joining = self._joining[brick]
         first, cut, _ = joining
-        folder = MirrorDirectory.of(self._paths()[brick])
+        folder = MirrorDirectory.of(self._paths()[brick], self._identity.group)
 
         def go_on() -> None:
             if self._joining.get(brick) is not joining:
@@ -414,7 +418,7 @@ class MetadataMirrors:
             self._wal.drop(brick, str(failure))
 
     def _take_snapshot(self, brick: BrickId) -> None:
-        folder, volume = MirrorDirectory.of(self._paths()[brick]), self._identity.volume
+        folder, volume = MirrorDirectory.of(self._paths()[brick], self._identity.group), self._identity.volume
         self._beside_the_log(brick, lambda: folder.take_snapshot(self._folder.store, volume), self._store_bytes())
 
     def _beside_the_log(self, brick: BrickId, work: Callable[[], _Result], length: int) -> _Result:

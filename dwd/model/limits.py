@@ -88,5 +88,5 @@ SNAPSHOTS_MAX: Final = 256  # more are refused
 QUOTAS_MAX: Final = 4096  # refuse: EOVERFLOW; directory quotas, held in memory on every node
 QUOTA_WINDOW_S: Final = 1.0  # how long a mount relies on a quota's usage and limits
 PARTITIONED_DIRECTORIES_MAX: Final = 256  # refuse: EOVERFLOW
-GROUPS_MAX: Final = 64  # refuse; including the root group; every mount has a connection to each
+PARTITION_GROUPS_MAX: Final = 64  # refuse; including the root group; every mount has a connection to each
 PARTITION_MAP_PAGE_MAX: Final = 4096  # the reply is truncated; a further request continues it

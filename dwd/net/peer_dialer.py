@@ -12,7 +12,9 @@ from dwd.model.cluster import parse_address
 from dwd.model.cluster_version import BASELINE, NEWEST, check_supported
 from dwd.model.errors import BadConfig, BadRequest, Unreachable
 from dwd.model.ids import NodeId
+from dwd.model.partition_ids import ROOT_GROUP
 from dwd.model.units import KIB
+from dwd.net.group_sockets import PREAMBLE, PREAMBLE_MAGIC
 from dwd.net.tls_stream import TlsStream
 from dwd.security.pki.credentials import Credentials, trust_error
 from dwd.wire.failures import revived
@@ -38,6 +40,7 @@ class PeerEndpoint:
 
     node: NodeId
     address: str
+    group: int = ROOT_GROUP  # whose process on that node is to be reached
 
     def __str__(self) -> str:
         """Describe the peer for messages. The node ID is 0 when any node of a remote region will do."""
@@ -94,6 +97,8 @@ async def _connected(whom: PeerEndpoint, where: str) -> socket.socket:
         address = parse_address(whom.address)
         with trio.fail_after(CONNECT_S_MAX):
             found = await trio.open_tcp_stream(address.host, address.port)
+            if whom.group != ROOT_GROUP:
+                await _send_preamble(found, whom.group)
     except trio.TooSlowError as error:
         raise Unreachable(f"{where}: the connection timed out after {CONNECT_S_MAX:.0f} s") from error
     except OSError as error:
@@ -101,6 +106,14 @@ async def _connected(whom: PeerEndpoint, where: str) -> socket.socket:
     except BadConfig as error:  # an invalid address that an older version accepted
         raise Unreachable(f"{where}: {error}") from error
     return socket.socket(fileno=found.socket.detach())
+
+
+async def _send_preamble(stream: trio.SocketStream, group: int) -> None:
+    try:
+        await stream.socket.send(PREAMBLE.pack(PREAMBLE_MAGIC, group))  # a new socket accepts this much
+    except BaseException:
+        stream.socket.close()
+        raise
 
 
 def _wrapped(connection: socket.socket, credentials: Credentials, where: str, node: NodeId) -> TlsStream:

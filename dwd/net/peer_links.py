@@ -12,6 +12,7 @@ import trio
 from dwd.model.cluster_version import BASELINE
 from dwd.model.errors import DwError, Refusal, Unreachable
 from dwd.model.ids import NodeId
+from dwd.model.partition_ids import ROOT_GROUP
 from dwd.net.peer_connections import RaftConnection, ReplyCallback, RpcConnection
 from dwd.net.peer_dialer import PeerEndpoint
 from dwd.raft.types import Message
@@ -48,6 +49,7 @@ class PeerLinks:
         credentials: Credentials,
         on_unreachable: Callable[[NodeId], None],
         version: Callable[[], int] = lambda: BASELINE,
+        group: int = ROOT_GROUP,
     ) -> None:
         """Create the links, initially to no peer.
 
@@ -57,6 +59,7 @@ class PeerLinks:
         self._credentials = credentials
         self._on_unreachable = on_unreachable
         self._version = version
+        self._group = group
         self._links: dict[NodeId, _Link] = {}
         self._nursery: trio.Nursery | None = None
 
@@ -68,7 +71,7 @@ class PeerLinks:
                 del self._links[node]
         for node, address in addresses.items():
             if node not in self._links and node != self._credentials.node:
-                whom = PeerEndpoint(node, address)
+                whom = PeerEndpoint(node, address, self._group)
                 raft = RaftConnection(whom, self._credentials, partial(self._on_unreachable, node))
                 self._links[node] = link = _Link(raft, RpcConnection(whom, self._credentials))
                 link.raft.version = link.calls.version = self._version

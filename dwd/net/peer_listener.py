@@ -5,7 +5,7 @@ descriptors run out, the listener waits.
 """
 
 import socket
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from typing import Final
 
@@ -22,6 +22,7 @@ class TlsListener:
     def __init__(self, listening: trio.socket.SocketType, credentials: Credentials) -> None:
         self._listening = listening
         self._credentials = credentials
+        self.divert: Callable[[int, int], None] | None = None  # as in TlsStream
         self.port: Final[int] = listening.getsockname()[1]
 
     async def accept(self) -> TlsStream:
@@ -30,9 +31,12 @@ class TlsListener:
             accepted, caller = await accept_from(self._listening)
             plain = socket.socket(fileno=accepted.detach())
             try:
-                return TlsStream(plain, self._credentials, caller, None)
+                stream = TlsStream(plain, self._credentials, caller, None)
             except OSError:
                 plain.close()  # the client has already disconnected
+            else:
+                stream.divert = self.divert
+                return stream
 
 
 @asynccontextmanager

@@ -7,9 +7,11 @@ The kernel detects a peer that has vanished. It sends keepalive probes on an idl
 when probes or data have gone unacknowledged for GONE_S seconds.
 """
 
+import errno
 import socket
 import ssl
 from collections import deque
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
@@ -19,6 +21,7 @@ from dwd.codec.buffer_pool import Buffer
 from dwd.model.errors import NotTrusted, Unreachable
 from dwd.model.ids import NodeId, VolumeId
 from dwd.model.units import KIB, MIB
+from dwd.net.group_sockets import PREAMBLE, PREAMBLE_MAGIC
 from dwd.security.pki.credentials import Credentials, trust_error
 
 SHAKE_S_MAX: Final = 10.0  # disconnect if the TLS handshake takes longer
@@ -74,6 +77,7 @@ class TlsStream:
         self.protocol = 0  # the negotiated protocol version, set after the handshake
         self.supports = 0  # the newest cluster version of the dialed peer, from its handshake
         self.waiting_bytes = 0
+        self.divert: Callable[[int, int], None] | None = None  # passes a descriptor to a group; raises OSError
 
     async def secure(self) -> None:
         """Perform the TLS handshake. On failure, the caller must close the connection.
@@ -85,6 +89,8 @@ class TlsStream:
         try:
             with trio.fail_after(SHAKE_S_MAX):
                 tune(self._socket)
+                if self.divert is not None:
+                    await self._divert_if_asked(self.divert)
                 await self._shake()
             self.access_key = self._credentials.access_key_of(self._socket)
             found = None if self.access_key else self._credentials.peer_of(self._socket)
@@ -106,6 +112,18 @@ class TlsStream:
         """Whether the certificate that the peer presented, if any, is still trusted."""
         volume = self._credentials.volume if self.access_key else self.volume
         return self._seen is None or volume is None or self._credentials.trusts(self._seen, volume)
+
+    async def _divert_if_asked(self, divert: Callable[[int, int], None]) -> None:
+        """If the connection is for another group, pass it on and raise OSError. Nothing has been decrypted yet."""
+        await trio.lowlevel.wait_readable(self._socket)
+        if socket.socket.recv(self._socket, 1, socket.MSG_PEEK) != PREAMBLE_MAGIC[:1]:
+            return
+        preamble = socket.socket.recv(self._socket, PREAMBLE.size)  # it was sent in one piece
+        trio.lowlevel.notify_closing(self._socket)
+        with self._socket:  # no shutdown, which would end the connection for the other process too
+            if len(preamble) == PREAMBLE.size and preamble.startswith(PREAMBLE_MAGIC):
+                divert(PREAMBLE.unpack(preamble)[1], self._socket.fileno())
+        raise ConnectionAbortedError(errno.ECONNABORTED, "the connection is for another group")
 
     async def _shake(self) -> None:
         while True:

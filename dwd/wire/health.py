@@ -358,6 +358,18 @@ PRIVILEGE_CHANGED: Final = _code(
     "PRIVILEGE_CHANGED", Severity.INFO, "privileges or audit settings were changed within the last hour",
     "Check that the change was intended; `dwd audit ls --kind admin` shows who made it.",
 )  # fmt: skip
+GROUP_UNAVAILABLE: Final = _code(
+    "GROUP_UNAVAILABLE", Severity.ERROR, "a group has no leader: its partitions cannot be used",
+    "`dwd partition ls` shows its nodes and the cause. Bring a majority of them back, and check their dwd.log.",
+)  # fmt: skip
+GROUP_DEGRADED: Final = _code(
+    "GROUP_DEGRADED", Severity.WARNING, "a replica of a group is not running",
+    "`dwd partition ls` shows the cause. The replica of an offline node is replaced if another node is available.",
+)  # fmt: skip
+PARTITIONS_EXHAUSTED: Final = _code(
+    "PARTITIONS_EXHAUSTED", Severity.WARNING, "no further partitions can be created",
+    "Remove partitions that are in the root group, or keep further data in existing partitions.",
+)  # fmt: skip
 
 CODES: Final = MappingProxyType(
     {
@@ -370,6 +382,7 @@ CODES: Final = MappingProxyType(
             *(BRICKS_FULL, PROTECTION_FALLBACK, SEGMENTS_LOST, ZERO_MARGIN, DEGRADED, DAMAGED, AT_FALLBACK),
             *(DATA_ON_ONE_NODE, FEW_DOMAINS, SHARED_DEVICE, SETTING_UNMET, MIGRATION_STALLED),
             *(CONVERSION_WAITS, VOLUME_FULL, VOLUME_FILLS, METADATA_FULL, QUOTA_FULL, SCRUB_LATE, METRICS_UNSERVED),
+            *(GROUP_UNAVAILABLE, GROUP_DEGRADED, PARTITIONS_EXHAUSTED),
             *(KEYS_DIFFER, ANOMALY, MASS_REWRITE),
             *(SUSPICIOUS_SQL, CATALOG_FAILED),
             ALERTING_FAILING,

@@ -3,7 +3,7 @@
 from enum import StrEnum
 from typing import Final
 
-from dwd.model.limits import JOBS_MAX, NODES_MAX
+from dwd.model.limits import JOBS_MAX, NODES_MAX, PARTITION_GROUPS_MAX
 from dwd.model.region import REGIONS_MAX
 from dwd.wire.burn_rates import OBJECTIVES, WINDOWS_S
 from dwd.wire.health import CODES, SEVERITIES
@@ -266,6 +266,14 @@ QUOTA_USED_BYTES: Final = gauge("dwfs_quota_used_bytes", "File data below a dire
 QUOTA_LIMIT_BYTES: Final = gauge("dwfs_quota_limit_bytes", "Byte limit of a quota, if it has one.", _PATH)
 QUOTA_USED_INODES: Final = gauge("dwfs_quota_used_inodes", "Inodes below a directory with a quota.", _PATH)
 QUOTA_LIMIT_INODES: Final = gauge("dwfs_quota_limit_inodes", "Inode limit of a quota, if it has one.", _PATH)
+_GROUP: Final = Label("group", most=PARTITION_GROUPS_MAX)
+GROUP_UP: Final = gauge(
+    "dwfs_group_up", "1 if a Raft group has a leader. The root group's leader reports groups.", _GROUP
+)
+GROUP_PARTITIONS: Final = gauge("dwfs_group_partitions", "Partitions of a group.", _GROUP)
+GROUP_REQUESTS: Final = gauge("dwfs_group_requests_per_second", "Recent rate of mount requests to a group.", _GROUP)
+GROUP_INODES: Final = gauge("dwfs_group_inodes", "Inodes of a group.", _GROUP)
+GROUP_USED: Final = gauge("dwfs_group_used_bytes", "File data of a group.", _GROUP)
 RETENTION_SEALED_FILES: Final = gauge("dwfs_retention_sealed_files", "Files under retention or a legal hold.")
 _PROFILE: Final = Label("profile", ("hipaa", "soc2", "iso27001"))
 _OBJECTIVE: Final = Label("objective", OBJECTIVES)
@@ -415,6 +423,7 @@ NODE_METRICS: Final = (
     *(SEGMENT_DATA_BYTES, ENCRYPTED, KEY_ROTATED),
     *(SLO_ALERTS, SLO_TARGET, SLO_ACHIEVED, SLO_BUDGET_SPENT, SLO_BURN_RATE, SLO_DOWNTIME, SLO_COVERAGE),
     *(QUOTA_USED_BYTES, QUOTA_LIMIT_BYTES, QUOTA_USED_INODES, QUOTA_LIMIT_INODES),
+    *(GROUP_UP, GROUP_PARTITIONS, GROUP_REQUESTS, GROUP_INODES, GROUP_USED),
     *(RETENTION_SEALED_FILES, RETENTION_HOLDS, RETENTION_CLOCK_LAG, COMPLIANCE_ENABLED, COMPLIANCE_UNMET),
     *(BUILD_INFO, VOLUME_INFO, CLUSTER_VERSION, CLUSTER_VERSION_SUPPORTED, FILE_LOCKS, SCRAPE_SECONDS),
     *(VOLUME_SIZE, VOLUME_AVAILABLE, VOLUME_USED, VOLUME_STORED, VOLUME_INLINE, VOLUME_INODES, METADATA_FREE),

@@ -7,6 +7,8 @@ The first frame on a connection is PeerHello. Its version range and purpose dete
 - BRICKS: see dwd.wire.brick_messages.
 - JOIN: only AuthorityRequest, JoinRequest and JoinRegion, for peers without a certificate.
 - REGION: for nodes of other regions; see dwd.wire.region_messages.
+- GROUP_CONTROL: see dwd.wire.group_messages.
+- GROUP_MOUNT, GROUP_ADMIN: the bytes of the mount or admin protocol of a group other than the root group.
 
 Tags and field order are part of the wire format.
 """
@@ -61,6 +63,9 @@ class Purpose(IntEnum):
     BRICKS = 3
     JOIN = 4
     REGION = 5  # from a node of another region
+    GROUP_CONTROL = 6  # these three require cluster version 6
+    GROUP_MOUNT = 7
+    GROUP_ADMIN = 8
 
 
 class PeerHello(msgspec.Struct, frozen=True, array_like=True, tag=1):

@@ -69,6 +69,7 @@ _FRAME_BYTES_MAX: Final = MappingProxyType(  # body and payload
         Purpose.BRICKS: (BRICK_BODY_BYTES_MAX, IMAGE_BYTES_MAX),
         Purpose.JOIN: (32 * KIB, 0),
         Purpose.REGION: (REGION_BODY_BYTES_MAX, 0),
+        **dict.fromkeys((Purpose.GROUP_CONTROL, Purpose.GROUP_MOUNT, Purpose.GROUP_ADMIN), (0, 0)),  # read elsewhere
     }
 )
 
@@ -92,6 +93,7 @@ class PeerServices:
     version: Callable[[], int]  # the cluster version; other regions have their own
     mounts: Callable[[], RemoteMountServer]  # raises DwError if this node does not serve mounts
     logins: LoginMonitor | None = None
+    groups: Callable[[Purpose, PeerStream], Awaitable[None]] | None = None  # serves the purposes for groups
 
 
 @attrs.define(eq=False)
@@ -182,6 +184,9 @@ class PeerGateway:
             case Purpose.JOIN:
                 with trio.move_on_after(_JOINING_S_MAX):
                     await self._serve_joining(frames, connection.place)
+            case _:
+                if self._services.groups is not None:
+                    await self._services.groups(hello.purpose, frames.stream)
 
     # -- Handshake --
 

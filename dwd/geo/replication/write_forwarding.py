@@ -50,6 +50,7 @@ from dwd.statemachine.schema.commands import (
 )
 from dwd.statemachine.schema.file_commands import FileOperation
 from dwd.statemachine.schema.outcomes import Done, Outcome, Refused
+from dwd.statemachine.schema.partition_commands import RemovePartitionRoot, RemovePartitionStub
 from dwd.wire.messages import Mutate, Store
 from dwd.wire.region_messages import ChangeThere, ForwardedChangeReply, StoreThere
 
@@ -57,7 +58,17 @@ _ANSWER_S_MAX: Final = 30.0
 _COMES_S_MAX: Final = 30.0
 _AGAIN_S: Final = 0.2  # delay before looking for a new primary
 _FROM_ELSEWHERE: Final = frozenset({Replicate, Transfer})
-_LocalOnlyOperation = TakeNumbers | LeaveWhiteout | TakeLease | ReturnLeases | PutLocks | RenewLocks | FileOperation
+_LocalOnlyOperation = (
+    TakeNumbers
+    | LeaveWhiteout
+    | TakeLease
+    | ReturnLeases
+    | PutLocks
+    | RenewLocks
+    | FileOperation
+    | RemovePartitionRoot
+    | RemovePartitionStub
+)
 
 
 class WriteForwarder:

@@ -1,0 +1,128 @@
+"""The process of one replica of a group other than the root group. Only the node's daemon starts it (ADR 63)."""
+
+import gc
+import logging
+import os
+import signal
+import sys
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+import msgspec
+import trio
+
+from dwd.codec.buffer_pool import keep_freed_memory
+from dwd.codec.frame import FrameReader
+from dwd.daemon.app import YOUNG_OBJECTS_MAX, give_back_memory, sole_error
+from dwd.daemon.group_node import open_group
+from dwd.daemon.wiring import Node
+from dwd.gateways.admin.handlers import served
+from dwd.gateways.admin.server import AdminGateway
+from dwd.gateways.mount.rpc import serve_mounts
+from dwd.gateways.peer.groups import serve_control_socket
+from dwd.host import systemd
+from dwd.host.log_format import prefix_messages, start_logging
+from dwd.host.wall_clock import SystemClock
+from dwd.model.errors import DwError
+from dwd.net.group_sockets import GROUP_SOCKETS
+from dwd.net.unix_listener import open_listener, peer_of
+from dwd.runtime.stall_timeout import StallTimeout
+from dwd.wire.group_messages import GROUP_BODY_BYTES_MAX, GroupSettings, GroupStart
+from dwd.wire.peer_messages import Purpose
+
+_log = logging.getLogger("dwd.daemon")
+# The root group has the nodes, bricks and settings, and records the command that led to a call here.
+_COMMANDS: Final = frozenset(
+    {
+        *(
+            "status",
+            "statistics",
+            "fsck",
+            "health",
+            "health detail",
+            "metrics show",
+            "top",
+            "lock ls",
+            "protect",
+            "where",
+        ),
+        *("what-if lose", "scrub start", "scrub status", "heal status", "heal set", "brick ls", "brick balance"),
+        "read-level",
+    }
+)
+
+
+def main() -> int:
+    """Serve until standard input closes, and return the exit code."""
+    for number in (signal.SIGINT, signal.SIGTERM):  # a service manager signals all processes, but the daemon stops this
+        signal.signal(number, signal.SIG_IGN)
+    keep_freed_memory()
+    systemd.raise_open_file_limit()
+    try:
+        trio.run(_serve)
+    except* DwError as failures:
+        _log.error("%s", sole_error(failures))
+        sys.exit(1)
+    return 0
+
+
+async def _messages() -> AsyncIterator[bytes]:
+    reader = FrameReader(body_max=GROUP_BODY_BYTES_MAX, payload_max=0)
+    async with trio.lowlevel.FdStream(os.dup(sys.stdin.fileno())) as pipe:
+        while data := await pipe.receive_some(len(reader.space())):
+            reader.space()[: len(data)] = data
+            for frame in reader.received(len(data)):
+                yield frame.body
+
+
+async def _serve() -> None:
+    messages = _messages()
+    if (first := await anext(messages, None)) is None:
+        return
+    start = msgspec.msgpack.decode(first, type=GroupStart)
+    start_logging("json" if start.options.log_format == "json" else "console")
+    prefix_messages(f"group {start.identity.group}: ")
+    async with open_group(start) as node, AsyncExitStack() as stack:
+        gc.freeze()
+        gc.set_threshold(YOUNG_OBJECTS_MAX)
+        folder = Path(os.fsdecode(start.folder))
+        control = await stack.enter_async_context(open_listener(folder, GROUP_SOCKETS[Purpose.GROUP_CONTROL]))
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(node.run)
+            nursery.start_soon(serve_control_socket, control, node.replica)
+            nursery.start_soon(_serve_clients, node, folder)
+            nursery.start_soon(give_back_memory)
+            async for body in messages:
+                node.peering.configure_group(msgspec.msgpack.decode(body, type=GroupSettings))
+            await node.stopping()
+            await node.step_down()
+            nursery.cancel_scope.cancel()
+
+
+async def _serve_clients(node: Node, folder: Path) -> None:
+    """Listen only once the replica can serve, so that local mounts use another one until then."""
+    await node.mounts.loaded.wait()
+    own = [one for one in served(node.answering, lambda: None) if one.verb.name in _COMMANDS]
+    gateway = AdminGateway(
+        [*own, *(one for feature in node.features for one in feature.commands)],
+        owner_uid=os.geteuid(),
+        peer_of=peer_of,
+        audit=lambda _: None,
+        wall_clock_ns=SystemClock().now_ns,
+        patience=StallTimeout(node.peering.stalled),
+    )
+    listen = partial(open_listener, folder)
+    async with (
+        listen(GROUP_SOCKETS[Purpose.GROUP_ADMIN]) as admin,
+        listen(GROUP_SOCKETS[Purpose.GROUP_MOUNT]) as mounts,
+        trio.open_nursery() as nursery,
+    ):
+        nursery.start_soon(gateway.run, admin)
+        nursery.start_soon(serve_mounts, mounts, node.mount_services)
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,128 @@
+"""Opening one replica of a group other than the root group: its data directory, and the services of a node."""
+
+import os
+import shutil
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager, closing
+from pathlib import Path
+from typing import Final
+
+import attrs
+from msgspec.structs import asdict
+
+from dwd.codec.encryption import SecretKey
+from dwd.daemon.config import ServeOptions
+from dwd.daemon.create_volume import open_bricks
+from dwd.daemon.node import build_node, running
+from dwd.daemon.unlocking import use_key
+from dwd.daemon.wiring import Node
+from dwd.host.data_dir import DataDirectory
+from dwd.metastore.discovery import DiscoveredVolume, find_volume
+from dwd.metastore.diverged_file import check_not_diverged
+from dwd.metastore.loader import open_metadata
+from dwd.metastore.sqlite_store import SqliteStore
+from dwd.metastore.wal_file import open_wal
+from dwd.model.errors import CorruptStore, StoreFailed, VolumeMismatch
+from dwd.model.ids import LogIndex, NodeId, Term
+from dwd.model.partition_ids import first_index
+from dwd.raft.configuration import Configuration
+from dwd.raft.record import encode_begin_behind
+from dwd.raft.types import HardState
+from dwd.statemachine.apply import apply
+from dwd.statemachine.schema.commands import Command, MakeVolume, Operation
+from dwd.statemachine.schema.state import State
+from dwd.wire.group_messages import GroupStart
+
+_ROOT_MODE: Final = 0o755
+
+
+@asynccontextmanager
+async def open_group(start: GroupStart) -> AsyncIterator[Node]:
+    """Open a replica, creating it if this node has none. Raises Refusal, Fault."""
+    identity, data = start.identity, Path(os.fsdecode(start.folder))
+    options = ServeOptions(data, existing=True, strict=False, **asdict(start.options))
+    if start.key is not None:
+        use_key(identity, SecretKey(start.key))
+    async with AsyncExitStack() as stack:
+        folder = stack.enter_context(closing(DataDirectory.open(data)))
+        check_not_diverged(data)
+        _link_certificates(data)
+        found = _find(folder, start)
+        bricks = open_bricks(folder, identity)
+        for brick in bricks.values():
+            stack.callback(brick.close)
+        opened = stack.enter_context(open_metadata(folder, found, options.metadata_mirrors))
+        if found.held != identity:
+            opened.mirrors.identity_changed(identity)
+        node = await build_node(folder, identity, bricks, opened, options, None)
+        stack.callback(node.bricks.close)
+        node.peering.configure_group(start.settings)
+        async with running(node):
+            yield node
+
+
+def _link_certificates(data: Path) -> None:
+    """Link to the node's cluster directory, which a standalone node does not have yet."""
+    try:
+        if not (data / "cluster").is_symlink():
+            (data / "cluster").symlink_to("../../cluster")
+    except OSError as error:
+        raise StoreFailed(f"{data}: {error.strerror}") from error
+
+
+def _find(folder: DataDirectory, start: GroupStart) -> DiscoveredVolume:
+    identity = start.identity
+    if not (folder.path / "identity").exists() and (folder.path / _CREATING).exists():
+        for made in (folder.wal, folder.store.parent):  # a crash interrupted the creation
+            shutil.rmtree(made, ignore_errors=True)
+    found = find_volume(folder.path, [Path(one.path) for one in identity.bricks], identity.group)
+    if found is None:
+        _create(folder, start)
+        return DiscoveredVolume(identity, None, None, identity)
+    if (found.identity.volume, found.identity.node, found.identity.group) != (
+        identity.volume,
+        identity.node,
+        identity.group,
+    ):
+        raise VolumeMismatch(f"{folder.path} belongs to another volume, node or group")
+    return attrs.evolve(found, identity=identity)
+
+
+_CREATING: Final = "identity.new"  # which storing the identity replaces
+
+
+def _create(folder: DataDirectory, start: GroupStart) -> None:
+    """Create the group with this node as its only member, or else an empty replica that the leader fills."""
+    identity = start.identity
+    if start.founding is None and (not folder.in_cluster or start.settings.replicas == (identity.node,)):
+        raise CorruptStore(f"{folder.path} has lost the metadata of group {identity.group}; run `dwd recover`")
+    try:
+        (folder.path / _CREATING).touch(mode=0o600)
+        folder.store.parent.mkdir(mode=0o700)
+    except OSError as error:
+        raise StoreFailed(f"{folder.path}: {error.strerror}") from error
+    SqliteStore.create(folder.store, identity.volume)
+    with closing(open_wal(folder.wal, identity.volume)[0]) as wal:
+        if start.founding is not None:
+            making = MakeVolume(start.seed, os.geteuid(), os.getegid(), _ROOT_MODE)
+            applied = _seed(folder, start, (making, start.founding))
+            wal.append(
+                encode_begin_behind(HardState(Term(1), NodeId(0), applied), applied, Configuration((identity.node,)))
+            )
+        wal.sync()
+    folder.put_identity(identity)
+
+
+def _seed(folder: DataDirectory, start: GroupStart, operations: tuple[Operation, ...]) -> LogIndex:
+    """Apply a group's first commands, so that no state exists in which it could take itself for the root group."""
+    index = first_index(start.identity.group)
+    with closing(SqliteStore.open(folder.store, start.identity.volume)) as store:
+        state = State(store)
+        for operation in operations:
+            index = LogIndex(index + 1)
+            apply(state, index, Command(start.identity.created, operation))
+        store.mark_applied(index)
+        store.begin_flush()
+        store.write_flush()
+        store.end_flush()
+    return index

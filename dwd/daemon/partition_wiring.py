@@ -1,0 +1,171 @@
+"""Wiring of partitions in the root group: the control of other groups, their processes, and the commands."""
+
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import closing
+from functools import partial
+from typing import Generic, TypeVar
+
+import attrs
+import msgspec
+import trio
+
+from dwd.daemon.feature import Feature, FeatureContext
+from dwd.daemon.group_host import NodeGroupHost
+from dwd.gateways.admin.server import BoundAdminCommand, ShowProgress, serve_verb
+from dwd.model.cluster_version import PARTITIONS
+from dwd.model.errors import DwError, NotLeader, Refusal
+from dwd.model.escaping import shown_text
+from dwd.monitoring.sources import MonitoringSource
+from dwd.partitions.commands import PartitionCommands
+from dwd.partitions.controller import Controller
+from dwd.partitions.core import directory
+from dwd.partitions.groups import GROUP_DOCUMENTS
+from dwd.partitions.jobs import Jobs, follow
+from dwd.partitions.monitor import PartitionMonitor
+from dwd.partitions.supervisor import Supervisor
+from dwd.statemachine.schema.commands import (
+    Command,
+    PutBrick,
+    PutNode,
+    RaiseVersion,
+    Rename,
+    SetVolumeReadLevel,
+    UseToken,
+)
+from dwd.statemachine.schema.outcomes import Done, Outcome
+from dwd.statemachine.schema.partition_commands import EnablePartitions, PublishMove, RemovePartitionStub
+from dwd.statemachine.schema.protection_commands import PutDocument
+from dwd.wire.admin import partitions as verbs
+from dwd.wire.admin.command import AdminCommand, Request
+from dwd.wire.admin.protocol import decode_report
+from dwd.wire.admin.reports import Report
+from dwd.wire.peer_messages import Purpose
+
+_Request = TypeVar("_Request", bound=Request)
+_Report = TypeVar("_Report", bound=Report)
+_SHARED = frozenset({PutBrick, PutNode, UseToken, RaiseVersion, SetVolumeReadLevel})  # what SyncGroup passes on
+_ELECTION_S_MAX = 5.0
+
+
+def connect(context: FeatureContext, controller: Controller) -> Feature:
+    """Return the feature's commands, tasks and reports."""
+    metadata, groups, mounts = context.metadata, context.groups, context.files.mounts
+    host = NodeGroupHost(context, groups)
+    supervisor = Supervisor(metadata, groups, host, lambda: metadata.state.partitions.in_use)
+    has_database, older = context.places.identity.database, partial(_older_mounts, context)
+    commands = PartitionCommands(
+        metadata, mounts, groups, context.survey, controller, context.paths, has_database, older
+    )
+    jobs, monitor = Jobs(commands), PartitionMonitor(metadata.state, groups, context.survey)
+    context.files.partitions.map_from = lambda start: directory.map_from(metadata.state, groups.placements(), start)
+    context.files.partitions.connect = lambda group: groups.connect(group, Purpose.GROUP_MOUNT)
+    watcher = _Watcher(context, controller, supervisor)
+    context.consensus.on_applied.append(watcher.applied)
+    context.consensus.on_replaced.append(watcher.groups_changed)
+
+    async def supervise() -> None:
+        with closing(groups):
+            await supervisor.run()
+
+    async def own_older_mounts(_: Request, __: ShowProgress) -> verbs.OlderMountsReport:
+        return verbs.OlderMountsReport(labels=_own_older_mounts(context))
+
+    led = (
+        _Led(context, verbs.PARTITION_ENABLE, commands.enable),
+        _Led(context, verbs.PARTITION_LS, commands.show),
+        _Led(context, verbs.PARTITION_WEIGH, commands.weigh),
+    )
+    job = _Led(context, verbs.PARTITION_JOB, jobs.answer)
+    return Feature(
+        commands=(
+            *(one.for_callers() for one in led),
+            serve_verb(verbs.PARTITION_SPLIT, lambda one, show: follow(job.ask, verbs.JobRequest(split=one), show)),
+            serve_verb(verbs.PARTITION_MOVE, lambda one, show: follow(job.ask, verbs.JobRequest(move=one), show)),
+        ),
+        peer_commands=(*(one.for_peers() for one in (*led, job)), serve_verb(verbs.OLDER_MOUNTS, own_older_mounts)),
+        monitoring=MonitoringSource(monitor.symptoms, monitor.readings, monitor.rows),
+        early_tasks=(supervise,),
+        leader_tasks=(controller.run, jobs.run),
+        before_stop=(supervisor.stop,),
+    )
+
+
+@attrs.frozen
+class _Led(Generic[_Request, _Report]):
+    """A command that the leader performs."""
+
+    context: FeatureContext
+    verb: AdminCommand[_Request, _Report]
+    perform: Callable[[_Request], Awaitable[_Report]]
+
+    async def ask(self, request: _Request) -> _Report:
+        consensus = self.context.consensus
+        with trio.move_on_after(_ELECTION_S_MAX):
+            await consensus.standing.until(lambda: consensus.leads or consensus.leader not in {0, consensus.node_id})
+        if consensus.leads:
+            return await self.perform(request)
+        answer = await self.context.peering.ask(self.verb.name, msgspec.msgpack.encode(request))
+        return decode_report(self.verb, msgspec.Raw(answer))
+
+    def for_callers(self) -> BoundAdminCommand:
+        return serve_verb(self.verb, lambda request, _: self.ask(request))
+
+    def for_peers(self) -> BoundAdminCommand:
+        async def perform(request: _Request, _: ShowProgress) -> _Report:
+            if not self.context.consensus.leads:
+                raise NotLeader(f"node {self.context.consensus.node_id} is not the leader; try again")
+            return await self.perform(request)
+
+        return serve_verb(self.verb, perform)
+
+
+@attrs.frozen
+class _Watcher:
+    """Tells the services of the applied commands that concern them."""
+
+    context: FeatureContext
+    controller: Controller
+    supervisor: Supervisor
+
+    def applied(self, command: Command, outcome: Outcome) -> None:
+        operation, kind = command.operation, type(command.operation)
+        if not self.context.metadata.state.partitions.in_use or not isinstance(outcome, Done):
+            return
+        if kind is EnablePartitions or (isinstance(operation, PutDocument) and operation.kind == GROUP_DOCUMENTS):
+            self.groups_changed()
+        elif kind in {PublishMove, RemovePartitionStub}:
+            self.context.files.mounts.announce_partitions()
+        elif isinstance(operation, Rename) and operation.parent != operation.new_parent:
+            if any(one.is_stub for one in outcome.inodes):
+                self.context.files.mounts.announce_partitions()
+        elif kind in _SHARED:
+            self.controller.wake()
+
+    def groups_changed(self) -> None:
+        self.context.groups.changed()
+        self.controller.wake()
+        self.supervisor.wake()
+        if self.context.metadata.state.partitions.in_use:
+            self.context.files.mounts.announce_partitions()
+
+
+def _own_older_mounts(context: FeatureContext) -> tuple[str, ...]:
+    connected = (one for one in context.files.mounts.all() if one.peer is not None)
+    return tuple(shown_text(one.label) for one in connected if one.version < PARTITIONS)
+
+
+async def _older_mounts(context: FeatureContext) -> Sequence[str]:
+    """Return the mounts of all nodes that could not use a partitioned volume. Raises Refusal if a node is offline."""
+    labels = list(_own_older_mounts(context))
+    for node in list(context.metadata.state.nodes()):
+        if node.is_present and node.id != context.consensus.node_id:
+            try:
+                answer = await context.peering.others.answer_of(
+                    node.id, verbs.OLDER_MOUNTS.name, msgspec.msgpack.encode({})
+                )
+            except DwError as failure:
+                raise Refusal(
+                    f"every node must be online to check its mounts, but {node.name} is not: {failure}"
+                ) from failure
+            labels += (f"{node.name}:{one}" for one in decode_report(verbs.OLDER_MOUNTS, msgspec.Raw(answer)).labels)
+    return labels

@@ -1,0 +1,272 @@
+"""The `dwd partition` commands, as the leader of the root group performs them."""
+
+import errno
+from collections import Counter
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Final
+
+import attrs
+
+from dwd.files.mounts import Mounts
+from dwd.metadata.metadata import Metadata
+from dwd.model import cluster_version
+from dwd.model.errors import NamespaceRefusal, Refusal
+from dwd.model.escaping import read_name, shown_name
+from dwd.model.ids import InodeNumber, NodeId, inode_bucket
+from dwd.model.inode import Inode
+from dwd.model.limits import PARTITIONED_DIRECTORIES_MAX
+from dwd.model.partition_ids import ROOT_GROUP, partition_of, root_name
+from dwd.partitions.controller import Controller
+from dwd.partitions.core.directory import REPLICAS
+from dwd.partitions.groups import Groups
+from dwd.partitions.monitor import group_state
+from dwd.partitions.mover import MoveProgress
+from dwd.partitions.paths import PartitionPaths, locate
+from dwd.partitions.survey import NodeWeight, Survey
+from dwd.statemachine.cluster.bricks import has_bucket
+from dwd.statemachine.namespace.locate import resolve
+from dwd.statemachine.schema.partition_commands import EnablePartitions
+from dwd.statemachine.schema.partition_table import PartitionRecord
+from dwd.wire.admin import partitions as verbs
+from dwd.wire.group_messages import FindPartition, PartitionFound
+
+_LISTED_MAX: Final = 1000
+
+
+@attrs.frozen
+class PartitionCommands:
+    """The handlers. Each raises DwError."""
+
+    _metadata: Metadata
+    _mounts: Mounts
+    _groups: Groups
+    _survey: Survey
+    _controller: Controller
+    _paths: PartitionPaths
+    _has_database: bool
+    _older_mounts: Callable[[], Awaitable[Sequence[str]]]  # of all nodes
+
+    async def enable(self, request: verbs.PartitionEnableRequest) -> verbs.PartitionEnableReport:
+        """Make a directory partitioned."""
+        await self._mounts.flush()
+        state = self._metadata.state
+        self._check_supported()
+        directory = self._directory(request.path)
+        if partition_of(directory.number):
+            raise Refusal(f"{request.path} is in a partition, and partitions cannot be nested")
+        is_new = directory.number not in state.partitions.directories
+        if is_new and len(state.partitions.directories) >= PARTITIONED_DIRECTORIES_MAX:
+            raise Refusal(f"the volume has {PARTITIONED_DIRECTORIES_MAX} partitioned directories, which is the limit")
+        if not state.partitions.in_use and (older := await self._older_mounts()):
+            raise Refusal(f"these mounts run a release without partitions; remount them first: {', '.join(older)}")
+        warnings = [verbs.EXDEV_NOTE]
+        if is_new and (existing := directory.links - 2):
+            warnings.append(f"its {existing} existing subdirectories are not partitions; see `dwd partition import`")
+        if is_new and not request.dry_run:
+            await self._mounts.share()
+            await self._metadata.perform(EnablePartitions(directory.number))
+            await self._metadata.barrier()
+            await self._mounts.flush()  # a mount with a write lease would still create ordinary directories
+            await self._mounts.recalling.recall_writers(but=())
+        changed = is_new and not request.dry_run
+        return verbs.PartitionEnableReport(
+            path=request.path, changed=changed, dry_run=request.dry_run, warnings=tuple(warnings)
+        )
+
+    def _check_supported(self) -> None:
+        state = self._metadata.state
+        cluster_version.require(state.version, cluster_version.PARTITIONS, "partitions")
+        if state.volume.region or inode_bucket(InodeNumber(state.volume.next_number)):
+            raise Refusal("a volume with regions cannot have partitions, because replication follows a single log")
+        if self._has_database:
+            raise Refusal("a volume whose log is in PostgreSQL cannot have partitions, because that keeps a single log")
+        if has_bucket(state):
+            raise Refusal("a volume with a brick in S3 cannot have partitions, because a bucket has a single owner")
+
+    def _directory(self, path: str) -> Inode:
+        """Return a directory of the root group, or a stub."""
+        state = self._metadata.state
+        location = locate(state, read_name(path))
+        if location.partition is not None and location.path != b"/" + root_name(location.partition.id):
+            raise Refusal(f"{path} is inside the partition {self._shown(location.partition)}, which is a single unit")
+        inode = resolve(state, read_name(path) + b"/.")
+        if not inode.is_directory:
+            raise NamespaceRefusal(errno.ENOTDIR, f"{path} is not a directory")
+        return inode
+
+    def _shown(self, record: PartitionRecord) -> str:
+        return shown_name(self._paths.of(record))
+
+    def _names(self, nodes: Sequence[NodeId]) -> tuple[str, ...]:
+        names = {node.id: node.name for node in self._survey.nodes()}
+        return tuple(names.get(node, f"node {node}") for node in nodes)
+
+    def _node(self, text: str) -> NodeId:
+        nodes, text = self._survey.nodes(), text.strip()
+        found = [one for one in nodes if one.name == text] or [one for one in nodes if str(one.id) == text]
+        if not found:
+            raise Refusal(f"no node that can run groups is named {text!r}; see `dwd node ls`")
+        return found[0].id
+
+    def _live(self) -> list[PartitionRecord]:
+        return [one for one in self._metadata.state.partitions.by_id.values() if not one.removed]
+
+    async def show(self, request: verbs.PartitionListRequest) -> verbs.PartitionsReport:
+        """List the groups and partitions."""
+        await self._mounts.flush()
+        await self._paths.refresh()
+        await self._survey.poll()
+        records, rates = sorted(self._live(), key=self._paths.of), self._survey.rates
+        counts, load = Counter(one.group for one in records), {ROOT_GROUP: sum(rates.get(0, ()))}
+        for one in records:
+            load[one.group] = load.get(one.group, 0.0) + sum(rates.get(one.id, ()))
+        rows = (
+            verbs.PartitionRow(
+                path=self._shown(one),
+                id=one.id,
+                group=one.group,
+                reads_per_s=round(rates.get(one.id, (0.0, 0.0))[0], 1),
+                writes_per_s=round(rates.get(one.id, (0.0, 0.0))[1], 1),
+                moving_to=one.target or None,
+            )
+            for one in records[request.offset : request.offset + _LISTED_MAX]
+        )
+        return verbs.PartitionsReport(
+            directories=tuple(sorted(map(shown_name, self._paths.directories.values()))),
+            groups=tuple(self._group_row(one, counts[one], load.get(one, 0.0)) for one in self._survey.reports),
+            partitions=tuple(rows),
+            partitions_total=len(records),
+        )
+
+    def _group_row(self, group: int, partitions: int, load: float) -> verbs.GroupRow:
+        report, placement = self._survey.leader_report(group), self._groups.placements().get(group)
+        state, problem = group_state(self._survey, group, placement)
+        return verbs.GroupRow(
+            id=group,
+            state=state,
+            leader="" if report is None else self._names([report.node])[0],
+            replicas=self._names([one.id for one in self._survey.nodes()] if placement is None else placement.replicas),
+            partitions=partitions,
+            inodes=0 if report is None else report.inodes,
+            used_bytes=0 if report is None else report.used_bytes,
+            requests_per_s=round(load, 1),
+            problem=problem or self._controller.problems.get(group, ""),
+        )
+
+    async def _partitions_at(self, path: str, *, may_halve: bool) -> list[PartitionRecord]:
+        await self._mounts.flush()
+        await self._paths.refresh()
+        state, directory = self._metadata.state, self._directory(path)
+        cluster_version.require(state.version, cluster_version.NEWEST, "splits and moves")
+        if (record := state.partitions.rooted_at(directory.number)) is not None:
+            return [record]
+        if (record := state.partitions.by_id.get(partition_of(directory.number))) is not None:
+            raise Refusal(f"{path} is inside the partition {self._shown(record)}, which is a single unit")
+        if directory.number not in state.partitions.directories:
+            raise Refusal(
+                f"{path} is not a partition: only directories that are created in a directory after `dwd partition "
+                "enable` are; for an existing one, see `dwd partition import`"
+            )
+        if not may_halve:
+            raise Refusal(f"{path} is a partitioned directory; name one of its partitions")
+        children = [one for one in self._live() if state.inode(one.root).parent == directory.number]
+        if not children:
+            raise Refusal(f"{path} has no partitions yet; create a directory in it")
+        fullest = Counter(one.group for one in children).most_common(1)[0][0]
+        by_load = sorted(children, key=lambda one: (-sum(self._survey.rates.get(one.id, ())), one.id))
+        return [one for one in by_load if one.group == fullest][::2]
+
+    async def _check_movable(self, records: Sequence[PartitionRecord]) -> None:
+        for record in records:
+            node = await self._groups.pick(record.group)
+            found = await self._groups.ask(record.group, node, FindPartition(record.id), PartitionFound)
+            if found.obstacle or record.target:
+                reason = found.obstacle or f"it is being moved to group {record.target}"
+                raise Refusal(f"{self._shown(record)} cannot change groups: {reason}")
+
+    def _report(
+        self, records: Sequence[PartitionRecord], group: int, replicas: Sequence[NodeId], progress: MoveProgress | None
+    ) -> verbs.PartitionMoveReport:
+        """Describe a result, or with no `progress` a plan, in which the first replica is the leader."""
+        report = None if progress is None else self._survey.leader_report(group)
+        return verbs.PartitionMoveReport(
+            paths=tuple(map(self._shown, records)),
+            group=group,
+            replicas=self._names(replicas),
+            leader=self._names([replicas[0] if report is None else report.node])[0],
+            rows=0 if progress is None else progress.rows,
+            pause_s=0.0 if progress is None else round(progress.pause_s, 3),
+            dry_run=progress is None,
+        )
+
+    async def split(self, request: verbs.PartitionSplitRequest, progress: MoveProgress) -> verbs.PartitionMoveReport:
+        """Move partitions to a new group."""
+        records = await self._partitions_at(request.path, may_halve=True)
+        source = records[0].group
+        if source != ROOT_GROUP and sum(one.group == source for one in self._live()) == 1:
+            raise Refusal(f"{self._shown(records[0])} is the only partition of group {source} already")
+        wanted = list(dict.fromkeys(map(self._node, request.nodes.replace(",", " ").split())))
+        if len(wanted) > REPLICAS:
+            raise Refusal(f"a group has at most {REPLICAS} replicas, but {len(wanted)} nodes were given")
+        await self._check_movable(records)
+        if request.dry_run:
+            return self._report(records, *self._controller.plan_group(wanted), None)
+        group = await self._controller.split([one.id for one in records], wanted, progress)
+        return self._report(records, group, self._groups.placements()[group].replicas, progress)
+
+    async def move(self, request: verbs.PartitionMoveRequest, progress: MoveProgress) -> verbs.PartitionMoveReport:
+        """Move a partition to another group, or its group to another node."""
+        if (request.group is None) == (not request.to) or (request.replace and not request.to):
+            raise Refusal("specify either --to NODE, optionally with --replace NODE, or --group GROUP")
+        (record,) = await self._partitions_at(request.path, may_halve=False)
+        if request.group is None:
+            return await self._move_group(record, request, progress)
+        if request.group != ROOT_GROUP and request.group not in self._groups.running():
+            raise Refusal(f"there is no group {request.group}; see `dwd partition ls`")
+        if request.group <= record.group:
+            raise Refusal(
+                f"{request.path} is in group {record.group}, and can move only to a group with a higher id; "
+                "`dwd partition split` creates one"
+            )
+        await self._check_movable([record])
+        if not request.dry_run:
+            await self._controller.move_to_group([record.id], request.group, progress)
+        replicas = self._groups.placements()[request.group].replicas
+        return self._report([record], request.group, replicas, None if request.dry_run else progress)
+
+    async def _move_group(
+        self, record: PartitionRecord, request: verbs.PartitionMoveRequest, progress: MoveProgress
+    ) -> verbs.PartitionMoveReport:
+        group, target = record.group, self._node(request.to)
+        if group == ROOT_GROUP:
+            raise Refusal(
+                f"{request.path} is in the root group, which every node has; give it a group of its own with "
+                f"`dwd partition split --nodes {request.to}`"
+            )
+        if not next(one.is_available for one in self._survey.nodes() if one.id == target):
+            raise Refusal(f"node {request.to} is drained or unreachable; see `dwd node ls`")
+        replicas, leader = self._groups.placements()[group].replicas, await self._groups.pick(group)
+        source = self._node(request.replace) if request.replace else None if target in replicas else leader
+        if source is not None and (source not in replicas or target in replicas):
+            raise Refusal(
+                f"group {group} is on {', '.join(self._names(replicas))}; replace one of them with another node"
+            )
+        after = [node for node in (*replicas, target) if node != source]
+        leader = leader if request.replace and leader != source else target
+        if request.dry_run:
+            return self._report([], group, list(dict.fromkeys((leader, *after))), None)
+        if source is not None:
+            progress.stage = "copying the group's state"
+            await self._controller.move_replica(group, source, target)
+        if not request.replace:
+            progress.stage = "transferring leadership"
+            await self._controller.move_leader(group, target)
+        return self._report([], group, self._groups.placements()[group].replicas, progress)
+
+    async def weigh(self, request: verbs.PartitionWeighRequest) -> verbs.NodeWeightReport:
+        """Set a node's weight. It affects later placements and the balancer."""
+        node = self._node(request.node)
+        await self._survey.weights.update(
+            str(node), lambda _: None if request.weight == 1 else NodeWeight(request.weight)
+        )
+        return verbs.NodeWeightReport(node=self._names([node])[0], weight=request.weight)

@@ -1,0 +1,189 @@
+"""Access to all groups from a node's root daemon: their placement, and calls to their replicas."""
+
+from collections.abc import Callable
+from contextlib import closing, suppress
+from typing import Final, TypeVar
+
+import trio
+
+from dwd.codec.frame import FrameReader, encode_header
+from dwd.metadata.documents import Documents
+from dwd.metadata.metadata import Metadata
+from dwd.model.errors import BadRequest, DwError, Fault, NamespaceRefusal, Refusal, Unreachable
+from dwd.model.ids import NodeId
+from dwd.model.partition_ids import GROUP_IDS_END, ROOT_GROUP
+from dwd.partitions.core.directory import GroupPlacement
+from dwd.partitions.ports import ReplicaDialer, ReplyT
+from dwd.partitions.replica import ReplicaService
+from dwd.ports import ByteStream
+from dwd.wire import group_messages as wire
+from dwd.wire.admin import protocol as admin
+from dwd.wire.admin.command import AdminCommand, Request
+from dwd.wire.admin.reports import Report
+from dwd.wire.failures import revived
+from dwd.wire.peer_messages import PeerFailed, Purpose
+
+GROUP_DOCUMENTS: Final = "groups"
+_INSPECT_S_MAX: Final = 3.0
+_CALL_S_MAX: Final = 15.0
+_SILENCE_S_MAX: Final = 30.0  # a command that reports progress does so at least every five seconds
+_QUIET_COMMAND_S_MAX: Final = 120.0
+
+_Report = TypeVar("_Report", bound=Report)
+
+
+class Groups:
+    """The groups of the volume (`GroupCalls`). One idle control connection is kept for each replica."""
+
+    def __init__(self, node: NodeId, metadata: Metadata, own: ReplicaService, dial: ReplicaDialer) -> None:
+        self.node: Final = node
+        self.documents: Final = Documents(metadata, GROUP_DOCUMENTS, GroupPlacement, GROUP_IDS_END)
+        self._own = own
+        self._dial = dial
+        self._idle: dict[tuple[int, NodeId], ByteStream] = {}
+        self._placements: dict[int, GroupPlacement] | None = None
+
+    def changed(self) -> None:
+        """Note that a group's document may have changed."""
+        self._placements = None
+
+    def placements(self) -> dict[int, GroupPlacement]:
+        """Return the documents of all groups that ever existed, except the root group, by id."""
+        if self._placements is None:
+            self._placements = dict(sorted((int(name), one) for name, one in self.documents.all().items()))
+        return self._placements
+
+    def running(self) -> dict[int, GroupPlacement]:
+        """Return those that have been founded and have not ended."""
+        return {group: one for group, one in self.placements().items() if one.founded and one.replicas}
+
+    def _candidates(self, group: int) -> list[NodeId]:
+        """Return the nodes that run a group: this one first, and the others in an order that spreads the load."""
+        placement = self.placements().get(group)
+        if placement is None or not placement.replicas:
+            raise Unreachable(f"group {group} does not exist")
+        count = len(placement.replicas)
+        spread = [placement.replicas[(self.node + i) % count] for i in range(count)]
+        return [*sorted(spread, key=lambda node: node != self.node), *placement.leaving]
+
+    async def pick(self, group: int) -> NodeId:
+        """Return a node whose replica is serving, preferably the leader. Raises Unreachable."""
+        if group == ROOT_GROUP:
+            return self.node
+        report = await self._serving(group)
+        return report.leader if report.leader in self._candidates(group) else report.node
+
+    async def _serving(self, group: int) -> wire.ReplicaReport:
+        problems = []
+        for node in self._candidates(group):
+            try:
+                report = await self.ask(group, node, wire.Inspect(), wire.ReplicaReport)
+            except DwError as failure:
+                problems.append(str(failure))
+                continue
+            if report.is_serving and report.leader:
+                return report
+            problems.append(f"its replica on node {node} {'has no leader' if report.is_serving else 'is starting'}")
+        raise Unreachable(f"group {group} is unavailable: {'; '.join(problems)}")
+
+    async def connect(self, group: int, purpose: Purpose) -> ByteStream:
+        """Connect to a socket of a serving replica, preferably on this node. Raises DwError."""
+        return await self._dial(group, (await self._serving(group)).node, purpose)
+
+    async def ask(self, group: int, node: NodeId, request: wire.GroupRequest, reply: type[ReplyT]) -> ReplyT:
+        """Send a request to one replica. Raises its error, or Unreachable, after which it may still take effect."""
+        answer = None
+        with trio.move_on_after(_INSPECT_S_MAX if isinstance(request, wire.Inspect) else _CALL_S_MAX):
+            if (group, node) == (ROOT_GROUP, self.node):
+                answer = await self._own.answer(request)
+            else:
+                answer = await self._call(group, node, request)
+        if answer is None:
+            raise Unreachable(f"the replica of group {group} on node {node} did not reply in time")
+        if isinstance(answer, PeerFailed):
+            raise revived(answer)
+        if not isinstance(answer, reply):
+            raise BadRequest(f"group {group} sent an unexpected reply: {type(answer).__name__}")
+        return answer
+
+    async def _call(self, group: int, node: NodeId, request: wire.GroupRequest) -> wire.GroupReply:
+        kept = self._idle.pop((group, node), None)
+        stream = kept or await self._dial(group, node, Purpose.GROUP_CONTROL)
+        try:
+            body = await _exchange(stream, wire.encode_group(request), lambda _: True, _CALL_S_MAX)
+        except BaseException:
+            stream.close()
+            raise
+        if body is None:
+            stream.close()
+            if kept is not None and isinstance(request, wire.Inspect):  # the replica has restarted meanwhile
+                return await self._call(group, node, request)
+            raise Unreachable(f"the replica of group {group} on node {node} closed the connection")
+        if self._idle.setdefault((group, node), stream) is not stream:
+            stream.close()
+        return wire.decode_group_reply(body)
+
+    def close_unused(self) -> None:
+        """Close the idle connections to nodes that no longer run their group."""
+        for group, node in list(self._idle):
+            if group != ROOT_GROUP and node not in self.placements()[group].running:
+                self._idle.pop((group, node)).close()
+
+    def close(self) -> None:
+        """Close all idle connections."""
+        while self._idle:
+            self._idle.popitem()[1].close()
+
+    async def run_command(
+        self,
+        group: int,
+        verb: AdminCommand[Request, _Report],
+        request: Request,
+        show: Callable[[admin.Progress], None] = lambda _: None,
+        node: NodeId | None = None,
+    ) -> _Report:
+        """Run an admin command in a group other than the root group, by default on its leader. Raises DwError.
+
+        In that group, a partition's directory is /ID (`dwd.model.partition_ids.root_name`).
+        """
+
+        def is_last(body: bytes) -> bool:
+            if isinstance(answer := admin.decode_answer(body), admin.Progress):
+                show(answer)
+            return not isinstance(answer, admin.Progress)
+
+        silence_s = _SILENCE_S_MAX if verb.streams else _QUIET_COMMAND_S_MAX
+        with closing(await self._dial(group, node or await self.pick(group), Purpose.GROUP_ADMIN)) as stream:
+            body = await _exchange(stream, admin.encode_call(verb, request), is_last, silence_s)
+        answer = None if body is None else admin.decode_answer(body)
+        if isinstance(answer, admin.Result):
+            return admin.decode_report(verb, answer.report)
+        if isinstance(answer, admin.Failed):
+            raise command_failure(answer)
+        raise Unreachable(f"group {group} did not complete `{verb.name}`; see `dwd partition ls`")
+
+
+def command_failure(answer: admin.Failed) -> DwError:
+    """Return an error with the code and message of a command's failure."""
+    known = revived(PeerFailed(answer.code, 0, answer.message))
+    if known.code == answer.code and not isinstance(known, NamespaceRefusal):
+        return known
+    kind: type[DwError] = type("RelayedError", (Fault if answer.fault else Refusal,), {"code": answer.code})
+    return kind(answer.message)
+
+
+async def _exchange(
+    stream: ByteStream, body: bytes, is_last: Callable[[bytes], bool], silence_s: float
+) -> bytes | None:
+    """Send a frame and return the last frame of its reply, or None if the connection fails or falls silent."""
+    reader, last = FrameReader(body_max=wire.GROUP_BODY_BYTES_MAX, payload_max=0), None
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(stream.run)
+        with suppress(OSError, trio.ClosedResourceError, BadRequest), trio.move_on_after(silence_s) as silence:
+            stream.put(encode_header(1, len(body), 0), body)
+            stream.flush()
+            while last is None and (count := await stream.receive_into(reader.space())):
+                silence.deadline = trio.current_time() + silence_s
+                last = next((frame.body for frame in reader.received(count) if is_last(frame.body)), None)
+        nursery.cancel_scope.cancel()
+    return last

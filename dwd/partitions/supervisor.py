@@ -1,0 +1,146 @@
+"""The supervision of a node's group processes: one runs for each group that is placed on the node."""
+
+import logging
+from collections.abc import Callable
+from typing import Final, Protocol
+
+import attrs
+import trio
+
+from dwd.metadata.metadata import Metadata
+from dwd.model.errors import DwError
+from dwd.partitions.groups import Groups
+from dwd.runtime.aligned_ticks import until_next_beat
+from dwd.wire.group_messages import GroupSettings, GroupStart
+
+_log = logging.getLogger("dwd.partitions")
+_POLL_S: Final = 1.0
+_RESTART_S: Final = (0.2, 30.0)  # the delay doubles while a process keeps failing
+_STEADY_S: Final = 60.0
+
+
+class GroupProcess(Protocol):
+    """A running group process."""
+
+    async def configure(self, settings: GroupSettings) -> None:
+        """Send new settings, unless the process has exited."""
+
+    async def wait(self) -> int:
+        """Wait until the process exits, and return its status."""
+
+    async def stop(self) -> None:
+        """Stop the process cleanly, or else kill it. This is not cancellable."""
+
+
+class GroupHost(Protocol):
+    """This node's processes and files."""
+
+    def generation(self) -> object:
+        """Return a value that changes when the group processes must be restarted, as when a brick is added."""
+
+    def settings(self, group: int) -> GroupSettings:
+        """Return a group's current settings."""
+
+    def start_message(self, group: int) -> GroupStart:
+        """Return what a group's process is started with."""
+
+    async def start(self, message: GroupStart) -> GroupProcess:
+        """Start a process. Raises DwError."""
+
+    async def stored(self) -> set[int]:
+        """Return the groups that have files on this node."""
+
+    async def remove(self, group: int) -> None:
+        """Delete a group's files from this node. Raises DwError."""
+
+
+@attrs.define(eq=False)
+class Supervisor:
+    """A task of every node. It needs no leader, except to delete the files of a replica."""
+
+    _metadata: Metadata
+    _groups: Groups
+    _host: GroupHost
+    _is_in_use: Callable[[], bool]
+    _wake: trio.Event = attrs.field(factory=trio.Event, init=False)
+    _kept: dict[int, trio.CancelScope] = attrs.field(factory=dict, init=False)
+    _is_stopping: bool = attrs.field(default=False, init=False)
+
+    def wake(self) -> None:
+        """Signal that a placement has changed."""
+        self._wake.set()
+
+    def _wanted(self) -> set[int]:
+        placed = (group for group, one in self._groups.placements().items() if self._groups.node in one.running)
+        return set() if self._is_stopping else set(placed)
+
+    async def run(self) -> None:
+        """Keep the processes running until cancelled."""
+        async with trio.open_nursery() as nursery:
+            while True:
+                self._wake, wanted = trio.Event(), self._wanted()
+                for group in wanted - self._kept.keys():
+                    self._kept[group] = trio.CancelScope()
+                    nursery.start_soon(self._keep, group)
+                for group in self._kept.keys() - wanted:
+                    self._kept[group].cancel()
+                if self._is_in_use() and not self._is_stopping:
+                    with trio.move_on_after(_POLL_S):
+                        await self._remove_unwanted()
+                await self._wake.wait()
+
+    async def stop(self) -> None:
+        """Stop all processes, while this node still serves their peers and bricks."""
+        self._is_stopping = True
+        self.wake()
+        while self._kept:  # noqa: ASYNC110 - each process has a time limit
+            await trio.sleep(_POLL_S / 50)
+
+    async def _remove_unwanted(self) -> None:
+        """Delete the replicas that the root group has placed elsewhere. Files of an unknown group are left alone."""
+        try:
+            for group in (
+                await self._host.stored() & self._groups.placements().keys() - self._wanted() - self._kept.keys()
+            ):
+                await self._metadata.refresh()  # an earlier placement may have been replayed
+                if group not in self._wanted():
+                    with trio.CancelScope(shield=True):
+                        await self._host.remove(group)
+                    _log.info("removed this node's replica of group %d", group)
+        except DwError as failure:
+            _log.warning("cannot remove a former replica yet: %s", failure)
+
+    async def _keep(self, group: int) -> None:
+        delay_s = _RESTART_S[0]
+        try:
+            with self._kept[group]:
+                while True:
+                    began, problem = trio.current_time(), await self._run_once(group)
+                    if problem:
+                        delay_s = _RESTART_S[0] if trio.current_time() - began > _STEADY_S else delay_s
+                        _log.error("the process of group %d %s; restarting it in %.1f s", group, problem, delay_s)
+                        await trio.sleep(delay_s)
+                        delay_s = min(2 * delay_s, _RESTART_S[1])
+        finally:
+            del self._kept[group]
+            self.wake()
+
+    async def _run_once(self, group: int) -> str:
+        """Run a process, and return why it ended, or "" if it was stopped in order to restart it."""
+        generation = self._host.generation()
+        try:
+            message = self._host.start_message(group)
+            process = await self._host.start(message)
+        except DwError as failure:
+            return f"could not be started: {failure}"
+        settings = message.settings
+        try:
+            while self._host.generation() == generation:
+                with until_next_beat(_POLL_S):
+                    return f"exited with status {await process.wait()}"
+                if (current := self._host.settings(group)) != settings:
+                    settings = current
+                    await process.configure(settings)
+        finally:
+            await process.stop()
+        return ""
