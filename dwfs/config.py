@@ -47,6 +47,8 @@ _VALUED: Final = (
     "snapshot=NAME",
     "subdir=PATH",
     "token_file=FILE",
+    "balance=POLICY",
+    "weights=N:N",
     "trace_rate=R",
     "cache_memory=SIZE",
     "cache_dir=DIR",
@@ -76,6 +78,8 @@ class MountOptions:
     snapshot: str | None = None  # mount this snapshot, read-only
     subdir: bytes = b""  # mount this directory of the volume instead of its root
     token_file: Path | None = None  # for a client-only mount
+    balance: str | None = None  # its policy for choosing a node; None is the default policy
+    weights: tuple[float, ...] = ()  # of its servers
     trace_rate: float | None = None  # fraction of operations sampled; None uses the daemon's rate
     cache_memory: int = CACHE_BYTES_MAX  # size of the block cache
     cache_dir: Path | None = None  # None disables the disk cache
@@ -109,6 +113,8 @@ class RemoteOptions:
     servers: tuple[Address, ...]
     token: str = attrs.field(repr=False)
     token_file: Path | None = None  # where the token came from
+    balance: str | None = None
+    weights: tuple[float, ...] = ()  # one for each server, or none
 
 
 @attrs.frozen
@@ -238,10 +244,23 @@ def _with_source_option(options: MountOptions, word: str) -> MountOptions | None
             return attrs.evolve(options, token_file=user_path(value))
         case "token_file":
             raise BadConfig("mount option token_file must be an absolute path")
+        case "balance" | "weights":
+            return _with_balancing(options, name, value)
         case "token":
             raise BadConfig("a token cannot be a mount option, which other users can read; use token_file=FILE")
         case _:
             return None
+
+
+def _with_balancing(options: MountOptions, name: str, value: str) -> MountOptions:
+    from dwfs.sdk.selection import parse_policy, parse_weights  # noqa: PLC0415  # the package loads urllib3
+
+    try:
+        if name == "balance":
+            return attrs.evolve(options, balance=parse_policy(value))
+        return attrs.evolve(options, weights=parse_weights(value))
+    except ValueError as error:
+        raise BadConfig(f"mount option {name}: {error}") from None
 
 
 def _subdir(text: str) -> bytes:

@@ -66,6 +66,8 @@ class Enrolled(msgspec.Struct, frozen=True, array_like=True, tag=211):
 class Attached(msgspec.Struct, frozen=True, array_like=True, tag=212):
     """The credential is valid. The node sends nothing more until the client does."""
 
+    mounts: Annotated[int, msgspec.Meta(ge=0, le=1 << 16)] | None = None  # its other client-only mounts, if reported
+
 
 class Rejected(msgspec.Struct, frozen=True, array_like=True, tag=33):
     """The peer protocol's PeerFailed, which a node without client-only mounts sends too."""

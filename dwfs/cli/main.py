@@ -80,7 +80,8 @@ metadata change is durable before it returns), dirsync (the same for changes to 
 apply to this mount only), timeout=SECONDS (how long to wait for an unresponsive daemon; default 30),
 fsname=NAME, cache_memory=SIZE, cache_dir=DIR, cache_size=SIZE (as above), snapshot=NAME (mount a snapshot, read-only),
 nocreate (fail if the volume does not exist), noautostart (never start the daemon), dev, suid, exec, nodev, nosuid,
-noexec, nosymfollow, lazytime, subdir=PATH (mount a directory of the volume), token_file=FILE (as above)
+noexec, nosymfollow, lazytime, subdir=PATH (mount a directory of the volume), token_file=FILE, balance=POLICY,
+weights=N:N (as above)
 """
 
 
@@ -188,8 +189,15 @@ def _add_mount(commands: "argparse._SubParsersAction[_Parser]") -> None:
     mount.add_argument(
         "--server",
         metavar="HOST:PORT,...",
-        help="mount over the network, through the first of these nodes that answers",
+        help="mount over the network, through one of these nodes",
     )
+    mount.add_argument(
+        "--balance",
+        metavar="POLICY",
+        help="with --server: choose the node by latency (default), least-connections, round-robin, weighted-random or "
+        "ordered",
+    )
+    mount.add_argument("--weights", metavar="N,...", help="with --server: the relative capacity of each node")
     token = mount.add_mutually_exclusive_group()
     token.add_argument("--token", help=f"with --server: a token from `dwd user add` (default ${TOKEN_VARIABLE})")
     token.add_argument(
@@ -268,7 +276,7 @@ def _top(mounts: Sequence[MountPoint], *, as_json: bool) -> int:
 
 
 def _mount(parsed: argparse.Namespace) -> int:
-    options = parse_options([*_words(parsed.options), *map("=".join, _cache_words(parsed))], is_root=os.getuid() == 0)
+    options = parse_options([*_words(parsed.options), *map("=".join, _flag_words(parsed))], is_root=os.getuid() == 0)
     volume = _volume(parsed, options) if parsed.server is None else _remote_volume(parsed, options)
     if parsed.foreground:
         with loading():
@@ -317,12 +325,17 @@ def _remote_volume(parsed: argparse.Namespace, options: MountOptions) -> VolumeO
         token = checked_token(inherited, TOKEN_VARIABLE)
     else:
         raise _Usage(f"--server requires a token: give --token or --token-file, or set {TOKEN_VARIABLE}")
-    return VolumeOptions(log_directory(absolute(parsed.mountpoint)), remote=RemoteOptions(servers, token, file))
+    if options.weights and len(options.weights) != len(servers):
+        raise BadConfig(f"{len(options.weights)} weights were given for {len(servers)} servers; give one for each")
+    remote = RemoteOptions(servers, token, file, options.balance, options.weights)
+    return VolumeOptions(log_directory(absolute(parsed.mountpoint)), remote=remote)
 
 
 def _volume(parsed: argparse.Namespace, options: MountOptions) -> VolumeOptions:
     if parsed.token is not None or parsed.token_file or options.token_file:
         raise _Usage("a token applies only to a mount with --server")
+    if options.balance or options.weights:
+        raise _Usage("balance and weights apply only to a mount with --server")
     if parsed.protection is not None:
         parse_protection(parsed.protection)
     if parsed.bricks is not None and parsed.bricks < 1:
@@ -355,14 +368,15 @@ def _arguments(parsed: argparse.Namespace, volume: VolumeOptions, mountpoint: Pa
         arguments += ["--token-file", str(volume.remote.token_file)]
     for words in parsed.options:
         arguments += ["-o", words]
-    arguments += [f"--{name.replace('_', '-')}={value}" for name, value in _cache_words(parsed)]
+    arguments += [f"--{name.replace('_', '-')}={value}" for name, value in _flag_words(parsed)]
     return [*arguments, "--", str(mountpoint)]
 
 
-def _cache_words(parsed: argparse.Namespace) -> list[tuple[str, str]]:
-    """Return the cache flags as -o names and values, without accessing the directory: its disk may hang."""
+def _flag_words(parsed: argparse.Namespace) -> list[tuple[str, str]]:
+    """Return the flags that stand for -o options, without accessing the cache directory: its disk may hang."""
     folder = parsed.cache_dir and str(parsed.cache_dir.absolute())
     said = {"cache_memory": parsed.cache_memory, "cache_dir": folder, "cache_size": parsed.cache_size}
+    said |= {"balance": parsed.balance, "weights": parsed.weights}
     return [(name, value) for name, value in said.items() if value is not None]
 
 

@@ -29,10 +29,12 @@ from dwd.wire.remote_mount import (
     server_proof,
 )
 from dwfs.client import tls_connection
+from dwfs.client.node_choice import NodeChoice, Offer
 from dwfs.client.tls_relay import start_relay
 from dwfs.config import RemoteOptions, read_token
 
 _STAGGER_S: Final = 0.5  # a node that takes longer gets competition from the next one
+_COMPARE_S_MAX: Final = 0.5  # how long after the first node the others may answer and still be compared
 _RETRY_S: Final = 1.0
 _TOKEN_FILE_S_MAX: Final = 1.0
 _NOT_LISTENING: Final = (
@@ -52,47 +54,53 @@ class RemoteDialer:
 
     def __init__(self, options: RemoteOptions) -> None:
         self._options = options
-        self._servers = list(options.servers)
+        self._choice = NodeChoice(options)
         self._token = options.token
         self._context: ssl.SSLContext | None = None
         self._has_connected = False
 
     async def dial(self) -> socket.socket:
-        """Return a socket that leads to the first node that admits the mount.
+        """Return a socket that leads to a node that admits the mount, chosen by the balancing policy.
 
         Raises:
             Unauthenticated, NotPermitted: the cluster rejects the credential.
             Unreachable: no node admits the mount at present; the message lists the reasons.
         """
         await self._reread_token()
-        won: list[tuple[Address, ssl.SSLSocket]] = []
+        choice, won = self._choice, dict[Address, ssl.SSLSocket]()
+        offers: dict[Address, Offer] = {}
         failures: dict[Address, DwError] = {}
 
-        async def attempt(server: Address, failed: trio.Event) -> None:
+        async def attempt(server: Address, answered: trio.Event) -> None:
             """Retry until every server has failed once, so that a silent one does not delay the others."""
-            while not won:
+            scope = nursery.cancel_scope
+            while server not in won:
                 try:
-                    won.append((server, await self._attach(server)))
+                    won[server], offers[server] = await self._attach(server)
+                    scope.deadline = min(scope.deadline, trio.current_time() + _COMPARE_S_MAX)
                 except DwError as failure:
                     failures[server] = failure
-                    if _is_final(failure) or len(failures) == len(self._servers):
-                        break
-                    failed.set()
-                    await trio.sleep(_RETRY_S)
-            nursery.cancel_scope.cancel()
+                    if _is_final(failure) or len(failures) == len(self._options.servers):
+                        scope.cancel()
+                if won and choice.can_decide({*won, *failures}):
+                    scope.cancel()
+                answered.set()
+                await trio.sleep(_RETRY_S)
 
         try:
             async with trio.open_nursery() as nursery:
-                for server in self._servers:
-                    failed = trio.Event()
-                    nursery.start_soon(attempt, server, failed)
-                    with trio.move_on_after(_STAGGER_S):
-                        await failed.wait()
+                for server in choice.order():
+                    answered = trio.Event()
+                    nursery.start_soon(attempt, server, answered)
+                    if not choice.compares or self._context is None:  # one enrollment serves all nodes
+                        with trio.move_on_after(_STAGGER_S):
+                            await answered.wait()
             if not won:
                 raise self._summary(failures)
-            return self._use(*won.pop(0))
+            best = choice.best(offers)
+            return self._use(best, won.pop(best))
         finally:
-            for _, unused in won:
+            for unused in won.values():
                 unused.close()
 
     def _use(self, server: Address, secured: ssl.SSLSocket) -> socket.socket:
@@ -103,7 +111,7 @@ class RemoteDialer:
             raise Unreachable(f"cannot use the connection to {server.text}: {error.strerror}") from error
         log.info("connected to %s", server.text)
         self._has_connected = True
-        self._servers = [*(one for one in self._servers if one != server), server]  # it is suspect once this one ends
+        self._choice.used(server)
         return local
 
     def _summary(self, failures: dict[Address, DwError]) -> DwError:
@@ -126,7 +134,7 @@ class RemoteDialer:
                 log.info("using the new token in %s", path)
                 self._token, self._context = token, None
 
-    async def _attach(self, server: Address) -> ssl.SSLSocket:
+    async def _attach(self, server: Address) -> tuple[ssl.SSLSocket, Offer]:
         try:
             if self._context is not None:
                 with suppress(ssl.SSLError, ConnectionResetError, BrokenPipeError):  # a rejected certificate
@@ -164,14 +172,15 @@ class RemoteDialer:
         return tls_connection.mounting_context(key, enrolled)
 
 
-async def _attach_with(server: Address, context: ssl.SSLContext) -> ssl.SSLSocket:
+async def _attach_with(server: Address, context: ssl.SSLContext) -> tuple[ssl.SSLSocket, Offer]:
     secured = await tls_connection.connect(server, context)
+    began = trio.current_time()
     try:
-        await tls_connection.ask(secured, Attach(REMOTE_PROTOCOL), Attached)
+        attached = await tls_connection.ask(secured, Attach(REMOTE_PROTOCOL), Attached)
     except BaseException:
         secured.close()
         raise
-    return secured
+    return secured, Offer(attached.mounts, trio.current_time() - began)
 
 
 def _is_final(failure: DwError) -> bool:

@@ -4,14 +4,15 @@ import copy
 import errno
 import json
 import os
-from collections.abc import Generator, Iterator, Mapping
+from collections.abc import Generator, Iterator, Mapping, Sequence
 from http import HTTPStatus
 from typing import Any, Final, Self, TypeAlias
 from urllib.parse import quote_from_bytes
 
 from dwfs.sdk.entries import Entry
 from dwfs.sdk.errors import GatewayError, PreconditionFailed
-from dwfs.sdk.transport import BLOCK_BYTES, Body, Transport
+from dwfs.sdk.selection import DEFAULT_POLICY, parse_policy, parse_weights, weighted
+from dwfs.sdk.transport import BLOCK_BYTES, Body, Settings, Transport, checked_url
 
 Path: TypeAlias = str | bytes | os.PathLike[str]
 DEFAULT_ENDPOINT: Final = "http://127.0.0.1:7480"
@@ -22,16 +23,33 @@ class Client:
 
     `endpoint`, `token` and `ca_file` default to the environment variables DWFS_ENDPOINT, DWFS_TOKEN and DWFS_CA_FILE.
     `timeout` is the longest wait for the gateway, in seconds. Paths start at the root of the volume.
+
+    `endpoint` may name several gateways of one cluster, in a list or separated by commas. `balance` (DWFS_BALANCE) then
+    chooses one for each request: "latency" (the default), "least-connections", "round-robin", "weighted-random" or
+    "ordered". `weights` gives their relative capacities.
     """
 
     def __init__(
-        self, endpoint: str | None = None, token: str | None = None, *, ca_file: str | None = None, timeout: float = 120
+        self,
+        endpoint: str | Sequence[str] | None = None,
+        token: str | None = None,
+        *,
+        ca_file: str | None = None,
+        timeout: float = 120,
+        balance: str | None = None,
+        weights: str | Sequence[float] | None = None,
     ) -> None:
         token = (token or os.environ.get("DWFS_TOKEN", "")).strip()
         if not token:
             raise ValueError("no token: pass token= or set DWFS_TOKEN; `dwd user add` prints one")
-        url = (endpoint or os.environ.get("DWFS_ENDPOINT") or DEFAULT_ENDPOINT).strip()
-        self._transport = Transport(url, token, ca_file or os.environ.get("DWFS_CA_FILE"), timeout)
+        endpoint = endpoint or os.environ.get("DWFS_ENDPOINT") or DEFAULT_ENDPOINT
+        urls = [checked_url(url) for url in (endpoint.split(",") if isinstance(endpoint, str) else endpoint)]
+        gateways = weighted(urls, () if weights is None else parse_weights(weights))
+        policy = parse_policy(balance or os.environ.get("DWFS_BALANCE") or DEFAULT_POLICY)
+        self._transport = Transport(
+            Settings(gateways, policy, token, ca_file or os.environ.get("DWFS_CA_FILE"), timeout)
+        )
+        self._admin = self._transport.first_only()  # many commands act on the gateway's own node
         self._snapshot: str | None = None
 
     def __enter__(self) -> Self:
@@ -43,6 +61,7 @@ class Client:
     def close(self) -> None:
         """Close the idle connections."""
         self._transport.close()
+        self._admin.close()
 
     def at_snapshot(self, name: str) -> Self:
         """Return a read-only client for a snapshot."""
@@ -138,10 +157,13 @@ class Client:
         self._call("DELETE", path, recursive=recursive)
 
     def admin(self, command: str, *, yes: bool = False, **arguments: object) -> dict[str, Any]:
-        """Run an admin command, such as "snapshot create", and return its JSON report. `yes` confirms a risk."""
+        """Run an admin command, such as "snapshot create", and return its JSON report. `yes` confirms a risk.
+
+        The command always goes to the first gateway.
+        """
         words = "/".join(quote_from_bytes(word.encode(), safe="") for word in command.split())
         target, body = f"/v1/admin/{words}{_query({'yes': yes})}", json.dumps(arguments).encode()
-        with self._transport.request("POST", target, command, body, {"Content-Type": "application/json"}) as response:
+        with self._admin.request("POST", target, command, body, {"Content-Type": "application/json"}) as response:
             report: dict[str, Any] = response.json()
         return report
 

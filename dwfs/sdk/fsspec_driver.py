@@ -6,6 +6,7 @@ import os
 import posixpath
 import stat
 import tempfile
+from collections.abc import Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
 from glob import has_magic
@@ -30,26 +31,28 @@ _PERMISSIONS: Final = 0o1777  # a copy does not keep setuid and setgid
 class DwfsFileSystem(AbstractFileSystem):  # type: ignore[misc]
     """A volume as an fsspec file system.
 
-    `endpoint`, `token`, `ca_file` and `timeout` are those of `Client`. `snapshot` selects a read-only snapshot.
-    Writing a file makes its missing parent directories.
+    `endpoint`, `token`, `ca_file`, `timeout`, `balance` and `weights` are those of `Client`. `snapshot` selects a
+    read-only snapshot. Writing a file makes its missing parent directories.
     """
 
     protocol = "dwfs"
     root_marker = "/"
     cachable = False  # a cached instance would keep the token of an earlier environment
 
-    def __init__(
+    def __init__(  # noqa: PLR0913  # fsspec passes storage options as keywords
         self,
-        endpoint: str | None = None,
+        endpoint: str | Sequence[str] | None = None,
         token: str | None = None,
         *,
         ca_file: str | None = None,
         timeout: float = 120,
+        balance: str | None = None,
+        weights: str | Sequence[float] | None = None,
         snapshot: str | None = None,
         **options: Any,
     ) -> None:
         super().__init__(**options)
-        client = Client(endpoint, token, ca_file=ca_file, timeout=timeout)
+        client = Client(endpoint, token, ca_file=ca_file, timeout=timeout, balance=balance, weights=weights)
         self.client = client if snapshot is None else client.at_snapshot(snapshot)
 
     @classmethod

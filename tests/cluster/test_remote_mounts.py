@@ -37,6 +37,7 @@ from tests.cluster.networks import Networks, can_make_networks
 from tests.cluster.own_clock import set_clock
 from tests.harness.ports import free_port
 from tests.mount.volume import durably, dwfs, environment, run, umount, wait_until
+from tests.regions.wires import Wire
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow]
 
@@ -334,6 +335,34 @@ def test_a_mount_moves_to_another_node_and_loses_nothing(three: Cluster, mount: 
     dwfs("umount", remote.path)
 
 
+def test_mounts_choose_their_node_by_the_policy(three: Cluster, mount: Mount) -> None:
+    """The first node is 80 ms away."""
+    token, wire = add_user(three.machines[0], "host")["token"], Wire(three.machines[0].port, 0.04)
+    servers = [f"127.0.0.1:{wire.port}", *(one.address for one in three.machines[1:])]
+    made = []
+
+    def chosen(*options: str) -> int:
+        made.append(mount(",".join(servers), "--token", token, *options))
+        return servers.index(made[-1].log.rpartition("connected to ")[2].split()[0])
+
+    try:
+        assert chosen("--balance", "Weighted_Random", "--weights", "1,1,1e9") == 2
+        assert chosen("-o", "balance=round_robin") == 1  # the second mount of the cluster
+        assert chosen() != 0
+        assert chosen("--balance", "least-connections") == 0
+        assert works(made[-1])
+        umount(made[-1].path)
+    finally:
+        wire.end()
+
+
+def test_bad_balancing_options_are_refused(tmp_path: Path, node: Machine) -> None:
+    server = ("--server", node.address, "--token", add_user(node, "unbalanced")["token"])
+    assert "round-robin" in refusal(tmp_path, *server, "--balance", "fastest")["message"]
+    assert "2 weights were given for 1" in refusal(tmp_path, *server, "--weights", "2,1")["message"]
+    assert "--server" in refusal(tmp_path, "--data", tmp_path / "data", "-o", "balance=latency")["message"]
+
+
 @pytest.fixture
 def apart(clusters: Callable[[], Cluster]) -> Cluster:
     cluster = clusters()
@@ -375,7 +404,7 @@ def test_a_mount_leaves_a_node_that_is_removed(three: Cluster, mount: Mount) -> 
     last = three.grow()
     three.wait_for_voters(3)
     first = three.machines[0]
-    remote = mount(f"{last.address},{first.address}", "--token", add_user(first, "host")["token"])
+    remote = mount(f"{last.address},{first.address}", "--token", add_user(first, "host")["token"], "--balance=ordered")
     assert serving(three.machines, remote) is last
     writer = Writer(remote.path / "w")
     writer.start()

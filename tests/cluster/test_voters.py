@@ -49,7 +49,7 @@ def test_five_of_seven_nodes_vote(clusters: Callable[[], Cluster]) -> None:
     durably(there, b"as a voter")
     assert here.read_bytes() == b"as a voter"
 
-    first.ask("node remove", "--force", in_b.name)
+    first.ask("node remove", "--force", "--yes", in_b.name)
     cluster.wait_for_voters(5)
     assert sorted(voters().values()) == list("aabbc")
     assert lost.name in voters()

@@ -1,18 +1,22 @@
-"""The Python client against a real gateway."""
+"""The Python client against real gateways."""
 
 import errno
+import http.server
 import io
 import multiprocessing
 import os
 import pickle
 import subprocess
 import sys
+import threading
 
+import fsspec
 import pytest
 
 from dwfs.sdk import Client, GatewayError, PreconditionFailed
-from tests.gateway.harness import self_signed
+from tests.gateway.harness import Gateway, self_signed
 from tests.harness.ports import free_port
+from tests.regions.wires import Wire
 
 
 @pytest.fixture
@@ -148,3 +152,109 @@ def test_the_copy_of_a_private_file_is_private(site, client, home):
     client.copy(f"{home.name}/f", f"{home.name}/rest")
     site.gateway.s3(site.alice).copy_object(Bucket=home.name, Key="s3", CopySource=f"{home.name}/f")
     assert [(home / name).stat().st_mode & 0o777 for name in ("rest", "s3")] == [0o600, 0o600]
+
+
+@pytest.fixture(scope="module")
+def second(site):
+    gateway = Gateway(site.volume.data, site.volume.root / "second.log")
+    yield gateway
+    gateway.stop()
+
+
+@pytest.fixture
+def broken():
+    """A server that receives each request and then replies with `status`, or hangs up if that is None."""
+
+    class Handler(http.server.BaseHTTPRequestHandler):
+        def do_GET(self):
+            self.rfile.read(int(self.headers.get("content-length", 0)))
+            server.seen.append(self.command)
+            if server.status:
+                self.send_error(server.status)
+
+        do_PUT = do_POST = do_GET  # noqa: N815
+
+    with http.server.HTTPServer(("127.0.0.1", 0), Handler) as server:
+        server.seen, server.status, server.url = [], None, f"http://127.0.0.1:{server.server_port}"
+        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
+        yield server
+        server.shutdown()
+
+
+def missing(gateway):
+    return gateway.metric("dwfs_gateway_requests_total", status=404)
+
+
+def test_round_robin_follows_the_weights(site, second):
+    options = {"endpoint": f"{site.gateway.url}, {second.url}", "balance": "round_robin", "weights": [3, 1]}
+    fs = pickle.loads(pickle.dumps(fsspec.filesystem("dwfs", token=site.alice.token, **options)))
+    before = missing(site.gateway), missing(second)
+    assert not any(fs.exists("/missing") for _ in range(20))
+    assert (missing(site.gateway) - before[0], missing(second) - before[1]) == (15, 5)
+
+
+def test_operations_of_several_requests_work_across_gateways(site, second, home):
+    client, path = Client([site.gateway.url, second.url], site.alice.token, balance="round-robin"), f"{home.name}/f"
+    etag = client.write(path, b"")
+    for turn in range(5):
+        etag = client.write(path, b"%d" % turn, if_match=etag)
+        assert client.read(path, if_match=etag) == client.read(path) == b"%d" % turn
+    for number in range(1100):
+        (home / str(number)).touch()
+    assert sorted(one.name for one in client.scandir(home.name)) == sorted(one.name for one in home.iterdir())
+
+
+def test_least_connections_avoids_a_gateway_with_an_open_download(site, second, home):
+    (home / "large").write_bytes(bytes(3 << 20))
+    client = Client([site.gateway.url, second.url], site.alice.token, balance="least connections")
+    download, before = client.stream(f"{home.name}/large"), missing(second)
+    next(download)
+    assert not any(client.exists("/missing") for _ in range(12))
+    assert missing(second) - before in {0, 12}
+    list(download)
+
+
+def test_the_default_avoids_a_slow_gateway(site, second):
+    wire, before = Wire(second.port, 0.1), missing(second)
+    try:
+        client = Client([f"http://127.0.0.1:{wire.port}", site.gateway.url], site.alice.token)
+        assert not any(client.exists("/missing") for _ in range(60))
+    finally:
+        wire.end()
+    assert 1 <= missing(second) - before <= 6
+
+
+def test_any_request_moves_on_from_a_gateway_that_is_down(site, home):
+    down = [f"http://127.0.0.1:{free_port()}" for _ in range(2)]
+    for body in (b"one", io.BytesIO(b"one"), iter([b"o", b"ne"])):
+        Client([*down, site.gateway.url], site.alice.token, balance="ordered").write(f"{home.name}/f", body)
+        assert (home / "f").read_bytes() == b"one"
+        (home / "f").unlink()
+    with pytest.raises(ConnectionError, match=f"{down[0]} failed.*{down[1]} failed"):
+        Client(down, site.alice.token, balance="ordered").exists("/")
+
+
+@pytest.mark.parametrize(("status", "error"), [(None, ConnectionError), (503, GatewayError)])
+def test_only_reads_are_repeated_after_a_gateway_has_received_them(site, home, broken, status, error):
+    def client():
+        return Client([broken.url, site.gateway.url], site.root.token, balance="ordered")
+
+    broken.status = status
+    assert client().exists(home.name)
+    writer = client()
+    with pytest.raises(error):
+        writer.write(f"{home.name}/f", b"x")
+    with pytest.raises(error):
+        client().mkdir(f"{home.name}/d")
+    assert not list(home.iterdir())
+    writer.write(f"{home.name}/f", b"x")
+    with pytest.raises(error):
+        writer.admin("status")
+    assert broken.seen == ["GET", "PUT", "POST", "POST"]
+
+
+def test_bad_settings_are_refused():
+    with pytest.raises(ValueError, match="one of latency"):
+        Client("http://127.0.0.1:1", "token", balance="fastest")
+    with pytest.raises(ValueError, match="needs one weight"):
+        Client("http://127.0.0.1:1", "token", weights=[1, 2])

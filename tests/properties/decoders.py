@@ -363,7 +363,16 @@ def _texts() -> list[Decoder]:
         Decoder(one.__name__, _text(one), bad, tuple(text.encode() for text in seeds), (_named(one),), WORDS)
         for one, seeds in found
     ]
-    options = ("ro", "timeout=30", "fsname=x", "noatime", "subdir=/a/b", "token_file=/t")
+    options = (
+        "ro",
+        "timeout=30",
+        "fsname=x",
+        "noatime",
+        "subdir=/a/b",
+        "token_file=/t",
+        "balance=latency",
+        "weights=3:1",
+    )
     parse_options = lambda text: mount_config.parse_options(text.split(","), is_root=True)  # noqa: E731
     return [
         *texts,

@@ -101,6 +101,8 @@ _ELSEWHERE: Final = {
     "dwd.upgrade.io.builds._describe": "the output of our own script",
     "dwd.monitoring.history.History.since": "columns of our own",
     "dwd.slo.core.file_format.decode_history": "tests/insight/test_slo_core.py",
+    "dwfs.sdk.selection.parse_policy": "reached through the mount options",
+    "dwfs.sdk.selection.parse_weights": "reached through the mount options",
     "dwd.slo.core.months.parse_month": "one regular expression: tests/insight/test_slo_core.py",
 } | dict.fromkeys(
     (

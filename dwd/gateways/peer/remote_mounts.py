@@ -154,10 +154,9 @@ class RemoteMountServer:
             with scope, suppress(OSError):  # out of file descriptors
                 near, far = trio.socket.socketpair()
                 with near, far:
-                    relay = _Relay(frames.stream, trio.SocketStream(near))
+                    relay = _Relay(frames.stream, trio.SocketStream(near), user.name)
                     connection = MountConnection(trio.SocketStream(far), self._services, place, is_remote=True)
-                    _log.info("user %s has connected a mount from %s", user.name, frames.stream.remote)
-                    _reply(frames, Attached())
+                    _reply(frames, Attached(self.connected))
                     async with trio.open_nursery() as nursery:
                         for work in (connection.run, relay.inward, relay.outward, lambda: self._watch(relay, user)):
                             nursery.start_soon(until_one_ends, work)
@@ -182,11 +181,14 @@ class _Relay:
 
     stream: PeerStream
     _local: trio.SocketStream
+    _user: str
     _has_begun: bool = False
 
     async def inward(self) -> None:
         space = memoryview(bytearray(_RELAY_BYTES))
         while count := await self.stream.receive_into(space):
+            if not self._has_begun:  # a client that only compares nodes sends nothing
+                _log.info("user %s has connected a mount from %s", self._user, self.stream.remote)
             self._has_begun = True
             await self._local.send_all(space[:count])
 

@@ -176,6 +176,16 @@ async def test_witnesses_stay_fewer_than_full_nodes() -> None:
         await scene.join(await scene.secret(), "v", witness=True)
 
 
+async def test_a_third_witness_is_refused() -> None:
+    """Three of five voters would be a majority."""
+    scene = Scene()
+    await scene.cluster.announce(SETTINGS)
+    for number in range(2, 8):
+        scene.volume.do(node(number, witness=number > 5))
+    with pytest.raises(BadConfig, match="at most 2 can be witnesses"):
+        await scene.join(await scene.secret(), "w", witness=True)
+
+
 async def test_an_older_node_is_refused_once_finalizing_has_begun() -> None:
     """Its token is not spent."""
     scene = Scene()

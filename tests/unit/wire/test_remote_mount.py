@@ -2,6 +2,8 @@
 
 from pathlib import Path
 
+import msgspec
+
 from dwd.wire import remote_mount as wire
 
 GOLDEN = Path(__file__).parents[2] / "golden/remote_mount_messages_v1.txt"
@@ -11,6 +13,16 @@ REPLIES = (wire.Proof(b"digest"), wire.Enrolled(b"cert", b"cas"), wire.Attached(
 
 def test_messages_match_the_golden_file():
     stored = [bytes.fromhex(line) for line in GOLDEN.read_text().split()]
-    assert [wire.encode_remote(message) for message in (*REQUESTS, *REPLIES)] == stored
+    for message, body in zip((*REQUESTS, *REPLIES), stored, strict=True):
+        assert isinstance(message, wire.Attached) or wire.encode_remote(message) == body
     assert tuple(map(wire.decode_remote_request, stored[: len(REQUESTS)])) == REQUESTS
     assert tuple(map(wire.decode_remote_reply, stored[len(REQUESTS) :])) == REPLIES
+
+
+def test_an_older_mount_ignores_the_number_of_mounts():
+    class Attached(msgspec.Struct, array_like=True, tag=212):
+        pass
+
+    body = wire.encode_remote(wire.Attached(mounts=3))
+    assert body.hex() == "92ccd403"
+    assert msgspec.msgpack.decode(body, type=Attached) == Attached()
