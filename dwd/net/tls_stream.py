@@ -138,6 +138,8 @@ class TlsStream:
 
     async def receive_into(self, space: memoryview) -> int:
         """Wait for data and return the byte count, 0 at end of stream. Raises OSError, trio.ClosedResourceError."""
+        if self._socket.fileno() < 0:
+            raise trio.ClosedResourceError
         if self._socket.pending():
             await trio.lowlevel.checkpoint()
         else:
