@@ -108,6 +108,8 @@ _VALUES: Final = {
 
 # Columns that only --wide shows.
 _WIDE: Final = {
+    "PastAction": {"kind", "group"},
+    "PlannedAction": {"kind", "group"},
     "AlertRow": {"nodes", "acknowledged", "notified"},
     "ReceiverRow": {"to", "group_wait", "repeat"},
     "BrickRow": {"domain", "held", "metadata", "since"},
@@ -124,6 +126,7 @@ _WIDE: Final = {
 # Fields that hold sentences, lists or structs. Without --wide they are printed below their row, unless empty.
 _NOTES: Final = frozenset({
     "AlertRow.comment",
+    "PastAction.reason", "PlannedAction.reason",
     "advice", "detail", "differing_paths", "evidence", "kept", "muted_until", "problem", "remedy", "some", "summary",
     "uncompared", "waits", "winner", "ConflictBranch.files", "CveException.reason", "operator_duty",
 })  # fmt: skip

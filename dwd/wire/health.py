@@ -346,6 +346,14 @@ SUSPICIOUS_SQL: Final = _code(
     "SUSPICIOUS_SQL", Severity.WARNING, "a query was denied or resembled SQL injection within the last hour",
     "`dwd audit ls --action sql` shows the query and its user. If it was not intended, revoke the user's credentials.",
 )  # fmt: skip
+PARTITION_HOT: Final = _code(
+    "PARTITION_HOT", Severity.WARNING, "a metadata group is near its capacity, and no split can relieve it",
+    "`dwd balance plan` shows the cause. Spread the work over more partitions, or reduce it.",
+)  # fmt: skip
+BALANCER_FAILING: Final = _code(
+    "BALANCER_FAILING", Severity.WARNING, "the load balancer has failed three times in a row",
+    "See `dwd balance history` and `dwd node ls`. The balancer tries again after the cool-down.",
+)  # fmt: skip
 CATALOG_FAILED: Final = _code(
     "CATALOG_FAILED", Severity.WARNING, "the tables for SQL queries could not be built",
     "Run `dwd usage --fresh`, which tries again and shows the cause.",
@@ -372,6 +380,7 @@ CODES: Final = MappingProxyType(
             *(CONVERSION_WAITS, VOLUME_FULL, VOLUME_FILLS, METADATA_FULL, QUOTA_FULL, SCRUB_LATE, METRICS_UNSERVED),
             *(KEYS_DIFFER, ANOMALY, MASS_REWRITE),
             *(SUSPICIOUS_SQL, CATALOG_FAILED),
+            *(PARTITION_HOT, BALANCER_FAILING),
             ALERTING_FAILING,
             *(RETENTION_CLOCK_BEHIND, COMPLIANCE_DRIFT, COMPLIANCE_DISABLED),
             *(VULNERABLE_PACKAGES, CVE_SCAN_INCOMPLETE, SECURITY_AUDIT_FAILED),

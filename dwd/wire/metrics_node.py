@@ -84,6 +84,15 @@ _SERIES: Final = Label("series", ("latency", "errors", "growth", "deletes", "rew
 ANOMALY_OBSERVED: Final = gauge("dwfs_anomaly_observed", "A series' value in the current five minutes.", _SERIES)
 ANOMALY_EXPECTED: Final = gauge("dwfs_anomaly_expected", "A series' usual value at this time, once learned.", _SERIES)
 ANOMALY_LIMIT: Final = gauge("dwfs_anomaly_limit", "The value above which a series is anomalous.", _SERIES)
+BALANCE_ACTIONS: Final = counter(
+    "dwfs_balance_actions_total",
+    "Actions of the load balancer on this node.",
+    Label("action", ("move_leader", "move_replica", "split")),
+    Label("outcome", ("done", "failed")),
+)
+BALANCE_BUSIEST_GROUP: Final = gauge("dwfs_balance_busiest_group_ratio", "Share of a core used by the busiest group.")
+BALANCE_IMBALANCE: Final = gauge("dwfs_balance_imbalance_ratio", "Metadata load of the busiest node over the mean.")
+BALANCE_UNRELIEVED: Final = gauge("dwfs_balance_unrelieved_groups", "Hot groups for which no action is planned.")
 SEGMENT_READS: Final = counter("dwfs_segment_reads_total", "Segment ranges read.")
 SEGMENT_READ: Final = counter("dwfs_segment_read_bytes_total", "Bytes read from segments.")
 SEGMENT_COMPUTED: Final = counter(
@@ -412,6 +421,7 @@ NODE_METRICS: Final = (
     *(BUCKET_CHECKPOINT, DATABASE_UP, DATABASE_COMMITS, DATABASE_WRITTEN),
     *(SQL_QUERIES, SQL_SUSPICIOUS, CATALOG_BUILDS, CATALOG_SIZE, CATALOG_BUILD_SECONDS),
     *(ANOMALY_OBSERVED, ANOMALY_EXPECTED, ANOMALY_LIMIT),
+    *(BALANCE_ACTIONS, BALANCE_BUSIEST_GROUP, BALANCE_IMBALANCE, BALANCE_UNRELIEVED),
     *(SEGMENT_DATA_BYTES, ENCRYPTED, KEY_ROTATED),
     *(SLO_ALERTS, SLO_TARGET, SLO_ACHIEVED, SLO_BUDGET_SPENT, SLO_BURN_RATE, SLO_DOWNTIME, SLO_COVERAGE),
     *(QUOTA_USED_BYTES, QUOTA_LIMIT_BYTES, QUOTA_USED_INODES, QUOTA_LIMIT_INODES),

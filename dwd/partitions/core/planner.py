@@ -64,6 +64,7 @@ class Plan:
     hot_spots: Sequence[HotSpot] = ()
     busiest_group: float = 0.0  # the share of a core that its leader uses
     imbalance: float = 1.0  # the load of the busiest node, divided by the mean
+    hot_nodes: int = 0
 
 
 @attrs.frozen
@@ -109,11 +110,13 @@ class _Planner:
         hot = sorted((group for group in self._groups if group.leading > self._hot), key=lambda one: -one.observed)
         spots = [spot for group in hot if (spot := self._relieve_group(group)) and group.observed > self._hot]
         limit = max(self._thresholds.imbalance * self._mean, self._hot / 2)  # a nearly idle node needs no relief
-        for node in sorted((n for n, level in self._levels.items() if level > limit), key=lambda n: -self._levels[n]):
+        hot_nodes = [node for node, level in self._levels.items() if level > limit]
+        for node in sorted(hot_nodes, key=lambda one: -self._levels[one]):
             while len(self._steps) < self._steps_max and self._levels[node] > limit:
                 if not (self._move_leader(node) or self._move_replica(node) or self._split_for(node)):
                     break
-        return Plan(self._steps, spots, max((group.observed for group in self._groups), default=0.0), imbalance)
+        busiest = max((group.observed for group in self._groups), default=0.0)
+        return Plan(self._steps, spots, busiest, imbalance, len(hot_nodes))
 
     def _costed(self, group: GroupLoad, expected: Rates) -> _Group:
         observed, following = self._costs(group.partitions, len(group.replicas))
@@ -181,7 +184,8 @@ class _Planner:
         """Return partitions with about half of a group's load, or none if no split gains enough."""
         load = group.load
         costs = [(self._costs((one,), len(load.replicas))[0], one) for one in load.partitions]
-        staying, leaving, moved = sum(cost for cost, one in costs if not _is_movable(one)), 0.0, []
+        staying, leaving = sum(cost for cost, one in costs if not _is_movable(one)), 0.0
+        moved: list[PartitionLoad] = []
         for cost, one in sorted(costs, key=lambda pair: -pair[0]):
             if cost and _is_movable(one):
                 # The busiest partition leaves the root group, on which every node depends, but stays in any other.

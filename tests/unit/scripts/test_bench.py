@@ -26,7 +26,7 @@ NAMES = [
     "gateway",
     "encryption",
     "anomalies",
-    "balancing",
+    "balancer",
     "sql",
     "external",
     *ALIASES.values(),

@@ -13,6 +13,7 @@ from dwd.wire.admin import (
     anomalies,
     audit,
     backup,
+    balance,
     catalog,
     compliance,
     cve,
@@ -57,6 +58,7 @@ async def test_every_verb_is_served_but_some(office: Office) -> None:
         one.name
         for group in (
             alerts,
+            balance,
             *(audit, backup, compliance, cve, drills, keys, quotas, recovery),
             catalog,
             *(anomalies, retention, schedules, security, snapshots, upgrade, users),

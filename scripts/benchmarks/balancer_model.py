@@ -184,7 +184,7 @@ class Result:
     imbalance: float  # the busiest node over the mean, averaged over time
 
 
-def simulate(  # noqa: PLR0913
+def simulate(
     kind: str, nodes: int, thresholds: Thresholds | None, *, days: int = 4, seed: int = 1, starts_late: bool = False
 ) -> Result:
     """Run a trace, without balancing if `thresholds` is None. With `starts_late`, the learning days are manual."""

@@ -10,7 +10,7 @@ from dataclasses import asdict
 from typing import Final
 
 from dwd.partitions.core.strategy import STRATEGIES
-from scripts.benchmarks.balancing_model import LEARNING_DAYS, TRACES, settle, simulate
+from scripts.benchmarks.balancer_model import LEARNING_DAYS, TRACES, settle, simulate
 from scripts.benchmarks.command_line import comparison_table, name_list, new_parser, positive, write_json
 
 POLICIES: Final = {"none": None, "reactive": STRATEGIES["aggressive"], "predictive": STRATEGIES["predictive"]}
@@ -33,7 +33,7 @@ def compare(
 
 def main(argv: Sequence[str]) -> int:
     """Run the simulations and report the results."""
-    parser = new_parser("balancing", __doc__)
+    parser = new_parser("balancer", __doc__)
     parser.add_argument("--nodes", type=positive, nargs="+", default=[3, 10, 100, 1000], help="the cluster sizes")
     parser.add_argument("--traces", type=name_list("trace", WORKLOADS), default=WORKLOADS, help=",".join(WORKLOADS))
     parser.add_argument("--policies", type=name_list("policy", POLICIES), default=[*POLICIES], help=",".join(POLICIES))
