@@ -35,6 +35,7 @@ from dwfs.client.autostart import EmbeddedDaemon
 from dwfs.client.client import Client
 from dwfs.client.fd_poller import FdPoller
 from dwfs.client.handshake import ClientOptions, RemoteVolume
+from dwfs.client.routing import RoutingClient
 from dwfs.client.tracing import TRACER
 from dwfs.client.waits import WaitRegistry
 from dwfs.config import SOCKET_NAME, MountOptions, VolumeOptions
@@ -89,7 +90,7 @@ def build(mountpoint: Path, volume: VolumeOptions, options: MountOptions) -> Mou
     listener = Listener(Coherence(Leases(boot_clock)), References(), drop_pages)
     TRACER.own_rate = options.trace_rate
     daemon = EmbeddedDaemon(volume, options)
-    client = Client(_client_options(mountpoint, volume, options, daemon), listener, watch)
+    client = RoutingClient(_client_options(mountpoint, volume, options, daemon), listener, watch)
     patience = WaitRegistry(client.silence)
     engine = Engine(client, listener, options, patience, feed_pages)
     operations = Operations(engine)

@@ -23,6 +23,7 @@ from dwd.statemachine.namespace.partitions import MOVED
 from dwd.statemachine.namespace.policies import effective, strongest
 from dwd.statemachine.schema.commands import AppendData, FileData, StoreData
 from dwd.statemachine.schema.outcomes import Outcome, Refused
+from dwd.statemachine.schema.partition_table import Residency
 from dwd.wire.checks import check_store
 from dwd.wire.messages import Store
 
@@ -152,11 +153,17 @@ class FileWriter:
     ) -> None:
         kind = AppendData if request.append and self._metadata.state.version >= SHARED_FILES else StoreData
         asked = SessionOperation(kind(segment, request.files), session, request.request, request.answered)
-        if self._eventually is None or not self._eventually.suffices(request.files) or self._has_sealed(request):
+        early = self._eventually
+        if early is None or not early.suffices(request.files) or self._has_sealed(request) or self._is_moving(request):
             self._ask(asked, done)
             return
         self._ask(asked, partial(self._ended, asked.key, done))
-        self._metadata.early.wanted[asked.key] = partial(self._eventually.tell, *asked.key)
+        self._metadata.early.wanted[asked.key] = partial(early.tell, *asked.key)
+
+    def _is_moving(self, request: Store) -> bool:
+        """Return whether the log may refuse a store because its partition is about to be frozen."""
+        records = (self._metadata.state.partitions.by_id.get(partition_of(file.number)) for file in request.files)
+        return any(one is not None and one.residency is not Residency.ACTIVE for one in records)
 
     def _has_sealed(self, request: Store) -> bool:
         inodes = (self._metadata.state.find_inode(file.number) for file in request.files)

@@ -24,6 +24,7 @@ import msgspec
 from dwd.model.ids import NO_LEASE, InodeNumber, LeaseId
 from dwd.model.inode import Inode
 from dwd.model.limits import INLINE_BYTES_MAX, SEGMENT_BYTES_MAX, SEGMENT_RANGES_MAX
+from dwd.model.partition_ids import partition_of
 from dwd.model.protection import Protection
 from dwd.model.region import ROOT_REALM, RealmId
 from dwd.model.units import KIB, MIB
@@ -255,6 +256,8 @@ class WriteBuffer:
             if lead is not None and len(file.waiting) and file.protection != lead.protection:
                 continue
             if cargo and (file.realm != cargo[0].file.realm or file.lease != cargo[0].file.lease):
+                continue
+            if cargo and partition_of(file.number) != partition_of(cargo[0].file.number):
                 continue
             load = self._load(file, room, places)
             if load is not None:

@@ -75,6 +75,8 @@ class InodeCache:
 
     def put(self, inode: Inode) -> None:
         """Cache an inode unless a newer version is cached. The caller has checked `is_older`."""
+        if inode.device and inode.is_stub:
+            return  # listed in place of a partition's directory while its group is unavailable
         known = self._inodes.pop(inode.number, None)
         if known is not None and inode.changed < known.changed < AHEAD:
             inode = known

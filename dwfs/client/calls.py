@@ -32,6 +32,7 @@ class Call(msgspec.Struct, eq=False):
     since: float
     deadline: float
     answers: int  # replies received from the daemon before this call was made
+    table: "Calls | None" = None  # changes if the call is sent to another group
     task: trio.lowlevel.Task | None = None
     heard: "Callable[[Call], None] | None" = None  # completion callback
     reply: Reply | None = None
@@ -50,6 +51,10 @@ class Call(msgspec.Struct, eq=False):
         else:
             self.heard = heard
 
+    def forget(self) -> bool:
+        """Stop waiting for the reply; return whether the call was outstanding."""
+        return self.table is not None and self.table.forget(self.correlation) is not None
+
     def result(self) -> Reply:
         """Return the reply, or raise the call's error."""
         if self.failure is not None:
@@ -61,7 +66,8 @@ class Call(msgspec.Struct, eq=False):
 class Calls:
     """The outstanding calls of one session."""
 
-    def __init__(self, silence: TimeoutPolicy) -> None:
+    def __init__(self, silence: TimeoutPolicy, *, is_root: bool = True) -> None:
+        self._is_root = is_root  # diagnostics describe the connection to the root group
         self._silence = silence
         silence.when_over(self._lengthen)
         self._calls: dict[int, Call] = {}
@@ -74,12 +80,14 @@ class Calls:
     def daemon_left(self, now: float) -> None:
         """Record that the connection was lost."""
         self._silence.daemon_left(now)
-        LATELY.daemon_left()
+        if self._is_root:
+            LATELY.daemon_left()
 
     def daemon_came(self) -> None:
         """Record that a connection was established."""
         self._silence.daemon_came()
-        LATELY.daemon_came()
+        if self._is_root:
+            LATELY.daemon_came()
 
     def __len__(self) -> int:
         return len(self._calls)
@@ -119,22 +127,35 @@ class Calls:
         header = encode_header(self._correlation, len(body), sum(map(len, payload)))
         now = trio.current_time()
         deadline = math.inf if patient else self._silence.deadline(now)
-        call = Call(self._correlation, request, [header + body, *payload], now, deadline, self._silence.answers)
+        call = Call(self._correlation, request, [header + body, *payload], now, deadline, self._silence.answers, self)
         self._calls[self._correlation] = call
         return call
+
+    def adopt(self, call: Call) -> None:
+        """Take over another table's call, which has had no effect. It keeps its waiter and its deadline."""
+        assert call.table is not None
+        request = call.request
+        if isinstance(request, Mutate | Store):
+            logged = call.table._mutations[request.request]  # noqa: SLF001 - same class
+            request = msgspec.structs.replace(request, request=self.number(logged), answered=self.answered())
+        call.forget()
+        self._correlation += 1
+        call.correlation, call.request, call.table = self._correlation, request, self
+        call.answers = self._silence.answers
+        _encode_plainly(call)
+        self._calls[call.correlation] = call
 
     def say_plainly(self) -> None:
         """Strip trace contexts from outstanding calls, for a daemon that would disconnect on receiving one."""
         for call in self._calls.values():
-            body = encode_message(call.request)
-            call.buffers[0] = encode_header(call.correlation, len(body), sum(map(len, call.buffers[1:]))) + body
+            _encode_plainly(call)
 
     async def wait(self, call: Call) -> None:
         """Park until the call is answered or abandoned. Cancellation removes the call from the table."""
 
         def abort(_: Callable[[], object]) -> trio.lowlevel.Abort:
             call.task = None
-            self.forget(call.correlation)
+            call.forget()
             return trio.lowlevel.Abort.SUCCEEDED
 
         call.task = task = trio.lowlevel.current_task()
@@ -158,6 +179,10 @@ class Calls:
         _tell(call)
         return True
 
+    def find(self, correlation: int) -> Call | None:
+        """Return the call with this correlation id, or None if it is no longer outstanding."""
+        return self._calls.get(correlation)
+
     def question(self, correlation: int) -> Request | None:
         """Return the request with this correlation id, or None if it is no longer outstanding."""
         call = self._calls.get(correlation)
@@ -176,7 +201,7 @@ class Calls:
 
     def give_up(self, call: Call, failure: DwError) -> None:
         """Fail a call and wake its waiter."""
-        if self.forget(call.correlation) is None:
+        if not call.forget():
             return
         call.failure = failure
         _tell(call)
@@ -192,6 +217,11 @@ class Calls:
         for call in self._calls.values():
             if call.deadline < math.inf:
                 call.deadline = call.since + self._silence.timeout
+
+
+def _encode_plainly(call: Call) -> None:
+    body = encode_message(call.request)
+    call.buffers[0] = encode_header(call.correlation, len(body), sum(map(len, call.buffers[1:]))) + body
 
 
 def _tell(call: Call) -> None:

@@ -22,10 +22,11 @@ import trio
 from dwd.codec.frame import Frame, FrameReader
 from dwd.host.unix_socket import peer_of
 from dwd.model.errors import BadRequest, DwError, Fault, Unreachable
-from dwd.model.ids import InodeNumber
+from dwd.model.ids import InodeNumber, RequestNumber
 from dwd.statemachine.schema.commands import FileData
 from dwd.statemachine.schema.outcomes import Done
 from dwd.wire.messages import (
+    Barrier,
     CacheableFound,
     CacheInvalidated,
     Changed,
@@ -124,9 +125,10 @@ class Client:
         self._stores = SpinPolicy(patience=_STORE_PATIENCE)
         self._lasting = ReplyCache()
         self.silence = TimeoutPolicy(options.timeout)  # timeout policy
-        self._calls = Calls(self.silence)
+        self._calls = Calls(self.silence, is_root=not options.group)
         self._connector = Connector(options, self._greeting)
         self._session = options.session
+        self._group = options.group
         self._line: _ActiveConnection | None = None
         self.connections = 0  # connections made so far
         self.leaves_whiteouts = False  # whether the daemon supports whiteouts
@@ -151,15 +153,61 @@ class Client:
         """
         self._calls.daemon_left(trio.current_time())
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._expire)
+            nursery.start_soon(self.expire)
             connection = await self._connector.connect()
             self._observer.welcomed(connection.welcome)
             task_status.started(connection.welcome)
-            while True:
-                await self._serve(connection)
-                connection = await self._connector.reconnect(self._refuse_all)
-                self._refusal = None
-                self._observer.welcomed(connection.welcome)
+            await self._serve(connection)
+            await self._reconnect_on()
+
+    async def _reconnect_on(self) -> None:
+        while True:
+            connection = await self._connector.reconnect(self._refuse_all)
+            self._refusal = None
+            self._observer.welcomed(connection.welcome)
+            await self._serve(connection)
+
+    # The next four methods are overridden by dwfs.client.routing, for a volume with several groups.
+
+    def serving(self, number: InodeNumber) -> "Client":  # noqa: ARG002
+        """Return the client of an inode's group."""
+        return self
+
+    def of_group(self, group: int) -> "Client":  # noqa: ARG002
+        """Return the client of a group."""
+        return self
+
+    def all_groups(self) -> "Sequence[Client]":
+        """Return the clients of the groups in which this mount has a session."""
+        return (self,)
+
+    async def barrier(self, number: InodeNumber) -> None:  # noqa: ARG002
+        """Make the acknowledged changes in an inode's group durable. Raises the same as `call`."""
+        await self.call(Barrier())
+
+    @property
+    def is_refused(self) -> bool:
+        """Whether the daemon refuses this session."""
+        return self._refusal is not None
+
+    @property
+    def next_request(self) -> RequestNumber:
+        """The number that the next mutation will get."""
+        return self._calls.next_request
+
+    def unanswered(self) -> list[Call]:
+        """Return the outstanding calls of this connection in send order."""
+        return self._calls.unanswered()
+
+    def find(self, correlation: int) -> Call | None:
+        """Return an outstanding call, or None."""
+        return self._calls.find(correlation)
+
+    def adopt(self, call: Call) -> None:
+        """Take over and send another client's call, which has had no effect."""
+        self._calls.adopt(call)
+        if self._line is not None:
+            self._send(self._line, call)
 
     def waits(self) -> Iterable[Wait]:
         """Yield an interruptible `Wait` for each call that has a waiting task."""
@@ -200,7 +248,7 @@ class Client:
         while True:
             request = Mutate(self._calls.number(), self._calls.answered(), operation)
             try:
-                return expect(await self.call(request), Changed).done
+                return expect((await self._perform(request, (), patient=False)).result(), Changed).done
             except DwError as error:
                 tries += 1
                 if tries > ANEW_MAX or not is_to_be_asked_anew(error):
@@ -253,7 +301,7 @@ class Client:
             TRACER.begin()
         began, failure = perf_counter(), ""
         try:
-            return expect(await self.call(request, payload, patient=True), Stored)
+            return expect((await self._perform(request, payload, patient=True)).result(), Stored)
         except DwError as error:
             failure = error.code
             raise
@@ -264,7 +312,7 @@ class Client:
     async def append(self, file: FileData, payload: Sequence[bytes], *, durable: bool) -> Stored:
         """Store data at the end of a file. Raises the same as `call`."""
         request = Store(self._calls.number(), self._calls.answered(), (file,), durable, append=True)
-        return expect(await self.call(request, payload), Stored)
+        return expect((await self._perform(request, payload, patient=False)).result(), Stored)
 
     def begin_store(self, files: tuple[FileData, ...], *, durable: bool, logged: EarlyAckCallback = None) -> Call:
         """Send a small inline store and poll briefly for the reply, without yielding.
@@ -319,7 +367,7 @@ class Client:
     async def _exchange(self, call: Call) -> Call:
         if self._line is not None:
             self._send(self._line, call)
-            if not _is_bulk(call) and self.answer_comes(call):
+            if not _is_bulk(call) and self._poll_for(call, self._answers):
                 return call
         await self._wait_parked(call)
         return call
@@ -345,7 +393,7 @@ class Client:
         try:
             return self._receive_ready(line)
         except BlockingIOError:
-            return True
+            return not self._watch.has_several_daemons  # the input may be on another connection
         except (OSError, BadRequest) as error:
             log.warning("connection to %s lost: %s", self._path, error)
             self._lose(line)
@@ -362,7 +410,7 @@ class Client:
         if self._line is not line:
             return
         self._line = None
-        self._watch.set_daemon(None)
+        self._watch.set_daemon(None, self._group)
         self._calls.daemon_left(trio.current_time())
         trio.lowlevel.notify_closing(line.socket)
 
@@ -375,10 +423,11 @@ class Client:
         self.leaves_whiteouts = connection.welcome.leaves_whiteouts
         self.seed_of_hashes = connection.welcome.seed if connection.welcome.tells_hashes else None
         self.measure_s = connection.welcome.measure_s
-        TRACER.welcomed(connection.welcome.tracing, self._session)
+        if not self._group:
+            TRACER.welcomed(connection.welcome.tracing, self._session)
         if not TRACER.is_on:
             self._calls.say_plainly()
-        self._watch.set_daemon(line.socket.fileno())
+        self._watch.set_daemon(line.socket.fileno(), self._group)
         self._calls.daemon_came()
         with line.socket:
             async with trio.open_nursery() as nursery:
@@ -428,11 +477,21 @@ class Client:
 
     def _deliver(self, frame: Frame) -> None:
         answer = decode_answer(frame.body)
-        if type(answer) is CacheableFound:
-            answer = self._lasting.keep(self._calls.question(frame.correlation), answer)
         if isinstance(answer, _PUSHES):
             self._pushed(answer)
-        elif not self._calls.answer(frame.correlation, answer, memoryview(frame.payload)[: frame.payload_length]):
+        elif (reply := self._accept(frame.correlation, answer)) is None:
+            self.silence.answered()
+        else:
+            if type(reply) is CacheableFound:
+                reply = self._lasting.keep(self._calls.question(frame.correlation), reply)
+            self._complete(frame.correlation, reply, memoryview(frame.payload)[: frame.payload_length])
+
+    def _accept(self, correlation: int, reply: Reply) -> Reply | None:  # noqa: ARG002
+        """Return the reply to deliver, or None if a subclass has taken over the call."""
+        return reply
+
+    def _complete(self, correlation: int, reply: Reply, payload: memoryview) -> None:
+        if not self._calls.answer(correlation, reply, payload):
             self._observer.abandoned()
 
     def _pushed(self, push: Push) -> None:
@@ -443,7 +502,7 @@ class Client:
         elif not isinstance(push, PartitionsChanged):
             self._observer.pushed(push)
 
-    async def _expire(self) -> None:
+    async def expire(self) -> None:
         """Fail overdue calls periodically; one scan is cheaper than a timer per call."""
         while True:
             await trio.sleep(min(_EXPIRY_PERIOD_S, self.silence.grace))

@@ -51,20 +51,25 @@ class FdPoller:
     def __init__(self) -> None:
         self._poll = select.poll()
         self._kernel: int | None = None
-        self._daemon: int | None = None
+        self._daemons: dict[int, int] = {}  # by group
 
     def set_kernel(self, descriptor: int) -> None:
         """Register the FUSE session's descriptor."""
         self._kernel = descriptor
         self._poll.register(descriptor, select.POLLIN)
 
-    def set_daemon(self, descriptor: int | None) -> None:
-        """Register the daemon connection's descriptor, or remove it with None."""
-        if self._daemon is not None:
-            self._poll.unregister(self._daemon)
-        self._daemon = descriptor
+    def set_daemon(self, descriptor: int | None, group: int = 0) -> None:
+        """Register the descriptor of the connection to a group, or remove it with None."""
+        if group in self._daemons:
+            self._poll.unregister(self._daemons.pop(group))
         if descriptor is not None:
+            self._daemons[group] = descriptor
             self._poll.register(descriptor, select.POLLIN)
+
+    @property
+    def has_several_daemons(self) -> bool:
+        """Whether `Ready.daemon` may refer to any of several connections."""
+        return len(self._daemons) > 1
 
     def look(self, timeout_ms: int = 0) -> Ready:
         """Return which descriptors are readable, waiting up to `timeout_ms`."""
@@ -72,7 +77,7 @@ class FdPoller:
         if not found:
             return NOTHING
         if len(found) > 1:
-            return _BOTH
+            return _BOTH if len(self._daemons) == 1 or any(one == self._kernel for one, _ in found) else _DAEMON
         return KERNEL if found[0][0] == self._kernel else _DAEMON
 
     def wait(self, policy: SpinPolicy) -> Ready:

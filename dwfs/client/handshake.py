@@ -7,6 +7,7 @@ the first volume. A path too long for a socket address is reached through /proc/
 import logging
 import socket
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -14,6 +15,7 @@ import attrs
 import trio
 
 from dwd.codec.frame import Frame, FrameReader, encode_header
+from dwd.host.data_dir import group_folder
 from dwd.host.unix_socket import connect_at
 from dwd.model.cluster_version import NEWEST
 from dwd.model.errors import BadRequest, DwError, NotPermitted, Refusal, Unauthenticated, Unreachable, VolumeMismatch
@@ -23,6 +25,7 @@ from dwd.wire.messages import (
     PROTOCOL_VERSION,
     Failed,
     Hello,
+    OpenGroup,
     OpenSnapshot,
     SnapshotOpened,
     Welcome,
@@ -66,11 +69,13 @@ class ClientOptions:
     welcomed: Callable[[], None] = lambda: None  # called after each handshake
     snapshot: str | None = None  # the name of the snapshot to read instead of the current files
     remote: RemoteVolume | None = None  # used instead of `path` and `start_daemon`
+    group: int = 0  # another group is reached at its own socket on this host, or else through the daemon
 
     @property
     def address(self) -> str:
         """The daemon's address, for messages."""
-        return str(self.path) if self.remote is None else self.remote.name
+        daemon = str(self.path) if self.remote is None else self.remote.name
+        return f"{daemon} (group {self.group})" if self.group else daemon
 
 
 @attrs.frozen
@@ -108,12 +113,20 @@ class Connector:
             DwError: no daemon is running and none can be started, or the daemon refused the connection.
             VolumeMismatch: the daemon serves a different volume.
         """
-        made = self._try_connect() if self._options.remote is None else await self._options.remote.dial()
+        options, made = self._options, None
+        if options.group and options.remote is None:
+            with suppress(Unreachable):
+                made = self._try_connect(group_folder(options.path.parent, options.group) / options.path.name)
+        is_relayed = bool(options.group) and made is None
         if made is None:
+            made = self._try_connect() if options.remote is None else await options.remote.dial()
+        if made is None and not options.group:
             made = await self._start()
         if made is None:
             raise Unreachable(f"no daemon is listening on {self._path}; see dwd.log in the same directory")
         try:
+            if is_relayed:
+                await self._open_group(made)
             return await self._shake_hands(made)
         except BaseException:
             made.close()
@@ -150,13 +163,13 @@ class Connector:
             raise busy from None
         return self._try_connect()
 
-    def _try_connect(self) -> socket.socket | None:
+    def _try_connect(self, path: Path | None = None) -> socket.socket | None:
         """Return a connected socket, or None if nothing is listening."""
         made = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC)
         for option in (socket.SO_SNDBUF, socket.SO_RCVBUF):
             made.setsockopt(socket.SOL_SOCKET, option, _SOCKET_BUFFER_BYTES)
         try:
-            connect_at(made, self._options.path)
+            connect_at(made, path or self._options.path)
         except (FileNotFoundError, ConnectionRefusedError):
             made.close()
             return None
@@ -180,6 +193,18 @@ class Connector:
             takes_lasting=True,
             version=NEWEST,
         )
+
+    async def _open_group(self, made: socket.socket) -> None:
+        """Have the daemon relay the connection to a replica of the group."""
+        body = encode_message(OpenGroup(PROTOCOL_VERSION, self._options.group, self._options.label))
+        try:
+            with trio.fail_after(self._options.timeout):
+                await _send_all(made, encode_header(0, len(body), 0) + body)
+                answer = decode_answer((await _first_frames(made, FrameReader()))[0].body)
+        except (OSError, trio.TooSlowError) as error:
+            raise Unreachable(f"the daemon at {self._path} did not reply to the handshake") from error
+        if isinstance(answer, Failed):
+            raise failure_of(answer)
 
     async def _shake_hands(self, made: socket.socket) -> Connection:
         """Send `Hello` and wait for `Welcome`."""

@@ -18,9 +18,10 @@ from dwd.model.errors import DwError, NamespaceRefusal, NoSpace
 from dwd.model.ids import InodeNumber
 from dwd.model.inode import Inode
 from dwd.model.limits import FILE_BYTES_MAX
+from dwd.model.partition_ids import partition_of
 from dwd.model.units import GIB, MIB
 from dwd.statemachine.schema.file_commands import Allocate, CloneRange
-from dwd.wire.messages import Barrier, DataRun, FindData, Space, VolumeSpace
+from dwd.wire.messages import DataRun, FindData, Space, VolumeSpace
 from dwfs.cache.coherence import Coherence
 from dwfs.cache.speculative_apply import SpeculativeState
 from dwfs.client.client import Client
@@ -97,6 +98,8 @@ class Allocation:
             raise NamespaceRefusal(errno.EFBIG)
         length = min(length, _CLONE_BYTES_MAX, FILE_BYTES_MAX - offset)
         handle, source = self._files.to_change(fh), self._handles.file(source_fh).number
+        if partition_of(source) != partition_of(handle.number):
+            raise NamespaceRefusal(errno.EOPNOTSUPP)  # the kernel then copies the data
         await self._files.flush_all(source)
         copied = 0
         async with self._changing(handle) as inode:
@@ -167,7 +170,7 @@ class Allocation:
             yield inode
         handle.atime_due = True
         if handle.durable:
-            await self._client.call(Barrier())
+            await self._client.barrier(handle.number)
 
     async def _apply(self, operation: Allocate | CloneRange, before: Inode) -> int:
         """Send one command and return the number of bytes that it completed."""

@@ -10,7 +10,7 @@ from dwd.model.cluster_version import DIRECTORY_PREFETCH
 from dwd.model.ids import ROOT, InodeNumber
 from dwd.model.inode import Inode
 from dwd.model.limits import DIRECTORY_PAGE_ENTRIES_MAX
-from dwd.wire.messages import Barrier, Entries, ReadDirectory, TryReadDirectory
+from dwd.wire.messages import Entries, ReadDirectory, TryReadDirectory
 from dwfs.cache.coherence import Coherence
 from dwfs.cache.inodes import CacheCounters
 from dwfs.cache.names import LEARNT_MAX, NameCache
@@ -132,8 +132,9 @@ class Directories:
 
     async def sync(self, fh: int) -> None:
         """Make all earlier changes durable, and raise any unreported error of a change to this directory."""
-        await self._client.call(Barrier())
-        self._ahead.tell_failure(self._handles.directory(fh).number)
+        number = self._handles.directory(fh).number
+        await self._client.barrier(number)
+        self._ahead.tell_failure(number)
 
     def read_names(self, number: InodeNumber, entries_max: int) -> None:
         """Prefetch a directory's names in the background to answer negative lookups, unless it is too large."""

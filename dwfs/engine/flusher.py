@@ -35,7 +35,7 @@ from dwd.model.invariants import invariant
 from dwd.model.limits import FLIGHTS_MAX, INLINE_BYTES_MAX, SEGMENT_BYTES_MAX
 from dwd.model.units import MIB
 from dwd.statemachine.namespace.leases import FENCED
-from dwd.wire.messages import Barrier, Space, Stored, VolumeSpace
+from dwd.wire.messages import Space, Stored, VolumeSpace
 from dwfs.cache.blocks import BlockCache
 from dwfs.cache.dirty import BYTES_MAX, DirtyFile, InflightWrite, WriteBuffer, shipment
 from dwfs.cache.disk_index import DiskIndex
@@ -164,7 +164,7 @@ class Flusher:
             finally:
                 self._dirty.let_go(file)
         if durable and not sent:
-            await self._client.call(Barrier())
+            await self._client.barrier(number)
 
     async def flush_files(self, numbers: Iterable[InodeNumber]) -> None:
         """Flush the current dirty data of several files in shared batches. Raises as `flush_file` does."""

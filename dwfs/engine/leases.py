@@ -12,15 +12,19 @@ import logging
 import math
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
+from itertools import groupby
 from time import CLOCK_BOOTTIME, clock_gettime
 from typing import Final
 
 import attrs
 import trio
+from msgspec.structs import replace
 
-from dwd.model.errors import DwError, Unreachable
-from dwd.model.ids import InodeNumber, LeaseId
+from dwd.model.errors import DwError, NamespaceRefusal, Unreachable
+from dwd.model.ids import NO_LEASE, InodeNumber, LeaseId
 from dwd.model.limits import LEASE_IDS_MAX
+from dwd.model.partition_ids import group_of_index
+from dwd.statemachine.namespace.partitions import MOVED
 from dwd.statemachine.schema.commands import ReturnLeases, TakeLease
 from dwd.wire.messages import Leased, LeasedInRegion, LeaseStatusReply, Renew
 from dwfs.cache.coherence import Coherence
@@ -67,6 +71,10 @@ class _Request:
     sent: float
     is_renewal: bool
     answered: trio.Event = attrs.field(factory=trio.Event)
+
+
+def _group(lease: Lease | _EndedLease) -> int:
+    return group_of_index(lease.id)
 
 
 class LeaseManager:
@@ -123,9 +131,10 @@ class LeaseManager:
                 ended, self._ended = self._ended, []
                 for written in (one for one in ended if one.writes):
                     nursery.start_soon(self._send_and_return, written)
-                read = [one for one in ended if not one.writes]
-                for first in range(0, len(read), LEASE_IDS_MAX):
-                    nursery.start_soon(self._return, read[first : first + LEASE_IDS_MAX])
+                for _, some in groupby(sorted((one for one in ended if not one.writes), key=_group), _group):
+                    read = list(some)
+                    for first in range(0, len(read), LEASE_IDS_MAX):
+                        nursery.start_soon(self._return, read[first : first + LEASE_IDS_MAX])
 
     def welcomed(self, *, grants: bool) -> None:
         """Handle a new connection. Leases survive a reconnect, because they are recorded in the log."""
@@ -179,10 +188,16 @@ class LeaseManager:
 
     def request(self, wish: TakeLease) -> None:
         """Send a lease request without waiting. The caller has checked `may_ask`."""
-        self._requested.update(wish.numbers)
-        self._takes += 1
-        heard = partial(self._granted, wish, self._begin_request(), self._inodes.asking())
-        self._client.tell(wish, 0, heard, at_once=True)
+        by_group: dict[Client, list[InodeNumber]] = {}
+        for number in wish.numbers:
+            by_group.setdefault(self._client.serving(number), []).append(number)
+        for client, numbers in by_group.items():
+            if client.is_connected:
+                part = replace(wish, numbers=tuple(numbers))
+                self._requested.update(numbers)
+                self._takes += 1
+                heard = partial(self._granted, part, self._begin_request(), self._inodes.asking())
+                client.tell(part, 0, heard, at_once=True)
 
     async def acquire(self, wishes: Iterable[TakeLease]) -> None:
         """Request leases, and wait briefly for all outstanding requests. The caller has checked `may_ask`."""
@@ -233,21 +248,28 @@ class LeaseManager:
         is_possible = self._leases and self._grants and self._leases.clock() >= self._renew_from
         if is_possible:
             self._renew_from = math.inf
-            heard = partial(self._renewed, self._begin_request(is_renewal=True))
-            self._client.ask(Renew()).when_over(heard)
+            request = self._begin_request(is_renewal=True)
+            groups = {_group(lease) for lease in self._leases.all()}
+            calls = {group: self._client.of_group(group).ask(Renew()) for group in sorted(groups)}
+            for call in calls.values():
+                call.when_over(partial(self._renewed, request, calls))
         self._leases.wants_renewal = self._renew_from == math.inf
 
-    def _renewed(self, request: _Request, call: Call) -> None:
+    def _renewed(self, request: _Request, calls: dict[int, Call], _: Call) -> None:
+        """Extend the term, which all leases share, once each of their groups has answered."""
+        if request not in self._requests or not all(call.is_over for call in calls.values()):
+            return
         self._end_request(request)
         self._leases.wants_renewal = False
         self._renew_from = self._leases.clock() + _FAILED_S
-        if isinstance(call.reply, LeaseStatusReply):
-            held = set(call.reply.held)
-            self.recalled({lease.id for lease in self._leases.all() if lease.asked_at <= request.sent} - held)
-            self.recalled(call.reply.recalled)
+        replies = [call.reply for call in calls.values() if isinstance(call.reply, LeaseStatusReply)]
+        if replies:  # the leases of a group that has not answered are given up, so that the others stay usable
+            held, leases = {one for reply in replies for one in reply.held}, self._leases.all()
+            self.recalled({one.id for one in leases if one.asked_at <= request.sent and _group(one) in calls} - held)
+            self.recalled(one for reply in replies for one in reply.recalled)
             if not self._takes:
                 self.recalled(one for one in held if self._leases.find(one) is None)
-            self._leases.renewed(request.sent)
+            self._leases.renewed(min([request.sent, *(one.asked_at for one in leases if _group(one) not in calls)]))
             self._renew_from = -math.inf
 
     def _granted(self, wish: TakeLease, request: _Request, asked: CacheCounters, call: Call) -> None:
@@ -256,6 +278,8 @@ class LeaseManager:
         self._requested.difference_update(wish.numbers)
         if isinstance(call.reply, Leased):
             self._accept(wish, call.reply, request.sent, asked)
+        elif isinstance(call.failure, NamespaceRefusal) and call.failure.number == MOVED:
+            self._accept(wish, Leased(NO_LEASE, (), ()), request.sent, asked)
         else:
             log.debug("no lease was granted: %s", call.failure)
             self._refused_until = self._leases.clock() + _REFUSED_S
@@ -311,20 +335,20 @@ class LeaseManager:
 
     async def _send_and_return(self, ended: _EndedLease) -> None:
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._say_still_sending)
+            nursery.start_soon(self._say_still_sending, self._client.of_group(_group(ended)))
             await self._flusher.send_leased(ended.id)
             await self._locks.end_delegations(frozenset(ended.numbers))
             nursery.cancel_scope.cancel()
         await self._return((ended,))
 
-    async def _say_still_sending(self) -> None:
+    async def _say_still_sending(self, client: Client) -> None:
         while True:
             await trio.sleep(_SENDING_S)
-            await self._tell(ReturnLeases(()))
+            await self._tell(client, ReturnLeases(()))
 
-    async def _tell(self, operation: ReturnLeases) -> None:
+    async def _tell(self, client: Client, operation: ReturnLeases) -> None:
         answered = trio.Event()
-        self._client.tell(operation, 0, lambda _: answered.set())
+        client.tell(operation, 0, lambda _: answered.set())
         await answered.wait()
 
     async def _return(self, ended: Sequence[_EndedLease]) -> None:
@@ -342,7 +366,7 @@ class LeaseManager:
 
     async def _is_unanswered(self, returning: ReturnLeases) -> bool:
         try:
-            await self._client.mutate(returning)
+            await self._client.of_group(group_of_index(returning.ids[0])).mutate(returning)
         except DwError as error:
             log.warning("%d leases could not be returned: %s", len(returning.ids), error)
             return isinstance(error, Unreachable)

@@ -109,7 +109,7 @@ class FileLocks:
         """Store, renew and recover locks until cancelled."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._replicator.run)
-            nursery.start_soon(self._renew_on)
+            nursery.start_soon(self._renew_on, nursery)
             while True:
                 await self._to_update.wait()
                 await trio.sleep(_UPDATE_S)
@@ -468,7 +468,8 @@ class FileLocks:
             self._replicator.submit(file, partial(self._store, file))
         return False
 
-    async def _renew_on(self) -> None:
+    async def _renew_on(self, nursery: trio.Nursery) -> None:
+        renewing: set[Client] = set()  # so that an unavailable group does not delay the others
         while True:
             with trio.move_on_after(LOCK_RENEWAL_S if self._files else math.inf):
                 await self._to_renew.wait()
@@ -476,16 +477,36 @@ class FileLocks:
             try:
                 if self._is_fenced:
                     await self._resume()
-                elif self._needs_renewal() and (await self._client.mutate(RenewLocks())).value == LockVerdict.LOST:
-                    self._lose()
+                    continue
             except DwError as error:
-                log.warning("could not renew file locks: %s", error)
-                await trio.sleep(_FAILED_S)
-                self._to_renew.set()
+                await self._renew_later(error)
+                continue
+            due = self._to_be_renewed()
+            if due == {self._client} and len(self._client.all_groups()) == 1:
+                await self._renew(self._client, renewing)
+                continue
+            for client in due - renewing:
+                renewing.add(client)
+                nursery.start_soon(self._renew, client, renewing)
 
-    def _needs_renewal(self) -> bool:
-        files = self._files.values()
-        return self._replicator.is_replicated and any(file.logged != PutLocks(file.number, ()) for file in files)
+    async def _renew(self, client: Client, renewing: set[Client]) -> None:
+        try:
+            if (await client.mutate(RenewLocks())).value == LockVerdict.LOST:
+                self._lose()
+        except DwError as error:
+            await self._renew_later(error)
+        renewing.discard(client)
+
+    async def _renew_later(self, error: DwError) -> None:
+        log.warning("could not renew file locks: %s", error)
+        await trio.sleep(_FAILED_S)
+        self._to_renew.set()
+
+    def _to_be_renewed(self) -> set[Client]:
+        """Return the clients of the groups that have locks of this mount, except those of paused partitions."""
+        files = self._files.values() if self._replicator.is_replicated else ()
+        clients = {self._client.serving(file.number) for file in files if file.logged != PutLocks(file.number, ())}
+        return clients.intersection(self._client.all_groups())
 
     def _lose(self) -> None:
         """Give up all locks, because the log has removed them and refuses this mount's changes."""
@@ -505,7 +526,8 @@ class FileLocks:
             await self._appender.send_held(number)
         await self._flusher.send_closed()
         await self._ahead.settle()
-        await self._client.mutate(RenewLocks(resumes=True))
+        for client in self._client.all_groups():
+            await client.mutate(RenewLocks(resumes=True))
         self._is_fenced = False
         self.verify()
 

@@ -14,6 +14,7 @@ from dwd.model.ids import ROOT, InodeNumber
 from dwd.model.inode import Inode
 from dwd.model.limits import NAME_BYTES_MAX
 from dwd.statemachine.namespace.acl import Acl, decode_acl
+from dwd.statemachine.namespace.partitions import check_same
 from dwd.statemachine.schema.commands import (
     LeaveWhiteout,
     Link,
@@ -27,7 +28,7 @@ from dwd.statemachine.schema.commands import (
 )
 from dwd.statemachine.schema.file_commands import ReplaceEntry
 from dwd.statemachine.schema.outcomes import Done
-from dwd.wire.messages import Barrier, Found, GetXattr, ListXattrs, Lookup, Names, Space, Value, VolumeSpace
+from dwd.wire.messages import Found, GetXattr, ListXattrs, Lookup, Names, Space, Value, VolumeSpace
 from dwfs.cache.coherence import Coherence
 from dwfs.cache.dirty import WriteBuffer
 from dwfs.cache.names import FREE, NameCache
@@ -179,6 +180,7 @@ class Namespace:
     async def link(self, number: InodeNumber, parent: InodeNumber, name: bytes) -> Inode:
         """Create a hard link, after early-acknowledged writes complete, since programs publish files this way."""
         _check_name(name)
+        check_same(number, parent)
         if number in self._references.unnamed:  # as for a rename, a crash must not leave the name without the data
             await self._flusher.flush_file(number, durable=False)
         if (file := self._dirty.get(number)) is not None and file.has_logged:
@@ -196,6 +198,7 @@ class Namespace:
         """
         _check_name(move.name)
         _check_name(move.new_name)
+        check_same(move.parent, move.new_parent)
         if isinstance(move, LeaveWhiteout) and not self._client.leaves_whiteouts:
             raise NamespaceRefusal(errno.EINVAL, "the daemon is older than this mount")
         if (len(self._dirty) or self._torn) and (
@@ -344,7 +347,7 @@ class Namespace:
         if done.orphans:
             self._orphans.removed([inode for inode in done.inodes if inode.number in done.orphans])
         if is_durable:
-            await self._client.call(Barrier())
+            await self._client.barrier(getattr(operation, "parent", None) or done.inodes[0].number)
         else:
             self._changed()
             if is_synchronous and isinstance(operation, _REMOVALS) and not self._coherence.exclusive:

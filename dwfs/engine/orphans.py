@@ -3,6 +3,7 @@
 import math
 from collections import deque
 from collections.abc import Iterable, Sequence
+from itertools import groupby
 from typing import Final
 
 import trio
@@ -10,6 +11,7 @@ import trio
 from dwd.model.errors import DwError
 from dwd.model.ids import InodeNumber
 from dwd.model.inode import Inode
+from dwd.model.partition_ids import partition_of
 from dwd.wire.messages import Release
 from dwfs.cache.blocks import BlockCache
 from dwfs.cache.coherence import Coherence
@@ -58,7 +60,8 @@ class Orphans:
             # Orphans freed in the meantime wait for the next round; otherwise every few files of a tree would cost a
             # call and a log entry.
             for _ in range(0, self._references.free_count(), _BATCH_MAX):
-                await self._release(self._references.take_free(_BATCH_MAX))
+                for _, numbers in groupby(sorted(self._references.take_free(_BATCH_MAX)), partition_of):
+                    await self._release(tuple(numbers))
 
     def add(self, numbers: Sequence[InodeNumber]) -> None:
         """Record inodes whose last link another mount may have removed."""

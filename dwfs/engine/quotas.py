@@ -19,8 +19,9 @@ from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import InodeNumber
 from dwd.model.inode import Inode
 from dwd.model.limits import QUOTA_WINDOW_S, QUOTAS_MAX
+from dwd.model.partition_ids import partition_of
 from dwd.model.units import MIB
-from dwd.wire.messages import DataRun, FindData, GetQuota, QuotaUsage
+from dwd.wire.messages import DataRun, FindData, GetPartitionQuota, GetQuota, QuotaUsage
 from dwfs.cache.dirty import BYTES_MAX, WriteBuffer
 from dwfs.cache.references import References
 from dwfs.client.client import Client
@@ -39,6 +40,7 @@ class _Account:
 
     project: int
     of_orphans: bool  # for deleted files that are still open, whose bytes count only against their own growth
+    member: InodeNumber  # any inode of the quota, which identifies its group
     bytes: int = 0
     bytes_until: float = -math.inf
     inodes: int = 0
@@ -180,7 +182,9 @@ class Quotas:
         return True
 
     async def _ask(self, account: _Account) -> QuotaUsage:
-        usage = expect(await self._client.call(GetQuota(account.project)), QuotaUsage)
+        project, member = account.project, account.member
+        request = GetPartitionQuota(project, member) if partition_of(member) else GetQuota(project)
+        usage = expect(await self._client.call(request), QuotaUsage)
         account.is_removed = not usage.exists
         return usage
 
@@ -190,7 +194,8 @@ class Quotas:
         if account is None:
             if len(self._accounts) >= 2 * QUOTAS_MAX:
                 self._accounts = {its: one for its, one in self._accounts.items() if self._unstored(one)}
-            account = self._accounts[key] = _Account(*key)
+            account = self._accounts[key] = _Account(*key, inode.number)
+        account.member = inode.number
         return account
 
 

@@ -22,10 +22,10 @@ from dwfs.cache.leases import Leases
 from dwfs.cache.references import References
 from dwfs.cache.spin_policy import SpinPolicy
 from dwfs.client.autostart import EmbeddedDaemon
-from dwfs.client.client import Client
 from dwfs.client.fd_poller import NOTHING, FdPoller, Ready
 from dwfs.client.handshake import ClientOptions
 from dwfs.client.replies import DaemonFault
+from dwfs.client.routing import RoutingClient
 from dwfs.client.waits import WaitRegistry
 from dwfs.config import SOCKET_NAME, MountOptions, VolumeOptions
 from dwfs.engine.assembly import Engine
@@ -189,7 +189,7 @@ class Sessions:
             welcomed=self.daemon.welcomed,
             snapshot=snapshot,
         )
-        client = Client(options, listener, _NeverWaits())
+        client = RoutingClient(options, listener, _NeverWaits())
         return FileSystem(client, Engine(client, listener, self._options, WaitRegistry(client.silence), _no_kernel))
 
 

@@ -106,7 +106,9 @@ class Mount(Process):
 
     # As the client's Watch
 
-    def set_daemon(self, _: int | None) -> None:
+    has_several_daemons = False
+
+    def set_daemon(self, *_: int | None) -> None:
         pass
 
     def look(self) -> Ready:

@@ -1,0 +1,81 @@
+"""The connection to a group other than the root group. It has the mount's session id and its own request numbers."""
+
+from collections.abc import Callable
+
+import attrs
+import trio
+
+from dwd.model.ids import InodeNumber
+from dwd.model.partition_ids import first_index
+from dwd.wire.messages import (
+    FlushRequested,
+    LeasesRecalled,
+    LocksAvailable,
+    LocksLost,
+    MountNotification,
+    Orphaned,
+    Reply,
+    Welcome,
+)
+from dwfs.client.client import Client, Observer
+from dwfs.client.fd_poller import FdPoller
+from dwfs.client.handshake import ClientOptions
+
+
+@attrs.frozen
+class _GroupEvents:
+    """Passes a group's events on. Exclusive access and the cluster version are the root group's to announce."""
+
+    _mount: Observer
+    _group: int
+    _connected: Callable[[], None]
+
+    def holding(self) -> tuple[InodeNumber, ...]:
+        return self._mount.holding()
+
+    def welcomed(self, welcome: Welcome) -> None:
+        self._mount.abandoned()  # after a power failure, the group may have lost changes that are cached
+        self._mount.pushed(Orphaned(welcome.orphans))
+        self._mount.pushed(LocksLost())
+        self._connected()
+
+    def pushed(self, push: MountNotification) -> None:
+        if isinstance(push, FlushRequested):  # the number tells the router where to send the confirmation
+            self._mount.pushed(FlushRequested(first_index(self._group) + push.number))
+        elif isinstance(push, Orphaned | LeasesRecalled | LocksAvailable | LocksLost):
+            self._mount.pushed(push)
+
+    def abandoned(self) -> None:
+        self._mount.abandoned()
+
+
+class GroupClient(Client):
+    """The client of one group. `examine` returns the reply to deliver, or None if it has taken over the call."""
+
+    def __init__(
+        self,
+        options: ClientOptions,
+        observer: Observer,
+        watch: FdPoller,
+        examine: Callable[[Client, int, Reply], Reply | None],
+        connected: Callable[[], None],
+    ) -> None:
+        super().__init__(options, _GroupEvents(observer, options.group, connected), watch)
+        self._examine = examine
+        self._open = trio.CancelScope()
+        self.synced_before = self.next_request  # a barrier has covered the changes with lower request numbers
+
+    async def stay_connected(self) -> None:
+        """Maintain the connection until closed."""
+        self._calls.daemon_left(trio.current_time())
+        with self._open:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self.expire)
+                await self._reconnect_on()
+
+    def close(self) -> None:
+        """Stop reconnecting, because the session has been closed."""
+        self._open.cancel()
+
+    def _accept(self, correlation: int, reply: Reply) -> Reply | None:
+        return self._examine(self, correlation, reply)

@@ -1,0 +1,344 @@
+"""The client of a whole volume: it sends each request to the group that serves its partition (ADR 63).
+
+A group refuses a request for a partition that is moving or has left, and changes nothing. The partition is then
+*paused*: its calls wait, in their original order, until all that were in flight have been answered, and are sent again
+according to the latest map. A call is never sent elsewhere while its outcome is unknown, so none is applied twice.
+"""
+
+import logging
+import math
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
+from functools import partial
+from itertools import chain
+from typing import Final
+
+import attrs
+import trio
+from msgspec.structs import replace
+
+from dwd.model.errors import DwError
+from dwd.model.ids import InodeNumber
+from dwd.model.inode import Inode
+from dwd.model.partition_ids import ROOT_GROUP, first_index, group_of_index, partition_of
+from dwd.statemachine.namespace.partitions import MOVED
+from dwd.statemachine.schema.commands import FileData, RemoveDirectory, TakeLease
+from dwd.statemachine.schema.outcomes import Done
+from dwd.wire.messages import (
+    Barrier,
+    Failed,
+    Flushed,
+    GetPartitionMap,
+    Goodbye,
+    LocksLost,
+    MovedPartition,
+    Mutate,
+    PartitionMap,
+    PartitionsChanged,
+    Push,
+    Reply,
+    Request,
+    Stored,
+    Welcome,
+)
+from dwfs.client import stubs
+from dwfs.client.calls import Call
+from dwfs.client.client import Client, EarlyAckCallback, NamespaceOperation, Observer
+from dwfs.client.fd_poller import FdPoller
+from dwfs.client.group_client import GroupClient
+from dwfs.client.handshake import ClientOptions
+from dwfs.client.partition_messages import inodes_in, partition_changed, partition_for, stubs_in, with_inodes
+from dwfs.client.replies import expect
+from dwfs.client.waits import Wait
+
+_RETRY_S_MIN: Final = 0.02
+_RETRY_S_MAX: Final = 1.0
+_RETRY_PART: Final = 0.25  # of the time for which the oldest call has waited
+
+log = logging.getLogger("dwfs.client")
+
+
+class RoutingClient(Client):
+    """The root group's client, which passes on the calls for other groups. Without partitions it adds nothing."""
+
+    def __init__(self, options: ClientOptions, observer: Observer, watch: FdPoller) -> None:
+        super().__init__(options, observer, watch)
+        self._options = options
+        self._groups: dict[int, GroupClient] = {}
+        self._map: dict[int, MovedPartition] = {}
+        self._routes: dict[int, Client] = {}  # by partition; none for the root group
+        self._paused = Client(options, observer, watch)  # never connected; the route of a paused partition
+        self._previous: dict[int, Client] = {}  # the route that each paused partition had
+        self._resolving: set[int] = set()  # the correlation ids of replies that a task is completing
+        self._to_load, self._to_resume = trio.Event(), trio.Event()
+        self._loaded = trio.Event()  # set to cut a retry delay short
+        self._nursery: trio.Nursery | None = None
+
+    async def run(self, task_status: trio.TaskStatus[Welcome] = trio.TASK_STATUS_IGNORED) -> None:
+        """Maintain the connections. Raises as `Client.run` does."""
+        async with trio.open_nursery() as self._nursery:
+            self._nursery.start_soon(self._load_on)
+            self._nursery.start_soon(self._resume_on)
+            await super().run(task_status)
+
+    # Routing
+
+    def serving(self, number: InodeNumber) -> Client:
+        """Return the client of an inode's group. That of a paused partition is not connected."""
+        return self._routes.get(partition_of(number), self)
+
+    def of_group(self, group: int) -> Client:
+        """Return the client of a group that has granted a lease."""
+        return self._groups.get(group, self)
+
+    def all_groups(self) -> Sequence[Client]:
+        """Return the clients of the groups in which this mount has a session."""
+        return [self, *(one for one in self._groups.values() if one.connections)]
+
+    def _route(self, request: Request) -> Client:
+        return self._routes.get(partition_for(request), self) if self._routes else self
+
+    def _route_change(self, operation: NamespaceOperation) -> Client:
+        return self._routes.get(partition_changed(operation), self) if self._routes else self
+
+    def _route_data(self, files: Sequence[FileData]) -> Client:
+        return self.serving(files[0].number) if self._routes and files else self
+
+    def call(
+        self, request: Request, payload: Sequence[bytes | memoryview] = (), *, patient: bool = False
+    ) -> Coroutine[object, object, Reply]:
+        """Send a request and wait for the reply. Barrier and Goodbye apply to all groups."""
+        if not self._groups:
+            return Client.call(self._route(request), request, payload, patient=patient)
+        if type(request) is Barrier:
+            return self._sync_all(patient=patient)
+        if type(request) is Goodbye:
+            return self._close_all()
+        if type(request) is Flushed:
+            group = group_of_index(request.number)
+            return Client.call(self.of_group(group), Flushed(request.number - first_index(group)))
+        return Client.call(self._route(request), request, payload, patient=patient)
+
+    async def barrier(self, number: InodeNumber) -> None:
+        """Make the acknowledged changes in an inode's group durable. A move does that for the group that it leaves."""
+        await Client.call(self._previous.get(partition_of(number), self.serving(number)), Barrier())
+
+    def read(self, number: InodeNumber, offset: int, length: int) -> Coroutine[object, object, memoryview]:
+        """See `Client.read`."""
+        return Client.read(self.serving(number) if self._routes else self, number, offset, length)
+
+    def mutate(self, operation: NamespaceOperation) -> Coroutine[object, object, Done]:
+        """See `Client.mutate`."""
+        return Client.mutate(self._route_change(operation), operation)
+
+    def tell(
+        self, operation: NamespaceOperation, stamp: int, heard: Callable[[Call], None], *, at_once: bool = False
+    ) -> None:
+        """See `Client.tell`. The order holds within a partition."""
+        Client.tell(self._route_change(operation), operation, stamp, heard, at_once=at_once)
+
+    def send_told(self) -> None:
+        """See `Client.send_told`."""
+        for client in (self, *self._groups.values()):
+            Client.send_told(client)
+
+    def store(
+        self,
+        files: tuple[FileData, ...],
+        payload: Sequence[bytes | memoryview],
+        *,
+        durable: bool,
+        logged: EarlyAckCallback = None,
+    ) -> Coroutine[object, object, Stored]:
+        """See `Client.store`. The files are in one partition."""
+        return Client.store(self._route_data(files), files, payload, durable=durable, logged=logged)
+
+    def append(self, file: FileData, payload: Sequence[bytes], *, durable: bool) -> Coroutine[object, object, Stored]:
+        """See `Client.append`."""
+        return Client.append(self._route_data((file,)), file, payload, durable=durable)
+
+    def begin_store(self, files: tuple[FileData, ...], *, durable: bool, logged: EarlyAckCallback = None) -> Call:
+        """See `Client.begin_store`."""
+        return Client.begin_store(self._route_data(files), files, durable=durable, logged=logged)
+
+    def ask(self, request: Request) -> Call:
+        """See `Client.ask`."""
+        return Client.ask(self._route(request), request)
+
+    def answer_comes(self, call: Call) -> bool:
+        """See `Client.answer_comes`."""
+        return Client.answer_comes(self if call.table is self._calls else self._route(call.request), call)
+
+    @property
+    def is_connected(self) -> bool:
+        """Whether the root group is connected, and no group has ended the session."""
+        return self._line is not None and not (self._groups and any(one.is_refused for one in self._groups.values()))
+
+    @property
+    def waiting(self) -> int:
+        """The number of outstanding calls."""
+        return sum(len(one.unanswered()) for one in self._clients())
+
+    def waits(self) -> Iterable[Wait]:
+        """See `Client.waits`."""
+        return chain.from_iterable(map(Client.waits, self._clients()))
+
+    def _clients(self) -> tuple[Client, ...]:
+        return self, self._paused, *self._groups.values()
+
+    async def _sync_all(self, *, patient: bool) -> Reply:
+        """Send a barrier to the root group and to each group that this mount has changed since the last."""
+        for client in list(self._groups.values()):
+            if client.synced_before != (before := client.next_request):
+                had_unanswered = bool(client.unanswered())
+                await client.call(Barrier(), patient=patient)
+                if not had_unanswered:
+                    client.synced_before = before
+        return await Client.call(self, Barrier(), patient=patient)
+
+    async def _close_all(self) -> Reply:
+        for client in [one for one in self._groups.values() if one.is_connected]:  # the others' sessions expire
+            await client.call(Goodbye())
+            client.close()
+        return await Client.call(self, Goodbye())
+
+    # Replies
+
+    def _pushed(self, push: Push) -> None:
+        if isinstance(push, PartitionsChanged):
+            self._to_load.set()
+        else:
+            super()._pushed(push)
+
+    def _accept(self, correlation: int, reply: Reply) -> Reply | None:
+        if type(reply) is Failed:
+            return self._examine(self, correlation, reply)
+        if not stubs_in(reply):
+            return reply
+        self._complete_later(correlation, partial(stubs.resolve, self, self._observer, reply))
+        return None
+
+    def _examine(self, client: Client, correlation: int, reply: Reply) -> Reply | None:
+        """Take over a call whose partition is elsewhere, and give a partition's directory its real parent."""
+        if type(reply) is not Failed:
+            has_root = any(self._with_parent(one) is not one for one in inodes_in(reply) if one.parent)
+            return with_inodes(reply, self._with_parent) if has_root else reply
+        if reply.number != MOVED or (call := client.find(correlation)) is None:
+            return reply
+        self._to_load.set()
+        operation = call.request.operation if isinstance(call.request, Mutate) else None
+        if isinstance(operation, TakeLease):
+            return reply
+        if isinstance(operation, RemoveDirectory) and not partition_of(operation.parent):
+            self._complete_later(correlation, partial(stubs.remove, self, operation))
+        else:
+            self._hold(call)
+        return None
+
+    def _with_parent(self, inode: Inode) -> Inode:
+        moved = self._map.get(partition_of(inode.number))
+        return replace(inode, parent=moved.parent) if moved and moved.root == inode.number and moved.parent else inode
+
+    def _complete_later(self, correlation: int, work: Callable[[], Awaitable[Reply | None]]) -> None:
+        """Answer a call to the root group with the result of further calls. Its timeout still applies."""
+
+        async def complete() -> None:
+            try:
+                reply = await work()
+            except DwError as error:
+                if (call := self.find(correlation)) is not None:
+                    self._give_up(call, error)
+            else:
+                if reply is not None:
+                    self._complete(correlation, reply, memoryview(b""))
+                elif (call := self.find(correlation)) is not None:
+                    self._hold(call)
+            self._resolving.discard(correlation)
+
+        if correlation not in self._resolving and self._nursery is not None:  # it is resent after a reconnect
+            self._resolving.add(correlation)
+            self._nursery.start_soon(complete)
+
+    # Pausing
+
+    def _hold(self, call: Call) -> None:
+        self._pause(partition_for(call.request))
+        self._paused.adopt(call)
+
+    def _pause(self, partition: int) -> None:
+        if partition and partition not in self._previous:  # calls outside partitions wait one by one
+            self._previous[partition] = self._routes.get(partition, self)
+            self._routes[partition] = self._paused
+        self._to_resume.set()
+
+    async def _resume_on(self) -> None:
+        await self._to_resume.wait()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._paused.expire)
+            while True:
+                await self._to_resume.wait()
+                oldest = min((call.since for call in self._paused.unanswered()), default=math.inf)
+                delay = (trio.current_time() - oldest) * _RETRY_PART
+                with trio.move_on_after(min(max(delay, _RETRY_S_MIN), _RETRY_S_MAX)):
+                    await self._loaded.wait()
+                self._to_resume, self._loaded = trio.Event(), trio.Event()
+                self._resume()
+
+    def _resume(self) -> None:
+        """End each pause whose partition has no call in flight and a group in which this mount has a session."""
+        sent = (call for client in set(self._previous.values()) for call in client.unanswered())
+        for partition in self._previous.keys() - {partition_for(call.request) for call in sent}:
+            owner = self._owner(partition)
+            if owner is self:
+                del self._previous[partition], self._routes[partition]
+            elif owner.connections:
+                self._routes[partition] = owner
+                if self._previous.pop(partition) is not owner:
+                    self._observer.pushed(LocksLost())  # renew them there, and retry the waiting requests
+        for call in sorted(self._paused.unanswered(), key=lambda one: one.since):
+            if (client := self._route(call.request)) is not self._paused:
+                self._paused.silence.answered()
+                client.adopt(call)
+        if self._previous:
+            self._to_resume.set()
+
+    def _owner(self, partition: int) -> Client:
+        moved = self._map.get(partition)
+        return self.of_group(ROOT_GROUP if moved is None else moved.group)
+
+    # The map
+
+    async def _load_on(self) -> None:
+        while True:
+            await self._to_load.wait()
+            self._to_load = trio.Event()
+            try:
+                await self._load()
+            except DwError as error:
+                log.warning("could not read the partition map: %s", error)
+                await trio.sleep(_RETRY_S_MAX)
+                self._to_load.set()
+
+    async def _load(self) -> None:
+        moved: dict[int, MovedPartition] = {}
+        while True:
+            page = expect(await self.call(GetPartitionMap(max(moved, default=-1) + 1), patient=True), PartitionMap)
+            moved.update((one.id, one) for one in page.moved)
+            for group in {*page.groups, *(one.group for one in page.moved)} - self._groups.keys():
+                self._add_group(group)
+            if page.complete:
+                break
+        before, self._map = self._map, moved
+        for partition in before.keys() | moved.keys():
+            if self._previous.get(partition, self._routes.get(partition, self)) is not self._owner(partition):
+                self._pause(partition)
+                self._loaded.set()
+
+    def _add_group(self, group: int) -> None:
+        def connected() -> None:
+            self.connections += client.connections > 0  # the group may have lost changes
+            self._loaded.set()
+
+        assert self._nursery is not None
+        options = attrs.evolve(self._options, group=group, welcomed=lambda: None)
+        client = self._groups[group] = GroupClient(options, self._observer, self._watch, self._examine, connected)
+        self._nursery.start_soon(client.stay_connected)
