@@ -8,6 +8,7 @@ import trio
 from dwd.model.ids import InodeNumber
 from dwd.model.partition_ids import first_index
 from dwd.wire.messages import (
+    Acknowledged,
     FlushRequested,
     LeasesRecalled,
     LocksAvailable,
@@ -17,6 +18,7 @@ from dwd.wire.messages import (
     Reply,
     Welcome,
 )
+from dwfs.client.calls import Call
 from dwfs.client.client import Client, Observer
 from dwfs.client.fd_poller import FdPoller
 from dwfs.client.handshake import ClientOptions
@@ -74,8 +76,14 @@ class GroupClient(Client):
                 await self._reconnect_on()
 
     def close(self) -> None:
-        """Stop reconnecting, because the session has been closed."""
+        """Disconnect for good, because the session or the group has ended."""
+        if self._line is not None:
+            self._lose(self._line)
         self._open.cancel()
+
+    def acknowledge(self, call: Call) -> None:
+        """Complete a call for which a group that has ended has nothing to do."""
+        self._complete(call.correlation, Acknowledged(), memoryview(b""))
 
     def _accept(self, correlation: int, reply: Reply) -> Reply | None:
         return self._examine(self, correlation, reply)

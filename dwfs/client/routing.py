@@ -16,7 +16,7 @@ import attrs
 import trio
 from msgspec.structs import replace
 
-from dwd.model.errors import DwError
+from dwd.model.errors import DwError, Unreachable
 from dwd.model.ids import InodeNumber
 from dwd.model.inode import Inode
 from dwd.model.partition_ids import ROOT_GROUP, first_index, group_of_index, partition_of
@@ -35,8 +35,10 @@ from dwd.wire.messages import (
     PartitionMap,
     PartitionsChanged,
     Push,
+    Renew,
     Reply,
     Request,
+    Store,
     Stored,
     Welcome,
 )
@@ -120,7 +122,8 @@ class RoutingClient(Client):
 
     async def barrier(self, number: InodeNumber) -> None:
         """Make the acknowledged changes in an inode's group durable. A move does that for the group that it leaves."""
-        await Client.call(self._previous.get(partition_of(number), self.serving(number)), Barrier())
+        client = self._previous.get(partition_of(number), self.serving(number))
+        await Client.call(client if client in self._groups.values() else self, Barrier())
 
     def read(self, number: InodeNumber, offset: int, length: int) -> Coroutine[object, object, memoryview]:
         """See `Client.read`."""
@@ -188,7 +191,7 @@ class RoutingClient(Client):
     async def _sync_all(self, *, patient: bool) -> Reply:
         """Send a barrier to the root group and to each group that this mount has changed since the last."""
         for client in list(self._groups.values()):
-            if client.synced_before != (before := client.next_request):
+            if client in self._groups.values() and client.synced_before != (before := client.next_request):
                 had_unanswered = bool(client.unanswered())
                 await client.call(Barrier(), patient=patient)
                 if not had_unanswered:
@@ -197,8 +200,9 @@ class RoutingClient(Client):
 
     async def _close_all(self) -> Reply:
         for client in [one for one in self._groups.values() if one.is_connected]:  # the others' sessions expire
-            await client.call(Goodbye())
-            client.close()
+            if client.is_connected:
+                await client.call(Goodbye())
+                client.close()
         return await Client.call(self, Goodbye())
 
     # Replies
@@ -323,15 +327,30 @@ class RoutingClient(Client):
         while True:
             page = expect(await self.call(GetPartitionMap(max(moved, default=-1) + 1), patient=True), PartitionMap)
             moved.update((one.id, one) for one in page.moved)
-            for group in {*page.groups, *(one.group for one in page.moved)} - self._groups.keys():
-                self._add_group(group)
             if page.complete:
                 break
+        groups = {*page.groups, *(one.group for one in moved.values())}
+        for group in groups - self._groups.keys():
+            self._add_group(group)
+        for group in self._groups.keys() - groups:
+            self._drop_group(self._groups.pop(group))
         before, self._map = self._map, moved
         for partition in before.keys() | moved.keys():
             if self._previous.get(partition, self._routes.get(partition, self)) is not self._owner(partition):
                 self._pause(partition)
                 self._loaded.set()
+
+    def _drop_group(self, client: GroupClient) -> None:
+        """Close the client of a group that has ended. The outcomes that it did not deliver are gone with it."""
+        client.close()
+        for call in client.unanswered():
+            request = call.request
+            if isinstance(request, Barrier | Goodbye):
+                client.acknowledge(call)
+            elif isinstance(request, Mutate | Renew | Flushed) or (isinstance(request, Store) and request.append):
+                self._give_up(call, Unreachable("the partition has left a group that this mount could not reach"))
+            else:
+                self._hold(call)
 
     def _add_group(self, group: int) -> None:
         def connected() -> None:
