@@ -61,7 +61,7 @@ class PartitionCommands:
             raise Refusal(f"these mounts run a release without partitions; remount them first: {', '.join(older)}")
         warnings = [verbs.EXDEV_NOTE]
         if is_new and (existing := directory.links - 2):
-            warnings.append(f"its {existing} existing subdirectories are not partitions; see `dwd partition import`")
+            warnings.append(f"its {existing} existing subdirectories are not partitions; see `dwfs import`")
         if is_new and not request.dry_run:
             await self._mounts.share()
             await self._metadata.perform(EnablePartitions(directory.number))
@@ -165,7 +165,7 @@ class PartitionCommands:
         if directory.number not in state.partitions.directories:
             raise Refusal(
                 f"{path} is not a partition: only directories that are created in a directory after `dwd partition "
-                "enable` are; for an existing one, see `dwd partition import`"
+                "enable` are; for an existing one, see `dwfs import`"
             )
         if not may_halve:
             raise Refusal(f"{path} is a partitioned directory; name one of its partitions")

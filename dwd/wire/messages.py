@@ -484,7 +484,7 @@ class MovedPartition(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A partition outside the root group."""
 
     id: int
-    group: int
+    group: int  # 0 if it has been removed and its group has ended
     root: InodeNumber  # its directory
     parent: InodeNumber  # of that directory, which its own group does not know; 0 if it has been removed
 

@@ -5,6 +5,7 @@ A group refuses a request for a partition that is moving or has left, and change
 according to the latest map. A call is never sent elsewhere while its outcome is unknown, so none is applied twice.
 """
 
+import errno
 import logging
 import math
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
@@ -24,6 +25,7 @@ from dwd.statemachine.namespace.partitions import MOVED
 from dwd.statemachine.schema.commands import FileData, RemoveDirectory, TakeLease
 from dwd.statemachine.schema.outcomes import Done
 from dwd.wire.messages import (
+    Acknowledged,
     Barrier,
     Failed,
     Flushed,
@@ -35,6 +37,7 @@ from dwd.wire.messages import (
     PartitionMap,
     PartitionsChanged,
     Push,
+    Release,
     Renew,
     Reply,
     Request,
@@ -228,6 +231,8 @@ class RoutingClient(Client):
             return with_inodes(reply, self._with_parent) if has_root else reply
         if reply.number != MOVED or (call := client.find(correlation)) is None:
             return reply
+        if (moved := self._map.get(partition_for(call.request))) is not None and moved.group == ROOT_GROUP:
+            return Acknowledged() if isinstance(call.request, Release) else replace(reply, number=errno.ESTALE)
         self._to_load.set()
         operation = call.request.operation if isinstance(call.request, Mutate) else None
         if isinstance(operation, TakeLease):
@@ -329,7 +334,7 @@ class RoutingClient(Client):
             moved.update((one.id, one) for one in page.moved)
             if page.complete:
                 break
-        groups = {*page.groups, *(one.group for one in moved.values())}
+        groups = {*page.groups, *(one.group for one in moved.values())} - {ROOT_GROUP}
         for group in groups - self._groups.keys():
             self._add_group(group)
         for group in self._groups.keys() - groups:

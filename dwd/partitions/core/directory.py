@@ -71,9 +71,14 @@ def map_from(root: State, placements: Mapping[int, GroupPlacement], start: int) 
     groups = tuple(sorted(group for group, one in placements.items() if one.founded and one.replicas))
     table = root.partitions
     records = (table.by_id[one] for one in sorted(table.elsewhere) if one >= start)
-    moved = [one for one in records if one.group != ROOT_GROUP and one.group in groups]
+    moved = [one for one in records if one.group != ROOT_GROUP]
     page = tuple(
-        MovedPartition(one.id, one.group, one.root, InodeNumber(0) if one.removed else root.inode(one.root).parent)
+        MovedPartition(
+            one.id,
+            one.group if one.group in groups or not one.removed else ROOT_GROUP,
+            one.root,
+            InodeNumber(0) if one.removed else root.inode(one.root).parent,
+        )
         for one in moved[:PARTITION_MAP_PAGE_MAX]
     )
     return PartitionMap(groups, page, complete=len(page) == len(moved))
