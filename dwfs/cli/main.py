@@ -1,4 +1,4 @@
-"""The command line: `dwfs mount`, `dwfs umount`, `dwfs why-slow`, `dwfs top`, `dwfs bench`, `dwfs version`.
+"""The command line: `dwfs mount`, `dwfs umount`, `dwfs why-slow`, `dwfs top`, `dwfs bench` and others.
 
 Results go to stdout and errors to stderr; with --json, either is a single object on stdout. Exit codes are stable,
 because scripts depend on them (docs/reference/errors.md). An error message gives the object, the cause and the next
@@ -39,7 +39,7 @@ from dwd.model.segment_settings import parse_compression
 from dwd.model.tiers import Availability, Tier, parse_availability, parse_tier
 from dwd.wire.admin.protocol import Failed
 from dwd.wire.admin.remedies import REMEDIES
-from dwfs.cli import bench, gateway
+from dwfs.cli import bench, gateway, partition_import
 from dwfs.cli.background import LOG_NAME, MountFailed, is_fault, mount_in_background
 from dwfs.cli.diagnostics_client import mounts_of
 from dwfs.cli.preflight import absolute, check_can_mount, data_directory
@@ -68,7 +68,7 @@ REFUSED: Final = 3
 _EPILOG: Final = """\
 exit codes:
   0   success
-  1   why-slow found a cause of slowness, or bench found a regression
+  1   why-slow found a cause of slowness, bench found a regression, or import found a concurrent change
   2   invalid command line
   3   refused: the request cannot be carried out; retrying gives the same result
   4   failed: the message gives the cause; retrying may help
@@ -141,6 +141,7 @@ def build_parser() -> argparse.ArgumentParser:
     umount.add_argument("--json", action="store_true", help="print one JSON object on stdout")
     gateway.add_arguments(commands.add_parser("gateway", help="serve the volume over REST and S3 until stopped"))
     bench.add_arguments(commands.add_parser("bench", help="measure a directory and compare it with a baseline"))
+    partition_import.add_arguments(commands.add_parser("import", help="copy an existing directory into a partition"))
     _add_why_slow(commands)
     _add_top(commands)
     version = commands.add_parser("version", help="show the version")
@@ -258,6 +259,10 @@ def _run(words: Sequence[str]) -> int:
         report = bench.run(parsed)
         _show(report, "\n".join(bench.lines_of(report)), as_json=parsed.json)
         return FOUND if report.regressions else OK
+    elif parsed.command == "import":
+        imported = partition_import.run(parsed)
+        _show(imported, "\n".join(partition_import.lines_of(imported)), as_json=parsed.json)
+        return FOUND if any(one.original_changed for one in imported.directories) else OK
     elif parsed.command == "top":
         return _top(mounts_of(parsed.path), as_json=parsed.json)
     else:

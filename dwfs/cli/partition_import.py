@@ -1,0 +1,206 @@
+"""`dwfs import`: replace an ordinary directory with a partition that has the same contents (ADR 63).
+
+A partition is part of its inode numbers, so the files must be copied. The copy is made in a hidden sibling and then
+exchanged with the directory atomically. Those two names are all the state, so repeating the command resumes it. The
+original is never deleted: a program that still has one of its files open would write into nothing.
+"""
+
+import argparse
+import ctypes
+import fcntl
+import os
+import stat
+import sys
+import time
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+import attrs
+import msgspec
+
+from dwd.host.user_files import user_path
+from dwd.model.errors import Overloaded, Refusal
+from dwd.model.escaping import shown_name
+from dwd.model.limits import NAME_BYTES_MAX
+from dwd.model.partition_ids import partition_of
+from dwd.model.units import shown_bytes
+from dwfs.cli.diagnostics_client import mounts_of
+from dwfs.cli.preflight import absolute
+from dwfs.cli.tree_copy import DIRECTORY, TreeCopy, TreeSummary, copy_attributes, opened
+
+_STAGING: Final = b".%s.importing"
+_ORIGINAL: Final = b"%s.before-import"
+_PASSES_MAX: Final = 5
+_PROGRESS_S: Final = 2.0
+_RENAME_NOREPLACE: Final = 1
+_RENAME_EXCHANGE: Final = 2
+_SETTINGS_NOTE: Final = "a quota, protection or read level that was set on or below the original must be set again"
+
+
+class ImportedDirectory(msgspec.Struct, frozen=True):
+    """The result for one directory."""
+
+    path: str
+    changed: bool = False  # false for a dry run, and if it was a partition already
+    original: str = ""  # where the original is kept
+    entries: int = 0
+    bytes: int = 0
+    copied: int = 0  # the entries that an earlier run had not copied
+    original_changed: bool = False  # during the exchange; the partition lacks those changes
+    warnings: tuple[str, ...] = ()
+
+
+class ImportReport(msgspec.Struct, frozen=True):
+    """The result of the command."""
+
+    directories: tuple[ImportedDirectory, ...]
+    dry_run: bool
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    """Add the command's arguments."""
+    parser.epilog = (
+        "Stop the programs that use the directory first. The original is kept as NAME.before-import. Repeat the "
+        "command to resume it. Exit code: 1 if the original was changed during the switch."
+    )
+    parser.add_argument(
+        "paths", nargs="+", type=user_path, metavar="DIR", help="a directory in a partitioned directory, on a mount"
+    )
+    parser.add_argument("--dry-run", action="store_true", help="show how much would be copied")
+    parser.add_argument("--json", action="store_true", help="print one JSON object on stdout")
+
+
+def run(parsed: argparse.Namespace) -> ImportReport:
+    """Import each directory in turn. Raises DwError."""
+    results = []
+    for path in map(absolute, parsed.paths):
+        try:
+            mounts_of(str(path.parent))
+            with opened(os.fsencode(path.parent), DIRECTORY) as parent:
+                results.append(_Import(path, parent).run(dry_run=parsed.dry_run))
+        except OSError as error:
+            raise Refusal(f"cannot import {shown_name(os.fsencode(path))}: {error.strerror}") from error
+    return ImportReport(tuple(results), parsed.dry_run)
+
+
+def lines_of(report: ImportReport) -> Iterator[str]:
+    """Describe the result."""
+    for one in report.directories:
+        size = f"{one.entries} entries, {shown_bytes(one.bytes)}"
+        if not one.original:
+            yield f"{one.path} is a partition already"
+        elif report.dry_run:
+            yield f"{one.path} would be copied into a partition: {size}"
+        else:
+            yield f"{one.path} is now a partition: {size}; remove the original, {one.original}, once nothing uses it"
+        yield from (f"  warning: {warning}" for warning in one.warnings)
+
+
+@attrs.define
+class _Import:
+    """The import of one directory. Its methods raise OSError and DwError."""
+
+    _path: Path
+    _parent: int
+    _shown_at: float = attrs.field(factory=time.monotonic)
+
+    @property
+    def _name(self) -> bytes:
+        return os.fsencode(self._path.name)
+
+    def _shown(self, pattern: bytes = b"%s") -> str:
+        return shown_name(os.fsencode(self._path.with_name(os.fsdecode(pattern % self._name))))
+
+    def _find(self, pattern: bytes) -> os.stat_result | None:
+        with suppress(FileNotFoundError):
+            return os.lstat(pattern % self._name, dir_fd=self._parent)
+        return None
+
+    def run(self, *, dry_run: bool) -> ImportedDirectory:
+        status = os.lstat(self._name, dir_fd=self._parent)
+        if not stat.S_ISDIR(status.st_mode):
+            raise Refusal(f"{self._shown()} is not a directory")
+        if partition_of(os.fstat(self._parent).st_ino):
+            raise Refusal(f"{self._shown()} is inside a partition, and partitions cannot be nested")
+        if len(_ORIGINAL % self._name) > NAME_BYTES_MAX:
+            raise Refusal(f"the name of {self._shown()} leaves no space for a suffix; rename it for the import")
+        staged = self._find(_STAGING)
+        if partition_of(status.st_ino) and (staged is None or partition_of(staged.st_ino)):
+            return ImportedDirectory(self._shown())
+        if self._find(_ORIGINAL) is not None:
+            raise Refusal(f"{self._shown(_ORIGINAL)} exists, and the original would get that name; rename or remove it")
+        with opened(self._name, DIRECTORY, self._parent) as source:
+            summary = TreeSummary().add(source)
+            result = ImportedDirectory(
+                self._shown(), not dry_run, self._shown(_ORIGINAL), summary.entries, summary.size
+            )
+            if dry_run:
+                return msgspec.structs.replace(result, warnings=(_SETTINGS_NOTE,))
+            if not partition_of(status.st_ino):  # otherwise an earlier run has made the exchange
+                result = self._replace(source, summary, result)
+        self._rename(_STAGING, _ORIGINAL, _RENAME_NOREPLACE)
+        return msgspec.structs.replace(result, warnings=(*result.warnings, _SETTINGS_NOTE))
+
+    def _replace(self, source: int, summary: TreeSummary, result: ImportedDirectory) -> ImportedDirectory:
+        with opened(self._make_staging(), DIRECTORY, self._parent) as target:
+            self._lock(target)
+            os.fchown(target, os.geteuid(), os.getegid())
+            os.fchmod(target, 0o700)
+            copied = 0
+            for _ in range(_PASSES_MAX):
+                copy = TreeCopy(source, target, lambda done: self._show_progress(done, summary.size))  # noqa: B023
+                copy.run()
+                copied += copy.copied
+                before, summary = summary, TreeSummary().add(source)
+                if copy.is_clean and summary.digest.digest() == before.digest.digest():
+                    break
+            else:
+                raise Overloaded(
+                    f"{self._shown()} keeps changing; stop the programs that use it, and repeat the command"
+                )
+            copy_attributes(source, target, os.fstat(source))
+            os.fsync(target)
+            self._rename(b"%s", _STAGING, _RENAME_EXCHANGE)
+        is_changed = TreeSummary().add(source).digest.digest() != summary.digest.digest()
+        warnings = (
+            (is_changed, f"a program changed the original during the switch; compare it with {self._shown()}"),
+            (copy.outside_links, f"{copy.outside_links} files had hard links elsewhere, and are now separate copies"),
+        )
+        return msgspec.structs.replace(
+            result,
+            entries=summary.entries,
+            bytes=summary.size,
+            copied=copied,
+            original_changed=is_changed,
+            warnings=tuple(text for applies, text in warnings if applies),
+        )
+
+    def _make_staging(self) -> bytes:
+        name = _STAGING % self._name
+        if is_new := self._find(_STAGING) is None:
+            os.mkdir(name, 0o700, dir_fd=self._parent)
+        if partition_of(os.lstat(name, dir_fd=self._parent).st_ino):
+            return name
+        if not is_new:
+            raise Refusal(f"{self._shown(_STAGING)} exists and is not a partition; rename or remove it")
+        os.rmdir(name, dir_fd=self._parent)
+        raise Refusal(f"new directories next to {self._shown()} do not become partitions; see `dwd partition enable`")
+
+    def _lock(self, target: int) -> None:
+        try:
+            fcntl.flock(target, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise Refusal(f"{self._shown()} is being imported by another process") from None
+
+    def _rename(self, old: bytes, new: bytes, flags: int) -> None:
+        libc = ctypes.CDLL(None, use_errno=True)
+        if libc.renameat2(self._parent, old % self._name, self._parent, new % self._name, flags):
+            raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+        os.fsync(self._parent)
+
+    def _show_progress(self, done: int, total: int) -> None:
+        if time.monotonic() - self._shown_at >= _PROGRESS_S:
+            self._shown_at = time.monotonic()
+            sys.stderr.write(f"{self._shown()}: {shown_bytes(done)} of {shown_bytes(total)} copied\n")
