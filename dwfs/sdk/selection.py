@@ -102,7 +102,7 @@ class Selector(Generic[_K]):
                 key = _next_in_turn(usable)
             case Policy.WEIGHTED_RANDOM:
                 key = _drawn(usable, draw)
-            case Policy.ORDERED:
+            case _:
                 key = next(iter(usable))
         usable[key].chosen_turn = self._turn
         return key
