@@ -42,6 +42,7 @@ _ELSEWHERE: Final = {
     "dwd.cli.recovery._set_address": "the same",
     "dwfs.client.autostart.EmbeddedDaemon.start": "the output of our own dwd serve",
     "dwd.cli.main._schedule_add": "converts a request that was already validated",
+    "dwd.partitions.core.forecast._levels": "a row of the state store, which has checksums",
     "dwd.metadata.documents.Documents.all": "rows of the state store, which has checksums",
     "dwd.codec.access_token.new_access_key": "bytes of our own encoder, into text",
     "dwfs.client.tls_relay._Relay._receive": "a length from an authenticated node, which only counts bytes",

@@ -193,15 +193,16 @@ async def test_new_settings_apply_at_once_and_the_history_is_bounded(autojump_cl
 
 
 async def test_a_new_leader_splits_before_a_peak_that_an_earlier_one_recorded(autojump_clock, site):
+    site.load = QUIET
     async with site.leading(mode="manual", interval=300):
         for _ in range(2):
-            site.load = QUIET
-            await trio.sleep(DAY - 3600)
+            await trio.sleep(DAY - 7200)
             site.load = HOT
             await trio.sleep(3600)
-    site.load = QUIET
+            site.load = QUIET
+            await trio.sleep(3600)
     async with site.leading(node=2, nodes=100, mode="intelligent"):
-        await trio.sleep(DAY - 2 * 3600)
+        await trio.sleep(DAY - 3 * 3600)
         assert not site.performed
         await trio.sleep(3000)
         assert isinstance(site.performed[0], Split)

@@ -151,3 +151,12 @@ def test_zipf_load_settles_near_the_mean_and_keeps_the_spread(nodes, strategy, m
 @pytest.mark.slow
 def test_a_noisy_flat_load_causes_no_further_actions():
     assert model.simulate("flat", 10, STRATEGIES["predictive"], days=3).actions == 0
+
+
+@pytest.mark.slow
+def test_prediction_prepares_for_the_daily_peaks():
+    none, reactive, predictive = (
+        model.simulate("daily", 30, thresholds, days=3, starts_late=True)
+        for thresholds in (None, AGGRESSIVE, STRATEGIES["predictive"])
+    )
+    assert predictive.overloaded_minutes < reactive.overloaded_minutes / 2 < none.overloaded_minutes / 20
