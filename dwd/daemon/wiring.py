@@ -505,7 +505,7 @@ def _features(  # noqa: PLR0913, PLR0917 - connects the services
         key_wiring.connect(context),
         anomaly_wiring.connect(context),
         slo_wiring.connect(context),
-        balance_wiring.connect(context, balance_wiring.RootGroupOnly(context), lambda: False),
+        balance_wiring.connect(context, controller),
         catalog_wiring.connect(context),
         retention_wiring.connect(context),
         audit_log := audit_wiring.connect(context),

@@ -7,6 +7,7 @@ import trio
 
 from dwd.metadata.metadata import Metadata
 from dwd.model.escaping import shown_name
+from dwd.model.ids import NodeId
 from dwd.model.limits import PARTITION_GROUPS_MAX
 from dwd.model.partition_ids import GENERATIONS_END, ROOT_GROUP
 from dwd.partitions.controller import Controller
@@ -52,7 +53,8 @@ class ClusterBalancing:
         for group, nodes in replicas.items():
             report = self._survey.leader_report(group)
             voters = () if report is None else tuple(node for node in nodes if node in report.voters)
-            yield GroupLoad(group, nodes, voters, 0 if report is None else report.node, tuple(loads.get(group, ())))
+            leader = NodeId(0) if report is None else report.node
+            yield GroupLoad(group, nodes, voters, leader, tuple(loads.get(group, ())))
 
     def _obstacle(self, record: PartitionRecord) -> str:
         """Return why a partition cannot be split off. Another group reports a temporary cause only when asked to."""

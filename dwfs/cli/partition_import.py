@@ -25,7 +25,7 @@ from dwd.model.errors import Overloaded, Refusal
 from dwd.model.escaping import shown_name
 from dwd.model.limits import NAME_BYTES_MAX
 from dwd.model.partition_ids import partition_of
-from dwd.model.units import shown_bytes
+from dwd.model.units import MIB
 from dwfs.cli.diagnostics_client import mounts_of
 from dwfs.cli.preflight import absolute
 from dwfs.cli.tree_copy import DIRECTORY, TreeCopy, TreeSummary, copy_attributes, opened
@@ -88,7 +88,7 @@ def run(parsed: argparse.Namespace) -> ImportReport:
 def lines_of(report: ImportReport) -> Iterator[str]:
     """Describe the result."""
     for one in report.directories:
-        size = f"{one.entries} entries, {shown_bytes(one.bytes)}"
+        size = f"{one.entries} entries, {one.bytes / MIB:.1f} MiB"
         if not one.original:
             yield f"{one.path} is a partition already"
         elif report.dry_run:
@@ -203,4 +203,4 @@ class _Import:
     def _show_progress(self, done: int, total: int) -> None:
         if time.monotonic() - self._shown_at >= _PROGRESS_S:
             self._shown_at = time.monotonic()
-            sys.stderr.write(f"{self._shown()}: {shown_bytes(done)} of {shown_bytes(total)} copied\n")
+            sys.stderr.write(f"{self._shown()}: {done / MIB:.0f} of {total / MIB:.0f} MiB copied\n")
