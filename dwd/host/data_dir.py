@@ -51,11 +51,11 @@ from dwd.host.installation import UPGRADE
 from dwd.host.key_source import KEY_SOURCE
 from dwd.model.errors import CorruptIdentity, DataBusy, FormatTooNew, StoreFailed, VolumeMismatch
 from dwd.model.escaping import shown_name
+from dwd.model.partition_ids import GROUPS
 from dwd.ports import BrickSpace
 
 ADMIN_SOCKET: Final = "dwd.sock"
 MOUNT_SOCKET: Final = "mount.sock"
-GROUPS: Final = "groups"
 PEER_SOCKET: Final = "peer.sock"  # this and the following are in a group's data directory
 GROUP_ADMIN_SOCKET: Final = "admin.sock"  # not dwd.sock, because commands must go through the root group
 GROUP_CONTROL_SOCKET: Final = "control.sock"

@@ -5,6 +5,7 @@ from typing import Final
 from dwd.model.ids import Epoch, InodeNumber, LogIndex, SegmentId, segment_epoch
 
 ROOT_GROUP: Final = 0
+GROUPS: Final = "groups"  # in a data directory: the directories of the other groups, named by id
 FIRST_PARTITION: Final = 16  # lower inode buckets belong to regions
 PARTITIONS_END: Final = 1 << 15  # so do these and higher ones
 GROUP_IDS_END: Final = 1 << 15  # ids are never reused

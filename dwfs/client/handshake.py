@@ -15,11 +15,11 @@ import attrs
 import trio
 
 from dwd.codec.frame import Frame, FrameReader, encode_header
-from dwd.host.data_dir import group_folder
 from dwd.host.unix_socket import connect_at
 from dwd.model.cluster_version import NEWEST
 from dwd.model.errors import BadRequest, DwError, NotPermitted, Refusal, Unauthenticated, Unreachable, VolumeMismatch
 from dwd.model.ids import InodeNumber, RequestNumber, SessionId, VolumeId
+from dwd.model.partition_ids import GROUPS
 from dwd.model.units import KIB
 from dwd.wire.messages import (
     PROTOCOL_VERSION,
@@ -116,7 +116,7 @@ class Connector:
         options, made = self._options, None
         if options.group and options.remote is None:
             with suppress(Unreachable):
-                made = self._try_connect(group_folder(options.path.parent, options.group) / options.path.name)
+                made = self._try_connect(options.path.parent / GROUPS / str(options.group) / options.path.name)
         is_relayed = bool(options.group) and made is None
         if made is None:
             made = self._try_connect() if options.remote is None else await options.remote.dial()
