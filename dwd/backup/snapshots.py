@@ -77,7 +77,7 @@ class Snapshots:
         try:
             done = await self.metadata.perform(CreateSnapshot(name, series, lifetime_s))
         except NamespaceRefusal as refusal:
-            raise _explained(refusal, name) from refusal
+            raise _explained(state, refusal, name) from refusal
         row = _row(_find(state, name))
         members = [one for one in state.snapshots.by_id.values() if series and one.series == series]
         removed = [one for one in members[: -(keep or 1)] if one.changed < done.value and not self._is_pinned(one)]
@@ -216,11 +216,13 @@ def _find(state: State, name: str) -> SnapshotRecord:
     return found
 
 
-def _explained(refusal: NamespaceRefusal, name: str) -> Refusal:
+def _explained(state: State, refusal: NamespaceRefusal, name: str) -> Refusal:
     if refusal.number == errno.EEXIST:
         return NameTaken(f"snapshot {name!r} already exists")
     if refusal.number == errno.EDQUOT:
         return Refusal(f"the volume has {SNAPSHOTS_MAX} snapshots, which is the limit; delete some first")
+    if refusal.number == errno.EOPNOTSUPP and state.partitions.in_use:
+        return Refusal(wire.ACROSS_GROUPS)
     if refusal.number == errno.EOPNOTSUPP:
         return Refusal("a volume with regions does not support snapshots; use `dwd backup create`")
     return Refusal(f"cannot create snapshot {name!r}: {refusal}")

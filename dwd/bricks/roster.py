@@ -2,7 +2,8 @@
 
 A record of another node's brick adds it to the set as a remote brick, which is probed like a missing disk until it
 responds. Changed records are applied, and removed bricks are detached. Local bricks are opened by the code that knows
-their directories (`dwd.daemon.node`, `BrickRegistry`).
+their directories (`dwd.daemon.node`, `BrickRegistry`). Only the root group's process does that, so the others detach a
+local brick that is removed or replaced, and get the new directory when they are restarted.
 """
 
 from collections.abc import Callable
@@ -39,7 +40,7 @@ class BrickRoster:
         for record in self._state.bricks():
             before = known.get(record.id)
             if record.standing is BrickAdminState.REMOVED:
-                if before is not None and record.node != self._node:
+                if before is not None and (record.node != self._node or not self._state.partitions.is_root):
                     self._bricks.detach(record.id)
             elif before is None:
                 self._expect(record)
@@ -56,5 +57,7 @@ class BrickRoster:
         if record.node != self._node and record.uuid != before.uuid:
             self._bricks.detach(record.id)
             self._expect(record)
+        elif before.uuid not in {b"", record.uuid} and not self._state.partitions.is_root:
+            self._bricks.detach(record.id)
         else:
             self._bricks.update(record)

@@ -18,8 +18,9 @@ from dwd.cluster.membership import Membership, with_standing
 from dwd.cluster.membership_plan import find_heir, seen_from
 from dwd.cluster.ports import PeerReachability, RaftGroup
 from dwd.cluster.quorum_check import QuorumCheck, deciding, majority
-from dwd.maintenance.brick_checks import worst
+from dwd.maintenance.brick_checks import LossCost, worst
 from dwd.maintenance.loss_impact import EXAMPLES, BadShards, ImpactSummary, ShardUsage, expose, held_on, judge_loss
+from dwd.maintenance.other_groups import OtherGroups
 from dwd.metadata.cas_retry import change_record, put
 from dwd.metadata.metadata import Metadata
 from dwd.metadata.read_views import QueryProgressCallback, ReadViews
@@ -68,6 +69,7 @@ class NodeOperations:
     bad_shards: Callable[[], BadShards]
     membership: Membership
     wake_mover: Callable[[], None]
+    others: OtherGroups = attrs.field(factory=OtherGroups)
     _one_at_a_time: trio.Lock = attrs.field(factory=trio.Lock, init=False)
 
     @property
@@ -146,12 +148,8 @@ class NodeOperations:
         numbers = {brick.id for brick in own}
         known = candidates(self.bricks, within_reserve=True)
         is_last = not any(one.weight > 0 and one.brick not in numbers for one in known)
-
-        def count(state: State, _: QueryProgressCallback) -> Shortfall | None:
-            return drain_shortfall(state.segments(b"S"), numbers, known)
-
         needs_disks = bool(own) and self.bricks.in_service.bucket is None  # otherwise its data moves to the bucket
-        shortfall = await self.snapshots.ask(count) if needs_disks else None
+        shortfall = await self.others.shortfall(numbers, lambda: self.shortfall(numbers)) if needs_disks else None
         warning = _drain_warning(node, shortfall, is_last=needs_disks and is_last)
         if warning and not force:
             raise NotSafe(warning)
@@ -162,6 +160,11 @@ class NodeOperations:
                     await self._stand_brick(brick, BrickAdminState.DRAINING, DRAINED_WITH_NODE)
             await self._settled()
         return self._report(node, own, dry_run=dry_run, warning=warning)
+
+    async def shortfall(self, numbers: Collection[BrickId]) -> Shortfall | None:
+        """Return why this group's shards cannot be moved off these bricks, or None if they can."""
+        known = candidates(self.bricks, within_reserve=True)
+        return await self.snapshots.ask(lambda state, _: drain_shortfall(state.segments(b"S"), numbers, known))
 
     async def undrain(self, name: str) -> NodeReport:
         """Return a draining node to service. Raises UnknownNode, NothingToDo."""
@@ -216,6 +219,13 @@ class NodeOperations:
         self._roll.check_quorum_without(node)
         own = self._bricks_of(node)
         numbers = {brick.id for brick in own}
+        if problems := await self.others.quorum_problems([node.id]):
+            raise QuorumAtRisk(
+                f"node {node.name} cannot be removed: {'; '.join(problems)}; bring the other nodes back, or join "
+                "another node and drain this one, which moves its replicas"
+            )
+        if not force:
+            await self.others.settle()
         held, exposed = await self._loss(numbers)
         if node.standing is not NodeAdminState.LEAVING:
             _check_held(node, held, exposed, works=self.reach.is_heard(node.id))
@@ -250,15 +260,19 @@ class NodeOperations:
                 await self.membership.stepped.wait()
 
     async def _loss(self, numbers: Collection[BrickId]) -> tuple[ShardUsage, ImpactSummary]:
-        """Return what these bricks hold, and the impact of losing them on top of the current failures."""
+        cost = await self.others.node_loss(numbers, lambda: self.loss(numbers))
+        return cost.held, cost.exposed
+
+    async def loss(self, numbers: Collection[BrickId]) -> LossCost:
+        """Return what this group has on these bricks, and the impact of losing them on top of the current failures."""
         await confirm(self.bricks, but=numbers)
         gone = {*numbers, *self._absent()}
         bad = self.bad_shards()
 
-        def count(state: State, beat: QueryProgressCallback) -> tuple[ShardUsage, ImpactSummary]:
+        def count(state: State, beat: QueryProgressCallback) -> LossCost:
             each = [held for brick, held in held_on(state, beat).items() if brick in numbers]
             held = ShardUsage(sum(one.shards for one in each), sum(one.bytes for one in each))
-            return held, expose(state, judge_loss(gone, bad), EXAMPLES, beat)
+            return LossCost(held, expose(state, judge_loss(gone, bad), EXAMPLES, beat))
 
         return await self.snapshots.ask(count)
 
@@ -313,7 +327,12 @@ class NodeOperations:
         await self._roll.call()
         voters, needed, left, reasons = self._roll.without(stopped)
         numbers = {brick.id for node in nodes for brick in self._bricks_of(node)}
-        _, exposed = await self._loss(numbers)
+        try:
+            reasons += await self.others.quorum_problems(stopped)
+            _, exposed = await self._loss(numbers)
+        except NotSafe as unknown:
+            reasons.append(str(unknown))
+            exposed = (await self.loss(numbers)).exposed
         unreadable = exposed.segments(SegmentCondition.UNREADABLE)
         if unreadable:
             reasons.append(f"{unreadable} segments would be unreadable ({worst(exposed)})")
@@ -327,6 +346,13 @@ class NodeOperations:
             zero_margin=exposed.segments(SegmentCondition.ZERO_MARGIN),
             reasons=tuple(reasons),
         )
+
+    async def quorum_problems(self, stopped: Collection[NodeId]) -> list[str]:
+        """Return why this group would have no quorum without these nodes. Raises NotLeader."""
+        if not self.group.leads:
+            raise NotLeader(f"node {self.group.node_id} is no longer the leader: try again")
+        await self._roll.call()
+        return self._roll.without(set(stopped))[-1]
 
     def spare_voters(self, lost: Collection[NodeId]) -> int | None:
         """Return how many more voters may fail besides `lost` and unreachable ones; None if none is missing."""

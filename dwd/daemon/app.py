@@ -9,6 +9,7 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import AsyncExitStack, contextmanager
 from functools import partial
 
+import msgspec
 import trio
 
 from dwd.codec.buffer_pool import GIVE_BACK_S, give_back_freed_memory, keep_freed_memory
@@ -16,7 +17,6 @@ from dwd.daemon.config import NOWHERE, ServeOptions
 from dwd.daemon.node import open_node
 from dwd.daemon.standby import stand_by
 from dwd.daemon.wiring import Node
-from dwd.gateways.admin.handlers import served
 from dwd.gateways.admin.server import AdminGateway
 from dwd.gateways.mount.rpc import serve_mounts
 from dwd.gateways.mount.witness import refuse_mounts
@@ -95,12 +95,13 @@ def offline_fsck(options: ServeOptions, request: registry.FsckRequest, show: Cal
             trio.open_nursery() as nursery,
         ):
             nursery.start_soon(node.run_for_fsck)
-            fsck, patience = node.answering.fsck, StallTimeout(node.peering.stalled)
-            report = await patience.perform(
-                lambda: fsck.run(show_and_note, read_bytes=not request.metadata_only), lambda: tuple(shown)
-            )
+            for task in (task for feature in node.features for task in feature.fsck_tasks):
+                nursery.start_soon(task)
+            fsck = next(one for one in node.commands(lambda: None) if one.verb is registry.FSCK)
+            arguments, patience = msgspec.Raw(msgspec.msgpack.encode(request)), StallTimeout(node.peering.stalled)
+            report = await patience.perform(lambda: fsck.perform(arguments, show_and_note), lambda: tuple(shown))
             nursery.cancel_scope.cancel()
-        return report
+        return cast("FsckReport", report)
 
     try:
         return trio.run(check)
@@ -141,7 +142,7 @@ async def _serve(options: ServeOptions) -> None:
         admin = await stack.enter_async_context(open_listener(folder, ADMIN_SOCKET, options.admin_group))
         mounts = await stack.enter_async_context(open_listener(folder, MOUNT_SOCKET))
         gateway = AdminGateway(
-            [*served(node.answering, stop.set), *(one for feature in node.features for one in feature.commands)],
+            node.commands(stop.set),
             owner_uid=os.geteuid(),
             peer_of=peer_of,
             audit=_audit,

@@ -65,10 +65,12 @@ class Feature:
     peer_commands: Sequence[BoundAdminCommand] = ()  # served to the other nodes, by any node
     observer: CommandObserver | None = None  # told of every admin command
     guard: Callable[[AnyAdminCommand], None] | None = None  # may refuse any admin command
+    wrap: Callable[[BoundAdminCommand], BoundAdminCommand] | None = None  # may replace the handler of any command
     monitoring: MonitoringSource = attrs.field(factory=MonitoringSource)
     at_start: Sequence[Task] = ()  # run on a standalone node before it serves; a failure prevents the start
     early_tasks: Sequence[Task] = ()  # run on every node from its start, even without a leader
     tasks: Sequence[Task] = ()  # run on every node, once it can serve
     leader_tasks: Sequence[Task] = ()
+    fsck_tasks: Sequence[Task] = ()  # run during an offline fsck
     before_stop: Sequence[Task] = ()  # run when a clean stop begins, while changes can still be logged
     at_stop: Sequence[Task] = ()  # run after a clean stop, once the state store is flushed

@@ -17,7 +17,7 @@ import trio
 from dwd.codec.buffer_pool import keep_freed_memory
 from dwd.codec.frame import FrameReader
 from dwd.daemon.app import YOUNG_OBJECTS_MAX, give_back_memory, sole_error
-from dwd.daemon.group_node import open_group
+from dwd.daemon.group_node import configure, open_group
 from dwd.daemon.wiring import Node
 from dwd.gateways.admin.handlers import served
 from dwd.gateways.admin.server import AdminGateway
@@ -96,7 +96,7 @@ async def _serve() -> None:
             nursery.start_soon(_serve_clients, node, folder)
             nursery.start_soon(give_back_memory)
             async for body in messages:
-                node.peering.configure_group(msgspec.msgpack.decode(body, type=GroupSettings))
+                configure(node, msgspec.msgpack.decode(body, type=GroupSettings))
             await node.stopping()
             await node.step_down()
             nursery.cancel_scope.cancel()

@@ -50,8 +50,9 @@ class NodeGroupHost:
 
     def settings(self, group: int) -> GroupSettings:
         """Return a group's current settings."""
-        peering = self._context.peering
-        return GroupSettings(self._groups.placements()[group].running, *peering.shared_with_groups())
+        peering, pacer = self._context.peering, self._context.admin.pacer
+        replicas = self._groups.placements()[group].running
+        return GroupSettings(replicas, *peering.shared_with_groups(), pacer.budget, pacer.sharers())
 
     def start_message(self, group: int) -> GroupStart:
         """Return what a group's process is started with."""

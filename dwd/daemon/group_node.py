@@ -31,7 +31,7 @@ from dwd.raft.types import HardState
 from dwd.statemachine.apply import apply
 from dwd.statemachine.schema.commands import Command, MakeVolume, Operation
 from dwd.statemachine.schema.state import State
-from dwd.wire.group_messages import GroupStart
+from dwd.wire.group_messages import GroupSettings, GroupStart
 
 _ROOT_MODE: Final = 0o755
 
@@ -56,9 +56,15 @@ async def open_group(start: GroupStart) -> AsyncIterator[Node]:
             opened.mirrors.identity_changed(identity)
         node = await build_node(folder, identity, bricks, opened, options, None)
         stack.callback(node.bricks.close)
-        node.peering.configure_group(start.settings)
+        configure(node, start.settings)
         async with running(node):
             yield node
+
+
+def configure(node: Node, settings: GroupSettings) -> None:
+    """Adopt the settings that the node's daemon has sent."""
+    node.peering.configure_group(settings)
+    node.answering.pacer.budget, node.answering.pacer.sharers = settings.budget, lambda: settings.sharers
 
 
 def _link_certificates(data: Path) -> None:

@@ -9,6 +9,7 @@ import attrs
 import msgspec
 import trio
 
+from dwd.daemon import operations_wiring
 from dwd.daemon.feature import Feature, FeatureContext
 from dwd.daemon.group_host import NodeGroupHost
 from dwd.gateways.admin.server import BoundAdminCommand, ShowProgress, serve_verb
@@ -19,10 +20,12 @@ from dwd.monitoring.sources import MonitoringSource
 from dwd.partitions.commands import PartitionCommands
 from dwd.partitions.controller import Controller
 from dwd.partitions.core import directory
+from dwd.partitions.fan_out import FanOut
 from dwd.partitions.groups import GROUP_DOCUMENTS
 from dwd.partitions.jobs import Jobs, follow
 from dwd.partitions.monitor import PartitionMonitor
 from dwd.partitions.supervisor import Supervisor
+from dwd.partitions.totals import GroupTotals, TotalsCollector
 from dwd.statemachine.schema.commands import (
     Command,
     PutBrick,
@@ -37,6 +40,7 @@ from dwd.statemachine.schema.partition_commands import EnablePartitions, Publish
 from dwd.statemachine.schema.protection_commands import PutDocument
 from dwd.wire.admin import partitions as verbs
 from dwd.wire.admin.command import AdminCommand, Request
+from dwd.wire.admin.group_figures import TOTALS
 from dwd.wire.admin.protocol import decode_report
 from dwd.wire.admin.reports import Report
 from dwd.wire.peer_messages import Purpose
@@ -47,8 +51,8 @@ _SHARED = frozenset({PutBrick, PutNode, UseToken, RaiseVersion, SetVolumeReadLev
 _ELECTION_S_MAX = 5.0
 
 
-def connect(context: FeatureContext, controller: Controller) -> Feature:
-    """Return the feature's commands, tasks and reports."""
+def connect(context: FeatureContext, controller: Controller) -> tuple[Feature, Feature]:
+    """Return the feature of partitions, and the one that extends the other commands and reports to all groups."""
     metadata, groups, mounts = context.metadata, context.groups, context.files.mounts
     host = NodeGroupHost(context, groups)
     supervisor = Supervisor(metadata, groups, host, lambda: metadata.state.partitions.in_use)
@@ -59,7 +63,10 @@ def connect(context: FeatureContext, controller: Controller) -> Feature:
     jobs, monitor = Jobs(commands), PartitionMonitor(metadata.state, groups, context.survey)
     context.files.partitions.map_from = lambda start: directory.map_from(metadata.state, groups.placements(), start)
     context.files.partitions.connect = lambda group: groups.connect(group, Purpose.GROUP_MOUNT)
-    watcher = _Watcher(context, controller, supervisor)
+    fan_out = FanOut(metadata, groups, context.paths)
+    collect = _Led(context, TOTALS, TotalsCollector(fan_out, commands.busiest).answer)
+    totals = GroupTotals(fan_out, collect.ask)
+    watcher = _Watcher(context, controller, supervisor, totals)
     context.consensus.on_applied.append(watcher.applied)
     context.consensus.on_replaced.append(watcher.groups_changed)
 
@@ -76,18 +83,23 @@ def connect(context: FeatureContext, controller: Controller) -> Feature:
         _Led(context, verbs.PARTITION_WEIGH, commands.weigh),
     )
     job = _Led(context, verbs.PARTITION_JOB, jobs.answer)
-    return Feature(
+    feature = Feature(
         commands=(
             *(one.for_callers() for one in led),
             serve_verb(verbs.PARTITION_SPLIT, lambda one, show: follow(job.ask, verbs.JobRequest(split=one), show)),
             serve_verb(verbs.PARTITION_MOVE, lambda one, show: follow(job.ask, verbs.JobRequest(move=one), show)),
         ),
-        peer_commands=(*(one.for_peers() for one in (*led, job)), serve_verb(verbs.OLDER_MOUNTS, own_older_mounts)),
-        monitoring=MonitoringSource(monitor.symptoms, monitor.readings, monitor.rows),
+        peer_commands=(
+            *(one.for_peers() for one in (*led, job, collect)),
+            serve_verb(verbs.OLDER_MOUNTS, own_older_mounts),
+        ),
+        monitoring=MonitoringSource(monitor.symptoms, monitor.readings),
         early_tasks=(supervise,),
         leader_tasks=(controller.run, jobs.run),
+        fsck_tasks=(supervise,),
         before_stop=(supervisor.stop,),
     )
+    return feature, operations_wiring.connect_root(context, fan_out, totals)
 
 
 @attrs.frozen
@@ -126,6 +138,7 @@ class _Watcher:
     context: FeatureContext
     controller: Controller
     supervisor: Supervisor
+    totals: GroupTotals
 
     def applied(self, command: Command, outcome: Outcome) -> None:
         operation, kind = command.operation, type(command.operation)
@@ -134,6 +147,7 @@ class _Watcher:
         if kind is EnablePartitions or (isinstance(operation, PutDocument) and operation.kind == GROUP_DOCUMENTS):
             self.groups_changed()
         elif kind in {PublishMove, RemovePartitionStub}:
+            self.totals.changed()
             self.context.files.mounts.announce_partitions()
         elif isinstance(operation, Rename) and operation.parent != operation.new_parent:
             if any(one.is_stub for one in outcome.inodes):
@@ -145,6 +159,7 @@ class _Watcher:
         self.context.groups.changed()
         self.controller.wake()
         self.supervisor.wake()
+        self.totals.changed()
         if self.context.metadata.state.partitions.in_use:
             self.context.files.mounts.announce_partitions()
 

@@ -45,6 +45,7 @@ from dwd.daemon import (
     cve_wiring,
     drill_wiring,
     key_wiring,
+    operations_wiring,
     partition_wiring,
     posture_wiring,
     quota_wiring,
@@ -75,9 +76,9 @@ from dwd.files.reaper import Reaper
 from dwd.files.space import SpaceTracker
 from dwd.files.writer import EarlyAckHooks, FileWriter
 from dwd.gateways.admin.cluster import ClusterServices
-from dwd.gateways.admin.handlers import AdminServices, served_to_nodes
+from dwd.gateways.admin.handlers import AdminServices, served, served_to_nodes
 from dwd.gateways.admin.schedules import served_schedules
-from dwd.gateways.admin.server import with_commands
+from dwd.gateways.admin.server import BoundAdminCommand, with_commands
 from dwd.gateways.mount.services import MountServices
 from dwd.gateways.web.logins import Logins
 from dwd.geo.conflicts.monitor import ConflictMonitor
@@ -230,6 +231,13 @@ class Node:
             nursery.start_soon(self.answering.upgrade.run)
             if not self.mounts.loaded.is_set():
                 nursery.start_soon(partial(self.beginning.perform, in_cluster=True))
+
+    def commands(self, stop: Callable[[], None]) -> list[BoundAdminCommand]:
+        """Return the handlers of all admin commands. `stop` shuts the daemon down."""
+        commands = [*served(self.answering, stop), *(one for feature in self.features for one in feature.commands)]
+        for wrap in (feature.wrap for feature in self.features if feature.wrap is not None):
+            commands = list(map(wrap, commands))
+        return commands
 
     async def stopping(self) -> None:
         """Run the features' tasks that precede a clean stop."""
@@ -493,13 +501,14 @@ def _features(  # noqa: PLR0913, PLR0917 - connects the services
             *(wiring.connect(context) for wiring in (replica_wiring, backup_wiring, quota_wiring, catalog_wiring)),
             *recovery_wiring.connect(context, None)[1:],
             Feature(monitoring=reports, tasks=(scheduler.run,)),
+            operations_wiring.connect(context),
         ]
     controller = Controller(serving.metadata, ground.consensus, groups, survey)
     wirings = (replica_wiring, snapshot_wiring, backup_wiring, drill_wiring, upgrade_wiring, user_wiring, quota_wiring)
     features = [
         *(wiring.connect(context) for wiring in wirings),
         *recovery_wiring.connect(context, ground.ownership),
-        partition_wiring.connect(context, controller),
+        *partition_wiring.connect(context, controller),
         alert_wiring.connect(context),
         cve_wiring.connect(context),
         key_wiring.connect(context),

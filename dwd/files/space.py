@@ -45,6 +45,15 @@ class AvailableSpace:
     metadata_free: int
 
 
+@attrs.frozen
+class UsageElsewhere:
+    """What the other groups of the volume store, as far as this node knows."""
+
+    used: int = 0
+    inodes: int = 0
+    has_garbage: bool = False
+
+
 class SpaceTracker:
     """The tracker of free space on the brick and metadata devices."""
 
@@ -70,6 +79,8 @@ class SpaceTracker:
         self._available = 0
         self._settled_total = 0
         self._outdated = bricks.changed
+        self.elsewhere: Callable[[], UsageElsewhere] = UsageElsewhere
+        self.on_report: Callable[[], None] = lambda: None  # called when the capacity is asked for
         self.room()
         self._count()
 
@@ -97,7 +108,16 @@ class SpaceTracker:
         """Return the volume's capacity in bytes of file data: used, free and still being reclaimed."""
         if self._bricks.in_service.bucket is not None:
             return BUCKET_CAPACITY
-        return max(self._settled_total, used_bytes(self._state) + self.room().available)
+        self.on_report()
+        return max(self._settled_total, self.used() + self.room().available)
+
+    def used(self) -> int:
+        """Return the bytes of file data in the volume."""
+        return used_bytes(self._state) + self.elsewhere().used
+
+    def inodes(self) -> int:
+        """Return the number of inodes in the volume."""
+        return self._state.volume.inodes + self.elsewhere().inodes
 
     @property
     def is_roomy(self) -> bool:
@@ -132,12 +152,12 @@ class SpaceTracker:
 
     async def measure(self) -> None:
         """Measure the bricks now."""
-        stored, was_removing = self._stored, self._state.has_garbage
+        stored, was_removing = self._stored, self._state.has_garbage or self.elsewhere().has_garbage
         await self._bricks.measure()
         self._stored_before = stored
         self._count()
         if not (was_removing or self._state.has_garbage) and self._bricks.in_service.bucket is None:
-            self._settled_total = used_bytes(self._state) + self._left
+            self._settled_total = self.used() + self._left
 
     def fits(self, length: int) -> bool:
         """Return whether `length` bytes of file data fit now."""

@@ -133,6 +133,10 @@ class Regions:
         return now
 
     def _check_supports_regions(self) -> None:
+        if self.metadata.state.partitions.in_use:
+            raise RegionRefused(
+                "a volume with partitions cannot have regions, because replication follows a single log"
+            )
         if has_bucket(self.metadata.state):
             raise RegionRefused("a volume with a bucket brick cannot have regions: drain and remove the bucket first")
         if self.metadata.state.quotas.by_id:

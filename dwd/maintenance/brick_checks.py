@@ -41,6 +41,7 @@ class DrainCost:
     is_last: bool  # no other brick is writable
     without_room: int  # shard bytes that fit on no other brick without using its reserve
     awaited: int  # dead segments on the brick that another region has yet to fetch; they are not moved
+    room: int | None = None  # free bytes on the other bricks; None if the drain frees space on one of their devices
 
     @property
     def obstacle(self) -> str:
@@ -82,9 +83,12 @@ def drain_cost(
     exposed = None if shortfall is None else expose(state, judge_drain(brick, known), EXAMPLES, beat)
     held = held_on(state, beat).get(brick, ShardUsage())
     others = [attrs.evolve(one, weight=0.0) if one.brick == brick else one for one in known]
-    takers = TargetSelector(others, FreeSpacePolicy(others, _rooms_for_drain(rooms, brick, held)))
-    without_room = bytes_without_room(state, brick, takers, beat)
-    return DrainCost(held, shortfall, exposed, is_last, without_room, awaited_on(state, brick, beat))
+    usable = _rooms_for_drain(rooms, brick, held)
+    without_room = bytes_without_room(state, brick, TargetSelector(others, FreeSpacePolicy(others, usable)), beat)
+    targets = [usable[one.brick] for one in others if one.weight > 0 and one.brick in usable]
+    is_reused = brick in rooms and any(one.device == rooms[brick].device for one in targets)
+    room = None if is_reused else sum({one.device: one.free for one in targets}.values())
+    return DrainCost(held, shortfall, exposed, is_last, without_room, awaited_on(state, brick, beat), room)
 
 
 def _rooms_for_drain(

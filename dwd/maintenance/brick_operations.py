@@ -56,7 +56,7 @@ class BrickOperations:
 
     async def list(self) -> BrickListReport:
         """List every brick that has not been removed."""
-        held = await self.snapshots.ask(held_on)
+        held, gap = await self.register.others.held(lambda: self.snapshots.ask(held_on))
         await self.register.bricks.measure()
         rooms = self.register.bricks.rooms()
         mirrors = self.mirrored_on()
@@ -80,7 +80,7 @@ class BrickOperations:
                     evidence=self.register.evidence(record.id),
                 )
             )
-        return BrickListReport(bricks=tuple(rows))
+        return BrickListReport(bricks=tuple(rows), warning=gap)
 
     # ---- add ----
 
@@ -113,7 +113,13 @@ class BrickOperations:
         new = Candidate(number, weight, place.at(register.bricks.level, number))
         planned = await self._plan_balance([*candidates(register.bricks, within_reserve=False), new])
         report = self._report(number, ShardUsage(0, planned.least), dry_run=True)
-        return replace(report, path=shown_name(os.fsencode(folder)), standing="active", weight=weight)
+        return replace(
+            report,
+            path=shown_name(os.fsencode(folder)),
+            standing="active",
+            weight=weight,
+            warning=self._estimate_note(),
+        )
 
     async def add_bucket(self, url: str, weight: float, domain: str, *, dry_run: bool) -> BrickReport:
         """Add a bucket brick, to which all data then moves. See `bucket_operations.add_bucket`."""
@@ -165,9 +171,7 @@ class BrickOperations:
         self.register.record(number)
         if is_bucket(number) or self.register.bricks.in_service.bucket is not None:
             return await self._drain_by_migration(number, force=force, dry_run=dry_run)
-        await self.register.bricks.measure()
-        known, rooms = candidates(self.register.bricks, within_reserve=True), self.register.bricks.rooms()
-        cost = await self.snapshots.ask(lambda state, beat: drain_cost(state, number, known, rooms, beat))
+        cost = await self.register.others.drain_cost(number, lambda: self.drain_cost(number))
         if not force:
             check_drain(number, cost)
         if not dry_run:
@@ -175,6 +179,12 @@ class BrickOperations:
         report = self._report(number, cost.held, dry_run=dry_run)
         exposed = () if cost.exposed is None else cost.exposed.rows
         return replace(report, exposed=exposed, warning=with_awaited(_drain_warning(cost), cost.awaited))
+
+    async def drain_cost(self, number: BrickId) -> DrainCost:
+        """Return the cost of moving this group's shards off a brick."""
+        await self.register.bricks.measure()
+        known, rooms = candidates(self.register.bricks, within_reserve=True), self.register.bricks.rooms()
+        return await self.snapshots.ask(lambda state, beat: drain_cost(state, number, known, rooms, beat))
 
     async def _drain_by_migration(self, number: BrickId, *, force: bool, dry_run: bool) -> BrickReport:
         """Drain the bucket, or a disk whose data is moving to the bucket anyway."""
@@ -192,7 +202,11 @@ class BrickOperations:
             raise NothingToDo(f"brick {number} is already in service")
         if not dry_run:
             await self._stand(number, BrickAdminState.ACTIVE, "")
-        return self._report(number, ShardUsage((await self.register.held(number)).shards), dry_run=dry_run)
+        return await self._report_shards(number, dry_run=dry_run)
+
+    async def _report_shards(self, number: BrickId, *, dry_run: bool) -> BrickReport:
+        held, gap = await self.register.held_in_volume(number)
+        return replace(self._report(number, ShardUsage(held.shards), dry_run=dry_run), warning=gap)
 
     async def _stand(self, number: BrickId, standing: BrickAdminState, note: str) -> None:
         async with self.register.changing():
@@ -204,15 +218,15 @@ class BrickOperations:
         total, least, moved_at = 0, math.inf, trio.current_time()
         while self.register.standing(number) == "draining":
             began = trio.current_time()
-            held = await self.register.held(number)
+            held, gap = await self.register.held_in_volume(number)
             total = max(total, held.bytes)
             show(Progress(total - held.bytes, total, "bytes", f"off brick {number}"))
-            if not held.shards:
+            if not held.shards and not gap:
                 return
-            if held.shards < least:
+            if held.shards < least and not gap:
                 least, moved_at = held.shards, began
             elif began - moved_at > _STALLED_S:
-                why = self.mover.status().problem or "no other brick accepts them, or the brick cannot be read"
+                why = gap or self.mover.status().problem or "no other brick accepts them, or the brick cannot be read"
                 raise Stalled(
                     f"the last {held.shards} shards on brick {number} have not moved for {_STALLED_S:.0f} s: {why}"
                 )
@@ -226,7 +240,7 @@ class BrickOperations:
         async with self.register.changing():
             await self.register.put(replace(self.register.record(number), weight=weight))
         self.mover.balance()
-        return self._report(number, ShardUsage((await self.register.held(number)).shards), dry_run=False)
+        return await self._report_shards(number, dry_run=False)
 
     async def would_weigh(self, number: BrickId, weight: float) -> BrickReport:
         """Estimate what the rebalance after `weigh` would move. Raises the same errors as `weigh`."""
@@ -235,8 +249,12 @@ class BrickOperations:
             attrs.evolve(one, weight=weight) if one.brick == number and one.weight else one
             for one in candidates(self.register.bricks, within_reserve=False)
         ]
-        held, planned = await self.register.held(number), await self._plan_balance(known)
-        return replace(self._report(number, ShardUsage(held.shards, planned.least), dry_run=True), weight=weight)
+        (held, gap), planned = await self.register.held_in_volume(number), await self._plan_balance(known)
+        report = self._report(number, ShardUsage(held.shards, planned.least), dry_run=True)
+        return replace(report, weight=weight, warning=gap or self._estimate_note())
+
+    def _estimate_note(self) -> str:
+        return "the bytes to move are those of the root group; other groups also rebalance" * self.register.others.exist
 
     def _check_weighing(self, number: BrickId, weight: float) -> None:
         _check_weight(weight)

@@ -20,6 +20,7 @@ from dwd.bricks.buckets import Buckets
 from dwd.bricks.conditions import Condition
 from dwd.codec.volume_identity import BrickLocation, VolumeIdentity
 from dwd.maintenance.loss_impact import ShardUsage
+from dwd.maintenance.other_groups import Holdings, OtherGroups
 from dwd.metadata.cas_retry import put
 from dwd.metadata.metadata import Metadata
 from dwd.model.buckets import is_bucket
@@ -99,6 +100,7 @@ class BrickRegistry:
     open_brick: Callable[[BrickId], Brick]  # opens the brick now in that directory; blocks
     buckets: Buckets | None = None
     prefixes: BucketPrefixes | None = None
+    others: OtherGroups = attrs.field(factory=OtherGroups)
     _changing: trio.Lock = attrs.field(factory=trio.Lock, init=False)
 
     @property
@@ -200,6 +202,15 @@ class BrickRegistry:
             if seen % _CHUNK == 0:
                 await leisure.rest()
         return ShardUsage(shards, size)
+
+    async def held_in_volume(self, number: BrickId) -> tuple[ShardUsage, str]:
+        """Return what all groups have on a brick, and why that is incomplete, if it is."""
+
+        async def own() -> Holdings:
+            return {number: await self.held(number)}
+
+        held, gap = await self.others.held(own)
+        return held[number], gap
 
     async def writes_ended(self, seconds: float) -> bool:
         """Wait until the writes now in flight are committed or abandoned; return False on timeout."""

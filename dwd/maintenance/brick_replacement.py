@@ -32,7 +32,7 @@ from dwd.maintenance.rebalance import Rebalancer
 from dwd.maintenance.suspect_shards import SuspectShards
 from dwd.metadata.read_views import ReadViews, ShowProgress
 from dwd.model.buckets import is_bucket
-from dwd.model.errors import BadConfig, BrickFault, BrickInUse, NotSafe, Overloaded, Stalled
+from dwd.model.errors import BadConfig, BrickFault, BrickInUse, DwError, NotSafe, Overloaded, Stalled
 from dwd.model.ids import BrickId
 from dwd.model.topology import BrickAdminState
 from dwd.ports import BrickSpace
@@ -78,6 +78,7 @@ class BrickReplacer:
                 check_room(number, cost.held, (await trio.to_thread.run_sync(self.room_of, folder)).free)
             if not dry_run:
                 if not begun:
+                    await self._stop_other_groups(number, force=force)
                     await self._exchange(number, folder)
                 record = self.register.record(number)
                 await self.register.take_in(replace(record, standing=BrickAdminState.ACTIVE, note="replaced"))
@@ -102,6 +103,24 @@ class BrickReplacer:
             raise BrickInUse(f"{folder} is brick {number} itself: choose another directory")
         return True
 
+    async def _stop_other_groups(self, number: BrickId, *, force: bool) -> None:
+        """Keep other groups from writing to a working brick, and check again what they have on it.
+
+        Their processes keep the old directory open until they learn of the replacement.
+        """
+        register, record = self.register, self.register.record(number)
+        if not register.others.exist or register.bricks.find(number) is None:
+            return
+        works = working(register.bricks, number)
+        if record.standing is BrickAdminState.ACTIVE:
+            await register.put(replace(record, standing=BrickAdminState.DRAINING, note="being replaced"))
+        try:
+            await register.others.settle()
+            check_replacement(number, await self._cost(number), works=works, force=force)
+        except DwError:
+            await register.put(replace(register.record(number), standing=record.standing, note=record.note))
+            raise
+
     async def _exchange(self, number: BrickId, folder: Path) -> None:
         """Switch the brick to the new directory. On failure, the old one stays in use.
 
@@ -124,18 +143,19 @@ class BrickReplacer:
         """Wait until a brick has all its recorded shards. Raises Stalled if it goes offline or healing stalls."""
         idle_since, most = trio.current_time(), 0
         while (brick := self.register.bricks.find(number)) is not None:
-            there, held = 0, await self.register.held(number)
+            there, (held, gap) = 0, await self.register.held_in_volume(number)
             async for piece in shards_on(brick):
                 there += len(piece)
             show(Progress(min(there, held.shards), held.shards, "shards", f"on brick {number}"))
             healing = self.healer.status()
-            if there >= held.shards:
+            if there >= held.shards and not gap:
                 return
             if there > most or healing.state == "healing":
                 idle_since, most = trio.current_time(), there
             elif trio.current_time() - idle_since > _IDLE_S_MAX:
-                why = healing.problem or "too few of their other shards can be read"
-                raise Stalled(f"brick {number} was replaced but still lacks {held.shards - there} shards: {why}")
+                why = gap or healing.problem or "too few of their other shards can be read"
+                lacking = "some" if gap else held.shards - there
+                raise Stalled(f"brick {number} was replaced but still lacks {lacking} shards: {why}")
             await trio.sleep(_POLL_S)
         raise Stalled(f"brick {number} went offline during its rebuild: {self.register.evidence(number)}")
 
@@ -156,6 +176,7 @@ class BrickReplacer:
                 raise NotSafe(f"brick {number} is the volume's last brick: add another first")
             if not force:
                 await self._await_writes(number)
+                await self.register.others.settle()
             await self.register.bricks.inspect(number)
             cost = await self._cost(number)
             serves = record.standing is BrickAdminState.ACTIVE and self.register.bricks.find(number) is not None
@@ -175,6 +196,10 @@ class BrickReplacer:
         return self.register.standing(number) == "removed" and any(place.id == number for place in places)
 
     async def _cost(self, number: BrickId) -> LossCost:
+        return await self.register.others.loss_cost(number, lambda: self.loss_cost(number))
+
+    async def loss_cost(self, number: BrickId) -> LossCost:
+        """Return the impact of losing a brick on this group's segments."""
         await confirm(self.register.bricks, but={number})
         absent = self.register.absent()
         doubts = SuspectShards(self.healer.bad_shards(), {number, *absent})

@@ -58,6 +58,8 @@ def _check_addition(state: State, buckets: Buckets, url: str) -> None:
     cluster_version.require(state.version, cluster_version.EXTERNAL_STORAGE, "bricks in S3")
     if state.volume.region:
         raise BadConfig("a volume with regions cannot have a bucket brick")
+    if state.partitions.in_use:
+        raise BadConfig("a volume with partitions cannot have a brick in S3, because a bucket has a single owner")
     if (present := buckets.present) is None:
         return
     if (known := buckets.url(present.id)) == url:

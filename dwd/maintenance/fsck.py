@@ -172,6 +172,8 @@ class Fsck:
         for rot in await self._find_rot():
             findings.add(f"damaged-{rot.what}", "warning", f"brick {rot.brick}", rot.detail, _SCRUB)
         surveyed, numbers, incomplete = await trio.to_thread.run_sync(self._survey, show)
+        if surveyed.frozen:
+            findings.add_limit("a partition was frozen for a move, so it and the group's counters were not checked")
         for defect in surveyed.defects:
             findings.add(defect.code, "error", defect.subject, defect.detail, _BACKUP)
         for path, count in incomplete:

@@ -33,7 +33,9 @@ from dwd.wire.admin.protection import BrickShare, SegmentPlacementRow, WhatIfRep
 
 _PAGE: Final = 256  # directory entries or file extents per page
 _NODE: Final = "node:"
-_SILENT: Final = "too few voters would remain for a metadata quorum: no file could be read until enough of them return"
+NO_QUORUM: Final = (
+    "too few voters would remain for a metadata quorum: no file could be read until enough of them return"
+)
 
 
 @attrs.define
@@ -199,7 +201,7 @@ class PlacementReports:
             rate_is=rate.source,
             seconds=None if found.homeless or is_silent else rate.seconds(found.touched_bytes),
             waiting=found.homeless,
-            warning=_SILENT if is_silent else _never(found.homeless) if found.homeless else "",
+            warning=NO_QUORUM if is_silent else _never(found.homeless) if found.homeless else "",
         )
 
     def _fate_of_metadata(self, names: Collection[str]) -> SegmentCondition | None:

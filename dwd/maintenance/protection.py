@@ -35,7 +35,7 @@ from dwd.wire.admin.protection import ConversionEstimate, ProtectReport
 from dwd.wire.admin.reports import ConversionProgress
 
 INHERIT: Final = "default"
-_INHERIT_WORDS: Final = frozenset({INHERIT, "inherit"})
+INHERIT_WORDS: Final = frozenset({INHERIT, "inherit"})
 
 
 @attrs.frozen
@@ -194,7 +194,7 @@ class ProtectionOperations:
 
     def _parse(self, mode: str) -> Protection | None:
         """Parse and validate a mode; None means inherit. Raises BadConfig."""
-        if mode.strip().lower() in _INHERIT_WORDS:
+        if mode.strip().lower() in INHERIT_WORDS:
             return None
         wanted = parse_protection(mode)
         level = self.register.bricks.in_service.level

@@ -2,6 +2,7 @@
 
 import errno
 import logging
+from collections.abc import Iterable
 from contextlib import AbstractAsyncContextManager
 from typing import Final
 
@@ -97,6 +98,11 @@ class QuotaService:
     async def _explained(self, refusal: NamespaceRefusal, path: str, directory: Inode) -> Refusal:
         if refusal.number == errno.EOPNOTSUPP:
             return Refusal("a volume with regions does not support quotas")
+        if refusal.number == errno.EXDEV:
+            return Refusal(
+                f"{path} contains a partition that is in another group or is moving to one, and a quota cannot span "
+                "groups; set one on each partition instead"
+            )
         if refusal.number == errno.EOVERFLOW:
             return Refusal(f"the volume has {QUOTAS_MAX} quotas, which is the limit")
         if refusal.number == errno.EEXIST and (other := quotas.overlapping(self.metadata.state, directory)):
@@ -108,14 +114,7 @@ class QuotaService:
         """Return the quotas. Raises Unreachable, Overloaded."""
         await self.metadata.refresh()
         await self.monitor.refresh_paths()
-        rows = sorted(map(self._row, self.metadata.state.quotas.by_id.values()), key=lambda row: row.path)
-        listed, size = list[wire.QuotaRow](), 0
-        for row in rows[request.offset :]:
-            size += len(row.path.encode()) + _ROW_BYTES
-            if size > _LISTED_BYTES_MAX:
-                break
-            listed.append(row)
-        return wire.QuotasReport(quotas=tuple(listed), quotas_total=len(rows))
+        return quota_page(map(self._row, self.metadata.state.quotas.by_id.values()), request.offset)
 
     async def remove(self, request: wire.QuotaRemoveRequest) -> wire.QuotaRemoveReport:
         """Remove a quota. Raises NotFound if the directory has none."""
@@ -175,6 +174,18 @@ class QuotaService:
             limit_inodes=quota.inodes_max or None,
             scanning=quota.unscanned > 0,
         )
+
+
+def quota_page(quotas: Iterable[wire.QuotaRow], offset: int) -> wire.QuotasReport:
+    """Return the quotas by path from `offset` on, as many as fit in a reply."""
+    rows = sorted(quotas, key=lambda row: row.path)
+    listed, size = list[wire.QuotaRow](), 0
+    for row in rows[offset:]:
+        size += len(row.path.encode()) + _ROW_BYTES
+        if size > _LISTED_BYTES_MAX:
+            break
+        listed.append(row)
+    return wire.QuotasReport(quotas=tuple(listed), quotas_total=len(rows))
 
 
 def _limits(request: wire.QuotaSetRequest) -> tuple[int | None, int | None]:

@@ -98,7 +98,7 @@ class ReadLevelOperations:
             listed, complete = list_directory(self.metadata.state, number, cookie, _PAGE)
             if not complete:
                 stack.append((number, listed[-1].cookie))
-            for entry in listed:
+            for entry in (one for one in listed if not one.inode.is_stub):  # its own group sets a partition's level
                 yield entry.inode
                 if entry.inode.is_directory:
                     stack.append((entry.inode.number, 0))

@@ -2,7 +2,7 @@
 
 While files are being read or written, background work gets a small share of the foreground rate; otherwise it gets its
 full limit. A deadline that would be missed overrides the share. Budget is charged before the work is done, so a burst
-is at most one segment per worker.
+is at most one segment per worker. The processes of a node's groups each get an equal part of the node's limits.
 """
 
 from collections.abc import Callable
@@ -47,6 +47,7 @@ class BackgroundThrottle:
         self._keep = keep
         self._changing = trio.Lock()
         self.least_bytes_per_s = 0.0  # minimum rate required by a deadline
+        self.sharers: Callable[[], int] = lambda: 1  # the processes among which the limits are divided
         self._foreground = foreground
         self._excused = 0
         self._glanced_at = float("-inf")
@@ -86,7 +87,7 @@ class BackgroundThrottle:
         rate = self._rate(now)
         cost = 0.0 if rate is None else length / rate
         if self.budget.operations_per_s is not None:
-            cost = max(cost, operations / self.budget.operations_per_s)
+            cost = max(cost, operations * self.sharers() / self.budget.operations_per_s)
         start = max(now, self._free_at)
         self._free_at = start + cost
         self._bytes += length
@@ -119,7 +120,7 @@ class BackgroundThrottle:
 
     def _rate(self, now: float) -> float | None:
         """Return the rate limit in bytes per second, or None if unlimited."""
-        ceiling = self.budget.bytes_per_s
+        ceiling = self.budget.bytes_per_s and self.budget.bytes_per_s / self.sharers()
         if now >= self._idle_from:
             return ceiling
         share = min(_BUSY_MOST_BYTES_PER_S, max(_BUSY_LEAST_BYTES_PER_S, _BUSY_SHARE * self._speed))

@@ -18,7 +18,6 @@ from dwd.monitoring.health import Health
 from dwd.monitoring.status import StatusService
 from dwd.runtime.tracing import Tracing
 from dwd.statemachine.schema.records import ConversionState
-from dwd.statemachine.schema.shared_rows import used_bytes
 from dwd.wire import metrics_node as m
 from dwd.wire.admin.regions import RegionRow
 from dwd.wire.health import CODES, SEVERITIES
@@ -37,6 +36,7 @@ class MetricsCollector:
     tracing: Tracing
     regions: Callable[[], Iterable[RegionRow]]  # the other regions; known on the leader only
     others: Callable[[], Iterable[Reading]] = tuple
+    extend: Callable[[list[Reading]], list[Reading]] = lambda own: own  # adds the figures of other groups
     _last_s: float = attrs.field(default=0.0, init=False)
 
     def readings(self) -> list[Reading]:
@@ -60,7 +60,7 @@ class MetricsCollector:
             *self.administration.mounts.measures.readings(),
         ]
         self._last_s = trio.current_time() - begun
-        return readings
+        return self.extend(readings)
 
     def _identity(self) -> Iterator[Reading]:
         facts = self.administration.facts
@@ -75,10 +75,10 @@ class MetricsCollector:
         volume, room = self.administration.metadata.state.volume, self.administration.space.room()
         yield _one(m.VOLUME_SIZE, self.administration.space.total())
         yield _one(m.VOLUME_AVAILABLE, room.available)
-        yield _one(m.VOLUME_USED, used_bytes(self.administration.metadata.state))
+        yield _one(m.VOLUME_USED, self.administration.space.used())
         yield _one(m.VOLUME_STORED, volume.stored_bytes)
         yield _one(m.VOLUME_INLINE, volume.inline_bytes)
-        yield _one(m.VOLUME_INODES, volume.inodes)
+        yield _one(m.VOLUME_INODES, self.administration.space.inodes())
         yield _one(m.METADATA_FREE, room.metadata_free)
 
     def _bricks(self) -> Iterator[Reading]:

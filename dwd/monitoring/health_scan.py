@@ -9,7 +9,6 @@ from dwd.maintenance.scrub import Scrubber
 from dwd.monitoring.history import History
 from dwd.monitoring.status import StatusService
 from dwd.monitoring.symptoms import few_mirror_symptoms, room_symptoms, scrub_symptoms, shared_disk_symptoms
-from dwd.statemachine.schema.shared_rows import used_bytes
 from dwd.wire import health
 from dwd.wire.health import Symptom
 
@@ -24,7 +23,7 @@ def every_symptom(
     if administration.consensus.alone and administration.register.bricks.in_service.bucket is None:
         yield from shared_disk_symptoms(administration.register.bricks.rooms())
     if administration.register.bricks.rooms():  # free space is unknown until the bricks are measured
-        room, used = administration.space.last_room(), used_bytes(administration.metadata.state)
+        room, used = administration.space.last_room(), administration.space.used()
         yield from room_symptoms(room, used, history.forecast(room.available), METADATA_FLOOR_BYTES)
     if administration.consensus.leads:
         yield from scrub_symptoms(scrubber.status())

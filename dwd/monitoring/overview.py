@@ -22,7 +22,6 @@ from dwd.monitoring.history import SAMPLE_S, CounterSnapshot, History
 from dwd.monitoring.status import StatusService, shown_healing, shown_scrub
 from dwd.ports import WallClock
 from dwd.runtime.aligned_ticks import next_beat
-from dwd.statemachine.schema.shared_rows import used_bytes
 from dwd.wire.admin.alerts import AlertRow
 from dwd.wire.admin.health import HealthFinding
 from dwd.wire.admin.overview import OverviewReport, ProtectionRow, Repair, SecurityOverview
@@ -66,13 +65,14 @@ class Overview:
     alerts: Callable[[], Iterable[AlertRow]] = tuple
     budgets: Callable[[], Iterable[ObjectiveRow]] = tuple
     security: Callable[[], SecurityOverview | None] = lambda: None  # set by the security audit
+    extend: Callable[[OverviewReport], OverviewReport] = lambda own: own  # adds the figures of other groups
 
     async def run(self) -> None:
         """Record history samples until cancelled."""
         while True:
             self.history.take(self._counted())
             if self.administration.register.bricks.rooms():  # unknown until the bricks are measured
-                self.history.take_room(trio.current_time(), used_bytes(self.administration.metadata.state))
+                self.history.take_room(trio.current_time(), self.administration.space.used())
             await next_beat(SAMPLE_S)
 
     def report(self, since: float) -> OverviewReport:
@@ -84,7 +84,7 @@ class Overview:
         bricks = services.bricks()
         alerts = sorted(self.alerts(), key=lambda one: (one.state != "firing", _SEVERITIES.index(one.severity)))
         state: Literal["serving", "degraded"] = "degraded" if services.symptoms() else "serving"
-        return OverviewReport(
+        own = OverviewReport(
             time=self.clock.now_ns() // NS_PER_S,
             state="stopping" if services.stopping else state,
             volume=facts.identity.volume.hex(),
@@ -103,13 +103,13 @@ class Overview:
             margin=0 if services.protection_now() == BUCKET_MODE else facts.identity.protection.m,
             space=space,
             forecast=self.history.forecast(space.available),
-            inodes=services.metadata.state.volume.inodes,
+            inodes=services.space.inodes(),
             bricks=_worst_first(bricks)[:BRICKS_SHOWN],
             bricks_total=len(bricks),
             nodes=shown.nodes,
             regions=tuple(self.regions()),
             mounts=services.connected(),
-            repair=self._repair() if services.consensus.leads else None,
+            repair=self.repair(),
             conversions=services.protecting.conversions(),
             samples=self.history.since(since),
             cluster_version=services.metadata.state.version,
@@ -121,8 +121,12 @@ class Overview:
             alerts_total=len(alerts),
             budgets=tuple(self.budgets()),
         )
+        return self.extend(own)
 
-    def _repair(self) -> Repair:
+    def repair(self) -> Repair | None:
+        """Return the backlog of this group's background work, or None if this node is not the leader."""
+        if not self.administration.consensus.leads:
+            return None
         healing, moving = self.administration.healer.status(), self.mover.status()
         return Repair(
             healing=shown_healing(healing),

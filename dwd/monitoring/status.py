@@ -43,7 +43,6 @@ from dwd.segments.segments import Segments
 from dwd.statemachine.namespace import leases
 from dwd.statemachine.schema import keys
 from dwd.statemachine.schema.region_rows import has_copy_abroad
-from dwd.statemachine.schema.shared_rows import used_bytes
 from dwd.wire import health
 from dwd.wire.admin.protection import ScrubReport
 from dwd.wire.admin.reports import (
@@ -122,9 +121,9 @@ class StatusService:
             uptime_s=trio.current_time() - self.facts.started,
             protection=self.facts.identity.protection.name,
             space=self.space_status(),
-            inodes=volume.inodes,
+            inodes=self.space.inodes(),
             inline_bytes=volume.inline_bytes,
-            segments=self._segments(),
+            segments=self.segment_counts(),
             log=LogStatus(
                 term=log.term,
                 commit=log.committed,
@@ -218,7 +217,7 @@ class StatusService:
 
     def space_status(self) -> SpaceStatus:
         """Return the volume's capacity and usage at its protection mode."""
-        available, used = self.space.room().available, used_bytes(self.metadata.state)
+        available, used = self.space.room().available, self.space.used()
         return SpaceStatus(total=self.space.total(), available=available, used=used)
 
     def bricks(self) -> tuple[BrickStatus, ...]:
@@ -241,7 +240,8 @@ class StatusService:
     def _healing(self) -> HealingStatus:
         return shown_healing(self.healer.status())
 
-    def _segments(self) -> SegmentsStatus:
+    def segment_counts(self) -> SegmentsStatus:
+        """Return the number and size of this group's segments."""
         live, dead = self._rows_of(b"S"), self._rows_of(b"G")
         return SegmentsStatus(live=live, dead=dead, bytes=self.metadata.state.volume.stored_bytes)
 

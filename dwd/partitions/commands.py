@@ -3,6 +3,7 @@
 import errno
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
+from heapq import nsmallest
 from typing import Final
 
 import attrs
@@ -30,6 +31,7 @@ from dwd.statemachine.schema.partition_table import PartitionRecord
 from dwd.wire.admin import partitions as verbs
 from dwd.wire.group_messages import FindPartition, PartitionFound
 
+_BUSIEST_MAX: Final = 20
 _LISTED_MAX: Final = 1000
 
 
@@ -116,7 +118,15 @@ class PartitionCommands:
         await self._mounts.flush()
         await self._paths.refresh()
         await self._survey.poll()
-        records, rates = sorted(self._live(), key=self._paths.of), self._survey.rates
+        return self._listing(sorted(self._live(), key=self._paths.of)[request.offset : request.offset + _LISTED_MAX])
+
+    def busiest(self) -> verbs.PartitionsReport:
+        """List the groups and the busiest partitions as of the latest poll."""
+        rates = self._survey.rates
+        return self._listing(nsmallest(_BUSIEST_MAX, self._live(), lambda one: (-sum(rates.get(one.id, ())), one.name)))
+
+    def _listing(self, listed: Sequence[PartitionRecord]) -> verbs.PartitionsReport:
+        records, rates = self._live(), self._survey.rates
         counts, load = Counter(one.group for one in records), {ROOT_GROUP: sum(rates.get(0, ()))}
         for one in records:
             load[one.group] = load.get(one.group, 0.0) + sum(rates.get(one.id, ()))
@@ -129,7 +139,7 @@ class PartitionCommands:
                 writes_per_s=round(rates.get(one.id, (0.0, 0.0))[1], 1),
                 moving_to=one.target or None,
             )
-            for one in records[request.offset : request.offset + _LISTED_MAX]
+            for one in listed
         )
         return verbs.PartitionsReport(
             directories=tuple(sorted(map(shown_name, self._paths.directories.values()))),

@@ -1,4 +1,4 @@
-"""Health findings, metrics and dashboard rows for groups and partitions. The leader of the root group has them."""
+"""Health findings and metrics for groups and partitions. The leader of the root group has them."""
 
 from collections import Counter
 from collections.abc import Iterator
@@ -12,7 +12,6 @@ from dwd.partitions.groups import Groups
 from dwd.partitions.survey import Survey
 from dwd.statemachine.schema.state import State
 from dwd.wire import health, metrics_node
-from dwd.wire.admin.overview import ProtectionRow
 from dwd.wire.health import Symptom
 from dwd.wire.metric import Reading
 
@@ -93,17 +92,3 @@ class PartitionMonitor:
             group = ROOT_GROUP if record is None else record.group
             rates[group] = rates.get(group, 0.0) + sum(some)
         return rates
-
-    def rows(self) -> Iterator[ProtectionRow]:
-        """Yield the dashboard's row for each group other than the root group."""
-        counts, rates = self._counts(), self._rates()
-        for group, state, cause in self._states():
-            report = self._survey.leader_report(group)
-            inodes = "" if report is None else f", {report.inodes:,} inodes, leader: node {report.node}"
-            detail = f"{state}; partitions: {counts[group]}{inodes}, {rates.get(group, 0.0):,.0f} requests/s"
-            yield ProtectionRow(
-                subject=f"group {group}",
-                ok=state == "ok",
-                last_success=None,
-                detail=f"{detail}; {cause}".removesuffix("; "),
-            )

@@ -9,6 +9,7 @@ from typing import Final, TypeAlias
 
 import msgspec
 
+from dwd.codec.budget import Budget
 from dwd.codec.undecodable import UNDECODABLE
 from dwd.codec.volume_identity import VolumeIdentity
 from dwd.model.errors import BadRequest
@@ -45,6 +46,8 @@ class GroupSettings(msgspec.Struct, frozen=True, array_like=True):
     replicas: tuple[NodeId, ...]
     addresses: tuple[tuple[NodeId, str], ...]  # of all nodes
     certificates: bytes  # changes when the node's certificate or its trusted CAs do
+    budget: Budget = Budget()  # the node's limits for background work
+    sharers: int = 1  # the node's processes, including its daemon
 
 
 class GroupStart(msgspec.Struct, frozen=True, array_like=True):

@@ -293,12 +293,12 @@ def _served_protection(services: AdminServices) -> list[BoundAdminCommand]:
         return shown_scrub(scrubber.status())
 
     async def heal_status(_: protection.HealStatusRequest, __: ShowProgress) -> HealReport:
-        return _healing(services)
+        return heal_report(services)
 
     async def heal_set(request: protection.HealSetRequest, _: ShowProgress) -> HealReport:
         await services.pacer.change(lambda now: _budget(now, request))
         services.healer.wake()
-        return _healing(services)
+        return heal_report(services)
 
     return [
         serve_verb(protection.PROTECT, protect),
@@ -339,7 +339,8 @@ def _budget(now: Budget, request: protection.HealSetRequest) -> Budget:
     )
 
 
-def _healing(services: AdminServices) -> HealReport:
+def heal_report(services: AdminServices) -> HealReport:
+    """Return the state of this group's healing, draining and rebalancing."""
     healing, moving, pace = services.healer.status(), services.mover.status(), services.pacer.status()
     return HealReport(
         healing=shown_healing(healing),

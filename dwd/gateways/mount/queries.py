@@ -74,7 +74,7 @@ def answer_to(services: MountServices, state: State, query: ImmediateQuery) -> w
                 return wire.DataRun(min(offset, file.size), file.size, complete=True)
             return wire.DataRun(*allocation.find_data(state, file, offset))
         case wire.VolumeSpace():
-            return wire.Space(services.space.total(), services.space.room().available, state.volume.inodes)
+            return wire.Space(services.space.total(), services.space.room().available, services.space.inodes())
         case wire.GetQuota(project=project):
             return _usage(state.quotas.by_id.get(project) if state is services.metadata.state else None)
         case _:

@@ -108,6 +108,7 @@ def _walk(state: State, top: Inode, pending: PendingDirectories, limit: int) -> 
             stack.append((number, listed[-1].cookie))
         left -= max(1, len(listed))
         below = [entry.inode for entry in listed if entry.inode.is_regular or entry.inode.is_directory]
+        below = [inode for inode in below if not inode.is_stub]  # a partition of another group keeps its protection
         below = [inode for inode in below if not has_own(state, inode)]
         stack.extend((inode.number, 0) for inode in below if inode.is_directory)
         reached += below

@@ -15,6 +15,7 @@ from dwd.model.segment import Segment
 from dwd.model.topology import BrickAdminState
 from dwd.statemachine.cluster.bricks import has_twice
 from dwd.statemachine.schema import keys, merge_rows, records, shared_rows, unnamed_rows
+from dwd.statemachine.schema.partition_table import Residency
 from dwd.statemachine.schema.state import State
 
 _REPORT_EVERY = 1024  # rows
@@ -51,6 +52,8 @@ class MetadataCheckResult:
     retention: dict[InodeNumber, int] = attrs.field(factory=dict)  # the inodes with retention flags
     shared: int = 0  # total of table u
     lengths: dict[SegmentId, int] = attrs.field(factory=dict)  # segment lengths; -1: no record
+    # The directories of frozen partitions, whose rows are hidden but still included in the counters.
+    frozen: set[InodeNumber] = attrs.field(factory=set)
 
     def found(self, code: str, subject: str, detail: str) -> None:
         """Record a defect."""
@@ -59,7 +62,9 @@ class MetadataCheckResult:
 
 def survey(state: State, progress: Callable[[int], None]) -> MetadataCheckResult:
     """Cross-check the rows of all tables. `progress` is called periodically with the number of rows checked."""
-    result = MetadataCheckResult()
+    table = state.partitions
+    frozen = (table.by_id[one] for one in table.hidden if table.by_id[one].residency is Residency.FROZEN)
+    result = MetadataCheckResult(frozen={one.root for one in frozen})
     seen = 0
     steps = (_bricks, _entries, _extents, _missing, _held, _unnamed, _inodes, _segments, _policies, _conversions)
     for step in (*steps, _retention):
@@ -67,8 +72,9 @@ def survey(state: State, progress: Callable[[int], None]) -> MetadataCheckResult
             seen += 1
             if seen % _REPORT_EVERY == 0:
                 progress(seen)
-    _counters(state, result)
-    _quotas(state, result)
+    if not result.frozen:
+        _counters(state, result)
+        _quotas(state, result)
     return result
 
 
@@ -226,7 +232,7 @@ def _inodes(state: State, result: MetadataCheckResult) -> Iterator[None]:
         subject = f"inode {inode.number}"
         if keys.number_of(key) != inode.number:
             result.found("wrong-number", subject, f"is stored under key {keys.number_of(key)}")
-        for code, have, want in _expectations(result, inode):
+        for code, have, want in () if inode.number in result.frozen else _expectations(result, inode):
             if have != want:
                 result.found(code, subject, f"recorded {have}, counted {want}")
         if state.live_project(inode):

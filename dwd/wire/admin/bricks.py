@@ -37,6 +37,7 @@ class BrickListReport(Report, frozen=True, kw_only=True):
     """All bricks of this node that have not been removed."""
 
     bricks: tuple[BrickRow, ...]
+    warning: str = ""  # why `shards` and `held` may be too low
 
 
 class ExposureRow(msgspec.Struct, frozen=True, kw_only=True):

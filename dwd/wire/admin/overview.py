@@ -11,6 +11,7 @@ from dwd.wire.admin.cluster import NodeRow
 from dwd.wire.admin.command import AdminCommand, AuditClass, Delegation, Permission, Request, option
 from dwd.wire.admin.delays import DelaysReport
 from dwd.wire.admin.health import HealthFinding, HealthRow
+from dwd.wire.admin.partitions import PartitionsReport
 from dwd.wire.admin.protection import DrainRow, ScrubReport
 from dwd.wire.admin.regions import RegionRow
 from dwd.wire.admin.reports import (
@@ -150,6 +151,7 @@ class OverviewReport(Report, frozen=True, kw_only=True):
     alerts: tuple[AlertRow, ...] = ()  # the most severe
     alerts_total: int = 0
     budgets: tuple[ObjectiveRow, ...] = ()
+    partitions: PartitionsReport | None = None  # with only the busiest ones; None in a volume without partitions
 
 
 class UiReport(Report, frozen=True, kw_only=True):

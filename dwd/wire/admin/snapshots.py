@@ -145,6 +145,10 @@ class SnapshotRestoreRequest(Request, frozen=True, kw_only=True):
         return "replaces current files with their versions in the snapshot"
 
 
+ACROSS_GROUPS: Final = (
+    "the volume has partitions in several groups, and a snapshot cannot span groups; use `dwd backup create`"
+)
+
 SNAPSHOT_CREATE: Final = AdminCommand(
     "snapshot create", "take a read-only snapshot of the whole volume",
     SnapshotCreateRequest, SnapshotCreateReport, Permission.OWN, AuditClass.CHANGE, scheduling=Scheduling.ON_LEADER,

@@ -3,7 +3,7 @@
 import { Chart } from "./charts.js";
 import { byId, mark, say } from "./dom.js";
 import { duration, latency, perSecond, rate } from "./figures.js";
-import { showBricks, showGateways, showHealth, showMounts, showNodes, showProtection, showRegions, showTiles, showWork } from "./sections.js";
+import { showBricks, showGateways, showHealth, showMounts, showNodes, showPartitions, showProtection, showRegions, showTiles, showWork } from "./sections.js";
 import { showSecurity } from "./security.js";
 import { showAlerts, showBudgets } from "./service.js";
 import { startUsage } from "./usage.js";
@@ -67,7 +67,7 @@ function show(told) {
   byId("closed").hidden = true;
   byId("all").hidden = false;
   showHead();
-  for (const part of [showHealth, showTiles, showAlerts, showBudgets, showBricks, showWork, showProtection, showSecurity, showNodes, showRegions, showGateways, showMounts]) part(overview);
+  for (const part of [showHealth, showTiles, showAlerts, showBudgets, showBricks, showWork, showProtection, showSecurity, showNodes, showPartitions, showRegions, showGateways, showMounts]) part(overview);
   showCharts();
   live("live", "live");
   clearTimeout(silence);

@@ -9,6 +9,7 @@ const STATES = { ok: "Healthy", warning: "Warning", error: "Error" };
 // Display labels for state values in the report. A value without an entry is shown as is.
 const REPAIR_LABELS = { whole: "Idle", healing: "Repairing", waiting: "Waiting" };
 const BRICK_LABELS = { suspected: "suspect", "other-volume": "wrong volume" };
+const GROUP_TONES = { ok: "ok", unavailable: "error" };
 const REGION_LABELS = { away: "unreachable" };
 
 // ---- health ----
@@ -216,6 +217,34 @@ export function showProtection(overview) {
     chip(cells[1], row.ok ? "ok" : "failed", row.ok ? "ok" : "error");
     say(cells[2], row.last_success === null ? "never" : `${since(overview.time, row.last_success)} ago`);
     say(cells[3], row.detail);
+  });
+}
+
+export function showPartitions({ partitions: listing }) {
+  byId("groups-panel").hidden = byId("partitions-panel").hidden = !listing;
+  if (!listing) return;
+  const named = (group) => (group === 0 ? "0 (root)" : String(group));
+  const columns = [["Group", ""], ["State", ""], ["Leader", ""], ["Replicas", "wide"], ["Partitions", "number"], ["Inodes", "number"], ["Used", "number"], ["Requests/s", "number"]];
+  table(byId("groups"), "Groups", columns, listing.groups, (group) => group.id, (cells, group) => {
+    const known = group.state !== "unavailable";
+    say(cells[0], named(group.id));
+    chip(cells[1], group.state, GROUP_TONES[group.state] ?? "warning");
+    say(cells[2], known && group.leader ? group.leader : "–");
+    say(cells[3], group.replicas.join(", ") + (group.problem ? `: ${group.problem}` : ""));
+    say(cells[4], count(group.partitions));
+    say(cells[5], known ? count(group.inodes) : "–");
+    say(cells[6], known ? bytes(group.used_bytes) : "–");
+    say(cells[7], count(Math.round(group.requests_per_s)));
+  });
+  const shown = listing.partitions.length;
+  say(byId("partitions-more"), shown < listing.partitions_total ? `The ${shown} busiest of ${count(listing.partitions_total)}.` : "");
+  if (shown === 0) return none(byId("partitions"), "No partitions yet.");
+  const ofPartitions = [["Path", "wide mono"], ["Group", ""], ["Reads/s", "number"], ["Writes/s", "number"]];
+  table(byId("partitions"), "Partitions", ofPartitions, listing.partitions, (one) => one.id, (cells, one) => {
+    say(cells[0], one.path);
+    say(cells[1], named(one.group) + (one.moving_to === null ? "" : `, moving to ${one.moving_to}`));
+    say(cells[2], count(Math.round(one.reads_per_s)));
+    say(cells[3], count(Math.round(one.writes_per_s)));
   });
 }
 

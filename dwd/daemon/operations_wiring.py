@@ -1,0 +1,134 @@
+"""Wiring that makes the root group's admin commands, statfs and monitoring cover all groups."""
+
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from typing import Any, TypeVar
+
+import msgspec
+
+from dwd.daemon.feature import Feature, FeatureContext
+from dwd.gateways.admin.handlers import heal_report
+from dwd.gateways.admin.server import BoundAdminCommand, ShowProgress, serve_verb
+from dwd.model.ids import ROOT
+from dwd.monitoring.sources import MonitoringSource
+from dwd.monitoring.status import shown_scrub
+from dwd.partitions.assessment import ASSESS, AllOtherGroups, Assessor
+from dwd.partitions.core import volume_figures
+from dwd.partitions.core.map_check import served
+from dwd.partitions.fan_out import FanOut
+from dwd.partitions.monitor import GROUP_CODES
+from dwd.partitions.path_commands import PathCommands
+from dwd.partitions.totals import GroupTotals
+from dwd.partitions.volume_commands import InRoot, VolumeCommands
+from dwd.partitions.volume_fsck import VolumeFsck
+from dwd.statemachine.schema.shared_rows import used_bytes
+from dwd.wire.admin import bricks, cluster, locks, metrics, overview, protection, quotas, registry, retention
+from dwd.wire.admin.command import AdminCommand, Request
+from dwd.wire.admin.group_figures import FIGURES, SERVED, GroupFigures, ServedReport
+from dwd.wire.admin.protocol import decode_arguments
+from dwd.wire.admin.reports import Report
+from dwd.wire.health import Symptom
+from dwd.wire.metric import Reading
+
+_Request = TypeVar("_Request", bound=Request)
+_Report = TypeVar("_Report", bound=Report)
+_Handler = Callable[[_Request, ShowProgress, InRoot[_Request, _Report]], Awaitable[_Report]]
+
+
+def connect_root(context: FeatureContext, fan_out: FanOut, totals: GroupTotals) -> Feature:
+    """Return the feature of the root group."""
+    admin, space = context.admin, context.files.space
+    admin.bricks.register.others = admin.cluster.nodes.others = AllOtherGroups(fan_out, context.peering.is_heard)
+    space.elsewhere, space.on_report = lambda: totals.usage, totals.wanted
+    admin.pacer.sharers = lambda: 1 + sum(context.groups.node in one.running for one in fan_out.placements())
+    admin.overview.extend = partial(_overview, totals)
+    admin.measuring.extend = partial(_readings, context, totals)
+    handlers = _handlers(fan_out, totals)
+
+    def symptoms() -> Sequence[Symptom]:
+        return () if context.consensus.leads else tuple(totals.symptoms())
+
+    def wrap(own: BoundAdminCommand) -> BoundAdminCommand:
+        return _wrapped(own, handlers[own.verb.name], fan_out) if own.verb.name in handlers else own
+
+    return Feature(wrap=wrap, monitoring=MonitoringSource(symptoms), tasks=(totals.run,))
+
+
+def _handlers(fan_out: FanOut, totals: GroupTotals) -> dict[str, _Handler[Any, Any]]:
+    volume, paths = VolumeCommands(fan_out, totals), PathCommands(fan_out)
+    pairs: tuple[tuple[AdminCommand[Any, Any], _Handler[Any, Any]], ...] = (
+        (registry.STATUS, volume.status),
+        (registry.FSCK, VolumeFsck(fan_out).run),
+        (overview.TOP, volume.renewed),
+        (metrics.METRICS_SHOW, volume.renewed),
+        (bricks.BRICK_BALANCE, volume.balance),
+        (protection.WHAT_IF_LOSE, volume.what_if),
+        (protection.SCRUB_START, volume.scrub_start),
+        (protection.SCRUB_STATUS, volume.scrub_status),
+        (protection.HEAL_STATUS, volume.heal),
+        (protection.HEAL_SET, volume.heal),
+        (locks.LOCK_LS, volume.locks),
+        (quotas.QUOTA_LS, volume.quotas),
+        (protection.WHERE, paths.where),
+        (protection.PROTECT, paths.protect),
+        (cluster.READ_LEVEL, paths.read_level),
+        (quotas.QUOTA_SET, paths.quota_set),
+        (quotas.QUOTA_RM, paths.quota_remove),
+        (retention.RETENTION_SET, paths.retain),
+        (retention.RETENTION_HOLD, paths.retain),
+        (retention.RETENTION_RELEASE, paths.retained),
+        (retention.RETENTION_SHOW, paths.retained),
+    )
+    return {verb.name: handler for verb, handler in pairs}
+
+
+def _wrapped(own: BoundAdminCommand, handler: _Handler[Request, Report], fan_out: FanOut) -> BoundAdminCommand:
+    async def perform(arguments: msgspec.Raw, show: ShowProgress) -> Report:
+        if not fan_out.exist and not (fan_out.table.elsewhere and own.verb.name == registry.FSCK.name):
+            return await own.perform(arguments, show)
+        request = decode_arguments(own.verb, arguments)
+        return await handler(request, show, lambda one: own.perform(msgspec.Raw(msgspec.msgpack.encode(one)), show))
+
+    return BoundAdminCommand(own.verb, perform)
+
+
+def _overview(totals: GroupTotals, own: overview.OverviewReport) -> overview.OverviewReport:
+    if not totals.listing.groups:
+        return own
+    whole = volume_figures.overview(own, list(totals.figures.values()), list(totals.problems()))
+    return msgspec.structs.replace(whole, partitions=totals.listing)
+
+
+def _readings(context: FeatureContext, totals: GroupTotals, own: list[Reading]) -> list[Reading]:
+    if not totals.figures:
+        return own
+    return volume_figures.readings(own, list(totals.figures.values()), context.admin.overview.repair())
+
+
+def connect(context: FeatureContext) -> Feature:
+    """Return the feature of a group other than the root group: its answers to the root group."""
+    admin, state = context.admin, context.metadata.state
+    status = admin.administration
+
+    async def figures(_: Request, __: ShowProgress) -> GroupFigures:
+        return GroupFigures(
+            used=used_bytes(state),
+            inodes=state.volume.inodes - 1 - state.inode(ROOT).size,
+            inline_bytes=state.volume.inline_bytes,
+            segments=status.segment_counts(),
+            has_garbage=state.has_garbage,
+            locks=state.locks.count,
+            heal=heal_report(admin),
+            scrub=shown_scrub(admin.scrubber.status()),
+            conversions=admin.protecting.conversions(),
+            problems=tuple(one.text for one in status.symptoms() if one.code in GROUP_CODES),
+        )
+
+    async def partitions(_: Request, __: ShowProgress) -> ServedReport:
+        await context.metadata.refresh()
+        return served(state.partitions)
+
+    assessor = Assessor(admin.bricks, admin.replacing, admin.cluster.nodes)
+    return Feature(
+        commands=(serve_verb(ASSESS, assessor.answer), serve_verb(FIGURES, figures), serve_verb(SERVED, partitions))
+    )

@@ -1,0 +1,211 @@
+"""The assessment of a brick or node operation in every group: the root group's questions and a group's answers."""
+
+from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
+from typing import Final, Literal, TypeVar
+
+import attrs
+import trio
+
+from dwd.cluster.node_operations import NodeOperations
+from dwd.maintenance.brick_checks import DrainCost, LossCost
+from dwd.maintenance.brick_operations import BrickOperations
+from dwd.maintenance.brick_replacement import BrickReplacer
+from dwd.maintenance.loss_impact import EXAMPLES, ImpactSummary, ShardUsage, held_on
+from dwd.maintenance.other_groups import Holdings, OtherGroups, Own
+from dwd.metadata.read_views import ShowProgress
+from dwd.model.errors import DwError, NotSafe, Overloaded, Unreachable
+from dwd.model.ids import BrickId, NodeId
+from dwd.partitions.core import merging
+from dwd.partitions.fan_out import Answers, FanOut
+from dwd.placement.balance import Shortfall
+from dwd.statemachine.schema.state import State
+from dwd.wire.admin.command import AdminCommand, AuditClass, Permission, Request
+from dwd.wire.admin.reports import Report
+
+_SYNC_S_MAX: Final = 10.0
+_WRITES_S_MAX: Final = 30.0
+_POLL_S: Final = 0.05
+_NO_IMPACT: Final = ImpactSummary((), 0, 0, 0, 0, 0)
+
+_T = TypeVar("_T")
+_Topic = Literal["settle", "held", "drain", "loss", "node loss", "shortfall", "quorum"]
+
+
+class Question(Request, frozen=True, kw_only=True):
+    """A call of a method of `OtherGroups`."""
+
+    topic: _Topic
+    bricks_as_of: int = 0  # the index in the root group's log of a brick record that the group must have first
+    bricks: tuple[BrickId, ...] = ()
+    nodes: tuple[NodeId, ...] = ()
+
+
+class Assessment(Report, frozen=True, kw_only=True):
+    """A group's answer. Only the field for the topic is set."""
+
+    held: dict[BrickId, ShardUsage] | None = None
+    drain: DrainCost | None = None
+    loss: LossCost | None = None
+    shortfall: Shortfall | None = None
+    quorum_problems: tuple[str, ...] = ()
+
+
+ASSESS: Final = AdminCommand(
+    "partition assess", "", Question, Assessment, Permission.OWN, AuditClass.NONE, streams=True
+)
+
+
+def _bricks_as_of(state: State) -> int:
+    return max((one.changed for one in state.bricks()), default=0)
+
+
+@attrs.frozen
+class Assessor:
+    """The side of a group other than the root group."""
+
+    _bricks: BrickOperations
+    _replacer: BrickReplacer
+    _nodes: NodeOperations
+
+    async def answer(self, question: Question, show: ShowProgress) -> Assessment:  # noqa: PLR0911 - one case per topic
+        """Answer for this group's segments and voters. Raises DwError."""
+        await self._catch_up(question.bricks_as_of)
+        match question.topic:
+            case "settle":
+                if not await self._bricks.register.writes_ended(_WRITES_S_MAX):
+                    raise Overloaded(f"its writes did not finish within {_WRITES_S_MAX:.0f} s")
+                return Assessment()
+            case "held":
+                return Assessment(held=await self._bricks.snapshots.ask(held_on, show))
+            case "drain":
+                return Assessment(drain=await self._bricks.drain_cost(question.bricks[0]))
+            case "loss":
+                return Assessment(loss=await self._replacer.loss_cost(question.bricks[0]))
+            case "node loss":
+                return Assessment(loss=await self._nodes.loss(question.bricks))
+            case "shortfall":
+                return Assessment(shortfall=await self._nodes.shortfall(question.bricks))
+            case "quorum":
+                return Assessment(quorum_problems=tuple(await self._nodes.quorum_problems(question.nodes)))
+
+    async def _catch_up(self, bricks_as_of: int) -> None:
+        metadata = self._bricks.register.metadata
+        with trio.move_on_after(_SYNC_S_MAX):
+            await metadata.refresh()
+            while _bricks_as_of(metadata.state) < bricks_as_of:  # noqa: ASYNC110 - the wait is short and rare
+                await trio.sleep(_POLL_S)
+            return
+        raise Unreachable("it has no quorum, or has not received the current brick records")
+
+
+class AllOtherGroups(OtherGroups):
+    """The side of the root group."""
+
+    def __init__(self, fan_out: FanOut, is_heard: Callable[[NodeId], bool]) -> None:
+        self._fan_out = fan_out
+        self._is_heard = is_heard
+
+    @property
+    def exist(self) -> bool:
+        """Whether the volume has other groups."""
+        return self._fan_out.exist
+
+    def _question(self, topic: _Topic, bricks: Collection[BrickId] = (), nodes: Collection[NodeId] = ()) -> Question:
+        as_of = _bricks_as_of(self._fan_out.metadata.state)
+        return Question(topic=topic, bricks_as_of=as_of, bricks=tuple(bricks), nodes=tuple(nodes))
+
+    async def _ask(self, topic: _Topic, bricks: Collection[BrickId], own: Own[_T]) -> tuple[_T, list[Assessment]]:
+        if not self._fan_out.table.in_use:
+            return await own(), []
+        async with self._fan_out.steady():
+            answers = await self._fan_out.each(ASSESS, self._question(topic, bricks))
+            return await own(), list(_required(answers).values())
+
+    async def settle(self) -> None:
+        """Wait for the writes of every replica, because each one stores the data of its own mounts."""
+        groups, question = self._fan_out.groups, self._question("settle")
+
+        async def settle_group(group: int) -> None:
+            leader = await groups.pick(group)
+            await groups.run_command(group, ASSESS, question, node=leader)
+            for node in groups.placements()[group].running:
+                if node != leader and self._is_heard(node):
+                    with suppress(Unreachable):  # a replica that is stopped or cut off commits no write
+                        await groups.run_command(group, ASSESS, question, node=node)
+
+        if self.exist:
+            _required(await self._fan_out.gather(settle_group))
+
+    async def held(self, own: Own[Holdings]) -> tuple[Holdings, str]:
+        """Return what each brick holds, and why that is incomplete, if it is."""
+        if not self.exist:
+            return await own(), ""
+        fan_out, before = self._fan_out, self._fan_out.layout()
+        answers = await fan_out.each(ASSESS, Question(topic="held"))
+        parts = [await own(), *(one.held or {} for one in answers.results.values())]
+        bricks = {brick for part in parts for brick in part}
+        total = {brick: _usage([part[brick] for part in parts if brick in part]) for brick in bricks}
+        causes = [answers.missing, "a partition is changing groups" if fan_out.moved_since(before) else ""]
+        cause = "; ".join(filter(None, causes))
+        return total, cause and f"the shard counts may be incomplete: {cause}"
+
+    async def drain_cost(self, brick: BrickId, own: Own[DrainCost], /) -> DrainCost:
+        """Return the cost of draining a brick."""
+        first, answers = await self._ask("drain", [brick], own)
+        others = [one.drain for one in answers if one.drain is not None]
+        if not others:
+            return first
+        held = _usage([one.held for one in (first, *others)])
+        exposed = [one.exposed for one in others if one.exposed is not None]
+        excess = 0 if first.room is None else held.bytes - first.room  # each group assumed that it had all the room
+        return attrs.evolve(
+            first,
+            held=held,
+            shortfall=next((one.shortfall for one in (first, *others) if one.shortfall is not None), None),
+            exposed=self._impact(first.exposed or _NO_IMPACT, exposed) if exposed else first.exposed,
+            without_room=max(excess, sum(one.without_room for one in (first, *others))),
+        )
+
+    async def loss_cost(self, brick: BrickId, own: Own[LossCost], /) -> LossCost:
+        """Return the impact of losing a brick."""
+        return self._loss(*await self._ask("loss", [brick], own))
+
+    async def node_loss(self, bricks: Collection[BrickId], own: Own[LossCost], /) -> LossCost:
+        """Return the impact of losing the bricks of some nodes."""
+        return self._loss(*await self._ask("node loss", bricks, own))
+
+    async def shortfall(self, bricks: Collection[BrickId], own: Own[Shortfall | None], /) -> Shortfall | None:
+        """Return why a node's bricks cannot be drained, or None if they can."""
+        first, answers = await self._ask("shortfall", bricks, own)
+        return first or next((one.shortfall for one in answers if one.shortfall is not None), None)
+
+    async def quorum_problems(self, nodes: Collection[NodeId], /) -> list[str]:
+        """Return a reason for each other group that would have no quorum without these nodes."""
+        if not self.exist:
+            return []
+        answers = _required(await self._fan_out.each(ASSESS, self._question("quorum", nodes=nodes)))
+        return [f"group {group}: {text}" for group, one in answers.items() for text in one.quorum_problems]
+
+    def _loss(self, own: LossCost, answers: Sequence[Assessment]) -> LossCost:
+        others = [one.loss for one in answers if one.loss is not None]
+        if not others:
+            return own
+        exposed = self._impact(own.exposed, [one.exposed for one in others])
+        return attrs.evolve(own, held=_usage([one.held for one in (own, *others)]), exposed=exposed)
+
+    def _impact(self, own: ImpactSummary, others: Sequence[ImpactSummary]) -> ImpactSummary:
+        rows = merging.exposure(own.rows, [one.rows for one in others], self._fan_out.in_volume, EXAMPLES)
+        counts = zip(*(attrs.astuple(one, recurse=False)[1:] for one in (own, *others)), strict=True)
+        return ImpactSummary(rows, *map(sum, counts))
+
+
+def _usage(parts: Sequence[ShardUsage]) -> ShardUsage:
+    return ShardUsage(sum(one.shards for one in parts), sum(one.bytes for one in parts))
+
+
+def _required(answers: Answers[_T]) -> dict[int, _T]:
+    if answers.failures:
+        first: DwError = next(iter(answers.failures.values()))
+        raise NotSafe(f"the data of every group must be checked, but {answers.missing}") from first
+    return answers.results

@@ -1,0 +1,45 @@
+"""The comparison of the root group's map with what each group serves."""
+
+from collections.abc import Collection, Iterator, Mapping
+
+from dwd.model.partition_ids import ROOT_GROUP
+from dwd.statemachine.schema.partition_table import PartitionTable
+from dwd.wire.admin.group_figures import ServedReport
+
+
+def served(table: PartitionTable) -> ServedReport:
+    """Return the partitions that a group serves."""
+    visible = [one for one in table.by_id.values() if one.is_visible]
+    return ServedReport(
+        partitions={one.id: (one.root, one.generation) for one in visible if not one.removed},
+        removed=tuple(one.id for one in visible if one.removed),
+    )
+
+
+def disagreements(
+    table: PartitionTable, groups: Mapping[int, ServedReport], silent: Collection[int], moving: Collection[int]
+) -> Iterator[tuple[int, str]]:
+    """Yield each partition on which the map and a group disagree, with the difference.
+
+    A directory is removed in its group before it is removed from the map, and `groups` may be older than `table`.
+    """
+    removed = {group: set(one.removed) for group, one in groups.items()}
+    for record in table.by_id.values():
+        if record.removed or record.id in moving or record.group in silent:
+            continue
+        report, mapped = groups.get(record.group), f"the map assigns it to group {record.group}"
+        found = None if report is None else report.partitions.get(record.id)
+        if report is None:
+            yield record.id, f"{mapped}, which does not exist"
+        elif found is None and record.id not in removed[record.group]:
+            yield record.id, f"{mapped}, which does not serve it"
+        elif found not in {None, (record.root, record.generation)}:
+            yield record.id, f"its inode and generation are {(record.root, record.generation)} in the map, but {found}"
+    for group, one in groups.items():
+        for partition in one.partitions.keys() - set(moving):
+            known = table.by_id.get(partition)
+            if known is None:
+                yield partition, f"group {group} serves it, but it is not in the map"
+            elif known.group != group:
+                owner = "the root group" if known.group == ROOT_GROUP else f"group {known.group}"
+                yield partition, f"group {group} serves it, but the map assigns it to {owner}"

@@ -1,0 +1,147 @@
+"""The admin commands that concern the whole volume: each runs in every group, and the reports are combined."""
+
+from collections.abc import Awaitable, Callable
+from typing import TypeAlias, TypeVar
+
+import attrs
+from msgspec.structs import replace
+
+from dwd.maintenance.placement_reports import NO_QUORUM
+from dwd.maintenance.quotas import quota_page
+from dwd.metadata.read_views import ShowProgress
+from dwd.partitions.core import merging, volume_figures
+from dwd.partitions.fan_out import FanOut
+from dwd.partitions.totals import GroupTotals
+from dwd.wire.admin import bricks, locks, protection, quotas
+from dwd.wire.admin.command import AdminCommand, Request
+from dwd.wire.admin.reports import Report, StatusReport
+
+_Request = TypeVar("_Request", bound=Request)
+_Report = TypeVar("_Report", bound=Report)
+InRoot: TypeAlias = Callable[[_Request], Awaitable[_Report]]  # runs a command in the root group only
+
+
+@attrs.frozen
+class VolumeCommands:
+    """The handlers for a volume with several groups."""
+
+    _fan_out: FanOut
+    _totals: GroupTotals
+
+    async def _everywhere(
+        self, verb: AdminCommand[_Request, _Report], request: _Request, own: InRoot[_Request, _Report]
+    ) -> list[_Report]:
+        return [await own(request), *(await self._fan_out.each(verb, request)).complete()]
+
+    async def status(self, request: Request, _: ShowProgress, own: InRoot[Request, StatusReport]) -> StatusReport:
+        """Run `dwd status`."""
+        await self._totals.renew(0)
+        return volume_figures.status(
+            await own(request), list(self._totals.figures.values()), list(self._totals.problems())
+        )
+
+    async def renewed(self, request: Request, _: ShowProgress, own: InRoot[Request, Report]) -> Report:
+        """Run a command that reads the node's copy of the groups' figures."""
+        await self._totals.renew(0)
+        return await own(request)
+
+    async def what_if(
+        self,
+        request: protection.WhatIfLoseRequest,
+        show: ShowProgress,
+        own: InRoot[protection.WhatIfLoseRequest, protection.WhatIfReport],
+    ) -> protection.WhatIfReport:
+        """Run `dwd what-if lose`."""
+        async with self._fan_out.steady():
+            first = await own(request)
+            if first.warning == NO_QUORUM:  # no mount works without the root group
+                nodes = (one for one in self._fan_out.metadata.state.nodes() if one.is_present)
+                request = replace(request, lost=(*request.lost, *(f"node:{one.id}" for one in nodes)))
+            answers = await self._fan_out.each(protection.WHAT_IF_LOSE, request, show)
+            answers.complete()
+        others = [
+            replace(one, warning=f"group {group} would have no quorum: none of its files could be read")
+            if one.warning == NO_QUORUM != first.warning
+            else one
+            for group, one in answers.results.items()
+        ]
+        return merging.what_if([first, *others], self._fan_out.in_volume, request.limit)
+
+    async def balance(
+        self,
+        request: bricks.BrickBalanceRequest,
+        _: ShowProgress,
+        own: InRoot[bricks.BrickBalanceRequest, bricks.BalanceReport],
+    ) -> bricks.BalanceReport:
+        """Run `dwd brick balance`."""
+        return merging.balance(await self._everywhere(bricks.BRICK_BALANCE, request, own))
+
+    async def scrub_start(
+        self,
+        request: protection.ScrubStartRequest,
+        show: ShowProgress,
+        own: InRoot[protection.ScrubStartRequest, protection.ScrubReport],
+    ) -> protection.ScrubReport:
+        """Run `dwd scrub start`. A partition that moves meanwhile could miss both passes, which is an error."""
+        if not request.wait:
+            return merging.scrub(await self._everywhere(protection.SCRUB_START, request, own))
+        async with self._fan_out.steady():
+            first = await own(request)
+            return merging.scrub([first, *(await self._fan_out.each(protection.SCRUB_START, request, show)).complete()])
+
+    async def scrub_status(
+        self,
+        request: protection.ScrubStatusRequest,
+        _: ShowProgress,
+        own: InRoot[protection.ScrubStatusRequest, protection.ScrubReport],
+    ) -> protection.ScrubReport:
+        """Run `dwd scrub status`."""
+        return merging.scrub(await self._everywhere(protection.SCRUB_STATUS, request, own))
+
+    async def heal(
+        self, request: Request, _: ShowProgress, own: InRoot[Request, protection.HealReport]
+    ) -> protection.HealReport:
+        """Run `dwd heal status` or `dwd heal set`. The supervisor passes the limits on to this node's groups."""
+        first = await own(request)
+        answers = await self._fan_out.each(protection.HEAL_STATUS, protection.HealStatusRequest())
+        report = merging.heal([first, *answers.results.values()])
+        if not answers.failures:
+            return report
+        problem = merging.joined([f"these figures are incomplete: {answers.missing}", report.problem])
+        state = "waiting" if report.healing.state == "whole" else report.healing.state
+        return replace(report, problem=problem, healing=replace(report.healing, state=state, problem=problem))
+
+    async def locks(
+        self, request: locks.LockListRequest, _: ShowProgress, own: InRoot[locks.LockListRequest, locks.LocksReport]
+    ) -> locks.LocksReport:
+        """Run `dwd lock ls`."""
+        async with self._fan_out.steady():
+            parts = await self._everywhere(locks.LOCK_LS, request, own)
+        rows = sorted((row for one in parts for row in one.locks), key=lambda row: row.inode)
+        return replace(merging.summed(parts, "locks_total"), locks=tuple(rows[: locks.LOCKS_LISTED_MAX]))
+
+    async def quotas(
+        self,
+        request: quotas.QuotaListRequest,
+        _: ShowProgress,
+        own: InRoot[quotas.QuotaListRequest, quotas.QuotasReport],
+    ) -> quotas.QuotasReport:
+        """Run `dwd quota ls`."""
+        fan_out = self._fan_out
+
+        async def of_group(group: int) -> list[quotas.QuotaRow]:
+            rows = await _all_quotas(lambda page: fan_out.groups.run_command(group, quotas.QUOTA_LS, page))
+            return [replace(row, path=fan_out.in_volume(row.path)) for row in rows]
+
+        async with fan_out.steady():
+            parts = [await _all_quotas(own), *(await fan_out.gather(of_group)).complete()]
+        return quota_page([row for part in parts for row in part], request.offset)
+
+
+async def _all_quotas(ask: InRoot[quotas.QuotaListRequest, quotas.QuotasReport]) -> list[quotas.QuotaRow]:
+    rows: list[quotas.QuotaRow] = []
+    while True:
+        page = await ask(quotas.QuotaListRequest(offset=len(rows)))
+        rows += page.quotas
+        if not page.quotas or len(rows) >= page.quotas_total:
+            return rows
