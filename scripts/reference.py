@@ -395,11 +395,17 @@ STORAGE_FINDINGS: Final = {
     "damaged-superblock": ("warning", "A brick's superblock is corrupt", "Run `dwd scrub start --wait`."),
     "degraded-segment": ("warning", "Shards are on an offline brick or on none", "Bring back, add or replace a brick."),
     "fallback-segment": ("info", "Segments have a weaker protection mode than configured", "Add bricks."),
+    "group-unavailable": ("error", "A group could not be checked", "Bring its nodes back, and run fsck again."),
     "lost-segment": ("error", "Too few shards are readable", "Bring the bricks back, or restore from a backup."),
     "missing-bytes": (
         "error",
         "Part of a file has not been replicated to this region",
         "Wait for the region that has it; if that region is lost, rewrite or remove the file.",
+    ),
+    "partition-mismatch": (
+        "error",
+        "The map of partitions and a group disagree",
+        "Keep a copy of the data directories, and restore the partition from a backup.",
     ),
     "stray-shard": ("warning", "No segment references a shard file", "The next garbage collection removes it."),
     "unreadable-brick": ("error", "A brick's shards could not be listed", "Check its disk."),

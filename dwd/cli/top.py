@@ -23,6 +23,7 @@ from dwd.cli.render import shown_bytes, shown_duration
 from dwd.model.buckets import BUCKET_MODE
 from dwd.model.escaping import shown_text
 from dwd.wire.admin.overview import Gaps, OverviewReport, Samples
+from dwd.wire.admin.partitions import GroupRow
 from dwd.wire.admin.protocol import Failed
 from dwd.wire.admin.reports import BrickStatus
 
@@ -66,11 +67,12 @@ def shown(report: OverviewReport, width: int, height: int | None) -> RenderableT
         Text(),
         _charts(report.samples, width),
     ]
+    groups = () if report.partitions is None else report.partitions.groups
     if height is None:
         lines = len(report.bricks)
     else:
         used = 14 + 3 * len(report.codes) + len(work)
-        used += sum(len(rows) + 2 for rows in (report.nodes, report.regions) if rows)
+        used += sum(len(rows) + 2 for rows in (report.nodes, report.regions, groups) if rows)
         lines = max(_LINES_LEAST, height - used)
     parts += [Text(), _bricks(report, lines)]
     unseen = report.bricks_total - min(lines, len(report.bricks))
@@ -78,6 +80,8 @@ def shown(report: OverviewReport, width: int, height: int | None) -> RenderableT
         parts.append(Text(f"{unseen} more bricks", style="dim"))
     if report.nodes:
         parts += [Text(), _nodes(report)]
+    if groups:
+        parts += [Text(), _groups(groups)]
     if report.regions:
         parts += [Text(), _regions(report)]
     return Group(*parts)
@@ -190,6 +194,17 @@ def _nodes(report: OverviewReport) -> Table:
         link = Text("connected" if heard else "offline", style="green" if heard else _STYLES["error"])
         lag = "-" if node.lag is None else str(node.lag)
         table.add_row(Text(shown_text(node.name)), Text(shown_text(node.address)), node.role, link, node.standing, lag)
+    return table
+
+
+def _groups(groups: tuple[GroupRow, ...]) -> Table:
+    table = Table(box=None, pad_edge=False, header_style="dim")
+    for name in ("group", "state", "leader", "partitions", "used", "requests/s"):
+        table.add_column(name, overflow="ellipsis", no_wrap=True)
+    for group in groups:
+        style = _STYLES["error"] if group.state == "unavailable" else "green" if group.state == "ok" else "yellow"
+        figures = (str(group.partitions), shown_bytes(group.used_bytes), f"{group.requests_per_s:.0f}")
+        table.add_row(str(group.id), Text(group.state, style=style), Text(shown_text(group.leader)), *figures)
     return table
 
 

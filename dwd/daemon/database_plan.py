@@ -17,6 +17,7 @@ from dwd.model import cluster_version
 from dwd.model.database_url import EMBEDDED
 from dwd.model.errors import BadConfig, CorruptIdentity, CorruptStore, VolumeMismatch
 from dwd.model.ids import VolumeId
+from dwd.model.partition_ids import GROUPS
 from dwd.model.units import NS_PER_S
 
 _CREATION_S: Final = 10.0  # how long another daemon may need to register a volume that it has just created
@@ -82,6 +83,8 @@ def _identity(options: ServeOptions) -> VolumeIdentity | None:
 def _check_supported(options: ServeOptions, identity: VolumeIdentity | None) -> None:
     if not options.checkpoint_s:
         raise BadConfig("a log in PostgreSQL needs checkpoints; remove checkpoint_interval_s = 0")
+    if any((options.data / GROUPS).glob("*")):
+        raise BadConfig("a volume with partitions cannot keep its log in PostgreSQL, which holds a single log")
     if (options.data / "cluster").is_dir():
         raise BadConfig("a log in PostgreSQL replaces the cluster, and this node belongs to one; omit --metadata")
     if identity is not None:
@@ -89,7 +92,8 @@ def _check_supported(options: ServeOptions, identity: VolumeIdentity | None) -> 
         if identity.bricks:
             raise BadConfig(
                 "a log in PostgreSQL needs all data in a bucket, but this volume has disk bricks; start it without "
-                "--metadata, run `dwd brick add s3://BUCKET/PREFIX`, and remove the disks"
+                "--metadata, run `dwd brick add s3://BUCKET/PREFIX`, and remove the disks (a volume with partitions "
+                "cannot have a bucket)"
             )
 
 

@@ -2,7 +2,7 @@
 
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import Any, TypeVar
+from typing import TypeVar, cast
 
 import msgspec
 
@@ -33,6 +33,7 @@ from dwd.wire.metric import Reading
 _Request = TypeVar("_Request", bound=Request)
 _Report = TypeVar("_Report", bound=Report)
 _Handler = Callable[[_Request, ShowProgress, InRoot[_Request, _Report]], Awaitable[_Report]]
+_Wrapper = Callable[[BoundAdminCommand, msgspec.Raw, ShowProgress], Awaitable[Report]]
 
 
 def connect_root(context: FeatureContext, fan_out: FanOut, totals: GroupTotals) -> Feature:
@@ -54,40 +55,49 @@ def connect_root(context: FeatureContext, fan_out: FanOut, totals: GroupTotals) 
     return Feature(wrap=wrap, monitoring=MonitoringSource(symptoms), tasks=(totals.run,))
 
 
-def _handlers(fan_out: FanOut, totals: GroupTotals) -> dict[str, _Handler[Any, Any]]:
+def _handlers(fan_out: FanOut, totals: GroupTotals) -> dict[str, _Wrapper]:
     volume, paths = VolumeCommands(fan_out, totals), PathCommands(fan_out)
-    pairs: tuple[tuple[AdminCommand[Any, Any], _Handler[Any, Any]], ...] = (
-        (registry.STATUS, volume.status),
-        (registry.FSCK, VolumeFsck(fan_out).run),
-        (overview.TOP, volume.renewed),
-        (metrics.METRICS_SHOW, volume.renewed),
-        (bricks.BRICK_BALANCE, volume.balance),
-        (protection.WHAT_IF_LOSE, volume.what_if),
-        (protection.SCRUB_START, volume.scrub_start),
-        (protection.SCRUB_STATUS, volume.scrub_status),
-        (protection.HEAL_STATUS, volume.heal),
-        (protection.HEAL_SET, volume.heal),
-        (locks.LOCK_LS, volume.locks),
-        (quotas.QUOTA_LS, volume.quotas),
-        (protection.WHERE, paths.where),
-        (protection.PROTECT, paths.protect),
-        (cluster.READ_LEVEL, paths.read_level),
-        (quotas.QUOTA_SET, paths.quota_set),
-        (quotas.QUOTA_RM, paths.quota_remove),
-        (retention.RETENTION_SET, paths.retain),
-        (retention.RETENTION_HOLD, paths.retain),
-        (retention.RETENTION_RELEASE, paths.retained),
-        (retention.RETENTION_SHOW, paths.retained),
+    pairs = (
+        _bound(registry.STATUS, volume.status),
+        _bound(registry.FSCK, VolumeFsck(fan_out).run),
+        _bound(overview.TOP, volume.renewed),
+        _bound(metrics.METRICS_SHOW, volume.renewed),
+        _bound(bricks.BRICK_BALANCE, volume.balance),
+        _bound(protection.WHAT_IF_LOSE, volume.what_if),
+        _bound(protection.SCRUB_START, volume.scrub_start),
+        _bound(protection.SCRUB_STATUS, volume.scrub_status),
+        _bound(protection.HEAL_STATUS, volume.heal),
+        _bound(protection.HEAL_SET, volume.heal),
+        _bound(locks.LOCK_LS, volume.locks),
+        _bound(quotas.QUOTA_LS, volume.quotas),
+        _bound(protection.WHERE, paths.where),
+        _bound(protection.PROTECT, paths.protect),
+        _bound(cluster.READ_LEVEL, paths.read_level),
+        _bound(quotas.QUOTA_SET, paths.quota_set),
+        _bound(quotas.QUOTA_RM, paths.quota_remove),
+        _bound(retention.RETENTION_SET, paths.retain),
+        _bound(retention.RETENTION_HOLD, paths.retain),
+        _bound(retention.RETENTION_RELEASE, paths.retained),
+        _bound(retention.RETENTION_SHOW, paths.retained),
     )
-    return {verb.name: handler for verb, handler in pairs}
+    return dict(pairs)
 
 
-def _wrapped(own: BoundAdminCommand, handler: _Handler[Request, Report], fan_out: FanOut) -> BoundAdminCommand:
+def _bound(verb: AdminCommand[_Request, _Report], handler: _Handler[_Request, _Report]) -> tuple[str, _Wrapper]:
+    async def perform(own: BoundAdminCommand, arguments: msgspec.Raw, show: ShowProgress) -> Report:
+        async def in_root(request: _Request) -> _Report:
+            return cast("_Report", await own.perform(msgspec.Raw(msgspec.msgpack.encode(request)), show))
+
+        return await handler(decode_arguments(verb, arguments), show, in_root)
+
+    return verb.name, perform
+
+
+def _wrapped(own: BoundAdminCommand, wrapper: _Wrapper, fan_out: FanOut) -> BoundAdminCommand:
     async def perform(arguments: msgspec.Raw, show: ShowProgress) -> Report:
-        if not fan_out.exist and not (fan_out.table.elsewhere and own.verb.name == registry.FSCK.name):
-            return await own.perform(arguments, show)
-        request = decode_arguments(own.verb, arguments)
-        return await handler(request, show, lambda one: own.perform(msgspec.Raw(msgspec.msgpack.encode(one)), show))
+        if fan_out.exist or own.verb is registry.FSCK:  # an offline fsck begins before the log has been applied
+            return await wrapper(own, arguments, show)
+        return await own.perform(arguments, show)
 
     return BoundAdminCommand(own.verb, perform)
 

@@ -36,13 +36,14 @@ from dwd.statemachine.schema.commands import (
     UseToken,
 )
 from dwd.statemachine.schema.outcomes import Done, Outcome
-from dwd.statemachine.schema.partition_commands import EnablePartitions, PublishMove, RemovePartitionStub
+from dwd.statemachine.schema.partition_commands import EnablePartitions, PlanMove, PublishMove, RemovePartitionStub
 from dwd.statemachine.schema.protection_commands import PutDocument
 from dwd.wire.admin import partitions as verbs
 from dwd.wire.admin.command import AdminCommand, Request
 from dwd.wire.admin.group_figures import TOTALS
 from dwd.wire.admin.protocol import decode_report
 from dwd.wire.admin.reports import Report
+from dwd.wire.admin.snapshots import SNAPSHOT_CREATE
 from dwd.wire.peer_messages import Purpose
 
 _Request = TypeVar("_Request", bound=Request)
@@ -63,10 +64,11 @@ def connect(context: FeatureContext, controller: Controller) -> tuple[Feature, F
     jobs, monitor = Jobs(commands), PartitionMonitor(metadata.state, groups, context.survey)
     context.files.partitions.map_from = lambda start: directory.map_from(metadata.state, groups.placements(), start)
     context.files.partitions.connect = lambda group: groups.connect(group, Purpose.GROUP_MOUNT)
+    controller.obstacle = partial(_scheduled_snapshots, context)
     fan_out = FanOut(metadata, groups, context.paths)
     collect = _Led(context, TOTALS, TotalsCollector(fan_out, commands.busiest).answer)
-    totals = GroupTotals(fan_out, collect.ask)
-    watcher = _Watcher(context, controller, supervisor, totals)
+    totals = GroupTotals(fan_out, collect.ask_now)
+    watcher = _Watcher(context, controller, supervisor, totals, fan_out)
     context.consensus.on_applied.append(watcher.applied)
     context.consensus.on_replaced.append(watcher.groups_changed)
 
@@ -119,6 +121,13 @@ class _Led(Generic[_Request, _Report]):
         answer = await self.context.peering.ask(self.verb.name, msgspec.msgpack.encode(request))
         return decode_report(self.verb, msgspec.Raw(answer))
 
+    async def ask_now(self, request: _Request) -> _Report:
+        """Do not wait for an election."""
+        consensus = self.context.consensus
+        if not consensus.leads and consensus.leader in {0, consensus.node_id}:
+            raise NotLeader("the root group has no leader")
+        return await self.ask(request)
+
     def for_callers(self) -> BoundAdminCommand:
         return serve_verb(self.verb, lambda request, _: self.ask(request))
 
@@ -139,6 +148,7 @@ class _Watcher:
     controller: Controller
     supervisor: Supervisor
     totals: GroupTotals
+    fan_out: FanOut
 
     def applied(self, command: Command, outcome: Outcome) -> None:
         operation, kind = command.operation, type(command.operation)
@@ -146,6 +156,8 @@ class _Watcher:
             return
         if kind is EnablePartitions or (isinstance(operation, PutDocument) and operation.kind == GROUP_DOCUMENTS):
             self.groups_changed()
+        elif isinstance(operation, PlanMove):
+            self.fan_out.attempts[operation.partition] += 1
         elif kind in {PublishMove, RemovePartitionStub}:
             self.totals.changed()
             self.context.files.mounts.announce_partitions()
@@ -162,6 +174,12 @@ class _Watcher:
         self.totals.changed()
         if self.context.metadata.state.partitions.in_use:
             self.context.files.mounts.announce_partitions()
+
+
+def _scheduled_snapshots(context: FeatureContext) -> str:
+    names = context.scheduler.running_command(SNAPSHOT_CREATE)
+    reason = "takes snapshots, and a snapshot cannot span groups; remove it first with `dwd schedule rm`"
+    return f"the scheduled job {names[0]!r} {reason}" if names else ""
 
 
 def _own_older_mounts(context: FeatureContext) -> tuple[str, ...]:

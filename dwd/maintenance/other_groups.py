@@ -16,7 +16,7 @@ Holdings: TypeAlias = Mapping[BrickId, ShardUsage]
 class OtherGroups:
     """No other groups. `dwd.partitions.assessment` has the implementation that the root group uses.
 
-    There, a method raises NotSafe if a group is unavailable or a partition is changing groups, unless it says otherwise.
+    There, all methods but `held` raise NotSafe if a group is unavailable or a partition is changing groups.
     """
 
     @property
@@ -28,7 +28,7 @@ class OtherGroups:
         """Wait until they have the current brick records, and the writes that began before that have ended."""
 
     async def held(self, own: Own[Holdings]) -> tuple[Holdings, str]:
-        """Return what each brick holds, and why that is incomplete, if it is. This does not raise NotSafe."""
+        """Return what each brick holds, and why that is incomplete, if it is."""
         return await own(), ""
 
     async def drain_cost(self, _: BrickId, own: Own[DrainCost], /) -> DrainCost:

@@ -19,6 +19,7 @@ from dwd.model.ids import BrickId, NodeId
 from dwd.partitions.core import merging
 from dwd.partitions.fan_out import Answers, FanOut
 from dwd.placement.balance import Shortfall
+from dwd.statemachine.schema.partition_table import Residency
 from dwd.statemachine.schema.state import State
 from dwd.wire.admin.command import AdminCommand, AuditClass, Permission, Request
 from dwd.wire.admin.reports import Report
@@ -71,6 +72,9 @@ class Assessor:
     async def answer(self, question: Question, show: ShowProgress) -> Assessment:  # noqa: PLR0911 - one case per topic
         """Answer for this group's segments and voters. Raises DwError."""
         await self._catch_up(question.bricks_as_of)
+        table = self._bricks.register.metadata.state.partitions
+        if any(table.by_id[one].residency is Residency.FROZEN for one in table.hidden):
+            raise Unreachable("one of its partitions is frozen for a move")
         match question.topic:
             case "settle":
                 if not await self._bricks.register.writes_ended(_WRITES_S_MAX):

@@ -51,6 +51,7 @@ class Controller:
         self._availability = Availability()
         self._wake, self._reconciled = trio.Event(), trio.Event()
         self._waiters = 0
+        self.obstacle: Callable[[], str] = str  # returns why the volume cannot have another group, if it cannot
         self.problems: dict[int, str] = {}  # by group: why its latest reconciliation failed
 
     def wake(self) -> None:
@@ -165,6 +166,8 @@ class Controller:
 
     def plan_group(self, replicas: Sequence[NodeId] = ()) -> tuple[int, tuple[NodeId, ...]]:
         """Return the id and the replicas of the next group. Raises Refusal."""
+        if reason := self.obstacle():
+            raise Refusal(reason)
         placements, nodes = self._groups.placements(), self._survey.nodes()
         group = max(placements, default=ROOT_GROUP) + 1
         if sum(bool(one.replicas) for one in placements.values()) + 1 >= PARTITION_GROUPS_MAX or group >= GROUP_IDS_END:

@@ -1,9 +1,10 @@
 """Running an admin command in the groups other than the root group."""
 
+from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection
 from contextlib import asynccontextmanager
 from functools import partial
-from typing import Final, Generic, TypeVar
+from typing import Final, Generic, TypeAlias, TypeVar
 
 import attrs
 import trio
@@ -24,6 +25,7 @@ PATIENCE_S: Final = 6.0  # for an election, or for the restart of a group's proc
 _RETRY_S: Final = 0.2
 _AT_ONCE: Final = 8
 
+_Layout: TypeAlias = dict[int, tuple[int, int, int]]
 _T = TypeVar("_T")
 _Report = TypeVar("_Report", bound=Report)
 
@@ -58,6 +60,7 @@ class FanOut:
     metadata: Metadata
     groups: Groups
     paths: PartitionPaths
+    attempts: Counter[int] = attrs.field(factory=Counter, init=False)  # the moves planned since the start, by partition
 
     @property
     def table(self) -> PartitionTable:
@@ -115,14 +118,15 @@ class FanOut:
         """Run a command that is safe to repeat on the leader of each group."""
         return await self.gather(lambda group: self.groups.run_command(group, verb, request, show), None, patience_s)
 
-    def layout(self) -> dict[int, tuple[int, int]]:
-        """Return the group and the pending move of each partition that has left the root group or is leaving it."""
-        records = (self.table.by_id[one] for one in self.table.elsewhere | self.table.moving)
-        return {one.id: (one.group, one.plan) for one in records}
+    def layout(self) -> _Layout:
+        """Return the group, the pending move and the number of moves of each partition that has had one."""
+        records = filter(None, map(self.table.by_id.get, self.table.elsewhere | self.table.moving | set(self.attempts)))
+        return {one.id: (one.group, one.plan, self.attempts[one.id]) for one in records}
 
-    def moved_since(self, before: dict[int, tuple[int, int]]) -> set[int]:
+    def moved_since(self, before: _Layout) -> set[int]:
         """Return the partitions that may have been between groups at some time since `layout` returned `before`."""
-        return {one for one, now in self.layout().items() if now != before.get(one)} | self.table.moving
+        changed = {one for one, now in self.layout().items() if now != before.get(one)}
+        return changed | self.table.moving
 
     def named(self, partitions: Collection[int]) -> str:
         """Return the paths of partitions, as of the last refresh."""
@@ -147,7 +151,7 @@ class FanOut:
         await self.metadata.refresh()
         self._check_unmoved(before)
 
-    def _check_unmoved(self, before: dict[int, tuple[int, int]]) -> None:
+    def _check_unmoved(self, before: _Layout) -> None:
         if moved := self.moved_since(before):
             raise NotSafe(
                 f"partition {self.named(moved)} is changing groups; try again when `dwd partition ls` shows no move"

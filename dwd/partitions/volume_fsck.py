@@ -36,9 +36,11 @@ class VolumeFsck:
     async def run(self, request: FsckRequest, show: ShowProgress, own: InRoot[FsckRequest, FsckReport]) -> FsckReport:
         """Check every group. One that cannot be checked is a finding."""
         fan_out = self._fan_out
+        before, first = fan_out.layout(), await own(request)
+        if not fan_out.table.in_use:
+            return first
         await fan_out.metadata.refresh()
         await fan_out.paths.refresh()
-        before, first = fan_out.layout(), await own(request)
         checked = await fan_out.each(FSCK, request, show, _START_S_MAX)
         listed = await fan_out.gather(
             lambda group: fan_out.groups.run_command(group, SERVED, Request()), checked.results.keys()

@@ -70,7 +70,7 @@ def readings(own: Sequence[Reading], others: Sequence[GroupFigures], repair: Rep
         if one.metric.name in added and isinstance(value := one.series[()], int):
             series[one.metric.name] = {(): value + added[one.metric.name]}
         elif one.metric is m.CONVERSIONS:
-            states = [(row.state,) for group in others for row in group.conversions]
+            states: list[tuple[str, ...]] = [(row.state,) for group in others for row in group.conversions]
             series[one.metric.name] = {k: v + states.count(k) for k, v in one.series.items() if isinstance(v, int)}
     return [Reading(one.metric, series[one.metric.name]) if one.metric.name in series else one for one in own]
 

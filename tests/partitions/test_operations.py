@@ -1,0 +1,295 @@
+"""Admin commands and statfs cover every group. On this volume, all erasure-coded data is outside the root group."""
+
+import fcntl
+import os
+import signal
+import socket
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+import attrs
+import pytest
+
+from dwd.codec.frame import FrameReader, encode_header
+from dwd.host.data_dir import GROUP_CONTROL_SOCKET, group_folder
+from dwd.host.unix_socket import connect
+from dwd.statemachine.schema.partition_commands import (
+    CancelExport,
+    DrainPartition,
+    FreezePartition,
+    PartitionOperation,
+)
+from dwd.wire import group_messages
+from tests.browser.chromium import open_browser
+from tests.browser.page import address, violations
+from tests.cluster.machines import Cluster, Machine
+from tests.mount.volume import durably, wait_until
+from tests.partitions.operators import refusal, series, shard_files
+from tests.partitions.volumes import digests, fill, group_pid, partitioned
+
+_FILES = 12  # of /t/a and /t/b; eight of them are not inline
+_DATA = 8 * 300_000 + 4 * 90
+
+
+@attrs.frozen
+class Volume:
+    """One node. /t/a and /t/b are in group 1, and /t/c, which is empty, is in the root group."""
+
+    node: Machine
+    top: Path
+    sums: dict[str, str]
+
+    def held(self) -> dict[int, int]:
+        """Return the shards on each brick according to `dwd brick ls`."""
+        return {row["id"]: row["shards"] for row in self.node.ask("brick ls")["bricks"]}
+
+
+def _volume(cluster: Cluster, *options: str) -> Volume:
+    top, node = partitioned(cluster, 1, *options), cluster.machines[0]
+    for name in "ab":
+        fill(top / name)
+    (top / "c").mkdir()
+    node.ask("partition split", "/t/a")
+    node.ask("partition move", "/t/b", "--group", "1")
+    return Volume(node, top, digests(top))
+
+
+@pytest.fixture(scope="module")
+def closed_port() -> Iterator[int]:
+    """A reserved port of this host that refuses connections, in place of services that must not be contacted."""
+    with socket.socket() as reserved:
+        reserved.bind(("127.0.0.1", 0))
+        yield reserved.getsockname()[1]
+
+
+@pytest.fixture(scope="module")
+def volume(shared_clusters: Callable[[], Cluster], closed_port: int) -> Volume:
+    """The shared volume."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("AWS_ENDPOINT_URL", f"http://127.0.0.1:{closed_port}")
+        patch.setenv("AWS_EC2_METADATA_DISABLED", "true")
+        for name in ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"):
+            patch.setenv(name, "dummy")
+        return _volume(shared_clusters(), "--protection", "Replica2")
+
+
+def test_totals_include_every_group(volume: Volume) -> None:
+    node, inodes = volume.node, 1 + 1 + 3 + 2 + _FILES
+    status, top, gauges = node.ask("status"), node.ask("top", "--once"), series(node)
+    assert (status["inodes"], status["space"]["used"], status["inline_bytes"]) == (inodes, _DATA, 4 * 90)
+    assert status["segments"]["live"] > 0
+    assert (top["inodes"], top["space"]["used"]) == (inodes, _DATA)
+    assert (gauges["dwfs_volume_inodes"], gauges["dwfs_volume_used_bytes"]) == (inodes, _DATA)
+    assert [row["partitions"] for row in top["partitions"]["groups"]] == [1, 2]
+    wait_until(lambda: (found := os.statvfs(volume.top)).f_files - found.f_ffree == inodes, "df counts all inodes")
+    found = os.statvfs(volume.top)
+    assert (found.f_blocks - found.f_bfree) * found.f_frsize >= _DATA - found.f_frsize
+    assert volume.held() == {number + 1: len(shard_files(brick)) for number, brick in enumerate(node.bricks)}
+
+
+def test_a_brick_with_only_another_groups_shards_is_in_use(volume: Volume) -> None:
+    node, shards = volume.node, volume.held()[1]
+    assert f"holds {shards} shards" in refusal(node, "brick remove", "1")
+    assert f"holds {shards} shards" in refusal(node, "brick replace", "1", str(node.root / "spare"))
+    assert "cannot be drained" in refusal(node, "brick drain", "1")
+    (exposed,) = node.ask("what-if lose", "1", "2")["exposed"]
+    assert (exposed["fate"], exposed["files"]) == ("unreadable", 8)
+    assert {"/t/a/f2", "/t/b/sub/f1"} <= set(exposed["some"])
+
+
+def test_fsck_and_scrub_find_and_repair_damage_in_another_group(volume: Volume) -> None:
+    node = volume.node
+    clean = node.ask("fsck")
+    assert (clean["inodes"], clean["shards"]) == (node.ask("status")["inodes"], sum(volume.held().values()))
+    with shard_files(node.bricks[0])[0].open("r+b") as shard:
+        shard.seek(-100, os.SEEK_END)
+        shard.write(bytes(50))
+    assert node.ask("fsck", "--metadata-only")["findings_total"] == 0
+    assert node.ask("scrub start", "--wait", check=False)["damaged"] == 1
+    wait_until(lambda: node.ask("heal status")["mended"] == 1, "the shard is rewritten")
+    assert node.ask("scrub status", check=False)["bytes_read"] >= 8 * 300_000
+    shard_files(node.bricks[1])[0].unlink()
+    (finding,) = node.ask("fsck", "--metadata-only", check=False)["findings"]
+    assert finding["subject"].endswith(("(/t/a, group 1)", "(/t/b, group 1)"))
+    node.ask("scrub start", "--wait", check=False)
+    wait_until(lambda: node.ask("fsck", check=False)["findings_total"] == 0, "the shard is rebuilt")
+
+
+def test_paths_reach_their_group(volume: Volume) -> None:
+    node = volume.node
+    assert [node.ask("where", path)["files"] for path in ("/", "/t/a", "/t/b/sub/f1", "/t/c")] == [_FILES, 6, 1, 0]
+    assert node.ask("where", "/t")["size"] == _DATA
+    assert "/t/a/none: no such file" in refusal(node, "where", "/t/a/none")
+
+    assert node.ask("read-level", "/t", "local")["changed"] == 1 + 3 + 2 + _FILES
+    assert node.ask("read-level", "/t/b/sub/f1") == {
+        "path": "/t/b/sub/f1",
+        "level": "local",
+        "inherited": False,
+        "changed": 0,
+    }
+    node.ask("read-level", "/t", "default")
+    assert node.ask("read-level", "/t/b/sub/f1")["inherited"]
+
+    assert node.ask("quota set", "/t/a/sub", "--bytes", "1G")["path"] == "/t/a/sub"
+    node.ask("quota set", "/t/c", "--inodes", "9")
+    assert [(row["path"], row["used_inodes"]) for row in node.ask("quota ls")["quotas"]] == [
+        ("/t/a/sub", 3),
+        ("/t/c", 0),
+    ]
+    assert "/t/a overlaps the quota of /t/a/sub" in refusal(node, "quota set", "/t/a", "--bytes", "1G")
+    assert [node.ask("quota rm", path)["removed"] for path in ("/t/a/sub", "/t/c")] == ["/t/a/sub", "/t/c"]
+
+    for mode in ("None", "Replica2"):
+        assert node.ask("protect", "/t/a/sub", mode)["path"] == "/t/a/sub"
+        wait_until(lambda: node.ask("protect", "/t/a/sub")["conversion"] is None, "the conversion ends")
+        assert {row["protection"] for row in node.ask("where", "/t/a/sub")["segments"]} == {mode}
+    assert digests(volume.top) == volume.sums
+
+
+def test_locks_of_every_group_are_listed(volume: Volume) -> None:
+    with (volume.top / "a/f0").open("rb") as held:
+        fcntl.flock(held, fcntl.LOCK_EX)
+        assert [row["inode"] for row in volume.node.ask("lock ls")["locks"]] == [os.fstat(held.fileno()).st_ino]
+        assert volume.node.ask("top", "--once")["file_locks"] == 1
+
+
+def test_the_groups_of_a_node_share_its_background_limit(volume: Volume) -> None:
+    report = volume.node.ask("heal set", "--rate", "100000000")
+    assert report["rate_most"] == 100_000_000
+    wait_until(lambda: volume.node.ask("what-if lose", "1")["rate"] == 50_000_000, "the daemon has half")
+    volume.node.ask("heal set", "--rate", "0")
+
+
+@pytest.mark.parametrize(
+    ("words", "cause"),
+    [
+        (("snapshot create",), "a snapshot cannot span groups"),
+        (("schedule add", "hourly", "--every", "1h", "--", "snapshot", "create"), "a snapshot cannot span groups"),
+        (("quota set", "/t", "--bytes", "1G"), "a quota cannot span groups"),
+        (("retention hold", "/t/a/f0"), "/t/a/f0 is in group 1, but retention and legal holds"),
+        (("retention hold", "/t"), "/t contains partitions of other groups (/t/a, /t/b), but retention"),
+        (("retention show", "/t/a"), "/t/a is in group 1"),
+        (("protect", "/", "None"), "not inherited across groups"),
+        (("region token create",), "a volume with partitions cannot have regions"),
+        (("brick add", "s3://bucket/prefix"), "a volume with partitions cannot have a brick in S3"),
+    ],
+)
+def test_refusals_name_their_cause(volume: Volume, words: tuple[str, ...], cause: str) -> None:
+    assert cause in refusal(volume.node, *words)
+
+
+@pytest.mark.parametrize(
+    ("first", "undo", "cause"),
+    [
+        (("quota set", "/q", "--bytes", "1G"), ("quota rm", "/q"), "a quota above it would span groups"),
+        (("retention hold", "/q/p"), ("retention release", "/q/p", "--yes"), "retention or a legal hold"),
+    ],
+)
+def test_a_split_is_refused_with_its_cause(
+    volume: Volume, first: tuple[str, ...], undo: tuple[str, ...], cause: str
+) -> None:
+    node, parent = volume.node, volume.top.parent / "q"
+    parent.mkdir(exist_ok=True)
+    node.ask("partition enable", "/q", "--yes")
+    (parent / "p").mkdir(exist_ok=True)
+    durably(parent / "p/file", b"x")
+    node.ask(*first)
+    assert cause in refusal(node, "partition split", "/q/p")
+    node.ask(*undo)
+
+
+def test_snapshots_prevent_the_first_split(clusters: Callable[[], Cluster]) -> None:
+    cluster = clusters()
+    (partitioned(cluster) / "a").mkdir()
+    node = cluster.machines[0]
+    node.ask("schedule add", "nightly", "--every", "1d", "--", "snapshot", "create")
+    wait_until(lambda: node.ask("snapshot ls")["snapshots"], "the job has run")
+    assert "the volume has snapshots" in refusal(node, "partition split", "/t/a")
+    node.ask("snapshot rm", node.ask("snapshot ls")["snapshots"][0]["name"], "--yes")
+    wait_until(
+        lambda: "job 'nightly' takes snapshots" in refusal(node, "partition split", "/t/a"), "only the job is left"
+    )
+
+
+def _apply(node: Machine, operation: PartitionOperation) -> None:
+    """Log one step of a move in group 1, as the root group would."""
+    body = group_messages.encode_group(group_messages.Apply(operation))
+    reader = FrameReader(body_max=group_messages.GROUP_BODY_BYTES_MAX, payload_max=0)
+    with connect(group_folder(node.data, 1), GROUP_CONTROL_SOCKET, 10) as control:
+        control.sendall(encode_header(1, len(body), 0) + body)
+        (frame,) = reader.received(control.recv_into(reader.space()))
+    reply = group_messages.decode_group_reply(frame.body)
+    assert isinstance(reply, group_messages.Applied), reply
+
+
+@contextmanager
+def _frozen(node: Machine, path: str) -> Iterator[None]:
+    partition = next(row["id"] for row in node.ask("partition ls")["partitions"] if row["path"] == path)
+    node.unmount()
+    _apply(node, DrainPartition(partition, 1 << 40))
+    _apply(node, FreezePartition(partition, 1 << 40))
+    yield
+    _apply(node, CancelExport(partition, 1 << 40, thaw=True))
+    node.mount()
+
+
+@pytest.mark.long
+def test_a_frozen_partition_or_a_silent_group_is_never_taken_for_no_data(clusters: Callable[[], Cluster]) -> None:
+    volume = _volume(clusters(), "--protection", "Replica2")
+    node, before = volume.node, volume.node.ask("status")
+    with _frozen(node, "/t/a"):
+        assert "frozen" in refusal(node, "brick remove", "1", "--force", "--dry-run")
+        report = node.ask("fsck", check=False)  # the map has no such move
+        assert [(one["code"], one["subject"]) for one in report["findings"]] == [
+            ("partition-mismatch", "partition /t/a")
+        ]
+    pid = group_pid(node, 1)
+    os.kill(pid, signal.SIGSTOP)
+    try:
+        assert os.statvfs(volume.top).f_blocks
+        assert "group 1 is unavailable" in refusal(node, "brick remove", "1", "--force", "--dry-run")
+        assert "group 1 is unavailable" in node.ask("brick ls")["warning"]
+        status = node.ask("status", check=False)
+        assert (status["state"], status["inodes"]) == ("degraded", before["inodes"])
+        assert any("group 1 is unavailable" in text for text in status["problems"])
+        assert [one["code"] for one in node.ask("fsck", check=False)["findings"]] == ["group-unavailable"]
+    finally:
+        os.kill(pid, signal.SIGCONT)
+
+
+def test_bricks_are_drained_and_replaced_in_every_group(clusters: Callable[[], Cluster], closed_port: int) -> None:
+    volume = _volume(clusters(), "--protection", "Replica2")
+    node, shards = volume.node, volume.held()[1]
+    node.ask("brick add", str(node.root / "third"))
+    assert node.ask("brick drain", "1", "--wait")["shards"] > 0
+    node.ask("brick remove", "1")
+    assert volume.held() == {2: shards, 3: shards}
+    node.ask("brick replace", "2", str(node.root / "fourth"), "--force", "--yes", "--wait")
+    assert len(shard_files(node.root / "fourth")) == shards
+    volume.sums.update({f"a/new/{name}": digest for name, digest in fill(volume.top / "a/new").items()})
+    node.unmount()
+    node.stop()
+    report: dict[str, Any] = node.ask("fsck")  # offline
+    assert report["shards"] == 2 * len(shard_files(node.root / "fourth")) > 2 * shards
+    assert "a volume with partitions" in refusal(
+        node, "serve", "--metadata", f"postgresql://127.0.0.1:{closed_port}/none"
+    )
+    node.serve()
+    node.mount()
+    assert digests(volume.top) == volume.sums
+
+
+@pytest.mark.long
+def test_the_dashboard_shows_groups_and_partitions(volume: Volume, tmp_path: Path) -> None:
+    with open_browser(tmp_path / "profile") as browser:
+        browser.look(1280, 2200, "light")
+        browser.open(address(volume.node.data))
+        browser.wait("document.querySelectorAll('#groups tbody tr').length === 2")
+        assert "0 (root)" in browser.text("#groups")
+        assert "/t/b" in browser.text("#partitions")
+        browser.picture(tmp_path / "groups.png")
+        assert violations(browser) == []
+        assert browser.said == []
