@@ -7,6 +7,7 @@ from typing import Final, Literal, TypeVar
 import attrs
 import trio
 
+from dwd.bricks.reprobe import confirm
 from dwd.cluster.node_operations import NodeOperations
 from dwd.maintenance.brick_checks import DrainCost, LossCost
 from dwd.maintenance.brick_operations import BrickOperations
@@ -75,6 +76,8 @@ class Assessor:
         table = self._bricks.register.metadata.state.partitions
         if any(table.by_id[one].residency is Residency.FROZEN for one in table.hidden):
             raise Unreachable("one of its partitions is frozen for a move")
+        if question.topic in {"drain", "shortfall"}:
+            await self._open_bricks()
         match question.topic:
             case "settle":
                 if not await self._bricks.register.writes_ended(_WRITES_S_MAX):
@@ -92,6 +95,13 @@ class Assessor:
                 return Assessment(shortfall=await self._nodes.shortfall(question.bricks))
             case "quorum":
                 return Assessment(quorum_problems=tuple(await self._nodes.quorum_problems(question.nodes)))
+
+    async def _open_bricks(self) -> None:
+        """Make sure that a brick which has just been added counts as a target."""
+        register = self._bricks.register
+        if any(one.id not in register.bricks.records() for one in register.present()):
+            raise Unreachable("its process is about to restart with a new brick")
+        await confirm(register.bricks)
 
     async def _catch_up(self, bricks_as_of: int) -> None:
         metadata = self._bricks.register.metadata

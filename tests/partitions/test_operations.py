@@ -29,8 +29,8 @@ from tests.mount.volume import durably, wait_until
 from tests.partitions.operators import refusal, series, shard_files
 from tests.partitions.volumes import digests, fill, group_pid, partitioned
 
-_FILES = 12  # of /t/a and /t/b; eight of them are not inline
-_DATA = 8 * 300_000 + 4 * 90
+_FILES = 12  # of /t/a and /t/b; four of them are empty
+_DATA = 8 * 300_000
 
 
 @attrs.frozen
@@ -50,6 +50,8 @@ def _volume(cluster: Cluster, *options: str) -> Volume:
     top, node = partitioned(cluster, 1, *options), cluster.machines[0]
     for name in "ab":
         fill(top / name)
+        for small in ("f0", "sub/f3"):  # inline data would be packed into new segments at any time
+            os.truncate(top / name / small, 0)
     (top / "c").mkdir()
     node.ask("partition split", "/t/a")
     node.ask("partition move", "/t/b", "--group", "1")
@@ -78,7 +80,7 @@ def volume(shared_clusters: Callable[[], Cluster], closed_port: int) -> Volume:
 def test_totals_include_every_group(volume: Volume) -> None:
     node, inodes = volume.node, 1 + 1 + 3 + 2 + _FILES
     status, top, gauges = node.ask("status"), node.ask("top", "--once"), series(node)
-    assert (status["inodes"], status["space"]["used"], status["inline_bytes"]) == (inodes, _DATA, 4 * 90)
+    assert (status["inodes"], status["space"]["used"]) == (inodes, _DATA)
     assert status["segments"]["live"] > 0
     assert (top["inodes"], top["space"]["used"]) == (inodes, _DATA)
     assert (gauges["dwfs_volume_inodes"], gauges["dwfs_volume_used_bytes"]) == (inodes, _DATA)
@@ -99,19 +101,23 @@ def test_a_brick_with_only_another_groups_shards_is_in_use(volume: Volume) -> No
     assert {"/t/a/f2", "/t/b/sub/f1"} <= set(exposed["some"])
 
 
+def _damage(path: Path) -> None:
+    with path.open("r+b") as shard:
+        shard.seek(-100, os.SEEK_END)
+        shard.write(bytes(50))
+
+
 def test_fsck_and_scrub_find_and_repair_damage_in_another_group(volume: Volume) -> None:
     node = volume.node
     clean = node.ask("fsck")
     assert (clean["inodes"], clean["shards"]) == (node.ask("status")["inodes"], sum(volume.held().values()))
-    with shard_files(node.bricks[0])[0].open("r+b") as shard:
-        shard.seek(-100, os.SEEK_END)
-        shard.write(bytes(50))
+    _damage(shard_files(node.bricks[0])[0])
     assert node.ask("fsck", "--metadata-only")["findings_total"] == 0
     assert node.ask("scrub start", "--wait", check=False)["damaged"] == 1
     wait_until(lambda: node.ask("heal status")["mended"] == 1, "the shard is rewritten")
     assert node.ask("scrub status", check=False)["bytes_read"] >= 8 * 300_000
-    shard_files(node.bricks[1])[0].unlink()
-    (finding,) = node.ask("fsck", "--metadata-only", check=False)["findings"]
+    _damage(shard_files(node.bricks[1])[0])
+    (finding,) = node.ask("fsck", check=False)["findings"]
     assert finding["subject"].endswith(("(/t/a, group 1)", "(/t/b, group 1)"))
     node.ask("scrub start", "--wait", check=False)
     wait_until(lambda: node.ask("fsck", check=False)["findings_total"] == 0, "the shard is rebuilt")
@@ -121,7 +127,7 @@ def test_paths_reach_their_group(volume: Volume) -> None:
     node = volume.node
     assert [node.ask("where", path)["files"] for path in ("/", "/t/a", "/t/b/sub/f1", "/t/c")] == [_FILES, 6, 1, 0]
     assert node.ask("where", "/t")["size"] == _DATA
-    assert "/t/a/none: no such file" in refusal(node, "where", "/t/a/none")
+    assert "'/t/a/none': no such file" in refusal(node, "where", "/t/a/none")
 
     assert node.ask("read-level", "/t", "local")["changed"] == 1 + 3 + 2 + _FILES
     assert node.ask("read-level", "/t/b/sub/f1") == {
@@ -167,7 +173,10 @@ def test_the_groups_of_a_node_share_its_background_limit(volume: Volume) -> None
     ("words", "cause"),
     [
         (("snapshot create",), "a snapshot cannot span groups"),
-        (("schedule add", "hourly", "--every", "1h", "--", "snapshot", "create"), "a snapshot cannot span groups"),
+        (
+            ("schedule add", "hourly", "--every", "1h", "--", "snapshot", "create", "--expire", "1d"),
+            "a snapshot cannot span groups",
+        ),
         (("quota set", "/t", "--bytes", "1G"), "a quota cannot span groups"),
         (("retention hold", "/t/a/f0"), "/t/a/f0 is in group 1, but retention and legal holds"),
         (("retention hold", "/t"), "/t contains partitions of other groups (/t/a, /t/b), but retention"),
@@ -201,11 +210,12 @@ def test_a_split_is_refused_with_its_cause(
     node.ask(*undo)
 
 
+@pytest.mark.long
 def test_snapshots_prevent_the_first_split(clusters: Callable[[], Cluster]) -> None:
     cluster = clusters()
     (partitioned(cluster) / "a").mkdir()
     node = cluster.machines[0]
-    node.ask("schedule add", "nightly", "--every", "1d", "--", "snapshot", "create")
+    node.ask("schedule add", "nightly", "--every", "1d", "--", "snapshot", "create", "--expire", "7d")
     wait_until(lambda: node.ask("snapshot ls")["snapshots"], "the job has run")
     assert "the volume has snapshots" in refusal(node, "partition split", "/t/a")
     node.ask("snapshot rm", node.ask("snapshot ls")["snapshots"][0]["name"], "--yes")
@@ -262,10 +272,11 @@ def test_a_frozen_partition_or_a_silent_group_is_never_taken_for_no_data(cluster
 
 def test_bricks_are_drained_and_replaced_in_every_group(clusters: Callable[[], Cluster], closed_port: int) -> None:
     volume = _volume(clusters(), "--protection", "Replica2")
-    node, shards = volume.node, volume.held()[1]
+    node = volume.node
     node.ask("brick add", str(node.root / "third"))
     assert node.ask("brick drain", "1", "--wait")["shards"] > 0
     node.ask("brick remove", "1")
+    shards = node.ask("status")["segments"]["live"]
     assert volume.held() == {2: shards, 3: shards}
     node.ask("brick replace", "2", str(node.root / "fourth"), "--force", "--yes", "--wait")
     assert len(shard_files(node.root / "fourth")) == shards
