@@ -11,11 +11,12 @@ from msgspec.structs import fields, replace
 from dwd.codec.volume_identity import BrickLocation
 from dwd.daemon.feature import FeatureContext
 from dwd.daemon.peering import Peering
-from dwd.host.data_dir import GROUPS, group_folder
+from dwd.host.data_dir import group_folder
 from dwd.metastore.checkpoints import checkpoint_folder
 from dwd.metastore.mirror import MirrorDirectory
 from dwd.model.errors import StoreFailed
 from dwd.model.ids import NodeId
+from dwd.model.partition_ids import GROUPS
 from dwd.net.group_sockets import GROUP_SOCKETS, connect_local
 from dwd.partitions.core import directory
 from dwd.partitions.groups import Groups
