@@ -115,12 +115,15 @@ def _text(parse: Callable[[str], object]) -> Callable[[bytes], object]:
     return lambda raw: parse(raw.decode("utf-8", "surrogateescape"))
 
 
+_PARSER: Final = main.build_parser()
+
+
 def _command_line(raw: bytes) -> object:
     """Words as a shell hands them over, up to the bytes that the daemon is sent."""
     words = raw.replace(b"\0", b"").decode("utf-8", "surrogateescape").split("\n")
     try:
         with redirect_stdout(StringIO()):
-            parsed = main.build_parser().parse_args(words)
+            parsed = _PARSER.parse_args(words)
     except SystemExit:
         return None  # --help
     if parsed.verb not in VERBS:

@@ -49,9 +49,12 @@ CLASSES = {
     "needs regions, which exclude retention": """Replicate Transfer CreateRegionGroup JoinRegionGroup PutRegion
         LimitRegion PutRealm PromotePartialResync Acked AwaitSync ScheduleCopy DeferCopy SpendToken RestoreShadowed
         Promise CastVote EndVoting YieldPrimary Confirm PruneStableChanges MergeByName MarkConflictResolved""",
+    "affects only partitions that change groups, which cannot have seals": """PlanMove BeginImport ImportRows
+        DrainPartition FreezePartition ActivatePartition CancelImport CancelExport ReleasePartition PublishMove
+        PurgePartition RemovePartitionRoot RemovePartitionStub""",
     "changes no file": """OpenSession OpenEpoch RaiseVersion PutBrick RecordScrub PutNode PutToken UseToken
         AdvanceRotation TakeNumbers TakeLease ReturnLeases RecallLeases RevokeLeases PutLocks RenewLocks ExpireLocks
-        BeginRotation PutDocument CreateSnapshot DeleteSnapshot""",
+        BeginRotation PutDocument CreateSnapshot DeleteSnapshot EnablePartitions SyncGroup""",
 }
 
 

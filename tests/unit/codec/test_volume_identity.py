@@ -79,7 +79,7 @@ def test_what_is_no_identity(raw: bytes, failure: type[Exception]) -> None:
 
 def test_later_fields_are_passed_over() -> None:
     """A field added at the end does not keep this program from reading the others."""
-    assert decode_identity(sealed(b"\x9c" + BODY[1:] + b"\x01\xa0\xc2\xc0\xc2\x07")) == IDENTITY
+    assert decode_identity(sealed(b"\x9d" + BODY[1:] + b"\x01\xa0\xc2\xc0\xc2\x00\x07")) == IDENTITY
 
 
 def test_the_fields_of_external_storage_are_pinned() -> None:

@@ -69,6 +69,7 @@ from dwd.statemachine.schema.commands import (
 )
 from dwd.statemachine.schema.file_commands import Allocate, CloneRange, MakeUnnamed, ReleaseUnnamed, ReplaceEntry
 from dwd.statemachine.schema.outcomes import Done, Outcome, Refused, pack_outcome, unpack_outcome
+from dwd.statemachine.schema.partition_commands import PartitionOperation
 from dwd.statemachine.schema.protection_commands import CreateSnapshot, DeleteSnapshot, DropSavedRows, PutDocument
 from dwd.statemachine.schema.quota_commands import DropQuota, PutQuota, ScanQuota
 from dwd.statemachine.schema.records import ConversionState
@@ -166,7 +167,8 @@ def random_operation(volume: Volume, draw: random.Random, newest: int = 3) -> Op
     ]
     if newest > 2:
         choices += version_3_operations(volume, draw, parent, name, number, segment=segment)
-        assert {type(c) for c in choices} == set(get_args(Operation)) - set(get_args(RetentionOperation))
+        elsewhere = {*get_args(RetentionOperation), *get_args(PartitionOperation)}
+        assert {type(c) for c in choices} == set(get_args(Operation)) - elsewhere
     return draw.choice(choices)
 
 

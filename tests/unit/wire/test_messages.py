@@ -118,6 +118,8 @@ ANSWERS += [wire.QuotaUsage(True, 1, 2, 3, 4, 5)]
 ANSWERS += [wire.LockFound(LOCK), wire.DataRun(1, 2, True), wire.VersionRaised(2), wire.LocksAvailable(NUMBER)]
 ANSWERS += [wire.LocksLost(), wire.FlushRequested(3), wire.SnapshotOpened(9, ANSWERS[0])]
 REQUESTS += [wire.Flushed(3), wire.OpenSnapshot(1, "nightly", 9)]
+REQUESTS += [wire.GetPartitionMap(16), wire.GetPartitionQuota(9, NUMBER), wire.OpenGroup(1, 2, "/mnt")]
+ANSWERS += [wire.PartitionMap((1, 2), (wire.MovedPartition(16, 2, 3, 4),), True), wire.PartitionsChanged()]
 
 
 def test_released_messages_decode_to_the_same_values() -> None:
@@ -154,6 +156,7 @@ def test_bytes_have_not_changed() -> None:
     said = [f"{label_of(m)} {wire.encode_message(m).hex()}" for m in (*REQUESTS, *ANSWERS)]
     said.append(f"Traced {wire.encode_traced(REQUESTS[1], CONTEXT).hex()}")
     added = (GOLDEN / "mount_messages_v1.20.txt").read_text().splitlines()
+    added += (GOLDEN / "mount_messages_v1.21.txt").read_text().splitlines()
     assert set(added) <= set(said)
     assert [one for one in said if one not in added] == (GOLDEN / "mount_messages_v1.19.txt").read_text().splitlines()
     for line in set((GOLDEN / "mount_messages_v1.18.txt").read_text().splitlines()) - set(said):  # no retention flags

@@ -19,6 +19,7 @@ from dwd.wire.admin import (
     cve,
     drills,
     keys,
+    partitions,
     quotas,
     recovery,
     retention,
@@ -58,7 +59,7 @@ async def test_every_verb_is_served_but_some(office: Office) -> None:
         one.name
         for group in (
             alerts,
-            balance,
+            *(balance, partitions),
             *(audit, backup, compliance, cve, drills, keys, quotas, recovery),
             catalog,
             *(anomalies, retention, schedules, security, snapshots, upgrade, users),

@@ -64,6 +64,7 @@ from dwd.statemachine.schema.commands import (
 )
 from dwd.statemachine.schema.merge_rows import PUT_OFF, DeferredCopyRecord
 from dwd.statemachine.schema.outcomes import Done, Outcome, Refused, pack_outcome, unpack_outcome
+from dwd.statemachine.schema.partition_commands import PartitionOperation
 from dwd.statemachine.schema.records import (
     BrickRecord,
     CaRotationRecord,
@@ -380,6 +381,7 @@ def test_commands_have_not_changed() -> None:
     later = test_version_2_formats  # and test_leases.py
     elsewhere = {
         *get_args(LeaseOperation),
+        *get_args(PartitionOperation),  # tests/partitions/test_formats.py
         *get_args(RetentionOperation),  # tests/security/test_retention_state.py
         *map(type, (*later.OPERATIONS, *later.PROTECTION, *test_version_3_formats.OPERATIONS)),
     }

@@ -1,0 +1,71 @@
+"""The stored and wire formats of cluster version 6."""
+
+from typing import get_args
+
+from dwd.model.cluster import ReadLevel
+from dwd.model.partition_ids import epoch_of, first_index, inode_in, partition_of, segment_in, segment_partition
+from dwd.statemachine.schema import partition_commands as steps
+from dwd.statemachine.schema import partition_table as table
+from dwd.statemachine.schema.commands import Command, decode_command, encode_command
+from dwd.wire import group_messages as wire
+from dwd.wire.peer_messages import PeerFailed
+from tests.unit.statemachine.schema.test_version_2_formats import pinned
+
+ROOT_OF_16 = inode_in(16, 3)
+TOTALS = table.Totals(1, 2, 3, 4)
+RECORD = table.PartitionRecord(9, 16, ROOT_OF_16, table.Residency.FROZEN, 1, True, 2, 3, 4, TOTALS, b"p", b"n", 5, 6, 7)
+OPERATIONS = (
+    steps.EnablePartitions(2),
+    steps.SyncGroup(1, 2, (3, 4), 6, ReadLevel.STRONG, ((b"K", b"v"),)),
+    steps.RemovePartitionRoot(ROOT_OF_16),
+    steps.RemovePartitionStub(ROOT_OF_16),
+    steps.PlanMove(16, 1),
+    steps.BeginImport(16, 9, ROOT_OF_16, 1),
+    steps.ImportRows(16, 9, ((b"a", b"v"), (b"b", None))),
+    steps.DrainPartition(16, 9),
+    steps.FreezePartition(16, 9),
+    steps.ActivatePartition(16, 9, 100, ((b"s" * 16, "/mnt"),), 2, True),
+    steps.CancelImport(16, 9, ROOT_OF_16),
+    steps.CancelExport(16, 9, True),
+    steps.ReleasePartition(16, 9, TOTALS),
+    steps.PublishMove(16, 9, True),
+    steps.PurgePartition(16),
+)
+ROWS = {"Partition": (table.PARTITION, RECORD), "Group": (table.GROUP, table.GroupRecord(9, 1, 17, (2, 3), 4))}
+
+
+def test_commands_and_rows_have_not_changed():
+    golden = pinned("commands_v6.txt") | pinned("records_v6.txt")
+    assert {type(one) for one in OPERATIONS} == set(get_args(steps.PartitionOperation))
+    for operation in OPERATIONS:
+        command, raw = Command(1, operation), golden[type(operation).__name__]
+        assert (encode_command(command), decode_command(raw)) == (raw, command)
+    for label, (form, row) in ROWS.items():
+        assert (form.encode(row), form.decode(golden[label])) == (golden[label], row)
+
+
+def test_identifiers_have_not_changed():
+    segment = segment_in(16, 1, 2, 3)
+    assert (ROOT_OF_16, segment, first_index(1)) == (0x8_0000_0000_0003, 0x4008_0800_0400_0003, 1 << 46)
+    assert (partition_of(ROOT_OF_16), segment_partition(segment), epoch_of(segment)) == (16, 16, 2)
+    assert (table.directory_key(2), table.partition_key(16)) == (b"ed\0\0\0\0\0\0\0\2", b"ep\0\x10")
+
+
+REQUESTS = (
+    *(wire.Apply(OPERATIONS[-1]), wire.Inspect(), wire.FindPartition(16), wire.BeginExport(16, 9)),
+    *(wire.ExportRows(16, 9, b"k"), wire.ExportChanges(16, 9, True), wire.FinishExport(16, 9)),
+    wire.TransferLeadership(2),
+)
+REPLIES = (
+    *(wire.Applied(1), wire.PartitionFound(RECORD, "why"), wire.Rows(((b"a", None),), 2)),
+    wire.Handover(((b"a", b"v"),), 100, ((b"s" * 16, "/mnt"),), True),
+    PeerFailed("code", 5, "text"),
+)
+
+
+def test_group_messages_have_not_changed():
+    golden = pinned("group_messages_v1.txt")
+    for messages, decode in ((REQUESTS, wire.decode_group_request), (REPLIES, wire.decode_group_reply)):
+        for message in messages:
+            raw = golden[type(message).__name__]
+            assert (wire.encode_group(message), decode(raw)) == (raw, message)

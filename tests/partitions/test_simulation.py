@@ -1,0 +1,56 @@
+"""Moves under load and faults, in the simulator."""
+
+from collections import Counter
+from random import Random
+from unittest.mock import patch
+
+import pytest
+import trio
+from trio.testing import MockClock
+
+from dwd.partitions.core import export
+from dwd.statemachine.namespace import partition_moves
+from dwd.statemachine.schema.outcomes import Done
+from dwd.statemachine.schema.partition_table import PartitionTable
+from dwd.wire.group_messages import Rows
+from tests.harness.sizes import size
+from tests.partitions.simulation import simulate
+
+_STEPS = (
+    *("BeginExport", "BeginImport", "ExportRows", "ImportRows", "ExportChanges", "DrainPartition", "FreezePartition"),
+    *("FinishExport", "ActivatePartition", "CancelExport", "CancelImport", "FindPartition", "ReleasePartition"),
+)
+
+
+def run(seeds):
+    counts = Counter()
+    for seed in seeds:
+        try:
+            with patch.multiple("trio._core._run", _ALLOW_DETERMINISTIC_SCHEDULING=True, _r=Random(seed)):
+                counts += trio.run(simulate, seed, clock=MockClock(autojump_threshold=0))
+        except BaseException as error:
+            error.add_note(f"seed {seed}")
+            raise
+    return counts
+
+
+def test_no_fault_at_any_step_loses_duplicates_or_collects_anything():
+    counts = run(range(size(30, 2000, "DWFS_MOVE_SEEDS")))
+    assert [step for step in _STEPS if not counts[f"fault at {step}"]] == []
+    assert all(counts[event] > 10 for event in ("moved", "stayed", "redirected", "kill after", "usurp", "delayed"))
+
+
+@pytest.mark.parametrize(
+    ("owner", "name", "broken"),
+    [
+        (export, "take_changes", lambda state, partition, *_: state.exported[partition].keys.clear() or Rows(())),
+        (partition_moves, "_cancel_import", lambda *_: Done()),
+        (PartitionTable, "owns_segment", lambda *_: True),
+    ],
+    ids=["changes are not copied", "an activated move is canceled", "a group collects everything"],
+)
+def test_the_simulator_notices_a_broken_protocol(monkeypatch, owner, name, broken):
+    monkeypatch.setattr(owner, name, broken)
+    with pytest.raises(ExceptionGroup) as caught:
+        run(range(20))
+    assert caught.group_contains(AssertionError)
