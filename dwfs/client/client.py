@@ -130,6 +130,7 @@ class Client:
         self._session = options.session
         self._group = options.group
         self._line: _ActiveConnection | None = None
+        self.has_partitions = False
         self.connections = 0  # connections made so far
         self.leaves_whiteouts = False  # whether the daemon supports whiteouts
         self.seed_of_hashes: int | None = None  # None unless the daemon supports ReadHashes
@@ -499,7 +500,9 @@ class Client:
             self._lasting.clear()
         elif isinstance(push, Logged):
             self._calls.logged(push.request)
-        elif not isinstance(push, PartitionsChanged):
+        elif isinstance(push, PartitionsChanged):
+            self.has_partitions = True
+        else:
             self._observer.pushed(push)
 
     async def expire(self) -> None:

@@ -213,8 +213,7 @@ class RoutingClient(Client):
     def _pushed(self, push: Push) -> None:
         if isinstance(push, PartitionsChanged):
             self._to_load.set()
-        else:
-            super()._pushed(push)
+        super()._pushed(push)
 
     def _accept(self, correlation: int, reply: Reply) -> Reply | None:
         if type(reply) is Failed:

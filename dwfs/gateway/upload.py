@@ -21,6 +21,7 @@ import trio
 from dwd.model.errors import DwError, NamespaceRefusal
 from dwd.model.identity import Identity
 from dwd.model.inode import Inode
+from dwd.model.partition_ids import partition_of
 from dwd.model.validation import VolumePath
 from dwd.statemachine.namespace.acl import ACCESS
 from dwd.statemachine.schema.commands import Rename, SetAttributes
@@ -132,6 +133,8 @@ class Upload:
             if location.missing:
                 location = await files.make_parents(user, path, destination.parent_xattr)
                 await destination.check(files, location)
+            if partition_of(location.directory.number) != partition_of(self._inode.number):
+                break  # the directory has been replaced, and the file cannot be linked into another partition
             try:
                 await self.inherit(location.inode)
                 await self.link(location, xattrs or {}, is_conditional=destination.condition is not None)
@@ -213,6 +216,10 @@ async def begin_upload(files: FileSystem, destination: Destination) -> AsyncIter
         try:
             location = await files.locate(destination.user, destination.path)
             await destination.check(files, location)
+            if location.missing and files.client.has_partitions and not partition_of(location.directory.number):
+                # A new parent may be a partition, in which the file must then be created.
+                location = await files.make_parents(destination.user, destination.path, destination.parent_xattr)
+                await destination.check(files, location)
             async with new_file(files, destination.user, location.directory, destination.mode) as upload:
                 await upload.inherit(location.inode)
                 yield upload

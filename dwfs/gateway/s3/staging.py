@@ -22,6 +22,7 @@ from dwd.model.errors import NamespaceRefusal
 from dwd.model.identity import Identity
 from dwd.model.ids import InodeNumber
 from dwd.model.inode import Inode
+from dwd.model.partition_ids import partition_of
 from dwfs.gateway.core.s3_errors import S3Error
 from dwfs.gateway.filesystem import FileSystem, Location, new_node
 from dwfs.gateway.s3.request import UPLOADS_DIRECTORY
@@ -64,6 +65,11 @@ def no_such_upload() -> S3Error:
     return S3Error("NoSuchUpload", "the upload does not exist; it may have been completed, aborted or expired")
 
 
+def _domain(directory: Inode) -> tuple[int, int, int]:
+    """Return what two directories must have in common for their files to share storage."""
+    return directory.project, directory.realm, partition_of(directory.number)
+
+
 class Staging:
     """The multipart uploads of one bucket."""
 
@@ -77,9 +83,8 @@ class Staging:
         area = await self._area(self._bucket)
         if area is not None and area.size >= UPLOADS_MAX:
             raise S3Error("InvalidRequest", f"the bucket has {UPLOADS_MAX} unfinished uploads; abort some first")
-        kind = (target.directory.project, target.directory.realm)
         candidates = (self._bucket, *(inode for _, inode in target.ancestors))
-        top = next(inode for inode in candidates if (inode.project, inode.realm) == kind)
+        top = next(inode for inode in candidates if _domain(inode) == _domain(target.directory))
         upload = StagedUpload(secrets.token_hex(16), msgspec.structs.replace(record, parts_in=top.number))
         directory = await self._make(self._bucket, upload.id)
         await self._namespace.set_xattr(directory.number, _XATTR, msgspec.json.encode(upload.record))
