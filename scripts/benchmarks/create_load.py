@@ -32,6 +32,7 @@ class Creator:
         self._directory = InodeNumber(0)
         self._reader = FrameReader()
         self._made = 0
+        self.created = 0  # the creates that have been sent
         self._next = b""  # the requests of the next window
         self._next_count = 0
         self._unanswered = 0
@@ -46,9 +47,9 @@ class Creator:
             raise SystemExit(f"the daemon at {self.client.data} replied {welcome}")
         self.is_exclusive = welcome.exclusive
 
-    def begin(self) -> None:
+    def begin(self, parent: InodeNumber = ROOT) -> None:
         """Create the session's directory."""
-        make = MakeNode(ROOT, self._name, InodeNumber(0), _DIRECTORY, 0, 0)
+        make = MakeNode(parent, self._name, InodeNumber(0), _DIRECTORY, 0, 0)
         self._directory = self.client.mutate(make).inodes[0].number
         self._answered = self._sent = self._numbered = RequestNumber(self.client.next_request - 1)
 
@@ -68,6 +69,7 @@ class Creator:
         """Send the prepared window and return the number of creates in it."""
         self.client.socket.sendall(self._next)
         self._sent = self._numbered
+        self.created += self._next_count
         self._unanswered = self._next_count + len(self._barriers)
         return self._next_count
 

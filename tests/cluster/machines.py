@@ -228,10 +228,12 @@ class Cluster:
     machines: list[Machine] = attrs.field(factory=list)
     networks: Networks | None = None  # None: all of them on the loopback
     own_clocks: bool = False  # each daemon has one, which is right until it is set
+    module: str = "dwd"  # that its daemons run
+    expected: str | None = None  # part of the error lines that the test provokes
 
     def machine(self) -> Machine:
         """One more, of which nothing is made yet."""
-        made = Machine(self.root, f"n{len(self.machines) + 1}", free_port())
+        made = Machine(self.root, f"n{len(self.machines) + 1}", free_port(), module=self.module)
         if self.networks is not None:
             made.network, made.host = self.networks.add()
         if self.own_clocks:
@@ -312,7 +314,7 @@ class Cluster:
             problems.append(f"{path} was left mounted")
         for machine in self.machines:
             problems += [f"process {pid} was left over" for pid in machine.past if is_alive(pid)]
-            problems += machine.complaints()
+            problems += [one for one in machine.complaints() if self.expected is None or self.expected not in one]
         for machine in self.machines:
             if machine.disk is not None:
                 problems += machine.disk.end()

@@ -13,6 +13,7 @@ from typing import Self, TypeVar
 import attrs
 
 from dwd.codec.frame import Frame, FrameReader, encode_header
+from dwd.model.cluster_version import BASELINE
 from dwd.model.ids import ROOT, InodeNumber, RequestNumber, SessionId
 from dwd.model.inode import Inode
 from dwd.statemachine.schema.commands import FileData, MakeNode, SetAttributes, TakeNumbers, Unlink
@@ -90,6 +91,7 @@ class MountClient:
         self.pushes: list[Push] = []
         self.welcome: Welcome | None = None
         self.takes_grants = self.takes_logged = False
+        self.version = BASELINE
         self._correlation = 0
         self._answers: dict[int, Answer] = {}
         self._numbers: dict[int, RequestNumber] = {}  # of mutations in the air, by correlation
@@ -110,9 +112,8 @@ class MountClient:
     def send_hello(self) -> int:
         """Say Hello."""
         number = RequestNumber(self.next_request)
-        return self.send(
-            Hello(PROTOCOL_VERSION, self.session, "/test", number, (), self.takes_grants, self.takes_logged)
-        )
+        takes = (self.takes_grants, self.takes_logged, False)
+        return self.send(Hello(PROTOCOL_VERSION, self.session, "/test", number, (), *takes, self.version))
 
     def reconnect(self) -> Welcome:
         """Come back with the same session."""

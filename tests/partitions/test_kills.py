@@ -1,11 +1,9 @@
 """Splits under checksummed load on real daemons, with and without kills."""
 
-import os
-import signal
 import threading
-import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
+from itertools import product
 from random import Random
 
 import pytest
@@ -14,7 +12,8 @@ from tests.cluster.ledgers import Ledger
 from tests.cluster.mounted import Journal, Mounted
 from tests.harness.sizes import size
 from tests.mount.volume import dwd, wait_until
-from tests.partitions.volumes import digests, fill, group_pid, groups_of, partitioned
+from tests.partitions.crashing import TRIGGER
+from tests.partitions.volumes import digests, fill, groups_of, partitioned
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow]
 
@@ -89,48 +88,55 @@ def _is_settled(node):
     return "groups" in report and not is_moving and all(row["state"] == "ok" for row in report["groups"])
 
 
-def _kill_during_move(cluster, node, name, victim, delay_s):
-    """Start a move to group 2, and kill a leader after a delay."""
-    leaders = {row["id"]: row["leader"] for row in node.ask("partition ls")["groups"]}
-    machine = next(one for one in cluster.machines if one.name == leaders[victim])
-    pid = group_pid(machine, victim) if victim else None
-    with ThreadPoolExecutor() as pool:
-        moving = pool.submit(node.ask, "partition move", f"/t/{name}", "--group", "2", check=False)
-        time.sleep(delay_s)
-        if victim:
-            os.kill(pid, signal.SIGKILL)
-        else:
-            machine.kill()
-            with suppress(AssertionError):  # its mount may have started it already
-                machine.serve()
-        with suppress(AssertionError):  # the command's own node may have been killed
-            moving.result()
+_STEPS = (
+    *("BeginImport", "ImportRows", "DrainPartition", "FreezePartition", "FinishExport", "ActivatePartition"),
+    *("CancelImport", "ReleasePartition"),
+)
+_SOME = [("FreezePartition", "replica"), ("ActivatePartition", "replica"), ("ActivatePartition", "coordinator")]
+
+
+def _move_with_kill(cluster, path, step, victim):
+    """Move a partition from group 1 to group 2, with a kill, and return the group that it ends up in."""
+    node, trigger = cluster.machines[0], cluster.root / TRIGGER
+    trigger.write_text(f"{step} {victim}")
+    dwd("partition", "move", path, "--group", "2", "--data", node.data, check=False)
+    assert not trigger.exists()
+    if victim == "coordinator":
+        wait_until(lambda: any(one.daemon_ended for one in cluster.machines), "the coordinator has ended")
+        next(one for one in cluster.machines if one.daemon_ended).serve()
     wait_until(lambda: _is_settled(node), "the move is completed or canceled", 90)
+    return groups_of(node)[path]
 
 
-@pytest.mark.duration(60)
-@pytest.mark.timeout(1800)
-def test_killing_the_source_the_target_or_the_coordinator_loses_nothing(clusters):
-    cluster, draw = clusters(), Random(7)
-    tops = [partitioned(cluster, 3), cluster.machines[1].mount() / "t"]
-    node, victims = cluster.machines[2], [1, 2, 0] * size(1, 8, "DWFS_KILL_ROUNDS")
+@pytest.mark.duration(45)
+@pytest.mark.timeout(900)
+def test_a_kill_at_any_step_of_a_move_loses_nothing(clusters):
+    cluster = clusters()
+    cluster.module, cluster.expected = "tests.partitions.crashing", "exited with status -9"
+    cluster.begin(3)
+    node, tops = cluster.machines[0], [one.mount("-o", "noautostart") / "t" for one in cluster.machines[:2]]
+    tops[0].mkdir()
+    node.ask("partition enable", "/t", "--yes")
     node.ask("balance mode", "manual")
     expected = {name: fill(tops[0] / name) for name in ("one", "two")}
     for name in expected:
         node.ask("partition split", f"/t/{name}")
-    for number, victim in enumerate(victims):
-        name = f"p{number}"
+    for step, victim in size(_SOME, list(product(_STEPS, ("replica", "coordinator")))):
+        name = f"{step}-{victim}"
         with load(tops, (name,)):
             expected[f"{name}/still"] = fill(tops[0] / name / "still")
-            took_s = time.monotonic()
             node.ask("partition move", f"/t/{name}", "--group", "1")
-            _kill_during_move(cluster, node, name, victim, draw.random() * (time.monotonic() - took_s))
-            if groups_of(node)[f"/t/{name}"] == 1:
+            has_moved = _move_with_kill(cluster, f"/t/{name}", step, victim) == 2
+            assert has_moved == (_STEPS.index(step) >= _STEPS.index("ActivatePartition"))
+            if not has_moved:
                 node.ask("partition move", f"/t/{name}", "--group", "2")
+    for machine in cluster.machines:
+        machine.unmount()
     for machine in cluster.machines:  # every replica sweeps the bricks when it starts
         machine.stop()
     for machine in cluster.machines:
-        dwd("serve", "--background", "--data", machine.data, check=False)
+        machine.launch()
+    node.wait_until_there()
     wait_until(lambda: _is_settled(node), "all groups are back", 90)
     cluster.wait_for_soundness()
     fresh = node.mount() / "t"

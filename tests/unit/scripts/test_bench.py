@@ -27,6 +27,7 @@ NAMES = [
     "encryption",
     "anomalies",
     "balancer",
+    "partitions",
     "sql",
     "external",
     "client_selection",

@@ -1,0 +1,130 @@
+"""Measure metadata partitions on one node: throughput and CPU time by number of groups, splits, and idle groups.
+
+Each group has one partition and one session, which creates files through the mount protocol. Rounds alternate between
+the numbers of groups. The split moves a partition while a mount keeps creating and syncing files in it.
+"""
+
+import statistics
+import tempfile
+import threading
+import time
+from collections.abc import Sequence
+from contextlib import ExitStack, closing
+from pathlib import Path
+from typing import Final
+
+from dwd.host.data_dir import group_folder
+from dwd.model.cluster_version import PARTITIONS
+from dwd.model.ids import InodeNumber
+from scripts.benchmarks.command_line import MIB, SCRATCH_HELP, exit_on_sigterm, new_parser, write_json
+from scripts.benchmarks.cores import used
+from scripts.benchmarks.create_load import Creator, create_many
+from tests.cluster.machines import Cluster, Machine
+from tests.mount.volume import durably, rss_bytes
+from tests.partitions.volumes import group_pid, partitioned
+
+GROUPS: Final = (1, 2, 4, 8)
+WINDOW: Final = 512
+IDLE_S: Final = 10.0
+
+
+def cpu_seconds(pids: Sequence[int]) -> float:
+    """Return the CPU time of all threads of some processes."""
+    return sum(one.loop + one.others for one in map(used, pids))
+
+
+def creator_in(stack: ExitStack, data: Path, directory: Path) -> Creator:
+    """Open a session with the daemon or group at `data`, which creates files below a directory of the mount."""
+    creator = Creator(data, b"load-%d" % time.monotonic_ns(), alone=True)
+    stack.enter_context(closing(creator.client))
+    stack.callback(creator.client.goodbye)
+    creator.client.version = PARTITIONS
+    creator.welcomed(creator.client.send_hello())
+    creator.begin(InodeNumber(directory.stat().st_ino))
+    return creator
+
+
+def measure_idle(pids: Sequence[int]) -> dict[str, float]:
+    """Return the memory and CPU use of an idle group."""
+    before = cpu_seconds(pids)
+    time.sleep(IDLE_S)
+    cpu_percent = 100 * (cpu_seconds(pids) - before) / IDLE_S / len(pids)
+    return {"rss_mib": max(map(rss_bytes, pids)) / MIB, "cpu_percent": cpu_percent}
+
+
+def measure_groups(node: Machine, top: Path, files: int, rounds: int) -> dict[int, dict[str, float]]:
+    """Return the median creates per second, and the daemons' CPU time for each, by number of groups."""
+    samples: dict[int, list[tuple[float, float]]] = {count: [] for count in GROUPS}
+    for _ in range(rounds):
+        for count in GROUPS:
+            groups = range(1, count + 1)
+            pids = [node.pid, *(group_pid(node, one) for one in groups)]
+            with ExitStack() as stack:
+                creators = [creator_in(stack, group_folder(node.data, one), top / f"p{one}") for one in groups]
+                before = cpu_seconds(pids)
+                seconds = create_many(creators, files, WINDOW)
+                time.sleep(1.5)  # includes the write to the state store
+                created = sum(one.created for one in creators)
+                samples[count].append((files / seconds, 1e6 * (cpu_seconds(pids) - before) / created))
+    return {
+        count: dict(zip(("creates_s", "cpu_us"), map(statistics.median, zip(*some, strict=True)), strict=True))
+        for count, some in samples.items()
+    }
+
+
+def measure_split(node: Machine, top: Path, files: int) -> dict[str, float]:
+    """Split off a partition with many files, and return the pause that the daemon and an application measure."""
+    (directory := top / "large").mkdir()
+    with ExitStack() as stack:
+        create_many([creator_in(stack, node.data, directory)], files, WINDOW)
+    latencies, stop = [0.0], threading.Event()
+
+    def write() -> None:
+        while not stop.is_set():
+            began = time.perf_counter()
+            durably(directory / f"new{len(latencies)}")
+            latencies.append(time.perf_counter() - began)
+
+    (writer := threading.Thread(target=write)).start()
+    began = time.perf_counter()
+    try:
+        report = node.ask("partition split", "/t/large")
+        seconds = time.perf_counter() - began
+        time.sleep(1)
+    finally:
+        stop.set()
+        writer.join()
+    stored = sum(one.stat().st_size for one in (group_folder(node.data, report["group"]) / "store").iterdir())
+    figures = {"files": files, "rows": report["rows"], "seconds": seconds, "pause_s": report["pause_s"]}
+    return figures | {"slowest_write_s": max(latencies), "store_bytes_per_file": stored / files}
+
+
+def main() -> None:
+    """Run the benchmark and report the results."""
+    parser = new_parser("partitions", __doc__)
+    parser.add_argument("folder", type=Path, metavar="DIR", help=SCRATCH_HELP)
+    parser.add_argument("--files", type=int, default=32_768, help="creates in each round (default %(default)s)")
+    parser.add_argument("--split-files", type=int, default=200_000, help="size of the split (default %(default)s)")
+    parser.add_argument("--rounds", type=int, default=3)
+    args = parser.parse_args()
+    exit_on_sigterm()
+    with tempfile.TemporaryDirectory(dir=args.folder.absolute()) as made, ExitStack() as stack:
+        stack.callback((cluster := Cluster(Path(made))).end)
+        top, node = partitioned(cluster), cluster.machines[0]
+        for group in range(1, max(GROUPS) + 1):
+            (top / f"p{group}").mkdir()
+            node.ask("partition split", f"/t/p{group}")
+        idle = measure_idle([group_pid(node, one) for one in range(1, max(GROUPS) + 1)])
+        print(f"an idle group: {idle['rss_mib']:.0f} MiB, {idle['cpu_percent']:.2f}% of a core\n", flush=True)
+        groups = measure_groups(node, top, args.files, args.rounds)
+        print("| Groups | Creates/s | Ratio | CPU µs per create | Ratio |\n|--:|--:|--:|--:|--:|")
+        for count, row in groups.items():
+            rate, cost = row["creates_s"] / groups[1]["creates_s"], row["cpu_us"] / groups[1]["cpu_us"]
+            print(f"| {count} | {row['creates_s']:,.0f} | {rate:.2f} | {row['cpu_us']:.0f} | {cost:.2f} |", flush=True)
+        split = measure_split(node, top, args.split_files)
+        print("\nsplit: " + ", ".join(f"{name} {value:,.3f}".removesuffix(".000") for name, value in split.items()))
+    write_json(args.json, {"idle": idle, "groups": groups, "split": split})
+
+
+if __name__ == "__main__":
+    main()

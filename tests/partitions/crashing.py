@@ -1,0 +1,40 @@
+"""`dwd`, with a SIGKILL at one step of a move.
+
+The file `kill-at` next to the data directory holds "STEP VICTIM", and is removed when the kill happens. The victim is
+the `coordinator` or the `replica` that has just performed the step; in both cases the reply is lost.
+"""
+
+import os
+import runpy
+import signal
+import sys
+from contextlib import suppress
+from pathlib import Path
+
+from dwd.model.errors import Unreachable
+from dwd.partitions.groups import Groups
+from dwd.wire.group_messages import Inspect, ReplicaReport
+
+TRIGGER = "kill-at"
+
+
+def install(trigger):
+    ask = Groups.ask
+
+    async def ask_and_kill(self, group, node, request, reply):
+        answer, words = await ask(self, group, node, request, reply), []
+        with suppress(FileNotFoundError):
+            words = trigger.read_text().split()
+        if words[:1] != [type(getattr(request, "operation", request)).__name__]:
+            return answer
+        victim = (await ask(self, group, node, Inspect(), ReplicaReport)).pid if words[1] == "replica" else os.getpid()
+        trigger.unlink()
+        os.kill(victim, signal.SIGKILL)
+        raise Unreachable("the replica was killed")
+
+    Groups.ask = ask_and_kill
+
+
+if __name__ == "__main__":
+    install(Path(sys.argv[sys.argv.index("--data") + 1]).parent / TRIGGER)
+    runpy.run_module("dwd", run_name="__main__")
