@@ -61,8 +61,8 @@ def _report(consensus: Consensus, files: MountServices, admin: AdminServices) ->
         has_segments=state.has_garbage or any(state.store.range(*keys.table(b"S"), 1)),
         unsettled=tuple(arriving),
         removed=() if table.is_root else tuple(one.id for one in table.by_id.values() if one.removed),
-        reads=files.partitions.reads,
-        writes=files.partitions.writes,
+        reads=dict(files.partitions.reads),
+        writes=dict(files.partitions.writes),
         findings=tuple(islice(_findings(admin, leads=consensus.leads), _FINDINGS_MAX))
         if is_serving and not table.is_root
         else (),

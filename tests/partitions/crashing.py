@@ -2,12 +2,16 @@
 
 The file `kill-at` next to the data directory holds "STEP VICTIM", and is removed when the kill happens. The victim is
 the `coordinator` or the `replica` that has just performed the step; in both cases the reply is lost.
+
+A killed daemon is restarted from here. The test cannot do that: a new process would first close the files that the load
+has open, which needs the daemon.
 """
 
 import os
 import runpy
 import signal
 import sys
+import time
 from contextlib import suppress
 from pathlib import Path
 
@@ -37,4 +41,8 @@ def install(trigger):
 
 if __name__ == "__main__":
     install(Path(sys.argv[sys.argv.index("--data") + 1]).parent / TRIGGER)
+    while child := os.fork():
+        if (status := os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])) != -signal.SIGKILL:
+            sys.exit(status)
+        time.sleep(1)
     runpy.run_module("dwd", run_name="__main__")

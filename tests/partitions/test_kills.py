@@ -101,9 +101,7 @@ def _move_with_kill(cluster, path, step, victim):
     trigger.write_text(f"{step} {victim}")
     dwd("partition", "move", path, "--group", "2", "--data", node.data, check=False)
     assert not trigger.exists()
-    if victim == "coordinator":
-        wait_until(lambda: any(one.daemon_ended for one in cluster.machines), "the coordinator has ended")
-        next(one for one in cluster.machines if one.daemon_ended).serve()
+    wait_until(lambda: all(one.is_there for one in cluster.machines), "every daemon is running")
     wait_until(lambda: _is_settled(node), "the move is completed or canceled", 90)
     return groups_of(node)[path]
 
