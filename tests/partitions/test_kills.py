@@ -1,0 +1,141 @@
+"""Splits under checksummed load on real daemons, with and without kills."""
+
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from itertools import product
+from random import Random
+
+import pytest
+
+from tests.cluster.ledgers import Ledger
+from tests.cluster.mounted import Journal, Mounted
+from tests.harness.sizes import size
+from tests.mount.volume import dwd, wait_until
+from tests.partitions.crashing import TRIGGER
+from tests.partitions.volumes import digests, fill, groups_of, partitioned
+
+pytestmark = [pytest.mark.mount, pytest.mark.slow]
+
+
+@contextmanager
+def load(directories, names):
+    """Run a ledger in each of these new partitions. No operation may fail, and every mount must show the result."""
+    mounts, journal = [Mounted(one) for one in directories], Journal(fails=frozenset())
+    for mounted in mounts:
+        mounted.comes()
+    ledgers = [
+        Ledger(name, journal, mounts[at % len(mounts) :] + mounts[: at % len(mounts)], Random(at))
+        for at, name in enumerate(names)
+    ]
+    for ledger in ledgers:
+        ledger.start()
+    try:
+        yield journal
+        done = journal.counts.total()
+        wait_until(lambda: journal.violations or journal.counts.total() > done + 50, "the load continues")
+    finally:
+        for ledger in ledgers:
+            ledger.stop()
+        assert all(ledger.has_ended(90) for ledger in ledgers)
+    assert (journal.violations, journal.failed) == ([], {})
+    for ledger in ledgers:
+        for directory in directories:
+            ledger.check(directory)
+
+
+@contextmanager
+def appenders(paths):
+    """Append numbered records through several mounts. Each must be in the file exactly once."""
+    stop = threading.Event()
+
+    def append(at):
+        with paths[at].open("ab", buffering=0) as file:
+            count = 0
+            while not stop.wait(0.002):
+                file.write(b"%d %d\n" % (at, count))
+                count += 1
+        return [b"%d %d" % (at, one) for one in range(count)]
+
+    with ThreadPoolExecutor() as pool:
+        writers = [pool.submit(append, at) for at in range(len(paths))]
+        try:
+            yield
+        finally:
+            stop.set()
+        written = sorted(record for writer in writers for record in writer.result())
+    assert sorted(paths[0].read_bytes().splitlines()) == written
+
+
+@pytest.mark.duration(25)
+def test_applications_notice_no_split_and_no_move(clusters):
+    cluster = clusters()
+    tops = [partitioned(cluster, 3), cluster.machines[1].mount() / "t"]
+    node = cluster.machines[2]
+    with load(tops, ("a", "b")):
+        (tops[0] / "a" / "log").mkdir()
+        with appenders([top / "a" / "log" / "appended" for top in tops]):
+            node.ask("partition split", "/t/a")
+            node.ask("partition move", "/t/b", "--group", "1")
+            node.ask("partition split", "/t/a")
+    assert groups_of(node) == {"/t/a": 2, "/t/b": 1}
+    cluster.wait_for_soundness()
+
+
+def _is_settled(node):
+    report = node.ask("partition ls", check=False)
+    is_moving = any(row["moving_to"] for row in report.get("partitions", ()))
+    return "groups" in report and not is_moving and all(row["state"] == "ok" for row in report["groups"])
+
+
+_STEPS = (
+    *("BeginImport", "ImportRows", "DrainPartition", "FreezePartition", "FinishExport", "ActivatePartition"),
+    *("CancelImport", "ReleasePartition"),
+)
+_SOME = [("FreezePartition", "replica"), ("ActivatePartition", "replica"), ("ActivatePartition", "coordinator")]
+
+
+def _move_with_kill(cluster, path, step, victim):
+    """Move a partition from group 1 to group 2, with a kill, and return the group that it ends up in."""
+    node, trigger = cluster.machines[0], cluster.root / TRIGGER
+    trigger.write_text(f"{step} {victim}")
+    dwd("partition", "move", path, "--group", "2", "--data", node.data, check=False)
+    assert not trigger.exists()
+    wait_until(lambda: all(one.is_there for one in cluster.machines), "every daemon is running")
+    wait_until(lambda: _is_settled(node), "the move is completed or canceled", 90)
+    return groups_of(node)[path]
+
+
+@pytest.mark.duration(45)
+@pytest.mark.timeout(900)
+def test_a_kill_at_any_step_of_a_move_loses_nothing(clusters):
+    cluster = clusters()
+    cluster.module, cluster.expected = "tests.partitions.crashing", "exited with status -9"
+    cluster.begin(3)
+    node, tops = cluster.machines[0], [one.mount("-o", "noautostart") / "t" for one in cluster.machines[:2]]
+    tops[0].mkdir()
+    node.ask("partition enable", "/t", "--yes")
+    node.ask("balance mode", "manual")
+    expected = {name: fill(tops[0] / name) for name in ("one", "two")}
+    for name in expected:
+        node.ask("partition split", f"/t/{name}")
+    for step, victim in size(_SOME, list(product(_STEPS, ("replica", "coordinator")))):
+        name = f"{step}-{victim}"
+        with load(tops, (name,)):
+            expected[f"{name}/still"] = fill(tops[0] / name / "still")
+            node.ask("partition move", f"/t/{name}", "--group", "1")
+            has_moved = _move_with_kill(cluster, f"/t/{name}", step, victim) == 2
+            assert has_moved == (_STEPS.index(step) >= _STEPS.index("ActivatePartition"))
+            if not has_moved:
+                node.ask("partition move", f"/t/{name}", "--group", "2")
+    for machine in cluster.machines:
+        machine.unmount()
+    for machine in cluster.machines:  # every replica sweeps the bricks when it starts
+        machine.stop()
+    for machine in cluster.machines:
+        machine.launch()
+    node.wait_until_there()
+    wait_until(lambda: _is_settled(node), "all groups are back", 90)
+    cluster.wait_for_soundness()
+    fresh = node.mount() / "t"
+    assert {name: digests(fresh / name) for name in expected} == expected
