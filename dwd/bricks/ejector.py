@@ -6,6 +6,7 @@ a bad cable.
 """
 
 import logging
+from collections.abc import Collection, Mapping
 
 from msgspec.structs import replace
 
@@ -24,6 +25,13 @@ from dwd.statemachine.schema.records import BrickRecord
 _log = logging.getLogger("dwd.bricks")
 
 
+def failing_bricks(bricks: Bricks) -> dict[int, str]:
+    """Return the active bricks that this process has found to keep failing, with the evidence."""
+    active = (number for number, record in bricks.records().items() if record.standing is BrickAdminState.ACTIVE)
+    verdicts = ((number, bricks.verdict(number)) for number in active)
+    return {number: one.evidence for number, one in verdicts if one and one.verdict is BrickHealthState.EJECTED}
+
+
 class Ejector:
     """A task that ejects failing bricks; it wakes whenever the brick set changes."""
 
@@ -36,24 +44,22 @@ class Ejector:
         """Eject failing bricks until cancelled."""
         while True:
             changed = self._bricks.changed
-            for record in list(self._bricks.records().values()):
-                if record.id in self._bricks.online():  # it may have been removed while another was ejected
-                    await self._judge(record)
+            await self.eject(failing_bricks(self._bricks))
             await changed.wait()
 
-    async def _judge(self, record: BrickRecord) -> None:
-        health = self._bricks.verdict(record.id)
-        if (
-            record.standing is not BrickAdminState.ACTIVE
-            or is_bucket(record.id)  # it holds the only copy of its data
-            or health is None
-            or health.verdict is not BrickHealthState.EJECTED
-        ):
+    async def eject(self, failing: Mapping[int, str]) -> None:
+        """Eject bricks, given with the evidence against each, as far as the volume's protection allows."""
+        for record in list(self._bricks.records().values()):
+            if record.id in failing and record.id in self._bricks.online():  # it may have been removed meanwhile
+                await self._judge(record, failing[record.id], failing.keys())
+
+    async def _judge(self, record: BrickRecord, evidence: str, failing: Collection[int]) -> None:
+        if record.standing is not BrickAdminState.ACTIVE or is_bucket(record.id):  # a bucket has the only copy
             return
-        if self._unusable() > self._protection.m:
+        if self._unusable(failing) > self._protection.m:
             return
-        _log.warning("ejecting brick %d: %s", record.id, health.evidence)
-        await change_record(self._metadata, lambda: self._ejection(record.id, health.evidence))
+        _log.warning("ejecting brick %d: %s", record.id, evidence)
+        await change_record(self._metadata, lambda: self._ejection(record.id, evidence))
         found = self._metadata.state.find_brick(record.id)
         if found is not None and found.id in self._bricks.records():
             self._bricks.update(found)
@@ -65,10 +71,11 @@ class Ejector:
             return None
         return put(replace(known, standing=BrickAdminState.EJECTED, note=evidence))
 
-    def _unusable(self) -> int:
-        """Return the number of offline, ejected or suspected bricks."""
+    def _unusable(self, failing: Collection[int]) -> int:
+        """Return the number of offline, ejected, suspected or failing bricks."""
         return sum(
             record.standing is BrickAdminState.EJECTED
+            or number in failing
             or self._bricks.condition(number).condition is not Condition.ONLINE
             for number, record in self._bricks.records().items()
         )

@@ -6,10 +6,10 @@ from typing import TypeVar, cast
 
 import msgspec
 
+from dwd.bricks.ejector import failing_bricks
 from dwd.daemon.feature import Feature, FeatureContext
 from dwd.gateways.admin.handlers import heal_report
 from dwd.gateways.admin.server import BoundAdminCommand, ShowProgress, serve_verb
-from dwd.model.ids import ROOT
 from dwd.monitoring.sources import MonitoringSource
 from dwd.monitoring.status import shown_scrub
 from dwd.partitions.assessment import ASSESS, AllOtherGroups, Assessor
@@ -21,6 +21,7 @@ from dwd.partitions.path_commands import PathCommands
 from dwd.partitions.totals import GroupTotals
 from dwd.partitions.volume_commands import InRoot, VolumeCommands
 from dwd.partitions.volume_fsck import VolumeFsck
+from dwd.statemachine.schema.partition_table import Residency
 from dwd.statemachine.schema.shared_rows import used_bytes
 from dwd.wire.admin import bricks, cluster, locks, metrics, overview, protection, quotas, registry, retention
 from dwd.wire.admin.command import AdminCommand, Request
@@ -121,9 +122,12 @@ def connect(context: FeatureContext) -> Feature:
     status = admin.administration
 
     async def figures(_: Request, __: ShowProgress) -> GroupFigures:
+        known = state.partitions.by_id.values()
         return GroupFigures(
             used=used_bytes(state),
-            inodes=state.volume.inodes - 1 - state.inode(ROOT).size,
+            inodes=state.volume.inodes
+            - 1
+            - sum(one.residency <= Residency.FROZEN and not one.removed for one in known),
             inline_bytes=state.volume.inline_bytes,
             segments=status.segment_counts(),
             has_garbage=state.has_garbage,
@@ -131,6 +135,7 @@ def connect(context: FeatureContext) -> Feature:
             heal=heal_report(admin),
             scrub=shown_scrub(admin.scrubber.status()),
             conversions=admin.protecting.conversions(),
+            failing=failing_bricks(admin.bricks.register.bricks),
             problems=tuple(one.text for one in status.symptoms() if one.code in GROUP_CODES),
         )
 

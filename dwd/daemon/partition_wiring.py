@@ -9,6 +9,7 @@ import attrs
 import msgspec
 import trio
 
+from dwd.bricks.ejector import Ejector
 from dwd.daemon import operations_wiring
 from dwd.daemon.feature import Feature, FeatureContext
 from dwd.daemon.group_host import NodeGroupHost
@@ -66,7 +67,8 @@ def connect(context: FeatureContext, controller: Controller) -> tuple[Feature, F
     context.files.partitions.connect = lambda group: groups.connect(group, Purpose.GROUP_MOUNT)
     controller.obstacle = partial(_scheduled_snapshots, context)
     fan_out = FanOut(metadata, groups, context.paths)
-    collect = _Led(context, TOTALS, TotalsCollector(fan_out, commands.busiest).answer)
+    ejector = Ejector(metadata, context.segments.brick_set, context.segments.protection)
+    collect = _Led(context, TOTALS, TotalsCollector(fan_out, commands.busiest, ejector.eject).answer)
     totals = GroupTotals(fan_out, collect.ask_now)
     watcher = _Watcher(context, controller, supervisor, totals, fan_out)
     context.consensus.on_applied.append(watcher.applied)

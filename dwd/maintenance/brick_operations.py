@@ -111,15 +111,10 @@ class BrickOperations:
             number = register.next_id()
             await trio.to_thread.run_sync(register.places.check_addition, folder, abandon_on_cancel=True)
         new = Candidate(number, weight, place.at(register.bricks.level, number))
-        planned = await self._plan_balance([*candidates(register.bricks, within_reserve=False), new])
-        report = self._report(number, ShardUsage(0, planned.least), dry_run=True)
-        return replace(
-            report,
-            path=shown_name(os.fsencode(folder)),
-            standing="active",
-            weight=weight,
-            warning=self._estimate_note(),
-        )
+        known = [*candidates(register.bricks, within_reserve=False), new]
+        least = await register.others.to_rebalance(known, lambda: self.to_rebalance(known))
+        report = self._report(number, ShardUsage(0, least), dry_run=True)
+        return replace(report, path=shown_name(os.fsencode(folder)), standing="active", weight=weight)
 
     async def add_bucket(self, url: str, weight: float, domain: str, *, dry_run: bool) -> BrickReport:
         """Add a bucket brick, to which all data then moves. See `bucket_operations.add_bucket`."""
@@ -249,12 +244,14 @@ class BrickOperations:
             attrs.evolve(one, weight=weight) if one.brick == number and one.weight else one
             for one in candidates(self.register.bricks, within_reserve=False)
         ]
-        (held, gap), planned = await self.register.held_in_volume(number), await self._plan_balance(known)
-        report = self._report(number, ShardUsage(held.shards, planned.least), dry_run=True)
-        return replace(report, weight=weight, warning=gap or self._estimate_note())
+        least = await self.register.others.to_rebalance(known, lambda: self.to_rebalance(known))
+        held, gap = await self.register.held_in_volume(number)
+        report = self._report(number, ShardUsage(held.shards, least), dry_run=True)
+        return replace(report, weight=weight, warning=gap)
 
-    def _estimate_note(self) -> str:
-        return "the bytes to move are those of the root group; other groups also rebalance" * self.register.others.exist
+    async def to_rebalance(self, known: Collection[Candidate]) -> int:
+        """Return the bytes that this group must move to match these weights."""
+        return (await self._plan_balance(known)).least
 
     def _check_weighing(self, number: BrickId, weight: float) -> None:
         _check_weight(weight)

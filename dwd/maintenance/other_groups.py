@@ -7,6 +7,7 @@ from dwd.maintenance.brick_checks import DrainCost, LossCost
 from dwd.maintenance.loss_impact import ShardUsage
 from dwd.model.ids import BrickId, NodeId
 from dwd.placement.balance import Shortfall
+from dwd.placement.rendezvous import Candidate
 
 _T = TypeVar("_T")
 Own: TypeAlias = Callable[[], Awaitable[_T]]  # computes this group's part of a result
@@ -45,6 +46,10 @@ class OtherGroups:
 
     async def shortfall(self, _: Collection[BrickId], own: Own[Shortfall | None], /) -> Shortfall | None:
         """Return why a node's bricks cannot be drained, or None if they can."""
+        return await own()
+
+    async def to_rebalance(self, _: Collection[Candidate], own: Own[int], /) -> int:
+        """Return the bytes that must move to match these weights."""
         return await own()
 
     async def quorum_problems(self, _: Collection[NodeId], /) -> list[str]:

@@ -20,6 +20,7 @@ from dwd.model.ids import BrickId, NodeId
 from dwd.partitions.core import merging
 from dwd.partitions.fan_out import Answers, FanOut
 from dwd.placement.balance import Shortfall
+from dwd.placement.rendezvous import Candidate
 from dwd.statemachine.schema.partition_table import Residency
 from dwd.statemachine.schema.state import State
 from dwd.wire.admin.command import AdminCommand, AuditClass, Permission, Request
@@ -31,7 +32,7 @@ _POLL_S: Final = 0.05
 _NO_IMPACT: Final = ImpactSummary((), 0, 0, 0, 0, 0)
 
 _T = TypeVar("_T")
-_Topic = Literal["settle", "held", "drain", "loss", "node loss", "shortfall", "quorum"]
+_Topic = Literal["settle", "held", "drain", "loss", "node loss", "shortfall", "rebalance", "quorum"]
 
 
 class Question(Request, frozen=True, kw_only=True):
@@ -41,6 +42,7 @@ class Question(Request, frozen=True, kw_only=True):
     bricks_as_of: int = 0  # the index in the root group's log of a brick record that the group must have first
     bricks: tuple[BrickId, ...] = ()
     nodes: tuple[NodeId, ...] = ()
+    weights: tuple[Candidate, ...] = ()
 
 
 class Assessment(Report, frozen=True, kw_only=True):
@@ -50,6 +52,7 @@ class Assessment(Report, frozen=True, kw_only=True):
     drain: DrainCost | None = None
     loss: LossCost | None = None
     shortfall: Shortfall | None = None
+    to_rebalance: int = 0
     quorum_problems: tuple[str, ...] = ()
 
 
@@ -93,6 +96,8 @@ class Assessor:
                 return Assessment(loss=await self._nodes.loss(question.bricks))
             case "shortfall":
                 return Assessment(shortfall=await self._nodes.shortfall(question.bricks))
+            case "rebalance":
+                return Assessment(to_rebalance=await self._bricks.to_rebalance(question.weights))
             case "quorum":
                 return Assessment(quorum_problems=tuple(await self._nodes.quorum_problems(question.nodes)))
 
@@ -193,6 +198,13 @@ class AllOtherGroups(OtherGroups):
         """Return why a node's bricks cannot be drained, or None if they can."""
         first, answers = await self._ask("shortfall", bricks, own)
         return first or next((one.shortfall for one in answers if one.shortfall is not None), None)
+
+    async def to_rebalance(self, weights: Collection[Candidate], own: Own[int], /) -> int:
+        """Return the bytes that must move to match these weights."""
+        if not self.exist:
+            return await own()
+        answers = _required(await self._fan_out.each(ASSESS, Question(topic="rebalance", weights=tuple(weights))))
+        return await own() + sum(one.to_rebalance for one in answers.values())
 
     async def quorum_problems(self, nodes: Collection[NodeId], /) -> list[str]:
         """Return a reason for each other group that would have no quorum without these nodes."""

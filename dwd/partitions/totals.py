@@ -31,7 +31,14 @@ _NO_LISTING: Final = PartitionsReport(directories=(), groups=(), partitions=(), 
 class TotalsCollector:
     """The side of the leader."""
 
-    def __init__(self, fan_out: FanOut, listing: Callable[[], PartitionsReport]) -> None:
+    def __init__(
+        self,
+        fan_out: FanOut,
+        listing: Callable[[], PartitionsReport],
+        eject: Callable[[dict[int, str]], Awaitable[None]],
+    ) -> None:
+        """Initialize the collector. `eject` gets the bricks that groups find failing; only the root group can act."""
+        self._eject = eject
         self._fan_out = fan_out
         self._listing = listing
         self._collecting = trio.Lock()
@@ -64,6 +71,9 @@ class TotalsCollector:
         async with trio.open_nursery() as nursery:
             for group in self._fan_out.groups.running():
                 nursery.start_soon(ask, group)
+        await self._eject(
+            {brick: f"group {group}: {text}" for group, one in figures.items() for brick, text in one.failing.items()}
+        )
         listing = self._listing()
         rows = (
             replace(one, state="unavailable", problem=problems[one.id]) if one.id in problems else one

@@ -79,5 +79,5 @@ def test_fsck_has_no_findings_while_partitions_move(clusters: Callable[[], Clust
     with ThreadPoolExecutor() as pool:
         moving = pool.submit(move)
         while not moving.done():
-            assert node.ask("fsck", check=False)["findings"] == []
+            assert node.ask("fsck", check=False)["findings_total"] == 0
         moving.result()

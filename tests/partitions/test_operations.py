@@ -1,10 +1,13 @@
 """Admin commands and statfs cover every group. On this volume, all erasure-coded data is outside the root group."""
 
+import errno
 import fcntl
+import hashlib
 import os
 import signal
 import socket
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
@@ -24,6 +27,7 @@ from dwd.statemachine.schema.partition_commands import (
 from dwd.wire import group_messages
 from tests.browser.chromium import open_browser
 from tests.browser.page import address, violations
+from tests.cluster.disks import SmallDisk, can_make_disks
 from tests.cluster.machines import Cluster, Machine
 from tests.mount.volume import durably, wait_until
 from tests.partitions.operators import refusal, series, shard_files
@@ -96,6 +100,7 @@ def test_a_brick_with_only_another_groups_shards_is_in_use(volume: Volume) -> No
     assert f"holds {shards} shards" in refusal(node, "brick remove", "1")
     assert f"holds {shards} shards" in refusal(node, "brick replace", "1", str(node.root / "spare"))
     assert "cannot be drained" in refusal(node, "brick drain", "1")
+    assert node.ask("brick add", str(node.root / "spare"), "--dry-run")["bytes_to_move"] > 0
     (exposed,) = node.ask("what-if lose", "1", "2")["exposed"]
     assert (exposed["fate"], exposed["files"]) == ("unreadable", 8)
     assert {"/t/a/f2", "/t/b/sub/f1"} <= set(exposed["some"])
@@ -268,6 +273,67 @@ def test_a_frozen_partition_or_a_silent_group_is_never_taken_for_no_data(cluster
         assert [one["code"] for one in node.ask("fsck", check=False)["findings"]] == ["group-unavailable"]
     finally:
         os.kill(pid, signal.SIGCONT)
+
+
+@pytest.mark.long
+def test_a_partition_inherits_its_protection_across_groups(clusters: Callable[[], Cluster]) -> None:
+    cluster = clusters()
+    top, node = partitioned(cluster, 1, "--protection", "None"), cluster.machines[0]
+    node.ask("protect", "/t", "Replica2")
+    sums = fill(top / "a")
+    wait_until(lambda: node.ask("protect", "/t")["conversion"] is None, "the conversion ends")
+    node.ask("partition split", "/t/a")
+    assert node.ask("protect", "/t/a", "None")["protection"] == "None"
+    assert node.ask("protect", "/t/a", "default")["protection"] == "Replica2"
+    (top.parent / "other").mkdir()
+    top.rename(top.parent / "other/t")  # converts what the root group has below it
+    assert node.ask("protect", "/other/t/a/f1")["path"] == "/other/t/a/f1"
+    assert digests(top.parent / "other/t/a") == sums
+    assert node.ask("fsck")["findings_total"] == 0
+
+
+def _write_until_full(directory: Path) -> dict[str, str]:
+    """Return the checksums of the files whose fsync succeeded."""
+    sums: dict[str, str] = {}
+    while True:
+        name, data = f"f{len(sums)}", os.urandom(2 << 20)
+        try:
+            durably(directory / name, data)
+        except OSError as error:
+            if error.errno != errno.ENOSPC:
+                raise
+            (directory / name).unlink(missing_ok=True)
+            return sums
+        sums[name] = hashlib.sha256(data).hexdigest()
+
+
+@pytest.mark.long
+@pytest.mark.skipif(not can_make_disks(), reason="needs loop devices")
+def test_groups_that_fill_one_disk_get_enospc_and_recover(clusters: Callable[[], Cluster]) -> None:
+    cluster = clusters()
+    node = cluster.machine()
+    node.disk = SmallDisk(cluster.root / "disk")
+    node.disk.begin(600)
+    node.init("--protection", "Replica2")
+    node.serve()
+    top = node.mount() / "t"
+    top.mkdir()
+    node.ask("partition enable", "/t", "--yes")
+    directories = [top / name for name in "abc"]
+    for directory in directories:
+        directory.mkdir()
+    for name in "ab":
+        node.ask("partition split", f"/t/{name}")
+    with ThreadPoolExecutor() as pool:
+        written = list(pool.map(_write_until_full, directories))
+    assert all(written)
+    assert list(map(digests, directories)) == written
+    assert node.ask("status", check=False)["space"]["used"] == sum(map(len, written)) * (2 << 20)
+    for name in written[0]:
+        (top / "a" / name).unlink()
+    wait_until(lambda: os.statvfs(top).f_bavail * os.statvfs(top).f_frsize > 10 << 20, "the space is free", 60)
+    durably(top / "b/more", bytes(2 << 20))
+    assert node.ask("fsck")["findings_total"] == 0
 
 
 def test_bricks_are_drained_and_replaced_in_every_group(clusters: Callable[[], Cluster], closed_port: int) -> None:

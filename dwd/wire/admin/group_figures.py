@@ -21,6 +21,7 @@ class GroupFigures(Report, frozen=True, kw_only=True):
     scrub: ScrubReport
     conversions: tuple[ConversionProgress, ...]
     problems: tuple[str, ...]
+    failing: dict[int, str]  # the bricks that its own I/O shows must be ejected, with the evidence
 
 
 class TotalsRequest(Request, frozen=True, kw_only=True):
