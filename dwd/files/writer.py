@@ -74,6 +74,8 @@ class FileWriter:
         outcome = self._metadata.recalled(session, request.request)
         if outcome is not None:
             return outcome
+        if self._metadata.state.partitions.in_use and not self._space.fits(length):
+            await self._space.measure()  # another group may have freed space since the last measurement
         if not self._is_served(request):
             return Refused(MOVED)
         with self._space.room_for(length):

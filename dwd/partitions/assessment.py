@@ -42,7 +42,8 @@ class Question(Request, frozen=True, kw_only=True):
     bricks_as_of: int = 0  # the index in the root group's log of a brick record that the group must have first
     bricks: tuple[BrickId, ...] = ()
     nodes: tuple[NodeId, ...] = ()
-    weights: tuple[Candidate, ...] = ()
+    weights: tuple[float, ...] = ()  # of `bricks`
+    domains: tuple[str, ...] = ()
 
 
 class Assessment(Report, frozen=True, kw_only=True):
@@ -73,7 +74,7 @@ class Assessor:
     _replacer: BrickReplacer
     _nodes: NodeOperations
 
-    async def answer(self, question: Question, show: ShowProgress) -> Assessment:  # noqa: PLR0911 - one case per topic
+    async def answer(self, question: Question, show: ShowProgress) -> Assessment:
         """Answer for this group's segments and voters. Raises DwError."""
         await self._catch_up(question.bricks_as_of)
         table = self._bricks.register.metadata.state.partitions
@@ -81,6 +82,9 @@ class Assessor:
             raise Unreachable("one of its partitions is frozen for a move")
         if question.topic in {"drain", "shortfall"}:
             await self._open_bricks()
+        return await self._assess(question, show)
+
+    async def _assess(self, question: Question, show: ShowProgress) -> Assessment:  # noqa: PLR0911 - one case per topic
         match question.topic:
             case "settle":
                 if not await self._bricks.register.writes_ended(_WRITES_S_MAX):
@@ -97,7 +101,8 @@ class Assessor:
             case "shortfall":
                 return Assessment(shortfall=await self._nodes.shortfall(question.bricks))
             case "rebalance":
-                return Assessment(to_rebalance=await self._bricks.to_rebalance(question.weights))
+                known = list(map(Candidate, question.bricks, question.weights, question.domains))
+                return Assessment(to_rebalance=await self._bricks.to_rebalance(known))
             case "quorum":
                 return Assessment(quorum_problems=tuple(await self._nodes.quorum_problems(question.nodes)))
 
@@ -199,11 +204,17 @@ class AllOtherGroups(OtherGroups):
         first, answers = await self._ask("shortfall", bricks, own)
         return first or next((one.shortfall for one in answers if one.shortfall is not None), None)
 
-    async def to_rebalance(self, weights: Collection[Candidate], own: Own[int], /) -> int:
+    async def to_rebalance(self, known: Collection[Candidate], own: Own[int], /) -> int:
         """Return the bytes that must move to match these weights."""
         if not self.exist:
             return await own()
-        answers = _required(await self._fan_out.each(ASSESS, Question(topic="rebalance", weights=tuple(weights))))
+        question = Question(
+            topic="rebalance",
+            bricks=tuple(one.brick for one in known),
+            weights=tuple(one.weight for one in known),
+            domains=tuple(one.domain for one in known),
+        )
+        answers = _required(await self._fan_out.each(ASSESS, question))
         return await own() + sum(one.to_rebalance for one in answers.values())
 
     async def quorum_problems(self, nodes: Collection[NodeId], /) -> list[str]:

@@ -206,4 +206,4 @@ class PathCommands:
 
 def _top(record: PartitionRecord) -> str:
     """Return the path of a partition's directory in a group other than the root group."""
-    return "/" + root_name(record.id).decode()
+    return shown_name(b"/" + root_name(record.id))

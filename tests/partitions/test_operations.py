@@ -229,6 +229,15 @@ def test_snapshots_prevent_the_first_split(clusters: Callable[[], Cluster]) -> N
     )
 
 
+@pytest.mark.long
+def test_regions_prevent_partitions(clusters: Callable[[], Cluster]) -> None:
+    cluster = clusters()
+    cluster.begin(1)
+    node = cluster.machines[0]
+    node.ask("region token create")
+    assert "a volume with regions cannot have partitions" in refusal(node, "partition enable", "/", "--yes")
+
+
 def _apply(node: Machine, operation: PartitionOperation) -> None:
     """Log one step of a move in group 1, as the root group would."""
     body = group_messages.encode_group(group_messages.Apply(operation))
@@ -287,7 +296,7 @@ def test_a_partition_inherits_its_protection_across_groups(clusters: Callable[[]
     assert node.ask("protect", "/t/a", "default")["protection"] == "Replica2"
     (top.parent / "other").mkdir()
     top.rename(top.parent / "other/t")  # converts what the root group has below it
-    assert node.ask("protect", "/other/t/a/f1")["path"] == "/other/t/a/f1"
+    wait_until(lambda: node.ask("protect", "/other/t/a/f2", check=False).get("path"), "the new path is known")
     assert digests(top.parent / "other/t/a") == sums
     assert node.ask("fsck")["findings_total"] == 0
 

@@ -69,3 +69,12 @@ async def test_a_brick_that_is_taken_back_is_judged_anew(tmp_path: Path, monkeyp
     plant.stand(3, BrickAdminState.ACTIVE)
     await _fail(plant, rounds=1)
     assert 3 not in _standings(plant)
+
+
+async def test_bricks_that_another_group_finds_failing_are_ejected_within_the_same_limit(tmp_path: Path) -> None:
+    plant = Plant(tmp_path)
+    ejector = Ejector(plant.metadata, plant.bricks, FOUR_TWO)
+    await ejector.eject(dict.fromkeys((1, 2, 3), "group 1: 3 errors"))
+    assert _standings(plant) == {}
+    await ejector.eject({3: "group 1: 3 errors"})
+    assert _standings(plant) == {3: BrickAdminState.EJECTED}

@@ -224,7 +224,7 @@ export function showPartitions({ partitions: listing }) {
   byId("groups-panel").hidden = byId("partitions-panel").hidden = !listing;
   if (!listing) return;
   const named = (group) => (group === 0 ? "0 (root)" : String(group));
-  const columns = [["Group", ""], ["State", ""], ["Leader", ""], ["Replicas", "wide"], ["Partitions", "number"], ["Inodes", "number"], ["Used", "number"], ["Requests/s", "number"]];
+  const columns = [["Group", ""], ["State", ""], ["Leader", ""], ["Replicas", ""], ["Partitions", "number"], ["Inodes", "number"], ["Used", "number"], ["Requests/s", "number"]];
   table(byId("groups"), "Groups", columns, listing.groups, (group) => group.id, (cells, group) => {
     const known = group.state !== "unavailable";
     say(cells[0], named(group.id));
