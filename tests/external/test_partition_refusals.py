@@ -1,0 +1,27 @@
+"""`dwd partition enable` names what excludes partitions. tests/partitions/test_operations.py has the other order."""
+
+import pytest
+
+from tests.harness.postgres import postgres_server
+from tests.harness.versions import create_baseline_volume
+
+pytestmark = pytest.mark.long
+
+
+def _refusal(volume, *options):
+    volume.mount(*options)
+    return volume.ask("partition enable", "/", "--yes", check=False)["error"]["message"]
+
+
+def test_partitions_are_refused_with_the_cause(url, volumes):
+    assert "a volume with a brick in S3 cannot have partitions" in _refusal(volumes(), "--brick", url)
+    older = volumes()
+    create_baseline_volume(older.data)
+    assert "partitions require cluster version 6; run `dwd upgrade finalize`" in _refusal(older)
+
+
+def test_a_log_in_postgresql_is_named_before_its_bucket(url, volumes):
+    volume = volumes()
+    with postgres_server() as server:
+        assert "log is in PostgreSQL" in _refusal(volume, "--brick", url, "--metadata", server.new_database())
+        volume.end()
