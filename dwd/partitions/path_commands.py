@@ -27,9 +27,9 @@ from dwd.wire.admin.command import AdminCommand, Request
 from dwd.wire.admin.reports import Report
 
 _NAMED_MAX: Final = 3
-_Retention = retention.RetentionSetRequest | retention.HoldRequest
-_RetentionQuery = retention.ReleaseRequest | retention.RetentionShowRequest
 
+_Retention = TypeVar("_Retention", bound=retention.RetentionSetRequest | retention.HoldRequest)
+_RetentionQuery = TypeVar("_RetentionQuery", bound=retention.ReleaseRequest | retention.RetentionShowRequest)
 _Request = TypeVar("_Request", bound=Request)
 _Report = TypeVar("_Report", bound=Report)
 
@@ -185,14 +185,16 @@ class PathCommands:
             return await own(request)
         return replace(await self._run_at(place, quotas.QUOTA_RM, request, show), removed=request.path)
 
-    async def retain(self, request: _Retention, _: ShowProgress, own: InRoot[_Retention, Report]) -> Report:
+    async def retain(self, request: _Retention, _: ShowProgress, own: InRoot[_Retention, _Report]) -> _Report:
         """Run `dwd retention set` or `dwd retention hold`, unless that would leave out files of another group."""
         await self._check_in_root(request.path)
         if spanned := self._spanned(request.path):
             raise Refusal(f"{spanned}, but retention and legal holds are available only in the root group")
         return await own(request)
 
-    async def retained(self, request: _RetentionQuery, _: ShowProgress, own: InRoot[_RetentionQuery, Report]) -> Report:
+    async def retained(
+        self, request: _RetentionQuery, _: ShowProgress, own: InRoot[_RetentionQuery, _Report]
+    ) -> _Report:
         """Run `dwd retention release` or `dwd retention show`."""
         await self._check_in_root(request.path)
         return await own(request)

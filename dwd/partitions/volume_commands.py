@@ -33,14 +33,14 @@ class VolumeCommands:
     ) -> list[_Report]:
         return [await own(request), *(await self._fan_out.each(verb, request)).complete()]
 
-    async def status(self, request: Request, _: ShowProgress, own: InRoot[Request, StatusReport]) -> StatusReport:
+    async def status(self, request: _Request, _: ShowProgress, own: InRoot[_Request, StatusReport]) -> StatusReport:
         """Run `dwd status`."""
         await self._totals.renew(0)
         return volume_figures.status(
             await own(request), list(self._totals.figures.values()), list(self._totals.problems())
         )
 
-    async def renewed(self, request: Request, _: ShowProgress, own: InRoot[Request, Report]) -> Report:
+    async def renewed(self, request: _Request, _: ShowProgress, own: InRoot[_Request, _Report]) -> _Report:
         """Run a command that reads the node's copy of the groups' figures."""
         await self._totals.renew(0)
         return await own(request)
@@ -99,7 +99,7 @@ class VolumeCommands:
         return merging.scrub(await self._everywhere(protection.SCRUB_STATUS, request, own))
 
     async def heal(
-        self, request: Request, _: ShowProgress, own: InRoot[Request, protection.HealReport]
+        self, request: _Request, _: ShowProgress, own: InRoot[_Request, protection.HealReport]
     ) -> protection.HealReport:
         """Run `dwd heal status` or `dwd heal set`. The supervisor passes the limits on to this node's groups."""
         first = await own(request)

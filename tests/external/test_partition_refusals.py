@@ -24,4 +24,5 @@ def test_a_log_in_postgresql_is_named_before_its_bucket(url, volumes):
     volume = volumes()
     with postgres_server() as server:
         assert "log is in PostgreSQL" in _refusal(volume, "--brick", url, "--metadata", server.new_database())
-        volume.end()
+        volume.unmount()
+        volume.stop_daemon()

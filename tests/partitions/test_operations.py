@@ -15,8 +15,9 @@ from typing import Any
 import attrs
 import pytest
 
+from dwd.cli.admin_client import AdminConnection
 from dwd.codec.frame import FrameReader, encode_header
-from dwd.host.data_dir import GROUP_CONTROL_SOCKET, group_folder
+from dwd.host.data_dir import GROUP_ADMIN_SOCKET, GROUP_CONTROL_SOCKET, group_folder
 from dwd.host.unix_socket import connect
 from dwd.statemachine.schema.partition_commands import (
     CancelExport,
@@ -25,6 +26,7 @@ from dwd.statemachine.schema.partition_commands import (
     PartitionOperation,
 )
 from dwd.wire import group_messages
+from dwd.wire.admin.protection import HEAL_STATUS, HealReport, HealStatusRequest
 from tests.browser.chromium import open_browser
 from tests.browser.page import address, violations
 from tests.cluster.disks import SmallDisk, can_make_disks
@@ -171,6 +173,15 @@ def test_the_groups_of_a_node_share_its_background_limit(volume: Volume) -> None
     report = volume.node.ask("heal set", "--rate", "100000000")
     assert report["rate_most"] == 100_000_000
     wait_until(lambda: volume.node.ask("what-if lose", "1")["rate"] == 50_000_000, "the daemon has half")
+
+    def rate_of_group() -> int | None:
+        folder = group_folder(volume.node.data, 1)
+        with connect(folder, GROUP_ADMIN_SOCKET, 10) as connected:
+            answer = AdminConnection(folder, connected).call(HEAL_STATUS, HealStatusRequest(), lambda _: None)
+        assert isinstance(answer, HealReport), answer
+        return answer.rate
+
+    wait_until(lambda: rate_of_group() == 50_000_000, "the group has the other half")
     volume.node.ask("heal set", "--rate", "0")
 
 
