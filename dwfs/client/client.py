@@ -456,7 +456,9 @@ class Client:
                     return
             except BlockingIOError:
                 continue
-            except (OSError, BadRequest, trio.ClosedResourceError) as error:
+            except trio.ClosedResourceError:
+                return  # another task has dropped the connection, and has logged any cause
+            except (OSError, BadRequest) as error:
                 log.warning("connection to %s lost: %s", self._path, error)
                 return
 

@@ -5,6 +5,7 @@ from collections.abc import Callable
 import attrs
 import trio
 
+from dwd.model.errors import DwError
 from dwd.model.ids import InodeNumber
 from dwd.model.partition_ids import first_index
 from dwd.wire.messages import (
@@ -75,10 +76,16 @@ class GroupClient(Client):
                 nursery.start_soon(self.expire)
                 await self._reconnect_on()
 
-    def close(self) -> None:
-        """Disconnect for good, because the session or the group has ended."""
+    def disconnect(self, refusal: DwError | None = None) -> None:
+        """Drop the connection. With a refusal, calls fail promptly until there is a new one."""
         if self._line is not None:
             self._lose(self._line)
+        if refusal is not None:
+            self._refuse_all(refusal)
+
+    def close(self) -> None:
+        """Disconnect for good, because the session or the group has ended."""
+        self.disconnect()
         self._open.cancel()
 
     def acknowledge(self, call: Call) -> None:

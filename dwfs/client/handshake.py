@@ -69,6 +69,7 @@ class ClientOptions:
     welcomed: Callable[[], None] = lambda: None  # called after each handshake
     snapshot: str | None = None  # the name of the snapshot to read instead of the current files
     remote: RemoteVolume | None = None  # used instead of `path` and `start_daemon`
+    ready: Callable[[], Awaitable[None]] | None = None  # awaited before each attempt to connect
     group: int = 0  # another group is reached at its own socket on this host, or else through the daemon
 
     @property
@@ -114,6 +115,8 @@ class Connector:
             VolumeMismatch: the daemon serves a different volume.
         """
         options, made = self._options, None
+        if options.ready is not None:
+            await options.ready()
         if options.group and options.remote is None:
             with suppress(Unreachable):
                 made = self._try_connect(options.path.parent / GROUPS / str(options.group) / options.path.name)

@@ -50,7 +50,7 @@ from dwfs.client.calls import Call
 from dwfs.client.client import Client, EarlyAckCallback, NamespaceOperation, Observer
 from dwfs.client.fd_poller import FdPoller
 from dwfs.client.group_client import GroupClient
-from dwfs.client.handshake import ClientOptions
+from dwfs.client.handshake import ClientOptions, Connection
 from dwfs.client.partition_messages import inodes_in, partition_changed, partition_for, stubs_in, with_inodes
 from dwfs.client.replies import expect
 from dwfs.client.waits import Wait
@@ -76,6 +76,7 @@ class RoutingClient(Client):
         self._resolving: set[int] = set()  # the correlation ids of replies that a task is completing
         self._to_load, self._to_resume = trio.Event(), trio.Event()
         self._loaded = trio.Event()  # set to cut a retry delay short
+        self._admitted = trio.Event()  # set while the root group is connected
         self._nursery: trio.Nursery | None = None
 
     async def run(self, task_status: trio.TaskStatus[Welcome] = trio.TASK_STATUS_IGNORED) -> None:
@@ -84,6 +85,19 @@ class RoutingClient(Client):
             self._nursery.start_soon(self._load_on)
             self._nursery.start_soon(self._resume_on)
             await super().run(task_status)
+
+    async def _serve(self, connection: Connection) -> None:
+        """Use the other groups only while the root group admits this mount, because it alone decides that."""
+        self._admitted.set()
+        await super()._serve(connection)
+        self._admitted = trio.Event()
+        for client in self._groups.values():
+            client.disconnect()
+
+    def _refuse_all(self, refusal: DwError) -> None:
+        super()._refuse_all(refusal)
+        for client in self._groups.values():
+            client.disconnect(refusal)
 
     # Routing
 
@@ -306,8 +320,8 @@ class RoutingClient(Client):
             if (client := self._route(call.request)) is not self._paused:
                 self._paused.silence.answered()
                 client.adopt(call)
-        if self._previous:
-            self._to_resume.set()
+        if any(self._owner(partition).connections for partition in self._previous):
+            self._to_resume.set()  # otherwise a first connection does
 
     def _owner(self, partition: int) -> Client:
         moved = self._map.get(partition)
@@ -359,9 +373,13 @@ class RoutingClient(Client):
     def _add_group(self, group: int) -> None:
         def connected() -> None:
             self.connections += client.connections > 0  # the group may have lost changes
+            self._to_resume.set()
             self._loaded.set()
 
+        async def admitted() -> None:
+            await self._admitted.wait()
+
         assert self._nursery is not None
-        options = attrs.evolve(self._options, group=group, welcomed=lambda: None)
+        options = attrs.evolve(self._options, group=group, welcomed=lambda: None, ready=admitted)
         client = self._groups[group] = GroupClient(options, self._observer, self._watch, self._examine, connected)
         self._nursery.start_soon(client.stay_connected)

@@ -55,6 +55,7 @@ FLUSH_AGE_S: Final = 1.0  # older data has been sent
 _TICK_S: Final = 0.5  # polling interval
 _TIMES_AGE_S: Final = 10.0  # pending access times alone may wait longer
 _TIGHT_BYTES: Final = 32 * MIB  # the estimate is not trusted with less free space than this beyond the dirty data
+_SLOT_S_MAX: Final = 2.0  # with several groups
 _TRIES_MAX: Final = 3  # attempts at a store that fails with a fault, unless the fault is transient
 _TRY_PAUSE_S: Final = 1.0
 
@@ -322,18 +323,35 @@ class Flusher:
 
     async def _fly_in_slot(self, flight: InflightWrite) -> None:
         """Store a batch and release the slot that the caller acquired for it."""
-        try:
-            await self._store(flight, durable=False)
-        finally:
-            self._slots.release()
+        await self._store_in_slot(flight, durable=False)
+
+    async def _store_in_slot(self, flight: InflightWrite, *, durable: bool) -> None:
+        """Store a batch and release its slot. A batch for an unresponsive group must not hold up the other groups."""
+        if len(self._client.all_groups()) == 1:
+            try:
+                await self._store(flight, durable=durable)
+            finally:
+                self._slots.release()
+            return
+
+        async def hold_slot() -> None:
+            try:
+                await trio.sleep(_SLOT_S_MAX)
+            finally:
+                self._slots.release()
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(hold_slot)
+            await self._store(flight, durable=durable)
+            nursery.cancel_scope.cancel()
 
     async def _fly(self, flight: InflightWrite, *, durable: bool) -> None:
         """Store a batch that a caller waits for. Small fsyncs and leased data take no slot (`send_leased`)."""
         if (durable and flight.bytes <= INLINE_BYTES_MAX) or flight.cargo[0].file.lease:
             await self._store(flight, durable=durable)
             return
-        async with self._slots:
-            await self._store(flight, durable=durable)
+        await self._slots.acquire()
+        await self._store_in_slot(flight, durable=durable)
 
     async def _store(
         self, flight: InflightWrite, *, durable: bool, begun: tuple[Call, CacheCounters] | None = None

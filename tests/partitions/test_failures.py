@@ -1,0 +1,80 @@
+"""Groups that are unavailable, that end, or that move to other nodes."""
+
+import errno
+import os
+import signal
+import subprocess
+
+import pytest
+
+from dwd.host.data_dir import group_folder
+from dwd.wire.messages import Failed
+from tests.integration.mount_client import MountClient
+from tests.mount.volume import durably, is_alive, wait_until
+from tests.partitions.test_kills import load
+from tests.partitions.volumes import digests, fill, group_pid, partitioned
+
+pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.duration(20)]
+
+
+@pytest.fixture(scope="module")
+def node(shared_clusters):
+    cluster = shared_clusters()
+    cluster.begin(1)
+    (cluster.machines[0].mount("-o", "timeout=6") / "t").mkdir()
+    cluster.machines[0].ask("partition enable", "/t", "--yes")
+    return cluster.machines[0]
+
+
+def test_an_unresponsive_group_affects_only_its_own_partitions(node):
+    top = node.path / "t"
+    expected = fill(top / "stuck")
+    pid = group_pid(node, node.ask("partition split", "/t/stuck")["group"])
+    content, path = os.urandom(40 << 20), top / "stuck" / "leased" / "buffered"
+    path.parent.mkdir()
+    with path.open("wb", buffering=0) as buffered:
+        os.kill(pid, signal.SIGSTOP)
+        try:
+            buffered.write(content)
+            written = fill(top / "fine")
+            assert (digests(top / "fine"), sorted(os.listdir(top))) == (written, ["fine", "stuck"])
+            with pytest.raises(OSError, match=os.strerror(errno.EIO)):
+                durably(top / "stuck" / "sub" / "late")
+            wait_until(lambda: "DWFS_GROUP_UNAVAILABLE" in node.health_codes(), "health reports the group")
+        finally:
+            os.kill(pid, signal.SIGCONT)
+        os.fsync(buffered.fileno())
+    assert path.read_bytes() == content
+    assert expected.items() <= digests(top / "stuck").items()
+
+
+def test_a_group_ends_with_its_last_partition(node):
+    (directory := node.path / "t" / "brief").mkdir()
+    group = node.ask("partition split", "/t/brief")["group"]
+    pid = group_pid(node, group)
+    durably(directory / "file")
+    subprocess.run(["rm", "-r", directory], check=True)
+    wait_until(lambda: not is_alive(pid) and not group_folder(node.data, group).exists(), "the group is removed")
+    assert fill(directory) == digests(directory)
+
+
+def test_a_mount_of_an_earlier_release_is_refused(node):
+    client = MountClient(node.data)
+    reply = client.answer_to(client.send_hello()).reply
+    client.close()
+    assert isinstance(reply, Failed)
+    assert "upgrade" in reply.message
+
+
+@pytest.mark.long
+def test_a_group_moves_to_another_node_under_load(clusters):
+    cluster = clusters()
+    tops = [partitioned(cluster, 4), cluster.machines[3].mount() / "t"]
+    first = cluster.machines[0]
+    with load(tops, ("a", "b")):
+        assert first.ask("partition split", "/t/a", "--nodes", "n1,n2,n3")["leader"] == "n1"
+        pid = group_pid(first, 1)
+        moved = first.ask("partition move", "/t/a", "--to", "n4")
+        assert (moved["leader"], sorted(moved["replicas"])) == ("n4", ["n2", "n3", "n4"])
+        wait_until(lambda: not is_alive(pid), "the former replica stops")
+    cluster.wait_for_soundness()
