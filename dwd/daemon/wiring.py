@@ -617,8 +617,7 @@ def _join_up(  # noqa: PLR0913, PLR0917 - connects the services
 
     changed = (peering.nodes_changed, authority_changed, regions_changed)
     watching = ApplyEventDispatcher(serving.mounts, serving.orphans, roster, *changed, serving.reaper.withdraw)
-    consensus.on_applied.append(watching.applied)
-    consensus.on_applied += (*abroad.on_applied, led.cluster.lives.applied, answering.upgrade.applied)
+    consensus.on_applied += (watching.applied, *abroad.on_applied, led.cluster.lives.applied, answering.upgrade.applied)
     consensus.on_replaced.extend((watching.replaced, answering.upgrade.replaced))
     beginning.attach()
     roster.call()

@@ -35,13 +35,12 @@ class BalanceMonitor:
 
     def readings(self) -> Iterator[Reading]:
         """Yield the metrics."""
-        if self._balancer.outcomes:
-            counts = self._balancer.outcomes.items()
-            yield Reading(metrics_node.BALANCE_ACTIONS, {(kind.replace(" ", "_"), end): n for (kind, end), n in counts})
-        if (session := self._balancer.session) is not None and session.load is not None:
-            yield Reading(metrics_node.BALANCE_BUSIEST_GROUP, {(): session.plan.busiest_group})
-            yield Reading(metrics_node.BALANCE_IMBALANCE, {(): session.plan.imbalance})
-            yield Reading(metrics_node.BALANCE_UNRELIEVED, {(): len(session.plan.hot_spots)})
+        counts, session = self._balancer.outcomes.items(), self._balancer.session
+        plan = None if session is None or session.load is None else session.plan
+        yield Reading(metrics_node.BALANCE_ACTIONS, {(kind.replace(" ", "_"), end): n for (kind, end), n in counts})
+        yield Reading(metrics_node.BALANCE_BUSIEST_GROUP, {} if plan is None else {(): plan.busiest_group})
+        yield Reading(metrics_node.BALANCE_IMBALANCE, {} if plan is None else {(): plan.imbalance})
+        yield Reading(metrics_node.BALANCE_UNRELIEVED, {} if plan is None else {(): len(plan.hot_spots)})
 
     def rows(self) -> Iterator[ProtectionRow]:
         """Yield the dashboard row."""

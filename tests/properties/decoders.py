@@ -47,7 +47,7 @@ from dwd.raft import configuration, record
 from dwd.security.pki import certificates, credentials
 from dwd.statemachine.namespace import acl
 from dwd.statemachine.schema import commands, outcomes
-from dwd.wire import brick_messages, messages, otlp, peer_messages, region_messages, remote_mount
+from dwd.wire import brick_messages, group_messages, messages, otlp, peer_messages, region_messages, remote_mount
 from dwd.wire.admin import protocol
 from dwd.wire.admin.registry import VERBS
 from dwfs import config as mount_config
@@ -260,6 +260,8 @@ def _messages() -> list[Decoder]:
         (brick_messages.decode_brick_reply, bricks),
         (remote_mount.decode_remote_request, (_encode([200, 1, "DW", bytes(32)]), _encode([201, "t", b"c"]))),
         (remote_mount.decode_remote_reply, (_encode([210, bytes(32)]), _encode([211, b"c", b"a"]), _encode([212]))),
+        (group_messages.decode_group_request, (_encode([1, [113, 16]]), _encode([5, 16, 9, b"k"]))),
+        (group_messages.decode_group_reply, (_encode([40, 1]), _encode([42, [[b"k", None]], 2]))),
         (protocol.decode_call, tuple(_encode([1, 1, name, {}]) for name in sorted(VERBS))),
         (
             protocol.decode_answer,

@@ -23,6 +23,11 @@ _NAMED: Final = ("decode_", "parse", "_parse", "unseal", "scan", "unpack_")
 _ELSEWHERE: Final = {
     **GATEWAY_ELSEWHERE,
     "dwd.wire.otlp.decode_partial_success": "tests/unit/monitoring/io/test_otlp_http.py",
+    "dwd.daemon.group_app._serve": "from the parent process, through a pipe",
+    "dwd.net.group_sockets.receive_connection": "a descriptor from the kernel",
+    "dwd.net.tls_stream.TlsStream._divert_if_asked": "a number, of a length that has been checked",
+    "dwd.statemachine.schema.partition_table.GROUP": "a row of the state store, which has checksums",
+    "dwd.statemachine.schema.partition_table.PARTITION": "a row of the state store, which has checksums",
     "dwfs.bench.baselines.load": "tests/insight/test_bench.py",
     "dwd.cli.main._conflict_extract": "converts a request that was already validated",
     "dwd.codec.segment_frames.FrameRange.__init__": "a row of the state store, which has checksums",

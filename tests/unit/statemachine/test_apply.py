@@ -167,8 +167,7 @@ def random_operation(volume: Volume, draw: random.Random, newest: int = 3) -> Op
     ]
     if newest > 2:
         choices += version_3_operations(volume, draw, parent, name, number, segment=segment)
-        elsewhere = {*get_args(RetentionOperation), *get_args(PartitionOperation)}
-        assert {type(c) for c in choices} == set(get_args(Operation)) - elsewhere
+        assert set(map(type, choices)) == {*get_args(Operation)} - {*get_args(RetentionOperation | PartitionOperation)}
     return draw.choice(choices)
 
 
