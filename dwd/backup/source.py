@@ -22,9 +22,9 @@ from dwd.metadata.read_views import ReadViews, ShowProgress
 from dwd.model.errors import BadRequest, DwError, Fault, Overloaded, SegmentLost
 from dwd.model.ids import SegmentId
 from dwd.model.segment import Segment
+from dwd.partitions.group_data import GroupData
 from dwd.placement.loss_analysis import SegmentCondition
 from dwd.segments.segments import Segments
-from dwd.statemachine.schema import keys, records
 from dwd.wire import metrics_node
 from dwd.wire.admin.backup import BackupCreateReport
 from dwd.wire.admin.overview import ProtectionRow
@@ -62,6 +62,7 @@ class BackupSource:
     _segments: Segments
     _views: ReadViews
     _holds: GarbageHolds
+    _groups: GroupData
     _prepare: Callable[[], Awaitable[list[str]]]  # flushes buffered writes; returns the mounts that did not respond
     _offer: Callable[[], AbstractAsyncContextManager[trio.SocketListener]]  # a checkpoint and a socket for the command
     _offering: trio.Lock = attrs.field(factory=trio.Lock)
@@ -83,7 +84,7 @@ class BackupSource:
         self._running += 1
         try:
             silent = await self._prepare()
-            async with self._holds.held(), await self._connected(show) as stream:
+            async with self._holds.held(), self._groups.held(), await self._connected(show) as stream:
                 finish = await self._answer(stream)
         except BaseExceptionGroup as group:
             failure, others = group.split(DwError)
@@ -143,8 +144,9 @@ class BackupSource:
         sender, receiver = trio.open_memory_channel[list[Buffer]](0)
 
         async def read() -> None:
+            found = await self._groups.find_segments(numbers) if self._metadata.state.partitions.spans_groups else {}
             for number in numbers:
-                await sender.send(await self._read(number))
+                await sender.send(await self._read(number, found.get(number)))
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(read)
@@ -157,14 +159,14 @@ class BackupSource:
                 except trio.BrokenResourceError as error:
                     raise _abandoned() from error
 
-    async def _read(self, number: SegmentId) -> list[Buffer]:
+    async def _read(self, number: SegmentId, known: Segment | None) -> list[Buffer]:
         for _ in range(_READ_ATTEMPTS - 1):
-            segment = self._find(number)
+            segment, known = known or await self._find(number), None
             try:
                 return await self._segments.read_stored(segment, 0, segment.stored_length)
             except SegmentLost:
                 await trio.sleep(_RETRY_S)
-        segment = self._find(number)
+        segment = await self._find(number)
         try:
             return await self._segments.read_stored(segment, 0, segment.stored_length)
         except SegmentLost as error:
@@ -182,16 +184,17 @@ class BackupSource:
         ]
         return f"; it holds data of {', '.join(owners)}" if owners else ""
 
-    def _find(self, number: SegmentId) -> Segment:
-        get = self._metadata.state.store.get
-        raw = get(keys.segment(number)) or get(keys.garbage(number))
-        if raw is None:
+    async def _find(self, number: SegmentId) -> Segment:
+        if self._metadata.state.partitions.spans_groups:
+            await self._metadata.refresh()  # its partition may have just moved
+        segment = (await self._groups.find_segments([number])).get(number)
+        if segment is None:
             raise SegmentLost(
                 f"segment {number:016x} was deleted during the backup and could not be retained, because the volume "
                 "is low on space, this node lost contact with the leader, or the leader runs an older release; "
                 "run the backup again"
             )
-        return records.SEGMENT.decode(raw)
+        return segment
 
     def _latest_backup(self) -> int:
         return max(self._latest, latest_backup(self._metadata))

@@ -30,10 +30,10 @@ from dwd.host.data_dir import read_identity
 from dwd.host.mountinfo import covering_mount, list_mounts
 from dwd.host.unix_socket import connect
 from dwd.metastore.keyring import key_of
-from dwd.metastore.sqlite_snapshot import open_checkpoint
 from dwd.model.errors import DwError, NotFound, Refusal, Unreachable
 from dwd.model.ids import SegmentId
 from dwd.model.quantities import parse_duration
+from dwd.partitions.io.cut_files import open_cuts
 from dwd.statemachine.schema.state import State
 from dwd.wire.admin.backup import BACKUP_CREATE, BACKUP_KEY, BackupCreateReport, BackupCreateRequest, BackupKeyRequest
 from dwd.wire.admin.protocol import Failed, Progress, failed
@@ -133,7 +133,7 @@ def create(
         call.ready.wait()
         if call.outcome is not None:
             return call.outcome
-        store, index = stack.enter_context(open_checkpoint(data / "store" / CHECKPOINT_NAME))
+        store, index = stack.enter_context(open_cuts(data / "store" / CHECKPOINT_NAME))
         try:
             source = _SegmentSource(stack.enter_context(_connect(data)))
             checkpoint = Checkpoint(identity, State(store), index, created_ns, source.read, key_of(identity.volume))

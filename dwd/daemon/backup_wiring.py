@@ -11,12 +11,13 @@ from dwd.backup.core.public_keys import key_report
 from dwd.backup.core.source_protocol import CHECKPOINT_NAME, SOCKET_NAME
 from dwd.backup.source import BackupSource
 from dwd.daemon.feature import Feature, FeatureContext
-from dwd.daemon.store_copies import remove_copy, write_copy
+from dwd.daemon.volume_cuts import remove_cuts, write_cuts
 from dwd.gateways.admin.server import ShowProgress, serve_verb
 from dwd.host.data_dir import DataDirectory
 from dwd.model.errors import BrickFault, NoSpace, NotServed
 from dwd.monitoring.sources import MonitoringSource
 from dwd.net.unix_listener import open_listener
+from dwd.partitions.group_data import GroupData
 from dwd.statemachine.schema import region_rows
 from dwd.wire.admin.backup import (
     BACKUP_CREATE,
@@ -30,12 +31,14 @@ from dwd.wire.admin.backup import (
 
 def connect(context: FeatureContext) -> Feature:
     """Return the feature's commands, tasks and reports."""
+    groups = GroupData(context.metadata, context.groups)
     source = BackupSource(
         context.metadata,
         context.segments,
         context.views,
         context.garbage.holds,
-        partial(_prepare, context),
+        groups,
+        partial(_prepare, context, groups),
         partial(_offer, context),
     )
     _remove_checkpoint(context.folder)
@@ -52,7 +55,7 @@ def connect(context: FeatureContext) -> Feature:
     )
 
 
-async def _prepare(context: FeatureContext) -> list[str]:
+async def _prepare(context: FeatureContext, groups: GroupData) -> list[str]:
     if context.peering.is_witness:
         raise NotServed("this node is a witness and stores no data; run the backup on another node")
     await context.files.mounts.loaded.wait()
@@ -63,7 +66,7 @@ async def _prepare(context: FeatureContext) -> list[str]:
     # Inline data would otherwise be sent twice: now as rows, and in the next backup as a segment.
     with suppress(NoSpace, BrickFault):  # it is then backed up inline
         await context.compactor.pack_inline()
-    return silent
+    return [*silent, *(one for one in await groups.flush(pack=True) if one not in silent)]
 
 
 @asynccontextmanager
@@ -73,7 +76,7 @@ async def _offer(context: FeatureContext) -> AsyncIterator[trio.SocketListener]:
     await context.consensus.flush()
     await context.metadata.barrier()
     try:
-        await trio.to_thread.run_sync(write_copy, folder, folder.store.with_name(CHECKPOINT_NAME), "a backup")
+        await write_cuts(context, folder.store.with_name(CHECKPOINT_NAME), "a backup")
         async with open_listener(folder.store.parent, SOCKET_NAME) as listener:
             yield listener
     finally:
@@ -81,4 +84,4 @@ async def _offer(context: FeatureContext) -> AsyncIterator[trio.SocketListener]:
 
 
 def _remove_checkpoint(folder: DataDirectory) -> None:
-    remove_copy(folder.store.with_name(CHECKPOINT_NAME), folder.store.with_name(SOCKET_NAME))
+    remove_cuts(folder.store.with_name(CHECKPOINT_NAME), folder.store.with_name(SOCKET_NAME))

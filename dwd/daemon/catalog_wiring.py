@@ -14,11 +14,12 @@ from dwd.catalog.io.processes import MemoryFile, projection_bytes_max, run_build
 from dwd.catalog.monitor import CatalogMonitor
 from dwd.catalog.projections import Projections
 from dwd.daemon.feature import Feature, FeatureContext
-from dwd.daemon.store_copies import remove_copy, write_copy
+from dwd.daemon.volume_cuts import remove_cuts, write_cuts
 from dwd.gateways.admin.server import serve_verb
 from dwd.host.data_dir import AUDIT
 from dwd.host.wall_clock import SystemClock
 from dwd.monitoring.sources import MonitoringSource
+from dwd.partitions.group_data import GroupData
 from dwd.wire.admin.catalog import SQL, USAGE
 
 _CHECKPOINT_NAME: Final = "catalog.db"  # next to the state store, and encrypted like it
@@ -27,15 +28,21 @@ _CHECKPOINT_NAME: Final = "catalog.db"  # next to the state store, and encrypted
 def connect(context: FeatureContext) -> Feature:
     """Return the feature's commands, tasks and reports."""
     checkpoint = context.folder.store.with_name(_CHECKPOINT_NAME).absolute()
-    remove_copy(checkpoint)
+    remove_cuts(checkpoint)
     projections = Projections(partial(_build, context, checkpoint), SystemClock())
-    commands = CatalogCommands(projections, context.audit, context.files.mounts.flush, run_query)
+    commands = CatalogCommands(projections, context.audit, partial(_flush, context), run_query)
     monitor = CatalogMonitor(projections, commands)
     return Feature(
         commands=(serve_verb(SQL, commands.sql), serve_verb(USAGE, commands.usage)),
         monitoring=MonitoringSource(monitor.symptoms, monitor.readings, monitor.rows),
         tasks=(projections.run,),
     )
+
+
+async def _flush(context: FeatureContext) -> list[str]:
+    silent = await context.files.mounts.flush()
+    in_groups = await GroupData(context.metadata, context.groups).flush(pack=False)
+    return [*silent, *(one for one in in_groups if one not in silent)]
 
 
 async def _build(
@@ -56,8 +63,8 @@ async def _build(
         bytes_max=projection_bytes_max(),
     )
     try:
-        await trio.to_thread.run_sync(write_copy, context.folder, checkpoint, "a query")
+        await write_cuts(context, checkpoint, "a query")
         return file, await run_build(job, advance)
     finally:
         with trio.CancelScope(shield=True):
-            await trio.to_thread.run_sync(remove_copy, checkpoint)
+            await trio.to_thread.run_sync(remove_cuts, checkpoint)

@@ -13,13 +13,18 @@ _SPARE_BYTES: Final = 64 * MIB  # left to the log and the state store while the 
 
 def write_copy(folder: DataDirectory, target: Path, user: str) -> None:
     """Copy the state as of the last flush. `user` names what needs it. Blocks. Raises NoSpace, CorruptStore."""
-    needed, free = copy_bytes(folder.store) + _SPARE_BYTES, folder.space().free
+    check_room(folder, copy_bytes(folder.store), user)
+    copy_state(folder.store, target)
+
+
+def check_room(folder: DataDirectory, size: int, user: str) -> None:
+    """Raise NoSpace unless the data directory can take `size` more bytes of copies. Blocks."""
+    needed, free = size + _SPARE_BYTES, folder.space().free
     if needed > free:
         raise NoSpace(
             f"{user} needs {needed // MIB} MiB in {folder.path} for a temporary copy of the metadata, but only "
             f"{free // MIB} MiB are free"
         )
-    copy_state(folder.store, target)
 
 
 def remove_copy(target: Path, *others: Path) -> None:

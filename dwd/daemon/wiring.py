@@ -44,6 +44,7 @@ from dwd.daemon import (
     compliance_wiring,
     cve_wiring,
     drill_wiring,
+    group_data_wiring,
     key_wiring,
     partition_wiring,
     posture_wiring,
@@ -490,7 +491,7 @@ def _features(  # noqa: PLR0913, PLR0917 - connects the services
     reports = MonitoringSource(scheduler.symptoms, scheduler.readings, scheduler.protection_rows)
     if ground.identity.group:
         return [
-            *(wiring.connect(context) for wiring in (replica_wiring, backup_wiring, quota_wiring, catalog_wiring)),
+            *(wiring.connect(context) for wiring in (replica_wiring, group_data_wiring, quota_wiring)),
             *recovery_wiring.connect(context, None)[1:],
             Feature(monitoring=reports, tasks=(scheduler.run,)),
         ]

@@ -55,6 +55,16 @@ class GarbageHolds:
         for session in [session for session, seen in self._first_seen.items() if now - seen > _EXPIRY_S]:
             await self._metadata.perform(CloseSession(session))
 
+    async def replace(self, opened: SessionId, closed: SessionId) -> None:
+        """Open and close holds for an owner in another group. An empty session is skipped. Raises as held() does.
+
+        Such a hold keeps all garbage, because a partition may arrive with segments that died in another group's log.
+        """
+        if opened:
+            await self._metadata.perform(OpenSession(opened, f"{_LABEL}0", NodeId(0), daemon=True))
+        if closed:
+            await self._metadata.perform(CloseSession(closed))
+
     @asynccontextmanager
     async def held(self) -> AsyncIterator[None]:
         """Keep every segment that is live at some time within the block. Raises Unreachable, Overloaded.

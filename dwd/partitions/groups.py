@@ -16,6 +16,7 @@ from dwd.partitions.core.directory import GroupPlacement
 from dwd.partitions.ports import ReplicaDialer, ReplyT
 from dwd.partitions.replica import ReplicaService
 from dwd.ports import ByteStream
+from dwd.statemachine.schema.keys import GROUP_PLACEMENTS
 from dwd.wire import group_messages as wire
 from dwd.wire.admin import protocol as admin
 from dwd.wire.admin.command import AdminCommand, Request
@@ -23,7 +24,7 @@ from dwd.wire.admin.reports import Report
 from dwd.wire.failures import revived
 from dwd.wire.peer_messages import PeerFailed, Purpose
 
-GROUP_DOCUMENTS: Final = "groups"
+GROUP_DOCUMENTS: Final = GROUP_PLACEMENTS
 _INSPECT_S_MAX: Final = 3.0
 _CALL_S_MAX: Final = 15.0
 _SILENCE_S_MAX: Final = 30.0  # a command that reports progress does so at least every five seconds

@@ -3,7 +3,8 @@
 The command writes to the target itself, so that it uses its caller's credentials. During the admin call, the daemon
 writes a checkpoint, listens on a socket and reports READY as progress. The command opens the checkpoint and connects,
 whereupon the daemon unlinks both. Each message is a u32 length and a body. The daemon answers ReadSegments with one
-message of raw data per segment. If it fails, it disconnects and the admin call returns the error.
+message of raw data per segment. If it fails, it disconnects and the admin call returns the error. In a
+volume with groups, the checkpoint consists of one file per group (dwd.partitions.io.cut_files).
 """
 
 import struct

@@ -16,11 +16,12 @@ _OF_SESSIONS: Final = b"MQfks"  # sessions, outcomes, locks and leases
 _OF_REGIONS: Final = b"FHRWahlmnpwxy"  # table L holds references to segments, so release_leftovers() removes it
 _OMITTED: Final = frozenset(_OF_THE_CLUSTER + _OF_SESSIONS + _OF_REGIONS)
 _PROFILES: Final = keys.document(keys.COMPLIANCE_PROFILES, "")  # protected data stays protected when it is restored
+_GROUPS: Final = keys.document(keys.GROUP_PLACEMENTS, "")  # all are recorded as ended, so that no id is used again
 
 
 def is_backed_up(key: bytes) -> bool:
     """Return whether a row belongs in a backup."""
-    return key[0] not in _OMITTED or key.startswith(_PROFILES)
+    return key[0] not in _OMITTED or key.startswith((_PROFILES, _GROUPS))
 
 
 def check_complete(state: State) -> None:

@@ -18,10 +18,10 @@ from dwd.catalog.io.file_tables import FileTables
 from dwd.catalog.io.memory_database import open_database
 from dwd.codec.encryption import SecretKey
 from dwd.metastore.keyring import add_key
-from dwd.metastore.sqlite_snapshot import open_checkpoint
 from dwd.model.errors import SqlLimit
 from dwd.model.ids import VolumeId
 from dwd.model.units import KIB, MIB, NS_PER_S
+from dwd.partitions.io.cut_files import open_cuts
 from dwd.statemachine.schema import keys, records
 from dwd.statemachine.schema.state import State
 from dwd.wire.admin.catalog import USAGE_ROWS_MAX
@@ -41,7 +41,7 @@ def build(job: BuildJob) -> Built:
     try:
         database.execute("BEGIN;" + SCHEMA)
         warning = fill_audit(database, AuditDirectory(Path(os.fsdecode(job.audit)), "", key))
-        with open_checkpoint(Path(os.fsdecode(job.checkpoint))) as (store, _):
+        with open_cuts(Path(os.fsdecode(job.checkpoint))) as (store, _):
             state = State(store)
             total = state.volume.inodes
             FileTables(database, store, job.protection, lambda done: send(Advanced(done, max(done, total)))).fill()

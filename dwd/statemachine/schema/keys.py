@@ -345,7 +345,8 @@ def saved_between(start: bytes, end: bytes) -> tuple[bytes, bytes]:
     return saved(start, 0), saved(end, 0)
 
 
-COMPLIANCE_PROFILES: Final = "compliance profiles"  # the only kind of document that backups contain
+COMPLIANCE_PROFILES: Final = "compliance profiles"  # backups contain only documents of this kind and the next
+GROUP_PLACEMENTS: Final = "groups"
 
 
 def document(kind: str, name: str) -> bytes:

@@ -1,0 +1,60 @@
+"""The commands by which a node's daemon copies and retains the data of other groups. Only group processes serve them."""
+
+from typing import Final
+
+from dwd.wire.admin.command import AdminCommand, AuditClass, Permission, Request
+from dwd.wire.admin.reports import Report
+
+
+class FlushRequest(Request, frozen=True, kw_only=True):
+    """Collect the changes that mounts have buffered. With `pack`, also move inline data to segments."""
+
+    pack: bool = False
+
+
+class FlushReport(Report, frozen=True, kw_only=True):
+    """The mounts that did not respond."""
+
+    silent: tuple[str, ...] = ()
+
+
+class CutReport(Report, frozen=True, kw_only=True):
+    """A copy of a replica's state store, which is kept until it has been read or is left unread for a while."""
+
+    id: int
+    length: int
+
+
+class ReadCutRequest(Request, frozen=True, kw_only=True):
+    """Read the next part of a copy."""
+
+    id: int
+    offset: int
+
+
+class SegmentsRequest(Request, frozen=True, kw_only=True):
+    """Read the records of live or dead segments."""
+
+    segments: tuple[int, ...]
+
+
+class DataReport(Report, frozen=True, kw_only=True):
+    """A part of a copy, or the records that exist."""
+
+    parts: tuple[bytes, ...] = ()
+
+
+class HoldRequest(Request, frozen=True, kw_only=True):
+    """Open one garbage hold and then close another. Both are sessions in hexadecimal, or empty."""
+
+    opened: str = ""
+    closed: str = ""
+
+
+_INTERNAL: Final = (Permission.OWN, AuditClass.NONE)
+GROUP_FLUSH: Final = AdminCommand("group flush", "", FlushRequest, FlushReport, *_INTERNAL, streams=True)
+GROUP_CUT: Final = AdminCommand("group cut", "", Request, CutReport, *_INTERNAL, streams=True)
+GROUP_READ_CUT: Final = AdminCommand("group read-cut", "", ReadCutRequest, DataReport, *_INTERNAL)
+GROUP_SEGMENTS: Final = AdminCommand("group segments", "", SegmentsRequest, DataReport, *_INTERNAL)
+GROUP_HOLD: Final = AdminCommand("group hold", "", HoldRequest, DataReport, *_INTERNAL)
+GROUP_CHECKPOINT: Final = AdminCommand("group checkpoint", "", Request, DataReport, *_INTERNAL, streams=True)

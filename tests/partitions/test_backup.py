@@ -1,0 +1,130 @@
+"""Backups and queries cover the partitions of all groups."""
+
+import os
+import signal
+import threading
+from collections.abc import Callable
+from pathlib import Path
+
+import attrs
+import pytest
+
+from tests.cluster.machines import Cluster, Machine
+from tests.mount.volume import durably, dwd, wait_until
+from tests.partitions.volumes import digests, fill, group_pid, groups_of, partitioned
+
+
+@attrs.frozen
+class Volume:
+    """One node, with /t/a in group 1 and /t/b in the root group."""
+
+    node: Machine
+    top: Path
+    target: Path
+
+
+@pytest.fixture(scope="module")
+def volume(shared_clusters: Callable[[], Cluster]) -> Volume:
+    cluster = shared_clusters()
+    top, node = partitioned(cluster), cluster.machines[0]
+    fill(top / "a")
+    fill(top / "b")
+    node.ask("quota set", "/t/a", "--size", "1GiB")
+    node.ask("partition split", "/t/a")
+    fill(top / "a" / "later")
+    return Volume(node, top, cluster.root / "backups")
+
+
+def restored(cluster: Cluster, target: Path, *options: object) -> Machine:
+    """Restore the latest backup as a new node, and start and mount it."""
+    node = cluster.machine()
+    dwd("backup", "restore", target, "--data", node.data, *options)
+    node.serve()
+    node.mount()
+    return node
+
+
+def test_a_restored_backup_has_every_partition_and_can_be_split_again(
+    volume: Volume, clusters: Callable[[], Cluster]
+) -> None:
+    (volume.top / "a" / "buffered").write_bytes(b"not synced")
+    first = volume.node.ask("backup create", str(volume.target))
+    expected = digests(volume.top)
+    second = volume.node.ask("backup create", str(volume.target))
+    assert second["sent_bytes"] < first["sent_bytes"] / 10
+
+    node = restored(clusters(), volume.target)
+    top = node.path / "t"
+    assert digests(top) == expected
+    assert groups_of(node) == {"/t/a": 0, "/t/b": 0}
+    assert node.ask("fsck")["findings_total"] == 0
+    assert (top / "a").stat().st_ino == (volume.top / "a").stat().st_ino
+    assert [row["path"] for row in node.ask("quota ls")["quotas"]] == ["/t/a"]
+
+    node.ask("snapshot create", "before")  # it would miss rows that kept the log indexes of group 1
+    durably(top / "a" / "later" / "f2", b"overwritten")
+    node.ask("snapshot restore", "before", "/t/a/later/f2", "--to", "/old")
+    assert (node.path / "old").read_bytes() == (volume.top / "a" / "later" / "f2").read_bytes()
+    node.ask("snapshot rm", "before", "--yes")
+
+    used = {one.stat().st_ino for one in top.rglob("*")}
+    fill(top / "a" / "new")
+    assert not used & {one.stat().st_ino for one in (top / "a" / "new").rglob("*")}
+    expected = digests(top)
+    wait_until(lambda: "code" not in node.ask("partition split", "/t/a", "--dry-run", check=False), "it can be split")
+    node.ask("partition split", "/t/a")
+    assert groups_of(node)["/t/a"] == 2  # quota ids from group 1 stay unique
+    assert digests(top) == expected
+
+
+def test_sql_and_usage_see_one_tree(volume: Volume) -> None:
+    (volume.top / "a" / "sub" / "fresh").write_bytes(b"12345")
+    rows = volume.node.ask("sql", "SELECT path, size FROM files WHERE type = 'file'", "--fresh")["rows"]
+    assert dict(map(tuple, rows)) == {f"/t/{name}": (volume.top / name).stat().st_size for name in digests(volume.top)}
+    usage = {row["path"]: row["files"] for row in volume.node.ask("usage", "/t")["largest"]}
+    assert usage == {f"/t/{name}": len(digests(volume.top / name)) for name in os.listdir(volume.top)}
+
+
+@pytest.mark.long
+def test_an_unavailable_group_fails_a_backup(volume: Volume, tmp_path: Path) -> None:
+    pid = group_pid(volume.node, 1)
+    os.kill(pid, signal.SIGSTOP)
+    try:
+        done = dwd("backup", "create", tmp_path / "target", "--data", volume.node.data, check=False)
+    finally:
+        os.kill(pid, signal.SIGCONT)
+    assert done.returncode
+    assert "group 1 is unavailable" in done.stderr
+    assert not list(tmp_path.glob("target/backups/*"))
+
+
+@pytest.mark.long
+def test_verify_prune_schedules_and_drills(volume: Volume, tmp_path: Path) -> None:
+    node, target = volume.node, str(tmp_path / "target")
+    made = [node.ask("backup create", target) for _ in range(2)]
+    assert made[0]["inodes"] == 2 + len(list(volume.top.rglob("*")))
+    node.ask("backup prune", target, "--keep-last", "1", "--yes")
+    node.ask("backup verify", target)
+    node.ask("drill run", "site", "--backup", target)
+
+
+@pytest.mark.long
+def test_backups_during_moves_have_each_partition_once(clusters: Callable[[], Cluster]) -> None:
+    cluster = clusters()
+    top, (first, second, _) = partitioned(cluster, 3), cluster.machines
+    for name in "abc":
+        fill(top / name)
+    expected, target = digests(top), cluster.root / "backups"
+
+    def move() -> None:
+        for name in "abcabc":
+            first.ask("partition split", f"/t/{name}")
+
+    mover, made = threading.Thread(target=move), []
+    mover.start()
+    while mover.is_alive():
+        made.append(second.ask("backup create", str(target), "--full"))
+    assert groups_of(first) == {"/t/a": 4, "/t/b": 5, "/t/c": 6}
+    assert {one["inodes"] for one in made} == {2 + len(list(top.rglob("*")))}
+    assert len({one["data_bytes"] for one in made}) == 1
+    assert digests(restored(clusters(), target).path / "t") == expected
