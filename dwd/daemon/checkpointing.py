@@ -124,9 +124,19 @@ class Checkpointer:
         return self._context.consensus.alone and length > limit and bool(self._context.places.identity.bricks)
 
     def _current_layout(self) -> object:
-        """Return what a recovery from the bricks alone must not miss: the bricks, version, members and addresses."""
+        """Return what a recovery from the bricks must not miss: the bricks, version, members, addresses and moves."""
         nodes = [(node.id, node.address) for node in self._context.metadata.state.nodes() if node.is_present]
-        return self._context.places.identity, nodes, self._context.buckets.present
+        table = self._context.metadata.state.partitions
+        # Without peers, the only other copy of a partition that has just moved is in a checkpoint of its former group.
+        moves = self._context.consensus.alone and {
+            one.id: one.group for one in table.by_id.values() if one.generation and (one.group or one.is_visible)
+        }
+        return (
+            self._context.places.identity,
+            nodes,
+            self._context.buckets.present,
+            moves,
+        )
 
     def _bricks(self) -> list[Path]:
         places, online = self._context.places, self._context.segments.bricks

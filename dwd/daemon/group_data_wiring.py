@@ -9,8 +9,11 @@ from io import FileIO
 from typing import Final, TypeVar
 
 import attrs
+import msgspec
 import trio
 
+from dwd.codec.undecodable import UNDECODABLE
+from dwd.codec.wrapped_key import WrappedKey
 from dwd.daemon.feature import Feature, FeatureContext
 from dwd.daemon.store_copies import remove_copy, write_copy
 from dwd.gateways.admin.server import ShowProgress, serve_verb
@@ -19,7 +22,6 @@ from dwd.model.ids import SegmentId, SessionId
 from dwd.model.units import KIB
 from dwd.statemachine.schema import keys
 from dwd.wire.admin import group_data as verbs
-from dwd.wire.admin.command import Request
 from dwd.wire.admin.protocol import Progress
 
 _CUT_NAME: Final = "cut.db"  # next to the state store, and encrypted like it
@@ -42,7 +44,7 @@ def connect(context: FeatureContext) -> Feature:
             serve_verb(verbs.GROUP_READ_CUT, lambda one, _: cuts.read(one)),
             serve_verb(verbs.GROUP_SEGMENTS, lambda one, _: _segments(context, one)),
             serve_verb(verbs.GROUP_HOLD, lambda one, _: _hold(context, one)),
-            serve_verb(verbs.GROUP_CHECKPOINT, lambda one, show: _with_beats(partial(_checkpoint, context, one), show)),
+            serve_verb(verbs.GROUP_REWRAP, lambda one, show: _with_beats(partial(_rewrap, context, one), show)),
         ),
         tasks=(cuts.run,),
     )
@@ -93,7 +95,12 @@ async def _hold(context: FeatureContext, request: verbs.HoldRequest) -> verbs.Da
     return verbs.DataReport()
 
 
-async def _checkpoint(context: FeatureContext, _: Request) -> verbs.DataReport:
+async def _rewrap(context: FeatureContext, request: verbs.RewrapRequest) -> verbs.DataReport:
+    try:
+        wrapped = msgspec.json.decode(request.key, type=WrappedKey)
+    except UNDECODABLE as error:
+        raise BadRequest(f"malformed key: {error}") from error
+    await trio.to_thread.run_sync(context.places.set_key, wrapped)
     for take in context.checkpointers:
         await take()
     return verbs.DataReport()

@@ -20,6 +20,7 @@ from dwd.net.group_sockets import GROUP_SOCKETS, connect_local
 from dwd.partitions.core import directory
 from dwd.partitions.groups import Groups
 from dwd.partitions.io.process import ChildGroup
+from dwd.partitions.lost_replica import former_term
 from dwd.ports import ByteStream
 from dwd.wire.group_messages import GroupOptions, GroupSettings, GroupStart
 from dwd.wire.peer_messages import Purpose
@@ -46,7 +47,8 @@ class NodeGroupHost:
         """Return what a group process reads only at its start."""
         identity, state = self._context.places.identity, self._context.metadata.state
         directories = [record.uuid for one in identity.bricks if (record := state.find_brick(one.id)) is not None]
-        return identity, directories, self._context.peering.settings is not None
+        # A new cluster version reaches all nodes at once, so a restart would leave no group a quorum.
+        return replace(identity, version=0, key=None), directories, self._context.peering.settings is not None
 
     def settings(self, group: int) -> GroupSettings:
         """Return a group's current settings."""
@@ -71,6 +73,10 @@ class NodeGroupHost:
 
     async def start(self, message: GroupStart) -> ChildGroup:
         """Start a process. Raises Fault."""
+        group = message.identity.group
+        is_stored = await trio.Path(os.fsdecode(message.folder), "identity").exists()
+        if self._groups.placements()[group].founded and not is_stored:
+            message = replace(message, former_term=await former_term(self._groups, group))
         return await ChildGroup.start(message)
 
     async def stored(self) -> set[int]:

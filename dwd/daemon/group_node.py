@@ -26,7 +26,8 @@ from dwd.model.errors import CorruptStore, StoreFailed, VolumeMismatch
 from dwd.model.ids import LogIndex, NodeId, Term
 from dwd.model.partition_ids import first_index
 from dwd.raft.configuration import Configuration
-from dwd.raft.record import encode_begin_behind
+from dwd.raft.log_loss_recovery import recovering_state
+from dwd.raft.record import encode_begin_behind, encode_record
 from dwd.raft.types import HardState
 from dwd.statemachine.apply import apply
 from dwd.statemachine.schema.commands import Command, MakeVolume, Operation
@@ -96,6 +97,11 @@ def _create(folder: DataDirectory, start: GroupStart) -> None:
     identity = start.identity
     if start.founding is None and (not folder.in_cluster or start.settings.replicas == (identity.node,)):
         raise CorruptStore(f"{folder.path} has lost the metadata of group {identity.group}; run `dwd recover`")
+    if start.former_term is None:
+        raise CorruptStore(
+            f"{folder.path} has no metadata, and the other replicas of group {identity.group} must run to supply it. "
+            f"If only one is left, stop its node and run `dwd recover --group {identity.group}` there"
+        )
     try:
         (folder.path / _CREATING).touch(mode=0o600)
         folder.store.parent.mkdir(mode=0o700)
@@ -109,6 +115,9 @@ def _create(folder: DataDirectory, start: GroupStart) -> None:
             wal.append(
                 encode_begin_behind(HardState(Term(1), NodeId(0), applied), applied, Configuration((identity.node,)))
             )
+        elif start.former_term:  # it must not vote until it has again whatever it acknowledged
+            nothing = HardState(Term(0), NodeId(0), LogIndex(0))
+            wal.append(encode_record(recovering_state(Term(start.former_term), nothing), []))
         wal.sync()
     folder.put_identity(identity)
 

@@ -26,6 +26,7 @@ from dwd.model.segment_settings import ZSTD
 from dwd.monitoring.sources import MonitoringSource
 from dwd.wire import health, metrics_node
 from dwd.wire.admin import keys as verbs
+from dwd.wire.admin.group_data import GROUP_REWRAP, RewrapRequest
 from dwd.wire.admin.overview import ProtectionRow
 from dwd.wire.admin.protocol import Progress
 from dwd.wire.health import Symptom
@@ -86,7 +87,7 @@ class RootKeys:
             now = await trio.to_thread.run_sync(self._rewrap, key, before, source_of(request))
             self._changed.set()
             show(Progress(0, 0, "", "replacing the checkpoints"))
-            problems = await self._replace_checkpoints()
+            problems = (*await self._replace_checkpoints(), *await self._rewrap_groups(now))
             with trio.move_on_after(_PUBLISH_S_MAX):
                 await self._publish()
         others = tuple(row.name for row in self._differing())
@@ -130,6 +131,16 @@ class RootKeys:
         except DwError as failure:
             return (f"`dwd recover` may still need the previous key: {failure}. Run this command again",)
         return ()
+
+    async def _rewrap_groups(self, wrapped: WrappedKey) -> list[str]:
+        """Give the key to this node's replicas of the other groups, and return the problems."""
+        groups, request, problems = self._context.groups, RewrapRequest(key=msgspec.json.encode(wrapped).decode()), []
+        for group in [group for group, one in groups.placements().items() if groups.node in one.running]:
+            try:
+                await groups.run_command(group, GROUP_REWRAP, request, node=groups.node)
+            except DwError as failure:
+                problems.append(f"the previous key may still open group {group}: {failure}. Run this command again")
+        return problems
 
     async def run(self) -> None:
         """Keep this node's report current, until canceled."""

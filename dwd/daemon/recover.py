@@ -11,6 +11,7 @@ import tempfile
 import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, closing, contextmanager, suppress
+from functools import partial
 from itertools import count
 from pathlib import Path
 from typing import Final
@@ -22,11 +23,12 @@ from dwd.bricks.io.bucket_identity import check_superblock
 from dwd.bricks.io.bucket_survey import BucketSurvey
 from dwd.bricks.io.shard_survey import UNREFERENCED, ShardSurvey
 from dwd.codec.mirror_set import MirrorSet
-from dwd.codec.volume_identity import VolumeIdentity
+from dwd.codec.volume_identity import BrickLocation, VolumeIdentity
 from dwd.daemon.config import ServeOptions
 from dwd.daemon.fencing import check_may_force, fence, has_peers, known_peers
 from dwd.daemon.recovered_state import RecoveredState
 from dwd.daemon.surviving_bucket import SurvivingBucket, find_bucket
+from dwd.daemon.surviving_groups import SurvivingGroups, find_group, find_groups, retire_groups
 from dwd.daemon.surviving_volume import SurvivingVolume, find_survivor
 from dwd.daemon.unlocking import unlock
 from dwd.host.brick_claims import claim_brick
@@ -43,14 +45,17 @@ from dwd.metastore.sqlite_store import SqliteStore
 from dwd.metastore.wal_salvage import begin_anew
 from dwd.model.buckets import bucket_url, is_url
 from dwd.model.database_url import EMBEDDED
-from dwd.model.errors import CorruptStore, DataBusy, DwError, NothingToDo, Refusal, StoreFailed
-from dwd.model.escaping import shown_text
+from dwd.model.errors import BadConfig, CorruptStore, DataBusy, DwError, NothingToDo, Refusal, StoreFailed
+from dwd.model.escaping import shown_name, shown_text
 from dwd.model.ids import LogIndex, NodeId, SessionId, Term
 from dwd.model.units import NS_PER_S
+from dwd.partitions.core import reunion
+from dwd.partitions.core.flattening import own_count, placements_of
 from dwd.raft.configuration import Configuration, IndexedConfiguration
 from dwd.raft.record import encode_begin_behind
 from dwd.raft.types import NOBODY, HardState
 from dwd.statemachine.schema import region_rows
+from dwd.statemachine.schema.state import State
 from dwd.wire.admin.protocol import Progress
 from dwd.wire.admin.recovery import DAMAGED_FILES_MAX, RecoverReport, RecoverRequest
 
@@ -72,6 +77,21 @@ _DATABASE_DETACHED: Final = (
     "it has the changes that this state lacks: instead of recovering, start a daemon with --brick and --metadata"
 )
 _BUCKET_TAKEN: Final = "any daemon that still runs the old volume loses access to the bucket; revoke its credentials"
+_UNMOUNT: Final = "unmount every existing mount of this volume; its cache may show changes that were lost"
+_REUNITED: Final = "all partitions are now in the root group; `dwd partition split` distributes them again"
+_MISSING: Final = (
+    "no copy of these partitions was found: {} (groups without metadata: {}). Copy groups/N from the data directory of "
+    "a stopped node that has it, or name that node's bricks with --brick. With --abandon-partitions, they become empty "
+    "directories"
+)
+_DISAGREES: Final = (
+    "this replica of group {} does not have the outcome of the latest move of these partitions: {}. Use a newer "
+    "replica, or stop all nodes and run `dwd recover --force-new-cluster`"
+)
+_FORMER_REPLICAS: Final = (
+    "before this node starts, each of nodes {} must have been removed from the cluster or have no replica of the "
+    "group left (DATA/groups/{} and its mirrors); otherwise two copies of the group can run"
+)
 _FENCED: Final = (
     "the former members can no longer connect to this node, but a majority of them can still form their own cluster",
     "keep the former members stopped, and rejoin them only with empty data directories and bricks",
@@ -92,8 +112,12 @@ def recover(options: ServeOptions, request: RecoverRequest, show: Callable[[Prog
         raise Refusal("a volume has only one bucket")
     if read_link(data) is not None or options.metadata not in {None, EMBEDDED}:
         raise Refusal(_DATABASE)
+    if request.group is not None and (request.force_new_cluster or request.abandon_partitions or request.brick):
+        raise Refusal("--group cannot be combined with --force-new-cluster, --abandon-partitions or --brick")
     try:
         survivor = find_survivor(data, named, options.brick_paths, urls.pop() if urls else options.bucket)
+        if survivor.identity.group:
+            raise BadConfig(f"{data} belongs to a group; use the node's data directory, two levels above it")
         source = unlock(data, source_of(request), survivor.identity)
         with ExitStack() as stack:
             folder = None
@@ -149,7 +173,7 @@ class _Recovery:
         self.show(Progress(0, _STEPS, "steps", "searching for metadata"))
         newest = self._search()
         damage = (*survivor.damage, *newest.damage)
-        with closing(SqliteStore.open(self.scratch, identity.volume)) as store:
+        with closing(SqliteStore.open(self.scratch, identity.volume)) as store, ExitStack() as stack:
             recovered = RecoveredState(store, identity.node)
             self.show(Progress(1, _STEPS, "steps", "replaying the log"))
             log = newest.log
@@ -165,12 +189,25 @@ class _Recovery:
                 summary="the metadata is intact; nothing was changed",
                 index=newest.reached,
             )
+            scratch = Path(
+                stack.enter_context(
+                    tempfile.TemporaryDirectory(dir=self.scratch.parent.parent if self.folder else None)
+                )
+            )
+            if self.request.group is not None:
+                if damage:
+                    raise Refusal(f"the root group's metadata on this node is damaged: {'; '.join(damage)}")
+                return self._force_group(stack, self.request.group, recovered.state, scratch, report)
+            groups = SurvivingGroups()
+            if not peers or self.request.force_new_cluster:  # otherwise their leaders repair them
+                groups = find_groups(stack, self.data, survivor, recovered.state, scratch)
+            damage += groups.damage
             if not (damage or survivor.adopted or (peers and self.request.force_new_cluster)):
                 return report
             warnings = self._check(recovered, newest, peers)
             report = replace(report, problems=_shown(*damage), warnings=_shown(*warnings, *newest.skipped))
             report = self._describe(report, newest, changed, peers)
-            return self._rebuild(recovered, newest, peers, report)
+            return self._rebuild(recovered, newest, peers, groups, report)
 
     def _search(self) -> NewestState:
         survivor, is_forced = self.survivor, self.request.force_new_cluster
@@ -213,14 +250,8 @@ class _Recovery:
         self, report: RecoverReport, newest: NewestState, changed: int | None, peers: Mapping[NodeId, str]
     ) -> RecoverReport:
         """Add the source of the state, its age and what it may lack."""
-        base, log = newest.base, newest.log
-        source = f"{base.kind} {base.path}"
-        if log is not None and log.last > newest.applied and base.applied != 0:
-            source += f" and {log.last - newest.applied} entries of the log in {log.directory}"
-        stored = base.taken or (os.stat(base.path).st_mtime_ns if os.path.exists(base.path) else time.time_ns())
-        as_of = (changed or stored) // NS_PER_S
-        when = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(as_of))
-        lost = [] if self._is_complete(newest) else [f"changes made after {when}"]
+        source, as_of = _source(newest), _state_time(newest, changed)
+        lost = [] if self._is_complete(newest) else [f"changes made after {_when(as_of)}"]
         if peers:
             lost.append(f"changes that the cluster committed after log entry {newest.reached} without this node")
         outcome = "forced" if peers else "recovered"
@@ -243,12 +274,18 @@ class _Recovery:
         return is_own and newest.reached == newest.highest and not self.survivor.damage
 
     def _rebuild(
-        self, recovered: RecoveredState, newest: NewestState, peers: Mapping[NodeId, str], report: RecoverReport
+        self,
+        recovered: RecoveredState,
+        newest: NewestState,
+        peers: Mapping[NodeId, str],
+        groups: SurvivingGroups,
+        report: RecoverReport,
     ) -> RecoverReport:
         state, version = recovered.state, max(self.survivor.identity.version, recovered.state.version)
         identity = replace(self.survivor.identity, version=version, database=False)
         is_fenced = bool(peers) or (state.find_node(identity.node) is not None and not (self.data / "cluster").is_dir())
-        index = LogIndex(newest.highest + _INDEXES_SKIPPED)
+        highest = max((newest.highest, *(own_count(one.newest.highest) for one in groups.found.values())))
+        index = LogIndex(highest + _INDEXES_SKIPPED)
         self.show(Progress(2, _STEPS, "steps", "checking the shards"))
         state.begin(index, time.time_ns(), 0, SessionId(b""))
         bucket = self._take_bucket(recovered)
@@ -259,7 +296,9 @@ class _Recovery:
         recovered.remove_peers()
         if is_fenced:
             recovered.forget_authority()
-        recovered.close_sessions(keep_own=self._is_complete(newest))
+        recovered.close_sessions(keep_own=self._is_complete(newest) and not groups.ids)
+        if groups.ids:
+            report = self._reunite(recovered, groups, report)
         recovered.match_bricks(identity, self.survivor.superblocks)
         recovered.follow_migration(survey)
         recovered.follow_moved_shards(survey)
@@ -270,8 +309,8 @@ class _Recovery:
         aside = survey.set_aside(state.names_segment, dry_run=self.folder is None)
         warnings = [f"shards that this state does not know are kept in BRICK/{UNREFERENCED}"] if aside else []
         warnings += [_BUCKET_TAKEN] if bucket else []
-        if report.may_be_lost:
-            warnings.append("unmount every existing mount of this volume; its cache may show changes that were lost")
+        if report.may_be_lost or groups.ids:
+            warnings.append(_UNMOUNT)
         report = replace(
             report, damaged_files_total=total, damaged_files=paths, damaged_snapshots=snapshots, shards_set_aside=aside
         )
@@ -279,10 +318,87 @@ class _Recovery:
             if is_fenced:
                 fence(self.data, identity, state.find_node(identity.node))
             recovered.store.close()
-            warnings += self._install(self.folder, identity, index, newest)
+            warnings += self._install(self.folder, identity, index, newest, self.scratch)
+            if groups.ids:
+                retire_groups(self.data, groups.ids)
             warnings += self._upload(self.folder, identity, bucket) if bucket else []
             report = replace(report, replaced_files=shown_text(str(self.data / "damaged")))
         return replace(report, warnings=(*report.warnings, *_shown(*warnings)))
+
+    def _reunite(self, recovered: RecoveredState, groups: SurvivingGroups, report: RecoverReport) -> RecoverReport:
+        """Return all partitions to the root group, and report what they may lack. Raises Refusal."""
+        state, others = recovered.state, groups.states
+        planned = reunion.plan(state, others)
+        paths = {partition: shown_name(path) for partition, path in reunion.paths(state, planned).items()}
+        missing = tuple(paths[one.record.id] for one in planned if one.is_missing)
+        if missing and not (self.request.abandon_partitions or self.request.dry_run):
+            raise Refusal(_MISSING.format(", ".join(missing), ", ".join(map(str, groups.lost)) or "unknown"))
+        lost, warnings = list(report.may_be_lost), [_REUNITED]
+        for one in (one for one in planned if one.record.id in paths):
+            path, source = paths[one.record.id], groups.found.get(one.source or 0)
+            if one.is_missing:
+                lost.append(f"everything in {path}")
+            elif source is not None and (report.removed_nodes or not source.is_complete):
+                lost.append(f"changes made in {path} after {_when(_state_time(source.newest, source.changed))}")
+            elif one.is_outdated:
+                lost.append(f"changes made in {path} since it left group {one.source}")
+            if one.is_unnamed:
+                warnings.append(f"partition {one.record.id} is newer than the root group's state and is now {path}")
+        reunion.reunite(state, others, planned, set(groups.ids), partial(recovered.flush_if_full, state.index))
+        return replace(
+            report,
+            may_be_lost=tuple(lost),
+            missing_partitions=missing,
+            ended_groups=tuple(sorted(groups.ids)),
+            warnings=(*report.warnings, *warnings),
+        )
+
+    def _force_group(
+        self, stack: ExitStack, group: int, root: State, scratch: Path, report: RecoverReport
+    ) -> RecoverReport:
+        """Make this node's replica the only member of a group. The root group then gives it new replicas."""
+        node, placement = self.survivor.identity.node, placements_of(root).get(group)
+        if placement is None or not placement.founded or node not in placement.running:
+            raise Refusal(f"node {node} has no replica of group {group}; see `dwd partition ls`")
+        one = find_group(stack, self.data, self.survivor, group, scratch / "group.db")
+        state, as_of = one.recovered.state, _state_time(one.newest, one.changed)
+        if moved := reunion.disagreements(root, group, state):
+            raise Refusal(_DISAGREES.format(group, ", ".join(map(str, moved))))
+        others = ", ".join(str(other) for other in placement.running if other != node)
+        done = f"made this node the only member of group {group}"
+        report = replace(
+            report,
+            outcome="forced",
+            summary=f"dry run: this would have {done}" if report.dry_run else f"{done}; start the daemon",
+            source=shown_text(_source(one.newest)),
+            index=one.newest.reached,
+            state_time=as_of,
+            age_s=float(max(0, int(time.time()) - as_of)),
+            may_be_lost=(f"changes that group {group} committed after {_when(as_of)} without this node",),
+            warnings=(*([_FORMER_REPLICAS.format(others, group)] if others else []), _UNMOUNT),
+        )
+        if self.folder is None:
+            return report
+        index, survey = LogIndex(one.newest.highest + _INDEXES_SKIPPED), ShardSurvey(self.survivor.bricks)
+        state.begin(index, time.time_ns(), 0, SessionId(b""))
+        one.recovered.close_sessions(keep_own=False)
+        one.recovered.skip_used_numbers(survey)
+        one.recovered.flush(index)
+        one.recovered.store.close()
+        folder = one.locked or stack.enter_context(closing(DataDirectory.open(one.folder)))
+        folder.finish_restoring()
+        staged = (scratch / "group.db").rename(folder.begin_restoring().store)
+        bricks = tuple(
+            BrickLocation(at.id, str((self.data / at.path).absolute())) for at in self.survivor.identity.bricks
+        )
+        problems = self._install(
+            folder, replace(self.survivor.identity, group=group, bricks=bricks), index, one.newest, staged
+        )
+        return replace(
+            report,
+            warnings=(*report.warnings, *_shown(*problems)),
+            replaced_files=shown_text(str(one.folder / "damaged")),
+        )
 
     def _take_bucket(self, recovered: RecoveredState) -> SurvivingBucket | None:
         """Fence the former users of the state's bucket, before its objects are listed, and record that."""
@@ -309,22 +425,22 @@ class _Recovery:
         return []
 
     def _install(
-        self, folder: DataDirectory, identity: VolumeIdentity, index: LogIndex, newest: NewestState
+        self, folder: DataDirectory, identity: VolumeIdentity, index: LogIndex, newest: NewestState, scratch: Path
     ) -> list[str]:
         """Put the new state in place with a log that starts after it. Return warnings."""
         members = Configuration((identity.node,))
         hard_state = HardState(Term(newest.term + 1), NOBODY, index, (IndexedConfiguration(index, members),))
-        sync_file(self.scratch)
-        self.scratch.chmod(0o600)
+        sync_file(scratch)
+        scratch.chmod(0o600)
         record = encode_begin_behind(hard_state, index, members)
         sequence = newest.sequence + 2  # the gap keeps a mirror from being continued, should it outlive a crash here
-        begin_anew(self.scratch.parent.parent / folder.wal.name, identity.volume, [(sequence, record)])
-        for path in (folder.reach, self.data / DIVERGED):
+        begin_anew(scratch.parent.parent / folder.wal.name, identity.volume, [(sequence, record)])
+        for path in (folder.reach, folder.path / DIVERGED):
             path.unlink(missing_ok=True)
-        earlier = self.data / "damaged"
+        earlier = folder.path / "damaged"
         with suppress(FileNotFoundError):
             earlier.rename(next(path for n in count(1) if not (path := earlier.with_suffix(f".{n}")).exists()))
-        sync_directory(self.data)
+        sync_directory(folder.path)
         folder.end_restoring()
         self._retire_mirrors(folder, identity)
         folder.put_identity(identity)
@@ -339,7 +455,7 @@ class _Recovery:
 
     def _retire_mirrors(self, folder: DataDirectory, identity: VolumeIdentity) -> None:
         """Record that no mirror is current, because their logs do not continue the new one."""
-        mirrors = [MirrorDirectory.of(path) for path in self.survivor.bricks.values()]
+        mirrors = [MirrorDirectory.of(path, identity.group) for path in self.survivor.bricks.values()]
         sets = [found for found in (read_set(folder.set), *(one.read_set() for one in mirrors)) if found]
         if sets:
             newest = max(sets, key=lambda found: found.generation)
@@ -347,6 +463,25 @@ class _Recovery:
             folder.put_set(retired)
             for mirror in mirrors:
                 mirror.write_set(retired)
+
+
+def _source(newest: NewestState) -> str:
+    base, log = newest.base, newest.log
+    source = f"{base.kind} {base.path}"
+    if log is not None and log.last > newest.applied and base.applied != 0:
+        source += f" and {log.last - newest.applied} entries of the log in {log.directory}"
+    return source
+
+
+def _state_time(newest: NewestState, changed: int | None) -> int:
+    """Return the Unix time up to which a state has all changes. `changed` is that of its last replayed command."""
+    base = newest.base
+    stored = base.taken or (os.stat(base.path).st_mtime_ns if os.path.exists(base.path) else time.time_ns())
+    return (changed or stored) // NS_PER_S
+
+
+def _when(seconds: int) -> str:
+    return time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(seconds))
 
 
 def _shown(*texts: str) -> tuple[str, ...]:

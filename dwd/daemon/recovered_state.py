@@ -17,7 +17,7 @@ from dwd.metastore.sqlite_store import SqliteStore
 from dwd.model.buckets import NO_NODE, ONE_OBJECT
 from dwd.model.cluster import NodeAdminState
 from dwd.model.errors import VolumeMismatch
-from dwd.model.ids import NO_BRICK, BrickId, Epoch, InodeNumber, LogIndex, NodeId, ShardIndex, segment_epoch
+from dwd.model.ids import NO_BRICK, BrickId, Epoch, InodeNumber, LogIndex, NodeId, ShardIndex
 from dwd.model.segment import Segment
 from dwd.model.topology import BrickAdminState, default_domain
 from dwd.placement.loss_analysis import SegmentCondition
@@ -55,9 +55,13 @@ class RecoveredState:
                 apply(self.state, entry.index, command)
                 last = command.time
             self.store.mark_applied(entry.index)
-            if self.store.pending_rows > _PENDING_ROWS_MAX:
-                self.flush(entry.index)
+            self.flush_if_full(entry.index)
         return last
+
+    def flush_if_full(self, index: LogIndex) -> None:
+        """Flush if many changed rows are in memory."""
+        if self.store.pending_rows > _PENDING_ROWS_MAX:
+            self.flush(index)
 
     def flush(self, index: LogIndex) -> None:
         """Write all changes durably, as the state at `index`. Raises StoreFailed."""
@@ -155,7 +159,7 @@ class RecoveredState:
     def skip_used_numbers(self, survey: ShardSurvey) -> None:
         """Advance the epoch and the inode counter past anything that lost changes may have used."""
         volume = self.state.volume
-        volume.epoch = Epoch(max(volume.epoch, segment_epoch(survey.highest_segment())) + _EPOCHS_SKIPPED)
+        volume.epoch = Epoch(max(volume.epoch, survey.highest_epoch()) + _EPOCHS_SKIPPED)
         volume.next_number = InodeNumber(volume.next_number + _INODES_SKIPPED)
         self.state.put_volume()
 

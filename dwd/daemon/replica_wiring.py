@@ -66,6 +66,7 @@ def _report(consensus: Consensus, files: MountServices, admin: AdminServices) ->
         findings=tuple(islice(_findings(admin, leads=consensus.leads), _FINDINGS_MAX))
         if is_serving and not table.is_root
         else (),
+        term=consensus.statistics().term,
     )
 
 

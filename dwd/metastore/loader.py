@@ -87,8 +87,9 @@ def open_metadata(folder: DataDirectory, found: DiscoveredVolume, wanted: int | 
         try:
             own, copies, lost = _open(folder, found)
         except (CorruptWal, CorruptStore) as damage:
+            data = folder.path.parents[1] if found.identity.group else folder.path
             raise type(damage)(
-                f"{damage}. To restore the newest usable metadata, run `dwd recover --data {folder.path}`"
+                f"{damage}. To restore the newest usable metadata, run `dwd recover --data {data}`"
             ) from damage
         stack.callback(own.store.close)
         if found.held != found.identity:

@@ -103,7 +103,7 @@ def find_newest(
     volume, skipped = identity.volume, list[str]()
     own_log, own_store = _installed(data, "wal"), _installed(data, "store") / _STORE.name
     replaced = sorted(data.glob("damaged*"))
-    mirrors = [MirrorDirectory.of(brick) for brick in bricks]
+    mirrors = [MirrorDirectory.of(brick, identity.group) for brick in bricks]
     damage = _log_damage(own_log, volume, data / "reach")
     logs = [own_log, *(one.wal for one in mirrors), *(folder / "wal" for folder in replaced)]
     runs = [run for directory in logs for run in _runs(directory, volume, skipped)]
@@ -148,9 +148,9 @@ def _installed(data: Path, name: str) -> Path:
 def _other_bases(data: Path, identity: VolumeIdentity, bricks: Sequence[Path], skipped: list[str]) -> Iterator[Base]:
     checkpoints = find_checkpoints(bricks, identity)
     readable = {one.path for one in checkpoints}
-    files = (path for brick in bricks for path in checkpoint_files(brick))
+    files = (path for brick in bricks for path in checkpoint_files(brick, identity.group))
     skipped += [f"{path}: not a valid checkpoint of this node" for path in files if path not in readable]
-    for mirror in map(MirrorDirectory.of, bricks):
+    for mirror in (MirrorDirectory.of(brick, identity.group) for brick in bricks):
         if not mirror.is_clear():
             yield Base("mirror", mirror.path, partial(mirror.restore_snapshot, volume=identity.volume))
     for one in checkpoints:

@@ -83,9 +83,9 @@ class GroupData:
         wanted: dict[int, list[SegmentId]] = {}
         for number in numbers:
             record = state.partitions.by_id.get(segment_partition(number))
-            if record is None or record.group == ROOT_GROUP:
-                if raw := state.all_rows.get(keys.segment(number)) or state.all_rows.get(keys.garbage(number)):
-                    found[number] = records.SEGMENT.decode(raw)
+            raw = state.all_rows.get(keys.segment(number)) or state.all_rows.get(keys.garbage(number))
+            if raw and (record is None or record.group == ROOT_GROUP):
+                found[number] = records.SEGMENT.decode(raw)
             if record is not None:
                 for group in {record.group, record.target} & self._groups.running().keys():
                     wanted.setdefault(group, []).append(number)

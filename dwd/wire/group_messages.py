@@ -57,6 +57,9 @@ class GroupStart(msgspec.Struct, frozen=True, array_like=True):
     settings: GroupSettings
     seed: int  # of the name hashes
     founding: SyncGroup | None  # if this replica is to create the group
+    former_term: int | None = (
+        0  # if it has no files: a bound on the terms in which it voted, or None if that is unknown
+    )
 
 
 class Apply(msgspec.Struct, frozen=True, array_like=True, tag=1):
@@ -168,6 +171,7 @@ class ReplicaReport(msgspec.Struct, frozen=True, kw_only=True, tag=44, array_lik
     reads: dict[int, int]  # requests since the process started, by partition
     writes: dict[int, int]
     findings: tuple[Finding, ...]
+    term: int = 0
 
 
 GroupRequest: TypeAlias = (

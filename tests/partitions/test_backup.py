@@ -71,8 +71,7 @@ def test_a_restored_backup_has_every_partition_and_can_be_split_again(
     fill(top / "a" / "new")
     assert not used & {one.stat().st_ino for one in (top / "a" / "new").rglob("*")}
     expected = digests(top)
-    wait_until(lambda: "code" not in node.ask("partition split", "/t/a", "--dry-run", check=False), "it can be split")
-    node.ask("partition split", "/t/a")
+    wait_until(lambda: "group" in node.ask("partition split", "/t/a", check=False), "the snapshot's rows are gone")
     assert groups_of(node)["/t/a"] == 2  # quota ids from group 1 stay unique
     assert digests(top) == expected
 

@@ -4,6 +4,7 @@ import os
 import re
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
+from itertools import chain
 from pathlib import Path
 from typing import Final
 
@@ -15,7 +16,8 @@ from dwd.bricks.io.identity import SHARD_FOLDERS, SHARDS, shard_directory
 from dwd.codec.shard_header import HEADER_BYTES, decode_shard_header
 from dwd.host.durable_files import make_directories, read_beginning, sync_directory
 from dwd.model.errors import CorruptShard
-from dwd.model.ids import BrickId, SegmentId
+from dwd.model.ids import BrickId, Epoch, SegmentId
+from dwd.model.partition_ids import epoch_of
 from dwd.model.protection import Protection
 
 UNREFERENCED: Final = "unreferenced"  # shards that recovered metadata does not know; never deleted automatically
@@ -48,10 +50,11 @@ class ShardSurvey:
                         return header.protection
         return None
 
-    def highest_segment(self) -> SegmentId:
-        """Return the highest segment ID on any brick, or 0. Raises BrickFault."""
+    def highest_epoch(self) -> Epoch:
+        """Return the highest epoch of a segment on any brick, in any group, or 0. Raises BrickFault."""
         found = (segment for brick in self.bricks.values() for segment, _ in _files(brick, _STRAYS, UNREFERENCED))
-        return SegmentId(max(max(found, default=0), self.bucket.highest_segment(UNREFERENCED) if self.bucket else 0))
+        in_bucket = SegmentId(self.bucket.highest_segment(UNREFERENCED) if self.bucket else 0)
+        return max(map(epoch_of, chain(found, [in_bucket])))
 
     def set_aside(self, is_known: Callable[[SegmentId], bool], *, dry_run: bool) -> int:
         """Move the shards of unknown segments out of the reach of sweeps, and count them. Raises BrickFault."""

@@ -143,8 +143,8 @@ def _import(state: State, op: ImportRows) -> None:
     totals = list(astuple(record.totals))
     for key, value in op.rows:
         if key[:1] in b"EIu":
-            _count(totals, key, state.all_rows.get(key), -1)
-            _count(totals, key, value, 1)
+            count_row(totals, key, state.all_rows.get(key), -1)
+            count_row(totals, key, value, 1)
         if value is None:
             state.all_rows.delete(key)
         else:
@@ -152,7 +152,7 @@ def _import(state: State, op: ImportRows) -> None:
     partitions.put_partition(state, replace(record, totals=Totals(*totals)))
 
 
-def _count(totals: list[int], key: bytes, value: bytes | None, sign: int) -> None:
+def count_row(totals: list[int], key: bytes, value: bytes | None, sign: int) -> None:
     """Add a row to the fields of `Totals`, or subtract it."""
     if value is None:
         return
@@ -165,7 +165,8 @@ def _count(totals: list[int], key: bytes, value: bytes | None, sign: int) -> Non
         totals[3] += sign * records.COUNT.decode(value).count
 
 
-def _add(state: State, totals: Totals, sign: int) -> None:
+def add_totals(state: State, totals: Totals, sign: int) -> None:
+    """Add to the counters of the group, or subtract from them."""
     state.volume.inodes += sign * totals.inodes
     state.volume.stored_bytes += sign * totals.stored_bytes
     state.volume.inline_bytes += sign * totals.inline_bytes
@@ -213,7 +214,7 @@ def _activate(state: State, op: ActivatePartition) -> None:
             sessions.open_session(state, OpenSession(session, label, op.node))
     state.volume.next_number = max(state.volume.next_number, op.next_number)
     state.volume.has_read_levels |= op.has_read_levels
-    _add(state, record.totals, 1)
+    add_totals(state, record.totals, 1)
     _serve(state, replace(record, arrival=op.attempt))
     root = state.change(state.inode(record.root), parent=ROOT)
     if root.protection is not None and not policies.has_own(state, root):  # nothing above it has a policy here
@@ -280,7 +281,7 @@ def _release(state: State, op: ReleasePartition) -> None:
     if record.residency is not Residency.FROZEN:
         return
     state.exported.pop(op.partition, None)
-    _add(state, op.totals, -1)
+    add_totals(state, op.totals, -1)
     if state.partitions.is_root:
         state.change(state.inode(record.root), size=0, links=2, xattr_bytes=0, project=0, device=STUB)
         state.volume.inodes += 1

@@ -1,4 +1,4 @@
-"""The commands by which a node's daemon copies and retains the data of other groups. Only group processes serve them."""
+"""The commands of group processes by which a node's daemon copies and retains their data."""
 
 from typing import Final
 
@@ -51,10 +51,16 @@ class HoldRequest(Request, frozen=True, kw_only=True):
     closed: str = ""
 
 
+class RewrapRequest(Request, frozen=True, kw_only=True):
+    """Adopt the node's wrapped volume key, given as JSON, and replace the checkpoints that have the previous one."""
+
+    key: str
+
+
 _INTERNAL: Final = (Permission.OWN, AuditClass.NONE)
 GROUP_FLUSH: Final = AdminCommand("group flush", "", FlushRequest, FlushReport, *_INTERNAL, streams=True)
 GROUP_CUT: Final = AdminCommand("group cut", "", Request, CutReport, *_INTERNAL, streams=True)
 GROUP_READ_CUT: Final = AdminCommand("group read-cut", "", ReadCutRequest, DataReport, *_INTERNAL)
 GROUP_SEGMENTS: Final = AdminCommand("group segments", "", SegmentsRequest, DataReport, *_INTERNAL)
 GROUP_HOLD: Final = AdminCommand("group hold", "", HoldRequest, DataReport, *_INTERNAL)
-GROUP_CHECKPOINT: Final = AdminCommand("group checkpoint", "", Request, DataReport, *_INTERNAL, streams=True)
+GROUP_REWRAP: Final = AdminCommand("group rewrap", "", RewrapRequest, DataReport, *_INTERNAL, streams=True)

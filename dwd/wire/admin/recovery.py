@@ -29,6 +29,12 @@ class RecoverRequest(Request, frozen=True, kw_only=True):
             "a brick that the data directory does not list, such as a lost node's or s3://BUCKET/PREFIX; repeatable"
         ),
     ] = ()
+    group: Annotated[
+        int | None, option("after a group has lost its majority for good, continue it from this node's replica alone")
+    ] = None
+    abandon_partitions: Annotated[
+        bool, option("continue even if no copy of a partition is found; it becomes an empty directory")
+    ] = False
     dry_run: Annotated[bool, option("report what would be restored and lost, and change nothing")] = False
     key_file: KeyFile = None
     key_command: KeyCommand = None
@@ -41,6 +47,8 @@ class RecoverRequest(Request, frozen=True, kw_only=True):
     @property
     def risk(self) -> str:
         """The risk, as a phrase that follows the command name."""
+        if self.group is not None:
+            return "discards the other replicas of the group and may lose its recent changes"
         if self.force_new_cluster:
             return "permanently removes all other nodes and may lose recent changes"
         return "may replace the metadata with an older state"
@@ -64,6 +72,8 @@ class RecoverReport(Report, frozen=True, kw_only=True):
     damaged_files_total: int = 0
     damaged_files: tuple[str, ...] = ()  # at most DAMAGED_FILES_MAX
     damaged_snapshots: tuple[str, ...] = ()
+    missing_partitions: tuple[str, ...] = ()  # of which no copy was found
+    ended_groups: tuple[int, ...] = ()  # their partitions are now in the root group
     shards_set_aside: int = 0
     replaced_files: str = ""  # the directory that keeps the previous log and state store
     warnings: tuple[str, ...] = ()

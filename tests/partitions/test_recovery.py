@@ -1,0 +1,249 @@
+"""Recovery and encryption cover the partitions of all groups."""
+
+import secrets
+import shutil
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from dwd.host.data_dir import group_folder, read_identity
+from dwd.metastore.checkpoints import checkpoint_files, read_checkpoint
+from tests.cluster.machines import Cluster, Machine
+from tests.mount.volume import durably, dwd, wait_until
+from tests.partitions.volumes import digests, fill, group_pid, groups_of, partitioned
+
+
+def stop(*nodes: Machine) -> None:
+    for node in nodes:
+        node.unmount()
+    for node in nodes:
+        node.stop()
+
+
+def bricks_of(node: Machine) -> list[str]:
+    return [word for brick in node.bricks for word in ("--brick", str(brick))]
+
+
+def lose_group(node: Machine, group: int, *, checkpoints: bool = False) -> None:
+    """Remove a replica's directory and mirrors."""
+    shutil.rmtree(group_folder(node.data, group))
+    for name in (f"metadata.{group}", *[f"checkpoints.{group}"] * checkpoints):
+        for brick in node.bricks:
+            shutil.rmtree(brick / name, ignore_errors=True)
+
+
+def forgive(*nodes: Machine) -> None:
+    """Forget the errors that the damage has caused."""
+    for node in nodes:
+        (node.root / f"{node.name}.log").write_bytes(b"")
+        (node.data / "dwd.log").unlink(missing_ok=True)
+
+
+def check_back(node: Machine, expected: dict[str, str]) -> Path:
+    """Start a recovered node, check its files and return /t."""
+    node.serve()
+    top = node.mount() / "t"
+    assert digests(top) == expected
+    assert set(groups_of(node).values()) == {0}
+    assert [one for one in node.ask("fsck", check=False)["findings"] if one["severity"] == "error"] == []
+    return top
+
+
+def save_checkpoints(node: Machine, name: str) -> Callable[[], None]:
+    """Copy a directory of every brick, and return a function that puts the copies back."""
+    saved = {one / name: node.root / f"{one.name}.{name}" for one in node.bricks if (one / name).exists()}
+    for path, copy in saved.items():
+        shutil.copytree(path, copy)
+
+    def put_back() -> None:
+        for brick in node.bricks:
+            shutil.rmtree(brick / name, ignore_errors=True)
+        for path, copy in saved.items():
+            shutil.copytree(copy, path)
+
+    return put_back
+
+
+def lose_data_directory(node: Machine) -> None:
+    shutil.rmtree(node.data)
+    for path in [path for brick in node.bricks for path in brick.glob("metadata*")]:
+        shutil.rmtree(path)
+
+
+def test_a_lost_group_of_a_single_node_is_recovered_and_never_made_anew(clusters: Callable[[], Cluster]) -> None:
+    cluster = clusters()
+    top, node = partitioned(cluster), cluster.machines[0]
+    fill(top / "a")
+    fill(top / "b")
+    node.ask("partition split", "/t/a")
+    fill(top / "a" / "later")
+    expected = digests(top)
+    stop(node)
+    assert node.ask("recover", "--yes")["outcome"] == "healthy"
+    assert "belongs to a group" in dwd("recover", "--data", group_folder(node.data, 1), "--yes", check=False).stderr
+
+    lose_group(node, 1)
+    node.serve()
+    wait_until(lambda: "has lost the metadata of group 1" in node.log, "the group refuses to start")
+    node.stop()
+    forgive(node)
+    report = node.ask("recover", "--yes")
+    assert (report["ended_groups"], report["damaged_files_total"], report["shards_set_aside"]) == ([1], 0, 0)
+    assert [text.split(" after ")[0] for text in report["may_be_lost"]] == ["changes made in /t/a"]
+
+    top = check_back(node, expected)
+    wait_until(lambda: not any(checkpoint_files(brick, 1) for brick in node.bricks), "the old checkpoints are gone")
+    node.ask("partition split", "/t/a")
+    assert groups_of(node)["/t/a"] == 2
+    fill(top / "a" / "new")
+    assert expected.items() <= digests(top).items()
+
+
+@pytest.mark.long
+def test_a_mirror_restores_a_lost_group_directory(clusters: Callable[[], Cluster]) -> None:
+    cluster = clusters()
+    node = cluster.machine()
+    node.init()
+    with (node.data / "dwd.toml").open("a") as config:
+        config.write("metadata_mirrors = 1\n")
+    node.serve()
+    top = node.mount() / "t"
+    top.mkdir()
+    node.ask("partition enable", "/t", "--yes")
+    fill(top / "a")
+    node.ask("partition split", "/t/a")
+    fill(top / "a" / "later")
+    expected = digests(top)
+    wait_until(lambda: any((brick / "metadata.1" / "wal").exists() for brick in node.bricks), "it has a mirror")
+    stop(node)
+    shutil.rmtree(group_folder(node.data, 1))
+    node.serve()
+    assert digests(node.mount() / "t") == expected
+    assert groups_of(node) == {"/t/a": 1}
+
+
+@pytest.mark.long
+def test_checkpoints_from_before_a_move_give_each_partition_once(clusters: Callable[[], Cluster]) -> None:
+    """The root group's checkpoint has /t/a and lacks /t/c. Group 1's still has /t/a, which group 2 has changed."""
+    cluster = clusters()
+    top, node = partitioned(cluster), cluster.machines[0]
+    fill(top / "a")
+    fill(top / "b")
+    stop(node)
+    old_root = save_checkpoints(node, "checkpoints")
+    node.serve()
+    node.mount()
+    node.ask("partition split", "/t/a")
+    node.ask("partition move", "/t/b", "--group", "1")
+    stop(node)
+    old_group = save_checkpoints(node, "checkpoints.1")
+    node.serve()
+    node.mount()
+    fill(top / "c")
+    node.ask("partition split", "/t/a")
+    node.ask("partition move", "/t/c", "--group", "2")
+    fill(top / "a" / "later")
+    expected = {name.replace("c/", "recovered-18/"): one for name, one in digests(top).items()}
+    stop(node)
+    lose_data_directory(node)
+    old_root()
+    old_group()
+    report = node.ask("recover", "--yes", *bricks_of(node))
+    assert (report["ended_groups"], report["damaged_files_total"], report["shards_set_aside"]) == ([1, 2], 0, 0)
+    check_back(node, expected)
+
+
+@pytest.mark.long
+def test_a_partition_without_any_copy_is_named(clusters: Callable[[], Cluster]) -> None:
+    cluster = clusters()
+    top, node = partitioned(cluster), cluster.machines[0]
+    fill(top / "a")
+    expected = {f"b/{name}": one for name, one in fill(top / "b").items()}
+    node.ask("partition split", "/t/a")
+    stop(node)
+    lose_group(node, 1, checkpoints=True)
+    refused = dwd("recover", "--data", node.data, "--yes", check=False)
+    assert refused.returncode
+    assert "no copy of these partitions was found: /t/a (groups without metadata: 1)" in refused.stderr
+    report = node.ask("recover", "--yes", "--abandon-partitions", check=False)
+    assert report["missing_partitions"] == ["/t/a"]
+    assert report["shards_set_aside"]
+    assert fill(check_back(node, expected) / "a")
+
+
+@pytest.mark.long
+def test_replicas_of_three_nodes_are_lost_one_after_another(clusters: Callable[[], Cluster]) -> None:
+    cluster = clusters()
+    top, (first, second, third) = partitioned(cluster, 3), cluster.machines
+    fill(top / "a")
+    first.ask("partition split", "/t/a")
+    expected = digests(top)
+
+    # One of three: the leader fills it again, so that the group then survives the loss of another.
+    third.stop()
+    lose_group(third, 1, checkpoints=True)
+    third.serve()
+    wait_until((group_folder(third.data, 1) / "admin.sock").exists, "the replica serves again", 60)
+    second.stop()
+    expected |= {f"a/one/{name}": one for name, one in fill(top / "a" / "one").items()}
+
+    # Two of three, while the root group keeps its quorum.
+    second.serve()
+    stop(first, second, third)
+    for node in (second, third):
+        lose_group(node, 1, checkpoints=True)
+        node.serve()
+    assert first.ask("recover", "--group", "1", "--yes")["outcome"] == "forced"
+    first.serve()
+    for node in (second, third):
+        wait_until((group_folder(node.data, 1) / "admin.sock").exists, "the group has new replicas", 90)
+    assert digests(second.mount() / "t") == expected
+    expected |= {f"a/two/{name}": one for name, one in fill(second.path / "t" / "a" / "two").items()}
+
+    # Two whole nodes, whose bricks the survivor takes over.
+    stop(first, second, third)
+    forgive(first, second, third)
+    report = first.ask("recover", "--force-new-cluster", "--yes", *bricks_of(second), *bricks_of(third))
+    assert (report["ended_groups"], report["damaged_files_total"]) == ([1], 0)
+    check_back(first, expected)
+
+
+def test_an_encrypted_volume_has_no_plaintext_and_rotates_its_key_in_all_groups(
+    clusters: Callable[[], Cluster],
+) -> None:
+    cluster, marker = clusters(), b"plaintext-marker-4711"
+    old, new = cluster.root / "old.key", cluster.root / "new.key"
+    for key in (old, new):
+        key.touch(0o600)
+        key.write_text(secrets.token_hex(32))
+    top, node = partitioned(cluster, 1, "--key-file", str(old)), cluster.machines[0]
+    fill(top / "a")
+    node.ask("partition split", "/t/a")
+    durably(top / "a" / marker.decode(), marker)
+    durably(top / "a" / "large", marker * 20_000)
+    expected, pid, target = digests(top), group_pid(node, 1), cluster.root / "backups"
+    visible = Path(f"/proc/{pid}/cmdline").read_bytes() + Path(f"/proc/{pid}/environ").read_bytes()
+    assert old.read_bytes() not in visible
+
+    rotated = node.ask("key rotate", "--key-file", str(new))
+    seals = [one.seal for brick in node.bricks for one in map(read_checkpoint, checkpoint_files(brick, 1)) if one]
+    identities = [read_identity(group_folder(node.data, 1)), *(one.identity for one in seals)]
+    assert len(identities) > 1
+    assert {one and one.key and one.key.key_id for one in identities} == {rotated["key_id"]}
+    assert group_pid(node, 1) == pid
+    old.unlink()
+
+    node.ask("backup create", str(target))
+    node.unmount()
+    files = [one for one in cluster.root.rglob("*") if one.is_file()]
+    assert {"wal", "store", "checkpoints.1"} <= {one.parent.name for one in files}
+    assert [one for one in files if marker in one.read_bytes()] == []
+
+    node.stop()
+    lose_data_directory(node)
+    node.ask("recover", "--yes", "--key-file", str(new), *bricks_of(node))
+    check_back(node, expected)
+    copy = clusters().machine()
+    dwd("backup", "restore", target, "--data", copy.data, "--key-file", new)
+    check_back(copy, expected)
