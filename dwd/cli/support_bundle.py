@@ -25,6 +25,7 @@ from dwd.host.timed_subprocess import SubprocessOutput, perform_bounded
 from dwd.host.version import program_version
 from dwd.model.errors import BadConfig, DwError, StoreFailed
 from dwd.model.escaping import read_name, shown_name
+from dwd.model.partition_ids import GROUPS
 from dwd.model.units import MIB
 from dwd.monitoring.core.redaction import Json, Redactor
 from dwd.monitoring.io import diagnostics
@@ -37,6 +38,7 @@ from dwd.wire.admin.debug import DebugBundleReport, DebugBundleRequest
 from dwd.wire.admin.health import HEALTH, HEALTH_DETAIL
 from dwd.wire.admin.metrics import METRICS_SHOW
 from dwd.wire.admin.overview import TOP
+from dwd.wire.admin.partitions import PARTITION_LS
 from dwd.wire.admin.protection import HEAL_STATUS, SCRUB_STATUS
 from dwd.wire.admin.protocol import ADMIN_PROTOCOL, Failed, Progress
 from dwd.wire.admin.registry import STATISTICS, STATUS, VERSION, VOLUME_SHOW
@@ -175,7 +177,7 @@ def _folder(data: Path) -> Iterator[BundleItem]:
 def _daemon(data: Path) -> Iterator[BundleItem]:
     """Yield the daemon's reports, preceded by the kernel's process information in case the daemon hangs."""
     silent = 0
-    for number, verb in enumerate(ASKED):
+    for number, verb in enumerate((*ASKED, PARTITION_LS) if (data / GROUPS).exists() else ASKED):
         try:
             with open_admin(data, _ANSWER_S) as connection:
                 if number == 0 and connection.pid:

@@ -35,6 +35,7 @@ _log = logging.getLogger("dwd.cluster")
 _ANSWER_S_MAX: Final = 5.0
 _LOOK_S_MIN: Final = 0.2  # poll interval while nodes apply a stage, which takes a fraction of a second
 _LOOK_S_MAX: Final = 5.0  # poll interval while a node is offline
+_GROUPS_S: Final = 2.5  # a node passes new certificates to its group processes within a second
 _WAITS_S: Final = 60.0  # a stage blocked for longer is reported as a problem
 _NOBODY: Final = LogIndex(0)
 _STAGES: Final[dict[RotationStage, StageName]] = {
@@ -163,6 +164,8 @@ class CaRotator:
         self._lacking = find_lacking(self._rotation(record), present, await self._answers(present))
         self._unaware = tuple(self.unaware()) if record.stage is RotationStage.TRUST else ()
         if not (self._lacking or self._unaware):
+            if self.metadata.state.partitions.spans_groups:
+                await trio.sleep(_GROUPS_S)
             try:
                 await self.metadata.perform(AdvanceRotation(NEXT[record.stage], record.changed))
             except NamespaceRefusal as refusal:

@@ -11,12 +11,11 @@ from msgspec.structs import fields, replace
 from dwd.codec.volume_identity import BrickLocation
 from dwd.daemon.feature import FeatureContext
 from dwd.daemon.peering import Peering
-from dwd.host.data_dir import group_folder
+from dwd.host.data_dir import group_folder, stored_groups
 from dwd.metastore.checkpoints import checkpoint_folder
 from dwd.metastore.mirror import MirrorDirectory
 from dwd.model.errors import StoreFailed
 from dwd.model.ids import NodeId
-from dwd.model.partition_ids import GROUPS
 from dwd.net.group_sockets import GROUP_SOCKETS, connect_local
 from dwd.partitions.core import directory
 from dwd.partitions.groups import Groups
@@ -92,11 +91,6 @@ class NodeGroupHost:
             path for one in bricks for path in (MirrorDirectory.of(one, group).path, checkpoint_folder(one, group))
         ]
         await trio.to_thread.run_sync(_remove_all, [*copies, group_folder(self._context.folder.path, group)])
-
-
-def stored_groups(data: Path) -> set[int]:
-    """Return the groups that have a directory in a node's data directory. Blocks."""
-    return {int(path.name) for path in (data / GROUPS).glob("[1-9]*") if path.name.isdecimal()}
 
 
 def _remove_all(folders: list[Path]) -> None:

@@ -8,10 +8,9 @@ from pathlib import Path
 import attrs
 from msgspec.structs import replace
 
-from dwd.daemon.group_host import stored_groups
 from dwd.daemon.recovered_state import RecoveredState
 from dwd.daemon.surviving_volume import SurvivingVolume
-from dwd.host.data_dir import DataDirectory, group_folder
+from dwd.host.data_dir import DataDirectory, group_folder, stored_groups
 from dwd.host.durable_files import make_directories, sync_directory
 from dwd.metastore.checkpoints import checkpoint_files, read_checkpoint
 from dwd.metastore.recovery_sources import Base, NewestState, find_newest

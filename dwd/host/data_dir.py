@@ -106,6 +106,11 @@ def group_folder(data: Path, group: int) -> Path:
     return data / GROUPS / str(group)
 
 
+def stored_groups(data: Path) -> set[int]:
+    """Return the groups that have a directory in a node's data directory. Blocks."""
+    return {int(path.name) for path in (data / GROUPS).glob("[1-9]*") if path.name.isdecimal()}
+
+
 class DataDirectory:
     """An existing data directory, locked by this process until close()."""
 

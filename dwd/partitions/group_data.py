@@ -12,7 +12,7 @@ import trio
 
 from dwd.metadata.metadata import Metadata
 from dwd.model.errors import DwError, Unreachable
-from dwd.model.ids import SegmentId
+from dwd.model.ids import NodeId, SegmentId
 from dwd.model.partition_ids import ROOT_GROUP, segment_partition
 from dwd.model.segment import Segment
 from dwd.partitions.groups import Groups
@@ -24,7 +24,8 @@ from dwd.wire.admin.command import Request
 _log = logging.getLogger("dwd.partitions")
 _AT_ONCE: Final = 8
 _SESSION_BYTES: Final = 16
-_LOOK_S: Final = 0.5  # for new groups, during a backup
+_LOOK_S: Final = 0.5  # for new groups during a backup, and for one that is starting
+_START_S_MAX: Final = 10.0
 _RENEWAL_S: Final = 30.0
 _RELEASE_S: Final = 2.0  # a hold that is not released by then expires
 
@@ -55,12 +56,22 @@ class GroupData:
         if failures:
             raise failures[0]
 
+    async def _pick(self, group: int) -> NodeId:
+        """Return a serving replica, waiting for a group that is starting or electing a leader. Raises Unreachable."""
+        deadline = trio.current_time() + _START_S_MAX
+        while trio.current_time() < deadline and group in self._groups.running():
+            with suppress(Unreachable):
+                return await self._groups.pick(group)
+            await trio.sleep(_LOOK_S)
+        return await self._groups.pick(group)
+
     async def flush(self, *, pack: bool) -> list[str]:
         """Collect the changes that mounts have buffered, and return the mounts that did not respond."""
         silent: set[str] = set()
 
         async def flush(group: int) -> None:
-            report = await self._groups.run_command(group, verbs.GROUP_FLUSH, verbs.FlushRequest(pack=pack))
+            request, node = verbs.FlushRequest(pack=pack), await self._pick(group)
+            report = await self._groups.run_command(group, verbs.GROUP_FLUSH, request, node=node)
             silent.update(report.silent)
 
         await self.in_each(flush)
@@ -68,7 +79,7 @@ class GroupData:
 
     async def read_cut(self, group: int, write: Callable[[bytes], Awaitable[object]]) -> None:
         """Copy a group's state store, with every change that it has acknowledged. Raises DwError."""
-        run = partial(self._groups.run_command, group, node=await self._groups.pick(group))
+        run = partial(self._groups.run_command, group, node=await self._pick(group))
         cut, offset = await run(verbs.GROUP_CUT, Request()), 0
         while offset < cut.length:
             part = b"".join((await run(verbs.GROUP_READ_CUT, verbs.ReadCutRequest(id=cut.id, offset=offset))).parts)

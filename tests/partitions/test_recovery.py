@@ -9,6 +9,8 @@ import pytest
 
 from dwd.host.data_dir import group_folder, read_identity
 from dwd.metastore.checkpoints import checkpoint_files, read_checkpoint
+from dwd.partitions.core.whole_volume import CutsDisagree
+from dwd.partitions.io.cut_files import cut_path, open_cuts
 from tests.cluster.machines import Cluster, Machine
 from tests.mount.volume import durably, dwd, wait_until
 from tests.partitions.volumes import digests, fill, group_pid, groups_of, partitioned
@@ -140,15 +142,26 @@ def test_checkpoints_from_before_a_move_give_each_partition_once(clusters: Calla
     old_group = save_checkpoints(node, "checkpoints.1")
     node.serve()
     node.mount()
+    assert digests(top / "a")  # waits for group 1
     fill(top / "c")
     node.ask("partition split", "/t/a")
     node.ask("partition move", "/t/c", "--group", "2")
     fill(top / "a" / "later")
     expected = {name.replace("c/", "recovered-18/"): one for name, one in digests(top).items()}
     stop(node)
+    lose_group(node, 1)
+    old_group()
+    refused = dwd("recover", "--data", node.data, "--group", "1", "--yes", check=False)
+    assert "the latest move of these partitions: 16." in refused.stderr
     lose_data_directory(node)
     old_root()
-    old_group()
+    cuts = cluster.root / "cuts"  # a backup refuses such a combination too
+    for group, path in ((0, cuts), (1, cut_path(cuts, 1))):
+        checkpoint = read_checkpoint(max(one for brick in node.bricks for one in checkpoint_files(brick, group)))
+        assert checkpoint is not None
+        checkpoint.extract(path)
+    with pytest.raises(CutsDisagree), open_cuts(cuts):
+        pass
     report = node.ask("recover", "--yes", *bricks_of(node))
     assert (report["ended_groups"], report["damaged_files_total"], report["shards_set_aside"]) == ([1, 2], 0, 0)
     check_back(node, expected)

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from dwd.host.data_dir import read_identity
+from dwd.host.data_dir import group_folder, read_identity, stored_groups
 from dwd.host.durable_files import read_small
 from dwd.host.mountinfo import MountPoint, covering_mount, list_mounts
 from dwd.model.errors import DwError
@@ -104,10 +104,14 @@ def _count(folder: Path) -> int:
 
 
 def folder_facts(data: Path) -> Iterator[tuple[str, dict[str, Json]]]:
-    """Yield the report files for a data directory: its identity, cluster settings and file listing."""
+    """Yield the report files for a data directory: its identity, cluster settings, files and groups."""
     yield "identity.json", _identity(data)
     yield "cluster.json", _cluster(data)
     yield "folder.json", {"data": _shown(data), "files": {name or "top": _listed(data / name) for name in _LISTED}}
+    for group in sorted(stored_groups(data)):
+        folder = group_folder(data, group)
+        files: Json = {name or "top": _listed(folder / name) for name in _LISTED if name != CLUSTER}
+        yield f"groups/{group}.json", {"identity": _identity(folder), "files": files}
 
 
 def _identity(data: Path) -> dict[str, Json]:

@@ -16,6 +16,7 @@ from dwd.host.key_source import KEY_SOURCE, remembered
 from dwd.model.buckets import is_url
 from dwd.model.errors import NotFound
 from dwd.model.escaping import shown_name
+from dwd.model.partition_ids import GROUPS
 from dwd.posture.core import facts
 from dwd.security.pki import cluster_files
 from dwd.security.pki.cluster_dir import CLUSTER
@@ -23,6 +24,12 @@ from dwd.security.pki.cluster_dir import CLUSTER
 _ANY_ACCESS: Final = 0o077
 _WRITING: Final = 0o022
 _PRIVATE: Final = ("wal", "store", "snapshots", "unshipped", CLUSTER, data_dir.AUDIT, data_dir.CACHE)
+_GROUP_SOCKETS: Final = (
+    data_dir.GROUP_ADMIN_SOCKET,
+    data_dir.GROUP_CONTROL_SOCKET,
+    data_dir.MOUNT_SOCKET,
+    data_dir.PEER_SOCKET,
+)
 _CLUSTER_KEYS: Final = (cluster_files.CA_KEY, cluster_files.CA_NEXT, cluster_files.NODE_KEY)
 
 
@@ -58,6 +65,9 @@ class NodeFiles:
     def _bricks(self) -> list[Path]:
         return [self.data / one.path for one in self._identity().bricks if not is_url(one.path)]
 
+    def _groups(self) -> list[Path]:
+        return [data_dir.group_folder(self.data, group) for group in sorted(data_dir.stored_groups(self.data))]
+
     def _root_keys(self) -> list[Path]:
         sources = remembered(self.data) if self._identity().key else []
         return [Path(one.file) for one in sources if one.file]
@@ -65,14 +75,18 @@ class NodeFiles:
     def sockets(self, *, has_admin_group: bool) -> facts.Sockets:
         """Return the modes of a running daemon's sockets."""
         admin = _modes([self.data / data_dir.ADMIN_SOCKET], 0o007 if has_admin_group else _ANY_ACCESS, required=True)
-        return facts.Sockets(self.owner, (*admin, *_modes([self.data / data_dir.MOUNT_SOCKET])))
+        of_groups = (folder / name for folder in self._groups() for name in _GROUP_SOCKETS)
+        return facts.Sockets(self.owner, (*admin, *_modes([self.data / data_dir.MOUNT_SOCKET, *of_groups])))
 
     def data_files(self) -> facts.DataFiles:
         """Return the modes of the data directory, of the directories with metadata, and of the configuration."""
         self._identity()
         top = _modes([self.data], _WRITING | stat.S_IROTH, required=True)
-        private = _modes(self.data / name for name in _PRIVATE)
-        return facts.DataFiles(self.owner, (*top, *private, *_modes([self.data / "dwd.toml"], _WRITING)))
+        groups = self._groups()
+        of_groups = (folder / name for folder in groups for name in _PRIVATE if name != CLUSTER)  # which is a link
+        private = _modes([*(self.data / name for name in _PRIVATE), *of_groups])
+        others = _modes([self.data / "dwd.toml", self.data / GROUPS, *groups], _WRITING)
+        return facts.DataFiles(self.owner, (*top, *private, *others))
 
     def brick_files(self) -> facts.BrickFiles:
         """Return the modes of the brick directories that are present."""

@@ -8,6 +8,7 @@ from dwd.upgrade.core.journal import Build, NodePlan
 from dwd.wire import health
 from dwd.wire.admin.cluster import NodeListReport
 from dwd.wire.admin.health import HealthReport
+from dwd.wire.admin.partitions import GroupRow
 from dwd.wire.admin.reports import StatusReport
 
 FREE_BYTES_MIN: Final = 256 * MIB
@@ -57,6 +58,12 @@ def absent_peers(nodes: NodeListReport, own: int) -> str:
     """Check that every other node is connected."""
     absent = [one.name for one in nodes.nodes if one.id != own and one.standing != "removed" and not one.connected]
     return f"not connected: {', '.join(absent)}" if absent else ""
+
+
+def weak_groups(groups: Sequence[GroupRow], node: str) -> str:
+    """Check that every group with a replica on a node has all its replicas."""
+    weak = (one for one in groups if one.id and node in one.replicas and one.state != "ok")
+    return "; ".join(f"group {one.id} is {one.state}: {one.problem}" for one in weak)
 
 
 def error_codes(report: HealthReport) -> tuple[str, ...]:

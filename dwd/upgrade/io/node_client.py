@@ -1,11 +1,12 @@
-"""Questions to a node's daemon. They use only admin commands that every release has."""
+"""Questions to a node's daemon. They use only admin commands that its release is known to have."""
 
 from pathlib import Path
-from typing import Protocol, TypeVar
+from typing import Final, Protocol, TypeVar
 
 import attrs
 
-from dwd.host.data_dir import read_identity
+from dwd.host.data_dir import GROUP_ADMIN_SOCKET, group_folder, read_identity, stored_groups
+from dwd.host.unix_socket import connect
 from dwd.model.errors import NotFound, Unreachable
 from dwd.upgrade.core import checks
 from dwd.upgrade.core.journal import Build, NodePlan
@@ -14,8 +15,11 @@ from dwd.wire.admin.cluster import NODE_LS, NODE_OK_TO_STOP, NodeListReport, Nod
 from dwd.wire.admin.command import AdminCommand, Request
 from dwd.wire.admin.health import HEALTH, HealthReport, HealthRequest
 from dwd.wire.admin.overview import TOP, TopRequest
+from dwd.wire.admin.partitions import PARTITION_LS, PartitionListRequest
 from dwd.wire.admin.registry import STATUS, StatusRequest
 from dwd.wire.admin.reports import Report, StatusReport
+
+_CONNECT_S: Final = 2
 
 ReportT = TypeVar("ReportT", bound=Report)
 
@@ -67,13 +71,28 @@ class NodeClient:
         """Return why the cluster cannot spare the node now, or "" if it can."""
         members = self.members()
         if members is None:
-            return ""
+            return self._replica_problem()
         report = self.ask(self.data, NODE_OK_TO_STOP, OkToStopRequest(node=(node.name,)))
-        return "; ".join(report.reasons) or checks.absent_peers(members, node.id)
+        return "; ".join(report.reasons) or checks.absent_peers(members, node.id) or self._group_problem(node)
+
+    def _group_problem(self, node: NodePlan) -> str:
+        if not stored_groups(self.data):  # always so under a release without partitions
+            return ""
+        groups = self.ask(self.data, PARTITION_LS, PartitionListRequest()).groups
+        return checks.weak_groups(groups, node.name) or self._replica_problem()
+
+    def _replica_problem(self) -> str:
+        """Check the node's replicas of other groups. Each listens for commands once it has caught up with a leader."""
+        for group in sorted(stored_groups(self.data)):
+            try:
+                connect(group_folder(self.data, group), GROUP_ADMIN_SOCKET, _CONNECT_S).close()
+            except OSError:
+                return f"its replica of group {group} is not serving"
+        return ""
 
     def health_problem(self, node: NodePlan, commit: int) -> str:
         """Return why a restarted node is not healthy, or "" if it is."""
-        return checks.unhealthy(node, self.status(), self.health(), commit)
+        return checks.unhealthy(node, self.status(), self.health(), commit) or self._replica_problem()
 
     def serving_pid(self, node: NodePlan, build: Build) -> int | None:
         """Return the daemon's process id if it runs this build, under its supervisor if it had one. Raises DwError."""
