@@ -55,7 +55,7 @@ async def _fetch(context: FeatureContext, data: GroupData, target: Path, user: s
             raise StoreFailed(f"{path}: {error.strerror}") from error
 
     try:
-        await data.read_cut(group, partial(trio.to_thread.run_sync, append))
+        await data.read_cut(group, lambda part: trio.to_thread.run_sync(append, part))
     except BaseException:
         remove_copy(path)
         raise

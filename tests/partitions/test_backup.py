@@ -98,10 +98,13 @@ def test_an_unavailable_group_fails_a_backup(volume: Volume, tmp_path: Path) -> 
 
 
 @pytest.mark.long
-def test_verify_prune_schedules_and_drills(volume: Volume, tmp_path: Path) -> None:
+def test_scheduled_backups_verify_prune_and_drills(volume: Volume, tmp_path: Path) -> None:
     node, target = volume.node, str(tmp_path / "target")
     made = [node.ask("backup create", target) for _ in range(2)]
     assert made[0]["inodes"] == 2 + len(list(volume.top.rglob("*")))
+    node.ask("schedule add", "nightly", "--every", "1d", "--", "backup", "create", target)
+    node.ask("schedule run", "nightly")
+    wait_until(lambda: len(node.ask("backup ls", target)["backups"]) == 3, "the scheduled backup is complete")
     node.ask("backup prune", target, "--keep-last", "1", "--yes")
     node.ask("backup verify", target)
     node.ask("drill run", "site", "--backup", target)
@@ -116,14 +119,16 @@ def test_backups_during_moves_have_each_partition_once(clusters: Callable[[], Cl
     expected, target = digests(top), cluster.root / "backups"
 
     def move() -> None:
-        for name in "abcabc":
+        for name in "abc":
             first.ask("partition split", f"/t/{name}")
+        for name, group in ("a2", "a3", "b3"):
+            first.ask("partition move", f"/t/{name}", "--group", group)
 
     mover, made = threading.Thread(target=move), []
     mover.start()
     while mover.is_alive():
         made.append(second.ask("backup create", str(target), "--full"))
-    assert groups_of(first) == {"/t/a": 4, "/t/b": 5, "/t/c": 6}
+    assert groups_of(first) == {"/t/a": 3, "/t/b": 3, "/t/c": 3}
     assert {one["inodes"] for one in made} == {2 + len(list(top.rglob("*")))}
     assert len({one["data_bytes"] for one in made}) == 1
     assert digests(restored(clusters(), target).path / "t") == expected

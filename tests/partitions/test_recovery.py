@@ -153,15 +153,15 @@ def test_checkpoints_from_before_a_move_give_each_partition_once(clusters: Calla
     old_group()
     refused = dwd("recover", "--data", node.data, "--group", "1", "--yes", check=False)
     assert "the latest move of these partitions: 16." in refused.stderr
-    lose_data_directory(node)
-    old_root()
     cuts = cluster.root / "cuts"  # a backup refuses such a combination too
-    for group, path in ((0, cuts), (1, cut_path(cuts, 1))):
+    for group, path in ((0, cuts), (1, cut_path(cuts, 1)), (2, cut_path(cuts, 2))):
         checkpoint = read_checkpoint(max(one for brick in node.bricks for one in checkpoint_files(brick, group)))
         assert checkpoint is not None
         checkpoint.extract(path)
-    with pytest.raises(CutsDisagree), open_cuts(cuts):
+    with pytest.raises(CutsDisagree, match="partition 16"), open_cuts(cuts):
         pass
+    lose_data_directory(node)
+    old_root()
     report = node.ask("recover", "--yes", *bricks_of(node))
     assert (report["ended_groups"], report["damaged_files_total"], report["shards_set_aside"]) == ([1, 2], 0, 0)
     check_back(node, expected)

@@ -1,0 +1,91 @@
+"""Upgrades, CA rotation, the security audit and the support bundle cover all groups."""
+
+import tarfile
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from dwd.host.data_dir import group_folder
+from dwd.metastore.sqlite_snapshot import open_checkpoint
+from dwd.model.cluster_version import NEWEST
+from dwd.statemachine.schema.state import State
+from tests.cluster.machines import Cluster
+from tests.harness.versions import Installation
+from tests.mount.volume import dwd, wait_until
+from tests.partitions.volumes import digests, fill, group_pid, partitioned
+from tests.recovery.rolling import mount, peers, start_cluster, under_load
+
+pytestmark = pytest.mark.long
+
+_GROUPS_FAIL = """
+if "/groups/" in sys.argv[-1]:
+    os._exit(9)
+"""
+
+
+@pytest.mark.real_exec
+def test_a_rolling_upgrade_keeps_groups_serving_and_raises_their_version(
+    clusters: Callable[[], Cluster], tmp_path: Path
+) -> None:
+    old, new = Installation.of_source(tmp_path / "old"), Installation.of_source(tmp_path / "new", version="99.0")
+    flawed = Installation.of_source(tmp_path / "flawed", version="99.1", flaw=_GROUPS_FAIL)
+    (versions,) = new.prefix.glob("lib/*/site-packages/dwd/model/cluster_version.py")
+    versions.write_text(f"{versions.read_text()}\nNEWEST = {NEWEST + 1}\n")
+    cluster = clusters()
+    start_cluster(cluster, old)
+    first, *others = cluster.machines
+    mount(first, old)
+    (first.path / "t").mkdir()
+    first.ask("partition enable", "/t", "--yes")
+    (first.path / "t" / "a").mkdir()
+    first.ask("partition split", "/t/a")
+
+    with under_load([first.path / "t" / "a"]) as load:
+        options = (*peers(others), "--settle", "1s")
+        report = new.dwd("upgrade start", first.data, *options, "--to", flawed.prefix, "--timeout", "15s", status=1)
+        assert report["state"] == "failed"
+        assert "its replica of group 1 is not serving" in report["problem"]
+        assert new.dwd("upgrade start", first.data, *options)["state"] == "done"
+        pids = [group_pid(one, 1) for one in cluster.machines]
+        assert new.dwd("upgrade finalize", first.data, "--yes")["cluster_version"] == NEWEST + 1
+        fill(first.path / "t" / "b")
+        first.ask("partition move", "/t/b", "--group", "1")  # which waits until the group is up to date
+        assert [group_pid(one, 1) for one in cluster.machines] == pids
+    load.verify(first.path / "t" / "a")
+    assert new.dwd("upgrade rollback", first.data, status=3)["error"]["code"] == "not-safe"
+    first.unmount()
+    for node in cluster.machines:
+        node.stop()
+        (node.data / "dwd.log").unlink()  # it has the failures of the flawed build
+    with open_checkpoint(group_folder(first.data, 1) / "store" / "namespace.db") as (store, _):
+        assert State(store).version == NEWEST + 1
+
+
+def test_ca_rotation_audit_and_bundle(clusters: Callable[[], Cluster]) -> None:
+    cluster = clusters()
+    top, (first, second, third) = partitioned(cluster, 3), cluster.machines
+    fill(top / "a")
+    first.ask("partition split", "/t/a")
+    pids = [group_pid(one, 1) for one in cluster.machines]
+    with under_load([top / "a"], 0.05) as load:
+        first.ask("ca rotate", "--yes")
+        wait_until(lambda: first.ask("ca status", check=False)["stage"] == "settled", "the CA is rotated", 60)
+    load.verify(top / "a")
+    assert [group_pid(one, 1) for one in cluster.machines] == pids
+    third.stop()
+    third.serve()  # its replica has only the new CA
+    wait_until((group_folder(third.data, 1) / "admin.sock").exists, "the replica serves again", 60)
+    second.stop()
+    assert fill(top / "a" / "later") == digests(top / "a" / "later")
+
+    rules = ("--rule", "data-permissions", "--rule", "socket-permissions")
+    assert first.ask("security audit", *rules, check=False)["outcome"] == "passed"
+    (group_folder(first.data, 1) / "store").chmod(0o755)
+    (group_folder(first.data, 1) / "control.sock").chmod(0o666)
+    results = first.ask("security audit", *rules, check=False)["results"]
+    assert [(one["status"], "groups/1/" in one["evidence"]) for one in results] == [("fail", True)] * 2
+
+    dwd("debug", "bundle", "--data", first.data, "--output", cluster.root / "bundle.tar.gz")
+    with tarfile.open(cluster.root / "bundle.tar.gz") as bundle:
+        assert {"dwd-bundle/groups/1.json", "dwd-bundle/daemon/partition-ls.json"} <= set(bundle.getnames())
