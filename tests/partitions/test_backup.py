@@ -1,16 +1,22 @@
 """Backups and queries cover the partitions of all groups."""
 
 import os
+import shutil
 import signal
 import threading
+import time
 from collections.abc import Callable
 from pathlib import Path
+from typing import Any
 
 import attrs
 import pytest
 
+from dwd.cli import backup_source
+from dwd.wire.admin.backup import BackupCreateReport, BackupCreateRequest
 from tests.cluster.machines import Cluster, Machine
 from tests.mount.volume import durably, dwd, wait_until
+from tests.partitions.restoring import restored
 from tests.partitions.volumes import digests, fill, group_pid, groups_of, partitioned
 
 
@@ -33,15 +39,6 @@ def volume(shared_clusters: Callable[[], Cluster]) -> Volume:
     node.ask("partition split", "/t/a")
     fill(top / "a" / "later")
     return Volume(node, top, cluster.root / "backups")
-
-
-def restored(cluster: Cluster, target: Path, *options: object) -> Machine:
-    """Restore the latest backup as a new node, and start and mount it."""
-    node = cluster.machine()
-    dwd("backup", "restore", target, "--data", node.data, *options)
-    node.serve()
-    node.mount()
-    return node
 
 
 def test_a_restored_backup_has_every_partition_and_can_be_split_again(
@@ -132,3 +129,31 @@ def test_backups_during_moves_have_each_partition_once(clusters: Callable[[], Cl
     assert {one["inodes"] for one in made} == {2 + len(list(top.rglob("*")))}
     assert len({one["data_bytes"] for one in made}) == 1
     assert digests(restored(clusters(), target).path / "t") == expected
+
+
+@pytest.mark.long
+def test_data_that_moves_or_is_deleted_after_the_cuts_is_backed_up(
+    clusters: Callable[[], Cluster], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster = clusters()
+    top, node, target = partitioned(cluster), cluster.machines[0], str(cluster.root / "backups")
+    for name in "ab":
+        fill(top / name / "old")
+    node.ask("partition split", "/t/a")
+    expected, write_backup = digests(top), backup_source.write_backup
+
+    def write_after_changes(*arguments: Any, **options: Any) -> BackupCreateReport:
+        node.ask("partition split", "/t/b")
+        for name in "ab":
+            shutil.rmtree(top / name / "old")
+        time.sleep(5)  # long enough for garbage collection
+        return write_backup(*arguments, **options)
+
+    monkeypatch.setattr(backup_source, "write_backup", write_after_changes)
+    report = backup_source.create(node.data, target, BackupCreateRequest(target=target), lambda _: None)
+    assert isinstance(report, BackupCreateReport), report
+    assert digests(restored(clusters(), Path(target)).path / "t") == expected
+    wait_until(
+        lambda: not any(one.is_file() for brick in node.bricks for one in (brick / "shards").rglob("*.*")),
+        "the holds end",
+    )

@@ -2,17 +2,20 @@
 
 import secrets
 import shutil
+from base64 import b64encode
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
 from dwd.host.data_dir import group_folder, read_identity
+from dwd.host.key_source import find_key, remembered
 from dwd.metastore.checkpoints import checkpoint_files, read_checkpoint
 from dwd.partitions.core.whole_volume import CutsDisagree
 from dwd.partitions.io.cut_files import cut_path, open_cuts
 from tests.cluster.machines import Cluster, Machine
 from tests.mount.volume import durably, dwd, wait_until
+from tests.partitions.restoring import restored
 from tests.partitions.volumes import digests, fill, group_pid, groups_of, partitioned
 
 
@@ -67,6 +70,18 @@ def save_checkpoints(node: Machine, name: str) -> Callable[[], None]:
     return put_back
 
 
+def mirrored(cluster: Cluster, *options: str) -> tuple[Path, Machine]:
+    """Like `partitioned`, with one node that has a metadata mirror."""
+    node = cluster.machine()
+    node.init(*options)
+    with (node.data / "dwd.toml").open("a") as config:
+        config.write("metadata_mirrors = 1\n")
+    node.serve()
+    (node.mount() / "t").mkdir()
+    node.ask("partition enable", "/t", "--yes")
+    return node.path / "t", node
+
+
 def lose_data_directory(node: Machine) -> None:
     shutil.rmtree(node.data)
     for path in [path for brick in node.bricks for path in brick.glob("metadata*")]:
@@ -103,16 +118,8 @@ def test_a_lost_group_of_a_single_node_is_recovered_and_never_made_anew(clusters
 
 
 @pytest.mark.long
-def test_a_mirror_restores_a_lost_group_directory(clusters: Callable[[], Cluster]) -> None:
-    cluster = clusters()
-    node = cluster.machine()
-    node.init()
-    with (node.data / "dwd.toml").open("a") as config:
-        config.write("metadata_mirrors = 1\n")
-    node.serve()
-    top = node.mount() / "t"
-    top.mkdir()
-    node.ask("partition enable", "/t", "--yes")
+def test_mirrors_restore_a_lost_group_directory_and_a_lost_data_directory(clusters: Callable[[], Cluster]) -> None:
+    top, node = mirrored(clusters())
     fill(top / "a")
     node.ask("partition split", "/t/a")
     fill(top / "a" / "later")
@@ -121,6 +128,10 @@ def test_a_mirror_restores_a_lost_group_directory(clusters: Callable[[], Cluster
     stop(node)
     shutil.rmtree(group_folder(node.data, 1))
     node.serve()
+    assert digests(node.mount() / "t") == expected
+    stop(node)
+    shutil.rmtree(node.data)
+    dwd("serve", "--data", node.data, "--background", *bricks_of(node))
     assert digests(node.mount() / "t") == expected
     assert groups_of(node) == {"/t/a": 1}
 
@@ -222,6 +233,38 @@ def test_replicas_of_three_nodes_are_lost_one_after_another(clusters: Callable[[
     check_back(first, expected)
 
 
+@pytest.mark.long
+def test_a_group_continues_after_two_of_its_three_nodes_are_removed(clusters: Callable[[], Cluster]) -> None:
+    cluster = clusters()
+    top = partitioned(cluster, 5)
+    first, _, survivor, *lost = cluster.machines
+    first.ask("protect", "/t", "Replica3")
+    fill(top / "a")
+    first.ask("partition split", "/t/a", "--nodes", "n3,n4,n5")
+    fill(top / "a" / "later")
+    expected = digests(top)
+    first.ask("backup create", str(cluster.root / "backups"))  # on a node that has no replica of the group
+    first.unmount()
+    for node in lost:
+        node.kill()
+    for node in lost:
+        wait_until(
+            lambda name=node.name: "error" not in first.ask("node remove", name, "--force", "--yes", check=False),
+            "it is removed",
+        )
+    survivor.stop()
+    assert survivor.ask("recover", "--group", "1", "--yes")["outcome"] == "forced"
+    survivor.serve()
+
+    def group() -> tuple[str, list[str]]:
+        row = first.ask("partition ls")["groups"][1]
+        return row["state"], sorted(row["replicas"])
+
+    wait_until(lambda: group() == ("ok", ["n1", "n2", "n3"]), "the group has three replicas again", 90)
+    assert digests(first.mount() / "t") == expected
+    assert digests(restored(clusters(), cluster.root / "backups").path / "t") == expected
+
+
 def test_an_encrypted_volume_has_no_plaintext_and_rotates_its_key_in_all_groups(
     clusters: Callable[[], Cluster],
 ) -> None:
@@ -230,14 +273,18 @@ def test_an_encrypted_volume_has_no_plaintext_and_rotates_its_key_in_all_groups(
     for key in (old, new):
         key.touch(0o600)
         key.write_text(secrets.token_hex(32))
-    top, node = partitioned(cluster, 1, "--key-file", str(old)), cluster.machines[0]
+    top, node = mirrored(cluster, "--key-file", str(old))
     fill(top / "a")
     node.ask("partition split", "/t/a")
     durably(top / "a" / marker.decode(), marker)
     durably(top / "a" / "large", marker * 20_000)
     expected, pid, target = digests(top), group_pid(node, 1), cluster.root / "backups"
     visible = Path(f"/proc/{pid}/cmdline").read_bytes() + Path(f"/proc/{pid}/environ").read_bytes()
-    assert old.read_bytes() not in visible
+    identity = read_identity(node.data)
+    assert identity is not None
+    assert identity.key is not None
+    secret = find_key("the volume", remembered(node.data), [identity.key])[0].secret
+    assert not any(form in visible for form in (old.read_bytes(), secret, secret.hex().encode(), b64encode(secret)))
 
     rotated = node.ask("key rotate", "--key-file", str(new))
     seals = [one.seal for brick in node.bricks for one in map(read_checkpoint, checkpoint_files(brick, 1)) if one]
@@ -250,7 +297,7 @@ def test_an_encrypted_volume_has_no_plaintext_and_rotates_its_key_in_all_groups(
     node.ask("backup create", str(target))
     node.unmount()
     files = [one for one in cluster.root.rglob("*") if one.is_file()]
-    assert {"wal", "store", "checkpoints.1"} <= {one.parent.name for one in files}
+    assert {"groups", "metadata.1", "checkpoints.1", "backups"} <= {name for one in files for name in one.parts}
     assert [one for one in files if marker in one.read_bytes()] == []
 
     node.stop()
