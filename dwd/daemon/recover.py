@@ -89,8 +89,8 @@ _DISAGREES: Final = (
     "replica, or stop all nodes and run `dwd recover --force-new-cluster`"
 )
 _FORMER_REPLICAS: Final = (
-    "before this node starts, each of nodes {} must have been removed from the cluster or have no replica of the "
-    "group left (DATA/groups/{} and its mirrors); otherwise two copies of the group can run"
+    "keep each of nodes {} stopped until it has been removed from the cluster, or until its DATA/groups/{} and that "
+    "group's mirrors have been deleted; otherwise two copies of the group can run"
 )
 _FENCED: Final = (
     "the former members can no longer connect to this node, but a majority of them can still form their own cluster",

@@ -234,7 +234,7 @@ def test_replicas_of_three_nodes_are_lost_one_after_another(clusters: Callable[[
 
 
 @pytest.mark.long
-def test_a_group_continues_after_two_of_its_three_nodes_are_removed(clusters: Callable[[], Cluster]) -> None:
+def test_a_group_continues_after_two_of_its_three_nodes_are_lost(clusters: Callable[[], Cluster]) -> None:
     cluster = clusters()
     top = partitioned(cluster, 5)
     first, _, survivor, *lost = cluster.machines
@@ -247,14 +247,14 @@ def test_a_group_continues_after_two_of_its_three_nodes_are_removed(clusters: Ca
     first.unmount()
     for node in lost:
         node.kill()
+    survivor.stop()
+    assert survivor.ask("recover", "--group", "1", "--yes")["outcome"] == "forced"
+    survivor.serve()
     for node in lost:
         wait_until(
             lambda name=node.name: "error" not in first.ask("node remove", name, "--force", "--yes", check=False),
             "it is removed",
         )
-    survivor.stop()
-    assert survivor.ask("recover", "--group", "1", "--yes")["outcome"] == "forced"
-    survivor.serve()
 
     def group() -> tuple[str, list[str]]:
         row = first.ask("partition ls")["groups"][1]
