@@ -11,16 +11,16 @@ from msgspec.structs import fields, replace
 from dwd.codec.volume_identity import BrickLocation
 from dwd.daemon.feature import FeatureContext
 from dwd.daemon.peering import Peering
-from dwd.host.data_dir import group_folder
+from dwd.host.data_dir import group_folder, stored_groups
 from dwd.metastore.checkpoints import checkpoint_folder
 from dwd.metastore.mirror import MirrorDirectory
 from dwd.model.errors import StoreFailed
 from dwd.model.ids import NodeId
-from dwd.model.partition_ids import GROUPS
 from dwd.net.group_sockets import GROUP_SOCKETS, connect_local
 from dwd.partitions.core import directory
 from dwd.partitions.groups import Groups
 from dwd.partitions.io.process import ChildGroup
+from dwd.partitions.lost_replica import former_term
 from dwd.ports import ByteStream
 from dwd.wire.group_messages import GroupOptions, GroupSettings, GroupStart
 from dwd.wire.peer_messages import Purpose
@@ -47,7 +47,8 @@ class NodeGroupHost:
         """Return what a group process reads only at its start."""
         identity, state = self._context.places.identity, self._context.metadata.state
         directories = [record.uuid for one in identity.bricks if (record := state.find_brick(one.id)) is not None]
-        return identity, directories, self._context.peering.settings is not None
+        # A new cluster version reaches all nodes at once, so a restart would leave no group a quorum.
+        return replace(identity, version=0, key=None), directories, self._context.peering.settings is not None
 
     def settings(self, group: int) -> GroupSettings:
         """Return a group's current settings."""
@@ -73,6 +74,10 @@ class NodeGroupHost:
 
     async def start(self, message: GroupStart) -> ChildGroup:
         """Start a process. Raises Fault."""
+        group = message.identity.group
+        is_stored = await trio.Path(os.fsdecode(message.folder), "identity").exists()
+        if self._groups.placements()[group].founded and not is_stored:
+            message = replace(message, former_term=await former_term(self._groups, group))
         return await ChildGroup.start(message)
 
     async def stored(self) -> set[int]:
@@ -87,11 +92,6 @@ class NodeGroupHost:
             path for one in bricks for path in (MirrorDirectory.of(one, group).path, checkpoint_folder(one, group))
         ]
         await trio.to_thread.run_sync(_remove_all, [*copies, group_folder(self._context.folder.path, group)])
-
-
-def stored_groups(data: Path) -> set[int]:
-    """Return the groups that have a directory in a node's data directory. Blocks."""
-    return {int(path.name) for path in (data / GROUPS).glob("[1-9]*") if path.name.isdecimal()}
 
 
 def _remove_all(folders: list[Path]) -> None:
