@@ -385,7 +385,11 @@ def _configuration() -> Iterator[str]:
 
 # ---- errors.md ----
 
-_FSCK_SOURCES: Final = ("dwd/maintenance/fsck.py", "dwd/maintenance/core/metadata_check.py")
+_FSCK_SOURCES: Final = (
+    "dwd/partitions/volume_fsck.py",
+    "dwd/maintenance/fsck.py",
+    "dwd/maintenance/core/metadata_check.py",
+)
 
 # Code: (severity, meaning, remedy).
 STORAGE_FINDINGS: Final = {
