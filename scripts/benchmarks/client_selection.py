@@ -113,7 +113,7 @@ def measure_mounts(cluster: Cluster, token: str, args: argparse.Namespace, resul
 
 def main(argv: Sequence[str]) -> int:
     """Run the benchmark and report the results."""
-    parser = new_parser("balancing", __doc__)
+    parser = new_parser("client_selection", __doc__)
     parser.add_argument("directory", metavar="DIR", type=Path, help=SCRATCH_HELP)
     parser.add_argument(
         "--clients", type=name_list("client", CLIENTS), default=CLIENTS, help="default: gateways,mounts"

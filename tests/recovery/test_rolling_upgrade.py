@@ -36,7 +36,7 @@ from pathlib import Path
 _flaw = Path(sys.argv[sys.argv.index("--data") + 1] + ".flaw") if "--data" in sys.argv else Path("/nonexistent")
 _kind = _flaw.read_text() if _flaw.exists() else ""
 if _kind == "dies":
-    async def _give_back_memory():
+    async def give_back_memory():
         await trio.sleep(0.7)
         os._exit(9)
 if _kind == "hangs":

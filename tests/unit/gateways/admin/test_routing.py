@@ -12,7 +12,7 @@ import trio
 import dwd.wire.admin
 from dwd.gateways.admin.leader_proxy import leader_commands, with_the_leader
 from dwd.gateways.admin.server import serve_verb
-from dwd.wire.admin import audit, compliance, partitions, slo
+from dwd.wire.admin import audit, compliance, group_figures, partitions, slo
 from dwd.wire.admin.command import AdminCommand, Routing
 from dwd.wire.admin.registry import VERBS, VERSION
 from dwd.wire.admin.reports import VersionReport
@@ -29,6 +29,8 @@ def test_every_declared_command_is_registered():
         compliance.NODE_CLIENTS.name,
         slo.NODE_SLO.name,
         *(partitions.PARTITION_JOB.name, partitions.OLDER_MOUNTS.name),
+        *(f"group {name}" for name in ("flush", "cut", "read-cut", "segments", "hold", "rewrap")),
+        *(one.name for one in vars(group_figures).values() if isinstance(one, AdminCommand)),
         *(one.name for one in (audit.AUDIT_SUBMIT, audit.EXPORT_BEGIN, audit.EXPORT_READ, audit.VERIFY_NODE)),
     }
 
