@@ -19,7 +19,7 @@ from dwd.partitions.replica import ReplicaService
 from dwd.statemachine.schema import keys
 from dwd.statemachine.schema.commands import Command
 from dwd.statemachine.schema.outcomes import Outcome
-from dwd.statemachine.schema.partition_commands import CancelImport, ReleasePartition
+from dwd.statemachine.schema.partition_commands import ActivatePartition, CancelExport, CancelImport, ReleasePartition
 from dwd.statemachine.schema.partition_table import Residency
 from dwd.statemachine.schema.shared_rows import used_bytes
 from dwd.wire.group_messages import Finding, ReplicaReport
@@ -39,6 +39,8 @@ def connect(context: FeatureContext) -> Feature:
     def applied(command: Command, _: Outcome) -> None:
         if type(command.operation) in {ReleasePartition, CancelImport}:
             purger.wake()
+        elif type(command.operation) in {ActivatePartition, CancelExport}:  # writes were refused during the pause
+            context.segments.expect_strays()
 
     context.consensus.on_applied.append(applied)
     return Feature(leader_tasks=(purger.run,))

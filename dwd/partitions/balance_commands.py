@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from dwd.model.errors import BadRequest
+from dwd.model.errors import Refusal
 from dwd.partitions.balance_store import ActionRecord
 from dwd.partitions.balancer import Balancer, Session, kind_of
 from dwd.partitions.core.planner import Plan
@@ -83,7 +83,7 @@ class BalanceCommands:
     async def history(self, request: BalanceHistoryRequest) -> BalanceHistoryReport:
         """List the latest actions."""
         if request.limit < 1:
-            raise BadRequest("--limit must be at least 1")
+            raise Refusal("--limit must be at least 1")
         actions = tuple(map(_row, self._store.actions()[-request.limit :]))
         return BalanceHistoryReport(actions=actions, note=self._state())
 
@@ -112,7 +112,7 @@ def _changed(settings: Settings, request: BalanceModeRequest) -> Settings:
     for name, (field, lowest, highest) in _OPTIONS.items():
         if (value := getattr(request, name)) is not None:
             if not lowest <= value <= highest:
-                raise BadRequest(f"--{name.replace('_', '-')} must be between {lowest:,} and {highest:,}")
+                raise Refusal(f"--{name.replace('_', '-')} must be between {lowest:,} and {highest:,}")
             overrides[field] = value
     return Settings(mode=request.mode or settings.mode, strategy=strategy, overrides=overrides)
 

@@ -91,6 +91,7 @@ class PartitionCommands:
         location = locate(state, read_name(path))
         if location.partition is not None and location.path != b"/" + root_name(location.partition.id):
             raise Refusal(f"{path} is inside the partition {self._shown(location.partition)}, which is a single unit")
+        resolve(state, read_name(path))  # so that an error names the path as it was given
         inode = resolve(state, read_name(path) + b"/.")
         if not inode.is_directory:
             raise NamespaceRefusal(errno.ENOTDIR, f"{path} is not a directory")

@@ -15,7 +15,7 @@ from dwd.cluster.availability import Availability
 from dwd.cluster.ports import RaftGroup
 from dwd.metadata.metadata import Metadata
 from dwd.model.cluster import NodeAdminState
-from dwd.model.errors import DwError, Overloaded, Refusal, Stalled
+from dwd.model.errors import DwError, NamespaceRefusal, Overloaded, Refusal, Stalled
 from dwd.model.ids import NodeId
 from dwd.model.limits import PARTITION_GROUPS_MAX
 from dwd.model.partition_ids import GROUP_IDS_END, ROOT_GROUP
@@ -206,7 +206,13 @@ class Controller:
         longest = 0.0
         for partition in partitions:
             await self._until(group, partial(self._may_receive, group, partition), _START_S_MAX, "become ready")
-            await self._mover.move(partition, group, progress)
+            try:
+                await self._mover.move(partition, group, progress)
+            except NamespaceRefusal as refusal:
+                raise Overloaded(
+                    f"partition {partition} was not moved, because it was removed or another operation interfered "
+                    f"({refusal}); see `dwd partition ls`, and try again"
+                ) from refusal
             longest = progress.pause_s = max(longest, progress.pause_s)
 
     def _may_receive(self, group: int, partition: int, report: ReplicaReport) -> bool:

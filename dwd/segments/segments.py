@@ -147,6 +147,10 @@ class Segments:
         """Leave an uncommitted segment's shards to the sweep, when no task can wait for their removal."""
         self._calls.left_behind.update(segment.bricks)
 
+    def expect_strays(self) -> None:
+        """Have all bricks swept soon, because another group may have left shards that this one now owns."""
+        self._calls.left_behind.update(self.brick_set.records().keys())
+
     def leavings(self, number: BrickId) -> int:
         """Return a counter that rises whenever an unreferenced shard may have been left on a brick."""
         return self.brick_set.faults(number) + self._calls.left_behind[number]

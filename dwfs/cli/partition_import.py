@@ -77,7 +77,7 @@ def run(parsed: argparse.Namespace) -> ImportReport:
     results = []
     for path in map(absolute, parsed.paths):
         try:
-            mounts_of(str(path.parent))
+            mounts_of(str(path))
             with opened(os.fsencode(path.parent), DIRECTORY) as parent:
                 results.append(_Import(path, parent).run(dry_run=parsed.dry_run))
         except OSError as error:

@@ -106,8 +106,8 @@ class Simulation:
         self.draw, self.nursery, self.counts = Random(seed), nursery, Counter()
         self.root, self.reference = Group(), Group()
         self.groups = [self.root, *(Group(one, self.root.written) for one in range(1, _GROUPS))]
-        self.fault_rate = self.draw.choice((0.03, 0.1, 0.2))
-        self.coordinator = trio.CancelScope()
+        self.fault_rate = self.draw.choice((0.0, 0.05, 0.1, 0.2))
+        self.coordinator, self.has_ended = trio.CancelScope(), False
         self.roots, self.served = {}, {}  # by partition
         for volume in (self.root, self.reference):
             parent = volume.make(b"t", DIRECTORY).number
@@ -188,6 +188,7 @@ class Simulation:
                 while not await self._try_to_settle():
                     pass
                 self.counts["moved" if self.root.state.partitions.by_id[partition].group == target else "stayed"] += 1
+                assert self.fault_rate or self.root.state.partitions.by_id[partition].group == target
                 await self._purge()
 
     # The mount
@@ -197,6 +198,9 @@ class Simulation:
         while True:
             await trio.sleep(self.draw.random() / 40)
             partition, seed = self.draw.choice(sorted(self.roots)), self.draw.random()
+            for group in self.groups:  # garbage collection, which may have begun before a freeze
+                if partition in group.state.exported:
+                    group.do(c.ForgetSegments((segment_in(partition),)))
             while (outcome := self._change(self.groups[self.routes[partition]], partition, seed)) == MOVED:
                 self.counts["redirected"] += 1
                 await trio.sleep(0.01)
@@ -256,7 +260,7 @@ class Simulation:
         for partition, directory in self.roots.items():
             serving = [group for group in self.groups if group.state.partitions.serves(partition)]
             assert len(serving) <= 1, f"groups {[one.id for one in serving]} serve partition {partition}"
-            if serving and (serving != self.served.get(partition) or not self.fault_rate):
+            if serving and (serving != self.served.get(partition) or self.has_ended):
                 assert tree(serving[0], directory) == tree(self.reference, directory)
             self.served[partition] = serving
             for group in self.groups:
@@ -264,7 +268,7 @@ class Simulation:
 
     async def finish(self):
         """End the faults, and check that nothing is left over, lost or counted twice."""
-        self.fault_rate = 0.0
+        self.fault_rate, self.has_ended = 0.0, True
         await trio.sleep(5)
         assert await self._try_to_settle()
         for group in self.groups:

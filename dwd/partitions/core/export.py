@@ -76,9 +76,10 @@ def take_changes(state: State, partition: int, attempt: int, rows_max: int = PAG
 
 def finish(state: State, partition: int, attempt: int) -> Handover:
     """Return the rest of a frozen partition. Raises NamespaceRefusal(ESTALE) unless the copy is otherwise complete."""
-    record = state.partitions.by_id[partition] if not _changes(state, partition, attempt).keys else None
+    late = take_changes(state, partition, attempt)  # a deletion of a hidden row is recorded, although it has no effect
+    record = None if late.remaining else state.partitions.by_id[partition]
     if record is None or (record.residency, record.attempt) != (Residency.FROZEN, attempt):
         raise NamespaceRefusal(errno.ESTALE)
     sessions = tuple((session, one.label) for session, one in state.sessions() if not one.daemon)
-    rows = tuple(scattered_rows(state.all_rows, partition))
+    rows = (*late.rows, *scattered_rows(state.all_rows, partition))
     return Handover(rows, state.volume.next_number, sessions, state.volume.has_read_levels)

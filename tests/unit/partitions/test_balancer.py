@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from dwd.model import cluster_version
-from dwd.model.errors import BadRequest, Refusal, Unreachable
+from dwd.model.errors import Refusal, Unreachable
 from dwd.partitions.balance_commands import BalanceCommands
 from dwd.partitions.balance_monitor import BalanceMonitor
 from dwd.partitions.balance_store import ACTIONS_KEPT, BalanceStore
@@ -188,7 +188,7 @@ async def test_new_settings_apply_at_once_and_the_history_is_bounded(autojump_cl
         await trio.sleep(21 * (ACTIONS_KEPT + 5))
         times = [row.time for row in await site.history()]
         assert (len(times), times) == (ACTIONS_KEPT, sorted(times))
-        with pytest.raises(BadRequest, match="--interval must be between"):
+        with pytest.raises(Refusal, match="--interval must be between"):
             await site.commands.mode(BalanceModeRequest(interval=float("nan")))
 
 
