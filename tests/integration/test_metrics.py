@@ -15,6 +15,7 @@ from dwd.wire.metrics import METRICS
 from dwd.wire.mount_counters import MountCounters, OperationTimes
 from tests.integration.conftest import MakeDaemon
 from tests.integration.daemon import Daemon, dwd
+from tests.mount.volume import wait_until
 
 
 def address(data: Path) -> str:
@@ -26,6 +27,7 @@ def address(data: Path) -> str:
 
 def scrape(data: Path) -> str:
     """The page."""
+    wait_until(lambda: address(data), "the HTTP port, which opens after the sockets, is listening")
     with urllib.request.urlopen(address(data), timeout=10) as answer:
         return str(answer.read().decode())
 
