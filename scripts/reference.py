@@ -267,6 +267,9 @@ SETTINGS: Final[Mapping[str, Mapping[str, tuple[str, str, str]]]] = {
             spread. One of {code_list(Level)}. A cluster uses at least `node`, unless this is `brick`."""),
         "checkpoint_interval_s": ("integer", "600", """The interval in seconds between
             [metadata checkpoints](../runbooks/metadata-recovery.md) on the bricks, up to 30 days. 0 disables them."""),
+        "listen": ("string", "automatic", """With the log in PostgreSQL, the `HOST:PORT` at which the owner serves
+            [other hosts](../guides/postgresql.md#several-hosts), or `"off"`. A cluster node ignores it."""),
+        "advertise": ("string", "`listen`", """The `HOST:PORT` at which other hosts reach that address."""),
         "cache_mib": ("integer", "1024", """The size in MiB of the [disk cache](../guides/buckets.md#cache) for data
             that is read from a bucket. 0 disables it."""),
         "scrub_days": ("integer", "from `tier`", f"""The period in which the scrub reads all data once, 1 to

@@ -31,7 +31,7 @@ from dwd.cli.status import print_status
 from dwd.daemon.config import ServeOptions, default_data, with_config
 from dwd.model.buckets import bucket_url, is_url, split_bricks
 from dwd.model.database_url import METADATA_HELP, METADATA_VARIABLE, database_url
-from dwd.model.errors import DwError, NotPermitted, Standby, Unreachable
+from dwd.model.errors import DatabaseUnavailable, DwError, NotPermitted, Standby, Unreachable
 from dwd.model.escaping import read_name, shown_name
 from dwd.model.segment_settings import parse_compression
 from dwd.model.tiers import Availability, Tier, parse_availability, parse_tier
@@ -407,6 +407,13 @@ def _stop(invocation: Invocation) -> Report | Failed:
         return reply
     if not process.wait_ended(_STOP_S_MAX):
         raise Unreachable(f"the daemon (pid {process.pid}) has not exited after {_STOP_S_MAX:.0f} s")
+    from dwd.storage.metastore.database_file import read_link  # noqa: PLC0415 - see _serve
+
+    if (link := read_link(invocation.data)) is not None and link.has_unsent:
+        raise DatabaseUnavailable(
+            f"the daemon has stopped, but its latest changes did not reach the database and exist only in "
+            f"{invocation.data}; keep that directory, and start this daemon again before any standby takes over"
+        )
     return StopReport(was_running=True, pid=process.pid)
 
 

@@ -15,8 +15,9 @@ import trio
 
 from dwd.codec.buffer_pool import GIVE_BACK_S, give_back_freed_memory, keep_freed_memory
 from dwd.daemon.config import NOWHERE, ServeOptions
+from dwd.daemon.local_sockets import LocalSockets
 from dwd.daemon.node import open_node
-from dwd.daemon.standby import stand_by
+from dwd.daemon.ownership import Ownership
 from dwd.daemon.wiring.services import Node
 from dwd.model.cluster import Address, parse_address
 from dwd.model.errors import BadConfig, DwError, NotPermitted, first_error
@@ -30,11 +31,10 @@ from dwd.servers.web.http import serve_http
 from dwd.servers.web.usage import UsageView
 from dwd.storage.metastore.discovery import find_volume
 from dwd.system.host import systemd
-from dwd.system.host.data_dir import ADMIN_SOCKET, MOUNT_SOCKET
 from dwd.system.host.log_format import FIELDS, NEVER_DROPPED, start_logging
 from dwd.system.host.wall_clock import SystemClock
 from dwd.system.net.http_listener import TlsHandshake, open_http_listener
-from dwd.system.net.unix_listener import check_group, open_listener, peer_of
+from dwd.system.net.unix_listener import check_group, peer_of
 from dwd.system.pki.token_file import read_token
 from dwd.system.runtime.background import run_periodic
 from dwd.system.runtime.stall_timeout import StallTimeout
@@ -113,9 +113,10 @@ def offline_fsck(options: ServeOptions, request: registry.FsckRequest, show: Cal
 async def _serve(options: ServeOptions) -> None:
     async with AsyncExitStack() as stack:
         is_new = not await trio.Path(options.data / "identity").exists()
-        node = None
+        node, sockets = None, LocalSockets(options.data, options.admin_group)
+        stack.push_async_callback(sockets.close)
         with systemd.extending_timeout(), trio.CancelScope() as starting:
-            standby = partial(stand_by, options, _audit, starting.cancel)
+            standby = partial(_stand_by, sockets, starting.cancel)
             node = await stack.enter_async_context(open_node(options, existing=options.existing, stand_by=standby))
         if node is None:  # a standby was stopped
             return
@@ -128,9 +129,8 @@ async def _serve(options: ServeOptions) -> None:
         # Install the signal handlers before opening the sockets, so a client that sees the daemon running can stop it
         # cleanly.
         signals = stack.enter_context(trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT))
-        directory = options.data
-        admin = await stack.enter_async_context(open_listener(directory, ADMIN_SOCKET, options.admin_group))
-        mounts = await stack.enter_async_context(open_listener(directory, MOUNT_SOCKET))
+        stack.push_async_callback(sockets.close)  # before the node is closed
+        admin, mounts = await sockets.open()
         gateway = AdminGateway(
             [with_flush(command, node.mounts.flush) for command in node.commands()],
             owner_uid=os.geteuid(),
@@ -146,11 +146,11 @@ async def _serve(options: ServeOptions) -> None:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(node.run)
             if node.peering.is_witness:
-                nursery.start_soon(refuse_mounts, mounts, directory)
+                nursery.start_soon(refuse_mounts, mounts, options.data)
             else:
                 nursery.start_soon(serve_mounts, mounts, node.mount_services)
             nursery.start_soon(_watch_signals, signals, stop)
-            _log.info("serving volume %s from %s", node.identity.volume.hex(), directory)
+            _log.info("serving volume %s from %s", node.identity.volume.hex(), options.data)
             nursery.start_soon(_log_problems, node)
             nursery.start_soon(give_back_memory)
             if options.trace_endpoint is not None:
@@ -165,6 +165,12 @@ async def _serve(options: ServeOptions) -> None:
             await node.stopping()
             await node.step_down()
             nursery.cancel_scope.cancel()
+
+
+async def _stand_by(sockets: LocalSockets, stop: Callable[[], None], ownership: Ownership) -> None:
+    from dwd.daemon.standby import stand_by  # noqa: PLC0415  # loads the cryptography library
+
+    await stand_by(sockets, _audit, stop, ownership)
 
 
 @contextmanager

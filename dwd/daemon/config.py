@@ -100,6 +100,8 @@ class ServeOptions:
     region_stale_reads_s: float | None = None  # refuse reads if the last update from the primary region is older
     checkpoint_interval_s: int | None = None  # between metadata checkpoints on the bricks; 0 disables them
     require_fips: bool = False  # refuse to start unless the cryptographic libraries are in FIPS mode
+    listen: str | None = None  # with PostgreSQL: HOST:PORT for other hosts, or NOWHERE
+    advertise: str | None = None  # the address that they are told, if it differs
 
     def settings(self) -> dict[str, str]:
         """Return the explicitly set options as strings."""
@@ -119,6 +121,8 @@ class ServeOptions:
             "checkpoint_interval_s": None if self.checkpoint_interval_s is None else str(self.checkpoint_interval_s),
             "cache_mib": None if self.cache_mib is None else str(self.cache_mib),
             "lead_in": "/".join(self.lead_in.labels) or None,
+            "listen": self.listen,
+            "advertise": self.advertise,
             "admin_group": self.admin_group,
             "metrics_listen": self.metrics_listen,
             "metrics_token_file": None if self.metrics_token_file is None else str(self.metrics_token_file),
@@ -228,6 +232,8 @@ class ConfigFile(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
     bricks: int | None = None
     brick_paths: tuple[str, ...] = ()
     metadata: str | None = None
+    listen: str | None = None
+    advertise: str | None = None
     protection: str | None = None
     metadata_mirrors: int | None = None
     tier: str | None = None
@@ -371,7 +377,11 @@ def with_config(given: ServeOptions) -> ServeOptions:
         region_lag_bounded=file.region_lag_bounded,
         region_stale_reads_s=file.region_stale_reads_s,
         require_fips=given.require_fips or file.require_fips,
+        listen=file.listen,
+        advertise=file.advertise,
     )
+    for address in (None if file.listen == NOWHERE else file.listen, file.advertise):
+        _read(path, parse_address, address)
     _check_policy(path, options)
     _check_metrics(path, options)
     _check_tracing(path, options)

@@ -4,8 +4,10 @@ from collections.abc import Iterator
 from typing import Final
 
 import attrs
+import trio
 
 from dwd.daemon.ownership import Ownership
+from dwd.model.errors import Unreachable
 from dwd.system.runtime.aligned_ticks import next_tick
 from dwd.wire import health, metrics_node
 from dwd.wire.admin.overview import ProtectionRow
@@ -14,11 +16,18 @@ from dwd.wire.metric import Reading
 
 _SILENT_S: Final = 3.0
 _POLL_S: Final = 1.0
+_RECENT_S: Final = 1.5  # a renewal is sent every second
+_CONFIRM_S_MAX: Final = 10.0
 
 
 def no_readings() -> list[Reading]:
     """Return the metrics of a volume without a database, which have no samples."""
-    metrics = (metrics_node.DATABASE_UP, metrics_node.DATABASE_COMMITS, metrics_node.DATABASE_WRITTEN)
+    metrics = (
+        metrics_node.DATABASE_UP,
+        metrics_node.DATABASE_COMMITS,
+        metrics_node.DATABASE_WRITTEN,
+        metrics_node.DATABASE_STANDBYS,
+    )
     return [Reading(metric, {}) for metric in metrics]
 
 
@@ -32,6 +41,22 @@ class DatabaseMonitor:
         """Return whether the daemon may serve mounts."""
         shipper = self._ownership.shipper
         return shipper is not None and shipper.has_lease()
+
+    async def confirm_owner(self) -> None:
+        """Wait until the database responds, so that leases and locks do not expire in an outage. Raises Unreachable."""
+        if (shipper := self._ownership.shipper) is None:
+            return
+        deadline, silence_s = trio.current_time() + _CONFIRM_S_MAX, shipper.silence_s()
+        while silence_s > _RECENT_S and not (shipper.has_lease() and shipper.silence_s() < silence_s):
+            if trio.current_time() > deadline:
+                raise Unreachable(f"the database is unavailable: {self._problem()}")
+            silence_s = shipper.silence_s()
+            await trio.sleep(_POLL_S / 20)
+
+    async def stopping(self) -> None:
+        """Stop waiting long for the database."""
+        if self._ownership.shipper is not None:
+            self._ownership.shipper.stopping()
 
     def logged_bytes(self) -> int:
         """Return the bytes committed since startup."""

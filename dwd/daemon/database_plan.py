@@ -50,9 +50,8 @@ def plan_database(options: ServeOptions) -> DatabasePlan | None:
     plan = DatabasePlan(url, link.token if link else b"", leaves=leaves)
     with closing(LogDatabase(url)) as database:
         if identity is None or not identity.made:
-            plan = _for_empty_directory(
-                plan, database, options.bucket or (identity.bucket if identity else None), identity
-            )
+            bucket = options.bucket or (identity.bucket if identity else link and link.bucket)
+            plan = _for_empty_directory(plan, database, bucket, identity)
         else:
             plan = _for_volume(plan, database, identity)
         if plan.volume is None and not leaves:

@@ -60,6 +60,7 @@ class Peering:
         self.others = RemoteNodeCalls()
         self.regions = RemoteRegionCalls()
         self.remote_mounts: RemoteMountServer | None = None  # set once the node serves files
+        self.enroll_without_cluster: Callable[[str, bytes], Enrolled] | None = None  # for a volume in PostgreSQL
 
     @property
     def is_member(self) -> bool:
@@ -154,8 +155,8 @@ class Peering:
         """
         if self._has_database:
             raise BadConfig(
-                "a volume whose log is in PostgreSQL has one node and no regions or client-only mounts; add a standby "
-                "for availability, and use the gateway from other hosts"
+                "a volume whose log is in PostgreSQL has one node and no regions; other hosts mount it with the "
+                "same --brick and --metadata, or with a token from `dwd user add`"
             )
         async with self._beginning:
             if self._stack is None and self._local is not None:
@@ -203,6 +204,8 @@ class Peering:
 
     def enroll_mount(self, access_key: str, csr: bytes) -> Enrolled:
         """Issue a mount certificate. Raises BadRequest."""
+        if self.enroll_without_cluster is not None:
+            return self.enroll_without_cluster(access_key, csr)
         if self._stack is None:
             raise BadRequest(f"node {self._node} is not a cluster member")
         return self._stack.enroll_mount(access_key, csr)

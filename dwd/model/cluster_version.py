@@ -26,6 +26,7 @@ TREE_PREFETCH: Final = 7  # ReadTree and ReadNeighbors
 COMBINED_CHANGES: Final = 7  # MakeNodes
 SHARED_DIRECTORIES: Final = 7  # ShareDirectory, ReserveName and GetAccess
 DIRECT_READS: Final = 7  # MapShards
+MANY_HOSTS: Final = 7  # sessions that survive a takeover
 NEWEST: Final = 7
 
 _FEATURES: Final = {

@@ -277,7 +277,9 @@ class StatusService:
         """Return the connected mounts."""
         return tuple(
             MountStatus(
-                label=shown_text(m.label),  # already escaped as a name by the mount
+                label=shown_text(
+                    f"{m.host}:{m.label}" if m.host else m.label
+                ),  # already escaped as a name by the mount
                 session=m.session.hex(),
                 pid=m.pid,
                 exclusive=m.exclusive,

@@ -45,6 +45,18 @@ def encode_begin_behind(hard_state: HardState, applied: LogIndex, members: Confi
     return encode_record(hard_state, [], Manifest(applied, hard_state.term, members, b""))
 
 
+def _decode(sequence: int, payload: bytes) -> _Record:
+    try:
+        return _decoder.decode(payload)
+    except msgspec.DecodeError as error:
+        raise CorruptWal(f"record {sequence} of the log cannot be decoded: {error}") from error
+
+
+def entries_of(sequence: int, payload: bytes) -> list[Entry]:
+    """Return the entries in a WAL record. Raises CorruptWal."""
+    return _decode(sequence, payload).entries
+
+
 class RecordPositions:
     """A coarse map from log indexes to WAL records, used to trim the WAL after a state store flush."""
 
@@ -106,10 +118,7 @@ class Recovery:
         Raises:
             CorruptWal: the record cannot be decoded, or entries before it are missing.
         """
-        try:
-            record = _decoder.decode(payload)
-        except msgspec.DecodeError as error:
-            raise CorruptWal(f"record {sequence} of the log cannot be decoded: {error}") from error
+        record = _decode(sequence, payload)
         self.hard_state = record.hard_state
         if record.snapshot is not None:
             self._restart_after(record.snapshot)

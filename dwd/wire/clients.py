@@ -30,6 +30,7 @@ class Client(msgspec.Struct, frozen=True):
     kind: ClientKind
     label: str
     pid: int = 0  # 0: unknown
+    host: str = ""  # of the standby that relays it
 
 
 def gateway_label(urls: Mapping[str, str]) -> str:

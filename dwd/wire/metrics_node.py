@@ -341,6 +341,7 @@ RECOVERY_RELEASED: Final = counter(
 DATABASE_UP: Final = gauge("dwfs_database_up", "1 while the PostgreSQL database that keeps the log commits.")
 DATABASE_COMMITS: Final = counter("dwfs_database_commits_total", "Batches of log records committed to PostgreSQL.")
 DATABASE_WRITTEN: Final = counter("dwfs_database_written_bytes_total", "Bytes of the log committed to PostgreSQL.")
+DATABASE_STANDBYS: Final = gauge("dwfs_database_standbys", "Standbys that are connected to this owner.")
 DRILL_RPO: Final = gauge("dwfs_drill_rpo_seconds", "Recovery point measured by the latest drill.", _SCENARIO)
 DRILL_RTO: Final = gauge("dwfs_drill_rto_seconds", "Recovery time measured by the latest drill.", _SCENARIO)
 CVE_VULNERABILITIES: Final = gauge(
@@ -442,7 +443,7 @@ NODE_METRICS: Final = (
     *(CVE_VULNERABILITIES, CVE_SCAN_OK, CVE_SCANNED, CVE_DATA_MODIFIED),
     *(SECURITY_FAILED, SECURITY_ERRORS, SECURITY_OK, SECURITY_AUDITED),
     *(RECOVERY_RETAINED, RECOVERY_RELEASED),
-    *(BUCKET_CHECKPOINT, DATABASE_UP, DATABASE_COMMITS, DATABASE_WRITTEN),
+    *(BUCKET_CHECKPOINT, DATABASE_UP, DATABASE_COMMITS, DATABASE_WRITTEN, DATABASE_STANDBYS),
     *(SQL_QUERIES, SQL_SUSPICIOUS, CATALOG_BUILDS, CATALOG_SIZE, CATALOG_BUILD_SECONDS),
     *(ANOMALY_OBSERVED, ANOMALY_EXPECTED, ANOMALY_LIMIT),
     *(BALANCE_ACTIONS, BALANCE_BUSIEST_GROUP, BALANCE_IMBALANCE, BALANCE_UNRELIEVED),

@@ -1,15 +1,17 @@
 """The protocol by which a client-only mount reaches a node at its peer address (ADR 46).
 
-A connection has one of two purposes, which its first frame selects:
+A connection has one of three purposes, which its first frame selects:
 
 - Enrollment, without a client certificate: Challenge and Proof, then Enroll and Enrolled.
 - Mounting, with the certificate from Enrolled: Attach and Attached. The client then sends the bytes of the mount
   protocol as they are. The node sends them in chunks, each after a CHUNK header; an empty chunk is a heartbeat.
+- Relaying, from a standby to the owner of a volume in PostgreSQL: OpenRelay and Proof, then bytes and chunks likewise.
 
 Any request may be answered with Rejected. Tags and field order are part of the wire format, and the other tags differ
 from those of the peer protocol.
 """
 
+import enum
 import hashlib
 import hmac
 import struct
@@ -50,6 +52,25 @@ class Attach(msgspec.Struct, frozen=True, array_like=True, tag=202):
     protocol: int
 
 
+class Relayed(enum.IntEnum):
+    """The protocol that a standby relays."""
+
+    NOTHING = 0  # the connection only shows that the standby exists
+    MOUNT = 1
+    ADMIN = 2
+
+
+class OpenRelay(msgspec.Struct, frozen=True, array_like=True, tag=203):
+    """Authenticate as a standby. Reply: Proof."""
+
+    protocol: int
+    relayed: Relayed
+    nonce: Annotated[bytes, msgspec.Meta(min_length=NONCE_BYTES, max_length=NONCE_BYTES)]
+    proof: bytes  # see relay_proofs()
+    host: Annotated[str, msgspec.Meta(max_length=255)]
+    pid: int  # of the mount on that host
+
+
 class Proof(msgspec.Struct, frozen=True, array_like=True, tag=210):
     """The result of server_proof()."""
 
@@ -77,7 +98,7 @@ class Rejected(msgspec.Struct, frozen=True, array_like=True, tag=33):
     message: str
 
 
-RemoteRequest: TypeAlias = Challenge | Enroll | Attach
+RemoteRequest: TypeAlias = Challenge | Enroll | Attach | OpenRelay
 RemoteReply: TypeAlias = Proof | Enrolled | Attached | Rejected
 
 _request_decoder: Final[msgspec.msgpack.Decoder[RemoteRequest]] = msgspec.msgpack.Decoder(RemoteRequest)
@@ -87,6 +108,11 @@ _reply_decoder: Final[msgspec.msgpack.Decoder[RemoteReply]] = msgspec.msgpack.De
 def server_proof(server_key: bytes, nonce: bytes, certificate: bytes) -> bytes:
     """Return the proof for a node's TLS certificate (DER). An intermediary, which has another, cannot reuse it."""
     return hmac.digest(server_key, nonce + hashlib.sha256(certificate).digest(), "sha256")
+
+
+def relay_proofs(secret: bytes, nonce: bytes, certificate: bytes) -> tuple[bytes, bytes]:
+    """Return the standby's proof and the owner's, for the owner's TLS certificate (DER)."""
+    return server_proof(secret, b"standby" + nonce, certificate), server_proof(secret, b"owner" + nonce, certificate)
 
 
 def remote_label(host: str, mountpoint: str) -> str:

@@ -17,6 +17,8 @@ import trio
 from dwd.codec.access_token import access_key_of, server_key
 from dwd.model.cluster import Address
 from dwd.model.errors import BadConfig, BadRequest, DwError, NotPermitted, Unauthenticated, Unreachable
+from dwd.system.net import tls_connection
+from dwd.system.net.tls_relay import start_relay
 from dwd.wire.remote_mount import (
     NONCE_BYTES,
     REMOTE_PROTOCOL,
@@ -28,9 +30,7 @@ from dwd.wire.remote_mount import (
     Proof,
     server_proof,
 )
-from dwfs.client import tls_connection
 from dwfs.client.node_choice import NodeChoice, Offer
-from dwfs.client.tls_relay import start_relay
 from dwfs.config import RemoteOptions, read_token
 
 _STAGGER_S: Final = 0.5  # after this long, the next node is tried in parallel

@@ -21,7 +21,7 @@ REQUESTS_MAX: Final = 512  # in progress for one user
 FAILURES_PER_S: Final = 200  # unknown credentials from one address
 _CREDENTIALS_MAX: Final = 4096  # cached; the oldest is dropped
 _CREDENTIAL_CHARACTERS_MAX: Final = 256
-_RESTART_S: Final = 10.0  # how long a lookup waits for a daemon that is restarting
+_RESTART_S: Final = 20.0  # how long a lookup waits for a restart or a takeover
 _RETRY_S: Final = 0.1
 
 
@@ -81,7 +81,9 @@ async def _across_restart(call: Callable[[], Awaitable[CredentialReport | Failed
     deadline = trio.current_time() + _RESTART_S
     while True:
         try:
-            return await call()
+            reply = await call()
+            if not (isinstance(reply, Failed) and reply.code == Unreachable.code) or trio.current_time() >= deadline:
+                return reply
         except Unreachable:
             if trio.current_time() >= deadline:
                 raise

@@ -24,10 +24,10 @@ from dwd.model.cluster import parse_address
 from dwd.model.errors import BadRequest, NotTrusted
 from dwd.model.ids import NodeId, VolumeId
 from dwd.model.units import MIB, NS_PER_S
+from dwd.system.net import tls_connection
 from dwd.system.pki import certificates
 from dwd.wire.peer_messages import PEER_PROTOCOL_MOST, PeerFailed, PeerHello, Purpose, decode_peer_reply, encode_peer
 from dwd.wire.remote_mount import REMOTE_PROTOCOL, Attach, Attached, Enroll, Enrolled
-from dwfs.client import tls_connection
 from dwfs.client.remote import RemoteDialer
 from dwfs.config import RemoteOptions
 from dwfs.mounts import log_directory

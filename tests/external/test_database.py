@@ -110,8 +110,6 @@ def test_a_standby_has_every_synced_byte_after_the_owner_and_its_disk_are_lost(o
     standby = start_standby(second, options)
     refused = second.request("status", check=False)["error"]
     assert (refused["code"], str(first.data) in refused["message"]) == ("standby", True)
-    (second.root / "mnt").mkdir()
-    assert "is a standby" in dwfs("mount", "--data", second.data, *options, second.root / "mnt", check=False).stderr
     with under_load(first.path) as synced:
         wait_for_more(synced)
         first.request("schedule run", "checkpoint")
@@ -131,11 +129,13 @@ def test_a_standby_has_every_synced_byte_after_the_owner_and_its_disk_are_lost(o
     second.assert_fsck_clean()
 
 
-def test_a_paused_owner_is_fenced_when_it_resumes(options, volumes):
+def test_a_paused_owner_is_fenced_when_it_resumes_and_its_mount_continues(options, volumes):
     first, second = volumes(), volumes()
     first.announce("fenced|taken over|standby|cannot reconnect|lost|could not")
-    save(first.mount(*options, "-o", "timeout=3") / "shared", b"first")
+    save(first.mount(*options) / "shared", b"first")
     start_standby(second, options)
+    wait_until(lambda: metric(first, "dwfs_database_standbys") == 1, "the standby has connected")
+    save(first.path / "shared", b"committed")
     paused = first.daemon()
     os.kill(paused, signal.SIGSTOP)
     try:
@@ -144,14 +144,12 @@ def test_a_paused_owner_is_fenced_when_it_resumes(options, volumes):
         save(second.mount() / "shared", data)
     finally:
         os.kill(paused, signal.SIGCONT)
-    with pytest.raises(OSError, match="Errno"):
-        save(first.path / "late", b"must not be acknowledged")
+    assert (first.path / "shared").read_bytes() == data
+    save(first.path / "late", b"through the new owner")
     wait_until(lambda: not is_alive(paused), "the former owner exits")
     assert "another daemon has taken over" in (first.data / "dwd.log").read_text()
-    wait_until(lambda: first.find_daemon() is not None, "the mount has restarted its daemon as a standby")
-    kill_mount(first)
-    second.remount()
-    assert [(path.name, path.read_bytes() == data) for path in second.path.iterdir()] == [("shared", True)]
+    first.daemon()
+    assert (second.path / "late").read_bytes() == b"through the new owner"
     second.assert_fsck_clean()
 
 
@@ -162,6 +160,7 @@ def test_fsync_waits_for_a_database_restart_and_the_owner_stays(postgres, option
     first.mount(*options)
     owner = first.daemon()
     start_standby(second, options)
+    postgres.prepare_start()
     with under_load(first.path) as synced:
         wait_for_more(synced)
         postgres.crash()

@@ -219,6 +219,7 @@ class Volume:
     announced: list[str] = attrs.field(factory=list)
     options: tuple[str, ...] = ()
     devices: list[Path] = attrs.field(factory=list)  # its file systems, unmounted at teardown
+    network: str = ""  # the network namespace of its mounts
     _checked: dict[Path, int] = attrs.field(factory=dict)
 
     @property
@@ -236,7 +237,10 @@ class Volume:
         self.options = arguments or self.options
         mountpoint = self.root / at
         mountpoint.mkdir(exist_ok=True)
-        done = dwfs("mount", "--json", "--data", self.data, *self.options, mountpoint)
+        nsenter = ("nsenter", f"--net=/var/run/netns/{self.network}") if self.network else ()
+        done = run(
+            *nsenter, sys.executable, "-m", "dwfs", "mount", "--json", "--data", self.data, *self.options, mountpoint
+        )
         self.mounts.append(Mount(mountpoint, json.loads(done.stdout)["pid"]))
         self.daemon()
         return mountpoint

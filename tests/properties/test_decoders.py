@@ -58,7 +58,7 @@ _ELSEWHERE: Final = {
     "dwd.partitions.core.forecast._levels": "a row of the state store, which has checksums",
     "dwd.storage.metadata.documents.Documents.all": "rows of the state store, which has checksums",
     "dwd.codec.access_token.new_access_key": "bytes of our own encoder, into text",
-    "dwfs.client.tls_relay._Relay._receive": "a length from an authenticated node, which only counts bytes",
+    "dwd.system.net.tls_relay._Relay._receive": "a length from an authenticated node, which only counts bytes",
     "dwd.security.audit.core.checkpoints.encode_checkpoint": "bytes of our own encoder, into text",
     "dwd.security.audit.core.records._escaped": "bytes that were checked to be ASCII",
     "dwd.security.audit.forwarder.Forwarder._load": "two words of our own; anything else restarts the delivery",

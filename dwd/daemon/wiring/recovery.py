@@ -46,12 +46,23 @@ def connect(context: FeatureContext, ownership: Ownership | None) -> list[Featur
         return [addresses, checkpoints, hold, Feature(monitoring=MonitoringSource(readings=no_readings))]
     context.consensus.log_needed_from = lambda durable: min(durable, in_bucket.needed_from() or LogIndex(0))
     context.files.mounts.may_serve = monitor.has_lease
+    context.metadata.confirm_owner = monitor.confirm_owner
     database = Feature(
         monitoring=MonitoringSource(monitor.symptoms, monitor.readings, monitor.rows),
         tasks=[monitor.run],
+        before_stop=[monitor.stopping],
         at_start=[partial(ownership.begin, context, partial(in_bucket.take, throttled=False))],
     )
-    return [addresses, checkpoints, hold, database]
+    return [addresses, checkpoints, hold, _other_hosts(context, ownership), database]
+
+
+def _other_hosts(context: FeatureContext, ownership: Ownership) -> Feature:
+    from dwd.daemon.host_sharing import HostSharing  # noqa: PLC0415 - loads the cryptography library
+
+    sharing = HostSharing(context, ownership)
+    context.peering.enroll_without_cluster = sharing.enroll
+    monitoring = MonitoringSource(sharing.symptoms, sharing.readings, sharing.rows)
+    return Feature(monitoring=monitoring, tasks=[sharing.run], at_start=[sharing.begin])
 
 
 def _hold(context: FeatureContext, checkpointer: Checkpointer | None) -> Feature:

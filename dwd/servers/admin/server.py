@@ -92,6 +92,8 @@ _REJECTIONS: Final = {
 _REASONS: Final = {Reason.NUL: Rejection.NUL, Reason.TOO_LONG: Rejection.TOO_LONG}
 
 ShowProgress: TypeAlias = Callable[[Progress], None]
+# Runs a call on another daemon and passes on its progress, or returns None to have it run here.
+Forward: TypeAlias = Callable[[AnyCall, Callable[[Progress], Awaitable[object]]], Awaitable[Result | Failed | None]]
 RequestT = TypeVar("RequestT", bound=Request)
 ReportT = TypeVar("ReportT", bound=Report)
 
@@ -264,11 +266,13 @@ class AdminGateway:
         rejections: Rejections | None = None,
         observers: Sequence[CommandObserver] = (),
         guards: Sequence[Callable[[AnyAdminCommand], None]] = (),
+        forward: Forward | None = None,
     ) -> None:
         """Initialize the server. Without `role_of`, every delegated call is refused."""
         self._role_of = role_of
         self._observers = observers
         self._guards = guards
+        self._forward = forward
         self._rejections = rejections or Rejections()
         self._served = {command.definition.name: command for command in served}
         self._owner_uid = owner_uid
@@ -388,6 +392,9 @@ class AdminGateway:
         """Execute a call and return its reply, or None if the caller disconnected. Raises InvalidInput."""
         if served is None:
             return failed(UnknownAdminCommand(f"this daemon does not support the command {excerpt(call.command)}"))
+        forward = self._forward if caller.permission is Permission.OWN else None
+        if forward is not None and (reply := await forward(call, partial(caller.send, correlation))) is not None:
+            return reply
         try:
             await self._authorize(caller, call, served.definition)
             for guard in self._guards:

@@ -21,6 +21,8 @@ from dwd.model.errors import BadRequest, DwError, NamespaceRefusal, Overloaded, 
 from dwd.model.ids import LeaseId, SessionId
 from dwd.model.limits import CONNECTIONS_MAX, FRAME_PAYLOAD_BYTES_MAX
 from dwd.model.names import NAME_CHARACTERS_MAX
+from dwd.ports import ByteStream
+from dwd.servers.mount.committed_replies import CommittedReplies
 from dwd.servers.mount.inflight import InflightLimiter
 from dwd.servers.mount.leases import (
     DENIED,
@@ -34,8 +36,9 @@ from dwd.servers.mount.leases import (
 from dwd.servers.mount.partitions import check_query, count, read_served
 from dwd.servers.mount.prefetch import read_neighbors, read_tree, readers_of
 from dwd.servers.mount.queries import brings, changed, level_of, reply_to
+from dwd.servers.mount.remote_stream import RemoteStream
 from dwd.servers.mount.request_traces import RequestTraces
-from dwd.servers.mount.services import MountServices
+from dwd.servers.mount.services import MountServices, Origin
 from dwd.servers.mount.snapshots import MountedSnapshot, open_snapshot
 from dwd.servers.mount.strong_queries import MountReplyMessage, StrongQueries
 from dwd.statemachine.schema.commands import LeaveWhiteout, PutLocks, RenewLocks, ReserveSpace, TakeLease
@@ -72,12 +75,19 @@ class MountConnection:
     """The server side of one mount connection."""
 
     def __init__(
-        self, stream: trio.SocketStream, services: MountServices, slot: ConnectionSlot, *, is_remote: bool = False
+        self,
+        stream: trio.SocketStream | RemoteStream,
+        services: MountServices,
+        slot: ConnectionSlot,
+        origin: Origin | None = None,
     ) -> None:
-        self._is_remote = is_remote
-        self._pid = 0 if is_remote else services.pid_of(stream)
-        self._limiter: InflightLimiter = InflightLimiter(lambda: self._channel.waiting_bytes)
-        self._channel = Channel(stream, self._limiter.ease)
+        self._held = CommittedReplies(services.metadata.when_durable, self._send_committed)
+        self._limiter: InflightLimiter = InflightLimiter(lambda: self._channel.waiting_bytes + self._held.waiting_bytes)
+        self._channel: ByteStream
+        if isinstance(stream, RemoteStream):
+            self._origin, self._channel, stream.secured.on_drained = origin or Origin(), stream, self._limiter.ease
+        else:
+            self._origin, self._channel = Origin(pid=services.pid_of(stream)), Channel(stream, self._limiter.ease)
         self._services = services
         self._slot = slot  # held from Hello until close, so a mount is never evicted
         self._mount: Mount | None = None
@@ -126,8 +136,7 @@ class MountConnection:
         services = self._services
         try:
             check_request(request)
-            client = Client(kind_of(request.label, PARTITIONS, is_remote=self._is_remote), request.label, self._pid)
-            services.mounts.gate.enter(client, self.disconnect)
+            self._enter_gate(request.label, PARTITIONS)
             replica = await services.partitions.connect(request.group)
         except DwError as failure:
             self._refuse(correlation, failure)
@@ -136,6 +145,11 @@ class MountConnection:
         self._send_reply(correlation, wire.Acknowledged())
         self._flush()
         await relay(self._channel, replica)
+
+    def _enter_gate(self, label: str, version: int) -> None:
+        origin = self._origin
+        client = Client(kind_of(label, version, is_remote=origin.user is not None), label, origin.pid, origin.host)
+        self._services.mounts.gate.enter(client, self.disconnect)
 
     def push(self, message: wire.Push) -> None:
         """Send an unsolicited message."""
@@ -357,7 +371,7 @@ class MountConnection:
             case wire.GetAccess():  # never cacheable, because it may lack other mounts' files
                 self._send_reply(correlation, reply_to(services, state, request))
             case wire.MapShards():
-                shard_map = wire.ShardMap(()) if self._is_remote else services.reader.map_shards(request)
+                shard_map = wire.ShardMap(()) if self._origin.is_remote else services.reader.map_shards(request)
                 self._send_reply(correlation, shard_map)
             case wire.Renew():
                 self._send_reply(correlation, lease_status(services, mount.session))
@@ -398,16 +412,15 @@ class MountConnection:
         return wire.CacheableFound(reply.inode)
 
     async def _hello(self, correlation: int, hello: wire.Hello | wire.OpenSnapshot) -> wire.Reply | None:
-        gate = self._services.mounts.gate
+        gate, origin = self._services.mounts.gate, self._origin
         if isinstance(hello, wire.OpenSnapshot):
-            gate.enter(gate.snapshot_reader(hello.name[:NAME_CHARACTERS_MAX], self._pid), self.disconnect)
+            gate.enter(gate.snapshot_reader(hello.name[:NAME_CHARACTERS_MAX], origin.pid, origin.host), self.disconnect)
             self._snapshot, opened = await open_snapshot(self._services, hello)
             return opened
         check_request(hello)
-        kind = kind_of(hello.label, hello.version, is_remote=self._is_remote)
-        gate.enter(Client(kind, hello.label, self._pid), self.disconnect)
-        self._mount, welcome = await self._services.mounts.hello(self, hello, is_remote=self._is_remote)
-        self._mount.pid = self._pid
+        self._enter_gate(hello.label, hello.version)
+        self._mount, welcome = await self._services.mounts.hello(self, hello, is_remote=origin.is_remote)
+        self._mount.pid, self._mount.host = 0 if origin.is_remote else origin.pid, origin.host
         table = self._services.metadata.state.partitions
         if not (table.in_use and table.is_root):
             return welcome
@@ -523,14 +536,26 @@ class MountConnection:
             self._traces.replied(correlation, message)
         body, length = wire.encode_message(message), sum(map(len, payload)) if payload else 0
         header = encode_header(correlation, len(body), length)
+        output = self._held if self._services.mounts.has_standbys else self._channel
         if not 0 < length <= _JOIN_BYTES_MAX:
-            self._channel.put(header + body, *payload)
+            output.put(header + body, *payload)
         else:
-            self._channel.put(b"".join((header, body, *payload)))
+            output.put(b"".join((header, body, *payload)))
         if not self._in_batch:
             self._services.metadata.after_outcomes(self._flush)
 
+    def _send_committed(self, buffers: list[Buffer]) -> None:
+        if self._nursery is not None:
+            self._channel.put(*buffers)
+            self._flush_channel()
+            self._limiter.ease()
+
     def _flush(self) -> None:
+        if self._held.waiting_bytes:
+            self._held.flush()
+        self._flush_channel()
+
+    def _flush_channel(self) -> None:
         try:
             self._channel.flush()
         except OSError:

@@ -7,6 +7,7 @@ import trio
 
 from dwd.geo.replication.bounded_staleness import BoundedStaleness
 from dwd.geo.replication.strong_reads import StrongReads
+from dwd.model.identity import Identity
 from dwd.storage.files.api import FileApi
 from dwd.storage.files.mounts import Mounts
 from dwd.storage.files.orphans import OrphanTracker
@@ -34,3 +35,17 @@ class MountServices:
     strong: StrongReads
     recent: BoundedStaleness
     partitions: PartitionAccess = attrs.field(factory=PartitionAccess)
+
+
+@attrs.frozen
+class Origin:
+    """The source of a mount connection."""
+
+    host: str = ""  # of the standby that relays it
+    pid: int = 0  # on that host, or on this one
+    user: Identity | None = None  # of a client-only mount
+
+    @property
+    def is_remote(self) -> bool:
+        """Whether the mount is on another host."""
+        return bool(self.host) or self.user is not None

@@ -1,9 +1,8 @@
-"""The mount socket of a witness node or a standby, which rejects every mount with an explanation.
+"""The mount socket of a witness node, which rejects every mount with an explanation.
 
 Without a socket, a mount would try to start a daemon, find the data directory locked, and wait.
 """
 
-from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -11,7 +10,7 @@ from typing import Final
 import trio
 
 from dwd.codec.frame import FrameReader, encode_header
-from dwd.model.errors import BadConfig, BadRequest, Refusal
+from dwd.model.errors import BadConfig, BadRequest, DwError
 from dwd.model.limits import CONNECTIONS_MAX
 from dwd.servers.mount.queries import failed
 from dwd.system.net.accept_loop import attend
@@ -26,18 +25,13 @@ async def refuse_mounts(listener: trio.SocketListener, data: Path) -> None:
     refusal = BadConfig(
         f"the node in {data} is a witness and does not serve mounts: mount through a node that has bricks"
     )
-    await refuse_mounts_with(listener, lambda: refusal)
-
-
-async def refuse_mounts_with(listener: trio.SocketListener, refusal: Callable[[], Refusal]) -> None:
-    """Reject mounts with an error until cancelled."""
     slots = ConnectionSlots(CONNECTIONS_MAX)
-    await attend(listener, lambda stream, _: _refuse_hello(stream, encode_message(failed(refusal()))), lambda _: slots)
+    await attend(listener, lambda stream, _: refuse_hello(stream, refusal), lambda _: slots)
 
 
-async def _refuse_hello(stream: trio.SocketStream, body: bytes) -> None:
+async def refuse_hello(stream: trio.SocketStream, failure: DwError) -> None:
     """Read the Hello, then send the refusal. Closing with unread data would discard the reply."""
-    reader = FrameReader(payload_max=0)
+    reader, body = FrameReader(payload_max=0), encode_message(failed(failure))
     async with stream:
         with suppress(OSError, trio.BrokenResourceError, BadRequest), trio.move_on_after(_HELLO_S_MAX):
             while count := await stream.socket.recv_into(reader.space()):

@@ -1,5 +1,6 @@
 """The connection interfaces that the peer server needs. Adapters implement them, like those in dwd/ports.py."""
 
+from collections.abc import Callable
 from typing import Protocol
 
 from dwd.codec.buffer_pool import Buffer
@@ -8,6 +9,8 @@ from dwd.model.ids import NodeId, VolumeId
 
 class PeerStream(Protocol):
     """An inbound connection from another daemon, authenticated if the peer presented a certificate."""
+
+    on_drained: Callable[[], None]  # called each time the send backlog is empty again
 
     @property
     def certified(self) -> NodeId | None:

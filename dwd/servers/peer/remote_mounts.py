@@ -1,4 +1,4 @@
-"""The server for client-only mounts: enrolls them, and relays their bytes to an ordinary mount connection.
+"""The server for client-only mounts: enrolls them, and serves each with an ordinary mount connection.
 
 A connection's credential is checked against the current state every second. The connection is closed when the check
 fails, and also when it cannot be made, so a node that is cut off from its cluster neither serves a revoked client nor
@@ -8,6 +8,7 @@ keeps a valid one from moving to another node.
 import logging
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 import attrs
@@ -27,18 +28,17 @@ from dwd.model.errors import (
 )
 from dwd.model.identity import Identity, Role
 from dwd.model.limits import CONNECTIONS_MAX
-from dwd.model.units import KIB
 from dwd.monitoring.rejections import Rejections
 from dwd.security.audit.logins import LoginMonitor, principal_of
+from dwd.servers.mount.remote_stream import RemoteStream
 from dwd.servers.mount.rpc import MountConnection
-from dwd.servers.mount.services import MountServices
+from dwd.servers.mount.services import MountServices, Origin
 from dwd.servers.peer.frames import PeerFrames
 from dwd.servers.peer.ports import PeerStream
 from dwd.system.net.connection_slots import ConnectionSlots
 from dwd.wire.admin.users import CredentialRequest
 from dwd.wire.metrics_node import Boundary, Rejection
 from dwd.wire.remote_mount import (
-    CHUNK,
     HEARTBEAT_S,
     MESSAGE_BYTES_MAX,
     REMOTE_PROTOCOL,
@@ -48,6 +48,7 @@ from dwd.wire.remote_mount import (
     Challenge,
     Enroll,
     Enrolled,
+    OpenRelay,
     Proof,
     RemoteReply,
     RemoteRequest,
@@ -60,7 +61,6 @@ _log = logging.getLogger("dwd.gateways")
 
 _MOUNTING_ROLES: Final = frozenset({Role.MOUNT, Role.ADMIN})
 _CHECK_S_MAX: Final = SILENCE_S_MAX - HEARTBEAT_S
-_RELAY_BYTES: Final = 256 * KIB
 _REJECTIONS: Final = {
     BadRequest.code: Rejection.MALFORMED,
     NotPermitted.code: Rejection.NOT_PERMITTED,
@@ -90,7 +90,9 @@ class RemoteMountServer:
         try:
             if isinstance(request, Enroll):
                 raise BadRequest("enrollment must begin with a challenge")
-            _check_protocol(request.protocol)
+            if isinstance(request, OpenRelay):
+                raise BadRequest("this node belongs to a cluster, which has no standbys")
+            check_protocol(request.protocol)
             source = frames.stream.remote.partition(" port ")[0]
             if isinstance(request, Attach):  # a certificate cannot be guessed, so this is never throttled
                 with self._logins.attempt("mount", principal_of(frames.stream.access_key), source):
@@ -112,7 +114,7 @@ class RemoteMountServer:
     async def _enroll(self, frames: PeerFrames, challenge: Challenge) -> None:
         credential = await self._users.current(challenge.access_key)
         frames.expect(MESSAGE_BYTES_MAX)
-        _reply(frames, Proof(server_proof(credential.server_key, challenge.nonce, frames.stream.own_certificate)))
+        send_reply(frames, Proof(server_proof(credential.server_key, challenge.nonce, frames.stream.own_certificate)))
         received = await frames.receive()
         if not received:
             raise Unauthenticated("the client did not accept the proof, so its token is wrong")
@@ -122,7 +124,7 @@ class RemoteMountServer:
         if access_key_of(request.token) != challenge.access_key:
             raise Unauthenticated("the token does not belong to the access key of the challenge")
         user = _check_role((await self._users.lookup(CredentialRequest(token=request.token))).identity)
-        _reply(frames, self._issue(access_key_of(request.token), request.csr))
+        send_reply(frames, self._issue(access_key_of(request.token), request.csr))
         _log.info("issued a mount certificate to user %s at %s", user.name, frames.stream.remote)
 
     async def _admit(self, stream: PeerStream) -> Identity:
@@ -145,66 +147,49 @@ class RemoteMountServer:
         if slot is None:
             return
 
-        async def run_then_cancel(work: Callable[[], Awaitable[None]]) -> None:
-            with suppress(OSError, trio.BrokenResourceError, trio.ClosedResourceError):
-                await work()
-            scope.cancel()
+        secured = frames.stream
 
+        async def check() -> None:
+            try:
+                await self._check(secured.access_key or "")
+            except DwError as failure:
+                _log.warning("disconnecting the mount of user %s from %s: %s", user.name, secured.remote, failure)
+                raise
+
+        log_start = partial(_log.info, "user %s has connected a mount from %s", user.name, secured.remote)
+        stream = RemoteStream(secured, log_start)
         try:
-            with scope, suppress(OSError):  # out of file descriptors
-                near, far = trio.socket.socketpair()
-                with near, far:
-                    relay = _Relay(frames.stream, trio.SocketStream(near), user.name)
-                    connection = MountConnection(trio.SocketStream(far), self._services, slot, is_remote=True)
-                    _reply(frames, Attached(self.connected))
-                    async with trio.open_nursery() as nursery:
-                        for work in (connection.run, relay.inward, relay.outward, lambda: self._watch(relay, user)):
-                            nursery.start_soon(run_then_cancel, work)
+            with scope:
+                send_reply(frames, Attached(self.connected))
+                await serve_while(stream, MountConnection(stream, self._services, slot, Origin(user=user)).run, check)
         finally:
             slot.leave()
 
-    async def _watch(self, relay: "_Relay", user: Identity) -> None:
-        stream = relay.stream
+
+async def serve_while(
+    stream: RemoteStream, serve: Callable[[], Awaitable[None]], check: Callable[[], Awaitable[None]]
+) -> None:
+    """Run `serve` and send heartbeats, until it returns, the connection fails, or `check` raises DwError."""
+
+    async def watch() -> None:
         while True:
             await trio.sleep(HEARTBEAT_S)
             try:
-                await self._check(stream.access_key or "")
-            except DwError as failure:
-                _log.warning("disconnecting the mount of user %s from %s: %s", user.name, stream.remote, failure)
-                return
-            relay.send_heartbeat()
+                await check()
+                stream.send_heartbeat()
+            except (DwError, OSError):
+                break
+        nursery.cancel_scope.cancel()
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(watch)
+        with suppress(OSError, trio.ClosedResourceError):
+            await serve()
+        nursery.cancel_scope.cancel()
 
 
-@attrs.define(eq=False)
-class _Relay:
-    """The copying of bytes between a TLS stream and a local socket. Methods raise OSError and trio's stream errors."""
-
-    stream: PeerStream
-    _local: trio.SocketStream
-    _user: str
-    _has_started: bool = False
-
-    async def inward(self) -> None:
-        space = memoryview(bytearray(_RELAY_BYTES))
-        while count := await self.stream.receive_into(space):
-            if not self._has_started:  # a client that only compares nodes sends nothing
-                _log.info("user %s has connected a mount from %s", self._user, self.stream.remote)
-            self._has_started = True
-            await self._local.send_all(space[:count])
-
-    async def outward(self) -> None:
-        while data := await self._local.receive_some(_RELAY_BYTES):
-            self.stream.put(CHUNK.pack(len(data)), data)
-            self.stream.flush()
-            await self.stream.drained()
-
-    def send_heartbeat(self) -> None:
-        if self._has_started:
-            self.stream.put(CHUNK.pack(0))
-            self.stream.flush()
-
-
-def _check_protocol(protocol: int) -> None:
+def check_protocol(protocol: int) -> None:
+    """Raise ProtocolMismatch unless the client uses this version of the protocol."""
     if protocol != REMOTE_PROTOCOL:
         raise ProtocolMismatch(f"the mount uses remote protocol {protocol}, but this node uses {REMOTE_PROTOCOL}")
 
@@ -218,6 +203,7 @@ def _check_role(user: Identity) -> Identity:
     return user
 
 
-def _reply(frames: PeerFrames, reply: RemoteReply) -> None:
+def send_reply(frames: PeerFrames, reply: RemoteReply) -> None:
+    """Send a reply that precedes the mount protocol."""
     frames.put(0, encode_remote(reply))
     frames.flush(lambda: None)  # the next receive detects a broken connection

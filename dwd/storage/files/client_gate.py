@@ -28,11 +28,11 @@ class ClientGate:
         """Return the admitted clients."""
         return list(self._clients.values())
 
-    def snapshot_reader(self, name: str, pid: int) -> Client:
+    def snapshot_reader(self, name: str, pid: int, host: str = "") -> Client:
         """Classify a snapshot's connection. It is a gateway's if the same process has a gateway session."""
-        owners = (client for client in self._clients.values() if pid and client.pid == pid)
+        owners = (client for client in self._clients.values() if pid and (client.pid, client.host) == (pid, host))
         gateway = next((client for client in owners if client.kind is ClientKind.GATEWAY), None)
-        return gateway or Client(ClientKind.SNAPSHOT_MOUNT, name, pid)
+        return gateway or Client(ClientKind.SNAPSHOT_MOUNT, name, pid, host)
 
     def enforce(self) -> None:
         """Disconnect the clients that the policy no longer admits."""

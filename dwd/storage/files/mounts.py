@@ -96,6 +96,7 @@ class Mount:
     label: str
     peer: MountPeer | None = None
     pid: int = 0
+    host: str = ""  # of the standby that relays it
     exclusive: bool = False
     takes_grants: bool = False
     takes_logged: bool = False
@@ -125,6 +126,7 @@ class Mounts:
         self.tracing: TracingPolicy | None = None  # tracing settings for mounts
         self.is_lag_bounded = False  # if set, any change may have to wait for another region
         self.may_serve: Callable[[], bool] = lambda: True  # false while another daemon may have taken over
+        self.has_standbys = False  # permanent once set: mounts may see only what the database has committed
         self.measures = measures
         self.gate = ClientGate()
         self._role = role
@@ -316,6 +318,20 @@ class Mounts:
         self.invalidator.end()
         await self._recall_all()
 
+    async def share_with_standbys(self) -> None:
+        """Prepare the sessions to survive a takeover (ADR 50)."""
+        self.has_standbys = True
+        await self.share()
+
+    def resume_shared(self, *, is_takeover: bool) -> None:
+        """Record that no mount from before startup was exclusive.
+
+        After a takeover, those that are alive have been trying to connect for some time, so the others' leases and
+        locks end as after a disconnection.
+        """
+        for mount in self._mounts.values():
+            mount.awaited_until, mount.has_hung_up = -math.inf, is_takeover
+
     async def expect_others(self) -> None:
         """Recall the exclusive mount so that its write-back changes precede those of another region."""
         if any(mount.exclusive for mount in self._mounts.values()):
@@ -503,6 +519,9 @@ class Mounts:
         if not self._may_be_exclusive:
             await self.expect_others()
         now = trio.current_time()
+        if not self.may_serve():  # no mount can reconnect
+            for mount in self._mounts.values():
+                mount.disconnected_at = now
         self._grant(now)
         self._review_space_grants()
         if any(_is_overdue(mount) for mount in self._mounts.values()):

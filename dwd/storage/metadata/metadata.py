@@ -7,7 +7,7 @@ Each daemon then has a session for its own operations, so that they too are appl
 
 import errno
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from functools import partial
 from typing import Protocol
 
@@ -111,6 +111,7 @@ class Metadata:
         self.syncs = consensus.syncs
         self.is_awaited_remotely: Callable[[Iterable[Operation]], bool] = lambda _: False
         self.may_stall: Callable[[], bool] = bool  # the log is about to run out of space
+        self.confirm_owner: Callable[[], Awaitable[None]] | None = None  # if a standby may take over
         self.recaller: Recaller = _NoMounts()
         self.haste = SyncPressure()
         self.epoch = Epoch(0)
@@ -331,6 +332,8 @@ class Metadata:
     async def refresh(self) -> None:
         """Wait until the state includes everything acknowledged so far. Raises Unreachable or Overloaded."""
         await self._consensus.reads.barrier()
+        if self.confirm_owner is not None:
+            await self.confirm_owner()
 
     def recalled(self, session: SessionId, request: RequestNumber) -> Outcome | None:
         """Return the stored outcome of a session's request if this is a retry, otherwise None."""

@@ -5,6 +5,7 @@ All methods block and raise DatabaseUnavailable; the next call reconnects. One t
 """
 
 import os
+import socket
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from datetime import datetime
@@ -23,12 +24,16 @@ from dwd.storage.metastore.wal_sealing import RecordSealer
 if TYPE_CHECKING:
     import psycopg
 
+    from dwd.storage.metastore.database_connection import TimedConnection
+
 Record: TypeAlias = tuple[int, bytes]  # sequence number and payload
 
 _FORMAT: Final = 1
 _BATCH_BYTES: Final = 4 * MIB  # a row ends with the record that reaches this size
 _PAGE_BYTES: Final = 16 * MIB
 _PAGE_ROWS: Final = 5000
+_SILENCE_S: Final = 4.0  # a connection is then reopened, before the lease ends; doubled while that does not help
+_BULK_SILENCE_S: Final = 120.0  # for statements that delete much of the log
 _CONNECTION_DEFAULTS: Final = {
     "connect_timeout": "5",
     "tcp_user_timeout": "10000",
@@ -40,7 +45,8 @@ _SCHEMA: Final = """
     SELECT pg_advisory_xact_lock(1685546611);
     CREATE TABLE IF NOT EXISTS dwfs_volumes (
         volume bytea PRIMARY KEY, format integer NOT NULL, bucket text NOT NULL, brick bytea NOT NULL,
-        token bytea NOT NULL, owner text NOT NULL, renewed timestamptz NOT NULL, last_record bigint NOT NULL
+        token bytea NOT NULL, owner text NOT NULL, renewed timestamptz NOT NULL, last_record bigint NOT NULL,
+        address text
     ) WITH (fillfactor = 10);
     CREATE TABLE IF NOT EXISTS dwfs_log (
         volume bytea, last_record bigint, checksum bytea NOT NULL, records bytea NOT NULL,
@@ -73,6 +79,8 @@ class VolumeRow(NamedTuple):
     owner: str  # for messages
     renewed: datetime
     silence_s: float  # since the last renewal or the server's start, by the server's clock
+    last_record: int = 0
+    address: str = ""  # at which the owner serves other hosts
 
 
 def batches(records: Iterable[Record]) -> Iterator[list[Record]]:
@@ -106,7 +114,9 @@ class LogDatabase:
         )
         self._uses_system_roots = given.get("sslrootcert", os.environ.get("PGSSLROOTCERT")) == "system"
         self._schema: str | None = None  # chosen by the first session
-        self._connection: psycopg.Connection | None = None
+        self._connection: TimedConnection | None = None
+        self._silence_s = _SILENCE_S
+        self.own_host = "127.0.0.1"  # the address from which this host last reached the server over TCP
         self._warning = ""
 
     def close(self) -> None:
@@ -129,7 +139,8 @@ class LogDatabase:
                 return None
             found = connection.execute(
                 "SELECT format, bucket, brick, token, owner, renewed, extract(epoch FROM clock_timestamp() "
-                "- greatest(renewed, pg_postmaster_start_time()))::float8 FROM dwfs_volumes WHERE volume = %s",
+                "- greatest(renewed, pg_postmaster_start_time()))::float8, last_record, "
+                "coalesce(to_jsonb(dwfs_volumes) ->> 'address', '') FROM dwfs_volumes WHERE volume = %s",
                 (volume,),
             ).fetchone()
         if found is not None and found[0] > _FORMAT:
@@ -141,7 +152,7 @@ class LogDatabase:
 
         Return False, and change nothing, if the volume has a row with another token than `replaced`.
         """
-        with self._session() as connection, connection.transaction():
+        with self._session(_BULK_SILENCE_S) as connection, connection.transaction():
             if not self._has_tables(connection):
                 connection.execute(_SCHEMA)
             connection.execute("DELETE FROM dwfs_volumes WHERE volume = %s AND token = %s", (volume, replaced))
@@ -159,7 +170,7 @@ class LogDatabase:
 
     def unregister(self, volume: VolumeId, token: bytes) -> bool:
         """Delete a volume's row and log, and return whether the token was still the owner's."""
-        with self._session() as connection, connection.transaction():
+        with self._session(_BULK_SILENCE_S) as connection, connection.transaction():
             query = "DELETE FROM dwfs_volumes WHERE volume = %s AND token = %s"
             if not connection.execute(query, (volume, token)).rowcount:
                 return False
@@ -175,6 +186,15 @@ class LogDatabase:
                 (token, _storable(connection, owner), volume, seen.token, seen.renewed),
             ).fetchone()
         return None if found is None else int(found[0])
+
+    def publish(self, volume: VolumeId, token: bytes, address: str) -> None:
+        """Store the owner's address, after adding the column to a table that an earlier release has created."""
+        with self._session() as connection:
+            query = "SELECT 1 FROM pg_attribute WHERE attrelid = 'dwfs_volumes'::regclass AND attname = 'address'"
+            if connection.execute(query).fetchone() is None:
+                connection.execute("ALTER TABLE dwfs_volumes ADD COLUMN IF NOT EXISTS address text")
+            query = "UPDATE dwfs_volumes SET address = %s WHERE volume = %s AND token = %s"
+            connection.execute(query, (address, volume, token))
 
     def renew(self, volume: VolumeId, token: bytes) -> int | None:
         """Renew the ownership and return the last record of the log, or None if the token is not the owner's.
@@ -196,7 +216,7 @@ class LogDatabase:
 
     def trim(self, volume: VolumeId, token: bytes, position: int) -> bool:
         """Delete some rows whose records all precede `position`, and return whether there may be more."""
-        with self._session() as connection:
+        with self._session(4 * _SILENCE_S) as connection:
             cursor = connection.execute(
                 "DELETE FROM dwfs_log WHERE (volume, last_record) IN (SELECT volume, dwfs_log.last_record "
                 "FROM dwfs_log JOIN dwfs_volumes USING (volume) WHERE volume = %s AND token = %s "
@@ -205,9 +225,10 @@ class LogDatabase:
             )
             return cursor.rowcount == _PAGE_ROWS
 
-    def records(self, volume: VolumeId, last: int) -> Iterator[Record]:
-        """Yield the log, which must end with record `last`. Raises CorruptWal."""
-        after, sealer = 0, RecordSealer(volume)
+    def records(self, volume: VolumeId, last: int, first: int = 0) -> Iterator[Record]:
+        """Yield the untrimmed records from `first` on, which must reach record `last`. Raises CorruptWal."""
+        after = start = max(0, first - 1)
+        sealer = RecordSealer(volume)
         while after < last:
             with self._session() as connection:
                 rows = connection.execute(_PAGE, (volume, after, _PAGE_ROWS, _PAGE_BYTES), binary=True).fetchall()
@@ -217,10 +238,11 @@ class LogDatabase:
                 if checksum != xxhash.xxh3_64_digest(raw, end):
                     raise CorruptWal(f"{self.name}: the row that ends at record {end} does not match its checksum")
                 payloads = msgspec.msgpack.decode(raw, type=list[bytes])
-                if after and end - len(payloads) != after:
+                if after > start and end - len(payloads) != after:
                     raise CorruptWal(f"{self.name}: records after {after} are missing from the log")
                 for sequence, stored in enumerate(payloads, end - len(payloads) + 1):
-                    yield sequence, sealer.open(sequence, stored, self.name)
+                    if sequence >= first:
+                        yield sequence, sealer.open(sequence, stored, self.name)
                 after = end
 
     @staticmethod
@@ -228,20 +250,27 @@ class LogDatabase:
         return connection.execute("SELECT to_regclass('dwfs_log') IS NOT NULL").fetchone() == (True,)
 
     @contextmanager
-    def _session(self) -> Iterator["psycopg.Connection"]:
+    def _session(self, silence_s: float = 0.0) -> Iterator["psycopg.Connection"]:
         import psycopg  # noqa: PLC0415 - see __init__
+
+        from dwd.storage.metastore.database_connection import ServerSilentError, TimedConnection  # noqa: PLC0415
 
         try:
             if self._connection is None:
-                self._connection = psycopg.connect(self._conninfo, autocommit=True)
+                self._connection = TimedConnection.connect(self._conninfo, autocommit=True)
+                self._connection.silence_s_max = self._silence_s
+                self.own_host = _own_host(self._connection) or self.own_host
                 self._connection.add_notice_handler(self._notice)
                 self._schema = configure_session(self._connection, "dwfs_log", self._schema)
-            self._warning = ""
+            self._warning, self._connection.silence_s_max = "", max(silence_s, self._silence_s)
             yield self._connection
+            self._silence_s = _SILENCE_S
             if self._warning:
                 raise psycopg.OperationalError(self._warning)
         except psycopg.Error as error:
             self.close()
+            if isinstance(error, ServerSilentError):
+                self._silence_s = min(2 * self._silence_s, _BULK_SILENCE_S)
             cause = str(error).strip().partition("\n")[0].removeprefix("connection failed: ")
             if self._uses_system_roots and "certificate verify failed" in cause:
                 cause += "; the bundled libpq has no system certificates, so set sslrootcert to a file"
@@ -251,6 +280,14 @@ class LogDatabase:
         """Note a warning, which is how the server reports a commit that its replicas have not confirmed."""
         if notice.severity_nonlocalized == "WARNING":
             self._warning = notice.message_primary or "the server sent a warning"
+
+
+def _own_host(connection: "psycopg.Connection") -> str:
+    borrowed = socket.socket(fileno=connection.fileno())
+    try:
+        return "" if borrowed.family == socket.AF_UNIX else str(borrowed.getsockname()[0])
+    finally:
+        borrowed.detach()
 
 
 def _storable(connection: "psycopg.Connection", text: str) -> str:

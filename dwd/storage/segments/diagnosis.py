@@ -99,6 +99,8 @@ class SegmentDiagnoser:
             return (
                 ShardAvailability.LEAVING if record.admin_state is BrickAdminState.EJECTED else ShardAvailability.HERE
             )
+        if is_bucket(number) and record.admin_state is not BrickAdminState.REMOVED:
+            return ShardAvailability.HERE  # an outage has its own finding, and nothing can be repaired during it
         expected = (
             record.admin_state is BrickAdminState.ACTIVE and now - self._bricks.condition(number).since < self._grace_s
         )

@@ -4,7 +4,7 @@ import re
 import socket
 from typing import Final
 
-from dwd.model.cluster import parse_address
+from dwd.model.cluster import Address, parse_address
 from dwd.model.errors import BadConfig, DataBusy
 from dwd.model.ids import NodeId
 
@@ -17,7 +17,7 @@ _ROUTE_PROBE_ADDRESS: Final = (
 _LOOPBACK: Final = "127.0.0.1"
 
 
-def free_address(listen: str | None) -> str:
+def free_address(listen: str | None, host: str = "") -> str:
     """Return a free HOST:PORT on this machine, which is `listen` if that is given. Blocks briefly.
 
     Raises:
@@ -29,10 +29,10 @@ def free_address(listen: str | None) -> str:
         if not _is_free(address.host, address.port):
             raise DataBusy(f"{listen}: the address is already in use; choose another port")
         return address.text
-    host = own_host()
+    host = host or own_host()
     for port in range(_FIRST, _FIRST + _TRIED):
         if _is_free(host, port):
-            return f"{host}:{port}"
+            return Address(host, port).text
     raise DataBusy(f"ports {_FIRST} to {_FIRST + _TRIED - 1} on {host} are all in use; specify one with --listen")
 
 

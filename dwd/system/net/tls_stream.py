@@ -77,6 +77,7 @@ class TlsStream:
         self.protocol = 0  # the negotiated protocol version, set after the handshake
         self.supports = 0  # the newest cluster version of the dialed peer, from its handshake
         self.waiting_bytes = 0
+        self.on_drained: Callable[[], None] = lambda: None  # called each time the backlog has been sent
         self.divert: Callable[[int, int], None] | None = None  # passes a descriptor to a group; raises OSError
 
     async def secure(self) -> None:
@@ -195,6 +196,7 @@ class TlsStream:
                 return
             self._full = trio.Event()
             self._drained.set()
+            self.on_drained()
 
     async def drained(self) -> None:
         """Wait until no more than a few MiB remain to be sent."""

@@ -96,6 +96,7 @@ class Services:
     strong_reads: FakeStrongReads = attrs.Factory(FakeStrongReads)
     haste: SyncPressure = attrs.Factory(SyncPressure)
     has_ample_space: bool = True
+    has_standbys: bool = False
     may_serve: Callable[[], bool] = lambda: True
 
     def level(self, _: InodeNumber) -> ReadLevel:

@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 
 from dwd.codec.frame import Frame, FrameReader, encode_header
 from dwd.model.cluster import Address
-from dwd.model.errors import BadRequest, Fault, NotPermitted, NotTrusted, Unauthenticated
+from dwd.model.errors import BadRequest, Fault, NotPermitted, NotTrusted, Unauthenticated, UpgradeBlocked
 from dwd.wire.remote_mount import (
     MESSAGE_BYTES_MAX,
     Enrolled,
@@ -26,7 +26,7 @@ from dwd.wire.remote_mount import (
 )
 
 _REPLY_TIMEOUT_S: Final = 8.0  # for each of connecting, the TLS handshake and a request
-_REFUSALS: Final = {kind.code: kind for kind in (BadRequest, NotPermitted, NotTrusted, Unauthenticated)}
+_REFUSALS: Final = {kind.code: kind for kind in (BadRequest, NotPermitted, NotTrusted, Unauthenticated, UpgradeBlocked)}
 
 _T = TypeVar("_T")
 

@@ -9,8 +9,11 @@ import select
 import socket
 import ssl
 import threading
+from contextlib import suppress
 from time import monotonic
 from typing import Final
+
+import trio
 
 from dwd.model.units import KIB, MIB
 from dwd.wire.remote_mount import CHUNK, SILENCE_S_MAX
@@ -31,6 +34,17 @@ def start_relay(secured: ssl.SSLSocket, server: str) -> socket.socket:
         end.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _SOCKET_BUFFER_BYTES)
     threading.Thread(target=_Relay(secured, ends[1], server).run, name="relay", daemon=True).start()
     return ends[0]
+
+
+async def run_relay(secured: ssl.SSLSocket, local: socket.socket, server: str) -> None:
+    """Take over two non-blocking connections, and relay until either ends or this task is cancelled."""
+    local.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _SOCKET_BUFFER_BYTES)
+    relay, unlimited = _Relay(secured, local, server), trio.CapacityLimiter(1)  # the caller limits the connections
+    try:
+        await trio.to_thread.run_sync(relay.run, abandon_on_cancel=True, limiter=unlimited)
+    finally:
+        with suppress(OSError):  # the thread has closed it
+            local.shutdown(socket.SHUT_RDWR)
 
 
 class _Relay:

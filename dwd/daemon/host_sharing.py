@@ -1,0 +1,119 @@
+"""The owner's service to other hosts: its listener, and the switch to sessions that survive a takeover (ADR 50)."""
+
+import logging
+from collections.abc import Iterator
+from typing import Final
+
+import msgspec
+import trio
+
+from dwd.daemon.config import NOWHERE
+from dwd.daemon.feature import FeatureContext
+from dwd.daemon.ownership import Ownership
+from dwd.model import cluster_version
+from dwd.model.cluster import parse_address
+from dwd.model.errors import DwError
+from dwd.servers.peer.hosts import HostServer
+from dwd.statemachine.schema.commands import CloseSession
+from dwd.storage.metadata.documents import Documents
+from dwd.system.host.data_dir import ADMIN_SOCKET
+from dwd.system.host.wall_clock import SystemClock
+from dwd.system.net.free_port import free_address
+from dwd.system.net.peer_listener import open_peer_listener
+from dwd.system.pki.transient_ca import TransientCa
+from dwd.system.runtime.background import Attempt, run_loop, run_periodic
+from dwd.wire import health, metrics_node
+from dwd.wire.admin.overview import ProtectionRow
+from dwd.wire.health import Symptom
+from dwd.wire.metric import Reading
+from dwd.wire.remote_mount import Enrolled
+
+_RENEWAL_S: Final = 3600.0
+_RETRY_S: Final = 1.0
+_NAME: Final = "volume"
+_ANY_HOST: Final = frozenset({"0.0.0.0", "::"})  # noqa: S104 - compared, not bound
+
+_log = logging.getLogger("dwd.daemon")
+
+
+class _Shared(msgspec.Struct, frozen=True):
+    """The permanent record that no mount is exclusive, or sees a change that the database lacks."""
+
+
+class HostSharing:
+    """The service of one owner."""
+
+    def __init__(self, context: FeatureContext, ownership: Ownership) -> None:
+        self._context, self._ownership, self._mounts = context, ownership, context.files.mounts
+        self._documents = Documents(context.metadata, "shared volumes", _Shared, 1)
+        self._ca = TransientCa(context.locations.identity.volume, SystemClock())
+        self._server = HostServer(
+            context.files,
+            context.peering.mount_server,
+            context.admin.rejections,
+            context.data_dir.path / ADMIN_SOCKET,
+            ownership.secret,
+            self._share,
+        )
+        self._address = self._problem = ""
+
+    async def begin(self) -> None:
+        """Decide which sessions continue, before anything is served."""
+        metadata, is_takeover = self._context.metadata, self._ownership.is_takeover
+        if self._documents.get(_NAME) is not None:
+            await self._mounts.share_with_standbys()
+            self._mounts.resume_shared(is_takeover=is_takeover)
+        elif is_takeover:  # their caches may hold changes that the database never received
+            for session in [session for session, record in metadata.state.sessions() if not record.daemon]:
+                await metadata.perform(CloseSession(session))
+
+    async def _share(self) -> None:
+        if self._documents.get(_NAME) is None:
+            version = self._context.metadata.state.version
+            cluster_version.require(version, cluster_version.MANY_HOSTS, "mounts on other hosts")
+            await self._mounts.share_with_standbys()
+            await self._documents.update(_NAME, lambda _: _Shared())
+
+    def enroll(self, access_key: str, csr: bytes) -> Enrolled:
+        """Issue a mount certificate. Raises BadRequest."""
+        return Enrolled(self._ca.issue_mount(access_key, csr), self._ca.credentials.authority)
+
+    async def run(self) -> None:
+        """Serve other hosts until cancelled. A failure does not affect the mounts on this host."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(run_periodic, "certificate-renewal", _RENEWAL_S, self._ca.renew)
+            await run_loop("host-listener", self._listen_or_report)
+
+    async def _listen_or_report(self) -> None:
+        with Attempt("host-listener", DwError) as attempt:
+            await self._listen()
+        self._problem = str(attempt.failure)
+        await trio.sleep(_RETRY_S)
+
+    async def _listen(self) -> None:
+        options, own_host = self._context.options, self._ownership.own_host
+        if options.listen == NOWHERE:
+            await trio.sleep_forever()
+        address = parse_address(options.listen or free_address(None, own_host))
+        async with open_peer_listener(address.host, address.port, self._ca.credentials) as listener:
+            reachable = type(address)(own_host, address.port) if address.host in _ANY_HOST else address
+            published = options.advertise or reachable.text
+            await trio.to_thread.run_sync(self._ownership.publish, published, abandon_on_cancel=True)
+            self._address, self._problem = published, ""
+            _log.info("serving other hosts at %s", published)
+            await self._server.serve(listener)
+
+    def symptoms(self) -> Iterator[Symptom]:
+        """Yield a finding while other hosts cannot connect."""
+        if self._problem:
+            yield Symptom(health.OWNER_NOT_LISTENING, "owner", f"other hosts cannot mount the volume: {self._problem}")
+
+    def readings(self) -> Iterator[Reading]:
+        """Yield the metrics."""
+        yield Reading(metrics_node.DATABASE_STANDBYS, {(): len(self._server.standbys)})
+
+    def rows(self) -> Iterator[ProtectionRow]:
+        """Yield the dashboard's row."""
+        hosts = ", ".join(sorted(self._server.standbys)) or "none"
+        detail = self._problem or f"{hosts}; the owner's address is {self._address or 'not published'}"
+        yield ProtectionRow(subject="standbys", ok=not self._problem, last_success=None, detail=detail)

@@ -1,0 +1,118 @@
+"""Several hosts on a volume in PostgreSQL: gateways, client-only mounts, warm standbys and outages."""
+
+import os
+import signal
+from contextlib import closing
+
+import pytest
+import trio
+
+from dwd.model.cluster import parse_address
+from dwd.model.errors import NotTrusted
+from dwd.system.net import tls_connection
+from dwd.wire.remote_mount import REMOTE_PROTOCOL, OpenRelay, Proof, Relayed, relay_proofs
+from tests.cluster.test_remote_mounts import mount  # noqa: F401  fixture
+from tests.external.test_database import (  # noqa: F401  fixtures
+    codes,
+    database,
+    expire,
+    kill_mount,
+    metric,
+    options,
+    postgres,
+    serves,
+    start_standby,
+)
+from tests.gateway.conftest import gateways  # noqa: F401  fixture
+from tests.gateway.harness import add_user
+from tests.harness.forwarder import Forwarder
+from tests.harness.ports import free_port
+from tests.harness.postgres import query
+from tests.harness.s3_proxy import s3_error
+from tests.mount.volume import durably, wait_until
+
+# ruff: noqa: F811 - the imported fixtures
+pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.duration(90)]
+
+
+def listening(volume):
+    volume.data.mkdir()
+    address = f"127.0.0.1:{free_port()}"
+    (volume.data / "dwd.toml").write_text(f'listen = "{address}"\n')
+    return address
+
+
+async def open_relay(address, secret):
+    with await tls_connection.connect(parse_address(address), tls_connection.enrolling_context()) as secured:
+        proof, _ = relay_proofs(secret, bytes(32), secured.getpeercert(binary_form=True))
+        await tls_connection.ask(secured, OpenRelay(REMOTE_PROTOCOL, Relayed.MOUNT, bytes(32), proof, "", 0), Proof)
+
+
+def test_gateways_and_client_only_mounts_survive_a_takeover(options, volumes, gateways, mount, tmp_path):
+    first, second = volumes(), volumes()
+    servers = [listening(first), listening(second)]
+    (tmp_path / "key").write_text(os.urandom(32).hex())
+    encrypted = (*options, "--key-file", tmp_path / "key")
+    first.request("serve", "--background", *encrypted)
+    start_standby(second, encrypted)
+    user = add_user(first.data, "root", 0, "--role", "admin")
+    gateway, remote = gateways(second.data), mount(",".join(servers), "--token", user.token)
+    assert gateway.request(user, "PUT", "/v1/fs/before", b"1").status == 201
+    assert gateway.request(user, "POST", "/v1/admin/status", b"{}").json["pid"] == first.daemon()
+    ((token,),) = query(options[-1], "SELECT token FROM dwfs_volumes")
+    with pytest.raises(NotTrusted):  # the database alone does not open an encrypted volume
+        trio.run(open_relay, servers[0], token)
+    with (remote.path / "before").open("ab", buffering=0) as file:
+        first.kill_daemon()
+        assert gateway.request(user, "PUT", "/v1/fs/during", b"2").status == 201
+        file.write(b"3")
+    assert serves(second)
+    assert (remote.path / "during").read_bytes() == b"2"
+    assert gateway.request(user, "GET", "/v1/fs/before").body == b"13"
+
+
+def test_a_warm_standby_waits_out_a_bucket_outage_and_downloads_nothing_more(proxy, options, volumes):
+    first, second = volumes(), volumes()
+    first.announce("brick|bucket")
+    durably(first.mount(*options) / "early", content := os.urandom(1 << 20))
+    start_standby(second, options)
+    second.stop_daemon()
+    standby = start_standby(second, ())  # it has remembered the options
+    wait_until(lambda: any(second.data.glob("restored/wal/*.wal")), "the standby follows the log")
+    durably(first.path / "late")
+    proxy.fault = lambda _: s3_error(403, "AccessDenied")
+    wait_until(lambda: first.request("status", check=False)["bricks"][0]["state"] != "online", "the bucket is offline")
+    first.request("fsck", check=False)
+    assert "DWFS_BUCKET_UNAVAILABLE" in codes(first)
+    assert metric(first, "dwfs_segments_lost") == 0
+    os.kill(first.pid, signal.SIGSTOP)
+    first.kill_daemon()
+    kill_mount(first)
+    expire(options[-1])
+    wait_until(lambda: "cannot take over" in second.request("status", check=False)["error"]["message"], "it waits")
+    requests = []
+    proxy.fault = requests.append
+    wait_until(lambda: serves(second), "the standby serves")
+    assert second.daemon() == standby
+    assert not [request for request in requests if request.method == "GET" and request.path.endswith("/00000000")]
+    assert {path.name: path.read_bytes() for path in second.mount().iterdir()} == {"early": content, "late": b"x"}
+
+
+def test_a_silent_connection_is_reopened_and_a_stop_in_an_outage_fails(postgres, url, database, volumes):
+    volume = volumes()
+    volume.announce("database")
+    with closing(Forwarder(postgres.port)) as forwarder:
+        volume.mount("--brick", url, "--metadata", database.replace(f":{postgres.port}/", f":{forwarder.port}/"))
+        forwarder.silence()
+        durably(volume.path / "committed")
+    (volume.path / "unsent").mkdir()
+    wait_until(lambda: volume.request("status", check=False)["inodes"] == 3, "the daemon has the change")
+    kill_mount(volume)
+    assert "did not reach the database" in volume.request("stop", check=False)["error"]["message"]
+    query(database, "ALTER TABLE dwfs_volumes DROP address")  # as an earlier release created it
+    assert sorted(os.listdir(volume.mount("--metadata", database))) == ["committed", "unsent"]
+    wait_until(
+        lambda: query(database, "SELECT to_jsonb(v) ->> 'address' FROM dwfs_volumes v") != [(None,)], "published"
+    )
+    volume.unmount()
+    assert volume.request("stop")["was_running"]
