@@ -26,6 +26,7 @@ from dwd.model.errors import DwError, Fault
 from dwd.model.escaping import shown_name
 from dwd.model.ids import SessionId
 from dwd.model.limits import LABEL_CHARACTERS_MAX
+from dwd.model.scope import Scope
 from dwd.system.runtime.background import run_periodic
 from dwd.wire.messages import Barrier, Goodbye, Welcome
 from dwd.wire.remote_mount import remote_label
@@ -63,6 +64,7 @@ from dwfs.fuse.operations import Operations
 from dwfs.fuse.pending_signals import gives_up
 from dwfs.fuse.shim import ShimRequests
 from dwfs.fuse.split_writes import wait_for_writer
+from dwfs.fuse.squashed_user import SquashedUser
 from dwfs.mounts import device_of_mount
 
 _SESSION_BYTES: Final = 16
@@ -119,7 +121,8 @@ def _client_options(
         from dwfs.client.remote import RemoteDialer  # noqa: PLC0415  # loads the cryptography library
 
         label = remote_label(shown_name(os.fsencode(socket.gethostname())), label)
-        remote = RemoteVolume(volume.source, RemoteDialer(volume.remote).dial)
+        dialer = RemoteDialer(volume.remote)
+        remote = RemoteVolume(volume.source, dialer.dial, dialer.dial_node)
     return ClientOptions(
         path=volume.data / SOCKET_NAME,
         session=SessionId(os.urandom(_SESSION_BYTES)),
@@ -162,12 +165,15 @@ async def run(
     gc.freeze()  # existing objects are long-lived: exclude them from garbage collection
     async with trio.open_nursery() as nursery:
         welcome: Welcome = await nursery.start(components.client.run)
+        if welcome.scope is not None:
+            options = _confine(components, options, welcome.scope)
         await components.engine.start(nursery)
         problems = welcome.problems
         if options.cache_dir is not None:  # before mounting, so the cache file is never on this mount
             problems += await nursery.start(components.engine.disk.run, options.cache_dir)
         nursery.start_soon(components.engine.sync.run)
-        if volume.remote is None and options.snapshot is None:
+        if options.snapshot is None:
+            components.engine.direct.has_local_bricks = volume.remote is None
             nursery.start_soon(components.engine.direct.run)
         nursery.start_soon(components.interrupter.run)
         nursery.start_soon(components.reporter.run)
@@ -183,6 +189,14 @@ async def run(
         pyfuse3.close(unmount=True)
         nursery.cancel_scope.cancel()
     return loss
+
+
+def _confine(components: MountComponents, options: MountOptions, scope: Scope) -> MountOptions:
+    """Make the mount stay within its token's scope, and return the options to mount with."""
+    components.engine.confine(scope)
+    if scope.squash:
+        components.operations.squashed = SquashedUser(scope.user, components.engine.namespace)
+    return attrs.evolve(options, read_only=options.read_only or scope.read_only)
 
 
 def _mount(

@@ -3,7 +3,7 @@
 import hmac
 import re
 import secrets
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Final
 
 import msgspec
@@ -15,10 +15,12 @@ from dwd.model.errors import BadRequest, NameTaken, NotFound, Refusal, Unauthent
 from dwd.model.identity import Identity, Role
 from dwd.model.limits import USERS_MAX
 from dwd.model.quantities import parse_duration
+from dwd.model.scope import Scope
 from dwd.model.units import NS_PER_S
 from dwd.ports import WallClock
 from dwd.storage.metadata.documents import Documents
 from dwd.storage.metadata.metadata import Metadata
+from dwd.wire.admin.quotas import BoundaryReport
 from dwd.wire.admin.users import (
     CREDENTIAL_CACHE_S,
     NEVER,
@@ -86,6 +88,17 @@ class User(msgspec.Struct, frozen=True):
     created: int
     credentials: tuple[Credential, ...] = ()
     grant: Grant | msgspec.UnsetType = msgspec.UNSET  # from cluster version 4; not encoded when unset
+    scope: Scope | msgspec.UnsetType = msgspec.UNSET  # from cluster version 7, likewise
+    path: str | msgspec.UnsetType = msgspec.UNSET  # of the scope's directory, when the user was added
+
+    @property
+    def shown_scope(self) -> str:
+        """The scope in words, or "" if there is none."""
+        if not isinstance(self.scope, Scope):
+            return ""
+        return ", ".join(
+            filter(None, (self.path or "/", "read-only" * self.scope.read_only, "squash" * self.scope.squash))
+        )
 
 
 class Users:
@@ -106,10 +119,13 @@ class Users:
         """Return the users in this node's state, ordered by name."""
         return sorted(self._documents.all().values(), key=lambda user: user.identity.name)
 
-    async def add(self, request: UserAddRequest) -> IssuedReport:
-        """Create a user with a first credential. Raises NameTaken, Refusal."""
+    async def add(
+        self, request: UserAddRequest, bound: Callable[[str], Awaitable[BoundaryReport]] | None = None
+    ) -> IssuedReport:
+        """Create a user with a first credential. `bound` prepares a scope's directory. Raises NameTaken, Refusal."""
         identity = _identity(request)
         credential, token = self._issue(identity.name, request.expires)
+        user = User(identity, credential.created, (credential,))
 
         def create(before: User | None) -> User:
             if before is not None:
@@ -117,13 +133,24 @@ class Users:
                     f"user {before.identity.name!r} already exists; `dwd user credential add` issues a new credential"
                 )
             self.check_lifetime(credential.lifetime)
-            return User(identity, credential.created, (credential,))
+            return user
 
         await self._metadata.refresh()
         if identity.role is Role.AUDITOR:  # an older node could not decode the user
             cluster_version.require(self._metadata.state.version, cluster_version.SECURITY, "auditors")
-        await self._documents.update(access_token.user_key(identity.name), create)
-        return _issued(identity, credential, token)
+        key = access_token.user_key(identity.name)
+        create(self._documents.get(key))  # refuses before a quota is created
+        if request.is_scoped:
+            cluster_version.require(self._metadata.state.version, cluster_version.SCOPED_TOKENS, "scoped tokens")
+            scope = Scope(identity, read_only=request.read_only, squash=request.squash)
+            if request.path is not None:
+                if bound is None:
+                    raise Refusal("this daemon cannot limit a token to a directory")
+                boundary = await bound(request.path)
+                scope = msgspec.structs.replace(scope, root=boundary.directory, project=boundary.project)
+            user = msgspec.structs.replace(user, scope=scope, path=request.path or "/")
+        await self._documents.update(key, create)
+        return msgspec.structs.replace(_issued(identity, credential, token), scope=user.shown_scope)
 
     async def show(self) -> UsersReport:
         """List the users."""
@@ -235,6 +262,24 @@ class Users:
             is_granted=granted_s > 0,
         )
 
+    async def lookup_for_gateway(self, request: CredentialRequest) -> CredentialReport:
+        """Like lookup(), but refuse a scoped credential, because a gateway has one session for all users."""
+        report = await self.lookup(request)
+        user = self._documents.get(access_token.user_key(report.identity.name))
+        if user is None or user.shown_scope:
+            raise Unauthenticated("the credential has a scope, and can be used only to mount")
+        return report
+
+    def owner_of(self, access_key: str) -> User | None:
+        """Return the user who has a credential in this node's state."""
+        found = self.find(access_key)
+        return None if found is None else self._documents.get(access_token.user_key(found[0].name))
+
+    def confined_to(self, project: int) -> list[str]:
+        """Return the names of the users whose scope a quota bounds."""
+        scopes = (user.scope for user in self.stored() if isinstance(user.scope, Scope))
+        return [scope.user.name for scope in scopes if scope.project and scope.project == project]
+
     async def current(self, access_key: str) -> Credential:
         """Return a credential, which may have expired. Raises Unauthenticated."""
         await self._metadata.refresh()
@@ -288,6 +333,7 @@ class Users:
             groups=identity.groups,
             role=identity.role,
             credentials=len(valid),
+            scope=user.shown_scope,
             expires=max(expiries) if expiries and len(expiries) == len(valid) else None,
         )
 
@@ -304,6 +350,10 @@ def _identity(request: UserAddRequest) -> Identity:
             f"{request.name[:64]!r} is not a valid user name: use up to 64 ASCII letters, digits and _.@-, beginning "
             "with a letter, digit or underscore"
         )
+    if request.is_scoped and Role(request.role) is not Role.MOUNT:
+        raise Refusal("--path, --read-only and --squash limit a mount token; also give --role mount")
+    if request.path is not None and not request.path.strip():
+        raise Refusal("--path is empty; give a directory of the volume, such as /projects/web")
     listed = request.groups.strip()
     if listed and not _GROUPS.fullmatch(listed):
         raise Refusal(f"{listed[:40]!r} is not a list of numeric group ids; use a value such as 100,2000")

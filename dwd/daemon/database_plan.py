@@ -50,7 +50,7 @@ def plan_database(options: ServeOptions) -> DatabasePlan | None:
     plan = DatabasePlan(url, link.token if link else b"", leaves=leaves)
     with closing(LogDatabase(url)) as database:
         if identity is None or not identity.made:
-            bucket = options.bucket or (identity.bucket if identity else link and link.bucket)
+            bucket = options.bucket or (identity.bucket if identity else link.bucket if link else None)
             plan = _for_empty_directory(plan, database, bucket, identity)
         else:
             plan = _for_volume(plan, database, identity)

@@ -27,6 +27,8 @@ COMBINED_CHANGES: Final = 7  # MakeNodes
 SHARED_DIRECTORIES: Final = 7  # ShareDirectory, ReserveName and GetAccess
 DIRECT_READS: Final = 7  # MapShards
 MANY_HOSTS: Final = 7  # sessions that survive a takeover
+SCOPED_TOKENS: Final = 7  # OpenScopedSession and Confine
+LOCATED_READS: Final = 7  # Locate, OpenReader and ReadLocated
 NEWEST: Final = 7
 
 _FEATURES: Final = {
@@ -46,8 +48,8 @@ _FEATURES: Final = {
     RETURNING_MOUNTS: (
         "mounts that resume after a long outage",
         "space grants",
-        "faster tree walks",
-        "faster creates",
+        "scoped tokens",
+        "mounts on standbys",
         "direct reads",
         "leaving a group of regions",
         "snapshots of files that other regions created",

@@ -13,7 +13,7 @@ class Role(enum.StrEnum):
     OPERATOR = "operator"  # also those that start work without lasting changes
     ADMIN = "admin"  # all admin commands, and client-only mounts
     AUDITOR = "auditor"  # what a viewer may, and reading the audit log; from cluster version 4
-    MOUNT = "mount"  # client-only mounts, which are trusted with every file; no admin commands
+    MOUNT = "mount"  # client-only mounts, which are trusted with every file in their scope; no admin commands
 
 
 class Identity(msgspec.Struct, frozen=True):

@@ -109,6 +109,7 @@ class MetricsCollector:
         yield _scalar(m.SEGMENT_FALLBACKS, counters.fallbacks)
         yield _scalar(m.SEGMENT_READS, counters.reads)
         yield _scalar(m.SEGMENT_READ, counters.bytes_read)
+        yield _scalar(m.LOCATED_READ, counters.bytes_located)
         yield _scalar(m.DIRECT_READ, counters.bytes_read_directly)
         yield _scalar(m.SEGMENT_COMPUTED, counters.reconstructed)
         yield _scalar(m.ENCODING_SECONDS, counters.encoding_s)

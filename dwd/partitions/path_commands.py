@@ -174,6 +174,17 @@ class PathCommands:
         report = await self._run_at(location, quotas.QUOTA_SET, request, show)
         return replace(report, path=self._fan_out.in_volume(report.path))
 
+    async def quota_boundary(
+        self,
+        request: quotas.BoundaryRequest,
+        show: ShowProgress,
+        own: InRoot[quotas.BoundaryRequest, quotas.BoundaryReport],
+    ) -> quotas.BoundaryReport:
+        """Find or prepare the quota that bounds a token's scope."""
+        if (location := await self._locate(request.path)).group == ROOT_GROUP:
+            return await own(request)
+        return await self._run_at(location, quotas.QUOTA_BOUNDARY, request, show)
+
     async def quota_remove(
         self,
         request: quotas.QuotaRemoveRequest,

@@ -45,6 +45,7 @@ from dwd.statemachine.namespace import (
     quotas,
     read_levels,
     retention,
+    scopes,
     sessions,
     snapshots,
     tree,
@@ -140,6 +141,8 @@ def _perform(state: State, command: Command) -> Outcome:
     try:
         if state.partitions.in_use:
             partitions.check_operation(state, operation)
+        if (scope := scopes.of_session(state)) is not None:
+            operation = scopes.confine(state, scope, operation)
         if type(operation) is commands.AppendData:
             operation = files.resolve_append(state, operation)
         if state.volume.region or type(operation) in _JOINING:

@@ -15,6 +15,7 @@ from dwd.model.file_lock import FileLock
 from dwd.model.ids import Epoch, InodeNumber, LeaseId, LogIndex, RequestNumber, SessionId, VolumeId
 from dwd.model.inode import Inode
 from dwd.model.limits import DIRECTORY_PAGE_ENTRIES_MAX
+from dwd.model.scope import Scope
 from dwd.model.trace import CONTEXT_BYTES, Span
 from dwd.statemachine.namespace.prefetch import TreeDirectory
 from dwd.statemachine.namespace.queries import ListedEntry, ListedRow
@@ -177,6 +178,16 @@ class Read(msgspec.Struct, frozen=True, array_like=True, tag=7):
     number: InodeNumber
     offset: int
     length: int
+
+
+class Locate(Read, frozen=True, array_like=True, tag=99):
+    """Like Read, but name the nodes that have the data instead of sending it. Reply: Located. Requires version 7."""
+
+
+class ReadLocated(Read, frozen=True, array_like=True, tag=100):
+    """Like Read, but fail with ESTALE unless the file has the revision that Located gave."""
+
+    changed: LogIndex
 
 
 class FindData(msgspec.Struct, frozen=True, array_like=True, tag=21):
@@ -360,6 +371,16 @@ class OpenGroup(msgspec.Struct, frozen=True, array_like=True, tag=28):
     label: str  # as in Hello
 
 
+class OpenReader(OpenGroup, frozen=True, array_like=True, tag=101):
+    """The first message of a connection that has no session and sends only ReadLocated. Reply: Acknowledged."""
+
+
+class Confine(msgspec.Struct, frozen=True, array_like=True, tag=102):
+    """Limit a connection to a scope. A daemon sends it ahead of the messages that it relays. It has no reply."""
+
+    scope: Scope
+
+
 class TracingPolicy(msgspec.Struct, frozen=True, array_like=True):
     """A mount's tracing policy: a sampled fraction of operations, plus all that were slow or failed."""
 
@@ -401,6 +422,10 @@ Request: TypeAlias = (
     | ReadNeighbors
     | GetAccess
     | MapShards
+    | Locate
+    | ReadLocated
+    | OpenReader
+    | Confine
 )
 
 
@@ -430,6 +455,7 @@ class Welcome(msgspec.Struct, frozen=True, array_like=True, tag=32):
     version: int = BASELINE  # the cluster version; VersionRaised announces a later one
     takes_batches: bool = False  # the daemon supports Batch
     has_regions: bool = False  # other regions may receive only a part of a batch
+    scope: Scope | None = None  # of the mount's token
 
 
 class Found(msgspec.Struct, frozen=True, array_like=True, tag=33):
@@ -490,6 +516,15 @@ class ShardMap(msgspec.Struct, frozen=True, array_like=True, tag=56):
     """Some ranges of a file, in order. The others must be read from the daemon."""
 
     places: tuple[ShardPlace, ...]
+
+
+class Located(msgspec.Struct, frozen=True, array_like=True, tag=57):
+    """A file's revision and group, and consecutive ranges that cover a read up to the end of the file."""
+
+    changed: LogIndex
+    group: int
+    ranges: tuple[tuple[int, int, str], ...]  # offset, length, and a node's address or "" for this connection
+    has_peers: bool
 
 
 class Hashes(msgspec.Struct, frozen=True, array_like=True, tag=46):
@@ -648,6 +683,7 @@ Reply: TypeAlias = (
     | Tree
     | Neighbors
     | ShardMap
+    | Located
     | Changed
     | Stored
     | BatchApplied

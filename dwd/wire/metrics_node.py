@@ -99,6 +99,9 @@ BALANCE_IMBALANCE: Final = gauge("dwfs_balance_imbalance_ratio", "Metadata load 
 BALANCE_UNRELIEVED: Final = gauge("dwfs_balance_unrelieved_groups", "Hot groups for which no action is planned.")
 SEGMENT_READS: Final = counter("dwfs_segment_reads_total", "Segment ranges read.")
 SEGMENT_READ: Final = counter("dwfs_segment_read_bytes_total", "Bytes read from segments.")
+LOCATED_READ: Final = counter(
+    "dwfs_located_read_bytes_total", "Bytes that client-only mounts read here because this node has them."
+)
 DIRECT_READ: Final = counter("dwfs_direct_read_bytes_total", "Segment bytes that mounts read from bricks themselves.")
 SEGMENT_COMPUTED: Final = counter(
     "dwfs_segment_reconstructions_total", "Segment ranges reconstructed from other shards."
@@ -443,7 +446,7 @@ NODE_METRICS: Final = (
     *(CVE_VULNERABILITIES, CVE_SCAN_OK, CVE_SCANNED, CVE_DATA_MODIFIED),
     *(SECURITY_FAILED, SECURITY_ERRORS, SECURITY_OK, SECURITY_AUDITED),
     *(RECOVERY_RETAINED, RECOVERY_RELEASED),
-    *(BUCKET_CHECKPOINT, DATABASE_UP, DATABASE_COMMITS, DATABASE_WRITTEN, DATABASE_STANDBYS),
+    *(BUCKET_CHECKPOINT, DATABASE_UP, DATABASE_COMMITS, DATABASE_WRITTEN, DATABASE_STANDBYS, LOCATED_READ),
     *(SQL_QUERIES, SQL_SUSPICIOUS, CATALOG_BUILDS, CATALOG_SIZE, CATALOG_BUILD_SECONDS),
     *(ANOMALY_OBSERVED, ANOMALY_EXPECTED, ANOMALY_LIMIT),
     *(BALANCE_ACTIONS, BALANCE_BUSIEST_GROUP, BALANCE_IMBALANCE, BALANCE_UNRELIEVED),

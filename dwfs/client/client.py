@@ -24,6 +24,7 @@ import attrs
 import trio
 
 from dwd.codec.frame import Frame, FrameReader
+from dwd.model.cluster_version import BASELINE
 from dwd.model.errors import BadRequest, DwError, Fault, NamespaceRefusal, Unreachable
 from dwd.model.ids import InodeNumber, RequestNumber
 from dwd.statemachine.schema.commands import FileData
@@ -160,6 +161,7 @@ class Client:
         self.gate: Gate = _NoJournal()
         self.takes_batches = False  # whether the daemon supports Batch
         self.has_partitions = False
+        self.version = BASELINE  # of the cluster
         self.connections = 0  # connections made so far
         self.leaves_whiteouts = False  # whether the daemon supports whiteouts
         self.seed_of_hashes: int | None = None  # None unless the daemon supports ReadHashes
@@ -275,6 +277,10 @@ class Client:
             and self.gate.is_open
             and not self._poller.poll().daemon
         )
+
+    def locates(self, length: int) -> bool:  # noqa: ARG002
+        """Return whether `read` would fetch this many bytes from the nodes that have them."""
+        return False
 
     async def read(self, number: InodeNumber, offset: int, length: int) -> memoryview:
         """Read a range of a file; the result is short only at end of file. Raises the same as `call`."""
@@ -505,6 +511,7 @@ class Client:
         self.connections += 1
         self.leaves_whiteouts = connection.welcome.leaves_whiteouts
         self.seed_of_hashes = connection.welcome.seed if connection.welcome.lists_hashes else None
+        self.version = connection.welcome.version
         self.measure_s = connection.welcome.measure_s
         self.takes_batches = connection.welcome.takes_batches
         if not self.takes_batches:  # it has been replaced by an older release, which would disconnect

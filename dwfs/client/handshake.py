@@ -15,6 +15,7 @@ import attrs
 import trio
 
 from dwd.codec.frame import Frame, FrameReader, encode_header
+from dwd.model.cluster import Address
 from dwd.model.cluster_version import NEWEST
 from dwd.model.errors import BadRequest, DwError, NotPermitted, Refusal, Unauthenticated, Unreachable, VolumeMismatch
 from dwd.model.ids import InodeNumber, RequestNumber, SessionId, VolumeId
@@ -55,6 +56,7 @@ class RemoteVolume:
 
     name: str  # for messages
     dial: Callable[[], Awaitable[socket.socket]]  # raises DwError
+    dial_node: Callable[[Address], Awaitable[socket.socket]] | None = None  # also raises OSError
 
 
 @attrs.frozen

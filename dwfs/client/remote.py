@@ -103,6 +103,11 @@ class RemoteDialer:
             for unused in attached.values():
                 unused.close()
 
+    async def dial_node(self, address: Address) -> socket.socket:
+        """Return a socket that leads to one node. Raises DwError, OSError."""
+        secured, _ = await self._attach(address)
+        return start_relay(secured, address.text)
+
     def _use(self, server: Address, secured: ssl.SSLSocket) -> socket.socket:
         try:
             local = start_relay(secured, server.text)

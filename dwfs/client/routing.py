@@ -16,6 +16,7 @@ import attrs
 import trio
 from msgspec.structs import replace
 
+from dwd.model.cluster_version import LOCATED_READS
 from dwd.model.errors import DwError, Unreachable
 from dwd.model.ids import InodeNumber
 from dwd.model.inode import Inode
@@ -33,6 +34,7 @@ from dwd.wire.messages import (
     Flushed,
     GetPartitionMap,
     Goodbye,
+    Locate,
     LocksLost,
     MovedPartition,
     Mutate,
@@ -45,6 +47,7 @@ from dwd.wire.messages import (
     Request,
     Store,
     Stored,
+    VersionRaised,
     Welcome,
 )
 from dwfs.client import stubs
@@ -53,6 +56,7 @@ from dwfs.client.client import Client, EarlyAckCallback, Gate, NamespaceOperatio
 from dwfs.client.fd_poller import FdPoller
 from dwfs.client.group_client import GroupClient
 from dwfs.client.handshake import ClientOptions, Connection
+from dwfs.client.node_reads import NodeReads
 from dwfs.client.partition_messages import inodes_in, partition_changed, partition_for, stubs_in, with_inodes
 from dwfs.client.replies import expect
 from dwfs.client.waits import Wait
@@ -78,12 +82,16 @@ class RoutingClient(Client):
         self._loaded = trio.Event()  # set to cut a retry delay short
         self._admitted = trio.Event()  # set while the root group is connected
         self._nursery: trio.Nursery | None = None
+        self._node_reads: NodeReads | None = None
 
     async def run(self, task_status: trio.TaskStatus[Welcome] = trio.TASK_STATUS_IGNORED) -> None:
         """Maintain the connections. Raises as `Client.run` does."""
         async with trio.open_nursery() as self._nursery:
             self._nursery.start_soon(self._load_loop)
             self._nursery.start_soon(self._resume_loop)
+            remote = self._options.remote
+            if remote is not None and remote.dial_node is not None and self._options.snapshot is None:
+                self._node_reads = NodeReads(remote.dial_node, self.label, self._nursery)
             await super().run(task_status)
 
     async def _serve(self, connection: Connection) -> None:
@@ -149,7 +157,18 @@ class RoutingClient(Client):
 
     def read(self, number: InodeNumber, offset: int, length: int) -> Coroutine[object, object, memoryview]:
         """See `Client.read`."""
+        if self._node_reads is not None and self.locates(length):
+            return self._read_located(self._node_reads, Locate(number, offset, length))
         return Client.read(self.serving(number) if self._routes else self, number, offset, length)
+
+    def locates(self, length: int) -> bool:
+        """See `Client.locates`."""
+        return self._node_reads is not None and self.version >= LOCATED_READS and self._node_reads.wants(length)
+
+    async def _read_located(self, node_reads: NodeReads, request: Locate) -> memoryview:
+        if (data := await node_reads.read(self, request)) is not None:
+            return data
+        return await Client.read(self.serving(request.number), request.number, request.offset, request.length)
 
     def mutate(self, operation: NamespaceOperation) -> Coroutine[object, object, Done]:
         """See `Client.mutate`."""
@@ -231,6 +250,8 @@ class RoutingClient(Client):
     def _pushed(self, push: Push) -> None:
         if isinstance(push, PartitionsChanged):
             self._to_load.set()
+        elif isinstance(push, VersionRaised):
+            self.version = push.version
         super()._pushed(push)
 
     def _accept(self, correlation: int, reply: Reply) -> Reply | None:

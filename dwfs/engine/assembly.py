@@ -8,6 +8,7 @@ import trio
 
 from dwd.model.errors import BadConfig
 from dwd.model.ids import ROOT, InodeNumber
+from dwd.model.scope import Scope
 from dwd.system.host.procfs import lineage
 from dwd.wire.messages import Goodbye
 from dwfs.cache.coherence import Coherence
@@ -89,6 +90,14 @@ class Engine:
             (client, self.orphans, self.flusher, self.feeder, self._writeback, self.leasing, self.locks, self.kernel)
         )
 
+    def confine(self, scope: Scope) -> None:
+        """Stay within the scope of the mount's token. Call this before `start`."""
+        self.root = self.lost_and_found.root = scope.root
+        if scope.squash:
+            self.lost_and_found.owner = (scope.user.uid, scope.user.gid)
+        if scope.read_only:
+            self.files.updates_atime, self.flusher.grant.is_read_only = False, True
+
     async def start(self, nursery: trio.Nursery) -> None:
         """Start the engine's background tasks, except those of `sync`, `disk` and `direct`, which the caller runs.
 
@@ -100,9 +109,10 @@ class Engine:
         nursery.start_soon(self.lost_and_found.run)
         for part in (self.feeder, self.orphans, self.listener, self.leasing, self.appender, self.pages, self.locks):
             nursery.start_soon(part.run)
-        if self._subdir:
+        if self._subdir or self.root != ROOT:
             try:
-                self.root = self.directories.root = self.kernel.root = await find_root(self.namespace, self._subdir)
+                root = await find_root(self.namespace, self._subdir or b"", self.root)
+                self.root = self.directories.root = self.kernel.root = root
             except BadConfig:
                 await self._client.call(Goodbye())
                 raise

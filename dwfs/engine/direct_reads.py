@@ -72,6 +72,7 @@ class DirectReads:
         self._paused_until = self._reported_at = -math.inf
         self._unreported_bytes = 0
         self._misses = self._skips = 0
+        self.has_local_bricks = True  # false for a client-only mount, whose client reads from the other nodes
 
     async def run(self) -> None:
         """Own the tasks of large reads, until cancelled."""
@@ -106,18 +107,22 @@ class DirectReads:
         self._skips = (1 << self._misses) >> (_POLLS_MIN + 1)
         return None
 
+    def is_located(self, length: int) -> bool:
+        """Return whether a piece of this length would come from the nodes that have it."""
+        return not self.has_local_bricks and self._client.locates(length)
+
     def request(self, inode: Inode, offset: int, length: int) -> Call:
         """Start reading a piece of a stream, like `Client.request`."""
         request = Read(inode.number, offset, length)
         self._places(inode, min(offset + _AHEAD_BYTES, inode.size - 1), 1)
         places = self._places(inode, offset, length)
-        if not places or self._nursery is None:
+        if self._nursery is None or not (places or self.is_located(length)):
             return self._client.request(request)
         call = Call(0, request, [], trio.current_time(), math.inf, 0)
         self._nursery.start_soon(self._read_large, call, request, places)
         return call
 
-    async def _read_large(self, call: Call, request: Read, places: list[ShardPlace]) -> None:
+    async def _read_shards(self, call: Call, places: list[ShardPlace]) -> None:
         try:
             with trio.fail_after(_SLOW_S):
                 read = partial(self._files.read, places)
@@ -129,6 +134,10 @@ class DirectReads:
         else:
             call.payload = data
             self._unreported_bytes += len(data)
+
+    async def _read_large(self, call: Call, request: Read, places: list[ShardPlace]) -> None:
+        if places:
+            await self._read_shards(call, places)
         try:
             call.payload = call.payload or await self._client.read(request.number, request.offset, request.length)
             call.reply = Bytes()
@@ -154,6 +163,8 @@ class DirectReads:
         return []
 
     def _window(self, inode: Inode, index: int) -> _Window | None:
+        if not self.has_local_bricks:
+            return None
         if inode.size < FILE_BYTES_MIN or self._nursery is None or self._coherence.version < DIRECT_READS:
             return None
         now, period = trio.current_time(), self._coherence.period(inode.number)

@@ -90,8 +90,8 @@ class Files:
         self._drop_attributes = drop_attributes
         self._record_change = sync.changed
         self.maps_direct = False  # whether the kernel allows shared mappings of handles that use direct I/O
-        self._updates_atime = options.atime and not options.read_only
-        self._strict_atime = self._updates_atime and options.strict_atime
+        self.updates_atime = options.atime and not options.read_only
+        self._strict_atime = self.updates_atime and options.strict_atime
 
     async def open(
         self,
@@ -166,7 +166,7 @@ class Files:
                 await self._flusher.wait_for_inflight(handle.number)
             completions = self._dirty.completions
             inode = await self._inodes.get(handle.number)
-            if handle.atime_due and self._updates_atime:
+            if handle.atime_due and self.updates_atime:
                 handle.atime_due = self._strict_atime
                 self._update_atime(inode)
             data = await self._read(fh, inode, offset, size)

@@ -66,6 +66,7 @@ class LostAndFound:
         self._incidents: deque[_Incident] = deque()
         self._added = Wakeup()
         self._storing = trio.Lock()
+        self.root, self.owner = ROOT, (os.geteuid(), os.getegid())  # a token's scope changes these
 
     def __len__(self) -> int:
         return len(self._incidents)
@@ -110,7 +111,7 @@ class LostAndFound:
         return True
 
     async def _store(self, incident: _Incident) -> None:
-        directory = await self._directory(await self._directory(ROOT, LOST_AND_FOUND), incident.name)
+        directory = await self._directory(await self._directory(self.root, LOST_AND_FOUND), incident.name)
         names = _last_names(incident.changes)
         for number, ranges in incident.files.items():
             if number not in incident.stored:
@@ -126,7 +127,7 @@ class LostAndFound:
         return await self._make(parent, name, stat.S_IFDIR | 0o700) if existing is None else existing.number
 
     async def _make(self, parent: InodeNumber, name: bytes, mode: int) -> InodeNumber:
-        node = MakeNode(parent, name, InodeNumber(0), mode, os.geteuid(), os.getegid())
+        node = MakeNode(parent, name, InodeNumber(0), mode, *self.owner)
         return (await self._client.mutate(node)).inodes[0].number
 
     async def _write(self, directory: InodeNumber, name: bytes, ranges: Ranges) -> None:
@@ -136,7 +137,7 @@ class LostAndFound:
             await self._client.store(files, payload, durable=False)
 
     async def _describe(self, incident: _Incident, names: dict[InodeNumber, Name]) -> AsyncIterator[str]:
-        paths: dict[InodeNumber, str] = {ROOT: ""}
+        paths: dict[InodeNumber, str] = {self.root: ""}
 
         async def path_of(name: Name) -> str:
             return f"{await self._path(name[0], names, paths)}/{shown_name(name[1])}"

@@ -164,7 +164,7 @@ class ReadAhead:
         return HELD_BYTES_MAX - self._held_bytes
 
     def _prefetch(self, inode: Inode, span: Span) -> _Piece:
-        if span.length == PIECE_BYTES:
+        if span.length == PIECE_BYTES or self._direct.is_located(span.length):
             piece = _Piece(span, self._direct.request(inode, span.start, span.length))
         else:
             piece = _Piece(span, self._client.request(Read(inode.number, span.start, span.length)))

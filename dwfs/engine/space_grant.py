@@ -27,7 +27,7 @@ class SpaceGrant:
         self._client = client
         self._coherence = coherence
         self._dirty = dirty
-        self._is_read_only = read_only
+        self.is_read_only = read_only
         self.available = 0  # the free bytes that this mount may use, as last reported
         self.limit = 0  # the unstored bytes that it may have
         self._reserved: dict[Client, tuple[int, int]] = {}  # the bytes, and the connection on which they were granted
@@ -41,7 +41,7 @@ class SpaceGrant:
     def update(self, available: int) -> None:
         """Adjust the limit and the reservations to the free space that a daemon has reported."""
         self.available, due = available, grant_for(available)
-        if self._coherence.version < SPACE_GRANTS or self._is_read_only:
+        if self._coherence.version < SPACE_GRANTS or self.is_read_only:
             self.limit = due
             return
         self.limit = min(due, self._reserved.get(self._client, (0, 0))[0])

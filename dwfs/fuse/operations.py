@@ -21,7 +21,7 @@ from dwd.model.ids import ROOT, InodeNumber
 from dwd.model.inode import Inode
 from dwd.model.limits import NAME_BYTES_MAX
 from dwd.model.units import KIB
-from dwd.statemachine.schema.commands import LeaveWhiteout, MakeNode, Rename, SetAttributes
+from dwd.statemachine.schema.commands import LeaveWhiteout, MakeNode, RemoveXattr, Rename, SetAttributes, SetXattr
 from dwd.system.host.procfs import supplementary_groups
 from dwfs.cache.kernel_names import FIRST_ALIAS, Name
 from dwfs.cache.pages import DOT_DOT_COOKIE
@@ -33,6 +33,7 @@ from dwfs.fuse import _shim
 from dwfs.fuse.errno_map import fuse_handler
 from dwfs.fuse.node_ids import NodeIds
 from dwfs.fuse.open_permissions import check_open
+from dwfs.fuse.squashed_user import SquashedUser
 from dwfs.fuse.system_calls import is_creating
 
 _BLOCK_BYTES: Final = 4 * KIB  # block size reported by statfs
@@ -73,6 +74,7 @@ class Operations(pyfuse3.Operations):
         self._unnamed = engine.unnamed
         self._shared = engine.shared
         self._renames = 0
+        self.squashed: SquashedUser | None = None
         self.traffic: Final = Traffic()
         self.initialized = trio.Event()
 
@@ -168,6 +170,8 @@ class Operations(pyfuse3.Operations):
             mtime=_storable(attr.st_mtime_ns) if fields.update_mtime else None,
             privileged=ctx.uid == 0,
         )
+        if self.squashed is not None:
+            await self.squashed.check_change(change)
         return self._attributes(await self._namespace.set_attributes(change), ctx)
 
     @fuse_handler
@@ -219,6 +223,8 @@ class Operations(pyfuse3.Operations):
         return await self._make(node, ctx)
 
     async def _make(self, node: MakeNode, ctx: pyfuse3.RequestContext) -> pyfuse3.EntryAttributes:
+        if self.squashed is not None:
+            node = self.squashed.own(node)
         return self._named(node.parent, node.name, await self._namespace.make(node), ctx)
 
     @fuse_handler
@@ -295,6 +301,8 @@ class Operations(pyfuse3.Operations):
         if self._lost.files:
             self._lost.check_thread(ctx.pid)
         node = _node(self._number(parent_inode), name, stat.S_IFREG | stat.S_IMODE(mode), ctx)
+        if self.squashed is not None:
+            node = self.squashed.own(node)
         if flags & os.O_TMPFILE == os.O_TMPFILE:
             inode = await self._unnamed.create(node)
             return self._file_info(self._files.opened(inode.number, flags, ctx.pid)), self._attributes(inode, ctx)
@@ -314,6 +322,8 @@ class Operations(pyfuse3.Operations):
         """Open a file that another mount created after the kernel's lookup."""
         acl = await self._namespace.access_acl(inode)
         check_open(inode, acl, await self._namespace.attributes(parent), flags, ctx)
+        if self.squashed is not None:
+            await self.squashed.check_open(inode.number, flags)
         fh = await self._open(inode.number, flags, ctx)
         entry = _pack(inode, 0.0, 0.0)
         if flags & os.O_TRUNC:
@@ -328,6 +338,8 @@ class Operations(pyfuse3.Operations):
             raise NamespaceRefusal(errno.ESTALE, "another mount has renamed the file")
         if self._lost.files and flags & (os.O_ACCMODE | os.O_TRUNC) != os.O_RDONLY:
             self._lost.check_thread(ctx.pid)
+        if self.squashed is not None:
+            await self.squashed.check_open(self._number(inode), flags)
         return self._file_info(await self._open(self._number(inode), flags, ctx))
 
     def _open(self, number: InodeNumber, flags: int, ctx: pyfuse3.RequestContext) -> Awaitable[int]:
@@ -464,6 +476,8 @@ class Operations(pyfuse3.Operations):
         """
         if self._lost.files:
             self._lost.check_thread(ctx.pid)
+        if self.squashed is not None:
+            await self.squashed.check_change(SetXattr(self._number(inode), name, value))
         flags, is_member = _shim.xattr_flags(), partial(_is_member, ctx)
         await self._namespace.set_xattr(self._number(inode), name, value, flags=flags, is_member=is_member)
 
@@ -472,6 +486,8 @@ class Operations(pyfuse3.Operations):
         """Remove an extended attribute."""
         if self._lost.files:
             self._lost.check_thread(ctx.pid)
+        if self.squashed is not None:
+            await self.squashed.check_change(RemoveXattr(self._number(inode), name))
         await self._namespace.remove_xattr(self._number(inode), name)
 
     def _number(self, node: int) -> InodeNumber:

@@ -3,6 +3,8 @@
 import pytest
 
 from tests.cluster.conftest import clusters  # noqa: F401  fixture
+from tests.cluster.test_located_reads import counters
+from tests.cluster.test_remote_mounts import add_user, mount  # noqa: F401  fixture
 from tests.external.test_migration import assert_clean, load, modes, on_disks, shards, verify, write
 from tests.harness.external import keys_below
 from tests.mount.volume import dwd, environment, wait_until
@@ -16,7 +18,7 @@ def prepare(command, machine, *arguments, **options):
     )
 
 
-def test_nodes_without_disks_share_one_bucket(url, clusters):  # noqa: F811
+def test_nodes_without_disks_share_one_bucket(url, clusters, mount):  # noqa: F811
     cluster, digests = clusters(), {}
     first, second, third = (cluster.machine() for _ in range(3))
     prepare("init", first, "--brick", url)
@@ -35,6 +37,14 @@ def test_nodes_without_disks_share_one_bucket(url, clusters):  # noqa: F811
     assert_clean(first)
     assert_clean(second)
     assert first.request("node ok-to-stop", "n1")["zero_margin"] == 0
+
+    write(second.path, "stream", 120 << 20, streamed := {})
+    token = add_user(first, "reader")["token"]
+    for machine in (second, third):
+        verify(mount(machine.address, "--token", token).path, streamed)
+    assert sum(counters(cluster.machines, "dwfs_located_read_bytes_total")) > 200 << 20
+    fetched = sum(counters(cluster.machines, "dwfs_bucket_read_bytes_total"))
+    assert fetched < 180 << 20  # the caches combine
 
     first.kill()
     write(second.path, "g", 5 << 20, digests)

@@ -10,6 +10,8 @@ import os
 import pytest
 
 from dwd.model.partition_ids import partition_of
+from dwd.wire import messages as wire
+from tests.cluster.test_scopes import RawClient, assert_confined, populate
 from tests.gateway.harness import Gateway, add_user
 from tests.mount.volume import durably, dwd, dwfs, wait_until
 from tests.partitions.volumes import digests, fill, group_pid, groups_of, partitioned
@@ -133,6 +135,35 @@ def test_a_client_only_mount_reaches_the_groups_through_its_node(site, tmp_path)
     finally:
         dwfs("umount", tmp_path)
     assert digests(site.a / name) == written
+
+
+def test_a_scope_holds_in_another_group_and_through_a_move(site, tmp_path):
+    own, outside = populate(site.a / "scoped"), populate(site.a / site.moved() / "private")
+    token = add_user(site.node.data, "scoped", 1, "--role", "mount", "--path", "/t/scoped").token
+    address = site.cluster.machines[2].address
+    dwfs("mount", "--server", address, "--token", token, tmp_path)
+    try:
+        with (tmp_path / "file").open("rb") as locked:
+            fcntl.flock(locked, fcntl.LOCK_EX)
+            site.move("scoped")
+            assert fill(tmp_path / "new") == digests(site.a / "scoped/new")
+        assert fill(site.a / "scoped/read") == digests(tmp_path / "read")
+    finally:
+        dwfs("umount", tmp_path)
+    token = add_user(site.node.data, "scoped-later", 1, "--role", "mount", "--path", "/t/scoped").token
+    root, group, reader = (RawClient(address, token) for _ in range(3))
+    with root.socket, group.socket, reader.socket:
+        root.hello()
+        assert [moved.root for moved in root.call(wire.GetPartitionMap()).moved] == [own.directory]
+        group.call(wire.OpenGroup(1, 1, "raw:/mnt"))
+        group.hello()
+        assert_confined(group, outside, own)
+        assert reader.call(wire.OpenReader(1, 1, "raw:/mnt")) == wire.Acknowledged()
+        changed = group.call(wire.Locate(own.file, 0, 6)).changed
+        assert reader.call(wire.ReadLocated(own.file, 0, 6, changed - 1)).number == errno.ESTALE
+        assert reader.call(wire.ReadLocated(outside.file, 0, 6, changed)).number == errno.EACCES
+        for client in (group, root):
+            client.call(wire.Goodbye())
 
 
 def test_a_gateway_stores_and_lists_objects_in_every_group(site, tmp_path):

@@ -77,6 +77,7 @@ def _handlers(fan_out: FanOut, totals: GroupTotals) -> dict[str, _Wrapper]:
         _bound(protection.PROTECT, paths.protect),
         _bound(cluster.READ_LEVEL, paths.read_level),
         _bound(quotas.QUOTA_SET, paths.quota_set),
+        _bound(quotas.QUOTA_BOUNDARY, paths.quota_boundary),
         _bound(quotas.QUOTA_RM, paths.quota_remove),
         _bound(retention.RETENTION_SET, paths.retain),
         _bound(retention.RETENTION_HOLD, paths.retain),

@@ -16,6 +16,7 @@ from dwd.daemon.posture_host import host_collectors
 from dwd.model.cluster_version import NEWEST
 from dwd.model.errors import DecryptionFailed, NotFound, SegmentLost
 from dwd.model.escaping import read_name
+from dwd.model.identity import Role
 from dwd.model.ids import SegmentId
 from dwd.model.segment import Segment
 from dwd.model.units import NS_PER_S
@@ -156,7 +157,12 @@ class NodeCollectors:
         non_expiring = (
             user.identity.name for user in users if any(credential.expires is None for credential in user.credentials)
         )
-        return facts.Accounts(tuple(user.identity for user in users), tuple(non_expiring))
+        unscoped = (
+            user.identity.name
+            for user in users
+            if user.identity.role is Role.MOUNT and not (user.scope and (user.scope.project or user.scope.squash))
+        )
+        return facts.Accounts(tuple(user.identity for user in users), tuple(non_expiring), tuple(unscoped))
 
     def _tokens(self) -> facts.JoinTokens:
         tokens = self._context.metadata.state.tokens()

@@ -5,7 +5,7 @@ from dwd.monitoring.sources import MonitoringSource
 from dwd.servers.admin.server import bind
 from dwd.storage.maintenance.quota_monitor import QuotaMonitor
 from dwd.storage.maintenance.quotas import QuotaService
-from dwd.wire.admin.quotas import QUOTA_LS, QUOTA_RM, QUOTA_SET
+from dwd.wire.admin.quotas import QUOTA_BOUNDARY, QUOTA_LS, QUOTA_RM, QUOTA_SET
 
 
 def connect(context: FeatureContext) -> Feature:
@@ -15,6 +15,7 @@ def connect(context: FeatureContext) -> Feature:
     return Feature(
         commands=(
             bind(QUOTA_SET, quotas.put),
+            bind(QUOTA_BOUNDARY, lambda request, show: quotas.boundary(context.views, request, show)),
             bind(QUOTA_LS, lambda request, _: quotas.show(request)),
             bind(QUOTA_RM, lambda request, _: quotas.remove(request)),
         ),

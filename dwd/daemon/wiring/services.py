@@ -566,12 +566,13 @@ def _features(  # noqa: PLR0913, PLR0917 - connects the services
             operations.connect(context),
         ]
     controller = Controller(file_services.metadata, resources.consensus, groups, survey)
-    wirings = (replicas, snapshot_wiring, backup, drills, upgrade_wiring, users, quotas)
+    wirings = (replicas, snapshot_wiring, backup, drills, upgrade_wiring, quotas)
     features = [
         *common,
         *(wiring.connect(context) for wiring in wirings),
         *recovery.connect(context, resources.ownership),
         *partitions.connect(context, controller),
+        users.connect(context),  # after the partitions, whose routing of quota commands it uses
         alerts.connect(context),
         cve.connect(context),
         keys.connect(context),

@@ -390,11 +390,11 @@ class AdminGateway:
         self, caller: _Caller, correlation: int, call: AnyCall, served: BoundAdminCommand | None
     ) -> Result | Failed | None:
         """Execute a call and return its reply, or None if the caller disconnected. Raises InvalidInput."""
-        if served is None:
-            return failed(UnknownAdminCommand(f"this daemon does not support the command {excerpt(call.command)}"))
         forward = self._forward if caller.permission is Permission.OWN else None
         if forward is not None and (reply := await forward(call, partial(caller.send, correlation))) is not None:
             return reply
+        if served is None:
+            return failed(UnknownAdminCommand(f"this daemon does not support the command {excerpt(call.command)}"))
         try:
             await self._authorize(caller, call, served.definition)
             for guard in self._guards:

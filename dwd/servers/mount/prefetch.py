@@ -1,5 +1,7 @@
 """The requests by which a mount reads ahead. They leave out what another mount is writing, instead of waiting."""
 
+from collections.abc import Callable
+
 from dwd.codec.buffer_pool import Buffer
 from dwd.model.ids import InodeNumber, LeaseId, SessionId
 from dwd.statemachine.namespace import leases
@@ -9,9 +11,11 @@ from dwd.storage.files.reader import FileReader
 from dwd.wire import messages as wire
 
 
-def read_tree(state: State, session: SessionId, request: wire.ReadTree) -> wire.Tree:
+def read_tree(
+    state: State, session: SessionId, request: wire.ReadTree, is_allowed: Callable[[InodeNumber], bool] = bool
+) -> wire.Tree:
     """Return the reply to ReadTree."""
-    directories = list_tree(state, (request.number, *request.others), request.limit)
+    directories = list_tree(state, (request.number, *request.others), request.limit, is_allowed)
     return wire.Tree(
         tuple(found for found in directories if not leases.obstacles(state, session, (found.number,), to_write=False))
     )
@@ -26,11 +30,17 @@ def readers_of(state: State, session: SessionId, tree: wire.Tree) -> set[LeaseId
 
 
 async def read_neighbors(
-    state: State, reader: FileReader, session: SessionId, number: InodeNumber
+    state: State,
+    reader: FileReader,
+    session: SessionId,
+    number: InodeNumber,
+    is_allowed: Callable[[InodeNumber], bool] = bool,
 ) -> tuple[wire.Neighbors, Buffer]:
     """Return the reply to ReadNeighbors, and its payload. Raises SegmentLost."""
     covering = leases.table(state).covering
-    found = neighbors(state, number, lambda other: any(lease.session == session for lease in covering(other)))
+    found = neighbors(
+        state, number, lambda other: any(lease.session == session for lease in covering(other)) and is_allowed(other)
+    )
     if not found:
         return wire.Neighbors(()), b""
     start, end = min(extent.at for _, extent in found), max(extent.at + extent.length for _, extent in found)

@@ -26,6 +26,8 @@ QUERIES: Final[dict[type[wire.Request], Callable[[wire.Request], InodeNumber]]] 
     wire.TryReadDirectory: _NUMBER,
     wire.GetAccess: _NUMBER,
     wire.MapShards: _NUMBER,
+    wire.Locate: _NUMBER,
+    wire.ReadLocated: _NUMBER,
     wire.ReadHashes: _NUMBER,
     wire.ReadTree: _NUMBER,
     wire.ReadNeighbors: _NUMBER,

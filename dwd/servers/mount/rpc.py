@@ -12,13 +12,21 @@ from functools import partial
 from typing import Final, TypeAlias
 
 import trio
+from msgspec.structs import replace
 
 from dwd.codec.buffer_pool import Buffer, joined
 from dwd.codec.frame import Frame, FrameReader, encode_header
 from dwd.model.cluster import ReadLevel
-from dwd.model.cluster_version import PARTITIONS, SHARED_FILES
-from dwd.model.errors import BadRequest, DwError, NamespaceRefusal, Overloaded, Unreachable
-from dwd.model.ids import LeaseId, SessionId
+from dwd.model.cluster_version import PARTITIONS, SCOPED_TOKENS, SHARED_FILES
+from dwd.model.errors import (
+    BadRequest,
+    DwError,
+    NamespaceRefusal,
+    Overloaded,
+    ProtocolMismatch,
+    Unreachable,
+)
+from dwd.model.ids import InodeNumber, LeaseId, SessionId
 from dwd.model.limits import CONNECTIONS_MAX, FRAME_PAYLOAD_BYTES_MAX
 from dwd.model.names import NAME_CHARACTERS_MAX
 from dwd.ports import ByteStream
@@ -38,6 +46,7 @@ from dwd.servers.mount.prefetch import read_neighbors, read_tree, readers_of
 from dwd.servers.mount.queries import brings, changed, level_of, reply_to
 from dwd.servers.mount.remote_stream import RemoteStream
 from dwd.servers.mount.request_traces import RequestTraces
+from dwd.servers.mount.scope_guard import ScopeGuard
 from dwd.servers.mount.services import MountServices, Origin
 from dwd.servers.mount.snapshots import MountedSnapshot, open_snapshot
 from dwd.servers.mount.strong_queries import MountReplyMessage, StrongQueries
@@ -61,6 +70,7 @@ _Query: TypeAlias = tuple[Frame, wire.Request]
 _BATCH_FRAMES_MIN: Final = 16  # requests per read at which an extra event loop iteration is cheap by comparison
 _LEASE_POLL_S: Final = 0.05
 _CHANGES: Final = (wire.Mutate, wire.Store, wire.Batch)
+_GREETINGS: Final = (wire.Hello, wire.OpenSnapshot, wire.OpenGroup, wire.Confine)
 _LOCKING: Final = frozenset({PutLocks, RenewLocks})
 _REMOVING_PARTITIONS: Final = frozenset({RemovePartitionRoot, RemovePartitionStub})
 
@@ -89,6 +99,9 @@ class MountConnection:
         else:
             self._origin, self._channel = Origin(pid=services.pid_of(stream)), Channel(stream, self._limiter.ease)
         self._services = services
+        self._guard = None if self._origin.scope is None else ScopeGuard(self._origin.scope, services.metadata.state)
+        self._is_reader = False  # it has sent OpenReader, and has no session
+        self._traced_session = b""  # as the mount knows it
         self._slot = slot  # held from Hello until close, so a mount is never evicted
         self._mount: Mount | None = None
         self._snapshot: MountedSnapshot | None = None  # in place of a session
@@ -110,7 +123,7 @@ class MountConnection:
             services.strong, services.recent, self._send_reply, self._refuse, self._limiter.wait_for_capacity
         )
         self._nursery: trio.Nursery | None = None
-        self._traces = RequestTraces(services.tracing, lambda: self._mount.session if self._mount else b"")
+        self._traces = RequestTraces(services.tracing, lambda: self._traced_session)
 
     async def run(self) -> None:
         """Serve until either side closes the connection. Only exceptions caused by bugs propagate."""
@@ -142,8 +155,15 @@ class MountConnection:
             self._refuse(correlation, failure)
             self._flush()
             return
-        self._send_reply(correlation, wire.Acknowledged())
-        self._flush()
+        ahead: list[wire.Request] = [] if self._guard is None else [wire.Confine(self._guard.scope)]
+        if isinstance(request, wire.OpenReader):
+            ahead.append(request)
+        else:
+            self._send_reply(correlation, wire.Acknowledged())
+            self._flush()
+        replica.put(*(encode_header(correlation, len(body), 0) + body for body in map(wire.encode_message, ahead)))
+        with suppress(OSError):  # the relay then ends at once
+            replica.flush()
         await relay(self._channel, replica)
 
     def _enter_gate(self, label: str, version: int) -> None:
@@ -153,7 +173,19 @@ class MountConnection:
 
     def push(self, message: wire.Push) -> None:
         """Send an unsolicited message."""
+        if type(message) is wire.Orphaned:
+            message = wire.Orphaned(self._orphans_in_scope(message.numbers))
+            if not message.numbers:
+                return
         self._send_reply(0, message)
+
+    def _orphans_in_scope(self, numbers: tuple[InodeNumber, ...]) -> tuple[InodeNumber, ...]:
+        """Release the orphans that the mount cannot have open, and return the others."""
+        if self._guard is None or self._mount is None:
+            return numbers
+        outside = set(filter(self._guard.is_outside, numbers))
+        self._services.orphans.release(self._mount.session, outside)
+        return tuple(number for number in numbers if number not in outside)
 
     def disconnect(self) -> None:
         """Close the connection."""
@@ -229,18 +261,10 @@ class MountConnection:
             request, context = wire.decode_traced(frame.body)
         except BadRequest:
             return False
-        if type(request) is wire.Hello or type(request) is wire.OpenSnapshot:
-            if self._greeted or not self._slot.hold():
-                return False
-            self._greeted = True
-            self._start(frame, self._hello(frame.correlation, request))
-            return True
-        if type(request) is wire.OpenGroup:
-            self._relayed = None if self._greeted or not self._slot.hold() else (frame.correlation, request)
-            self._greeted = True
-            return False
+        if isinstance(request, _GREETINGS):
+            return not self._greeted and self._handle_greeting(frame, request)
         if (mount := self._mount) is None:
-            return self._is_leaving or self._handle_snapshot_request(frame, request)
+            return self._is_leaving or self._handle_without_session(frame, request)
         if self._traces.is_on:
             self._traces.received(frame.correlation, request, context)
         if self._writebacks.must_wait(request) and not self._services.metadata.keeps_order:
@@ -253,15 +277,41 @@ class MountConnection:
             self._perform(frame, request, mount, is_fresh=self._services.freshness.is_always_fresh)
         return True
 
-    def _handle_snapshot_request(self, frame: Frame, request: wire.Request) -> bool:
-        if self._snapshot is None:
+    def _handle_greeting(
+        self, frame: Frame, request: wire.Hello | wire.OpenSnapshot | wire.OpenGroup | wire.Confine
+    ) -> bool:
+        state = self._services.metadata.state
+        if isinstance(request, wire.Confine):
+            if self._origin.is_remote or state.version < SCOPED_TOKENS:
+                return False
+            self._origin = Origin(user=request.scope.user, scope=request.scope)
+            self._guard = ScopeGuard(request.scope, state)
+            return True
+        if not (isinstance(request, wire.OpenReader) or self._slot.hold()):  # a reader gives way to a mount
+            return False
+        self._greeted = True
+        if isinstance(request, wire.OpenReader) and request.group == state.partitions.group.id:
+            self._start(frame, self._open_reader(request))
+        elif isinstance(request, wire.OpenGroup):
+            self._relayed = (frame.correlation, request)
+        elif isinstance(request, wire.OpenSnapshot):
+            self._start(frame, self._open_snapshot(request))
+        else:
+            self._start(frame, self._hello(frame.correlation, request))
+        return self._relayed is None
+
+    def _handle_without_session(self, frame: Frame, request: wire.Request) -> bool:
+        snapshot = self._snapshot
+        if snapshot is None and not (self._is_reader and isinstance(request, wire.ReadLocated)):
             return False
         try:
             check_request(request)
+            if self._guard is not None:
+                self._guard.check(self._services.metadata.state if snapshot is None else snapshot.state, request)
             if isinstance(request, wire.Read):
-                self._read(frame, request, self._snapshot.reader)
-            else:
-                self._send_reply(frame.correlation, self._snapshot.reply_to(request))
+                self._read(frame, request, (snapshot or self._services).reader)
+            elif snapshot is not None:
+                self._send_reply(frame.correlation, snapshot.reply_to(request))
         except DwError as failure:
             self._refuse(frame.correlation, failure)
         return True
@@ -335,25 +385,37 @@ class MountConnection:
         if not in_batch:
             self._flush()
 
-    def _dispatch(self, frame: Frame, request: wire.Request, mount: Mount) -> None:  # noqa: PLR0912, PLR0915, C901 - one case per request
-        services, correlation = self._services, frame.correlation
-        state = services.metadata.state
+    def _admit(self, frame: Frame, request: wire.Request, mount: Mount) -> bool:
+        """Return whether to serve a request now. Otherwise it is answered or waits for leases. Raises DwError."""
+        services, state = self._services, self._services.metadata.state
         if self._submitted and not isinstance(request, _CHANGES):
             self._submitted = False
             services.metadata.pump()  # read your writes, even within one socket read
         if state.partitions.in_use:
             check_query(state, request)
             count(services.partitions, request)
-        if blocking_leases(state, mount.session, request):
-            if type(request) is wire.TryReadDirectory:
-                raise NamespaceRefusal(errno.EWOULDBLOCK)
-            self._blocked_queries.add(
-                mount.session, request, partial(self._perform, frame, request, mount, is_fresh=True)
-            )
+        if self._guard is not None:
+            if isinstance(request, wire.GetInode) and state.find_inode(request.number) is None:
+                self._send_reply(frame.correlation, wire.Found(None))
+                return False
+            self._guard.check(state, request)
+        if not blocking_leases(state, mount.session, request):
+            return True
+        if type(request) is wire.TryReadDirectory:
+            raise NamespaceRefusal(errno.EWOULDBLOCK)
+        self._blocked_queries.add(mount.session, request, partial(self._perform, frame, request, mount, is_fresh=True))
+        return False
+
+    def _dispatch(self, frame: Frame, request: wire.Request, mount: Mount) -> None:  # noqa: PLR0912, PLR0915, C901 - one case per request
+        services, correlation = self._services, frame.correlation
+        state = services.metadata.state
+        if not self._admit(frame, request, mount):
             return
         match request:
             case wire.Mutate():
                 self._mutate(frame, request, mount)
+            case wire.Locate():
+                self._send_reply(correlation, services.reader.locate(services.mounts.node, request))
             case wire.Read():
                 self._read(frame, request, services.reader)
             case wire.Store():
@@ -397,9 +459,11 @@ class MountConnection:
             case wire.Flushed(number=number):
                 mount.flushed = number
                 self._send_reply(correlation, wire.Acknowledged())
+            case wire.GetPartitionMap(start=start) if self._guard is not None:
+                self._send_reply(correlation, self._guard.partition_map(services.partitions, start))
             case wire.GetPartitionMap(start=start):
                 self._send_reply(correlation, services.partitions.map_from(start))
-            case wire.Hello() | wire.OpenSnapshot() | wire.OpenGroup():
+            case wire.Hello() | wire.OpenSnapshot() | wire.OpenGroup() | wire.Confine():
                 raise BadRequest("duplicate Hello")
             case _:
                 self._send_reply(correlation, self._mark_cacheable(reply_to(services, state, request), mount))
@@ -411,15 +475,29 @@ class MountConnection:
         mounts.invalidator.give(self.push)
         return wire.CacheableFound(reply.inode)
 
-    async def _hello(self, correlation: int, hello: wire.Hello | wire.OpenSnapshot) -> wire.Reply | None:
+    async def _open_reader(self, request: wire.OpenReader) -> wire.Reply:
+        check_request(request)
+        self._enter_gate(request.label, PARTITIONS)
+        self._is_reader = True
+        return wire.Acknowledged()
+
+    async def _open_snapshot(self, request: wire.OpenSnapshot) -> wire.Reply:
         gate, origin = self._services.mounts.gate, self._origin
-        if isinstance(hello, wire.OpenSnapshot):
-            gate.enter(gate.snapshot_reader(hello.name[:NAME_CHARACTERS_MAX], origin.pid, origin.host), self.disconnect)
-            self._snapshot, opened = await open_snapshot(self._services, hello)
-            return opened
+        gate.enter(gate.snapshot_reader(request.name[:NAME_CHARACTERS_MAX], origin.pid, origin.host), self.disconnect)
+        self._snapshot, opened = await open_snapshot(self._services, request, origin.scope)
+        return opened
+
+    async def _hello(self, correlation: int, hello: wire.Hello) -> wire.Reply | None:
         check_request(hello)
         self._enter_gate(hello.label, hello.version)
-        self._mount, welcome = await self._services.mounts.hello(self, hello, is_remote=origin.is_remote)
+        origin, mounts, self._traced_session = self._origin, self._services.mounts, hello.session
+        if self._guard is not None:
+            if hello.version < SCOPED_TOKENS:
+                raise ProtocolMismatch("the token has a scope, which the mount's release does not support; upgrade it")
+            hello = replace(hello, session=self._guard.session_for(hello.session))
+        self._mount, welcome = await mounts.hello(self, hello, is_remote=origin.is_remote, scope=origin.scope)
+        if self._guard is not None:  # a problem may name a path
+            welcome = replace(welcome, scope=origin.scope, problems=(), orphans=self._orphans_in_scope(welcome.orphans))
         self._mount.pid, self._mount.host = 0 if origin.is_remote else origin.pid, origin.host
         table = self._services.metadata.state.partitions
         if not (table.in_use and table.is_root):
@@ -469,6 +547,9 @@ class MountConnection:
 
     def _read(self, frame: Frame, request: wire.Read, reader: FileReader) -> None:
         """Reply to a read. The small ones of a batch all start their disk I/O before any of them waits for it."""
+        if isinstance(request, wire.ReadLocated):
+            self._start(frame, self._read_located(frame.correlation, request, reader), request.length)
+            return
         defers = self._batches_reads and request.length <= _JOIN_BYTES_MAX
         data = reader.read_nowait(request.number, request.offset, request.length, poll=not defers)
         if data is None and defers:
@@ -497,16 +578,24 @@ class MountConnection:
 
         self._start(frame, read(), request.length)
 
+    async def _read_located(self, correlation: int, request: wire.ReadLocated, reader: FileReader) -> None:
+        self._send_reply(correlation, wire.Bytes(), *await reader.read_located(self._services.mounts.node, request))
+
+    def _may_read(self, number: InodeNumber) -> bool:
+        return self._guard is None or self._guard.allows(number)
+
     async def _read_tree(self, request: wire.ReadTree, mount: Mount) -> wire.Reply:
         state = self._services.metadata.state
-        tree = read_tree(state, mount.session, request)
+        tree = read_tree(state, mount.session, request, self._may_read)
         if request.recalls:
             await self._services.mounts.recalling.recall(readers_of(state, mount.session, tree))
         return tree
 
     async def _read_neighbors(self, correlation: int, request: wire.ReadNeighbors, mount: Mount) -> None:
         state, reader = self._services.metadata.state, self._services.reader
-        self._send_reply(correlation, *await read_neighbors(state, reader, mount.session, request.number))
+        self._send_reply(
+            correlation, *await read_neighbors(state, reader, mount.session, request.number, self._may_read)
+        )
 
     def _start(self, frame: Frame, work: Awaitable[wire.Reply | None], held_bytes: int = 0) -> None:
         """Start a task that runs `work` and replies to the frame."""

@@ -8,6 +8,7 @@ import trio
 from dwd.geo.replication.bounded_staleness import BoundedStaleness
 from dwd.geo.replication.strong_reads import StrongReads
 from dwd.model.identity import Identity
+from dwd.model.scope import Scope
 from dwd.storage.files.api import FileApi
 from dwd.storage.files.mounts import Mounts
 from dwd.storage.files.orphans import OrphanTracker
@@ -44,6 +45,7 @@ class Origin:
     host: str = ""  # of the standby that relays it
     pid: int = 0  # on that host, or on this one
     user: Identity | None = None  # of a client-only mount
+    scope: Scope | None = None  # of that user
 
     @property
     def is_remote(self) -> bool:

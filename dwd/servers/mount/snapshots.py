@@ -4,11 +4,13 @@ import errno
 
 import attrs
 
-from dwd.model.errors import BadRequest, NamespaceRefusal, NotFound, VolumeMismatch
+from dwd.model.errors import BadRequest, NamespaceRefusal, NotFound, NotPermitted, VolumeMismatch
 from dwd.model.ids import LogIndex
 from dwd.model.names import NAME_CHARACTERS_MAX
+from dwd.model.scope import Scope
 from dwd.servers.mount.queries import ImmediateQuery, reply_to
 from dwd.servers.mount.services import MountServices
+from dwd.statemachine.namespace import scopes
 from dwd.statemachine.schema.state import State
 from dwd.statemachine.schema.store_snapshot import snapshot_state
 from dwd.storage.files.reader import FileReader
@@ -33,13 +35,14 @@ class MountedSnapshot:
 
 
 async def open_snapshot(
-    services: MountServices, request: wire.OpenSnapshot
+    services: MountServices, request: wire.OpenSnapshot, scope: Scope | None = None
 ) -> tuple[MountedSnapshot, wire.SnapshotOpened]:
     """Open a snapshot for a mount.
 
     Raises:
         NotFound: there is no snapshot with that name.
         VolumeMismatch: the snapshot that the mount was reading has been deleted.
+        NotPermitted: the snapshot does not show which files are in the scope.
         BadRequest, Unreachable, Overloaded: the protocols differ, or the cluster has no leader.
     """
     if request.protocol != wire.PROTOCOL_VERSION:
@@ -53,8 +56,10 @@ async def open_snapshot(
     if found is None:
         raise NotFound(f"there is no snapshot named {name!r}; see `dwd snapshot ls`")
     state = snapshot_state(live, found.changed)
+    if scope is not None and not ((root := state.find_inode(scope.root)) and scopes.contains(live, scope, root)):
+        raise NotPermitted(f"snapshot {name!r} is older than the quota that bounds this token's directory")
     identity = (wire.PROTOCOL_VERSION, services.mounts.volume, services.metadata.epoch)
-    welcome = wire.Welcome(*identity, exclusive=True, orphans=(), available=0, version=live.version)
+    welcome = wire.Welcome(*identity, exclusive=True, orphans=(), available=0, version=live.version, scope=scope)
     return MountedSnapshot(services, state, services.reader.with_state(state)), wire.SnapshotOpened(
         found.changed, welcome
     )

@@ -142,7 +142,9 @@ class RemoteMountServer:
 
     async def serve(self, frames: PeerFrames, user: Identity) -> None:
         """Serve an admitted mount until either side closes the connection or the credential check fails."""
-        scope = trio.CancelScope()
+        stored, scope = self._users.owner_of(frames.stream.access_key or ""), trio.CancelScope()
+        if stored is None:  # revoked a moment ago
+            return
         slot = self._slots.take(scope.cancel)
         if slot is None:
             return
@@ -161,7 +163,11 @@ class RemoteMountServer:
         try:
             with scope:
                 send_reply(frames, Attached(self.connected))
-                await serve_while(stream, MountConnection(stream, self._services, slot, Origin(user=user)).run, check)
+                await serve_while(
+                    stream,
+                    MountConnection(stream, self._services, slot, Origin(user=user, scope=stored.scope or None)).run,
+                    check,
+                )
         finally:
             slot.leave()
 
@@ -197,7 +203,7 @@ def check_protocol(protocol: int) -> None:
 def _check_role(user: Identity) -> Identity:
     if user.role not in _MOUNTING_ROLES:
         raise NotPermitted(
-            f"user {user.name!r} has the role '{user.role}', but a mount can access every file and so requires the "
+            f"user {user.name!r} has the role '{user.role}', but a mount requires the "
             "role 'mount' or 'admin'; create such a user with `dwd user add NAME --uid N --role mount`"
         )
     return user

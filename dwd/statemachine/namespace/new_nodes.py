@@ -7,7 +7,7 @@ from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import InodeNumber
 from dwd.model.inode import Inode
 from dwd.model.partition_ids import sequence_of
-from dwd.statemachine.namespace import attributes, tree
+from dwd.statemachine.namespace import attributes, scopes, tree
 from dwd.statemachine.schema.commands import MakeNode, MakeNodes
 from dwd.statemachine.schema.outcomes import Done
 from dwd.statemachine.schema.state import State
@@ -18,10 +18,12 @@ def make_nodes(state: State, op: MakeNodes) -> Done:
     if state.version < COMBINED_CHANGES or not state.session or any(new.size is not None for new, _ in op.attributes):
         raise NamespaceRefusal(errno.EINVAL)
     latest: dict[InodeNumber, Inode] = {}
-    first_error = 0
+    first_error, scope = 0, scopes.of_session(state)
     for part, time in op.parts:
         state.time = time
         try:
+            if scope is not None:
+                scopes.confine(state, scope, part)
             done = _make_reserved(state, part) if isinstance(part, MakeNode) else attributes.set_attributes(state, part)
         except NamespaceRefusal as refusal:
             first_error = first_error or refusal.number

@@ -29,7 +29,9 @@ class TreeDirectory(msgspec.Struct, frozen=True, array_like=True):
     entries: tuple[TreeEntry, ...]
 
 
-def list_tree(state: State, roots: Sequence[InodeNumber], limit: int) -> Iterator[TreeDirectory]:
+def list_tree(
+    state: State, roots: Sequence[InodeNumber], limit: int, is_allowed: Callable[[InodeNumber], bool] = bool
+) -> Iterator[TreeDirectory]:
     """Yield directories depth first, with at most `limit` entries in total.
 
     A directory is left out, with its subtree, if it does not fit or is outside the first root's realm and partition.
@@ -38,7 +40,7 @@ def list_tree(state: State, roots: Sequence[InodeNumber], limit: int) -> Iterato
     stack, visited = list(reversed(roots)), set[InodeNumber]()
     while stack and remaining > 0:
         number = stack.pop()
-        if number in visited or partition_of(number) != partition_of(first.number):
+        if number in visited or partition_of(number) != partition_of(first.number) or not is_allowed(number):
             continue
         visited.add(number)
         inode = state.find_inode(number)

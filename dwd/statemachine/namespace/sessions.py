@@ -21,6 +21,7 @@ from dwd.statemachine.schema import keys, records, unnamed_rows
 from dwd.statemachine.schema.commands import (
     CloseSession,
     Command,
+    OpenScopedSession,
     OpenSession,
     ReserveSpace,
     SuspendSession,
@@ -62,7 +63,9 @@ def open_session(state: State, op: OpenSession) -> Done:
         raise NamespaceRefusal(errno.EEXIST)
     else:
         record = replace(known, changed=state.index, node=op.node, suspension=Suspension.NONE)
-    if known is None or known.node != op.node or known.suspension:
+    if isinstance(op, OpenScopedSession):  # the move of a partition may have opened it without its scope
+        record = replace(record, scope=op.scope)
+    if known is None or known.node != op.node or known.suspension or known.scope != record.scope:
         state.put_session(op.session, record)
     if known is not None and known.suspension:
         leases.fence_resumed(state, op.session)
@@ -90,7 +93,7 @@ def _suspend(state: State, session: SessionId, record: SessionRecord, suspension
     for _, oldest in suspended[: max(0, len(suspended) + 1 - SUSPENDED_SESSIONS_MAX)]:
         _delete(state, oldest)
     kept = SessionRecord(state.index, record.label, record.opened, record.first_kept, record.node)
-    state.put_session(session, replace(kept, suspension=suspension))
+    state.put_session(session, replace(kept, suspension=suspension, scope=record.scope))
 
 
 def _delete(state: State, session: SessionId) -> None:

@@ -151,6 +151,7 @@ RULES: Final = checked_rules([
         commands.RecallLeases, commands.RevokeLeases, commands.SetReadLevel, commands.SetVolumeReadLevel,
     ),
     *_internal(commands.SuspendSession, commands.ReserveSpace, commands.ShareDirectory, commands.ReserveName),
+    *_internal(commands.OpenScopedSession),
     _rule(commands.ReclaimLease, lambda _, op: list(op.numbers), replicated=False),
     # So do its members and certificates.
     *_internal(

@@ -15,6 +15,7 @@ from dwd.model.ids import BrickId, InodeNumber, LeaseId, LogIndex, NodeId, Reque
 from dwd.model.inode import Inode
 from dwd.model.protection import Protection
 from dwd.model.region import RegionId, VersionVector
+from dwd.model.scope import Scope
 from dwd.model.segment import Segment
 from dwd.model.topology import BrickAdminState
 from dwd.statemachine.schema.file_commands import FileOperation
@@ -192,6 +193,12 @@ class OpenSession(msgspec.Struct, frozen=True, array_like=True, tag=13):
     label: str
     node: NodeId = NodeId(0)  # the node it is attached to; 0: logged before multi-node support
     daemon: bool = False  # the node's own session: it holds no orphans and has no grace period
+
+
+class OpenScopedSession(OpenSession, frozen=True, array_like=True, tag=146):
+    """Like OpenSession, and confine all later commands of the session to a scope."""
+
+    scope: Scope | None = None
 
 
 class CloseSession(msgspec.Struct, frozen=True, array_like=True, tag=14):
@@ -580,6 +587,7 @@ Operation: TypeAlias = (
     | Reap
     | ForgetSegments
     | OpenSession
+    | OpenScopedSession
     | CloseSession
     | SuspendSession
     | ReserveSpace

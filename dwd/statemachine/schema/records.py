@@ -37,6 +37,7 @@ from dwd.model.region import (
     VersionVector,
 )
 from dwd.model.schedule import Schedule
+from dwd.model.scope import Scope
 from dwd.model.segment import Extent, PackedRange, Segment
 from dwd.model.topology import BrickAdminState, Domain
 
@@ -145,6 +146,7 @@ class SessionRecord(msgspec.Struct, frozen=True, array_like=True):
     numbers_end: InodeNumber = InodeNumber(0)  # end of the reserved range (exclusive)
     granted: int = 0  # bytes of free space that no other session may use
     suspension: Suspension = Suspension.NONE
+    scope: Scope | None = None
 
 
 class InodeLeaseState(IntEnum):
@@ -487,7 +489,7 @@ class _SessionFormat(Format[SessionRecord]):
     @staticmethod
     def encode(record: SessionRecord) -> bytes:
         """Encode a session."""
-        return _encode(record if record.granted or record.suspension else astuple(record)[:-2])
+        return _encode(record if record.scope else astuple(record)[: -1 if record.granted or record.suspension else -3])
 
 
 class _LeaseFormat(Format[LeaseRecord]):

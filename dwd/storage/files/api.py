@@ -21,7 +21,7 @@ from dwd.model.cluster_version import RETURNING_MOUNTS, SHARED_DIRECTORIES
 from dwd.model.errors import NamespaceRefusal, NoSpace
 from dwd.model.ids import SessionId
 from dwd.statemachine.geo.realms import NOT_AT_PRIMARY, client_outcome
-from dwd.statemachine.namespace import leases, locks
+from dwd.statemachine.namespace import leases, locks, scopes, sessions
 from dwd.statemachine.namespace.file_operations import check_supported
 from dwd.statemachine.schema.commands import (
     FileData,
@@ -243,7 +243,14 @@ class FileApi:
         return outcome
 
     def _check_fence(self, session: SessionId, operation: Mutation | StoreData) -> None:
-        """Refuse to forward a change for a session that has lost its locks, which the primary does not know."""
+        """Refuse to forward a change that lost locks or a scope forbid, neither of which the primary knows."""
+        state = self._metadata.state
+        if (record := sessions.find_session(state, session)) is None:
+            raise NamespaceRefusal(errno.ESTALE, "the session has ended")
+        if record.scope is not None:
+            for number in scopes.named_inodes(operation, record.scope):
+                state.inode(number)  # one that has not arrived here cannot be checked
+            scopes.confine(state, record.scope, operation)
         if locks.is_fenced(self._metadata.state, session, operation):
             raise NamespaceRefusal(leases.FENCED.number, "the mount has lost its file locks")
 

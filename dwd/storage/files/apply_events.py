@@ -12,6 +12,7 @@ from dwd.statemachine.schema.commands import (
     Command,
     ExpireLocks,
     MakeNodes,
+    OpenScopedSession,
     OpenSession,
     PutBrick,
     PutLocks,
@@ -112,6 +113,6 @@ class ApplyEventDispatcher:
 _WATCHED = frozenset(
     {Reap, OpenSession, CloseSession, PutBrick, PutNode, UseToken, BeginRotation, AdvanceRotation, RaiseVersion}
     | {CreateRegionGroup, JoinRegionGroup, DissolveRegionGroup, PutRegion, RecallLeases, RevokeLeases, ReturnLeases}
-    | {SuspendSession}
+    | {SuspendSession, OpenScopedSession}
     | {PutLocks, RenewLocks, ExpireLocks, ActivatePartition, CancelExport, FreezePartition, SyncGroup}
 )

@@ -25,15 +25,16 @@ from dwd.model.cluster import FIRST_NODE
 from dwd.model.cluster_version import BASELINE, LEASES_WITH_REGIONS, PARTITIONS, RETURNING_MOUNTS, SHARED_FILES
 from dwd.model.errors import BadRequest, DwError, NamespaceRefusal, Overloaded, ProtocolMismatch, VolumeMismatch
 from dwd.model.escaping import shown_text
-from dwd.model.ids import InodeNumber, RequestNumber, SessionId, VolumeId
+from dwd.model.ids import InodeNumber, NodeId, RequestNumber, SessionId, VolumeId
 from dwd.model.limits import WELCOME_PROBLEM_CHARACTERS_MAX, WELCOME_PROBLEMS_MAX
 from dwd.model.region import GeoLevel, RealmMode
+from dwd.model.scope import Scope
 from dwd.model.space_grants import grant_for, is_outdated
 from dwd.statemachine.cluster.version import WITH_LEASES, all_nodes_are
 from dwd.statemachine.namespace import leases
 from dwd.statemachine.namespace.sessions import find_resumable, find_session, grants
 from dwd.statemachine.schema import region_rows
-from dwd.statemachine.schema.commands import CloseSession, OpenSession, SuspendSession
+from dwd.statemachine.schema.commands import CloseSession, OpenScopedSession, OpenSession, SuspendSession
 from dwd.statemachine.schema.records import LockHolderState
 from dwd.statemachine.schema.state import State
 from dwd.storage.consensus.role import ALONE, NodeRole
@@ -185,6 +186,11 @@ class Mounts:
         return list(self._mounts.values())
 
     @property
+    def node(self) -> NodeId:
+        """This node."""
+        return self._role.node
+
+    @property
     def recalls(self) -> int:
         """The number of leases that this node has recalled since startup."""
         return self._recalls + self.recalling.recalls
@@ -238,7 +244,9 @@ class Mounts:
         is_unsupported = state.volume.region and min(state.version, to.version) < LEASES_WITH_REGIONS
         return not (is_unsupported or is_awaited) and all_nodes_are(state, WITH_LEASES)
 
-    async def hello(self, peer: MountPeer, hello: Hello, *, is_remote: bool = False) -> tuple[Mount, Welcome]:
+    async def hello(
+        self, peer: MountPeer, hello: Hello, *, is_remote: bool = False, scope: Scope | None = None
+    ) -> tuple[Mount, Welcome]:
         """Accept a mount's connection and return its session and the `Welcome` reply.
 
         Raises:
@@ -257,7 +265,7 @@ class Mounts:
         if hello.session not in self._mounts and self._role.is_alone():
             await self._wait_for_earlier_mounts(hello.label)
         async with self._admission:
-            mount = await self._session(hello)
+            mount = await self._session(hello, scope)
             mount.disconnected_at = trio.current_time()  # restart the grace period while others are recalled
             other_mounts = [m for m in self._mounts.values() if m is not mount and m.peer is not None]
             for other in other_mounts:
@@ -375,10 +383,11 @@ class Mounts:
             for mount in self.all():
                 await self._recall(mount)
 
-    async def _session(self, hello: Hello) -> Mount:
+    async def _session(self, hello: Hello, scope: Scope | None) -> Mount:
         """Return the mount's session, after opening it or moving it here from another node if necessary."""
         session, known = hello.session, self._mounts.get(hello.session)
-        if known is not None and self._is_ours(session):
+        record = find_session(self._metadata.state, session)
+        if known is not None and record is not None and self._is_ours(session) and record.scope == scope:
             return known
         if known is None and len(self._mounts) >= _SESSIONS_MAX:
             raise Overloaded(
@@ -394,8 +403,9 @@ class Mounts:
             self._mounts.setdefault(session, Mount(session, hello.label, disconnected_at=trio.current_time()))
         else:
             self._adopt(session, hello.label)  # first, so that no release of its orphans follows the move
+        fields = (session, hello.label, self._role.node)
         try:
-            await self._metadata.perform(OpenSession(session, hello.label, self._role.node))
+            await self._metadata.perform(OpenScopedSession(*fields, scope=scope) if scope else OpenSession(*fields))
         except NamespaceRefusal as refusal:
             self.closed(session)
             raise BadRequest("the session id is already in use") from refusal

@@ -1,5 +1,6 @@
 """File reads: extents come from the namespace and data from segments. Only holes read as zeros."""
 
+import errno
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from itertools import islice
@@ -7,14 +8,16 @@ from itertools import islice
 import trio
 
 from dwd.codec.buffer_pool import Buffer, joined
-from dwd.model.errors import DataMissing, DwError, SegmentLost
-from dwd.model.ids import InodeNumber, SegmentId
+from dwd.model.errors import DataMissing, DwError, NamespaceRefusal, SegmentLost
+from dwd.model.ids import InodeNumber, NodeId, SegmentId
+from dwd.model.limits import READ_BYTES_MAX
 from dwd.model.segment import Extent, Segment
 from dwd.model.units import MIB
 from dwd.statemachine.geo.missing_data import is_being_copied
 from dwd.statemachine.namespace.queries import extents_within
 from dwd.statemachine.schema.state import State
 from dwd.storage.files.extent_hints import ExtentHints
+from dwd.storage.files.read_locations import caching_node, locate, serving_nodes
 from dwd.storage.files.read_plan import SegmentRead, plan_read
 from dwd.storage.files.scattered_cache import ScatteredCache
 from dwd.storage.files.shard_map import map_shards
@@ -22,7 +25,7 @@ from dwd.storage.files.streams import Streams
 from dwd.storage.segments.bucket_reads import SMALL_BYTES_MAX, is_one_object
 from dwd.storage.segments.segments import Segments
 from dwd.system.runtime.concurrency import for_each
-from dwd.wire.messages import MapShards, ShardMap
+from dwd.wire.messages import Locate, Located, MapShards, ReadLocated, ShardMap
 
 _ATTEMPTS_MAX = 3  # compaction may remove a segment between the lookup and the read
 _SMALL_READ_BYTES = MIB // 8
@@ -30,6 +33,7 @@ _CONCURRENT_READS_MAX = 8
 _SCATTERED = 8  # segment reads for one range, from which a file counts as fragmented
 _BYTES_PER_READ = MIB  # a segment is read whole if a fragmented range needs a read from it for each of these
 _PIECES_MAX = 16  # more are copied into one
+_SHARED_AHEAD_BYTES = 48 * MIB  # of a stream that several nodes fetch from a bucket, each its own segments
 _PREFETCHED_MAX = 16  # extents per read
 
 
@@ -99,13 +103,36 @@ class FileReader:
         self._segments.counters.bytes_read_directly += request.bytes_read
         return ShardMap(map_shards(self._state, self._segments.brick_set, request.number, request.offset))
 
+    def locate(self, own: NodeId, request: Locate) -> Located:
+        """Tell a client-only mount which nodes have a range. Raises NamespaceRefusal."""
+        return locate(self._state, self._segments.brick_set, own, request)
+
+    async def read_located(self, own: NodeId, request: ReadLocated) -> list[Buffer]:
+        """Read a range of one revision of a file. Raises as read_pieces() does."""
+        number, offset = request.number, request.offset
+        if self._state.inode(number).changed != request.changed:
+            raise NamespaceRefusal(errno.ESTALE, "this node has another revision of the file")
+        if self._segments.brick_set.bucket is not None and request.length == READ_BYTES_MAX:  # a piece of a stream
+            nodes, ahead = (
+                serving_nodes(self._state),
+                extents_within(self._state, number, offset, offset + _SHARED_AHEAD_BYTES),
+            )
+            for _, extent in islice(ahead, _PREFETCHED_MAX):
+                segment = None if extent.length < MIB else self._state.find_segment(extent.segment)
+                if segment is not None and is_one_object(segment) and caching_node(segment.id, nodes) == own:
+                    self._segments.prefetch(segment, extent.at, segment.length - extent.at)
+        pieces = await self._read(number, offset, request.length, reads_ahead=False)
+        self._segments.counters.bytes_located += sum(map(len, pieces))
+        return pieces
+
     async def read_segment(self, number: SegmentId, at: int, length: int) -> Buffer:
         """Read a range of a segment. Raises SegmentLost."""
         return await self._segments.read(self._segment(number), at, length)
 
-    async def _read(self, number: InodeNumber, offset: int, length: int) -> list[Buffer]:
+    async def _read(self, number: InodeNumber, offset: int, length: int, *, reads_ahead: bool = True) -> list[Buffer]:
         length = self._length(number, offset, length)
-        self._read_ahead(number, offset, length)
+        if reads_ahead:
+            self._read_ahead(number, offset, length)
         if (extent := self._single_extent(number, offset, length)) is not None and not extent.inline:
             return await self._segments.read_pieces(self._segment(extent.segment), extent.at, length)
         pieces, reads = plan_read(self._extents(number, offset, length), offset, length)

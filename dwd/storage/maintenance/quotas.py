@@ -3,6 +3,7 @@
 import errno
 from collections.abc import Iterable
 from contextlib import AbstractAsyncContextManager
+from functools import partial
 from typing import Final
 
 import attrs
@@ -10,22 +11,25 @@ import trio
 
 from dwd.model.cluster_version import NETWORK_ACCESS, require
 from dwd.model.errors import DwError, NamespaceRefusal, NotFound, Refusal
-from dwd.model.escaping import read_name
+from dwd.model.escaping import read_name, shown_name
+from dwd.model.ids import ROOT, InodeNumber
 from dwd.model.inode import Inode
 from dwd.model.limits import QUOTA_WINDOW_S, QUOTAS_MAX
 from dwd.model.quantities import SIZE_MAX, parse_size
 from dwd.model.units import KIB
 from dwd.statemachine.namespace import leases, quotas
-from dwd.statemachine.namespace.locate import resolve
+from dwd.statemachine.namespace.locate import paths, resolve
+from dwd.statemachine.namespace.scopes import find_crossing_link
 from dwd.statemachine.schema import keys
 from dwd.statemachine.schema.quota_commands import DropQuota, PutQuota, ScanQuota
 from dwd.statemachine.schema.records import QuotaRecord
+from dwd.statemachine.schema.state import State
 from dwd.storage.files.api import FileApi
 from dwd.storage.files.local_session import LocalSession, local_session
 from dwd.storage.files.mounts import Mounts
 from dwd.storage.maintenance.quota_monitor import QuotaMonitor
 from dwd.storage.metadata.metadata import Metadata
-from dwd.storage.metadata.read_views import ShowProgress
+from dwd.storage.metadata.read_views import QueryProgressCallback, ReadViews, ShowProgress
 from dwd.system.runtime.background import run_periodic
 from dwd.system.runtime.time_slicing import TimeSlicer
 from dwd.wire.admin import quotas as wire
@@ -76,6 +80,28 @@ class QuotaService:
             limit_inodes=row.limit_inodes,
             warnings=self._warnings(quota),
         )
+
+    async def boundary(
+        self, views: ReadViews, request: wire.BoundaryRequest, show: ShowProgress
+    ) -> wire.BoundaryReport:
+        """Find or prepare the quota that bounds a token's scope. Raises Refusal, Unreachable."""
+        await self.mounts.flush()
+        directory, state = self._directory(request.path), self.metadata.state
+        before = 0 if directory.number == ROOT else state.quotas.by_directory.get(directory.number, 0)
+        if not request.prepares or directory.number == ROOT:
+            return wire.BoundaryReport(directory=directory.number, project=before)
+        try:
+            project = await self._create(PutQuota(directory.number, None, None), show, is_new=not before)
+        except NamespaceRefusal as refusal:
+            cause = await self._explained(refusal, request.path, directory)
+            raise Refusal(f"a token's directory needs a quota of its own, but {cause}") from refusal
+        if linked := await views.request(partial(_crossing_link, directory.number), show):
+            if not before:
+                await self.metadata.perform(DropQuota(project))
+            raise Refusal(
+                f"{linked} has, or had, hard links inside and outside {request.path}; make the inner one a copy"
+            )
+        return wire.BoundaryReport(directory=directory.number, project=project)
 
     async def _create(self, operation: PutQuota, show: ShowProgress, *, is_new: bool) -> int:
         if is_new:  # before any mount loses its caches
@@ -170,6 +196,11 @@ class QuotaService:
             limit_inodes=quota.inodes_max or None,
             scanning=quota.unscanned > 0,
         )
+
+
+def _crossing_link(root: InodeNumber, state: State, progress: QueryProgressCallback) -> str:
+    number = find_crossing_link(state, root, progress)
+    return "" if number is None else f"{shown_name(paths(state, [number])[number])} (inode {number})"
 
 
 def quota_page(quotas: Iterable[wire.QuotaRow], offset: int) -> wire.QuotasReport:

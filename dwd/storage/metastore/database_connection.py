@@ -5,7 +5,7 @@ TCP keepalives do not detect a hung server, or a proxy that acknowledges packets
 
 import math
 import time
-from typing import Any, TypeVar
+from typing import TypeVar
 
 import psycopg
 from psycopg.abc import PQGen
@@ -23,9 +23,9 @@ class TimedConnection(psycopg.Connection[TupleRow]):
 
     silence_s_max = math.inf
 
-    def wait(self, gen: PQGen[_T], *arguments: Any, **options: Any) -> _T:  # noqa: ANN401 - passed on to psycopg
-        """Run one exchange with the server."""
-        return super().wait(self._timed(gen), *arguments, **options)
+    def wait(self, gen: PQGen[_T], interval: float = 0.1, timeout: float | None = None) -> _T:  # noqa: ARG002
+        """Run one exchange with the server. Only notifications, which are not used, have a `timeout`."""
+        return super().wait(self._timed(gen), interval)
 
     def _timed(self, exchange: PQGen[_T]) -> PQGen[_T]:
         active_at = time.monotonic()

@@ -14,6 +14,7 @@ class SegmentStatistics:
     fallbacks: int = 0  # segments written with weaker protection than wanted
     reads: int = 0
     bytes_read: int = 0
+    bytes_located: int = 0
     bytes_read_directly: int = 0  # the part that mounts have read from shard files
     polled: int = 0  # ranges that a disk supplied without a thread handoff
     reconstructed: int = 0  # ranges reconstructed from other shards

@@ -4,7 +4,8 @@ from typing import Annotated, Final
 
 import msgspec
 
-from dwd.wire.admin.command import AdminCommand, AuditClass, PathKind, Permission, Request, argument, option
+from dwd.model.ids import InodeNumber
+from dwd.wire.admin.command import AdminCommand, AuditClass, Delegation, PathKind, Permission, Request, argument, option
 from dwd.wire.admin.reports import ByteCount, Report
 
 
@@ -66,6 +67,25 @@ class QuotaRemoveRequest(Request, frozen=True, kw_only=True):
     dry_run: Annotated[bool, option("check that the directory has a quota, without removing it")] = False
 
 
+class BoundaryRequest(Request, frozen=True, kw_only=True):
+    """A directory that bounds a token's scope."""
+
+    path: Annotated[str, argument("the directory")]
+    prepares: Annotated[bool, option("create an unlimited quota if there is none, and check the hard links")] = False
+
+
+class BoundaryReport(Report, frozen=True, kw_only=True):
+    """A directory and the id of its quota, which is 0 for the volume's root or if it has none."""
+
+    directory: InodeNumber
+    project: int
+
+
+# Sent by the root group to the group that has the directory. It is not in the registry.
+QUOTA_BOUNDARY: Final = AdminCommand(
+    "quota boundary", "find or prepare the quota that bounds a scope",
+    BoundaryRequest, BoundaryReport, Permission.OWN, AuditClass.NONE, streams=True, delegation=Delegation.NEVER,
+)  # fmt: skip
 QUOTA_SET: Final = AdminCommand(
     "quota set", "limit the bytes or inodes below a directory; a limit that is not given stays as it is",
     QuotaSetRequest, QuotaSetReport, Permission.OWN, AuditClass.CHANGE, streams=True,

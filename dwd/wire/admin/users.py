@@ -35,8 +35,8 @@ class CredentialReport(Report, frozen=True, kw_only=True):
     is_granted: bool = False
 
 
-class UserAddRequest(Request, frozen=True, kw_only=True):
-    """Arguments of `dwd user add`."""
+class UserAddRequest(Request, frozen=True, kw_only=True, omit_defaults=True):
+    """Arguments of `dwd user add`. Defaults are not sent, because an older daemon refuses fields that it lacks."""
 
     name: Annotated[str, argument("a name for the user")]
     uid: Annotated[int, option("the user id for file ownership and permissions; 0 overrides permissions")]
@@ -47,6 +47,14 @@ class UserAddRequest(Request, frozen=True, kw_only=True):
         option("what the user may do besides accessing files (default: user, which is nothing)"),
     ] = "user"
     expires: Annotated[str, option(_EXPIRES)] = _LIFETIME
+    path: Annotated[str | None, option("limit the user's mounts to this directory of the volume")] = None
+    read_only: Annotated[bool, option("refuse all changes from the user's mounts")] = False
+    squash: Annotated[bool, option("check all requests of the user's mounts as this uid and these groups")] = False
+
+    @property
+    def is_scoped(self) -> bool:
+        """Whether the user's mounts are limited."""
+        return self.path is not None or self.read_only or self.squash
 
 
 class UserListRequest(Request, frozen=True, kw_only=True):
@@ -112,6 +120,7 @@ class IssuedReport(Report, frozen=True, kw_only=True):
     access_key: str
     secret_key: str
     expires: UnixTime | None  # None: never
+    scope: str = ""  # of a new user's mounts
 
 
 class UserRow(msgspec.Struct, frozen=True, kw_only=True):
@@ -124,6 +133,7 @@ class UserRow(msgspec.Struct, frozen=True, kw_only=True):
     role: Role
     credentials: int  # those that have not expired
     expires: UnixTime | None  # when the last of them does; None if one never does or there are none
+    scope: str = ""  # of its mounts
 
 
 class UsersReport(Report, frozen=True, kw_only=True):
@@ -152,7 +162,7 @@ class CredentialsReport(Report, frozen=True, kw_only=True):
 
 USER_ADD: Final = AdminCommand(
     "user add", "create a user and show its token and S3 keys, once",
-    UserAddRequest, IssuedReport, Permission.OWN, AuditClass.CHANGE,
+    UserAddRequest, IssuedReport, Permission.OWN, AuditClass.CHANGE, streams=True,
 )  # fmt: skip
 USER_LS: Final = AdminCommand(
     "user ls", "list the users with their ids and roles",

@@ -13,9 +13,11 @@ from msgspec.structs import replace
 from dwd.model.cluster import ReadLevel
 from dwd.model.errors import BadRequest
 from dwd.model.file_lock import FileLock
+from dwd.model.identity import Identity
 from dwd.model.ids import Epoch, InodeNumber, LeaseId, LogIndex, RequestNumber, SessionId, VolumeId
 from dwd.model.inode import Inode
 from dwd.model.protection import Protection
+from dwd.model.scope import Scope
 from dwd.model.trace import Span
 from dwd.statemachine.namespace.prefetch import TreeDirectory, TreeEntry
 from dwd.statemachine.namespace.queries import ListedEntry
@@ -126,6 +128,9 @@ REQUESTS += [
 ]
 REPLIES += [wire.BatchApplied((Done((INODE,)), Refused(5)), 9), wire.SpaceChanged(9)]
 REQUESTS += [wire.ReadTree(9, (10,), 256, True), wire.ReadNeighbors(9), wire.GetAccess(9), wire.MapShards(9, 0, 5)]
+REQUESTS += [wire.Locate(9, 0, 5), wire.ReadLocated(9, 0, 5, 7), wire.OpenReader(1, 2, "host:/mnt")]
+REQUESTS += [wire.Confine(Scope(Identity("web", 5, 6), 9, 7, True, True))]
+REPLIES += [wire.Located(7, 2, ((0, 5, "node:7420"),), True)]
 REPLIES += [wire.ShardMap((wire.ShardPlace(0, 5, b"/shard", 7, bytes(32), 4, 1),))]
 REPLIES += [wire.Tree((TreeDirectory(9, (TreeEntry(b"a", 10, True),)),)), wire.Neighbors((wire.Neighbor(9, 7, 0, 5),))]
 

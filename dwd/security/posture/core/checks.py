@@ -122,6 +122,11 @@ def credentials(accounts: facts.Accounts, _: float) -> Verdict:
     return _checked(len(accounts.users), "users", violations)
 
 
+def mount_scopes(accounts: facts.Accounts, _: float) -> Verdict:
+    """Check that no mount token opens every file."""
+    return _checked(len(accounts.users), "users", (f"user {name} can mount every file" for name in accounts.unscoped))
+
+
 def privilege(accounts: facts.Accounts, _: float) -> Verdict:
     """Check that there are few administrators, and that nobody else overrides file permissions."""
     non_admins = [identity for identity in accounts.users if identity.role is not Role.ADMIN]

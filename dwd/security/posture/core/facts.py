@@ -118,6 +118,7 @@ class Accounts:
 
     users: tuple[Identity, ...]
     without_expiry: tuple[str, ...]  # the users that have a credential that never expires
+    unscoped: tuple[str, ...] = ()  # the users with the role `mount` whose mounts can read every file
 
 
 @attrs.frozen

@@ -110,6 +110,11 @@ RULES: Final[tuple[Rule, ...]] = (
         "Issue another with `dwd user credential add NAME`, then run `dwd user credential revoke` on the old one.",
     ),
     _rule(
+        "mount-scopes", "low", facts.Accounts, checks.mount_scopes,
+        "Every mount token is limited to a directory or a user",
+        "Add a user with `--role mount` and `--path` or `--squash`, mount with its token, and remove the old user.",
+    ),
+    _rule(
         "join-tokens", "medium", facts.JoinTokens, checks.join_tokens,
         "Unused join tokens expire within a day",
         "Use the token, or invalidate all tokens with `dwd ca rotate`.",

@@ -57,7 +57,7 @@ CLASSES = {
     "changes no file": """OpenSession OpenEpoch RaiseVersion PutBrick RecordScrub PutNode PutToken UseToken
         AdvanceRotation TakeNumbers TakeLease ReturnLeases RecallLeases RevokeLeases PutLocks RenewLocks ExpireLocks
         BeginRotation PutDocument CreateSnapshot DeleteSnapshot EnablePartitions SyncGroup ReserveSpace ReclaimLease
-        ShareDirectory ReserveName""",
+        ShareDirectory ReserveName OpenScopedSession""",
     "consists of commands that are checked": "MakeNodes",
 }
 

@@ -6,7 +6,9 @@ from itertools import count
 import pytest
 
 from dwd.model.file_lock import FileLock, LockWait
+from dwd.model.identity import Identity
 from dwd.model.ids import ROOT
+from dwd.model.scope import Scope
 from dwd.model.space_grants import GRANT_BYTES_MAX
 from dwd.model.units import GIB, MIB
 from dwd.statemachine.namespace import leases, sessions
@@ -16,6 +18,7 @@ from dwd.statemachine.schema.commands import (
     Command,
     MakeNode,
     MakeNodes,
+    OpenScopedSession,
     OpenSession,
     PutLocks,
     RecallLeases,
@@ -43,7 +46,10 @@ A, B = b"a" * 16, b"b" * 16
 OPERATIONS = (SuspendSession(A), ReserveSpace(1 << 26, 1 << 40), ReclaimLease((1, 1 << 47), 20, 36))
 OPERATIONS += (MakeNodes(((MakeNode(1, b"a", 2, FILE, 3, 4), 5),), ((SetAttributes(2, mtime=-1), 6),)),)
 OPERATIONS += (ShareDirectory((1,), True, 4, 20), ReserveName(9, 1, b"a"))
+SCOPE = Scope(Identity("web", 5, 6), 9, 7, True, True)
+OPERATIONS += (OpenScopedSession(A, "host:/mnt", 1, scope=SCOPE),)
 ROWS = {
+    "scoped-session": (records.SESSION, records.SessionRecord(9, "/mnt", 5, 1, scope=SCOPE)),
     "shared-lease": (
         records.LEASE,
         records.LeaseRecord(9, 9, A, True, records.InodeLeaseState.HELD, (1,), reserved=(b"a",)),

@@ -1,0 +1,16 @@
+"""The scope of a mount token: the limits that the server enforces on its sessions (ADR 46)."""
+
+import msgspec
+
+from dwd.model.identity import Identity
+from dwd.model.ids import ROOT, InodeNumber
+
+
+class Scope(msgspec.Struct, frozen=True, array_like=True):
+    """What a user's mounts may access. It is stored, logged and sent to the mounts."""
+
+    user: Identity
+    root: InodeNumber = ROOT
+    project: int = 0  # the quota of `root`, whose id every inode below it carries; 0 for the whole volume
+    read_only: bool = False
+    squash: bool = False  # every request is checked as `user`

@@ -1,0 +1,107 @@
+"""The confinement of a scoped mount's requests and replies (ADR 46).
+
+Changes are checked here only so that they recall no lease outside the scope. The state machine decides about them.
+"""
+
+import errno
+import hashlib
+import os
+from operator import attrgetter
+from typing import Final, get_args
+
+import attrs
+import msgspec
+from msgspec.structs import replace
+
+from dwd.model.errors import NamespaceRefusal
+from dwd.model.ids import InodeNumber, SessionId
+from dwd.model.partition_ids import partition_of
+from dwd.model.scope import Scope
+from dwd.statemachine.namespace import scopes, squash
+from dwd.statemachine.schema.commands import StoreData
+from dwd.statemachine.schema.state import State
+from dwd.storage.files.partition_access import PartitionAccess
+from dwd.wire import messages as wire
+
+_LIST: Final = os.R_OK | os.X_OK
+# The queries about the inode `number`, with the permission bits that a squashed mount needs.
+_PERMISSIONS: Final[dict[type, int]] = {
+    **dict.fromkeys((wire.GetInode, wire.GetAccess, wire.ListXattrs, wire.GetLock), 0),
+    **dict.fromkeys((wire.ReadDirectory, wire.TryReadDirectory, wire.ReadHashes), _LIST),
+    **dict.fromkeys((wire.Read, wire.FindData, wire.FindOldData, wire.ReadNeighbors, wire.MapShards), os.R_OK),
+    **dict.fromkeys((wire.Locate, wire.ReadLocated), os.R_OK),
+}
+_CHECKED_SEPARATELY: Final = frozenset({
+    wire.Lookup, wire.GetXattr, wire.ReadTree, wire.GetQuota, wire.GetPartitionQuota, wire.Mutate, wire.Store,
+    wire.Batch,
+})  # fmt: skip
+_WITHOUT_INODES: Final = frozenset({  # or only with those that the session holds
+    wire.Hello, wire.OpenSnapshot, wire.OpenGroup, wire.OpenReader, wire.Confine, wire.VolumeSpace, wire.Barrier,
+    wire.Release, wire.Goodbye, wire.Recalled, wire.Measured, wire.Spans, wire.Renew, wire.Flushed,
+    wire.GetPartitionMap,
+})  # fmt: skip
+if _unknown := set(get_args(wire.Request)) - _PERMISSIONS.keys() - _CHECKED_SEPARATELY - _WITHOUT_INODES:
+    raise TypeError(f"each request needs a rule in {__name__}: {_unknown}")
+
+
+@attrs.frozen
+class ScopeGuard:
+    """The checks for one connection."""
+
+    scope: Scope
+    _live: State
+
+    def session_for(self, chosen: SessionId) -> SessionId:
+        """Return the id that stands for the one in Hello, so that the mount cannot name another user's session."""
+        return SessionId(hashlib.sha256(chosen + msgspec.msgpack.encode(self.scope)).digest()[: len(chosen)])
+
+    def check(self, state: State, request: wire.Request) -> None:
+        """Raise NamespaceRefusal unless the scope allows a request to the live state or a snapshot's."""
+        match request:
+            case wire.Mutate():
+                scopes.check_boundary(state, self.scope, request.operation)
+            case wire.Store() | wire.Batch():
+                changes = request.operations if isinstance(request, wire.Batch) else ()
+                for operation in (*changes, StoreData(None, request.files)):
+                    scopes.check_boundary(state, self.scope, operation)
+            case wire.Lookup():
+                self._check_inode(state, request.parent, os.X_OK)
+            case wire.GetXattr():
+                self._check_inode(state, request.number, os.R_OK if request.name.startswith(b"user.") else 0)
+                if self.scope.squash and request.name.startswith(b"trusted."):
+                    raise NamespaceRefusal(errno.ENODATA)
+            case wire.ReadTree():  # `allows` filters the other directories
+                self._check_inode(state, request.number, _LIST)
+            case wire.GetQuota() if self.scope.project not in {0, request.project}:
+                raise NamespaceRefusal(errno.EACCES)
+            case _:
+                if (wanted := _PERMISSIONS.get(type(request))) is not None:
+                    self._check_inode(state, attrgetter("number")(request), wanted)
+
+    def _check_inode(self, state: State, number: InodeNumber, wanted: int) -> None:
+        inode, scope = state.inode(number), self.scope
+        if not scopes.contains(self._live, scope, inode):
+            raise NamespaceRefusal(errno.EACCES, "outside the token's directory")
+        if scope.squash and not squash.may_access(state, scope.user, inode, wanted):
+            raise NamespaceRefusal(errno.EACCES)
+
+    def allows(self, number: InodeNumber) -> bool:
+        """Return whether the mount may read a file or list a directory that it has not named."""
+        try:
+            self._check_inode(self._live, number, _LIST if self._live.inode(number).is_directory else os.R_OK)
+        except NamespaceRefusal:
+            return False
+        return True
+
+    def is_outside(self, number: InodeNumber) -> bool:
+        """Return whether an inode exists outside the scope."""
+        inode = self._live.find_inode(number)
+        return inode is not None and not scopes.contains(self._live, self.scope, inode)
+
+    def partition_map(self, access: PartitionAccess, start: int) -> wire.PartitionMap:
+        """Return the map without the partitions of other directories. A quota lies in one group."""
+        if not self.scope.project:
+            return access.map_from(start)
+        own = partition_of(self.scope.root)
+        page = access.map_from(own)
+        return replace(page, moved=tuple(moved for moved in page.moved if moved.id == own), complete=True)
