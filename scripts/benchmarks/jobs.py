@@ -7,6 +7,9 @@ Systems:
   juicefs, moosefs  as in `bench peers --help`
   empty         one mount of a pyfuse3 file system that stores no data, for the jobs that need none
 
+With --external, the systems are instead dwfs-owner, dwfs-standby and juicefs, each on two hosts with the same MinIO and
+PostgreSQL servers. The name of a dwfs system says which host has the first mount, which makes most of the changes.
+
 A job that changes files ends when the other mount shows its last change. Each rate is reported with the processor time
 of the whole machine for each file, megabyte or operation, and with the steal time. A ratio compares a rate with the
 better peer's in the same round. A job that fails or times out is reported, and the exit status is then 1.
@@ -22,13 +25,13 @@ import signal
 import statistics
 import sys
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from dataclasses import asdict, replace
 from functools import partial
 from pathlib import Path
 from typing import Final, TypeAlias
 
-from scripts.benchmarks import job_steps, ratios, systems
+from scripts.benchmarks import job_steps, ratios, systems, two_hosts
 from scripts.benchmarks.command_line import SCRATCH_HELP, name_list, new_parser, positive, write_json
 from scripts.benchmarks.compare import Column, missing_programs, print_problems, scratch
 from scripts.benchmarks.job_steps import CPU, GROUPS, STEAL
@@ -59,6 +62,11 @@ SYSTEMS: Final[dict[str, systems.System]] = {
     "juicefs": systems.juicefs,
     "moosefs": systems.moosefs,
     EMPTY: _empty,
+}
+EXTERNAL: Final[dict[str, systems.System]] = {
+    "dwfs-owner": two_hosts.dwfs,
+    "dwfs-standby": partial(two_hosts.dwfs, first_is_owner=False),
+    "juicefs": two_hosts.juicefs,
 }
 MEAN: Final = "geometric mean"
 TIMEOUT_S: Final = 600
@@ -104,13 +112,17 @@ def parse(argv: Sequence[str]) -> argparse.Namespace:
     """Parse and validate the command line."""
     parser = new_parser("jobs", __doc__)
     parser.add_argument("directory", metavar="DIR", type=Path, help=SCRATCH_HELP)
-    parser.add_argument("--peer", metavar="NAME", action="append", choices=SYSTEMS, help="repeatable (default: all)")
+    parser.add_argument("--peer", metavar="NAME", action="append", help="repeatable (default: all)")
+    parser.add_argument("--external", action="store_true", help="run on MinIO and PostgreSQL")
     groups = name_list("group", GROUPS)
     parser.add_argument("--only", metavar="GROUP,...", type=groups, default=GROUPS, help=", ".join(GROUPS))
     parser.add_argument("--quick", action="store_true", help="use a smaller tree, smaller files and shorter runs")
     parser.add_argument("--rounds", metavar="N", type=positive, default=3, help="default: %(default)s")
     args = parser.parse_args(argv)
-    args.peer = list(dict.fromkeys(args.peer or SYSTEMS))
+    args.systems = EXTERNAL if args.external else SYSTEMS
+    args.peer = list(dict.fromkeys(args.peer or args.systems))
+    if set(args.peer) - args.systems.keys():
+        parser.error(f"--peer must be one of {', '.join(args.systems)}")
     check_directory(parser, args.directory)
     if missing := [program for name in args.peer for program in missing_programs(name)]:
         parser.error(f"not on PATH: {', '.join(missing)}; see `bench peers --help`, or select systems with --peer")
@@ -126,10 +138,12 @@ def main(argv: Sequence[str]) -> int:
     empty_steps: dict[str, Step] = {"files": partial(job_steps.prepare, groups=list({"random"} & set(args.only)))}
     empty_steps |= {name: step for name, step in steps.items() if name not in NEED_DATA}
     systems.isolate_network()
-    with scratch(args.directory) as root:
+    with scratch(args.directory) as root, two_hosts.servers(root) if args.external else nullcontext():
         setting = Setting((), systems.directories(root, "local")[0], size)
         job_steps.make_inputs(setting.local, size, args.only)
-        columns = [Column(name, SYSTEMS[name], systems.directories(root, name)[0], args.only) for name in args.peer]
+        columns = [
+            Column(name, args.systems[name], systems.directories(root, name)[0], args.only) for name in args.peer
+        ]
         runs = {column.name: column.results.runs for column in columns}
         for column in (column for column in columns if column.name != EMPTY):
             column.run({"files": partial(job_steps.prepare, groups=args.only)}, setting, TIMEOUT_S)
