@@ -19,6 +19,7 @@ from dwd.storage.metadata.documents import Documents
 from dwd.system.host.data_dir import ADMIN_SOCKET
 from dwd.system.host.wall_clock import SystemClock
 from dwd.system.net.free_port import free_address
+from dwd.system.net.group_sockets import connect_local
 from dwd.system.net.peer_listener import open_peer_listener
 from dwd.system.pki.transient_ca import TransientCa
 from dwd.system.runtime.background import Attempt, run_loop, run_periodic
@@ -51,7 +52,7 @@ class HostSharing:
             context.files,
             context.peering.mount_server,
             context.admin.rejections,
-            context.data_dir.path / ADMIN_SOCKET,
+            lambda: connect_local(context.data_dir.path / ADMIN_SOCKET, "the owner"),
             ownership.secret,
             self._share,
         )

@@ -96,7 +96,7 @@ class Engine:
         if scope.squash:
             self.lost_and_found.owner = (scope.user.uid, scope.user.gid)
         if scope.read_only:
-            self.files.updates_atime, self.flusher.grant.is_read_only = False, True
+            self.files.updates_atime = False
 
     async def start(self, nursery: trio.Nursery) -> None:
         """Start the engine's background tasks, except those of `sync`, `disk` and `direct`, which the caller runs.

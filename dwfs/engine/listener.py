@@ -110,6 +110,7 @@ class Listener:
             self._enqueue(self._release_caches)
         self.coherence.welcome(exclusive=welcome.exclusive)
         leasing.welcomed(grants=welcome.leases)
+        flusher.grant.is_read_only |= welcome.scope is not None and welcome.scope.read_only
         flusher.grant.welcomed(welcome.available)
         orphans.add(welcome.orphans)
         locks.verify()

@@ -200,7 +200,7 @@ def test_no_request_reaches_outside_the_directory(node, connect):
     assert (node.path / "other/file").read_bytes() == b"secret"
     (node.path / "other/file").unlink()
     for name in ("earlier", "later"):
-        node.request("snapshot delete", name, "--yes")
+        node.request("snapshot rm", name, "--yes")
     client.call(wire.Goodbye())
     assert not [push for push in client.pushes if isinstance(push, wire.Orphaned)]
 

@@ -4,7 +4,6 @@ import hmac
 from collections.abc import Awaitable, Callable
 from contextlib import closing, suppress
 from functools import partial
-from pathlib import Path
 from typing import Final
 
 import attrs
@@ -14,6 +13,7 @@ from dwd.model.errors import DwError, NotTrusted, Overloaded, Unreachable
 from dwd.model.escaping import shown_text
 from dwd.model.limits import PEER_CONNECTIONS_MAX, PEER_STRANGERS_MAX
 from dwd.monitoring.rejections import Rejections
+from dwd.ports import ByteStream
 from dwd.servers.mount.remote_stream import RemoteStream
 from dwd.servers.mount.rpc import MountConnection
 from dwd.servers.mount.services import MountServices, Origin
@@ -21,7 +21,6 @@ from dwd.servers.peer.frames import PeerFrames
 from dwd.servers.peer.ports import PeerListener
 from dwd.servers.peer.remote_mounts import RemoteMountServer, check_protocol, send_reply, serve_while
 from dwd.system.net.connection_slots import ConnectionSlot, ConnectionSlots
-from dwd.system.net.group_sockets import connect_local
 from dwd.system.net.relay import relay
 from dwd.system.runtime.background import run_loop
 from dwd.wire.metrics_node import Boundary, Rejection
@@ -45,7 +44,7 @@ class HostServer:
     _services: MountServices
     _remote_mounts: Callable[[], RemoteMountServer]  # raises Unreachable
     _rejections: Rejections
-    _admin_socket: Path
+    _connect_admin: Callable[[], ByteStream]  # raises Unreachable
     _secret: Callable[[], bytes]  # which a standby must know
     _share: Callable[[], Awaitable[None]]  # precedes any service; raises DwError
     standbys: list[str] = attrs.Factory(list)  # the host names of those that are connected
@@ -124,7 +123,7 @@ class HostServer:
             await MountConnection(stream, self._services, slot, Origin(host, request.pid)).run()
         elif request.relayed is Relayed.ADMIN:
             with suppress(Unreachable):  # the daemon is stopping, and the standby sees the connection close
-                await relay(stream, connect_local(self._admin_socket, "the owner"))
+                await relay(stream, self._connect_admin())
         else:
             self.standbys.append(host)
             try:

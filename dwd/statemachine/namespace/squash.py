@@ -6,7 +6,6 @@ could change the mode anyway. Such a session gets write leases only on the user'
 """
 
 import errno
-import os
 import stat
 from typing import Final
 
@@ -19,7 +18,8 @@ from dwd.statemachine.schema import commands, file_commands, partition_commands
 from dwd.statemachine.schema.command_rules import RULES
 from dwd.statemachine.schema.state import State
 
-_SEARCH_AND_WRITE: Final = os.W_OK | os.X_OK
+_READ, _WRITE, _EXECUTE = 4, 2, 1
+_SEARCH_AND_WRITE: Final = _WRITE | _EXECUTE
 _USER_PREFIX: Final = b"user."
 
 
@@ -27,9 +27,9 @@ def permits(user: Identity, inode: Inode, access: acl.Acl | None, wanted: int) -
     """Return whether the user has these permission bits. Executing a file requires reading it."""
     if inode.uid == user.uid:
         return True
-    if wanted & os.W_OK and _is_privileged(inode.mode):
+    if wanted & _WRITE and _is_privileged(inode.mode):
         return False
-    alternatives = (os.R_OK, os.X_OK) if wanted == os.R_OK and inode.is_regular else (wanted,)
+    alternatives = (_READ, _EXECUTE) if wanted == _READ and inode.is_regular else (wanted,)
     return any(acl.permits(inode, access, user.uid, user.is_member, bits) for bits in alternatives)
 
 
@@ -66,7 +66,7 @@ def check_change(state: State, user: Identity, op: commands.Operation) -> None: 
             _check(state, user, op.parent, _SEARCH_AND_WRITE)
         case commands.Link():
             _check(state, user, op.parent, _SEARCH_AND_WRITE)
-            _check(state, user, op.number, os.R_OK | os.W_OK)
+            _check(state, user, op.number, _READ | _WRITE)
         case commands.Unlink() | commands.RemoveDirectory():
             _check_removal(state, user, op.parent, op.name)
         case commands.Rename():
@@ -75,18 +75,18 @@ def check_change(state: State, user: Identity, op: commands.Operation) -> None: 
             _check_removal(state, user, op.new_parent, op.new_name, changes_parent=changes_parent and op.exchange)
         case commands.SetAttributes():
             _require(owns(state, user, op.number) or (op.mode, op.uid, op.gid) == (None, None, None))
-            _check(state, user, op.number, os.W_OK)
+            _check(state, user, op.number, _WRITE)
         case commands.SetXattr() | commands.RemoveXattr():
             _require(owns(state, user, op.number) or op.name.startswith(_USER_PREFIX))
-            _check(state, user, op.number, os.W_OK)
+            _check(state, user, op.number, _WRITE)
         case commands.StoreData() | file_commands.Allocate():
             for number in RULES[type(op)].touches(state, op):
-                _check(state, user, number, os.W_OK)
+                _check(state, user, number, _WRITE)
         case file_commands.CloneRange():
-            _check(state, user, op.number, os.W_OK)
-            _check(state, user, op.source, os.R_OK)
+            _check(state, user, op.number, _WRITE)
+            _check(state, user, op.source, _READ)
         case commands.PutLocks() if (op.held or op.waits or op.wanted) and (inode := state.find_inode(op.number)):
-            _check(state, user, op.number, os.W_OK if may_access(state, user, inode, os.W_OK) else os.R_OK)
+            _check(state, user, op.number, _WRITE if may_access(state, user, inode, _WRITE) else _READ)
         case partition_commands.RemovePartitionRoot() | partition_commands.RemovePartitionStub():
             raise NamespaceRefusal(errno.EPERM)  # no group has both the directory and its parent
         case _:
@@ -108,7 +108,7 @@ def _check_removal(
     if state.inode(parent).mode & stat.S_ISVTX:
         _require(owns(state, user, parent) or owns(state, user, entry.number))
     if changes_parent and stat.S_ISDIR(entry.kind):
-        _check(state, user, entry.number, os.W_OK)
+        _check(state, user, entry.number, _WRITE)
 
 
 def _check(state: State, user: Identity, number: InodeNumber, wanted: int) -> None:

@@ -31,7 +31,7 @@ def test_a_command_from_a_mount_is_not_classified_as_internal():
     """Only commands that change no file may skip leases. Those that regions refuse may also skip replication."""
     from_mounts = [RULES[command] for command in (*get_args(Mutation), StoreData)]
     no_files = {"TakeNumbers", "TakeLease", "ReturnLeases", "ReleaseUnnamed", "RenewLocks", "ReserveSpace"}
-    no_files |= {"ShareDirectory", "ReserveName", "OpenScopedSession"}
+    no_files |= {"ShareDirectory", "ReserveName"}
     refused_with_regions = {"LeaveWhiteout", "Allocate", "CloneRange", "MakeUnnamed", "ReplaceEntry"}
     refused_with_regions |= {"MakeUnmetered", "ReplaceOnCredit", "RemovePartitionRoot", "RemovePartitionStub"}
     assert {rule.command.__name__ for rule in from_mounts if rule.touches is RULES[PutBrick].touches} == no_files
