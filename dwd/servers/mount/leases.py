@@ -106,7 +106,7 @@ def granted(state: State, lease: LeaseId) -> wire.Leased:
 
 def lease_status(services: MountServices, session: SessionId) -> wire.LeaseStatusReply:
     """Return a session's held and recalled leases. The state must be up to date."""
-    own = [record for record in leases.table(services.metadata.state).by_id.values() if record.session == session]
+    own = leases.table(services.metadata.state).held_by(session)
     if not services.recent.lasts(LEASE_TERM_S):  # cached reads would exceed the limit on staleness
         return wire.LeaseStatusReply((), tuple(record.id for record in own))
     held = tuple(record.id for record in own if record.state is InodeLeaseState.HELD)

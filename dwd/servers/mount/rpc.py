@@ -526,6 +526,7 @@ class MountConnection:
             if is_denied(services, mount, lease_request):
                 self._send_reply(frame.correlation, DENIED)
                 return
+            services.mounts.recalling.recall_surplus()
             # it may be for file locks, which recall no reader themselves
             if lease_request.writes and len(lease_request.numbers) == 1:
                 services.mounts.recalling.recall_readers(mount.session, lease_request.numbers[0])

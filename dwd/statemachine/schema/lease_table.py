@@ -19,6 +19,7 @@ class LeaseTable:
         self._naming: dict[InodeNumber, tuple[LeaseId, ...]] = {}
         self._ranges: list[tuple[InodeNumber, LeaseId]] = []  # sorted by first number; ranges never overlap
         self._writing: Counter[SessionId] = Counter()  # write leases per holder
+        self._by_session: dict[SessionId, dict[LeaseId, LeaseRecord]] = {}
         for record in records:
             self.put(record)
 
@@ -27,6 +28,10 @@ class LeaseTable:
         found = [self.by_id[lease] for lease in self._naming.get(number, ())]
         lender = self.lender(number)
         return found if lender is None else [*found, lender]
+
+    def held_by(self, session: SessionId) -> list[LeaseRecord]:
+        """Return a session's leases, in any state."""
+        return list(self._by_session.get(session, {}).values())
 
     def shared_on(self, directory: InodeNumber) -> list[LeaseRecord]:
         """Return the shared leases on a directory."""
@@ -51,7 +56,7 @@ class LeaseTable:
         """Add a lease or update its state. Its holder and the inodes it covers never change."""
         if record.id not in self.by_id:
             self._index(record)
-        self.by_id[record.id] = record
+        self.by_id[record.id] = self._by_session.setdefault(record.session, {})[record.id] = record
         if record.state is InodeLeaseState.RECALLED:
             self.recalled.add(record.id)
         else:
@@ -74,6 +79,9 @@ class LeaseTable:
         if record is None:
             return
         self.named -= len(record.numbers)
+        del self._by_session[record.session][lease]
+        if not self._by_session[record.session]:
+            del self._by_session[record.session]
         self.recalled.discard(lease)
         self.revoked.pop(lease, None)
         for number in record.numbers:

@@ -25,6 +25,7 @@ from dwd.model.ids import InodeNumber, LeaseId, SessionId
 from dwd.model.limits import LEASE_IDS_MAX, LEASE_TERM_S
 from dwd.statemachine.geo.realms import blocking_leases
 from dwd.statemachine.namespace import leases
+from dwd.statemachine.namespace.lease_shares import surplus
 from dwd.statemachine.namespace.sessions import find_session
 from dwd.statemachine.schema.commands import Operation, RecallLeases, RevokeLeases
 from dwd.statemachine.schema.outcomes import Outcome
@@ -90,6 +91,7 @@ class LeaseRecaller:
         self._recalls: dict[LeaseId, _Recall] = {}
         self._changed = Wakeup()
         self._recalled = Wakeup()
+        self._surplus_due = -math.inf
         self.recalls = 0  # recalls requested by this node since startup
 
     @property
@@ -143,6 +145,12 @@ class LeaseRecaller:
         """Recall other sessions' read leases on an inode without waiting, so that a later write lease is granted."""
         covering = leases.table(self._metadata.state).covering(number)
         self._recall({lease.id for lease in covering if lease.session != session and not lease.writes})
+
+    def recall_surplus(self) -> None:
+        """Before a lease is requested, keep the volume's leases below their limits. This does not wait."""
+        if trio.current_time() >= self._surplus_due:
+            self._surplus_due = trio.current_time() + _POLL_S
+            self._recall(surplus(leases.table(self._metadata.state)))
 
     def blocking(self, operation: Operation) -> set[LeaseId]:
         """Return the leases for which the state machine would refuse one of the daemon's own operations."""

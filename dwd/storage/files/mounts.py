@@ -68,6 +68,7 @@ _POLL_S = 1.0
 _GRACE_S = 60.0  # a mount reconnects within its own timeout, 30 s by default
 _RECALL_S_MAX = 20.0  # the mount's cache lifetime plus time to flush dirty data
 _ORPHANS_MAX = 10_000  # per message; orphans omitted from a Welcome stay until the session ends
+_PROMPT_MOUNTS_MAX = 4  # with more mounts, orphans are announced once per poll instead of waking all for each unlink
 _GRANT_DELAY_S = 5.0  # wait after another mount ends, so that all earlier requests have completed
 _EXCLUSIVE_BARRED_S = 60.0  # long enough for a recall and a retry
 _RESENT_S = 2.0  # time after its Welcome in which a mount resends unanswered requests
@@ -110,6 +111,7 @@ class Mount:
     flushed: int = 0  # the latest flush request that it has confirmed
     is_resumed: bool = False  # its session began with an earlier process or on another node
     wants_space: bool = False  # it has asked for a space grant
+    unannounced: list[InodeNumber] = attrs.field(factory=list)  # orphans since the last poll
 
 
 class Mounts:
@@ -513,7 +515,9 @@ class Mounts:
             self._orphans.add(number, self._mounts)
         for mount in self._mounts.values():
             if mount.session != by and mount.peer is not None:
-                mount.peer.push(Orphaned(numbers))
+                mount.unannounced += numbers
+                if len(self._mounts) <= _PROMPT_MOUNTS_MAX or len(mount.unannounced) >= _ORPHANS_MAX // 2:
+                    _announce_orphans(mount)
 
     async def run(self) -> None:
         """Expire disconnected sessions, and recall an exclusive mount when another region may make changes."""
@@ -526,6 +530,8 @@ class Mounts:
         await run_periodic("mount-sessions", _POLL_S, self._review)
 
     async def _review(self) -> None:
+        for mount in self.all():
+            _announce_orphans(mount)
         if not self._may_be_exclusive:
             await self.expect_others()
         now = trio.current_time()
@@ -573,6 +579,12 @@ class Mounts:
         if self._is_unblocked(mount):
             mount.exclusive = True
             mount.peer.push(Granted())
+
+
+def _announce_orphans(mount: Mount) -> None:
+    numbers, mount.unannounced = tuple(mount.unannounced), []
+    if numbers and mount.peer is not None:  # otherwise its Welcome will list them
+        mount.peer.push(Orphaned(numbers))
 
 
 def _is_overdue(mount: Mount) -> bool:

@@ -201,3 +201,15 @@ async def test_a_session_that_expires_while_it_moves_is_not_revived(monkeypatch:
     with pytest.raises(VolumeMismatch):
         await node.mounts.hello(Connection(), _RESUMING, is_remote=True)
     assert not list(node.volume.state.sessions())
+
+
+async def test_many_mounts_learn_of_orphans_in_batches():
+    node = StartedNode(_volume(dict.fromkeys([LOCAL, *(bytes([200 + n]) * 16 for n in range(4))], TWO)))
+    node.mounts.load()
+    connection = node.connect(LOCAL)
+    numbers = tuple(node.volume.make(name).number for name in (b"a", b"b"))
+    node.unlink(b"a")
+    node.unlink(b"b")
+    assert connection.pushed == []
+    await node.mounts._review()
+    assert connection.pushed == [Orphaned(numbers)]
