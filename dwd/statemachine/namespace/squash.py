@@ -79,9 +79,11 @@ def check_change(state: State, user: Identity, op: commands.Operation) -> None: 
         case commands.SetXattr() | commands.RemoveXattr():
             _require(owns(state, user, op.number) or op.name.startswith(_USER_PREFIX))
             _check(state, user, op.number, _WRITE)
-        case commands.StoreData() | file_commands.Allocate():
-            for number in RULES[type(op)].touches(state, op):
-                _check(state, user, number, _WRITE)
+        case commands.StoreData():  # after EPERM, unlike EACCES, a mount sends each of the files again by itself
+            written = filter(None, map(state.find_inode, RULES[type(op)].touches(state, op)))
+            _require(all(may_access(state, user, inode, _WRITE) for inode in written))
+        case file_commands.Allocate():
+            _check(state, user, op.number, _WRITE)
         case file_commands.CloneRange():
             _check(state, user, op.number, _WRITE)
             _check(state, user, op.source, _READ)
