@@ -96,9 +96,10 @@ class Ownership:
             self._prepare_registration()
             return
         database, follower = LogDatabase(plan.url), LogFollower(self._data_dir, plan.url, plan.volume)
+        link = DatabaseLink(plan.url, plan.token, plan.bucket, is_encrypted=key_of(plan.volume) is not None)
 
         def become_standby() -> None:
-            write_link(data, DatabaseLink(plan.url, plan.token, plan.bucket))
+            write_link(data, link)
             nursery.start_soon(stand_by, self)
             nursery.start_soon(run_loop, "log-follower", partial(self._follow, follower))
 
@@ -112,7 +113,7 @@ class Ownership:
         self.is_takeover = (
             plan.attaches or row.token != plan.token or not can_continue(self._data_dir, plan.volume, row.last_record)
         )
-        write_link(data, DatabaseLink(plan.url, b"" if self.is_takeover else self._token, plan.bucket))
+        write_link(data, replace(link, token=b"" if self.is_takeover else self._token))
         if self.is_takeover:
             _log.info("taking over volume %s from %s", plan.volume.hex(), self.owner())
             identity = await trio.to_thread.run_sync(follower.install, row)

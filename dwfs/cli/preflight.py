@@ -16,6 +16,7 @@ from dwd.model.database_url import EMBEDDED, METADATA_VARIABLE
 from dwd.model.errors import BadConfig, CorruptIdentity, DwError
 from dwd.model.protection import parse_protection
 from dwd.model.units import MIB
+from dwd.storage.metastore.database_file import DatabaseLink, read_link
 from dwd.system.host.durable_files import read_small
 from dwd.system.host.fips import require_fips
 from dwd.system.host.key_source import KeySource, find_key, not_encrypted
@@ -79,6 +80,8 @@ def _check_key(data: Path, source: KeySource, mountpoint: Path) -> None:
     try:
         if not (data / SOCKET_NAME).exists():
             return
+        if (link := _standby_link(data)) is not None and not link.is_encrypted:
+            raise not_encrypted(data)
         identity = decode_identity(read_small(data / "identity"))
     except (OSError, CorruptIdentity):
         return  # the daemon that this mount starts reports it
@@ -135,7 +138,7 @@ def _check_data(volume: VolumeOptions, mountpoint: Path) -> None:
 def _check_exists(volume: VolumeOptions) -> None:
     """Refuse before anything is written to a directory without a volume. The daemon decides the unclear cases."""
     has_files = any(os.path.lexists(volume.data / name) for name in ("identity", "bricks", "wal"))
-    if not (volume.brick_paths or volume.bucket or has_files):
+    if not (volume.brick_paths or volume.bucket or has_files or _standby_link(volume.data)):
         raise CannotMount(
             f"{volume.data} contains no volume, and the mount options forbid creating one; check the path, and that "
             "its disk is mounted"
@@ -148,9 +151,13 @@ def unheeded(volume: VolumeOptions) -> Iterator[str]:
         with suppress(OSError):  # it has just been read
             if volume.remote.token_file.stat().st_mode & (stat.S_IRGRP | stat.S_IROTH):
                 yield f"other users can read the token in {volume.remote.token_file}; restrict it with chmod 600"
-    identity = _identity_in(volume.data)
-    if identity is None:
-        return
+    if (identity := _identity_in(volume.data)) is not None:
+        yield from _mismatches(volume, identity)
+    elif (link := _standby_link(volume.data)) is not None and volume.bucket not in {None, link.bucket}:
+        yield f"--brick applies only to a new volume: this one was created in {link.bucket}; use another --data"
+
+
+def _mismatches(volume: VolumeOptions, identity: VolumeIdentity) -> Iterator[str]:
     if volume.protection is not None and parse_protection(volume.protection) != identity.protection:
         yield (
             f"--protection applies only to a new volume: this one was created with {identity.protection.name}; see "
@@ -176,6 +183,15 @@ def _identity_in(data: Path) -> VolumeIdentity | None:
             return decode_identity(file.read(_IDENTITY_BYTES_MAX))
     except (OSError, DwError):
         return None
+
+
+def _standby_link(data: Path) -> DatabaseLink | None:
+    """Return what a standby records about its volume. It has no identity file until it takes over."""
+    try:
+        link = read_link(data)
+    except DwError:  # the daemon reports it
+        return None
+    return link if link is not None and link.bucket else None
 
 
 def _bricks_of(identity: VolumeIdentity, data: Path) -> set[Path]:

@@ -2,16 +2,22 @@
 
 import os
 import signal
+from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import closing
 
+import psycopg
 import pytest
 import trio
 
 from dwd.model.cluster import parse_address
 from dwd.model.errors import NotTrusted
+from dwd.model.ids import ROOT
+from dwd.statemachine.schema.commands import MakeNode
 from dwd.system.net import tls_connection
+from dwd.wire.messages import Changed, Goodbye
 from dwd.wire.remote_mount import REMOTE_PROTOCOL, OpenRelay, Proof, Relayed, relay_proofs
 from tests.cluster.test_remote_mounts import mount  # noqa: F401  fixture
+from tests.cluster.test_scopes import FILE, RawClient
 from tests.external.test_database import (  # noqa: F401  fixtures
     codes,
     database,
@@ -29,7 +35,7 @@ from tests.harness.forwarder import Forwarder
 from tests.harness.ports import free_port
 from tests.harness.postgres import query
 from tests.harness.s3_proxy import s3_error
-from tests.mount.volume import durably, wait_until
+from tests.mount.volume import durably, dwfs, wait_until
 
 # ruff: noqa: F811 - the imported fixtures
 pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.duration(90)]
@@ -116,3 +122,40 @@ def test_a_silent_connection_is_reopened_and_a_stop_in_an_outage_fails(postgres,
     )
     volume.unmount()
     assert volume.request("stop")["was_running"]
+
+
+def test_an_unsynced_change_is_answered_only_once_the_database_has_it(options, database, volumes):
+    address = listening(volume := volumes())
+    volume.request("serve", "--background", *options)
+    wait_until(lambda: query(database, "SELECT address FROM dwfs_volumes") == [(address,)], "the owner listens")
+    client = RawClient(address, add_user(volume.data, "host", 0, "--role", "mount").token)
+    with client.socket, ThreadPoolExecutor(1) as pool:
+        client.hello()
+        with psycopg.connect(database) as blocker:
+            blocker.execute("LOCK dwfs_log")
+            reply = pool.submit(client.change, MakeNode(ROOT, b"new", 0, FILE, 0, 0))
+            wait_until(lambda: query(database, "SELECT 1 FROM pg_locks WHERE NOT granted"), "a commit waits")
+            assert not wait([reply], timeout=0.5).done
+        assert isinstance(reply.result(), Changed)
+        client.call(Goodbye())
+
+
+def test_a_standby_treats_mount_options_as_the_owner_does(url, options, volumes, tmp_path):
+    first, second = volumes(), volumes()
+    durably(first.mount(*options) / "file")
+    first.request("snapshot create", "early")
+    start_standby(second, options)
+    assert os.listdir(second.mount("-o", "snapshot=early")) == ["file"]
+    second.unmount()
+    (key := tmp_path / "key").write_text(os.urandom(32).hex())
+    (path := tmp_path / "mnt").mkdir()
+
+    def messages(*arguments):
+        done = dwfs("mount", "--data", second.data, *arguments, path, check=False)
+        dwfs("umount", path, check=False)
+        return done.stderr
+
+    assert "--brick" not in messages(*options)
+    assert f"this one was created in {url}" in messages("--brick", f"{url}-other")
+    assert "not encrypted" in messages("--key-file", key)
+    second.stop_daemon()

@@ -24,6 +24,7 @@ class DatabaseLink(msgspec.Struct, frozen=True, array_like=True):
     token: bytes = b""  # empty if the local metadata is not known to continue the database's log
     bucket: str = ""  # of a standby that has no identity yet
     has_unsent: bool = False  # the owner stopped before the database had committed all of its log
+    is_encrypted: bool = False  # known if `bucket` is set
 
 
 _decoder = msgspec.msgpack.Decoder(DatabaseLink)
