@@ -42,8 +42,8 @@ def main(argv: Sequence[str]) -> int:
     results = {}
     for mounts in (4, args.mounts):
         with scratch(args.directory) as root:
-            results[str(mounts)] = figures = measure(root, mounts, args.seconds)
-        print(f"{mounts} mounts:", ", ".join(f"{name} {value:,.2f}" for name, value in figures.items()), flush=True)
+            results[str(mounts)] = metrics = measure(root, mounts, args.seconds)
+        print(f"{mounts} mounts:", ", ".join(f"{name} {value:,.2f}" for name, value in metrics.items()), flush=True)
     write_json(args.json, results)
     return 0
 

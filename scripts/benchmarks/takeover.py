@@ -25,6 +25,7 @@ def measure(work: Path, files: int) -> dict[str, float]:
     with two_hosts.dwfs(work, paths):
         (standby / "own").mkdir()
         own = os.open(standby / "own/file", os.O_WRONLY | os.O_CREAT | os.O_SYNC)
+        directory = owner
         for number in range(files):
             if not number % _PER_DIRECTORY:
                 (directory := owner / str(number)).mkdir()

@@ -5,6 +5,7 @@ import time
 from concurrent.futures import ProcessPoolExecutor
 from functools import partial
 from multiprocessing import get_context
+from pathlib import Path
 
 _FILES = 10  # in each directory of the tree
 KEPT = 20  # the newest files of each mount
@@ -15,7 +16,7 @@ def contents(*names):
     return repr(names).encode().ljust(4096)
 
 
-def prepare(root, mounts, directories):
+def prepare(root: Path, mounts: int, directories: int) -> None:
     for number in range(mounts):
         (root / f"own{number}").mkdir(parents=True)
     for directory in range(directories):
@@ -38,7 +39,7 @@ def _work(directories, counted_from, deadline, number, root):
     return rounds, counted
 
 
-def work(roots, directories, warmup_s, seconds):
+def work(roots: list[Path], directories: int, warmup_s: float, seconds: float) -> list[tuple[int, int]]:
     """Run one process per mount. Return the rounds of each: in total, and in the `seconds` after the warm-up."""
     began = time.monotonic() + warmup_s
     with ProcessPoolExecutor(len(roots), get_context("fork")) as pool:

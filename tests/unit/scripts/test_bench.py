@@ -18,6 +18,8 @@ NAMES = [
     "mount",
     "deployments",
     "jobs",
+    "takeover",
+    "many_mounts",
     "compare",
     "workloads",
     "sparse",

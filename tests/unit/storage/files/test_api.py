@@ -7,13 +7,12 @@ import pytest
 
 from dwd.model.errors import NamespaceRefusal, NoSpace, Unreachable
 from dwd.statemachine.geo.realms import NOT_AT_PRIMARY
-from dwd.statemachine.schema.commands import FileData, MakeNode
+from dwd.statemachine.schema.commands import FileData, MakeNode, OpenSession
 from dwd.statemachine.schema.file_commands import Allocate, CloneRange, MakeUnnamed, ReleaseUnnamed
 from dwd.statemachine.schema.outcomes import Done, Refused
-from dwd.statemachine.schema.state import State
-from dwd.statemachine.schema.store_memory import MemoryStore
 from dwd.storage.files.api import FileApi
 from dwd.wire.messages import Mutate, Store
+from tests.unit.statemachine.volume import Volume
 
 SESSION = b"s" * 16
 CREATE = Mutate(1, 0, MakeNode(1, b"a", 0, 0o100644, 0, 0))
@@ -31,7 +30,9 @@ class Node:
         self.is_sent, self.is_far, self.outcome = lambda _: forwards, lambda _: needs_quorum, outcome
         self.check_metadata = self.applied = lambda: None
         self.recalled = lambda *_: None
-        self.state = State(MemoryStore())
+        volume = Volume()
+        volume.do(OpenSession(SESSION, "/mnt"))
+        self.state = volume.state
         self.finish, self.when_durable = self.events.append, self.syncs.append
         self.api = FileApi(self, self, self, self, self, self)
 
