@@ -170,7 +170,9 @@ async def run(
         await components.engine.start(nursery)
         problems = welcome.problems
         if options.cache_dir is not None:  # before mounting, so the cache file is never on this mount
-            problems += await nursery.start(components.engine.disk.run, options.cache_dir)
+            problems += await nursery.start(
+                components.engine.disk.run, options.cache_dir, welcome.volume, components.client.label
+            )
         nursery.start_soon(components.engine.sync.run)
         if options.snapshot is None:
             components.engine.direct.has_local_bricks = volume.remote is None
@@ -271,6 +273,7 @@ async def _finish(components: MountComponents) -> str:
             await components.engine.lost_and_found.store_all()
             await components.client.call(Barrier())
             is_durable = True
+            await components.engine.disk.close()
             await components.reporter.push_metrics()
             await components.reporter.push_spans()
             await components.client.call(Goodbye())

@@ -29,6 +29,7 @@ DIRECT_READS: Final = 7  # MapShards
 MANY_HOSTS: Final = 7  # sessions that survive a takeover
 SCOPED_TOKENS: Final = 7  # OpenScopedSession and Confine
 LOCATED_READS: Final = 7  # Locate, OpenReader and ReadLocated
+FINGERPRINTS: Final = 7  # GetFingerprints
 NEWEST: Final = 7
 
 _FEATURES: Final = {
@@ -51,6 +52,7 @@ _FEATURES: Final = {
         "scoped tokens",
         "mounts on standbys",
         "direct reads",
+        "disk caches that survive a remount",
         "leaving a group of regions",
         "snapshots of files that other regions created",
         "multipart uploads that count once against a quota",

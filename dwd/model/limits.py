@@ -35,6 +35,7 @@ INLINE_VOLUME_BYTES_HIGH: Final = 16 * MIB  # above this, inline data is packed 
 FRAME_BODY_BYTES_MAX: Final = 1 * MIB  # drop the connection; excludes the raw payload
 FRAME_PAYLOAD_BYTES_MAX: Final = SEGMENT_BYTES_MAX  # drop the connection
 READ_BYTES_MAX: Final = 2 * MIB  # refuse; one read-ahead chunk, which is a full shard at 4+2
+CHUNK_BYTES: Final = 2 * MIB  # the aligned range of a file that has one fingerprint; part of the mount protocol
 TREE_ENTRIES_MAX: Final = 2048  # the reply leaves out directories; with the longest names it still fits in a frame
 TREE_ROOTS_MAX: Final = 1024  # refuse; directories from which one ReadTree starts
 NEIGHBOR_BYTES_MAX: Final = 64 * KIB  # a larger file is not prefetched as a neighbor

@@ -186,6 +186,8 @@ def _check_measured(request: Measured) -> None:
     lookups = (counters.inode_hits, counters.inode_misses, counters.block_hits, counters.block_misses)
     for number in (counters.waiting_calls, counters.connections, *lookups, counters.disk_hits, counters.disk_misses):
         _within("count", number, 0, _NUMBER_MAX)
+    for number in (counters.disk_bytes, counters.disk_errors, counters.warmed_bytes):
+        _within("count", number, 0, _NUMBER_MAX)
     _check_seconds(counters.cpu_s)
 
 

@@ -203,6 +203,12 @@ class FindOldData(FindData, frozen=True, array_like=True, tag=30):
     until: int
 
 
+class GetFingerprints(FindData, frozen=True, array_like=True, tag=103):
+    """Identify the contents of up to `count` chunks, from the one at `offset`. Reply: Fingerprints. Needs version 7."""
+
+    count: int
+
+
 class VolumeSpace(msgspec.Struct, frozen=True, array_like=True, tag=8):
     """Get the volume's capacity, free space and inode count. Reply: Space."""
 
@@ -426,6 +432,7 @@ Request: TypeAlias = (
     | ReadLocated
     | OpenReader
     | Confine
+    | GetFingerprints
 )
 
 
@@ -525,6 +532,13 @@ class Located(msgspec.Struct, frozen=True, array_like=True, tag=57):
     group: int
     ranges: tuple[tuple[int, int, str], ...]  # offset, length, and a node's address or "" for this connection
     has_peers: bool
+
+
+class Fingerprints(msgspec.Struct, frozen=True, array_like=True, tag=58):
+    """A file's content version, and a keyed hash of each chunk, which is empty if the region lacks some of its data."""
+
+    content: int
+    values: tuple[bytes, ...]
 
 
 class Hashes(msgspec.Struct, frozen=True, array_like=True, tag=46):
@@ -684,6 +698,7 @@ Reply: TypeAlias = (
     | Neighbors
     | ShardMap
     | Located
+    | Fingerprints
     | Changed
     | Stored
     | BatchApplied

@@ -56,6 +56,15 @@ MOUNT_CONNECTIONS: Final = counter(
 )
 MOUNT_CPU: Final = counter("dwfs_mount_cpu_seconds_total", "CPU time used by the mount process.", _MOUNT)
 MOUNT_RESIDENT: Final = gauge("dwfs_mount_resident_memory_bytes", "Resident memory of the mount process.", _MOUNT)
+MOUNT_DISK_BYTES: Final = gauge("dwfs_mount_disk_cache_bytes", "File data in the mount's disk cache.", _MOUNT)
+MOUNT_DISK_ERRORS: Final = counter(
+    "dwfs_mount_disk_cache_errors_total",
+    "Failed or timed-out I/O and damaged entries in the mount's disk cache.",
+    _MOUNT,
+)
+MOUNT_WARMED: Final = counter(
+    "dwfs_mount_warmup_bytes_total", "Bytes that `dwfs warmup` has fetched into the mount's disk cache.", _MOUNT
+)
 MOUNT_REPORTED: Final = gauge(
     "dwfs_mount_report_timestamp_seconds",
     f"Time of the mount's last metrics report; for mount={OTHER}, the oldest such time.",
@@ -66,4 +75,5 @@ MOUNT_METRICS: Final = (
     *(FUSE_SECONDS, FUSE_ERRORS, FUSE_READ, FUSE_WRITTEN, CACHE_LOOKUPS),
     *(MOUNT_OPERATIONS, MOUNT_SECONDS, MOUNT_ERRORS, MOUNT_TASK_FAILURES),
     *(MOUNT_DIRTY, MOUNT_WAITING, MOUNT_CONNECTIONS, MOUNT_CPU, MOUNT_RESIDENT, MOUNT_REPORTED),
+    *(MOUNT_DISK_BYTES, MOUNT_DISK_ERRORS, MOUNT_WARMED),
 )

@@ -30,3 +30,6 @@ class MountCounters(msgspec.Struct, frozen=True, array_like=True):
     disk_misses: int = 0
     unstored_incidents: int = 0  # of unapplied changes, which only the mount's memory has
     task_failures: int = 0  # failed attempts of all background tasks
+    disk_bytes: int = 0  # of data in the disk cache
+    disk_errors: int = 0
+    warmed_bytes: int = 0

@@ -39,7 +39,7 @@ from dwd.system.host.user_files import user_path
 from dwd.system.host.version import program_version
 from dwd.wire.admin.protocol import Failed
 from dwd.wire.admin.remedies import REMEDIES
-from dwfs.cli import bench, gateway, partition_import
+from dwfs.cli import bench, gateway, partition_import, warmup
 from dwfs.cli.background import LOG_NAME, MountFailed, is_fault, mount_in_background
 from dwfs.cli.diagnostics_client import mounts_of
 from dwfs.cli.preflight import absolute, check_can_mount, data_directory
@@ -68,7 +68,8 @@ REFUSED: Final = 3
 _EPILOG: Final = """\
 exit codes:
   0   success
-  1   why-slow found a cause of slowness, bench found a regression, or import found a concurrent change
+  1   why-slow found a cause of slowness, bench found a regression, import found a concurrent change,
+      or warmup could not cache some files
   2   invalid command line
   3   refused: the request cannot be carried out; retrying gives the same result
   4   failed: the message gives the cause; retrying may help
@@ -142,6 +143,7 @@ def build_parser() -> argparse.ArgumentParser:
     gateway.add_arguments(commands.add_parser("gateway", help="serve the volume over REST and S3 until stopped"))
     bench.add_arguments(commands.add_parser("bench", help="measure a directory and compare it with a baseline"))
     partition_import.add_arguments(commands.add_parser("import", help="copy an existing directory into a partition"))
+    warmup.add_arguments(commands.add_parser("warmup", help="copy files into their mount's disk cache"))
     _add_why_slow(commands)
     _add_top(commands)
     version = commands.add_parser("version", help="show the version")
@@ -227,7 +229,7 @@ def _add_mount(commands: "argparse._SubParsersAction[_Parser]") -> None:
     add_encryption_options(mount)
     mount.add_argument("--cache-memory", metavar="SIZE", help="size of the in-memory read cache (default 96M)")
     mount.add_argument(
-        "--cache-dir", type=user_path, metavar="DIR", help="directory for a disk read cache, which lasts until unmount"
+        "--cache-dir", type=user_path, metavar="DIR", help="directory for a disk read cache, which survives a remount"
     )
     mount.add_argument("--cache-size", metavar="SIZE", help="size of the disk read cache (default 1G)")
     mount.add_argument("-o", dest="options", action="append", default=[], metavar="OPT,...", help="see below")
@@ -238,7 +240,7 @@ def _add_mount(commands: "argparse._SubParsersAction[_Parser]") -> None:
     mount.add_argument("--json", action="store_true", help="print one JSON object on stdout")
 
 
-def _run(arguments: Sequence[str]) -> int:
+def _run(arguments: Sequence[str]) -> int:  # noqa: PLR0911  # one per command
     parser = build_parser()
     parsed = parser.parse_args(arguments)
     if parsed.command == COMPLETION:
@@ -263,6 +265,10 @@ def _run(arguments: Sequence[str]) -> int:
         imported = partition_import.run(parsed)
         _show(imported, "\n".join(partition_import.lines_of(imported)), as_json=parsed.json)
         return FOUND if any(directory.original_changed for directory in imported.directories) else OK
+    elif parsed.command == "warmup":
+        warmed = warmup.run(parsed)
+        _show(warmed, "\n".join(warmup.lines_of(warmed)), as_json=parsed.json)
+        return FOUND if warmed.failed else OK
     elif parsed.command == "top":
         return _top(mounts_of(parsed.path), as_json=parsed.json)
     else:

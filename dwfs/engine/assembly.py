@@ -51,6 +51,7 @@ from dwfs.engine.subdirectory import find_root
 from dwfs.engine.sync import MountSync
 from dwfs.engine.unnamed_files import UnnamedFiles
 from dwfs.engine.upload_areas import UploadAreas
+from dwfs.engine.warmup import Warmer
 
 
 class _Common(TypedDict):
@@ -137,7 +138,8 @@ class Engine:
             waits=waits,
             options=options,
         )
-        self.disk = DiskCache(client, self.flusher.on_disk)
+        self.disk = DiskCache(client, self.flusher.on_disk, options.cache_size)
+        self.warmer = Warmer(client, self.inodes, dirty, self.flusher, self.disk)
         self.direct = DirectReads(**common, handles=handles)
         self.orphans = Orphans(client, self.coherence, self.references, dirty, self.inodes, self.flusher.blocks)
         self.feeder = PageCacheFiller(**common, dirty=dirty, handles=handles, disk=self.disk, feed_pages=store_pages)

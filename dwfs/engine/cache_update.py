@@ -8,14 +8,14 @@ from dwd.model.ids import InodeNumber
 from dwd.model.inode import Inode
 from dwfs.cache.blocks import BLOCK_BYTES, BlockCache
 from dwfs.cache.dirty import InflightWrite
-from dwfs.cache.disk_index import DiskIndex
+from dwfs.cache.fingerprints import FingerprintTable
 from dwfs.engine.inodes import Inodes
 
 
 class CacheUpdater:
-    """Updater of the block cache and the disk cache index."""
+    """Updater of the block cache and the disk cache's fingerprints."""
 
-    def __init__(self, inodes: Inodes, blocks: BlockCache, on_disk: DiskIndex) -> None:
+    def __init__(self, inodes: Inodes, blocks: BlockCache, on_disk: FingerprintTable) -> None:
         self._inodes = inodes
         self._blocks = blocks
         self._on_disk = on_disk

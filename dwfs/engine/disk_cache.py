@@ -1,222 +1,259 @@
-"""Read cache on a local disk for data fetched from the daemon (dwfs.cache.disk_index, ADR 60).
+"""Read cache on a local disk for data fetched from the daemon. It outlasts the mount (ADR 60).
 
-The cache is a single unnamed file, so it is private and disappears with the process. Its content is encrypted with a
-key that is never stored. All disk I/O runs in threads, and any disk failure is a cache miss. Data is used only if it
-matches the checksum held in memory. A read waits at most READ_S_MAX, after which the cache is bypassed for BYPASS_S.
-No request waits for a cache write.
+No read waits for a cache write. At most WAITING_BYTES_MAX are queued for writing; further data is not cached.
 
-A new connection clears the cache, because a daemon restored from an older copy may reuse a revision.
-
-At most WAITING_BYTES_MAX are queued for writing; further data is not cached. At most _READERS_MAX reader threads exist,
-including hung ones.
+For a sequential reader, threads read and decrypt whole chunks in advance, so that a hit costs the event loop no I/O and
+no copy. Prefetched chunks are found by fingerprint, like those on disk, and therefore need no invalidation.
 """
 
 import logging
-import math
-import os
-import secrets
-import tempfile
-from collections import deque
-from collections.abc import Awaitable, Callable, Sequence
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
 from pathlib import Path
-from typing import Final, TypeAlias
+from typing import Final, NamedTuple
 
+import attrs
 import trio
-import xxhash
 
-from dwd.codec.buffer_pool import Buffer
+from dwd.codec.buffer_pool import Buffer, joined
+from dwd.model.errors import DwError
 from dwd.model.inode import Inode
+from dwd.model.limits import CHUNK_BYTES
 from dwd.model.units import MIB
 from dwd.system.runtime.background import run_loop
+from dwd.system.runtime.concurrency import for_each
 from dwd.system.runtime.waiting import Wakeup
-from dwfs.cache.disk_index import ALLOCATION_BYTES, DiskIndex, Piece
+from dwfs.cache.disk_index import ALLOCATION_BYTES
+from dwfs.cache.fingerprints import Chunk, FingerprintTable, Revision
+from dwfs.cache.inodes import SPECULATIVE
 from dwfs.client.client import Client
+from dwfs.engine.cache_file import CacheFile
+from dwfs.engine.cache_store import CacheStore
+from dwfs.engine.fingerprints import Fingerprinter
 from dwfs.engine.metrics import DISK
 
-READ_S_MAX: Final = 0.5
-BYPASS_S: Final = 10.0
 WAITING_BYTES_MAX: Final = 16 * MIB
 _OPEN_S_MAX: Final = 5.0
-_READERS_MAX: Final = 4
-_WARNING_S: Final = 600.0  # minimum interval between logged warnings
-_PRIVATE: Final = 0o700
-_KEY: Final = secrets.token_bytes(32)
-
-_Unwritten: TypeAlias = tuple[Piece, memoryview]
+_CLOSE_S_MAX: Final = 1.0
+_CONFIRMATIONS_MAX: Final = 16  # concurrent
+_AHEAD_CHUNKS: Final = 4  # per stream
+_PREFETCHED_MAX: Final = 16  # chunks per mount
+_UNUSED_S: Final = 1.0  # after this, a prefetched chunk gives way to another
 
 log = logging.getLogger("dwfs.engine")
 
 
-class DiskCache:
-    """The disk cache of one mount. It is inactive until `run` has opened its file."""
+class _Unwritten(NamedTuple):
+    inode: Inode
+    number: int
+    chunk: Chunk
+    start: int
+    data: memoryview
 
-    def __init__(self, client: Client, index: DiskIndex) -> None:
-        self._client = client
-        self._index = index
-        self._descriptor: int | None = None  # never closed: a hung thread may still be using it
-        self._connection = 0  # the connection to which the indexed revisions belong
-        self._readers = trio.CapacityLimiter(_READERS_MAX)
-        self._waiting: deque[_Unwritten] = deque()
-        self._waiting_bytes = 0  # including pieces being written
-        self._wake = Wakeup()
-        self._bypassed_until = -math.inf
-        self._warned_at = -math.inf
+
+@attrs.define(eq=False)
+class _Prefetch:
+    since: float
+    done: trio.Event = attrs.Factory(trio.Event)
+    data: memoryview | None = None
+
+
+class DiskCache:
+    """The disk cache of one mount. It is inactive until `run` has loaded its index."""
+
+    def __init__(self, client: Client, table: FingerprintTable, size: int) -> None:
+        self._size = size
+        self.fingerprints: Final = Fingerprinter(client, table)
+        self.store: CacheStore | None = None
+        self.problem = "the mount has no disk cache; mount it with --cache-dir"  # why there is no store
+        self._nursery: trio.Nursery | None = None
+        self._prefetched: dict[Chunk, _Prefetch] = {}  # oldest first
+        self._waiting: defaultdict[Revision, list[_Unwritten]] = defaultdict(list)
+        self._waiting_bytes = 0  # including data being written
+        self._wake, self._written = Wakeup(), Wakeup()
 
     async def run(
-        self, directory: Path, task_status: trio.TaskStatus[tuple[str, ...]] = trio.TASK_STATUS_IGNORED
+        self,
+        directory: Path,
+        volume: bytes,
+        label: str,
+        task_status: trio.TaskStatus[tuple[str, ...]] = trio.TASK_STATUS_IGNORED,
     ) -> None:
-        """Open the cache file and write queued data until cancelled.
+        """Open the cache file of a volume and mount point, and write queued data until cancelled.
 
-        `task_status.started` receives a warning if the directory cannot be used.
+        `task_status.started` receives a warning if the directory cannot be used. A large index may load after it.
         """
-        reason = f"timed out after {_OPEN_S_MAX:.0f} s"
         try:
-            with trio.move_on_after(_OPEN_S_MAX):
-                self._descriptor = await trio.to_thread.run_sync(_open, directory, abandon_on_cancel=True)
-        except OSError as error:
-            reason = str(error.strerror)
-        if self._descriptor is None:
-            problem = (
-                f"the disk cache is disabled because {directory} cannot be used: {reason}; fix the cause and mount "
-                "again"
-            )
-            log.warning("%s", problem)
-            task_status.started((problem,))
+            with trio.fail_after(_OPEN_S_MAX):
+                opening = partial(CacheFile, directory, volume, label, self._size)
+                file = await trio.to_thread.run_sync(opening, abandon_on_cancel=True)
+        except (OSError, trio.TooSlowError) as error:
+            self._disable(directory, getattr(error, "strerror", f"timed out after {_OPEN_S_MAX:.0f} s"))
+            task_status.started((self.problem,))
             return
-        task_status.started(())
-        await run_loop("disk-cache", partial(self._write_when_woken, self._descriptor))
+        self.problem, loaded = "the disk cache is still loading its index and is not yet in use", trio.Event()
+        async with trio.open_nursery() as self._nursery:
+            self._nursery.start_soon(self._serve, directory, file, loaded)
+            with trio.move_on_after(_OPEN_S_MAX):
+                await loaded.wait()
+            task_status.started((self.problem,) if self.store is None else ())
 
-    async def _write_when_woken(self, descriptor: int) -> None:
-        await self._wake.wait()
-        await self._write_waiting(descriptor)
+    async def _serve(self, directory: Path, file: CacheFile, loaded: trio.Event) -> None:
+        try:
+            self.store = CacheStore(file, await trio.to_thread.run_sync(file.index, abandon_on_cancel=True))
+        except OSError as error:
+            self._disable(directory, str(error.strerror))
+            return
+        finally:
+            loaded.set()
+        await run_loop("disk-cache", partial(self._write_when_woken, self.store))
+
+    def _disable(self, directory: Path, reason: str) -> None:
+        DISK.errors += 1
+        self.problem = (
+            f"the disk cache is disabled because {directory} cannot be used: {reason}; fix the cause and mount again"
+        )
+        log.warning("%s", self.problem)
+
+    async def close(self) -> None:
+        """Wait briefly for the queued data to be written, and leave the file to the next mount."""
+        with trio.move_on_after(_CLOSE_S_MAX):
+            while self._waiting_bytes:
+                await self._written.wait()
+            if (store := self.store) is not None:
+                self.store = None
+                await trio.to_thread.run_sync(store.file.unlock, abandon_on_cancel=True)
 
     @property
     def is_enabled(self) -> bool:
         """Whether the mount has a disk cache."""
-        return self._descriptor is not None
+        return self.store is not None
 
     def has(self, inode: Inode) -> bool:
-        """Return whether the whole file appears to be cached."""
+        """Return whether the whole file may be cached."""
         return self.has_range(inode, 0, inode.size)
 
     def has_range(self, inode: Inode, offset: int, length: int) -> bool:
-        """Return whether a range of a file appears to be cached."""
-        return self._is_usable() and self._index.find(inode, offset, offset + length) is not None
+        """Return whether a range of a file may be cached, as far as is known without a request."""
+        if (store := self.store) is None or store.is_bypassed or inode.changed >= SPECULATIVE:
+            return False
+        revision = self.fingerprints.revision(inode)
+        for number, start, end in _parts(offset, length):
+            chunk = self.fingerprints.known(revision, number)
+            if not (self.fingerprints.is_durable if chunk is None else store.has(chunk, start, end)):
+                return False
+        return True
 
     async def read(self, inode: Inode, offset: int, length: int, fetch: Callable[[], Awaitable[Buffer]]) -> Buffer:
         """Read a range of a file at this revision from the cache, or else with `fetch`.
 
-        Only errors from `fetch` are raised.
+        Only the errors of `fetch` and of `Client.call` are raised.
         """
-        if self._descriptor is None:
+        if (store := self.store) is None:
             return await fetch()
-        connection = self._client.connections
-        found = await self._find(self._descriptor, inode, offset, length)
-        if found is not None:
+        if store.is_bypassed or inode.changed >= SPECULATIVE:
+            DISK.misses += 1
+            return await fetch()
+        revision = self.fingerprints.revision(inode)
+        self._follow_stream(store, inode, revision, offset, length)
+        parts, found = list(_parts(offset, length)), list[memoryview]()
+        chunks = [await self.fingerprints.chunk(inode, revision, number) for number, _, _ in parts]
+        for chunk, (_, start, end) in zip(chunks, parts, strict=True):
+            if chunk is None or (part := await self._find(store, chunk, start, end)) is None:
+                break
+            found.append(part)
+        else:
             DISK.hits += 1
-            return found
+            return joined(found)
         DISK.misses += 1
         data = await fetch()
-        if len(data) == length and connection == self._client.connections:
-            self._keep(inode, offset, memoryview(data))
+        for chunk, (number, start, end) in zip(chunks, parts, strict=True):
+            if chunk is not None and len(data) == length:
+                part = memoryview(data)[number * CHUNK_BYTES + start - offset :][: end - start]
+                self._keep(revision, _Unwritten(inode, number, chunk, start, part))
         return data
 
-    def _is_usable(self) -> bool:
-        if self._descriptor is None:
-            return False
-        if self._connection != self._client.connections:
-            self._connection = self._client.connections
-            self._index.clear()
-        return trio.current_time() >= self._bypassed_until
+    async def _find(self, store: CacheStore, chunk: Chunk, start: int, end: int) -> memoryview | None:
+        prefetch = self._prefetched.get(chunk)
+        if prefetch is None:
+            return await store.read(chunk, start, end)
+        if not prefetch.done.is_set():
+            await prefetch.done.wait()
+        if prefetch.data is None or end == len(prefetch.data):
+            self._prefetched.pop(chunk, None)
+        return None if prefetch.data is None else prefetch.data[start:end]
 
-    async def _find(self, descriptor: int, inode: Inode, offset: int, length: int) -> Buffer | None:
-        pieces = self._index.find(inode, offset, offset + length) if self._is_usable() else None
-        if pieces is None:
-            return None
-        with trio.move_on_after(READ_S_MAX):
+    def _follow_stream(self, store: CacheStore, inode: Inode, revision: Revision, offset: int, length: int) -> None:
+        """Record a read, and prefetch the next chunks when a sequential reader enters a new one."""
+        revision.run_bytes = length + (revision.run_bytes if offset == revision.read_end else 0)
+        revision.read_end = offset + length
+        number = (revision.read_end - 1) // CHUNK_BYTES
+        if revision.run_bytes >= CHUNK_BYTES and number != revision.prefetched_at and self._nursery is not None:
+            revision.prefetched_at = number
+            self._nursery.start_soon(self._prefetch, self._nursery, store, inode, revision)
+
+    async def _prefetch(self, nursery: trio.Nursery, store: CacheStore, inode: Inode, revision: Revision) -> None:
+        offset = (revision.prefetched_at + 1) * CHUNK_BYTES
+        for number, _, end in _parts(offset, min(_AHEAD_CHUNKS * CHUNK_BYTES, inode.size - offset)):
             try:
-                data = await trio.to_thread.run_sync(
-                    _read, descriptor, pieces, abandon_on_cancel=True, limiter=self._readers
-                )
-            except OSError as error:
-                self._bypass(f"could not be read: {error.strerror}")
-                data = None
-            if data is None:  # corrupt, or overwritten during the read
-                for piece in pieces:
-                    self._index.drop(piece)
-            return None if data is None else memoryview(data)[offset - pieces[0].start :][:length]
-        self._bypass(f"did not respond within {READ_S_MAX} s")
-        return None
+                chunk = await self.fingerprints.chunk(inode, revision, number)
+            except DwError as error:  # the read of that chunk reports it
+                log.debug("not prefetching inode %d from the disk cache: %s", inode.number, error)
+                return
+            if chunk is None or chunk in self._prefetched or number <= revision.prefetched_at:
+                continue
+            if store.has(chunk, 0, end) and self._make_room():
+                prefetch = self._prefetched[chunk] = _Prefetch(trio.current_time())
+                nursery.start_soon(_load, store, chunk, end, prefetch)
 
-    def _keep(self, inode: Inode, offset: int, data: memoryview) -> None:
-        if not self._is_usable() or self._waiting_bytes + len(data) > WAITING_BYTES_MAX:
-            return
-        for piece in self._index.allocate(inode, offset, offset + len(data)):
-            self._waiting.append((piece, data[piece.start - offset :][: piece.length]))
-            self._waiting_bytes += _weight(piece)
+    def _make_room(self) -> bool:
+        if len(self._prefetched) >= _PREFETCHED_MAX:
+            chunk, oldest = next(iter(self._prefetched.items()))
+            if trio.current_time() < oldest.since + _UNUSED_S:
+                return False
+            del self._prefetched[chunk]
+        return True
+
+    def _keep(self, revision: Revision, item: _Unwritten) -> None:
+        if self._waiting_bytes + len(item.data) <= WAITING_BYTES_MAX:
+            self._waiting[revision].append(item)
+            self._waiting_bytes += max(len(item.data), ALLOCATION_BYTES)
             self._wake.set()
 
-    async def _write_waiting(self, descriptor: int) -> None:
-        """Write the queued pieces. Only one thread writes, so a delayed write never overwrites a later one."""
-        batch, self._waiting = self._waiting, deque()
+    async def _write_when_woken(self, store: CacheStore) -> None:
+        await self._wake.wait()
+        batch, batch_bytes, self._waiting = self._waiting, self._waiting_bytes, defaultdict(list)
+        ranges: dict[tuple[Chunk, int, int], memoryview] = {}
+
+        async def confirm(revision: Revision) -> None:
+            items = batch[revision]
+            try:
+                current = await self.fingerprints.confirmed(items[0].inode, revision, {item.number for item in items})
+            except DwError as error:
+                log.debug("not caching inode %d: %s", items[0].inode.number, error)
+                return
+            for _, _, chunk, start, data in items:
+                if chunk in current and not store.has(chunk, start, start + len(data)):
+                    ranges[chunk, start, len(data)] = data
+
         try:
-            checksums = await trio.to_thread.run_sync(_write, descriptor, batch, abandon_on_cancel=True)
-        except OSError as error:
-            self._warn(f"could not be written: {error.strerror}")
-            for piece, _ in batch:
-                self._index.drop(piece)
-        else:
-            for (piece, _), checksum in zip(batch, checksums, strict=True):
-                piece.checksum = checksum
-        self._waiting_bytes -= sum(_weight(piece) for piece, _ in batch)
-
-    def _bypass(self, problem: str) -> None:
-        self._bypassed_until = trio.current_time() + BYPASS_S
-        self._warn(problem)
-
-    def _warn(self, problem: str) -> None:
-        if trio.current_time() >= self._warned_at + _WARNING_S:
-            self._warned_at = trio.current_time()
-            log.warning(
-                "the disk cache %s; reading from the daemon instead. Check the disk that holds --cache-dir", problem
-            )
+            await for_each(batch, min(len(batch), _CONFIRMATIONS_MAX), confirm)
+            await store.write((chunk, start, data) for (chunk, start, _), data in ranges.items())
+        finally:
+            self._waiting_bytes -= batch_bytes
+            self._written.set()
 
 
-def _weight(piece: Piece) -> int:
-    return max(piece.length, ALLOCATION_BYTES)
+async def _load(store: CacheStore, chunk: Chunk, length: int, prefetch: _Prefetch) -> None:
+    prefetch.data = await store.read(chunk, 0, length)
+    prefetch.done.set()
 
 
-def _open(directory: Path) -> int:
-    """Create the cache file. Parent directories are not created: they may belong to an unmounted disk."""
-    directory.mkdir(_PRIVATE, exist_ok=True)
-    with tempfile.TemporaryFile(dir=directory, buffering=0) as file:  # mode 0600
-        return os.dup(file.fileno())
-
-
-def _crypt(piece: Piece, data: Buffer) -> bytes:
-    """Encrypt or decrypt a piece with AES-256 in counter mode."""
-    from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes  # noqa: PLC0415  # slow to load
-
-    counter = (piece.serial << 64).to_bytes(16)
-    return Cipher(algorithms.AES(_KEY), modes.CTR(counter)).encryptor().update(data)
-
-
-def _read(descriptor: int, pieces: Sequence[Piece]) -> bytes | None:
-    """Read and join the pieces; return None on a checksum mismatch."""
-    parts, end = [], pieces[0].start
-    for piece in pieces:
-        data = os.pread(descriptor, piece.length, piece.at)
-        data = _crypt(piece, data)
-        if xxhash.xxh3_128_intdigest(data) != piece.checksum:
-            return None
-        parts.append(data[end - piece.start :])
-        end = piece.start + piece.length
-    return b"".join(parts)
-
-
-def _write(descriptor: int, batch: Sequence[_Unwritten]) -> list[int]:
-    """Write the pieces and return their checksums. A short write later fails its checksum."""
-    for piece, data in batch:
-        os.pwrite(descriptor, _crypt(piece, data), piece.at)
-    return [xxhash.xxh3_128_intdigest(data) for _, data in batch]
+def _parts(offset: int, length: int) -> Iterator[tuple[int, int, int]]:
+    """Yield the number of each chunk that a range touches, with the start and end of the range within it."""
+    while length > 0:
+        number, start = divmod(offset, CHUNK_BYTES)
+        taken = min(length, CHUNK_BYTES - start)
+        yield number, start, start + taken
+        offset, length = offset + taken, length - taken

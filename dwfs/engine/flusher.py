@@ -39,7 +39,7 @@ from dwd.system.runtime.waiting import Wakeup
 from dwd.wire.messages import Space, Stored, VolumeSpace
 from dwfs.cache.blocks import BlockCache
 from dwfs.cache.dirty import BYTES_MAX, DirtyFile, FileWrite, InflightWrite, WriteBuffer, shipment
-from dwfs.cache.disk_index import DiskIndex
+from dwfs.cache.fingerprints import FingerprintTable
 from dwfs.cache.inodes import CacheCounters
 from dwfs.cache.journal import Batch, Journal
 from dwfs.client.calls import Call
@@ -104,7 +104,7 @@ class Flusher:
         self._draining = 0
         self._times_sent = 0.0
         self.blocks = BlockCache(options.cache_memory)  # data recently read or stored
-        self.on_disk = DiskIndex(options.cache_size)
+        self.on_disk = FingerprintTable(options.cache_size)
         self.following = CacheUpdater(inodes, self.blocks, self.on_disk)
         self.on_skipped: Callable[[list[FileWrite]], None] = lambda _: None  # data of closed files that the log dropped
         self.small_batch: Call | None = None  # the journal's latest request, if it has no payload

@@ -94,7 +94,19 @@ class CacheHitCounter:
         self.misses = 0
 
 
+class DiskCacheCounter(CacheHitCounter):
+    """The counters of the disk cache."""
+
+    __slots__ = ("data_bytes", "errors", "warmed_bytes")
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.data_bytes = 0
+        self.errors = 0
+        self.warmed_bytes = 0
+
+
 INODES: Final = CacheHitCounter()
 BLOCKS: Final = CacheHitCounter()
-DISK: Final = CacheHitCounter()
+DISK: Final = DiskCacheCounter()
 METERS: Final = {operation: Meter(operation) for operation in OPERATIONS}

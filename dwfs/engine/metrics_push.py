@@ -97,6 +97,9 @@ class Reporter:
             disk_misses=DISK.misses,
             unstored_incidents=len(self._incidents),
             task_failures=task_failure_count(),
+            disk_bytes=DISK.data_bytes,
+            disk_errors=DISK.errors,
+            warmed_bytes=DISK.warmed_bytes,
         )
         return Measured(tuple(meter.read() for meter in self._meters.values()), counters)
 

@@ -25,6 +25,7 @@ from dwd.statemachine.schema.commands import LeaveWhiteout, MakeNode, RemoveXatt
 from dwd.system.host.procfs import supplementary_groups
 from dwfs.cache.kernel_names import FIRST_ALIAS, Name
 from dwfs.cache.pages import DOT_DOT_COOKIE
+from dwfs.cache.warmup import ATTRIBUTE as WARMUP_ATTRIBUTE
 from dwfs.client.fd_poller import REQUESTS
 from dwfs.engine.assembly import Engine
 from dwfs.engine.kernel_cache import Listing
@@ -459,6 +460,8 @@ class Operations(pyfuse3.Operations):
     @fuse_handler
     async def getxattr(self, inode: pyfuse3.InodeT, name: pyfuse3.XAttrNameT, ctx: pyfuse3.RequestContext) -> bytes:
         """Return the value of an extended attribute."""
+        if name.startswith(WARMUP_ATTRIBUTE):
+            return await self._engine.warmer.answer(self._number(inode), name.removeprefix(WARMUP_ATTRIBUTE))
         return await self._namespace.xattr(self._number(inode), name)
 
     @fuse_handler

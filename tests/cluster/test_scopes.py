@@ -26,6 +26,7 @@ from dwfs.config import RemoteOptions
 from tests.cluster.test_remote_mounts import mount  # noqa: F401  fixture
 from tests.gateway.conftest import gateways  # noqa: F401  fixture
 from tests.gateway.harness import add_user
+from tests.mount.test_warmup import check_warmup
 from tests.mount.volume import durably, run
 
 # ruff: noqa: F811 - the imported fixtures
@@ -90,7 +91,7 @@ def queries_about(target):
         *(kind(directory, 0, 9) for kind in (wire.ReadDirectory, wire.TryReadDirectory)),
         *(wire.Read(file, 0, 9), wire.Locate(file, 0, 9), wire.ReadLocated(file, 0, 9, 1), wire.ReadNeighbors(file)),
         *(kind(file, 0) for kind in (wire.FindData, wire.MapShards)),
-        *(wire.FindOldData(file, 0, 9), wire.GetXattr(file, b"user.a")),
+        *(wire.FindOldData(file, 0, 9), wire.GetFingerprints(file, 0, 1), wire.GetXattr(file, b"user.a")),
     ]
 
 
@@ -277,3 +278,9 @@ def test_a_directory_that_cannot_be_bounded_is_refused(node):
     ):
         assert cause in node.request("user add", "new", "--uid", "1", *options, check=False)["error"]["message"]
     assert (node.request("quota ls")["quotas_total"], node.request("user ls")) == (before[0]["quotas_total"], before[1])
+
+
+def test_a_scoped_mount_is_warmed(node, tmp_path):
+    (node.path / "warmed").mkdir()
+    user = scoped(node, "--path", "/warmed", "--read-only", "--squash")
+    check_warmup(node.path / "warmed", tmp_path, "--server", node.address, "--token", user.token)

@@ -13,6 +13,7 @@ import pytest
 from dwd.codec.blocks import block_checksums
 from dwd.codec.shard_header import HEADER_BYTES, decode_shard_header, encode_shard_header
 from tests.encryption.plaintext import MARKER, assert_files, fingerprint, holds_marker, leaks, write_marked_files
+from tests.mount.test_warmup import check_warmup
 from tests.mount.volume import durably, dwd, dwfs, wait_until
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.duration(50)]
@@ -45,8 +46,8 @@ def test_no_name_or_content_is_stored_in_plaintext(volumes, key, tmp_path):
 
     volume.wait_for_another_daemon(volume.kill_daemon())
     assert_files(volume.remount(), files)
-    (cached,) = (path for path in Path(f"/proc/{volume.pid}/fd").iterdir() if str(cache) in os.readlink(path))
-    wait_until(lambda: cached.stat().st_size > 5_000_000, "the disk cache is filled")
+    (cached,) = cache.iterdir()
+    wait_until(lambda: cached.stat().st_blocks * 512 > 5_000_000, "the disk cache is filled")
     assert not holds_marker(cached.read_bytes())
     volume.assert_fsck_clean()
     assert volume.request("key status")["encrypted"]
@@ -197,3 +198,8 @@ def test_altered_ciphertext_with_valid_checksums_is_not_returned(volumes, key):
     volume.announce("does not authenticate")
     with pytest.raises(OSError, match="Input/output error"):
         (volume.mount() / "file").read_bytes()
+
+
+def test_an_encrypted_volume_is_warmed(volumes, key, tmp_path):
+    volume = volumes()
+    check_warmup(volume.mount("--key-file", key, "--compression", "zstd"), tmp_path, "--data", volume.data)

@@ -32,9 +32,9 @@ def cached(unmounted: Volume) -> Iterator[Volume]:
 
 
 def _cache_file(volume: Volume, mount: int = 0) -> Path:
-    """Return the /proc path of a mount's cache file, which has no name in the file system."""
+    """Return the /proc path of a mount's cache file."""
     links = Path(f"/proc/{volume.mounts[mount].pid}/fd").iterdir()
-    (found,) = (link for link in links if os.path.realpath(link).startswith(f"{volume.root}/cache/"))
+    found, *_ = (link for link in links if os.path.realpath(link).startswith(f"{volume.root}/cache/"))
     return found
 
 

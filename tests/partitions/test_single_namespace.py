@@ -13,6 +13,7 @@ from dwd.model.partition_ids import partition_of
 from dwd.wire import messages as wire
 from tests.cluster.test_scopes import RawClient, assert_confined, populate
 from tests.gateway.harness import Gateway, add_user
+from tests.mount.test_warmup import check_warmup
 from tests.mount.volume import durably, dwd, dwfs, wait_until
 from tests.partitions.volumes import digests, fill, group_pid, groups_of, partitioned
 
@@ -261,3 +262,8 @@ def test_import_resumes_and_keeps_the_original(site):
     assert "already" in dwfs("import", old).stdout
     site.node.request("partition move", "/home/old", "--group", "1")
     assert digests(old) == content
+
+
+def test_a_client_only_mount_warms_a_partition_of_another_group(site, tmp_path):
+    name, token = site.moved(), add_user(site.node.data, "warming", 0, "--role", "mount").token
+    check_warmup(site.a / name, tmp_path, "--server", site.node.address, "--token", token, below=f"t/{name}")

@@ -21,6 +21,9 @@ ROOT: Final = Path(__file__).parents[2]
 _READS: Final = {"decode", "unpack", "unpack_from", "iter_unpack", "b32decode", "b64decode", "fromhex", "convert"}
 _NAMED: Final = ("decode_", "parse", "_parse", "unseal", "scan", "unpack_")
 _ELSEWHERE: Final = {
+    "dwfs.cli.warmup._Warmup.scan": "lists directories",
+    "dwfs.cli.warmup._request": "msgspec, with its error converted",
+    "dwfs.engine.cache_file.CacheFile._stored": "tests/unit/dwfs/engine/test_cache_file.py",
     **GATEWAY_ELSEWHERE,
     "dwd.security.compliance.enforcement.check_storage_tls": "a row of the state store, which has checksums",
     "dwd.storage.metastore.database_tls.database_tls_problem": "the keywords of libpq",

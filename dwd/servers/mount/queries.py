@@ -16,6 +16,7 @@ from dwd.statemachine.namespace import allocation, queries
 from dwd.statemachine.schema.outcomes import Done, Outcome
 from dwd.statemachine.schema.records import QuotaRecord
 from dwd.statemachine.schema.state import State
+from dwd.storage.files.fingerprints import fingerprints
 from dwd.wire import messages as wire
 
 _NUMBER: Final = attrgetter("number")
@@ -33,6 +34,7 @@ QUERIES: Final[dict[type[wire.Request], Callable[[wire.Request], InodeNumber]]] 
     wire.ReadNeighbors: _NUMBER,
     wire.FindData: _NUMBER,
     wire.FindOldData: _NUMBER,
+    wire.GetFingerprints: _NUMBER,
     wire.VolumeSpace: lambda _: ROOT,
 }
 _STRONG: Final = frozenset(
@@ -78,6 +80,8 @@ def reply_to(services: MountServices, state: State, query: ImmediateQuery) -> wi
             return failed(NamespaceRefusal(errno.ENODATA)) if value is None else wire.Value(value)
         case wire.ListXattrs(number=number):
             return wire.Names(tuple(queries.list_xattrs(state, number)))
+        case wire.GetFingerprints():
+            return fingerprints(state, services.mounts.volume + services.reader.fingerprint_secret, query)
         case wire.FindData(number=number, offset=offset):
             file, until = state.inode(number), query.until if isinstance(query, wire.FindOldData) else 0
             if is_being_copied(state, file):  # its gaps are not holes

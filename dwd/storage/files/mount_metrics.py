@@ -170,6 +170,7 @@ class MountMetricsAggregator:
 _BY_MOUNT = (
     *(m.MOUNT_OPERATIONS, m.MOUNT_SECONDS, m.MOUNT_ERRORS, m.MOUNT_DIRTY),
     *(m.MOUNT_WAITING, m.MOUNT_CONNECTIONS, m.MOUNT_CPU, m.MOUNT_RESIDENT, m.MOUNT_TASK_FAILURES),
+    *(m.MOUNT_DISK_BYTES, m.MOUNT_DISK_ERRORS, m.MOUNT_WARMED),
 )
 
 
@@ -186,6 +187,9 @@ def _mount_values(report: _LastReport) -> tuple[float, ...]:
         counters.cpu_s,
         counters.resident_bytes,
         counters.task_failures,
+        counters.disk_bytes,
+        counters.disk_errors,
+        counters.warmed_bytes,
     )
 
 

@@ -3,6 +3,7 @@
 import errno
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Sequence
+from functools import cached_property
 from itertools import islice
 
 import trio
@@ -52,6 +53,12 @@ class FileReader:
     def with_state(self, state: State) -> "FileReader":
         """Return a reader of another view of the same volume, such as a snapshot."""
         return FileReader(state, self._segments, self._pause_s)
+
+    @cached_property
+    def fingerprint_secret(self) -> bytes:
+        """The secret in an encrypted volume's fingerprints, without which its shard headers would reveal them."""
+        key = self._segments.codec.key
+        return b"" if key is None else key.derive("fingerprints")
 
     def read_nowait(self, number: InodeNumber, offset: int, length: int, *, poll: bool = True) -> Buffer | None:
         """Return the data if it needs at most a brief wait, otherwise None. Raises NamespaceRefusal, DataMissing.

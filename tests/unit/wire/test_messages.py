@@ -130,6 +130,8 @@ REPLIES += [wire.BatchApplied((Done((INODE,)), Refused(5)), 9), wire.SpaceChange
 REQUESTS += [wire.ReadTree(9, (10,), 256, True), wire.ReadNeighbors(9), wire.GetAccess(9), wire.MapShards(9, 0, 5)]
 REQUESTS += [wire.Locate(9, 0, 5), wire.ReadLocated(9, 0, 5, 7), wire.OpenReader(1, 2, "host:/mnt")]
 REQUESTS += [wire.Confine(Scope(Identity("web", 5, 6), 9, 7, True, True))]
+REQUESTS += [wire.GetFingerprints(9, 0, 2)]
+REPLIES += [wire.Fingerprints(7, (b"ab", b""))]
 REPLIES += [wire.Located(7, 2, ((0, 5, "node:7420"),), True)]
 REPLIES += [wire.ShardMap((wire.ShardPlace(0, 5, b"/shard", 7, bytes(32), 4, 1),))]
 REPLIES += [wire.Tree((TreeDirectory(9, (TreeEntry(b"a", 10, True),)),)), wire.Neighbors((wire.Neighbor(9, 7, 0, 5),))]
@@ -173,6 +175,9 @@ def test_encodings_match_the_golden_files() -> None:
     added += (GOLDEN / "mount_messages_v1.22.txt").read_text().splitlines()
     added += (GOLDEN / "mount_messages_v1.23.txt").read_text().splitlines()
     added += (GOLDEN / "mount_messages_v1.24.txt").read_text().splitlines()
+    without_warmup = next(line for line in added if line.startswith("Measured"))
+    assert wire.decode_request(bytes.fromhex(without_warmup.split()[1])) in REQUESTS
+    added.remove(without_warmup)
     assert set(added) <= set(lines)
     earlier = (GOLDEN / "mount_messages_v1.19.txt").read_text().splitlines()
     without_batches = [line for line in earlier if line.startswith(("Welcome", "SnapshotOpened"))]
@@ -226,7 +231,7 @@ def test_messages_from_before_disk_caches_decode() -> None:
     fewer = replace(measured.counters, disk_hits=0, disk_misses=0)
     assert wire.decode_request(bytes.fromhex(old)) == replace(measured, counters=fewer)
     tag, operations, counters = msgspec.msgpack.decode(bytes.fromhex(new))
-    assert wire.decode_request(msgspec.msgpack.encode([tag, operations, [*counters, 0, 0, 13]])) == measured
+    assert wire.decode_request(msgspec.msgpack.encode([tag, operations, [*counters, 0, 0, 0, 0, 0, 13]])) == measured
 
 
 def test_messages_from_before_realms_decode() -> None:

@@ -1,71 +1,43 @@
-"""The disk cache index returns only data that is still in place and has the requested revision."""
+"""The disk cache index returns only data that is still in place."""
 
 import random
 
-from msgspec.structs import replace
-
-from dwd.model.ids import InodeNumber, LogIndex
-from dwd.model.inode import Inode
 from dwd.model.units import MIB
-from dwfs.cache.blocks import BLOCK_BYTES
-from dwfs.cache.disk_index import ALLOCATION_BYTES, DiskIndex
-from dwfs.cache.inodes import SPECULATIVE
+from dwfs.cache.disk_index import ALIGNMENT_BYTES, ALLOCATION_BYTES, FRAME_BYTES, DiskIndex, Piece
 
 
-def _inode(number: int = 2, changed: int = 5) -> Inode:
-    return Inode(LogIndex(changed), InodeNumber(number), 0o100644, 1, 0, 0, 0, 0, 0, size=MIB)
-
-
-def _keep(index: DiskIndex, inode: Inode, start: int = 0, end: int = 10) -> int:
-    pieces = index.allocate(inode, start, end)
-    for piece in pieces:
-        piece.checksum = 0
-    return len(pieces)
+def _pages(piece: Piece) -> range:
+    return range(piece.position % MIB, piece.position % MIB + piece.length, ALIGNMENT_BYTES)
 
 
 def test_a_hit_never_points_to_overwritten_data() -> None:
-    """Pieces of any length wrap around a small file many times. Neither the file nor the index grows."""
-    rng, size = random.Random(1), MIB + 1000
-    index, owners, hits = DiskIndex(size), dict[int, tuple[Inode, int]](), 0
-    for _ in range(3000):
-        inode, start = _inode(rng.randrange(3), rng.choice((5,) * 50 + (4,))), rng.randrange(MIB // 2)
-        end = start + rng.choice((1, 4096, BLOCK_BYTES, 3 * BLOCK_BYTES))
-        found = index.find(inode, start, end)
+    """Pieces of any length wrap around a small file many times, and the index is rebuilt from outdated records."""
+    rng, index, owners, hits = random.Random(1), DiskIndex(MIB), dict[int, Piece](), 0
+    for step in range(3000):
+        if step % 100 == 0:
+            index = DiskIndex(MIB, set(owners.values()))
+        name, start = bytes([rng.randrange(3)]), rng.randrange(MIB // 2)
+        end = start + rng.choice((1, 4096, FRAME_BYTES, 3 * FRAME_BYTES))
+        found = index.find(name, start, end)
         for piece in found or ():
-            assert {owners[at] for at in range(piece.at, piece.at + piece.length, ALLOCATION_BYTES)} == {
-                (inode, piece.start)
-            }
-            assert piece.start <= start < piece.start + piece.length
-            start = piece.start + piece.length
+            assert {owners[at] for at in _pages(piece)} == {piece}
+            assert piece.start <= start < piece.end
+            start = piece.end
         hits += found is not None
         assert found is None or start >= end
-        for piece in () if found else index.allocate(inode, start, end):
-            assert piece.at + piece.length <= size
-            owners |= dict.fromkeys(range(piece.at, piece.at + piece.length, ALLOCATION_BYTES), (inode, piece.start))
-            piece.checksum = 0
-        assert len(index._ring) <= size // ALLOCATION_BYTES
+        if found is None:
+            index.publish(piece := index.allocate(name, start, end - start, b""))
+            assert _pages(piece).stop <= MIB
+            owners |= dict.fromkeys(_pages(piece), piece)
+        assert len(index._ring) <= MIB // ALLOCATION_BYTES
+        assert index.data_bytes == sum(piece.length for piece in index._ring)
     assert hits > 300
 
 
-def test_a_range_is_found_across_piece_boundaries() -> None:
-    """It is found only after it has been written, and is not stored twice."""
+def test_a_piece_is_found_only_if_it_is_written_before_its_space_is_reused() -> None:
     index = DiskIndex(MIB)
-    _keep(index, _inode(), 0, 100_000)
-    (piece,) = index.allocate(_inode(), 100_000, 120_000)
-    assert index.find(_inode(), 90_000, 110_000) is None
-    piece.checksum = 0
-    assert index.find(_inode(), 90_000, 110_000) is not None
-    assert _keep(index, _inode(), 0, 120_000) == 0
-
-
-def test_only_an_atime_change_preserves_cached_data() -> None:
-    """Any other revision misses, and data of a speculative revision is not cached."""
-    index, before = DiskIndex(MIB), _inode()
-    _keep(index, before)
-    read, written = replace(_inode(changed=6), atime=1), replace(_inode(changed=7), atime=1, mtime=2)
-    assert index.find(read, 0, 10) is None
-    index.follow(before, read)
-    assert index.find(read, 0, 10) is not None
-    index.follow(read, written)
-    assert index.find(written, 0, 10) is None
-    assert _keep(index, _inode(changed=SPECULATIVE + 1)) == _keep(index, before) == 0
+    late, last = (index.allocate(name, 0, MIB // 2, b"") for name in (b"late", b"last"))
+    assert index.find(b"last", 0, 1) is None
+    index.publish(late)
+    index.publish(last)
+    assert (index.find(b"late", 0, 1), index.find(b"last", 0, 1)) == (None, [last])

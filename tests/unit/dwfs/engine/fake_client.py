@@ -73,6 +73,7 @@ class FakeClient(Client):
         self.hash_replies: deque[tuple[Call, wire.Hashes]] = deque()  # replies that the test must deliver
         self.is_offline = False
         self.connections = 1
+        self.version = 1
         self.forbids_readdir = False  # if set, a ReadDirectory request fails the test
         self.slow_reads: list[Call] | None = None  # if a list, prefetches are appended to it and get no reply
 

@@ -1,0 +1,20 @@
+"""The disk cache of a mount in a secondary region."""
+
+import pytest
+
+from tests.mount.test_warmup import check_warmup
+from tests.mount.volume import wait_until
+
+pytestmark = [pytest.mark.mount, pytest.mark.slow]
+
+
+def test_a_mount_of_a_secondary_region_is_warmed(two, tmp_path):
+    home, away = (site.mount() for site in two)
+
+    def settle(files):
+        def has_arrived():
+            return all((away / name).exists() and (away / name).read_bytes() == files[name] for name in files)
+
+        wait_until(has_arrived, "the files are replicated")
+
+    check_warmup(home, tmp_path, "--data", two[1].data, settle=settle)
