@@ -186,7 +186,7 @@ class Client:
         self._calls.daemon_left(trio.current_time())
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.expire)
-            connection = await self._connector.connect()
+            connection = await self._connector.connect_first()
             self._observer.welcomed(connection.welcome)
             task_status.started(connection.welcome)
             await self._serve(connection)

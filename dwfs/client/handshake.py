@@ -137,6 +137,15 @@ class Connector:
             sock.close()
             raise
 
+    async def connect_first(self) -> Connection:
+        """Like connect(), but retry once if the connection is closed, as it is by a standby that takes over."""
+        try:
+            return await self.connect()
+        except Unreachable as error:
+            if not isinstance(error.__cause__, ConnectionError):
+                raise
+        return await self.connect()
+
     async def reconnect(self, refused: Callable[[DwError], None]) -> Connection:
         """Connect, retrying with exponential backoff. `refused` is called on each error that waiting will not fix."""
         pause, logged = _BACKOFF_MIN_S, ""

@@ -159,3 +159,11 @@ def test_a_standby_treats_mount_options_as_the_owner_does(url, options, volumes,
     assert f"this one was created in {url}" in messages("--brick", f"{url}-other")
     assert "not encrypted" in messages("--key-file", key)
     second.stop_daemon()
+
+
+def test_a_mount_that_starts_during_a_takeover_waits_for_it(options, volumes):
+    first, second = volumes(), volumes()
+    first.request("serve", "--background", *options)
+    start_standby(second, options)
+    first.kill_daemon()
+    durably(second.mount(*options) / "file")
