@@ -37,6 +37,7 @@ class Revision:
     read_end: int = 0
     run_bytes: int = 0  # read consecutively up to `read_end`
     prefetched_at: int = -1  # the chunk whose read last started a prefetch
+    requested: int = -1  # the last chunk whose fingerprint was requested for a prefetch
 
 
 class FingerprintTable:

@@ -46,7 +46,8 @@ _SLOT_BYTES: Final = _RECORD.size + 8
 _SCAN_BYTES: Final = 16384 * _SLOT_BYTES
 _HANDOVER_S: Final = 2.0  # how long to wait for the previous process of a mount point to exit
 _POLL_S: Final = 0.02
-_SCRATCH: Final = BufferPool(4)
+_SCRATCH: Final = BufferPool(8)
+_DECRYPTED: Final = BufferPool(8)
 
 
 class CacheFile:
@@ -117,20 +118,22 @@ class CacheFile:
             written = os.pwrite(self._descriptor, data, offset)
             data, offset = data[written:], offset + written
 
-    def read(self, key: bytes, pieces: Sequence[Piece], start: int, end: int) -> memoryview | None:
+    def read(self, key: bytes, pieces: Sequence[Piece], start: int, end: int, flags: int = 0) -> memoryview | None:
         """Return a range of a chunk from the pieces that cover it, or None if one is damaged. Raises OSError.
 
         A whole chunk bypasses the page cache, which saves a copy; the kernel caches the decrypted data anyway.
+        With RWF_NOWAIT in `flags`, BlockingIOError means that the disk is still reading.
         """
         descriptor = self._direct if end - start == CHUNK_BYTES else self._descriptor
-        result = memoryview(uncleared(end - start + 2 * FRAME_BYTES))  # frames may extend beyond both ends
+        result = memoryview(_DECRYPTED.allocate(end - start + 2 * FRAME_BYTES))  # frames may extend beyond both ends
         cipher, origin, covered = self._cipher(key), start - FRAME_BYTES, start
         scratch = _SCRATCH.take(occupied_bytes(CHUNK_BYTES))
         try:
             for piece in pieces:
                 first = (covered - piece.start) // FRAME_BYTES
                 stop = min(piece.length, round_up(end - piece.start, FRAME_BYTES))
-                sealed = self._read_frames(descriptor, piece, first * FRAME_BYTES, stop, scratch)
+                offset = self._ring_at + piece.position % self._capacity + sealed_bytes(first * FRAME_BYTES)
+                sealed = _read_aligned(descriptor, offset, sealed_bytes(stop - first * FRAME_BYTES), scratch, flags)
                 if sealed is None:
                     return None
                 target = result[piece.start + first * FRAME_BYTES - origin : piece.start + stop - origin]
@@ -146,13 +149,15 @@ class CacheFile:
             _SCRATCH.give_back(scratch)
         return result[FRAME_BYTES:-FRAME_BYTES]
 
-    def _read_frames(self, descriptor: int, piece: Piece, start: int, end: int, into: memoryview) -> memoryview | None:
-        """Read the encrypted form of a range of a piece; return None if the file ends before it."""
-        at = self._ring_at + piece.position % self._capacity + sealed_bytes(start)
-        skipped = at % ALIGNMENT_BYTES
-        needed = skipped + sealed_bytes(end - start)
-        length = os.preadv(descriptor, [into[: round_up(needed, ALIGNMENT_BYTES)]], at - skipped)
-        return into[skipped:needed] if length >= needed else None
+
+def _read_aligned(descriptor: int, offset: int, length: int, into: memoryview, flags: int) -> memoryview | None:
+    """Read the pages of a range and return the range, or None if the read is short."""
+    skipped = offset % ALIGNMENT_BYTES
+    end = skipped + length
+    received = os.preadv(descriptor, [into[: round_up(end, ALIGNMENT_BYTES)]], offset - skipped, flags)
+    if received < end and flags:
+        raise BlockingIOError
+    return into[skipped:end] if received >= end else None
 
 
 def _claim(directory: Path, prefix: str, user: bytes) -> int:

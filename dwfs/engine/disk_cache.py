@@ -13,7 +13,6 @@ from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
-import attrs
 import trio
 
 from dwd.codec.buffer_pool import Buffer, joined
@@ -37,9 +36,7 @@ WAITING_BYTES_MAX: Final = 16 * MIB
 _OPEN_S_MAX: Final = 5.0
 _CLOSE_S_MAX: Final = 1.0
 _CONFIRMATIONS_MAX: Final = 16  # concurrent
-_AHEAD_CHUNKS: Final = 4  # per stream
-_PREFETCHED_MAX: Final = 16  # chunks per mount
-_UNUSED_S: Final = 1.0  # after this, a prefetched chunk gives way to another
+_AHEAD_BYTES: Final = 6 * CHUNK_BYTES  # per stream
 
 log = logging.getLogger("dwfs.engine")
 
@@ -52,13 +49,6 @@ class _Unwritten(NamedTuple):
     data: memoryview
 
 
-@attrs.define(eq=False)
-class _Prefetch:
-    since: float
-    done: trio.Event = attrs.Factory(trio.Event)
-    data: memoryview | None = None
-
-
 class DiskCache:
     """The disk cache of one mount. It is inactive until `run` has loaded its index."""
 
@@ -68,7 +58,6 @@ class DiskCache:
         self.store: CacheStore | None = None
         self.problem = "the mount has no disk cache; mount it with --cache-dir"  # why there is no store
         self._nursery: trio.Nursery | None = None
-        self._prefetched: dict[Chunk, _Prefetch] = {}  # oldest first
         self._waiting: defaultdict[Revision, list[_Unwritten]] = defaultdict(list)
         self._waiting_bytes = 0  # including data being written
         self._wake, self._written = Wakeup(), Wakeup()
@@ -123,7 +112,10 @@ class DiskCache:
                 await self._written.wait()
             if (store := self.store) is not None:
                 self.store = None
-                await trio.to_thread.run_sync(store.file.unlock, abandon_on_cancel=True)
+                try:
+                    await trio.to_thread.run_sync(store.file.unlock, abandon_on_cancel=True)
+                except OSError as error:
+                    log.info("the disk cache stays locked until this process exits: %s", error)
 
     @property
     def is_enabled(self) -> bool:
@@ -160,7 +152,7 @@ class DiskCache:
         parts, found = list(_parts(offset, length)), list[memoryview]()
         chunks = [await self.fingerprints.chunk(inode, revision, number) for number, _, _ in parts]
         for chunk, (_, start, end) in zip(chunks, parts, strict=True):
-            if chunk is None or (part := await self._find(store, chunk, start, end)) is None:
+            if chunk is None or (part := await store.read(chunk, start, end)) is None:
                 break
             found.append(part)
         else:
@@ -174,46 +166,27 @@ class DiskCache:
                 self._keep(revision, _Unwritten(inode, number, chunk, start, part))
         return data
 
-    async def _find(self, store: CacheStore, chunk: Chunk, start: int, end: int) -> memoryview | None:
-        prefetch = self._prefetched.get(chunk)
-        if prefetch is None:
-            return await store.read(chunk, start, end)
-        if not prefetch.done.is_set():
-            await prefetch.done.wait()
-        if prefetch.data is None or end == len(prefetch.data):
-            self._prefetched.pop(chunk, None)
-        return None if prefetch.data is None else prefetch.data[start:end]
-
     def _follow_stream(self, store: CacheStore, inode: Inode, revision: Revision, offset: int, length: int) -> None:
         """Record a read, and prefetch the next chunks when a sequential reader enters a new one."""
         revision.run_bytes = length + (revision.run_bytes if offset == revision.read_end else 0)
         revision.read_end = offset + length
         number = (revision.read_end - 1) // CHUNK_BYTES
-        if revision.run_bytes >= CHUNK_BYTES and number != revision.prefetched_at and self._nursery is not None:
-            revision.prefetched_at = number
-            self._nursery.start_soon(self._prefetch, self._nursery, store, inode, revision)
-
-    async def _prefetch(self, nursery: trio.Nursery, store: CacheStore, inode: Inode, revision: Revision) -> None:
-        offset = (revision.prefetched_at + 1) * CHUNK_BYTES
-        for number, _, end in _parts(offset, min(_AHEAD_CHUNKS * CHUNK_BYTES, inode.size - offset)):
-            try:
-                chunk = await self.fingerprints.chunk(inode, revision, number)
-            except DwError as error:  # the read of that chunk reports it
-                log.debug("not prefetching inode %d from the disk cache: %s", inode.number, error)
+        if revision.run_bytes < CHUNK_BYTES or number == revision.prefetched_at or self._nursery is None:
+            return
+        revision.prefetched_at, start = number, (number + 1) * CHUNK_BYTES
+        for ahead, _, _ in _parts(start, min(revision.run_bytes, _AHEAD_BYTES, inode.size - start)):
+            if (chunk := self.fingerprints.known(revision, ahead)) is None:
+                if revision.requested != ahead:
+                    revision.requested = ahead
+                    self._nursery.start_soon(self._learn, inode, revision, ahead)
                 return
-            if chunk is None or chunk in self._prefetched or number <= revision.prefetched_at:
-                continue
-            if store.has(chunk, 0, end) and self._make_room():
-                prefetch = self._prefetched[chunk] = _Prefetch(trio.current_time())
-                nursery.start_soon(_load, store, chunk, end, prefetch)
+            store.prefetch(chunk, min(CHUNK_BYTES, inode.size - ahead * CHUNK_BYTES))
 
-    def _make_room(self) -> bool:
-        if len(self._prefetched) >= _PREFETCHED_MAX:
-            chunk, oldest = next(iter(self._prefetched.items()))
-            if trio.current_time() < oldest.since + _UNUSED_S:
-                return False
-            del self._prefetched[chunk]
-        return True
+    async def _learn(self, inode: Inode, revision: Revision, number: int) -> None:
+        try:
+            await self.fingerprints.chunk(inode, revision, number)
+        except DwError as error:  # the read of that chunk reports it
+            log.debug("not prefetching inode %d from the disk cache: %s", inode.number, error)
 
     def _keep(self, revision: Revision, item: _Unwritten) -> None:
         if self._waiting_bytes + len(item.data) <= WAITING_BYTES_MAX:
@@ -243,11 +216,6 @@ class DiskCache:
         finally:
             self._waiting_bytes -= batch_bytes
             self._written.set()
-
-
-async def _load(store: CacheStore, chunk: Chunk, length: int, prefetch: _Prefetch) -> None:
-    prefetch.data = await store.read(chunk, 0, length)
-    prefetch.done.set()
 
 
 def _parts(offset: int, length: int) -> Iterator[tuple[int, int, int]]:

@@ -16,7 +16,7 @@ from dwd.model.inode import Inode
 from dwd.model.units import GIB, MIB
 from dwd.statemachine.schema.commands import FileData, StoreData
 from dwd.wire.messages import Fingerprints
-from dwfs.cache.fingerprints import FingerprintTable
+from dwfs.cache.fingerprints import FingerprintTable, chunk_of
 from dwfs.engine import cache_store
 from dwfs.engine.cache_file import CacheFile
 from dwfs.engine.disk_cache import WAITING_BYTES_MAX, DiskCache
@@ -99,7 +99,9 @@ async def test_a_hung_disk_delays_only_one_read(cache: DiskCache, monkeypatch: p
     await _written(cache)
     recovered, hanging = threading.Event(), list[CacheFile]()
 
-    def hang(file: CacheFile, *_: object) -> None:
+    def hang(file: CacheFile, *arguments: object) -> None:
+        if arguments[4:] == (os.RWF_NOWAIT,):
+            raise BlockingIOError
         hanging.append(file)
         recovered.wait(20)
         raise OSError(errno.EIO, os.strerror(errno.EIO))
@@ -152,3 +154,20 @@ async def test_data_is_cached_only_if_its_file_was_unchanged_during_the_fetch(ca
     assert not await _hits(cache)
     await _written(cache)
     assert cache.store.index.data_bytes == (0 if later else MIB)
+
+
+@pytest.mark.parametrize("hangs", [False, True])
+async def test_a_failed_prefetch_is_a_miss(cache: DiskCache, monkeypatch: pytest.MonkeyPatch, *, hangs: bool) -> None:
+    store, chunk, recovered = cache.store, chunk_of(bytes(32)), threading.Event()
+    await store.write([(chunk, 0, memoryview(_CONTENT))])
+
+    def fail(*_: object) -> None:
+        recovered.wait(20 * hangs)
+        raise OSError(errno.EIO, os.strerror(errno.EIO))
+
+    monkeypatch.setattr(cache_store, "READ_S_MAX", 0.05)
+    monkeypatch.setattr(CacheFile, "read", fail)
+    store.prefetch(chunk, MIB)
+    assert await store.read(chunk, 0, MIB) is None
+    assert store.is_bypassed
+    recovered.set()
