@@ -158,7 +158,7 @@ def test_links_holes_and_unflushed_data(cached):
     assert warm(top / "empty")["bytes"] == 0
 
 
-def test_a_user_warms_only_what_it_may_read(cached):
+def test_a_user_warms_only_readable_files(cached):
     write_tree(cached.path)
     cached.root.chmod(0o755)
     for name in ("large", "sub"):

@@ -9,12 +9,12 @@ pytestmark = [pytest.mark.mount, pytest.mark.slow]
 
 
 def test_a_mount_of_a_secondary_region_is_warmed(two, tmp_path):
-    home, away = (site.mount() for site in two)
+    primary, secondary = (site.mount() for site in two)
 
     def settle(files):
         def has_arrived():
-            return all((away / name).exists() and (away / name).read_bytes() == files[name] for name in files)
+            return all((secondary / name).exists() and (secondary / name).read_bytes() == files[name] for name in files)
 
         wait_until(has_arrived, "the files are replicated")
 
-    check_warmup(home, tmp_path, "--data", two[1].data, settle=settle)
+    check_warmup(primary, tmp_path, "--data", two[1].data, settle=settle)
