@@ -239,6 +239,18 @@ def test_a_squashed_token_acts_only_as_its_user(node, connect):
     client.call(wire.Goodbye())
 
 
+def test_a_squashed_token_must_remove_privileges_before_it_writes(node, connect):
+    own, path = populate(node.path / "programs", UID), node.path / "programs/file"
+    (client := connect(scoped(node, "--path", "/programs", "--squash"))).hello()
+    write = commands.FileData(own.file, inline=((0, b"x"),), mtime=1)
+    os.setxattr(path, "security.capability", bytes.fromhex("0100000200200000") + bytes(12))
+    assert error_of(client.change(write)) == errno.EPERM
+    client.change(commands.RemoveXattr(own.file, b"security.capability"))
+    assert isinstance(client.change(write), wire.Stored)
+    path.chmod(0o2755)
+    assert error_of(client.change(write)) == errno.EPERM
+
+
 def test_a_scoped_mount_shows_its_directory_and_fails_forbidden_calls_at_once(node, mount, gateways):
     populate(node.path / "web", UID)
     durably(node.path / "web/roots")

@@ -12,7 +12,7 @@ from typing import Final
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.identity import Identity
 from dwd.model.ids import InodeNumber
-from dwd.model.inode import Inode
+from dwd.model.inode import Inode, without_privileges
 from dwd.statemachine.namespace import acl
 from dwd.statemachine.schema import commands, file_commands, partition_commands
 from dwd.statemachine.schema.command_rules import RULES
@@ -21,6 +21,7 @@ from dwd.statemachine.schema.state import State
 _READ, _WRITE, _EXECUTE = 4, 2, 1
 _SEARCH_AND_WRITE: Final = _WRITE | _EXECUTE
 _USER_PREFIX: Final = b"user."
+_CAPABILITIES: Final = b"security.capability"
 
 
 def permits(user: Identity, inode: Inode, access: acl.Acl | None, wanted: int) -> bool:
@@ -50,6 +51,8 @@ def check_values(user: Identity, operation: commands.Operation, inode: Inode | N
             _require(operation.uid in {None, inode.uid})
             _require(operation.gid is None or operation.gid == inode.gid or user.is_member(operation.gid))
             _require(operation.mode is None or not _is_privileged(inode.with_permissions(operation.mode)))
+        case commands.RemoveXattr() if operation.name == _CAPABILITIES:
+            pass  # the kernel does this before a write
         case commands.SetXattr() | commands.RemoveXattr():
             _require(operation.name.startswith(_USER_PREFIX) or operation.name in {acl.ACCESS, acl.DEFAULT})
         case commands.LeaveWhiteout():
@@ -61,6 +64,8 @@ def check_values(user: Identity, operation: commands.Operation, inode: Inode | N
 def check_change(state: State, user: Identity, op: commands.Operation) -> None:  # noqa: C901, PLR0912 - one case per rule
     """Raise NamespaceRefusal unless the user may make a change. MakeNodes is checked part by part."""
     check_values(user, op, state.find_inode(op.number) if isinstance(op, commands.SetAttributes) else None)
+    if isinstance(op, file_commands.Allocate | file_commands.CloneRange) and op.privileged:
+        _require(not _is_privileged(state.inode(op.number).mode))
     match op:
         case commands.MakeNode() | file_commands.MakeUnnamed():
             _check(state, user, op.parent, _SEARCH_AND_WRITE)
@@ -77,11 +82,15 @@ def check_change(state: State, user: Identity, op: commands.Operation) -> None: 
             _require(owns(state, user, op.number) or (op.mode, op.uid, op.gid) == (None, None, None))
             _check(state, user, op.number, _WRITE)
         case commands.SetXattr() | commands.RemoveXattr():
-            _require(owns(state, user, op.number) or op.name.startswith(_USER_PREFIX))
+            _require(owns(state, user, op.number) or op.name.startswith((_USER_PREFIX, _CAPABILITIES)))
             _check(state, user, op.number, _WRITE)
         case commands.StoreData():  # after EPERM, unlike EACCES, a mount sends each of the files again by itself
             written = filter(None, map(state.find_inode, RULES[type(op)].touches(state, op)))
-            _require(all(may_access(state, user, inode, _WRITE) for inode in written))
+            _require(
+                all(
+                    may_access(state, user, inode, _WRITE) and not _grants_privileges(state, inode) for inode in written
+                )
+            )
         case file_commands.Allocate():
             _check(state, user, op.number, _WRITE)
         case file_commands.CloneRange():
@@ -99,6 +108,12 @@ def owns(state: State, user: Identity, number: InodeNumber) -> bool:
     """Return whether an inode is the user's, or does not exist."""
     inode = state.find_inode(number)
     return inode is None or inode.uid == user.uid
+
+
+def _grants_privileges(state: State, inode: Inode) -> bool:
+    """Return whether a file has the privileges that a mount must remove before it writes."""
+    has_capabilities = bool(inode.xattr_bytes) and state.find_xattr(inode.number, _CAPABILITIES) is not None
+    return has_capabilities or without_privileges(inode.mode) != inode.mode
 
 
 def _check_removal(

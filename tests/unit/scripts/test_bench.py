@@ -18,6 +18,7 @@ NAMES = [
     "mount",
     "deployments",
     "jobs",
+    "warmup",
     "takeover",
     "many_mounts",
     "compare",
