@@ -85,7 +85,6 @@ class Survey:
         return Deployment(
             version=self.metadata.state.version,
             is_encrypted=self.is_encrypted,
-            has_regions=bool(self.metadata.state.volume.region),
             audit_days=self.trail.settings.retention_days,
             plaintext_sinks=[name for name, sink in self.trail.sinks.items() if not sink.is_encrypted],
             credentials=[

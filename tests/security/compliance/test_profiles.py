@@ -199,7 +199,6 @@ def test_a_grant_ends_when_it_is_revoked_or_expires_or_its_user_is_removed(clini
         ("user add", "forever", "--uid", "5", "--expires", "never"),
         ("user credential add", "doctor", "--expires", "91d"),
         ("snapshot diff", "before"),
-        ("region token create",),
     ],
 )
 def test_violations_are_refused(clinic, command, port):

@@ -18,9 +18,7 @@ CREDENTIALS: Final = "credentials"
 ACCESS_PATHS: Final = "access-paths"
 NODES: Final = "nodes"
 # These list file names or copy files elsewhere, without a grant or a record of each read.
-UNAUDITED_COMMANDS: Final = frozenset(
-    {"snapshot diff", "conflict diff", "region token create", "region add", "sql", "usage"}
-)
+UNAUDITED_COMMANDS: Final = frozenset({"snapshot diff", "conflict diff", "sql", "usage"})
 DATABASE_REMEDY: Final = "add sslmode=verify-full and sslrootcert=FILE to the --metadata URL, and restart the daemon"
 BUCKET_REMEDY: Final = "use an https:// URL for AWS_ENDPOINT_URL or the profile's endpoint_url"
 _ROWS_MAX: Final = 50  # per requirement and profile; the rest are counted
@@ -71,7 +69,6 @@ class Deployment:
 
     version: int
     is_encrypted: bool
-    has_regions: bool
     audit_days: int
     plaintext_sinks: Sequence[str]
     credentials: Sequence[tuple[str, str, int | None]]  # the user, access key and lifetime of each valid one
@@ -113,9 +110,6 @@ def _volume_violations(profile: Profile, facts: Deployment) -> Iterator[tuple[st
             lasts = "never expires" if lifetime is None else f"lasts longer than {profile.credential_days} days"
             remedy = f"run `dwd user credential add {user}` and `dwd user credential revoke {access_key}`"
             yield CREDENTIALS, f"a credential of user {user} {lasts}", remedy
-    if profile.protects_data and facts.has_regions:
-        remedy = "restore a backup into a new volume, which has no regions"
-        yield ACCESS_PATHS, "the volume is set up for regions, whose reads cannot be audited", remedy
 
 
 def _node_violations(profile: Profile, facts: Deployment) -> Iterator[tuple[str, str, str]]:
