@@ -23,6 +23,7 @@ import msgspec
 from dwd.cli import main as dwd_cli
 from dwd.cli.arguments import _FIELD
 from dwd.daemon import config
+from dwd.model.combinations import Combination
 from dwd.model.database_url import METADATA_VARIABLE
 from dwd.model.limits import BRICKS_MADE_MAX, SHARDS_MAX
 from dwd.model.region import LagTarget
@@ -476,6 +477,14 @@ def _health_codes() -> Iterator[str]:
     yield markdown_table(("Code", "Severity", "Meaning", "Remedy"), rows)
 
 
+def _combinations() -> Iterator[str]:
+    yield "# Refused combinations"
+    yield prose("""These features exclude each other. Whichever comes second is refused before anything changes.
+        In a mount, the call fails with EOPNOTSUPP, or with EINVAL for a whiteout.""")
+    rows = ((pair.first, pair.second, pair.reason, pair.remedy) for pair in Combination)
+    yield markdown_table(("Feature", "Excludes", "Reason", "Alternative"), rows)
+
+
 def _label(label: Label) -> str:
     if set(label.values) == set(CODES):
         return f"`{label.name}` (a [health code](health-codes.md))"
@@ -507,6 +516,7 @@ def pages() -> dict[str, str]:
     """Return the text of each generated page, by file name. Raises Mismatch."""
     blocks = {
         "cli.md": _cli(),
+        "combinations.md": _combinations(),
         "configuration.md": _configuration(),
         "errors.md": _errors(),
         "formats.md": formats(),

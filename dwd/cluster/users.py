@@ -275,10 +275,10 @@ class Users:
         found = self.find(access_key)
         return None if found is None else self._documents.get(access_token.user_key(found[0].name))
 
-    def confined_to(self, project: int) -> list[str]:
-        """Return the names of the users whose scope a quota bounds."""
+    def confined_to(self, directory: int) -> list[str]:
+        """Return the names of the users whose scope the quota of a directory bounds."""
         scopes = (user.scope for user in self.stored() if isinstance(user.scope, Scope))
-        return [scope.user.name for scope in scopes if scope.project and scope.project == project]
+        return [scope.user.name for scope in scopes if scope.project and scope.root == directory]
 
     async def current(self, access_key: str) -> Credential:
         """Return a credential, which may have expired. Raises Unauthenticated."""

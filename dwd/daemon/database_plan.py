@@ -9,6 +9,7 @@ import attrs
 from dwd.codec.volume_identity import VolumeIdentity
 from dwd.daemon.config import ServeOptions
 from dwd.model import cluster_version
+from dwd.model.combinations import Combination
 from dwd.model.database_url import EMBEDDED
 from dwd.model.errors import BadConfig, CorruptIdentity, CorruptStore, VolumeMismatch
 from dwd.model.ids import VolumeId
@@ -83,17 +84,13 @@ def _check_supported(options: ServeOptions, identity: VolumeIdentity | None) -> 
     if not options.checkpoint_s:
         raise BadConfig("a log in PostgreSQL needs checkpoints; remove checkpoint_interval_s = 0")
     if any((options.data / GROUPS).glob("*")):
-        raise BadConfig("a volume with partitions cannot keep its log in PostgreSQL, which holds a single log")
+        raise BadConfig(Combination.POSTGRESQL_PARTITIONS.message)
     if (options.data / "cluster").is_dir():
-        raise BadConfig("a log in PostgreSQL replaces the cluster, and this node belongs to one; omit --metadata")
+        raise BadConfig(Combination.POSTGRESQL_PEERS.message)
     if identity is not None:
         cluster_version.require(identity.version, cluster_version.EXTERNAL_STORAGE, "logs in PostgreSQL")
         if identity.bricks:
-            raise BadConfig(
-                "a log in PostgreSQL needs all data in a bucket, but this volume has disk bricks; start it without "
-                "--metadata, run `dwd brick add s3://BUCKET/PREFIX`, and remove the disks (a volume with partitions "
-                "cannot have a bucket)"
-            )
+            raise BadConfig(Combination.POSTGRESQL_DISKS.message)
 
 
 def _for_empty_directory(

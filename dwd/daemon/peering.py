@@ -17,6 +17,7 @@ from dwd.codec.volume_identity import VolumeIdentity
 from dwd.daemon.peer_services import LocalServices
 from dwd.daemon.remote_calls import RemoteNodeCalls, RemoteRegionCalls
 from dwd.model.cluster import Area
+from dwd.model.combinations import Combination
 from dwd.model.errors import BadConfig, BadRequest, BrickFault, DwError, NotAMember, NotLeader, Unreachable
 from dwd.model.ids import InodeNumber, NodeId, SegmentId, ShardIndex
 from dwd.ports import Brick, ByteStream, CertificateIssuer, WallClock
@@ -154,10 +155,7 @@ class Peering:
             StoreFailed: the cluster settings cannot be written.
         """
         if self._has_database:
-            raise BadConfig(
-                "a volume whose log is in PostgreSQL has one node and no regions; other hosts mount it with the "
-                "same --brick and --metadata, or with a token from `dwd user add`"
-            )
+            raise BadConfig(Combination.POSTGRESQL_PEERS.message)
         async with self._beginning:
             if self._stack is None and self._local is not None:
                 from dwd.daemon.peer_network import convert_to_cluster  # noqa: PLC0415 - see above

@@ -16,11 +16,13 @@ import trio
 
 from dwd.geo.core.lag import LinkProbes
 from dwd.geo.regions import Regions, admin_state_command, gossip_record
+from dwd.model.cluster_version import COMBINED_FEATURES
 from dwd.model.errors import (
     BadRequest,
     NamespaceRefusal,
     NotAMember,
     NotTrusted,
+    ProtocolMismatch,
     RegionNotTrusted,
     Unreachable,
 )
@@ -28,7 +30,7 @@ from dwd.model.ids import LogIndex, VolumeId
 from dwd.model.region import RegionAdminState, RegionId
 from dwd.ports import RegionCalls
 from dwd.statemachine.geo import stable_cut
-from dwd.statemachine.schema import region_rows
+from dwd.statemachine.schema import group_version, region_rows
 from dwd.statemachine.schema.records import RegionRecord
 from dwd.statemachine.schema.region_commands import Confirm, PutRegion
 from dwd.storage.metadata.cas_retry import change_record
@@ -62,6 +64,7 @@ class RegionGossip:
         self._calls = calls
         self._changed = Wakeup()
         self._acked_authorities: dict[RegionId, bytes] = {}  # our CA certificates, as each region knows them
+        self._versions: dict[RegionId, int] = {}
         self.probes: defaultdict[RegionId, LinkProbes] = defaultdict(LinkProbes)
 
     @property
@@ -111,7 +114,17 @@ class RegionGossip:
                 (region.ca_certificates for region in reply.regions if region.id == self._regions.me), b""
             )
             await self._merge_records(region, reply.regions)
+            await self._record_version(region, reply.version)
             await self._on_reply(region)
+
+    async def _record_version(self, region: RegionId, version: int) -> None:
+        metadata, self._versions[region] = self._regions.metadata, version
+        if not group_version.is_current(metadata.state):
+            versions = [metadata.state.version, *(self._versions.get(peer.id, 0) for peer in self._peers)]
+            if min(versions) >= COMBINED_FEATURES:
+                await metadata.perform(group_version.RECORD)
+        elif version < COMBINED_FEATURES and self._regions.me:
+            raise ProtocolMismatch(f"region {region} joined during an upgrade; run `dwd upgrade finalize` there")
 
     async def _probe(self, region: RegionId) -> PeerReply:
         sent_at = trio.current_time()

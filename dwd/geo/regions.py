@@ -20,7 +20,8 @@ from dwd.codec.join_token import SECRET_BYTES, JoinToken, TokenKind, decode_toke
 from dwd.codec.volume_identity import VolumeIdentity
 from dwd.geo.replication.bandwidth import RATE_MIN
 from dwd.model.cluster import check_node_name, parse_address
-from dwd.model.cluster_version import DATA_PROTECTION, LEAVING_REGIONS, require
+from dwd.model.cluster_version import COMBINED_FEATURES, DATA_PROTECTION, LEAVING_REGIONS, require
+from dwd.model.combinations import Combination
 from dwd.model.errors import (
     BadConfig,
     BadRequest,
@@ -39,13 +40,11 @@ from dwd.model.region import REGIONS_MAX, RegionAdminState, RegionId
 from dwd.model.schedule import minute_of
 from dwd.model.units import MIB, NS_PER_S
 from dwd.ports import WallClock
-from dwd.statemachine.cluster.bricks import has_bucket
-from dwd.statemachine.cluster.documents import find_document
 from dwd.statemachine.geo.conflict_names import has_portable_names
 from dwd.statemachine.geo.realms import shown
 from dwd.statemachine.geo.reconfiguration import for_joiner
-from dwd.statemachine.geo.regions import founder_id, next_region
-from dwd.statemachine.schema import keys, region_rows
+from dwd.statemachine.geo.regions import combined_features, founder_id, has_own_history, next_region
+from dwd.statemachine.schema import group_version, keys, region_rows
 from dwd.statemachine.schema.records import RegionRecord
 from dwd.statemachine.schema.region_commands import (
     CreateRegionGroup,
@@ -54,7 +53,6 @@ from dwd.statemachine.schema.region_commands import (
     PutRegion,
     SpendToken,
 )
-from dwd.statemachine.schema.retention_rows import is_in_use
 from dwd.statemachine.schema.state import State
 from dwd.storage.metadata.cas_retry import change_record
 from dwd.storage.metadata.metadata import Metadata
@@ -138,22 +136,13 @@ class Regions:
         return current
 
     def _check_supports_regions(self) -> None:
-        if self.metadata.state.partitions.in_use:
+        state = self.metadata.state
+        if state.partitions.in_use:
+            raise RegionRefused(Combination.PARTITIONS_REGIONS.message)
+        if state.version < COMBINED_FEATURES and (features := combined_features(state)):
             raise RegionRefused(
-                "a volume with partitions cannot have regions, because replication follows a single log"
-            )
-        if has_bucket(self.metadata.state):
-            raise RegionRefused("a volume with a bucket brick cannot have regions: drain and remove the bucket first")
-        if self.metadata.state.quotas.by_id:
-            raise RegionRefused("a volume with quotas cannot have regions: remove them with `dwd quota rm` first")
-        if is_in_use(self.metadata.state):
-            raise RegionRefused("a volume with files under retention or a legal hold cannot have regions")
-        if find_document(self.metadata.state, keys.COMPLIANCE_PROFILES, "hipaa"):
-            raise RegionRefused("a volume with the HIPAA profile cannot have regions")
-        if self.metadata.state.has_saved_rows:
-            raise RegionRefused(
-                "a volume with snapshots cannot have regions: delete them, and wait until `dwd snapshot ls` shows that "
-                "their space is reclaimed"
+                f"a volume with {features[0]} cannot have regions below cluster version {COMBINED_FEATURES}; run "
+                "`dwd upgrade finalize` first"
             )
 
     def _check_can_create_group(self) -> None:
@@ -236,6 +225,8 @@ class Regions:
         await self._redeem_token(request)
         if not self.me:
             self._admission(request)  # so that a region that is refused does not leave a group behind
+            if min(state.version, request.version) >= COMBINED_FEATURES:
+                await self.metadata.perform(group_version.RECORD)
             await self._create_group()
         await self.update_own_record()
         await change_record(self.metadata, lambda: self._admission(request))
@@ -245,7 +236,8 @@ class Regions:
             raise Overloaded("the region was removed while it was joining: try again")
         realms = tuple(map(shown if record.witness else for_joiner, region_rows.realms(state).values()))
         regions = tuple(map(gossip_record, region_rows.regions(state)))
-        return RegionAccepted(record.id, state.volume.group, state.volume.seed, regions, realms)
+        is_current = group_version.is_current(state)
+        return RegionAccepted(record.id, state.volume.group, state.volume.seed, regions, realms, is_current)
 
     async def _redeem_token(self, request: JoinRegion) -> None:
         hashed = token_hash(request.secret, TokenKind.REGION)
@@ -254,8 +246,8 @@ class Regions:
         if self.metadata.state.find_token(hashed) is None:  # keep guesses out of the log
             raise BadToken("this group has no such token: it was not created here, or has expired")
         if isinstance(request, EncryptedJoinRegion) != (self.identity.key is not None):
-            remedy = "an unencrypted volume" if self.identity.key is None else "a volume created with --key-file"
-            raise RegionRefused(f"either all regions of a group are encrypted or none is: join with {remedy}")
+            raise RegionRefused(Combination.MIXED_ENCRYPTION.message)
+        self._check_version(request)
         if not self.me:
             await self.metadata.refresh()
             try:
@@ -272,6 +264,15 @@ class Regions:
             )
             raise BadToken(f"{reason}; create a new one with `dwd region token create`") from refusal
 
+    def _check_version(self, request: JoinRegion) -> None:
+        state = self.metadata.state
+        is_required = group_version.is_recorded(state) or (not self.me and combined_features(state))
+        if is_required and request.version < COMBINED_FEATURES <= state.version:
+            raise RegionRefused(
+                f"this group needs cluster version {COMBINED_FEATURES}: upgrade the joining region and run "
+                "`dwd upgrade finalize` there"
+            )
+
     def _find_by_volume(self, volume: VolumeId) -> RegionRecord | None:
         regions = region_rows.regions(self.metadata.state)
         return next((region for region in regions if region.volume == volume), None)
@@ -282,6 +283,7 @@ class Regions:
             raise RegionRefused(f"that volume was region {known.id}, which has been removed: join with an empty volume")
         if known is not None:
             return None
+        self._check_version(request)
         number = next_region(state)
         if number > REGIONS_MAX:
             raise Overloaded(f"the group has reached its limit of {REGIONS_MAX} regions, including removed ones")
@@ -308,6 +310,12 @@ class Regions:
         self._check_can_join(token)
         self._check_supports_regions()
         await self._wait_until_empty()
+        if has_own_history(self.metadata.state):
+            raise RegionRefused(
+                "this volume has snapshots, a quota or a sealed root, which joining would destroy: remove them and "
+                "wait until `dwd snapshot ls` shows no reclaiming, or create the token here and join from the other "
+                "volume"
+            )
         await self.listen(listen)
         own = (self.identity.volume, self.name, self.addresses(self.listening.address or ""))
         await self.share()
@@ -316,6 +324,8 @@ class Regions:
         request = kind(token.secret, *own, self.listening.authorities, witness, self.metadata.state.version)
         accepted = await self.request_join(token, request)
         await self._log_join(accepted)
+        if accepted.is_current:
+            await self.metadata.perform(group_version.RECORD)
         await self.metadata.barrier()
         return self.report(accepted.region)
 

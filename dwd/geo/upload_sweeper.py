@@ -12,8 +12,12 @@ import trio
 from dwd.geo.core.abandoned_uploads import find_abandoned
 from dwd.model.errors import NamespaceRefusal
 from dwd.ports import WallClock
-from dwd.statemachine.schema import region_rows
+from dwd.statemachine.geo.shipping import may_release
+from dwd.statemachine.schema import region_rows, unnamed_rows
 from dwd.statemachine.schema.commands import Unlink
+from dwd.statemachine.schema.file_commands import (
+    ReleaseUnnamed,
+)
 from dwd.storage.files.api import FileApi
 from dwd.storage.files.local_session import local_session
 from dwd.storage.files.mounts import Mounts
@@ -46,6 +50,8 @@ class UploadSweeper:
 
         async def step() -> None:
             nonlocal swept, due
+            with Attempt("upload-sweep"):
+                await self._release_unnamed()
             writers = self._writers()
             if writers and (writers != swept or trio.current_time() >= due):
                 is_complete = False
@@ -55,6 +61,13 @@ class UploadSweeper:
             swept = writers
 
         await run_periodic("upload-sweep-schedule", _POLL_S, step)
+
+    async def _release_unnamed(self) -> None:
+        """Release the unnamed files whose sessions have ended, or are in a former primary region."""
+        state = self.metadata.state
+        for _, number in list(unnamed_rows.listed(state, unnamed_rows.NO_SESSION)):
+            if may_release(state, number):
+                await self.metadata.perform(ReleaseUnnamed(number))
 
     def _writers(self) -> frozenset[tuple[int, ...]]:
         """Return the settings that decide who may write to this region's realms; empty if there is nothing to sweep."""

@@ -30,6 +30,7 @@ MANY_HOSTS: Final = 7  # sessions that survive a takeover
 SCOPED_TOKENS: Final = 7  # OpenScopedSession and Confine
 LOCATED_READS: Final = 7  # Locate, OpenReader and ReadLocated
 FINGERPRINTS: Final = 7  # GetFingerprints
+COMBINED_FEATURES: Final = 7  # snapshots, seals, quotas, file operations and buckets in a volume with regions
 NEWEST: Final = 7
 
 _FEATURES: Final = {
@@ -54,7 +55,7 @@ _FEATURES: Final = {
         "direct reads",
         "disk caches that survive a remount",
         "leaving a group of regions",
-        "snapshots of files that other regions created",
+        "snapshots, retention and quotas with regions",
         "multipart uploads that count once against a quota",
         "downloads of files that are being appended to",
         "alert receivers with --format, and PagerDuty",

@@ -300,6 +300,7 @@ class SegmentLost(Fault):
     """Fewer than k shards of a segment can be read."""
 
     code = "segment-lost"
+    is_outage = False  # its bucket has failed to answer, so the data may still exist
 
 
 class DataMissing(Fault):

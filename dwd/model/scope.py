@@ -11,6 +11,6 @@ class Scope(msgspec.Struct, frozen=True, array_like=True):
 
     user: Identity
     root: InodeNumber = ROOT
-    project: int = 0  # the quota of `root`, whose id every inode below it carries; 0 for the whole volume
+    project: int = 0  # 0 for the whole volume; otherwise the current quota of `root` is the boundary
     read_only: bool = False
     squash: bool = False  # every request is checked as `user`

@@ -9,6 +9,7 @@ from typing import Final
 import attrs
 
 from dwd.model import cluster_version
+from dwd.model.combinations import Combination
 from dwd.model.errors import NamespaceRefusal, Refusal
 from dwd.model.escaping import read_name, shown_name
 from dwd.model.ids import InodeNumber, NodeId, inode_bucket
@@ -79,15 +80,15 @@ class PartitionCommands:
         state = self._metadata.state
         cluster_version.require(state.version, cluster_version.PARTITIONS, "partitions")
         if state.volume.region:
-            raise Refusal("a volume with regions cannot have partitions, because replication follows a single log")
+            raise Refusal(Combination.PARTITIONS_REGIONS.message)
         if state.volume.is_leaving_group:
             raise Refusal("the volume is still removing the records of its former regions; try again later")
         if inode_bucket(InodeNumber(state.volume.next_number)):
             cluster_version.require(state.version, cluster_version.LEAVING_REGIONS, "partitions in a former region")
         if self._has_database:
-            raise Refusal("a volume whose log is in PostgreSQL cannot have partitions, because that keeps a single log")
+            raise Refusal(Combination.POSTGRESQL_PARTITIONS.message)
         if has_bucket(state):
-            raise Refusal("a volume with a brick in S3 cannot have partitions, because a bucket has a single owner")
+            raise Refusal(Combination.PARTITIONS_BUCKET.message)
 
     def _directory(self, path: str) -> Inode:
         """Return a directory of the root group, or a stub."""

@@ -6,6 +6,7 @@ from typing import Final, TypeVar
 import attrs
 from msgspec.structs import replace
 
+from dwd.model.combinations import Combination
 from dwd.model.errors import DwError, Refusal
 from dwd.model.escaping import read_name, shown_name
 from dwd.model.ids import ROOT
@@ -200,7 +201,7 @@ class PathCommands:
         """Run `dwd retention set` or `dwd retention hold`, unless that would leave out files of another group."""
         await self._check_in_root(request.path)
         if spanned := self._spanned(request.path):
-            raise Refusal(f"{spanned}, but retention and legal holds are available only in the root group")
+            raise Refusal(f"{spanned}: {Combination.RETENTION_GROUPS.message}")
         return await own(request)
 
     async def retained(

@@ -15,6 +15,7 @@ from dwd.model.inode import Inode
 from dwd.model.invariants import invariant
 from dwd.statemachine.cluster import bricks, ca, documents, epochs, nodes, version
 from dwd.statemachine.geo import (
+    constraints,
     dissolution,
     lease_conflicts,
     merge,
@@ -62,6 +63,7 @@ from dwd.statemachine.schema.commands import (
     RevokeLeases,
     TakeLease,
 )
+from dwd.statemachine.schema.constraint_commands import PutConstraints
 from dwd.statemachine.schema.file_commands import Allocate, CloneRange, MakeUnnamed, ReleaseUnnamed, ReplaceEntry
 from dwd.statemachine.schema.outcomes import Done, Outcome, Refused
 from dwd.statemachine.schema.partition_commands import (
@@ -277,6 +279,8 @@ def _dispatch_regions(state: State, operation: GeoOperation) -> Done:  # noqa: C
     match operation:
         case commands.Replicate():
             return replication.replicate(state, operation, _dispatch)
+        case PutConstraints():
+            return constraints.put_shipped(state, operation)
         case commands.Transfer():
             return resync_apply.transfer(state, operation)
         case region_commands.CreateRegionGroup():

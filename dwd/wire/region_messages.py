@@ -219,6 +219,7 @@ class RegionAccepted(msgspec.Struct, frozen=True, array_like=True, tag=44):
     seed: int  # seed of the name hashes
     regions: tuple[PutRegion, ...]  # all regions, including the new one
     realms: tuple[PutRealm, ...]
+    is_current: bool = False  # see dwd.statemachine.schema.group_version
 
 
 class Feed(msgspec.Struct, frozen=True, array_like=True, tag=45):

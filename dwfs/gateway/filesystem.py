@@ -430,7 +430,11 @@ def expectation(inode: Inode) -> tuple[InodeNumber, int, int]:
 
 def conditions_unsupported() -> NamespaceRefusal:
     """Return the error for a conditional change that cannot be made atomic."""
-    return NamespaceRefusal(errno.EOPNOTSUPP, "a volume with regions cannot replace or remove a file conditionally")
+    return NamespaceRefusal(
+        errno.EOPNOTSUPP,
+        "a file can be replaced or removed conditionally only in the primary region of a single-primary realm, and "
+        "when all regions are upgraded",
+    )
 
 
 def _step(walked: list[tuple[bytes, Inode]], name: bytes) -> None:

@@ -124,7 +124,8 @@ def parse(argv: Sequence[str]) -> argparse.Namespace:
     if set(args.peer) - args.systems.keys():
         parser.error(f"--peer must be one of {', '.join(args.systems)}")
     check_directory(parser, args.directory)
-    if missing := [program for name in args.peer for program in missing_programs(name)]:
+    missing = [program for name in args.peer for program in missing_programs(name)]
+    if missing := [program for program in missing if not (args.external and program.startswith("redis"))]:
         parser.error(f"not on PATH: {', '.join(missing)}; see `bench peers --help`, or select systems with --peer")
     return args
 

@@ -361,7 +361,7 @@ def _log() -> list[Decoder]:
             ("dwd.codec.wal_frame.scan", "dwd.codec.wal_frame.scan_behind", "dwd.codec.wal_frame._read_header"),
             WAL_RECORD,
         ),
-        Decoder("raft record", _recovered, corrupt, raft, ("dwd.raft.record.Recovery.add",), VALUES),
+        Decoder("raft record", _recovered, corrupt, raft, ("dwd.raft.record._decode",), VALUES),
         Decoder(
             "configuration", configuration.decode_configuration, corrupt, members,
             ("dwd.raft.configuration.decode_configuration",), VALUES,

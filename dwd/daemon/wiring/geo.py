@@ -34,6 +34,8 @@ from dwd.geo.resync.merkle_diff import ResyncScoper
 from dwd.geo.resync.server import ResyncServer
 from dwd.geo.supervisor import ReplicationSupervisor
 from dwd.model.region import LagTarget
+from dwd.security.audit.core.records import Event
+from dwd.security.audit.trail import AuditTrail
 from dwd.servers.admin.conflicts import ConflictBranchHandlers
 from dwd.servers.admin.geo import RegionHandlers
 from dwd.servers.peer.geo import RegionServices
@@ -145,6 +147,11 @@ class GeoServices:
         self.fail_over.changed()
 
 
+async def _audit_export(audit: AuditTrail, path: str, name: str) -> None:
+    if audit.is_enabled:
+        await audit.record_durably(Event(kind="system", action="sealed file export", path=path, detail={"to": name}))
+
+
 def connect_regions(  # noqa: PLR0913, PLR0917  # one parameter per service
     identity: VolumeIdentity,
     consensus: Consensus,
@@ -157,11 +164,13 @@ def connect_regions(  # noqa: PLR0913, PLR0917  # one parameter per service
     unshipped: UnshippedStore,
     open_snapshot: Callable[[], AbstractContextManager[Store]],
     target: LagTarget,
+    audit: AuditTrail,
 ) -> GeoServices:
     """Construct and connect the geo-replication services without starting them."""
     regions = Regions(identity, metadata, SystemClock(), peering, mounts.share, peering.request_admission)
     reader, writer = FileReader(metadata.state, segments), FileWriter(metadata, segments, space, mounts.recalling)
-    exporter = DivergentExporter(snapshots, SalvagingReader(metadata.state, segments), metadata.state, unshipped)
+    salvaging = SalvagingReader(metadata.state, segments)
+    exporter = DivergentExporter(snapshots, salvaging, metadata.state, unshipped, partial(_audit_export, audit))
     bandwidth_limiter = BandwidthLimiter(metadata.state, SystemClock())
     differing = ResyncScoper(snapshots, exporter.keep_differing).differing
     replication_supervisor = ReplicationSupervisor(

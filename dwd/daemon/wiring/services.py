@@ -452,6 +452,7 @@ def connect(resources: NodeResources, state: State) -> Node:
         unshipped=SealedBranches(path, key) if key else UnshippedStore(path),
         open_snapshot=partial(open_snapshot, resources.data_dir.store),
         target=resources.lag_target,
+        audit=file_services.audit,
     )
     cluster_services = _cluster(resources, file_services, maintenance, snapshots, membership, geo)
     sources, files = MonitoringSources(), file_services.mount_services(consensus, geo)

@@ -39,7 +39,7 @@ class _Boundaries:
     async def _remove_quota(self, arguments: msgspec.Raw, show: ShowProgress) -> Report:
         path = decode_arguments(QUOTA_RM, arguments).path
         if any(user.scope for user in (await self._users.show()).users) and (
-            names := self._users.confined_to((await self._find(BoundaryRequest(path=path), show)).project)
+            names := self._users.confined_to((await self._find(BoundaryRequest(path=path), show)).directory)
         ):
             raise Refusal(
                 f"the quota of {path} bounds the mounts of user {names[0]}; remove such users first, or lift the "

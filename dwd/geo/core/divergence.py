@@ -14,8 +14,22 @@ from dwd.model.segment import NOWHERE
 from dwd.statemachine.geo import outbox
 from dwd.statemachine.geo.outbox import OutboxRecord
 from dwd.statemachine.namespace.queries import extents_within
-from dwd.statemachine.schema import keys, records, region_rows
-from dwd.statemachine.schema.commands import MakeNode, SetAttributes, Shippable, StoreData
+from dwd.statemachine.schema import keys, records, region_rows, retention_rows
+from dwd.statemachine.schema.commands import (
+    LeaveWhiteout,
+    Link,
+    MakeNode,
+    SetAttributes,
+    Shippable,
+    StoreData,
+    Transfer,
+)
+from dwd.statemachine.schema.constraint_commands import PutConstraints
+from dwd.statemachine.schema.file_commands import (
+    Allocate,
+    MakeUnnamed,
+    ReplaceEntry,
+)
 from dwd.statemachine.schema.records import RealmRecord
 from dwd.statemachine.schema.state import State
 
@@ -72,6 +86,22 @@ def overlaid(state: State, primary: RegionId, data: StoreData) -> set[InodeNumbe
     }
 
 
+def endangered_seals(state: State, step: Transfer) -> set[InodeNumber]:
+    """Return the sealed files that a resync step removes or rewrites, or whose seals it weakens."""
+    if not retention_rows.is_in_use(state):
+        return set()
+    numbers = set(step.removed)
+    for inode in step.inodes:
+        known = state.find_inode(inode.number)
+        if known is not None and (known.size, known.mtime) != (inode.size, inode.mtime):
+            numbers.add(inode.number)
+    for copy in step.constraints:
+        names = {name for name, _, _ in copy.holds}
+        seals = ((row, retention_rows.find_seal(state, row.number)) for row in copy.inodes)
+        numbers |= {row.number for row, seal in seals if seal and (row.until < seal.until or set(seal.holds) - names)}
+    return {inode.number for inode in map(state.find_inode, numbers) if inode and inode.is_sealed}
+
+
 def changed_since(state: State, realm: RealmRecord) -> Iterator[Inode]:
     """Yield the inodes of a realm, including directories, that changed locally after the point of divergence."""
     inodes = (records.INODE.decode(raw) for _, raw in state.store.range(*keys.table(b"I")))
@@ -89,8 +119,10 @@ def _is_divergent(inode: Inode, realm: RealmRecord) -> bool:
 
 def _written_inodes(operation: Shippable) -> tuple[InodeNumber, ...]:
     match operation:
-        case MakeNode(number=number):
-            return (number,)
+        case MakeNode() | Allocate() | ReplaceEntry() | LeaveWhiteout() | MakeUnnamed() | Link():
+            return (operation.number,)  # a Link may have named an unnamed file
+        case PutConstraints():
+            return tuple(row.number for row in operation.inodes)
         case SetAttributes(number=number, size=size) if size is not None:
             return (number,)
         case StoreData(files=files):

@@ -111,7 +111,7 @@ def question(state: State, region: RegionId, diff: MerkleDiff, compared: Collect
 
     def is_suspect(number: InodeNumber) -> bool:
         inode = state.find_inode(number)
-        if inode is None or not inode.links:
+        if inode is None or not region_rows.is_replicated(state, inode):
             return all(realm.diverged_after is None for realm in realms)  # otherwise it may have been removed locally
         if inode.realm not in diverged_at or (number <= copied and not inode.is_directory):
             return False
@@ -132,7 +132,9 @@ def silent(state: State, diff: MerkleDiff, unchanged: Sequence[Leaf]) -> SilentD
     pairs = ((leaf, state.find_inode(leaf.number)) for leaf in unchanged if leaf.number in diff.found)
     repairable = [(leaf, inode) for leaf, inode in pairs if inode is None or inode.kind == leaf.kind]
     local_content = {
-        inode.number: merkle.leaf(state, inode).content for _, inode in repairable if inode and inode.links
+        inode.number: merkle.leaf(state, inode).content
+        for _, inode in repairable
+        if inode and region_rows.is_replicated(state, inode)
     }
     content = frozenset(
         leaf.number for leaf, _ in repairable if leaf.content != local_content.get(leaf.number, merkle.NOTHING)

@@ -12,7 +12,7 @@ from dwd.model.inode import Inode
 from dwd.model.limits import FILE_BYTES_MAX
 from dwd.model.region import RealmId
 from dwd.model.segment import Extent
-from dwd.statemachine.geo import merge, merkle, primary_change
+from dwd.statemachine.geo import constraints, merge, merkle, primary_change
 from dwd.statemachine.geo.realms import shown
 from dwd.statemachine.geo.resync_messages import (
     CopiedRanges,
@@ -25,7 +25,7 @@ from dwd.statemachine.geo.resync_messages import (
 )
 from dwd.statemachine.namespace.queries import extents_within
 from dwd.statemachine.schema import keys, merge_rows, records, region_rows
-from dwd.statemachine.schema.commands import FileData
+from dwd.statemachine.schema.commands import FileData, encode_command
 from dwd.statemachine.schema.records import RealmRecord
 from dwd.statemachine.schema.state import State
 
@@ -162,7 +162,8 @@ def _unchanged(state: State, query: ResyncQuery) -> ResyncPage:
     if len(query.suspects) > merkle.FOUND_MAX:
         raise BadRequest(f"too many inodes in one request: {len(query.suspects)}")
     realms, since = _served_realms(state, query), _ResyncBaseline(state, query)
-    ours = (inode for inode in map(state.find_inode, query.suspects) if inode and inode.links and inode.realm in realms)
+    found = filter(None, map(state.find_inode, query.suspects))
+    ours = (inode for inode in found if inode.realm in realms and region_rows.is_replicated(state, inode))
     leaves = tuple(merkle.leaf(state, inode) for inode in ours if inode.changed <= since(realms[inode.realm]))
     return ResyncPage(query.position, unchanged=leaves)
 
@@ -178,7 +179,7 @@ def _inode_page(state: State, query: ResyncQuery) -> ResyncPage:
     for inode in _rows(state, query):
         rows, number = rows + 1, inode.number
         ours = inode.realm in realms
-        if inode.links == 0 or not (ours or number in roots):
+        if not region_rows.is_replicated(state, inode) or not (ours or number in roots):
             continue
         if bytes_left <= 0 or len(files) == _ROWS_MAX:
             return ResyncPage((number, 0), tuple(present), tuple(files))
@@ -201,6 +202,7 @@ def _reply_bytes(copy: FileCopy) -> int:
     """Return the approximate size of a file copy in a reply, in bytes."""
     lost = () if copy.contest is None else [(name, intended_name) for _, name, intended_name in copy.contest.names]
     texts = sum(len(name) + len(value) for name, value in (*copy.xattrs, *lost))
+    texts += 0 if copy.constraints is None else len(encode_command(copy.constraints))
     return _ROW_BYTES * (4 + len(copy.extents)) + len(copy.inode.target) + texts
 
 
@@ -237,7 +239,8 @@ def _file_copy(state: State, inode: Inode, begin: int, is_lacking: Callable[[Ext
             extents.append((offset, extent.length, is_new))
     end = found[-1][0] + found[-1][1].length if len(found) == _PIECE_ROWS else FILE_BYTES_MAX
     contest = merge_rows.contest(state, inode.number) if not begin and merge.merges(state, inode.realm) else None
-    return FileCopy(inode, xattrs, tuple(extents), begin, end, contest)
+    constrained = constraints.of_inodes(state, (inode.number,)) if constraints.exist(state, inode) else None
+    return FileCopy(inode, xattrs, tuple(extents), begin, end, contest, constrained)
 
 
 def _entry_page(state: State, query: ResyncQuery) -> ResyncPage:

@@ -25,6 +25,7 @@ from dwd.model.ids import EVERY_INODE, ROOT, InodeNumber, LogIndex
 from dwd.model.inode import Inode
 from dwd.model.limits import FILE_BYTES_MAX, SEGMENT_BYTES_MAX
 from dwd.model.region import RealmId, RegionId
+from dwd.statemachine.geo import constraints
 from dwd.statemachine.geo import merge as merging
 from dwd.statemachine.geo.batching import in_parts
 from dwd.statemachine.geo.primary_change import abandoned, believed, effective_realm, left_over, relinquished_realms
@@ -264,7 +265,7 @@ class _ResyncTarget:
             rows = [records.INODE.decode(raw) for _, raw in state.store.range(start, end, _ROWS_MAX)]
             numbers = tuple(inode.number for inode in rows)
         realms = self._realms()
-        local = [inode for inode in rows if inode.links and inode.realm in realms]
+        local = [inode for inode in rows if inode.realm in realms and region_rows.is_replicated(state, inode)]
         return local, numbers[-1] if len(numbers) == _ROWS_MAX else EVERY_INODE, differing
 
     def _copied(self, number: InodeNumber) -> tuple[LogIndex, InodeNumber]:
@@ -290,7 +291,7 @@ class _ResyncTarget:
         """Return the inodes that the source assumes are here, entirely or in their unchanged data, but are absent."""
         received = {copy.inode.number for copy in page.files if all(is_new for _, _, is_new in copy.extents)}
         found = ((number, self._state.find_inode(number)) for number in page.present if number not in received)
-        return tuple(number for number, inode in found if inode is None or inode.links == 0)
+        return tuple(number for number, inode in found if not (inode and region_rows.is_replicated(self._state, inode)))
 
     def _log_placeholders(self, batch: PlaceholderBatch) -> Generator[Step, ResyncStepResult, None]:
         state, files = self._state, batch.copies
@@ -298,9 +299,14 @@ class _ResyncTarget:
         xattrs = tuple(change for copy in files if not copy.begin for change in _xattrs(state, copy))
         holes = tuple(hole for copy in files if state.find_inode(copy.inode.number) for hole in _holes(copy))
         contests = tuple(copy.contest for copy in files if copy.contest is not None)
+        constrained = tuple(
+            copy.constraints or constraints.removal(copy.inode.number)
+            for copy in files
+            if copy.constraints or constraints.exist(state, state.find_inode(copy.inode.number))
+        )
         if rows or holes:
             step = Transfer(self._region, self._upto, inodes=rows, xattrs=xattrs, holes=holes, contests=contests)
-            yield from in_parts(state, replace(step, data=batch.data))
+            yield from in_parts(state, replace(step, data=batch.data, constraints=constrained))
 
     def _copy_files(self, files: Sequence[FileCopy]) -> Generator[Step, ResyncStepResult, None]:
         for batch in announcements(self._state, self._region, files, self._suspects.content):

@@ -31,7 +31,7 @@ from dwd.statemachine.geo.change_effects import LAST_WRITE_WINS, POLICY
 from dwd.statemachine.geo.comparison import NAMED_MAX
 from dwd.statemachine.geo.conflict_names import PORTABLE_NAMES, has_portable_names
 from dwd.statemachine.geo.manual_conflicts import MANUAL
-from dwd.statemachine.geo.realms import may_fail_over, next_realm, shown
+from dwd.statemachine.geo.realms import conflict, may_fail_over, next_realm, shown
 from dwd.statemachine.geo.reconfiguration import needs_agreement
 from dwd.statemachine.namespace.locate import paths, resolve
 from dwd.statemachine.schema import region_rows
@@ -174,6 +174,8 @@ class RealmSettings:
             level=chosen.level if level is None else _LEVEL_NAMES[level],
             forwards=chosen.forwards if forwards is None else forwards,
         )
+        if (combination := conflict(self.regions.metadata.state, command)) is not None:
+            raise RegionRefused(f"{path}: {combination.message}")
         if realm is None and not may_fail_over(command):
             command = replace(command, voters=())  # do not inherit the parent realm's voters
         return command if fails_over is None else self._with_failover(command, fails_over=fails_over)

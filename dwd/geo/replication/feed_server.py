@@ -377,8 +377,8 @@ class FeedServer:
         if current is not None:
             try:
                 return await self._segments.read(current, 0, current.length)
-            except SegmentLost:
-                if state.find_segment(segment.id) is not None or self._may_become_readable(current):
+            except SegmentLost as error:
+                if error.is_outage or state.find_segment(segment.id) is not None or self._may_become_readable(current):
                     raise
         return None
 
@@ -437,8 +437,8 @@ class FeedServer:
                 return []
             try:
                 found.append((offset, await self._segments.read(segment, extent.at, extent.length)))
-            except SegmentLost:
-                if state.find_segment(segment.id) is None and self._may_become_readable(segment):
+            except SegmentLost as error:
+                if error.is_outage or (state.find_segment(segment.id) is None and self._may_become_readable(segment)):
                     raise
                 return []
         return found

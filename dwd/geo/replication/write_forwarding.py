@@ -29,7 +29,6 @@ from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.commands import (
     CloseSession,
     Command,
-    LeaveWhiteout,
     Link,
     MakeNode,
     PutLocks,
@@ -46,7 +45,12 @@ from dwd.statemachine.schema.commands import (
     TakeNumbers,
     Transfer,
 )
-from dwd.statemachine.schema.file_commands import FileOperation
+from dwd.statemachine.schema.file_commands import (
+    CloneRange,
+    MakeUnnamed,
+    ReleaseUnnamed,
+    ReplaceEntry,
+)
 from dwd.statemachine.schema.outcomes import Done, Outcome, Refused
 from dwd.statemachine.schema.partition_commands import RemovePartitionRoot, RemovePartitionStub
 from dwd.storage.files.writer import FileWriter
@@ -63,7 +67,6 @@ _RETRY_S: Final = 0.2  # delay before looking for a new primary
 _REMOTE_OPERATIONS: Final = frozenset({Replicate, Transfer})
 _LocalOnlyOperation = (
     TakeNumbers
-    | LeaveWhiteout
     | TakeLease
     | ReclaimLease
     | ReserveSpace
@@ -71,7 +74,7 @@ _LocalOnlyOperation = (
     | ReturnLeases
     | PutLocks
     | RenewLocks
-    | FileOperation
+    | CloneRange
     | RemovePartitionRoot
     | RemovePartitionStub
 )
@@ -98,7 +101,9 @@ class WriteForwarder:
     def is_sent(self, operation: Shippable | _LocalOnlyOperation) -> bool:
         """Return whether a change must be forwarded to its primary region instead of logged locally."""
         if not self._metadata.state.volume.region or isinstance(operation, _LocalOnlyOperation):
-            return False  # inode numbers, leases and locks are local, and whiteouts are refused in every region
+            return False  # inode numbers, leases and locks are local
+        if isinstance(operation, MakeUnnamed | ReleaseUnnamed | ReplaceEntry):
+            return False  # so are unnamed files and content versions
         realm = may_change(self._metadata.state, operation)
         return realm is not None and realm.forwards and realm.primary != self._metadata.state.volume.region
 

@@ -106,6 +106,7 @@ class ResyncClient:
         self._queue: deque[Transfer] = deque()  # commands to log, in order
         self._unreferenced: dict[SegmentId, Segment] = {}
         self._load = ResyncProgress(0)
+        self._is_repair = False  # the regions differ without a known cause, so the primary may be the one that is wrong
 
     async def run(self) -> None:
         """Run the resync until it completes or is aborted."""
@@ -148,6 +149,8 @@ class ResyncClient:
         self._progress.problem = ""
         differing = await self._differing(started)
         suspects = None if self._progress.compared is None else self._progress.compared.verdict.suspects
+        found = (suspects, None if differing is None else differing.suspects)
+        self._is_repair = any(inodes and (inodes.rows or inodes.is_partial) for inodes in found)
         steps = catch_up(self._metadata.state, self._source.region, started.begun, suspects, differing)
         first_step = next(steps)
         if isinstance(first_step, Transfer):
@@ -353,6 +356,8 @@ class ResyncClient:
             await self._log(self._queue.popleft())
 
     async def _log(self, step: Transfer) -> None:
+        if self._is_repair:
+            await self._export(divergence.endangered_seals(self._metadata.state, step))
         if step.data is None or step.data.segment is None:
             await self._metadata.perform(step)
             return
@@ -361,12 +366,15 @@ class ResyncClient:
         if pending.stored is None:
             raise BadRequest("the data of a file was not received")
         segment, data = pending.stored.segment, pending.stored.named_by(step.data)
-        if at_risk := divergence.overlaid(self._metadata.state, self._source.region, data) - self._exported:
-            await self._exporter.keep_overlaid(self._source.region, at_risk)
-            self._exported |= at_risk
+        await self._export(divergence.overlaid(self._metadata.state, self._source.region, data))
         self._unreferenced.pop(segment.id, None)
         named = partial(self._segments.in_flight.discard, segment.id)
         await self._metadata.perform(replace(step, data=data), named)
+
+    async def _export(self, numbers: set[InodeNumber]) -> None:
+        if at_risk := numbers - self._exported:
+            await self._exporter.keep_overlaid(self._source.region, at_risk)
+            self._exported |= at_risk
 
     async def _remove_unreferenced(self) -> None:
         await self._segments.abandon(self._unreferenced.values())

@@ -8,7 +8,7 @@ the primary may be the side that is wrong, and to files for which the new primar
 import logging
 import re
 import stat
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
 from itertools import islice
 from typing import Final, Protocol
 
@@ -76,6 +76,7 @@ class DivergentExporter:
     reader: FileReader
     state: State
     files: ExportStore
+    audit: Callable[[str, str], Awaitable[None]] | None = None  # records a sealed file's path and its export
 
     async def keep(self, region: RegionId) -> None:
         """Export the divergent changes in all realms of a primary region. Raises StoreFailed or SegmentLost."""
@@ -94,7 +95,7 @@ class DivergentExporter:
         await self._export_once(found, region)
 
     async def keep_overlaid(self, region: RegionId, numbers: Collection[InodeNumber]) -> None:
-        """Export files of any size before a new primary's missing ranges overwrite them. Raises as `keep()`."""
+        """Export files of any size before a resync destroys their data or their seals. Raises as `keep()`."""
         await self._export_once(await self.snapshots.request(lambda state, _: _files(state, numbers)), region)
 
     async def _export_once(self, found: Sequence[tuple[bytes, Inode]], region: RegionId) -> None:
@@ -122,6 +123,8 @@ class DivergentExporter:
         for path, inode in found:
             escaped = _escape_reserved(path)
             await self._copy(name, _INCOMPLETE + escaped if has_missing(self.state, inode.number) else escaped, inode)
+            if inode.is_sealed and self.audit is not None:
+                await self.audit(shown_name(path), name)
         await trio.to_thread.run_sync(self.files.finish, name)
         _log.warning("%d files that region %d does not have were saved in unshipped/%s", len(found), primary, name)
 

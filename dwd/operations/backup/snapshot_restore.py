@@ -21,6 +21,7 @@ from dwd.model.escaping import shown_name
 from dwd.model.ids import InodeNumber
 from dwd.model.inode import Inode
 from dwd.model.limits import SEGMENT_BYTES_MAX
+from dwd.model.upload_names import TEMPORARY_PREFIX
 from dwd.statemachine.namespace import quotas, retention
 from dwd.statemachine.namespace.allocation import find_data
 from dwd.statemachine.namespace.queries import list_directory, list_xattrs, lookup
@@ -198,16 +199,7 @@ class TreeRestorer:
         if source.number in self._copies and self._can_link(self._copies[source.number], to.parent):
             await session.change(Link(self._copies[source.number], to.parent, name))
         elif source.is_regular:
-            make = MakeUnnamed(to.parent, _NEW, stat.S_IFREG, source.uid, source.gid)
-            number = (await session.change(make)).inodes[0].number
-            try:
-                await self._data(session, source, number)
-                await self._attributes(source, number)
-                await session.change(Link(number, to.parent, name))
-            except (NamespaceRefusal, SegmentLost, DataMissing):
-                await session.change(ReleaseUnnamed(number))
-                raise
-            self._remember(source, number)
+            self._remember(source, await self._copy(session, source, to.parent, name))
         else:
             fields = (source.mode, source.uid, source.gid, source.device, source.target)
             number = (await session.change(MakeNode(to.parent, name, _NEW, *fields))).inodes[0].number
@@ -220,10 +212,33 @@ class TreeRestorer:
                 if self.current.find_entry(to.parent, name) is not None:
                     await session.change(Unlink(to.parent, name))
 
+    async def _copy(self, session: LocalSession, source: Inode, parent: InodeNumber, name: bytes) -> InodeNumber:
+        """Copy a regular file, which appears under its name when it is complete."""
+        fields, temporary = (_NEW, stat.S_IFREG, source.uid, source.gid), b""
+        try:
+            made = await session.change(MakeUnnamed(parent, *fields))
+        except NamespaceRefusal as refusal:
+            if refusal.number != errno.EOPNOTSUPP:
+                raise
+            temporary = TEMPORARY_PREFIX + secrets.token_hex(16).encode()
+            made = await session.change(MakeNode(parent, temporary, *fields))
+        number = made.inodes[0].number
+        try:
+            await self._data(session, source, number)
+            await self._attributes(source, number)
+            renaming = Rename(parent, temporary, parent, name, replace=False)
+            await session.change(renaming if temporary else Link(number, parent, name))
+        except (NamespaceRefusal, SegmentLost, DataMissing):
+            await session.change(Unlink(parent, temporary) if temporary else ReleaseUnnamed(number))
+            raise
+        return number
+
     def _can_link(self, copy: InodeNumber, parent: InodeNumber) -> bool:
         """Return whether a file can be linked into a directory. Otherwise it is copied again."""
         state, inode = self.current, self.current.inode(copy)
-        return not inode.is_sealed and state.live_project(inode) == state.live_project(state.inode(parent))
+        if inode.is_sealed or inode.realm != state.inode(parent).realm:
+            return False
+        return state.live_project(inode) == state.live_project(state.inode(parent))
 
     async def _write(self, session: LocalSession, target: InodeNumber, offset: int, data: Buffer) -> None:
         inode = self.current.inode(target)

@@ -75,6 +75,8 @@ class Snapshots:
         if state.has_inodes_above_counter and not state.volume.region:
             feature = "snapshots of files that other regions created"
             cluster_version.require(state.version, cluster_version.LEAVING_REGIONS, feature)
+        if state.volume.region:
+            cluster_version.require(state.version, cluster_version.COMBINED_FEATURES, "snapshots with regions")
         silent = await self.mounts.flush()
         name = request.name if request.name and not series else self._timed_name(series)
         try:
@@ -230,8 +232,8 @@ def _explained(state: State, refusal: NamespaceRefusal, name: str) -> Refusal:
         return Refusal(f"the volume has {SNAPSHOTS_MAX} snapshots, which is the limit; delete some first")
     if refusal.number == errno.EOPNOTSUPP and state.partitions.in_use:
         return Refusal(wire.ACROSS_GROUPS)
-    if refusal.number == errno.EOPNOTSUPP:
-        return Refusal("a volume with regions does not support snapshots; use `dwd backup create`")
+    if refusal.number == errno.EBUSY:
+        return Refusal("this region is a witness, is being resynced or lacks file data; see `dwd region ls`")
     return Refusal(f"cannot create snapshot {name!r}: {refusal}")
 
 

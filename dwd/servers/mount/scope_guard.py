@@ -72,11 +72,15 @@ class ScopeGuard:
                     raise NamespaceRefusal(errno.ENODATA)
             case wire.ReadTree():  # `allows` filters the other directories
                 self._check_inode(state, request.number, _LIST)
-            case wire.GetQuota() if self.scope.project not in {0, request.project}:
+            case wire.GetQuota() if self.scope.project and request.project != self._project:
                 raise NamespaceRefusal(errno.EACCES)
             case _:
                 if (wanted := _PERMISSIONS.get(type(request))) is not None:
                     self._check_inode(state, attrgetter("number")(request), wanted)
+
+    @property
+    def _project(self) -> int | None:
+        return self._live.quotas.by_directory.get(self.scope.root)
 
     def _check_inode(self, state: State, number: InodeNumber, wanted: int) -> None:
         inode, scope = state.inode(number), self.scope

@@ -61,6 +61,7 @@ def _only(step: Transfer, numbers: set[InodeNumber]) -> Transfer:
         xattrs=tuple(change for change in step.xattrs if change[0] in numbers),
         holes=tuple(hole for hole in step.holes if hole[0] in numbers),
         contests=tuple(contest for contest in step.contests if contest.number in numbers),
+        constraints=tuple(copy for copy in step.constraints if any(row.number in numbers for row in copy.inodes)),
         data=StoreData(None, files) if files else None,
     )
 

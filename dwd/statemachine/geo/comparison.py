@@ -107,7 +107,9 @@ def sample_leaves(state: State, primary: RegionId, numbers: Collection[InodeNumb
         raise BadRequest(f"too many inodes in one request: {len(numbers)}")
     position, found = replication_position(state, primary), map(state.find_inode, numbers)
     leaves = tuple(
-        merkle.leaf(state, inode) for inode in found if inode and inode.links and inode.realm in position.realms
+        merkle.leaf(state, inode)
+        for inode in found
+        if inode and region_rows.is_replicated(state, inode) and inode.realm in position.realms
     )
     return LeafSample(position, leaves, _paths(state, numbers) if with_paths else ())
 

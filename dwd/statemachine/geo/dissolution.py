@@ -14,7 +14,7 @@ from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import InodeNumber, LogIndex
 from dwd.model.region import NO_REGION, ROOT_REALM, RegionAdminState
 from dwd.statemachine.geo import merge, realms
-from dwd.statemachine.namespace import leases, shadowed_extents
+from dwd.statemachine.namespace import leases, retention, shadowed_extents
 from dwd.statemachine.schema import keys, merge_rows, records, region_rows
 from dwd.statemachine.schema.outcomes import Done
 from dwd.statemachine.schema.region_commands import DissolveRegionGroup, PurgeRegionRows
@@ -46,7 +46,10 @@ def dissolve(state: State, op: DissolveRegionGroup) -> Done:
     if obstacle(state):
         raise NamespaceRefusal(errno.EBUSY)
     remove_regions(state, including_local=True)
+    roots = [realm.root for realm in region_rows.realms(state).values()]
     region_rows.delete_realms(state)
+    for root in sorted(roots):
+        retention.pin_above(state, root)
     volume.region, volume.clock = NO_REGION, 0
     volume.outbox_rows, volume.outbox_bytes, volume.outbox_after = 0, 0, LogIndex(0)
     leases.recall(state, leases.in_force(state))  # a lease tells its mount which inodes are read-only in this region

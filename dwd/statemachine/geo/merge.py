@@ -18,6 +18,7 @@ from itertools import takewhile
 from typing import Final
 
 import attrs
+import msgspec
 from msgspec.structs import replace
 
 from dwd.model.errors import NamespaceRefusal
@@ -36,6 +37,7 @@ from dwd.statemachine.schema.commands import FileData, MakeNode, Reap, Shippable
 from dwd.statemachine.schema.merge_rows import ChangeRecord, PeerPositionRecord, change_at
 from dwd.statemachine.schema.outcomes import Done
 from dwd.statemachine.schema.region_commands import Confirm
+from dwd.statemachine.schema.snapshot_table import SnapshotTable
 from dwd.statemachine.schema.state import State
 from dwd.statemachine.schema.undo import Undo
 
@@ -255,6 +257,7 @@ def _record_for_rollback(state: State, change: Change, resolver: ChangeResolver,
 
 def roll_back_latest(state: State, stamps: Sequence[Stamp]) -> None:
     """Roll back the most recent changes, given their stamps in ascending order. Segments are not updated."""
+    state.snapshots = SnapshotTable(())  # the state is a temporary view
     before_rollback: dict[InodeNumber, Inode] = {}
     for stamp in reversed(stamps):
         _roll_back(state, stamp, Counter(), before_rollback)
@@ -308,6 +311,8 @@ def _restore(
             before_rollback.setdefault(inode.number, inode)
     if old is None:
         state.delete(key)
+    elif state.snapshots.latest is not None and key[:1] in b"IDXO":  # with its old index, snapshots would contain it
+        state.put(key, msgspec.msgpack.encode([state.index, *msgspec.msgpack.decode(old)[1:]]))
     else:
         state.put(key, old)
 

@@ -18,7 +18,8 @@ from dwd.model.ids import InodeNumber, LogIndex, inode_bucket, inode_number
 from dwd.model.inode import Inode
 from dwd.model.limits import FILE_BYTES_MAX
 from dwd.model.region import RealmId
-from dwd.statemachine.schema import keys, records
+from dwd.statemachine.geo import constraints
+from dwd.statemachine.schema import keys, records, region_rows
 from dwd.statemachine.schema.state import State
 
 VERSION: Final = 1
@@ -38,7 +39,7 @@ ProgressCallback: TypeAlias = Callable[[int], None]
 
 
 class Leaf(msgspec.Struct, frozen=True, array_like=True):
-    """The Merkle leaf of one linked inode."""
+    """The Merkle leaf of one replicated inode."""
 
     number: InodeNumber
     changed: LogIndex  # index in the sender's log; not part of any digest
@@ -59,6 +60,8 @@ def seen_of(state: State, inode: Inode) -> Iterator[tuple[object, ...]]:
     """Yield an inode's attributes and entries, which is all that the flat digest of older regions covers."""
     yield inode.number, inode.mode, inode.links, inode.uid, inode.gid, inode.mtime, inode.size
     yield inode.device, inode.target
+    if constraints.exist(state, inode):
+        yield constraints.compared(state, inode.number)
     if inode.xattr_bytes:
         for key, raw in state.store.range(*keys.rows_of(b"X", inode.number)):
             yield keys.xattr_name(key), records.XATTR.decode(raw).value
@@ -90,12 +93,12 @@ def _hashed(*sources: Iterable[object]) -> bytes:
 def named(
     state: State, realms: Collection[RealmId], bounds: tuple[bytes, bytes], progress: ProgressCallback
 ) -> Iterator[Inode]:
-    """Yield the linked inodes of some realms within a key range."""
+    """Yield the replicated inodes of some realms within a key range."""
     for count, (_, raw) in enumerate(state.store.range(*bounds)):
         if count % _PROGRESS_INODES == 0:
             progress(count)
         inode = records.INODE.decode(raw)
-        if inode.links and inode.realm in realms:
+        if inode.realm in realms and region_rows.is_replicated(state, inode):
             yield inode
 
 

@@ -23,6 +23,7 @@ from dwd.statemachine.schema.commands import FileData, StoreData
 from dwd.statemachine.schema.merge_rows import is_unsettled
 from dwd.statemachine.schema.records import RealmRecord
 from dwd.statemachine.schema.state import State
+from dwd.statemachine.schema.store_snapshot import SnapshotStore
 
 STABLE: Final = LogIndex(0)  # point in time: active-active files whose changes have reached all regions
 NOW: Final = LogIndex(1 << 62)  # point in time: the current contents
@@ -59,7 +60,7 @@ def changed(state: State, number: InodeNumber) -> LogIndex:
 def realm_of(state: State, number: InodeNumber) -> RealmRecord | None:
     """Return the realm of a file, or None if the file is absent or unlinked."""
     inode = state.find_inode(number)
-    return None if inode is None or not inode.links else region_rows.realms(state).get(inode.realm)
+    return region_rows.realms(state).get(inode.realm) if inode and region_rows.is_replicated(state, inode) else None
 
 
 def _is_consistent(state: State, realm: RealmRecord) -> bool:
@@ -75,7 +76,7 @@ def is_awaited(state: State, number: InodeNumber) -> bool:
 def is_being_copied(state: State, inode: Inode) -> bool:
     """Return whether a full resync may have delivered a file's size but not all its data, so gaps are not holes."""
     realm = region_rows.realms(state).get(inode.realm) if state.volume.region else None
-    if realm is None or not region_rows.is_copied(state, realm):
+    if realm is None or not region_rows.is_copied(state, realm) or isinstance(state.store, SnapshotStore):
         return False
     primary = region_rows.find_region(state, realm.primary)
     if primary is None or not primary.basis or merge.has_merging(state):

@@ -14,7 +14,7 @@ import stat
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Sequence
 from itertools import count, islice, pairwise
-from typing import Final
+from typing import Final, TypeVar
 
 from msgspec.structs import replace
 
@@ -23,20 +23,23 @@ from dwd.model.ids import ROOT, InodeNumber, LogIndex
 from dwd.model.inode import Inode
 from dwd.model.region import ROOT_REALM, RealmId, RegionAdminState, RegionId
 from dwd.statemachine.cluster.version import WITH_CUTS, WITH_PARTIAL_RESYNCS, all_apply_as, all_nodes_are
-from dwd.statemachine.geo import outbox, resync_apply
+from dwd.statemachine.geo import constraints, outbox, resync_apply
 from dwd.statemachine.geo.batching import fitting
 from dwd.statemachine.geo.primary_change import dissolve, effective_realm, is_uncopied, outwards, tear
 from dwd.statemachine.geo.realms import is_partially_resynced, recorded, shown
-from dwd.statemachine.schema import keys, records, region_rows
+from dwd.statemachine.schema import keys, records, region_rows, retention_rows
+from dwd.statemachine.schema.constraint_commands import PutConstraints
 from dwd.statemachine.schema.outcomes import Done
 from dwd.statemachine.schema.records import RealmRecord
 from dwd.statemachine.schema.region_commands import PromotePartialResync
+from dwd.statemachine.schema.retention_rows import SealRecord
 from dwd.statemachine.schema.state import State
 
 NAMELESS: Final = "lost+found-"  # prefix; the inode number follows
 _BATCH_ROWS: Final = 1024  # entries or inodes per command
 _GROUP_AND_OTHER_BITS: Final = stat.S_IRWXG | stat.S_IRWXO
 _NO_NAME: Final = InodeNumber(0)
+_Row = TypeVar("_Row")
 
 
 def take(state: State, op: PromotePartialResync) -> Done:
@@ -63,6 +66,8 @@ def take(state: State, op: PromotePartialResync) -> Done:
         resync_apply.put_inode(state, row)
     for parent, name, number in op.entries:
         resync_apply.put_entry(state, parent, name, number)
+    for copy in op.constraints:
+        constraints.put(state, copy)
     if op.takes:
         _become_primary(state, *promoted.values())
     return Done()
@@ -204,12 +209,13 @@ def commands(
     return [
         *(replace(empty, inodes=batch) for batch in _batches(rows)),
         *(replace(empty, entries=tuple(names[at : at + step])) for at in range(0, len(names), step)),
+        *(replace(empty, constraints=batch) for batch in _batches(list(tree.pins()))),
         *(PromotePartialResync((realm,), takes=True) for realm in empty.realms),
     ]
 
 
-def _batches(rows: Sequence[Inode]) -> Iterator[tuple[Inode, ...]]:
-    """Split inode rows into batches by encoded size, because a symbolic link's row includes its target."""
+def _batches(rows: Sequence[_Row]) -> Iterator[tuple[_Row, ...]]:
+    """Split rows into batches by encoded size, because a symbolic link's row includes its target."""
     at = 0
     while batch := fitting(rows[at : at + _BATCH_ROWS]):
         yield batch
@@ -228,6 +234,7 @@ class _TreeRepair:
         self._realms: dict[InodeNumber, RealmId] = {}  # realm of each inode reached
         self._parents: dict[InodeNumber, InodeNumber] = {}  # parent of each linked directory
         self._links: Counter[InodeNumber] = Counter()  # links of a file; subdirectories of a directory
+        self._sealed_in: dict[InodeNumber, list[InodeNumber]] = {}  # the directories of each sealed file
         self._sizes: Counter[InodeNumber] = Counter()
         self.names: list[tuple[InodeNumber, bytes, InodeNumber]] = []  # entries to remove and to add
 
@@ -300,6 +307,8 @@ class _TreeRepair:
             self._links[directory] += 1
         else:
             self._links[number] += 1
+            if self._inodes[number].retention:
+                self._sealed_in.setdefault(number, []).append(directory)
 
     def _link_lost(self, directory: InodeNumber, number: InodeNumber) -> None:
         names = (f"{NAMELESS}{number}{'+' * more}".encode() for more in count())
@@ -340,3 +349,19 @@ class _TreeRepair:
                 row = replace(row, links=2 + row.links, size=self._sizes[number], parent=parent)
             if row != self._state.find_inode(number):
                 yield row
+
+    def pins(self) -> Iterator[PutConstraints]:
+        """Yield the constraints that change when the directories above each sealed inode are pinned anew."""
+        stored = {number: seal for number, seal in retention_rows.seals(self._state) if number in self._inodes}
+        pending = [number for number, seal in stored.items() if seal.is_sealed]
+        parents: dict[InodeNumber, tuple[InodeNumber, ...]] = {}
+        while pending:
+            if (number := pending.pop()) not in parents:
+                above = () if number in self._roots else self._sealed_in.get(number) or [self._parents[number]]
+                parents[number] = tuple(above)
+                pending += above
+        pins = Counter(parent for above in parents.values() for parent in above)
+        for number in sorted(stored.keys() | parents.keys()):
+            seal = replace(stored.get(number, SealRecord()), parents=parents.get(number, ()), pins=pins[number])
+            if seal != stored.get(number):
+                yield constraints.with_seals(self._state, {number: seal})

@@ -18,6 +18,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from dwd.model.cluster_version import LEASES_WITH_REGIONS
+from dwd.model.combinations import Combination
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import InodeNumber, LeaseId, LogIndex
 from dwd.model.inode import Inode
@@ -26,8 +27,10 @@ from dwd.model.region import NO_REGION, ROOT_REALM, VOTERS_MIN, GeoLevel, RealmI
 from dwd.statemachine.cluster.version import WITH_CUTS, WITH_PARTIAL_RESYNCS, all_apply_as
 from dwd.statemachine.geo import outbox
 from dwd.statemachine.namespace import leases
+from dwd.statemachine.namespace.partitions import ancestors
 from dwd.statemachine.schema import keys, merge_rows, records, region_rows
 from dwd.statemachine.schema.commands import (
+    LeaveWhiteout,
     Link,
     MakeNode,
     Operation,
@@ -39,6 +42,13 @@ from dwd.statemachine.schema.commands import (
     Shippable,
     StoreData,
     Unlink,
+)
+from dwd.statemachine.schema.constraint_commands import PutConstraints
+from dwd.statemachine.schema.file_commands import (
+    Allocate,
+    MakeUnnamed,
+    ReleaseUnnamed,
+    ReplaceEntry,
 )
 from dwd.statemachine.schema.outcomes import Done, Outcome, Refused
 from dwd.statemachine.schema.records import RealmRecord, RegionRecord
@@ -52,20 +62,28 @@ NOT_AT_PRIMARY: Final = Refused(errno.EROFS)
 _CROSS_REALM = Refused(errno.EXDEV)
 
 
-def touched(operation: Shippable) -> tuple[InodeNumber, ...]:  # noqa: PLR0911  # one line per command
+def touched(operation: Shippable) -> tuple[InodeNumber, ...]:  # noqa: C901, PLR0911  # one line per command
     """Return the inodes that determine which realm a change belongs to."""
     match operation:
         case MakeNode(parent=parent) | Unlink(parent=parent) | RemoveDirectory(parent=parent):
             return (parent,)
         case Link(number=number, parent=parent):
             return (number, parent)
-        case Rename(parent=parent, new_parent=new_parent):
-            return (parent, new_parent)
+        case Rename() | LeaveWhiteout():
+            return (operation.parent, operation.new_parent)
+        case MakeUnnamed():
+            return (operation.parent,)
+        case ReplaceEntry():
+            return (operation.parent, operation.number) if operation.number else (operation.parent,)
+        case PutConstraints():
+            return tuple(row.number for row in operation.inodes)
         case (
             SetAttributes(number=number)
             | SetXattr(number=number)
             | RemoveXattr(number=number)
             | MarkConflictResolved(number=number)
+            | Allocate(number=number)
+            | ReleaseUnnamed(number=number)
         ):
             return (number,)
         case StoreData(files=files):
@@ -144,7 +162,7 @@ def client_outcome(state: State, operation: Operation, outcome: Outcome) -> Outc
     check_one_realm() treats a deleted inode as being in another realm. That cannot be fixed in apply(), because
     replicas running an older version must reach the same outcomes.
     """
-    if outcome != _CROSS_REALM or not isinstance(operation, Rename | Link):
+    if outcome != _CROSS_REALM or not isinstance(operation, Rename | Link | LeaveWhiteout | ReplaceEntry):
         return outcome
     return Refused(errno.ENOENT) if None in map(state.find_inode, touched(operation)) else outcome
 
@@ -153,8 +171,8 @@ def _check_no_root(state: State, operation: Shippable) -> None:
     match operation:
         case RemoveDirectory(parent=parent, name=name):
             names = [(parent, name)]
-        case Rename(parent=parent, name=name, new_parent=new_parent, new_name=new_name):
-            names = [(parent, name), (new_parent, new_name)]
+        case Rename() | LeaveWhiteout():
+            names = [(operation.parent, operation.name), (operation.new_parent, operation.new_name)]
         case _:
             return
     entries = [state.find_entry(*name) for name in names]
@@ -174,6 +192,8 @@ def put_realm(state: State, op: PutRealm) -> Done:
     """Create a realm, become its primary, or update a local primary realm. The outcome's value is its epoch."""
     if op.primary != state.volume.region or op.primary == 0:
         raise NamespaceRefusal(errno.EROFS)
+    if conflict(state, op) is not None:
+        raise NamespaceRefusal(errno.EOPNOTSUPP)
     if blocking_leases(state, op):
         raise NamespaceRefusal(errno.EWOULDBLOCK)
     known = region_rows.realms(state).get(op.id)
@@ -189,6 +209,23 @@ def put_realm(state: State, op: PutRealm) -> Done:
     kept = region_rows.realms(state)[made.id] if all_apply_as(state, WITH_CUTS) else made
     outbox.append(state, shown(kept), made.id)
     return Done(value=made.epoch)
+
+
+def conflict(state: State, op: PutRealm) -> Combination | None:
+    """Return the feature in use that rules out a new realm or a new mode, or None."""
+    root, known = state.find_inode(op.root), region_rows.realms(state).get(op.id)
+    begins_merging = op.mode is RealmMode.ACTIVE_ACTIVE and not (known and known.merges)
+    if root is None or not root.is_directory or not (begins_merging or known is None):
+        return None
+    if root.retention:
+        return Combination.RETENTION_ACTIVE_ACTIVE if begins_merging else Combination.RETENTION_NEW_REALM
+    directories = state.quotas.by_directory
+    if directories and any(number != root.number and number in directories for number in ancestors(state, root.number)):
+        return Combination.QUOTA_NESTED_REALM
+    in_realm = (number for number in directories if region_rows.realm_of(state, number) == root.realm)
+    if begins_merging and any(root.number in ancestors(state, number) for number in in_realm):
+        return Combination.QUOTA_ACTIVE_ACTIVE
+    return None
 
 
 def blocking_leases(state: State, op: PutRealm) -> set[LeaseId]:

@@ -5,7 +5,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from dwd.model.cluster_version import EXTERNAL_STORAGE, LEAVING_REGIONS
+from dwd.model.cluster_version import COMBINED_FEATURES, EXTERNAL_STORAGE, LEAVING_REGIONS
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import ROOT, InodeNumber, VolumeId, inode_bucket, inode_number
 from dwd.model.limits import AUTHORITY_BYTES_MAX, REGION_NAME_CHARACTERS_MAX
@@ -21,9 +21,9 @@ from dwd.model.region import (
 )
 from dwd.model.schedule import DAY_MINUTES, with_rate
 from dwd.statemachine.cluster.bricks import has_bucket
-from dwd.statemachine.cluster.documents import find_document
+from dwd.statemachine.cluster.documents import find_document, put_document
 from dwd.statemachine.geo import realms
-from dwd.statemachine.schema import region_rows, retention_rows, unnamed_rows
+from dwd.statemachine.schema import group_version, region_rows, retention_rows, unnamed_rows
 from dwd.statemachine.schema.keys import COMPLIANCE_PROFILES
 from dwd.statemachine.schema.outcomes import Done
 from dwd.statemachine.schema.records import RealmRecord, RegionRecord
@@ -50,8 +50,10 @@ def found_regions(state: State, op: CreateRegionGroup) -> Done:
     settings = (RealmMode.HOME, GeoLevel.LOCAL)
     root = RealmRecord(state.index, ROOT_REALM, ROOT, founder, 1, *settings, forwards=False, reached=state.index)
     region_rows.put_realm(state, root)
-    # A full resync omits files without links, so other regions could not apply a later Link.
-    return Done(orphans=unnamed_rows.orphan_all(state), value=founder)
+    if combined_features(state):
+        put_document(state, group_version.RECORD)
+    # An older region could not receive an unnamed file.
+    return Done(orphans=() if group_version.is_current(state) else unnamed_rows.orphan_all(state), value=founder)
 
 
 def founder_id(state: State) -> RegionId:
@@ -61,14 +63,29 @@ def founder_id(state: State) -> RegionId:
     return FOUNDER
 
 
+def combined_features(state: State) -> list[str]:
+    """Return the features in use that a region can have only from cluster version COMBINED_FEATURES."""
+    in_use = {
+        "snapshots": state.has_saved_rows,
+        "quotas": state.quotas.by_id,
+        "a bucket brick": state.version >= EXTERNAL_STORAGE and has_bucket(state),
+        "retention or legal holds": retention_rows.is_in_use(state),
+        "the HIPAA profile": find_document(state, COMPLIANCE_PROFILES, "hipaa"),
+    }
+    return [name for name, is_used in in_use.items() if is_used]
+
+
+def has_own_history(state: State) -> bool:
+    """Return whether an empty volume has snapshots, a quota or a seal, which joining a group would destroy."""
+    return state.has_saved_rows or bool(state.quotas.by_id) or retention_rows.is_in_use(state)
+
+
 def _check_standalone(state: State, group: bytes) -> None:
     if state.volume.region:
         raise NamespaceRefusal(errno.EEXIST)
     if state.volume.is_leaving_group:
         raise NamespaceRefusal(errno.EBUSY)
-    if state.has_saved_rows or state.quotas.by_id or (state.version >= EXTERNAL_STORAGE and has_bucket(state)):
-        raise NamespaceRefusal(errno.EOPNOTSUPP)
-    if state.partitions.in_use or retention_rows.is_in_use(state) or find_document(state, COMPLIANCE_PROFILES, "hipaa"):
+    if state.partitions.in_use or (state.version < COMBINED_FEATURES and combined_features(state)):
         raise NamespaceRefusal(errno.EOPNOTSUPP)
     if not state.exists or len(group) != _GROUP_BYTES:
         raise NamespaceRefusal(errno.EINVAL)
@@ -79,7 +96,7 @@ def enter_regions(state: State, op: JoinRegionGroup) -> Done:
     _check_standalone(state, op.group)
     if state.version >= LEAVING_REGIONS and region_rows.is_former_region(state):
         raise NamespaceRefusal(errno.EOPNOTSUPP)
-    if state.inode(ROOT).size or state.volume.inodes > 1:
+    if state.inode(ROOT).size or state.volume.inodes > 1 or has_own_history(state):
         raise NamespaceRefusal(errno.ENOTEMPTY)
     if not 1 < op.region <= REGIONS_MAX or op.region not in {region.id for region in op.regions}:
         raise NamespaceRefusal(errno.EINVAL)

@@ -24,6 +24,7 @@ from dwd.statemachine.geo import merge, primary_change, realms, witness_log
 from dwd.statemachine.geo.shipping import Dispatch
 from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.commands import (
+    LeaveWhiteout,
     MakeNode,
     RemoveXattr,
     Replicate,
@@ -33,11 +34,16 @@ from dwd.statemachine.schema.commands import (
     Shipped,
     StoreData,
 )
+from dwd.statemachine.schema.file_commands import (
+    Allocate,
+    MakeUnnamed,
+)
 from dwd.statemachine.schema.outcomes import Done
 from dwd.statemachine.schema.records import RegionRecord
 from dwd.statemachine.schema.region_commands import PutRealm
 from dwd.statemachine.schema.state import State
 
+_CREATING: Final = (MakeNode, MakeUnnamed, LeaveWhiteout)
 _MARKS_MAX: Final = 32  # cursor marks per region; older ones are spaced further apart
 
 
@@ -122,7 +128,7 @@ def _check(state: State, op: Replicate) -> None:
         last = entry.index
         if entry.meant is not None and merge.is_ahead(entry, state.time):
             raise NamespaceRefusal(errno.ETIME, f"the source region's clock is {entry.time - state.time} ns ahead")
-        if isinstance(operation, MakeNode) and inode_bucket(operation.number) != bucket:
+        if isinstance(operation, _CREATING) and inode_bucket(operation.number) != bucket:
             raise NamespaceRefusal(errno.EINVAL)
         if isinstance(operation, PutRealm) and operation.primary != op.region:
             raise NamespaceRefusal(errno.EINVAL)  # only a realm's primary may update it
@@ -138,7 +144,7 @@ def _apply(state: State, origin: RegionId, entry: Shipped, dispatch: Dispatch, e
     operation = _permitted_part(state, origin, entry)
     if operation is None:
         return True
-    if isinstance(operation, MakeNode) and state.find_inode(operation.number) is not None:
+    if isinstance(operation, _CREATING) and state.find_inode(operation.number) is not None:
         return False
     try:
         done = dispatch(state, operation)
@@ -163,10 +169,10 @@ def _may_be_from_lost_realm(state: State, origin: RegionRecord, entry: Shipped) 
 
 def _targets_orphan(state: State, operation: Shippable) -> bool:
     """Return whether an operation changes an unlinked file, which exists only in regions where it is open."""
-    if not isinstance(operation, SetAttributes | SetXattr | RemoveXattr):
+    if not isinstance(operation, SetAttributes | SetXattr | RemoveXattr | Allocate):
         return False
     inode = state.find_inode(operation.number)
-    return inode is None or inode.links == 0
+    return inode is None or not region_rows.is_replicated(state, inode)
 
 
 def _permitted_part(state: State, origin: RegionId, entry: Shipped) -> Shippable | None:

@@ -20,10 +20,10 @@ from dwd.model.limits import FILE_BYTES_MAX
 from dwd.model.region import RegionAdminState
 from dwd.statemachine.cluster.epochs import check_epoch
 from dwd.statemachine.cluster.version import WITH_CUTS, all_apply_as
-from dwd.statemachine.geo import history_reset, merge, primary_change, stable_cut
-from dwd.statemachine.namespace import files, policies
+from dwd.statemachine.geo import constraints, history_reset, merge, primary_change, stable_cut
+from dwd.statemachine.namespace import files, policies, quotas
 from dwd.statemachine.namespace.tree import check_kind
-from dwd.statemachine.schema import keys, merge_rows, region_rows
+from dwd.statemachine.schema import keys, merge_rows, region_rows, unnamed_rows
 from dwd.statemachine.schema.commands import Transfer
 from dwd.statemachine.schema.outcomes import Done
 from dwd.statemachine.schema.records import RegionRecord
@@ -48,6 +48,8 @@ def transfer(state: State, op: Transfer) -> Done:
     for row in op.inodes:
         put_inode(state, row)
     _put_contests(state, op)
+    for copy in op.constraints:
+        constraints.put(state, copy)
     for number, name, value in op.xattrs:
         _put_xattr(state, number, name, value)
     for parent, name, number in op.entries:
@@ -130,8 +132,12 @@ def check_rows(state: State, op: Transfer | PromotePartialResync) -> None:
 
 def put_inode(state: State, row: Inode) -> None:
     """Write an inode's user-visible attributes, leaving its entries, data and region-local properties alone."""
+    if not row.links:
+        _drop_constraints(state, state.find_inode(row.number))
     known = state.find_inode(row.number)
     row = replace(row, content=state.content_version if row.is_regular else 0, project=0, retention=0)
+    quotas.invalidate(state, known)
+    _put_unnamed(state, known, row.number, is_unnamed=not row.links)
     if known is None:
         state.volume.inodes += 1
         state.put_inode(replace(row, changed=state.index, allocated=0, protection=None, read_level=None))
@@ -143,7 +149,20 @@ def put_inode(state: State, row: Inode) -> None:
     if known.is_regular and row.size < known.size:
         known = files.resize(state, known, row.size)
     local_fields = {"allocated": known.allocated, "protection": known.protection, "read_level": known.read_level}
-    state.put_inode(replace(row, changed=state.index, **local_fields))
+    state.put_inode(replace(row, changed=state.index, retention=known.retention, **local_fields))
+
+
+def _put_unnamed(state: State, known: Inode | None, number: InodeNumber, *, is_unnamed: bool) -> None:
+    session = None if known is None or known.links else unnamed_rows.holder(state, number)
+    if is_unnamed and session is None:
+        unnamed_rows.add(state, unnamed_rows.NO_SESSION, number)
+    elif session is not None and not is_unnamed:
+        unnamed_rows.remove(state, session, number)
+
+
+def _drop_constraints(state: State, inode: Inode | None) -> None:
+    if inode is not None and constraints.exist(state, inode):
+        constraints.put(state, constraints.removal(inode.number))
 
 
 def _put_contests(state: State, op: Transfer) -> None:
@@ -167,6 +186,8 @@ def _put_xattr(state: State, number: InodeNumber, name: bytes, value: bytes | No
 
 def put_entry(state: State, parent: InodeNumber, name: bytes, number: InodeNumber) -> None:
     """Write or remove a directory entry. An inode without a protection or read level inherits its directory's."""
+    if state.quotas.by_id:
+        quotas.invalidate(state, state.find_inode(parent), state.find_inode(number))
     existing = state.find_entry(parent, name)
     if existing is not None:
         state.delete(keys.name(existing.number, parent, name))
@@ -195,17 +216,20 @@ def _put_data(state: State, op: Transfer) -> None:
                 state.change(inode, allocated=inode.allocated - removed, content=state.content_version)
     edit.finish()
     if op.data is not None:
-        files.store_data(state, op.data)
+        files.store_data(state, op.data, is_resync=True)
 
 
 def _remove(state: State, number: InodeNumber) -> bool:
     """Turn an inode that the source no longer has into an orphan, because a mount may still have it open."""
     inode = state.find_inode(number)
-    if inode is None or inode.links == 0:
+    if inode is None or not region_rows.is_replicated(state, inode):
         return False
+    quotas.invalidate(state, inode)
+    _put_unnamed(state, inode, number, is_unnamed=False)
+    _drop_constraints(state, inode)
     state.put_orphan(number)
     policies.forget(state, inode)
-    state.change(inode, links=0, size=0 if inode.is_directory else inode.size)
+    state.change(inode, links=0, retention=0, size=0 if inode.is_directory else inode.size)
     return True
 
 

@@ -15,6 +15,7 @@ from dwd.model.ids import InodeNumber, LogIndex
 from dwd.model.inode import Inode
 from dwd.model.region import RealmId, RegionId, VersionVector
 from dwd.statemachine.geo.merkle import Leaf
+from dwd.statemachine.schema.constraint_commands import PutConstraints
 from dwd.statemachine.schema.region_commands import InodeConflictState, PutRealm, StableCut
 
 ResyncPosition: TypeAlias = tuple[InodeNumber, int]  # resume position: (inode, name hash or byte offset within it)
@@ -65,6 +66,7 @@ class FileCopy(msgspec.Struct, frozen=True, array_like=True):
     begin: int = 0
     end: int = 0
     contest: InodeConflictState | None = None
+    constraints: PutConstraints | None = None  # if it has any
 
 
 class Listing(msgspec.Struct, frozen=True, array_like=True):

@@ -11,11 +11,21 @@ from typing import Final, TypeAlias, cast
 from msgspec.structs import replace
 
 from dwd.model.errors import NamespaceRefusal
-from dwd.statemachine.geo import merge, outbox, realms, witness_quorum
+from dwd.model.ids import InodeNumber
+from dwd.model.limits import FILE_BYTES_MAX
+from dwd.statemachine.geo import constraints, merge, outbox, realms, witness_quorum
 from dwd.statemachine.geo.manual_conflicts import check_not_contested
-from dwd.statemachine.schema import region_rows
+from dwd.statemachine.geo.primary_change import effective_realm
+from dwd.statemachine.namespace import allocation, file_operations, files
+from dwd.statemachine.schema import group_version, region_rows, unnamed_rows
 from dwd.statemachine.schema.command_rules import RULES
-from dwd.statemachine.schema.commands import Operation, Shippable, StoreData
+from dwd.statemachine.schema.commands import LeaveWhiteout, Link, Operation, Shippable, StoreData
+from dwd.statemachine.schema.file_commands import (
+    Allocate,
+    MakeUnnamed,
+    ReleaseUnnamed,
+    ReplaceEntry,
+)
 from dwd.statemachine.schema.outcomes import Done
 from dwd.statemachine.schema.state import State
 
@@ -28,10 +38,14 @@ def perform(state: State, operation: Operation, dispatch: Dispatch) -> Done:
     """Apply a command from the local log in a geo-replicated volume."""
     state.volume.clock = max(state.volume.clock, state.logged)
     if type(operation) not in CHANGES:
-        return dispatch(state, operation)
+        is_constraint = type(operation) in constraints.COMMANDS
+        return constraints.perform(state, operation, dispatch) if is_constraint else dispatch(state, operation)
     change = cast("Shippable", operation)
     if isinstance(change, StoreData):
         return _store(state, change, dispatch)
+    if isinstance(change, ReleaseUnnamed):
+        return _release(state, change, dispatch)
+    change = _shippable(state, change)
     merges = merge.has_merging(state)
     if merges:
         change = merge.with_current_numbers(state, change)
@@ -40,6 +54,8 @@ def perform(state: State, operation: Operation, dispatch: Dispatch) -> Done:
         raise NamespaceRefusal(errno.EROFS)
     if merges and merge.merges(state, realm):
         check_not_contested(state, change)
+        if isinstance(change, Link) and unnamed_rows.exists(state, state.session, change.number):
+            raise NamespaceRefusal(errno.EXDEV)  # it was created before the realm became active-active
         return merge.change(state, change, realm, dispatch)
     writes = state.writes
     done = dispatch(state, change)
@@ -48,11 +64,42 @@ def perform(state: State, operation: Operation, dispatch: Dispatch) -> Done:
     return done
 
 
+def _shippable(state: State, change: Shippable) -> Shippable:
+    """Refuse a file operation that the other regions cannot apply. Limit a hole to what one command completes here."""
+    if isinstance(change, LeaveWhiteout) and (
+        not group_version.is_current(state) or merge.merges(state, region_rows.realm_of(state, change.parent))
+    ):
+        raise NamespaceRefusal(errno.EINVAL)
+    if isinstance(change, Allocate | MakeUnnamed | ReplaceEntry):
+        file_operations.check_supported(state, change)
+    if isinstance(change, Allocate) and change.punch and (end := change.offset + change.length) <= FILE_BYTES_MAX:
+        return replace(change, length=allocation.bounded_end(state, change.number, change.offset, end) - change.offset)
+    return change
+
+
+def may_release(state: State, number: InodeNumber) -> bool:
+    """Return whether this region decides when an unnamed file is released."""
+    realm = region_rows.realms(state).get(region_rows.realm_of(state, number))
+    return realm is None or realm.merges or region_rows.is_sole_writer(state, effective_realm(state, realm))
+
+
+def _release(state: State, op: ReleaseUnnamed, dispatch: Dispatch) -> Done:
+    if not may_release(state, op.number):
+        if unnamed_rows.exists(state, state.session, op.number):
+            unnamed_rows.abandon(state, state.session, op.number)
+        return Done()
+    done, realm = dispatch(state, op), region_rows.realm_of(state, op.number)
+    if done.orphans and region_rows.is_sole_writer(state, realm):
+        outbox.append(state, op, realm)
+    return done
+
+
 def _store(state: State, op: StoreData, dispatch: Dispatch) -> Done:
     """Apply a multi-file write, skipping files that cannot be changed locally. The value is the number skipped."""
     taken = tuple(file for file in op.files if realms.may_change(state, StoreData(None, (file,))) is None)
     if op.files and not taken:
         raise NamespaceRefusal(errno.EROFS)
+    taken = tuple(file for file in taken if not files.is_sealed_against(state.find_inode(file.number), file))
     skipped = len(op.files) - len(taken)
     if skipped:
         op = replace(op, files=taken)

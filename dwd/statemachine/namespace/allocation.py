@@ -30,7 +30,7 @@ def allocate(state: State, op: Allocate) -> Done:
         raise NamespaceRefusal(errno.EFBIG)
     size, allocated = max(inode.size, end) if op.extend else inode.size, inode.allocated
     if op.punch:
-        end = bounded_end(state, op.number, op.offset, end)
+        end = end if state.origin else bounded_end(state, op.number, op.offset, end)
         edit = ExtentEdit(state)
         allocated -= edit.cut(op.number, op.offset, end)
         edit.finish()

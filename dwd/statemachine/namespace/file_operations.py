@@ -7,10 +7,11 @@ from typing import assert_never
 from msgspec.structs import replace
 
 from dwd.model.cluster_version import ASSEMBLED_FILES, NETWORK_ACCESS, SHARED_FILES
+from dwd.model.combinations import Combination
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.limits import UNNAMED_FILES_MAX
 from dwd.statemachine.namespace import allocation, clones, replacement, tree
-from dwd.statemachine.schema import unnamed_rows
+from dwd.statemachine.schema import group_version, region_rows, unnamed_rows
 from dwd.statemachine.schema.commands import MakeNode
 from dwd.statemachine.schema.file_commands import (
     Allocate,
@@ -33,8 +34,21 @@ def check_supported(state: State, op: FileOperation) -> None:
         since = ASSEMBLED_FILES
     if state.version < since:
         raise NamespaceRefusal(errno.EOPNOTSUPP, f"{type(op).__name__} requires cluster version {since}")
-    if state.volume.region and not isinstance(op, ReleaseUnnamed):
-        raise NamespaceRefusal(errno.EOPNOTSUPP, f"{type(op).__name__} is not supported on a volume with regions")
+    if state.volume.region and not (state.origin or isinstance(op, ReleaseUnnamed)):
+        _check_with_regions(state, op)
+
+
+def _check_with_regions(state: State, op: FileOperation) -> None:
+    if isinstance(op, CloneRange):
+        raise NamespaceRefusal(errno.EOPNOTSUPP, Combination.CLONES_REGIONS.message)
+    if not group_version.is_current(state):
+        raise NamespaceRefusal(errno.EOPNOTSUPP, "a region has not finalized its upgrade")
+    inode = state.inode(op.parent if isinstance(op, MakeUnnamed | ReplaceEntry) else op.number)
+    realm = region_rows.realms(state).get(inode.realm)
+    if realm is None or realm.merges:
+        raise NamespaceRefusal(errno.EOPNOTSUPP, Combination.FILE_OPERATIONS_ACTIVE_ACTIVE.message)
+    if realm.forwards and realm.primary != state.volume.region and not isinstance(op, Allocate):
+        raise NamespaceRefusal(errno.EOPNOTSUPP, Combination.CONDITIONS_FORWARDING.message)
 
 
 def perform(state: State, op: FileOperation) -> Done:
@@ -57,22 +71,24 @@ def perform(state: State, op: FileOperation) -> Done:
 
 def _make_unnamed(state: State, op: MakeUnnamed) -> Done:
     parent = state.directory(op.parent)
-    if not (state.session and stat.S_ISREG(op.mode)):
+    session = unnamed_rows.NO_SESSION if state.origin else state.session
+    if not (session and stat.S_ISREG(op.mode)):
         raise NamespaceRefusal(errno.EINVAL)
-    if unnamed_rows.count(state) >= UNNAMED_FILES_MAX:
+    if unnamed_rows.count(state) >= UNNAMED_FILES_MAX and not state.origin:
         raise NamespaceRefusal(errno.EOPNOTSUPP)
     if isinstance(op, MakeUnmetered):
         parent = replace(parent, project=0)
     made = tree.make_unlinked(
         state, MakeNode(op.parent, b"", op.number, op.mode, op.uid, op.gid, masked=op.masked), parent
     )
-    unnamed_rows.add(state, state.session, made.number)
+    unnamed_rows.add(state, session, made.number)
     return Done((made,))
 
 
 def _release_unnamed(state: State, op: ReleaseUnnamed) -> Done:
-    if not unnamed_rows.exists(state, state.session, op.number):
-        return Done()
-    unnamed_rows.remove(state, state.session, op.number)
-    state.put_orphan(op.number)
-    return Done(orphans=(op.number,))
+    for session in (unnamed_rows.acting_session(state, op.number), unnamed_rows.NO_SESSION):
+        if unnamed_rows.exists(state, session, op.number):
+            unnamed_rows.remove(state, session, op.number)
+            state.put_orphan(op.number)
+            return Done((state.inode(op.number),) if state.origin else (), (op.number,))
+    return Done()

@@ -225,7 +225,12 @@ def apply_freed_bytes(state: State, freed: Counter[SegmentId]) -> None:
                 state.put_segment(replace(segment, live=segment.live - count))
 
 
-def store_data(state: State, op: StoreData) -> Done:
+def is_sealed_against(inode: Inode | None, data: FileData) -> bool:
+    """Return whether a file's seal forbids a write. Its access time may change."""
+    return inode is not None and bool(inode.retention and (data.ranges or data.inline or data.mtime is not None))
+
+
+def store_data(state: State, op: StoreData, *, is_resync: bool = False) -> Done:
     """Write data into files. Data for a file that no longer exists, or is sealed, is dead on arrival."""
     check_epoch(state, op.segment)
     edit = ExtentEdit(state)
@@ -236,7 +241,7 @@ def store_data(state: State, op: StoreData) -> Done:
         inode = state.find_inode(data.number)
         if inode is None or not inode.is_regular:
             continue
-        if inode.retention and (data.ranges or data.inline or data.mtime is not None):
+        if inode.retention and not is_resync and is_sealed_against(inode, data):
             sealed += 1
             continue
         touched.append(lay(state, edit, inode, data, _pieces(state, data, op.segment)))

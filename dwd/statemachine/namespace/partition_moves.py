@@ -9,6 +9,7 @@ from typing import Final, assert_never
 
 from msgspec.structs import astuple, replace
 
+from dwd.model.combinations import Combination
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import ROOT, LeaseId, SessionId
 from dwd.model.inode import STUB
@@ -81,13 +82,13 @@ def obstacle(state: State, record: PartitionRecord) -> str:
             state.has_saved_rows and not state.snapshots.by_id,
             "the space of deleted snapshots is still being freed; try again shortly",
         ),
-        (state.has_saved_rows, "the volume has snapshots, and a snapshot cannot span groups; delete them first"),
-        (root.retention, "it has files under retention or a legal hold, which only the root group enforces"),
+        (state.has_saved_rows, Combination.SNAPSHOTS_GROUPS.message),
+        (root.retention, Combination.RETENTION_GROUPS.message),
         (
             quota is not None and partition_of(quota.directory) != record.id,
-            "a quota above it would span groups; remove that quota, or set one on the partition itself",
+            Combination.QUOTA_GROUPS.message,
         ),
-        (state.quotas.scanning, "a new quota is still being counted; try again later"),
+        (state.quotas.scanning or state.quotas.pending, "a new quota is still being counted; try again later"),
         (
             state.converting or pending_conversions.find(state, record.root) is not None,
             "data is being converted to another protection; try again later",

@@ -173,10 +173,14 @@ def may_lease(state: State, number: InodeNumber, *, to_write: bool) -> bool:
 
 
 def ancestors(state: State, number: InodeNumber) -> Iterator[InodeNumber]:
-    """Yield a linked directory and those above it."""
+    """Yield a linked directory and those above it. In a partially resynced tree, the root may not be reached."""
+    seen = set[InodeNumber]()
     while number != ROOT:
+        if number in seen or (directory := state.find_inode(number)) is None:
+            return
+        seen.add(number)
         yield number
-        number = state.inode(number).parent
+        number = directory.parent
     yield ROOT
 
 

@@ -5,22 +5,28 @@ the counters. A new quota is filled by a scan, during which an unmarked director
 
 Writes, and creations that a mount has already acknowledged, are never refused here. Mounts admit them beforehand
 (dwfs.engine.quotas).
+
+Each region counts for itself, and refuses nothing that another region has accepted. A quota that it has received, or
+whose count a resync has invalidated, is *pending* until the region begins a scan.
 """
 
 import errno
+from collections.abc import Container
 from typing import Final, assert_never
 
 from msgspec.structs import replace
 
 from dwd.model.cluster_version import NETWORK_ACCESS
+from dwd.model.combinations import Combination
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import InodeNumber
 from dwd.model.inode import Inode
 from dwd.model.limits import QUOTAS_MAX
 from dwd.statemachine.namespace import leases, partitions
-from dwd.statemachine.schema import keys, records
+from dwd.statemachine.schema import keys, records, region_rows
 from dwd.statemachine.schema.outcomes import Done
 from dwd.statemachine.schema.quota_commands import DropQuota, PutQuota, QuotaOperation, ScanQuota
+from dwd.statemachine.schema.quota_table import PENDING
 from dwd.statemachine.schema.records import QuotaRecord, QuotaScanRecord
 from dwd.statemachine.schema.state import State
 
@@ -39,6 +45,8 @@ def perform(state: State, op: QuotaOperation) -> Done:
                 raise NamespaceRefusal(errno.ENOENT)
             state.delete_quota(op.id)
             return Done()
+        case ScanQuota() if op.id in state.quotas.pending:
+            return _begin_pending(state, state.quotas.by_id[op.id])
         case ScanQuota():
             return _scan(state, op.id)
         case _:
@@ -49,7 +57,7 @@ def _put(state: State, op: PutQuota) -> Done:
     directory = state.directory(op.directory)
     if min(op.bytes_max or 0, op.inodes_max or 0) < 0:
         raise NamespaceRefusal(errno.EINVAL)
-    quota = state.quotas.by_id.get(state.quotas.by_directory.get(op.directory, 0))
+    quota = state.quotas.of_directory(op.directory)
     if quota is None:
         check_new(state, directory)
         quota = QuotaRecord(state.index, state.index, op.directory, unscanned=1)
@@ -60,11 +68,55 @@ def _put(state: State, op: PutQuota) -> Done:
     return Done(value=quota.id)
 
 
+def put_copy(state: State, directory: InodeNumber, limits: tuple[int, int] | None) -> None:
+    """Store the limits that a directory has in its primary region."""
+    quota = state.quotas.of_directory(directory)
+    if limits is not None:
+        quota = quota or QuotaRecord(state.index, PENDING | directory, directory)
+        state.put_quota(replace(quota, bytes_max=limits[0], inodes_max=limits[1]))
+    elif quota is not None:
+        state.delete_quota(quota.id)
+
+
+def invalidate(state: State, *inodes: Inode | None) -> None:
+    """Make the quotas of some inodes pending, and also those whose scans may not have reached them yet."""
+    projects = {state.live_project(inode) for inode in inodes if inode is not None} | state.quotas.scanning
+    for quota in [state.quotas.by_id[project] for project in sorted(projects) if project]:
+        state.delete_quota(quota.id)
+        put_copy(state, quota.directory, (quota.bytes_max, quota.inodes_max))
+
+
+def can_begin(state: State, quota: QuotaRecord) -> bool:
+    """Return whether a pending quota can be scanned: its tree is complete, and overlaps no other quota or realm."""
+    directory = state.inode(quota.directory)
+    realm = region_rows.realms(state).get(directory.realm)
+    if realm is not None and (realm.diverged_after is not None or region_rows.is_copied(state, realm)):
+        return False
+    return conflict(state, directory) is None and overlapping(state, directory, state.quotas.pending) is None
+
+
+def _begin_pending(state: State, quota: QuotaRecord) -> Done:
+    if not can_begin(state, quota):
+        raise NamespaceRefusal(errno.EBUSY)
+    state.delete_quota(quota.id)
+    state.put_quota(replace(quota, id=state.index, unscanned=1))
+    _put_cursor(state, state.index, quota.directory, b"")
+    return Done(value=state.index)
+
+
+def conflict(state: State, directory: Inode) -> Combination | None:
+    """Return the feature that rules out a quota on a directory, or None."""
+    for realm in region_rows.realms(state).values():
+        if realm.id == directory.realm and realm.merges:
+            return Combination.QUOTA_ACTIVE_ACTIVE
+        if realm.root not in {0, directory.number} and directory.number in partitions.ancestors(state, realm.root):
+            return Combination.QUOTA_NESTED_REALM
+    return Combination.QUOTA_GROUPS if partitions.reaches_other_groups(state, directory.number) else None
+
+
 def check_new(state: State, directory: Inode) -> None:
-    """Refuse a new quota with regions (EOPNOTSUPP), across groups (EXDEV), nested (EEXIST) or too many (EOVERFLOW)."""
-    if state.volume.region:
-        raise NamespaceRefusal(errno.EOPNOTSUPP)
-    if partitions.reaches_other_groups(state, directory.number):
+    """Refuse a new quota that has a conflict (EXDEV), is nested (EEXIST) or is one too many (EOVERFLOW)."""
+    if conflict(state, directory) is not None:
         raise NamespaceRefusal(errno.EXDEV)
     if overlapping(state, directory) is not None:
         raise NamespaceRefusal(errno.EEXIST)
@@ -72,18 +124,16 @@ def check_new(state: State, directory: Inode) -> None:
         raise NamespaceRefusal(errno.EOVERFLOW)
 
 
-def overlapping(state: State, directory: Inode) -> QuotaRecord | None:
+def overlapping(state: State, directory: Inode, ignored: Container[int] = ()) -> QuotaRecord | None:
     """Return a quota on, above or below a directory, or None."""
     table = state.quotas
     for number in partitions.ancestors(state, directory.number):
-        if number in table.by_directory:
+        if number in table.by_directory and table.by_directory[number] not in ignored:
             return table.by_id[table.by_directory[number]]
     if directory.links == 2:  # noqa: PLR2004 - it has no subdirectories
         return None
-    return next(
-        (quota for quota in table.by_id.values() if directory.number in partitions.ancestors(state, quota.directory)),
-        None,
-    )
+    others = (quota for quota in table.by_id.values() if quota.id not in ignored)
+    return next((quota for quota in others if directory.number in partitions.ancestors(state, quota.directory)), None)
 
 
 def _scan(state: State, project: int) -> Done:
@@ -143,20 +193,29 @@ def enclosing(state: State, directory: Inode) -> int:
     if project or not table.scanning:
         return project
     above = partitions.ancestors(state, directory.number)
-    return next((table.by_directory[number] for number in above if number in table.by_directory), 0)
+    projects = (table.by_directory[number] for number in above if number in table.by_directory)
+    return next((project for project in projects if project not in table.pending), 0)
+
+
+def _crossing(state: State, *inodes: Inode) -> int:
+    """Refuse a change between quotas with EXDEV, unless its primary accepted it while it was still counting."""
+    if not state.origin:
+        raise NamespaceRefusal(errno.EXDEV)
+    invalidate(state, *inodes)
+    return 0
 
 
 def check_rename(state: State, source: Inode, target: Inode, *moved: Inode) -> int:
     """Refuse a move between quotas with EXDEV. Return the quota that must adopt the moved inodes, or 0."""
     if not state.quotas.scanning:
         if source.project != target.project and state.live_project(source) != state.live_project(target):
-            raise NamespaceRefusal(errno.EXDEV)
+            return _crossing(state, source, target, *moved)
         return 0
     if not any(map(state.live_project, (source, target, *moved))) and not any(inode.is_directory for inode in moved):
         return 0  # the scan has reached none of them, and a mount may have acknowledged the move
     project = enclosing(state, target)
     if enclosing(state, source) != project:
-        raise NamespaceRefusal(errno.EXDEV)
+        return _crossing(state, source, target, *moved)
     return project
 
 
@@ -173,8 +232,8 @@ def check_link(state: State, inode: Inode, parent: Inode, replaced: Inode | None
     if own == project:
         return 0
     if own or (inode.links and project not in state.quotas.scanning):
-        raise NamespaceRefusal(errno.EXDEV)
-    if not inode.links:
+        return _crossing(state, inode, parent)
+    if not (inode.links or state.origin):
         freed = replaced if replaced is not None and (replaced.links, replaced.project) == (1, project) else None
         quota = state.quotas.by_id[project]
         _check(quota.bytes_max, quota.bytes, inode.allocated - credit - (0 if freed is None else freed.allocated))
@@ -185,7 +244,7 @@ def check_link(state: State, inode: Inode, parent: Inode, replaced: Inode | None
 def check_create(state: State, parent: Inode) -> None:
     """Raise NamespaceRefusal(EDQUOT) if a directory's quota allows no further inode."""
     quota = state.quotas.by_id.get(parent.project)
-    if quota is not None and not state.is_acknowledged:
+    if quota is not None and not (state.is_acknowledged or state.origin):
         _check(quota.inodes_max, quota.inodes, 1)
 
 

@@ -2,6 +2,8 @@
 
 import errno
 
+from msgspec.structs import replace
+
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.inode import Inode
 from dwd.model.limits import XATTR_BYTES_PER_INODE_MAX
@@ -19,12 +21,13 @@ def replace_entry(state: State, op: ReplaceEntry) -> Done:
     parent = state.directory(op.parent)
     entry = state.find_entry(op.parent, op.name)
     old = None if entry is None else state.inode(entry.number)
-    _check_old(op, old)
+    _check_old(replace(op, expected=None) if state.origin else op, old)  # content versions are local to a region
     if not op.number:
         if op.xattrs:
             raise NamespaceRefusal(errno.EINVAL)
         return tree.unlink(state, Unlink(op.parent, op.name))
-    if not unnamed_rows.exists(state, state.session, op.number):
+    session = unnamed_rows.acting_session(state, op.number)
+    if not unnamed_rows.exists(state, session, op.number):
         raise NamespaceRefusal(errno.ENOENT)
     partitions.check_same(op.number, op.parent)
     inode, xattrs = state.inode(op.number), dict(op.xattrs)
@@ -33,7 +36,7 @@ def replace_entry(state: State, op: ReplaceEntry) -> Done:
     inode = quotas.adopt(state, inode, quotas.check_link(state, inode, parent, old, credit))
     for name, value in xattrs.items():
         state.put_xattr(inode.number, name, value)
-    unnamed_rows.remove(state, state.session, inode.number)
+    unnamed_rows.remove(state, session, inode.number)
     replaced = () if old is None else (tree.drop_link(state, old),)
     state.put_entry(op.parent, op.name, inode)
     policies.on_link(state, inode, parent)

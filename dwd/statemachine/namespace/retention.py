@@ -5,15 +5,17 @@ the checks read no clock and no other row, and also work on a mount's cache. Onl
 """
 
 import errno
+from collections.abc import Mapping
 from typing import Final, assert_never
 
 from msgspec.structs import replace
 
-from dwd.model.cluster_version import SECURITY
+from dwd.model.cluster_version import COMBINED_FEATURES, SECURITY
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import ROOT, InodeNumber
 from dwd.model.inode import SEALED, Inode
 from dwd.model.units import NS_PER_S
+from dwd.statemachine.schema import group_version, region_rows
 from dwd.statemachine.schema import retention_rows as rows
 from dwd.statemachine.schema.outcomes import Done
 from dwd.statemachine.schema.retention_commands import (
@@ -50,7 +52,7 @@ def check_movable(inode: Inode) -> None:
 
 def perform(state: State, op: RetentionOperation) -> Done:
     """Apply a retention command."""
-    if state.version < SECURITY or state.volume.region:
+    if state.version < SECURITY or not group_version.is_current(state):
         raise NamespaceRefusal(errno.EOPNOTSUPP)
     match op:
         case Retain():
@@ -81,7 +83,12 @@ def _record_of(state: State, target: SealTarget) -> SealRecord | None:
         return None
     if any((entry := state.find_entry(*location)) is None or entry.number != inode.number for location in entries):
         return None
-    return SealRecord(parents=tuple(parent for parent, _ in entries))
+    return _unsealed(state, inode) if inode.is_directory else SealRecord(parents=tuple(parent for parent, _ in entries))
+
+
+def _unsealed(state: State, directory: Inode) -> SealRecord:
+    """Return the empty record of a directory. Pins stop at the root of a realm, which cannot be moved anyway."""
+    return SealRecord(parents=() if region_rows.is_realm_root(state, directory.number) else (directory.parent,))
 
 
 def _retain(state: State, op: Retain) -> Done:
@@ -99,11 +106,16 @@ def _retain(state: State, op: Retain) -> Done:
 
 
 def _start_clock(state: State) -> int:
-    """Start the retention clock if it is stopped, and return its value including the time since its latest step."""
+    """Start the retention clock if it is stopped, and return its value."""
     summary = rows.summary(state)
     if not summary.retained:
         rows.put_summary(state, replace(summary, clock=state.logged, stepped=state.logged, step=state.index))
-        return state.logged
+    return clock_now(state)
+
+
+def clock_now(state: State) -> int:
+    """Return the value of the retention clock, including the time since its latest step."""
+    summary = rows.summary(state)
     return summary.clock + min(max(0, state.logged - summary.stepped), STEP_MAX)
 
 
@@ -113,13 +125,21 @@ def _advance(state: State, op: AdvanceRetentionClock) -> Done:
         raise NamespaceRefusal(errno.ESTALE)
     clock = summary.clock + min(max(0, op.elapsed), STEP_MAX)
     rows.put_summary(state, replace(summary, clock=clock, stepped=state.logged, step=state.index))
-    for number, record in rows.next_to_expire(state, BATCH_MAX):
-        if record.due > clock:
+    unsealing = None  # a command ships the changes of one realm
+    for number, listed in rows.next_to_expire(state, BATCH_MAX):
+        if listed.due > clock:
             break
-        if record.until <= state.logged:
-            _update(state, number, record, replace(record, until=0, due=0))
-        else:
+        # an earlier expiry of this batch may have changed its pins
+        record = listed if state.version < COMBINED_FEATURES else rows.find_seal(state, number) or listed
+        realm = region_rows.realm_of(state, number)
+        if record.until > state.logged:
             _update(state, number, record, replace(record, due=clock + min(record.until - state.logged, _RECHECK_MAX)))
+        elif not region_rows.is_sole_writer(state, realm):  # only the primary ends a period
+            delay = min(max(state.logged - record.until, NS_PER_S), _RECHECK_MAX)
+            rows.put_seal(state, number, record, replace(record, due=clock + delay))
+        elif unsealing in {None, realm}:
+            unsealing = realm
+            _update(state, number, record, replace(record, until=0, due=0))
     return Done(value=state.index)
 
 
@@ -164,7 +184,33 @@ def _resize_hold(state: State, hold: HoldRecord, count: int) -> None:
 
 def _update(state: State, number: InodeNumber, before: SealRecord, after: SealRecord) -> None:
     """Change an inode's retention or holds, with the counts and the pins of the directories above it."""
-    inode, summary, sealed = state.inode(number), rows.summary(state), after.is_sealed - before.is_sealed
+    inode = state.inode(number)
+    _count(state, inode, before, after)
+    _pin(state, _store(state, inode, before, after))
+
+
+def put_copy(state: State, inode: Inode, seal: SealRecord, remaining: int, holds: Mapping[str, HoldRecord]) -> None:
+    """Store the record that an inode has in its primary region. The directories above it have their own copies."""
+    before = rows.find_seal(state, inode.number) or SealRecord()
+    if seal.until:
+        due = before.due if before.until == seal.until else _start_clock(state) + min(remaining, PERIOD_MAX)
+        seal = replace(seal, due=due)
+    for name in sorted(set(before.holds) ^ set(seal.holds)):
+        _resize_hold(state, rows.find_hold(state, name) or holds[name], 1 if name in holds else -1)
+    _count(state, inode, before, seal)
+    _store(state, inode, before, seal)
+
+
+def pin_above(state: State, number: InodeNumber) -> None:
+    """Extend the pins that ended at the root of a former realm to the directories above it."""
+    if number != ROOT and (record := rows.find_seal(state, number)) is not None and not record.parents:
+        parent = state.inode(number).parent
+        rows.put_seal(state, number, record, replace(record, parents=(parent,)))
+        _pin(state, [(parent, 1)])
+
+
+def _count(state: State, inode: Inode, before: SealRecord, after: SealRecord) -> None:
+    summary, sealed = rows.summary(state), after.is_sealed - before.is_sealed
     summary = replace(
         summary,
         files=summary.files + (0 if inode.is_directory else sealed),
@@ -173,11 +219,13 @@ def _update(state: State, number: InodeNumber, before: SealRecord, after: SealRe
         held=summary.held + bool(after.holds) - bool(before.holds),
     )
     rows.put_summary(state, summary)
-    pending = _store(state, inode, before, after)
+
+
+def _pin(state: State, pending: list[tuple[InodeNumber, int]]) -> None:
     while pending:
         parent, pins = pending.pop()
         directory = state.inode(parent)
-        record = rows.find_seal(state, parent) or SealRecord(parents=() if parent == ROOT else (directory.parent,))
+        record = rows.find_seal(state, parent) or _unsealed(state, directory)
         pending += _store(state, directory, record, replace(record, pins=record.pins + pins))
 
 
@@ -185,7 +233,7 @@ def _store(state: State, inode: Inode, before: SealRecord, after: SealRecord) ->
     """Store an inode's record and flags, and return the resulting changes to the pin counts of its parents."""
     rows.put_seal(state, inode.number, before, after)
     flags = after.flags
-    if flags != inode.retention:
+    if flags != inode.retention or (state.volume.region and replace(after, due=before.due) != before):
         state.change(inode, retention=flags)
     change = bool(flags) - bool(inode.retention)
     return [(parent, change) for parent in after.parents] if change else []

@@ -32,7 +32,7 @@ def of_session(state: State) -> Scope | None:
 
 def contains(live: State, scope: Scope, inode: Inode) -> bool:
     """Return whether an inode of the live state or of a snapshot is in a scope. Without its quota, nothing is."""
-    return not scope.project or live.live_project(inode) == scope.project
+    return not scope.project or live.live_project(inode) == live.quotas.by_directory.get(scope.root)
 
 
 def named_inodes(op: Operation, scope: Scope) -> Iterable[InodeNumber]:  # noqa: C901, PLR0911, PLR0912 - a case each

@@ -56,6 +56,8 @@ def open_session(state: State, op: OpenSession) -> Done:
 
     A suspended session resumes fenced, because its mount may have changes that it made under leases or locks.
     """
+    if op.session == unnamed_rows.NO_SESSION:
+        raise NamespaceRefusal(errno.EEXIST)
     known = find_resumable(state, op.session)
     if known is None:
         record = SessionRecord(state.index, op.label, state.time, RequestNumber(1), op.node, op.daemon)
@@ -85,6 +87,8 @@ def close_session(state: State, op: CloseSession) -> Done:
         _delete(state, op.session)
     elif record is not None and not record.suspension:
         _suspend(state, op.session, record, Suspension.LOST_LOCKS if had_locks else Suspension.SUSPENDED)
+    for session, number in list(unnamed_rows.listed(state, op.session)) if state.volume.region else ():
+        unnamed_rows.abandon(state, session, number)
     return Done(orphans=unnamed_rows.orphan_all(state, op.session))
 
 

@@ -3,12 +3,13 @@
 import errno
 from typing import Final, assert_never
 
+from dwd.model.cluster_version import COMBINED_FEATURES
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import LogIndex
 from dwd.model.limits import SNAPSHOTS_MAX
 from dwd.model.units import NS_PER_S
 from dwd.statemachine.namespace.files import ExtentEdit
-from dwd.statemachine.schema import keys, records
+from dwd.statemachine.schema import keys, records, region_rows
 from dwd.statemachine.schema.outcomes import Done
 from dwd.statemachine.schema.protection_commands import CreateSnapshot, DeleteSnapshot, DropSavedRows, SnapshotOperation
 from dwd.statemachine.schema.records import AnyRecord, SnapshotRecord
@@ -47,10 +48,20 @@ def is_unused(state: State, key: bytes, raw: bytes) -> bool:
     return not state.snapshots.any_between(records.ANY.decode(raw).changed, keys.saved_fields(key)[1])
 
 
+def _lacks_data(state: State) -> bool:
+    """Return whether this region has placeholders, which must stay replaceable, or an inconsistent tree."""
+    realms = (realm for realm in region_rows.realms(state).values() if realm.root)
+    if any(realm.diverged_after is not None or region_rows.is_copied(state, realm) for realm in realms):
+        return True
+    return region_rows.is_witness(state) or any(any(state.store.range(*keys.table(t), 1)) for t in (b"b", b"c"))
+
+
 def _create(state: State, op: CreateSnapshot) -> None:
     volume = state.volume
-    if volume.region or not state.exists:  # replication rolls rows back and replaces them, which breaks their order
+    if (volume.region and state.version < COMBINED_FEATURES) or not state.exists:
         raise NamespaceRefusal(errno.EOPNOTSUPP)
+    if volume.region and _lacks_data(state):
+        raise NamespaceRefusal(errno.EBUSY)
     if state.partitions.spans_groups:
         raise NamespaceRefusal(errno.EOPNOTSUPP)
     if state.snapshots.named(op.name) is not None:

@@ -157,13 +157,14 @@ def link(state: State, op: Link) -> Done:
         raise NamespaceRefusal(errno.EPERM)
     partitions.check_same(inode.number, parent.number)
     retention.check_unsealed(inode)
-    if inode.links == 0 and not unnamed_rows.exists(state, state.session, inode.number):
+    session = state.session if inode.links else unnamed_rows.acting_session(state, inode.number)
+    if inode.links == 0 and not unnamed_rows.exists(state, session, inode.number):
         raise NamespaceRefusal(errno.ENOENT)
     if inode.links >= LINKS_MAX:
         raise NamespaceRefusal(errno.EMLINK)
     inode = quotas.adopt(state, inode, quotas.check_link(state, inode, parent))
     if inode.links == 0:
-        unnamed_rows.remove(state, state.session, inode.number)
+        unnamed_rows.remove(state, session, inode.number)
     state.put_entry(parent.number, op.name, inode)
     policies.on_link(state, inode, parent)
     linked = state.change(inode, links=inode.links + 1, ctime=state.time)
@@ -239,14 +240,8 @@ def rename(state: State, op: Rename) -> Done:
 
 
 def leave_whiteout(state: State, op: LeaveWhiteout) -> Done:
-    """Rename an entry and leave a whiteout under the old name. Do nothing if both names refer to the same file.
-
-    A geo-replicated volume refuses this, and so cannot be an overlayfs upper layer, because both steps would have to be
-    shipped as one.
-    """
-    if state.volume.region:
-        raise NamespaceRefusal(errno.EINVAL)
-    if op.number < state.volume.next_number:
+    """Rename an entry and leave a whiteout under the old name. Do nothing if both names refer to the same file."""
+    if op.number < state.volume.next_number and not state.origin:
         raise NamespaceRefusal(errno.ESTALE)
     quotas.check_create(state, state.directory(op.parent))
     moved = rename(state, Rename(op.parent, op.name, op.new_parent, op.new_name, op.replace))

@@ -21,6 +21,7 @@ from dwd.statemachine.schema import (
     region_commands,
 )
 from dwd.statemachine.schema.commands import Operation, Shippable
+from dwd.statemachine.schema.constraint_commands import PutConstraints
 from dwd.statemachine.schema.retention_commands import AdvanceRetentionClock, PlaceHold, ReleaseHold, Retain
 from dwd.statemachine.schema.state import State
 
@@ -126,17 +127,16 @@ RULES: Final = checked_rules([
     # Locks belong to one cluster.
     _rule(commands.PutLocks, lambda _, op: [op.number], replicated=False),
     *_internal(commands.RenewLocks, commands.ExpireLocks),
-    # A volume with regions refuses whiteouts.
-    _rule(commands.LeaveWhiteout, _both_entries, replicated=False),
-    # It also refuses these, and has no unnamed files to release. A clone or an unnamed file depends on its source or
-    # parent, so another session's buffered changes to them must be applied first.
-    _rule(file_commands.Allocate, lambda _, op: [op.number], replicated=False),
+    _rule(commands.LeaveWhiteout, _both_entries, replicated=True),
+    _rule(file_commands.Allocate, lambda _, op: [op.number], replicated=True),
+    # A clone or an unnamed file depends on its source or parent, so another session's buffered changes to them must be
+    # applied first. A volume with regions refuses clones.
     _rule(file_commands.CloneRange, lambda _, op: [op.number, op.source], replicated=False),
-    _rule(file_commands.MakeUnnamed, lambda _, op: [op.parent], replicated=False),
-    _rule(file_commands.MakeUnmetered, lambda _, op: [op.parent], replicated=False),
-    _rule(file_commands.ReplaceEntry, _replaced_and_new, replicated=False),
-    _rule(file_commands.ReplaceOnCredit, _replaced_and_new, replicated=False),
-    *_internal(file_commands.ReleaseUnnamed),
+    _rule(file_commands.MakeUnnamed, lambda _, op: [op.parent], replicated=True),
+    _rule(file_commands.MakeUnmetered, lambda _, op: [op.parent], replicated=True),
+    _rule(file_commands.ReplaceEntry, _replaced_and_new, replicated=True),
+    _rule(file_commands.ReplaceOnCredit, _replaced_and_new, replicated=True),
+    _rule(file_commands.ReleaseUnnamed, _no_inodes, replicated=True),
     # The leases that it overtakes are recalled afterwards (geo.lease_conflicts).
     _rule(region_commands.MarkConflictResolved, _no_inodes, replicated=True),
     # Each region stores, protects and reclaims its own copy of the data. File contents do not change.
@@ -160,13 +160,15 @@ RULES: Final = checked_rules([
     ),
     # So do its schedules and snapshots.
     *_internal(protection_commands.PutDocument, *get_args(protection_commands.SnapshotOperation)),
-    # A volume with regions refuses quotas, and a scan is refused while there are leases.
+    # Other regions receive the results of quota and retention commands in this form (geo.constraints).
+    _rule(PutConstraints, lambda _, op: [row.number for row in op.inodes], replicated=False),
+    # A scan is refused while there are leases.
     *_internal(*get_args(quota_commands.QuotaOperation)),
-    # It also refuses retention. A mount asks the daemon before it refuses a change, so unsealing needs no recall.
+    # A mount asks the daemon before it refuses a change, so unsealing needs no recall.
     _rule(Retain, _sealed_and_pinned, replicated=False),
     _rule(PlaceHold, _sealed_and_pinned, replicated=False),
     *_internal(ReleaseHold, AdvanceRetentionClock),
-    # It also refuses partitions. The commands that need leases to end recall them.
+    # A volume with regions refuses partitions. The commands that need leases to end recall them.
     _rule(partition_commands.RemovePartitionRoot, lambda _, op: [op.number], replicated=False),
     _rule(partition_commands.RemovePartitionStub, _stub_parent, replicated=False),
     *_internal(

@@ -18,7 +18,16 @@ from dwd.model.region import RegionId, VersionVector
 from dwd.model.scope import Scope
 from dwd.model.segment import Segment
 from dwd.model.topology import BrickAdminState
-from dwd.statemachine.schema.file_commands import FileOperation
+from dwd.statemachine.schema.constraint_commands import PutConstraints
+from dwd.statemachine.schema.file_commands import (
+    Allocate,
+    FileOperation,
+    MakeUnmetered,
+    MakeUnnamed,
+    ReleaseUnnamed,
+    ReplaceEntry,
+    ReplaceOnCredit,
+)
 from dwd.statemachine.schema.partition_commands import PartitionOperation
 from dwd.statemachine.schema.protection_commands import PutDocument, SnapshotOperation
 from dwd.statemachine.schema.quota_commands import QuotaOperation
@@ -509,6 +518,9 @@ LockOperation: TypeAlias = PutLocks | RenewLocks | ExpireLocks
 LeaseOperation: TypeAlias = TakeLease | ReclaimLease | ReturnLeases | RecallLeases | RevokeLeases
 
 
+ShippedFileOperation: TypeAlias = (
+    Allocate | MakeUnnamed | MakeUnmetered | ReleaseUnnamed | ReplaceEntry | ReplaceOnCredit | LeaveWhiteout
+)
 Shippable: TypeAlias = (
     MakeNode
     | Link
@@ -522,6 +534,8 @@ Shippable: TypeAlias = (
     | PutRealm
     | Confirm
     | MarkConflictResolved
+    | ShippedFileOperation
+    | PutConstraints
 )
 
 
@@ -569,9 +583,10 @@ class Transfer(msgspec.Struct, frozen=True, array_like=True, tag=36):
     seen: VersionVector = ()  # first and last command only: the source's version vector
     contests: tuple[InodeConflictState, ...] = ()  # conflict state of `inodes`
     cut: StableCut | None = None  # first and last command of a copy of active-active realms only
+    constraints: tuple[PutConstraints, ...] = ()  # each for one of `inodes`
 
 
-GeoOperation: TypeAlias = Replicate | Transfer | RegionControlOperation
+GeoOperation: TypeAlias = Replicate | Transfer | PutConstraints | RegionControlOperation
 Operation: TypeAlias = (
     MakeNode
     | Link

@@ -54,7 +54,7 @@ class MakeUnnamed(msgspec.Struct, frozen=True, array_like=True, tag=72):
 
 
 class ReleaseUnnamed(msgspec.Struct, frozen=True, array_like=True, tag=73):
-    """Turn an unnamed file of the requesting session into an orphan. Any other inode is left unchanged."""
+    """Turn an unnamed file of the requesting session, or of none, into an orphan. Any other inode is unchanged."""
 
     number: InodeNumber
 

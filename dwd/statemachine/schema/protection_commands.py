@@ -13,7 +13,7 @@ class PutDocument(msgspec.Struct, frozen=True, array_like=True, tag=74):
     kind: str
     name: str
     value: bytes | None
-    seen: LogIndex
+    seen: LogIndex | None  # None, from cluster version COMBINED_FEATURES: unconditional
 
 
 class CreateSnapshot(msgspec.Struct, frozen=True, array_like=True, tag=75):

@@ -27,6 +27,7 @@ class DropQuota(msgspec.Struct, frozen=True, array_like=True, tag=80):
 class ScanQuota(msgspec.Struct, frozen=True, array_like=True, tag=81):
     """Add a bounded number of existing inodes to a quota, or discard the pending scan of a removed one.
 
+    A pending quota instead gets its id, which is the outcome's value.
     Refused with EBUSY while any lease is in force, because its holder would not notice the change.
     """
 

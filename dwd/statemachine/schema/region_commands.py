@@ -18,6 +18,7 @@ from dwd.model.region import (
     VersionVector,
 )
 from dwd.model.segment import PackedRange, Segment
+from dwd.statemachine.schema.constraint_commands import PutConstraints
 
 
 class CreateRegionGroup(msgspec.Struct, frozen=True, array_like=True, tag=31):
@@ -169,6 +170,7 @@ class PromotePartialResync(msgspec.Struct, frozen=True, array_like=True, tag=53)
     inodes: tuple[Inode, ...] = ()  # as in a Transfer
     entries: tuple[tuple[InodeNumber, bytes, InodeNumber], ...] = ()
     takes: bool = False  # become the primary; names one realm, because a command has one outbox row
+    constraints: tuple[PutConstraints, ...] = ()  # as in a Transfer
 
 
 class Promise(msgspec.Struct, frozen=True, array_like=True, tag=43):

@@ -6,7 +6,8 @@ from typing import NoReturn
 from msgspec.structs import replace
 
 from dwd.model.errors import Unreachable
-from dwd.model.ids import InodeNumber, LogIndex
+from dwd.model.ids import ROOT, InodeNumber, LogIndex
+from dwd.model.inode import Inode
 from dwd.model.region import ROOT_REALM, GeoLevel, RealmId, RealmMode, RegionAdminState, RegionId
 from dwd.statemachine.schema import keys, records
 from dwd.statemachine.schema.records import RealmRecord, RegionRecord
@@ -145,15 +146,31 @@ def allows_lease(state: State, realm: RealmRecord | None, *, to_write: bool) -> 
         return False
     if not to_write:
         return True
-    is_sole_writer = (realm.primary, realm.mode) == (
-        state.volume.region,
-        RealmMode.HOME,
-    ) and realm.promised <= realm.epoch
-    return (
-        is_sole_writer and realm.level < GeoLevel.QUORUM and not (realm.forwards or realm.is_frozen or is_leased(realm))
-    )
+    is_primary = (realm.primary, realm.mode) == (state.volume.region, RealmMode.HOME) and realm.promised <= realm.epoch
+    return is_primary and realm.level < GeoLevel.QUORUM and not (realm.forwards or realm.is_frozen or is_leased(realm))
 
 
 def is_promised(realm: RealmRecord) -> bool:
     """Return whether acknowledged changes in a realm must survive the loss of its primary."""
     return realm.level >= GeoLevel.QUORUM or is_leased(realm)
+
+
+def is_sole_writer(state: State, number: RealmId) -> bool:
+    """Return whether this volume, and no other region, may change a realm now. A standalone volume may."""
+    realm = realms(state).get(number)
+    if realm is None:
+        return not state.volume.region
+    return realm.primary == state.volume.region and not (realm.merges or realm.is_frozen)
+
+
+def is_realm_root(state: State, number: InodeNumber) -> bool:
+    """Return whether a directory is the root of the volume or of a realm."""
+    return number == ROOT or any(realm.root == number for realm in realms(state).values())
+
+
+def is_replicated(state: State, inode: Inode) -> bool:
+    """Return whether all regions keep an inode: it is linked, or is an unnamed file in a single-primary realm."""
+    if inode.links:
+        return True
+    realm = realms(state).get(inode.realm)
+    return realm is not None and not realm.merges and not state.is_orphan(inode.number)

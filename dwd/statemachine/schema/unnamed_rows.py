@@ -4,10 +4,14 @@ An unnamed file is not an orphan. If it were, a late report that no mount holds 
 """
 
 from collections.abc import Iterator
+from typing import Final
 
 from dwd.model.ids import InodeNumber, SessionId
 from dwd.statemachine.schema import keys, records
 from dwd.statemachine.schema.state import State
+
+# Holds the files of other regions, and those whose release has yet to be shipped. The primary releases them.
+NO_SESSION: Final = SessionId(b"\xffno such session")
 
 
 def count(state: State) -> int:
@@ -19,6 +23,24 @@ def count(state: State) -> int:
 def exists(state: State, session: SessionId, number: InodeNumber) -> bool:
     """Return whether an inode is an unnamed file of a session."""
     return state.store.get(keys.unnamed(session, number)) is not None
+
+
+def holder(state: State, number: InodeNumber) -> SessionId | None:
+    """Return the session of an unnamed file, or None if the inode is not one."""
+    if exists(state, NO_SESSION, number):
+        return NO_SESSION
+    return next((session for session, unnamed in listed(state) if unnamed == number), None)
+
+
+def acting_session(state: State, number: InodeNumber) -> SessionId:
+    """Return the session for which the current command acts on an unnamed file. Another region acts for any."""
+    return (holder(state, number) or NO_SESSION) if state.origin else state.session
+
+
+def abandon(state: State, session: SessionId, number: InodeNumber) -> None:
+    """Leave the release of an unnamed file, which must exist, to its primary region."""
+    remove(state, session, number)
+    add(state, NO_SESSION, number)
 
 
 def listed(state: State, session: SessionId | None = None) -> Iterator[tuple[SessionId, InodeNumber]]:

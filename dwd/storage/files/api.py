@@ -23,6 +23,7 @@ from dwd.model.ids import SessionId
 from dwd.statemachine.geo.realms import NOT_AT_PRIMARY, client_outcome
 from dwd.statemachine.namespace import leases, locks, scopes, sessions
 from dwd.statemachine.namespace.file_operations import check_supported
+from dwd.statemachine.namespace.files import is_sealed_against
 from dwd.statemachine.schema.commands import (
     FileData,
     LeaveWhiteout,
@@ -273,7 +274,9 @@ class FileApi:
 
     def _stored(self, request: Store, pending: PendingRequest, outcome: Outcome, *, is_forwarded: bool) -> None:
         if isinstance(outcome, Refused) or outcome.value:  # value: files that were skipped; the others were written
-            skipped = NOT_AT_PRIMARY if self._metadata.state.volume.region else _SEALED
+            state = self._metadata.state
+            is_sealed = any(is_sealed_against(state.find_inode(file.number), file) for file in request.files)
+            skipped = NOT_AT_PRIMARY if state.volume.region and not is_sealed else _SEALED
             refusal = outcome if isinstance(outcome, Refused) else skipped
             if refusal == NOT_AT_PRIMARY and not is_forwarded:
                 pending.start(_finish_with(self._forwarder.declined(StoreData(None, request.files)), pending))

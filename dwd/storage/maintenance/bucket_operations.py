@@ -7,6 +7,7 @@ import trio
 
 from dwd.model import cluster_version
 from dwd.model.buckets import bucket_url
+from dwd.model.combinations import Combination
 from dwd.model.errors import BadConfig, NamespaceRefusal, NothingToDo, NotSafe, Overloaded
 from dwd.model.ids import BrickId
 from dwd.model.protection import Protection
@@ -62,9 +63,9 @@ async def add_bucket(register: BrickRegistry, views: ReadViews, text: str, *, dr
 def _check_addition(state: State, buckets: Buckets, url: str) -> None:
     cluster_version.require(state.version, cluster_version.EXTERNAL_STORAGE, "bricks in S3")
     if state.volume.region:
-        raise BadConfig("a volume with regions cannot have a bucket brick")
+        cluster_version.require(state.version, cluster_version.COMBINED_FEATURES, "bricks in S3 with regions")
     if state.partitions.in_use:
-        raise BadConfig("a volume with partitions cannot have a brick in S3, because a bucket has a single owner")
+        raise BadConfig(Combination.PARTITIONS_BUCKET.message)
     if (present := buckets.present) is None:
         return
     if (known := buckets.url(present.id)) == url:

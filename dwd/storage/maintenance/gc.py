@@ -36,6 +36,7 @@ from dwd.model.errors import BrickFault, Overloaded, Unreachable
 from dwd.model.ids import BrickId, LogIndex, SegmentId, ShardIndex, segment_epoch
 from dwd.model.partition_ids import epoch_of, segment_generation, segment_partition
 from dwd.model.segment import Segment
+from dwd.model.units import GIB
 from dwd.statemachine.cluster.epochs import epoch_opener, is_over
 from dwd.statemachine.geo.pinned_segments import PinnedSegments
 from dwd.statemachine.schema import keys, records
@@ -188,14 +189,22 @@ class GarbageCollector:
     def _keeps(self, segment: Segment, kept: _RetainedSegments, held_after: LogIndex | None) -> bool:
         """Return whether to retain a dead segment. Deleting files must still free a full volume."""
         is_awaited = self._awaited.is_awaited(segment)
-        if not is_awaited and (held_after is None or segment.changed <= held_after):
+        is_held = held_after is not None and segment.changed > held_after
+        if not (is_awaited or is_held):
             return False
-        if self._is_low_on_space(segment, kept.bytes + segment.stored_length - self._last_pass.recovery_bytes):
+        size = kept.bytes + segment.stored_length
+        is_excess = not is_held and is_bucket(segment.bricks[0]) and size > self._bucket_limit
+        if is_excess or self._is_low_on_space(segment, size - self._last_pass.recovery_bytes):
             kept.given_up += is_awaited
             kept.released += not is_awaited
             return False
         kept.segments, kept.bytes = kept.segments + 1, kept.bytes + segment.stored_length
         return True
+
+    @property
+    def _bucket_limit(self) -> int:
+        """The bytes of garbage that are kept for other regions in a bucket, which never runs out of space."""
+        return max(64 * GIB, self._metadata.state.volume.used)
 
     def _is_low_on_space(self, segment: Segment, needed: int) -> bool:
         """Return whether fewer than `needed` bytes are free, and removing a segment would help."""

@@ -10,6 +10,7 @@ import attrs
 import trio
 
 from dwd.model.cluster_version import NETWORK_ACCESS, require
+from dwd.model.combinations import Combination
 from dwd.model.errors import DwError, NamespaceRefusal, NotFound, Refusal
 from dwd.model.escaping import read_name, shown_name
 from dwd.model.ids import ROOT, InodeNumber
@@ -17,10 +18,11 @@ from dwd.model.inode import Inode
 from dwd.model.limits import QUOTA_WINDOW_S, QUOTAS_MAX
 from dwd.model.quantities import SIZE_MAX, parse_size
 from dwd.model.units import KIB
+from dwd.statemachine.geo import constraints
 from dwd.statemachine.namespace import leases, quotas
 from dwd.statemachine.namespace.locate import paths, resolve
 from dwd.statemachine.namespace.scopes import find_crossing_link
-from dwd.statemachine.schema import keys
+from dwd.statemachine.schema import group_version, keys
 from dwd.statemachine.schema.quota_commands import DropQuota, PutQuota, ScanQuota
 from dwd.statemachine.schema.records import QuotaRecord
 from dwd.statemachine.schema.state import State
@@ -55,10 +57,10 @@ class QuotaService:
         await self.metadata.refresh()
         require(state.version, NETWORK_ACCESS, "directory quotas")
         await self.mounts.flush()
-        directory = self._directory(request.path)
-        before = state.quotas.by_id.get(state.quotas.by_directory.get(directory.number, 0))
+        directory = self._local_directory(request.path)
+        before = state.quotas.of_directory(directory.number)
         try:
-            if before is not None and not before.unscanned:
+            if before is not None and not self._is_counting(before):
                 project = (await self.metadata.perform(PutQuota(directory.number, *limits))).value
             else:
                 project = await self._create(PutQuota(directory.number, *limits), show, is_new=before is None)
@@ -91,7 +93,10 @@ class QuotaService:
         if not request.prepares or directory.number == ROOT:
             return wire.BoundaryReport(directory=directory.number, project=before)
         try:
-            project = await self._create(PutQuota(directory.number, None, None), show, is_new=not before)
+            project = before
+            if not before or self._is_counting(state.quotas.by_id[before]):
+                self._local_directory(request.path)
+                project = await self._create(PutQuota(directory.number, None, None), show, is_new=not before)
         except NamespaceRefusal as refusal:
             cause = await self._explained(refusal, request.path, directory)
             raise Refusal(f"a token's directory needs a quota of its own, but {cause}") from refusal
@@ -108,6 +113,9 @@ class QuotaService:
             quotas.check_new(self.metadata.state, self.metadata.state.directory(operation.directory))
         async with self._without_exclusive_mounts():
             project = (await self.metadata.perform(operation)).value
+            if project in self.metadata.state.quotas.pending:
+                await self.metadata.perform(ScanQuota(project))
+            project = self.metadata.state.quotas.by_directory.get(operation.directory, project)
             await self._scan(project, show)
         return project
 
@@ -121,13 +129,8 @@ class QuotaService:
         return tuple(warnings)
 
     async def _explained(self, refusal: NamespaceRefusal, path: str, directory: Inode) -> Refusal:
-        if refusal.number == errno.EOPNOTSUPP:
-            return Refusal("a volume with regions does not support quotas")
-        if refusal.number == errno.EXDEV:
-            return Refusal(
-                f"{path} contains a partition that is in another group or is moving to one, and a quota cannot span "
-                "groups; set one on each partition instead"
-            )
+        if refusal.number == errno.EXDEV and (conflict := quotas.conflict(self.metadata.state, directory)):
+            return Refusal(f"{path}: {conflict.message}")
         if refusal.number == errno.EOVERFLOW:
             return Refusal(f"the volume has {QUOTAS_MAX} quotas, which is the limit")
         if refusal.number == errno.EEXIST and (other := quotas.overlapping(self.metadata.state, directory)):
@@ -144,7 +147,7 @@ class QuotaService:
     async def remove(self, request: wire.QuotaRemoveRequest) -> wire.QuotaRemoveReport:
         """Remove a quota. Raises NotFound if the directory has none."""
         await self.mounts.flush()
-        project = self.metadata.state.quotas.by_directory.get(self._directory(request.path).number)
+        project = self.metadata.state.quotas.by_directory.get(self._local_directory(request.path).number)
         if project is None:
             raise NotFound(f"{request.path} has no quota; see `dwd quota ls`")
         if not request.dry_run:
@@ -153,13 +156,19 @@ class QuotaService:
         return wire.QuotaRemoveReport(removed=request.path, dry_run=request.dry_run)
 
     async def run(self) -> None:
-        """Finish interrupted scans, until cancelled. Runs on the leader."""
+        """Scan pending quotas and finish interrupted scans, until cancelled. Runs on the leader."""
         await run_periodic("quota-scan", _POLL_S, self._resume_scan, retry_on=DwError)
 
     async def _resume_scan(self) -> None:
-        for key, _ in list(self.metadata.state.store.range(*keys.table(b"i"), 1)):
-            async with self._without_exclusive_mounts():
-                await self._scan(keys.number_of(key), lambda _: None)
+        state = self.metadata.state
+        pending = [project for project in state.quotas.pending if quotas.can_begin(state, state.quotas.by_id[project])]
+        if not (pending or any(state.store.range(*keys.table(b"i"), 1))):
+            return
+        async with self._without_exclusive_mounts():
+            for project in pending:
+                await self.metadata.perform(ScanQuota(project))
+            while cursors := list(state.store.range(*keys.table(b"i"), 1)):
+                await self._scan(keys.number_of(cursors[0][0]), lambda _: None)
 
     def _without_exclusive_mounts(self) -> AbstractAsyncContextManager[LocalSession]:
         """Open a session, so that no mount caches inodes without a lease while they are being changed."""
@@ -187,6 +196,17 @@ class QuotaService:
             raise Refusal(f"{path} is not a directory")
         return inode
 
+    def _local_directory(self, path: str) -> Inode:
+        """Return a directory whose quota this region may change. Raises Refusal."""
+        group_version.require(self.metadata.state, "quotas")
+        directory = self._directory(path)
+        if reason := constraints.obstacle(self.metadata.state, directory, Combination.QUOTA_ACTIVE_ACTIVE):
+            raise Refusal(f"{path}: {reason}")
+        return directory
+
+    def _is_counting(self, quota: QuotaRecord) -> bool:
+        return quota.unscanned > 0 or quota.id in self.metadata.state.quotas.pending
+
     def _row(self, quota: QuotaRecord) -> wire.QuotaRow:
         return wire.QuotaRow(
             path=self.monitor.path(quota),
@@ -194,7 +214,7 @@ class QuotaService:
             limit_bytes=quota.bytes_max or None,
             used_inodes=quota.inodes,
             limit_inodes=quota.inodes_max or None,
-            scanning=quota.unscanned > 0,
+            scanning=self._is_counting(quota),
         )
 
 

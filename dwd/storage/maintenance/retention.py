@@ -3,7 +3,7 @@
 import errno
 import time
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack, aclosing
 from typing import Final
 
@@ -11,13 +11,19 @@ import attrs
 import trio
 
 from dwd.model.cluster_version import SECURITY, require
+from dwd.model.combinations import Combination
 from dwd.model.errors import NamespaceRefusal, NotFound, Refusal
-from dwd.model.escaping import read_name
+from dwd.model.escaping import read_name, shown_name
 from dwd.model.inode import Inode
 from dwd.model.quantities import parse_duration
 from dwd.model.units import NS_PER_S
+from dwd.statemachine.geo import constraints
+from dwd.statemachine.namespace.locate import paths
+from dwd.statemachine.namespace.partitions import ancestors
 from dwd.statemachine.namespace.retention import HOLDS_MAX
+from dwd.statemachine.schema import group_version, region_rows
 from dwd.statemachine.schema import retention_rows as rows
+from dwd.statemachine.schema.records import RealmRecord
 from dwd.statemachine.schema.retention_commands import PlaceHold, ReleaseHold, Retain, SealTarget
 from dwd.statemachine.schema.retention_rows import SealRecord
 from dwd.storage.files.api import FileApi
@@ -33,7 +39,6 @@ from dwd.wire.admin.protocol import Progress
 _NAME_CHARACTERS_MAX: Final = 64
 _REASON_CHARACTERS_MAX: Final = 500
 _WRITE_BACK_S: Final = 1.5  # a mount on another node sends what it has buffered without a lease within this time
-_WITH_REGIONS: Final = "a volume with regions does not support retention or legal holds"
 _UNSEALED: Final = SealRecord()
 
 
@@ -45,6 +50,7 @@ class RetentionService:
     mounts: Mounts
     files: FileApi
     views: ReadViews
+    replicated: Callable[[list[RealmRecord]], Awaitable[None]]  # waits until all regions have these realms' seals
 
     async def retain(self, request: wire.RetentionSetRequest, show: ShowProgress) -> wire.RetentionChangeReport:
         """Set or extend retention periods. Raises Refusal, Unreachable."""
@@ -100,7 +106,7 @@ class RetentionService:
         state, totals, session = self.metadata.state, Totals(), None
         await self._check_supported()
         silent = await self.mounts.flush()
-        self._find(request.path)  # before any mount loses its caches
+        realms = self._realms(self._find(request.path))  # before any mount loses its caches
         async with AsyncExitStack() as stack:
             if not request.dry_run:  # the session ends exclusive access, and its commands recall leases
                 opening = local_session(self.metadata, self.mounts, self.files, "retention")
@@ -121,9 +127,10 @@ class RetentionService:
             except NamespaceRefusal as refusal:
                 if refusal.number == errno.EOVERFLOW:
                     raise Refusal(f"the volume has {HOLDS_MAX} legal holds, which is the limit") from refusal
-                if refusal.number == errno.EOPNOTSUPP:
-                    raise Refusal(_WITH_REGIONS) from refusal
+                self._realms(self._find(request.path))
                 raise
+        if realms and not request.dry_run:
+            await self.replicated(realms)
         older = [mount.label for mount in self.mounts.all() if mount.peer is not None and mount.version < SECURITY]
         return totals, [
             *(f"the mount at {label} did not respond; its buffered writes may be refused" for label in silent),
@@ -134,19 +141,26 @@ class RetentionService:
         """Release files from a legal hold. Raises NotFound if none below the path is in it."""
         state, totals, retained = self.metadata.state, Totals(), 0
         await self._check_supported()
-        async with aclosing(walk(state, self._find(request.path))) as pages:
+        top = self._find(request.path)
+        if reason := constraints.obstacle(state, top.inode, Combination.RETENTION_ACTIVE_ACTIVE):
+            raise Refusal(f"{request.path}: {reason}")
+        async with aclosing(walk(state, top)) as pages:
             async for page in pages:
                 held = {found.inode.number: found for found in page if request.name in self._record(found).holds}
                 totals.unchanged += len(page) - len(held)
+                for number, found in list(held.items()):
+                    if reason := constraints.obstacle(state, found.inode, Combination.RETENTION_ACTIVE_ACTIVE):
+                        totals.problem(held.pop(number).path, reason)
                 for found in held.values():
                     totals.count(found.inode)
                     record = self._record(found)
                     retained += bool(record.until or len(record.holds) > 1)
-                if held and not request.dry_run:
-                    await self.metadata.perform(ReleaseHold(tuple(held), request.name))
+                for realm in () if request.dry_run else {found.inode.realm for found in held.values()}:
+                    numbers = tuple(number for number, found in held.items() if found.inode.realm == realm)
+                    await self.metadata.perform(ReleaseHold(numbers, request.name))
                     await self.metadata.catch_up()
                 _show(show, totals)
-        if not (totals.files or totals.directories):
+        if not (totals.files or totals.directories or totals.problems):
             raise NotFound(f"{request.path} is not under the legal hold {request.name!r}; see `dwd retention show`")
         await self.metadata.barrier()
         warnings = [f"{retained:,} files or directories stay sealed by retention or another hold"] if retained else []
@@ -200,8 +214,21 @@ class RetentionService:
     async def _check_supported(self) -> None:
         await self.metadata.refresh()
         require(self.metadata.state.version, SECURITY, "retention and legal holds")
-        if self.metadata.state.volume.region:
-            raise Refusal(_WITH_REGIONS)
+        group_version.require(self.metadata.state, "retention and legal holds")
+
+    def _realms(self, top: Found) -> list[RealmRecord]:
+        """Return the realms of a tree. Raises Refusal unless this region can seal all of them."""
+        state = self.metadata.state
+        realms = [
+            realm
+            for realm in region_rows.realms(state).values()
+            if realm.root and (realm.id == top.inode.realm or top.inode.number in ancestors(state, realm.root))
+        ]
+        for realm in realms:
+            if reason := constraints.obstacle(state, state.inode(realm.root), Combination.RETENTION_ACTIVE_ACTIVE):
+                path = top.path if realm.id == top.inode.realm else paths(state, [realm.root])[realm.root]
+                raise Refusal(f"{shown_name(path)}: {reason}")
+        return realms
 
     def _find(self, path: str) -> Found:
         if not path:

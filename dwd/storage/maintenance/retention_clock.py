@@ -10,7 +10,7 @@ from dwd.model.errors import DwError
 from dwd.model.ids import LogIndex
 from dwd.model.units import NS_PER_S
 from dwd.statemachine.schema import retention_rows as rows
-from dwd.statemachine.schema.commands import Command
+from dwd.statemachine.schema.commands import Command, Replicate, Transfer
 from dwd.statemachine.schema.outcomes import Outcome
 from dwd.statemachine.schema.retention_commands import AdvanceRetentionClock, Retain
 from dwd.storage.metadata.metadata import Metadata
@@ -36,7 +36,7 @@ class RetentionClock:
 
     def applied(self, command: Command, _: Outcome) -> None:
         """Observe an applied command, which may have started the clock."""
-        if type(command.operation) is Retain:
+        if type(command.operation) in {Retain, Replicate, Transfer}:
             self._started.set()
 
     async def run(self) -> None:

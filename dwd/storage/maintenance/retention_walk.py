@@ -138,7 +138,8 @@ class BatchSealer:
 
     async def _queue(self, found: Found) -> None:
         cost = max(1, len(found.entries))
-        if self._batch_entries + cost > BATCH_MAX:
+        realm = next(iter(self._batch.values()), found).inode.realm
+        if self._batch_entries + cost > BATCH_MAX or found.inode.realm != realm:
             await self._submit()
         self._batch[found.inode.number] = found
         self._batch_entries += cost

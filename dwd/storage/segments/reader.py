@@ -414,7 +414,9 @@ def lost(segment: Segment, problems: Problems) -> SegmentLost:
     """Return the error to raise when too few shards are readable."""
     why = "; ".join(dict.fromkeys(map(str, problems)))
     if is_one_object(segment) and not any(isinstance(error, CorruptShard | ShardMissing) for error in problems):
-        return SegmentLost(f"segment {segment.id:016x} cannot be read now ({why})")
+        outage = SegmentLost(f"segment {segment.id:016x} cannot be read now ({why})")
+        outage.is_outage = True
+        return outage
     return SegmentLost(
         f"segment {segment.id:016x}: fewer than the {segment.protection.k} required shards are readable ({why}); "
         "bring a missing brick back, or restore the files from a backup"

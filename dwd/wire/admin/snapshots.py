@@ -4,6 +4,7 @@ from typing import Annotated, Final, Literal
 
 import msgspec
 
+from dwd.model.combinations import Combination
 from dwd.model.errors import Refusal
 from dwd.wire.admin.command import AdminCommand, AuditClass, PathKind, Permission, Request, Scheduling, argument, option
 from dwd.wire.admin.reports import ByteCount, Report, UnixTime
@@ -145,9 +146,7 @@ class SnapshotRestoreRequest(Request, frozen=True, kw_only=True):
         return "replaces current files with their versions in the snapshot"
 
 
-ACROSS_GROUPS: Final = (
-    "the volume has partitions in several groups, and a snapshot cannot span groups; use `dwd backup create`"
-)
+ACROSS_GROUPS: Final = Combination.SNAPSHOTS_GROUPS.message
 
 SNAPSHOT_CREATE: Final = AdminCommand(
     "snapshot create", "take a read-only snapshot of the whole volume",

@@ -13,6 +13,7 @@ import msgspec
 
 from dwd.codec.volume_identity import BrickLocation, VolumeIdentity, written_path
 from dwd.codec.wrapped_key import WrappedKey
+from dwd.model.combinations import Combination
 from dwd.model.errors import BadConfig
 from dwd.model.ids import BrickId
 from dwd.storage.bricks.io.directory import create_brick
@@ -132,9 +133,7 @@ class BrickLocations:
         if self._witness:
             raise BadConfig(f"this node is a witness and cannot have bricks; add {path} on another node")
         if self._identity.database:
-            raise BadConfig(
-                "a volume whose log is in PostgreSQL cannot have disk bricks; restart it with --metadata embedded first"
-            )
+            raise BadConfig(Combination.POSTGRESQL_DISKS.message)
 
     def _check_free(self, path: Path, unless: BrickLocation | None = None) -> None:
         """Check that the path does not overlap another brick, the metadata or a dwfs mount."""

@@ -132,7 +132,8 @@ def _entry_in_quota(state: State, result: MetadataCheckResult, subject: str, par
     directory, table = state.find_inode(parent), state.quotas
     if directory is None or table.scanning:
         return
-    want, have = table.by_directory.get(inode.number) or state.live_project(directory), state.live_project(inode)
+    own = table.by_directory.get(inode.number, 0)
+    want, have = (0 if own in table.pending else own) or state.live_project(directory), state.live_project(inode)
     if have != want and (inode.is_directory or not inode.project):
         result.found("wrong-quota", subject, f"belongs to quota {have}, expected {want}")
 
@@ -140,7 +141,7 @@ def _entry_in_quota(state: State, result: MetadataCheckResult, subject: str, par
 def _count_in_quota(state: State, result: MetadataCheckResult, inode: Inode) -> None:
     if state.is_orphan(inode.number):
         result.quotas[inode.project, "orphan_bytes"] += inode.allocated
-    elif inode.number not in state.quotas.by_directory:
+    elif state.quotas.by_directory.get(inode.number) != inode.project:
         result.quotas[inode.project, "bytes"] += inode.allocated
         result.quotas[inode.project, "inodes"] += 1
 
@@ -223,7 +224,8 @@ def _extent_fits(state: State, result: MetadataCheckResult, subject: str, number
 def _unnamed(state: State, result: MetadataCheckResult) -> Iterator[None]:
     for session, number in unnamed_rows.listed(state):
         inode = state.find_inode(number)
-        if inode is None or inode.links or state.store.get(keys.session(session)) is None:
+        has_session = session == unnamed_rows.NO_SESSION or state.store.get(keys.session(session)) is not None
+        if inode is None or inode.links or not has_session:
             result.found("wrong-orphan", f"inode {number}", "is unnamed, but is missing, linked or has no session")
         result.unnamed.add(number)
         yield

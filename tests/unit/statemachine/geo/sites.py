@@ -13,12 +13,22 @@ from dwd.geo.regions import admin_state_command
 from dwd.model.errors import RegionRefused
 from dwd.model.ids import InodeNumber, LogIndex, SegmentId, VolumeId
 from dwd.model.region import RealmId, RegionAdminState, RegionId
-from dwd.statemachine.geo import merge, merkle, outbox, partial_resync, regions
+from dwd.statemachine.geo import constraints, merge, merkle, outbox, partial_resync, regions
 from dwd.statemachine.geo.comparison import realms_of
 from dwd.statemachine.geo.realms import shown
 from dwd.statemachine.geo.resync_messages import ResyncQuery, SuspectInodes
 from dwd.statemachine.schema import keys, records, region_rows
-from dwd.statemachine.schema.commands import FileData, MakeNode, Operation, Replicate, Shipped, StoreData, Transfer
+from dwd.statemachine.schema.commands import (
+    FileData,
+    LeaveWhiteout,
+    MakeNode,
+    Operation,
+    Replicate,
+    Shipped,
+    StoreData,
+    Transfer,
+)
+from dwd.statemachine.schema.file_commands import MakeUnnamed
 from dwd.statemachine.schema.outcomes import Outcome
 from dwd.statemachine.schema.records import RealmRecord
 from dwd.statemachine.schema.region_commands import Acked, CreateRegionGroup, JoinRegionGroup, PutRegion
@@ -48,7 +58,7 @@ class Site(Volume):
         self, operation: Operation, session: bytes = b"", request: int = 0, answered: int = 0, stamp: int = 0
     ) -> Outcome:
         """Log and apply a command, using the region's own inode numbers."""
-        if isinstance(operation, MakeNode):
+        if isinstance(operation, MakeNode | MakeUnnamed | LeaveWhiteout):
             operation = replace(operation, number=self.next_number)
         outcome = super().outcome(operation, session, request, answered, stamp)
         for realm in region_rows.realms(self.state).values():
@@ -69,7 +79,7 @@ class Site(Volume):
         for _, raw in self.store.range(*keys.table(b"I")):
             inode = records.INODE.decode(raw)
             if inode.links and realm in {None, inode.realm}:
-                normalized = replace(inode, changed=LogIndex(0), protection=None, read_level=None, content=0)
+                normalized = replace(inode, changed=LogIndex(0), protection=None, read_level=None, content=0, project=0)
                 xattrs = [(key, records.XATTR.decode(row).value) for key, row in self.rows_of(b"X", inode.number)]
                 names = [
                     (keys.entry_name(key), records.ENTRY.decode(row).number)
@@ -77,6 +87,8 @@ class Site(Volume):
                 ]
                 content = self.read(inode.number) if inode.is_regular else b""
                 seen[inode.number] = (normalized, xattrs, sorted(names), content)
+                if constraints.exist(self.state, inode):
+                    seen[inode.number] += constraints.compared(self.state, inode.number)
         return seen
 
     def rows_of(self, letter: bytes, number: InodeNumber) -> list[tuple[bytes, bytes]]:
