@@ -92,13 +92,14 @@ def _verify(invocation: Invocation) -> Report:
     from dwd.operations.backup.io.verify import verify
 
     request = msgspec.convert(invocation.request, commands.BackupVerifyRequest)
+    source = source_of(request)
     return verify(
         _path(request.target),
         backup=request.backup,
         signers=accepted_signers(request.key, invocation.data),
         max_age_s=parse_duration(request.max_age) if request.max_age else 0,
         show=invocation.show,
-        keys=partial(remembered, invocation.data),
+        keys=lambda: [source] if source else remembered(invocation.data),
     )
 
 

@@ -6,15 +6,16 @@ import threading
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, suppress
+from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeVar
 
 import msgspec
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from dwd.cli.admin_client import AdminConnection, open_admin
 from dwd.daemon.unlocking import unlock
-from dwd.model.errors import DwError, NotFound, Refusal, Unreachable
+from dwd.model.errors import DwError, Fault, NotFound, Refusal, Unreachable
 from dwd.model.ids import SegmentId
 from dwd.model.quantities import parse_duration
 from dwd.operations.backup.core.source_protocol import (
@@ -27,6 +28,7 @@ from dwd.operations.backup.core.source_protocol import (
     SourceRequest,
 )
 from dwd.operations.backup.io.create import Checkpoint, check_volume, write_backup
+from dwd.operations.backup.io.encryption import backup_key
 from dwd.operations.backup.io.repository import ShowProgress, open_repository
 from dwd.operations.backup.io.signing import signing_key
 from dwd.partitions.io.cut_files import open_cuts
@@ -35,14 +37,19 @@ from dwd.security.compliance.enforcement import check_storage_tls
 from dwd.statemachine.schema.state import State
 from dwd.storage.metastore.keyring import key_of
 from dwd.system.host.data_dir import read_identity
+from dwd.system.host.key_source import source_of
 from dwd.system.host.mountinfo import covering_mount, list_mounts
 from dwd.system.host.unix_socket import connect
 from dwd.system.net.s3_session import endpoint_tls_problem
 from dwd.wire.admin.backup import BACKUP_CREATE, BACKUP_KEY, BackupCreateReport, BackupCreateRequest, BackupKeyRequest
+from dwd.wire.admin.command import AdminCommand, Request
 from dwd.wire.admin.protocol import Failed, Progress, failed
+from dwd.wire.admin.reports import Report
 
 _SEGMENT_S_MAX: Final = 300  # the wait for one segment
 _OUTCOME_S: Final = 10.0  # the wait for the daemon's explanation of a disconnect
+
+_ReportT = TypeVar("_ReportT", bound=Report)
 
 
 class _Disconnected(Unreachable):
@@ -122,6 +129,10 @@ def create(
     if identity is None:
         raise NotFound(f"{data} contains no volume")
     unlock(data, None, identity)
+    own_key, call_daemon = (
+        backup_key(identity, source_of(request), location),
+        None if temporary else partial(_call, data),
+    )
     if not temporary and "://" not in location:
         _check_directory(data, location)
     with ExitStack() as stack:
@@ -141,7 +152,9 @@ def create(
             check_storage_tls(State(store), endpoint_tls_problem(), BUCKET_REMEDY)
         try:
             source = _SegmentSource(stack.enter_context(_connect(data)))
-            checkpoint = Checkpoint(identity, State(store), index, created_ns, source.read, key_of(identity.volume))
+            checkpoint = Checkpoint(
+                identity, State(store), index, created_ns, source.read, key_of(identity.volume), own_key, call_daemon
+            )
             report = write_backup(repository, checkpoint, key, show, full=request.full)
         except _Disconnected:
             if (outcome := call.wait_ended()) is None:
@@ -151,6 +164,14 @@ def create(
             source.send(Finish(key.public_key().public_bytes_raw(), report, temporary))
         outcome = call.wait_ended()
         return outcome if isinstance(outcome, BackupCreateReport) else report
+
+
+def _call(data: Path, command: AdminCommand[Request, _ReportT], request: Request) -> _ReportT:
+    with open_admin(data) as connection:  # an idle connection would be closed during a slow upload
+        reply = connection.call(command, request, lambda _: None)
+    if isinstance(reply, Failed):
+        raise Fault(reply.message)
+    return reply
 
 
 def _check_directory(data: Path, location: str) -> None:

@@ -135,6 +135,10 @@ BACKUP_ARCHIVED: Final = _code(
     "Exempt the target from archiving and run `dwd backup create --full`, or plan for the time that the object store "
     "needs to restore them.",
 )  # fmt: skip
+SETTINGS_SUSPENDED: Final = _code(
+    "SETTINGS_SUSPENDED", Severity.WARNING, "users, schedules, alert receivers or audit sinks are suspended",
+    "Review them with `dwd suspended ls`, then run `dwd suspended resume` or `dwd suspended rm`.",
+)  # fmt: skip
 BRICK_MISSING: Final = _code(
     "BRICK_MISSING", Severity.WARNING, "a brick is missing",
     "Mount its disk or start its node. If it is lost, run `dwd brick replace ID DIR`.",
@@ -428,7 +432,7 @@ CODES: Final = MappingProxyType(
             *(SUSPICIOUS_SQL, CATALOG_FAILED),
             *(PARTITION_HOT, BALANCER_FAILING),
             ALERTING_FAILING,
-            BACKUP_ARCHIVED,
+            *(BACKUP_ARCHIVED, SETTINGS_SUSPENDED),
             *(RETENTION_CLOCK_BEHIND, COMPLIANCE_DRIFT, COMPLIANCE_DISABLED),
             *(VULNERABLE_PACKAGES, CVE_SCAN_INCOMPLETE, SECURITY_AUDIT_FAILED),
             *(LOCKS_LOST, UPGRADE_FAILED, UPGRADE_PENDING, CHECKPOINT_FAILED, BACKUP_FAILED, DRILL_FAILED, JOB_FAILED),

@@ -331,6 +331,7 @@ RETENTION_CLOCK_LAG: Final = gauge(
     "dwfs_retention_clock_lag_seconds", "Time by which the retention clock is behind the leader's system clock."
 )
 BACKUP_CREATED: Final = gauge("dwfs_backup_timestamp_seconds", "Unix time of the state in the latest backup.")
+SUSPENDED: Final = gauge("dwfs_suspended_settings", "Suspended users, schedules, alert receivers and audit sinks.")
 BUCKET_CHECKPOINT: Final = gauge(
     "dwfs_bucket_checkpoint_timestamp_seconds", "Unix time of the state in the bucket's newest checkpoint; leader only."
 )
@@ -442,7 +443,7 @@ NODE_METRICS: Final = (
     *(AUDIT_RECORDS, AUDIT_UNANCHORED, AUDIT_DROPPED, AUTH_FAILURES, AUTH_THROTTLED, SIEM_PENDING, SIEM_LAG),
     *(ALERTS, ALERT_NOTICES, ALERT_FAILING),
     *(INPUT_REJECTED, USERS, REMOTE_MOUNTS, GATEWAYS),
-    *(JOB_OK, JOB_SUCCEEDED, SNAPSHOTS, BACKUP_CREATED, DRILL_RPO, DRILL_RTO),
+    *(JOB_OK, JOB_SUCCEEDED, SNAPSHOTS, BACKUP_CREATED, SUSPENDED, DRILL_RPO, DRILL_RTO),
     *(CVE_VULNERABILITIES, CVE_SCAN_OK, CVE_SCANNED, CVE_DATA_MODIFIED),
     *(SECURITY_FAILED, SECURITY_ERRORS, SECURITY_OK, SECURITY_AUDITED),
     *(RECOVERY_RETAINED, RECOVERY_RELEASED),

@@ -25,6 +25,7 @@ from dwd.daemon.config import ServeOptions
 from dwd.daemon.fips_check import check_fips
 from dwd.daemon.recovery.detach import detach, regions_to_detach
 from dwd.daemon.recovery.fencing import check_may_force, fence, has_peers, known_peers
+from dwd.daemon.recovery.later_protections import review_users, undone_after
 from dwd.daemon.recovery.recovered_state import RecoveredState
 from dwd.daemon.recovery.surviving_bucket import SurvivingBucket, find_bucket
 from dwd.daemon.recovery.surviving_groups import SurvivingGroups, find_group, find_groups, retire_groups
@@ -122,10 +123,8 @@ def recover(options: ServeOptions, request: RecoverRequest, show: Callable[[Prog
         raise Refusal("a volume has only one bucket")
     if read_link(data) is not None or options.metadata not in {None, EMBEDDED}:
         raise Refusal(_DATABASE)
-    if request.group is not None and (request.force_new_cluster or request.abandon_partitions or request.brick):
-        raise Refusal("--group cannot be combined with --force-new-cluster, --abandon-partitions or --brick")
-    if request.group is not None and request.detach:
-        raise Refusal("--group cannot be combined with --detach, because a volume with partitions has no regions")
+    if request.group is not None:
+        _check_group_options(request)
     try:
         survivor = find_survivor(data, named, options.brick_paths, urls.pop() if urls else options.bucket)
         if survivor.identity.group:
@@ -152,6 +151,15 @@ def recover(options: ServeOptions, request: RecoverRequest, show: Callable[[Prog
         raise StoreFailed(
             f"{error.filename or data}: {error.strerror}; fix this and run `dwd recover` again"
         ) from error
+
+
+def _check_group_options(request: RecoverRequest) -> None:
+    if request.force_new_cluster or request.abandon_partitions or request.brick:
+        raise Refusal("--group cannot be combined with --force-new-cluster, --abandon-partitions or --brick")
+    if request.detach:
+        raise Refusal("--group cannot be combined with --detach, because a volume with partitions has no regions")
+    if request.suspend_users:
+        raise Refusal("--group cannot be combined with --suspend-users, because users are stored in the root group")
 
 
 @contextmanager
@@ -303,7 +311,7 @@ class _Recovery:
         index = LogIndex(highest + _INDEXES_SKIPPED)
         self.show(Progress(2, _STEPS, "steps", "checking the shards"))
         state.begin(index, time.time_ns(), 0, SessionId(b""))
-        bucket = self._take_bucket(recovered)
+        bucket, report = self._take_bucket(recovered), self._review_protections(state, report)
         survey = ShardSurvey(
             self.survivor.bricks, BucketSurvey(bucket.url, bucket.superblock.brick) if bucket else None
         )
@@ -345,6 +353,13 @@ class _Recovery:
             warnings += self._upload(self.data_dir, identity, bucket) if bucket else []
             report = replace(report, replaced_files=shown_text(str(self.data / "damaged")))
         return replace(report, warnings=(*report.warnings, *_shown(*warnings)))
+
+    def _review_protections(self, state: State, report: RecoverReport) -> RecoverReport:
+        """Warn of the protections that may be lost, and suspend the users if that was requested."""
+        notices = [undone_after(report.state_time or 0)] if report.may_be_lost else []
+        if notices or self.request.suspend_users:
+            notices += review_users(state, suspend=self.request.suspend_users)
+        return replace(report, warnings=(*report.warnings, *notices))
 
     def _was_short_of_space(self, newest: NewestState, groups: SurvivingGroups) -> bool:
         """Return whether segments that one of the restored states may refer to were removed for lack of space."""

@@ -25,17 +25,20 @@ from dwd.codec.volume_identity import VolumeIdentity, decode_identity, encode_id
 from dwd.daemon.config import CONFIG_NAME, ServeOptions, keep_choices, with_config
 from dwd.daemon.create_volume import plan_volume
 from dwd.daemon.fips_check import check_fips
+from dwd.daemon.recovery.audit_copies import AuditRestorer
+from dwd.daemon.recovery.later_protections import carry_back, undone_after
 from dwd.daemon.unlocking import with_encoding
 from dwd.ec.segment_image import build_shards
 from dwd.model.cluster_version import NEWEST, SECURITY
-from dwd.model.errors import CorruptStore, FormatTooNew, VolumeMismatch
-from dwd.model.escaping import shown_name
+from dwd.model.errors import CorruptStore, FormatTooNew, ObjectArchived, VolumeMismatch, WrongKey
+from dwd.model.escaping import shown_name, shown_text
 from dwd.model.ids import ROOT, BrickId, LogIndex, NodeId, SessionId, ShardIndex, Term
 from dwd.model.limits import SHARDS_MAX
 from dwd.model.protection import Protection, parse_protection
 from dwd.model.segment import Segment
 from dwd.model.topology import Level, default_domain
 from dwd.model.units import MIB
+from dwd.operations.backup.core.document_rules import RULES, restored_key, suspended_kind
 from dwd.operations.backup.core.manifest import Manifest
 from dwd.operations.backup.core.objects import Entry, Kind, Row
 from dwd.operations.backup.core.standalone import is_backed_up, release_leftovers, without_regions
@@ -43,6 +46,7 @@ from dwd.operations.backup.io.bounded import in_parallel
 from dwd.operations.backup.io.decryption import BackupDecoder, unlock_backup
 from dwd.operations.backup.io.repository import (
     UNPINNED,
+    UNUSABLE,
     Repository,
     ShowProgress,
     Signers,
@@ -62,9 +66,9 @@ from dwd.storage.metastore.sqlite_file import SqliteFile
 from dwd.storage.metastore.sqlite_store import SqliteStore
 from dwd.storage.metastore.wal_file import open_wal
 from dwd.storage.segments.segments import PAYLOAD_SLACK
-from dwd.system.host.data_dir import CVE, DRILLS, RUNBOOKS, DataDirectory
+from dwd.system.host.data_dir import AUDIT, CVE, DRILLS, RUNBOOKS, DataDirectory
 from dwd.system.host.durable_files import file_errors, read_small, replace_file
-from dwd.system.host.key_source import remember
+from dwd.system.host.key_source import KeySource, remember
 from dwd.wire.admin.backup import BackupRestoreReport
 from dwd.wire.admin.protocol import Progress
 
@@ -93,7 +97,8 @@ def restore(
         manifest = repository.load(repository.choose(backup)).manifest
         if manifest.cluster_version > NEWEST:
             raise FormatTooNew(f"backup {manifest.id} has cluster version {manifest.cluster_version}; upgrade dwd")
-        decoder = unlock_backup(repository, manifest, [options.key] if options.key else [])
+        sources = [options.key] if options.key else []
+        decoder = unlock_backup(repository, manifest, sources)
         if options.compresses is None:
             options = attrs.evolve(options, compresses=manifest.compresses)
         with closing(DataDirectory.open(options.data)) as data_dir:
@@ -103,7 +108,9 @@ def restore(
             identity = plan_volume(data_dir.path, options.bricks, options.brick_paths, options.protection, default)
             identity = with_encoding(identity, options)
             with _incomplete(data_dir, identity):
-                version = _Restore(repository, manifest, decoder, data_dir, identity, show).run()
+                audit = AuditRestorer(data_dir.path, identity.node, key_of(identity.volume))
+                writer = _Restore(repository, manifest, decoder, data_dir, identity, show, audit, sources)
+                version = writer.run()
                 keep_choices(options)
                 remember(data_dir.path, options.key)
                 data_dir.put_identity(replace(identity, made=True, version=version))
@@ -118,7 +125,10 @@ def restore(
         data_bytes=manifest.data_bytes,
         signer=manifest.signer,
         pinned=signers is not None,
-        warnings=(UNPINNED,) if signers is None else (),
+        audit_logs=tuple(audit.logs),
+        omitted=tuple(map(shown_text, manifest.omitted)),
+        review=tuple(map(shown_text, writer.review)),
+        warnings=(*([UNPINNED] if signers is None else []), *audit.warnings),
     )
 
 
@@ -156,7 +166,7 @@ def _remove_incomplete(data_dir: DataDirectory) -> None:
                 for name in ("shards", "spare", "superblock.copy", "superblock"):
                     _remove(brick / name)
         own_bricks = [data_dir.brick(location.path) for location in identity.bricks if not os.path.isabs(location.path)]
-        for path in (*own_bricks, data_dir.wal, data_dir.store.parent):
+        for path in (*own_bricks, data_dir.wal, data_dir.store.parent, data_dir.path / AUDIT):
             _remove(path)
         if own_bricks and own_bricks[0].parent.is_dir() and not any(own_bricks[0].parent.iterdir()):
             own_bricks[0].parent.rmdir()
@@ -179,6 +189,9 @@ class _Restore:
     _data_dir: DataDirectory
     _identity: VolumeIdentity
     _show: ShowProgress
+    _audit: AuditRestorer
+    _sources: list[KeySource]
+    review: list[str] = attrs.Factory(list)
     _done: int = 0
 
     def run(self) -> int:
@@ -198,6 +211,7 @@ class _Restore:
                 self._repository.target.finish()
                 state.begin(applied, 0, 0, SessionId(b""))
                 release_leftovers(state)
+                self.review += self._review(state)
                 if self._codec.is_active and state.version < SECURITY:
                     state.put_version(SECURITY)
                 store.mark_applied(applied)
@@ -213,6 +227,20 @@ class _Restore:
             wal.append(encode_begin_behind(HardState(Term(1), NodeId(0), applied), applied, members))
             wal.sync()
         return version
+
+    def _review(self, state: State) -> Iterator[str]:
+        """Apply the protections of the target's newest backup, and yield what an administrator must check."""
+        repository = self._repository
+        yield undone_after(self._manifest.created)
+        if not repository.target.is_stream and (latest := repository.choose("")) != self._manifest.id:
+            try:
+                newest = repository.load(latest).manifest
+                rows = unlock_backup(repository, newest, self._sources).all_rows(repository, newest)
+                yield from carry_back(state, rows, has_credentials=newest.key is not None)
+            except (*UNUSABLE, *UNDECODABLE, ObjectArchived, WrongKey) as error:
+                yield f"the revocations, seals and profiles of the newest backup are unknown: {error}"
+        if kinds := [kind for kind in RULES if any(state.store.range(*keys.documents(suspended_kind(kind)), 1))]:
+            yield f"suspended until `dwd suspended resume`: {', '.join(kinds)}"
 
     @property
     def _codec(self) -> FrameCodec:
@@ -242,14 +270,17 @@ class _Restore:
             batch: list[Row] = []
             size = 0
             for content in in_parallel(reads()):
-                rows = (row for row in self._decoder.rows(content) if row[0] and is_backed_up(row[0]))
-                batch += ((key, self._converted(key, value, placer, original)) for key, value in rows)
+                for key, value in self._decoder.rows(content):
+                    if key and is_backed_up(key):
+                        batch.append((restored_key(key), self._converted(key, value, placer, original)))
+                    else:
+                        self._audit.add(key, value)
                 size += len(content)
                 if size >= _BATCH_BYTES:
                     file.write(batch, LogIndex(0))
                     batch, size = [], 0
                 self._advance()
-            file.write(batch, LogIndex(0))
+            file.write([*batch, *self._audit.finish()], LogIndex(0))
         return following
 
     def _converted(self, key: bytes, value: bytes, placer: ShardPlacer, original: Protection) -> bytes:
@@ -264,10 +295,14 @@ class _Restore:
         bricks, fallback = tuple(placer.place(segment.id, mode)), None if mode == wanted else wanted
         return records.SEGMENT.encode(replace(segment, protection=mode, bricks=bricks, wanted=fallback))
 
+    def _matches(self, segment: Segment, entry: Entry) -> bool:
+        """Return whether an object can hold a segment. A sealed one is compared when it has been decrypted."""
+        return self._decoder.seals_segments or entry == Entry(Kind.SEGMENT, segment.digest, segment.stored_length)
+
     def _load_segments(self, state: State, entries: Iterator[Entry]) -> None:
         def writes() -> Iterator[tuple[int, Callable[[], Segment | None]]]:
             for segment, entry in zip_longest(state.segments(b"S"), entries):
-                if segment is None or entry != Entry(Kind.SEGMENT, segment.digest, segment.stored_length):
+                if segment is None or entry is None or not self._matches(segment, entry):
                     raise CorruptStore(f"the objects of backup {self._manifest.id} do not match its segment table")
                 yield entry.length, partial(self._write, bricks, segment, self._repository.reader(entry))
 

@@ -7,6 +7,8 @@ from functools import partial
 import trio
 
 from dwd.daemon.feature import Feature, FeatureContext
+from dwd.daemon.recovery.audit_copies import AuditSource
+from dwd.daemon.recovery.suspended import Suspended
 from dwd.daemon.volume_cuts import remove_cuts, write_cuts
 from dwd.model.errors import BrickFault, NoSpace, NotServed
 from dwd.monitoring.sources import MonitoringSource
@@ -21,8 +23,13 @@ from dwd.statemachine.schema import region_rows
 from dwd.system.host.data_dir import DataDirectory
 from dwd.system.net.unix_listener import open_listener
 from dwd.wire.admin.backup import (
+    AUDIT_BLOCKS,
+    AUDIT_LOGS,
     BACKUP_CREATE,
     BACKUP_KEY,
+    SUSPENDED_LS,
+    SUSPENDED_RESUME,
+    SUSPENDED_RM,
     BackupCreateReport,
     BackupCreateRequest,
     BackupKeyReport,
@@ -50,9 +57,30 @@ def connect(context: FeatureContext) -> Feature:
     async def key(_: BackupKeyRequest, __: ShowProgress) -> BackupKeyReport:
         return key_report(source.public_keys())
 
+    audit = AuditSource(context)
+    blocks = bind(AUDIT_BLOCKS, lambda request, _: audit.blocks(request))
     return Feature(
-        commands=(bind(BACKUP_CREATE, create), bind(BACKUP_KEY, key)),
+        commands=(
+            bind(BACKUP_CREATE, create),
+            bind(BACKUP_KEY, key),
+            bind(AUDIT_LOGS, lambda _, __: audit.of_cluster()),
+            blocks,
+        ),
+        peer_commands=(bind(AUDIT_LOGS, lambda _, __: audit.of_node()), blocks),
         monitoring=MonitoringSource(ArchivedTargets(context.metadata).symptoms, source.readings, source.rows),
+    )
+
+
+def connect_suspended(context: FeatureContext) -> Feature:
+    """Return the commands and reports for what a restore has suspended."""
+    suspended = Suspended(context)
+    return Feature(
+        commands=(
+            bind(SUSPENDED_LS, lambda _, __: suspended.show()),
+            bind(SUSPENDED_RESUME, lambda request, _: suspended.resume(request)),
+            bind(SUSPENDED_RM, lambda request, _: suspended.remove(request)),
+        ),
+        monitoring=MonitoringSource(suspended.symptoms, suspended.readings, suspended.rows),
     )
 
 

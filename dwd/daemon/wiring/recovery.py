@@ -8,6 +8,7 @@ from dwd.daemon.ownership import Ownership
 from dwd.daemon.recovery.bucket_checkpointing import BucketCheckpointer
 from dwd.daemon.recovery.checkpointing import Checkpointer
 from dwd.daemon.recovery.hold import RecoveryHold
+from dwd.daemon.recovery.protection_checkpoints import ProtectionCheckpoints
 from dwd.model.ids import LogIndex
 from dwd.monitoring.sources import MonitoringSource
 from dwd.servers.admin.server import bind
@@ -35,9 +36,12 @@ def connect(context: FeatureContext, ownership: Ownership | None) -> list[Featur
     context.consensus.log_needed_from = on_disks.log_needed_from
     context.garbage.holds.checkpoint = in_bucket.needed_from
     context.scheduler.add_builtin("checkpoint", context.options.checkpoint_s, on_disks.last_success, take_both)
+    protections = ProtectionCheckpoints(context, take_both)
+    context.consensus.on_applied.append(protections.applied)
     checkpoints = Feature(
+        wrap=protections.wrap,
         monitoring=MonitoringSource(readings=in_bucket.readings, rows=in_bucket.rows),
-        tasks=[on_disks.watch, on_disks.advance],
+        tasks=[on_disks.watch, on_disks.advance, protections.run],
         leader_tasks=[in_bucket.run],
         at_stop=[on_disks.at_stop, in_bucket.at_stop],
     )

@@ -574,6 +574,7 @@ def _features(  # noqa: PLR0913, PLR0917 - connects the services
         *recovery.connect(context, resources.ownership),
         *partitions.connect(context, controller),
         users.connect(context),  # after the partitions, whose routing of quota commands it uses
+        backup.connect_suspended(context),
         alerts.connect(context),
         cve.connect(context),
         keys.connect(context),

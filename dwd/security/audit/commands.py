@@ -14,7 +14,7 @@ from dwd.model.ids import NodeId
 from dwd.model.units import KIB
 from dwd.security.audit.anchors import Anchors, row_of
 from dwd.security.audit.core import selection
-from dwd.security.audit.core.checkpoints import Head
+from dwd.security.audit.core.checkpoints import RESTORED, Head
 from dwd.security.audit.core.records import Record, decode_record
 from dwd.security.audit.core.settings import AuditSettings, Sink, check_sink
 from dwd.security.audit.forwarder import Forwarder
@@ -93,7 +93,18 @@ class AuditCommands:
     async def verify_node(self, show: Callable[[Progress], None]) -> wire.AuditVerifyReport:
         """Verify the logs of this node."""
         rows = await self.anchors.verify(lambda done, total: show(Progress(done, total, "records", "")))
+        rows = [await self._verify_restored(row) if row.problem == RESTORED else row for row in rows]
         return wire.AuditVerifyReport(logs=tuple(rows))
+
+    async def _verify_restored(self, row: wire.LogRow) -> wire.LogRow:
+        anchor = self.anchors.documents.get(row.log)
+        try:
+            log = await trio.to_thread.run_sync(self.store.open, row.log)
+            await trio.to_thread.run_sync(log.load)
+            await trio.to_thread.run_sync(log.verify, anchor, lambda _: trio.from_thread.check_cancelled())
+        except DwError as damage:
+            return replace(row, state="damaged", problem=str(damage))
+        return replace(row, state="ok", problem="")
 
     async def verify(
         self, request: wire.AuditVerifyRequest, show: Callable[[Progress], None]

@@ -1,6 +1,6 @@
 """Admin commands for backups."""
 
-from typing import Annotated, Final, TypeAlias
+from typing import Annotated, Final, Literal, TypeAlias
 
 import msgspec
 
@@ -10,6 +10,7 @@ from dwd.wire.admin.command import (
     AdminCommand,
     AnyAdminCommand,
     AuditClass,
+    Delegation,
     PathKind,
     Permission,
     Request,
@@ -39,12 +40,16 @@ def _check_target(target: str) -> None:
         raise Refusal("a scheduled command has no standard input or output; give a directory or an s3:// URL")
 
 
-class BackupCreateRequest(Request, frozen=True, kw_only=True):
-    """Arguments of `dwd backup create`."""
+class BackupCreateRequest(Request, frozen=True, kw_only=True, omit_defaults=True):
+    """Arguments of `dwd backup create`. Defaults are not sent, because an older daemon refuses fields that it lacks."""
 
     target: _Target
     full: Annotated[bool, option("send every object again, even if the target has it")] = False
     wait: _Wait = "1m"
+    key_file: Annotated[
+        str | None, option("file with a root key that encrypts the backup of an unencrypted volume", PathKind.FOLDER)
+    ] = None
+    key_command: KeyCommand = None
 
     def check_repeatable(self) -> None:
         """Refuse a standard stream or an invalid duration."""
@@ -65,6 +70,7 @@ class BackupCreateReport(Report, frozen=True, kw_only=True):
     merkle_root: str
     signer: str
     archived_objects: int = 0  # those that it shares with earlier backups, and that are known to be archived
+    omitted: tuple[str, ...] = ()  # secrets and audit logs that the backup lacks
     warnings: tuple[str, ...] = ()
 
 
@@ -84,6 +90,7 @@ class BackupRow(msgspec.Struct, frozen=True, kw_only=True):
     node: int
     volume: str
     signer: str
+    encrypted: bool = False
 
 
 class BackupListReport(Report, frozen=True, kw_only=True):
@@ -105,6 +112,10 @@ class BackupVerifyRequest(Request, frozen=True, kw_only=True):
     backup: Annotated[str, option("verify only the backup with this id, or latest (default: all)")] = ""
     key: _Key = ""
     max_age: Annotated[str, option("report a problem if the newest backup is older than this, such as 26h")] = ""
+    key_file: Annotated[
+        str | None, option("file with the root key, to name the files that damage affects", PathKind.FOLDER)
+    ] = None
+    key_command: KeyCommand = None
 
     def check_repeatable(self) -> None:
         """Refuse a standard stream or an invalid duration."""
@@ -162,6 +173,9 @@ class BackupRestoreReport(Report, frozen=True, kw_only=True):
     data_bytes: ByteCount
     signer: str
     pinned: bool
+    audit_logs: tuple[str, ...] = ()
+    omitted: tuple[str, ...] = ()  # secrets and audit logs that the backup lacks
+    review: tuple[str, ...] = ()  # what is suspended, and the protections that are newer than the backup
     warnings: tuple[str, ...]
 
 
@@ -237,6 +251,94 @@ class BackupKeyReport(Report, frozen=True, kw_only=True):
     pem: str
 
 
+class AuditLogsRequest(Request, frozen=True, kw_only=True):
+    """A request for the audit logs that a backup should contain."""
+
+
+class AuditLogHeader(msgspec.Struct, frozen=True, kw_only=True):
+    """One audit log. Backups store it."""
+
+    node: int
+    log: str
+    origin: str
+    size: int  # in records
+    files: tuple[int, ...]  # the first record of each
+    anchor: bytes  # the document
+
+
+class AuditLogsReport(Report, frozen=True, kw_only=True):
+    """The audit logs of a cluster or, in reply to another node, of one node."""
+
+    logs: tuple[AuditLogHeader, ...] = ()
+    omitted: tuple[str, ...] = ()
+
+
+class AuditBlocksRequest(Request, frozen=True, kw_only=True):
+    """A request for the blocks of one file of an audit log, up to record `size`."""
+
+    node: int
+    log: str
+    file: int
+    offset: Annotated[int, msgspec.Meta(ge=0, le=1 << 40)]
+    size: int
+
+
+class AuditBlocksReport(Report, frozen=True, kw_only=True):
+    """Decrypted blocks."""
+
+    blocks: tuple[bytes, ...]
+    next_offset: int | None = None
+
+
+class SuspendedListRequest(Request, frozen=True, kw_only=True):
+    """Arguments of `dwd suspended ls`."""
+
+
+class SuspendedRequest(Request, frozen=True, kw_only=True):
+    """Arguments of `dwd suspended rm`."""
+
+    kind: Annotated[Literal["all", "user", "schedule", "receiver", "sink"], argument("the kind of item")]
+    name: Annotated[str | None, argument("one item (default: all of that kind)")] = None
+    dry_run: Annotated[bool, option("show the items, and change nothing")] = False
+
+    @property
+    def endangers(self) -> bool:
+        """Whether anything would change."""
+        return not self.dry_run
+
+    @property
+    def risk(self) -> str:
+        """What confirmation is needed for."""
+        return "deletes the suspended items"
+
+
+class SuspendedResumeRequest(SuspendedRequest, frozen=True, kw_only=True):
+    """Arguments of `dwd suspended resume`."""
+
+    revoke: Annotated[tuple[str, ...], option("leave out the credential with this access key; repeatable")] = ()
+    revoke_all: Annotated[bool, option("leave out all credentials and grants of the users")] = False
+
+    @property
+    def risk(self) -> str:
+        """What confirmation is needed for."""
+        return "activates credentials, grants and settings that may have been revoked since they were saved"
+
+
+class SuspendedRow(msgspec.Struct, frozen=True, kw_only=True):
+    """A user, schedule, alert receiver or audit sink."""
+
+    kind: str
+    name: str
+    detail: str
+
+
+class SuspendedReport(Report, frozen=True, kw_only=True):
+    """The suspended items, or those that were resumed or removed."""
+
+    items: tuple[SuspendedRow, ...]
+    dry_run: bool = False
+
+
 BACKUP_CREATE: Final = AdminCommand(
     "backup create", "back up the volume, sending only what the target lacks",
     BackupCreateRequest, BackupCreateReport, Permission.OWN, AuditClass.READ,
@@ -268,7 +370,30 @@ BACKUP_KEY: Final = AdminCommand(
     "backup key", "print the public keys that sign this volume's backups, as PEM",
     BackupKeyRequest, BackupKeyReport, Permission.OWN, AuditClass.READ,
 )  # fmt: skip
+SUSPENDED_LS: Final = AdminCommand(
+    "suspended ls", "list the users, schedules, alert receivers and audit sinks that a restore has suspended",
+    SuspendedListRequest, SuspendedReport, Permission.OWN, AuditClass.READ,
+)  # fmt: skip
+SUSPENDED_RESUME: Final = AdminCommand(
+    "suspended resume", "activate suspended users, schedules, alert receivers or audit sinks",
+    SuspendedResumeRequest, SuspendedReport, Permission.OWN, AuditClass.DESTRUCTIVE,
+)  # fmt: skip
+SUSPENDED_RM: Final = AdminCommand(
+    "suspended rm", "delete suspended users, schedules, alert receivers or audit sinks",
+    SuspendedRequest, SuspendedReport, Permission.OWN, AuditClass.DESTRUCTIVE,
+)  # fmt: skip
+
+# Sent by `dwd backup create` and between nodes; not in the registry.
+AUDIT_LOGS: Final = AdminCommand(
+    "backup audit logs", "list the audit logs for a backup",
+    AuditLogsRequest, AuditLogsReport, Permission.OWN, AuditClass.NONE, delegation=Delegation.NEVER,
+)  # fmt: skip
+AUDIT_BLOCKS: Final = AdminCommand(
+    "backup audit blocks", "return the next blocks of an audit log",
+    AuditBlocksRequest, AuditBlocksReport, Permission.OWN, AuditClass.NONE, delegation=Delegation.NEVER,
+)  # fmt: skip
 
 COMMANDS: Final[tuple[AnyAdminCommand, ...]] = (
     *(BACKUP_CREATE, BACKUP_LS, BACKUP_VERIFY, BACKUP_RESTORE, BACKUP_PRUNE, BACKUP_EXPORT, BACKUP_KEY),
+    *(SUSPENDED_LS, SUSPENDED_RESUME, SUSPENDED_RM),
 )

@@ -38,6 +38,9 @@ class RecoverRequest(Request, frozen=True, kw_only=True):
     detach: Annotated[
         bool, option("permanently separate this region from the others, and continue as a standalone volume")
     ] = False
+    suspend_users: Annotated[
+        bool, option("accept no credential until `dwd suspended resume`, in case a revocation was lost")
+    ] = False
     dry_run: Annotated[bool, option("report what would be restored and lost, and change nothing")] = False
     key_file: KeyFile = None
     key_command: KeyCommand = None

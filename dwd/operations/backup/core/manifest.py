@@ -13,7 +13,8 @@ from dwd.model.errors import CorruptStore, FormatTooNew
 from dwd.model.units import MIB
 from dwd.operations.backup.core.objects import INDEX_BYTES_MAX, Entry, Kind
 
-FORMAT: Final = 2
+FORMAT: Final = 3  # of an encrypted backup of an unencrypted volume
+ENCODED_FORMAT: Final = 2  # of a volume with encryption or compression
 PLAIN_FORMAT: Final = 1  # of a volume without encryption and compression
 MANIFEST_BYTES_MAX: Final = 32 * MIB  # enough for 100 million objects
 BACKUP_ID: Final = re.compile(r"[0-9]{8}T[0-9]{6}\.[0-9]{6}Z")
@@ -27,7 +28,7 @@ class _Versioned(msgspec.Struct, frozen=True):
 
 
 class Manifest(_Versioned, frozen=True, kw_only=True, omit_defaults=True):
-    """One backup. The indexes list all chunks of rows in key order, and then the segments in the order of table S."""
+    """One backup. The indexes list the rows in key order, the audit logs, and the segments in the order of table S."""
 
     id: str
     volume: Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{32}\Z")]
@@ -44,6 +45,8 @@ class Manifest(_Versioned, frozen=True, kw_only=True, omit_defaults=True):
     indexes: tuple[tuple[_Hex32, Annotated[int, msgspec.Meta(ge=0, le=INDEX_BYTES_MAX)]], ...]  # digest and length
     key: WrappedKey | None = None
     compresses: bool = False
+    seals_segments: bool = False  # `key` belongs to the backup, because the volume has none
+    omitted: tuple[str, ...] = ()  # secrets and audit logs that it lacks
 
     @property
     def signer(self) -> str:

@@ -14,7 +14,7 @@ import xxhash
 import zstandard
 from blake3 import blake3
 
-from dwd.codec.encryption import SALT_BYTES, Sealer, SecretKey
+from dwd.codec.encryption import SALT_BYTES, SEAL_OVERHEAD, Sealer, SecretKey
 from dwd.codec.undecodable import UNDECODABLE
 from dwd.model.errors import CorruptStore, DecryptionFailed
 from dwd.model.limits import STORED_BYTES_MAX
@@ -22,9 +22,9 @@ from dwd.model.units import KIB, MIB
 
 Row: TypeAlias = tuple[bytes, bytes]
 
-CONTENT_BYTES_MAX: Final = STORED_BYTES_MAX
 _CHECKSUM_BYTES: Final = 8
 OVERHEAD_BYTES: Final = 1 + _CHECKSUM_BYTES  # the most by which an object exceeds its content
+CONTENT_BYTES_MAX: Final = STORED_BYTES_MAX + OVERHEAD_BYTES + SEAL_OVERHEAD
 _PLAIN: Final = b"\0"
 _COMPRESSED: Final = b"\1"
 _CHUNK_BYTES: Final = 64 * KIB  # the mean size of a chunk of rows
@@ -34,6 +34,7 @@ _INDEX_ENTRIES_MAX: Final = 4096
 _ENTRY: Final = struct.Struct(">B32sI")
 INDEX_BYTES_MAX: Final = _INDEX_ENTRIES_MAX * _ENTRY.size
 _ROWS_PURPOSE: Final = "backup rows"
+_SEGMENT_PURPOSE: Final = "backup segment"
 _rows_decoder: Final = msgspec.msgpack.Decoder(list[Row])
 
 
@@ -129,9 +130,22 @@ def decode_rows(content: bytes) -> list[Row]:
 
 def seal_rows(key: SecretKey, chunk: bytes) -> bytes:
     """Compress and encrypt a chunk. The salt is a keyed hash, so an unchanged chunk is the same object again."""
-    compressed = zstandard.ZstdCompressor(level=1).compress(chunk)
-    salt = hmac.digest(key.derive("backup salt"), compressed, "sha256")[:SALT_BYTES]
-    return Sealer(key, _ROWS_PURPOSE, salt).seal(compressed)
+    return _seal(key, _ROWS_PURPOSE, zstandard.ZstdCompressor(level=1).compress(chunk))
+
+
+def _seal(key: SecretKey, purpose: str, message: bytes) -> bytes:
+    salt = hmac.digest(key.derive("backup salt"), message, "sha256")[:SALT_BYTES]
+    return Sealer(key, purpose, salt).seal(message)
+
+
+def seal_segment(key: SecretKey, content: bytes) -> bytes:
+    """Compress and encrypt a segment of an unencrypted volume, as seal_rows() does with a chunk."""
+    return _seal(key, _SEGMENT_PURPOSE, encode_object(content))
+
+
+def open_segment(key: SecretKey, plain: Entry, content: bytes) -> bytes:
+    """Return what seal_segment() was given, which must match `plain`. Raises CorruptStore, DecryptionFailed."""
+    return decode_object(plain, Sealer(key, _SEGMENT_PURPOSE, b"").open(content))
 
 
 def open_rows(key: SecretKey, content: bytes) -> bytes:

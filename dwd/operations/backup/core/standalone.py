@@ -7,6 +7,7 @@ from msgspec.structs import replace
 from dwd.model.errors import DataMissing
 from dwd.model.ids import LogIndex
 from dwd.model.region import NO_REGION, ROOT_REALM
+from dwd.operations.backup.core.document_rules import Rule, rule_of
 from dwd.statemachine.namespace.files import ExtentEdit
 from dwd.statemachine.schema import keys, merge_rows, records, region_rows, unnamed_rows
 from dwd.statemachine.schema.state import State
@@ -15,13 +16,11 @@ _CLUSTER_TABLES: Final = b"ACGKNUYZd"  # CA, scrub, garbage, bricks, nodes, toke
 _SESSION_TABLES: Final = b"MQfks"  # sessions, outcomes, locks and leases
 _REGION_TABLES: Final = b"FHRWahlmnpwxy"  # table L holds references to segments, so release_leftovers() removes it
 _OMITTED: Final = frozenset(_CLUSTER_TABLES + _SESSION_TABLES + _REGION_TABLES)
-_PROFILES: Final = keys.document(keys.COMPLIANCE_PROFILES, "")  # protected data stays protected when it is restored
-_GROUPS: Final = keys.document(keys.GROUP_PLACEMENTS, "")  # all are recorded as ended, so that no id is used again
 
 
 def is_backed_up(key: bytes) -> bool:
     """Return whether a row belongs in a backup."""
-    return key[0] not in _OMITTED or key.startswith((_PROFILES, _GROUPS))
+    return key[0] not in _OMITTED or rule_of(key) is not Rule.OMITTED
 
 
 def check_complete(state: State) -> None:

@@ -1,15 +1,13 @@
 """The names of the files that have data in a backup's damaged segments."""
 
 import sqlite3
-from collections.abc import Collection, Iterator
-from functools import partial
+from collections.abc import Collection
 from itertools import takewhile
 from typing import Final
 
 from dwd.model.escaping import shown_name
 from dwd.model.ids import ROOT
 from dwd.operations.backup.core.manifest import Manifest
-from dwd.operations.backup.core.objects import Kind, Row
 from dwd.operations.backup.io.bounded import scratch_database
 from dwd.operations.backup.io.decryption import BackupDecoder
 from dwd.operations.backup.io.repository import Repository
@@ -23,24 +21,18 @@ def affected_files(
     repository: Repository, manifest: Manifest, damaged: Collection[bytes], decoder: BackupDecoder
 ) -> list[str]:
     """Return the paths of up to 100 such files. Raises CorruptStore or UNDECODABLE if the metadata is damaged too."""
-    rows = partial(_rows, repository, manifest, decoder)
-    stored = (records.SEGMENT.decode(value) for key, value in rows() if key[:1] == b"S")
-    segments = {segment.id for segment in stored if segment.digest in damaged}
+    rows = decoder.all_rows(repository, manifest)
+    segments = {segment.id for segment, entry in decoder.segments(repository, manifest) if entry.digest in damaged}
     files: set[int] = set()
     with scratch_database(encrypted=decoder.key is not None) as database:
         database.execute("CREATE TABLE names (number BLOB PRIMARY KEY, parent BLOB, name BLOB) WITHOUT ROWID")
-        for key, value in takewhile(lambda row: row[0] < b"F" and len(files) < _FILES_MAX, rows()):
+        for key, value in takewhile(lambda row: row[0] < b"F" and len(files) < _FILES_MAX, rows):
             if key[:1] == b"D":
                 row = (b"%d" % records.ENTRY.decode(value).number, b"%d" % keys.number_of(key), keys.entry_name(key))
                 database.execute("INSERT OR IGNORE INTO names VALUES (?, ?, ?)", row)
             elif key[:1] == b"E" and records.EXTENT.decode(value).segment in segments:
                 files.add(keys.number_of(key))
         return sorted(_path(database, number) for number in files)
-
-
-def _rows(repository: Repository, manifest: Manifest, decoder: BackupDecoder) -> Iterator[Row]:
-    for entry in takewhile(lambda entry: entry.kind is Kind.ROWS, repository.entries(manifest)):
-        yield from decoder.rows(repository.read(entry))
 
 
 def _path(database: sqlite3.Connection, number: int) -> str:

@@ -6,8 +6,8 @@ An interrupted run leaves only complete objects, which the next run reuses.
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
-from itertools import islice
-from typing import TypeAlias
+from itertools import chain, islice
+from typing import Final, TypeAlias
 
 import attrs
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
@@ -15,10 +15,12 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from dwd.codec.encryption import SecretKey
 from dwd.codec.merkle_tree import MerkleTree
 from dwd.codec.volume_identity import VolumeIdentity
-from dwd.model.errors import CorruptShard, DwError, ObjectArchived, VolumeMismatch
+from dwd.model.errors import BadConfig, CorruptShard, DwError, ObjectArchived, VolumeMismatch
 from dwd.model.ids import LogIndex, SegmentId
+from dwd.model.segment import Segment
 from dwd.model.units import NS_PER_S
 from dwd.operations.backup.core.manifest import (
+    ENCODED_FORMAT,
     FORMAT,
     PLAIN_FORMAT,
     Manifest,
@@ -27,15 +29,28 @@ from dwd.operations.backup.core.manifest import (
     manifest_name,
     signature_name,
 )
-from dwd.operations.backup.core.objects import Entry, Kind, chunk_rows, encode_object, ends_index, seal_rows
+from dwd.operations.backup.core.objects import (
+    Entry,
+    Kind,
+    chunk_rows,
+    encode_object,
+    ends_index,
+    seal_rows,
+    seal_segment,
+)
+from dwd.operations.backup.core.selection import selected_rows
 from dwd.operations.backup.core.source_protocol import SEGMENTS_PER_REQUEST
-from dwd.operations.backup.core.standalone import check_complete, is_backed_up
+from dwd.operations.backup.core.standalone import check_complete
+from dwd.operations.backup.io.audit_rows import CallDaemon, audit_rows
 from dwd.operations.backup.io.bounded import DigestSet, in_parallel, scratch_database
+from dwd.operations.backup.io.encryption import BackupKey, SealedSegments
 from dwd.operations.backup.io.repository import UNUSABLE, Repository, ShowProgress, digest_of, mark_name
 from dwd.statemachine.schema.state import State
 from dwd.wire.admin.backup import BackupCreateReport
 from dwd.wire.admin.protocol import Progress
 
+_OMITTED_MAX: Final = 50  # descriptions in a report; the rest are counted
+_OMITTED_CHARACTERS_MAX: Final = 300
 _Upload: TypeAlias = tuple[int, Callable[[], int]]  # the content's length, and a job that returns the bytes sent
 
 
@@ -49,6 +64,8 @@ class Checkpoint:
     created_ns: int
     read: Callable[[Sequence[SegmentId]], Iterator[bytes]]
     key: SecretKey | None = None
+    backup_key: BackupKey | None = None  # only for a volume without a key
+    call: CallDaemon | None = None  # reads the audit logs; a drill's copy has none
 
 
 def check_volume(repository: Repository, identity: VolumeIdentity) -> list[str]:
@@ -80,6 +97,8 @@ class _Uploader:
     present: DigestSet
     archived: DigestSet  # those in the target that this backup has not referred to yet
     marked: set[bytes]
+    sealed: SealedSegments
+    omitted: list[str] = attrs.field(factory=list)
     tree: MerkleTree = attrs.field(factory=MerkleTree)
     indexes: list[Entry] = attrs.field(factory=list)
     objects: int = 0
@@ -88,14 +107,19 @@ class _Uploader:
 
     def uploads(self) -> Iterator[_Upload]:
         """List every object in the indexes, and yield the uploads of those that the target lacks."""
-        state, key = self.checkpoint.state, self.checkpoint.key
-        for rows in chunk_rows(row for row in state.store.range(b"\0", b"\xff") if is_backed_up(row[0])):
+        state, backup_key, call = self.checkpoint.state, self.checkpoint.backup_key, self.checkpoint.call
+        key = self.checkpoint.key if backup_key is None else backup_key.key
+        metadata = chunk_rows(selected_rows(state, self.omitted.append, is_encrypted=key is not None))
+        for rows in chain(metadata, chunk_rows(() if call is None else audit_rows(call, self.omitted.append))):
             chunk = rows if key is None else seal_rows(key, rows)
             entry = Entry.of(Kind.ROWS, chunk)
             yield from self._if_absent(entry, chunk)
             yield from self._list(entry)
         segments = state.segments(b"S")
         while batch := list(islice(segments, SEGMENTS_PER_REQUEST)):
+            if backup_key is not None:
+                yield from self._sealed_uploads(batch, backup_key.key)
+                continue
             entries = {segment.id: Entry(Kind.SEGMENT, segment.digest, segment.stored_length) for segment in batch}
             absent = [number for number, entry in entries.items() if self._is_absent(entry)]
             for number, content in zip(absent, self.checkpoint.read(absent), strict=True):
@@ -103,6 +127,19 @@ class _Uploader:
             for entry in entries.values():
                 yield from self._list(entry)
         yield from self._end_index()
+
+    def _sealed_uploads(self, batch: Sequence[Segment], key: SecretKey) -> Iterator[_Upload]:
+        known = ((segment.id, self.sealed.find(segment.digest)) for segment in batch)
+        entries = {number: entry for number, entry in known if entry is not None and entry.digest in self.present}
+        self.archived_objects += sum(self.archived.discard(entry.digest) for entry in entries.values())
+        absent = [segment for segment in batch if segment.id not in entries]
+        contents = zip(absent, self.checkpoint.read([segment.id for segment in absent]), strict=True)
+        jobs = ((len(content), partial(_seal, key, segment, content)) for segment, content in contents)
+        for segment, (entry, sealed) in zip(absent, in_parallel(jobs), strict=True):
+            entries[segment.id] = entry
+            yield from self._if_absent(entry, sealed)
+        for segment in batch:
+            yield from self._list(entries[segment.id])
 
     def _list(self, entry: Entry) -> Iterator[_Upload]:
         self.objects += 1
@@ -127,8 +164,7 @@ class _Uploader:
             yield len(content), partial(self._put, entry, content)
 
     def _put_segment(self, number: SegmentId, entry: Entry, content: bytes) -> int:
-        if Entry.of(Kind.SEGMENT, content) != entry:
-            raise CorruptShard(f"segment {number:016x} of the volume does not match its digest; run `dwd fsck`")
+        _check_segment(number, entry, content)
         return self._put(entry, content)
 
     def _put(self, entry: Entry, content: bytes) -> int:
@@ -141,15 +177,61 @@ class _Uploader:
         return len(stored)
 
 
+def _check_segment(number: SegmentId, entry: Entry, content: bytes) -> None:
+    if Entry.of(Kind.SEGMENT, content) != entry:
+        raise CorruptShard(f"segment {number:016x} of the volume does not match its digest; run `dwd fsck`")
+
+
+def _seal(key: SecretKey, segment: Segment, content: bytes) -> tuple[Entry, bytes]:
+    _check_segment(segment.id, Entry(Kind.SEGMENT, segment.digest, segment.stored_length), content)
+    sealed = seal_segment(key, content)
+    return Entry.of(Kind.SEGMENT, sealed), sealed
+
+
+def _continue_encryption(
+    repository: Repository, key: BackupKey | None, signer: str, sealed: SealedSegments
+) -> list[str]:
+    """Compare the key with that of the previous backup, whose objects are loaded into `sealed`. Return warnings."""
+    if not (ids := repository.ids()):
+        return []
+    try:
+        previous = repository.load(ids[-1]).manifest
+        if key is None:
+            if previous.seals_segments:
+                raise BadConfig(
+                    f"the backups in {repository.target.location} are encrypted; give --key-file or --key-command, or "
+                    "use another target"
+                )
+        elif previous.key is None:
+            return ["the earlier backups in this target are not encrypted; remove them with `dwd backup prune`"]
+        elif previous.key.key_id != key.wrapped.key_id:
+            return [f"the key has changed; the earlier backups still need key {previous.key.key_id}"]
+        elif previous.public_key == signer:  # another signer could have assigned the wrong objects
+            sealed.load(repository, previous, key.key)
+    except (*UNUSABLE, ObjectArchived) as error:
+        return [] if key is None else [f"all data was read, because the previous backup is unusable: {error}"]
+    return []
+
+
+def _summarized(omitted: Sequence[str]) -> tuple[str, ...]:
+    distinct = tuple(dict.fromkeys(text[:_OMITTED_CHARACTERS_MAX] for text in omitted))
+    more = len(distinct) - _OMITTED_MAX
+    return distinct if more <= 0 else (*distinct[:_OMITTED_MAX], f"{more} more")
+
+
 def write_backup(
     repository: Repository, checkpoint: Checkpoint, key: Ed25519PrivateKey, show: ShowProgress, *, full: bool = False
 ) -> BackupCreateReport:
     """Write a backup to a target that the caller has locked. Raises Refusal, Fault."""
     target, state = repository.target, checkpoint.state
     check_complete(state)
+    backup_key, signer = checkpoint.backup_key, key.public_key().public_bytes_raw().hex()
     with scratch_database() as database:
         present, archived = DigestSet(database), DigestSet(database, "archived")
-        uploader = _Uploader(repository, checkpoint, present, archived, set(repository.marked()))
+        uploader = _Uploader(
+            repository, checkpoint, present, archived, set(repository.marked()), SealedSegments(database)
+        )
+        warnings = _continue_encryption(repository, backup_key, signer, uploader.sealed)
         for name, is_archived in () if full else target.inventory("objects"):
             if (digest := digest_of(name)) and digest not in uploader.marked:
                 present.add(digest)
@@ -159,8 +241,9 @@ def write_backup(
         for size in in_parallel(uploader.uploads()):
             sent_objects, sent_bytes = sent_objects + 1, sent_bytes + size
             show(Progress(sent_bytes, 0, "bytes", "sent"))
+    is_encoded = checkpoint.identity.key or checkpoint.identity.compresses
     manifest = Manifest(
-        format=FORMAT if checkpoint.identity.key or checkpoint.identity.compresses else PLAIN_FORMAT,
+        format=FORMAT if backup_key else ENCODED_FORMAT if is_encoded else PLAIN_FORMAT,
         id=backup_id(checkpoint.created_ns),
         volume=checkpoint.identity.volume.hex(),
         node=checkpoint.identity.node,
@@ -172,15 +255,17 @@ def write_backup(
         data_bytes=state.volume.used,
         objects=uploader.objects,
         merkle_root=uploader.tree.root().hex(),
-        public_key=key.public_key().public_bytes_raw().hex(),
+        public_key=signer,
         indexes=tuple((index.digest.hex(), index.length) for index in uploader.indexes),
-        key=checkpoint.identity.key,
+        key=backup_key.wrapped if backup_key else checkpoint.identity.key,
+        seals_segments=backup_key is not None,
+        omitted=_summarized(uploader.omitted),
         compresses=checkpoint.identity.compresses,
     )
     stored = encode_manifest(manifest)
     target.put(signature_name(manifest.id), key.sign(stored))
     target.sync()
-    warnings = check_volume(repository, checkpoint.identity)
+    warnings += check_volume(repository, checkpoint.identity)
     if uploader.archived_objects:
         warnings.append(
             f"this backup depends on at least {uploader.archived_objects} archived objects, and cannot be verified or "
@@ -200,5 +285,6 @@ def write_backup(
         merkle_root=manifest.merkle_root,
         signer=manifest.signer,
         archived_objects=uploader.archived_objects,
+        omitted=manifest.omitted,
         warnings=tuple(warnings),
     )

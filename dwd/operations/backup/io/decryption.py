@@ -1,7 +1,8 @@
 """Access to the plaintext of a backup. Listing, verification, export and pruning do not need it."""
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
+from itertools import takewhile
 from typing import Final
 
 import attrs
@@ -12,8 +13,9 @@ from dwd.codec.segment_frames import FrameCodec, FrameRange
 from dwd.model.errors import CorruptStore, DecryptionFailed
 from dwd.model.segment import Segment
 from dwd.operations.backup.core.manifest import Manifest
-from dwd.operations.backup.core.objects import Row, decode_rows, open_rows
+from dwd.operations.backup.core.objects import Entry, Kind, Row, decode_rows, open_rows, open_segment
 from dwd.operations.backup.io.repository import UNUSABLE, Repository
+from dwd.statemachine.schema import records
 from dwd.system.host.key_source import KeySource, find_key
 
 _BACKUPS_MAX: Final = 1000  # that are searched for a root key
@@ -24,25 +26,46 @@ class BackupDecoder:
     """Decodes the objects of one backup. The methods raise CorruptStore."""
 
     key: SecretKey | None = None
+    seals_segments: bool = False
 
     def rows(self, content: bytes) -> list[Row]:
         """Return the rows of a chunk."""
         return decode_rows(content if self.key is None else open_rows(self.key, content))
 
+    def all_rows(self, repository: Repository, manifest: Manifest) -> Iterator[Row]:
+        """Yield the rows of a backup that is not a stream."""
+        for entry in takewhile(lambda entry: entry.kind is Kind.ROWS, repository.entries(manifest)):
+            yield from self.rows(repository.read(entry))
+
+    def segments(self, repository: Repository, manifest: Manifest) -> Iterator[tuple[Segment, Entry]]:
+        """Yield each segment of such a backup with its object."""
+        rows = takewhile(lambda row: row[0] < b"T", self.all_rows(repository, manifest))
+        segments = (records.SEGMENT.decode(value) for key, value in rows if key[:1] == b"S")
+        entries = (entry for entry in repository.entries(manifest) if entry.kind is Kind.SEGMENT)
+        return zip(segments, entries, strict=False)
+
     def data(self, segment: Segment, content: bytes) -> Buffer:
         """Return the data of a segment, given its stored bytes."""
-        if (transform := segment.transform) is None:
-            return content
+        key = self.key
         try:
-            return FrameCodec(self.key).decode(FrameRange(transform, segment.length, 0, segment.length), [content])
+            if key is not None and self.seals_segments:
+                content, key = (
+                    open_segment(key, Entry(Kind.SEGMENT, segment.digest, segment.stored_length), content),
+                    None,
+                )
+            if (transform := segment.transform) is None:
+                return content
+            return FrameCodec(key).decode(FrameRange(transform, segment.length, 0, segment.length), [content])
         except DecryptionFailed as error:
             raise CorruptStore(f"segment {segment.id:016x} of the backup: {error}") from error
 
 
 def unlock_backup(repository: Repository, manifest: Manifest, sources: Sequence[KeySource]) -> BackupDecoder:
-    """Return a backup's decoder. The root key of any backup in the target opens all of them. Raises WrongKey."""
+    """Return a backup's decoder. Any root key of an encrypted volume opens all its backups. Raises WrongKey."""
     if manifest.key is None:
         return BackupDecoder()
+    if manifest.seals_segments:
+        return BackupDecoder(find_key(f"backup {manifest.id}", sources, [manifest.key])[0], seals_segments=True)
     wrapped = {manifest.key: None}
     for backup in () if repository.target.is_stream or not sources else repository.ids()[-_BACKUPS_MAX:]:
         with suppress(*UNUSABLE):  # verification reports it

@@ -230,6 +230,7 @@ def list_backups(location: str) -> BackupListReport:
                     node=manifest.node,
                     volume=manifest.volume,
                     signer=manifest.signer,
+                    encrypted=manifest.key is not None,
                     **sizes,
                 )
             )

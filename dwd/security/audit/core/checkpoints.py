@@ -8,6 +8,7 @@ import msgspec
 
 from dwd.model.errors import AuditDamaged
 
+RESTORED: Final = "restored from a backup"  # in Anchor.acknowledged: the log has ended, but is still verified
 _ED25519: Final = b"\x01"  # the signature type of a signed note
 _KEY_ID_BYTES: Final = 4
 _SPKI_PREFIX: Final = bytes.fromhex("302a300506032b6570032100")

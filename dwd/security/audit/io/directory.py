@@ -2,6 +2,7 @@
 
 current       the id of the log in use
 ID/key        the origin and the signing key of a log
+ID/public     the public key of a log that was restored from a backup, whose signing key is then unrelated
 ID/N.log      its records (dwd.security.audit.io.log_files)
 ID/torn       the bytes most recently removed from its end after a crash
 failures      counts of failed authentication
@@ -16,6 +17,7 @@ from typing import Final
 from dwd.codec.encryption import SALT_BYTES, Sealer, SecretKey
 from dwd.model.errors import AuditDamaged, DecryptionFailed, NotFound
 from dwd.model.units import MIB
+from dwd.security.audit.core.checkpoints import log_of
 from dwd.security.audit.io.log_files import LogFiles, store_errors
 from dwd.system.host.durable_files import make_directories, read_beginning, replace_file
 
@@ -44,7 +46,17 @@ class AuditDirectory:
         found = _KEY.fullmatch(content)
         if found is None or not found[1].endswith(f"/{log}".encode()):
             raise AuditDamaged("the file with the signing key is damaged")
-        return LogFiles(self._path / log, found[1].decode(), bytes.fromhex(found[2].decode()), self._sealer)
+        files = LogFiles(self._path / log, found[1].decode(), bytes.fromhex(found[2].decode()), self._sealer)
+        files.public_key = self.load(f"{log}/public") or files.public_key
+        return files
+
+    def create_copy(self, origin: str, public_key: bytes) -> LogFiles:
+        """Create a log for the blocks of one that another volume signed. Raises AuditDamaged."""
+        if not _ID.fullmatch(log := log_of(origin)):
+            raise AuditDamaged("the origin of a copied audit log is malformed")
+        self.save(f"{log}/public", public_key)
+        self.save(f"{log}/key", f"{origin}\n{secrets.token_hex(32)}\n".encode())
+        return self.open(log)
 
     def create(self) -> LogFiles:
         """Create a log and make it the current one."""

@@ -62,12 +62,26 @@ class LogFiles:
         self.public_key, self._sign = signer(seed)
         self.head, self.first = Head(), 0
         self._path, self._sealer, self._clock = path, sealer, clock
-        self._is_signed = partial(is_signed, self.public_key)
         self._tree = MerkleTree()
         self._file = self._length = self._file_started_s = 0  # the last file's first record, valid length and uptime
         self._has_partial_append = False  # left by a failed append; the next one overwrites it
         self._uptime_offset = -clock()
         self._hints: dict[int, tuple[int, int]] = {}  # the file and offset of the block that begins with a record
+
+    def _is_signed(self, signature: bytes, text: bytes) -> bool:
+        return is_signed(self.public_key, signature, text)
+
+    def copy_block(self, file: int, payload: bytes) -> None:
+        """Append an encoded block to a file of a log that is being restored."""
+        with store_errors(self._path), open(self._name(file), "ab", opener=partial(os.open, mode=0o600)) as output:
+            output.write(framed(payload if self._sealer is None else self._sealer.seal(payload, self.id.encode())))
+
+    def sync_copy(self) -> None:
+        """Make the copied blocks durable."""
+        with store_errors(self._path):
+            for file in self.starts():
+                sync_file(self._name(file))
+            sync_directory(self._path)
 
     def starts(self) -> list[int]:
         """Return the first record of each file, in order."""
@@ -98,7 +112,7 @@ class LogFiles:
         """Yield the blocks of the last two files, and of earlier ones from `record` on, up to a torn tail."""
         for file in starts[max(0, min(bisect_right(starts, record) - 1, len(starts) - 2)) :]:
             try:
-                yield from ((file, end, block) for end, block in self._blocks(file))
+                yield from ((file, end, block) for end, block in self.blocks(file))
             except _BadBlock:
                 if file != starts[-1]:
                     raise
@@ -189,7 +203,7 @@ class LogFiles:
         end, head, verifier = self.head, Head(), Verifier(0, (), anchored)
         starts = self.starts()  # after reading the head, so that it includes the head's file
         starts = starts[max(0, bisect_right(starts, start) - 1) :]
-        blocks = (block for file in starts for _, block in self._blocks(file))
+        blocks = (block for file in starts for _, block in self.blocks(file))
         while head.size < end.size and (block := next(blocks, None)) is not None:
             if not head.size:
                 check_pruning(block.first, pruned)
@@ -212,7 +226,7 @@ class LogFiles:
             raise AuditDamaged(f"record {start} is missing")
         hint = self._hints.get(start, (-1, 0))
         file = starts[index - 1]
-        for offset, block in self._blocks(file, hint[1] if hint[0] == file else 0):
+        for offset, block in self.blocks(file, hint[1] if hint[0] == file else 0):
             if block.first > start + len(records):
                 break
             wanted = block.records[start + len(records) - block.first :]
@@ -229,7 +243,7 @@ class LogFiles:
 
     def subtrees(self) -> tuple[bytes, ...]:
         """Return the hashes that stand for the pruned records."""
-        return next((block.subtrees for _, block in self._blocks(self.first)), ()) if self.first else ()
+        return next((block.subtrees for _, block in self.blocks(self.first)), ()) if self.first else ()
 
     def expired(self, retention_s: int, now_ms: int) -> int:
         """Return the first record that must be kept.
@@ -247,7 +261,7 @@ class LogFiles:
 
     def _has_expired(self, file: int, following: int, retention_s: int, now_ms: int) -> bool:
         verifier, head = None, Head()
-        for _, block in self._blocks(file):
+        for _, block in self.blocks(file):
             newest_ms = max((decode_record(record).time_ms for record in block.records), default=0)
             if min(self._uptime_s() - block.uptime_s - 1, (now_ms - newest_ms) / 1000) < retention_s:
                 return False
@@ -274,7 +288,7 @@ class LogFiles:
     def _name(self, file: int) -> Path:
         return self._path / f"{file:016}.log"
 
-    def _blocks(self, first: int, offset: int = 0) -> Iterator[tuple[int, Block]]:
+    def blocks(self, first: int, offset: int = 0) -> Iterator[tuple[int, Block]]:
         """Yield the blocks of a file, each with the offset of its end."""
         path = self._name(first)
         with store_errors(path), path.open("rb") as file:

@@ -1,0 +1,79 @@
+"""Revocations, seals and profiles that are newer than a restored or recovered state."""
+
+import time
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from dwd.cluster.users import User
+from dwd.model.ids import InodeNumber
+from dwd.operations.backup.core.document_rules import USERS, parse_key, restored_key, suspended_kind
+from dwd.operations.backup.core.objects import Row
+from dwd.statemachine.schema import keys, records, retention_rows
+from dwd.statemachine.schema.state import State
+
+_SEALS: Final = b"ri"
+_UNDONE: Final = (
+    "any revocation of a user, credential or grant, retention period, legal hold or compliance profile from after {} "
+    "is undone unless it is repeated; check `dwd user ls`, `dwd retention show` and `dwd compliance status`"
+)
+
+
+def undone_after(seconds: int) -> str:
+    """Return the notice for a state that may lack the changes after a Unix time."""
+    return _UNDONE.format(time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(seconds)))
+
+
+def review_users(state: State, *, suspend: bool) -> list[str]:
+    """Suspend the users of a recovered state if that was requested, and return warnings."""
+    rows = list(state.store.range(*keys.documents(USERS)))
+    if not rows:
+        return []
+    if not suspend:
+        return ["the credentials in this state are valid, even if they were revoked later; see --suspend-users"]
+    for key, value in rows:
+        state.delete(key)
+        state.put(restored_key(key), value)
+    return ["all users are suspended; review them with `dwd suspended ls`"]
+
+
+def carry_back(state: State, newest: Iterable[Row], *, has_credentials: bool) -> list[str]:
+    """Apply the newest backup's profiles and revocations to an older one. Describe them, and the later seals."""
+    notices, users, sealed = [], dict[str, User](), 0
+    for key, value in newest:
+        kind, name = parse_key(key)
+        if kind == USERS:
+            users[name] = _user(value)
+        elif kind == keys.COMPLIANCE_PROFILES and state.store.get(key) is None:
+            state.put(key, records.DOCUMENT.encode(replace(records.DOCUMENT.decode(value), changed=state.index)))
+            notices.append(f"profile {name} was enabled after this backup, and is enabled in the restored volume")
+        elif key.startswith(_SEALS):
+            sealed += _lacks_seal(state, InodeNumber(keys.number_of(key[1:])), retention_rows.SEAL.decode(value))
+    if sealed:
+        notices.append(f"{sealed} restored files lack the retention or legal hold that they have in the newest backup")
+    return [*notices, *_revoke(state, users, has_credentials=has_credentials)]
+
+
+def _lacks_seal(state: State, number: InodeNumber, later: retention_rows.SealRecord) -> bool:
+    seal = retention_rows.find_seal(state, number) or retention_rows.SealRecord()
+    return state.find_inode(number) is not None and (seal.until < later.until or not {*later.holds} <= {*seal.holds})
+
+
+def _revoke(state: State, newest: Mapping[str, User], *, has_credentials: bool) -> Iterator[str]:
+    for key, value in list(state.store.range(*keys.documents(suspended_kind(USERS)))):
+        user, later = _user(value), newest.get(parse_key(key)[1])
+        if later is None or (later.identity, later.created) != (user.identity, user.created):
+            state.delete(key)
+            yield f"user {user.identity.name} was removed after this backup, and was not restored"
+            continue
+        kept = tuple(held for held in user.credentials if held in later.credentials or not has_credentials)
+        reduced = replace(user, credentials=kept, grant=user.grant if user.grant == later.grant else msgspec.UNSET)
+        if reduced != user:
+            state.put(key, records.DOCUMENT.encode(records.DocumentRecord(state.index, msgspec.json.encode(reduced))))
+            yield f"a credential or grant of user {user.identity.name} ended after this backup, and was not restored"
+
+
+def _user(row: bytes) -> User:
+    return msgspec.json.decode(records.DOCUMENT.decode(row).value, type=User)
