@@ -20,7 +20,7 @@ from typing import Final
 
 import attrs
 
-from tests.cluster.machines import Cluster
+from tests.cluster.machines import Cluster, Machine
 from tests.conformance.outcomes import BadOutcomesFile, Outcomes, open_outcomes
 from tests.conformance.pjdfstest import run_pjdfstest
 from tests.conformance.record import section, write
@@ -67,17 +67,16 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if options.outcomes is not None and options.suite != "xfstests":
         sys.stderr.write(f"--outcomes: {options.suite} runs as a whole and cannot be resumed\n")
         return 2
-    if options.cluster + options.external + (options.record or options.suite == "xfstests") > 1:
-        sys.stderr.write(
-            "--cluster and --external exclude each other, --record, and xfstests, which has its own volumes\n"
-        )
+    if options.cluster + options.regions + options.external + (options.record or options.suite == "xfstests") > 1:
+        sys.stderr.write("--cluster, --regions and --external exclude each other, --record, and xfstests\n")
         return 2
     try:
         outcomes = open_outcomes(options.outcomes, options.suite, _commit())
     except BadOutcomesFile as error:
         sys.stderr.write(f"{error}\n")
         return 2
-    result = (run_on_cluster if options.cluster else run_on_fresh_mount)(suite, directory, options, outcomes)
+    run = run_on_cluster if options.cluster or options.regions else run_on_fresh_mount
+    result = run(suite, directory, options, outcomes)
     if options.record:
         provenance = _describe_run(options, outcomes)
         write(ROOT / "docs/results/conformance.md", options.suite, section(options.suite, result, provenance))
@@ -103,6 +102,7 @@ def _parser() -> argparse.ArgumentParser:
         "failed on another commit",
     )
     parser.add_argument("--cluster", action="store_true", help="run on a follower's mount in a three-node cluster")
+    parser.add_argument("--regions", action="store_true", help="run on the primary of two regions, with a quota")
     parser.add_argument("--external", action="store_true", help="keep the data in MinIO and the log in PostgreSQL")
     parser.add_argument("--json", action="store_true")
     return parser
@@ -135,23 +135,39 @@ def run_on_fresh_mount(suite: Suite, directory: Path, options: argparse.Namespac
     return attrs.evolve(result, findings=result.findings + tuple(findings))
 
 
+def _follower(cluster: Cluster) -> Machine:
+    cluster.begin(3)
+    leader = cluster.leader()
+    return next(machine for machine in cluster.machines if machine is not leader)
+
+
+def _primary(cluster: Cluster) -> Machine:
+    primary, replica = cluster.machine(), cluster.machine()
+    for machine in cluster.machines:
+        machine.init("--region", machine.name)
+        machine.serve()
+    replica.request("region add", "--token", primary.request("region token create")["token"])
+    primary.request("quota set", "/", "--bytes", "1T")
+    primary.request("snapshot create", "empty")
+    return primary
+
+
 def run_on_cluster(suite: Suite, directory: Path, options: argparse.Namespace, outcomes: Outcomes) -> Result:
-    """Run a suite on a follower's mount in a new three-node cluster, then check and remove the cluster."""
+    """Run a suite on a follower or in a primary region, then check and remove the nodes."""
     cluster = Cluster(Path(tempfile.mkdtemp(prefix="dwc-")))
     cluster.root.chmod(0o755)  # suites act as other users
     findings: list[str] = []
     try:
-        cluster.begin(3)
-        leader = cluster.leader()
-        follower = next(machine for machine in cluster.machines if machine is not leader)
+        node = _primary(cluster) if options.regions else _follower(cluster)
         scratch = cluster.root / "scratch"
         scratch.mkdir()
-        mountpoint = follower.mount("-o", "allow_other")
+        mountpoint = node.mount("-o", "allow_other")
         task = Task(mountpoint, directory, scratch, tuple(options.only), options.seconds, options.seed, _log, outcomes)
-        result = suite.run(attrs.evolve(task, data=follower.data))
-        report = follower.request("fsck", check=False)
-        if report.get("findings_total") != 0:
-            findings.append(f"fsck: {json.dumps(report)}")
+        result = suite.run(attrs.evolve(task, data=node.data))
+        reports = [
+            machine.request("fsck", check=False) for machine in (cluster.machines if options.regions else [node])
+        ]
+        findings += [f"fsck: {json.dumps(report)}" for report in reports if report.get("findings_total") != 0]
     finally:
         findings += cluster.end()
         for line in findings:

@@ -12,9 +12,7 @@ import pytest
 from dwd.model.buckets import parse_s3_url
 from dwd.system.net.s3 import S3Bucket
 from tests.harness.external import keys_below, new_prefix
-from tests.harness.ports import free_port
 from tests.mount.volume import durably, dwd, run, wait_until
-from tests.regions.sites import admit_offline_region
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow]
 
@@ -239,14 +237,12 @@ def test_no_disk_is_used_during_an_outage(url, volumes):
     verify(root, digests)
 
 
-def test_an_unusable_prefix_and_regions_are_refused(url, volumes):
+def test_an_unusable_prefix_is_refused(url, volumes):
     volume, other = volumes(), volumes()
     volume.mount()
     other.mount("--brick", url)
     assert "specify a new prefix" in refusal(volume, "brick add", url)
     assert "no-such-bucket" in refusal(volume, "brick add", "s3://no-such-bucket/prefix")
-    admit_offline_region(volume.request("region token create", "--listen", f"127.0.0.1:{free_port()}")["token"])
-    assert "with regions" in refusal(volume, "brick add", new_prefix())
     assert 1001 not in shards(volume)
 
 

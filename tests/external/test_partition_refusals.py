@@ -2,6 +2,7 @@
 
 import pytest
 
+from dwd.model.combinations import Combination
 from tests.harness.postgres import postgres_server
 from tests.harness.versions import create_baseline_volume
 
@@ -14,7 +15,7 @@ def _refusal(volume, *options):
 
 
 def test_partitions_are_refused_with_the_cause(url, volumes):
-    assert "a volume with a brick in S3 cannot have partitions" in _refusal(volumes(), "--brick", url)
+    assert Combination.PARTITIONS_BUCKET.message in _refusal(volumes(), "--brick", url)
     older = volumes()
     create_baseline_volume(older.data)
     assert "partitions require cluster version 6; run `dwd upgrade finalize`" in _refusal(older)

@@ -218,11 +218,13 @@ def test_gateways_on_different_nodes_share_users_files_and_uploads(three_nodes, 
     ]
 
 
-def test_a_volume_with_regions_uses_temporary_names(volumes, gateways):
+@pytest.mark.parametrize(("mode", "status"), [("home", 204), ("active-active", 409)])
+def test_a_region_has_conditional_writes_unless_it_is_active_active(volumes, gateways, mode, status):
     volume = volumes()
     gateway = gateways(volume.data)
     user = add_user(volume.data, "root", 0)
     admit_offline_region(volume.request("region token create", "--listen", f"127.0.0.1:{free_port()}")["token"])
+    volume.request("geo mode", "/", mode, "--yes")
     assert [gateway.request(user, "PUT", url_of("b/k") + "?parents", data).status for data in (b"1", b"2")] == [
         201,
         204,
@@ -230,8 +232,8 @@ def test_a_volume_with_regions_uses_temporary_names(volumes, gateways):
     read = gateway.request(user, "GET", url_of("b/k"))
     assert read.body == b"2"
     assert gateway.request(user, "PUT", url_of("b/k"), b"3", {"If-None-Match": "*"}).status == 412
-    refused = gateway.request(user, "PUT", url_of("b/k"), b"3", {"If-Match": read.headers["ETag"]})
-    assert (refused.status, "regions" in refused.json["detail"]) == (409, True)
+    reply = gateway.request(user, "PUT", url_of("b/k"), b"3", {"If-Match": read.headers["ETag"]})
+    assert reply.status == status
     s3, data = gateway.s3(user), random.Random(2).randbytes(9 * MIB)
     (volume.root / "large").write_bytes(data)
     s3.upload_file(str(volume.root / "large"), "b", "large")

@@ -17,6 +17,7 @@ import pytest
 
 from dwd.cli.admin_client import AdminConnection
 from dwd.codec.frame import FrameReader, encode_header
+from dwd.model.combinations import Combination
 from dwd.statemachine.schema.partition_commands import (
     CancelExport,
     DrainPartition,
@@ -196,12 +197,12 @@ def test_the_groups_of_a_node_share_its_background_limit(volume: Volume) -> None
             "a snapshot cannot span groups",
         ),
         (("quota set", "/t", "--bytes", "1G"), "a quota cannot span groups"),
-        (("retention hold", "/t/a/f0"), "/t/a/f0 is in group 1, but retention and legal holds"),
-        (("retention hold", "/t"), "/t contains partitions of other groups (/t/a, /t/b), but retention"),
+        (("retention hold", "/t/a/f0"), "/t/a/f0 is in group 1: files under retention"),
+        (("retention hold", "/t"), "/t contains partitions of other groups (/t/a, /t/b): files under retention"),
         (("retention show", "/t/a"), "/t/a is in group 1"),
         (("protect", "/", "None"), "not inherited across groups"),
-        (("region token create",), "a volume with partitions cannot have regions"),
-        (("brick add", "s3://bucket/prefix"), "a volume with partitions cannot have a brick in S3"),
+        (("region token create",), Combination.PARTITIONS_REGIONS.message),
+        (("brick add", "s3://bucket/prefix"), Combination.PARTITIONS_BUCKET.message),
     ],
 )
 def test_refusals_name_their_cause(volume: Volume, arguments: tuple[str, ...], cause: str) -> None:
@@ -211,7 +212,7 @@ def test_refusals_name_their_cause(volume: Volume, arguments: tuple[str, ...], c
 @pytest.mark.parametrize(
     ("first", "undo", "cause"),
     [
-        (("quota set", "/q", "--bytes", "1G"), ("quota rm", "/q"), "a quota above it would span groups"),
+        (("quota set", "/q", "--bytes", "1G"), ("quota rm", "/q"), Combination.QUOTA_GROUPS.message),
         (("retention hold", "/q/p"), ("retention release", "/q/p", "--yes"), "retention or a legal hold"),
     ],
 )
@@ -235,7 +236,7 @@ def test_snapshots_prevent_the_first_split(clusters: Callable[[], Cluster]) -> N
     node = cluster.machines[0]
     node.request("schedule add", "nightly", "--every", "1d", "--", "snapshot", "create", "--expire", "7d")
     wait_until(lambda: node.request("snapshot ls")["snapshots"], "the job has run")
-    assert "the volume has snapshots" in refusal(node, "partition split", "/t/a")
+    assert Combination.SNAPSHOTS_GROUPS.message in refusal(node, "partition split", "/t/a")
     node.request("snapshot rm", node.request("snapshot ls")["snapshots"][0]["name"], "--yes")
     wait_until(
         lambda: "job 'nightly' takes snapshots" in refusal(node, "partition split", "/t/a"), "only the job is left"
@@ -248,7 +249,7 @@ def test_regions_prevent_partitions(clusters: Callable[[], Cluster]) -> None:
     cluster.begin(1)
     node = cluster.machines[0]
     admit_offline_region(node.request("region token create")["token"])
-    assert "a volume with regions cannot have partitions" in refusal(node, "partition enable", "/", "--yes")
+    assert Combination.PARTITIONS_REGIONS.message in refusal(node, "partition enable", "/", "--yes")
 
 
 def _apply(node: Machine, operation: PartitionOperation) -> None:

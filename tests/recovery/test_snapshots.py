@@ -141,7 +141,6 @@ def test_snapshots_expire_and_rotate_and_invalid_requests_are_refused(volumes):
     wait_until(lambda: names() == ["hourly", *made[1:]], "one has expired and one is rotated out")
     assert refusal("hourly") == "name-taken"
     assert {refusal(name) for name in ("a,b", "a/b", "x" * 101)} | {refusal("a", "--keep", "0")} == {"refused"}
-    assert volume.request("region token create", check=False)["error"]["code"] == "region-refused"
     assert "snapshots" in {row["subject"] for row in volume.request("top")["data_protection"]}
     assert [row["value"] for row in volume.request("metrics show")["series"] if row["metric"] == "dwfs_snapshots"] == [
         3

@@ -21,7 +21,7 @@ pytestmark = [pytest.mark.mount, pytest.mark.slow]
 
 
 def assert_standalone(node: Machine) -> None:
-    """Check, through a mount that is already running, the features that a region lacks."""
+    """Check, through a mount that is already running, the features that only a primary has."""
     assert node.request("region ls")["regions"] == []
     run("fallocate", "-l", "1M", node.path / "allocated")
     os.close(os.open(node.path, os.O_TMPFILE | os.O_WRONLY))
@@ -40,10 +40,7 @@ def test_a_token_changes_nothing_until_it_admits_a_region(sites: Callable[[str],
     east, west = sites("east"), sites("west")
     durably(east.mount() / "file")
     token = east.region_token()
-    east.request("quota set", "/", "--inodes", "1000")
-    assert "cannot admit a region: a volume with quotas" in error_of(west, "region add", "--token", token)
     assert east.request("region ls")["regions"] == []
-    east.request("quota rm", "/")
     west.request("region add", "--token", token)
     wait_until_same(east.path, west.mount())
 
@@ -204,6 +201,11 @@ def _require_mirrors(data: Path) -> None:
         config.write("\nmetadata_mirrors = 2\n")
 
 
+def inodes(mount: Path) -> int:
+    status = os.statvfs(mount)
+    return status.f_files - status.f_ffree
+
+
 def test_an_upload_leaves_no_file_when_its_region_is_demoted(two: tuple[Site, Site], tmp_path: Path) -> None:
     east, west = two
     user, replica = add_user(east.data, "root", 0), west.mount()
@@ -214,13 +216,13 @@ def test_an_upload_leaves_no_file_when_its_region_is_demoted(two: tuple[Site, Si
             connection.putheader("Authorization", f"Bearer {user.token}")
             connection.putheader("Content-Length", "2")
             connection.endheaders(b"a")
-            wait_until(lambda: os.listdir(replica), "the temporary file is replicated")
+            wait_until(lambda: inodes(replica) == 2, "the unnamed file is replicated")
             west.request("region promote")
             connection.send(b"b")
             assert connection.getresponse().status >= 400
     finally:
         gateway.stop()
-    wait_until(lambda: not os.listdir(replica), "the new primary removes the temporary file")
+    wait_until(lambda: inodes(replica) == 1, "the new primary removes the unnamed file")
     assert wait_until_same(replica, east.mount()) == {}
 
 

@@ -120,7 +120,6 @@ def test_retention_seals_a_tree_on_an_exclusive_mount(node, top):
     assert (shown["until"], shown["sealed_files"], shown["unsealed_files"]) == (report["until"], 302, 0)
     assert "sealed files: 302" in str(node.request("top", check=False))
     assert "dwfs_retention_sealed_files" in str(node.request("metrics show"))
-    assert "under retention" in str(node.request("region token create", check=False))
     assert "printable" in str(node.request("retention hold", path, "--name", "a\nb", check=False))
     schedule = ("schedule", "add", "seal", "--every", "1h", "--data", node.data, "--", "retention", "set", path)
     assert "--only-new" in dwd(*schedule, "--for", "7y", "--yes", check=False).stderr

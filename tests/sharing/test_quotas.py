@@ -126,7 +126,6 @@ def test_inode_limit_boundaries_and_refusals(exclusive_volume, directory):
         (("rm", directory / "sub"), "has no quota"),
     ):
         assert cause in str(exclusive_volume.request(f"quota {arguments[0]}", *arguments[1:], check=False)), arguments
-    assert "with quotas" in str(exclusive_volume.request("region token create", check=False))
 
 
 def test_a_deleted_open_file_cannot_grow_without_bound(exclusive_volume, directory):

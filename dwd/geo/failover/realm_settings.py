@@ -15,10 +15,12 @@ import attrs
 import trio
 from msgspec.structs import replace
 
+from dwd.geo.core.scheduled_seals import sealing_job
 from dwd.geo.failover.promotion import Promotion
 from dwd.geo.failover.reconfiguration import RealmReconfigurer
 from dwd.geo.regions import Regions, gossip_record
 from dwd.model.cluster_version import BASELINE, DATA_PROTECTION
+from dwd.model.combinations import Combination
 from dwd.model.errors import DwError, NamespaceRefusal, NothingToDo, Overloaded, Refusal, RegionRefused, Unreachable
 from dwd.model.escaping import shown_name
 from dwd.model.ids import ROOT, InodeNumber
@@ -176,6 +178,8 @@ class RealmSettings:
         )
         if (combination := conflict(self.regions.metadata.state, command)) is not None:
             raise RegionRefused(f"{path}: {combination.message}")
+        if mode == "active-active" and (job := sealing_job(self.regions.metadata.state, directory)):
+            raise RegionRefused(f"job {job} seals files in {path}: {Combination.RETENTION_ACTIVE_ACTIVE.message}")
         if realm is None and not may_fail_over(command):
             command = replace(command, voters=())  # do not inherit the parent realm's voters
         return command if fails_over is None else self._with_failover(command, fails_over=fails_over)

@@ -74,6 +74,7 @@ from dwd.statemachine.schema.commands import (
     decode_command,
     encode_command,
 )
+from dwd.statemachine.schema.constraint_commands import InodeConstraints, PutConstraints
 from dwd.statemachine.schema.file_commands import (
     Allocate,
     CloneRange,
@@ -126,6 +127,7 @@ def version_7_operations(rng, parent, number, next_number):
         MakeNodes(((MakeNode(parent, b"new", next_number, FILE, 1, 2), 5),)),
         ShareDirectory((parent,), True),
         OpenScopedSession(b"scoped".ljust(16), "/mnt"),
+        PutConstraints((InodeConstraints(number),)),
         ReserveName(9, parent, b"new"),
         MakeUnmetered(parent, next_number, FILE, 1, 2),
         ReplaceOnCredit(parent, rng.choice(NAMES), number, credit=9),

@@ -192,7 +192,9 @@ def test_encodings_match_the_golden_files() -> None:
     lines = [f"{label_of(m)} {wire.encode_peer(m).hex()}" for m in (HELLO, *REQUESTS, *REPLIES, RAFT)]
     lines += [f"{label_of(m)} {brick.encode_brick(m).hex()}" for m in (*BRICK_REQUESTS, *BRICK_REPLIES)]
     lines += [f"Traced {wire.in_envelope(body, CONTEXT).hex()}" for body in TRACED]
-    assert lines == (GOLDEN / "peer_messages_v9.2.txt").read_text().splitlines()
+    assert lines == (GOLDEN / "peer_messages_v9.3.txt").read_text().splitlines()
+    for line in set((GOLDEN / "peer_messages_v9.2.txt").read_text().splitlines()) - set(lines):  # no constraints
+        assert wire.decode_peer_reply(bytes.fromhex(line.split()[1])) in REPLIES
     for line in set((GOLDEN / "peer_messages_v9.1.txt").read_text().splitlines()) - set(lines):  # no retention flags
         assert wire.decode_peer_reply(bytes.fromhex(line.split()[1])) in REPLIES
     for line in set((GOLDEN / "peer_messages_v9.txt").read_text().splitlines()) - set(lines):  # shorter inodes

@@ -6,7 +6,7 @@ Changing the table is a design decision. Run with DWFS_WRITE_MATRIX=1 to regener
 import os
 from collections.abc import Callable
 from pathlib import Path
-from typing import Final, TypeAlias
+from typing import Final, TypeAlias, get_args
 
 from dwd.model.ids import ROOT, InodeNumber
 from dwd.statemachine.geo.shipping import CHANGES
@@ -20,6 +20,7 @@ from dwd.statemachine.schema.commands import (
     Rename,
     SetAttributes,
     SetXattr,
+    ShippedFileOperation,
     Unlink,
 )
 from dwd.statemachine.schema.region_commands import MarkConflictResolved
@@ -118,7 +119,8 @@ def outcome(first: Action, second: Action) -> str:
 def test_the_matrix_covers_every_user_command() -> None:
     """A new command needs a row and a column. MarkConflictResolved is exempt, as it needs a prior conflict."""
     site = initial_pair()[0]
-    assert {type(action(site)) for action in ACTIONS.values()} == CHANGES - {MarkConflictResolved}
+    refused = get_args(ShippedFileOperation)
+    assert {type(action(site)) for action in ACTIONS.values()} == CHANGES - {MarkConflictResolved, *refused}
 
 
 def test_every_pair_of_concurrent_changes_matches_the_golden_table() -> None:

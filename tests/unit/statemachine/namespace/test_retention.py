@@ -58,6 +58,7 @@ CLASSES = {
         AdvanceRotation TakeNumbers TakeLease ReturnLeases RecallLeases RevokeLeases PutLocks RenewLocks ExpireLocks
         BeginRotation PutDocument CreateSnapshot DeleteSnapshot EnablePartitions SyncGroup ReserveSpace ReclaimLease
         ShareDirectory ReserveName OpenScopedSession""",
+    "is refused unless the primary has shipped it": "PutConstraints",
     "consists of commands that are checked": "MakeNodes",
 }
 
@@ -247,8 +248,8 @@ def test_the_leader_logs_monotonic_time_and_nothing_when_idle():
     trio.run(scenario, clock=MockClock(autojump_threshold=0))
 
 
-def test_regions_and_older_versions_are_refused():
-    first, second, old = Archive(), Archive(), Archive(version=3)
+def test_regions_of_older_versions_are_refused():
+    first, second, old = Archive(version=6), Archive(version=6), Archive(version=3)
     first.hold(first.file)
     second.do(GROUP)
     assert first.refused(GROUP) == errno.EOPNOTSUPP

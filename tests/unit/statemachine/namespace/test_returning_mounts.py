@@ -36,6 +36,7 @@ from dwd.statemachine.schema.commands import (
     decode_command,
     encode_command,
 )
+from dwd.statemachine.schema.constraint_commands import InodeConstraints, PutConstraints
 from dwd.statemachine.schema.lock_table import LockVerdict
 from dwd.statemachine.schema.outcomes import Done, Refused
 from dwd.statemachine.schema.state import State
@@ -48,6 +49,7 @@ OPERATIONS += (MakeNodes(((MakeNode(1, b"a", 2, FILE, 3, 4), 5),), ((SetAttribut
 OPERATIONS += (ShareDirectory((1,), True, 4, 20), ReserveName(9, 1, b"a"))
 SCOPE = Scope(Identity("web", 5, 6), 9, 7, True, True)
 OPERATIONS += (OpenScopedSession(A, "host:/mnt", 1, scope=SCOPE),)
+OPERATIONS += (PutConstraints((InodeConstraints(9, (1,), 8, 7, (0,), 2, (5, 6)),), (("case", "reason", 4),)),)
 ROWS = {
     "scoped-session": (records.SESSION, records.SessionRecord(9, "/mnt", 5, 1, scope=SCOPE)),
     "shared-lease": (

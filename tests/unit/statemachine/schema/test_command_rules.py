@@ -32,10 +32,11 @@ def test_a_command_from_a_mount_is_not_classified_as_internal():
     from_mounts = [RULES[command] for command in (*get_args(Mutation), StoreData)]
     no_files = {"TakeNumbers", "TakeLease", "ReturnLeases", "ReleaseUnnamed", "RenewLocks", "ReserveSpace"}
     no_files |= {"ShareDirectory", "ReserveName"}
-    refused_with_regions = {"LeaveWhiteout", "Allocate", "CloneRange", "MakeUnnamed", "ReplaceEntry"}
-    refused_with_regions |= {"MakeUnmetered", "ReplaceOnCredit", "RemovePartitionRoot", "RemovePartitionStub"}
+    refused_with_regions = {"CloneRange", "RemovePartitionRoot", "RemovePartitionStub"}
     assert {rule.command.__name__ for rule in from_mounts if rule.touches is RULES[PutBrick].touches} == no_files
-    assert {rule.command.__name__ for rule in from_mounts if not rule.replicated} == no_files | refused_with_regions | {
+    assert {rule.command.__name__ for rule in from_mounts if not rule.replicated} == (
+        no_files - {"ReleaseUnnamed"}
+    ) | refused_with_regions | {
         "PutLocks",
         "ReclaimLease",
     }

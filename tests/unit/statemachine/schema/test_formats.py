@@ -379,8 +379,8 @@ def pinned(name: str) -> dict[str, bytes]:
 
 def test_commands_have_not_changed() -> None:
     """Every log ever written can still be replayed, and commands are still encoded identically."""
-    golden = pinned("commands_v1.23.txt")
-    for before in map(pinned, ("commands_v1.21.txt", "commands_v1.22.txt")):
+    golden = pinned("commands_v1.24.txt")
+    for before in map(pinned, ("commands_v1.21.txt", "commands_v1.22.txt", "commands_v1.23.txt")):
         assert all(decode_command(raw) == decode_command(golden[label]) for label, raw in before.items())
     later = test_version_2_formats  # and test_leases.py
     elsewhere = {
