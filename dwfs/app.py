@@ -104,7 +104,7 @@ def build(mountpoint: Path, volume: VolumeOptions, options: MountOptions) -> Mou
     shim.answer_from(CachedReplies(engine, nodes))
     shim.register("syncfs", lambda _request, _arguments: operations.syncfs())
     LockOperations(engine.locks).register(shim)
-    AllocationOperations(engine.allocation).register(shim)
+    AllocationOperations(engine.allocation, engine.auditor).register(shim)
     reporter = Reporter(client, engine.dirty, operations.traffic, engine.lost_and_found)
     interrupter = _interrupter(client, waits, engine.handles, mountpoint)
     diagnostics = DiagnosticsServer(
@@ -174,6 +174,7 @@ async def run(
                 components.engine.disk.run, options.cache_dir, welcome.volume, components.client.label
             )
         nursery.start_soon(components.engine.sync.run)
+        nursery.start_soon(components.engine.auditor.run)
         if options.snapshot is None:
             components.engine.direct.has_local_bricks = volume.remote is None
             nursery.start_soon(components.engine.direct.run)

@@ -118,7 +118,14 @@ def _restore(invocation: Invocation) -> Report:
         compresses=parse_compression(request.compression),
     )
     signers = accepted_signers(request.key, None)
-    return restore(_path(request.target), options, backup=request.backup, signers=signers, show=invocation.show)
+    return restore(
+        _path(request.target),
+        options,
+        backup=request.backup,
+        signers=signers,
+        show=invocation.show,
+        emergency=request.emergency_access,
+    )
 
 
 def _prune(invocation: Invocation) -> Report:

@@ -250,7 +250,7 @@ def _tls_handshake(node: Node, options: ServeOptions) -> TlsHandshake:
 
 def _dashboard(node: Node) -> WebUi:
     name = f"dwfs-{node.identity.volume.hex()[:8]}-{node.identity.node}"
-    command = next(command for feature in node.features for command in feature.commands if command.definition is USAGE)
+    command = next(command for command in node.commands() if command.definition is USAGE)
     guards = [feature.guard for feature in node.features if feature.guard is not None]
     usage = UsageView(command.perform, {"uid:0", f"uid:{os.geteuid()}"}, guards, node.audit.record)
     return WebUi(node.admin.overview.report, node.admin.logins, name, usage)

@@ -17,6 +17,7 @@ from dwd.codec.buffer_pool import keep_freed_memory
 from dwd.codec.frame import FrameReader
 from dwd.daemon.app import YOUNG_OBJECTS_MAX, give_back_memory
 from dwd.daemon.group_node import configure, open_group
+from dwd.daemon.wiring.mount_audit import RootRecorder
 from dwd.daemon.wiring.services import Node
 from dwd.model.errors import DwError, first_error
 from dwd.servers.admin.server import AdminGateway
@@ -68,6 +69,8 @@ async def _serve() -> None:
         gc.freeze()
         gc.set_threshold(YOUNG_OBJECTS_MAX)
         directory = Path(os.fsdecode(start.directory))
+        auditing = node.mount_services.auditing
+        auditing.policy, auditing.record = start.settings.audit, RootRecorder(directory).record
         control = await stack.enter_async_context(open_listener(directory, GROUP_SOCKETS[Purpose.GROUP_CONTROL]))
         async with trio.open_nursery() as nursery:
             nursery.start_soon(node.run)
@@ -75,7 +78,8 @@ async def _serve() -> None:
             nursery.start_soon(_serve_clients, node, directory)
             nursery.start_soon(give_back_memory)
             async for body in messages:
-                configure(node, msgspec.msgpack.decode(body, type=GroupSettings))
+                configure(node, settings := msgspec.msgpack.decode(body, type=GroupSettings))
+                auditing.set_policy(settings.audit)
             await node.stopping()
             await node.step_down()
             nursery.cancel_scope.cancel()

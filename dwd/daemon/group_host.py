@@ -54,7 +54,8 @@ class NodeGroupHost:
         """Return a group's current settings."""
         peering, throttle = self._context.peering, self._context.admin.throttle
         replicas = self._groups.placements()[group].running
-        return GroupSettings(replicas, *peering.shared_with_groups(), throttle.budget, throttle.sharers())
+        audit = self._context.files.auditing.policy
+        return GroupSettings(replicas, *peering.shared_with_groups(), throttle.budget, throttle.sharers(), audit)
 
     def start_message(self, group: int) -> GroupStart:
         """Return what a group's process is started with."""

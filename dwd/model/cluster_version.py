@@ -31,6 +31,7 @@ SCOPED_TOKENS: Final = 7  # OpenScopedSession and Confine
 LOCATED_READS: Final = 7  # Locate, OpenReader and ReadLocated
 FINGERPRINTS: Final = 7  # GetFingerprints
 COMBINED_FEATURES: Final = 7  # snapshots, seals, quotas, file operations and buckets in a volume with regions
+AUDITED_MOUNTS: Final = 7  # Access and Identify
 NEWEST: Final = 7
 
 _FEATURES: Final = {
@@ -51,6 +52,7 @@ _FEATURES: Final = {
         "mounts that resume after a long outage",
         "space grants",
         "scoped tokens",
+        "audited mounts",
         "mounts on standbys",
         "direct reads",
         "disk caches that survive a remount",

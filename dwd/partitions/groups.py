@@ -151,21 +151,33 @@ class Groups:
 
         In that group, a partition's directory is /ID (`dwd.model.partition_ids.root_name`).
         """
+        stream = await self._dial(group, node or await self.pick(group), Purpose.GROUP_ADMIN)
+        return await call_admin(stream, group, command, request, show)
 
-        def is_last(body: bytes) -> bool:
-            if isinstance(response := admin.decode_reply(body), admin.Progress):
-                show(response)
-            return not isinstance(response, admin.Progress)
 
-        silence_s = _SILENCE_S_MAX if command.streams else _QUIET_COMMAND_S_MAX
-        with closing(await self._dial(group, node or await self.pick(group), Purpose.GROUP_ADMIN)) as stream:
-            body = await _exchange(stream, admin.encode_call(command, request), is_last, silence_s)
-        response = None if body is None else admin.decode_reply(body)
-        if isinstance(response, admin.Result):
-            return admin.decode_report(command, response.report)
-        if isinstance(response, admin.Failed):
-            raise command_failure(response)
-        raise Unreachable(f"group {group} did not complete `{command.name}`; see `dwd partition ls`")
+async def call_admin(
+    stream: ByteStream,
+    group: int,
+    command: AdminCommand[Request, _Report],
+    request: Request,
+    show: Callable[[admin.Progress], None] = lambda _: None,
+) -> _Report:
+    """Run one command on a connection to a group's admin socket, and close that. Raises DwError."""
+
+    def is_last(body: bytes) -> bool:
+        if isinstance(response := admin.decode_reply(body), admin.Progress):
+            show(response)
+        return not isinstance(response, admin.Progress)
+
+    silence_s = _SILENCE_S_MAX if command.streams else _QUIET_COMMAND_S_MAX
+    with closing(stream):
+        body = await _exchange(stream, admin.encode_call(command, request), is_last, silence_s)
+    response = None if body is None else admin.decode_reply(body)
+    if isinstance(response, admin.Result):
+        return admin.decode_report(command, response.report)
+    if isinstance(response, admin.Failed):
+        raise command_failure(response)
+    raise Unreachable(f"group {group} did not complete `{command.name}`; see `dwd partition ls`")
 
 
 def command_failure(failure: admin.Failed) -> DwError:

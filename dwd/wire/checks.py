@@ -20,6 +20,7 @@ from dwd.model.limits import (
     LABEL_CHARACTERS_MAX,
     LEASE_IDS_MAX,
     LEASE_INODES_MAX,
+    NAME_BYTES_MAX,
     READ_BYTES_MAX,
     REQUEST_FIELD_BYTES_MAX,
     SEGMENT_BYTES_MAX,
@@ -27,6 +28,7 @@ from dwd.model.limits import (
     SEGMENT_WRITES_MAX,
     TREE_ROOTS_MAX,
 )
+from dwd.model.mount_audit import LINKS_MAX
 from dwd.model.space_grants import GRANT_BYTES_MAX
 from dwd.model.trace import SPAN_BYTES, TRACE_BYTES, SpanKind
 from dwd.statemachine.schema.commands import (
@@ -62,6 +64,7 @@ from dwd.statemachine.schema.file_commands import (
 from dwd.statemachine.schema.partition_commands import RemovePartitionRoot, RemovePartitionStub
 from dwd.wire.messages import (
     PROTOCOL_VERSION,
+    Access,
     Batch,
     FindData,
     GetInode,
@@ -118,6 +121,8 @@ def check_request(request: Request) -> None:  # noqa: C901, PLR0912, PLR0915 - o
             _check_numbered(request)
         case Batch():
             _check_batch(request)
+        case Access():
+            _check_access(request)
         case Hello():
             _check_hello(request)
         case Lookup(parent=number) | GetInode(number=number) | GetXattr(number=number) | ListXattrs(number=number):
@@ -153,6 +158,20 @@ def check_request(request: Request) -> None:  # noqa: C901, PLR0912, PLR0915 - o
             _check_spans(request)
         case _:
             pass  # the other requests carry nothing that is looked up in the store
+
+
+def check_inode_number(number: int) -> None:
+    """Raise BadRequest unless a number can be looked up in the store."""
+    _within("inode", number, 0, _NUMBER_MAX)
+
+
+def _check_access(request: Access) -> None:
+    _within("uid", request.uid, 0, _OWNER_MAX)
+    _within("number of links", len(request.links), 0, 2 * LINKS_MAX)
+    names = [(request.number, request.name), *(link[1:] for link in request.links)]
+    for number, name in names if request.target is None else (*names, request.target):
+        check_inode_number(number)
+        _within("name length", len(name), 0, NAME_BYTES_MAX)
 
 
 def _within(label: str, value: int | None, least: int, most: int) -> None:

@@ -31,6 +31,8 @@ class Client(msgspec.Struct, frozen=True):
     label: str
     pid: int = 0  # 0: unknown
     host: str = ""  # of the standby that relays it
+    user: str = ""  # of a client-only mount
+    is_auditable: bool = False  # a mount that announces its accesses when the daemon requires that
 
 
 def gateway_label(urls: Mapping[str, str]) -> str:

@@ -14,6 +14,7 @@ from dwd.codec.undecodable import UNDECODABLE
 from dwd.codec.volume_identity import VolumeIdentity
 from dwd.model.errors import BadRequest
 from dwd.model.ids import NodeId, SessionId
+from dwd.model.mount_audit import AuditPolicy
 from dwd.model.tiers import Availability, Tier
 from dwd.model.topology import Level
 from dwd.model.units import MIB
@@ -48,6 +49,7 @@ class GroupSettings(msgspec.Struct, frozen=True, array_like=True):
     certificates: bytes  # changes when the node's certificate or its trusted CAs do
     budget: Budget = Budget()  # the node's limits for background work
     sharers: int = 1  # the node's processes, including its daemon
+    audit: AuditPolicy | None = None
 
 
 class GroupStart(msgspec.Struct, frozen=True, array_like=True):

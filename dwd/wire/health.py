@@ -371,6 +371,10 @@ AUDIT_DROPPED: Final = _code(
     "AUDIT_DROPPED", Severity.WARNING, "audit events were lost within the last hour, because a queue was full",
     "`dwd audit ls --action gap` shows when and how many. Check the daemon's log and the data directory's disk.",
 )  # fmt: skip
+ACCESS_DENIED: Final = _code(
+    "ACCESS_DENIED", Severity.WARNING, "a mount was denied access to protected files within the last ten minutes",
+    "`dwd audit ls --kind access --failed` names the user. If the access is legitimate, run `dwd compliance grant`.",
+)  # fmt: skip
 SIEM_LAGS: Final = _code(
     "SIEM_LAGS", Severity.WARNING, "a SIEM sink is more than a minute behind the audit log",
     "`dwd audit sink ls` shows the cause. Delivery resumes automatically once the receiver is reachable.",
@@ -440,6 +444,7 @@ CODES: Final = MappingProxyType(
             *(AUDIT_GAP, AUDIT_FAILING, AUDIT_DROPPED, SIEM_LAGS, BRUTE_FORCE, MASS_DELETION, PRIVILEGE_CHANGED),
             *(CREDENTIAL_EXPIRING, DATABASE_UNAVAILABLE, OWNER_NOT_LISTENING, CHANGES_UNAPPLIED),
             *(SLO_FAST_BURN, SLO_SLOW_BURN, SLO_BUDGET_EXHAUSTED, SLO_BUDGET_LOW, SLO_HISTORY_FAILING),
+            ACCESS_DENIED,
             TASK_FAILING,
         )
     }

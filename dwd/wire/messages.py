@@ -15,6 +15,7 @@ from dwd.model.file_lock import FileLock
 from dwd.model.ids import Epoch, InodeNumber, LeaseId, LogIndex, RequestNumber, SessionId, VolumeId
 from dwd.model.inode import Inode
 from dwd.model.limits import DIRECTORY_PAGE_ENTRIES_MAX
+from dwd.model.mount_audit import Action, AuditPolicy, Principal
 from dwd.model.scope import Scope
 from dwd.model.trace import CONTEXT_BYTES, Span
 from dwd.statemachine.namespace.prefetch import TreeDirectory
@@ -364,6 +365,7 @@ class OpenSnapshot(msgspec.Struct, frozen=True, array_like=True, tag=23):
     protocol: int
     name: str
     id: int = 0  # on reconnecting, so that a later snapshot with the same name is not served
+    version: int = BASELINE  # as in Hello
 
 
 class OpenGroup(msgspec.Struct, frozen=True, array_like=True, tag=28):
@@ -385,6 +387,29 @@ class Confine(msgspec.Struct, frozen=True, array_like=True, tag=102):
     """Limit a connection to a scope. A daemon sends it ahead of the messages that it relays. It has no reply."""
 
     scope: Scope
+
+
+class Identify(msgspec.Struct, frozen=True, array_like=True, tag=104):
+    """Name the owner of a connection. A daemon sends it ahead of the messages that it relays. It has no reply."""
+
+    principal: Principal
+
+
+class Access(msgspec.Struct, frozen=True, array_like=True, tag=105):
+    """Authorize and record an access to an inode, or to the entry `name` in it. Reply: Accessed. Requires version 7.
+
+    While there is an audit policy, a read fails with ENOKEY unless an Access on its connection has preceded it.
+    """
+
+    action: Action
+    uid: int
+    pid: int
+    number: InodeNumber
+    name: bytes = b""
+    target: tuple[InodeNumber, bytes] | None = None  # the new directory and name of a rename or link
+    links: tuple[tuple[InodeNumber, InodeNumber, bytes], ...] = ()  # inode, directory and name, along the paths
+    writes: bool = False  # the file is opened for writing
+    is_ordered: bool = False  # it follows the mount's earlier changes, on which the paths depend
 
 
 class TracingPolicy(msgspec.Struct, frozen=True, array_like=True):
@@ -433,6 +458,8 @@ Request: TypeAlias = (
     | OpenReader
     | Confine
     | GetFingerprints
+    | Identify
+    | Access
 )
 
 
@@ -463,6 +490,7 @@ class Welcome(msgspec.Struct, frozen=True, array_like=True, tag=32):
     takes_batches: bool = False  # the daemon supports Batch
     has_regions: bool = False  # other regions may receive only a part of a batch
     scope: Scope | None = None  # of the mount's token
+    audit: AuditPolicy | None = None  # if set, the mount sends Access; AuditChanged announces another
 
 
 class Found(msgspec.Struct, frozen=True, array_like=True, tag=33):
@@ -539,6 +567,12 @@ class Fingerprints(msgspec.Struct, frozen=True, array_like=True, tag=58):
 
     content: int
     values: tuple[bytes, ...]
+
+
+class Accessed(msgspec.Struct, frozen=True, array_like=True, tag=59):
+    """The access is recorded durably if it is audited, and stays authorized for this long, which may be infinite."""
+
+    valid_s: float
 
 
 class Hashes(msgspec.Struct, frozen=True, array_like=True, tag=46):
@@ -699,6 +733,7 @@ Reply: TypeAlias = (
     | ShardMap
     | Located
     | Fingerprints
+    | Accessed
     | Changed
     | Stored
     | BatchApplied
@@ -780,6 +815,12 @@ class SpaceChanged(msgspec.Struct, frozen=True, array_like=True, tag=75):
     available: int
 
 
+class AuditChanged(msgspec.Struct, frozen=True, array_like=True, tag=76):
+    """Notice of a new audit policy. Open files must be announced again, and their cached pages dropped."""
+
+    policy: AuditPolicy | None
+
+
 # notifications unrelated to any request
 MountNotification: TypeAlias = (
     Recall
@@ -792,7 +833,7 @@ MountNotification: TypeAlias = (
     | FlushRequested
     | SpaceChanged
 )
-Push: TypeAlias = MountNotification | Logged | CacheInvalidated | PartitionsChanged
+Push: TypeAlias = MountNotification | Logged | CacheInvalidated | PartitionsChanged | AuditChanged
 
 _encoder = msgspec.msgpack.Encoder()
 _request_decoder: msgspec.msgpack.Decoder[Request] = msgspec.msgpack.Decoder(Request)

@@ -434,6 +434,11 @@ _SINK: Final = Label("sink", most=8)
 AUDIT_RECORDS: Final = gauge("dwfs_audit_records", "Records in this node's audit log, including pruned ones.")
 AUDIT_UNANCHORED: Final = gauge("dwfs_audit_unanchored_records", "Audit records that no anchor covers yet.")
 AUDIT_DROPPED: Final = counter("dwfs_audit_dropped_total", "Audit events that were lost because a queue was full.")
+MOUNT_ACCESSES: Final = counter(
+    "dwfs_audit_mount_accesses_total",
+    "Audited accesses through mounts, by outcome.",
+    Label("outcome", ("recorded", "denied", "failed")),
+)
 AUTH_FAILURES: Final = counter("dwfs_auth_failures_total", "Wrong credentials given to this node and its gateways.")
 AUTH_THROTTLED: Final = gauge("dwfs_auth_throttled", "Principals and source addresses that are being throttled.")
 SIEM_PENDING: Final = gauge("dwfs_siem_pending_records", "Audit records whose delivery is not confirmed.", _SINK)
@@ -441,6 +446,7 @@ SIEM_LAG: Final = gauge("dwfs_siem_lag_seconds", "Age of the oldest audit record
 
 NODE_METRICS: Final = (
     *(AUDIT_RECORDS, AUDIT_UNANCHORED, AUDIT_DROPPED, AUTH_FAILURES, AUTH_THROTTLED, SIEM_PENDING, SIEM_LAG),
+    MOUNT_ACCESSES,
     *(ALERTS, ALERT_NOTICES, ALERT_FAILING),
     *(INPUT_REJECTED, USERS, REMOTE_MOUNTS, GATEWAYS),
     *(JOB_OK, JOB_SUCCEEDED, SNAPSHOTS, BACKUP_CREATED, SUSPENDED, DRILL_RPO, DRILL_RTO),

@@ -67,6 +67,10 @@ class NameCache:
         directory = self._directories.get(parent)
         return {} if directory is None else {name: number for name, number in directory.names.items() if number != FREE}
 
+    def entries(self) -> Iterable[tuple[InodeNumber, bytes, InodeNumber]]:
+        """Yield the directory, name and inode of all cached positive entries."""
+        return ((parent, *entry) for parent in self._directories for entry in self.listed(parent).items())
+
     def put(self, parent: InodeNumber, name: bytes, number: InodeNumber, change: int) -> None:
         """Set an entry as of local change number `change`; FREE makes it a negative entry."""
         directory = self._directory(parent)

@@ -27,16 +27,19 @@ from dwd.codec.frame import Frame, FrameReader
 from dwd.model.cluster_version import BASELINE
 from dwd.model.errors import BadRequest, DwError, Fault, NamespaceRefusal, Unreachable
 from dwd.model.ids import InodeNumber, RequestNumber
+from dwd.model.mount_audit import UNRECORDED, AuditPolicy
 from dwd.statemachine.schema.commands import FileData
 from dwd.statemachine.schema.outcomes import Done
 from dwd.system.host.unix_socket import peer_of
 from dwd.system.runtime.background import run_loop
 from dwd.wire.messages import (
+    AuditChanged,
     Barrier,
     Batch,
     CacheableFound,
     CacheInvalidated,
     Changed,
+    Failed,
     FlushRequested,
     Granted,
     LeasesRecalled,
@@ -86,6 +89,7 @@ _PUSHES: Final = (
     FlushRequested,
     PartitionsChanged,
     SpaceChanged,
+    AuditChanged,
 )
 
 NamespaceOperation: TypeAlias = Mutation
@@ -121,6 +125,16 @@ class Gate(Protocol):
 
     def holds(self, client: "Client", call: Call) -> bool:
         """Return whether a call must wait. The gate then releases it later."""
+
+
+class Announcer(Protocol):
+    """The mount's side of auditing (dwfs.engine.auditor)."""
+
+    def set_policy(self, policy: AuditPolicy | None) -> None:
+        """Follow the policy of a new connection, or a changed one."""
+
+    def retry(self, call: Call) -> bool:
+        """Return whether a read that the daemon has no record of will be announced and sent again."""
 
 
 class _NoJournal:
@@ -159,6 +173,7 @@ class Client:
         self._group = options.group
         self._connection: _ActiveConnection | None = None
         self.gate: Gate = _NoJournal()
+        self.announcer: Announcer | None = None
         self.takes_batches = False  # whether the daemon supports Batch
         self.has_partitions = False
         self.version = BASELINE  # of the cluster
@@ -517,6 +532,7 @@ class Client:
         if not self.takes_batches:  # it has been replaced by an older release, which would disconnect
             for call in [call for call in self._calls.unanswered() if type(call.request) is Batch]:
                 self._calls.abandon(call, NamespaceRefusal(errno.EOPNOTSUPP, "the daemon does not support batches"))
+        self._set_audit_policy(connection.welcome.audit)
         if not self._group:
             TRACER.welcomed(connection.welcome.tracing, self._session)
         if not TRACER.is_on:
@@ -574,12 +590,22 @@ class Client:
         message = decode_reply(frame.body)
         if isinstance(message, _PUSHES):
             self._pushed(message)
-        elif (reply := self._accept(frame.correlation, message)) is None:
+        elif (type(message) is Failed and self._is_retried(frame.correlation, message)) or (
+            reply := self._accept(frame.correlation, message)
+        ) is None:
             self.silence.record_reply()
         else:
             if type(reply) is CacheableFound:
                 reply = self._reply_cache.keep(self._calls.question(frame.correlation), reply)
             self._complete(frame.correlation, reply, memoryview(frame.payload)[: frame.payload_length])
+
+    def _is_retried(self, correlation: int, failure: Failed) -> bool:
+        call = self.find(correlation) if failure.number == UNRECORDED else None
+        return call is not None and self.announcer is not None and self.announcer.retry(call)
+
+    def _set_audit_policy(self, policy: AuditPolicy | None) -> None:
+        if self.announcer is not None and not self._group:
+            self.announcer.set_policy(policy)
 
     def _accept(self, correlation: int, reply: Reply) -> Reply | None:  # noqa: ARG002
         """Return the reply to deliver, or None if a subclass has taken over the call."""
@@ -596,6 +622,8 @@ class Client:
             self._calls.logged(push.request)
         elif isinstance(push, PartitionsChanged):
             self.has_partitions = True
+        elif isinstance(push, AuditChanged):
+            self._set_audit_policy(push.policy)
         else:
             self._observer.pushed(push)
 

@@ -194,7 +194,7 @@ class Connector:
 
     def _hello(self) -> Hello | OpenSnapshot:
         if self._options.snapshot is not None:
-            return OpenSnapshot(PROTOCOL_VERSION, self._options.snapshot, self._snapshot_id)
+            return OpenSnapshot(PROTOCOL_VERSION, self._options.snapshot, self._snapshot_id, NEWEST)
         hello_state = self._hello_state()
         return Hello(
             PROTOCOL_VERSION,
@@ -240,6 +240,8 @@ class Connector:
 
     def _welcome(self, frame: Frame) -> Welcome:
         reply = decode_reply(frame.body)
+        if isinstance(reply, Failed) and reply.code == NotPermitted.code and self._volume is not None:
+            raise NotPermitted(reply.message)
         if isinstance(reply, Failed):
             raise VolumeMismatch(reply.message) if reply.code == VolumeMismatch.code else failure_of(reply)
         if isinstance(reply, SnapshotOpened):

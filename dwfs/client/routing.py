@@ -411,5 +411,5 @@ class RoutingClient(Client):
         assert self._nursery is not None
         options = attrs.evolve(self._options, group=group, welcomed=lambda: None, ready=admitted)
         client = self._groups[group] = GroupClient(options, self._observer, self._poller, self._examine, connected)
-        client.gate = self.gate
+        client.gate, client.announcer = self.gate, self.announcer
         self._nursery.start_soon(client.stay_connected)

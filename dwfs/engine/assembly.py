@@ -21,6 +21,7 @@ from dwfs.client.waits import WaitRegistry
 from dwfs.config import MountOptions
 from dwfs.engine.allocation import Allocation
 from dwfs.engine.appends import Appender
+from dwfs.engine.auditor import Auditor
 from dwfs.engine.direct_reads import DirectReads
 from dwfs.engine.directories import Directories
 from dwfs.engine.disk_cache import DiskCache
@@ -85,6 +86,14 @@ class Engine:
         self._add_caches(common, options, waits, feed_pages)
         self._add_file_operations(common, options, waits)
         self._add_namespace_operations(common, options)
+        client.announcer = self.auditor = Auditor(
+            client=client,
+            names=self.names,
+            handles=self.handles,
+            references=self.references,
+            disk=self.disk,
+            drop_pages=listener.drop_pages,
+        )
         self.upload_areas = UploadAreas(client, self.namespace)
         self._add_journal_services(client, options)
         listener.introduce(
@@ -100,7 +109,7 @@ class Engine:
             self.files.updates_atime = False
 
     async def start(self, nursery: trio.Nursery) -> None:
-        """Start the engine's background tasks, except those of `sync`, `disk` and `direct`, which the caller runs.
+        """Start the engine's background tasks, except those of `sync`, `disk`, `direct` and `auditor`.
 
         Raises:
             BadConfig: the `subdir` option names no directory. The session has then been closed.

@@ -54,6 +54,7 @@ class DiskCache:
 
     def __init__(self, client: Client, table: FingerprintTable, size: int) -> None:
         self._size = size
+        self._is_forbidden = False
         self.fingerprints: Final = Fingerprinter(client, table)
         self.store: CacheStore | None = None
         self.problem = "the mount has no disk cache; mount it with --cache-dir"  # why there is no store
@@ -73,6 +74,9 @@ class DiskCache:
 
         `task_status.started` receives a warning if the directory cannot be used. A large index may load after it.
         """
+        if self._is_forbidden:
+            task_status.started((self.problem,))
+            return
         try:
             with trio.fail_after(_OPEN_S_MAX):
                 opening = partial(CacheFile, directory, volume, label, self._size)
@@ -90,13 +94,21 @@ class DiskCache:
 
     async def _serve(self, directory: Path, file: CacheFile, loaded: trio.Event) -> None:
         try:
-            self.store = CacheStore(file, await trio.to_thread.run_sync(file.index, abandon_on_cancel=True))
+            store = CacheStore(file, await trio.to_thread.run_sync(file.index, abandon_on_cancel=True))
         except OSError as error:
             self._disable(directory, str(error.strerror))
             return
         finally:
             loaded.set()
-        await run_loop("disk-cache", partial(self._write_when_woken, self.store))
+        if not self._is_forbidden:
+            self.store = store
+            await run_loop("disk-cache", partial(self._write_when_woken, store))
+
+    def forbid(self, reason: str) -> None:
+        """Stop using the cache for the rest of this mount."""
+        if self.store is not None:
+            log.warning("%s", reason)
+        self._is_forbidden, self.store, self.problem = True, None, reason
 
     def _disable(self, directory: Path, reason: str) -> None:
         DISK.errors += 1

@@ -47,6 +47,8 @@ class FileHandle(msgspec.Struct, eq=False):
     atime_due: bool = True  # the next read checks whether to update atime
     syncs: int = 0  # the fsync calls in progress
     was_closed: bool = False  # a descriptor has been closed, so only a mapping may remain
+    uid: int = 0  # of the opener
+    authorized_until: float | None = 0.0  # see dwfs.engine.auditor; None once its expiry has been handled
 
 
 class DirectoryHandle(msgspec.Struct, eq=False):
@@ -59,6 +61,8 @@ class DirectoryHandle(msgspec.Struct, eq=False):
     forgotten: int = 0  # count of full invalidations when the page was requested
     sheds: int = 0  # count of inode cache evictions when the page was built
     listing: Listing | None = None  # timing record, for a large directory
+    uid: int = 0  # of the opener
+    authorized_until: float | None = 0.0  # see dwfs.engine.auditor; None once its expiry has been handled
 
 
 class _OpenFile(msgspec.Struct, eq=False):
@@ -191,6 +195,14 @@ class Handles:
         handle = self._directories.pop(fh)
         self._last_closed = fh, handle.opener
         return handle
+
+    def either(self, fh: int) -> FileHandle | DirectoryHandle:
+        """Return an open file or directory by handle number."""
+        return self._files.get(fh) or self._directories[fh]
+
+    def all(self) -> list[FileHandle | DirectoryHandle]:
+        """Return all open files and directories."""
+        return [*self._files.values(), *self._directories.values()]
 
     def opener(self, fh: int) -> int:
         """Return the pid that opened a handle, including the one just closed, or 0 if unknown."""

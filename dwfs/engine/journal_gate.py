@@ -96,7 +96,7 @@ class JournalGate:
             self._exempt.remove(task)
 
 
-def _awaited_by(request: wire.Request) -> tuple[Callable[[Batch], bool] | None, bool]:  # noqa: PLR0911  # one per rule
+def _awaited_by(request: wire.Request) -> tuple[Callable[[Batch], bool] | None, bool]:  # noqa: C901, PLR0911, PLR0912  # one per rule
     """Return the test for the batches that a request must follow, or None, and whether a caller is waiting for it."""
     if type(request) in _UNORDERED:
         return None, False
@@ -105,6 +105,8 @@ def _awaited_by(request: wire.Request) -> tuple[Callable[[Batch], bool] | None, 
     if isinstance(request, _NAMESPACE_READS):
         return lambda batch: bool(batch.changes), True
     match request:
+        case wire.Access(is_ordered=is_ordered):
+            return (lambda batch: bool(batch.changes)) if is_ordered else None, True
         case wire.Release(numbers=numbers):
             return _touching(numbers), False
         case wire.Store(files=files) if not any(file.ranges or file.inline or file.mtime for file in files):

@@ -5,6 +5,7 @@ any other. It has one file for each file whose data was not applied, and `change
 volume can store an incident, it stays in memory.
 """
 
+import errno
 import logging
 import os
 import stat
@@ -16,6 +17,7 @@ from typing import Final
 import attrs
 import trio
 
+from dwd.model.errors import NamespaceRefusal
 from dwd.model.escaping import shown_name
 from dwd.model.ids import ROOT, InodeNumber
 from dwd.model.limits import DIRECTORY_PAGE_ENTRIES_MAX, NAME_BYTES_MAX
@@ -172,7 +174,12 @@ class LostAndFound:
             return None
         for _ in range(_PAGES_MAX):
             request = ReadDirectory(directory.parent, cookie, DIRECTORY_PAGE_ENTRIES_MAX)
-            page = expect(await self._client.call(request), Entries)
+            try:
+                page = expect(await self._client.call(request), Entries)
+            except NamespaceRefusal as refusal:
+                if refusal.number != errno.EACCES:
+                    raise
+                break  # the description then names the directory by its number
             for entry in page.entries:
                 if entry.inode.number == number:
                     return directory.parent, entry.name

@@ -35,6 +35,7 @@ class CachedReplies:
         self._kernel = engine.kernel
         self._coherence = engine.coherence
         self._nodes = nodes
+        self._auditor = engine.auditor
         self._unsettled = engine.kernel.directories.unsettled
 
     def lookup(self, parent: InodeNumber, name: bytes, thread: int) -> CachedReply | None:
@@ -60,6 +61,8 @@ class CachedReplies:
         if inode is None:
             return (self._kernel.absent(parent, name, thread),)
         self._engine.references.record_lookup(inode.number)
+        if self._auditor.is_active:
+            self._auditor.links.add(inode.number, (parent, name))
         return _reply(inode, *self._kernel.entry(parent, name, inode, thread))
 
     def getattr(self, number: InodeNumber, thread: int) -> CachedReply | None:

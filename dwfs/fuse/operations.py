@@ -20,6 +20,7 @@ from dwd.model.errors import DwError, NamespaceRefusal
 from dwd.model.ids import ROOT, InodeNumber
 from dwd.model.inode import Inode
 from dwd.model.limits import NAME_BYTES_MAX
+from dwd.model.mount_audit import Action
 from dwd.model.units import KIB
 from dwd.statemachine.schema.commands import LeaveWhiteout, MakeNode, RemoveXattr, Rename, SetAttributes, SetXattr
 from dwd.system.host.procfs import supplementary_groups
@@ -74,6 +75,7 @@ class Operations(pyfuse3.Operations):
         self._quotas = engine.quotas
         self._unnamed = engine.unnamed
         self._shared = engine.shared
+        self._auditor = engine.auditor
         self._renames = 0
         self.squashed: SquashedUser | None = None
         self.traffic: Final = Traffic()
@@ -126,8 +128,10 @@ class Operations(pyfuse3.Operations):
     async def forget(self, inode_list: Sequence[tuple[pyfuse3.InodeT, int]]) -> None:
         """Drop the kernel's references to inodes."""
         root = self._engine.root
+        numbers = [self._number(node) for node, _ in inode_list] if self._auditor.is_active else ()
         counts = ((root if node == ROOT else node, count) for node, count in inode_list)
         self._orphans.forgotten(self._nodes.forgotten(counts))
+        self._auditor.forgotten(numbers)
 
     @fuse_handler
     async def getattr(self, inode: pyfuse3.InodeT, ctx: pyfuse3.RequestContext) -> pyfuse3.EntryAttributes:
@@ -173,6 +177,8 @@ class Operations(pyfuse3.Operations):
         )
         if self.squashed is not None:
             await self.squashed.check_change(change)
+        if self._auditor.is_active:
+            await self._auditor.set_attributes(ctx, change.number)
         return self._attributes(await self._namespace.set_attributes(change), ctx)
 
     @fuse_handler
@@ -226,14 +232,24 @@ class Operations(pyfuse3.Operations):
     async def _make(self, node: MakeNode, ctx: pyfuse3.RequestContext) -> pyfuse3.EntryAttributes:
         if self.squashed is not None:
             node = self.squashed.own(node)
-        return self._named(node.parent, node.name, await self._namespace.make(node), ctx)
+        until = (
+            await self._auditor.announce(Action.CREATE, ctx, node.parent, node.name) if self._auditor.is_active else 0.0
+        )
+        inode = await self._namespace.make(node)
+        if until:
+            self._auditor.created(ctx, inode.number, until)
+        return self._named(node.parent, node.name, inode, ctx)
 
     @fuse_handler
     async def unlink(self, parent_inode: pyfuse3.InodeT, name: pyfuse3.FileNameT, ctx: pyfuse3.RequestContext) -> None:
         """Remove a directory entry."""
         if self._lost.files:
             self._lost.check_thread(ctx.pid)
+        if self._auditor.is_active:
+            await self._auditor.announce(Action.REMOVE, ctx, self._number(parent_inode), name)
         await self._namespace.unlink(self._number(parent_inode), name)
+        if self._auditor.is_active:
+            self._auditor.links.remove((self._number(parent_inode), name))
         if not self._coherence.exclusive:
             self._nodes.removed(self._name(parent_inode, name))
 
@@ -242,6 +258,8 @@ class Operations(pyfuse3.Operations):
         """Remove a directory."""
         if self._lost.files:
             self._lost.check_thread(ctx.pid)
+        if self._auditor.is_active:
+            await self._auditor.announce(Action.REMOVE, ctx, self._number(parent_inode), name)
         await self._engine.upload_areas.remove_directory(self._number(parent_inode), name)
         if not self._coherence.exclusive:
             self._nodes.removed(self._name(parent_inode, name))
@@ -265,12 +283,16 @@ class Operations(pyfuse3.Operations):
         old, new = self._number(parent_inode_old), self._number(parent_inode_new)
         if not self._coherence.exclusive:
             self._nodes.renaming(ctx.pid)
+        if self._auditor.is_active:
+            await self._auditor.announce(Action.RENAME, ctx, old, name_old, (new, name_new))
         if flags & _RENAME_WHITEOUT:
             left = (InodeNumber(0), ctx.uid, ctx.gid)
             await self._namespace.rename(LeaveWhiteout(old, name_old, new, name_new, replace, *left))
         else:
             await self._namespace.rename(Rename(old, name_old, new, name_new, replace, exchange))
         self._renames += 1
+        if self._auditor.is_active:
+            self._auditor.links.rename((old, name_old), (new, name_new), exchange=exchange)
         self._kernel.renamed((old, name_old), (new, name_new), ctx.pid)
         source, target = self._name(parent_inode_old, name_old), self._name(parent_inode_new, name_new)
         self._nodes.renamed(source, target, exchange=exchange)
@@ -286,8 +308,13 @@ class Operations(pyfuse3.Operations):
         """Create a hard link."""
         if self._lost.files:
             self._lost.check_thread(ctx.pid)
-        parent = self._number(new_parent_inode)
-        return self._named(parent, new_name, await self._namespace.link(self._number(inode), parent, new_name), ctx)
+        number, parent = self._number(inode), self._number(new_parent_inode)
+        if self._auditor.is_active:
+            await self._auditor.announce(Action.LINK, ctx, number, b"", (parent, new_name))
+        linked = await self._namespace.link(number, parent, new_name)
+        if self._auditor.is_active:
+            self._auditor.links.moved.add(number)
+        return self._named(parent, new_name, linked, ctx)
 
     @fuse_handler
     async def create(
@@ -304,17 +331,26 @@ class Operations(pyfuse3.Operations):
         node = _node(self._number(parent_inode), name, stat.S_IFREG | stat.S_IMODE(mode), ctx)
         if self.squashed is not None:
             node = self.squashed.own(node)
-        if flags & os.O_TMPFILE == os.O_TMPFILE:
+        is_unnamed, until = flags & os.O_TMPFILE == os.O_TMPFILE, 0.0
+        if self._auditor.is_active:
+            until = await self._auditor.announce(Action.CREATE, ctx, node.parent, b"" if is_unnamed else name)
+        if is_unnamed:
             inode = await self._unnamed.create(node)
-            return self._file_info(self._files.opened(inode.number, flags, ctx.pid)), self._attributes(inode, ctx)
+            info = self._file_info(self._files.opened(inode.number, flags, ctx.pid), ctx, until)
+            return info, self._attributes(inode, ctx)
         inode, is_new = await self._namespace.make_to_open(node, exclusively=bool(flags & os.O_EXCL))
         if is_new:
-            info = self._file_info(self._files.created(inode.number, flags, ctx.pid))
+            if until:
+                self._auditor.created(ctx, inode.number, until)
+            info = self._file_info(self._files.created(inode.number, flags, ctx.pid), ctx, until)
             return info, self._named(node.parent, name, inode, ctx)
+        if self._auditor.is_active:
+            self._auditor.links.add(inode.number, (node.parent, name))
         try:
             return await self._open_existing(node.parent, inode, flags, ctx)
         except DwError:
             self._orphans.forgotten([(inode.number, 1)])
+            self._auditor.forgotten((inode.number,))
             raise
 
     async def _open_existing(
@@ -325,11 +361,12 @@ class Operations(pyfuse3.Operations):
         check_open(inode, acl, await self._namespace.attributes(parent), flags, ctx)
         if self.squashed is not None:
             await self.squashed.check_open(inode.number, flags)
+        until = await self._auditor.open(ctx, inode.number, flags) if self._auditor.is_active else 0.0
         fh = await self._open(inode.number, flags, ctx)
         entry = _pack(inode, 0.0, 0.0)
         if flags & os.O_TRUNC:
             entry.st_size = 0
-        return self._file_info(fh), entry
+        return self._file_info(fh, ctx, until), entry
 
     @fuse_handler
     async def open(self, inode: pyfuse3.InodeT, flags: pyfuse3.FlagT, ctx: pyfuse3.RequestContext) -> pyfuse3.FileInfo:
@@ -341,7 +378,8 @@ class Operations(pyfuse3.Operations):
             self._lost.check_thread(ctx.pid)
         if self.squashed is not None:
             await self.squashed.check_open(self._number(inode), flags)
-        return self._file_info(await self._open(self._number(inode), flags, ctx))
+        until = await self._auditor.open(ctx, self._number(inode), flags) if self._auditor.is_active else 0.0
+        return self._file_info(await self._open(self._number(inode), flags, ctx), ctx, until)
 
     def _open(self, number: InodeNumber, flags: int, ctx: pyfuse3.RequestContext) -> Awaitable[int]:
         is_member = partial(_is_member, ctx)
@@ -350,6 +388,8 @@ class Operations(pyfuse3.Operations):
     @fuse_handler
     async def read(self, fh: pyfuse3.FileHandleT, off: int, size: int) -> bytes:
         """Read file data. pyfuse3 accepts any buffer, despite its type stubs."""
+        if self._auditor.is_active:
+            await self._auditor.use(fh)
         data = await self._files.read(fh, off, size)
         self.traffic.read += len(data)
         return cast("bytes", data)
@@ -357,7 +397,10 @@ class Operations(pyfuse3.Operations):
     @fuse_handler
     async def write(self, fh: pyfuse3.FileHandleT, off: int, buf: bytes) -> int:
         """Write file data and return the number of bytes accepted."""
-        taken = await self._files.write(fh, off, buf, _shim.write_flags(), _shim.thread())
+        flags, thread = _shim.write_flags(), _shim.thread()  # before any wait
+        if self._auditor.is_active:
+            await self._auditor.use(fh)
+        taken = await self._files.write(fh, off, buf, flags, thread)
         self.traffic.written += taken
         return taken
 
@@ -387,7 +430,11 @@ class Operations(pyfuse3.Operations):
     @fuse_handler
     async def opendir(self, inode: pyfuse3.InodeT, ctx: pyfuse3.RequestContext) -> pyfuse3.FileHandleT:
         """Open a directory."""
-        fh = self._directories.open(self._number(inode), ctx.pid)
+        number = self._number(inode)
+        until = await self._auditor.announce(Action.OPENDIR, ctx, number) if self._auditor.is_active else 0.0
+        fh = self._directories.open(number, ctx.pid)
+        handle = self._engine.handles.directory(fh)
+        handle.uid, handle.authorized_until = ctx.uid, until
         if inode >= FIRST_ALIAS:
             self._alias_handles[fh] = inode
         return fh
@@ -396,6 +443,8 @@ class Operations(pyfuse3.Operations):
     async def readdir(self, fh: pyfuse3.FileHandleT, start_id: int, token: pyfuse3.ReaddirToken) -> None:
         """Reply with as many entries, including attributes, as fit."""
         kernel, thread, parent = self._kernel, _shim.thread(), self._engine.handles.directory(fh).number
+        if self._auditor.is_active:
+            await self._auditor.use(fh)
         directory, other = _entry(LISTED_BYTES), _entry(PREFERRED_BYTES)  # pyfuse3 copies them
         node, listed = self._alias_handles.get(fh, parent), self._nodes.listed
         listing: Listing | None = None
@@ -417,7 +466,12 @@ class Operations(pyfuse3.Operations):
                     entry.entry_timeout = entry.attr_timeout = 0
             return pyfuse3.readdir_reply(token, name, entry, cookie)
 
-        await self._directories.feed(fh, start_id, take, is_atomic=True)
+        def take_audited(name: bytes, inode: Inode, cookie: int) -> bool:
+            if (is_taken := take(name, inode, cookie)) and cookie > DOT_DOT_COOKIE:
+                self._auditor.links.add(inode.number, (parent, name))
+            return is_taken
+
+        await self._directories.feed(fh, start_id, take_audited if self._auditor.is_active else take, is_atomic=True)
 
     @fuse_handler
     async def releasedir(self, fh: pyfuse3.FileHandleT) -> None:
@@ -461,8 +515,17 @@ class Operations(pyfuse3.Operations):
     async def getxattr(self, inode: pyfuse3.InodeT, name: pyfuse3.XAttrNameT, ctx: pyfuse3.RequestContext) -> bytes:
         """Return the value of an extended attribute."""
         if name.startswith(WARMUP_ATTRIBUTE):
+            if self._auditor.is_active:
+                await self._auditor.announce(Action.OPEN, ctx, self._number(inode))
             return await self._engine.warmer.answer(self._number(inode), name.removeprefix(WARMUP_ATTRIBUTE))
-        return await self._namespace.xattr(self._number(inode), name)
+        number = self._number(inode)
+        if (
+            self._auditor.is_active
+            and name.startswith(b"user.")
+            and (await self._engine.inodes.get(number)).xattr_bytes
+        ):
+            await self._auditor.read_xattr(ctx, number)
+        return await self._namespace.xattr(number, name)
 
     @fuse_handler
     async def listxattr(self, inode: pyfuse3.InodeT, ctx: pyfuse3.RequestContext) -> Sequence[pyfuse3.XAttrNameT]:
@@ -479,9 +542,11 @@ class Operations(pyfuse3.Operations):
         """
         if self._lost.files:
             self._lost.check_thread(ctx.pid)
+        flags, is_member = _shim.xattr_flags(), partial(_is_member, ctx)  # before any wait
         if self.squashed is not None:
             await self.squashed.check_change(SetXattr(self._number(inode), name, value))
-        flags, is_member = _shim.xattr_flags(), partial(_is_member, ctx)
+        if self._auditor.is_active:
+            await self._auditor.announce(Action.SETXATTR, ctx, self._number(inode))
         await self._namespace.set_xattr(self._number(inode), name, value, flags=flags, is_member=is_member)
 
     @fuse_handler
@@ -491,6 +556,8 @@ class Operations(pyfuse3.Operations):
             self._lost.check_thread(ctx.pid)
         if self.squashed is not None:
             await self.squashed.check_change(RemoveXattr(self._number(inode), name))
+        if self._auditor.is_active:
+            await self._auditor.announce(Action.REMOVEXATTR, ctx, self._number(inode))
         await self._namespace.remove_xattr(self._number(inode), name)
 
     def _number(self, node: int) -> InodeNumber:
@@ -508,6 +575,8 @@ class Operations(pyfuse3.Operations):
     def _named(
         self, parent: InodeNumber, name: bytes, inode: Inode, ctx: pyfuse3.RequestContext
     ) -> pyfuse3.EntryAttributes:
+        if self._auditor.is_active:
+            self._auditor.links.add(inode.number, None if name in {b".", b".."} else (parent, name))
         return _pack(inode, *self._kernel.entry(parent, name, inode, ctx.pid))
 
     def _absent(self, parent: InodeNumber, name: bytes, ctx: pyfuse3.RequestContext) -> pyfuse3.EntryAttributes:
@@ -517,7 +586,9 @@ class Operations(pyfuse3.Operations):
         entry.entry_timeout = entry.attr_timeout = lifetime
         return entry
 
-    def _file_info(self, fh: int) -> pyfuse3.FileInfo:
+    def _file_info(self, fh: int, ctx: pyfuse3.RequestContext, authorized_until: float) -> pyfuse3.FileInfo:
+        handle = self._engine.handles.file(fh)
+        handle.uid, handle.authorized_until = ctx.uid, authorized_until
         return pyfuse3.FileInfo(pyfuse3.FileHandleT(fh), self._files.is_direct(fh), self._files.keeps_cache(fh))
 
 

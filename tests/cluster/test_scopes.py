@@ -17,6 +17,7 @@ from dwd.model.cluster_version import NEWEST
 from dwd.model.file_lock import FileLock
 from dwd.model.identity import Identity
 from dwd.model.ids import ROOT
+from dwd.model.mount_audit import Action
 from dwd.model.scope import Scope
 from dwd.statemachine.schema import commands, file_commands, partition_commands
 from dwd.statemachine.schema.outcomes import Refused
@@ -138,7 +139,7 @@ def assert_refused(client, queries, changes, errors=(errno.EACCES,)):
 
 def assert_confined(client, outside, own):
     queries = queries_about(outside) + attribute_queries(outside.file)
-    queries += [wire.GetQuota(1), wire.GetPartitionQuota(1, own.file)]
+    queries += [wire.GetQuota(1), wire.GetPartitionQuota(1, own.file), wire.Access(Action.OPEN, 0, 1, outside.file)]
     changes = changes_to(outside, own) + claims_on(outside)
     assert_refused(client, queries, changes)
     node = commands.MakeNode(outside.directory, b"new", own.file + 1, FILE, UID, UID)
@@ -187,7 +188,7 @@ def test_no_request_reaches_outside_the_directory(node, connect):
         *("Mutate", "Store", "Batch", "Hello", "OpenSnapshot", "OpenGroup", "OpenReader", "Confine", "GetPartitionMap"),
         # These concern only the session itself.
         *("VolumeSpace", "Barrier", "Release", "Goodbye", "Recalled", "Measured", "Spans", "Renew", "Flushed"),
-        *("TakeNumbers", "ReturnLeases", "RenewLocks", "ReserveSpace"),
+        *("TakeNumbers", "ReturnLeases", "RenewLocks", "ReserveSpace", "Identify"),
     }
     assert isinstance(client.change(commands.PutLocks(1 << 40, (LOCK,))), wire.Failed)  # a future inode
     assert connect(user).call(wire.Confine(Scope(Identity("root", 0, 0)))) is None

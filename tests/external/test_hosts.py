@@ -36,6 +36,8 @@ from tests.harness.ports import free_port
 from tests.harness.postgres import query
 from tests.harness.s3_proxy import s3_error
 from tests.mount.volume import durably, dwfs, wait_until
+from tests.security.compliance.test_audited_mounts import actions, protect
+from tests.security.compliance.test_profiles import new_key
 
 # ruff: noqa: F811 - the imported fixtures
 pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.duration(90)]
@@ -167,3 +169,21 @@ def test_a_mount_that_starts_during_a_takeover_waits_for_it(options, volumes):
     start_standby(second, options)
     first.kill_daemon()
     durably(second.mount(*options) / "file")
+
+
+def test_a_mount_on_a_standby_is_audited_before_and_after_a_takeover(options, volumes, tmp_path):
+    first, second = volumes(), volumes()
+    second.announce("audit log")  # the former owner's log stays on its host
+    listening(first)
+    listening(second)
+    encrypted = (*options, "--key-file", new_key(tmp_path))
+    first.request("serve", "--background", *encrypted)
+    start_standby(second, encrypted)
+    protect(first)
+    durably(chart := second.mount() / "chart")
+    assert actions(first, "--user", "doctor") == [("create", "/chart")]
+    with chart.open("rb") as file:
+        first.kill_daemon()
+        wait_until(lambda: serves(second), "the standby serves", 60)
+        assert file.read() == b"x"
+    assert ("resume", "/chart") in actions(second, "--user", "doctor")

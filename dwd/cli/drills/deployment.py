@@ -89,6 +89,7 @@ class Deployment:
             "backup restore",
             *restore_arguments,
             *self.key_arguments,
+            "--emergency-access=the scratch copy of a drill",
             f"--bricks={first}",
             f"--protection={self.layout.protection.name}",
         )

@@ -7,6 +7,7 @@ volume in it. The marker lists the bricks, which lets the next restore remove wh
 import os
 import secrets
 import shutil
+import socket
 import threading
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, closing, contextmanager
@@ -57,6 +58,9 @@ from dwd.placement.rendezvous import Candidate, ShardPlacer
 from dwd.raft.configuration import Configuration
 from dwd.raft.record import encode_begin_behind
 from dwd.raft.types import HardState
+from dwd.security.audit.core.records import Event
+from dwd.security.audit.io.directory import AuditDirectory
+from dwd.security.compliance.restores import authorize_restore
 from dwd.statemachine.schema import keys, records
 from dwd.statemachine.schema.state import State
 from dwd.storage.bricks.io.directory import BrickDirectory, create_brick
@@ -69,6 +73,7 @@ from dwd.storage.segments.segments import PAYLOAD_SLACK
 from dwd.system.host.data_dir import AUDIT, CVE, DRILLS, RUNBOOKS, DataDirectory
 from dwd.system.host.durable_files import file_errors, read_small, replace_file
 from dwd.system.host.key_source import KeySource, remember
+from dwd.system.host.wall_clock import SystemClock
 from dwd.wire.admin.backup import BackupRestoreReport
 from dwd.wire.admin.protocol import Progress
 
@@ -78,7 +83,13 @@ _BATCH_BYTES: Final = 8 * MIB  # of rows per transaction
 
 
 def restore(
-    location: str, options: ServeOptions, *, backup: str = "", signers: Signers = None, show: ShowProgress = no_progress
+    location: str,
+    options: ServeOptions,
+    *,
+    backup: str = "",
+    signers: Signers = None,
+    show: ShowProgress = no_progress,
+    emergency: str = "",
 ) -> BackupRestoreReport:
     """Restore a backup (by default the latest) into the empty directory `options.data`. Blocks.
 
@@ -86,6 +97,7 @@ def restore(
     and encrypts the new volume under a new volume key. A failure leaves no volume behind.
 
     Raises:
+        NotPermitted: the files are protected, and the caller has neither a grant nor an `emergency` reason.
         NotTrusted: the signer is not among `signers`.
         CorruptStore: the backup is damaged.
         Refusal, Fault: the target cannot be read, or the volume cannot be created.
@@ -110,7 +122,7 @@ def restore(
             with _incomplete(data_dir, identity):
                 audit = AuditRestorer(data_dir.path, identity.node, key_of(identity.volume))
                 writer = _Restore(repository, manifest, decoder, data_dir, identity, show, audit, sources)
-                version = writer.run()
+                version = writer.run(emergency)
                 keep_choices(options)
                 remember(data_dir.path, options.key)
                 data_dir.put_identity(replace(identity, made=True, version=version))
@@ -194,7 +206,7 @@ class _Restore:
     review: list[str] = attrs.Factory(list)
     _done: int = 0
 
-    def run(self) -> int:
+    def run(self, emergency: str) -> int:
         """Write everything but the identity, and return the cluster version."""
         data_dir, volume = self._data_dir, self._identity.volume
         applied = LogIndex(self._manifest.log_index + 1)  # above the `changed` of every restored row
@@ -207,11 +219,13 @@ class _Restore:
                 state = State(store)
                 if not state.exists or state.find_inode(ROOT) is None:
                     raise CorruptStore(f"backup {self._manifest.id} has no root directory")
+                self._authorize(state, emergency)  # before any file data is written
                 self._load_segments(state, chain(first_segment, entries))
                 self._repository.target.finish()
                 state.begin(applied, 0, 0, SessionId(b""))
                 release_leftovers(state)
                 self.review += self._review(state)
+                self._record(self._authorize(state, emergency))  # a later backup may have revoked the grant
                 if self._codec.is_active and state.version < SECURITY:
                     state.put_version(SECURITY)
                 store.mark_applied(applied)
@@ -227,6 +241,16 @@ class _Restore:
             wal.append(encode_begin_behind(HardState(Term(1), NodeId(0), applied), applied, members))
             wal.sync()
         return version
+
+    def _authorize(self, state: State, emergency: str) -> Event | None:
+        detail = {"backup": self._manifest.id, "host": socket.gethostname()}
+        return authorize_restore(state, os.geteuid(), SystemClock().now_ns() // 1_000_000, emergency, detail)
+
+    def _record(self, event: Event | None) -> None:
+        volume, node = self._identity.volume, self._identity.node
+        if event is not None:
+            directory = AuditDirectory(self._data_dir.path / AUDIT, f"dwfs/{volume.hex()}/{node}", key_of(volume))
+            directory.create().append([event])
 
     def _review(self, state: State) -> Iterator[str]:
         """Apply the protections of the target's newest backup, and yield what an administrator must check."""

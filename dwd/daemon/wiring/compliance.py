@@ -1,24 +1,28 @@
 """Wiring of the compliance profiles."""
 
 from collections.abc import Sequence
+from functools import partial
+
+import msgspec
 
 from dwd.daemon.feature import Feature, FeatureContext
 from dwd.daemon.ownership import Ownership
+from dwd.daemon.wiring import mount_audit
 from dwd.daemon.wiring.compliance_evidence import providers
 from dwd.monitoring.sources import MonitoringSource
+from dwd.security.audit.mount_access import AccessRecorder
 from dwd.security.compliance.commands import ComplianceCommands
+from dwd.security.compliance.core.rules import GRANTED_COMMANDS
 from dwd.security.compliance.enforcement import Enforcer
 from dwd.security.compliance.io.libraries import libraries
 from dwd.security.compliance.monitor import ComplianceMonitor
 from dwd.security.compliance.storage_tls import StorageTls
 from dwd.security.compliance.survey import Survey
-from dwd.servers.admin.server import bind
-from dwd.statemachine.schema.commands import Command
-from dwd.statemachine.schema.keys import COMPLIANCE_PROFILES
-from dwd.statemachine.schema.outcomes import Outcome
-from dwd.statemachine.schema.protection_commands import PutDocument
+from dwd.servers.admin.server import BoundAdminCommand, ShowProgress, bind
 from dwd.system.net.s3_session import endpoint_tls_problem
 from dwd.wire.admin import compliance as commands_compliance
+from dwd.wire.admin.protocol import decode_arguments
+from dwd.wire.admin.reports import Report
 
 
 def connect(context: FeatureContext, features: Sequence[Feature], ownership: Ownership | None) -> list[Feature]:
@@ -44,6 +48,7 @@ def connect(context: FeatureContext, features: Sequence[Feature], ownership: Own
         users=users,
         mounts=context.files.mounts,
         storage=storage,
+        auditing=context.files.auditing,
         call_node=context.peering.others.run_on_node,
     )
     commands = ComplianceCommands(
@@ -61,13 +66,8 @@ def connect(context: FeatureContext, features: Sequence[Feature], ownership: Own
     users.check_lifetime, users.access_rules = enforcer.check_lifetime, enforcer.access_rules
     gate.check, gate.admitted = enforcer.check_client, enforcer.admitted
     context.buckets.check_new = storage.check_new_bucket
-
-    def applied(command: Command, _: Outcome) -> None:
-        if type(command.operation) is PutDocument and command.operation.kind == COMPLIANCE_PROFILES:
-            gate.enforce()
-
-    context.consensus.on_applied.append(applied)
-    context.consensus.on_replaced.append(lambda *_: gate.enforce())
+    recorder = AccessRecorder(context.metadata, trail, users, context.files.auditing)
+    enforcer.objection = recorder.objection
     compliance = Feature(
         commands=(
             bind(commands_compliance.COMPLIANCE_ENABLE, lambda request, _: commands.enable(request)),
@@ -76,11 +76,21 @@ def connect(context: FeatureContext, features: Sequence[Feature], ownership: Own
             bind(commands_compliance.COMPLIANCE_REPORT, commands.report),
             bind(commands_compliance.COMPLIANCE_GRANT, lambda request, _: commands.grant(request)),
             bind(commands_compliance.COMPLIANCE_REVOKE, lambda request, _: commands.revoke(request)),
+            bind(commands_compliance.EXTRACT_AUTHORIZE, lambda _, __: commands_compliance.ExtractAuthorizeReport()),
         ),
         peer_commands=(bind(commands_compliance.NODE_CLIENTS, lambda _, __: survey.of_node()),),
         guard=enforcer.check_command,
+        wrap=partial(_with_grant, enforcer, recorder),
         monitoring=MonitoringSource(monitor.symptoms, monitor.readings, monitor.rows),
         tasks=(storage.run,),
     )
     at_start = () if context.data_dir.in_cluster else (storage.check,)  # a cluster node's state may still be outdated
-    return [Feature(at_start=at_start), *features, compliance]
+    return [Feature(at_start=at_start), *features, compliance, mount_audit.connect(context, recorder, survey)]
+
+
+def _with_grant(enforcer: Enforcer, recorder: AccessRecorder, command: BoundAdminCommand) -> BoundAdminCommand:
+    async def perform(arguments: msgspec.Raw, show: ShowProgress) -> Report:
+        await enforcer.authorize(recorder, command.definition, decode_arguments(command.definition, arguments))
+        return await command.perform(arguments, show)
+
+    return BoundAdminCommand(command.definition, perform) if command.definition.name in GRANTED_COMMANDS else command

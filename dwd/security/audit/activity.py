@@ -25,6 +25,7 @@ from dwd.wire.admin.audit import (
     AuditSetRequest,
     AuditSubmitReport,
     AuditSubmitRequest,
+    DirectoryRemoveRequest,
     SinkRemoveRequest,
 )
 from dwd.wire.admin.command import AuditClass, Request
@@ -80,7 +81,7 @@ class ActivityMonitor:
                 return f"removed user {name}"
             case SinkRemoveRequest(name=name):
                 return f"removed audit sink {name}"
-            case AuditSetRequest():
+            case AuditSetRequest() | DirectoryRemoveRequest():
                 return "changed the audit settings"
             case _:
                 return ""

@@ -1,14 +1,18 @@
 """The enabled profiles, and the refusal of whatever violates them on this node."""
 
+from collections.abc import Callable
 from typing import Final
 
 import msgspec
 import trio
 
 from dwd.cluster.users import AccessRules
+from dwd.model.caller import CALLER
 from dwd.model.errors import NotPermitted
+from dwd.security.audit.core.arguments import recorded_arguments
 from dwd.security.audit.core.records import Event
 from dwd.security.audit.core.settings import AuditSettings, Sink
+from dwd.security.audit.mount_access import AccessRecorder, no_grant
 from dwd.security.audit.trail import AuditTrail
 from dwd.security.compliance.core.rules import PROFILES, UNAUDITED_COMMANDS, Profile
 from dwd.statemachine.cluster.documents import find_document
@@ -16,7 +20,7 @@ from dwd.statemachine.schema.keys import COMPLIANCE_PROFILES
 from dwd.statemachine.schema.state import State
 from dwd.storage.metadata.documents import Documents
 from dwd.storage.metadata.metadata import Metadata
-from dwd.wire.admin.command import AnyAdminCommand
+from dwd.wire.admin.command import AnyAdminCommand, Request
 from dwd.wire.clients import Client, ClientKind
 
 _REPEAT_S: Final = 60.0  # a refused client retries every second, but is recorded only this often
@@ -38,12 +42,20 @@ def check_storage_tls(state: State, problem: str, remedy: str) -> None:
             raise _refusal(profile, f"requires verified TLS, but {problem}; {remedy}")
 
 
+def is_protected(state: State) -> bool:
+    """Return whether an enabled profile requires a grant for the files."""
+    return any(
+        profile.protects_data and find_document(state, COMPLIANCE_PROFILES, name) for name, profile in PROFILES.items()
+    )
+
+
 class Enforcer:
     """The checks that other services call. Each raises NotPermitted."""
 
     def __init__(self, metadata: Metadata, trail: AuditTrail) -> None:
         self.documents = Documents(metadata, COMPLIANCE_PROFILES, Enabled, len(PROFILES))
-        self._trail = trail
+        self._metadata, self._trail = metadata, trail
+        self.objection: Callable[[Client], str] = lambda _: ""  # a further reason to refuse a client
         self._refused: dict[tuple[ClientKind, str], float] = {}
 
     def enabled(self) -> list[Profile]:
@@ -85,9 +97,22 @@ class Enforcer:
     def check_client(self, client: Client) -> None:
         """Refuse a client or endpoint, and record that."""
         for profile in self.enabled():
-            if objection := profile.objection(client):
+            if objection := profile.objection(client, self._metadata.state.version):
                 self._record_refusal(client)
                 raise _refusal(profile, f"refuses this {client.kind}: {objection[1]}")
+        if reason := self.objection(client):
+            self._record_refusal(client)
+            raise NotPermitted(reason)
+
+    async def authorize(self, recorder: AccessRecorder, command: AnyAdminCommand, request: Request) -> None:
+        """If files are protected, require a grant of a command's caller, and record the command before it runs."""
+        if not recorder.is_protected:
+            return
+        await self._metadata.refresh()
+        if recorder.granted_s(caller := CALLER.get()) <= 0:
+            raise NotPermitted(no_grant(caller))
+        detail = {"stage": "authorized", **recorded_arguments(request)}
+        await self._trail.record_durably(Event(kind="access", action=command.name, user=caller, detail=detail))
 
     def admitted(self, client: Client) -> None:
         """Record the session of a drill, which accesses files without a gateway."""
@@ -100,7 +125,11 @@ class Enforcer:
         if key not in self._refused and len(self._refused) < _REFUSED_MAX:
             self._refused[key] = now + _REPEAT_S
             detail = {"client": client.label, "pid": str(client.pid)}
-            self._trail.record(Event(kind="access", action=str(client.kind), outcome=NotPermitted.code, detail=detail))
+            self._trail.record(
+                Event(
+                    kind="access", action=str(client.kind), outcome=NotPermitted.code, user=client.user, detail=detail
+                )
+            )
 
 
 def _refusal(profile: Profile, text: str) -> NotPermitted:

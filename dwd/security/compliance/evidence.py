@@ -61,7 +61,7 @@ def of_requirements(profile: Profile, facts: Deployment) -> dict[str, Observatio
         rules.AUDIT_LOG: f"every node writes its audit log ({len(facts.nodes)} checked)",
         rules.AUDIT_RETENTION: f"records are kept for {facts.audit_days} days; the minimum is {profile.audit_days}",
         rules.CREDENTIALS: f"{len(facts.credentials)} valid, none for longer than {profile.credential_days} days",
-        rules.ACCESS_PATHS: "the volume has no mounts and no regions",
+        rules.ACCESS_PATHS: "every connected mount and gateway can check grants and record each access",
     }
     unmet, found = rules.unmet(profile, facts), {}
     unreachable = "; ".join(row.problem for row in unmet if row.requirement == rules.NODES)

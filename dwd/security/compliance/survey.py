@@ -8,9 +8,10 @@ import msgspec
 import trio
 
 from dwd.cluster.users import Users
-from dwd.model.cluster_version import NEWEST
+from dwd.model.cluster_version import AUDITED_MOUNTS, NEWEST
 from dwd.model.errors import DwError
 from dwd.model.ids import NodeId
+from dwd.security.audit.mount_access import MountAuditing
 from dwd.security.audit.trail import AuditTrail
 from dwd.security.compliance.core.rules import Deployment
 from dwd.security.compliance.storage_tls import StorageTls
@@ -34,6 +35,7 @@ class Survey:
     users: Users
     mounts: Mounts
     storage: StorageTls
+    auditing: MountAuditing
     call_node: Callable[[NodeId, str, bytes], Awaitable[bytes]]
 
     def local(self) -> Deployment:
@@ -65,10 +67,21 @@ class Survey:
                     nursery.start_soon(query_node, node.id)
         return self._deployment(sorted(nodes, key=lambda report: report.node), unreachable)
 
+    async def unauditable(self) -> list[str]:
+        """Describe the mounts that would not announce their accesses, and the nodes that did not respond."""
+        facts = await self.of_cluster()
+        return [f"node {node} could not be checked: {reason}" for node, reason in facts.silent.items()] + [
+            f"the {client.kind} {client.label} on node {node.node} must be mounted again with the current release"
+            for node in facts.nodes
+            for client in node.clients
+            if client.kind in {ClientKind.MOUNT, ClientKind.SNAPSHOT_MOUNT} and not client.is_auditable
+        ]
+
     def _clients(self) -> NodeClientsReport:
-        disconnected = (  # a disconnected mount still has its caches
+        disconnected = (  # a disconnected mount still has its caches, and would not learn that auditing has begun
             Client(ClientKind.MOUNT, f"{mount.label} (disconnected; its session ends within a minute)")
             for mount in self.mounts.all()
+            if self.auditing.policy is None or mount.version < AUDITED_MOUNTS
             if mount.peer is None and kind_of(mount.label, NEWEST, is_remote=False) is ClientKind.MOUNT
         )
         clients = dict.fromkeys((*self.mounts.gate.clients(), *disconnected))
@@ -93,6 +106,7 @@ class Survey:
                 for credential in user.credentials
                 if credential.is_valid(now)
             ],
+            granted={name for name, grant in self.users.grants().items() if now < grant.expires},
             nodes=nodes,
             silent=unreachable,
         )

@@ -20,7 +20,7 @@ def check_query(state: State, request: wire.Request) -> None:
     """Raise NamespaceRefusal(EREMOTE) if a request other than a change is for another group."""
     if isinstance(request, wire.Release):
         check_served(state, request.numbers)
-    elif isinstance(request, wire.GetLock | wire.GetPartitionQuota):
+    elif isinstance(request, wire.GetLock | wire.GetPartitionQuota | wire.Access):
         check_served(state, (request.number,))
     elif (inode_of := QUERIES.get(type(request))) is not None and type(request) is not wire.VolumeSpace:
         check_served(state, (inode_of(request),))

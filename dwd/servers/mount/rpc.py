@@ -6,6 +6,7 @@ answered together.
 """
 
 import errno
+import logging
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
@@ -17,7 +18,7 @@ from msgspec.structs import replace
 from dwd.codec.buffer_pool import Buffer, joined
 from dwd.codec.frame import Frame, FrameReader, encode_header
 from dwd.model.cluster import ReadLevel
-from dwd.model.cluster_version import PARTITIONS, SCOPED_TOKENS, SHARED_FILES
+from dwd.model.cluster_version import AUDITED_MOUNTS, PARTITIONS, SCOPED_TOKENS, SHARED_FILES
 from dwd.model.errors import (
     BadRequest,
     DwError,
@@ -28,8 +29,10 @@ from dwd.model.errors import (
 )
 from dwd.model.ids import InodeNumber, LeaseId, SessionId
 from dwd.model.limits import CONNECTIONS_MAX, FRAME_PAYLOAD_BYTES_MAX
+from dwd.model.mount_audit import Principal
 from dwd.model.names import NAME_CHARACTERS_MAX
 from dwd.ports import ByteStream
+from dwd.servers.mount.audit_guard import AuditGuard, Effect
 from dwd.servers.mount.committed_replies import CommittedReplies
 from dwd.servers.mount.inflight import InflightLimiter
 from dwd.servers.mount.leases import (
@@ -62,7 +65,7 @@ from dwd.system.net.connection_slots import ConnectionSlot, ConnectionSlots
 from dwd.system.net.relay import relay
 from dwd.wire import messages as wire
 from dwd.wire.checks import check_request
-from dwd.wire.clients import Client, kind_of
+from dwd.wire.clients import Client, ClientKind, kind_of
 
 _HELLO_S_MAX: Final = 10.0  # a silent connection must not occupy one of the CONNECTIONS_MAX slots
 _JOIN_BYTES_MAX: Final = 64 * 1024  # payloads up to this are copied into one send
@@ -70,9 +73,12 @@ _Query: TypeAlias = tuple[Frame, wire.Request]
 _BATCH_FRAMES_MIN: Final = 16  # requests per read at which an extra event loop iteration is cheap by comparison
 _LEASE_POLL_S: Final = 0.05
 _CHANGES: Final = (wire.Mutate, wire.Store, wire.Batch)
-_GREETINGS: Final = (wire.Hello, wire.OpenSnapshot, wire.OpenGroup, wire.Confine)
+_GREETINGS: Final = (wire.Hello, wire.OpenSnapshot, wire.OpenGroup, wire.Confine, wire.Identify)
+_RECORD_RETRY_S: Final = 1.0
 _LOCKING: Final = frozenset({PutLocks, RenewLocks})
 _REMOVING_PARTITIONS: Final = frozenset({RemovePartitionRoot, RemovePartitionStub})
+
+_log = logging.getLogger("dwd.audit")
 
 
 async def serve_mounts(listener: trio.SocketListener, services: MountServices) -> None:
@@ -100,6 +106,10 @@ class MountConnection:
             self._origin, self._channel = Origin(pid=services.pid_of(stream)), Channel(stream, self._limiter.ease)
         self._services = services
         self._guard = None if self._origin.scope is None else ScopeGuard(self._origin.scope, services.metadata.state)
+        self._principal: Principal | None = None  # as the relaying daemon has named it
+        self._audit: AuditGuard | None = None  # of a mount; gateways and drills are recorded otherwise
+        self._takes_audit_policy = False
+        self._unrecorded: tuple[wire.Request, list[Effect]] | None = None  # a change that waits for its records
         self._is_reader = False  # it has sent OpenReader, and has no session
         self._traced_session = b""  # as the mount knows it
         self._slot = slot  # held from Hello until close, so a mount is never evicted
@@ -142,6 +152,7 @@ class MountConnection:
                 self._services.mounts.disconnected(self._mount, self)
             self._services.mounts.invalidator.forget(self.push)
             self._services.mounts.gate.leave(self.disconnect)
+            self._services.auditing.observers.discard(self._audit_changed)
             self._channel.close()
 
     async def _relay(self, correlation: int, request: wire.OpenGroup) -> None:
@@ -149,13 +160,15 @@ class MountConnection:
         services = self._services
         try:
             check_request(request)
-            self._enter_gate(request.label, PARTITIONS)
+            self._enter_gate(request.label, max(PARTITIONS, services.metadata.state.version))
             replica = await services.partitions.connect(request.group)
         except DwError as failure:
             self._refuse(correlation, failure)
             self._flush()
             return
         ahead: list[wire.Request] = [] if self._guard is None else [wire.Confine(self._guard.scope)]
+        if services.metadata.state.version >= AUDITED_MOUNTS:
+            ahead.insert(0, wire.Identify(self._origin.principal))
         if isinstance(request, wire.OpenReader):
             ahead.append(request)
         else:
@@ -168,8 +181,64 @@ class MountConnection:
 
     def _enter_gate(self, label: str, version: int) -> None:
         origin = self._origin
-        client = Client(kind_of(label, version, is_remote=origin.user is not None), label, origin.pid, origin.host)
-        self._services.mounts.gate.enter(client, self.disconnect)
+        is_remote = origin.user is not None or bool(self._principal and self._principal.user)
+        self._enter_as(Client(kind_of(label, version, is_remote=is_remote), label, origin.pid, origin.host), version)
+
+    def _enter_as(self, client: Client, version: int) -> None:
+        services, principal = self._services, self._principal or self._origin.principal
+        if client.kind in {ClientKind.MOUNT, ClientKind.SNAPSHOT_MOUNT}:
+            client = replace(client, user=principal.user, is_auditable=version >= AUDITED_MOUNTS)
+            is_snapshot = client.kind is ClientKind.SNAPSHOT_MOUNT
+            self._audit = AuditGuard(services.auditing, principal, client.label, is_snapshot=is_snapshot)
+            services.auditing.observers.add(self._audit_changed)
+        services.mounts.gate.enter(client, self.disconnect)
+
+    def _with_audit_policy(self, welcome: wire.Welcome, version: int) -> wire.Welcome:
+        self._takes_audit_policy = self._audit is not None and version >= AUDITED_MOUNTS
+        return replace(welcome, audit=self._services.auditing.policy) if self._takes_audit_policy else welcome
+
+    def _audit_changed(self) -> None:
+        if self._audit is not None:
+            self._audit.policy_changed()
+        if self._takes_audit_policy:
+            self.push(wire.AuditChanged(self._services.auditing.policy))
+
+    @property
+    def _active_audit(self) -> AuditGuard | None:
+        return None if self._services.auditing.policy is None else self._audit
+
+    async def _access(self, request: wire.Access) -> wire.Reply:
+        if self._audit is None:
+            raise BadRequest("only a mount announces its accesses")
+        state = (self._snapshot or self._services.metadata).state
+        return await self._audit.access(state, request)
+
+    async def _record_and_handle(self, frame: Frame, request: wire.Request, effects: list[Effect]) -> bool:
+        """Hold all requests back until a change is recorded. If that fails, the mount reconnects and resends it."""
+        assert self._audit is not None
+        self._unrecorded = None
+        await self._end_batch()
+        try:
+            await self._audit.record(self._services.metadata.state, request, effects)
+        except DwError as failure:
+            _log.warning("disconnecting a mount whose change cannot be recorded: %s", failure)
+            await trio.sleep(_RECORD_RETRY_S)
+            self._begin_batch()
+            return False
+        self._begin_batch()
+        return self._handle_frame(frame, is_recorded=True)
+
+    def _is_recorded(self, frame: Frame, request: wire.Request) -> bool:
+        """Return whether a request may proceed. Otherwise it is refused, or left in `_unrecorded`."""
+        if self._audit is None or not isinstance(request, _CHANGES):
+            return True
+        try:
+            effects = self._audit.unrecorded(self._services.metadata.state, request)
+        except DwError as failure:
+            self._refuse(frame.correlation, failure)
+            return False
+        self._unrecorded = (request, effects) if effects else None
+        return not effects
 
     def push(self, message: wire.Push) -> None:
         """Send an unsolicited message."""
@@ -226,6 +295,8 @@ class MountConnection:
                 self._begin_batch()
             self._batches_reads = len(frames) > 1 and not self._traces.traced
             keep_open = self._handle_frame(frame)
+            if self._unrecorded is not None:
+                keep_open = await self._record_and_handle(frame, *self._unrecorded)
             if not keep_open:
                 break
         if len(frames) >= _BATCH_FRAMES_MIN and not self._services.metadata.keeps_order:
@@ -255,7 +326,7 @@ class MountConnection:
         if had_changes and metadata.is_behind:
             await metadata.catch_up()  # connections that only read skip this wait
 
-    def _handle_frame(self, frame: Frame) -> bool:
+    def _handle_frame(self, frame: Frame, *, is_recorded: bool = False) -> bool:
         """Handle a request or start a task for it. Return False to close the connection."""
         try:
             request, context = wire.decode_traced(frame.body)
@@ -265,6 +336,8 @@ class MountConnection:
             return not self._greeted and self._handle_greeting(frame, request)
         if (mount := self._mount) is None:
             return self._is_leaving or self._handle_without_session(frame, request)
+        if not (self._services.auditing.policy is None or is_recorded or self._is_recorded(frame, request)):
+            return True
         if self._traces.is_on:
             self._traces.received(frame.correlation, request, context)
         if self._writebacks.must_wait(request) and not self._services.metadata.keeps_order:
@@ -278,9 +351,12 @@ class MountConnection:
         return True
 
     def _handle_greeting(
-        self, frame: Frame, request: wire.Hello | wire.OpenSnapshot | wire.OpenGroup | wire.Confine
+        self, frame: Frame, request: wire.Hello | wire.OpenSnapshot | wire.OpenGroup | wire.Confine | wire.Identify
     ) -> bool:
         state = self._services.metadata.state
+        if isinstance(request, wire.Identify):
+            is_first, self._principal = self._principal is None, request.principal
+            return is_first and not self._origin.is_remote
         if isinstance(request, wire.Confine):
             if self._origin.is_remote or state.version < SCOPED_TOKENS:
                 return False
@@ -306,10 +382,15 @@ class MountConnection:
             return False
         try:
             check_request(request)
+            state = (snapshot or self._services.metadata).state
             if self._guard is not None:
-                self._guard.check(self._services.metadata.state if snapshot is None else snapshot.state, request)
+                self._guard.check(state, request)
+            if (audit := self._active_audit) is not None:
+                audit.check_read(state, request)
             if isinstance(request, wire.Read):
                 self._read(frame, request, (snapshot or self._services).reader)
+            elif isinstance(request, wire.Access):
+                self._start(frame, self._access(request))
             elif snapshot is not None:
                 self._send_reply(frame.correlation, snapshot.reply_to(request))
         except DwError as failure:
@@ -399,6 +480,8 @@ class MountConnection:
                 self._send_reply(frame.correlation, wire.Found(None))
                 return False
             self._guard.check(state, request)
+        if services.auditing.policy is not None and self._audit is not None:
+            self._audit.check_read(state, request)
         if not blocking_leases(state, mount.session, request):
             return True
         if type(request) is wire.TryReadDirectory:
@@ -414,8 +497,10 @@ class MountConnection:
         match request:
             case wire.Mutate():
                 self._mutate(frame, request, mount)
+            case wire.Access():
+                self._start(frame, self._access(request))
             case wire.Locate():
-                self._send_reply(correlation, services.reader.locate(services.mounts.node, request))
+                self._send_reply(correlation, self._locate(request))
             case wire.Read():
                 self._read(frame, request, services.reader)
             case wire.Store():
@@ -463,10 +548,15 @@ class MountConnection:
                 self._send_reply(correlation, self._guard.partition_map(services.partitions, start))
             case wire.GetPartitionMap(start=start):
                 self._send_reply(correlation, services.partitions.map_from(start))
-            case wire.Hello() | wire.OpenSnapshot() | wire.OpenGroup() | wire.Confine():
+            case wire.Hello() | wire.OpenSnapshot() | wire.OpenGroup() | wire.Confine() | wire.Identify():
                 raise BadRequest("duplicate Hello")
             case _:
                 self._send_reply(correlation, self._mark_cacheable(reply_to(services, state, request), mount))
+
+    def _locate(self, request: wire.Locate) -> wire.Located:
+        """Name the nodes that have a range. An audited mount cannot use them, because only this one has its record."""
+        located = self._services.reader.locate(self._services.mounts.node, request)
+        return located if self._active_audit is None else replace(located, has_peers=False)
 
     def _mark_cacheable(self, reply: MountReplyMessage, mount: Mount) -> MountReplyMessage:
         mounts = self._services.mounts
@@ -477,15 +567,17 @@ class MountConnection:
 
     async def _open_reader(self, request: wire.OpenReader) -> wire.Reply:
         check_request(request)
-        self._enter_gate(request.label, PARTITIONS)
+        self._enter_gate(request.label, AUDITED_MOUNTS)
         self._is_reader = True
         return wire.Acknowledged()
 
     async def _open_snapshot(self, request: wire.OpenSnapshot) -> wire.Reply:
         gate, origin = self._services.mounts.gate, self._origin
-        gate.enter(gate.snapshot_reader(request.name[:NAME_CHARACTERS_MAX], origin.pid, origin.host), self.disconnect)
+        self._enter_as(
+            gate.snapshot_reader(request.name[:NAME_CHARACTERS_MAX], origin.pid, origin.host), request.version
+        )
         self._snapshot, opened = await open_snapshot(self._services, request, origin.scope)
-        return opened
+        return replace(opened, welcome=self._with_audit_policy(opened.welcome, request.version))
 
     async def _hello(self, correlation: int, hello: wire.Hello) -> wire.Reply | None:
         check_request(hello)
@@ -499,6 +591,7 @@ class MountConnection:
         if self._guard is not None:  # a problem may name a path
             welcome = replace(welcome, scope=origin.scope, problems=(), orphans=self._orphans_in_scope(welcome.orphans))
         self._mount.pid, self._mount.host = 0 if origin.is_remote else origin.pid, origin.host
+        welcome = self._with_audit_policy(welcome, hello.version)
         table = self._services.metadata.state.partitions
         if not (table.in_use and table.is_root):
             return welcome
@@ -583,7 +676,7 @@ class MountConnection:
         self._send_reply(correlation, wire.Bytes(), *await reader.read_located(self._services.mounts.node, request))
 
     def _may_read(self, number: InodeNumber) -> bool:
-        return self._guard is None or self._guard.allows(number)
+        return all(guard is None or guard.allows(number) for guard in (self._guard, self._active_audit))
 
     async def _read_tree(self, request: wire.ReadTree, mount: Mount) -> wire.Reply:
         state = self._services.metadata.state
@@ -690,6 +783,8 @@ class _Pending:
         if isinstance(request, wire.Mutate):
             if isinstance(request.operation, TakeLease):
                 return granted(services.metadata.state, LeaseId(outcome.value))
+            if (audit := self._connection._active_audit) is not None:
+                audit.applied(request.operation, outcome)
             return wire.Changed(outcome)
         if isinstance(request, wire.Store):
             return wire.Stored(outcome.inodes, services.space.available_to(self._session))

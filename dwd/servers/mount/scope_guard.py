@@ -33,12 +33,12 @@ _PERMISSIONS: Final[dict[type, int]] = {
 }
 _CHECKED_SEPARATELY: Final = frozenset({
     wire.Lookup, wire.GetXattr, wire.ReadTree, wire.GetQuota, wire.GetPartitionQuota, wire.Mutate, wire.Store,
-    wire.Batch,
+    wire.Batch, wire.Access,
 })  # fmt: skip
 _WITHOUT_INODES: Final = frozenset({  # or only with those that the session holds
     wire.Hello, wire.OpenSnapshot, wire.OpenGroup, wire.OpenReader, wire.Confine, wire.VolumeSpace, wire.Barrier,
     wire.Release, wire.Goodbye, wire.Recalled, wire.Measured, wire.Spans, wire.Renew, wire.Flushed,
-    wire.GetPartitionMap,
+    wire.GetPartitionMap, wire.Identify,
 })  # fmt: skip
 if _unknown := set(get_args(wire.Request)) - _PERMISSIONS.keys() - _CHECKED_SEPARATELY - _WITHOUT_INODES:
     raise TypeError(f"each request needs a rule in {__name__}: {_unknown}")
@@ -55,7 +55,7 @@ class ScopeGuard:
         """Return the id that stands for the one in Hello, so that the mount cannot name another user's session."""
         return SessionId(hashlib.sha256(chosen + msgspec.msgpack.encode(self.scope)).digest()[: len(chosen)])
 
-    def check(self, state: State, request: wire.Request) -> None:
+    def check(self, state: State, request: wire.Request) -> None:  # noqa: C901, PLR0912 - a case each
         """Raise NamespaceRefusal unless the scope allows a request to the live state or a snapshot's."""
         match request:
             case wire.Mutate():
@@ -64,6 +64,8 @@ class ScopeGuard:
                 changes = request.operations if isinstance(request, wire.Batch) else ()
                 for operation in (*changes, StoreData(None, request.files)):
                     scopes.check_boundary(state, self.scope, operation)
+            case wire.Access():
+                self._check_access(state, request)
             case wire.Lookup():
                 self._check_inode(state, request.parent, os.X_OK)
             case wire.GetXattr():
@@ -81,6 +83,11 @@ class ScopeGuard:
     @property
     def _project(self) -> int | None:
         return self._live.quotas.by_directory.get(self.scope.root)
+
+    def _check_access(self, state: State, request: wire.Access) -> None:
+        for number in (request.number,) if request.target is None else (request.number, request.target[0]):
+            if state.find_inode(number) is not None:  # otherwise the mount has yet to send its creation
+                self._check_inode(state, number, 0)
 
     def _check_inode(self, state: State, number: InodeNumber, wanted: int) -> None:
         inode, scope = state.inode(number), self.scope

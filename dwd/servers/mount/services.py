@@ -1,5 +1,6 @@
 """The services used by mount connections."""
 
+import socket
 from collections.abc import Callable
 
 import attrs
@@ -8,7 +9,9 @@ import trio
 from dwd.geo.replication.bounded_staleness import BoundedStaleness
 from dwd.geo.replication.strong_reads import StrongReads
 from dwd.model.identity import Identity
+from dwd.model.mount_audit import Principal
 from dwd.model.scope import Scope
+from dwd.security.audit.mount_access import MountAuditing
 from dwd.storage.files.api import FileApi
 from dwd.storage.files.mounts import Mounts
 from dwd.storage.files.orphans import OrphanTracker
@@ -36,6 +39,7 @@ class MountServices:
     strong: StrongReads
     recent: BoundedStaleness
     partitions: PartitionAccess = attrs.field(factory=PartitionAccess)
+    auditing: MountAuditing = attrs.field(factory=MountAuditing)
 
 
 @attrs.frozen
@@ -46,6 +50,14 @@ class Origin:
     pid: int = 0  # on that host, or on this one
     user: Identity | None = None  # of a client-only mount
     scope: Scope | None = None  # of that user
+    address: str = ""  # of that mount
+
+    @property
+    def principal(self) -> Principal:
+        """The owner of the connection, as audit records name it."""
+        if self.user is None:
+            return Principal(self.host or socket.gethostname())
+        return Principal(self.address, self.user.name, self.scope is not None and self.scope.squash)
 
     @property
     def is_remote(self) -> bool:

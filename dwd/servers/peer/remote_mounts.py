@@ -160,12 +160,13 @@ class RemoteMountServer:
 
         log_start = partial(_log.info, "user %s has connected a mount from %s", user.name, secured.remote)
         stream = RemoteStream(secured, log_start)
+        origin = Origin(user=user, scope=stored.scope or None, address=secured.remote.partition(" port ")[0])
         try:
             with scope:
                 send_reply(frames, Attached(self.connected))
                 await serve_while(
                     stream,
-                    MountConnection(stream, self._services, slot, Origin(user=user, scope=stored.scope or None)).run,
+                    MountConnection(stream, self._services, slot, origin).run,
                     check,
                 )
         finally:

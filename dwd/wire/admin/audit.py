@@ -4,6 +4,7 @@ from typing import Annotated, Final, Literal, TypeAlias
 
 import msgspec
 
+from dwd.model.mount_audit import FileAccess
 from dwd.wire.admin.command import (
     AdminCommand,
     AuditClass,
@@ -281,6 +282,57 @@ class SinksReport(Report, frozen=True, kw_only=True):
     dry_run: bool = False
 
 
+class DirectoryAddRequest(Request, frozen=True, kw_only=True):
+    """Arguments of `dwd audit directory add`."""
+
+    path: Annotated[str, argument("the directory; / is the whole volume", PathKind.VOLUME)]
+
+
+class DirectoryRemoveRequest(Request, frozen=True, kw_only=True):
+    """Arguments of `dwd audit directory rm`."""
+
+    path: Annotated[str, argument("the directory, as `dwd audit directory ls` shows it", PathKind.VOLUME)]
+    dry_run: Annotated[bool, option("show the directory without changing anything")] = False
+
+    @property
+    def endangers(self) -> bool:
+        """Whether auditing really ends."""
+        return not self.dry_run
+
+    @property
+    def risk(self) -> str:
+        """The risk, for the confirmation prompt."""
+        return "stops recording the accesses to this directory through mounts"
+
+
+class DirectoryRow(msgspec.Struct, frozen=True, kw_only=True):
+    """One audited directory."""
+
+    path: str  # when it was added
+    inode: int
+    since: UnixTime
+
+
+class DirectoriesReport(Report, frozen=True, kw_only=True):
+    """All audited directories, or the one that was removed."""
+
+    directories: tuple[DirectoryRow, ...]
+    whole_volume: bool  # a compliance profile audits every file
+    dry_run: bool = False
+
+
+class AccessRequest(Request, frozen=True, kw_only=True):
+    """An access through a mount that a group process serves."""
+
+    access: FileAccess
+
+
+class AccessReport(Report, frozen=True, kw_only=True):
+    """The reply to an access, which is sent once its record is durable."""
+
+    valid_s: float  # 0 if it is denied
+
+
 AUDIT_STATUS: Final = AdminCommand(
     "audit status", "show the audit settings and the anchored size and key of each log",
     AuditStatusRequest, AuditStatusReport, Permission.OBSERVE, AuditClass.NONE,
@@ -322,11 +374,27 @@ SINK_RM: Final = AdminCommand(
     "audit sink rm", "stop sending audit records to a SIEM",
     SinkRemoveRequest, SinksReport, Permission.OWN, AuditClass.DESTRUCTIVE,
 )  # fmt: skip
+DIRECTORY_ADD: Final = AdminCommand(
+    "audit directory add", "record each open and change that mounts make at or below a directory",
+    DirectoryAddRequest, DirectoriesReport, Permission.OWN, AuditClass.CHANGE, streams=True,
+)  # fmt: skip
+DIRECTORY_LS: Final = AdminCommand(
+    "audit directory ls", "list the audited directories",
+    AuditStatusRequest, DirectoriesReport, Permission.OWN, AuditClass.NONE, delegation=Delegation.AUDITORS,
+)  # fmt: skip
+DIRECTORY_RM: Final = AdminCommand(
+    "audit directory rm", "stop auditing a directory",
+    DirectoryRemoveRequest, DirectoriesReport, Permission.OWN, AuditClass.DESTRUCTIVE,
+)  # fmt: skip
 
 # These are served, but are not in the registry: gateways, `dwd audit export` and other nodes send them.
 AUDIT_SUBMIT: Final = AdminCommand(
     "audit submit", "record the events of a gateway",
     AuditSubmitRequest, AuditSubmitReport, Permission.OWN, AuditClass.NONE, delegation=Delegation.NEVER,
+)  # fmt: skip
+AUDIT_ACCESS: Final = AdminCommand(
+    "audit access", "authorize and record an access for a group process",
+    AccessRequest, AccessReport, Permission.OWN, AuditClass.NONE, delegation=Delegation.NEVER,
 )  # fmt: skip
 EXPORT_BEGIN: Final = AdminCommand(
     "audit export begin", "return the checkpoint and key for an export",
@@ -343,5 +411,5 @@ VERIFY_NODE: Final = AdminCommand(
 
 COMMANDS: Final = (
     *(AUDIT_STATUS, AUDIT_LS, AUDIT_VERIFY, AUDIT_EXPORT, AUDIT_SET, AUDIT_ACKNOWLEDGE, AUDIT_FAILURES),
-    *(SINK_ADD, SINK_LS, SINK_RM),
+    *(SINK_ADD, SINK_LS, SINK_RM, DIRECTORY_ADD, DIRECTORY_LS, DIRECTORY_RM),
 )

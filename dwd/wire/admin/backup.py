@@ -158,6 +158,7 @@ class BackupRestoreRequest(Request, frozen=True, kw_only=True):
     ] = None
     key_command: KeyCommand = None
     compression: Annotated[str | None, option("none or zstd (default: that of the original)")] = None
+    emergency_access: Annotated[str, option("restore protected files without a grant, and record this reason")] = ""
 
 
 class BackupRestoreReport(Report, frozen=True, kw_only=True):

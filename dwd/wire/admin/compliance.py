@@ -28,7 +28,7 @@ class ComplianceEnableRequest(Request, frozen=True, kw_only=True):
     def risk(self) -> str:
         """The risk, for the confirmation prompt."""
         if self.profile == "hipaa":
-            return "refuses all mounts, and every user who has no grant"
+            return "denies access to files to every user who has no grant, also through mounts"
         return "refuses listeners without TLS and long-lived credentials"
 
 
@@ -231,6 +231,17 @@ class NodeClientsReport(Report, frozen=True, kw_only=True):
     bucket_problem: str = ""  # likewise
 
 
+class ExtractAuthorizeRequest(Request, frozen=True, kw_only=True):
+    """What `dwd conflict extract` is about to decrypt."""
+
+    branch: Annotated[str, option("the branch")]
+    directory: Annotated[str, option("where its files are put")]
+
+
+class ExtractAuthorizeReport(Report, frozen=True, kw_only=True):
+    """The permission to continue."""
+
+
 COMPLIANCE_ENABLE: Final = AdminCommand(
     "compliance enable", "check the prerequisites of a profile, and enforce it if all are met",
     ComplianceEnableRequest, ComplianceChangeReport, Permission.OWN, AuditClass.DESTRUCTIVE,
@@ -257,7 +268,11 @@ COMPLIANCE_REVOKE: Final = AdminCommand(
     GrantRevokeRequest, GrantsReport, Permission.OWN, AuditClass.CHANGE,
 )  # fmt: skip
 
-# Sent by other nodes only, and not in the registry.
+# Sent only by `dwd conflict extract` and by other nodes, and not in the registry.
+EXTRACT_AUTHORIZE: Final = AdminCommand(
+    "conflict extract begin", "check the caller's grant, and record that protected files are decrypted",
+    ExtractAuthorizeRequest, ExtractAuthorizeReport, Permission.OWN, AuditClass.NONE, delegation=Delegation.NEVER,
+)  # fmt: skip
 NODE_CLIENTS: Final = AdminCommand(
     "compliance node", "list the clients and endpoints of the receiving node",
     ComplianceStatusRequest, NodeClientsReport, Permission.OWN, AuditClass.NONE, delegation=Delegation.NEVER,

@@ -4,7 +4,7 @@ import msgspec
 
 from dwd.model.escaping import read_name
 from dwd.model.validation import check_host_path, check_no_nul, check_text
-from dwd.wire.admin.audit import AuditSubmitRequest
+from dwd.wire.admin.audit import AccessRequest, AuditSubmitRequest
 from dwd.wire.admin.command import PathKind, Request
 from dwd.wire.admin.parameters import parameters
 from dwd.wire.admin.schedules import ScheduleAddRequest
@@ -18,7 +18,7 @@ def check_request(request: Request) -> None:
     """
     if isinstance(request, CredentialRequest):  # a malformed credential is only a wrong one
         return
-    if isinstance(request, AuditSubmitRequest):  # events are escaped when they are recorded
+    if isinstance(request, AuditSubmitRequest | AccessRequest):  # events are escaped when they are recorded
         return
     for parameter, value in zip(parameters(type(request)), msgspec.structs.astuple(request), strict=True):
         for text in value if parameter.many else (value,):

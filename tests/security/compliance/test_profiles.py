@@ -140,7 +140,7 @@ def test_enable_lists_every_unmet_prerequisite_and_changes_nothing(volumes, gate
     add_user(volume.data, "long", 2, "--expires", "100d")
     volume.request("audit sink add", "plain", f"tcp://127.0.0.1:{port}")
     rows = unmet(volume, "hipaa")
-    expected = ["access-paths", "audit-retention", "credentials", "credentials", "encryption", "transport", "transport"]
+    expected = ["audit-retention", "credentials", "credentials", "encryption", "transport", "transport"]
     assert sorted(row["requirement"] for row in rows) == expected
     message = refusal(volume, "compliance enable", "hipaa", "--yes")
     assert all(row["problem"] in message and row["remedy"] in message for row in rows)
@@ -205,14 +205,12 @@ def test_violations_are_refused(clinic, command, port):
     assert "compliance profile hipaa" in refusal(clinic.volume, *(argument.format(port=port) for argument in command))
 
 
-def test_mounts_and_plaintext_gateways_are_refused(clinic):
+def test_plaintext_gateways_are_refused(clinic):
     volume = clinic.volume
-    assert "refuses this mount" in refused_mount(volume.data, volume.root / "mnt")
-    assert "refuses this snapshot mount" in refused_mount(volume.data, volume.root / "mnt", "-o", "snapshot=before")
     done = dwfs("gateway", "--data", volume.data, "--listen", f"127.0.0.1:{free_port()}", check=False)
     assert done.returncode
     assert "refuses this gateway without TLS" in done.stderr
-    assert {"mount", "snapshot mount"} <= {record["action"] for record in records(volume, "--failed")}
+    assert "gateway without TLS" in {record["action"] for record in records(volume, "--failed")}
 
 
 def test_a_gateway_of_an_earlier_release_is_refused(clinic):
@@ -290,11 +288,12 @@ def test_a_restored_volume_stays_protected_until_the_profile_is_disabled(clinic,
     assert "DWFS_METRICS_UNSERVED" in codes(restored)
     assert "cannot export traces: the compliance profile" in (restored.data / "dwd.log").read_text()
     assert restored.request("audit status")["retention_days"] == 2190
-    assert "refuses this mount" in refused_mount(restored.data, restored.root / "mnt")
+    with pytest.raises(PermissionError):
+        (restored.mount() / "ward/chart").read_bytes()
     restored.request("compliance disable", "hipaa", "--reason", "moved elsewhere", "--yes")
     assert "DWFS_COMPLIANCE_DISABLED" in codes(restored)
     assert "moved elsewhere" in str(records(restored, "--action", "compliance disable"))
-    assert (restored.mount() / "ward/chart").read_bytes() == SECRET
+    assert (restored.path / "ward/chart").read_bytes() == SECRET
 
 
 @pytest.mark.long
@@ -336,7 +335,7 @@ def test_a_profile_covers_every_node_across_restarts(clusters, tmp_path):
     second.serve()
     first.request("audit set", "--retention-days", "2190", "--yes")
     second.mount()
-    assert [row["problem"].partition(":")[0] for row in unmet(first, "hipaa")] == ["mount on node 2"]
+    assert not unmet(first, "hipaa")
     enable(first, "soc2")
     second.unmount()
     enable(first, "hipaa")
@@ -344,11 +343,12 @@ def test_a_profile_covers_every_node_across_restarts(clusters, tmp_path):
     assert {row["requirement"] for row in first.request("compliance status", check=False)["unmet"]} == {"nodes"}
     second.serve()
     wait_until(lambda: "error" not in second.request("user ls", check=False), "the node has a leader", 60)
-    assert "refuses this mount" in refused_mount(second.data, tmp_path / "mnt")
+    with pytest.raises(PermissionError):
+        os.listdir(second.mount())
     (token := tmp_path / "token").touch(0o600)
     token.write_text(second.request("user add", "m", "--uid", "0", "--role", "mount")["token"])
     remote = ("--server", second.address, "--token-file", token)
-    assert "refuses this mount" in refused_mount(None, tmp_path / "mnt", *remote)
+    assert "require a grant" in refused_mount(None, tmp_path / "mnt", *remote)
 
 
 def test_stored_documents_keep_their_encoding():
@@ -373,8 +373,12 @@ def test_missing_evidence_is_never_a_pass(profile):
     assert {row.status for row in controls.assess(profile, only)} == {"unknown", "manual"}
 
 
-def test_hipaa_refuses_sql_and_usage(clinic):
-    assert "hipaa refuses `sql`" in refusal(clinic.volume, "sql", "SELECT path FROM files")
-    assert "hipaa refuses `usage`" in refusal(clinic.volume, "usage", "--cached")
-    reply = clinic.gateway.request(clinic.root, "POST", "/v1/sql", '{"query": "SELECT path FROM files"}')
+def test_sql_through_a_gateway_needs_a_grant_of_that_user(clinic):
+    analyst, query = (
+        add_user(clinic.volume.data, "analyst", 9, "--role", "auditor"),
+        '{"query": "SELECT path FROM files"}',
+    )
+    clinic.volume.request("compliance grant", "analyst", "--reason", "review")
+    assert b"/ward/chart" in clinic.gateway.request(analyst, "POST", "/v1/sql", query).body
+    reply = clinic.gateway.request(clinic.root, "POST", "/v1/sql", query)
     assert (reply.status, reply.json["code"]) == (403, "not-permitted")

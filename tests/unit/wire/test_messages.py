@@ -16,6 +16,7 @@ from dwd.model.file_lock import FileLock
 from dwd.model.identity import Identity
 from dwd.model.ids import Epoch, InodeNumber, LeaseId, LogIndex, RequestNumber, SessionId, VolumeId
 from dwd.model.inode import Inode
+from dwd.model.mount_audit import Action, AuditPolicy, Principal
 from dwd.model.protection import Protection
 from dwd.model.scope import Scope
 from dwd.model.trace import Span
@@ -131,6 +132,9 @@ REQUESTS += [wire.ReadTree(9, (10,), 256, True), wire.ReadNeighbors(9), wire.Get
 REQUESTS += [wire.Locate(9, 0, 5), wire.ReadLocated(9, 0, 5, 7), wire.OpenReader(1, 2, "host:/mnt")]
 REQUESTS += [wire.Confine(Scope(Identity("web", 5, 6), 9, 7, True, True))]
 REQUESTS += [wire.GetFingerprints(9, 0, 2)]
+REQUESTS += [wire.Identify(Principal("host", "web", True))]
+REQUESTS += [wire.Access(Action.RENAME, 5, 6, 9, b"a", (9, b"b"), ((9, 1, b"d"),), False, True)]
+REPLIES += [wire.Accessed(1.5), wire.AuditChanged(AuditPolicy(True, b"ab"))]
 REPLIES += [wire.Fingerprints(7, (b"ab", b""))]
 REPLIES += [wire.Located(7, 2, ((0, 5, "node:7420"),), True)]
 REPLIES += [wire.ShardMap((wire.ShardPlace(0, 5, b"/shard", 7, bytes(32), 4, 1),))]
@@ -181,12 +185,15 @@ def test_encodings_match_the_golden_files() -> None:
     assert set(added) <= set(lines)
     earlier = (GOLDEN / "mount_messages_v1.19.txt").read_text().splitlines()
     without_batches = [line for line in earlier if line.startswith(("Welcome", "SnapshotOpened"))]
+    (without_version,) = (line for line in earlier if line.startswith("OpenSnapshot"))
+    assert wire.decode_request(bytes.fromhex(without_version.split()[1])) in REQUESTS
+    earlier.remove(without_version)
     unchanged = [line for line in earlier if line not in without_batches and not line.startswith("Measured")]
     assert [line for line in lines if line not in added] == unchanged
     assert all(wire.decode_reply(bytes.fromhex(line.split()[1])) in REPLIES for line in without_batches)
     (measured,) = (line for line in earlier if line.startswith("Measured"))  # without unstored incidents
     assert wire.decode_request(bytes.fromhex(measured.split()[1])) in REQUESTS
-    lines.append(measured)
+    lines += (measured, without_version)
     for line in set((GOLDEN / "mount_messages_v1.18.txt").read_text().splitlines()) - set(lines):  # no retention flags
         assert wire.decode_reply(bytes.fromhex(line.split()[1])) in REPLIES
     before = set((GOLDEN / "mount_messages_v1.17.txt").read_text().splitlines())

@@ -67,13 +67,14 @@ def event_of(sent: GatewayEvent) -> Event:
         user=sent.user,
         source=sent.source,
         via=sent.via,
-        path=_escaped(sent.path),
-        detail={**sent.detail, "target": _escaped(sent.target)} if sent.target else sent.detail,
+        path=escaped_path(sent.path),
+        detail={**sent.detail, "target": escaped_path(sent.target)} if sent.target else sent.detail,
         time_ms=sent.time_ms,
     )
 
 
-def _escaped(path: bytes) -> str:
+def escaped_path(path: bytes) -> str:
+    """Return a path as it is recorded."""
     if path.isascii() and (text := path.decode()).isprintable() and "\\" not in text:
         return text  # most paths; shown_name() is slow
     return shown_name(path)

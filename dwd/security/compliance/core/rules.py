@@ -1,11 +1,11 @@
 """The requirements of each profile. One rule both refuses a violation and lists it as unmet."""
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
 import attrs
 
-from dwd.model.cluster_version import SECURITY
+from dwd.model.cluster_version import AUDITED_MOUNTS, SECURITY
 from dwd.wire.admin.compliance import NodeClientsReport, UnmetRow
 from dwd.wire.clients import Client, ClientKind
 
@@ -18,7 +18,9 @@ CREDENTIALS: Final = "credentials"
 ACCESS_PATHS: Final = "access-paths"
 NODES: Final = "nodes"
 # These list file names or copy files elsewhere, without a grant or a record of each read.
-UNAUDITED_COMMANDS: Final = frozenset({"snapshot diff", "conflict diff", "sql", "usage"})
+UNAUDITED_COMMANDS: Final = frozenset({"snapshot diff", "conflict diff"})
+# These list file names or copy files, and need a grant and a durable record of their arguments.
+GRANTED_COMMANDS: Final = frozenset({"sql", "usage", "snapshot restore", "conflict extract begin"})
 DATABASE_REMEDY: Final = "add sslmode=verify-full and sslrootcert=FILE to the --metadata URL, and restart the daemon"
 BUCKET_REMEDY: Final = "use an https:// URL for AWS_ENDPOINT_URL or the profile's endpoint_url"
 _ROWS_MAX: Final = 50  # per requirement and profile; the rest are counted
@@ -38,7 +40,7 @@ class Profile:
         """Return whether a credential may last this long. Expiry times are rounded up by a second."""
         return seconds is not None and seconds <= self.credential_days * DAY_S + 1
 
-    def objection(self, client: Client) -> tuple[str, str] | None:
+    def objection(self, client: Client, version: int) -> tuple[str, str] | None:
         """Return the requirement that a client violates and the remedy, or None."""
         match client.kind:
             case ClientKind.PLAINTEXT_GATEWAY:
@@ -48,7 +50,10 @@ class Profile:
             case ClientKind.OLD_GATEWAY:
                 return AUDIT_LOG, "upgrade and restart the gateway"
             case ClientKind.MOUNT | ClientKind.SNAPSHOT_MOUNT if self.protects_data:
-                return ACCESS_PATHS, "unmount it and use a gateway, because reads through a mount cannot be audited"
+                if version < AUDITED_MOUNTS:
+                    return ACCESS_PATHS, "run `dwd upgrade finalize`, so that mounts can be audited, or use a gateway"
+                remedy = "mount it again with the current release, so that it can be audited"
+                return None if client.is_auditable else (ACCESS_PATHS, remedy)
             case _:
                 return None
 
@@ -73,6 +78,7 @@ class Deployment:
     plaintext_sinks: Sequence[str]
     credentials: Sequence[tuple[str, str, int | None]]  # the user, access key and lifetime of each valid one
     nodes: Sequence[NodeClientsReport]
+    granted: Collection[str] = ()  # the users with a valid grant
     silent: Mapping[int, str] = attrs.Factory(dict)  # why a node did not report
 
 
@@ -123,5 +129,8 @@ def _node_violations(profile: Profile, facts: Deployment) -> Iterator[tuple[str,
         if node.bucket_problem:
             yield TRANSPORT, f"node {node.node}: {node.bucket_problem}", f"{BUCKET_REMEDY}, and restart the daemon"
         for client in node.clients:
-            if objection := profile.objection(client):
+            if objection := profile.objection(client, facts.version):
                 yield objection[0], f"{client.kind} on node {node.node}: {client.label}", objection[1]
+            elif profile.protects_data and client.user and client.user not in facts.granted:
+                problem = f"{client.kind} on node {node.node}: user {client.user} at {client.label} has no grant"
+                yield ACCESS_PATHS, problem, f"run `dwd compliance grant {client.user} --reason TEXT`, or unmount it"

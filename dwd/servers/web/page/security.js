@@ -26,6 +26,7 @@ function controls(overview) {
   return [
     from("Encryption", "encryption", { ...OFF, detail: "The volume is not encrypted." }, (row) => `${row.detail}; key age ${since(time, row.last_success)}`),
     from("Audit log", "audit log", { ...NONE, detail: "No records." }),
+    from("Audited mounts", "audited mounts", { ...NONE, detail: "No audited directories." }),
     {
       name: "Failed authentication",
       ...(security.auth_throttled ? { state: "throttling", level: "warning" } : judged(true)),
