@@ -9,16 +9,16 @@ from typing import Final
 import msgspec
 import trio
 
+from dwd.cluster.user_store import UserStore
 from dwd.codec import access_token
 from dwd.model import cluster_version
 from dwd.model.errors import BadRequest, NameTaken, NotFound, Refusal, Unauthenticated
 from dwd.model.identity import Identity, Role
-from dwd.model.limits import USERS_MAX
 from dwd.model.quantities import parse_duration
 from dwd.model.scope import Scope
 from dwd.model.units import NS_PER_S
+from dwd.model.user import Credential, Grant, User
 from dwd.ports import WallClock
-from dwd.storage.metadata.documents import Documents
 from dwd.storage.metadata.metadata import Metadata
 from dwd.wire.admin.quotas import BoundaryReport
 from dwd.wire.admin.users import (
@@ -46,59 +46,11 @@ _GROUPS: Final = re.compile(r"[0-9]{1,10}(?:\s*,\s*[0-9]{1,10})*")
 _UNKNOWN: Final = "the credential is unknown or has been revoked"
 
 
-class Credential(msgspec.Struct, frozen=True):
-    """A stored credential: a token and an S3 key pair, which expire and are revoked together."""
-
-    access_key: str
-    token_hash: bytes
-    server_key: bytes
-    secret_key: str  # SigV4 cannot be verified with a hash
-    created: int
-    expires: int | None
-
-    def is_valid(self, now: float) -> bool:
-        """Return whether the credential has not expired."""
-        return self.expires is None or now < self.expires
-
-    @property
-    def lifetime(self) -> int | None:
-        """The seconds from its creation to its expiry, or None if it never expires."""
-        return None if self.expires is None else self.expires - self.created
-
-
-class Grant(msgspec.Struct, frozen=True):
-    """A user's permission to access protected data."""
-
-    granted: int
-    expires: int
-    reason: str
-
-
 class AccessRules(msgspec.Struct, frozen=True, kw_only=True):
     """What the enabled compliance profiles require of gateways."""
 
     requires_tls: bool = False
     is_protected: bool = False
-
-
-class User(msgspec.Struct, frozen=True):
-    """A stored user."""
-
-    identity: Identity
-    created: int
-    credentials: tuple[Credential, ...] = ()
-    grant: Grant | msgspec.UnsetType = msgspec.UNSET  # from cluster version 4; not encoded when unset
-    scope: Scope | msgspec.UnsetType = msgspec.UNSET  # from cluster version 7, likewise
-    path: str | msgspec.UnsetType = msgspec.UNSET  # of the scope's directory, when the user was added
-
-    @property
-    def shown_scope(self) -> str:
-        """The scope in words, or "" if there is none."""
-        if not isinstance(self.scope, Scope):
-            return ""
-        return ", ".join(
-            filter(None, (self.path or "/", "read-only" * self.scope.read_only, "squash" * self.scope.squash))
-        )
 
 
 class Users:
@@ -107,7 +59,7 @@ class Users:
     def __init__(self, metadata: Metadata, clock: WallClock) -> None:
         self._metadata = metadata
         self._clock = clock
-        self._documents = Documents(metadata, "users", User, USERS_MAX)
+        self._documents = UserStore(metadata, clock)
         self.check_lifetime: Callable[[int | None], None] = lambda _: None  # of a new credential; raises Refusal
         self.access_rules: Callable[[], AccessRules] = AccessRules
 
@@ -214,6 +166,8 @@ class Users:
         """Replace a user's grant, and return the earlier one once no gateway relies on it. Raises NotFound."""
         before = await self._named(name)
         cluster_version.require(self._metadata.state.version, cluster_version.SECURITY, "grants")
+        if grant is not None:
+            self._documents.check_backlog()
 
         def change(user: User | None) -> User:
             if user is None or user.identity != before.identity:
@@ -307,6 +261,7 @@ class Users:
         return user
 
     def _issue(self, name: str, expires: str) -> tuple[Credential, str]:
+        self._documents.check_backlog()
         now = int(self.now())
         access_key = access_token.new_access_key(name, secrets.token_bytes(access_token.SERIAL_BYTES))
         token = access_token.new_token(access_key, secrets.token_bytes(access_token.SECRET_BYTES))

@@ -18,6 +18,7 @@ from dwd.cluster.cluster import TOKEN_S_MAX, make_token
 from dwd.cluster.ports import ClusterListener
 from dwd.codec.join_token import SECRET_BYTES, JoinToken, TokenKind, decode_token, encode_token, token_hash
 from dwd.codec.volume_identity import VolumeIdentity
+from dwd.geo.profiles import ProfileGate
 from dwd.geo.replication.bandwidth import RATE_MIN
 from dwd.model.cluster import check_node_name, parse_address
 from dwd.model.cluster_version import COMBINED_FEATURES, DATA_PROTECTION, LEAVING_REGIONS, require
@@ -58,7 +59,7 @@ from dwd.storage.metadata.cas_retry import change_record
 from dwd.storage.metadata.metadata import Metadata
 from dwd.wire.admin.cluster import TokenReport
 from dwd.wire.admin.regions import RegionAdminStateName, RegionReport
-from dwd.wire.region_messages import EncryptedJoinRegion, JoinRegion, RegionAccepted
+from dwd.wire.region_messages import EncryptedJoinRegion, JoinRegion, Profiles, RegionAccepted
 
 ADDRESSES_MAX: Final = 8  # per region; any of its nodes can serve requests
 _GROUP_BYTES: Final = 16
@@ -84,6 +85,7 @@ class Regions:
     listening: ClusterListener
     share: Callable[[], Awaitable[None]]  # recalls the exclusive lease of any mount on this node
     request_join: Callable[[JoinToken, JoinRegion], Awaitable[RegionAccepted]]
+    profiles: ProfileGate
 
     @property
     def me(self) -> RegionId:
@@ -237,7 +239,9 @@ class Regions:
         realms = tuple(map(shown if record.witness else for_joiner, region_rows.realms(state).values()))
         regions = tuple(map(gossip_record, region_rows.regions(state)))
         is_current = group_version.is_current(state)
-        return RegionAccepted(record.id, state.volume.group, state.volume.seed, regions, realms, is_current)
+        return RegionAccepted(
+            record.id, state.volume.group, state.volume.seed, regions, realms, is_current, self.profiles.own().required
+        )
 
     async def _redeem_token(self, request: JoinRegion) -> None:
         hashed = token_hash(request.secret, TokenKind.REGION)
@@ -254,6 +258,8 @@ class Regions:
                 self._check_can_create_group()
             except RegionRefused as refusal:
                 raise RegionRefused(f"the volume that created the token cannot admit a region: {refusal}") from refusal
+        if min(self.metadata.state.version, request.version) >= COMBINED_FEATURES or self.profiles.own().required:
+            await self.profiles.admit(request.profiles)
         user = blake3(request.volume + request.authority).digest()
         try:
             await self.metadata.perform(SpendToken(hashed, user))
@@ -321,8 +327,12 @@ class Regions:
         await self.share()
         await self._wait_until_empty()  # all mounts have flushed their changes by now
         kind = JoinRegion if self.identity.key is None else EncryptedJoinRegion
-        request = kind(token.secret, *own, self.listening.authorities, witness, self.metadata.state.version)
+        offered = Profiles() if self.identity.key is None else await self.profiles.offer()  # all require encryption
+        request = kind(token.secret, *own, self.listening.authorities, witness, self.metadata.state.version, offered)
         accepted = await self.request_join(token, request)
+        if "hipaa" in offered.required and not accepted.is_current:
+            raise RegionRefused("a volume with the HIPAA profile cannot join a group of an earlier cluster version")
+        await self.profiles.adopt(accepted.profiles)
         await self._log_join(accepted)
         if accepted.is_current:
             await self.metadata.perform(group_version.RECORD)

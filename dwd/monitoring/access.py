@@ -5,7 +5,8 @@ from typing import Final
 
 import attrs
 
-from dwd.cluster.users import User, Users
+from dwd.cluster.users import Users
+from dwd.model.user import User
 from dwd.monitoring.rejections import Rejections
 from dwd.wire import health
 from dwd.wire.admin.overview import ProtectionRow

@@ -355,6 +355,14 @@ CREDENTIAL_EXPIRING: Final = _code(
     "CREDENTIAL_EXPIRING", Severity.WARNING, "a user's last credential expires within 7 days",
     "Issue another with `dwd user credential add NAME` and give it to the user's clients, or run `dwd user rm NAME`.",
 )  # fmt: skip
+USERS_NOT_REPLICATED: Final = _code(
+    "USERS_NOT_REPLICATED", Severity.WARNING, "a region may lack changes to users, including revocations",
+    "Run `dwd user replication status`, which gives the cause for each region.",
+)  # fmt: skip
+REGION_LACKS_PROFILE: Final = _code(
+    "REGION_LACKS_PROFILE", Severity.WARNING, "a region gets no data, because it lacks a compliance profile",
+    "Run `dwd compliance enable PROFILE` in any region, or `dwd compliance disable PROFILE` in all of them.",
+)  # fmt: skip
 ALERTING_FAILING: Final = _code(
     "ALERTING_FAILING", Severity.WARNING, "an alert receiver cannot be notified, or the alert state cannot be saved",
     "Fix the reported cause, then run `dwd alert test`. Undelivered notices are retried automatically.",
@@ -435,7 +443,7 @@ CODES: Final = MappingProxyType(
             *(KEYS_DIFFER, ANOMALY, MASS_REWRITE),
             *(SUSPICIOUS_SQL, CATALOG_FAILED),
             *(PARTITION_HOT, BALANCER_FAILING),
-            ALERTING_FAILING,
+            *(ALERTING_FAILING, USERS_NOT_REPLICATED, REGION_LACKS_PROFILE),
             *(BACKUP_ARCHIVED, SETTINGS_SUSPENDED),
             *(RETENTION_CLOCK_BEHIND, COMPLIANCE_DRIFT, COMPLIANCE_DISABLED),
             *(VULNERABLE_PACKAGES, CVE_SCAN_INCOMPLETE, SECURITY_AUDIT_FAILED),

@@ -395,6 +395,12 @@ INPUT_REJECTED: Final = counter(
     Label("reason", tuple(Rejection)),
 )
 USERS: Final = gauge("dwfs_users", "Number of users.")
+REGIONS_WITHOUT_USERS: Final = gauge(
+    "dwfs_user_replication_failing", "Regions that may lack changes to replicated users; leader only."
+)
+PROFILE_MISMATCHES: Final = gauge(
+    "dwfs_compliance_region_mismatches", "Regions with which replication has stopped because the profiles differ."
+)
 REMOTE_MOUNTS: Final = gauge("dwfs_remote_mounts", "Client-only mounts connected to this node.")
 GATEWAYS: Final = gauge("dwfs_gateways", "REST and S3 gateways connected to this node; `dwfs_mounts` includes them.")
 
@@ -449,6 +455,7 @@ NODE_METRICS: Final = (
     MOUNT_ACCESSES,
     *(ALERTS, ALERT_NOTICES, ALERT_FAILING),
     *(INPUT_REJECTED, USERS, REMOTE_MOUNTS, GATEWAYS),
+    *(REGIONS_WITHOUT_USERS, PROFILE_MISMATCHES),
     *(JOB_OK, JOB_SUCCEEDED, SNAPSHOTS, BACKUP_CREATED, SUSPENDED, DRILL_RPO, DRILL_RTO),
     *(CVE_VULNERABILITIES, CVE_SCAN_OK, CVE_SCANNED, CVE_DATA_MODIFIED),
     *(SECURITY_FAILED, SECURITY_ERRORS, SECURITY_OK, SECURITY_AUDITED),

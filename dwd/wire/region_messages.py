@@ -1,12 +1,12 @@
 """The protocol between regions: joining, replication, resync and membership gossip.
 
 A JOIN connection carries JoinRegion, from a cluster that has a token but is not yet a member. A REGION connection
-carries the other requests, from a node with a member region's certificate. Replication is pull-based: a region requests
-what it lacks, and nothing is sent unsolicited. Tags and field order are part of the wire format, and the tag space is
+carries the other requests, from a node with a member region's certificate. Files are pulled: a region requests what it
+lacks. Users and profiles are pushed. Tags and field order are part of the wire format, and the tag space is
 shared with dwd.wire.peer_messages.
 """
 
-from typing import Final, TypeAlias
+from typing import Annotated, Final, TypeAlias
 
 import msgspec
 
@@ -19,6 +19,7 @@ from dwd.model.ids import InodeNumber, LogIndex, RequestNumber, SessionId, Volum
 from dwd.model.limits import PEER_BODY_BYTES_MAX, SEGMENT_BYTES_MAX
 from dwd.model.region import NO_REGION, RealmId, RegionId, VersionVector
 from dwd.model.units import KIB
+from dwd.model.user import User
 from dwd.statemachine.geo.comparison import LeafSample, ReplicationPosition
 from dwd.statemachine.geo.merkle import InodeRange, Subtree
 from dwd.statemachine.geo.missing_data import Origin
@@ -36,6 +37,14 @@ COMPRESS_INLINE_BYTES: Final = 32 * KIB  # larger messages are compressed and de
 REGION_BODY_BYTES_MAX: Final = SEGMENT_BYTES_MAX + (1 << 20)  # a larger request drops the connection
 
 
+class Profiles(msgspec.Struct, frozen=True, array_like=True, tag=76):
+    """The compliance profiles of a region."""
+
+    index: LogIndex = LogIndex(0)  # of its state, which orders its reports
+    enabled: tuple[str, ...] = ()  # in JoinRegion: those that it can enable
+    required: tuple[str, ...] = ()  # of the regions that receive its data
+
+
 class JoinRegion(msgspec.Struct, frozen=True, array_like=True, tag=15):
     """Join the group as a region. A retry from the same cluster is idempotent. Reply: RegionAccepted."""
 
@@ -46,6 +55,7 @@ class JoinRegion(msgspec.Struct, frozen=True, array_like=True, tag=15):
     authority: bytes  # PEM
     witness: bool = False  # the region votes but stores no data
     version: int = BASELINE  # its cluster version
+    profiles: Profiles = Profiles()
 
 
 class EncryptedJoinRegion(JoinRegion, frozen=True, array_like=True, tag=72):
@@ -211,6 +221,47 @@ class AskLeaves(msgspec.Struct, frozen=True, array_like=True, tag=60):
     with_paths: bool = False
 
 
+class ReportProfiles(msgspec.Struct, frozen=True, array_like=True, tag=73):
+    """Exchange the compliance profiles of both regions. Reply: Profiles."""
+
+    profiles: Profiles
+
+
+class EnableProfile(msgspec.Struct, frozen=True, array_like=True, tag=74):
+    """Enable a compliance profile if its prerequisites are met. Safe to retry. Reply: ProfileProblems."""
+
+    name: str
+    dry_run: bool
+
+
+class UserCopy(msgspec.Struct, frozen=True, array_like=True):
+    """What a region knows about the users of one name."""
+
+    key: Annotated[str, msgspec.Meta(pattern=r"^[A-Z2-7]{10}\Z")]
+    user: User | None
+    revoked: tuple[tuple[Annotated[str, msgspec.Meta(max_length=64)], int], ...]  # part ids, with Unix times
+
+
+class MergeUsers(msgspec.Struct, frozen=True, array_like=True, tag=75):
+    """Merge users and revocations into those of the receiver. Safe to retry. Reply: UsersMerged."""
+
+    copies: tuple[UserCopy, ...]
+
+
+class ProfileProblems(msgspec.Struct, frozen=True, array_like=True, tag=77):
+    """The unmet prerequisites of a profile."""
+
+    problems: tuple[tuple[str, str], ...]  # each with its remedy
+
+
+class UsersMerged(msgspec.Struct, frozen=True, array_like=True, tag=78):
+    """The state of the replying region's users."""
+
+    accepts: bool  # false: it applies only revocations
+    digest: bytes = b""
+    problems: tuple[str, ...] = ()
+
+
 class RegionAccepted(msgspec.Struct, frozen=True, array_like=True, tag=44):
     """The identity and group configuration for a new region."""
 
@@ -220,6 +271,7 @@ class RegionAccepted(msgspec.Struct, frozen=True, array_like=True, tag=44):
     regions: tuple[PutRegion, ...]  # all regions, including the new one
     realms: tuple[PutRealm, ...]
     is_current: bool = False  # see dwd.statemachine.schema.group_version
+    profiles: tuple[str, ...] = ()  # the new region must enable these before it receives anything
 
 
 class Feed(msgspec.Struct, frozen=True, array_like=True, tag=45):
@@ -369,6 +421,9 @@ RegionRequest: TypeAlias = (
     | BeginComparing
     | AskSubtrees
     | AskLeaves
+    | ReportProfiles
+    | EnableProfile
+    | MergeUsers
 )
 RegionReply: TypeAlias = (
     Feed
@@ -386,6 +441,9 @@ RegionReply: TypeAlias = (
     | ComparisonStarted
     | Subtrees
     | Leaves
+    | Profiles
+    | ProfileProblems
+    | UsersMerged
 )
 
 _encoder: Final = msgspec.msgpack.Encoder()

@@ -220,7 +220,14 @@ class AdminNode:
 
         first = (known, feed, segment, unexpected_call, unexpected_call, unexpected_call)
         return RegionServices(
-            *first, unexpected_call, unexpected_call, unexpected_call, store, *(unexpected_call,) * 9, no_wait
+            *first,
+            unexpected_call,
+            unexpected_call,
+            unexpected_call,
+            store,
+            *(unexpected_call,) * 12,
+            no_wait,
+            lambda *_: None,
         )
 
     def peer_connected(self, node: NodeId) -> None:

@@ -7,8 +7,8 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from dwd.cluster.users import User
 from dwd.model.ids import InodeNumber
+from dwd.model.user import User
 from dwd.operations.backup.core.document_rules import USERS, parse_key, restored_key, suspended_kind
 from dwd.operations.backup.core.objects import Row
 from dwd.statemachine.schema import keys, records, retention_rows

@@ -8,11 +8,11 @@ import attrs
 import msgspec
 from msgspec.structs import replace
 
-from dwd.cluster.users import User
 from dwd.daemon.feature import FeatureContext
 from dwd.model.errors import NameTaken, NotFound, Refusal
 from dwd.model.limits import JOBS_MAX, USERS_MAX
 from dwd.model.secret_arguments import without_secrets
+from dwd.model.user import User
 from dwd.monitoring.alerting.core.receivers import RECEIVERS_MAX, Receiver
 from dwd.operations.backup.core.document_rules import RECEIVERS, SCHEDULES, SINKS, USERS, suspended_kind
 from dwd.operations.scheduler.core.jobs import Job, next_regular

@@ -7,6 +7,7 @@ from functools import partial
 import attrs
 import trio
 
+from dwd.cluster.user_store import UserStore
 from dwd.codec.volume_identity import VolumeIdentity
 from dwd.daemon.peering import Peering
 from dwd.geo.conflicts.branches import ConflictBranches
@@ -19,6 +20,7 @@ from dwd.geo.failover.reconfiguration import RealmReconfigurer
 from dwd.geo.gossip import RegionGossip
 from dwd.geo.io.unshipped_store import UnshippedStore
 from dwd.geo.lag_report import RegionLag
+from dwd.geo.profiles import ProfileGate
 from dwd.geo.regions import Regions
 from dwd.geo.replication.bandwidth import BandwidthLimiter
 from dwd.geo.replication.bounded_staleness import BoundedStaleness
@@ -33,7 +35,9 @@ from dwd.geo.resync.divergent_export import DivergentExporter
 from dwd.geo.resync.merkle_diff import ResyncScoper
 from dwd.geo.resync.server import ResyncServer
 from dwd.geo.supervisor import ReplicationSupervisor
-from dwd.model.region import LagTarget
+from dwd.geo.user_replication import UserReplicator
+from dwd.model.region import LagTarget, RegionId
+from dwd.model.user import User
 from dwd.security.audit.core.records import Event
 from dwd.security.audit.trail import AuditTrail
 from dwd.servers.admin.conflicts import ConflictBranchHandlers
@@ -77,6 +81,12 @@ class GeoServices:
     orphans: RemoteOrphans
     closing: FreezeHandler
     dissolver: GroupDissolver
+    users: UserReplicator
+
+    @property
+    def profiles(self) -> ProfileGate:
+        """The gate through which all calls to and from other regions pass."""
+        return self.regions.profiles
 
     @property
     def leader_tasks(self) -> Sequence[Callable[[], Awaitable[None]]]:
@@ -138,11 +148,17 @@ class GeoServices:
             subtrees=self.resync_server.subtrees,
             leaves=self.comparing.leaves,
             confirm=self.strong.confirm,
+            report_profiles=self.profiles.receive,
+            enable_profile=lambda request: self.profiles.enable(request),  # noqa: PLW0108 - set only in the root group
+            merge_users=self.users.receive,
+            check_profiles=self.profiles.check_caller,
         )
 
     def changed(self) -> None:
         """Notify the services that the region table has changed."""
         self.gossip.changed()
+        self.profiles.changed()
+        self.users.changed.set()
         self.replication_supervisor.changed()
         self.fail_over.changed()
 
@@ -150,6 +166,15 @@ class GeoServices:
 async def _audit_export(audit: AuditTrail, path: str, name: str) -> None:
     if audit.is_enabled:
         await audit.record_durably(Event(kind="system", action="sealed file export", path=path, detail={"to": name}))
+
+
+def _audit_user(audit: AuditTrail, sender: RegionId, before: User | None, after: User | None) -> None:
+    detail = {"region": str(sender), "name": next(user.identity.name for user in (after, before) if user)}
+    if after is not None:
+        detail["role"] = str(after.identity.role)
+        detail["access_keys"] = " ".join(credential.access_key for credential in after.credentials)
+        detail["grant"] = after.grant.reason if after.grant else ""
+    audit.record(Event(kind="system", action="user replicated" if after else "user removal replicated", detail=detail))
 
 
 def connect_regions(  # noqa: PLR0913, PLR0917  # one parameter per service
@@ -167,20 +192,21 @@ def connect_regions(  # noqa: PLR0913, PLR0917  # one parameter per service
     audit: AuditTrail,
 ) -> GeoServices:
     """Construct and connect the geo-replication services without starting them."""
-    regions = Regions(identity, metadata, SystemClock(), peering, mounts.share, peering.request_admission)
+    calls = ProfileGate(metadata, peering.regions, lambda: consensus.applied)
+    regions = Regions(identity, metadata, SystemClock(), peering, mounts.share, peering.request_admission, calls)
     reader, writer = FileReader(metadata.state, segments), FileWriter(metadata, segments, space, mounts.recalling)
     salvaging = SalvagingReader(metadata.state, segments)
     exporter = DivergentExporter(snapshots, salvaging, metadata.state, unshipped, partial(_audit_export, audit))
     bandwidth_limiter = BandwidthLimiter(metadata.state, SystemClock())
     differing = ResyncScoper(snapshots, exporter.keep_differing).differing
-    replication_supervisor = ReplicationSupervisor(
-        metadata, segments, space, peering.regions, exporter, differing, bandwidth_limiter.rate, target.seconds
+    supervisor = ReplicationSupervisor(
+        metadata, segments, space, calls, exporter, differing, bandwidth_limiter.rate, target.seconds
     )
-    reconfigurer = RealmReconfigurer(metadata, peering.regions, consensus, mounts.end_exclusiveness)
-    realms = RealmSettings(regions, peering.regions, snapshots, reconfigurer)
+    reconfigurer = RealmReconfigurer(metadata, calls, consensus, mounts.end_exclusiveness)
+    realms = RealmSettings(regions, calls, snapshots, reconfigurer)
     levels = WriteQuorum(metadata.state, BootClock(), target, lambda: consensus.alone)
     mounts.is_lag_bounded = target.is_bound
-    sessions = RemoteSessions(metadata, peering.regions)
+    sessions = RemoteSessions(metadata, calls)
     feed_source = FeedServer(
         metadata, segments, reader, bandwidth_limiter.rate, lambda: consensus.applied, levels.deferred_acks
     )
@@ -190,36 +216,29 @@ def connect_regions(  # noqa: PLR0913, PLR0917  # one parameter per service
         await realms.unfreeze_expired()
         await sessions.end_removed()
 
-    sync, progress = replication_supervisor.sync, lambda: replication_supervisor.progress
-    anti_entropy = AntiEntropy(metadata, snapshots, peering.regions, progress, sync, exporter.keep_differing)
-    gossip = RegionGossip(regions, peering.regions, reconcile, sessions.end_gone)
+    sync, progress = supervisor.sync, lambda: supervisor.progress
+    anti_entropy = AntiEntropy(metadata, snapshots, calls, progress, sync, exporter.keep_differing)
+    gossip = RegionGossip(regions, calls, reconcile, sessions.end_gone)
     return GeoServices(
         regions,
         gossip,
-        replication_supervisor,
+        supervisor,
         feed_source,
         ResyncServer(consensus, open_snapshot, metadata),
-        RegionLag(
-            regions,
-            replication_supervisor,
-            SystemClock(),
-            lambda: consensus.leads,
-            unshipped.names,
-            gossip.probes,
-            target,
-        ),
+        RegionLag(regions, supervisor, SystemClock(), lambda: consensus.leads, unshipped.names, gossip.probes, target),
         realms,
         ForwardedWriteHandler(metadata, writer, sessions, levels, mounts.expect_others, mounts.recalling.submit),
-        WriteForwarder(metadata, peering.regions),
+        WriteForwarder(metadata, calls),
         levels,
         ConflictOperations(metadata, reader),
         bandwidth_limiter,
-        Failover(metadata, peering.regions, BootClock(), levels),
+        Failover(metadata, calls, BootClock(), levels),
         anti_entropy,
-        StrongReads(metadata, peering.regions, levels),
-        BoundedStaleness(metadata, peering.regions, BootClock(), target.stale_reads_s),
+        StrongReads(metadata, calls, levels),
+        BoundedStaleness(metadata, calls, BootClock(), target.stale_reads_s),
         ConflictBranchHandlers(ConflictBranches(consensus.node_id, metadata, unshipped), peering.others.run_on_node),
-        RemoteOrphans(metadata.state, peering.regions),
+        RemoteOrphans(metadata.state, calls),
         FreezeHandler(realms, consensus, peering.others.run_on_node),
         GroupDissolver(metadata, sessions.end_removed),
+        UserReplicator(metadata, UserStore(metadata, SystemClock()), calls, partial(_audit_user, audit)),
     )

@@ -45,6 +45,7 @@ from dwd.daemon.wiring import (
     posture,
     quotas,
     recovery,
+    region_access,
     regions,
     replicas,
     retention,
@@ -459,13 +460,13 @@ def connect(resources: NodeResources, state: State) -> Node:
     admin = _admin_services(resources, file_services, maintenance, snapshots, cluster_services, sources)
     replica = replicas.service(consensus, files, admin, membership)
     features = _features(resources, file_services, maintenance, snapshots, files, admin, replica)
+    features += region_access.connect(geo, consensus, file_services.audit, features)
     features += _monitors(file_services.log_space, maintenance, geo)
     sources.sources.extend(feature.monitoring for feature in features)
     startup = _register_callbacks(resources, file_services, maintenance, admin, geo, features, replica)
     if resources.identity.group:
         consensus.on_applied.append(partial(_configured, startup, membership, maintenance.mover))
         consensus.on_replaced.append(startup.attach)
-    file_services.mounts.problems = admin.status_service.problems
     return Node(
         identity=resources.identity,
         consensus=consensus,
@@ -706,6 +707,7 @@ def _register_callbacks(  # noqa: PLR0913, PLR0917 - connects the services
     )
     set_local_domain()
     _follow_log(resources, file_services, admin, geo, startup)
+    file_services.mounts.problems = admin.status_service.problems
     return startup
 
 

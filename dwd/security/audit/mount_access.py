@@ -11,12 +11,13 @@ import attrs
 import msgspec
 import trio
 
-from dwd.cluster.users import Grant, Users
+from dwd.cluster.users import Users
 from dwd.model.cluster_version import AUDITED_MOUNTS
 from dwd.model.errors import DwError, NamespaceRefusal, NotPermitted, StoreFailed, Unreachable
 from dwd.model.escaping import read_name
 from dwd.model.ids import InodeNumber
 from dwd.model.mount_audit import AuditPolicy, FileAccess, FilePath
+from dwd.model.user import Grant
 from dwd.security.audit.core.file_paths import PathFinder
 from dwd.security.audit.core.records import Event, escaped_path
 from dwd.security.audit.trail import AuditTrail

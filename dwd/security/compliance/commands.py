@@ -7,9 +7,10 @@ import attrs
 import trio
 from msgspec.structs import replace
 
-from dwd.cluster.users import Grant, Users
+from dwd.cluster.users import Users
 from dwd.model.errors import BadRequest, NotFound, Refusal
 from dwd.model.quantities import parse_duration
+from dwd.model.user import Grant
 from dwd.security.audit.core.records import Event
 from dwd.security.audit.trail import AuditTrail
 from dwd.security.compliance import evidence

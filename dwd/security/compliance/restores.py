@@ -4,8 +4,8 @@ from collections.abc import Iterator
 
 import msgspec
 
-from dwd.cluster.users import Grant, User
 from dwd.model.errors import NotPermitted
+from dwd.model.user import Grant, User
 from dwd.operations.backup.core.document_rules import USERS, suspended_kind
 from dwd.security.audit.core.records import Event
 from dwd.security.compliance.enforcement import is_protected

@@ -35,6 +35,7 @@ from dwd.wire.region_messages import (
     CloseRealm,
     ComparisonStarted,
     ConfirmRead,
+    EnableProfile,
     Feed,
     FetchFiles,
     FetchSegment,
@@ -43,18 +44,23 @@ from dwd.wire.region_messages import (
     KnownRegions,
     Leaves,
     LiveSessionsReply,
+    MergeUsers,
     PackedRequest,
     PrimaryLeaseReply,
+    ProfileProblems,
+    Profiles,
     ReadConfirmed,
     RealmDigests,
     RealmFrozen,
     RegionRequest,
     RenewPrimaryLease,
+    ReportProfiles,
     SegmentBytes,
     StoreThere,
     Subtrees,
     SyncAnswer,
     SyncBegun,
+    UsersMerged,
     Vote,
     decode_region_request,
     pack_reply,
@@ -94,7 +100,11 @@ class RegionServices:
     subtrees: Callable[[RegionId, AskSubtrees], Awaitable[Subtrees]]
     leaves: Callable[[AskLeaves], Awaitable[Leaves]]
     confirm: Callable[[RegionId, ConfirmRead], Awaitable[ReadConfirmed]]
+    report_profiles: Callable[[RegionId, ReportProfiles], Awaitable[Profiles]]
+    enable_profile: Callable[[EnableProfile], Awaitable[ProfileProblems]]
+    merge_users: Callable[[RegionId, MergeUsers], Awaitable[UsersMerged]]
     hold: ReplyThrottle
+    check_profiles: Callable[[RegionId, RegionRequest], None]  # raises NotAMember
 
 
 class RegionCallServer:
@@ -128,9 +138,11 @@ class RegionCallServer:
             if isinstance(request, AskFeed | FetchSegment | FetchFiles | AskSync | AskSubtrees):
                 requested_rate = request.rate
             self._services.known(self._volume)  # the region may have been paused since it connected
+            self._services.check_profiles(self._region, request)
             reply, payload = await self._perform(request)
+            self._services.check_profiles(self._region, request)  # they may have changed while the request waited
         except DwError as failure:
-            reply = failed(failure)
+            reply, payload = failed(failure), b""
         reply_body, of_files = encode_peer(reply), len(payload) > 0
         compressed = await self._compress(reply_body, payload) if self._compresses else None
         if compressed is not None:
@@ -200,5 +212,11 @@ class RegionCallServer:
                 confirmed = await services.confirm(self._region, request)
                 services.known(self._volume)  # a region that was paused meanwhile was not waited for
                 return confirmed, b""
+            case ReportProfiles():
+                return await services.report_profiles(self._region, request), b""
+            case EnableProfile():
+                return await services.enable_profile(request), b""
+            case MergeUsers():
+                return await services.merge_users(self._region, request), b""
             case _:
                 assert_never(request)

@@ -47,7 +47,7 @@ class ComplianceDisableRequest(Request, frozen=True, kw_only=True):
     @property
     def risk(self) -> str:
         """The risk, for the confirmation prompt."""
-        return "stops enforcing the profile's controls"
+        return "stops enforcing the profile's controls, and replication from any region that keeps it"
 
 
 class ComplianceStatusRequest(Request, frozen=True, kw_only=True):
@@ -141,6 +141,7 @@ class GrantsReport(Report, frozen=True, kw_only=True):
     """The grant that was changed."""
 
     grants: tuple[GrantRow, ...]
+    unconfirmed_regions: tuple[str, ...] = ()  # those that may not have the change yet
 
 
 class EvidenceRow(msgspec.Struct, frozen=True, kw_only=True):

@@ -121,6 +121,7 @@ class IssuedReport(Report, frozen=True, kw_only=True):
     secret_key: str
     expires: UnixTime | None  # None: never
     scope: str = ""  # of a new user's mounts
+    unconfirmed_regions: tuple[str, ...] = ()  # those that may not have the change yet
 
 
 class UserRow(msgspec.Struct, frozen=True, kw_only=True):
@@ -141,6 +142,7 @@ class UsersReport(Report, frozen=True, kw_only=True):
 
     users: tuple[UserRow, ...]
     dry_run: bool = False
+    unconfirmed_regions: tuple[str, ...] = ()  # those that may not have the change yet
 
 
 class CredentialRow(msgspec.Struct, frozen=True, kw_only=True):
@@ -158,6 +160,26 @@ class CredentialsReport(Report, frozen=True, kw_only=True):
     name: str
     credentials: tuple[CredentialRow, ...]
     dry_run: bool = False
+    unconfirmed_regions: tuple[str, ...] = ()  # those that may not have the change yet
+
+
+class ReplicationRequest(Request, frozen=True, kw_only=True):
+    """Arguments of the `dwd user replication` commands."""
+
+
+class ReplicationRow(msgspec.Struct, frozen=True, kw_only=True):
+    """The users of one remote region."""
+
+    region: str
+    state: Literal["current", "syncing", "disabled", "refused", "unreachable"]
+    problem: str = ""
+
+
+class ReplicationReport(Report, frozen=True, kw_only=True):
+    """The replication of users from this region."""
+
+    enabled: bool
+    regions: tuple[ReplicationRow, ...]
 
 
 USER_ADD: Final = AdminCommand(
@@ -184,6 +206,18 @@ CREDENTIAL_REVOKE: Final = AdminCommand(
     "user credential revoke", "revoke one token and its S3 keys",
     CredentialRevokeRequest, CredentialsReport, Permission.OWN, AuditClass.DESTRUCTIVE,
 )  # fmt: skip
+REPLICATION_ENABLE: Final = AdminCommand(
+    "user replication enable", "share users, credentials and grants with the regions that also enable this",
+    ReplicationRequest, ReplicationReport, Permission.OWN, AuditClass.CHANGE,
+)  # fmt: skip
+REPLICATION_DISABLE: Final = AdminCommand(
+    "user replication disable", "stop sharing new users, credentials and grants; revocations are still exchanged",
+    ReplicationRequest, ReplicationReport, Permission.OWN, AuditClass.CHANGE,
+)  # fmt: skip
+REPLICATION_STATUS: Final = AdminCommand(
+    "user replication status", "show whether each region has the same users as this one",
+    ReplicationRequest, ReplicationReport, Permission.OWN, AuditClass.READ,
+)  # fmt: skip
 
 # Sent by gateways only: it is served on the admin socket, but is not in the registry. Fails with `unauthenticated`.
 CREDENTIAL_LOOKUP: Final = AdminCommand(
@@ -191,4 +225,7 @@ CREDENTIAL_LOOKUP: Final = AdminCommand(
     CredentialRequest, CredentialReport, Permission.OWN, AuditClass.NONE, delegation=Delegation.NEVER,
 )  # fmt: skip
 
-COMMANDS: Final = (USER_ADD, USER_LS, USER_RM, CREDENTIAL_ADD, CREDENTIAL_LS, CREDENTIAL_REVOKE)
+COMMANDS: Final = (
+    *(USER_ADD, USER_LS, USER_RM, CREDENTIAL_ADD, CREDENTIAL_LS, CREDENTIAL_REVOKE),
+    *(REPLICATION_ENABLE, REPLICATION_DISABLE, REPLICATION_STATUS),
+)

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, cast
 
 from dwd.geo.failover.realm_settings import RealmSettings
 from dwd.geo.failover.reconfiguration import RealmReconfigurer
+from dwd.geo.profiles import ProfileGate
 from dwd.geo.regions import Regions
 from dwd.model.ids import VolumeId
 from dwd.model.region import RegionAdminState, RegionId
@@ -56,7 +57,8 @@ async def nothing() -> None:
 def regions_of(volume: Volume) -> Regions:
     """Return the `Regions` service of a volume."""
     metadata = cast("Metadata", AloneMetadata(volume))
-    return Regions(IDENTITY, metadata, cast("object", None), FakeListening(), nothing, cast("object", None))  # type: ignore[arg-type]
+    gate = ProfileGate(metadata, cast("object", None), int)  # type: ignore[arg-type]
+    return Regions(IDENTITY, metadata, cast("object", None), FakeListening(), nothing, cast("object", None), gate)  # type: ignore[arg-type]
 
 
 def settings_of(volume: Volume, calls: RegionCalls) -> RealmSettings:

@@ -4,8 +4,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from dwd.cluster.users import Credential, User
 from dwd.model.identity import Identity
+from dwd.model.user import Credential, User
 from dwd.monitoring.access import AccessMonitor
 from dwd.monitoring.rejections import Rejections
 

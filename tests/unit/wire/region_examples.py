@@ -2,9 +2,11 @@
 
 from typing import Final
 
+from dwd.model.identity import Identity, Role
 from dwd.model.ids import InodeNumber, LogIndex, RequestNumber, SessionId, VolumeId
 from dwd.model.inode import Inode
 from dwd.model.region import RealmId, RegionAdminState, RegionId
+from dwd.model.user import User
 from dwd.statemachine.geo.comparison import LeafSample, ReplicationPosition
 from dwd.statemachine.geo.merkle import Leaf
 from dwd.statemachine.geo.resync_messages import FileCopy, Listing, ResyncPage, ResyncQuery, ResyncSnapshot
@@ -61,6 +63,9 @@ REGION_REQUESTS: Final[list[PeerRequest]] = [
     wire.BeginComparing(),
     wire.AskSubtrees(1 << 60, ((InodeNumber(16), 1),)),
     wire.AskLeaves((_ROOT,), _POSITION.position, with_paths=True),
+    wire.ReportProfiles(wire.Profiles(LogIndex(7), ("hipaa", "soc2"), ("hipaa",))),
+    wire.EnableProfile("hipaa", dry_run=True),
+    wire.MergeUsers((wire.UserCopy("A" * 10, User(Identity("ann", 1, 2, (), Role.USER), 3), (("part", 4),)),)),
 ]
 REGION_REPLIES: Final[list[PeerReply]] = [
     wire.RegionAccepted(RegionId(2), b"g" * 16, 7, (_REGION,), (_REALM,)),
@@ -89,4 +94,7 @@ REGION_REPLIES: Final[list[PeerReply]] = [
     wire.ComparisonStarted(1 << 60, 1, _POSITION, (InodeNumber(9),)),
     wire.Subtrees(((b"d", b""),)),
     wire.Leaves(LeafSample(_POSITION, (Leaf(_ROOT, LogIndex(5), 0o100000, RealmId(0), b"d", b"c"),), ((_ROOT, b"/"),))),
+    wire.Profiles(LogIndex(7), ("soc2",)),
+    wire.ProfileProblems((("problem", "remedy"),)),
+    wire.UsersMerged(accepts=True, digest=b"d", problems=("problem",)),
 ]

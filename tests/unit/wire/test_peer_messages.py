@@ -156,7 +156,10 @@ ENCODED_JOIN = wire.EncodedJoinAccepted(
 
 def test_the_joins_of_an_encrypted_volume_have_not_changed() -> None:
     stored = [bytes.fromhex(line) for line in (GOLDEN / "encrypted_join_v4.txt").read_text().split()]
-    assert [wire.encode_peer(message) for message in (*KEYED_JOINS, ENCODED_JOIN)] == stored
+    for message, raw in zip((*KEYED_JOINS, ENCODED_JOIN), stored, strict=True):
+        fields = msgspec.msgpack.decode(raw)  # a release ignores any later ones
+        assert msgspec.msgpack.decode(wire.encode_peer(message))[: len(fields)] == fields
+        assert msgspec.msgpack.decode(raw, type=type(message)) == message
     assert wire.decode_peer_reply(stored[-1]) == ENCODED_JOIN
 
 
@@ -193,12 +196,10 @@ def test_encodings_match_the_golden_files() -> None:
     lines += [f"{label_of(m)} {brick.encode_brick(m).hex()}" for m in (*BRICK_REQUESTS, *BRICK_REPLIES)]
     lines += [f"Traced {wire.in_envelope(body, CONTEXT).hex()}" for body in TRACED]
     assert lines == (GOLDEN / "peer_messages_v9.3.txt").read_text().splitlines()
-    for line in set((GOLDEN / "peer_messages_v9.2.txt").read_text().splitlines()) - set(lines):  # no constraints
-        assert wire.decode_peer_reply(bytes.fromhex(line.split()[1])) in REPLIES
-    for line in set((GOLDEN / "peer_messages_v9.1.txt").read_text().splitlines()) - set(lines):  # no retention flags
-        assert wire.decode_peer_reply(bytes.fromhex(line.split()[1])) in REPLIES
-    for line in set((GOLDEN / "peer_messages_v9.txt").read_text().splitlines()) - set(lines):  # shorter inodes
-        assert wire.decode_peer_reply(bytes.fromhex(line.split()[1])) in REPLIES
+    for version in ("9", "9.1", "9.2"):  # shorter inodes, and no retention flags, constraints or profiles
+        for line in set((GOLDEN / f"peer_messages_v{version}.txt").read_text().splitlines()) - set(lines):
+            decode = wire.decode_peer_request if "JoinRegion " in line else wire.decode_peer_reply
+            assert decode(bytes.fromhex(line.split()[1])) in (*REQUESTS, *REPLIES)
     older = dict(line.split() for line in (GOLDEN / "peer_messages_v6.1.txt").read_text().splitlines())
     assert wire.decode_peer_request(bytes.fromhex(older["Forward"])) == REQUESTS[0]
     accepted = next(reply for reply in REPLIES if isinstance(reply, wire.JoinAccepted))

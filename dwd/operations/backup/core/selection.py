@@ -6,6 +6,7 @@ import msgspec
 from msgspec.structs import replace
 
 from dwd.model.secret_arguments import without_secrets
+from dwd.model.user import User
 from dwd.operations.backup.core.document_rules import RECEIVERS, SCHEDULES, USERS, parse_key
 from dwd.operations.backup.core.objects import Row
 from dwd.operations.backup.core.standalone import is_backed_up
@@ -35,8 +36,8 @@ def selected_rows(state: State, omit: Callable[[str], None], *, is_encrypted: bo
 
 def _without_secret(kind: str, name: str, document: bytes) -> tuple[bytes | None, str]:
     """Return what remains of a document, and a description of the rest."""
-    if kind == USERS and (user := msgspec.json.decode(document, type=dict[str, object])).get("credentials"):
-        return msgspec.json.encode(user | {"credentials": ()}), "the users' credentials"
+    if kind == USERS and (user := msgspec.json.decode(document, type=User)).credentials:
+        return msgspec.json.encode(replace(user, credentials=())), "the users' credentials"
     if kind == RECEIVERS:
         return None, "the alert receivers, whose URLs may be secret"
     if kind == SCHEDULES and (command := msgspec.json.decode(document, type=Job).command) != without_secrets(command):
