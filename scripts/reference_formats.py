@@ -218,6 +218,8 @@ def _ranges(numbers: Iterable[int]) -> str:
 
 def _literal(value: object) -> str:
     """Format a default as it is encoded."""
+    if value is msgspec.UNSET:
+        return "absent"
     match msgspec.to_builtins(value, builtin_types=(bytes,)):
         case None:
             return "nil"
