@@ -163,7 +163,8 @@ def create(
         with suppress(_Disconnected):  # the backup is complete even if the daemon cannot record it
             source.send(Finish(key.public_key().public_bytes_raw(), report, temporary))
         outcome = call.wait_ended()
-        return outcome if isinstance(outcome, BackupCreateReport) else report
+        warnings = outcome.warnings if isinstance(outcome, BackupCreateReport) else report.warnings
+        return msgspec.structs.replace(report, warnings=warnings)  # an older daemon drops the fields that it lacks
 
 
 def _call(data: Path, command: AdminCommand[Request, _ReportT], request: Request) -> _ReportT:

@@ -155,7 +155,7 @@ def test_a_backup_is_verified_without_the_key_and_drilled_with_it(volumes, key, 
     volume, backups = volumes(), tmp_path / "backups"
     write_marked_files(volume.mount("--key-file", key, "--compression", "zstd"))
     volume.request("backup create", backups)
-    assert volume.request("backup create", backups)["sent_objects"] <= 2
+    assert volume.request("backup create", backups)["sent_bytes"] < 32_000  # the new audit records, and an index
     assert volume.request("drill run", "site", "--backup", backups, "--scratch", tmp_path)["validation"]["valid"]
     assert b"scenario" not in (volume.data / "drills/1.json").read_bytes()
     assert [row["scenario"] for row in volume.request("drill ls")["drills"]] == ["site"]

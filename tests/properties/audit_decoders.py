@@ -50,7 +50,7 @@ def audit() -> list[Decoder]:
             checkpoints.encode_public_key(bytes(32)),
             "core.checkpoints.decode_public_key",
         ),
-        ("audit log file", _log_file, _FILE, "io.log_files.LogFiles._blocks"),
+        ("audit log file", _log_file, _FILE, "io.log_files.LogFiles.blocks"),
         ("audit export tree", _tree, _TREE, "io.export_files._read_tree"),
     )
     return [

@@ -105,6 +105,10 @@ _ELSEWHERE: Final = {
     "dwd.operations.backup.io.repository.digest_of": "hex digits that a pattern has matched",
     "dwd.operations.backup.core.public_keys.key_report": "bytes of our own encoder, into text",
     "dwd.operations.backup.source.BackupSource._serve_requests": "sent by our own command, as the daemon's user",
+    "dwd.daemon.recovery.audit_copies.AuditRestorer.add": "rows of a signed backup; the restore reports UNDECODABLE",
+    "dwd.daemon.recovery.later_protections._user": "the same",
+    "dwd.operations.backup.core.document_rules.parse_key": "replaces bytes that are not UTF-8",
+    "dwd.operations.backup.core.selection._without_secret": "rows of the state store, which has checksums",
     "dwd.cli.backup_source._SegmentSource.read": "sent by our own daemon",
     **{
         f"dwd.cli.drills.commands._{command}": "converts a request that was already validated"

@@ -95,6 +95,8 @@ def test_settings_are_restored_suspended_and_secrets_need_encryption(started, re
 def test_the_audit_logs_of_all_nodes_verify_after_a_restore(three_nodes, restored, tmp_path):
     first, second, third = three_nodes.machines
     add_user(second.data, "ann", 1000)
+    for _ in range(1200):  # several pages of blocks
+        second.request("user ls")
     log = second.request("audit ls")["log"]
     third.stop()
     (omitted,) = backup(first.data, "create", tmp_path / "first", key := new_key(tmp_path / "key"))["omitted"]
@@ -105,10 +107,11 @@ def test_the_audit_logs_of_all_nodes_verify_after_a_restore(three_nodes, restore
     copy, report = restored(tmp_path / "second.tar", key)
     assert log in report["audit_logs"]
     assert {row["state"] for row in copy.request("audit verify")["logs"]} == {"ok"}
-    assert "user add" in str(copy.request("audit ls", "--log", log))
+    assert "user add" in str(copy.request("audit ls", "--log", log, "--action=user add"))
     copy.request("audit export", tmp_path / "export", "--log", log)
     (file,) = (copy.data / "audit" / log).glob("*.log")
     assert b"user add" not in file.read_bytes()
+    assert file.stat().st_size > 256 << 10
     file.write_bytes(file.read_bytes()[:-1])
     assert "damaged" in {row["state"] for row in copy.request("audit verify", check=False)["logs"]}
 

@@ -142,3 +142,18 @@ def test_a_witness_joins_only_with_the_profiles_of_the_group(encrypted):
     witness.request(*join)
     assert profiles(witness) == {"soc2"}
     assert witness.refusal("user replication enable") == "region-refused"
+
+
+def test_a_third_region_gets_the_profile_the_files_and_many_users(encrypted):
+    first, second, third = map(encrypted, ("east", "west", "north"))
+    first.request("compliance enable", "soc2", "--yes")
+    users = [add_user(first.data, f"user{number}", number) for number in range(70)]
+    durably(first.mount() / "file")
+    second.enter(first)
+    third.enter(second)
+    replicate_users(first, second, third)
+    wait_until((third.mount() / "file").exists, "the file arrives")
+    wait_until(lambda: states(third) == {"current"}, "the regions agree")
+    assert not third.request("user rm", "user0", "--yes")["unconfirmed_regions"]
+    for site in (first, second, third):
+        assert [user for user in users if accepts(site, user.token)] == users[1:]
