@@ -145,11 +145,11 @@ class Auditor:
         """Record who has created a file."""
         self._creators[number] = _Process(caller.uid, caller.pid), min(authorized_until, boot_clock() + _CREATION_S)
 
-    async def set_attributes(self, caller: Caller, number: InodeNumber) -> None:
+    async def set_attributes(self, action: Action, caller: Caller, number: InodeNumber) -> None:
         """Announce a change of attributes, unless it completes the caller's creation of the file."""
         creator, until = self._creators.get(number, (None, 0.0))
         if creator != (caller.uid, caller.pid) or boot_clock() >= until:
-            await self.announce(Action.SETATTR, caller, number)
+            await self.announce(action, caller, number)
 
     async def read_xattr(self, caller: Caller, number: InodeNumber) -> None:
         """Announce the read of an extended attribute."""

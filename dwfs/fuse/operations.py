@@ -178,7 +178,7 @@ class Operations(pyfuse3.Operations):
         if self.squashed is not None:
             await self.squashed.check_change(change)
         if self._auditor.is_active:
-            await self._auditor.set_attributes(ctx, change.number)
+            await self._auditor.set_attributes(Action.SETATTR, ctx, change.number)
         return self._attributes(await self._namespace.set_attributes(change), ctx)
 
     @fuse_handler
@@ -546,7 +546,7 @@ class Operations(pyfuse3.Operations):
         if self.squashed is not None:
             await self.squashed.check_change(SetXattr(self._number(inode), name, value))
         if self._auditor.is_active:
-            await self._auditor.announce(Action.SETXATTR, ctx, self._number(inode))
+            await self._auditor.set_attributes(Action.SETXATTR, ctx, self._number(inode))
         await self._namespace.set_xattr(self._number(inode), name, value, flags=flags, is_member=is_member)
 
     @fuse_handler
@@ -557,7 +557,7 @@ class Operations(pyfuse3.Operations):
         if self.squashed is not None:
             await self.squashed.check_change(RemoveXattr(self._number(inode), name))
         if self._auditor.is_active:
-            await self._auditor.announce(Action.REMOVEXATTR, ctx, self._number(inode))
+            await self._auditor.set_attributes(Action.REMOVEXATTR, ctx, self._number(inode))
         await self._namespace.remove_xattr(self._number(inode), name)
 
     def _number(self, node: int) -> InodeNumber:

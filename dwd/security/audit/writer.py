@@ -6,6 +6,7 @@ log begins, and the old anchor reports the gap until an administrator acknowledg
 
 import logging
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -19,6 +20,7 @@ from dwd.security.audit.core.records import Event
 from dwd.security.audit.ports import AuditLog, AuditStore
 from dwd.security.audit.trail import AuditTrail, Submission
 from dwd.system.runtime.background import run_loop
+from dwd.system.runtime.quick_calls import QuickCalls
 from dwd.wire import health
 
 _log = logging.getLogger("dwd.audit")
@@ -36,6 +38,7 @@ class AuditWriter:
         self.opened = trio.Event()
         self._trail, self._store, self._anchor_of = trail, store, anchor_of
         self._writing = trio.Lock()
+        self._appends = QuickCalls()
         self._grown = trio.Event()
 
     async def wait_beyond(self, log: AuditLog | None, size: int) -> None:
@@ -117,7 +120,7 @@ class AuditWriter:
             return
         if self.log is not None:
             try:
-                await trio.to_thread.run_sync(self.log.append, events)
+                await self._appends.run(partial(self.log.append, events))
             except AuditDamaged as damage:
                 self._discard_log(self.log.id, str(damage))
         if self.log is None:

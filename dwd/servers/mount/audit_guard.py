@@ -78,8 +78,9 @@ class AuditGuard:
         return self._auditing.policy is not None
 
     def policy_changed(self) -> None:
-        """Require new records for reads. Announced changes may still arrive, since the mount has acknowledged them."""
+        """Require new records, because the earlier policy may have let an access pass without one."""
         self._readable.clear()
+        self._changes.clear()
 
     async def access(self, state: State, request: wire.Access) -> wire.Accessed:
         """Authorize and record an access, and allow the requests that it needs. Raises DwError."""
@@ -90,7 +91,9 @@ class AuditGuard:
         may_read = is_open and state.find_inode(request.number) is not None  # otherwise its path is only a claim
         began = trio.current_time()
         valid_s = await self._auditing.record([self._described(state, effect, request.uid, links, detail)])
-        if may_read and policy == self._auditing.policy:
+        if policy != self._auditing.policy:
+            return wire.Accessed(0)
+        if may_read:
             self._readable[request.number] = began + valid_s
         if request.writes or not is_open:
             self._changes[request.number if is_open else effect.key] = None

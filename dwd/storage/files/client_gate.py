@@ -1,9 +1,12 @@
 """The clients and endpoints of a node, each admitted by a policy that may later change."""
 
 from collections.abc import Callable
+from typing import Final
 
 from dwd.model.errors import NotPermitted
 from dwd.wire.clients import Client, ClientKind
+
+_GATEWAYS: Final = frozenset({ClientKind.GATEWAY, ClientKind.PLAINTEXT_GATEWAY, ClientKind.OLD_GATEWAY})
 
 
 class ClientGate:
@@ -31,7 +34,7 @@ class ClientGate:
     def snapshot_reader(self, name: str, pid: int, host: str = "") -> Client:
         """Classify a snapshot's connection. It is a gateway's if the same process has a gateway session."""
         owners = (client for client in self._clients.values() if pid and (client.pid, client.host) == (pid, host))
-        gateway = next((client for client in owners if client.kind is ClientKind.GATEWAY), None)
+        gateway = next((client for client in owners if client.kind in _GATEWAYS), None)
         return gateway or Client(ClientKind.SNAPSHOT_MOUNT, name, pid, host)
 
     def enforce(self) -> None:

@@ -15,7 +15,7 @@ from dwd.wire import messages as wire
 from tests.cluster.test_remote_mounts import mount  # noqa: F401  fixture
 from tests.cluster.test_scopes import FILE, RawClient, assert_refused, error_of, populate, queries_about
 from tests.gateway.harness import add_user
-from tests.mount.volume import durably, run, wait_until
+from tests.mount.volume import durably, dwfs, run, wait_until
 from tests.partitions.volumes import digests, fill, groups_of, partitioned
 from tests.regions.conftest import sites  # noqa: F401  fixture
 from tests.security.audit.harness import codes, records, states
@@ -107,14 +107,14 @@ def test_changes_are_recorded_once_with_their_current_paths(ward, is_shared):
     os.link(top / "b/new", top / "link")
     (top / "link").unlink()
     (top / "chart").chmod(0o600)
-    os.setxattr(top / "b/new", "user.a", b"1")
+    os.setxattr(top / "chart", "user.a", b"1")
     assert (os.listdir(top / "b"), (top / "b/new").read_bytes()) == (["new"], b"x")
-    assert os.getxattr(top / "b/new", "user.a") == b"1"
+    assert os.getxattr(top / "chart", "user.a") == b"1"
     ward.request("snapshot create", "flushed")
     assert actions(ward) == [
         *(("create", "/ward/a"), ("create", "/ward/a/new"), ("rename", "/ward/a"), ("link", "/ward/b/new")),
-        *(("remove", "/ward/link"), ("setattr", "/ward/chart"), ("setxattr", "/ward/b/new"), ("opendir", "/ward/b")),
-        *(("open", "/ward/b/new"), ("getxattr", "/ward/b/new")),
+        *(("remove", "/ward/link"), ("setattr", "/ward/chart"), ("setxattr", "/ward/chart"), ("opendir", "/ward/b")),
+        *(("open", "/ward/b/new"), ("getxattr", "/ward/chart")),
     ]
     assert [record["target"] for record in accesses(ward) if "target" in record] == ["/ward/b", "/ward/link"]
     assert not any("path_verified" in record for record in accesses(ward))
@@ -329,3 +329,37 @@ def test_a_replica_region_audits_its_mounts_before_and_after_a_promotion(sites):
     replica.request("region promote")
     durably(chart)
     assert actions(replica) == [("open", "/ward/file")] * 2
+
+
+def test_the_same_user_opens_protected_files_after_the_primary_is_lost(sites, mount, tmp_path):
+    key = ("--key-file", new_key(tmp_path))
+    primary, replica = sites("east", options=key), sites("west", options=key)
+    replica.enter(primary)
+    for region in (primary, replica):
+        region.request("user replication enable")
+    doctor = protect(primary)
+    durably(primary.mount() / "chart", SECRET)
+    chart = mount(replica.address, "--token", doctor.token).path / "chart"
+    wait_until(lambda: chart.exists() and chart.stat().st_size, "the file is replicated")
+    primary.unmount()
+    primary.kill()
+    replica.request("region promote", "--force")
+    assert chart.read_bytes() == SECRET
+    assert actions(replica, "--user", "doctor", "--action", "open") == [("open", "/chart")]
+
+
+def test_an_audited_directory_works_with_gateways_disk_caches_and_backups(volumes, gateways, tmp_path):
+    volume, restored = volumes(), volumes()
+    populate(volume.mount("--cache-dir", str(tmp_path / "cache")) / "ward")
+    durably(volume.path / "ward/scan", scan := os.urandom(3 << 20))
+    volume.request("audit directory add", "/ward")
+    volume.request("snapshot create", "monday")
+    dwfs("warmup", volume.path / "ward")
+    assert ("open", "/ward/scan") in actions(volume)
+    gateway, user = gateways(volume.data), add_user(volume.data, "root", 0)
+    for query in ("", "?snapshot=monday"):
+        assert gateway.request(user, "GET", f"/v1/fs/ward/scan{query}").body == scan
+    volume.request("backup create", tmp_path / "backups")
+    restored.request("backup restore", tmp_path / "backups")
+    assert (restored.mount() / "ward/scan").read_bytes() == scan
+    assert actions(restored) == [("open", "/ward/scan")]
