@@ -1,13 +1,15 @@
 """The interface by which a self-contained feature, such as backup, attaches to a node."""
 
 from collections.abc import Awaitable, Callable, Sequence
-from typing import TypeAlias
+from typing import TypeAlias, TypeVar, cast
 
 import attrs
+import msgspec
 
 from dwd.codec.encryption import SecretKey
 from dwd.daemon.config import ServeOptions
 from dwd.daemon.peering import Peering
+from dwd.model.errors import NotFound
 from dwd.monitoring.sources import MonitoringSource
 from dwd.operations.scheduler.scheduler import Scheduler
 from dwd.partitions.groups import Groups
@@ -26,8 +28,10 @@ from dwd.storage.metadata.metadata import Metadata
 from dwd.storage.metadata.read_views import ReadViews
 from dwd.storage.segments.segments import Segments
 from dwd.system.host.data_dir import DataDirectory
-from dwd.wire.admin.command import AnyAdminCommand
+from dwd.wire.admin.command import AdminCommand, AnyAdminCommand, Request
+from dwd.wire.admin.reports import Report
 
+_Report = TypeVar("_Report", bound=Report)
 Task: TypeAlias = Callable[[], Awaitable[None]]
 
 
@@ -54,6 +58,7 @@ class FeatureContext:
     survey: Survey
     paths: PartitionPaths
     key: SecretKey | None = None  # the volume key, if the volume is encrypted
+    standbys: list[str] = attrs.Factory(list)  # the connected hosts of a volume in PostgreSQL
     checkpointers: list[Task] = attrs.Factory(list)  # each writes a metadata checkpoint unless the newest is current
 
 
@@ -74,3 +79,15 @@ class Feature:
     fsck_tasks: Sequence[Task] = ()  # run during an offline fsck
     before_stop: Sequence[Task] = ()  # run when a clean stop begins, while changes can still be logged
     at_stop: Sequence[Task] = ()  # run after a clean stop, once the state store is flushed
+
+
+async def run_command(
+    features: Sequence[Feature], definition: AdminCommand[Request, _Report], **arguments: str
+) -> _Report:
+    """Run a command of another feature on this node."""
+    for command in (command for feature in features for command in feature.commands):
+        if command.definition.name == definition.name:
+            return cast(
+                "_Report", await command.perform(msgspec.Raw(msgspec.msgpack.encode(arguments)), lambda _: None)
+            )
+    raise NotFound(f"this node does not serve `{definition.name}`")

@@ -55,6 +55,7 @@ class HostSharing:
             lambda: connect_local(context.data_dir.path / ADMIN_SOCKET, "the owner"),
             ownership.secret,
             self._share,
+            context.standbys,
         )
         self._address = self._problem = ""
 

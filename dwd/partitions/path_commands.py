@@ -213,10 +213,7 @@ class PathCommands:
 
     async def _check_in_root(self, path: str) -> None:
         if (location := await self._locate(path)).group != ROOT_GROUP:
-            raise Refusal(
-                f"{path} is in group {location.group}, but retention and legal holds are available only in the root "
-                "group"
-            )
+            raise Refusal(f"{path} is in group {location.group}: {Combination.RETENTION_GROUPS.message}")
 
 
 def _top(record: PartitionRecord) -> str:

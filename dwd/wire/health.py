@@ -225,6 +225,10 @@ KEYS_DIFFER: Final = _code(
     "KEYS_DIFFER", Severity.WARNING, "the nodes have different root keys",
     "Finish the rotation: run `dwd key rotate` with the new key on each node that `dwd key status` shows without it.",
 )  # fmt: skip
+NO_SECOND_REGION: Final = _code(
+    "NO_SECOND_REGION", Severity.WARNING, "the availability level promises a second region, but there is none",
+    "Run `dwd region token create` here and `dwd region add` at another site, or lower `availability` in dwd.toml.",
+)  # fmt: skip
 QUOTA_FULL: Final = _code(
     "QUOTA_FULL", Severity.WARNING, "a directory has used 90% or more of its quota",
     "Delete files below it, or raise the limit with `dwd quota set`; `dwd quota ls` shows the usage.",
@@ -438,7 +442,16 @@ CODES: Final = MappingProxyType(
             *(BRICK_MISSING, BRICK_FAULTED, BRICK_SUSPECTED, BRICK_FOREIGN, BRICK_EJECTED, METADATA_MIRRORS),
             *(BRICKS_FULL, PROTECTION_FALLBACK, SEGMENTS_LOST, ZERO_MARGIN, DEGRADED, DAMAGED, AT_FALLBACK),
             *(DATA_ON_ONE_NODE, FEW_DOMAINS, SHARED_DEVICE, SETTING_UNMET, MIGRATION_STALLED),
-            *(CONVERSION_WAITS, VOLUME_FULL, VOLUME_FILLS, METADATA_FULL, QUOTA_FULL, SCRUB_LATE, METRICS_UNSERVED),
+            *(
+                CONVERSION_WAITS,
+                VOLUME_FULL,
+                VOLUME_FILLS,
+                METADATA_FULL,
+                QUOTA_FULL,
+                NO_SECOND_REGION,
+                SCRUB_LATE,
+                METRICS_UNSERVED,
+            ),
             *(GROUP_UNAVAILABLE, GROUP_DEGRADED, PARTITIONS_EXHAUSTED),
             *(KEYS_DIFFER, ANOMALY, MASS_REWRITE),
             *(SUSPICIOUS_SQL, CATALOG_FAILED),

@@ -326,6 +326,7 @@ SQL_SUSPICIOUS: Final = counter("dwfs_sql_suspicious_total", "SQL queries that w
 CATALOG_BUILDS: Final = counter("dwfs_catalog_builds_total", "Completed builds of the tables for SQL queries.")
 CATALOG_SIZE: Final = gauge("dwfs_catalog_size_bytes", "Memory that the tables for SQL queries occupy.")
 CATALOG_BUILD_SECONDS: Final = gauge("dwfs_catalog_build_seconds", "Duration of the latest build of the SQL tables.")
+TIER_MISSING: Final = gauge("dwfs_tier_missing_requirements", "Unmet requirements of the configured tier.")
 RETENTION_HOLDS: Final = gauge("dwfs_retention_holds", "Named legal holds.")
 RETENTION_CLOCK_LAG: Final = gauge(
     "dwfs_retention_clock_lag_seconds", "Time by which the retention clock is behind the leader's system clock."
@@ -468,7 +469,7 @@ NODE_METRICS: Final = (
     *(SLO_ALERTS, SLO_TARGET, SLO_ACHIEVED, SLO_BUDGET_SPENT, SLO_BURN_RATE, SLO_DOWNTIME, SLO_COVERAGE),
     *(QUOTA_USED_BYTES, QUOTA_LIMIT_BYTES, QUOTA_USED_INODES, QUOTA_LIMIT_INODES),
     *(GROUP_UP, GROUP_PARTITIONS, GROUP_REQUESTS, GROUP_INODES, GROUP_USED),
-    *(RETENTION_SEALED_FILES, RETENTION_HOLDS, RETENTION_CLOCK_LAG, COMPLIANCE_ENABLED, COMPLIANCE_UNMET),
+    *(RETENTION_SEALED_FILES, RETENTION_HOLDS, TIER_MISSING, RETENTION_CLOCK_LAG, COMPLIANCE_ENABLED, COMPLIANCE_UNMET),
     *(BUILD_INFO, VOLUME_INFO, CLUSTER_VERSION, CLUSTER_VERSION_SUPPORTED, FILE_LOCKS, SCRAPE_SECONDS, VOLUME_GRANTED),
     *(VOLUME_SIZE, VOLUME_AVAILABLE, VOLUME_USED, VOLUME_STORED, VOLUME_INLINE, VOLUME_INODES, METADATA_FREE),
     LOG_RESERVE,

@@ -4,6 +4,7 @@ Systems:
   dwfs-shared   one node, 4+2 on six bricks
   dwfs-cluster  three nodes, 4+2 on six bricks, mounted through the two followers
   dwfs-client   the same nodes, with a client-only mount of each follower
+  dwfs-regulated    like dwfs-shared, with the features in `bench regulated --help`
   juicefs, moosefs  as in `bench peers --help`
   empty         one mount of a pyfuse3 file system that stores no data, for the jobs that need none
 
@@ -31,7 +32,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final, TypeAlias
 
-from scripts.benchmarks import job_steps, ratios, systems, two_hosts
+from scripts.benchmarks import job_steps, ratios, regulated, systems, two_hosts
 from scripts.benchmarks.command_line import SCRATCH_HELP, name_list, new_parser, positive, write_json
 from scripts.benchmarks.compare import Column, missing_programs, print_problems, scratch
 from scripts.benchmarks.job_steps import CPU, GROUPS, STEAL
@@ -59,6 +60,7 @@ SYSTEMS: Final[dict[str, systems.System]] = {
     ratios.SHARED: systems.dwfs,
     ratios.CLUSTER: systems.dwfs_cluster,
     "dwfs-client": partial(systems.dwfs_cluster, is_client_only=True),
+    "dwfs-regulated": regulated.volume,
     "juicefs": systems.juicefs,
     "moosefs": systems.moosefs,
     EMPTY: _empty,

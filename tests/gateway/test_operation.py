@@ -224,7 +224,7 @@ def test_a_region_has_conditional_writes_unless_it_is_active_active(volumes, gat
     gateway = gateways(volume.data)
     user = add_user(volume.data, "root", 0)
     admit_offline_region(volume.request("region token create", "--listen", f"127.0.0.1:{free_port()}")["token"])
-    volume.request("geo mode", "/", mode, "--yes")
+    volume.request("geo mode", "/", mode)
     assert [gateway.request(user, "PUT", url_of("b/k") + "?parents", data).status for data in (b"1", b"2")] == [
         201,
         204,

@@ -11,7 +11,16 @@ from dwd.statemachine.geo import merkle
 from dwd.statemachine.geo.shipping import may_release
 from dwd.statemachine.namespace import quotas
 from dwd.statemachine.namespace.queries import extents_within
-from dwd.statemachine.schema import commands, file_commands, group_version, keys, records, retention_rows, unnamed_rows
+from dwd.statemachine.schema import (
+    commands,
+    file_commands,
+    group_version,
+    keys,
+    records,
+    region_rows,
+    retention_rows,
+    unnamed_rows,
+)
 from dwd.statemachine.schema.protection_commands import CreateSnapshot
 from dwd.statemachine.schema.quota_commands import DropQuota, PutQuota, ScanQuota
 from dwd.statemachine.schema.retention_commands import AdvanceRetentionClock, PlaceHold, ReleaseHold, Retain, SealTarget
@@ -46,6 +55,12 @@ def check_snapshots(state, known, read=lambda extent: b""):
         if snapshot not in known:
             known[snapshot] = contents(state)
         assert contents(snapshot_state(state, snapshot)) == known[snapshot]
+
+
+def linkable(state):
+    """Return the unnamed files. One whose realm was dissolved can only be released."""
+    numbers = (number for _, number in unnamed_rows.listed(state))
+    return frozenset(number for number in numbers if region_rows.realms(state)[state.inode(number).realm].root)
 
 
 class History(Regions):
@@ -152,7 +167,7 @@ def test_features_keep_their_invariants_in_every_region(seed):
         step(**{key: generator.choice(_ARGUMENTS.get(key, range(10))) for key in inspect.signature(step).parameters})
         history.check_all()
     history.teardown()
-    assert len({frozenset(number for _, number in unnamed_rows.listed(site.state)) for site in history.sites}) == 1
+    assert len({linkable(site.state) for site in history.sites}) == 1
     for site in (0, 1, 2) * 2:
         history.background(site)
     history.check_all()

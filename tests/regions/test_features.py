@@ -60,7 +60,7 @@ def test_features_enabled_in_either_order_survive_a_promotion(sites, region_is_f
         west.enter(east)
     wait_until_same(east.path, west.mount())
     wait_until_counted(west, 1)
-    dwd("schedule", "add", "hourly", "--every", "1h", "--data", west.data, "--", "snapshot", "create", "replica")
+    dwd("schedule", "add", "hourly", "--every", "1h", "--data", west.data, "--", "snapshot", "create", "--expire", "1d")
     wait_until(lambda: west.request("snapshot ls")["snapshots"], "the job has run")
     assert "east is its primary" in str(west.request("quota rm", "/team", check=False))
     assert "east is its primary" in str(west.request("retention release", "/", "--name", "case", "--yes", check=False))
@@ -69,7 +69,9 @@ def test_features_enabled_in_either_order_survive_a_promotion(sites, region_is_f
         east.kill()
     west.request("region promote", *(["--force"] if is_forced else []))
     durably(west.path / "team/file", b"overwritten")
-    west.request("snapshot restore", "replica", "/team/file", "--to", "/restored")
+    west.request(
+        "snapshot restore", west.request("snapshot ls")["snapshots"][0]["name"], "/team/file", "--to", "/restored"
+    )
     assert (west.path / "restored").read_bytes() == RECORD
     assert_enforced(west)
 
@@ -114,13 +116,13 @@ def test_an_unconfirmed_seal_is_not_acknowledged_and_is_exported_before_it_is_lo
         assert "has not confirmed" in hold.result()["error"]["message"]
     wait_until(lambda: not east.request("retention show")["sealed_files"], "the resync has removed the file")
     assert [path.read_bytes() for path in east.data.glob("unshipped/*/file")] == [RECORD]
-    assert "sealed file export" in str(east.request("audit show"))
+    assert "sealed file export" in str(east.request("audit ls"))
 
 
 def test_the_primary_ends_a_period_in_all_realms_and_regions(two):
     east, west = two
     (east.mount() / "outer/inner").mkdir(parents=True)
-    east.request("geo level", "/outer/inner", "quorum", "--yes")
+    east.request("geo level", "/outer/inner", "quorum")
     for name in ("outer/file", "outer/inner/file"):
         durably(east.path / name)
     assert east.request("retention set", "/outer", "--for", "2s", "--yes")["files"] == 2
@@ -149,7 +151,19 @@ def test_a_bucket_outage_only_delays_replication(proxy, clusters):
     east, west = cluster.machine(), cluster.machine()
     urls = [new_prefix(), new_prefix()]
     for node, url in zip(cluster.machines, urls, strict=True):
-        dwd("init", "--data", node.data, "--region", node.name, "--listen", node.address, "--brick", url)
+        dwd(
+            "init",
+            "--data",
+            node.data,
+            "--name",
+            node.name,
+            "--region",
+            node.name,
+            "--listen",
+            node.address,
+            "--brick",
+            url,
+        )
         node.serve()
     west.request("region add", "--token", east.request("region token create")["token"])
     durably(east.mount() / "first", RECORD)

@@ -29,13 +29,13 @@ pytestmark = [pytest.mark.mount, pytest.mark.slow]
 COMMANDS = {
     Combination.RETENTION_ACTIVE_ACTIVE: [
         *("region retention hold /merged", "region retention hold /"),
-        *("region geo mode /held active-active --yes", "region geo mode /scheduled active-active --yes"),
+        *("region geo mode /held active-active", "region geo mode /scheduled active-active"),
     ],
     Combination.QUOTA_ACTIVE_ACTIVE: [
-        *("region quota set /merged --inodes 1", "region geo mode /limited active-active --yes"),
+        *("region quota set /merged --inodes 1", "region geo mode /limited active-active"),
     ],
-    Combination.RETENTION_NEW_REALM: ["region geo level /held quorum --yes"],
-    Combination.QUOTA_NESTED_REALM: ["region quota set / --inodes 1", "region geo level /limited/sub quorum --yes"],
+    Combination.RETENTION_NEW_REALM: ["region geo level /held quorum"],
+    Combination.QUOTA_NESTED_REALM: ["region quota set / --inodes 1", "region geo level /limited/sub quorum"],
     Combination.MIXED_ENCRYPTION: ["encrypted region add --token {token}"],
     Combination.PARTITIONS_REGIONS: ["region partition enable / --yes", "groups region token create"],
     Combination.PARTITIONS_BUCKET: ["groups brick add {bucket}"],
@@ -71,7 +71,7 @@ def region(shared_clusters):
     job = ("retention", "set", "/scheduled", "--for", "1d", "--only-new", "--min-age", "1h", "--yes")
     dwd("schedule", "add", "seal", "--every", "1d", "--data", node.data, "--", *job)
     admit_offline_region(node.request("region token create")["token"])
-    node.request("geo mode", "/merged", "active-active", "--yes")
+    node.request("geo mode", "/merged", "active-active")
     return node
 
 
@@ -113,7 +113,7 @@ def test_every_row_has_a_case():
 @pytest.mark.parametrize(("pair", "case"), [(pair, case) for pair, cases in COMMANDS.items() for case in cases])
 def test_a_command_names_the_combination_and_changes_nothing(request, s3, region, tmp_path, pair, case):
     token = region.request("region token create")["token"] if "{token}" in case else ""
-    deployment, noun, verb, *arguments = case.format(token=token, bucket=new_prefix(), directory=tmp_path).split()
+    deployment, command = case.format(token=token, bucket=new_prefix(), directory=tmp_path).split(maxsplit=1)
     node = request.getfixturevalue(deployment)
 
     def settings():
@@ -123,7 +123,7 @@ def test_a_command_names_the_combination_and_changes_nothing(request, s3, region
         ]
 
     before = settings()
-    assert pair.message in node.request(f"{noun} {verb}", *arguments, check=False)["error"]["message"]
+    assert pair.message in node.request(command, check=False)["error"]["message"]
     assert settings() == before
 
 

@@ -1,14 +1,12 @@
 """The evidence that other features supply to compliance reports. Most providers run one of their admin commands."""
 
 from collections.abc import Sequence
-from typing import Final, Literal, TypeVar, cast
+from typing import Final, Literal, TypeVar
 
 import attrs
-import msgspec
 import trio
 
-from dwd.daemon.feature import Feature, FeatureContext
-from dwd.model.errors import NotFound
+from dwd.daemon.feature import Feature, FeatureContext, run_command
 from dwd.monitoring.slo.core.evidence import verdict
 from dwd.monitoring.slo.core.months import month_of
 from dwd.operations.backup.source import latest_backup
@@ -57,13 +55,7 @@ class _Sources:
     _features: Sequence[Feature]
 
     async def _run(self, definition: AdminCommand[Request, ReportT], **arguments: str) -> ReportT:
-        """Run a feature's command."""
-        for feature in self._features:
-            for command in feature.commands:
-                if command.definition.name == definition.name:
-                    report = await command.perform(msgspec.Raw(msgspec.msgpack.encode(arguments)), lambda _: None)
-                    return cast("ReportT", report)
-        raise NotFound(f"this node does not serve `{definition.name}`")
+        return await run_command(self._features, definition, **arguments)
 
     def _recent(self, description: str, unix_time: int, days: int) -> Observation:
         is_recent = self._context.admin.users.now() - unix_time <= days * DAY_S

@@ -51,6 +51,7 @@ from dwd.daemon.wiring import (
     retention,
     schedules,
     slo,
+    tiers,
     users,
 )
 from dwd.daemon.wiring import audit as audit_wiring
@@ -590,6 +591,7 @@ def _features(  # noqa: PLR0913, PLR0917 - connects the services
         bucket_wiring.connect(context, file_services.traffic),
         schedules.connect(context),
     ]
+    features.append(tiers.connect(context, features))
     return compliance.connect(context, features, resources.ownership)
 
 

@@ -45,3 +45,15 @@ class SloSettings:
 
     def _own(self) -> Settings:
         return self._store.history.settings or Settings()
+
+
+def monitored_tiers(metadata: Metadata, volume_tier: Tier) -> frozenset[Tier]:
+    """Return the tiers whose objectives, or stricter ones, raise health findings."""
+    own = objectives_of(Documents(metadata, _KIND, Settings, 1).get(_NAME) or Settings(), volume_tier)
+    return frozenset(
+        wanted.tier
+        for wanted in (objectives_of(Settings(), tier) for tier in Tier if own.alerts)
+        if own.availability >= wanted.availability
+        and own.latency >= wanted.latency
+        and own.latency_ms <= wanted.latency_ms
+    )

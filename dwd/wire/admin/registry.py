@@ -41,6 +41,7 @@ from dwd.wire.admin import (
     security,
     slo,
     snapshots,
+    tiers,
     upgrade,
     users,
 )
@@ -147,6 +148,7 @@ COMMANDS_BY_NAME: Final = _registry(
     *quotas.COMMANDS,
     *partitions.COMMANDS,
     *slo.COMMANDS,
+    *tiers.COMMANDS,
     *balance.COMMANDS,
     *catalog.COMMANDS,
     *keys.COMMANDS,

@@ -18,6 +18,7 @@ NAMES = [
     "mount",
     "deployments",
     "jobs",
+    "regulated",
     "warmup",
     "takeover",
     "many_mounts",

@@ -1,0 +1,101 @@
+"""Wiring of the tier check, which gathers its facts from the other features."""
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+import attrs
+
+from dwd.daemon.feature import Feature, FeatureContext, run_command
+from dwd.model.errors import DwError
+from dwd.model.ids import ROOT
+from dwd.model.region import RegionAdminState
+from dwd.model.tiers import Availability, Tier, parse_tier
+from dwd.monitoring.alerting.settings import RECEIVERS
+from dwd.monitoring.core.tier_requirements import Deployment, check
+from dwd.monitoring.slo.settings import monitored_tiers
+from dwd.monitoring.sources import MonitoringSource
+from dwd.servers.admin.server import bind
+from dwd.statemachine.cluster.bricks import has_bucket
+from dwd.statemachine.schema import keys, region_rows
+from dwd.system.runtime.background import run_periodic
+from dwd.wire import health, metrics_node
+from dwd.wire.admin.drills import DRILL_LS
+from dwd.wire.admin.overview import ProtectionRow
+from dwd.wire.admin.tiers import TIER_CHECK, TierCheckRequest, TierReport
+from dwd.wire.health import Symptom
+from dwd.wire.metric import Reading
+
+_PERIOD_S: Final = 300.0
+
+
+@attrs.define(eq=False)
+class _TierCheck:
+    _context: FeatureContext
+    _features: Sequence[Feature]
+    _latest: TierReport | None = None  # for the configured tier, if there is one
+
+    async def check(self, request: TierCheckRequest) -> TierReport:
+        configured = self._context.options.tier
+        tier = parse_tier(request.tier) if request.tier else configured or Tier.INDIVIDUAL
+        report = check(tier, await self._deployment())
+        if tier is configured:
+            self._latest = report
+        return report
+
+    async def _deployment(self) -> Deployment:
+        context, state = self._context, self._context.metadata.state
+        jobs = (await context.scheduler.show()).jobs  # this also brings the state up to date
+        bricks = [brick for brick in state.bricks() if brick.admin_state.takes_new]
+        nodes = [node for node in state.nodes() if node.is_present and not node.witness]
+        nodes = [node for node in nodes if has_bucket(state) or any(brick.node == node.id for brick in bricks)]
+        return Deployment(
+            now=context.admin.users.now(),
+            protection=state.inode(ROOT).protection or context.segments.protection,
+            bricks=None if has_bucket(state) else len(bricks),
+            nodes=max(1, len(nodes)) + len(context.standbys),
+            racks=len({(node.zone, node.rack) for node in nodes}),
+            has_second_region=any(
+                region.has_data and region.admin_state is RegionAdminState.ACTIVE for region in region_rows.peers(state)
+            ),
+            wants_second_region=self._wants_second_region,
+            can_have_snapshots=not state.partitions.spans_groups,
+            jobs=jobs,
+            drills=(await run_command(self._features, DRILL_LS)).drills,
+            receivers=sum(1 for _ in state.store.range(*keys.documents(RECEIVERS))),
+            is_encrypted=context.key is not None,
+            monitored_tiers=monitored_tiers(context.metadata, context.options.tier or Tier.INDIVIDUAL),
+        )
+
+    @property
+    def _wants_second_region(self) -> bool:
+        return self._context.options.availability in {Availability.GEO_REDUNDANT, Availability.GLOBAL}
+
+    async def run(self) -> None:
+        async def refresh() -> None:
+            await self.check(TierCheckRequest())
+
+        if self._context.options.tier is not None:
+            await run_periodic("tier-check", _PERIOD_S, refresh, retry_on=DwError)
+
+    def symptoms(self) -> Iterator[Symptom]:
+        if self._wants_second_region and not region_rows.has_remote_copy(self._context.metadata.state):
+            text = f"the availability is {self._context.options.availability}, but no other region has a copy"
+            yield Symptom(health.NO_SECOND_REGION, "volume", text)
+
+    def readings(self) -> Iterator[Reading]:
+        yield Reading(metrics_node.TIER_MISSING, {} if self._latest is None else {(): len(self._latest.missing)})
+
+    def rows(self) -> Iterator[ProtectionRow]:
+        if (report := self._latest) is not None:
+            detail = "missing: " + (", ".join(row.requirement for row in report.missing) or "nothing")
+            yield ProtectionRow(subject=f"tier {report.tier}", ok=report.clean, last_success=None, detail=detail)
+
+
+def connect(context: FeatureContext, features: Sequence[Feature]) -> Feature:
+    """Return the feature's commands, tasks and reports."""
+    tiers = _TierCheck(context, features)
+    return Feature(
+        commands=(bind(TIER_CHECK, lambda request, _: tiers.check(request)),),
+        monitoring=MonitoringSource(symptoms=tiers.symptoms, readings=tiers.readings, rows=tiers.rows),
+        tasks=(tiers.run,),
+    )
