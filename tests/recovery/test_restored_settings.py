@@ -94,6 +94,7 @@ def test_settings_are_restored_suspended_and_secrets_need_encryption(started, re
 
 def test_the_audit_logs_of_all_nodes_verify_after_a_restore(three_nodes, restored, tmp_path):
     first, second, third = three_nodes.machines
+    wait_until(lambda: "users" in second.request("user ls", check=False), "the node serves")
     add_user(second.data, "ann", 1000)
     for _ in range(1200):  # several pages of blocks
         second.request("user ls")

@@ -43,7 +43,7 @@ _REVOCATIONS: Final = (
 )
 
 
-@attrs.frozen
+@attrs.define(eq=False)
 class _GroupProfiles:
     """The compliance commands, extended to all regions."""
 
@@ -112,6 +112,9 @@ class _GroupProfiles:
         return reply.problems
 
     def wrap(self, command: BoundAdminCommand) -> BoundAdminCommand:
+        if command.definition is compliance.COMPLIANCE_ENABLE:
+            self._local = command  # with what other features have added, such as the checkpoint
+
         async def disable(arguments: msgspec.Raw, show: ShowProgress) -> Report:
             report = await command.perform(arguments, show)
             await self._gate.exchange()
