@@ -577,11 +577,7 @@ def _features(  # noqa: PLR0913, PLR0917 - connects the services
         *partitions.connect(context, controller),
         users.connect(context),  # after the partitions, whose routing of quota commands it uses
         backup.connect_suspended(context),
-        alerts.connect(context),
-        cve.connect(context),
-        keys.connect(context),
-        anomalies.connect(context),
-        slo.connect(context),
+        *(wiring.connect(context) for wiring in (alerts, cve, keys, anomalies, slo)),
         balance.connect(context, controller),
         catalog.connect(context),
         retention.connect(context),

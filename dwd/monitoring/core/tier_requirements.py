@@ -7,7 +7,6 @@ import attrs
 
 from dwd.model.protection import Protection
 from dwd.model.tiers import Tier, choose_policy
-from dwd.security.compliance.core.rules import DAY_S
 from dwd.wire.admin.drills import DrillRow
 from dwd.wire.admin.schedules import JobRow
 from dwd.wire.admin.tiers import MissingRow, TierReport
@@ -107,7 +106,7 @@ def _job(name: str, command: str, arguments: str, hours: int, jobs: Sequence[Job
 
 
 def _drill_problem(deployment: Deployment, days: int) -> str:
-    latest = {drill.scenario: drill for drill in deployment.drills if deployment.now - drill.started <= days * DAY_S}
+    latest = {drill.scenario: drill for drill in deployment.drills if deployment.now - drill.started <= days * 86_400}
     if failed := [scenario for scenario, drill in latest.items() if drill.outcome == "failed"]:
         return f"the latest {failed[0]} drill failed"
     if "site" not in latest:
