@@ -181,6 +181,8 @@ def test_sql_and_restores_need_a_grant(ward):
     assert calls[0][1] in authorized[0]["detail"]
     ward.request("compliance revoke", "doctor")
     assert all("require a grant" in refusal(ward, *call) for call in calls)
+    for conflict in ("12", "1:branch"):
+        assert "require a grant" in refusal(ward, "conflict resolve", conflict, "--keep=winner", "--yes")
 
 
 def test_files_reach_a_host_path_only_with_a_grant(ward, volumes, tmp_path):
