@@ -22,6 +22,10 @@ _DETACHED: Final = (
     "this volume no longer replicates with {}, and has a new CA so that they reject each other. To keep those regions, "
     "promote one of them and remove this region there; to replicate this volume again, add new, empty regions to it"
 )
+_NOT_ARRIVED: Final = (
+    "revocations and seals from other regions are undone if they had not arrived, even if they are older than this "
+    "state; compare `dwd user ls` and `dwd retention show` with those regions"
+)
 _MISSING_DATA: Final = "some file data had not arrived from other regions and returns EIO; `dwd fsck` lists the files"
 
 
@@ -38,7 +42,7 @@ def regions_to_detach(state: State, *, is_requested: bool) -> tuple[str, ...]:
 def detach(recovered: RecoveredState) -> list[str]:
     """Remove the other regions, make the state standalone if it can be, and return warnings."""
     state = recovered.state
-    warnings = [_DETACHED.format(", ".join(region.name for region in region_rows.peers(state)))]
+    warnings = [_DETACHED.format(", ".join(region.name for region in region_rows.peers(state))), _NOT_ARRIVED]
     dissolution.remove_regions(state, including_local=False)
     for session, record in list(state.sessions()):
         if record.daemon and not record.node:  # a mount of another region

@@ -10,8 +10,10 @@ from dwd.daemon.feature import FeatureContext, Task
 from dwd.model.errors import DwError
 from dwd.model.units import MIB
 from dwd.operations.backup.core.document_rules import USERS
+from dwd.security.audit.mount_access import AUDITED_DIRECTORIES
 from dwd.servers.admin.server import BoundAdminCommand, ShowProgress
-from dwd.statemachine.schema.commands import Command, Replicate
+from dwd.statemachine.schema.commands import Command, Operation, Replicate, Transfer
+from dwd.statemachine.schema.constraint_commands import PutConstraints
 from dwd.statemachine.schema.keys import COMPLIANCE_PROFILES
 from dwd.statemachine.schema.outcomes import Outcome
 from dwd.statemachine.schema.protection_commands import PutDocument
@@ -19,19 +21,32 @@ from dwd.statemachine.schema.retention_commands import PlaceHold, Retain
 from dwd.storage.metastore.sqlite_snapshot import copy_bytes
 from dwd.system.runtime.background import Attempt, run_loop
 from dwd.system.runtime.waiting import Wakeup
+from dwd.wire.admin.audit import DIRECTORY_ADD
 from dwd.wire.admin.compliance import COMPLIANCE_ENABLE, COMPLIANCE_REVOKE
 from dwd.wire.admin.reports import Report
 from dwd.wire.admin.retention import RETENTION_HOLD, RETENTION_SET
 from dwd.wire.admin.users import CREDENTIAL_REVOKE, USER_RM
 
-_COMMANDS: Final = (USER_RM, CREDENTIAL_REVOKE, COMPLIANCE_REVOKE, COMPLIANCE_ENABLE, RETENTION_SET, RETENTION_HOLD)
-_SEALS: Final = frozenset({Retain, PlaceHold})
+_COMMANDS: Final = (
+    *(USER_RM, CREDENTIAL_REVOKE, COMPLIANCE_REVOKE),
+    *(COMPLIANCE_ENABLE, RETENTION_SET, RETENTION_HOLD, DIRECTORY_ADD),
+)
+_KINDS: Final = frozenset({USERS, COMPLIANCE_PROFILES, AUDITED_DIRECTORIES})
 _TASK: Final = "protection-checkpoint"
 _WAIT_BYTES_MAX: Final = 32 * MIB  # a command does not wait for the checkpoint of a larger state store
 _WAIT_S_MAX: Final = 10.0
 _DELAY_S: Final = 5.0  # changes within this time share a checkpoint
 _BYTES_PER_S: Final = 1 * MIB  # bounds the average cost of the background checkpoints
 _RETRY_S: Final = 60.0
+
+
+def _protects(operation: Operation) -> bool:
+    """Return whether a command may add a protection. Seals from another region arrive as constraints."""
+    if type(operation) is Replicate:
+        return any(type(entry.operation) is PutConstraints for entry in operation.entries)
+    if type(operation) is Transfer:
+        return bool(operation.constraints)
+    return type(operation) in {Retain, PlaceHold} or (type(operation) is PutDocument and operation.kind in _KINDS)
 
 
 @attrs.define(eq=False)
@@ -46,12 +61,7 @@ class ProtectionCheckpoints:
 
     def applied(self, command: Command, _: Outcome) -> None:
         """Note a change that needs a checkpoint."""
-        operation = command.operation
-        if (
-            type(operation) in _SEALS
-            or (type(operation) is PutDocument and operation.kind in {USERS, COMPLIANCE_PROFILES})
-            or (type(operation) is Replicate and any(type(entry.operation) in _SEALS for entry in operation.entries))
-        ):
+        if _protects(command.operation):
             self._changes += 1
             self._changed.set()
 

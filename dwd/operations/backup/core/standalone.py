@@ -8,8 +8,9 @@ from dwd.model.errors import DataMissing
 from dwd.model.ids import LogIndex
 from dwd.model.region import NO_REGION, ROOT_REALM
 from dwd.operations.backup.core.document_rules import Rule, rule_of
+from dwd.statemachine.namespace import retention
 from dwd.statemachine.namespace.files import ExtentEdit
-from dwd.statemachine.schema import keys, merge_rows, records, region_rows, unnamed_rows
+from dwd.statemachine.schema import keys, merge_rows, records, region_rows, retention_rows, unnamed_rows
 from dwd.statemachine.schema.state import State
 
 _CLUSTER_TABLES: Final = b"ACGKNUYZd"  # CA, scrub, garbage, bricks, nodes, tokens, epochs and documents
@@ -41,6 +42,12 @@ def without_regions(key: bytes, value: bytes) -> bytes:
     if key[:1] == b"I" and (inode := records.INODE.decode(value)).realm != ROOT_REALM:
         return records.INODE.encode(replace(inode, realm=ROOT_REALM))
     return value
+
+
+def pin_above_realms(state: State) -> None:
+    """Extend the pins that ended at the roots of the source's realms to the root of the volume."""
+    for number in [number for number, seal in retention_rows.seals(state) if not seal.parents]:
+        retention.pin_above(state, number)
 
 
 def release_leftovers(state: State) -> None:
