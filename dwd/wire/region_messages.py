@@ -200,6 +200,10 @@ class ConfirmRead(msgspec.Struct, frozen=True, array_like=True, tag=31):
     primary: RegionId
 
 
+class ConfirmSeals(ConfirmRead, frozen=True, array_like=True, tag=79):
+    """A ConfirmRead that also fails with DataMissing while the receiver lacks data of a sealed file in the realm."""
+
+
 class BeginComparing(msgspec.Struct, frozen=True, array_like=True, tag=58):
     """Open a snapshot for a Merkle tree diff of the receiver's primary realms. Reply: ComparisonStarted."""
 
@@ -424,6 +428,7 @@ RegionRequest: TypeAlias = (
     | ReportProfiles
     | EnableProfile
     | MergeUsers
+    | ConfirmSeals
 )
 RegionReply: TypeAlias = (
     Feed

@@ -54,13 +54,22 @@ def may_count_elsewhere(state: State, primary: RegionId) -> bool:
     )
 
 
-async def _has_missing_file(state: State, predicate: Callable[[InodeNumber, RealmRecord], bool]) -> bool:
+async def lacks_sealed_data(state: State, realm: RealmRecord) -> bool:
+    """Return whether a sealed file of a realm has missing data here."""
+    return await _has_missing_file(
+        state, lambda number, file_realm: file_realm.id == realm.id and state.inode(number).is_sealed, at_any_level=True
+    )
+
+
+async def _has_missing_file(
+    state: State, predicate: Callable[[InodeNumber, RealmRecord], bool], *, at_any_level: bool = False
+) -> bool:
     after = InodeNumber(0)
     while True:
         files = missing_data.files_after(state, after, _ROWS)
         for number, _ in files:
             realm = missing_data.realm_of(state, number)
-            if realm is not None and is_promised(realm) and predicate(number, realm):
+            if realm is not None and (at_any_level or is_promised(realm)) and predicate(number, realm):
                 return True
         if len(files) < _ROWS:
             return False

@@ -12,7 +12,7 @@ from dwd.statemachine.geo import outbox
 from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.records import RealmRecord
 from dwd.statemachine.schema.state import State
-from dwd.wire.region_messages import ConfirmRead
+from dwd.wire.region_messages import ConfirmSeals
 
 _STALLED_S: Final = 20.0
 _POLL_S: Final = 0.05
@@ -24,12 +24,12 @@ async def wait_for_regions(state: State, calls: RegionCalls, realms: list[RealmR
     for region in [region for region in region_rows.peers(state) if region.has_data]:
         try:
             await _wait_for_index(state, region.id, upto)
-            for realm in realms:  # a region also acknowledges the changes that it skips after a promotion
-                await calls.request(region.id, ConfirmRead(realm.id, realm.epoch, realm.primary), _STALLED_S)
+            for realm in realms:  # a region also acknowledges writes without their data, and changes that it skips
+                await calls.request(region.id, ConfirmSeals(realm.id, realm.epoch, realm.primary), _STALLED_S)
         except DwError as error:
             raise Unreachable(
                 f"the files are sealed here, but region {region.name} has not confirmed that ({error}), so its "
-                "promotion could unseal them; repeat the command when it has caught up or has been removed"
+                "promotion could unseal or lose them; repeat the command when it has caught up or has been removed"
             ) from error
 
 

@@ -16,8 +16,9 @@ from typing import Final
 import attrs
 import trio
 
+from dwd.geo.replication.missing_data import lacks_sealed_data
 from dwd.geo.replication.write_quorum import WAIT_S_MAX, WriteQuorum
-from dwd.model.errors import BadRequest, DwError, Overloaded, ProtocolMismatch, Unreachable
+from dwd.model.errors import BadRequest, DataMissing, DwError, Overloaded, ProtocolMismatch, Unreachable
 from dwd.model.ids import InodeNumber, LogIndex
 from dwd.model.region import GeoLevel, RealmId, RealmMode, RegionAdminState, RegionId
 from dwd.ports import RegionCalls
@@ -27,7 +28,7 @@ from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.records import RealmRecord
 from dwd.storage.metadata.metadata import Metadata
 from dwd.system.runtime.delays import DELAYS
-from dwd.wire.region_messages import ConfirmRead, ReadConfirmed
+from dwd.wire.region_messages import ConfirmRead, ConfirmSeals, ReadConfirmed
 
 _RETRY_S: Final = 0.2  # retry delay after a timeout or a disagreement about the primary
 
@@ -179,6 +180,8 @@ class StrongReads:
         """
         await self._metadata.refresh()
         realm, state = self._agreed(request), self._metadata.state
+        if isinstance(request, ConfirmSeals) and await lacks_sealed_data(state, realm):
+            raise DataMissing("it lacks data of a sealed file, which `dwd fsck` lists there")
         if not is_changed_here(state, realm):
             return ReadConfirmed(LogIndex(0))
         upto, last = LogIndex(state.volume.changed), self._quorum.last_of(realm)
@@ -192,7 +195,7 @@ class StrongReads:
     def _agreed(self, request: ConfirmRead) -> RealmRecord:
         """Return the realm in question. Raises Overloaded if the two regions disagree about its primary."""
         realm = self._realms.get(request.realm)
-        if realm is None or _confirm_request(realm) != request:
+        if realm is None or (realm.epoch, realm.primary) != (request.epoch, request.primary):
             raise Overloaded("the regions do not yet agree on the realm's primary")
         return realm
 

@@ -39,7 +39,7 @@ def uncover(state: State, op: RestoreShadowed) -> Done:
             for packed_range in unchanged
         ),
     )
-    done = files.store_data(state, data)
+    done = files.store_data(state, data, ignores_seals=True)
     if done.inodes and realm is not None and _is_only_writer(state, realm):
         outbox.append(state, data, realm.id, passable=True)
     return replace(done, value=len(data.files))

@@ -216,7 +216,7 @@ def _put_data(state: State, op: Transfer) -> None:
                 state.change(inode, allocated=inode.allocated - removed, content=state.content_version)
     edit.finish()
     if op.data is not None:
-        files.store_data(state, op.data, is_resync=True)
+        files.store_data(state, op.data, ignores_seals=True)
 
 
 def _remove(state: State, number: InodeNumber) -> bool:

@@ -230,8 +230,11 @@ def is_sealed_against(inode: Inode | None, data: FileData) -> bool:
     return inode is not None and bool(inode.retention and (data.ranges or data.inline or data.mtime is not None))
 
 
-def store_data(state: State, op: StoreData, *, is_resync: bool = False) -> Done:
-    """Write data into files. Data for a file that no longer exists, or is sealed, is dead on arrival."""
+def store_data(state: State, op: StoreData, *, ignores_seals: bool = False) -> Done:
+    """Write data into files. Data for a file that no longer exists, or is sealed, is dead on arrival.
+
+    A seal does not stop a repair, or a write that its primary region has accepted.
+    """
     check_epoch(state, op.segment)
     edit = ExtentEdit(state)
     placed: list[PackedRange] = []
@@ -241,7 +244,7 @@ def store_data(state: State, op: StoreData, *, is_resync: bool = False) -> Done:
         inode = state.find_inode(data.number)
         if inode is None or not inode.is_regular:
             continue
-        if inode.retention and not is_resync and is_sealed_against(inode, data):
+        if inode.retention and not (ignores_seals or state.origin) and is_sealed_against(inode, data):
             sealed += 1
             continue
         touched.append(lay(state, edit, inode, data, _pieces(state, data, op.segment)))

@@ -66,6 +66,7 @@ REGION_REQUESTS: Final[list[PeerRequest]] = [
     wire.ReportProfiles(wire.Profiles(LogIndex(7), ("hipaa", "soc2"), ("hipaa",))),
     wire.EnableProfile("hipaa", dry_run=True),
     wire.MergeUsers((wire.UserCopy("A" * 10, User(Identity("ann", 1, 2, (), Role.USER), 3), (("part", 4),)),)),
+    wire.ConfirmSeals(RealmId(0), 2, RegionId(1)),
 ]
 REGION_REPLIES: Final[list[PeerReply]] = [
     wire.RegionAccepted(RegionId(2), b"g" * 16, 7, (_REGION,), (_REALM,)),
