@@ -164,7 +164,8 @@ class Auditor:
 
     async def _resume(self, handle: FileHandle | DirectoryHandle) -> None:
         caller, writes = _Process(handle.uid, handle.opener), isinstance(handle, FileHandle) and handle.writes
-        handle.authorized_until = await self.announce(Action.RESUME, caller, handle.number, writes=writes)
+        action = Action.RESUME if isinstance(handle, FileHandle) else Action.OPENDIR
+        handle.authorized_until = await self.announce(action, caller, handle.number, writes=writes)
 
     def forgotten(self, numbers: Iterable[InodeNumber]) -> None:
         """Drop the names of those inodes that the kernel no longer refers to."""

@@ -429,12 +429,9 @@ class Operations(pyfuse3.Operations):
 
     @fuse_handler
     async def opendir(self, inode: pyfuse3.InodeT, ctx: pyfuse3.RequestContext) -> pyfuse3.FileHandleT:
-        """Open a directory."""
-        number = self._number(inode)
-        until = await self._auditor.announce(Action.OPENDIR, ctx, number) if self._auditor.is_active else 0.0
-        fh = self._directories.open(number, ctx.pid)
-        handle = self._engine.handles.directory(fh)
-        handle.uid, handle.authorized_until = ctx.uid, until
+        """Open a directory. It is audited at its first read, because many programs open it only to resolve paths."""
+        fh = self._directories.open(self._number(inode), ctx.pid)
+        self._engine.handles.directory(fh).uid = ctx.uid
         if inode >= FIRST_ALIAS:
             self._alias_handles[fh] = inode
         return fh

@@ -10,6 +10,7 @@ sent inline with their commands (ADR 32). During a backlog, regions may pipeline
 """
 
 import logging
+import math
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import suppress
 from typing import Final
@@ -72,6 +73,7 @@ _COUNTED_MAX: Final = 2048  # rows scanned to measure a backlog; the rest is ext
 _SAMPLED_MAX: Final = 256  # likewise, for each feed reply
 _COUNTED_BYTES_MAX: Final = 4 * MIB  # total size of those rows
 _INLINE_BYTES_MAX: Final = 1 * MIB  # inline segment data per reply; the rest is fetched separately
+_GATHER_S: Final = 0.05
 _INLINE_READ_TIMEOUT_S: Final = 1.0  # time limit for reading that data from disk
 _LOG_TOO_SHORT: Final = (
     "its log is shorter than what this region has already received from it: was it restored from an older copy? "
@@ -118,6 +120,7 @@ class _Stream:
 
     number: int
     upto: LogIndex = attrs.field(default=LogIndex(0))  # last index sent
+    due: float = -math.inf  # the earliest time for the next reply, unless a writer waits for it
     is_over: bool = False  # superseded by a newer stream: its pending requests must return
     lock: trio.Lock = attrs.field(factory=trio.Lock)
     reply_ready: trio.Event | None = None  # set when the latest reply is ready or has failed
@@ -186,6 +189,7 @@ class FeedServer:
         with trio.move_on_after(request.wait):
             async with stream.lock:
                 await self._wait_for_entries(stream, request.after)
+                await self._gather(stream)
                 if self._priority_stream(region) is not None:
                     await trio.lowlevel.checkpoint()  # let the fastest region's request start its reply first
         stream.reply_ready = reply_ready = trio.Event()
@@ -198,6 +202,13 @@ class FeedServer:
             await priority_stream.reply_ready.wait()
         return feed
 
+    async def _gather(self, stream: _Stream) -> None:
+        """Let a trickle of changes that nothing waits for share one reply, and so one log sync in each region."""
+        realms = region_rows.realms(self._metadata.state).values()
+        is_awaited = self._writes_await_acks() or any(realm.forwards or realm.is_frozen for realm in realms)
+        if not is_awaited and trio.current_time() < stream.due:
+            await trio.sleep_until(stream.due)
+
     async def _build_reply(self, region: RegionId, stream: _Stream, request: AskFeed) -> Feed:
         """Build a reply from the next entries, and return it once they are durable."""
         state, after = self._metadata.state, max(request.after, stream.upto)
@@ -206,6 +217,7 @@ class FeedServer:
         entries = tuple(self._entries(after))
         upto = stream.upto = entries[-1].index if entries else max(after, self._reached)
         backlog, awaited = measure_backlog(state, upto, _SAMPLED_MAX), self._writes_await_acks()
+        stream.due = trio.current_time() + (0 if backlog.commands else _GATHER_S)
         # wait is 0 after a failure
         can_pipeline = request.stream and request.wait and not (request.rate or self._rate(region))
         is_urgent = can_pipeline and awaited and not backlog.commands
