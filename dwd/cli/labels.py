@@ -77,6 +77,7 @@ _LABELS: Final = {
     "rpo_seconds": "RPO",
     "rto_seconds": "RTO",
     "rpo_target_seconds": "RPO target",
+    "volume_rpo_seconds": "RPO of the real volume",
     "rto_target_seconds": "RTO target",
     "recovery_seconds": "recovery time",
     "seconds": "duration",

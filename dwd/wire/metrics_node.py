@@ -273,7 +273,7 @@ TASK_FAILURES: Final = counter(
 
 _JOB: Final = Label("name", most=JOBS_MAX + 8)  # including the built-in jobs
 _PATH: Final = Label("path", most=SERIES_MAX)
-_SCENARIO: Final = Label("scenario", ("brick", "node", "quorum", "site"))
+_SCENARIO: Final = Label("scenario", ("brick", "node", "quorum", "site", "region", "takeover", "bucket"))
 JOB_OK: Final = gauge("dwfs_job_ok", "0 if a scheduled job's latest run failed or it is overdue, otherwise 1.", _JOB)
 JOB_SUCCEEDED: Final = gauge(
     "dwfs_job_last_success_timestamp_seconds", "Unix time of a scheduled job's latest successful run.", _JOB

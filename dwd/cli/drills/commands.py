@@ -36,6 +36,10 @@ def _run_drill(invocation: Invocation) -> Report:
 
 
 def _list_drills(invocation: Invocation) -> Report:
+    return msgspec.structs.replace(_stored_drills(invocation), scenarios=commands.SCENARIOS)
+
+
+def _stored_drills(invocation: Invocation) -> Report:
     from dwd.operations.backup.io.run_records import list_drills
 
     try:

@@ -12,16 +12,27 @@ from dwd.cli.admin_client import open_admin
 from dwd.cli.child_commands import ChildCommands
 from dwd.cli.drills.risks import call_admin, unreadable_files
 from dwd.daemon.config import CONFIG_NAME
+from dwd.model.database_url import METADATA_VARIABLE
 from dwd.model.errors import Fault
 from dwd.operations.backup.core.drill_plan import Layout
 from dwd.operations.backup.io.scratch_area import ScratchArea
 from dwd.system.host.durable_files import file_errors
 from dwd.system.host.key_source import KeySource
-from dwd.wire.admin.bricks import BRICK_LS, BrickListRequest
+from dwd.wire.admin.bricks import (
+    BRICK_ADD,
+    BRICK_DRAIN,
+    BRICK_LS,
+    BRICK_REMOVE,
+    BrickAddRequest,
+    BrickDrainRequest,
+    BrickListRequest,
+    BrickRemoveRequest,
+)
 from dwd.wire.admin.cluster import NODE_LS, TOKEN_CREATE, NodeListRequest, TokenCreateRequest
 from dwd.wire.admin.protection import HEAL_STATUS, HealStatusRequest
 from dwd.wire.admin.protocol import Progress
 
+ACCESS_REASON: Final = "the scratch copy of a drill"
 _LOOPBACK: Final = "127.0.0.1"
 _POLL_S: Final = 0.25
 _STALLED_S: Final = 120.0
@@ -42,6 +53,8 @@ class Deployment:
     layout: Layout
     show: Callable[[Progress], None]
     key: KeySource | None = None  # of an encrypted volume
+    prefix: str = ""  # the URL of the scratch prefix, if the layout has a bucket
+    database: str = attrs.field(default="", repr=False)
 
     @property
     def key_arguments(self) -> list[str]:
@@ -55,8 +68,8 @@ class Deployment:
 
     @property
     def commands(self) -> ChildCommands:
-        """The runner of commands, which marks them as the drill's."""
-        return ChildCommands(variables=self.area.variables)
+        """The runner of commands, which marks them as the drill's and hides the caller's database from them."""
+        return ChildCommands(variables={**self.area.variables, METADATA_VARIABLE: ""})
 
     def node(self, number: int) -> Path:
         """Return a node's data directory."""
@@ -66,16 +79,18 @@ class Deployment:
         """Create a node's data directory, with settings that keep its daemon off the real one's ports."""
         with file_errors(self.node(number)):
             self.node(number).mkdir(mode=0o700)
-            (self.node(number) / CONFIG_NAME).write_text('metrics_listen = "off"\n')
+            listen = f'listen = "{free_address()}"\n' if self.database else ""
+            (self.node(number) / CONFIG_NAME).write_text(f'metrics_listen = "off"\n{listen}')
         return self.node(number)
 
     def bricks(self, number: int, count: int) -> list[Path]:
         """Return the directories for a node's bricks."""
         return [self.node(number) / "bricks" / str(index) for index in range(count)]
 
-    def dwd(self, number: int, command: str, *arguments: str) -> None:
-        """Run a command on a node."""
-        result = self.commands.run([*command.split(), "--json", f"--data={self.node(number)}", *arguments])
+    def dwd(self, number: int, command: str, *arguments: str, database: str = "") -> None:
+        """Run a command on a node. The URL of a database is kept out of the process list."""
+        commands = ChildCommands(variables={**self.area.variables, METADATA_VARIABLE: database})
+        result = commands.run([*command.split(), "--json", f"--data={self.node(number)}", *arguments])
         if result.report is None:
             raise Fault(f"dwd {command} failed on the scratch copy: {result.message}")
 
@@ -89,7 +104,7 @@ class Deployment:
             "backup restore",
             *restore_arguments,
             *self.key_arguments,
-            "--emergency-access=the scratch copy of a drill",
+            f"--emergency-access={ACCESS_REASON}",
             f"--bricks={first}",
             f"--protection={self.layout.protection.name}",
         )
@@ -109,6 +124,30 @@ class Deployment:
                 *self.key_arguments,
             )
             self.dwd(number, "serve", "--background", "--existing")
+
+    def move_to_bucket(self) -> None:
+        """Migrate the first node's data to the scratch prefix, and remove its only disk brick."""
+        node = self.node(1)
+
+        def remaining() -> str:
+            disk = next(row for row in call_admin(node, BRICK_LS, BrickListRequest()).bricks if row.id == 1)
+            return f"{disk.shards} segments have not moved" if disk.shards else ""
+
+        call_admin(node, BRICK_ADD, BrickAddRequest(folder=self.prefix))
+        call_admin(node, BRICK_DRAIN, BrickDrainRequest(id=1))
+        self.wait("moving the copy to the bucket", remaining)
+        call_admin(node, BRICK_REMOVE, BrickRemoveRequest(id=1))
+
+    def wait(self, activity: str, obstacle: Callable[[], str], stalled_s: float = _STALLED_S) -> None:
+        """Wait until there is no obstacle. Fail if its description stops changing."""
+        previous, since = "", time.monotonic()
+        while current := obstacle():
+            self.show(Progress(0, 0, "", activity))
+            if current != previous:
+                previous, since = current, time.monotonic()
+            elif time.monotonic() - since > stalled_s:
+                raise Fault(f"the drill made no progress in {activity}: {current}")
+            time.sleep(_POLL_S)
 
     def token(self, number: int, listen: str = "") -> str:
         """Return a join token from a node, which must either be listening already or be given an address."""

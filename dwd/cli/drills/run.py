@@ -14,17 +14,18 @@ from msgspec.structs import replace
 from dwd.cli.backup import accepted_signers
 from dwd.cli.backup_source import create
 from dwd.cli.child_commands import interruptible, uninterrupted
-from dwd.cli.drills.deployment import Deployment
-from dwd.cli.drills.risks import call_admin, volume_risks
+from dwd.cli.drills.deployment import ACCESS_REASON, Deployment
+from dwd.cli.drills.risks import assess_volume, call_admin, volume_bucket
 from dwd.cli.drills.runbook_plan import SHIPPED, load_runbook, plan_runbook
 from dwd.cli.drills.runbook_steps import StepRunner, pending_rows, problems_of
+from dwd.cli.drills.safeguards import make_room_for_canary, safeguards
 from dwd.cli.drills.scenarios import PREPARATIONS, Failure
 from dwd.cli.render import shown_bytes
 from dwd.model.errors import BadConfig, CorruptStore, DataBusy, DwError, Fault, NoSpace
 from dwd.model.escaping import read_name, shown_error
 from dwd.model.protection import parse_protection
 from dwd.model.units import MIB
-from dwd.operations.backup.core.drill_plan import Layout, layout_for, with_outcome
+from dwd.operations.backup.core.drill_plan import Layout, layout_for, runbook_for, scratch_prefix, with_outcome
 from dwd.operations.backup.core.manifest import Manifest
 from dwd.operations.backup.core.runbook import given_values, with_defaults
 from dwd.operations.backup.io.bounded import scratch_database
@@ -33,12 +34,13 @@ from dwd.operations.backup.io.expected_content import ExpectedContent
 from dwd.operations.backup.io.repository import UNUSABLE, Signers, open_repository
 from dwd.operations.backup.io.run_records import RunRecords, drill_records
 from dwd.operations.backup.io.scratch_area import ScratchArea, remove_tree
+from dwd.operations.backup.io.scratch_storage import ScratchStorage, remove_recorded
 from dwd.operations.backup.io.volume_client import VolumeClient
 from dwd.system.host.durable_files import file_errors
 from dwd.system.host.key_source import KeySource, remembered, source_of
 from dwd.system.host.mountinfo import is_on_mount
 from dwd.wire.admin.backup import BackupCreateRequest
-from dwd.wire.admin.drills import DRILL_LS, DrillListRequest, DrillReport, DrillRunRequest, Validation
+from dwd.wire.admin.drills import BUCKET_SCENARIOS, DRILL_LS, DrillListRequest, DrillReport, DrillRunRequest, Validation
 from dwd.wire.admin.protocol import Failed, Progress
 from dwd.wire.admin.registry import FSCK, STATUS, FsckRequest, StatusRequest
 
@@ -65,6 +67,7 @@ def run_drill(data: Path, request: DrillRunRequest, show: Callable[[Progress], N
         stack.enter_context(_drill_lock(records, show))
         area = ScratchArea.plan(parent, records.directory)
         _check_space(parent, _space_needed(data, request, backup))
+        storage = _plan_storage(data, request, backup, area)
         rpo, rto = request.targets_s
         report = DrillReport(
             id=records.next_id(),
@@ -75,7 +78,7 @@ def run_drill(data: Path, request: DrillRunRequest, show: Callable[[Progress], N
             rto_target_seconds=rto,
         )
         records.put(report.id, replace(report, problems=("the drill has not finished: it is running or was killed",)))
-        drill = _Drill(data, backup, signers, area, show, report, source_of(request))
+        drill = _Drill(data, backup, signers, area, show, report, source_of(request), storage)
         began = time.monotonic()
         try:
             drill.run()
@@ -127,6 +130,16 @@ def _scratch_parent(request: DrillRunRequest, backup: str) -> Path:
     return parent
 
 
+def _plan_storage(data: Path, request: DrillRunRequest, backup: str, area: ScratchArea) -> ScratchStorage | None:
+    if request.lost not in BUCKET_SCENARIOS:
+        return None
+    own = volume_bucket(data) if (data / "identity").exists() else ""
+    prefix = scratch_prefix(area.path.name, request.bucket, own, backup)
+    storage = ScratchStorage(prefix, request.database if request.lost == "takeover" else None)
+    storage.check(data)
+    return storage
+
+
 def _existing(path: Path) -> Path:
     return next(path for path in (path, *path.parents) if path.exists())
 
@@ -164,6 +177,7 @@ class _Drill:
     _show: Callable[[Progress], None]
     report: DrillReport
     _key: KeySource | None = None
+    _storage: ScratchStorage | None = None
 
     def _update_report(self, **fields: object) -> None:
         self.report = replace(self.report, **fields)
@@ -176,6 +190,8 @@ class _Drill:
             self._area.remove()
         except DwError as error:
             self.add_problems(f"cannot remove the scratch copy: {shown_error(error)}")
+        else:
+            self.add_problems(*remove_recorded(self._data))
 
     def run(self) -> None:
         self._area.create()
@@ -185,16 +201,29 @@ class _Drill:
             expected, canary = ExpectedContent(database, sources), Canary(client)
             manifest = self._newest_intact(location, expected)
             key = None if manifest.key is None else sources[0]
-            deployment = Deployment(self._area, self._plan(manifest, expected), self._show, key)
+            deployment = self._deployment(self._plan(manifest, expected), key)
             rebuild_s = _REBUILD_S_MIN + expected.segment_bytes // _REBUILD_BYTES_PER_S_MIN
             if self._backup and self.report.scenario == "site":
                 node = self._restore_real_backup(deployment, manifest, canary)
             else:
                 deployment.start([location, f"--backup={manifest.id}", f"--key={manifest.signer}"])
                 remove_tree(self._area.path / "copy")
+                if self._storage is not None:
+                    copy = call_admin(deployment.node(1), STATUS, StatusRequest()).volume
+                    self._storage.record(self._data, bytes.fromhex(copy))
+                make_room_for_canary(deployment.node(1))
+                required = safeguards(deployment.node(1))
                 failure = PREPARATIONS[self.report.scenario](deployment, client, canary)
                 node = self._fail_and_recover(deployment, failure, canary, rebuild_s)
+                missing = sorted(required - safeguards(node))[:_FINDINGS_MAX]
+                self.add_problems(*(f"the recovered volume lacks {safeguard}" for safeguard in missing))
             self._validate(node, expected, client, canary)
+
+    def _deployment(self, layout: Layout, key: KeySource | None) -> Deployment:
+        if (storage := self._storage) is None:
+            return Deployment(self._area, layout, self._show, key)
+        database = "" if storage.database is None else storage.database_url(self._data)
+        return Deployment(self._area, layout, self._show, key, storage.prefix, database)
 
     def _copy_volume(self) -> str:
         location = str(self._area.path / "copy")
@@ -219,10 +248,14 @@ class _Drill:
 
     def _plan(self, manifest: Manifest, expected: ExpectedContent) -> Layout:
         layout = layout_for(self.report.scenario, parse_protection(manifest.protection))
+        real = assess_volume(
+            self._data, self.report.scenario, self._backup, manifest.volume, self.report.rpo_target_seconds
+        )
         self._update_report(
             copy_of=f"backup {manifest.id}, signed by {manifest.signer}" if self._backup else "the running volume",
             scratch_layout=str(layout),
-            volume_risks=volume_risks(self._data, self.report.scenario, self._backup, manifest.volume),
+            volume_risks=real.risks,
+            volume_rpo_seconds=real.rpo_s,
         )
         data_bytes = max(manifest.data_bytes, expected.segment_bytes)
         _check_space(self._area.path.parent, layout.space_needed(data_bytes, manifest.inodes, copies=0))
@@ -248,7 +281,7 @@ class _Drill:
         self._update_report(writes_acknowledged=len(canary.acknowledged))
         self._recover(deployment, failure, canary, failed_at, rebuild_s)
         lost, rpo_s = canary.losses(failed_at)
-        self._update_report(writes_lost=lost, rpo_seconds=round(rpo_s, 3))
+        self._update_report(writes_lost=lost, rpo_seconds=max(round(rpo_s, 3), self.report.volume_rpo_seconds or 0.0))
         return failure.client_node
 
     def _recover(
@@ -263,11 +296,13 @@ class _Drill:
                 self._update_report(rto_seconds=round(canary.usable_at - failed_at, 3))
 
     def _run_runbook(self, deployment: Deployment, data: Path, settings: list[str], rebuild_s: int) -> None:
-        file = load_runbook(SHIPPED / f"{self.report.scenario}-loss.toml")
+        file = load_runbook(SHIPPED / f"{runbook_for(self.report.scenario)}.toml")
         if "timeout" in file.runbook.parameters:
             settings = [*settings, f"timeout={rebuild_s}s"]
         if "key_file" in file.runbook.parameters:
             settings = [*settings, *deployment.key_settings]
+        if "emergency_access" in file.runbook.parameters:
+            settings = [*settings, f"emergency_access={ACCESS_REASON}"]
         plan = plan_runbook(file, with_defaults(file.runbook, given_values(file.runbook, settings)), data)
         rows = pending_rows(plan)
         for _ in StepRunner(plan, deployment.commands, self._show).run(rows):

@@ -8,14 +8,20 @@ from typing import Final
 import attrs
 
 from dwd.cli.drills.deployment import Deployment, free_address
-from dwd.cli.drills.risks import call_admin
+from dwd.cli.drills.risks import call_admin, connected_standbys, other_regions
+from dwd.model.cluster_version import MANY_HOSTS
+from dwd.model.ids import VolumeId
 from dwd.operations.backup.io.canary import Canary
 from dwd.operations.backup.io.scratch_area import remove_tree
 from dwd.operations.backup.io.volume_client import VolumeClient
+from dwd.storage.metastore.bucket_checkpoints import BucketCheckpoints
 from dwd.wire.admin.bricks import BRICK_DRAIN, BRICK_LS, BrickDrainRequest, BrickListRequest
 from dwd.wire.admin.cluster import NODE_LS, NODE_TRANSFER, NodeListRequest, NodeTransferRequest
 from dwd.wire.admin.drills import Scenario
+from dwd.wire.admin.regions import REGION_ADD, REGION_TOKEN, RegionAddRequest, RegionTokenRequest
+from dwd.wire.admin.registry import STATUS, StatusRequest
 
+_CHECKPOINT_S_MAX: Final = 3600.0  # an upload reports no progress
 _RECORDS: Final = 10  # written before the failure
 
 
@@ -85,9 +91,71 @@ def _site(deployment: Deployment, client: VolumeClient, canary: Canary) -> Failu
     return Failure(description, inject, deployment.node(2), lambda: (deployment.prepare(2), [f"target={target}"]))
 
 
+def _region(deployment: Deployment, client: VolumeClient, canary: Canary) -> Failure:
+    primary, replica, layout = deployment.node(1), deployment.prepare(2), deployment.layout
+    storage = (f"--bricks={layout.bricks[0]}", f"--protection={layout.protection.name}")
+    deployment.dwd(2, "serve", "--background", *storage, *deployment.key_arguments)
+    token = call_admin(primary, REGION_TOKEN, RegionTokenRequest(listen=free_address())).token
+    call_admin(replica, REGION_ADD, RegionAddRequest(token=token, listen=free_address()))
+
+    def backlog() -> str:
+        received, sent = other_regions(replica), other_regions(primary)
+        for row in (*received, *sent):
+            if row.state != "active" or row.lag_commands:
+                inodes = call_admin(replica, STATUS, StatusRequest()).inodes
+                return f"{row.name} is {row.state}, with {inodes} inodes copied and {row.lag_bytes} bytes left"
+        return "" if sent and received and received[0].applied is not None else "the first sync has not finished"
+
+    client.connect(primary)
+    canary.write(_RECORDS)
+    deployment.wait("replicating the copy", backlog)
+    canary.write(_RECORDS)
+    description = "killed the primary of two regions and removed its files"
+    return Failure(description, partial(deployment.destroy, 1), replica, lambda: (replica, []))
+
+
+def _takeover(deployment: Deployment, client: VolumeClient, canary: Canary) -> Failure:
+    deployment.move_to_bucket()
+    deployment.dwd(1, "stop")
+    deployment.dwd(1, "serve", "--background", "--existing", database=deployment.database)
+    owner, standby = deployment.node(1), deployment.prepare(2)
+    attaching = (f"--brick={deployment.prefix}", *deployment.key_arguments)
+    deployment.dwd(2, "serve", "--background", *attaching, database=deployment.database)
+    if call_admin(owner, STATUS, StatusRequest()).cluster_version >= MANY_HOSTS:
+        deployment.wait("starting the standby", lambda: "" if connected_standbys(owner) else "it has not connected")
+    client.connect(owner)
+    canary.write(_RECORDS)
+    description = "killed the owner, which had a standby and its log in PostgreSQL, and removed its files"
+    return Failure(description, partial(deployment.destroy, 1), standby, lambda: (standby, []))
+
+
+def _bucket(deployment: Deployment, client: VolumeClient, canary: Canary) -> Failure:
+    deployment.move_to_bucket()
+    client.connect(deployment.node(1))
+    canary.write(_RECORDS)
+    status = call_admin(deployment.node(1), STATUS, StatusRequest())
+    checkpoints = BucketCheckpoints(deployment.prefix, VolumeId(bytes.fromhex(status.volume)))
+    deployment.dwd(1, "schedule run", "checkpoint")
+    deployment.wait(
+        "uploading a checkpoint",
+        lambda: "" if any(seal.applied >= status.log.applied for seal in checkpoints.find()) else "it has not arrived",
+        _CHECKPOINT_S_MAX,
+    )
+    canary.write(_RECORDS)
+    return Failure(
+        "killed the only node and removed its files, after a checkpoint in the bucket",
+        partial(deployment.destroy, 1),
+        deployment.node(2),
+        lambda: (deployment.prepare(2), [f"bucket={deployment.prefix}"]),
+    )
+
+
 PREPARATIONS: Final[Mapping[Scenario, Callable[[Deployment, VolumeClient, Canary], Failure]]] = {
     "brick": _brick,
     "node": _node,
     "quorum": _quorum,
     "site": _site,
+    "region": _region,
+    "takeover": _takeover,
+    "bucket": _bucket,
 }

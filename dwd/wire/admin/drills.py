@@ -1,10 +1,14 @@
 """Admin commands for recovery drills and runbooks."""
 
-from typing import Annotated, Final, Literal, TypeAlias
+import re
+from typing import Annotated, Final, Literal, TypeAlias, get_args
+from urllib.parse import unquote
 
 import msgspec
 
-from dwd.model.errors import Refusal
+from dwd.model.buckets import bucket_url, is_url
+from dwd.model.database_url import database_url
+from dwd.model.errors import BadConfig, Refusal
 from dwd.model.quantities import parse_duration
 from dwd.wire.admin.command import (
     AdminCommand,
@@ -20,12 +24,14 @@ from dwd.wire.admin.command import (
 from dwd.wire.admin.keys import KeyCommand, KeyFile
 from dwd.wire.admin.reports import ByteCount, Report, Seconds, UnixTime
 
-Scenario: TypeAlias = Literal["brick", "node", "quorum", "site"]
+Scenario: TypeAlias = Literal["brick", "node", "quorum", "site", "region", "takeover", "bucket"]
 DrillOutcome: TypeAlias = Literal["passed", "scratch-only", "failed"]
 StepState: TypeAlias = Literal["pending", "planned", "running", "done", "skipped", "failed"]
 RunState: TypeAlias = Literal["planned", "running", "succeeded", "failed", "interrupted"]
 
-SCENARIOS: Final[tuple[Scenario, ...]] = ("brick", "node", "quorum", "site")
+SCENARIOS: Final[tuple[Scenario, ...]] = get_args(Scenario)
+BUCKET_SCENARIOS: Final = frozenset({"takeover", "bucket"})  # their scratch copy is in a bucket
+_PASSWORD: Final = re.compile(r"://[^/@]*:[^/]*@|[?&](ssl)?password=")
 
 
 class StepRow(msgspec.Struct, frozen=True, kw_only=True):
@@ -42,12 +48,18 @@ class StepRow(msgspec.Struct, frozen=True, kw_only=True):
 class DrillRunRequest(Request, frozen=True, kw_only=True):
     """Arguments of `dwd drill run`."""
 
-    scenario: Annotated[str, argument("what is lost: brick, node, quorum or site")]
+    scenario: Annotated[str, argument("brick, node, quorum, site, region, takeover (PostgreSQL) or bucket")]
     backup: Annotated[
         str, option("take the copy from the backups in this target (default: from the running volume)", PathKind.TARGET)
     ] = ""
     key: Annotated[str, option("accept only these signers of backups: a file or a fingerprint", PathKind.TARGET)] = ""
     scratch: Annotated[str, option("where to put the copy (default: $TMPDIR or /var/tmp)", PathKind.FOLDER)] = ""
+    bucket: Annotated[
+        str, option("for takeover and bucket: the s3:// URL below which to put the copy (default: beside the volume)")
+    ] = ""
+    database: Annotated[
+        str, option("for takeover: a PostgreSQL URL without a password (default: the volume's database)")
+    ] = ""
     rpo: Annotated[str, option("the longest acceptable period of lost writes, such as 0 or 26h")] = ""
     rto: Annotated[str, option("the longest acceptable time until reads and writes work, such as 15m")] = ""
     strict: Annotated[bool, option("also fail if the real volume would not survive the scenario")] = False
@@ -74,6 +86,28 @@ class DrillRunRequest(Request, frozen=True, kw_only=True):
             raise Refusal("a drill reads the backup twice, so it cannot come from standard input; save it as a file")
         if self.key and not self.backup:
             raise Refusal("--key applies only with --backup")
+        if self.bucket:
+            if self.lost not in BUCKET_SCENARIOS:
+                raise Refusal("--bucket applies only to the takeover and bucket drills")
+            if not is_url(self.bucket):
+                raise Refusal("--bucket must have the form s3://BUCKET/PREFIX")
+            bucket_url(self.bucket)
+        if self.database:
+            if self.lost != "takeover":
+                raise Refusal("--database applies only to the takeover drill")
+            _check_database(self.database)
+
+
+def _check_database(url: str) -> None:
+    malformed = Refusal("--database must have the form postgresql://USER@HOST:PORT/DATABASE")
+    try:
+        is_valid = database_url(url) == url and is_url(url)
+    except BadConfig:
+        raise malformed from None
+    if not is_valid:
+        raise malformed
+    if _PASSWORD.search(url) or _PASSWORD.search(unquote(url)):
+        raise Refusal("--database is stored and shown, so give the password in ~/.pgpass or PGPASSWORD instead")
 
 
 def _target_s(text: str) -> float | None:
@@ -104,6 +138,7 @@ class DrillReport(Report, frozen=True, kw_only=True):
     scratch_layout: str = ""
     failure: str = ""
     rpo_seconds: Seconds | None = None
+    volume_rpo_seconds: Seconds | None = None  # the real volume's lag or checkpoint age; `rpo_seconds` is no lower
     rpo_target_seconds: Seconds | None = None
     rto_seconds: Seconds | None = None
     rto_target_seconds: Seconds | None = None
@@ -141,7 +176,7 @@ class DrillListReport(Report, frozen=True, kw_only=True):
     """The drills that ran on this node, oldest first."""
 
     drills: tuple[DrillRow, ...]
-    scenarios: tuple[Scenario, ...] = SCENARIOS
+    scenarios: tuple[Scenario, ...] = SCENARIOS[:4]  # earlier clients reject the others, so the client adds them
     warnings: tuple[str, ...] = ()
 
 

@@ -14,6 +14,7 @@ from dwd.operations.backup.io.volume_client import VolumeClient
 
 _RECORD_BYTES: Final = 4096
 _RECORDS_MAX: Final = 4096
+CANARY_BYTES_MAX: Final = (_RECORDS_MAX + 2) * _RECORD_BYTES
 _INTERVAL_S: Final = 0.05
 _PROBE_S_MAX: Final = 120.0  # after the recovery has ended
 

@@ -7,7 +7,7 @@ import pytest
 
 from dwd.cli.drills.runbook_plan import SHIPPED, load_runbook, plan_runbook
 from dwd.model.errors import BadConfig
-from dwd.operations.backup.core.drill_plan import with_outcome
+from dwd.operations.backup.core.drill_plan import runbook_for, with_outcome
 from dwd.operations.backup.core.runbook import given_values, with_defaults
 from dwd.operations.backup.io.run_records import drill_records, list_drills
 from dwd.wire.admin.drills import SCENARIOS, DrillReport
@@ -30,7 +30,7 @@ def plan(tmp_path):
 
 @pytest.mark.parametrize("scenario", SCENARIOS)
 def test_each_scenario_has_a_valid_runbook(scenario):
-    file = load_runbook(SHIPPED / f"{scenario}-loss.toml")
+    file = load_runbook(SHIPPED / f"{runbook_for(scenario)}.toml")
     required = [f"{name}=1" for name, parameter in file.runbook.parameters.items() if parameter.default is None]
     plan_runbook(file, with_defaults(file.runbook, given_values(file.runbook, required)), Path("/d"))
 
