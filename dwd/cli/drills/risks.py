@@ -65,6 +65,13 @@ def _gauge(data: Path, name: str) -> float:
     return sum(row.value for row in call_admin(data, METRICS_SHOW, MetricsShowRequest()).series if row.metric == name)
 
 
+def volume_id(data: Path) -> VolumeId:
+    """Return the id of a data directory's volume. Raises Refusal, Fault."""
+    if (identity := read_identity(data)) is None:
+        raise Fault(f"{data} has no volume")
+    return identity.volume
+
+
 def volume_bucket(data: Path) -> str:
     """Return the URL of the volume's bucket, or "" if it has none. Raises Fault."""
     bricks = call_admin(data, BRICK_LS, BrickListRequest()).bricks
@@ -91,7 +98,7 @@ def assess_volume(
         if scenario == "region":
             return _assess_regions(data)
         if scenario == "bucket":
-            return _assess_bucket(data, VolumeId(bytes.fromhex(copied_volume)), rpo_target_s)
+            return _assess_bucket(data, rpo_target_s)
         if scenario == "takeover":
             risks = _takeover_risks(data)
         else:
@@ -116,10 +123,10 @@ def _assess_regions(data: Path) -> Assessment:
     return Assessment(tuple(risks), min(max(row.rpo_seconds, row.lag_seconds) for row in replicas))
 
 
-def _assess_bucket(data: Path, volume: VolumeId, rpo_target_s: float | None) -> Assessment:
+def _assess_bucket(data: Path, rpo_target_s: float | None) -> Assessment:
     if not (url := volume_bucket(data)):
         return Assessment(("the volume has no bucket from which it could be recovered",))
-    if not (seals := BucketCheckpoints(url, volume).find()):
+    if not (seals := BucketCheckpoints(url, volume_id(data)).find()):
         return Assessment((f"{url} has no checkpoint; run `dwd schedule run checkpoint` on the leader",))
     risks = []
     if any(row.shards and row.id not in BUCKET_BRICKS for row in call_admin(data, BRICK_LS, BrickListRequest()).bricks):

@@ -15,10 +15,10 @@ from dwd.cli.backup import accepted_signers
 from dwd.cli.backup_source import create
 from dwd.cli.child_commands import interruptible, uninterrupted
 from dwd.cli.drills.deployment import ACCESS_REASON, Deployment
-from dwd.cli.drills.risks import assess_volume, call_admin, volume_bucket
+from dwd.cli.drills.risks import assess_volume, call_admin, volume_bucket, volume_id
 from dwd.cli.drills.runbook_plan import SHIPPED, load_runbook, plan_runbook
 from dwd.cli.drills.runbook_steps import StepRunner, pending_rows, problems_of
-from dwd.cli.drills.safeguards import make_room_for_canary, safeguards
+from dwd.cli.drills.safeguards import raise_root_quota, safeguards
 from dwd.cli.drills.scenarios import PREPARATIONS, Failure
 from dwd.cli.render import shown_bytes
 from dwd.model.errors import BadConfig, CorruptStore, DataBusy, DwError, Fault, NoSpace
@@ -209,9 +209,8 @@ class _Drill:
                 deployment.start([location, f"--backup={manifest.id}", f"--key={manifest.signer}"])
                 remove_tree(self._area.path / "copy")
                 if self._storage is not None:
-                    copy = call_admin(deployment.node(1), STATUS, StatusRequest()).volume
-                    self._storage.record(self._data, bytes.fromhex(copy))
-                make_room_for_canary(deployment.node(1))
+                    self._storage.record(self._data, volume_id(deployment.node(1)))
+                raise_root_quota(deployment.node(1))
                 required = safeguards(deployment.node(1))
                 failure = PREPARATIONS[self.report.scenario](deployment, client, canary)
                 node = self._fail_and_recover(deployment, failure, canary, rebuild_s)

@@ -9,7 +9,7 @@ from dwd.wire.admin.quotas import QUOTA_LS, QUOTA_SET, QuotaListRequest, QuotaSe
 from dwd.wire.admin.retention import RETENTION_SHOW, RetentionShowRequest
 
 
-def make_room_for_canary(node: Path) -> None:
+def raise_root_quota(node: Path) -> None:
     """Raise the limits of a quota on the root directory, which may be full."""
     for quota in call_admin(node, QUOTA_LS, QuotaListRequest()).quotas:
         if quota.path == "/" and (quota.limit_bytes or quota.limit_inodes):

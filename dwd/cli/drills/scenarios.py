@@ -8,9 +8,8 @@ from typing import Final
 import attrs
 
 from dwd.cli.drills.deployment import Deployment, free_address
-from dwd.cli.drills.risks import call_admin, connected_standbys, other_regions
+from dwd.cli.drills.risks import call_admin, connected_standbys, other_regions, volume_id
 from dwd.model.cluster_version import MANY_HOSTS
-from dwd.model.ids import VolumeId
 from dwd.operations.backup.io.canary import Canary
 from dwd.operations.backup.io.scratch_area import remove_tree
 from dwd.operations.backup.io.volume_client import VolumeClient
@@ -134,7 +133,7 @@ def _bucket(deployment: Deployment, client: VolumeClient, canary: Canary) -> Fai
     client.connect(deployment.node(1))
     canary.write(_RECORDS)
     status = call_admin(deployment.node(1), STATUS, StatusRequest())
-    checkpoints = BucketCheckpoints(deployment.prefix, VolumeId(bytes.fromhex(status.volume)))
+    checkpoints = BucketCheckpoints(deployment.prefix, volume_id(deployment.node(1)))
     deployment.dwd(1, "schedule run", "checkpoint")
     deployment.wait(
         "uploading a checkpoint",
