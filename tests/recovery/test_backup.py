@@ -368,4 +368,3 @@ def test_a_backup_of_an_active_active_region_restores_as_a_standalone_volume(two
     durably(new.path / "file")
     durably(new.path / "another")
     new.assert_fsck_clean()
-    assert "restored from a backup" in new.request("region token create", check=False)["error"]["message"]

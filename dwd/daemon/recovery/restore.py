@@ -42,7 +42,13 @@ from dwd.model.units import MIB
 from dwd.operations.backup.core.document_rules import RULES, restored_key, suspended_kind
 from dwd.operations.backup.core.manifest import Manifest
 from dwd.operations.backup.core.objects import Entry, Kind, Row
-from dwd.operations.backup.core.standalone import is_backed_up, pin_above_realms, release_leftovers, without_regions
+from dwd.operations.backup.core.standalone import (
+    is_backed_up,
+    pin_above_realms,
+    release_leftovers,
+    reserve_region_ids,
+    without_regions,
+)
 from dwd.operations.backup.io.bounded import in_parallel
 from dwd.operations.backup.io.decryption import BackupDecoder, unlock_backup
 from dwd.operations.backup.io.repository import (
@@ -224,6 +230,7 @@ class _Restore:
                 self._repository.target.finish()
                 state.begin(applied, 0, 0, SessionId(b""))
                 pin_above_realms(state)
+                reserve_region_ids(state, self._manifest.last_region)
                 release_leftovers(state)
                 self.review += self._review(state)
                 self._record(self._authorize(state, emergency))  # a later backup may have revoked the grant

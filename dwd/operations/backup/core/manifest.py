@@ -10,6 +10,7 @@ import msgspec
 from dwd.codec.undecodable import UNDECODABLE
 from dwd.codec.wrapped_key import WrappedKey
 from dwd.model.errors import CorruptStore, FormatTooNew
+from dwd.model.region import REGIONS_MAX
 from dwd.model.units import MIB
 from dwd.operations.backup.core.objects import INDEX_BYTES_MAX, Entry, Kind
 
@@ -47,6 +48,7 @@ class Manifest(_Versioned, frozen=True, kw_only=True, omit_defaults=True):
     compresses: bool = False
     seals_segments: bool = False  # `key` belongs to the backup, because the volume has none
     omitted: tuple[str, ...] = ()  # secrets and audit logs that it lacks
+    last_region: Annotated[int, msgspec.Meta(ge=0, le=REGIONS_MAX)] = 0  # the highest region id that was ever used
 
     @property
     def signer(self) -> str:

@@ -4,9 +4,10 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from dwd.model.cluster_version import LEAVING_REGIONS
 from dwd.model.errors import DataMissing
-from dwd.model.ids import LogIndex
-from dwd.model.region import NO_REGION, ROOT_REALM
+from dwd.model.ids import LogIndex, VolumeId
+from dwd.model.region import FOUNDER, NO_REGION, ROOT_REALM, RegionAdminState, RegionId
 from dwd.operations.backup.core.document_rules import Rule, rule_of
 from dwd.statemachine.namespace import retention
 from dwd.statemachine.namespace.files import ExtentEdit
@@ -42,6 +43,22 @@ def without_regions(key: bytes, value: bytes) -> bytes:
     if key[:1] == b"I" and (inode := records.INODE.decode(value)).realm != ROOT_REALM:
         return records.INODE.encode(replace(inode, realm=ROOT_REALM))
     return value
+
+
+def reserve_region_ids(state: State, last: int) -> None:
+    """Record the source's regions as removed, so that new regions reuse neither their ids nor their inode numbers."""
+    if state.version < LEAVING_REGIONS or last <= FOUNDER:
+        return
+    for number in range(FOUNDER, last + 1):
+        fields = (
+            RegionId(number),
+            f"former-{number}",
+            (),
+            VolumeId(bytes([number]) * 16),
+            b"",
+            RegionAdminState.REMOVED,
+        )
+        region_rows.put_region(state, records.RegionRecord(state.index, *fields, witness=False, joined=0))
 
 
 def pin_above_realms(state: State) -> None:

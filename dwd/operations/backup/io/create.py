@@ -45,6 +45,7 @@ from dwd.operations.backup.io.audit_rows import CallDaemon, audit_rows
 from dwd.operations.backup.io.bounded import DigestSet, in_parallel, scratch_database
 from dwd.operations.backup.io.encryption import BackupKey, SealedSegments
 from dwd.operations.backup.io.repository import UNUSABLE, Repository, ShowProgress, digest_of, mark_name
+from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.state import State
 from dwd.wire.admin.backup import BackupCreateReport
 from dwd.wire.admin.protocol import Progress
@@ -258,6 +259,7 @@ def write_backup(
         public_key=signer,
         indexes=tuple((index.digest.hex(), index.length) for index in uploader.indexes),
         key=backup_key.wrapped if backup_key else checkpoint.identity.key,
+        last_region=max((region.id for region in region_rows.regions(state)), default=0),
         seals_segments=backup_key is not None,
         omitted=_summarized(uploader.omitted),
         compresses=checkpoint.identity.compresses,
