@@ -53,7 +53,7 @@ def stored(database):
 
 @pytest.mark.parametrize(
     ("scenario", "risks"),
-    [("region", ["no other region"]), pytest.param("takeover", ["no standby"], marks=pytest.mark.long), ("bucket", [])],
+    [("region", ["no other region"]), ("takeover", ["no standby"]), ("bucket", [])],
 )
 def test_a_scheduled_drill_recovers_a_copy_and_leaves_the_volume_alone(clinic, database, scratch, scenario, risks):
     before, daemon = stored(database), clinic.daemon()

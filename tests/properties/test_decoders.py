@@ -67,7 +67,6 @@ _ELSEWHERE: Final = {
     "dwd.codec.access_token.new_access_key": "bytes of our own encoder, into text",
     "dwd.system.net.tls_relay._Relay._receive": "a length from an authenticated node, which only counts bytes",
     "dwd.security.audit.core.checkpoints.encode_checkpoint": "bytes of our own encoder, into text",
-    "dwd.security.audit.core.records._escaped": "bytes that were checked to be ASCII",
     "dwd.security.audit.forwarder.Forwarder._load": "two words of our own; anything else restarts the delivery",
     "dwd.security.audit.io.directory.AuditDirectory.open": "text that a pattern has matched",
     "dwd.security.audit.io.export_files.write_export": "converts a report that was already validated",

@@ -100,6 +100,7 @@ MATRIX = {
     "balance plan": (Permission.OWN, AuditClass.CHANGE),
     "balance history": (Permission.OBSERVE, AuditClass.NONE),
     "slo status": (Permission.OBSERVE, AuditClass.NONE),
+    "tier check": (Permission.OBSERVE, AuditClass.NONE),
     "slo set": (Permission.OWN, AuditClass.CHANGE),
     "slo report": (Permission.OBSERVE, AuditClass.READ),
     "compliance enable": (Permission.OWN, AuditClass.DESTRUCTIVE),
