@@ -23,7 +23,8 @@ from scripts.benchmarks.deployments import call
 from tests.harness.ports import free_port
 
 _RATE: Final = 500
-_SAMPLED: Final = 10  # one change in this many
+_WRITERS: Final = 8  # each create waits for its audit record
+_SAMPLED: Final = 25  # one change in this many
 
 
 @contextmanager
@@ -71,12 +72,18 @@ def measure(work: Path, seconds: int) -> dict[str, float]:
     """Return the rate that was reached, and percentiles of the lag."""
     primary, replica = paths = systems.directories(work, "primary", "replica")
     with volume(work, paths, mounts_replica=True), ThreadPoolExecutor(1) as observer:
+        directories = systems.directories(primary, *map(str, range(_WRITERS)))
         began, samples = time.monotonic(), []
-        for number in range(_RATE * seconds):
-            time.sleep(max(0, began + number / _RATE - time.monotonic()))
-            os.mknod(primary / str(number))
-            if not number % _SAMPLED:
-                samples.append(observer.submit(_lag_s, replica / str(number), time.monotonic()))
+
+        def write(directory: Path) -> None:
+            for number in range(int(directory.name), _RATE * seconds, _WRITERS):
+                time.sleep(max(0, began + number / _RATE - time.monotonic()))
+                os.mknod(directory / str(number))
+                if not number % _SAMPLED:
+                    samples.append(observer.submit(_lag_s, replica / directory.name / str(number), time.monotonic()))
+
+        with ThreadPoolExecutor(_WRITERS) as writers:
+            list(writers.map(write, directories))
         rate = _RATE * seconds / (time.monotonic() - began)
         percentiles = statistics.quantiles([sample.result() for sample in samples], n=100)
     return {"changes_per_s": rate, "lag_p50_s": percentiles[49], "lag_p99_s": percentiles[98]}

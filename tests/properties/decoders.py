@@ -18,6 +18,7 @@ import msgspec
 import xxhash
 import zstandard
 
+import dwfs.sdk.selection  # noqa: F401 - a decoder imports it lazily, which must not count as its memory
 from dwd.catalog.core.statements import parse_bindings
 from dwd.cli import arguments, main
 from dwd.codec import (

@@ -2,7 +2,6 @@
 
 import errno
 import os
-import shutil
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -172,7 +171,8 @@ def test_a_bucket_outage_only_delays_replication(proxy, clusters):
         west.request("region pause", east.name)
         for _ in range(2):  # the first version is garbage before it is shipped
             durably(east.path / "file", os.urandom(MIB))
-        shutil.rmtree(east.data / "cache")
+        for cached in list(east.data.glob("cache/*")):
+            cached.unlink()
         failed, prefix = [], url.rstrip("/").rpartition("/")[2]
 
         def fail(request, failed=failed, prefix=prefix):

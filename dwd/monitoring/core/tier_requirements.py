@@ -84,7 +84,7 @@ def _operation(tier: Tier, deployment: Deployment) -> Iterator[tuple[str, str, s
         yield _job("snapshots", "snapshot create", "auto --keep 24", wanted.snapshot_hours, deployment.jobs)
     yield _job("backups", "backup create", "TARGET", wanted.backup_hours, deployment.jobs)
     if wanted.drill_days:
-        yield "drills", _drill_problem(deployment, wanted.drill_days), "dwd drill run site --backup TARGET"
+        yield "drills", *_drills(deployment, wanted.drill_days)
         yield "alert receivers", _shortage(deployment.receivers, 1), "dwd alert receiver add NAME URL"
     if wanted.nodes > 1:
         problem = "" if tier in deployment.monitored_tiers else "they are lower, or raise no findings"
@@ -105,10 +105,11 @@ def _job(name: str, command: str, arguments: str, hours: int, jobs: Sequence[Job
     return name, found[0].problem or "the job has not run yet", f"dwd schedule run {found[0].name}"
 
 
-def _drill_problem(deployment: Deployment, days: int) -> str:
+def _drills(deployment: Deployment, days: int) -> tuple[str, str]:
+    remedy = "dwd drill run site --backup TARGET"
     latest = {drill.scenario: drill for drill in deployment.drills if deployment.now - drill.started <= days * 86_400}
     if failed := [scenario for scenario, drill in latest.items() if drill.outcome == "failed"]:
-        return f"the latest {failed[0]} drill failed"
+        return f"the latest {failed[0]} drill failed", remedy if failed[0] == "site" else f"dwd drill run {failed[0]}"
     if "site" not in latest:
-        return f"no site drill ran on this node in {days} days"
-    return "" if latest["site"].outcome == "passed" else latest["site"].problem or "the site drill did not pass"
+        return f"no site drill ran on this node in {days} days", remedy
+    return "" if latest["site"].outcome == "passed" else latest["site"].problem or "the site drill did not pass", remedy
