@@ -15,11 +15,13 @@ from dwd.model.ids import InodeNumber
 from dwd.security.audit.core.records import Event
 from dwd.security.audit.mount_access import AccessRecorder, AuditedDirectory
 from dwd.security.audit.trail import AuditTrail
+from dwd.statemachine.schema.region_rows import has_remote_copy
 from dwd.storage.metadata.metadata import Metadata
 from dwd.wire.admin import audit as wire
 from dwd.wire.admin.users import CREDENTIAL_CACHE_S
 
 _PATH_CHARACTERS_MAX: Final = 4096
+_LOCAL: Final = "this list applies only to this region; run `dwd audit directory add` in each of the others too"
 
 
 @attrs.frozen(kw_only=True)
@@ -51,7 +53,9 @@ class DirectoryCommands:
         """Return the audited directories."""
         await self.metadata.refresh()
         rows = sorted(map(_row, self.recorder.documents.all().values()), key=lambda row: row.path)
-        return wire.DirectoriesReport(directories=tuple(rows), whole_volume=self.recorder.is_protected)
+        is_protected = self.recorder.is_protected
+        warnings = (_LOCAL,) if rows and not is_protected and has_remote_copy(self.metadata.state) else ()
+        return wire.DirectoriesReport(directories=tuple(rows), whole_volume=is_protected, warnings=warnings)
 
     async def remove(self, request: wire.DirectoryRemoveRequest) -> wire.DirectoriesReport:
         """Stop auditing a directory. Raises NotFound, or a Fault if the audit log cannot be written."""

@@ -319,6 +319,7 @@ class DirectoriesReport(Report, frozen=True, kw_only=True):
     directories: tuple[DirectoryRow, ...]
     whole_volume: bool  # a compliance profile audits every file
     dry_run: bool = False
+    warnings: tuple[str, ...] = ()
 
 
 class AccessRequest(Request, frozen=True, kw_only=True):
