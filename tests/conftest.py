@@ -10,6 +10,7 @@ import os
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
+from unittest.mock import patch
 
 import hypothesis
 import pytest
@@ -55,6 +56,13 @@ def tmp_path(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Path]:
         return
     with tempfile.TemporaryDirectory(prefix="dwt-", ignore_cleanup_errors=True) as directory:
         yield Path(directory)
+
+
+@pytest.fixture(autouse=True, scope="session")
+def keep_core_limit() -> Iterator[None]:
+    """Keep a test that unlocks a volume in this process from lowering the hard limit of all later daemons."""
+    with patch("dwd.daemon.unlocking.resource"):
+        yield
 
 
 @pytest.fixture(autouse=True)

@@ -11,7 +11,7 @@ from typing import Any, Final
 import pytest
 
 from tests.cluster.machines import Cluster, Machine
-from tests.mount.volume import Completed, dwd
+from tests.mount.volume import Completed, dwd, wait_until
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow]
 
@@ -39,10 +39,13 @@ def _error(result: tuple[Completed, float]) -> dict[str, Any]:
 def test_commands_time_out_without_a_quorum(three_nodes: Cluster) -> None:
     """With two of three nodes down, the error names them and the remedy. So does an offline fsck."""
     last, *others = reversed(three_nodes.machines)
+    wait_until(lambda: len(last.request("brick ls", check=False).get("bricks", ())) == 6, "all bricks are registered")
+    brick = str(max(row["id"] for row in last.request("brick ls", check=False)["bricks"]))
+    last.request("snapshot ls")  # brings the node's own state up to date
     for machine in others:
         machine.stop()
     with ThreadPoolExecutor() as pool:
-        weighing = pool.submit(_run_timed, last, "brick", "weigh", "3001", "2")
+        weighing = pool.submit(_run_timed, last, "brick", "weigh", brick, "2")
         checking = pool.submit(_run_timed, last, "fsck")
         error = _error(weighing.result())
         assert error["code"] == "unreachable"

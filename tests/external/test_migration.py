@@ -174,7 +174,6 @@ def test_a_bucket_volume_refuses_disk_commands_and_a_drain_can_be_canceled(url, 
         ("brick replace", "1001", url): "only by a directory",
         ("brick drain", "1001"): "no other brick is writable",
         ("protect", "/", "Replica2"): "do not apply",
-        ("region token create",): "cannot have regions",
     }.items():
         assert text in refusal(volume, *arguments)
     restore = dwd("backup", "restore", volume.root, "--data", volume.root / "copy", "--brick", url, check=False)

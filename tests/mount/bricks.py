@@ -93,7 +93,7 @@ def make_files(directory: Path, seed: int, megabytes: int) -> dict[Path, str]:
         path.write_bytes(content)
         made[path] = hashlib.sha256(content).hexdigest()
         left -= size
-    subprocess.run(["sync", "-f", directory], check=True)
+    subprocess.run(["sync", *made], check=True)  # with -f, it would not reach the mount
     return made
 
 

@@ -87,8 +87,8 @@ def _serve(connection: Connection) -> None:
 
 def _wait_for_a_tick() -> None:
     """Wait for the next tick of the kernel's clock, since two changes in one tick may or may not share a time."""
-    began = time.clock_gettime_ns(_COARSE)
-    while time.clock_gettime_ns(_COARSE) == began:
+    began = time.time_ns()  # the next tick may still be earlier than a fine-grained timestamp
+    while time.clock_gettime_ns(_COARSE) <= began:
         time.sleep(0.0005)
 
 

@@ -375,7 +375,7 @@ def test_bricks_are_drained_and_replaced_in_every_group(clusters: Callable[[], C
     report: dict[str, Any] = node.request("fsck")  # offline
     # The brick may also have the shard of a background write that the stop interrupted.
     assert 2 * len(shard_files(node.root / "fourth")) >= report["shards"] > 2 * shards
-    assert "a volume with partitions" in refusal(
+    assert Combination.POSTGRESQL_PARTITIONS.message in refusal(
         node, "serve", "--metadata", f"postgresql://127.0.0.1:{closed_port}/none"
     )
     node.serve()

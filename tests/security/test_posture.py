@@ -160,7 +160,7 @@ HARDENED_PASSES = (
     "socket-permissions data-permissions brick-permissions key-permissions log-permissions encryption-enabled key-age "
     "key-location shards-encrypted certificate-expiry tls-versions client-authentication plaintext-listeners "
     "credential-expiry join-tokens excess-privilege audit-log-intact audit-retention core-dumps mount-flags "
-    "installed-files clock-skew upgrade-pending"
+    "installed-files clock-skew upgrade-pending mount-scopes"
 )
 CARELESS_FAILS = "encryption-enabled shards-encrypted plaintext-listeners mount-flags cve-scan backup-age drill-age"
 MODES = {
@@ -229,6 +229,12 @@ def test_lax_settings_fail_without_disclosing_secrets(checker, careless):
     evidence = checker.live(careless, "fail", "credential-expiry excess-privilege join-tokens audit-retention")
     assert "user app" in evidence
     assert not any(secret in evidence for secret in (user.token, user.secret_key, user.access_key))
+
+
+@covers(failing="mount-scopes")
+def test_an_unscoped_mount_token_is_listed(checker, careless):
+    add_user(careless.data, "everything", 1000, "--role", "mount")
+    assert "everything" in checker.live(careless, "fail", "mount-scopes")
 
 
 @covers(failing="core-dumps installed-files")
