@@ -202,14 +202,22 @@ def test_a_flipped_byte_is_detected_and_the_next_backup_replaces_the_object(sour
     assert not os.listdir(target / "damaged")
 
 
+def used_inodes(mount):
+    status = os.statvfs(mount)
+    return status.f_files - status.f_ffree
+
+
 def test_a_killed_create_prune_or_restore_can_be_repeated(source, tmp_path):
     target, new = tmp_path / "target", tmp_path / "new"
-    (source.path / "doomed").write_bytes(os.urandom(MIB))
+    run("sync", source.path / "large", source.path / "sparse")  # the next file must not share their segment
+    durably(source.path / "doomed", os.urandom(MIB))
     killed(("put", "objects/", 9), source.data, "create", target)
     killed(("put", ".json", 1), source.data, "create", target)
     assert not list_backups(str(target)).backups
     assert backup(source.data, "create", target)["sent_bytes"] < MIB
+    inodes = used_inodes(source.path)
     (source.path / "doomed").unlink()
+    wait_until(lambda: used_inodes(source.path) < inodes, "the file is reaped")
     latest = backup(source.data, "create", target)["id"]
 
     before, pruning = size_of(target), ("prune", target, "--keep-last", "1")
