@@ -351,7 +351,7 @@ class _TreeRepair:
                 yield row
 
     def pins(self) -> Iterator[PutConstraints]:
-        """Yield the constraints that change when the directories above each sealed inode are pinned anew."""
+        """Yield the constraints that change when the directories above each sealed inode are pinned again."""
         stored = {number: seal for number, seal in retention_rows.seals(self._state) if number in self._inodes}
         pending = [number for number, seal in stored.items() if seal.is_sealed]
         parents: dict[InodeNumber, tuple[InodeNumber, ...]] = {}
