@@ -32,6 +32,7 @@ LOCATED_READS: Final = 7  # Locate, OpenReader and ReadLocated
 FINGERPRINTS: Final = 7  # GetFingerprints
 COMBINED_FEATURES: Final = 7  # snapshots, seals, quotas, file operations and buckets in a volume with regions
 AUDITED_MOUNTS: Final = 7  # Access and Identify
+SPANNING_FEATURES: Final = 7  # write barriers, and snapshots, quotas and seals that span groups
 NEWEST: Final = 7
 
 _FEATURES: Final = {
@@ -58,6 +59,7 @@ _FEATURES: Final = {
         "disk caches that survive a remount",
         "leaving a group of regions",
         "snapshots, retention and quotas with regions",
+        "snapshots, retention and quotas across groups",
         "multipart uploads that count once against a quota",
         "downloads of files that are being appended to",
         "alert receivers with --format, and PagerDuty",

@@ -67,7 +67,7 @@ class Mover:
         Raises:
             DwError: it stays where it was, or else the move is left for resolve().
         """
-        await self._root.perform(steps.PlanMove(partition, target))
+        await self._perform(steps.PlanMove(partition, target))
         await self._root.barrier()
         record, frozen_at = self._root.state.partitions.by_id[partition], [0.0]
         try:
@@ -78,6 +78,19 @@ class Mover:
         else:
             await self.resolve(record)
         progress.pause_s = trio.current_time() - frozen_at[-1]
+
+    async def _perform(self, step: steps.PlanMove | steps.PublishMove) -> None:
+        """Log a step in the root group, after any write barrier that it must not overlap."""
+        deadline = trio.current_time() + _DRAIN_S_MAX
+        while True:
+            try:
+                await self._root.perform(step)
+            except NamespaceRefusal as refusal:
+                if refusal.number != errno.EAGAIN or trio.current_time() > deadline:
+                    raise
+                await trio.sleep(_DRAIN_POLL_S)
+            else:
+                return
 
     async def _replica(self, group: int) -> _Replica:
         return _Replica(self._calls, group, await self._calls.pick(group))
@@ -114,7 +127,7 @@ class Mover:
                 await source.apply(steps.ReleasePartition(*move, found.totals))
             else:
                 await source.apply(steps.CancelExport(*move, thaw=True))
-        await self._root.perform(steps.PublishMove(*move, has_moved))
+        await self._perform(steps.PublishMove(*move, has_moved))
         await self._root.barrier()
         outcome = "has moved to" if has_moved else "stays in place, and was not moved to"
         _log.info("partition %d %s group %d", record.id, outcome, record.target)
@@ -184,7 +197,7 @@ class _Copy:
 
     async def _explain(self, refusal: NamespaceRefusal) -> None:
         """Raise the cause of a refused freeze, unless it is worth waiting for."""
-        if refusal.number != errno.EBUSY:
+        if refusal.number not in {errno.EBUSY, errno.EAGAIN}:
             found = await self.source.request(wire.FindPartition(self.partition), wire.PartitionFound)
             raise Refusal(found.obstacle) if found.obstacle else refusal
 

@@ -1,5 +1,6 @@
 """Interfaces between the services of this package, and to its drivers."""
 
+from collections.abc import Collection
 from typing import Protocol, TypeVar
 
 from dwd.model.ids import NodeId
@@ -49,6 +50,13 @@ class GroupCalls(Protocol):
 
     async def request(self, group: int, node: NodeId, request: GroupRequest, reply: type[ReplyT]) -> ReplyT:
         """Send a request to one replica. Raises its error, or Unreachable, after which it may still take effect."""
+
+
+class RunningGroups(GroupCalls, Protocol):
+    """Requests to any group, and the list of groups."""
+
+    def running(self) -> Collection[int]:
+        """Return the groups other than the root group that have been founded and have not ended."""
 
 
 class ReplicaDialer(Protocol):

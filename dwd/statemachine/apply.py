@@ -34,6 +34,7 @@ from dwd.statemachine.geo import (
 )
 from dwd.statemachine.namespace import (
     attributes,
+    barriers,
     file_operations,
     files,
     leases,
@@ -67,6 +68,7 @@ from dwd.statemachine.schema.constraint_commands import PutConstraints
 from dwd.statemachine.schema.file_commands import Allocate, CloneRange, MakeUnnamed, ReleaseUnnamed, ReplaceEntry
 from dwd.statemachine.schema.outcomes import Done, Outcome, Refused
 from dwd.statemachine.schema.partition_commands import (
+    BarrierOperation,
     EnablePartitions,
     MoveOperation,
     PartitionOperation,
@@ -126,6 +128,8 @@ def apply(state: State, index: LogIndex, command: Command) -> Outcome:
     if kept is not None:
         return kept
     refusal = locks.refusal_for(state, command)
+    if state.partitions.barrier.stage and refusal is None:
+        refusal = barriers.refusal_for(state, command)
     if refusal is leases.LEASED:
         return leases.LEASED
     if refusal is None and state.volume.region and type(command.operation) is commands.MakeNodes:
@@ -240,7 +244,7 @@ def _dispatch(state: State, operation: Operation) -> Done:  # noqa: C901, PLR091
             return _dispatch_features(state, operation)
 
 
-def _dispatch_features(state: State, operation: _FeatureOperation | GeoOperation) -> Done:
+def _dispatch_features(state: State, operation: _FeatureOperation | GeoOperation) -> Done:  # noqa: PLR0911 - as above
     match operation:
         case CreateSnapshot() | DeleteSnapshot() | DropSavedRows():
             return snapshots.perform(state, operation)
@@ -250,6 +254,8 @@ def _dispatch_features(state: State, operation: _FeatureOperation | GeoOperation
             return retention.perform(state, operation)
         case EnablePartitions() | SyncGroup() | RemovePartitionRoot() | RemovePartitionStub():
             return partition_groups.perform(state, operation)
+        case _ if isinstance(operation, BarrierOperation):
+            return barriers.perform(state, operation)
         case _ if isinstance(operation, MoveOperation):
             return partition_moves.perform(state, operation)
         case _:

@@ -4,7 +4,7 @@ import os
 from collections.abc import Iterator
 from functools import partial
 from itertools import islice
-from typing import Final
+from typing import Final, get_args
 
 from dwd.cluster.membership import Membership
 from dwd.daemon.feature import Feature, FeatureContext
@@ -13,18 +13,26 @@ from dwd.partitions.core import directory
 from dwd.partitions.monitor import GROUP_CODES, REPLICA_CODES
 from dwd.partitions.purge import Purger
 from dwd.partitions.replica import ReplicaService
+from dwd.partitions.write_barrier import BarrierExpiry
 from dwd.servers.admin.services import AdminServices
 from dwd.servers.mount.services import MountServices
 from dwd.statemachine.schema import keys
 from dwd.statemachine.schema.commands import Command
 from dwd.statemachine.schema.outcomes import Outcome
-from dwd.statemachine.schema.partition_commands import ActivatePartition, CancelExport, CancelImport, ReleasePartition
+from dwd.statemachine.schema.partition_commands import (
+    ActivatePartition,
+    BarrierOperation,
+    CancelExport,
+    CancelImport,
+    ReleasePartition,
+)
 from dwd.statemachine.schema.partition_table import Residency
 from dwd.statemachine.schema.shared_rows import used_bytes
 from dwd.storage.consensus.consensus import Consensus
 from dwd.wire.group_messages import Finding, ReplicaReport
 
 _FINDINGS_MAX: Final = 64
+_BARRIER_COMMANDS: Final = frozenset(get_args(BarrierOperation))
 
 
 def service(consensus: Consensus, files: MountServices, admin: AdminServices, membership: Membership) -> ReplicaService:
@@ -34,16 +42,18 @@ def service(consensus: Consensus, files: MountServices, admin: AdminServices, me
 
 def connect(context: FeatureContext) -> Feature:
     """Return the feature's tasks."""
-    purger = Purger(context.metadata)
+    purger, expiry = Purger(context.metadata), BarrierExpiry(context.metadata)
 
     def applied(command: Command, _: Outcome) -> None:
         if type(command.operation) in {ReleasePartition, CancelImport}:
             purger.wake()
         elif type(command.operation) in {ActivatePartition, CancelExport}:  # writes were refused during the pause
             context.segments.request_sweep()
+        elif type(command.operation) in _BARRIER_COMMANDS:
+            expiry.changed.set()
 
     context.consensus.on_applied.append(applied)
-    return Feature(leader_tasks=(purger.run,))
+    return Feature(leader_tasks=(purger.run, expiry.run))
 
 
 def _report(consensus: Consensus, files: MountServices, admin: AdminServices) -> ReplicaReport:

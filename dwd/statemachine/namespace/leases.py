@@ -281,7 +281,13 @@ def _take(state: State, op: TakeLease) -> Done:
         numbers = op.numbers if op.writes and len(op.numbers) == 1 and _is_shareable(state, op.numbers[0]) else ()
     is_full = len(leases.by_id) >= LEASES_MAX or leases.named + len(numbers) > LEASED_INODES_MAX
     is_unsupported = state.volume.region and state.version < LEASES_WITH_REGIONS
-    if not numbers or is_full or is_unsupported or state.quotas.scanning:
+    if (
+        not numbers
+        or is_full
+        or is_unsupported
+        or state.quotas.scanning
+        or (op.writes and state.partitions.barrier.stage)
+    ):
         return Done()
     record = LeaseRecord(state.index, LeaseId(state.index), state.session, op.writes, InodeLeaseState.HELD, numbers)
     if type(op) is ShareDirectory:

@@ -43,6 +43,8 @@ def perform(state: State, op: MoveOperation) -> Done:  # noqa: C901, PLR0912 - o
     """Apply a step."""
     if not state.partitions.in_use:
         raise NamespaceRefusal(errno.EOPNOTSUPP)
+    if state.partitions.barrier.stage and _waits_for_barrier(op):
+        raise NamespaceRefusal(errno.EAGAIN)
     match op:
         case PlanMove():
             return _plan(state, op)
@@ -69,6 +71,11 @@ def perform(state: State, op: MoveOperation) -> Done:  # noqa: C901, PLR0912 - o
         case _:
             assert_never(op)
     return Done()
+
+
+def _waits_for_barrier(op: MoveOperation) -> bool:
+    """Return whether a step could leave the groups' states at a write barrier inconsistent with each other."""
+    return isinstance(op, PlanMove | FreezePartition) or (isinstance(op, PublishMove) and not op.moved)
 
 
 def obstacle(state: State, record: PartitionRecord) -> str:

@@ -74,9 +74,7 @@ def check_operation(state: State, operation: Operation) -> None:  # noqa: C901, 
             check_served(state, (operation.parent,))
         case CloneRange() if partition_of(operation.number) != partition_of(operation.source):
             raise NamespaceRefusal(errno.EOPNOTSUPP)  # the data is then copied
-        case PutConversion() if any(
-            table.by_id[partition_id].residency is Residency.FROZEN for partition_id in table.hidden
-        ):
+        case PutConversion() if table.has_frozen:
             raise NamespaceRefusal(errno.EBUSY)  # it would miss the hidden files
         case RemovePartitionStub():
             pass

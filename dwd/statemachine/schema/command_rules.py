@@ -173,6 +173,7 @@ RULES: Final = checked_rules([
     _rule(partition_commands.RemovePartitionStub, _stub_parent, replicated=False),
     *_internal(
         partition_commands.EnablePartitions, partition_commands.SyncGroup, *get_args(partition_commands.MoveOperation),
+        *get_args(partition_commands.BarrierOperation),
     ),
     # Geo-replication itself. Where other regions must learn of these, their own handlers write the outbox.
     *_internal(

@@ -1,4 +1,6 @@
-"""Log commands for partitions and groups (ADR 63). They require cluster version PARTITIONS.
+"""Log commands for partitions and groups (ADR 63).
+
+They require cluster version PARTITIONS, or from tag 148 on SPANNING_FEATURES.
 
 In the steps of a move, `attempt` is the `plan` of the root group's record. A step of a move that has ended is refused
 with ESTALE, so a former coordinator can do no harm.
@@ -132,6 +134,29 @@ class PurgePartition(msgspec.Struct, frozen=True, array_like=True, tag=113):
     partition: int
 
 
+class BeginBarrier(msgspec.Struct, frozen=True, array_like=True, tag=148):
+    """Begin a write barrier in the root group. The outcome's value is its id. Refused with EBUSY during another."""
+
+
+class DrainForBarrier(msgspec.Struct, frozen=True, array_like=True, tag=149):
+    """Join or renew a write barrier, and recall all write leases. The outcome's value is 1 if the group can pause."""
+
+    id: int
+
+
+class PauseForBarrier(msgspec.Struct, frozen=True, array_like=True, tag=150):
+    """Make the changes of mounts wait. Refused with ESTALE if the barrier has ended, or the group cannot pause."""
+
+    id: int
+
+
+class EndBarrier(msgspec.Struct, frozen=True, array_like=True, tag=151):
+    """End a write barrier. The outcome's value is 1 if the group was still paused for it."""
+
+    id: int
+
+
+BarrierOperation: TypeAlias = BeginBarrier | DrainForBarrier | PauseForBarrier | EndBarrier
 MoveOperation: TypeAlias = (
     PlanMove
     | BeginImport
@@ -145,4 +170,6 @@ MoveOperation: TypeAlias = (
     | PublishMove
     | PurgePartition
 )
-PartitionOperation: TypeAlias = EnablePartitions | SyncGroup | RemovePartitionRoot | RemovePartitionStub | MoveOperation
+PartitionOperation: TypeAlias = (
+    EnablePartitions | SyncGroup | RemovePartitionRoot | RemovePartitionStub | MoveOperation | BarrierOperation
+)

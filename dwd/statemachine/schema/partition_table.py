@@ -11,6 +11,7 @@ from dwd.model.partition_ids import FIRST_PARTITION, ROOT_GROUP, partition_of, s
 from dwd.statemachine.schema.records import Format
 
 GROUP_KEY: Final = b"e"
+BARRIER_KEY: Final = b"eb"
 _DIRECTORY: Final = b"ed"
 _PARTITION: Final = b"ep"
 
@@ -70,6 +71,23 @@ class GroupRecord(msgspec.Struct, frozen=True, array_like=True):
     synced: int = 0  # the index in the root group's log as of which it has the nodes and bricks
 
 
+class BarrierStage(IntEnum):
+    """How far a write barrier has come in one group."""
+
+    ENDED = 0
+    DRAINING = 1  # no write lease is granted, and no partition is frozen
+    PAUSED = 2  # the changes of mounts wait
+
+
+class BarrierRecord(msgspec.Struct, frozen=True, array_like=True):
+    """The latest write barrier of a group."""
+
+    changed: LogIndex = LogIndex(0)
+    id: int = 0  # the index at which the root group began it
+    stage: BarrierStage = BarrierStage.ENDED
+
+
+BARRIER: Final = Format(BarrierRecord)
 GROUP: Final = Format(GroupRecord)
 PARTITION: Final = Format(PartitionRecord)
 
@@ -90,6 +108,7 @@ class PartitionTable:
     def __init__(self, rows: Iterable[tuple[bytes, bytes]] = ()) -> None:
         self.in_use = False
         self.group = GroupRecord()
+        self.barrier = BarrierRecord()
         self.directories: Final[set[InodeNumber]] = set()
         self.by_id: Final[dict[int, PartitionRecord]] = {}
         self.elsewhere: Final[set[int]] = set()  # known partitions that this group does not serve
@@ -101,6 +120,8 @@ class PartitionTable:
                 self.put(PARTITION.decode(raw))
             elif key.startswith(_DIRECTORY):
                 self.directories.add(InodeNumber(int.from_bytes(key[2:], "big")))
+            elif key == BARRIER_KEY:
+                self.barrier = BARRIER.decode(raw)
             else:
                 self.group = GROUP.decode(raw)
 
@@ -113,6 +134,11 @@ class PartitionTable:
     def spans_groups(self) -> bool:
         """Whether the volume has data in several groups, or is about to."""
         return not self.is_root or bool(self.elsewhere or self.moving)
+
+    @property
+    def has_frozen(self) -> bool:
+        """Whether a partition is between this group and another."""
+        return any(self.by_id[partition].residency is Residency.FROZEN for partition in self.hidden)
 
     def put(self, record: PartitionRecord) -> None:
         """Add or replace a partition."""

@@ -27,7 +27,13 @@ from dwd.statemachine.schema.commands import (
     UseToken,
 )
 from dwd.statemachine.schema.outcomes import Done, Outcome
-from dwd.statemachine.schema.partition_commands import ActivatePartition, CancelExport, FreezePartition, SyncGroup
+from dwd.statemachine.schema.partition_commands import (
+    ActivatePartition,
+    CancelExport,
+    EndBarrier,
+    FreezePartition,
+    SyncGroup,
+)
 from dwd.statemachine.schema.region_commands import CreateRegionGroup, DissolveRegionGroup, JoinRegionGroup, PutRegion
 from dwd.storage.bricks.roster import BrickRoster
 from dwd.storage.files.mounts import Mounts
@@ -70,7 +76,7 @@ class ApplyEventDispatcher:
                 self.mounts.closed(session)
                 self.mounts.locks.changed()
                 self.mounts.recalling.wake()
-            case RecallLeases() | RevokeLeases():
+            case RecallLeases() | RevokeLeases() | EndBarrier():
                 self.mounts.recalling.wake()
             case ReturnLeases():
                 self.mounts.recalling.record_activity(command.session)
@@ -113,6 +119,6 @@ class ApplyEventDispatcher:
 _WATCHED = frozenset(
     {Reap, OpenSession, CloseSession, PutBrick, PutNode, UseToken, BeginRotation, AdvanceRotation, RaiseVersion}
     | {CreateRegionGroup, JoinRegionGroup, DissolveRegionGroup, PutRegion, RecallLeases, RevokeLeases, ReturnLeases}
-    | {SuspendSession, OpenScopedSession}
+    | {SuspendSession, OpenScopedSession, EndBarrier}
     | {PutLocks, RenewLocks, ExpireLocks, ActivatePartition, CancelExport, FreezePartition, SyncGroup}
 )

@@ -24,7 +24,7 @@ from dwd.model.errors import DwError, Overloaded
 from dwd.model.ids import InodeNumber, LeaseId, SessionId
 from dwd.model.limits import LEASE_IDS_MAX, LEASE_TERM_S
 from dwd.statemachine.geo.realms import blocking_leases
-from dwd.statemachine.namespace import leases
+from dwd.statemachine.namespace import barriers, leases
 from dwd.statemachine.namespace.lease_shares import surplus
 from dwd.statemachine.namespace.sessions import find_session
 from dwd.statemachine.schema.commands import Operation, RecallLeases, RevokeLeases
@@ -45,6 +45,7 @@ _FLUSHING_POLLS_MAX: Final = 600  # limit for a holder that reports it is still 
 _SUSPECT_POLLS: Final = 15  # a holder that has not responded by then loses all such leases, not one after another
 _REPLICATION_POLLS: Final = 5  # the longest that a change from another region waits for a lease
 _NO_SESSION: Final = SessionId(b"")
+_PAUSE: Final = LeaseId(-1)  # stands for the pause of a write barrier, which requests wait for like a lease
 _WAITING_MAX: Final = 4096
 
 FindBlockingLeases: TypeAlias = Callable[[], set[LeaseId]]
@@ -224,6 +225,8 @@ class LeaseRecaller:
 
     def _conflicts(self, request: SessionOperation) -> set[LeaseId]:
         state = self._metadata.state
+        if state.partitions.barrier.stage and barriers.delays(state, request.operation):
+            return {_PAUSE}
         if not leases.table(state).by_id:
             return set()
         touched = leases.touched(state, request.operation)
@@ -244,6 +247,8 @@ class LeaseRecaller:
 
     def _holder_of(self, lease_ids: set[LeaseId]) -> str:
         state = self._metadata.state
+        if _PAUSE in lease_ids:
+            return "a snapshot or backup"
         session = find_session(state, leases.table(state).by_id[min(lease_ids)].session) if lease_ids else None
         return "" if session is None else session.label
 
@@ -259,6 +264,8 @@ class LeaseRecaller:
         return wanted
 
     def _is_in_force(self, lease: LeaseId) -> bool:
+        if lease == _PAUSE:
+            return barriers.is_paused(self._metadata.state)
         record = leases.table(self._metadata.state).by_id.get(lease)
         return record is not None and record.state is not InodeLeaseState.REVOKED
 

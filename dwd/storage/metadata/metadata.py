@@ -241,6 +241,8 @@ class Metadata:
         if self.is_awaited_remotely(operation.operation for operation in requests):
             self.syncs.hurry()
         self._consensus.propose(list(map(self._command, requests, self._times(len(requests)))), awaited_by)
+        if self.state.partitions.barrier.stage:  # they may have to wait, and must not seem to be done before
+            return
         if self.early.wanted and (notify := self.early.teller(requests)) is not None:
             self._consensus.own_log.when_written(notify)
 
