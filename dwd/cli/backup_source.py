@@ -4,8 +4,8 @@ import os
 import socket
 import threading
 import time
-from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, suppress
+from collections.abc import Generator, Iterator, Sequence
+from contextlib import ExitStack, closing, suppress
 from functools import partial
 from pathlib import Path
 from typing import Final, TypeVar
@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from dwd.cli.admin_client import AdminConnection, open_admin
 from dwd.daemon.unlocking import unlock
 from dwd.model.errors import DwError, Fault, NotFound, Refusal, Unreachable
-from dwd.model.ids import SegmentId
+from dwd.model.ids import LogIndex, SegmentId
 from dwd.model.quantities import parse_duration
 from dwd.operations.backup.core.source_protocol import (
     CHECKPOINT_NAME,
@@ -24,6 +24,7 @@ from dwd.operations.backup.core.source_protocol import (
     READY,
     SOCKET_NAME,
     Finish,
+    ReadCut,
     ReadSegments,
     SourceRequest,
 )
@@ -31,7 +32,8 @@ from dwd.operations.backup.io.create import Checkpoint, check_volume, write_back
 from dwd.operations.backup.io.encryption import backup_key
 from dwd.operations.backup.io.repository import ShowProgress, open_repository
 from dwd.operations.backup.io.signing import signing_key
-from dwd.partitions.io.cut_files import open_cuts
+from dwd.partitions.core.cuts import groups_with_data
+from dwd.partitions.io.cut_files import open_cut
 from dwd.security.compliance.core.rules import BUCKET_REMEDY
 from dwd.security.compliance.enforcement import check_storage_tls
 from dwd.statemachine.schema.state import State
@@ -101,6 +103,12 @@ class _SegmentSource:
         for _ in segments:
             yield self._receive(*LENGTH.unpack(self._receive(LENGTH.size)))
 
+    def fetch_cut(self, group: int) -> str:
+        self.send(ReadCut(group))
+        while not (name := self._receive(*LENGTH.unpack(self._receive(LENGTH.size)))):
+            pass
+        return name.decode()
+
     def _receive(self, length: int) -> bytes:
         received = b""
         while len(received) < length:
@@ -147,13 +155,15 @@ def create(
         call.ready.wait()
         if call.outcome is not None:
             return call.outcome
-        store, index = stack.enter_context(open_cuts(data / "store" / CHECKPOINT_NAME))
+        root, index = stack.enter_context(open_cut(data / "store" / CHECKPOINT_NAME))
+        offered = _open_offered(stack, data, root)
         if "://" in location:
-            check_storage_tls(State(store), endpoint_tls_problem(), BUCKET_REMEDY)
+            check_storage_tls(root, endpoint_tls_problem(), BUCKET_REMEDY)
         try:
             source = _SegmentSource(stack.enter_context(_connect(data)))
+            groups = stack.enter_context(closing(_group_cuts(data, root, source, offered)))
             checkpoint = Checkpoint(
-                identity, State(store), index, created_ns, source.read, key_of(identity.volume), own_key, call_daemon
+                identity, root, index, created_ns, source.read, key_of(identity.volume), own_key, call_daemon, groups
             )
             report = write_backup(repository, checkpoint, key, show, full=request.full)
         except _Disconnected:
@@ -165,6 +175,20 @@ def create(
         outcome = call.wait_ended()
         warnings = outcome.warnings if isinstance(outcome, BackupCreateReport) else report.warnings
         return msgspec.structs.replace(report, warnings=warnings)  # an older daemon drops the fields that it lacks
+
+
+def _open_offered(stack: ExitStack, data: Path, root: State) -> dict[int, tuple[State, LogIndex]]:
+    """Open the cuts that a daemon of release 0.2.0 writes in advance, because it does not know ReadCut."""
+    paths = {group: data / "store" / f"{CHECKPOINT_NAME}.{group}" for group in groups_with_data(root)}
+    return {group: stack.enter_context(open_cut(path, root)) for group, path in paths.items() if path.exists()}
+
+
+def _group_cuts(
+    data: Path, root: State, source: _SegmentSource, offered: dict[int, tuple[State, LogIndex]]
+) -> Generator[tuple[State, LogIndex], None, None]:
+    for group in groups_with_data(root):
+        with ExitStack() as stack:
+            yield offered.get(group) or stack.enter_context(open_cut(data / "store" / source.fetch_cut(group), root))
 
 
 def _call(data: Path, command: AdminCommand[Request, _ReportT], request: Request) -> _ReportT:

@@ -21,6 +21,7 @@ from dwd.daemon.fips_check import check_fips
 from dwd.daemon.ownership import Ownership, StandBy, refuse_to_stand_by
 from dwd.daemon.peering import Peering
 from dwd.daemon.recovery.stale_metadata import check_not_stale
+from dwd.daemon.recovery.unfinished import check_finished
 from dwd.daemon.unlocking import check_compression, unlock
 from dwd.daemon.wiring.services import Node, NodeResources, connect
 from dwd.model.cluster import FIRST_NODE
@@ -64,6 +65,7 @@ async def open_node(
     """
     # Validate before writing anything, including the lock file.
     check_fips(options)
+    check_finished(options.data)
     database = plan_database(options)
     _, planned = find_or_plan(options, database, existing=existing)
     with closing(DataDirectory.open(options.data)) as data_dir, ExitStack() as stack:

@@ -5,6 +5,7 @@ from typing import Final
 
 from dwd.model.errors import NoSpace, StoreFailed
 from dwd.model.units import MIB
+from dwd.storage.metastore.pinned_state import PinnedState
 from dwd.storage.metastore.sqlite_snapshot import copy_bytes, copy_state
 from dwd.system.host.data_dir import DataDirectory
 
@@ -15,6 +16,12 @@ def write_copy(data_dir: DataDirectory, target: Path, user: str) -> None:
     """Copy the state as of the last flush. `user` names what needs it. Blocks. Raises NoSpace, CorruptStore."""
     check_space(data_dir, copy_bytes(data_dir.store), user)
     copy_state(data_dir.store, target)
+
+
+def write_pinned(data_dir: DataDirectory, pinned: PinnedState, target: Path, user: str) -> None:
+    """Like write_copy(), for a pinned state."""
+    check_space(data_dir, pinned.size, user)
+    pinned.copy(target)
 
 
 def check_space(data_dir: DataDirectory, size: int, user: str) -> None:

@@ -65,7 +65,6 @@ class Combination(Enum):
         "replication follows a single log",
         "reach a second site with `dwd backup create`",
     )
-    PARTITIONS_BUCKET = ("partitions", "a brick in S3", "a bucket has a single owner", "use disk bricks")
     SNAPSHOTS_GROUPS = (
         "snapshots",
         "partitions in several groups",

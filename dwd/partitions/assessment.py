@@ -1,7 +1,9 @@
 """The assessment of a brick or node operation in every group: the root group's requests and a group's replies."""
 
+from collections import Counter
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Final, Literal, TypeVar
 
 import attrs
@@ -10,6 +12,7 @@ import trio
 from dwd.cluster.node_operations import NodeOperations
 from dwd.model.errors import DwError, NotSafe, Overloaded, Unreachable
 from dwd.model.ids import BrickId, NodeId
+from dwd.model.protection import Protection
 from dwd.partitions.core import merging
 from dwd.partitions.fan_out import Answers, FanOut
 from dwd.placement.balance import Shortfall
@@ -20,6 +23,7 @@ from dwd.storage.bricks.reprobe import confirm
 from dwd.storage.maintenance.brick_checks import DrainCost, LossCost
 from dwd.storage.maintenance.brick_operations import BrickOperations
 from dwd.storage.maintenance.brick_replacement import BrickReplacer
+from dwd.storage.maintenance.bucket_operations import bytes_by_mode
 from dwd.storage.maintenance.loss_impact import EXAMPLES, ImpactSummary, ShardUsage, held_on
 from dwd.storage.maintenance.other_groups import Holdings, OtherGroups, Own
 from dwd.storage.metadata.read_views import ShowProgress
@@ -32,7 +36,7 @@ _POLL_S: Final = 0.05
 _NO_IMPACT: Final = ImpactSummary((), 0, 0, 0, 0, 0)
 
 _T = TypeVar("_T")
-_Topic = Literal["settle", "held", "drain", "loss", "node loss", "shortfall", "rebalance", "quorum"]
+_Topic = Literal["settle", "held", "drain", "loss", "node loss", "shortfall", "rebalance", "quorum", "bucket", "disks"]
 
 
 class Question(Request, frozen=True, kw_only=True):
@@ -54,6 +58,7 @@ class Assessment(Report, frozen=True, kw_only=True):
     loss: LossCost | None = None
     shortfall: Shortfall | None = None
     to_rebalance: int = 0
+    by_mode: tuple[tuple[Protection, int], ...] = ()
     quorum_problems: tuple[str, ...] = ()
 
 
@@ -84,7 +89,7 @@ class Assessor:
             await self._open_bricks()
         return await self._assess_topic(question, show)
 
-    async def _assess_topic(self, question: Question, show: ShowProgress) -> Assessment:  # noqa: PLR0911 - one case per topic
+    async def _assess_topic(self, question: Question, show: ShowProgress) -> Assessment:  # noqa: C901, PLR0911 - one case per topic
         match question.topic:
             case "settle":
                 if not await self._bricks.register.writes_ended(_WRITES_S_MAX):
@@ -103,6 +108,9 @@ class Assessor:
             case "rebalance":
                 known = list(map(Candidate, question.bricks, question.weights, question.domains))
                 return Assessment(to_rebalance=await self._bricks.to_rebalance(known))
+            case "bucket" | "disks":
+                count = partial(bytes_by_mode, in_bucket=question.topic == "bucket")
+                return Assessment(by_mode=tuple((await self._bricks.snapshots.request(count, show)).items()))
             case "quorum":
                 return Assessment(quorum_problems=tuple(await self._nodes.quorum_problems(question.nodes)))
 
@@ -219,6 +227,13 @@ class AllOtherGroups(OtherGroups):
         )
         replies = _required(await self._fan_out.each(ASSESS, question))
         return await own() + sum(assessment.to_rebalance for assessment in replies.values())
+
+    async def bytes_by_mode(self, *, in_bucket: bool) -> Counter[Protection]:
+        """Return the size of their data in the bucket or on the disks, by its intended protection."""
+        if not self.exist:
+            return Counter()
+        replies = _required(await self._fan_out.each(ASSESS, Question(topic="bucket" if in_bucket else "disks")))
+        return sum((Counter(dict(assessment.by_mode)) for assessment in replies.values()), Counter())
 
     async def quorum_problems(self, nodes: Collection[NodeId], /) -> list[str]:
         """Return a reason for each other group that would have no quorum without these nodes."""

@@ -88,7 +88,7 @@ class PartitionCommands:
         if self._has_database:
             raise Refusal(Combination.POSTGRESQL_PARTITIONS.message)
         if has_bucket(state):
-            raise Refusal(Combination.PARTITIONS_BUCKET.message)
+            cluster_version.require(state.version, cluster_version.SPANNING_FEATURES, "partitions on a bucket")
 
     def _directory(self, path: str) -> Inode:
         """Return a directory of the root group, or a stub."""

@@ -31,6 +31,16 @@ _RELEASE_S: Final = 2.0  # a hold that is not released by then expires
 
 
 @attrs.frozen
+class Pin:
+    """A state that one replica of a group has pinned."""
+
+    group: int
+    node: NodeId
+    id: int
+    served: str
+
+
+@attrs.frozen
 class GroupData:
     """Calls to all running groups. None is made in a volume without groups."""
 
@@ -77,10 +87,33 @@ class GroupData:
         await self.in_each(flush)
         return sorted(silent)
 
-    async def read_cut(self, group: int, write: Callable[[bytes], Awaitable[object]]) -> None:
-        """Copy a group's state store, with every change that it has acknowledged. Raises DwError."""
-        run = partial(self._groups.run_command, group, node=await self._pick(group))
-        cut, offset = await run(commands.GROUP_CUT, Request()), 0
+    async def checkpoint(self, group: int, index: int = 0) -> None:
+        """Have a group upload a checkpoint to the bucket; with `index`, only if none includes that. Raises DwError."""
+        request = commands.CheckpointRequest(index=index)
+        await self._groups.run_command(group, commands.GROUP_CHECKPOINT, request, node=await self._pick(group))
+
+    async def pin(self, group: int) -> Pin:
+        """Pin a group's state, with every change that it has acknowledged. Raises DwError."""
+        node = await self._pick(group)
+        report = await self._groups.run_command(group, commands.GROUP_PIN, Request(), node=node)
+        return Pin(group, node, report.id, report.served)
+
+    async def renew(self, pin: Pin, *, release: bool = False) -> None:
+        """Renew or release a pin. After a failure it may expire, which read_cut() reports."""
+        command = commands.GROUP_RELEASE_PIN if release else commands.GROUP_RENEW_PIN
+        try:
+            await self._groups.run_command(pin.group, command, commands.PinRequest(id=pin.id), node=pin.node)
+        except DwError as failure:
+            _log.debug("`%s` failed in group %d: %s", command.name, pin.group, failure)
+
+    async def read_cut(self, group: int, pin: Pin | None, write: Callable[[bytes], Awaitable[object]]) -> None:
+        """Copy a group's pinned state, which releases it, or else its current state. Raises DwError."""
+        run = partial(self._groups.run_command, group, node=pin.node if pin else await self._pick(group))
+        if pin is None:
+            cut = await run(commands.GROUP_CUT, Request())
+        else:
+            cut = await run(commands.GROUP_COPY_PIN, commands.PinRequest(id=pin.id))
+        offset = 0
         while offset < cut.length:
             part = b"".join(
                 (await run(commands.GROUP_READ_CUT, commands.ReadCutRequest(id=cut.id, offset=offset))).parts

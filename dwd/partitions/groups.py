@@ -1,6 +1,6 @@
 """Access to all groups from a node's root daemon: their placement, and calls to their replicas."""
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import closing, suppress
 from typing import Final, TypeVar
 
@@ -11,7 +11,7 @@ from dwd.model.errors import BadRequest, DwError, Fault, NamespaceRefusal, Refus
 from dwd.model.ids import NodeId
 from dwd.model.partition_ids import GROUP_IDS_END, ROOT_GROUP
 from dwd.partitions.core.directory import GroupPlacement
-from dwd.partitions.ports import ReplicaDialer, ReplyT
+from dwd.partitions.ports import ReplicaDialer, ReplyT, no_bucket
 from dwd.partitions.replica import ReplicaService
 from dwd.ports import ByteStream
 from dwd.statemachine.schema.keys import GROUP_PLACEMENTS
@@ -39,6 +39,7 @@ class Groups:
     def __init__(self, node: NodeId, metadata: Metadata, own: ReplicaService, dial: ReplicaDialer) -> None:
         self.node: Final = node
         self.documents: Final = Documents(metadata, GROUP_DOCUMENTS, GroupPlacement, GROUP_IDS_END)
+        self.upload_checkpoint: Callable[[int, int], Awaitable[None]] = no_bucket
         self._own = own
         self._dial = dial
         self._idle: dict[tuple[int, NodeId], ByteStream] = {}

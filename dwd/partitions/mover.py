@@ -8,7 +8,7 @@ otherwise.
 
 import errno
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
 import attrs
@@ -17,7 +17,7 @@ import trio
 from dwd.model.errors import DwError, NamespaceRefusal, Overloaded, Refusal, Unreachable
 from dwd.model.ids import NodeId
 from dwd.model.partition_ids import ROOT_GROUP
-from dwd.partitions.ports import GroupCalls, GroupLog, ReplyT
+from dwd.partitions.ports import GroupCalls, GroupLog, ReplyT, no_bucket
 from dwd.statemachine.schema import partition_commands as steps
 from dwd.statemachine.schema.partition_table import PartitionRecord
 from dwd.wire import group_messages as wire
@@ -60,6 +60,7 @@ class Mover:
 
     _root: GroupLog
     _calls: GroupCalls
+    _upload_checkpoint: Callable[[int, int], Awaitable[None]] = no_bucket
 
     async def move(self, partition: int, target: int, progress: MoveProgress) -> None:
         """Move a partition to a group with a higher id.
@@ -67,6 +68,8 @@ class Mover:
         Raises:
             DwError: it stays where it was, or else the move is left for resolve().
         """
+        if (known := self._root.state.partitions.by_id.get(partition)) is not None:
+            await self._upload_checkpoint(ROOT_GROUP, known.changed)  # only the root group has its name
         await self._perform(steps.PlanMove(partition, target))
         await self._root.barrier()
         record, frozen_at = self._root.state.partitions.by_id[partition], [0.0]
@@ -124,6 +127,7 @@ class Mover:
                 found = (await target.request(wire.FindPartition(record.id), wire.PartitionFound)).record
                 if found is None:
                     raise Unreachable(f"group {record.target} has lost partition {record.id}")
+                await self._upload_checkpoint(record.target, found.changed)  # the source's next one lacks it
                 await source.apply(steps.ReleasePartition(*move, found.totals))
             else:
                 await source.apply(steps.CancelExport(*move, thaw=True))

@@ -39,6 +39,7 @@ class GroupOptions(msgspec.Struct, frozen=True, kw_only=True):
     checkpoint_interval_s: int | None
     metrics_interval_s: float | None
     log_format: str | None
+    cache_mib: int | None = None
 
 
 class GroupSettings(msgspec.Struct, frozen=True, array_like=True):

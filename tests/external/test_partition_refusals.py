@@ -2,7 +2,6 @@
 
 import pytest
 
-from dwd.model.combinations import Combination
 from tests.harness.postgres import postgres_server
 from tests.harness.versions import create_baseline_volume
 
@@ -14,14 +13,13 @@ def _refusal(volume, *options):
     return volume.request("partition enable", "/", "--yes", check=False)["error"]["message"]
 
 
-def test_partitions_are_refused_with_the_cause(url, volumes):
-    assert Combination.PARTITIONS_BUCKET.message in _refusal(volumes(), "--brick", url)
+def test_partitions_are_refused_with_the_cause(volumes):
     older = volumes()
     create_baseline_volume(older.data)
     assert "partitions require cluster version 6; run `dwd upgrade finalize`" in _refusal(older)
 
 
-def test_a_log_in_postgresql_is_named_before_its_bucket(url, volumes):
+def test_a_log_in_postgresql_excludes_partitions(url, volumes):
     volume = volumes()
     with postgres_server() as server:
         assert "log is in PostgreSQL" in _refusal(volume, "--brick", url, "--metadata", server.new_database())

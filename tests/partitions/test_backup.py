@@ -15,7 +15,7 @@ import pytest
 from dwd.cli import backup_source
 from dwd.wire.admin.backup import BackupCreateReport, BackupCreateRequest
 from tests.cluster.machines import Cluster, Machine
-from tests.mount.volume import durably, dwd, wait_until
+from tests.mount.volume import dwd, wait_until
 from tests.partitions.restoring import restored
 from tests.partitions.volumes import digests, fill, group_pid, groups_of, partitioned
 
@@ -41,9 +41,7 @@ def volume(shared_clusters: Callable[[], Cluster]) -> Volume:
     return Volume(node, top, cluster.root / "backups")
 
 
-def test_a_restored_backup_has_every_partition_and_can_be_split_again(
-    volume: Volume, clusters: Callable[[], Cluster]
-) -> None:
+def test_a_restored_backup_keeps_its_groups(volume: Volume, clusters: Callable[[], Cluster]) -> None:
     (volume.top / "a" / "buffered").write_bytes(b"not synced")
     first = volume.node.request("backup create", str(volume.target))
     expected = digests(volume.top)
@@ -53,23 +51,16 @@ def test_a_restored_backup_has_every_partition_and_can_be_split_again(
     node = restored(clusters(), volume.target)
     top = node.path / "t"
     assert digests(top) == expected
-    assert groups_of(node) == {"/t/a": 0, "/t/b": 0}
+    assert groups_of(node) == {"/t/a": 1, "/t/b": 0}
     assert node.request("fsck")["findings_total"] == 0
     assert (top / "a").stat().st_ino == (volume.top / "a").stat().st_ino
     assert [row["path"] for row in node.request("quota ls")["quotas"]] == ["/t/a"]
-
-    node.request("snapshot create", "before")  # it would miss rows that kept the log indexes of group 1
-    durably(top / "a" / "later" / "f2", b"overwritten")
-    node.request("snapshot restore", "before", "/t/a/later/f2", "--to", "/old")
-    assert (node.path / "old").read_bytes() == (volume.top / "a" / "later" / "f2").read_bytes()
-    node.request("snapshot rm", "before", "--yes")
 
     used = {path.stat().st_ino for path in top.rglob("*")}
     fill(top / "a" / "new")
     assert not used & {path.stat().st_ino for path in (top / "a" / "new").rglob("*")}
     expected = digests(top)
-    wait_until(lambda: "group" in node.request("partition split", "/t/a", check=False), "the snapshot's rows are gone")
-    assert groups_of(node)["/t/a"] == 2  # quota ids from group 1 stay unique
+    node.request("partition move", "/t/b", "--group", "1")
     assert digests(top) == expected
 
 

@@ -202,7 +202,6 @@ def test_the_groups_of_a_node_share_its_background_limit(volume: Volume) -> None
         (("retention show", "/t/a"), "/t/a is in group 1"),
         (("protect", "/", "None"), "not inherited across groups"),
         (("region token create",), Combination.PARTITIONS_REGIONS.message),
-        (("brick add", "s3://bucket/prefix"), Combination.PARTITIONS_BUCKET.message),
     ],
 )
 def test_refusals_name_their_cause(volume: Volume, arguments: tuple[str, ...], cause: str) -> None:

@@ -8,8 +8,6 @@ from pathlib import Path
 
 import pytest
 
-from dwd.partitions.core.whole_volume import CutsDisagree
-from dwd.partitions.io.cut_files import cut_path, open_cuts
 from dwd.storage.metastore.checkpoints import checkpoint_files, read_checkpoint
 from dwd.system.host.data_dir import group_directory, read_identity
 from dwd.system.host.key_source import find_key, remembered
@@ -45,12 +43,12 @@ def clear_logs(*nodes: Machine) -> None:
         (node.data / "dwd.log").unlink(missing_ok=True)
 
 
-def check_recovered(node: Machine, expected: dict[str, str]) -> Path:
+def check_recovered(node: Machine, expected: dict[str, str], **groups: int) -> Path:
     """Start a recovered node, check its files and return /t."""
     node.serve()
     top = node.mount() / "t"
     assert digests(top) == expected
-    assert set(groups_of(node).values()) == {0}
+    assert groups_of(node) == {f"/t/{name}": group for name, group in groups.items()}
     assert [
         finding for finding in node.request("fsck", check=False)["findings"] if finding["severity"] == "error"
     ] == []
@@ -108,13 +106,11 @@ def test_a_lost_group_of_a_single_node_is_recovered_and_never_recreated(clusters
     node.stop()
     clear_logs(node)
     report = node.request("recover", "--yes")
-    assert (report["ended_groups"], report["damaged_files_total"], report["shards_set_aside"]) == ([1], 0, 0)
+    assert (report["kept_groups"], report["damaged_files_total"], report["shards_set_aside"]) == ([1], 0, 0)
     assert [text.split(" after ")[0] for text in report["may_be_lost"]] == ["changes made in /t/a"]
 
-    top = check_recovered(node, expected)
-    wait_until(lambda: not any(checkpoint_files(brick, 1) for brick in node.bricks), "the old checkpoints are gone")
-    node.request("partition split", "/t/a")
-    assert groups_of(node)["/t/a"] == 2
+    top = check_recovered(node, expected, a=1, b=0)
+    node.request("partition move", "/t/b", "--group", "1")
     fill(top / "a" / "new")
     assert expected.items() <= digests(top).items()
 
@@ -166,18 +162,11 @@ def test_checkpoints_from_before_a_move_recover_each_partition_once(clusters: Ca
     old_group()
     refused = dwd("recover", "--data", node.data, "--group", "1", "--yes", check=False)
     assert "the latest move of these partitions: 16." in refused.stderr
-    cuts = cluster.root / "cuts"  # a backup refuses such a combination too
-    for group, path in ((0, cuts), (1, cut_path(cuts, 1)), (2, cut_path(cuts, 2))):
-        checkpoint = read_checkpoint(max(path for brick in node.bricks for path in checkpoint_files(brick, group)))
-        assert checkpoint is not None
-        checkpoint.extract(path)
-    with pytest.raises(CutsDisagree, match="partition 16"), open_cuts(cuts):
-        pass
     lose_data_directory(node)
     old_root()
     report = node.request("recover", "--yes", *bricks_of(node))
-    assert (report["ended_groups"], report["damaged_files_total"], report["shards_set_aside"]) == ([1, 2], 0, 0)
-    check_recovered(node, expected)
+    assert (report["kept_groups"], report["damaged_files_total"], report["shards_set_aside"]) == ([1, 2], 0, 0)
+    check_recovered(node, expected, a=2, b=1, **{"recovered-18": 2})
 
 
 @pytest.mark.long
@@ -193,9 +182,9 @@ def test_recover_reports_a_partition_without_any_copy(clusters: Callable[[], Clu
     assert refused.returncode
     assert "no copy of these partitions was found: /t/a (groups without metadata: 1)" in refused.stderr
     report = node.request("recover", "--yes", "--abandon-partitions", check=False)
-    assert report["missing_partitions"] == ["/t/a"]
+    assert (report["missing_partitions"], report["ended_groups"]) == (["/t/a"], [1])
     assert report["shards_set_aside"]
-    assert fill(check_recovered(node, expected) / "a")
+    assert fill(check_recovered(node, expected, a=0, b=0) / "a")
 
 
 @pytest.mark.long
@@ -231,8 +220,8 @@ def test_a_group_recovers_from_losing_one_replica_two_replicas_or_two_nodes(clus
     stop(first, second, third)
     clear_logs(first, second, third)
     report = first.request("recover", "--force-new-cluster", "--yes", *bricks_of(second), *bricks_of(third))
-    assert (report["ended_groups"], report["damaged_files_total"]) == ([1], 0)
-    check_recovered(first, expected)
+    assert (report["kept_groups"], report["damaged_files_total"]) == ([1], 0)
+    check_recovered(first, expected, a=1)
 
 
 @pytest.mark.long
@@ -310,7 +299,7 @@ def test_an_encrypted_volume_has_no_plaintext_and_rotates_its_key_in_all_groups(
     node.stop()
     lose_data_directory(node)
     node.request("recover", "--yes", "--key-file", str(new), *bricks_of(node))
-    check_recovered(node, expected)
+    check_recovered(node, expected, a=1)
     copy = clusters().machine()
     dwd("backup", "restore", target, "--data", copy.data, "--key-file", new)
-    check_recovered(copy, expected)
+    check_recovered(copy, expected, a=1)

@@ -59,7 +59,7 @@ _ELSEWHERE: Final = {
     "dwd.cli.recovery._set_address": "the same",
     "dwd.daemon.wiring.group_data._hold": "sent by an authenticated node's daemon; malformed text is refused",
     "dwd.daemon.wiring.group_data._rewrap": "the same",
-    "dwd.partitions.core.flattening.placements_of": "rows of the state store, which has checksums",
+    "dwd.partitions.core.cuts.placements_of": "rows of the state store, which has checksums",
     "dwfs.client.autostart.EmbeddedDaemon.start": "the output of our own dwd serve",
     "dwd.cli.main._schedule_add": "converts a request that was already validated",
     "dwd.partitions.core.forecast._levels": "a row of the state store, which has checksums",

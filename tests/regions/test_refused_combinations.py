@@ -38,7 +38,6 @@ COMMANDS = {
     Combination.QUOTA_NESTED_REALM: ["region quota set / --inodes 1", "region geo level /limited/sub quorum"],
     Combination.MIXED_ENCRYPTION: ["encrypted region add --token {token}"],
     Combination.PARTITIONS_REGIONS: ["region partition enable / --yes", "groups region token create"],
-    Combination.PARTITIONS_BUCKET: ["groups brick add {bucket}"],
     Combination.SNAPSHOTS_GROUPS: ["groups snapshot create"],
     Combination.RETENTION_GROUPS: ["groups retention hold /moved", "groups partition split /held"],
     Combination.QUOTA_GROUPS: ["groups quota set / --inodes 1"],
@@ -113,7 +112,7 @@ def test_every_row_has_a_case():
 @pytest.mark.parametrize(("pair", "case"), [(pair, case) for pair, cases in COMMANDS.items() for case in cases])
 def test_a_command_names_the_combination_and_changes_nothing(request, s3, region, tmp_path, pair, case):
     token = region.request("region token create")["token"] if "{token}" in case else ""
-    deployment, command = case.format(token=token, bucket=new_prefix(), directory=tmp_path).split(maxsplit=1)
+    deployment, command = case.format(token=token, directory=tmp_path).split(maxsplit=1)
     node = request.getfixturevalue(deployment)
 
     def settings():

@@ -1,4 +1,4 @@
-"""The messages between the daemon and its children: one job on stdin, and lines of JSON on stdout."""
+"""The messages between the daemon and its children: lines of JSON, of which the first on stdin is the job."""
 
 from typing import TypeAlias
 
@@ -48,6 +48,12 @@ class Advanced(msgspec.Struct, frozen=True, tag=True):
     total: int
 
 
+class NeedsGroup(msgspec.Struct, frozen=True, tag=True):
+    """A request for the checkpoint of the next group. The reply is its path."""
+
+    group: int
+
+
 class Built(msgspec.Struct, frozen=True, tag=True):
     """A complete projection."""
 
@@ -71,4 +77,4 @@ class Stopped(msgspec.Struct, frozen=True, tag=True):
     message: str
 
 
-Message: TypeAlias = Advanced | Built | Answered | Stopped
+Message: TypeAlias = Advanced | NeedsGroup | Built | Answered | Stopped

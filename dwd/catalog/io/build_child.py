@@ -8,10 +8,10 @@ from typing import Final
 import apsw
 import msgspec
 
-from dwd.catalog.core.messages import Advanced, BuildJob, Built, Row
+from dwd.catalog.core.messages import Advanced, BuildJob, Built, NeedsGroup, Row
 from dwd.catalog.core.schema import SCHEMA, USAGE_QUERY
 from dwd.catalog.io.audit_table import fill_audit
-from dwd.catalog.io.child import send, serve
+from dwd.catalog.io.child import receive, send, serve
 from dwd.catalog.io.file_tables import FileTables
 from dwd.catalog.io.memory_database import open_database
 from dwd.codec.encryption import SecretKey
@@ -19,7 +19,8 @@ from dwd.model.errors import SqlLimit
 from dwd.model.ids import VolumeId
 from dwd.model.units import KIB, MIB, NS_PER_S
 from dwd.operations.backup.core.history import HISTORY, CompletedBackup
-from dwd.partitions.io.cut_files import open_cuts
+from dwd.partitions.core.cuts import added_inodes, groups_with_data
+from dwd.partitions.io.cut_files import open_cut
 from dwd.security.audit.io.directory import AuditDirectory
 from dwd.statemachine.schema import keys, records
 from dwd.statemachine.schema.state import State
@@ -41,20 +42,37 @@ def build(job: BuildJob) -> Built:
     try:
         database.execute("BEGIN;" + SCHEMA)
         warning = fill_audit(database, AuditDirectory(Path(os.fsdecode(job.audit)), "", key))
-        with open_cuts(Path(os.fsdecode(job.checkpoint))) as (store, _):
-            state = State(store)
-            total = state.volume.inodes
-            FileTables(database, store, job.protection, lambda done: send(Advanced(done, max(done, total)))).fill()
-            for table, rows in _other_tables(state, job):
-                marks = ", ".join("?" * len(database.execute(f"PRAGMA table_info({table})").fetchall()))
-                database.executemany(f"INSERT INTO {table} VALUES ({marks})", rows)  # noqa: S608 - our own names
+        _fill(database, job)
         database.execute("COMMIT")
     except apsw.FullError as error:
         raise SqlLimit(f"the tables of this volume exceed their limit of {job.bytes_max // MIB} MiB") from error
     return Built(tuple(database.execute(USAGE_QUERY, ("/", USAGE_ROWS_MAX + 2))), warning)
 
 
-def _other_tables(state: State, job: BuildJob) -> Iterable[tuple[str, Iterable[Row]]]:
+def _fill(database: apsw.Connection, job: BuildJob) -> None:
+    """Add the root group, and then one group after another."""
+    files = FileTables(database, job.protection, lambda done: send(Advanced(done, max(done, total))))
+    with open_cut(Path(os.fsdecode(job.checkpoint))) as (root, _):
+        total, groups = root.volume.inodes, groups_with_data(root)
+        files.add_root(root.store)
+        _insert(database, _segment_tables(root) | _other_tables(root, job))
+    for group in groups:
+        send(NeedsGroup(group))
+        with open_cut(Path(os.fsdecode(receive(bytes))), root) as (state, _):
+            total += added_inodes(state)
+            served = (record.root for record in state.partitions.by_id.values() if record.is_visible)
+            files.add_partitions(state.store, served)
+            _insert(database, _segment_tables(state))
+    files.finish()
+
+
+def _insert(database: apsw.Connection, tables: dict[str, Iterable[Row]]) -> None:
+    for table, rows in tables.items():
+        marks = ", ".join("?" * len(database.execute(f"PRAGMA table_info({table})").fetchall()))
+        database.executemany(f"INSERT INTO {table} VALUES ({marks})", rows)  # noqa: S608 - our own names
+
+
+def _segment_tables(state: State) -> dict[str, Iterable[Row]]:
     segments = (
         (
             f"{segment.id:016x}",
@@ -67,6 +85,10 @@ def _other_tables(state: State, job: BuildJob) -> Iterable[tuple[str, Iterable[R
         for segment in state.segments(b"S")
     )
     shards = ((f"{segment.id:016x}", *shard) for segment in state.segments(b"S") for shard in enumerate(segment.bricks))
+    return {"segments": segments, "shards": shards}
+
+
+def _other_tables(state: State, job: BuildJob) -> dict[str, Iterable[Row]]:
     snapshots = (
         (
             snapshot.changed,
@@ -78,8 +100,7 @@ def _other_tables(state: State, job: BuildJob) -> Iterable[tuple[str, Iterable[R
         )
         for snapshot in state.read_snapshots().by_id.values()
     )
-    tables: dict[str, Iterable[Row]] = {"segments": segments, "shards": shards, "snapshots": snapshots}
-    return (tables | {"bricks": _bricks(state, job), "nodes": _nodes(state), "backups": _backups(state)}).items()
+    return {"snapshots": snapshots, "bricks": _bricks(state, job), "nodes": _nodes(state), "backups": _backups(state)}
 
 
 def _bricks(state: State, job: BuildJob) -> Iterator[Row]:

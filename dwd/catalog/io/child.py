@@ -23,6 +23,11 @@ def send(message: Message) -> None:
     sys.stdout.buffer.flush()
 
 
+def receive(kind: type[JobT]) -> JobT:
+    """Read a message from the daemon. If the daemon has exited, the error ends this process."""
+    return msgspec.json.decode(sys.stdin.buffer.readline(), type=kind)
+
+
 def lower_limit(kind: int, value: int) -> None:
     """Lower a resource limit of this process, unless it is lower already."""
     soft, _ = resource.getrlimit(kind)
@@ -38,6 +43,6 @@ def serve(kind: type[JobT], perform: Callable[[JobT], Message]) -> None:
     with suppress(OSError), open("/proc/self/oom_score_adj", "wb", buffering=0) as score:
         score.write(b"1000")
     try:
-        send(perform(msgspec.json.decode(sys.stdin.buffer.read(), type=kind)))
+        send(perform(receive(kind)))
     except DwError as error:
         send(Stopped(error.code, str(error)))

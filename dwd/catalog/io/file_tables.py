@@ -5,7 +5,7 @@ tree.
 """
 
 import stat
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import cache, lru_cache
 from itertools import groupby, islice
 from operator import itemgetter
@@ -54,11 +54,14 @@ _LINKED: Final = (
 
 
 class FileTables:
-    """The walk of one checkpoint."""
+    """The walk of the checkpoints of all groups."""
 
-    def __init__(self, database: apsw.Connection, store: Store, default: str, advance: Callable[[int], None]) -> None:
+    _store: Store  # of the current group
+
+    def __init__(self, database: apsw.Connection, default: str, advance: Callable[[int], None]) -> None:
         """Initialize the walk. `default` is the volume's protection, and `advance` gets the number of entries read."""
-        self._database, self._store, self._advance = database, store, advance
+        self._database, self._advance = database, advance
+        self._stubs: dict[InodeNumber, tuple[int, bytes]] = {}  # the directory and name of each partition to be added
         self._directories = self._entries = 0
 
         @cache
@@ -67,13 +70,29 @@ class FileTables:
 
         self._protection_name = protection_name
 
-    def fill(self) -> None:
-        """Add every entry that is reachable from the root, and compute the totals. Raises CorruptStore."""
+    def add_root(self, store: Store) -> None:
+        """Add every entry of the root group that is reachable from the root. Raises CorruptStore."""
+        self._store = store
         self._add_directory(None, self._inode(ROOT), 0, "", "/")
-        directory = ROOT_ID
+        self._walk(ROOT_ID)
+
+    def add_partitions(self, store: Store, roots: Iterable[InodeNumber]) -> None:
+        """Add the partitions of another group in place of their stubs. Raises CorruptStore."""
+        self._store, first = store, self._directories + 1
+        for number in filter(self._stubs.__contains__, roots):
+            directory, name = self._stubs.pop(number)
+            self._add_entries(directory, [(number, name)])
+        self._walk(first)
+
+    def _walk(self, directory: int) -> None:
         while directory <= self._directories:
             self._add_entries(directory)
             directory += 1
+
+    def finish(self) -> None:
+        """Compute the totals. Raises CorruptStore."""
+        if self._stubs:
+            raise CorruptStore(f"no group has the partition of inode {min(self._stubs)}; run `dwd fsck`")
         self._database.executemany(_ADD_TOTALS, self._link_corrections())
         for directory in range(self._directories, ROOT_ID, -1):
             query = "SELECT parent, files, directories + 1, size, allocated FROM _directories WHERE id = ?"
@@ -100,16 +119,19 @@ class FileTables:
             for start in range(0, len(chunk), _BATCH_ROWS):
                 yield chunk[start : start + _BATCH_ROWS]
 
-    def _add_entries(self, directory: int) -> None:
+    def _add_entries(self, directory: int, only: list[tuple[InodeNumber, bytes]] | None = None) -> None:
         query = "SELECT inode, depth, iif(depth, path, '') FROM _directories WHERE id = ?"
         own_number, depth, path = self._database.execute(query, (directory,)).get
         files = total_size = total_allocated = 0
-        for batch in self._listing(own_number):
+        for batch in [only] if only else self._listing(own_number):
             rows: list[Row] = []
             for number, raw_name in batch:
                 inode, name = self._inode(number), escaped(raw_name)
                 kind = stat.S_IFMT(inode.mode)
                 if kind == stat.S_IFDIR:
+                    if inode.is_stub:
+                        self._stubs[number] = directory, raw_name
+                        continue
                     self._add_directory(directory, inode, depth + 1, name, f"{path}/{name}")
                     extension, size, allocated = "", 0, 0
                 else:

@@ -5,25 +5,26 @@ import os
 import subprocess
 import sys
 import weakref
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final, TypeAlias, TypeVar
 
 import msgspec
 import trio
 
 from dwd.catalog.core import limits
-from dwd.catalog.core.messages import Advanced, Answered, BuildJob, Built, Message, QueryJob, Stopped
-from dwd.model.errors import CorruptStore, Fault, SqlDenied, SqlInvalid, SqlLimit
+from dwd.catalog.core.messages import Advanced, Answered, BuildJob, Built, Message, NeedsGroup, QueryJob, Stopped
+from dwd.model.errors import CorruptStore, Fault, Overloaded, SqlDenied, SqlInvalid, SqlLimit
 
 _PACKAGE_ROOT: Final = Path(__file__).parents[3]  # so that the child runs the daemon's own release
 _INHERITED: Final = ("PYTHON", "LD_", "LC_", "LANG", "TZ", "HOME")  # the environment may hold credentials
-_ERRORS: Final = {error.code: error for error in (SqlDenied, SqlInvalid, SqlLimit, CorruptStore)}
+_ERRORS: Final = {error.code: error for error in (SqlDenied, SqlInvalid, SqlLimit, CorruptStore, Overloaded)}
 _SEALS: Final = fcntl.F_SEAL_WRITE | fcntl.F_SEAL_GROW | fcntl.F_SEAL_SHRINK | fcntl.F_SEAL_SEAL
 _GRACE_S: Final = 3.0  # for starting; the child normally reports its own timeout
 _STDERR_BYTES_MAX: Final = 4096
 
+_Fetch: TypeAlias = Callable[[int], Awaitable[Path]]  # writes the checkpoint of a group
 ResultT = TypeVar("ResultT", Built, Answered)
 
 
@@ -49,22 +50,26 @@ def projection_bytes_max() -> int:
     return min(limits.PROJECTION_BYTES_MAX, os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") // 4)
 
 
-async def run_build(job: BuildJob, advance: Callable[[Advanced], None]) -> Built:
-    """Build a projection. Raises SqlLimit, Fault."""
+async def run_build(job: BuildJob, advance: Callable[[Advanced], None], fetch: _Fetch) -> Built:
+    """Build a projection. Raises SqlLimit, Fault, and the errors of `fetch`."""
     with trio.move_on_after(limits.BUILD_S_MAX):
-        return await _run("build_child", job, Built, advance)
+        return await _run("build_child", job, Built, advance, fetch)
     raise SqlLimit(f"the tables of this volume could not be built within {limits.BUILD_S_MAX:.0f} s")
 
 
 async def run_query(job: QueryJob) -> Answered:
     """Run a query. Raises SqlDenied, SqlInvalid, SqlLimit, Fault."""
     with trio.move_on_after(job.timeout_s + _GRACE_S):
-        return await _run("query_child", job, Answered, lambda _: None)
+        return await _run("query_child", job, Answered, lambda _: None, None)
     raise SqlLimit(f"the query exceeded its time limit of {job.timeout_s} s")
 
 
 async def _run(
-    module: str, job: BuildJob | QueryJob, kind: type[ResultT], advance: Callable[[Advanced], None]
+    module: str,
+    job: BuildJob | QueryJob,
+    kind: type[ResultT],
+    advance: Callable[[Advanced], None],
+    fetch: _Fetch | None,
 ) -> ResultT:
     try:
         process = await trio.lowlevel.open_process(
@@ -81,10 +86,9 @@ async def _run(
     stream = process.stdio
     assert stream is not None
     try:
-        with suppress(trio.BrokenResourceError):  # its exit is reported below
-            await stream.send_all(msgspec.json.encode(job))
-        await stream.send_eof()
-        outcome = await _outcome(stream, advance)
+        await _send(stream, job)
+        while isinstance(outcome := await _outcome(stream, advance), NeedsGroup) and fetch is not None:
+            await _send(stream, os.fsencode(await fetch(outcome.group)))
         if isinstance(outcome, kind):
             return outcome
         if isinstance(outcome, Stopped):
@@ -97,8 +101,13 @@ async def _run(
             await process.wait()
 
 
+async def _send(stream: trio.abc.SendStream, message: object) -> None:
+    with suppress(trio.BrokenResourceError):  # the caller reports the child's exit
+        await stream.send_all(msgspec.json.encode(message) + b"\n")
+
+
 async def _outcome(stream: trio.abc.ReceiveStream, advance: Callable[[Advanced], None]) -> Message | str:
-    """Return the child's final message, or else the last line that it printed."""
+    """Return the child's request or final message, or else the last line that it printed."""
     pending, printed = b"", b""
     async for data in stream:
         *lines, pending = (pending + data).split(b"\n")

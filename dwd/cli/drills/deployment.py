@@ -16,6 +16,7 @@ from dwd.model.database_url import METADATA_VARIABLE
 from dwd.model.errors import Fault
 from dwd.operations.backup.core.drill_plan import Layout
 from dwd.operations.backup.io.scratch_area import ScratchArea
+from dwd.system.host.data_dir import stored_groups
 from dwd.system.host.durable_files import file_errors
 from dwd.system.host.key_source import KeySource
 from dwd.wire.admin.bricks import (
@@ -29,6 +30,7 @@ from dwd.wire.admin.bricks import (
     BrickRemoveRequest,
 )
 from dwd.wire.admin.cluster import NODE_LS, TOKEN_CREATE, NodeListRequest, TokenCreateRequest
+from dwd.wire.admin.partitions import PARTITION_LS, PartitionListRequest
 from dwd.wire.admin.protection import HEAL_STATUS, HealStatusRequest
 from dwd.wire.admin.protocol import Progress
 
@@ -124,6 +126,18 @@ class Deployment:
                 *self.key_arguments,
             )
             self.dwd(number, "serve", "--background", "--existing")
+        self._wait_for_groups()
+
+    def _wait_for_groups(self) -> None:
+        """Wait until every group other than the root group serves with a replica on each node."""
+
+        def unready() -> str:
+            groups = call_admin(self.node(1), PARTITION_LS, PartitionListRequest()).groups
+            late = (row for row in groups if row.state != "ok" or len(row.replicas) < len(self.layout.bricks))
+            return ", ".join(f"group {row.id} is {row.state} on {len(row.replicas)} nodes" for row in late if row.id)
+
+        if stored_groups(self.node(1)):
+            self.wait("starting the groups", unready)
 
     def move_to_bucket(self) -> None:
         """Migrate the first node's data to the scratch prefix, and remove its only disk brick."""

@@ -2,6 +2,8 @@
 
 Every retained checkpoint must stay usable. Garbage collection therefore keeps the segments that died after the oldest
 one, and a log in PostgreSQL is kept back to it.
+
+Each group has its own checkpoints. The root group's schedule drives those of the others, and reports the oldest.
 """
 
 import logging
@@ -14,12 +16,16 @@ import trio
 
 from dwd.codec.checkpoint import CheckpointSeal
 from dwd.daemon.feature import FeatureContext
-from dwd.model.errors import DwError, StoreFailed
+from dwd.model.errors import DwError, NotLeader, StoreFailed
 from dwd.model.ids import LogIndex
 from dwd.model.units import MIB, NS_PER_S
+from dwd.partitions.group_data import GroupData
+from dwd.statemachine.cluster.documents import find_document
+from dwd.statemachine.schema.keys import GROUP_PLACEMENTS
 from dwd.storage.metastore.bucket_checkpoints import BucketCheckpoints
 from dwd.storage.metastore.sqlite_snapshot import copy_bytes
 from dwd.system.runtime.background import run_periodic
+from dwd.system.runtime.concurrency import for_each
 from dwd.wire import metrics_node
 from dwd.wire.admin.overview import ProtectionRow
 from dwd.wire.metric import Reading
@@ -29,6 +35,7 @@ _STOP_BYTES_MAX: Final = 32 * MIB  # a larger state store is not uploaded at a s
 _STOP_S_MAX: Final = 10.0
 _UPLOAD_S_MIN: Final = 120.0  # timeout, in addition to the transfer time
 _BYTES_PER_S_MIN: Final = 1 * MIB
+_GROUPS_AT_ONCE: Final = 4
 _POLL_S: Final = 1.0
 _RETRY_S: Final = 10.0
 _LATE_INTERVALS: Final = 3
@@ -47,6 +54,7 @@ class BucketCheckpointer:
         self._logged_before = 0
         self._retained: list[CheckpointSeal] | None = None  # newest first; None until this leader has listed them
         self._verified_at = 0.0  # Unix time at which the newest checkpoint was known to be current
+        self._groups_as_of: dict[int, int] = {}  # the same for the other groups, on the root group's leader
         self._lock = trio.Lock()
         self._working = threading.Lock()  # a thread that was abandoned still holds it
 
@@ -58,7 +66,7 @@ class BucketCheckpointer:
 
     async def run(self) -> None:
         """Take the checkpoints that cannot wait for the schedule, until canceled. Runs on the leader."""
-        self._retained = None  # another leader may have replaced them
+        self._retained, self._groups_as_of = None, {}  # another leader may have replaced them
         await run_periodic(
             "bucket-checkpoint", _POLL_S, self._maintain, at_once=True, retry_on=DwError, retry_s=_RETRY_S
         )
@@ -72,19 +80,67 @@ class BucketCheckpointer:
         elif not self._is_wanted():
             if self._retained != []:  # the data is leaving the bucket, so they would name objects that are gone
                 await self._in_thread(self._checkpoints().clear, _UPLOAD_S_MIN)
+                await self._clear_groups_ended_by(self._context.consensus.applied)
                 self._retained = []
         elif self._retained is None:
             self._retained = await self._in_thread(self._checkpoints().find, _UPLOAD_S_MIN)
         elif not self._lock.locked() and (not self._retained or self._is_log_long()):
             await self.take()
+        else:
+            for group in self._context.groups.running().keys() - self._groups_as_of.keys():
+                if seals := await self._in_thread(self._checkpoints(group).find, _UPLOAD_S_MIN):
+                    self._groups_as_of[group] = seals[0].taken // NS_PER_S
 
     async def take(self, *, throttled: bool = True) -> None:
         """Upload a checkpoint if this node is the leader and the newest one is outdated. Raises DwError."""
         if self._is_wanted() and self._context.consensus.leads:
             async with self._lock:
-                await self._context.consensus.flush()
-                size = await trio.to_thread.run_sync(copy_bytes, self._context.data_dir.store)
-                await self._upload(_UPLOAD_S_MIN + size / _BYTES_PER_S_MIN, throttled=throttled)
+                await self._flush_and_upload(throttled=throttled)
+
+    async def include(self, index: int) -> None:
+        """Wait until a checkpoint includes a log index. Concurrent calls share an upload. Raises DwError."""
+        if not self._is_wanted():
+            return
+        await self._context.metadata.refresh()
+        async with self._lock:
+            if not self._context.consensus.leads:
+                raise NotLeader("the leader changed before it had uploaded a checkpoint; try again")
+            if not self._retained or self._retained[0].applied < index:
+                await self._flush_and_upload(throttled=False)
+
+    async def _flush_and_upload(self, *, throttled: bool) -> None:
+        await self._context.consensus.flush()
+        size = await trio.to_thread.run_sync(copy_bytes, self._context.data_dir.store)
+        await self._upload(_UPLOAD_S_MIN + size / _BYTES_PER_S_MIN, throttled=throttled)
+
+    async def take_in_groups(self) -> None:
+        """On the root group's leader, have every other group do take(). Raises the first DwError, after trying all."""
+        context, failures = self._context, list[DwError]()
+        if not (self._is_wanted() and context.consensus.leads):
+            return
+
+        async def take(group: int) -> None:
+            began = int(time.time())
+            try:
+                await GroupData(context.metadata, context.groups).checkpoint(group)
+            except DwError as failure:
+                failures.append(StoreFailed(f"group {group} has not uploaded a checkpoint: {failure}"))
+            else:
+                self._groups_as_of[group] = began
+
+        await for_each(context.groups.running(), _GROUPS_AT_ONCE, take)
+        if failures:
+            raise failures[0]
+        await self._clear_groups_ended_by(self.needed_from() or 0)
+
+    async def _clear_groups_ended_by(self, index: int) -> None:
+        """Delete the checkpoints of the groups that a state of the root group at `index` knows to have ended."""
+        placements = self._context.groups.placements()
+        if ended := {group for group, placement in placements.items() if not placement.replicas}:
+            for group in ended & await self._in_thread(self._checkpoints().groups, _UPLOAD_S_MIN):
+                document = find_document(self._context.metadata.state, GROUP_PLACEMENTS, str(group))
+                if document is not None and document.changed <= index:
+                    await self._in_thread(self._checkpoints(group).clear, _UPLOAD_S_MIN)
 
     async def at_stop(self) -> None:
         """Upload a final checkpoint if that is quick. A failure is logged, because the stop itself is clean."""
@@ -114,7 +170,9 @@ class BucketCheckpointer:
     def _as_of(self) -> int | None:
         if not (self._retained and self._context.consensus.leads):
             return None
-        return max(self._retained[0].taken // NS_PER_S, int(self._verified_at))
+        groups = self._groups_as_of.keys() & self._context.groups.running().keys()
+        own = max(self._retained[0].taken // NS_PER_S, int(self._verified_at))
+        return min([own, *(self._groups_as_of[group] for group in groups)])
 
     def _is_wanted(self) -> bool:
         record = self._context.buckets.present
@@ -124,13 +182,14 @@ class BucketCheckpointer:
         size = self._retained[0].length if self._retained else 0
         return self._logged_bytes() - self._logged_before > max(_LOG_BYTES_MIN, size)
 
-    def _checkpoints(self) -> BucketCheckpoints:
+    def _checkpoints(self, group: int | None = None) -> BucketCheckpoints:
         buckets = self._context.buckets
         if (record := buckets.present) is None:
             raise StoreFailed("the bucket has just been removed")
         if record.id not in self._context.segments.bricks:  # it may even belong to a recovered volume now
             raise StoreFailed(f"no checkpoint was uploaded: {buckets.url(record.id)} is offline")
-        return BucketCheckpoints(buckets.url(record.id), self._context.locations.identity.volume)
+        identity = self._context.locations.identity
+        return BucketCheckpoints(buckets.url(record.id), identity.volume, group or identity.group)
 
     async def _upload(self, timeout_s: float, *, throttled: bool) -> None:
         context, logged, finished = self._context, self._logged_bytes(), threading.Event()

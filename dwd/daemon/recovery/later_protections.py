@@ -1,5 +1,6 @@
 """Revocations, seals and profiles that are newer than a restored or recovered state."""
 
+import sqlite3
 import time
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
@@ -8,6 +9,7 @@ import msgspec
 from msgspec.structs import replace
 
 from dwd.model.ids import InodeNumber
+from dwd.model.partition_ids import partition_of
 from dwd.model.user import User
 from dwd.operations.backup.core.document_rules import USERS, parse_key, restored_key, suspended_kind
 from dwd.operations.backup.core.objects import Row
@@ -39,9 +41,34 @@ def review_users(state: State, *, suspend: bool) -> list[str]:
     return ["all users are suspended; review them with `dwd suspended ls`"]
 
 
-def carry_back(state: State, newest: Iterable[Row], *, has_credentials: bool) -> list[str]:
-    """Apply the newest backup's profiles and revocations to an older one. Describe them, and the later seals."""
-    notices, users, sealed = [], dict[str, User](), 0
+class LaterSeals:
+    """The seals in the newest backup, in which a file may belong to another group than in the restored one."""
+
+    def __init__(self, database: sqlite3.Connection) -> None:
+        self._run = database.execute
+        self._run("CREATE TABLE seals (number BLOB PRIMARY KEY, record BLOB) WITHOUT ROWID")
+        self._lacking = 0
+
+    def add(self, number: int, record: bytes) -> None:
+        """Note a seal."""
+        self._run("INSERT OR IGNORE INTO seals VALUES (?, ?)", (number.to_bytes(8), record))
+
+    def compare(self, state: State) -> None:
+        """Count the files of one restored group that lack their seals."""
+        for key, record in self._run("SELECT * FROM seals"):
+            number = InodeNumber(int.from_bytes(key))
+            if state.partitions.serves(partition_of(number)):
+                self._lacking += _lacks_seal(state, number, retention_rows.SEAL.decode(record))
+
+    def notices(self) -> Iterator[str]:
+        """Describe those files."""
+        if self._lacking:
+            yield f"{self._lacking} restored files lack the retention or legal hold that they have in the newest backup"
+
+
+def carry_back(state: State, newest: Iterable[Row], seals: LaterSeals, *, has_credentials: bool) -> list[str]:
+    """Apply the newest backup's profiles and revocations to an older one. Describe them, and note its seals."""
+    notices, users = [], dict[str, User]()
     for key, value in newest:
         kind, name = parse_key(key)
         if kind == USERS:
@@ -50,9 +77,7 @@ def carry_back(state: State, newest: Iterable[Row], *, has_credentials: bool) ->
             state.put(key, records.DOCUMENT.encode(replace(records.DOCUMENT.decode(value), changed=state.index)))
             notices.append(f"profile {name} was enabled after this backup, and is enabled in the restored volume")
         elif key.startswith(_SEALS):
-            sealed += _lacks_seal(state, InodeNumber(keys.number_of(key[1:])), retention_rows.SEAL.decode(value))
-    if sealed:
-        notices.append(f"{sealed} restored files lack the retention or legal hold that they have in the newest backup")
+            seals.add(keys.number_of(key[1:]), value)
     return [*notices, *_revoke(state, users, has_credentials=has_credentials)]
 
 

@@ -10,59 +10,59 @@ import shutil
 import tempfile
 import time
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import ExitStack, closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, nullcontext
 from functools import partial
-from itertools import count
 from pathlib import Path
 from typing import Final
 
 import attrs
 from msgspec.structs import replace
 
-from dwd.codec.mirror_set import MirrorSet
-from dwd.codec.volume_identity import BrickLocation, VolumeIdentity
+from dwd.codec.volume_identity import VolumeIdentity
 from dwd.daemon.config import ServeOptions
 from dwd.daemon.fips_check import check_fips
+from dwd.daemon.recovery.data_check import DataCheck
 from dwd.daemon.recovery.detach import detach, regions_to_detach
 from dwd.daemon.recovery.fencing import check_may_force, fence, has_peers, known_peers
+from dwd.daemon.recovery.installation import INDEXES_SKIPPED, group_identity, install
 from dwd.daemon.recovery.later_protections import review_users, undone_after
 from dwd.daemon.recovery.recovered_state import RecoveredState
 from dwd.daemon.recovery.surviving_bucket import SurvivingBucket, find_bucket
 from dwd.daemon.recovery.surviving_groups import SurvivingGroups, find_group, find_groups, retire_groups
 from dwd.daemon.recovery.surviving_volume import SurvivingVolume, find_survivor
+from dwd.daemon.recovery.unfinished import UNFINISHED, check_finished, is_unfinished, marked_unfinished
 from dwd.daemon.unlocking import unlock
 from dwd.model.buckets import bucket_url, is_url
 from dwd.model.database_url import EMBEDDED
 from dwd.model.errors import BadConfig, CorruptStore, DataBusy, DwError, NothingToDo, Refusal, StoreFailed
 from dwd.model.escaping import shown_name, shown_text
-from dwd.model.ids import LogIndex, NodeId, SessionId, Term
+from dwd.model.ids import LogIndex, NodeId, SessionId
+from dwd.model.partition_ids import ROOT_GROUP
 from dwd.model.units import NS_PER_S
-from dwd.partitions.core import reunion
-from dwd.partitions.core.flattening import own_count, placements_of
-from dwd.raft.configuration import Configuration, IndexedConfiguration
-from dwd.raft.record import encode_begin_behind
-from dwd.raft.types import NOBODY, HardState
+from dwd.operations.backup.io.bounded import DigestSet, scratch_database
+from dwd.partitions.core import recovery_plan, settlement
+from dwd.partitions.core.cuts import placements_of
+from dwd.partitions.core.directory import configuration
+from dwd.partitions.core.recovery_plan import Assignment
 from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.state import State
+from dwd.storage.bricks.buckets import present_bucket, present_bucket_url
 from dwd.storage.bricks.io.bucket_identity import check_superblock
 from dwd.storage.bricks.io.bucket_survey import BucketSurvey
 from dwd.storage.bricks.io.shard_survey import UNREFERENCED, ShardSurvey
-from dwd.storage.metastore.checkpoints import released_index, write_checkpoint
+from dwd.storage.metastore.checkpoints import released_index
 from dwd.storage.metastore.database_file import read_link
 from dwd.storage.metastore.diverged_file import check_not_diverged
-from dwd.storage.metastore.mirror import MirrorDirectory, read_set
+from dwd.storage.metastore.mirror import MirrorDirectory
 from dwd.storage.metastore.recovery_sources import NewestState, find_newest
 from dwd.storage.metastore.sqlite_store import SqliteStore
-from dwd.storage.metastore.wal_salvage import begin_again
 from dwd.system.host.brick_claims import claim_brick
 from dwd.system.host.data_dir import DIVERGED, DataDirectory
-from dwd.system.host.durable_files import sync_directory, sync_file
 from dwd.system.host.key_source import remember, source_of
 from dwd.system.host.user_files import expand_tilde
 from dwd.wire.admin.protocol import Progress
-from dwd.wire.admin.recovery import DAMAGED_FILES_MAX, RecoverReport, RecoverRequest
+from dwd.wire.admin.recovery import RecoverReport, RecoverRequest
 
-_INDEXES_SKIPPED: Final = 1 << 24  # lost changes had indexes that mounts and absent bricks may still hold
 _STEPS: Final = 4
 _MEMBER: Final = (
     "this node is a cluster member, and restoring older metadata could undo votes and changes that it acknowledged. "
@@ -84,8 +84,8 @@ _RELEASED: Final = (
     "free space was short, so data that was deleted or replaced after this state was not kept for it; restore the "
     "damaged files from a backup"
 )
+_SET_ASIDE: Final = f"shards that this state does not know are kept in BRICK/{UNREFERENCED}"
 _UNMOUNT: Final = "unmount every existing mount of this volume; its cache may show changes that were lost"
-_REUNITED: Final = "all partitions are now in the root group; `dwd partition split` distributes them again"
 _MISSING: Final = (
     "no copy of these partitions was found: {} (groups without metadata: {}). Copy groups/N from the data directory of "
     "a stopped node that has it, or name that node's bricks with --brick. With --abandon-partitions, they become empty "
@@ -215,13 +215,14 @@ class _Recovery:
                 )
             )
             if self.request.group is not None:
+                check_finished(self.data)
                 if damage:
                     raise Refusal(f"the root group's metadata on this node is damaged: {'; '.join(damage)}")
                 return self._force_group(stack, self.request.group, recovered.state, scratch, report)
             groups = SurvivingGroups()
             if not peers or self.request.force_new_cluster:  # otherwise their leaders repair them
                 groups = find_groups(stack, self.data, survivor, recovered.state, scratch)
-            damage += groups.damage
+            damage += (*groups.damage, *([UNFINISHED] if is_unfinished(self.data) else []))
             detaches = self.request.detach and region_rows.has_peers(recovered.state)
             if not (damage or survivor.adopted or detaches or (peers and self.request.force_new_cluster)):
                 return report
@@ -307,8 +308,9 @@ class _Recovery:
         state, version = recovered.state, max(self.survivor.identity.version, recovered.state.version)
         identity = replace(self.survivor.identity, version=version, database=False)
         is_fenced = bool(peers) or (state.find_node(identity.node) is not None and not (self.data / "cluster").is_dir())
-        highest = max((newest.highest, *(own_count(group.newest.highest) for group in groups.found.values())))
-        index = LogIndex(highest + _INDEXES_SKIPPED)
+        index = LogIndex(max(newest.highest, groups.highest_root_index) + INDEXES_SKIPPED)
+        planned = recovery_plan.plan(state.partitions, groups.tables) if groups.ids else {}
+        report = self._review_plan(state, groups, planned, report)
         self.show(Progress(2, _STEPS, "steps", "checking the shards"))
         state.begin(index, time.time_ns(), 0, SessionId(b""))
         bucket, report = self._take_bucket(recovered), self._review_protections(state, report)
@@ -322,37 +324,43 @@ class _Recovery:
         if is_fenced:
             recovered.forget_authority()
         recovered.close_sessions(keep_own=self._is_complete(newest) and not groups.ids)
-        if groups.ids:
-            report = self._reunite(recovered, groups, report)
         recovered.match_bricks(identity, self.survivor.superblocks)
-        recovered.follow_migration(survey)
-        recovered.follow_moved_shards(survey)
-        recovered.skip_used_numbers(survey)
-        recovered.flush(index)
-        total, paths, snapshots = recovered.damaged_files(survey, DAMAGED_FILES_MAX)
-        self.show(Progress(3, _STEPS, "steps", "installing the metadata"))
-        quarantined = survey.quarantine(state.names_segment, dry_run=self.data_dir is None)
-        warnings = [f"shards that this state does not know are kept in BRICK/{UNREFERENCED}"] if quarantined else []
+        with scratch_database() as database:
+            check = DataCheck(survey, DigestSet(database))
+            if groups.ids:
+                self._settle(recovered, groups, planned, check)
+            check.add(recovered)
+            self.show(Progress(3, _STEPS, "steps", "installing the metadata"))
+            report = check.finish(report)
+        warnings = [_SET_ASIDE] if report.shards_set_aside else []
         warnings += [_BUCKET_TAKEN] if bucket else []
-        warnings += [_RELEASED] if total and self._was_short_of_space(newest, groups) else []
+        warnings += [_RELEASED] if report.damaged_files_total and self._was_short_of_space(newest, groups) else []
         warnings += [_UNMOUNT] if report.may_be_lost or groups.ids else []
-        report = replace(
-            report,
-            damaged_files_total=total,
-            damaged_files=paths,
-            damaged_snapshots=snapshots,
-            shards_set_aside=quarantined,
-        )
         if self.data_dir is not None:
             if is_fenced:
                 fence(self.data, identity, state.find_node(identity.node))
             recovered.store.close()
-            warnings += self._install(self.data_dir, identity, index, newest, self.scratch)
-            if groups.ids:
-                retire_groups(self.data, groups.ids)
-            warnings += self._upload(self.data_dir, identity, bucket) if bucket else []
+            warnings += self._install(self.data_dir, identity, index, newest, groups)
+            warnings += _upload(bucket, self.data_dir, identity, groups) if bucket else []
             report = replace(report, replaced_files=shown_text(str(self.data / "damaged")))
         return replace(report, warnings=(*report.warnings, *_shown(*warnings)))
+
+    def _install(
+        self,
+        data_dir: DataDirectory,
+        identity: VolumeIdentity,
+        index: LogIndex,
+        newest: NewestState,
+        groups: SurvivingGroups,
+    ) -> list[str]:
+        """Put the states of all groups in place. Return warnings."""
+        warnings = []
+        with marked_unfinished(self.data) if groups.ids or is_unfinished(self.data) else nullcontext():
+            for group, found in groups.found.items():
+                warnings += found.install(self.survivor, group_identity(self.data, identity, group))
+            warnings += install(self.survivor, data_dir, identity, index, newest, self.scratch)
+            retire_groups(self.data, groups.ended)
+        return warnings
 
     def _review_protections(self, state: State, report: RecoverReport) -> RecoverReport:
         """Warn of the protections that may be lost, and suspend the users if that was requested."""
@@ -367,35 +375,51 @@ class _Recovery:
         bricks = self.survivor.bricks.values()
         return any(released_index(bricks, group) > state.reached for group, state in states.items())
 
-    def _reunite(self, recovered: RecoveredState, groups: SurvivingGroups, report: RecoverReport) -> RecoverReport:
-        """Return all partitions to the root group, and report what they may lack. Raises Refusal."""
-        state, group_states = recovered.state, groups.states
-        planned = reunion.plan(state, group_states)
-        paths = {partition: shown_name(path) for partition, path in reunion.paths(state, planned).items()}
-        missing = tuple(paths[returned.record.id] for returned in planned if returned.is_missing)
+    def _review_plan(
+        self, root: State, groups: SurvivingGroups, planned: Mapping[int, Assignment], report: RecoverReport
+    ) -> RecoverReport:
+        """Report what the partitions may lack. Raises Refusal."""
+        paths = _shown_paths(root, planned)
+        missing = tuple(path for partition, path in paths.items() if planned[partition].is_missing)
         if missing and not (self.request.abandon_partitions or self.request.dry_run):
             raise Refusal(_MISSING.format(", ".join(missing), ", ".join(map(str, groups.lost)) or "unknown"))
-        lost, warnings = list(report.may_be_lost), [_REUNITED]
-        for returned in (returned for returned in planned if returned.record.id in paths):
-            path, source = paths[returned.record.id], groups.found.get(returned.source or 0)
-            if returned.is_missing:
+        lost, warnings = list(report.may_be_lost), list(report.warnings)
+        for partition, path in paths.items():
+            assignment = planned[partition]
+            source = groups.found.get(assignment.group or 0)
+            if assignment.is_missing:
                 lost.append(f"everything in {path}")
             elif source is not None and (report.removed_nodes or not source.is_complete):
                 lost.append(f"changes made in {path} after {_format_time(_state_time(source.newest, source.changed))}")
-            elif returned.is_outdated:
-                lost.append(f"changes made in {path} since it left group {returned.source}")
-            if returned.is_unnamed:
-                warnings.append(
-                    f"partition {returned.record.id} is newer than the root group's state and is now {path}"
-                )
-        reunion.reunite(state, group_states, planned, set(groups.ids), partial(recovered.flush_if_full, state.index))
+            elif assignment.is_outdated:
+                lost.append(f"changes made in {path} since it left group {assignment.group}")
+            if assignment.is_unnamed:
+                warnings.append(f"partition {partition} is newer than the root group's state and is now {path}")
         return replace(
             report,
             may_be_lost=tuple(lost),
             missing_partitions=missing,
-            ended_groups=tuple(sorted(groups.ids)),
-            warnings=(*report.warnings, *warnings),
+            kept_groups=tuple(groups.found),
+            ended_groups=groups.ended,
+            warnings=tuple(warnings),
         )
+
+    def _settle(
+        self, recovered: RecoveredState, groups: SurvivingGroups, planned: Mapping[int, Assignment], check: DataCheck
+    ) -> None:
+        """Carry out a plan in the root group, and then in one group after another."""
+        root, identity = recovered.state, self.survivor.identity
+        in_volume = partial(_in_volume, _shown_paths(root, planned))
+        settlement.keep_assigned(root, planned)
+        settlement.publish(root, planned, partial(recovered.flush_if_full, root.index))
+        settlement.place_groups(root, identity.node, groups.found, groups.ended)
+        for group, found in groups.found.items():
+            self.show(Progress(2, _STEPS, "steps", f"checking the shards of group {group}"))
+            with found.opened(identity) as other:
+                root.volume.next_number = max(root.volume.next_number, other.state.volume.next_number)
+                settlement.configure(other.state, configuration(root, root.index, group, (identity.node,)))
+                settlement.keep_assigned(other.state, planned)
+                check.add(other, in_volume)
 
     def _force_group(
         self, stack: ExitStack, group: int, root: State, scratch: Path, report: RecoverReport
@@ -405,8 +429,8 @@ class _Recovery:
         if placement is None or not placement.founded or node not in placement.running:
             raise Refusal(f"node {node} has no replica of group {group}; see `dwd partition ls`")
         surviving_group = find_group(stack, self.data, self.survivor, group, scratch / "group.db")
-        state, as_of = surviving_group.recovered.state, _state_time(surviving_group.newest, surviving_group.changed)
-        if moved := reunion.disagreements(root, group, state):
+        as_of = _state_time(surviving_group.newest, surviving_group.changed)
+        if moved := recovery_plan.disagreements(root.partitions, surviving_group.table):
             raise Refusal(_DISAGREES.format(group, ", ".join(map(str, moved))))
         other_nodes = ", ".join(str(other) for other in placement.running if other != node)
         done = f"made this node the only member of group {group}"
@@ -423,22 +447,12 @@ class _Recovery:
         )
         if self.data_dir is None:
             return report
-        index, survey = LogIndex(surviving_group.newest.highest + _INDEXES_SKIPPED), ShardSurvey(self.survivor.bricks)
-        state.begin(index, time.time_ns(), 0, SessionId(b""))
-        surviving_group.recovered.close_sessions(keep_own=False)
-        surviving_group.recovered.skip_used_numbers(survey)
-        surviving_group.recovered.flush(index)
-        surviving_group.recovered.store.close()
-        data_dir = surviving_group.locked or stack.enter_context(closing(DataDirectory.open(surviving_group.directory)))
-        data_dir.finish_restoring()
-        staged = (scratch / "group.db").rename(data_dir.begin_restoring().store)
-        bricks = tuple(
-            BrickLocation(location.id, str((self.data / location.path).absolute()))
-            for location in self.survivor.identity.bricks
-        )
-        problems = self._install(
-            data_dir, replace(self.survivor.identity, group=group, bricks=bricks), index, surviving_group.newest, staged
-        )
+        url, brick = present_bucket_url(root), present_bucket(root)
+        survey = ShardSurvey(self.survivor.bricks, BucketSurvey(url, brick.id) if url and brick else None)
+        with surviving_group.opened(self.survivor.identity) as recovered:
+            recovered.skip_used_numbers(survey.highest_epoch())
+            recovered.flush(surviving_group.index)
+        problems = surviving_group.install(self.survivor, group_identity(self.data, self.survivor.identity, group))
         return replace(
             report,
             warnings=(*report.warnings, *_shown(*problems)),
@@ -459,55 +473,30 @@ class _Recovery:
             recovered.match_bucket(bucket.url, bucket.superblock)
         return bucket
 
-    @staticmethod
-    def _upload(data_dir: DataDirectory, identity: VolumeIdentity, bucket: SurvivingBucket) -> list[str]:
-        """Store the new state in the bucket, so that a second recovery continues from it. Return warnings."""
-        try:
-            with closing(SqliteStore.open(data_dir.store, identity.volume)):
-                bucket.checkpoints.upload(data_dir.store, identity, None)
-        except DwError as failure:
-            return [f"no checkpoint was uploaded: {failure}"]
-        return []
 
-    def _install(
-        self, data_dir: DataDirectory, identity: VolumeIdentity, index: LogIndex, newest: NewestState, scratch: Path
-    ) -> list[str]:
-        """Put the new state in place with a log that starts after it. Return warnings."""
-        members = Configuration((identity.node,))
-        hard_state = HardState(Term(newest.term + 1), NOBODY, index, (IndexedConfiguration(index, members),))
-        sync_file(scratch)
-        scratch.chmod(0o600)
-        record = encode_begin_behind(hard_state, index, members)
-        sequence = newest.sequence + 2  # the gap keeps a mirror from being continued, should it outlive a crash here
-        begin_again(scratch.parent.parent / data_dir.wal.name, identity.volume, [(sequence, record)])
-        for path in (data_dir.high_water_mark, data_dir.path / DIVERGED):
-            path.unlink(missing_ok=True)
-        earlier = data_dir.path / "damaged"
-        with suppress(FileNotFoundError):
-            earlier.rename(next(path for n in count(1) if not (path := earlier.with_suffix(f".{n}")).exists()))
-        sync_directory(data_dir.path)
-        data_dir.end_restoring()
-        self._retire_mirrors(data_dir, identity)
-        data_dir.put_identity(identity)
-        bricks = list(self.survivor.bricks.values())
-        if self.survivor.bucket is not None and not bricks:
-            return []
-        try:
-            with closing(SqliteStore.open(data_dir.store, identity.volume)):
-                return write_checkpoint(data_dir.store, identity, bricks, identity.protection.m + 1, None)[1]
-        except StoreFailed as failure:
-            return [str(failure)]
+def _upload(
+    bucket: SurvivingBucket, data_dir: DataDirectory, identity: VolumeIdentity, groups: SurvivingGroups
+) -> list[str]:
+    """Store the new states in the bucket, so that a second recovery continues from them. Return warnings."""
+    directories = {ROOT_GROUP: data_dir.path, **{group: found.directory for group, found in groups.found.items()}}
+    try:
+        for group in sorted(directories, reverse=True):  # the target of a move before its source
+            path = directories[group] / data_dir.store.relative_to(data_dir.path)
+            with closing(SqliteStore.open(path, identity.volume)):
+                bucket.checkpoints(group).upload(path, replace(identity, group=group), None)
+    except DwError as failure:
+        return [f"no checkpoint was uploaded: {failure}"]
+    return []
 
-    def _retire_mirrors(self, data_dir: DataDirectory, identity: VolumeIdentity) -> None:
-        """Record that no mirror is current, because their logs do not continue the new one."""
-        mirrors = [MirrorDirectory.of(path, identity.group) for path in self.survivor.bricks.values()]
-        sets = [found for found in (read_set(data_dir.set), *(mirror.read_set() for mirror in mirrors)) if found]
-        if sets:
-            newest = max(sets, key=lambda found: found.generation)
-            retired = MirrorSet(newest.generation + 1, (), newest.wanted, identity)
-            data_dir.put_set(retired)
-            for mirror in mirrors:
-                mirror.write_set(retired)
+
+def _shown_paths(root: State, planned: Mapping[int, Assignment]) -> dict[int, str]:
+    return {partition: shown_name(path) for partition, path in recovery_plan.paths(root, planned).items()}
+
+
+def _in_volume(paths: Mapping[int, str], shown: str) -> str:
+    """Convert a path of a group other than the root group, which begins with the id of a partition."""
+    partition, separator, rest = shown[1:].partition("/")
+    return paths[int(partition)] + separator + rest if partition.isdecimal() and int(partition) in paths else shown
 
 
 def _source(newest: NewestState) -> str:

@@ -158,10 +158,10 @@ class RecoveredState:
             if tuple(bricks) != segment.bricks:
                 self.state.put_segment(replace(segment, bricks=tuple(bricks)))
 
-    def skip_used_numbers(self, survey: ShardSurvey) -> None:
+    def skip_used_numbers(self, highest_epoch: Epoch) -> None:
         """Advance the epoch and the inode counter past anything that lost changes may have used."""
         volume = self.state.volume
-        volume.epoch = Epoch(max(volume.epoch, survey.highest_epoch()) + _EPOCHS_SKIPPED)
+        volume.epoch = Epoch(max(volume.epoch, highest_epoch) + _EPOCHS_SKIPPED)
         volume.next_number = InodeNumber(volume.next_number + _INODES_SKIPPED)
         self.state.put_volume()
 

@@ -9,10 +9,10 @@ import secrets
 import shutil
 import socket
 import threading
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from functools import partial
-from itertools import chain, zip_longest
+from itertools import chain, groupby
 from pathlib import Path
 from typing import Final
 
@@ -27,7 +27,8 @@ from dwd.daemon.config import CONFIG_NAME, ServeOptions, keep_choices, with_conf
 from dwd.daemon.create_volume import plan_volume
 from dwd.daemon.fips_check import check_fips
 from dwd.daemon.recovery.audit_copies import AuditRestorer
-from dwd.daemon.recovery.later_protections import carry_back, undone_after
+from dwd.daemon.recovery.installation import group_identity
+from dwd.daemon.recovery.later_protections import LaterSeals, carry_back, undone_after
 from dwd.daemon.unlocking import with_encoding
 from dwd.ec.segment_image import build_shards
 from dwd.model.cluster_version import NEWEST, SECURITY
@@ -35,9 +36,10 @@ from dwd.model.errors import CorruptStore, FormatTooNew, ObjectArchived, VolumeM
 from dwd.model.escaping import shown_name, shown_text
 from dwd.model.ids import ROOT, BrickId, LogIndex, NodeId, SessionId, ShardIndex, Term
 from dwd.model.limits import SHARDS_MAX
+from dwd.model.partition_ids import GROUPS, ROOT_GROUP, group_of_index
 from dwd.model.protection import Protection, parse_protection
 from dwd.model.segment import Segment
-from dwd.model.topology import Level, default_domain
+from dwd.model.topology import BrickAdminState, Level, default_domain
 from dwd.model.units import MIB
 from dwd.operations.backup.core.document_rules import RULES, restored_key, suspended_kind
 from dwd.operations.backup.core.manifest import Manifest
@@ -49,7 +51,7 @@ from dwd.operations.backup.core.standalone import (
     reserve_region_ids,
     without_regions,
 )
-from dwd.operations.backup.io.bounded import in_parallel
+from dwd.operations.backup.io.bounded import in_parallel, scratch_database
 from dwd.operations.backup.io.decryption import BackupDecoder, unlock_backup
 from dwd.operations.backup.io.repository import (
     UNPINNED,
@@ -60,6 +62,7 @@ from dwd.operations.backup.io.repository import (
     no_progress,
     open_repository,
 )
+from dwd.partitions.core import settlement
 from dwd.placement.rendezvous import Candidate, ShardPlacer
 from dwd.raft.configuration import Configuration
 from dwd.raft.record import encode_begin_behind
@@ -68,6 +71,7 @@ from dwd.security.audit.core.records import Event
 from dwd.security.audit.io.directory import AuditDirectory
 from dwd.security.compliance.restores import authorize_restore
 from dwd.statemachine.schema import keys, records
+from dwd.statemachine.schema.partition_commands import SyncGroup
 from dwd.statemachine.schema.state import State
 from dwd.storage.bricks.io.directory import BrickDirectory, create_brick
 from dwd.storage.metastore.keyring import key_of
@@ -76,7 +80,7 @@ from dwd.storage.metastore.sqlite_file import SqliteFile
 from dwd.storage.metastore.sqlite_store import SqliteStore
 from dwd.storage.metastore.wal_file import open_wal
 from dwd.storage.segments.segments import PAYLOAD_SLACK
-from dwd.system.host.data_dir import AUDIT, CVE, DRILLS, RUNBOOKS, DataDirectory
+from dwd.system.host.data_dir import AUDIT, CVE, DRILLS, RUNBOOKS, DataDirectory, group_directory
 from dwd.system.host.durable_files import file_errors, read_small, replace_file
 from dwd.system.host.key_source import KeySource, remember
 from dwd.system.host.wall_clock import SystemClock
@@ -184,7 +188,7 @@ def _remove_incomplete(data_dir: DataDirectory) -> None:
                 for name in ("shards", "spare", "superblock.copy", "superblock"):
                     _remove(brick / name)
         own_bricks = [data_dir.brick(location.path) for location in identity.bricks if not os.path.isabs(location.path)]
-        for path in (*own_bricks, data_dir.wal, data_dir.store.parent, data_dir.path / AUDIT):
+        for path in (*own_bricks, data_dir.wal, data_dir.store.parent, data_dir.path / AUDIT, data_dir.path / GROUPS):
             _remove(path)
         if own_bricks and own_bricks[0].parent.is_dir() and not any(own_bricks[0].parent.iterdir()):
             own_bricks[0].parent.rmdir()
@@ -199,7 +203,7 @@ def _remove(path: Path) -> None:
 
 @attrs.define(eq=False)
 class _Restore:
-    """The writing of a new volume's store, shards and log."""
+    """The writing of a new volume's stores, shards and logs."""
 
     _repository: Repository
     _manifest: Manifest
@@ -211,44 +215,94 @@ class _Restore:
     _sources: list[KeySource]
     review: list[str] = attrs.Factory(list)
     _done: int = 0
+    _directories: dict[int, DataDirectory] = attrs.Factory(dict)  # by group
+    _bricks: dict[BrickId, tuple[BrickDirectory, threading.Lock]] = attrs.Factory(dict)
 
     def run(self, emergency: str) -> int:
-        """Write everything but the identity, and return the cluster version."""
-        data_dir, volume = self._data_dir, self._identity.volume
-        applied = LogIndex(self._manifest.log_index + 1)  # above the `changed` of every restored row
-        data_dir.store.parent.mkdir(mode=0o700)
-        SqliteStore.create(data_dir.store, volume)
-        entries = self._repository.entries(self._manifest)
+        """Write everything but the node's identity, one group at a time, and return the cluster version."""
+        manifest = self._manifest
         try:
-            first_segment = self._load_rows(entries)
-            with closing(SqliteStore.open(data_dir.store, volume)) as store:
-                state = State(store)
-                if not state.exists or state.find_inode(ROOT) is None:
-                    raise CorruptStore(f"backup {self._manifest.id} has no root directory")
-                self._authorize(state, emergency)  # before any file data is written
-                self._load_segments(state, chain(first_segment, entries))
+            with ExitStack() as stack:
+                seals = LaterSeals(stack.enter_context(scratch_database(encrypted=self._decoder.key is not None)))
+                self._create_stores(stack)
+                entries = self._load_rows(self._repository.entries(manifest))
+                with self._opened(ROOT_GROUP, manifest.log_index) as state:
+                    self._authorize(state, emergency)  # before any file data is written
+                    self._create_bricks(stack)
+                    self._load_segments(state, entries)
+                    self._convert_root(state, seals)
+                    self._record(self._authorize(state, emergency))  # a later backup may have revoked the grant
+                    version = state.version
+                for group in manifest.groups:
+                    with self._opened(group.id, group.log_index) as state:
+                        self._load_segments(state, entries)
+                        self._convert_group(state, version)
+                        seals.compare(state)
+                if next(entries, None) is not None:
+                    raise self._mismatch()
                 self._repository.target.finish()
-                state.begin(applied, 0, 0, SessionId(b""))
-                pin_above_realms(state)
-                reserve_region_ids(state, self._manifest.last_region)
-                release_leftovers(state)
-                self.review += self._review(state)
-                self._record(self._authorize(state, emergency))  # a later backup may have revoked the grant
-                if self._codec.is_active and state.version < SECURITY:
-                    state.put_version(SECURITY)
-                store.mark_applied(applied)
-                store.begin_flush()
-                store.write_flush()
-                store.end_flush()
-                version = state.version
+                self.review += seals.notices()
         except UNDECODABLE as error:
-            raise CorruptStore(f"backup {self._manifest.id} has a row that cannot be decoded: {error}") from error
+            raise CorruptStore(f"backup {manifest.id} has a row that cannot be decoded: {error}") from error
+        return version
+
+    def _create_stores(self, stack: ExitStack) -> None:
+        self._directories[ROOT_GROUP] = self._data_dir
+        for group in self._manifest.groups:
+            path = group_directory(self._data_dir.path, group.id)
+            self._directories[group.id] = stack.enter_context(closing(DataDirectory.open(path)))
+        for directory in self._directories.values():
+            directory.store.parent.mkdir(mode=0o700)
+            SqliteStore.create(directory.store, self._identity.volume)
+
+    def _create_bricks(self, stack: ExitStack) -> None:
+        for location in self._identity.bricks:
+            brick = create_brick(self._data_dir.brick(location.path), self._identity.volume, location.id)
+            self._bricks[location.id] = (stack.enter_context(closing(brick)), threading.Lock())
+
+    @contextmanager
+    def _opened(self, group: int, log_index: int) -> Iterator[State]:
+        """Open a group's loaded rows for changes, and afterward begin its log."""
+        data_dir, volume = self._directories[group], self._identity.volume
+        applied = LogIndex(log_index + 1)  # above the `changed` of every restored row
+        with closing(SqliteStore.open(data_dir.store, volume)) as store:
+            state = State(store)
+            if not state.exists or state.find_inode(ROOT) is None:
+                raise CorruptStore(f"backup {self._manifest.id} has no root directory")
+            if not state.partitions.group.id == group_of_index(applied) == group:
+                raise CorruptStore(f"backup {self._manifest.id} does not have the rows of group {group}")
+            state.begin(applied, 0, 0, SessionId(b""))
+            yield state
+            settlement.end_moves(state)
+            release_leftovers(state)
+            store.mark_applied(applied)
+            store.begin_flush()
+            store.write_flush()
+            store.end_flush()
         wal, _ = open_wal(data_dir.wal, volume)
         with closing(wal):
             members = Configuration((self._identity.node,))
             wal.append(encode_begin_behind(HardState(Term(1), NodeId(0), applied), applied, members))
             wal.sync()
-        return version
+
+    def _convert_root(self, state: State, seals: LaterSeals) -> None:
+        pin_above_realms(state)
+        reserve_region_ids(state, self._manifest.last_region)
+        settlement.place_groups(state, self._identity.node, [group.id for group in self._manifest.groups])
+        self.review += self._review(state, seals)
+        seals.compare(state)
+        if self._codec.is_active and state.version < SECURITY:
+            state.put_version(SECURITY)
+
+    def _convert_group(self, state: State, version: int) -> None:
+        """Give a group its identity and the new bricks, so that it can read before the root group has reached it."""
+        group, node = state.partitions.group.id, self._identity.node
+        settlement.configure(state, SyncGroup(group, 0, (node,), version, state.volume.read_level, ()))
+        for brick, _ in self._bricks.values():
+            settings = (1.0, BrickAdminState.ACTIVE, default_domain(node).text, "", 0)
+            state.put_brick(records.BrickRecord(LogIndex(0), brick.id, brick.uuid, node, *settings))
+        identity = replace(self._identity, made=True, version=version)
+        self._directories[group].put_identity(group_identity(self._data_dir.path, identity, group))
 
     def _authorize(self, state: State, emergency: str) -> Event | None:
         detail = {"backup": self._manifest.id, "host": socket.gethostname()}
@@ -260,7 +314,7 @@ class _Restore:
             directory = AuditDirectory(self._data_dir.path / AUDIT, f"dwfs/{volume.hex()}/{node}", key_of(volume))
             directory.create().append([event])
 
-    def _review(self, state: State) -> Iterator[str]:
+    def _review(self, state: State, seals: LaterSeals) -> Iterator[str]:
         """Apply the protections of the target's newest backup, and yield what an administrator must check."""
         repository = self._repository
         yield undone_after(self._manifest.created)
@@ -268,7 +322,7 @@ class _Restore:
             try:
                 newest = repository.load(latest).manifest
                 rows = unlock_backup(repository, newest, self._sources).all_rows(repository, newest)
-                yield from carry_back(state, rows, has_credentials=newest.key is not None)
+                yield from carry_back(state, rows, seals, has_credentials=newest.key is not None)
             except (*UNUSABLE, *UNDECODABLE, ObjectArchived, WrongKey) as error:
                 yield f"the revocations, seals and profiles of the newest backup are unknown: {error}"
         if kinds := [kind for kind in RULES if any(state.store.range(*keys.documents(suspended_kind(kind)), 1))]:
@@ -282,8 +336,8 @@ class _Restore:
         self._done += 1
         self._show(Progress(self._done, self._manifest.objects, "objects", "restored"))
 
-    def _load_rows(self, entries: Iterator[Entry]) -> list[Entry]:
-        """Load the chunks of rows, and return the entry that follows them, if any."""
+    def _load_rows(self, entries: Iterator[Entry]) -> Iterator[Entry]:
+        """Load the chunks of rows, and return the entries that follow them."""
         following: list[Entry] = []
 
         def reads() -> Iterator[tuple[int, Callable[[], bytes]]]:
@@ -293,15 +347,20 @@ class _Restore:
                     return
                 yield entry.length, self._repository.reader(entry)
 
+        for group, chunks in groupby(enumerate(in_parallel(reads())), lambda chunk: self._manifest.group_at(chunk[0])):
+            self._load_group(group, (content for _, content in chunks))
+        return chain(following, entries)
+
+    def _load_group(self, group: int, chunks: Iterable[bytes]) -> None:
         domain = default_domain(self._identity.node)
         placer = ShardPlacer(
             Candidate(brick.id, 1.0, domain.at(Level.BRICK, brick.id)) for brick in self._identity.bricks
         )
         original = parse_protection(self._manifest.protection)
-        with closing(SqliteFile.open(self._data_dir.store, self._identity.volume)) as file:
+        with closing(SqliteFile.open(self._directories[group].store, self._identity.volume)) as file:
             batch: list[Row] = []
             size = 0
-            for content in in_parallel(reads()):
+            for content in chunks:
                 for key, value in self._decoder.rows(content):
                     if key and is_backed_up(key):
                         batch.append((restored_key(key), self._converted(key, value, placer, original)))
@@ -312,8 +371,7 @@ class _Restore:
                     file.write(batch, LogIndex(0))
                     batch, size = [], 0
                 self._advance()
-            file.write([*batch, *self._audit.finish()], LogIndex(0))
-        return following
+            file.write([*batch, *(self._audit.finish() if group == ROOT_GROUP else ())], LogIndex(0))
 
     def _converted(self, key: bytes, value: bytes, placer: ShardPlacer, original: Protection) -> bytes:
         """Return a row's value for the new volume, in which each segment has new bricks."""
@@ -331,29 +389,22 @@ class _Restore:
         """Return whether an object can hold a segment. A sealed one is compared when it has been decrypted."""
         return self._decoder.seals_segments or entry == Entry(Kind.SEGMENT, segment.digest, segment.stored_length)
 
+    def _mismatch(self) -> CorruptStore:
+        return CorruptStore(f"the objects of backup {self._manifest.id} do not match its segment table")
+
     def _load_segments(self, state: State, entries: Iterator[Entry]) -> None:
         def writes() -> Iterator[tuple[int, Callable[[], Segment | None]]]:
-            for segment, entry in zip_longest(state.segments(b"S"), entries):
-                if segment is None or entry is None or not self._matches(segment, entry):
-                    raise CorruptStore(f"the objects of backup {self._manifest.id} do not match its segment table")
-                yield entry.length, partial(self._write, bricks, segment, self._repository.reader(entry))
+            for segment in state.segments(b"S"):
+                if (entry := next(entries, None)) is None or not self._matches(segment, entry):
+                    raise self._mismatch()
+                yield entry.length, partial(self._write, segment, self._repository.reader(entry))
 
-        with ExitStack() as stack:
-            bricks = {}
-            for location in self._identity.bricks:
-                brick = create_brick(self._data_dir.brick(location.path), self._identity.volume, location.id)
-                bricks[location.id] = (stack.enter_context(closing(brick)), threading.Lock())
-            for changed in in_parallel(writes()):
-                if changed is not None:
-                    state.store.put(keys.segment(changed.id), records.SEGMENT.encode(changed))
-                self._advance()
+        for changed in in_parallel(writes()):
+            if changed is not None:
+                state.store.put(keys.segment(changed.id), records.SEGMENT.encode(changed))
+            self._advance()
 
-    def _write(
-        self,
-        bricks: Mapping[BrickId, tuple[BrickDirectory, threading.Lock]],
-        segment: Segment,
-        read: Callable[[], bytes],
-    ) -> Segment | None:
+    def _write(self, segment: Segment, read: Callable[[], bytes]) -> Segment | None:
         """Write a segment with the new volume's key and compression, and return its record if that has changed."""
         data, codec = self._decoder.data(segment, read()), self._codec
         buffer = bytearray(stored_bytes_max(segment.length) + PAYLOAD_SLACK)
@@ -363,7 +414,7 @@ class _Restore:
         length = segment.length if transform is None else transform.stored_length
         image = build_shards(self._identity.volume, segment.id, segment.protection, buffer, length)
         for index, (number, shard) in enumerate(zip(segment.bricks, image.shards, strict=True)):
-            brick, writing = bricks[number]
+            brick, writing = self._bricks[number]
             with writing:
                 brick.write_shard(segment.id, ShardIndex(index), shard)
         written = replace(segment, descriptor=image.digest).transformed(transform, segment.length)

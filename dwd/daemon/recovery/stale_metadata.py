@@ -27,9 +27,10 @@ async def check_not_stale(data: Path, volume: VolumeId, state: State, last: LogI
     """
     if not state.exists or (url := present_bucket_url(state)) is None:
         return
+    checkpoints = BucketCheckpoints(url, volume, state.partitions.group.id)
     try:
         with trio.fail_after(_WAIT_S):
-            seals = await trio.to_thread.run_sync(BucketCheckpoints(url, volume).find, abandon_on_cancel=True)
+            seals = await trio.to_thread.run_sync(checkpoints.find, abandon_on_cancel=True)
     except (DwError, trio.TooSlowError) as failure:
         _log.warning("could not compare the metadata with the checkpoints in %s: %s", url, str(failure) or "timeout")
         return

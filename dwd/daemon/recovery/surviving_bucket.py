@@ -9,6 +9,7 @@ import attrs
 from dwd.codec.checkpoint import CheckpointSeal
 from dwd.codec.superblock import Superblock
 from dwd.model.errors import NotFound
+from dwd.model.partition_ids import ROOT_GROUP
 from dwd.storage.bricks.io.bucket_identity import examine_prefix, replace_superblock
 from dwd.storage.metastore.bucket_checkpoints import BucketCheckpoints
 from dwd.storage.metastore.recovery_sources import Base
@@ -16,23 +17,22 @@ from dwd.storage.metastore.recovery_sources import Base
 
 @attrs.frozen
 class SurvivingBucket:
-    """A bucket brick and its checkpoints, newest first."""
+    """A bucket brick and the root group's checkpoints, newest first."""
 
     url: str
     superblock: Superblock
     seals: Sequence[CheckpointSeal]
 
-    @property
-    def checkpoints(self) -> BucketCheckpoints:
-        """The store of its checkpoints."""
-        return BucketCheckpoints(self.url, self.superblock.volume)
+    def checkpoints(self, group: int = ROOT_GROUP) -> BucketCheckpoints:
+        """Return the store of a group's checkpoints."""
+        return BucketCheckpoints(self.url, self.superblock.volume, group)
 
-    def bases(self) -> list[Base]:
-        """Return the checkpoints as sources of a state."""
-        store = self.checkpoints
+    def bases(self, group: int = ROOT_GROUP) -> list[Base]:
+        """Return a group's checkpoints as sources of a state."""
+        store = self.checkpoints(group)
         return [
             Base("checkpoint", store.location(seal), partial(store.extract, seal), seal.applied, seal.taken)
-            for seal in self.seals
+            for seal in (self.seals if group == ROOT_GROUP else store.find())
         ]
 
     def taken_over(self) -> "SurvivingBucket":

@@ -9,18 +9,18 @@ import trio
 from dwd.daemon.feature import Feature, FeatureContext
 from dwd.daemon.recovery.audit_copies import AuditSource
 from dwd.daemon.recovery.suspended import Suspended
-from dwd.daemon.volume_cuts import remove_cuts, write_cuts
+from dwd.daemon.store_copies import remove_copy
+from dwd.daemon.volume_cuts import remove_cuts, volume_cuts
 from dwd.model.errors import BrickFault, NoSpace, NotServed
 from dwd.monitoring.sources import MonitoringSource
 from dwd.operations.backup.archived_targets import ArchivedTargets
 from dwd.operations.backup.core.public_keys import key_report
 from dwd.operations.backup.core.source_protocol import CHECKPOINT_NAME, SOCKET_NAME
-from dwd.operations.backup.source import BackupSource
+from dwd.operations.backup.source import BackupSource, Cuts
 from dwd.partitions.group_data import GroupData
 from dwd.security.audit.core.arguments import recorded_arguments
 from dwd.servers.admin.server import ShowProgress, bind
 from dwd.statemachine.schema import region_rows
-from dwd.system.host.data_dir import DataDirectory
 from dwd.system.net.unix_listener import open_listener
 from dwd.wire.admin.backup import (
     AUDIT_BLOCKS,
@@ -40,6 +40,7 @@ from dwd.wire.admin.backup import (
 def connect(context: FeatureContext) -> Feature:
     """Return the feature's commands, tasks and reports."""
     groups = GroupData(context.metadata, context.groups)
+    checkpoint = context.data_dir.store.with_name(CHECKPOINT_NAME)
     source = BackupSource(
         context.metadata,
         context.segments,
@@ -47,9 +48,10 @@ def connect(context: FeatureContext) -> Feature:
         context.garbage.holds,
         groups,
         partial(_prepare, context, groups),
+        partial(volume_cuts, context, checkpoint, "a backup", pause=True),
         partial(_offer, context),
     )
-    _remove_checkpoint(context.data_dir)
+    remove_cuts(checkpoint, checkpoint.with_name(SOCKET_NAME))
 
     async def create(request: BackupCreateRequest, show: ShowProgress) -> BackupCreateReport:
         return await source.serve(show, recorded_arguments(request)["target"])
@@ -99,18 +101,13 @@ async def _prepare(context: FeatureContext, groups: GroupData) -> list[str]:
 
 
 @asynccontextmanager
-async def _offer(context: FeatureContext) -> AsyncIterator[trio.SocketListener]:
+async def _offer(context: FeatureContext, cuts: Cuts) -> AsyncIterator[trio.SocketListener]:
     """Write a checkpoint, and listen on a socket to which only the daemon's user and root can connect."""
     data_dir = context.data_dir
-    await context.consensus.flush()
-    await context.metadata.barrier()
     try:
-        await write_cuts(context, data_dir.store.with_name(CHECKPOINT_NAME), "a backup")
+        await cuts.write_root()
+        await context.metadata.barrier()
         async with open_listener(data_dir.store.parent, SOCKET_NAME) as listener:
             yield listener
     finally:
-        _remove_checkpoint(data_dir)
-
-
-def _remove_checkpoint(data_dir: DataDirectory) -> None:
-    remove_cuts(data_dir.store.with_name(CHECKPOINT_NAME), data_dir.store.with_name(SOCKET_NAME))
+        remove_copy(data_dir.store.with_name(CHECKPOINT_NAME), data_dir.store.with_name(SOCKET_NAME))

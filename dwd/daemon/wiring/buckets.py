@@ -1,6 +1,6 @@
 """Wiring of bucket bricks: their client, their cache and their reports."""
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Final
 
 import attrs
@@ -9,6 +9,9 @@ import trio
 from dwd.daemon.feature import Feature, FeatureContext
 from dwd.model.errors import DwError
 from dwd.monitoring.sources import MonitoringSource
+from dwd.statemachine.schema.commands import Command
+from dwd.statemachine.schema.outcomes import Outcome
+from dwd.statemachine.schema.partition_commands import ActivatePartition
 from dwd.storage.bricks.buckets import Buckets
 from dwd.storage.bricks.io.archived_shards import KEYS_MAX
 from dwd.storage.bricks.io.bucket import BucketBrick
@@ -35,6 +38,7 @@ class _BucketMonitor:
     _segments: Segments
     _traffic: BucketTraffic
     _cache: DiskCache
+    _cache_limit: Callable[[], int]
 
     async def trim(self) -> None:
         """Give back memory and disk space until cancelled."""
@@ -44,6 +48,7 @@ class _BucketMonitor:
     async def _trim_when_due(self) -> None:
         await trio.sleep(_TRIM_S)
         self._segments.bucket_reader.release()
+        self._cache.limit = self._cache_limit()
         if self._cache.size:
             await trio.to_thread.run_sync(self._cache.trim, abandon_on_cancel=True)
 
@@ -112,7 +117,19 @@ def connect(context: FeatureContext, traffic: BucketTraffic) -> Feature:
     """Return the feature's tasks and reports."""
     cache = DiskCache(context.data_dir.path / CACHE, context.options.cache_bytes)
     context.segments.bucket_reader.cache = cache if cache.limit else None
-    monitor = _BucketMonitor(context.buckets, context.segments, traffic, cache)
+    bricks = context.segments.brick_set
+
+    def cache_limit() -> int:
+        return context.options.cache_bytes // context.admin.throttle.sharers()
+
+    def applied(command: Command, _: Outcome) -> None:
+        """List the objects of a partition that has arrived, and migrate its data if necessary."""
+        if type(command.operation) is ActivatePartition and bricks.bucket is not None:
+            bricks.renew(bricks.bucket)
+
+    if context.locations.identity.group:
+        context.consensus.on_applied.append(applied)
+    monitor = _BucketMonitor(context.buckets, context.segments, traffic, cache, cache_limit)
     return Feature(
         monitoring=MonitoringSource(monitor.symptoms, monitor.readings, monitor.rows),
         tasks=(context.segments.bucket_reader.run, monitor.trim, monitor.probe_protection),

@@ -14,7 +14,7 @@ from dwd.catalog.io.processes import MemoryFile, projection_bytes_max, run_build
 from dwd.catalog.monitor import CatalogMonitor
 from dwd.catalog.projections import Projections
 from dwd.daemon.feature import Feature, FeatureContext
-from dwd.daemon.volume_cuts import remove_cuts, write_cuts
+from dwd.daemon.volume_cuts import remove_cuts, volume_cuts
 from dwd.monitoring.sources import MonitoringSource
 from dwd.partitions.group_data import GroupData
 from dwd.servers.admin.server import bind
@@ -50,7 +50,6 @@ async def _build(
 ) -> tuple[MemoryFile, Built]:
     identity, file = context.locations.identity, MemoryFile()
     await context.audit.flush()
-    await context.consensus.flush()
     bricks = context.admin.status_service.bricks()
     job = BuildJob(
         descriptor=file.descriptor,
@@ -63,8 +62,9 @@ async def _build(
         bytes_max=projection_bytes_max(),
     )
     try:
-        await write_cuts(context, checkpoint, "a query")
-        return file, await run_build(job, advance)
+        async with volume_cuts(context, checkpoint, "a query", pause=False) as cuts:
+            await cuts.write_root()
+            return file, await run_build(job, advance, cuts.fetch)
     finally:
         with trio.CancelScope(shield=True):
             await trio.to_thread.run_sync(remove_cuts, checkpoint)

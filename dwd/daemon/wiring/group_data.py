@@ -3,7 +3,7 @@
 import os
 import secrets
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import partial
 from io import FileIO
 from typing import Final, TypeVar
@@ -15,12 +15,16 @@ import trio
 from dwd.codec.undecodable import UNDECODABLE
 from dwd.codec.wrapped_key import WrappedKey
 from dwd.daemon.feature import Feature, FeatureContext
-from dwd.daemon.store_copies import remove_copy, write_copy
+from dwd.daemon.store_copies import remove_copy, write_pinned
+from dwd.daemon.volume_cuts import pin_state
 from dwd.model.errors import BadRequest, BrickFault, DwError, NoSpace, Overloaded, StoreFailed, Unreachable
 from dwd.model.ids import SegmentId, SessionId
 from dwd.model.units import KIB
+from dwd.partitions.core.cuts import served_digest
 from dwd.servers.admin.server import ShowProgress, bind
 from dwd.statemachine.schema import keys
+from dwd.statemachine.schema.state import State
+from dwd.storage.metastore.pinned_state import PinnedState
 from dwd.system.runtime.background import run_loop
 from dwd.system.runtime.waiting import Wakeup
 from dwd.wire.admin import group_data as commands
@@ -41,20 +45,24 @@ def connect(context: FeatureContext) -> Feature:
     cuts = _Cuts(context)
     return Feature(
         commands=(
-            bind(commands.GROUP_FLUSH, lambda request, show: _with_heartbeats(partial(_flush, context, request), show)),
-            bind(commands.GROUP_CUT, lambda _, show: _with_heartbeats(cuts.take, show)),
+            bind(commands.GROUP_FLUSH, lambda request, show: with_heartbeats(partial(_flush, context, request), show)),
+            bind(commands.GROUP_CUT, lambda _, show: with_heartbeats(cuts.take, show)),
+            bind(commands.GROUP_PIN, lambda _, __: cuts.pin()),
+            bind(commands.GROUP_RENEW_PIN, lambda request, _: cuts.renew(request.id)),
+            bind(commands.GROUP_RELEASE_PIN, lambda request, _: cuts.release(request.id)),
+            bind(commands.GROUP_COPY_PIN, lambda request, show: with_heartbeats(partial(cuts.copy, request.id), show)),
             bind(commands.GROUP_READ_CUT, lambda request, _: cuts.read(request)),
             bind(commands.GROUP_SEGMENTS, lambda request, _: _segments(context, request)),
             bind(commands.GROUP_HOLD, lambda request, _: _hold(context, request)),
             bind(
-                commands.GROUP_REWRAP, lambda request, show: _with_heartbeats(partial(_rewrap, context, request), show)
+                commands.GROUP_REWRAP, lambda request, show: with_heartbeats(partial(_rewrap, context, request), show)
             ),
         ),
         tasks=(cuts.run,),
     )
 
 
-async def _with_heartbeats(work: Callable[[], Awaitable[_Result]], show: ShowProgress) -> _Result:
+async def with_heartbeats(work: Callable[[], Awaitable[_Result]], show: ShowProgress) -> _Result:
     """Report progress during long work, because the caller gives up on a silent command."""
 
     async def heartbeat() -> None:
@@ -113,28 +121,55 @@ async def _rewrap(context: FeatureContext, request: commands.RewrapRequest) -> c
 
 @attrs.define(eq=False)
 class _Cuts:
-    """The copies that callers have yet to read. They are unlinked, so a crash leaves none behind."""
+    """The pins and copies that callers have yet to read. Copies are unlinked, so a crash leaves none behind."""
 
     _context: FeatureContext
     _open: dict[int, tuple[FileIO, float]] = attrs.field(factory=dict, init=False)  # with the time of the last use
+    _pins: dict[int, tuple[PinnedState, float]] = attrs.field(factory=dict, init=False)  # likewise
     _copying: trio.Lock = attrs.field(factory=trio.Lock, init=False)
     _added: Wakeup = attrs.field(factory=Wakeup, init=False)
 
+    async def pin(self) -> commands.PinReport:
+        if len(self._open) + len(self._pins) >= _CUTS_MAX:
+            raise Overloaded(f"{_CUTS_MAX} copies of its metadata are being read; try again later")
+        pinned, number = await pin_state(self._context), secrets.randbits(62)
+        try:
+            served = await trio.to_thread.run_sync(pinned.read, lambda store: served_digest(State(store).partitions))
+        except BaseException:
+            pinned.close()
+            raise
+        self._pins[number] = pinned, trio.current_time()
+        self._added.set()
+        return commands.PinReport(id=number, served=served)
+
+    def _pop(self, number: int) -> PinnedState:
+        if number not in self._pins:
+            group = self._context.locations.identity.group
+            raise Unreachable(f"the pinned state of group {group} has expired, or its process has restarted; try again")
+        return self._pins.pop(number)[0]
+
+    def renew(self, number: int) -> commands.DataReport:
+        self._pins[number] = self._pop(number), trio.current_time()
+        return commands.DataReport()
+
+    def release(self, number: int) -> commands.DataReport:
+        self._pop(number).close()
+        return commands.DataReport()
+
     async def take(self) -> commands.CutReport:
-        context, path = self._context, self._context.data_dir.store.with_name(_CUT_NAME)
-        async with self._copying:
-            if len(self._open) >= _CUTS_MAX:
-                raise Overloaded(f"{_CUTS_MAX} copies of its metadata are being read; try again later")
-            await context.metadata.refresh()
-            await context.consensus.flush()
-            await context.metadata.barrier()
-            try:
-                await trio.to_thread.run_sync(write_copy, context.data_dir, path, "a backup or a query")
-                file = FileIO(path)
-            except OSError as error:
-                raise StoreFailed(f"{path}: {error.strerror}") from error
-            finally:
-                remove_copy(path)
+        return await self.copy((await self.pin()).id)
+
+    async def copy(self, pin: int) -> commands.CutReport:
+        data_dir, path = self._context.data_dir, self._context.data_dir.store.with_name(_CUT_NAME)
+        with closing(self._pop(pin)) as pinned:
+            async with self._copying:
+                try:
+                    await trio.to_thread.run_sync(write_pinned, data_dir, pinned, path, "a backup or a query")
+                    file = FileIO(path)
+                except OSError as error:
+                    raise StoreFailed(f"{path}: {error.strerror}") from error
+                finally:
+                    remove_copy(path)
         number = secrets.randbits(62)
         self._open[number] = file, trio.current_time()
         self._added.set()
@@ -157,10 +192,14 @@ class _Cuts:
         return commands.DataReport(parts=(part,))
 
     async def run(self) -> None:
-        await run_loop("group-cut-expiry", self._close_unread)
+        try:
+            await run_loop("group-cut-expiry", self._close_unread)
+        finally:
+            for number in list(self._pins):
+                self.release(number)
 
     async def _close_unread(self) -> None:
-        if not self._open:
+        if not (self._open or self._pins):
             self._added.clear()
             await self._added.wait()
         await trio.sleep(_UNREAD_S_MAX)
@@ -168,3 +207,6 @@ class _Cuts:
             if trio.current_time() - used >= _UNREAD_S_MAX:
                 del self._open[number]
                 file.close()
+        for number, (_, used) in list(self._pins.items()):
+            if trio.current_time() - used >= _UNREAD_S_MAX:
+                self.release(number)

@@ -139,6 +139,7 @@ def connect(context: FeatureContext) -> Feature:
             heal=heal_report(admin),
             scrub=shown_scrub(admin.scrubber.status()),
             conversions=admin.protection_operations.conversions(),
+            migration=status.migration(),
             failing=failing_bricks(admin.bricks.register.bricks),
             problems=tuple(symptom.text for symptom in status.symptoms() if symptom.code in GROUP_CODES),
             failures_tolerated=None if redundancy is None else redundancy.failures_tolerated,

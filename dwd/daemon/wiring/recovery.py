@@ -9,9 +9,13 @@ from dwd.daemon.recovery.bucket_checkpointing import BucketCheckpointer
 from dwd.daemon.recovery.checkpointing import Checkpointer
 from dwd.daemon.recovery.hold import RecoveryHold
 from dwd.daemon.recovery.protection_checkpoints import ProtectionCheckpoints
+from dwd.daemon.wiring.group_data import with_heartbeats
 from dwd.model.ids import LogIndex
+from dwd.model.partition_ids import ROOT_GROUP
 from dwd.monitoring.sources import MonitoringSource
-from dwd.servers.admin.server import bind
+from dwd.partitions.group_data import GroupData
+from dwd.servers.admin.server import BoundAdminCommand, bind
+from dwd.wire.admin.group_data import GROUP_CHECKPOINT, DataReport
 from dwd.wire.admin.recovery import NODE_OLDEST_STATE, NODE_SET_ADDRESS
 
 
@@ -19,7 +23,7 @@ def connect(context: FeatureContext, ownership: Ownership | None) -> list[Featur
     """Return the features' commands, tasks and reports."""
     addresses = Feature(commands=[bind(NODE_SET_ADDRESS, lambda request, _: context.peering.set_address(request))])
     if context.peering.is_witness or not context.options.checkpoint_s:
-        return [addresses, _hold(context, None)]
+        return [addresses, _hold(context, None), Feature(commands=_on_request(context, None))]
     monitor = None if ownership is None else DatabaseMonitor(ownership)
     on_disks, in_bucket = (
         Checkpointer(context),
@@ -32,13 +36,21 @@ def connect(context: FeatureContext, ownership: Ownership | None) -> list[Featur
         finally:
             await in_bucket.take()
 
+    async def take_all() -> None:
+        try:
+            await in_bucket.take_in_groups()
+        finally:
+            await take_both()
+
+    scheduled = on_disks.take if context.locations.identity.group else take_all
     context.checkpointers.append(take_both)
     context.consensus.log_needed_from = on_disks.log_needed_from
     context.garbage.holds.checkpoint = in_bucket.needed_from
-    context.scheduler.add_builtin("checkpoint", context.options.checkpoint_s, on_disks.last_success, take_both)
+    context.scheduler.add_builtin("checkpoint", context.options.checkpoint_s, on_disks.last_success, scheduled)
     protections = ProtectionCheckpoints(context, take_both)
     context.consensus.on_applied.append(protections.applied)
     checkpoints = Feature(
+        commands=_on_request(context, in_bucket),
         wrap=protections.wrap,
         monitoring=MonitoringSource(readings=in_bucket.readings, rows=in_bucket.rows),
         tasks=[on_disks.watch, on_disks.advance, protections.run],
@@ -58,6 +70,26 @@ def connect(context: FeatureContext, ownership: Ownership | None) -> list[Featur
         at_start=[partial(ownership.begin, context, partial(in_bucket.take, throttled=False))],
     )
     return [addresses, checkpoints, hold, _other_hosts(context, ownership), database]
+
+
+def _on_request(context: FeatureContext, in_bucket: BucketCheckpointer | None) -> list[BoundAdminCommand]:
+    """Connect the checkpoints in the bucket that the root group asks for. `in_bucket` is None if they are disabled."""
+
+    async def upload(index: int) -> DataReport:
+        if in_bucket is not None:
+            await (in_bucket.include(index) if index else in_bucket.take())
+        return DataReport()
+
+    async def checkpoint(group: int, index: int) -> None:
+        if group == ROOT_GROUP:
+            await upload(index)
+        elif context.buckets.present is not None:
+            await GroupData(context.metadata, context.groups).checkpoint(group, index)
+
+    if context.locations.identity.group:
+        return [bind(GROUP_CHECKPOINT, lambda request, show: with_heartbeats(partial(upload, request.index), show))]
+    context.groups.upload_checkpoint = checkpoint
+    return []
 
 
 def _other_hosts(context: FeatureContext, ownership: Ownership) -> Feature:

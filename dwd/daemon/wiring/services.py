@@ -100,7 +100,7 @@ from dwd.statemachine.schema.outcomes import Outcome
 from dwd.statemachine.schema.partition_commands import SyncGroup
 from dwd.statemachine.schema.state import State
 from dwd.storage.bricks.bricks import Bricks
-from dwd.storage.bricks.buckets import Buckets
+from dwd.storage.bricks.buckets import Buckets, listed_partitions
 from dwd.storage.bricks.ejector import Ejector
 from dwd.storage.bricks.io.bucket import BucketOpener
 from dwd.storage.bricks.io.bucket_traffic import BucketTraffic
@@ -348,7 +348,9 @@ def _file_services(resources: NodeResources, state: State) -> _FileServices:
         identity.node, metadata, consensus.status.silence_s, partial(_is_replica, resources)
     )
     traffic = BucketTraffic()
-    buckets = Buckets(metadata, BucketOpener(identity.volume, traffic))
+    buckets = Buckets(
+        metadata, BucketOpener(identity.volume, traffic, partial(listed_partitions, state, identity.group))
+    )
     reaper = Reaper(metadata, offline_sessions.holding)
     audit = AuditTrail(metadata, SystemClock())
     log_space = LogSpace(resources.data_dir.reserve, consensus, metadata, space)
@@ -567,6 +569,7 @@ def _features(  # noqa: PLR0913, PLR0917 - connects the services
             *(wiring.connect(context) for wiring in (replicas, group_data, quotas)),
             *recovery.connect(context, None)[1:],
             operations.connect(context),
+            bucket_wiring.connect(context, file_services.traffic),
         ]
     controller = Controller(file_services.metadata, resources.consensus, groups, survey)
     wirings = (replicas, snapshot_wiring, backup, drills, upgrade_wiring, quotas)

@@ -3,7 +3,9 @@
 import zlib
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager
-from typing import Final
+from functools import partial
+from pathlib import Path
+from typing import Final, Protocol
 
 import attrs
 import msgspec
@@ -17,7 +19,7 @@ from dwd.model.segment import Segment
 from dwd.operations.backup.archived_targets import ArchivedTargets
 from dwd.operations.backup.core.history import HISTORY, HISTORY_MAX, CompletedBackup
 from dwd.operations.backup.core.manifest import fingerprint
-from dwd.operations.backup.core.source_protocol import LENGTH, READY, REQUEST_BYTES_MAX, Finish, SourceRequest
+from dwd.operations.backup.core.source_protocol import LENGTH, READY, REQUEST_BYTES_MAX, Finish, ReadCut, SourceRequest
 from dwd.partitions.group_data import GroupData
 from dwd.placement.loss_analysis import SegmentCondition
 from dwd.storage.maintenance.garbage_holds import GarbageHolds
@@ -37,6 +39,19 @@ _SIGNERS_MAX: Final = 1024
 _CONNECT_S: Final = 30.0
 _READ_ATTEMPTS: Final = 3  # shards may move between the lookup and the read
 _RETRY_S: Final = 0.5
+
+
+class Cuts(Protocol):
+    """The pinned states of all groups (dwd.daemon.volume_cuts)."""
+
+    async def write_root(self) -> None:
+        """Write the checkpoint of the root group."""
+
+    async def fetch(self, group: int, heartbeat: Callable[[], Awaitable[None]]) -> Path:
+        """Write that of another group, in place of the previous one."""
+
+    async def release(self) -> None:
+        """Release what remains."""
 
 
 class Signer(msgspec.Struct, frozen=True):
@@ -65,7 +80,8 @@ class BackupSource:
     _holds: GarbageHolds
     _groups: GroupData
     _prepare: Callable[[], Awaitable[list[str]]]  # flushes buffered writes; returns the mounts that did not respond
-    _offer: Callable[[], AbstractAsyncContextManager[trio.SocketListener]]  # a checkpoint and a socket for the command
+    _pin: Callable[[], AbstractAsyncContextManager[Cuts]]
+    _offer: Callable[[Cuts], AbstractAsyncContextManager[trio.SocketListener]]  # a checkpoint and a socket
     _offering: trio.Lock = attrs.field(factory=trio.Lock)
     _running: int = 0
     _latest: int = 0  # for cluster version 1, which has no documents
@@ -85,8 +101,13 @@ class BackupSource:
         self._running += 1
         try:
             silent = await self._prepare()
-            async with self._holds.held(), self._groups.held(), await self._connected(show) as stream:
-                finish = await self._serve_requests(stream)
+            async with (
+                self._holds.held(),
+                self._groups.held(),
+                self._pin() as cuts,
+                await self._connected(cuts, show) as stream,
+            ):
+                finish = await self._serve_requests(stream, cuts)
         except BaseExceptionGroup as group:
             failure, unexpected = group.split(DwError)
             if failure is None or unexpected is not None:  # cancellation or a bug takes precedence
@@ -121,14 +142,14 @@ class BackupSource:
         for oldest in list(history.all())[:-HISTORY_MAX]:
             await history.update(oldest, lambda _: None)
 
-    async def _connected(self, show: ShowProgress) -> trio.SocketStream:
-        async with self._offering, self._offer() as listener:
+    async def _connected(self, cuts: Cuts, show: ShowProgress) -> trio.SocketStream:
+        async with self._offering, self._offer(cuts) as listener:
             show(Progress(0, 0, "", READY))
             with trio.move_on_after(_CONNECT_S):
                 return await listener.accept()
         raise Fault(f"the backup command did not open the checkpoint within {_CONNECT_S:.0f} s")
 
-    async def _serve_requests(self, stream: trio.SocketStream) -> Finish:
+    async def _serve_requests(self, stream: trio.SocketStream, cuts: Cuts) -> Finish:
         while True:
             (length,) = LENGTH.unpack(await _receive(stream, LENGTH.size))
             if length > REQUEST_BYTES_MAX:
@@ -139,7 +160,12 @@ class BackupSource:
                 raise BadRequest(f"malformed backup request: {error}") from error
             if isinstance(request, Finish):
                 return request
-            await self._send(stream, request.segments)
+            if isinstance(request, ReadCut):
+                path = await cuts.fetch(request.group, partial(_send_message, stream, []))
+                await _send_message(stream, [path.name.encode()])
+            else:
+                await cuts.release()
+                await self._send(stream, request.segments)
 
     async def _send(self, stream: trio.SocketStream, numbers: Sequence[SegmentId]) -> None:
         """Send segments in order, reading each while its predecessor is sent."""
@@ -153,13 +179,7 @@ class BackupSource:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(read)
             for _ in numbers:
-                pieces = await receiver.receive()
-                try:
-                    await stream.send_all(LENGTH.pack(sum(map(len, pieces))))
-                    for piece in pieces:
-                        await stream.send_all(piece)
-                except trio.BrokenResourceError as error:
-                    raise _abandoned() from error
+                await _send_message(stream, await receiver.receive())
 
     async def _read(self, number: SegmentId, known: Segment | None) -> list[Buffer]:
         for _ in range(_READ_ATTEMPTS - 1):
@@ -218,6 +238,15 @@ class BackupSource:
 
 def _abandoned() -> Fault:
     return Fault("the backup command disconnected before it had finished")
+
+
+async def _send_message(stream: trio.SocketStream, pieces: Sequence[Buffer]) -> None:
+    try:
+        await stream.send_all(LENGTH.pack(sum(map(len, pieces))))
+        for piece in pieces:
+            await stream.send_all(piece)
+    except trio.BrokenResourceError as error:
+        raise _abandoned() from error
 
 
 async def _receive(stream: trio.SocketStream, length: int) -> bytes:

@@ -7,6 +7,7 @@ import msgspec
 import xxhash
 from msgspec.structs import replace
 
+from dwd.model.cluster_version import SPANNING_FEATURES
 from dwd.model.ids import InodeNumber, NodeId
 from dwd.model.limits import PARTITION_MAP_PAGE_MAX
 from dwd.model.partition_ids import ROOT_GROUP
@@ -57,7 +58,8 @@ def configuration(root: State, index: int, group: int, replicas: Sequence[NodeId
 
 
 def _shared_rows(state: State) -> tuple[tuple[bytes, bytes], ...]:
-    return (*state.store.range(*keys.table(b"K")), *state.store.range(*keys.table(b"N")))
+    buckets = state.store.range(*keys.documents(keys.BUCKETS)) if state.version >= SPANNING_FEATURES else ()
+    return (*state.store.range(*keys.table(b"K")), *state.store.range(*keys.table(b"N")), *buckets)
 
 
 def digest(state: State, replicas: Sequence[NodeId]) -> bytes:

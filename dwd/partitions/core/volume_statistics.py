@@ -11,7 +11,7 @@ from dwd.partitions.core import merging
 from dwd.wire import metrics_node as m
 from dwd.wire.admin.group_statistics import GroupStatistics
 from dwd.wire.admin.overview import OverviewReport, Repair
-from dwd.wire.admin.reports import StatusReport
+from dwd.wire.admin.reports import MigrationProgress, StatusReport
 from dwd.wire.metric import Reading, Value
 
 
@@ -37,7 +37,13 @@ def status(own: StatusReport, others: Sequence[GroupStatistics], problems: Seque
         healing=healing,
         conversions=(*own.conversions, *(row for group_stats in others for row in group_stats.conversions)),
         redundancy=redundancy,
+        migration=_migration(list(filter(None, (own.migration, *(group.migration for group in others))))),
     )
+
+
+def _migration(parts: Sequence[MigrationProgress]) -> MigrationProgress | None:
+    problem = next((part.problem for part in parts if part.problem), "")
+    return replace(merging.summed(parts, "segments_left", "bytes_left"), problem=problem) if parts else None
 
 
 def overview(own: OverviewReport, others: Sequence[GroupStatistics], problems: Sequence[str]) -> OverviewReport:
@@ -73,6 +79,7 @@ def readings(own: Sequence[Reading], others: Sequence[GroupStatistics], repair: 
     series: dict[str, dict[tuple[str, ...], Value]] = {}
     if repair is not None:
         series = _repair_series(_repair(repair, others))
+        added[m.MIGRATION_LEFT.name] = sum(group.migration.bytes_left for group in others if group.migration)
         added[m.SEGMENTS_SURVEYED.name] = sum(group_stats.segments.live for group_stats in others)
     for reading in own:
         if reading.metric.name in added and isinstance(value := reading.series[()], int):

@@ -6,7 +6,7 @@ import math
 from msgspec.structs import replace
 
 from dwd.model.buckets import ONE_OBJECT, is_bucket
-from dwd.model.cluster_version import COMBINED_FEATURES, EXTERNAL_STORAGE
+from dwd.model.cluster_version import COMBINED_FEATURES, EXTERNAL_STORAGE, SPANNING_FEATURES
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import NO_BRICK, BrickId
 from dwd.model.topology import BrickAdminState
@@ -44,7 +44,9 @@ def has_bucket(state: State) -> bool:
 def _check_new_bucket(state: State) -> None:
     if state.version < EXTERNAL_STORAGE:
         return  # such ids have no special meaning yet
-    if (state.volume.region and state.version < COMBINED_FEATURES) or state.partitions.in_use:
+    if state.partitions.in_use and state.version < SPANNING_FEATURES:
+        raise NamespaceRefusal(errno.EOPNOTSUPP)
+    if state.volume.region and state.version < COMBINED_FEATURES:
         raise NamespaceRefusal(errno.EOPNOTSUPP)
     if has_bucket(state):
         raise NamespaceRefusal(errno.EEXIST)

@@ -5,14 +5,14 @@ from typing import assert_never
 
 from msgspec.structs import replace
 
-from dwd.model.cluster_version import LEAVING_REGIONS, PARTITIONS
+from dwd.model.cluster_version import LEAVING_REGIONS, PARTITIONS, SPANNING_FEATURES
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import ROOT, InodeNumber, inode_bucket
 from dwd.model.limits import PARTITIONED_DIRECTORIES_MAX
 from dwd.model.partition_ids import group_of_index, partition_of, root_name
 from dwd.statemachine.cluster.bricks import has_bucket
 from dwd.statemachine.namespace import leases, partitions, policies, tree
-from dwd.statemachine.schema import partition_table, records
+from dwd.statemachine.schema import keys, partition_table, records
 from dwd.statemachine.schema.commands import RemoveDirectory
 from dwd.statemachine.schema.outcomes import Done
 from dwd.statemachine.schema.partition_commands import (
@@ -47,7 +47,7 @@ def _enable(state: State, op: EnablePartitions) -> Done:
     directory, table = state.directory(op.directory), state.partitions
     has_region_counter = inode_bucket(InodeNumber(state.volume.next_number)) and state.version < LEAVING_REGIONS
     is_regional = state.volume.group or has_region_counter
-    if state.version < PARTITIONS or is_regional or has_bucket(state):
+    if state.version < PARTITIONS or is_regional or (has_bucket(state) and state.version < SPANNING_FEATURES):
         raise NamespaceRefusal(errno.EOPNOTSUPP)
     if partition_of(directory.number) or not table.is_root:
         raise NamespaceRefusal(errno.EXDEV)
@@ -61,7 +61,8 @@ def _enable(state: State, op: EnablePartitions) -> Done:
 
 
 def _sync(state: State, op: SyncGroup) -> Done:
-    if not op.group or op.group != group_of_index(state.index) or any(key[:1] not in b"KN" for key, _ in op.rows):
+    shared = (b"K", b"N", *([keys.document(keys.BUCKETS, "")] if op.version >= SPANNING_FEATURES else []))
+    if not op.group or op.group != group_of_index(state.index) or not all(key.startswith(shared) for key, _ in op.rows):
         raise NamespaceRefusal(errno.EINVAL)
     known = state.partitions.group
     if op.index < known.synced:

@@ -346,6 +346,7 @@ def saved_between(start: bytes, end: bytes) -> tuple[bytes, bytes]:
 
 
 COMPLIANCE_PROFILES: Final = "compliance profiles"  # backups contain only documents of this kind and the next
+BUCKETS: Final = "buckets"
 GROUP_PLACEMENTS: Final = "groups"
 
 

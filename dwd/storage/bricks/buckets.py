@@ -14,13 +14,14 @@ from dwd.model.ids import BrickId, LogIndex
 from dwd.model.topology import BrickAdminState
 from dwd.ports import Brick
 from dwd.statemachine.cluster.documents import find_document
+from dwd.statemachine.schema import keys
 from dwd.statemachine.schema.commands import PutBrick
 from dwd.statemachine.schema.records import BrickRecord
 from dwd.statemachine.schema.state import State
 from dwd.storage.metadata.documents import Documents
 from dwd.storage.metadata.metadata import Metadata
 
-DOCUMENT_KIND: Final = "buckets"
+DOCUMENT_KIND: Final = keys.BUCKETS
 OpenBucket: TypeAlias = Callable[[str, BrickId], Brick]  # from its URL; blocks, and raises BrickFault or a Refusal
 
 
@@ -41,6 +42,11 @@ def present_bucket_url(state: State) -> str | None:
     record = present_bucket(state)
     document = None if record is None else find_document(state, DOCUMENT_KIND, str(record.id))
     return None if document is None else msgspec.json.decode(document.value, type=BucketLocation).url
+
+
+def listed_partitions(state: State, group: int) -> list[int] | None:
+    """Return the partitions whose objects a group lists, in any thread. The root group also owns unknown ones."""
+    return [record.id for record in state.partitions.by_id.copy().values() if record.is_visible] if group else None
 
 
 class Buckets:

@@ -190,10 +190,10 @@ class BrickOperations:
         obstacle = await bucket_drain_obstacle(self.register, self.snapshots, brick_id) if is_bucket(brick_id) else ""
         if obstacle and not force:
             raise NotSafe(f"brick {brick_id} cannot be drained: {obstacle}")
-        held = await self.register.held(brick_id)
+        held, gap = await self.register.held_in_volume(brick_id)
         if not dry_run:
             await self._set_admin_state(brick_id, BrickAdminState.DRAINING, "drained by an operator")
-        return replace(self._report(brick_id, held, dry_run=dry_run), warning=obstacle)
+        return replace(self._report(brick_id, held, dry_run=dry_run), warning=obstacle or gap)
 
     async def take_back(self, brick_id: BrickId, *, dry_run: bool) -> BrickReport:
         """Return a draining or ejected brick to service. Raises UnknownBrick, NothingToDo."""

@@ -1,13 +1,13 @@
 """Admin operations that start a migration: adding a bucket brick, and checking that the disks can take its data."""
 
 from collections import Counter
+from functools import partial
 
 import attrs
 import trio
 
 from dwd.model import cluster_version
 from dwd.model.buckets import bucket_url
-from dwd.model.combinations import Combination
 from dwd.model.errors import BadConfig, NamespaceRefusal, NothingToDo, NotSafe, Overloaded
 from dwd.model.ids import BrickId
 from dwd.model.protection import Protection
@@ -44,7 +44,7 @@ async def add_bucket(register: BrickRegistry, views: ReadViews, text: str, *, dr
     await buckets.check_new()
     brick_id = buckets.next_id(url)
     await trio.to_thread.run_sync(prefixes.check, url, brick_id, abandon_on_cancel=True)
-    size = (await views.request(lambda state, progress: _bytes_by_mode(state, progress, in_bucket=False))).total()
+    size = (await _volume_bytes(register, views, in_bucket=False)).total()
     warning = ""
     if not dry_run:
         async with register.changing():
@@ -65,7 +65,7 @@ def _check_addition(state: State, buckets: Buckets, url: str) -> None:
     if state.volume.region:
         cluster_version.require(state.version, cluster_version.COMBINED_FEATURES, "bricks in S3 with regions")
     if state.partitions.in_use:
-        raise BadConfig(Combination.PARTITIONS_BUCKET.message)
+        cluster_version.require(state.version, cluster_version.SPANNING_FEATURES, "bricks in S3 with partitions")
     if (present := buckets.present) is None:
         return
     if (known := buckets.url(present.id)) == url:
@@ -88,7 +88,7 @@ async def bucket_drain_obstacle(register: BrickRegistry, views: ReadViews, brick
     writable_spaces = [spaces[candidate.brick] for candidate in bricks.writable() if candidate.brick in spaces]
     if not writable_spaces:
         raise NotSafe(f"brick {brick_id} cannot be drained: no other brick is writable; first run `dwd brick add DIR`")
-    sizes = await views.request(lambda state, progress: _bytes_by_mode(state, progress, in_bucket=True))
+    sizes = await _volume_bytes(register, views, in_bucket=True)
     for mode in sizes:
         if not bricks.in_service.holds(mode):
             return (
@@ -100,7 +100,13 @@ async def bucket_drain_obstacle(register: BrickRegistry, views: ReadViews, brick
     return ""
 
 
-def _bytes_by_mode(state: State, progress: QueryProgressCallback, *, in_bucket: bool) -> Counter[Protection]:
+async def _volume_bytes(register: BrickRegistry, views: ReadViews, *, in_bucket: bool) -> Counter[Protection]:
+    own = await views.request(partial(bytes_by_mode, in_bucket=in_bucket))
+    return own + await register.others.bytes_by_mode(in_bucket=in_bucket)
+
+
+def bytes_by_mode(state: State, progress: QueryProgressCallback, *, in_bucket: bool) -> Counter[Protection]:
+    """Return the size of a group's data in the bucket or on the disks, by its intended protection."""
     sizes: Counter[Protection] = Counter()
     for done, segment in enumerate(state.segments(b"S")):
         if done % PROGRESS_INTERVAL_ROWS == 0:

@@ -30,11 +30,12 @@ from typing import Final
 
 import attrs
 import trio
+from msgspec.structs import replace
 
 from dwd.model.buckets import BUCKET_LISTING_S, is_bucket
 from dwd.model.errors import BrickFault, Overloaded, Unreachable
-from dwd.model.ids import BrickId, LogIndex, SegmentId, ShardIndex, segment_epoch
-from dwd.model.partition_ids import epoch_of, segment_generation, segment_partition
+from dwd.model.ids import BrickId, LogIndex, SegmentId, ShardIndex
+from dwd.model.partition_ids import epoch_of, group_of_index, segment_generation, segment_partition
 from dwd.model.segment import Segment
 from dwd.model.units import GIB
 from dwd.statemachine.cluster.epochs import epoch_opener, is_over
@@ -242,7 +243,18 @@ class GarbageCollector:
 
     def _batch_from(self, first: SegmentId) -> list[Segment]:
         rows = self._metadata.state.store.range(keys.garbage(first), keys.table(b"G")[1], _BATCH)
-        return [records.SEGMENT.decode(raw) for _, raw in rows]
+        return [self._with_local_death(records.SEGMENT.decode(raw)) for _, raw in rows]
+
+    def _with_local_death(self, segment: Segment) -> Segment:
+        """Count a segment that died in another group as having died when its partition arrived.
+
+        Until this group's checkpoints have the partition, a recovery uses one of the other group, in which it may live.
+        """
+        table = self._metadata.state.partitions
+        record = table.by_id.get(segment_partition(segment.id))
+        if record is None or group_of_index(segment.changed) == table.group.id:
+            return segment
+        return replace(segment, changed=record.changed)
 
     async def _remove(self, segment: Segment) -> bool:
         """Remove a segment's shards, or return False if they are being moved."""
@@ -384,7 +396,7 @@ class GarbageCollector:
         if segment_generation(shard.segment) < state.partitions.generation(segment_partition(shard.segment)):
             return self._role.leads()  # an earlier group wrote it, and can no longer commit it
         if self._role.is_alone():  # a later epoch in a bucket is that of a daemon which has taken over
-            return not is_bucket(shard.brick) or segment_epoch(shard.segment) <= self._metadata.epoch
+            return not is_bucket(shard.brick) or epoch_of(shard.segment) <= self._metadata.epoch
         epoch = epoch_of(shard.segment)
         opener = epoch_opener(state, epoch)
         if opener == self._role.node:

@@ -1,9 +1,11 @@
 """What brick and node operations need to know about the data of other groups, which share the bricks."""
 
+from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from typing import TypeAlias, TypeVar
 
 from dwd.model.ids import BrickId, NodeId
+from dwd.model.protection import Protection
 from dwd.placement.balance import Shortfall
 from dwd.placement.rendezvous import Candidate
 from dwd.storage.maintenance.brick_checks import DrainCost, LossCost
@@ -51,6 +53,10 @@ class OtherGroups:
     async def to_rebalance(self, _: Collection[Candidate], own: Own[int], /) -> int:
         """Return the bytes that must move to match these weights."""
         return await own()
+
+    async def bytes_by_mode(self, *, in_bucket: bool) -> Counter[Protection]:  # noqa: ARG002 - see the subclass
+        """Return the size of their data in the bucket or on the disks, by its intended protection."""
+        return Counter()
 
     async def quorum_problems(self, _: Collection[NodeId], /) -> list[str]:
         """Return a reason for each other group that would have no quorum without these nodes."""

@@ -1,4 +1,4 @@
-"""Metadata checkpoints in a bucket, below PREFIX/checkpoints/INDEX-TIME/.
+"""Metadata checkpoints in a bucket, below PREFIX/checkpoints/INDEX-TIME/ or, of group N, PREFIX/checkpoints/groups/N/.
 
 A checkpoint is the state store in numbered, compressed pieces, and then the object `seal`, which makes it valid. All
 methods block, and raise the errors of `S3Bucket`.
@@ -20,6 +20,7 @@ from dwd.codec.volume_identity import VolumeIdentity
 from dwd.model.buckets import parse_s3_url
 from dwd.model.errors import CorruptIdentity, CorruptStore, ObjectArchived, StoreFailed
 from dwd.model.ids import VolumeId
+from dwd.model.partition_ids import GROUPS, ROOT_GROUP
 from dwd.model.units import MIB
 from dwd.storage.metastore.checkpoints import draft_checkpoint
 from dwd.storage.metastore.copy_throttle import CopyThrottle
@@ -30,6 +31,7 @@ _PIECE_BYTES: Final = 8 * MIB
 _SEAL: Final = "seal"
 _SEAL_BYTES_MAX: Final = 1 * MIB
 _KEY: Final = re.compile(r"([0-9]{20}-[0-9]{20})/(seal|[0-9]{8})")
+_GROUP: Final = re.compile(r"[1-9][0-9]{0,4}")
 _RETAINED: Final = 2
 _FREE_BYTES_MIN: Final = 64 * MIB  # left for the log while the draft exists
 _DRAFT: Final = "checkpoint.draft"
@@ -37,10 +39,18 @@ _DRAFT: Final = "checkpoint.draft"
 
 @attrs.frozen
 class BucketCheckpoints:
-    """The checkpoints of one volume."""
+    """The checkpoints of one group of a volume."""
 
     url: str
     volume: VolumeId
+    group: int = ROOT_GROUP
+
+    def groups(self) -> set[int]:
+        """Return the groups other than the root group that have checkpoints, complete or not."""
+        prefix = f"{parse_s3_url(self.url)[1]}checkpoints/{GROUPS}/"
+        with closing(self._bucket()) as bucket:
+            names = (s3_object.key.removeprefix(prefix).partition("/")[0] for s3_object in bucket.list(prefix))
+            return {int(name) for name in names if _GROUP.fullmatch(name)}
 
     def find(self) -> list[CheckpointSeal]:
         """Return the intact seals, newest first. Their contents are not verified. Raises FormatTooNew."""
@@ -111,7 +121,7 @@ class BucketCheckpoints:
 
     @property
     def _prefix(self) -> str:
-        return f"{parse_s3_url(self.url)[1]}checkpoints/"
+        return f"{parse_s3_url(self.url)[1]}checkpoints/" + (f"{GROUPS}/{self.group}/" if self.group else "")
 
     def _directory(self, seal: CheckpointSeal) -> str:
         return f"{self._prefix}{seal.applied:020d}-{seal.taken:020d}/"

@@ -23,7 +23,7 @@ import os
 import sqlite3
 import struct
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import closing
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Final, Self
 
@@ -71,6 +71,7 @@ _SET_META: Final = "REPLACE INTO meta VALUES (?, ?)"
 
 # The volumes of the open stores. A view cannot read the file's header, because closing it would release SQLite's locks.
 _open_stores: dict[Path, VolumeId] = {}
+_pinned: list[Path] = []  # once for each read that is too long for a checkpoint to wait for
 
 
 class SqliteFile:
@@ -209,7 +210,8 @@ class SqliteFile:
             if run("PRAGMA user_version").fetchone() != (version,):
                 run(f"PRAGMA user_version = {version}")
             run("COMMIT")
-            _checkpoint(self._writer)
+            if self._path not in _pinned:
+                _checkpoint(self._writer)
         except sql_errors() as error:
             raise self._write_failure(error) from error
 
@@ -309,6 +311,16 @@ def _checkpoint(writer: sqlite3.Connection) -> None:
 def _is_full(error: Exception) -> bool:
     """Return whether a write was refused for lack of space. A failed sync is an I/O error, whatever its cause."""
     return getattr(error, "sqlite_errorname", "") == "SQLITE_FULL"
+
+
+@contextmanager
+def pinning(path: Path) -> Iterator[None]:
+    """Announce a long read transaction, so that flushes do not wait for its end."""
+    _pinned.append(path)
+    try:
+        yield
+    finally:
+        _pinned.remove(path)
 
 
 def connect_snapshot(path: Path, cache_bytes: int) -> sqlite3.Connection:

@@ -18,6 +18,25 @@ class FlushReport(Report, frozen=True, kw_only=True):
     silent: tuple[str, ...] = ()
 
 
+class PinReport(Report, frozen=True, kw_only=True):
+    """A state that a replica keeps until it is copied or released, or is not renewed for a while."""
+
+    id: int
+    served: str  # see dwd.partitions.core.cuts
+
+
+class PinRequest(Request, frozen=True, kw_only=True):
+    """Renew, release or copy a pinned state."""
+
+    id: int
+
+
+class CheckpointRequest(Request, frozen=True, kw_only=True):
+    """Make sure that a checkpoint in the bucket includes a log index. Without one, take the scheduled checkpoint."""
+
+    index: int = 0
+
+
 class CutReport(Report, frozen=True, kw_only=True):
     """A copy of a replica's state store, which is kept until it has been read or is left unread for a while."""
 
@@ -64,3 +83,8 @@ GROUP_READ_CUT: Final = AdminCommand("group read-cut", "", ReadCutRequest, DataR
 GROUP_SEGMENTS: Final = AdminCommand("group segments", "", SegmentsRequest, DataReport, *_INTERNAL)
 GROUP_HOLD: Final = AdminCommand("group hold", "", HoldRequest, DataReport, *_INTERNAL)
 GROUP_REWRAP: Final = AdminCommand("group rewrap", "", RewrapRequest, DataReport, *_INTERNAL, streams=True)
+GROUP_PIN: Final = AdminCommand("group pin", "", Request, PinReport, *_INTERNAL)
+GROUP_RENEW_PIN: Final = AdminCommand("group renew-pin", "", PinRequest, DataReport, *_INTERNAL)
+GROUP_RELEASE_PIN: Final = AdminCommand("group release-pin", "", PinRequest, DataReport, *_INTERNAL)
+GROUP_COPY_PIN: Final = AdminCommand("group copy-pin", "", PinRequest, CutReport, *_INTERNAL, streams=True)
+GROUP_CHECKPOINT: Final = AdminCommand("group checkpoint", "", CheckpointRequest, DataReport, *_INTERNAL, streams=True)

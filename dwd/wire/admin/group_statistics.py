@@ -5,7 +5,7 @@ from typing import Final
 from dwd.wire.admin.command import AdminCommand, AuditClass, Permission, Request
 from dwd.wire.admin.partitions import PartitionsReport
 from dwd.wire.admin.protection import HealReport, ScrubReport
-from dwd.wire.admin.reports import ConversionProgress, Report, SegmentsStatus
+from dwd.wire.admin.reports import ConversionProgress, MigrationProgress, Report, SegmentsStatus
 
 
 class GroupStatistics(Report, frozen=True, kw_only=True):
@@ -23,6 +23,7 @@ class GroupStatistics(Report, frozen=True, kw_only=True):
     problems: tuple[str, ...]
     failing: dict[int, str]  # the bricks that its own I/O shows must be ejected, with the evidence
     failures_tolerated: int | None = None  # as in the status report, for this group's data and quorum
+    migration: MigrationProgress | None = None
 
 
 class TotalsRequest(Request, frozen=True, kw_only=True):

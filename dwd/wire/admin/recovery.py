@@ -83,7 +83,8 @@ class RecoverReport(Report, frozen=True, kw_only=True):
     damaged_files: tuple[str, ...] = ()  # at most DAMAGED_FILES_MAX
     damaged_snapshots: tuple[str, ...] = ()
     missing_partitions: tuple[str, ...] = ()  # of which no copy was found
-    ended_groups: tuple[int, ...] = ()  # their partitions are now in the root group
+    kept_groups: tuple[int, ...] = ()  # other than the root group; this node is now their only replica
+    ended_groups: tuple[int, ...] = ()  # of which no metadata was found
     shards_set_aside: int = 0
     replaced_files: str = ""  # the directory that keeps the previous log and state store
     warnings: tuple[str, ...] = ()

@@ -28,7 +28,7 @@ _SUSPENDED: Final = "suspended "
 RULES: Final[Mapping[str, Rule]] = {
     keys.COMPLIANCE_PROFILES: Rule.RESTORED,
     "audited directories": Rule.RESTORED,
-    keys.GROUP_PLACEMENTS: Rule.RESTORED,  # all are recorded as ended, so that no id is used again
+    keys.GROUP_PLACEMENTS: Rule.RESTORED,  # the restore then places the groups on its own node
     **dict.fromkeys(("alert rules", "anomaly settings", "audit settings", "slo settings"), Rule.RESTORED),
     **dict.fromkeys((USERS, SCHEDULES, RECEIVERS, SINKS), Rule.SUSPENDED),
 }

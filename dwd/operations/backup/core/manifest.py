@@ -3,6 +3,7 @@
 import re
 from datetime import UTC, datetime, timedelta
 from hashlib import sha256
+from itertools import pairwise
 from typing import Annotated, Final, TypeAlias
 
 import msgspec
@@ -10,11 +11,13 @@ import msgspec
 from dwd.codec.undecodable import UNDECODABLE
 from dwd.codec.wrapped_key import WrappedKey
 from dwd.model.errors import CorruptStore, FormatTooNew
+from dwd.model.partition_ids import GROUP_IDS_END, ROOT_GROUP
 from dwd.model.region import REGIONS_MAX
 from dwd.model.units import MIB
 from dwd.operations.backup.core.objects import INDEX_BYTES_MAX, Entry, Kind
 
-FORMAT: Final = 3  # of an encrypted backup of an unencrypted volume
+FORMAT: Final = 4  # of a volume with several groups
+SEALED_FORMAT: Final = 3  # of an encrypted backup of an unencrypted volume
 ENCODED_FORMAT: Final = 2  # of a volume with encryption or compression
 PLAIN_FORMAT: Final = 1  # of a volume without encryption and compression
 MANIFEST_BYTES_MAX: Final = 32 * MIB  # enough for 100 million objects
@@ -28,8 +31,20 @@ class _Versioned(msgspec.Struct, frozen=True):
     format: int
 
 
+class GroupRows(msgspec.Struct, frozen=True, kw_only=True):
+    """The rows of a group other than the root group."""
+
+    id: Annotated[int, msgspec.Meta(gt=ROOT_GROUP, lt=GROUP_IDS_END)]
+    log_index: _Count
+    first_object: _Count  # the position of its first chunk among the entries of all indexes
+
+
 class Manifest(_Versioned, frozen=True, kw_only=True, omit_defaults=True):
-    """One backup. The indexes list the rows in key order, the audit logs, and the segments in the order of table S."""
+    """One backup.
+
+    The indexes list the root group's rows in key order, the audit logs, the rows of each other group, and then the
+    segments in the order in which their records have appeared.
+    """
 
     id: str
     volume: Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{32}\Z")]
@@ -49,6 +64,16 @@ class Manifest(_Versioned, frozen=True, kw_only=True, omit_defaults=True):
     seals_segments: bool = False  # `key` belongs to the backup, because the volume has none
     omitted: tuple[str, ...] = ()  # secrets and audit logs that it lacks
     last_region: Annotated[int, msgspec.Meta(ge=0, le=REGIONS_MAX)] = 0  # the highest region id that was ever used
+    groups: tuple[GroupRows, ...] = ()
+
+    def __post_init__(self) -> None:
+        """Check the order of the groups."""
+        if any(a.id >= b.id or a.first_object >= b.first_object for a, b in pairwise(self.groups)):
+            raise ValueError("its groups are out of order")
+
+    def group_at(self, position: int) -> int:
+        """Return the group to which the chunk of rows at a position belongs."""
+        return next((group.id for group in reversed(self.groups) if group.first_object <= position), ROOT_GROUP)
 
     @property
     def signer(self) -> str:

@@ -3,8 +3,10 @@
 The command writes to the target itself, so that it uses its caller's credentials. During the admin call, the daemon
 writes a checkpoint, listens on a socket and reports READY as progress. The command opens the checkpoint and connects,
 whereupon the daemon unlinks both. Each message is a u32 length and a body. The daemon answers ReadSegments with one
-message of raw data per segment. If it fails, it disconnects and the admin call returns the error. In a
-volume with groups, the checkpoint consists of one file per group (dwd.partitions.io.cut_files).
+message of raw data per segment. If it fails, it disconnects and the admin call returns the error.
+
+That checkpoint is the root group's. For ReadCut, the daemon copies that of another group to a file next to the state
+store. It sends empty messages meanwhile, and then the name of the file, which lasts until the next request.
 """
 
 import struct
@@ -37,4 +39,10 @@ class Finish(msgspec.Struct, frozen=True, array_like=True, tag=2):
     temporary: bool = False  # a drill's copy, which the volume must not record as a backup
 
 
-SourceRequest: TypeAlias = ReadSegments | Finish
+class ReadCut(msgspec.Struct, frozen=True, array_like=True, tag=3):
+    """A request for the checkpoint of a group. All of these precede the first ReadSegments."""
+
+    group: int
+
+
+SourceRequest: TypeAlias = ReadSegments | Finish | ReadCut

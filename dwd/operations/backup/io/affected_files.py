@@ -26,7 +26,7 @@ def affected_files(
     files: set[int] = set()
     with scratch_database(encrypted=decoder.key is not None) as database:
         database.execute("CREATE TABLE names (number BLOB PRIMARY KEY, parent BLOB, name BLOB) WITHOUT ROWID")
-        for key, value in takewhile(lambda row: row[0] < b"F" and len(files) < _FILES_MAX, rows):
+        for key, value in takewhile(lambda row: (manifest.groups or row[0] < b"F") and len(files) < _FILES_MAX, rows):
             if key[:1] == b"D":
                 row = (b"%d" % records.ENTRY.decode(value).number, b"%d" % keys.number_of(key), keys.entry_name(key))
                 database.execute("INSERT OR IGNORE INTO names VALUES (?, ?, ?)", row)

@@ -3,11 +3,12 @@
 An interrupted run leaves only complete objects, which the next run reuses.
 """
 
-from collections.abc import Callable, Iterator, Sequence
+import sqlite3
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import chain, islice
-from typing import Final, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 
 import attrs
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
@@ -17,12 +18,13 @@ from dwd.codec.merkle_tree import MerkleTree
 from dwd.codec.volume_identity import VolumeIdentity
 from dwd.model.errors import BadConfig, CorruptShard, DwError, ObjectArchived, VolumeMismatch
 from dwd.model.ids import LogIndex, SegmentId
-from dwd.model.segment import Segment
 from dwd.model.units import NS_PER_S
 from dwd.operations.backup.core.manifest import (
     ENCODED_FORMAT,
     FORMAT,
     PLAIN_FORMAT,
+    SEALED_FORMAT,
+    GroupRows,
     Manifest,
     backup_id,
     encode_manifest,
@@ -32,6 +34,7 @@ from dwd.operations.backup.core.manifest import (
 from dwd.operations.backup.core.objects import (
     Entry,
     Kind,
+    Row,
     chunk_rows,
     encode_object,
     ends_index,
@@ -45,6 +48,7 @@ from dwd.operations.backup.io.audit_rows import CallDaemon, audit_rows
 from dwd.operations.backup.io.bounded import DigestSet, in_parallel, scratch_database
 from dwd.operations.backup.io.encryption import BackupKey, SealedSegments
 from dwd.operations.backup.io.repository import UNUSABLE, Repository, ShowProgress, digest_of, mark_name
+from dwd.partitions.core.cuts import added_inodes
 from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.state import State
 from dwd.wire.admin.backup import BackupCreateReport
@@ -67,6 +71,15 @@ class Checkpoint:
     key: SecretKey | None = None
     backup_key: BackupKey | None = None  # only for a volume without a key
     call: CallDaemon | None = None  # reads the audit logs; a drill's copy has none
+    groups: Iterable[tuple[State, LogIndex]] = ()  # the other groups; each is closed when the next is requested
+
+
+class _Segment(NamedTuple):
+    """What is kept of a segment's record until its data is read."""
+
+    id: SegmentId
+    digest: bytes
+    stored_length: int
 
 
 def check_volume(repository: Repository, identity: VolumeIdentity) -> list[str]:
@@ -99,6 +112,10 @@ class _Uploader:
     archived: DigestSet  # those in the target that this backup has not referred to yet
     marked: set[bytes]
     sealed: SealedSegments
+    database: sqlite3.Connection
+    groups: list[GroupRows] = attrs.field(factory=list)
+    inodes: int = 0
+    data_bytes: int = 0
     omitted: list[str] = attrs.field(factory=list)
     tree: MerkleTree = attrs.field(factory=MerkleTree)
     indexes: list[Entry] = attrs.field(factory=list)
@@ -108,15 +125,15 @@ class _Uploader:
 
     def uploads(self) -> Iterator[_Upload]:
         """List every object in the indexes, and yield the uploads of those that the target lacks."""
-        state, backup_key, call = self.checkpoint.state, self.checkpoint.backup_key, self.checkpoint.call
-        key = self.checkpoint.key if backup_key is None else backup_key.key
-        metadata = chunk_rows(selected_rows(state, self.omitted.append, is_encrypted=key is not None))
-        for rows in chain(metadata, chunk_rows(() if call is None else audit_rows(call, self.omitted.append))):
-            chunk = rows if key is None else seal_rows(key, rows)
-            entry = Entry.of(Kind.ROWS, chunk)
-            yield from self._if_absent(entry, chunk)
-            yield from self._list(entry)
-        segments = state.segments(b"S")
+        backup_key, call = self.checkpoint.backup_key, self.checkpoint.call
+        self.database.execute("CREATE TABLE segments (id INTEGER, digest BLOB, stored_length INTEGER)")
+        yield from self._row_uploads(
+            self.checkpoint.state, () if call is None else audit_rows(call, self.omitted.append)
+        )
+        for state, index in self.checkpoint.groups:  # before any file data, so that they are soon released
+            self.groups.append(GroupRows(id=state.partitions.group.id, log_index=index, first_object=self.objects))
+            yield from self._row_uploads(state)
+        segments = map(_Segment._make, self.database.execute("SELECT * FROM segments ORDER BY rowid"))
         while batch := list(islice(segments, SEGMENTS_PER_REQUEST)):
             if backup_key is not None:
                 yield from self._sealed_uploads(batch, backup_key.key)
@@ -129,7 +146,22 @@ class _Uploader:
                 yield from self._list(entry)
         yield from self._end_index()
 
-    def _sealed_uploads(self, batch: Sequence[Segment], key: SecretKey) -> Iterator[_Upload]:
+    def _row_uploads(self, state: State, following: Iterable[Row] = ()) -> Iterator[_Upload]:
+        """List one group's rows, and note its segments."""
+        backup_key = self.checkpoint.backup_key
+        key = self.checkpoint.key if backup_key is None else backup_key.key
+        metadata = chunk_rows(selected_rows(state, self.omitted.append, is_encrypted=key is not None))
+        for rows in chain(metadata, chunk_rows(following)):
+            chunk = rows if key is None else seal_rows(key, rows)
+            entry = Entry.of(Kind.ROWS, chunk)
+            yield from self._if_absent(entry, chunk)
+            yield from self._list(entry)
+        segments = ((segment.id, segment.digest, segment.stored_length) for segment in state.segments(b"S"))
+        self.database.executemany("INSERT INTO segments VALUES (?, ?, ?)", segments)
+        self.inodes += added_inodes(state)
+        self.data_bytes += state.volume.used
+
+    def _sealed_uploads(self, batch: Sequence[_Segment], key: SecretKey) -> Iterator[_Upload]:
         known = ((segment.id, self.sealed.find(segment.digest)) for segment in batch)
         entries = {number: entry for number, entry in known if entry is not None and entry.digest in self.present}
         self.archived_objects += sum(self.archived.discard(entry.digest) for entry in entries.values())
@@ -183,7 +215,7 @@ def _check_segment(number: SegmentId, entry: Entry, content: bytes) -> None:
         raise CorruptShard(f"segment {number:016x} of the volume does not match its digest; run `dwd fsck`")
 
 
-def _seal(key: SecretKey, segment: Segment, content: bytes) -> tuple[Entry, bytes]:
+def _seal(key: SecretKey, segment: _Segment, content: bytes) -> tuple[Entry, bytes]:
     _check_segment(segment.id, Entry(Kind.SEGMENT, segment.digest, segment.stored_length), content)
     sealed = seal_segment(key, content)
     return Entry.of(Kind.SEGMENT, sealed), sealed
@@ -230,7 +262,7 @@ def write_backup(
     with scratch_database() as database:
         present, archived = DigestSet(database), DigestSet(database, "archived")
         uploader = _Uploader(
-            repository, checkpoint, present, archived, set(repository.marked()), SealedSegments(database)
+            repository, checkpoint, present, archived, set(repository.marked()), SealedSegments(database), database
         )
         warnings = _continue_encryption(repository, backup_key, signer, uploader.sealed)
         for name, is_archived in () if full else target.inventory("objects"):
@@ -243,8 +275,10 @@ def write_backup(
             sent_objects, sent_bytes = sent_objects + 1, sent_bytes + size
             show(Progress(sent_bytes, 0, "bytes", "sent"))
     is_encoded = checkpoint.identity.key or checkpoint.identity.compresses
+    one_group_format = SEALED_FORMAT if backup_key else ENCODED_FORMAT if is_encoded else PLAIN_FORMAT
     manifest = Manifest(
-        format=FORMAT if backup_key else ENCODED_FORMAT if is_encoded else PLAIN_FORMAT,
+        format=FORMAT if uploader.groups else one_group_format,
+        groups=tuple(uploader.groups),
         id=backup_id(checkpoint.created_ns),
         volume=checkpoint.identity.volume.hex(),
         node=checkpoint.identity.node,
@@ -252,8 +286,8 @@ def write_backup(
         log_index=checkpoint.index,
         cluster_version=state.version,
         protection=checkpoint.identity.protection.name,
-        inodes=state.volume.inodes,
-        data_bytes=state.volume.used,
+        inodes=uploader.inodes,
+        data_bytes=uploader.data_bytes,
         objects=uploader.objects,
         merkle_root=uploader.tree.root().hex(),
         public_key=signer,

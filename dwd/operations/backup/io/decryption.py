@@ -11,14 +11,16 @@ from dwd.codec.buffer_pool import Buffer
 from dwd.codec.encryption import SecretKey
 from dwd.codec.segment_frames import FrameCodec, FrameRange
 from dwd.model.errors import CorruptStore, DecryptionFailed
+from dwd.model.ids import ROOT
 from dwd.model.segment import Segment
 from dwd.operations.backup.core.manifest import Manifest
 from dwd.operations.backup.core.objects import Entry, Kind, Row, decode_rows, open_rows, open_segment
 from dwd.operations.backup.io.repository import UNUSABLE, Repository
-from dwd.statemachine.schema import records
+from dwd.statemachine.schema import keys, records
 from dwd.system.host.key_source import KeySource, find_key
 
 _BACKUPS_MAX: Final = 1000  # that are searched for a root key
+_ROOT_DIRECTORY: Final = (keys.inode(ROOT), keys.rows_of(b"D", ROOT)[0])
 
 
 @attrs.frozen
@@ -32,14 +34,19 @@ class BackupDecoder:
         """Return the rows of a chunk."""
         return decode_rows(content if self.key is None else open_rows(self.key, content))
 
+    def volume_rows(self, group: int, content: bytes) -> list[Row]:
+        """Return the rows of a group's chunk, without the private root directory of a group other than the root."""
+        return [row for row in self.rows(content) if not (group and row[0].startswith(_ROOT_DIRECTORY))]
+
     def all_rows(self, repository: Repository, manifest: Manifest) -> Iterator[Row]:
-        """Yield the rows of a backup that is not a stream."""
-        for entry in takewhile(lambda entry: entry.kind is Kind.ROWS, repository.entries(manifest)):
-            yield from self.rows(repository.read(entry))
+        """Yield the volume_rows() of a backup that is not a stream, group by group."""
+        chunks = takewhile(lambda entry: entry.kind is Kind.ROWS, repository.entries(manifest))
+        for position, entry in enumerate(chunks):
+            yield from self.volume_rows(manifest.group_at(position), repository.read(entry))
 
     def segments(self, repository: Repository, manifest: Manifest) -> Iterator[tuple[Segment, Entry]]:
         """Yield each segment of such a backup with its object."""
-        rows = takewhile(lambda row: row[0] < b"T", self.all_rows(repository, manifest))
+        rows = takewhile(lambda row: manifest.groups or row[0] < b"T", self.all_rows(repository, manifest))
         segments = (records.SEGMENT.decode(value) for key, value in rows if key[:1] == b"S")
         entries = (entry for entry in repository.entries(manifest) if entry.kind is Kind.SEGMENT)
         return zip(segments, entries, strict=False)

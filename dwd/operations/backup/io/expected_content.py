@@ -93,7 +93,7 @@ class ExpectedContent:
                 self._add_segment(segments, content, decoder)
                 continue
             try:
-                for key, value in decoder.rows(content):
+                for key, value in decoder.volume_rows(manifest.group_at(done), content):
                     self._add_row(key, value)
             except UNDECODABLE as error:
                 raise CorruptStore(f"backup {manifest.id} has a row that cannot be decoded: {error}") from error
@@ -102,7 +102,8 @@ class ExpectedContent:
     def _add_row(self, key: bytes, value: bytes) -> None:
         table, number = key[:1], key[1:9]
         if table == b"I" and (inode := records.INODE.decode(value)).links:  # without links, it is awaiting deletion
-            self._run("INSERT INTO inodes VALUES (?, ?, ?)", (number, _attributes(inode), inode.is_directory))
+            row = (number, _attributes(inode), inode.is_directory)
+            self._run("INSERT OR REPLACE INTO inodes VALUES (?, ?, ?)", row)  # a partition follows its stub
         elif table == b"D":
             entry = (number, keys.entry_name(key), _key(records.ENTRY.decode(value).number))
             self._run("INSERT INTO entries VALUES (?, ?, ?, 0)", entry)
@@ -165,7 +166,8 @@ class ExpectedContent:
                 continue
             result.entries += 1
             if self._run(mark, (directory, entry.name, _key(entry.inode.number))).rowcount:
-                self._compare_attributes(result, entry.inode.number, entry.inode)
+                inode = client.inode(entry.inode.number) if entry.inode.is_stub else entry.inode
+                self._compare_attributes(result, entry.inode.number, inode)
             else:
                 self._note(result, directory, "is unexpected", entry.name)
 

@@ -7,6 +7,7 @@ import os
 import secrets
 import socket
 import stat
+import time
 from collections import deque
 from collections.abc import Iterator
 from pathlib import Path
@@ -18,6 +19,7 @@ from dwd.model.errors import Fault, Unreachable
 from dwd.model.ids import ROOT, InodeNumber, RequestNumber, SessionId
 from dwd.model.inode import Inode
 from dwd.model.limits import DIRECTORY_PAGE_ENTRIES_MAX, READ_BYTES_MAX
+from dwd.model.partition_ids import ROOT_GROUP, partition_of
 from dwd.statemachine.namespace.queries import ListedEntry
 from dwd.statemachine.schema.commands import FileData, MakeNode
 from dwd.system.host.data_dir import MOUNT_SOCKET
@@ -26,6 +28,8 @@ from dwd.wire import messages
 from dwd.wire.clients import DRILL_LABEL
 
 _REPLY_TIMEOUT_S: Final = 60
+_GROUP_START_S_MAX: Final = 120.0
+_POLL_S: Final = 0.25
 
 ReplyT = TypeVar("ReplyT")
 
@@ -33,7 +37,10 @@ ReplyT = TypeVar("ReplyT")
 class VolumeClient:
     """One session at a time. Methods raise Unreachable if the connection fails, and Fault for an error reply."""
 
-    def __init__(self) -> None:
+    def __init__(self, group: int = ROOT_GROUP) -> None:
+        self._group = group
+        self._map: dict[int, int] | None = None  # the groups of the partitions that have left the root group
+        self._others: dict[int, VolumeClient] = {}
         self._socket: socket.socket | None = None
         self._data: Path | None = None  # of the open session
         self._reader = FrameReader()
@@ -51,6 +58,8 @@ class VolumeClient:
         except OSError as error:
             raise Unreachable(f"{data}: cannot connect to the daemon: {error.strerror}") from error
         self._reader, self._frames, self._requests = FrameReader(), deque(), 0
+        if self._group != ROOT_GROUP:
+            self._call(messages.OpenGroup(messages.PROTOCOL_VERSION, self._group, DRILL_LABEL), messages.Acknowledged)
         session = SessionId(secrets.token_bytes(16))
         hello = messages.Hello(messages.PROTOCOL_VERSION, session, DRILL_LABEL, RequestNumber(1), (), version=NEWEST)
         self._call(hello, messages.Welcome)
@@ -58,6 +67,8 @@ class VolumeClient:
 
     def leave(self) -> None:
         """End the session."""
+        for client in self._others.values():
+            client.leave()
         self._call(messages.Goodbye(), messages.Acknowledged)
         self.close()
 
@@ -66,6 +77,25 @@ class VolumeClient:
         connection, self._socket, self._data = self._socket, None, None
         if connection is not None:
             connection.close()
+        for client in self._others.values():
+            client.close()
+        self._map, self._others = None, {}
+
+    def _query(self, number: InodeNumber, request: messages.Request, kind: type[ReplyT]) -> tuple[ReplyT, bytes]:
+        """Send a request to the group that has an inode."""
+        client = self
+        if partition_of(number) and self._data is not None and (group := self._read_map().get(partition_of(number))):
+            client = self._others.get(group) or self._others.setdefault(group, VolumeClient(group))
+            _connect_when_serving(client, self._data)
+        return client._call(request, kind)  # noqa: SLF001 - the same class
+
+    def _read_map(self) -> dict[int, int]:
+        found: dict[int, int] = {}
+        while self._map is None:
+            page, _ = self._call(messages.GetPartitionMap(max(found, default=0) + 1), messages.PartitionMap)
+            found |= {partition.id: partition.group for partition in page.moved}
+            self._map = found if page.complete else None
+        return self._map
 
     def _call(self, request: messages.Request, kind: type[ReplyT], payload: bytes = b"") -> tuple[ReplyT, bytes]:
         if (connection := self._socket) is None:
@@ -98,7 +128,7 @@ class VolumeClient:
 
     def inode(self, number: InodeNumber) -> Inode | None:
         """Return an inode, if it exists."""
-        return self._call(messages.GetInode(number), messages.Found)[0].inode
+        return self._query(number, messages.GetInode(number), messages.Found)[0].inode
 
     def open_in_root(self, name: bytes) -> InodeNumber:
         """Return the number of a file in the root directory, creating it if necessary."""
@@ -112,8 +142,8 @@ class VolumeClient:
         """List a directory."""
         cookie = 0
         while True:
-            page, _ = self._call(
-                messages.ReadDirectory(directory, cookie, DIRECTORY_PAGE_ENTRIES_MAX), messages.Entries
+            page, _ = self._query(
+                directory, messages.ReadDirectory(directory, cookie, DIRECTORY_PAGE_ENTRIES_MAX), messages.Entries
             )
             yield from page.entries
             if page.complete:
@@ -122,15 +152,27 @@ class VolumeClient:
 
     def xattr(self, number: InodeNumber, name: bytes) -> bytes:
         """Return an extended attribute's value."""
-        return self._call(messages.GetXattr(number, name), messages.Value)[0].value
+        return self._query(number, messages.GetXattr(number, name), messages.Value)[0].value
 
     def read(self, number: InodeNumber, offset: int, length: int) -> bytes:
         """Read from a file."""
         end = offset + length
         reads = (messages.Read(number, at, min(READ_BYTES_MAX, end - at)) for at in range(offset, end, READ_BYTES_MAX))
-        return b"".join(self._call(read, messages.Bytes)[1] for read in reads)
+        return b"".join(self._query(number, read, messages.Bytes)[1] for read in reads)
 
     def write_durably(self, number: InodeNumber, offset: int, content: bytes) -> None:
         """Write one segment to the bricks, with the guarantee of fsync."""
         files = (FileData(number, ranges=((offset, len(content), 0),)),)
         self._call(messages.Store(*self._next_request(), files, durable=True), messages.Stored, content)
+
+
+def _connect_when_serving(client: VolumeClient, data: Path) -> None:
+    """Wait for a group, whose process starts after the daemon. Raises Unreachable."""
+    deadline = time.monotonic() + _GROUP_START_S_MAX
+    while True:
+        try:
+            return client.connect(data)
+        except (Unreachable, Fault) as failure:
+            if time.monotonic() > deadline:
+                raise Unreachable(str(failure)) from failure
+        time.sleep(_POLL_S)

@@ -3,10 +3,11 @@
 import re
 import threading
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
-from typing import Final, TypeVar
+from itertools import chain
+from typing import Final, TypeAlias, TypeVar
 
 from dwd.codec.blocks import block_bytes, covering_blocks, verify_blocks
 from dwd.codec.buffer_pool import Buffer
@@ -25,6 +26,7 @@ from dwd.model.errors import (
 )
 from dwd.model.ids import BrickId, SegmentId, ShardIndex, VolumeId
 from dwd.model.limits import STORED_BYTES_MAX
+from dwd.model.partition_ids import segment_partition
 from dwd.model.units import KIB, round_up
 from dwd.ports import BrickSpace
 from dwd.storage.bricks.io.bucket_identity import TIMEOUT_S, check_superblock, read_superblock
@@ -47,11 +49,23 @@ _BLOCK_BYTES_MAX: Final = block_bytes(STORED_BYTES_MAX)
 _RETRY_S: Final = 3.0  # only reads and writes are repeated for longer: a late deletion could remove a newer object
 _PAUSE_S: Final = 0.5
 _CLIENT_S: Final = 10.0
+_LISTINGS_MAX: Final = 128  # each takes a request, even if it is empty
+
+Listed: TypeAlias = Callable[[], Collection[int] | None]  # the partitions whose shards a group lists; None: all
 
 
 def shard_key(segment: SegmentId, index: int) -> str:
     """Return the key of a shard, relative to the brick's prefix."""
-    return f"{SHARDS}{segment % 256:02x}/{shard_name(segment, index)}"
+    directory = f"p{partition:04x}" if (partition := segment_partition(segment)) else f"{segment % 256:02x}"
+    return f"{SHARDS}{directory}/{shard_name(segment, index)}"
+
+
+def listed_prefixes(partitions: Collection[int] | None) -> list[str]:
+    """Return key prefixes that cover some partitions, or all shards. Neighbors share one if there would be too many."""
+    prefixes = {SHARDS} if partitions is None else {f"{SHARDS}p{partition:04x}" for partition in partitions}
+    while len(prefixes) > _LISTINGS_MAX:
+        prefixes = {prefix[:-1] for prefix in prefixes}
+    return sorted(prefixes)
 
 
 def shard_name(segment: SegmentId, index: int) -> str:
@@ -68,7 +82,8 @@ def shard_of(key: str) -> tuple[SegmentId, ShardIndex] | None:
 class BucketOpener:
     """The function with which a node opens its volume's bucket bricks. It blocks."""
 
-    def __init__(self, volume: VolumeId, traffic: BucketTraffic) -> None:
+    def __init__(self, volume: VolumeId, traffic: BucketTraffic, listed: Listed = lambda: None) -> None:
+        self._listed = listed
         self._volume = volume
         self._traffic = traffic
         self._recent: tuple[str, float, S3Bucket] | None = None
@@ -76,7 +91,7 @@ class BucketOpener:
     def __call__(self, url: str, brick: BrickId) -> "BucketBrick":
         """Open an existing brick. Raises BrickFault, VolumeMismatch, FormatTooNew."""
         with _as_brick_faults():
-            opened = BucketBrick(self._client(url), url, self._volume, brick, self._traffic)
+            opened = BucketBrick(self._client(url), url, self._volume, brick, self._traffic, self._listed)
         self._traffic.recovered()
         return opened
 
@@ -92,7 +107,10 @@ class BucketOpener:
 class BucketBrick:
     """An open bucket brick. See `dwd.ports.Brick` for the guarantees of its methods. It caches only shard headers."""
 
-    def __init__(self, bucket: S3Bucket, url: str, volume: VolumeId, brick: BrickId, traffic: BucketTraffic) -> None:
+    def __init__(
+        self, bucket: S3Bucket, url: str, volume: VolumeId, brick: BrickId, traffic: BucketTraffic, listed: Listed
+    ) -> None:
+        self._listed = listed
         self._bucket = bucket
         self._url = url
         self._prefix = parse_s3_url(url)[1]
@@ -194,9 +212,10 @@ class BucketBrick:
         self._traffic.archived.discard(key)
 
     def list_shards(self) -> Iterator[tuple[SegmentId, ShardIndex]]:
-        """Yield every shard."""
+        """Yield every shard that this group may own."""
+        listings = (self._bucket.list(self._prefix + prefix) for prefix in listed_prefixes(self._listed()))
         with _as_brick_faults():
-            for s3_object in self._traffic.archived.observe(self._bucket.list(self._prefix + SHARDS)):
+            for s3_object in self._traffic.archived.observe(chain.from_iterable(listings)):
                 if (shard := shard_of(s3_object.key)) is not None and s3_object.key == self._prefix + shard_key(*shard):
                     yield shard
 

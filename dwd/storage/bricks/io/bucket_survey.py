@@ -1,8 +1,9 @@
 """Direct access to the objects of a bucket brick that no daemon is serving, for offline recovery. Blocks."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import closing
 from functools import cached_property
+from itertools import chain
 
 import attrs
 
@@ -23,9 +24,9 @@ class BucketSurvey:
         """Return whether a segment is in service, or in the quarantine from which a daemon restores it."""
         return segment in self._serving or segment in self._quarantined
 
-    def highest_segment(self, also: str) -> int:
-        """Return the highest segment ID, counting the directory `also`, or 0."""
-        return max((*self._serving, *self._quarantined, *self._segments(f"{also}/")), default=0)
+    def segments(self, also: str) -> Iterator[SegmentId]:
+        """Yield all segment IDs, including those in the directory `also`."""
+        return chain(self._serving, self._quarantined, self._segments(f"{also}/"))
 
     def quarantine(self, is_known: Callable[[SegmentId], bool], directory: str, *, dry_run: bool) -> int:
         """Move the objects of unknown segments to a directory, and count them."""

@@ -55,8 +55,8 @@ class ShardSurvey:
     def highest_epoch(self) -> Epoch:
         """Return the highest epoch of a segment on any brick, in any group, or 0. Raises BrickFault."""
         found = (segment for brick in self.bricks.values() for segment, _ in _files(brick, _QUARANTINE, UNREFERENCED))
-        in_bucket = SegmentId(self.bucket.highest_segment(UNREFERENCED) if self.bucket else 0)
-        return max(map(epoch_of, chain(found, [in_bucket])))
+        in_bucket = self.bucket.segments(UNREFERENCED) if self.bucket else ()
+        return max(map(epoch_of, chain(found, in_bucket)), default=Epoch(0))
 
     def quarantine(self, is_known: Callable[[SegmentId], bool], *, dry_run: bool) -> int:
         """Move the shards of unknown segments out of the reach of sweeps, and count them. Raises BrickFault."""
