@@ -38,7 +38,6 @@ class _GroupEvents:
         return self._mount.holding()
 
     def welcomed(self, welcome: Welcome) -> None:
-        self._mount.abandoned()  # after a power failure, the group may have lost changes that are cached
         self._mount.pushed(Orphaned(welcome.orphans))
         self._mount.pushed(LocksLost())
         self._mount.pushed(SpaceChanged(welcome.available))
@@ -68,10 +67,15 @@ class GroupClient(Client):
         super().__init__(options, _GroupEvents(observer, options.group, connected), poller)
         self._examine = examine
         self._open = trio.CancelScope()
+        self.is_started = False
         self.synced_before = self.next_request  # a barrier has covered the changes with lower request numbers
 
-    async def stay_connected(self) -> None:
-        """Maintain the connection until closed."""
+    def start(self, nursery: trio.Nursery) -> None:
+        """Connect, and maintain the connection until closed."""
+        self.is_started = True
+        nursery.start_soon(self._stay_connected)
+
+    async def _stay_connected(self) -> None:
         self._calls.daemon_left(trio.current_time())
         with self._open:
             async with trio.open_nursery() as nursery:

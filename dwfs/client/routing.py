@@ -3,6 +3,8 @@
 A group refuses a request for a partition that is moving or has left, and changes nothing. The partition is then
 *paused*: its calls wait, in their original order, until all that were in flight have been answered, and are sent again
 according to the latest map. A call is never sent elsewhere while its outcome is unknown, so none is applied twice.
+
+A group is connected on first use, and its partitions are paused until then.
 """
 
 import errno
@@ -10,14 +12,14 @@ import math
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from functools import partial
 from itertools import chain
-from typing import Final
+from typing import Final, Protocol
 
 import attrs
 import trio
 from msgspec.structs import replace
 
 from dwd.model.cluster_version import LOCATED_READS
-from dwd.model.errors import DwError, Unreachable
+from dwd.model.errors import DwError, Fault, Unreachable
 from dwd.model.ids import InodeNumber
 from dwd.model.inode import Inode
 from dwd.model.partition_ids import ROOT_GROUP, first_index, group_of_index, partition_of
@@ -47,6 +49,7 @@ from dwd.wire.messages import (
     Request,
     Store,
     Stored,
+    TryReadDirectory,
     VersionRaised,
     Welcome,
 )
@@ -66,11 +69,19 @@ _RETRY_S_MAX: Final = 1.0
 _RETRY_FRACTION: Final = 0.25  # of the time for which the oldest call has waited
 
 
+class VolumeObserver(Observer, Protocol):
+    """The observer of all groups."""
+
+    def in_use(self) -> Iterable[InodeNumber]:
+        """Return the inodes that need a session in their group even while no request is made."""
+
+
 class RoutingClient(Client):
     """The root group's client, which passes on the calls for other groups. Without partitions it adds nothing."""
 
-    def __init__(self, options: ClientOptions, observer: Observer, poller: FdPoller) -> None:
+    def __init__(self, options: ClientOptions, observer: VolumeObserver, poller: FdPoller) -> None:
         super().__init__(options, observer, poller)
+        self._in_use = observer.in_use
         self._options = options
         self._groups: dict[int, GroupClient] = {}
         self._map: dict[int, MovedPartition] = {}
@@ -105,7 +116,10 @@ class RoutingClient(Client):
     def _refuse_all(self, refusal: DwError) -> None:
         super()._refuse_all(refusal)
         for client in self._groups.values():
-            client.disconnect(refusal)
+            if client.is_started:
+                client.disconnect(refusal)
+        for call in self._paused.unanswered():
+            self._abandon(call, Fault(str(refusal)))
 
     def order_after(self, gate: Gate) -> None:
         """See `Client.order_after`."""
@@ -116,7 +130,16 @@ class RoutingClient(Client):
 
     def serving(self, number: InodeNumber) -> Client:
         """Return the client of an inode's group. That of a paused partition is not connected."""
-        return self._routes.get(partition_of(number), self)
+        return self._use(partition_of(number))
+
+    def _use(self, partition: int) -> Client:
+        """Return a partition's route, and begin to connect to its group if this is the first use."""
+        route = self._routes.get(partition, self)
+        if route is self._paused and isinstance(owner := self._owner(partition), GroupClient) and not owner.is_started:
+            assert self._nursery is not None
+            owner.start(self._nursery)
+            route.silence.record_reply()  # another group's outage must not shorten the wait for this one
+        return route
 
     def of_group(self, group: int) -> Client:
         """Return the client of a group that has granted a lease."""
@@ -127,10 +150,10 @@ class RoutingClient(Client):
         return [self, *(group for group in self._groups.values() if group.connections)]
 
     def _route(self, request: Request) -> Client:
-        return self._routes.get(partition_for(request), self) if self._routes else self
+        return self._use(partition_for(request)) if self._routes else self
 
     def _route_change(self, operation: NamespaceOperation) -> Client:
-        return self._routes.get(partition_changed(operation), self) if self._routes else self
+        return self._use(partition_changed(operation)) if self._routes else self
 
     def _route_data(self, files: Sequence[FileData]) -> Client:
         return self.serving(files[0].number) if self._routes and files else self
@@ -259,8 +282,17 @@ class RoutingClient(Client):
             return self._examine(self, correlation, reply)
         if not stubs_in(reply):
             return reply
+        if type(self._calls.question(correlation)) is TryReadDirectory:  # a prefetch is no reason to connect
+            reply = with_inodes(reply, self._if_connected)
         self._complete_later(correlation, partial(stubs.resolve, self, self._observer, reply))
         return None
+
+    def _if_connected(self, inode: Inode) -> Inode | None:
+        return (
+            inode
+            if not inode.is_stub or self._routes.get(partition_of(inode.number)) in self._groups.values()
+            else None
+        )
 
     def _examine(self, client: Client, correlation: int, reply: Reply) -> Reply | None:
         """Take over a call whose partition is elsewhere, and give a partition's directory its real parent."""
@@ -384,6 +416,8 @@ class RoutingClient(Client):
             if self._previous.get(partition, self._routes.get(partition, self)) is not self._owner(partition):
                 self._pause(partition)
                 self._loaded.set()
+        for partition in set(map(partition_of, self._in_use())):
+            self._use(partition)
 
     def _drop_group(self, client: GroupClient) -> None:
         """Close the client of a group that has ended. The outcomes that it did not deliver are gone with it."""
@@ -401,15 +435,15 @@ class RoutingClient(Client):
 
     def _add_group(self, group: int) -> None:
         def connected() -> None:
-            self.connections += client.connections > 0  # the group may have lost changes
+            if client.connections:  # after a power failure, the group may have lost changes that are cached
+                self.connections += 1
+                self._observer.abandoned()
             self._to_resume.set()
             self._loaded.set()
 
         async def admitted() -> None:
             await self._admitted.wait()
 
-        assert self._nursery is not None
         options = attrs.evolve(self._options, group=group, welcomed=lambda: None, ready=admitted)
         client = self._groups[group] = GroupClient(options, self._observer, self._poller, self._examine, connected)
         client.gate, client.announcer = self.gate, self.announcer
-        self._nursery.start_soon(client.stay_connected)

@@ -98,6 +98,10 @@ class Listener:
         """Return the orphans to list in `Hello`."""
         return self.references.holding()
 
+    def in_use(self) -> tuple[InodeNumber, ...]:
+        """Return the open, unlinked and unnamed files."""
+        return (*self.references.open_numbers(), *self.references.holding(), *self.references.unnamed)
+
     def welcomed(self, welcome: Welcome) -> None:
         """Handle a new connection. Other mounts may have changed anything while disconnected."""
         _, orphans, flusher, _, writeback, leasing, locks, _ = self._require_components()

@@ -15,7 +15,7 @@ that node may have mounts of its own. A client-only mount is never exclusive: it
 
 import logging
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Protocol
 
 import attrs
@@ -35,7 +35,7 @@ from dwd.statemachine.namespace import leases
 from dwd.statemachine.namespace.sessions import find_resumable, find_session, grants
 from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.commands import CloseSession, OpenScopedSession, OpenSession, SuspendSession
-from dwd.statemachine.schema.records import LockHolderState
+from dwd.statemachine.schema.records import LockHolderState, SessionRecord, Suspension
 from dwd.statemachine.schema.state import State
 from dwd.storage.consensus.role import ALONE, NodeRole
 from dwd.storage.files.cache_invalidation import ReplyInvalidator
@@ -130,6 +130,7 @@ class Mounts:
         self.is_lag_bounded = False  # if set, any change may have to wait for another region
         self.may_serve: Callable[[], bool] = lambda: True  # false while another daemon may have taken over
         self.has_standbys = False  # permanent once set: mounts may see only what the database has committed
+        self.before_hello: Callable[[], Awaitable[None]] | None = None
         self.measures = measures
         self.gate = ClientGate()
         self._role = role
@@ -155,11 +156,13 @@ class Mounts:
     def load(self) -> None:
         """Load this node's sessions from the state, and start their grace period for reconnecting."""
         now = trio.current_time()
+        # A session that has arrived with a partition has nothing to resend, and its mount may never connect.
+        awaited_until = -math.inf if self.loaded.is_set() and not self._metadata.state.partitions.is_root else math.inf
         for session, record in self._metadata.state.sessions():
             ours = (record.node or FIRST_NODE) == self._role.node and not record.daemon
             if ours and session not in self._mounts:
                 self._mounts[session] = Mount(
-                    session, record.label, disconnected_at=now, awaited_until=math.inf, is_resumed=True
+                    session, record.label, disconnected_at=now, awaited_until=awaited_until, is_resumed=True
                 )
         self._orphans.load(self._mounts)
         self.loaded.set()
@@ -262,6 +265,8 @@ class Mounts:
                 "version of both"
             )
         await self.loaded.wait()
+        if self.before_hello is not None:
+            await self.before_hello()
         if hello.version < PARTITIONS and self._metadata.state.partitions.in_use:
             raise ProtocolMismatch("this volume has partitions, which the mount's release does not support; upgrade it")
         if hello.session not in self._mounts and self._role.is_alone():
@@ -398,6 +403,9 @@ class Mounts:
         if hello.next_request != 1 and not self._role.is_alone():
             await self._metadata.refresh()
         before = find_resumable(self._metadata.state, session)
+        if before is not None and _is_unused(before, hello):
+            await self._metadata.perform(CloseSession(session))  # resuming would fence it
+            before = None
         can_resume = before is not None and (not before.suspension or hello.version >= RETURNING_MOUNTS)
         if not can_resume and hello.next_request != 1:
             raise VolumeMismatch(_EXPIRED)
@@ -585,6 +593,11 @@ def _announce_orphans(mount: Mount) -> None:
     numbers, mount.unannounced = tuple(mount.unannounced), []
     if numbers and mount.peer is not None:  # otherwise its Welcome will list them
         mount.peer.push(Orphaned(numbers))
+
+
+def _is_unused(record: SessionRecord, hello: Hello) -> bool:
+    """Return whether a session expired with nothing to lose, as one does that the move of a partition has opened."""
+    return record.suspension is Suspension.SUSPENDED and hello.next_request == 1 and record.label == hello.label
 
 
 def _is_overdue(mount: Mount) -> bool:
