@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.duration(40)]
 
 
 def seals(url):
-    return sorted(key for key in keys_below(url, "checkpoints/") if key.endswith("/seal"))
+    return sorted(key for key in keys_below(url, "checkpoints/") if key.endswith("/seal") and "groups/" not in key)
 
 
 def checkpoint(volume, url):

@@ -1,7 +1,9 @@
 """`dwd`, with a SIGKILL at one step of a move.
 
 The file `kill-at` next to the data directory holds "STEP VICTIM", and is removed when the kill happens. The victim is
-the `coordinator` or the `replica` that has just performed the step; in both cases the reply is lost.
+the `coordinator` or the `replica` that has just performed the step; in both cases the reply is lost. The victim `node`
+is all of its processes, for good. They first get time to collect garbage, or the group in a third field uploads a
+checkpoint.
 
 A killed daemon is restarted from here. The test cannot do that: a new process would first close the files that the load
 has open, which needs the daemon.
@@ -14,6 +16,8 @@ import sys
 import time
 from contextlib import suppress
 from pathlib import Path
+
+import trio
 
 from dwd.model.errors import Unreachable
 from dwd.partitions.groups import Groups
@@ -31,6 +35,12 @@ def install(trigger):
             fields = trigger.read_text().split()
         if fields[:1] != [type(getattr(request, "operation", request)).__name__]:
             return response
+        if fields[1] == "node":
+            if fields[2:]:
+                await self.upload_checkpoint(int(fields[2]), 0)
+            else:
+                await trio.sleep(10)
+            os.killpg(0, signal.SIGKILL)
         victim = (
             (await send(self, group, node, Inspect(), ReplicaReport)).pid if fields[1] == "replica" else os.getpid()
         )

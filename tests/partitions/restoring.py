@@ -3,7 +3,7 @@
 from pathlib import Path
 
 from tests.cluster.machines import Cluster, Machine
-from tests.mount.volume import dwd
+from tests.mount.volume import dwd, wait_until
 
 
 def restored(cluster: Cluster, target: Path) -> Machine:
@@ -13,3 +13,12 @@ def restored(cluster: Cluster, target: Path) -> Machine:
     node.serve()
     node.mount()
     return node
+
+
+def wait_for_replicas(node: Machine, count: int) -> None:
+    """Wait until every group has a number of serving replicas."""
+
+    def states() -> set[tuple[str, int]]:
+        return {(row["state"], len(row["replicas"])) for row in node.request("partition ls", check=False)["groups"]}
+
+    wait_until(lambda: states() == {("ok", count)}, f"every group has {count} replicas", 90)

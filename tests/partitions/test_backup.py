@@ -6,6 +6,8 @@ import signal
 import threading
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from itertools import count, takewhile
 from pathlib import Path
 from typing import Any
 
@@ -13,10 +15,15 @@ import attrs
 import pytest
 
 from dwd.cli import backup_source
+from dwd.operations.backup.io.decryption import BackupDecoder
+from dwd.operations.backup.io.repository import open_repository
+from dwd.statemachine.schema import keys
 from dwd.wire.admin.backup import BackupCreateReport, BackupCreateRequest
 from tests.cluster.machines import Cluster, Machine
+from tests.harness.sizes import size
+from tests.harness.versions import Installation
 from tests.mount.volume import dwd, wait_until
-from tests.partitions.restoring import restored
+from tests.partitions.restoring import restored, wait_for_replicas
 from tests.partitions.volumes import digests, fill, group_pid, groups_of, partitioned
 
 
@@ -62,6 +69,89 @@ def test_a_restored_backup_keeps_its_groups(volume: Volume, clusters: Callable[[
     expected = digests(top)
     node.request("partition move", "/t/b", "--group", "1")
     assert digests(top) == expected
+
+
+def test_a_backup_is_consistent_across_groups_and_copies_one_at_a_time(
+    clusters: Callable[[], Cluster], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster = clusters()
+    top, node, target = partitioned(cluster), cluster.machines[0], str(cluster.root / "backups")
+    for name in "abc":
+        (top / name).mkdir()
+    for name in "ac":
+        node.request("partition split", f"/t/{name}")
+    stop, open_cut, copies = threading.Event(), backup_source.open_cut, []
+
+    def write() -> None:
+        for number in takewhile(lambda _: not stop.wait(0.001), count()):
+            (top / "abc"[number % 3] / f"step-{number}").touch()
+
+    def open_and_count(*arguments: Any) -> Any:
+        copies.append(len(list((node.data / "store").glob("backup.db.*"))))
+        return open_cut(*arguments)
+
+    monkeypatch.setattr(backup_source, "open_cut", open_and_count)
+    with ThreadPoolExecutor() as pool:
+        writer = pool.submit(write)
+        try:
+            wait_until((top / "a" / "step-9").exists, "the writer runs")
+            for _ in range(size(3, 20)):
+                report = backup_source.create(node.data, target, BackupCreateRequest(target=target), lambda _: None)
+                assert isinstance(report, BackupCreateReport), report
+        finally:
+            stop.set()
+        writer.result()
+    assert max(copies) == 1
+    assert not list((node.data / "store").glob("backup.*"))
+    with open_repository(target) as repository:
+        for backup in repository.ids():
+            rows = BackupDecoder().all_rows(repository, repository.load(backup).manifest)
+            names = (keys.entry_name(key) for key, _ in rows if key.startswith(b"D"))
+            steps = sorted(int(name[5:]) for name in names if name.startswith(b"step-"))
+            assert steps == list(range(max(10, len(steps))))
+
+
+@pytest.mark.long
+def test_an_encrypted_export_restores_groups_that_regain_their_replicas(
+    volume: Volume, clusters: Callable[[], Cluster], tmp_path: Path
+) -> None:
+    key, target, export = tmp_path / "key", str(tmp_path / "target"), str(tmp_path / "export")
+    key.touch(0o600)
+    key.write_text(os.urandom(32).hex())
+    first, second = (volume.node.request("backup create", target, "--key-file", str(key)) for _ in range(2))
+    assert second["sent_bytes"] < first["sent_bytes"] / 10
+    volume.node.request("backup export", target, export)
+    cluster = clusters()
+    node = cluster.machine()
+    dwd("backup", "restore", export, "--data", node.data, "--key-file", key)
+    node.serve()
+    for listen in (("--listen", node.address), ()):
+        other = cluster.machine()
+        other.join(node.request("token create", *listen)["token"], "--key-file", str(key))
+        other.serve()
+    wait_for_replicas(node, 3)
+    other.request("partition move", "/t/b", "--group", "1")
+    assert digests(other.mount() / "t") == digests(volume.top)
+    assert other.request("usage", "/")["largest"][0]["files"] == len(digests(volume.top))
+
+
+@pytest.mark.long
+def test_verify_names_the_damaged_files_of_every_group(volume: Volume, tmp_path: Path) -> None:
+    volume.node.request("backup create", str(tmp_path))
+    for path in tmp_path.glob("objects/*/*"):
+        if path.stat().st_size > 200_000:
+            path.unlink()
+    affected = volume.node.request("backup verify", str(tmp_path), check=False)["affected_files"]
+    assert {"/t/a/later/f2", "/t/b/f2"} <= set(affected)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("scenario", ["brick", "node", "quorum", "site"])
+def test_drills_cover_all_groups(volume: Volume, scenario: str) -> None:
+    report = volume.node.request("drill run", scenario, check=False)
+    assert report["validation"], report
+    assert report["validation"]["valid"], report
+    assert report["validation"]["entries"] == 1 + len(list(volume.top.rglob("*")))
 
 
 def test_sql_and_usage_see_one_tree(volume: Volume) -> None:
@@ -148,3 +238,30 @@ def test_data_that_moves_or_is_deleted_after_the_cuts_is_backed_up(
         lambda: not any(path.is_file() for brick in node.bricks for path in (brick / "shards").rglob("*.*")),
         "the holds end",
     )
+
+
+@pytest.mark.long
+@pytest.mark.real_exec
+def test_groups_of_the_previous_release_are_backed_up_and_restored(
+    clusters: Callable[[], Cluster], tmp_path: Path
+) -> None:
+    old, node = Installation.of_release(tmp_path / "old", "0.2.0"), clusters().machine()
+    old.dwd("serve", node.data, "--background")
+    try:
+        (top := node.mount() / "t").mkdir()
+        old.dwd("partition enable", node.data, "/t", "--yes")
+        fill(top / "a")
+        old.dwd("partition split", node.data, "/t/a")
+        fill(top / "a" / "later")
+        expected = digests(top)
+        node.unmount()
+        old.dwd("backup create", node.data, tmp_path / "old-command")
+        node.request("backup create", str(tmp_path / "old-daemon"))
+    finally:
+        old.dwd("stop", node.data)
+    node.serve()
+    node.request("backup create", str(tmp_path / "not-finalized"))
+    assert node.request("usage", "/t")["largest"][0]["files"] == len(expected)
+    for name, group in (("old-command", 0), ("old-daemon", 1), ("not-finalized", 1)):
+        copy = restored(clusters(), tmp_path / name)
+        assert (digests(copy.path / "t"), groups_of(copy)) == (expected, {"/t/a": group})

@@ -5,12 +5,16 @@ import shutil
 from base64 import b64encode
 from collections.abc import Callable
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
+from dwd.daemon.config import ServeOptions
+from dwd.daemon.recovery import recover
 from dwd.storage.metastore.checkpoints import checkpoint_files, read_checkpoint
 from dwd.system.host.data_dir import group_directory, read_identity
 from dwd.system.host.key_source import find_key, remembered
+from dwd.wire.admin.recovery import RecoverRequest
 from tests.cluster.machines import Cluster, Machine
 from tests.mount.volume import durably, dwd, wait_until
 from tests.partitions.restoring import restored
@@ -105,9 +109,16 @@ def test_a_lost_group_of_a_single_node_is_recovered_and_never_recreated(clusters
     wait_until(lambda: "has lost the metadata of group 1" in node.log, "the group refuses to start")
     node.stop()
     clear_logs(node)
+    with pytest.MonkeyPatch.context() as patch:  # the group is installed, but not the root group
+        patch.setattr(recover, "install", Mock(side_effect=KeyboardInterrupt))
+        planned = node.request("recover", "--dry-run")
+        with pytest.raises(KeyboardInterrupt):
+            recover.recover(ServeOptions(node.data), RecoverRequest(), lambda _: None)
+    assert "`dwd recover` was interrupted" in dwd("serve", "--data", node.data, check=False).stderr
+    clear_logs(node)
     report = node.request("recover", "--yes")
     assert (report["kept_groups"], report["damaged_files_total"], report["shards_set_aside"]) == ([1], 0, 0)
-    assert [text.split(" after ")[0] for text in report["may_be_lost"]] == ["changes made in /t/a"]
+    assert [text.split(" after ")[0] for text in planned["may_be_lost"]] == ["changes made in /t/a"]
 
     top = check_recovered(node, expected, a=1, b=0)
     node.request("partition move", "/t/b", "--group", "1")
