@@ -14,6 +14,7 @@ from dwd.operations.backup.io.canary import Canary
 from dwd.operations.backup.io.scratch_area import remove_tree
 from dwd.operations.backup.io.volume_client import VolumeClient
 from dwd.storage.metastore.bucket_checkpoints import BucketCheckpoints
+from dwd.system.host.data_dir import stored_groups
 from dwd.wire.admin.bricks import BRICK_DRAIN, BRICK_LS, BrickDrainRequest, BrickListRequest
 from dwd.wire.admin.cluster import NODE_LS, NODE_TRANSFER, NodeListRequest, NodeTransferRequest
 from dwd.wire.admin.drills import Scenario
@@ -135,11 +136,18 @@ def _bucket(deployment: Deployment, client: VolumeClient, canary: Canary) -> Fai
     status = call_admin(deployment.node(1), STATUS, StatusRequest())
     checkpoints = BucketCheckpoints(deployment.prefix, volume_id(deployment.node(1)))
     deployment.dwd(1, "schedule run", "checkpoint")
-    deployment.wait(
-        "uploading a checkpoint",
-        lambda: "" if any(seal.applied >= status.log.applied for seal in checkpoints.find()) else "it has not arrived",
-        _CHECKPOINT_S_MAX,
-    )
+
+    def missing() -> str:
+        late = [
+            group
+            for group in sorted(stored_groups(deployment.node(1)))
+            if not attrs.evolve(checkpoints, group=group).find()
+        ]
+        if not any(seal.applied >= status.log.applied for seal in checkpoints.find()):
+            return "it has not arrived"
+        return f"that of group {late[0]} has not arrived" if late else ""
+
+    deployment.wait("uploading a checkpoint", missing, _CHECKPOINT_S_MAX)
     canary.write(_RECORDS)
     return Failure(
         "killed the only node and removed its files, after a checkpoint in the bucket",

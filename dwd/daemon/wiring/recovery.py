@@ -38,9 +38,9 @@ def connect(context: FeatureContext, ownership: Ownership | None) -> list[Featur
 
     async def take_all() -> None:
         try:
-            await in_bucket.take_in_groups()
+            await take_both()  # first, so that the groups' checkpoints have every snapshot that this one lists
         finally:
-            await take_both()
+            await in_bucket.take_in_groups()
 
     scheduled = on_disks.take if context.locations.identity.group else take_all
     context.checkpointers.append(take_both)
