@@ -57,6 +57,7 @@ from dwd.raft import types as raft_types
 from dwd.security.audit.core import blocks as audit_blocks
 from dwd.statemachine.schema import commands, keys, outcomes, partition_table, retention_rows
 from dwd.statemachine.schema.lock_table import LockVerdict
+from dwd.statemachine.schema.records import HoldRecord
 from dwd.storage.metastore import database_file, snapshot_files, sqlite_file
 from dwd.wire import brick_messages, group_messages, messages, peer_messages, region_messages, remote_mount
 from dwd.wire.admin import protocol as admin_protocol
@@ -85,8 +86,13 @@ UNLABELED_ROWS: Final[dict[str, tuple[StructClass, ...]]] = {
 }
 # The tables whose keys are built outside the module of keys.
 _OTHER_ROWS: Final[dict[str, tuple[StructClass, ...]]] = {
-    "e": (partition_table.GroupRecord, partition_table.PartitionRecord),
-    "r": (retention_rows.RetentionSummary, retention_rows.SealRecord, retention_rows.HoldRecord),
+    "e": (
+        partition_table.GroupRecord,
+        partition_table.PartitionRecord,
+        partition_table.ArrivalRecord,
+        partition_table.BarrierRecord,
+    ),
+    "r": (retention_rows.RetentionSummary, retention_rows.SealRecord, HoldRecord),
 }
 # The modules whose fixed layouts are listed with their offsets.
 _LAYOUTS: Final = {

@@ -24,11 +24,13 @@ from dwd.storage.bricks.io.locations import BrickLocations
 from dwd.storage.consensus.consensus import Consensus
 from dwd.storage.maintenance.compaction import Compactor
 from dwd.storage.maintenance.gc import GarbageCollector
+from dwd.storage.maintenance.quota_monitor import QuotaMonitor
 from dwd.storage.metadata.metadata import Metadata
 from dwd.storage.metadata.read_views import ReadViews
 from dwd.storage.segments.segments import Segments
 from dwd.system.host.data_dir import DataDirectory
 from dwd.wire.admin.command import AdminCommand, AnyAdminCommand, Request
+from dwd.wire.admin.group_statistics import GroupStatistics
 from dwd.wire.admin.reports import Report
 
 _Report = TypeVar("_Report", bound=Report)
@@ -57,8 +59,10 @@ class FeatureContext:
     groups: Groups  # this and the next two are used only in the root group
     survey: Survey
     paths: PartitionPaths
+    quotas: QuotaMonitor
     key: SecretKey | None = None  # the volume key, if the volume is encrypted
     standbys: list[str] = attrs.Factory(list)  # the connected hosts of a volume in PostgreSQL
+    group_statistics: dict[int, GroupStatistics] = attrs.Factory(dict)  # the latest of each other group
     checkpointers: list[Task] = attrs.Factory(list)  # each writes a metadata checkpoint unless the newest is current
 
 

@@ -65,24 +65,6 @@ class Combination(Enum):
         "replication follows a single log",
         "reach a second site with `dwd backup create`",
     )
-    SNAPSHOTS_GROUPS = (
-        "snapshots",
-        "partitions in several groups",
-        "a snapshot cannot span groups",
-        "use `dwd backup create` instead of snapshots and their schedules",
-    )
-    RETENTION_GROUPS = (
-        "files under retention or a legal hold",
-        "a partition in another group",
-        "only the root group enforces them",
-        "keep that partition in the root group",
-    )
-    QUOTA_GROUPS = (
-        "a quota",
-        "a partition of another group below it",
-        "a quota cannot span groups",
-        "set one on each partition instead",
-    )
     POSTGRESQL_PARTITIONS = (
         "a log in PostgreSQL",
         "partitions",

@@ -21,13 +21,14 @@ from dwd.model.partition_ids import GROUP_IDS_END, ROOT_GROUP
 from dwd.partitions.core import directory
 from dwd.partitions.core.directory import REPLICAS, GroupPlacement
 from dwd.partitions.core.group_placement import choose_replicas
-from dwd.partitions.groups import Groups
+from dwd.partitions.groups import CONNECTIONS_PER_REPLICA, Groups
 from dwd.partitions.mover import MoveProgress, Mover
 from dwd.partitions.survey import Survey
 from dwd.statemachine.schema.partition_commands import RemovePartitionStub
 from dwd.statemachine.schema.partition_table import Residency
 from dwd.storage.metadata.metadata import Metadata
 from dwd.system.runtime.background import run_loop
+from dwd.system.runtime.concurrency import map_concurrently
 from dwd.system.runtime.waiting import Wakeup
 from dwd.wire.group_messages import Applied, Apply, Inspect, ReplicaReport, TransferLeadership
 
@@ -52,7 +53,6 @@ class Controller:
         self._availability = Availability()
         self._wake, self._reconciled = Wakeup(), trio.Event()
         self._waiters = 0
-        self.obstacle: Callable[[], str] = str  # returns why the volume cannot have another group, if it cannot
         self.problems: dict[int, str] = {}  # by group: why its latest reconciliation failed
 
     def wake(self) -> None:
@@ -148,7 +148,7 @@ class Controller:
         if self._groups.placements()[group].founded and any(record.group == group for record in records):
             report = await self._groups.request(group, await self._groups.pick(group), Inspect(), ReplicaReport)
             if report.inodes > 1 or report.has_segments or not report.is_serving:
-                return  # files of removed partitions are still open, or their data is being deleted
+                return  # files of removed partitions are open, in snapshots, or being deleted
         _log.info("group %d has no partitions and is being stopped", group)
         await self._change(group, lambda placement: replace(placement, replicas=(), leaving=()))
 
@@ -175,8 +175,6 @@ class Controller:
 
     def plan_group(self, replicas: Sequence[NodeId] = ()) -> tuple[int, tuple[NodeId, ...]]:
         """Return the id and the replicas of the next group. Raises Refusal."""
-        if reason := self.obstacle():
-            raise Refusal(reason)
         placements, nodes = self._groups.placements(), self._survey.nodes()
         group = max(placements, default=ROOT_GROUP) + 1
         if (
@@ -217,9 +215,10 @@ class Controller:
             await self._move_all(partitions, group, progress)
 
     async def _move_all(self, partitions: Sequence[int], group: int, progress: MoveProgress) -> None:
-        longest = 0.0
-        for partition in partitions:
-            await self._until(group, partial(self._may_receive, group, partition), _START_S_MAX, "become ready")
+        """Move several partitions at a time, so that their steps share log writes."""
+        await self._until(group, partial(self._may_receive, group, set(partitions)), _START_S_MAX, "become ready")
+
+        async def move(partition: int) -> None:
             try:
                 await self._mover.move(partition, group, progress)
             except NamespaceRefusal as refusal:
@@ -227,12 +226,13 @@ class Controller:
                     f"partition {partition} was not moved, because it was removed or another operation interfered "
                     f"({refusal}); see `dwd partition ls`, and try again"
                 ) from refusal
-            longest = progress.pause_s = max(longest, progress.pause_s)
 
-    def _may_receive(self, group: int, partition: int, report: ReplicaReport) -> bool:
+        await map_concurrently(partitions, move, CONNECTIONS_PER_REPLICA)
+
+    def _may_receive(self, group: int, partitions: set[int], report: ReplicaReport) -> bool:
         """Return whether a group knows the current bricks, and has purged what a canceled move left."""
         current = directory.digest(self._metadata.state, self._groups.placements()[group].replicas)
-        return report.configured == current and all(record.id != partition for record in report.unsettled)
+        return report.configured == current and all(record.id not in partitions for record in report.unsettled)
 
     async def move_replica(self, group: int, source: NodeId, target: NodeId) -> None:
         """Replace a replica of a group other than the root group, and wait until it votes. Raises DwError."""

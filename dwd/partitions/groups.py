@@ -25,6 +25,7 @@ from dwd.wire.failures import revived
 from dwd.wire.peer_messages import PeerFailed, Purpose
 
 GROUP_DOCUMENTS: Final = GROUP_PLACEMENTS
+CONNECTIONS_PER_REPLICA: Final = 8  # kept while idle
 _INSPECT_S_MAX: Final = 3.0
 _CALL_S_MAX: Final = 15.0
 _SILENCE_S_MAX: Final = 30.0  # a command that reports progress does so at least every five seconds
@@ -34,15 +35,15 @@ _Report = TypeVar("_Report", bound=Report)
 
 
 class Groups:
-    """The groups of the volume (`GroupCalls`). One idle control connection is kept for each replica."""
+    """The groups of the volume (`GroupCalls`). Idle control connections are kept for reuse."""
 
     def __init__(self, node: NodeId, metadata: Metadata, own: ReplicaService, dial: ReplicaDialer) -> None:
         self.node: Final = node
         self.documents: Final = Documents(metadata, GROUP_DOCUMENTS, GroupPlacement, GROUP_IDS_END)
         self.upload_checkpoint: Callable[[int, int], Awaitable[None]] = no_bucket
-        self._own = own
+        self.own: Final = own
         self._dial = dial
-        self._idle: dict[tuple[int, NodeId], ByteStream] = {}
+        self._idle: dict[tuple[int, NodeId], list[ByteStream]] = {}
         self._placements: dict[int, GroupPlacement] | None = None
 
     def changed(self) -> None:
@@ -77,7 +78,10 @@ class Groups:
         if group == ROOT_GROUP:
             return self.node
         report = await self._serving(group)
-        return report.leader if report.leader in self._candidates(group) else report.node
+        if report.leader != report.node and report.leader in self._candidates(group):
+            with suppress(DwError):  # this also replaces connections from before a restart of the leader
+                report = await self.request(group, report.leader, wire.Inspect(), wire.ReplicaReport)
+        return report.node
 
     async def _serving(self, group: int) -> wire.ReplicaReport:
         problems = []
@@ -101,7 +105,7 @@ class Groups:
         response = None
         with trio.move_on_after(_INSPECT_S_MAX if isinstance(request, wire.Inspect) else _CALL_S_MAX):
             if (group, node) == (ROOT_GROUP, self.node):
-                response = await self._own.handle(request)
+                response = await self.own.handle(request)
             else:
                 response = await self._call(group, node, request)
         if response is None:
@@ -113,7 +117,7 @@ class Groups:
         return response
 
     async def _call(self, group: int, node: NodeId, request: wire.GroupRequest) -> wire.GroupReply:
-        kept = self._idle.pop((group, node), None)
+        kept = idle.pop() if (idle := self._idle.get((group, node))) else None
         stream = kept or await self._dial(group, node, Purpose.GROUP_CONTROL)
         try:
             body = await _exchange(stream, wire.encode_group(request), lambda _: True, _CALL_S_MAX)
@@ -122,10 +126,13 @@ class Groups:
             raise
         if body is None:
             stream.close()
+            self._close_idle(group, node)
             if kept is not None and isinstance(request, wire.Inspect):  # the replica has restarted meanwhile
                 return await self._call(group, node, request)
             raise Unreachable(f"the replica of group {group} on node {node} closed the connection")
-        if self._idle.setdefault((group, node), stream) is not stream:
+        if len(idle := self._idle.setdefault((group, node), [])) < CONNECTIONS_PER_REPLICA:
+            idle.append(stream)
+        else:
             stream.close()
         return wire.decode_group_reply(body)
 
@@ -133,12 +140,16 @@ class Groups:
         """Close the idle connections to nodes that no longer run their group."""
         for group, node in list(self._idle):
             if group != ROOT_GROUP and node not in self.placements()[group].running:
-                self._idle.pop((group, node)).close()
+                self._close_idle(group, node)
 
     def close(self) -> None:
         """Close all idle connections."""
-        while self._idle:
-            self._idle.popitem()[1].close()
+        for group, node in list(self._idle):
+            self._close_idle(group, node)
+
+    def _close_idle(self, group: int, node: NodeId) -> None:
+        for stream in self._idle.pop((group, node), ()):
+            stream.close()
 
     async def run_command(
         self,

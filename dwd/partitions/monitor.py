@@ -26,8 +26,8 @@ GROUP_CODES: Final = REPLICA_CODES | frozenset(
     {
         *(health.SEGMENTS_LOST, health.ZERO_MARGIN, health.DEGRADED, health.DAMAGED, health.AT_FALLBACK),
         *(health.DATA_ON_ONE_NODE, health.CONVERSION_WAITS, health.QUOTA_FULL, health.SCRUB_LATE, health.LOCKS_LOST),
-        health.REPLICAS_DIFFER,
         health.MIGRATION_STALLED,
+        *(health.REPLICAS_DIFFER, health.RETENTION_CLOCK_BEHIND),
     }
 )
 _IDS: Final = PARTITIONS_END - FIRST_PARTITION

@@ -36,7 +36,7 @@ class MoveProgress:
 
     rows: int = 0  # copied so far
     stage: str = "starting"
-    pause_s: float = 0.0  # for how long no group served the partition
+    pause_s: float = 0.0  # the longest time for which no group served a partition
 
 
 @attrs.frozen
@@ -80,7 +80,7 @@ class Mover:
                 raise
         else:
             await self.resolve(record)
-        progress.pause_s = trio.current_time() - frozen_at[-1]
+        progress.pause_s = max(progress.pause_s, trio.current_time() - frozen_at[-1])
 
     async def _perform(self, step: steps.PlanMove | steps.PublishMove) -> None:
         """Log a step in the root group, after any write barrier that it must not overlap."""
@@ -124,11 +124,11 @@ class Mover:
             target = await self._replica(record.target)
             has_moved = bool(await target.apply(steps.CancelImport(*move, record.root)))
             if has_moved:
-                found = (await target.request(wire.FindPartition(record.id), wire.PartitionFound)).record
-                if found is None:
+                found = await target.request(wire.FindPartition(record.id), wire.PartitionFound)
+                if found.record is None:
                     raise Unreachable(f"group {record.target} has lost partition {record.id}")
-                await self._upload_checkpoint(record.target, found.changed)  # the source's next one lacks it
-                await source.apply(steps.ReleasePartition(*move, found.totals))
+                await self._upload_checkpoint(record.target, found.record.changed)  # the source's next one lacks it
+                await source.apply(steps.ReleasePartition(*move, found.record.totals, found.counts))
             else:
                 await source.apply(steps.CancelExport(*move, thaw=True))
         await self._perform(steps.PublishMove(*move, has_moved))
@@ -212,4 +212,4 @@ class _Copy:
         handover = await self.source.request(wire.FinishExport(self.partition, self.attempt), wire.Handover)
         await self._import(handover.rows)
         inherited = (handover.next_number, handover.sessions, self.target.node, handover.has_read_levels)
-        await self.target.apply(steps.ActivatePartition(self.partition, self.attempt, *inherited))
+        await self.target.apply(steps.ActivatePartition(self.partition, self.attempt, *inherited, handover.inheritance))

@@ -6,8 +6,9 @@ from typing import assert_never
 import attrs
 
 from dwd.model.ids import NodeId
-from dwd.partitions.core import export
+from dwd.partitions.core import export, features
 from dwd.partitions.ports import GroupLog
+from dwd.partitions.replica_files import ReplicaFiles
 from dwd.wire import group_messages as wire
 
 
@@ -18,9 +19,11 @@ class ReplicaService:
     _log: GroupLog
     _report: Callable[[], wire.ReplicaReport]
     _transfer_to: Callable[[NodeId], Awaitable[bool]]
+    files: ReplicaFiles
+    _counters: Callable[[], wire.Counters]
     _page_rows: int = export.PAGE_ROWS
 
-    async def handle(self, request: wire.GroupRequest) -> wire.GroupReply:  # noqa: PLR0911 - one case per request
+    async def handle(self, request: wire.GroupRequest) -> wire.GroupReply:  # noqa: C901, PLR0911, PLR0912
         """Perform a request. Raises DwError."""
         log = self._log
         match request:
@@ -46,5 +49,12 @@ class ReplicaService:
                 return export.finish(log.state, request.partition, request.attempt)
             case wire.TransferLeadership():
                 return wire.Applied(int(await self._transfer_to(request.node)))
+            case wire.ReadFeatures():
+                await log.refresh()
+                return features.describe(log.state, request.partitions)
+            case wire.ReadRows() | wire.ReadSnapshotData() | wire.ChangeFiles():
+                return await self.files.handle(request)
+            case wire.ReadCounters():
+                return self._counters()
             case _:
                 assert_never(request)

@@ -66,7 +66,11 @@ class TotalsCollector:
                         replace(conversion, path=self._fan_out.in_volume(conversion.path))
                         for conversion in found.conversions
                     )
-                    statistics[group] = replace(found, conversions=tuple(conversions))
+                    statistics[group] = replace(
+                        found,
+                        conversions=tuple(conversions),
+                        quotas=tuple(replace(row, path=self._fan_out.in_volume(row.path)) for row in found.quotas),
+                    )
                     del problems[group]
             except DwError as failure:
                 problems[group] = str(failure).removeprefix(f"group {group} is unavailable: ")
@@ -93,14 +97,19 @@ class TotalsCollector:
 class GroupTotals:
     """The copy of one node."""
 
-    def __init__(self, fan_out: FanOut, call_leader: Callable[[TotalsRequest], Awaitable[TotalsReport]]) -> None:
+    def __init__(
+        self,
+        fan_out: FanOut,
+        call_leader: Callable[[TotalsRequest], Awaitable[TotalsReport]],
+        group_stats: dict[int, GroupStatistics],
+    ) -> None:
         self._fan_out = fan_out
         self._call_leader = call_leader
         self._wake = Wakeup()
         self._requested_at = -math.inf
         self._age_max_s = RECENT_S
         self._outdated: dict[int, str] = {}  # by group, with the cause
-        self.group_stats: dict[int, GroupStatistics] = {}
+        self.group_stats: Final = group_stats
         self.listing = _NO_LISTING
         self.usage = UsageElsewhere()
 
@@ -141,9 +150,9 @@ class GroupTotals:
             self.listing, cause = report.listing, "it has not been asked yet"
         causes = {group.id: group.problem for group in self.listing.groups if report is not None}
         self._outdated = {group: causes.get(group) or cause for group in running if group not in renewed}
-        self.group_stats = {
-            group: group_stats for group, group_stats in (self.group_stats | renewed).items() if group in running
-        }
+        self.group_stats.update(renewed)
+        for ended in self.group_stats.keys() - running.keys():
+            del self.group_stats[ended]
         parts = self.group_stats.values()
         self.usage = UsageElsewhere(
             sum(group_stats.used for group_stats in parts),

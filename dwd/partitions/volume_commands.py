@@ -8,13 +8,14 @@ from msgspec.structs import replace
 
 from dwd.partitions.core import merging, volume_statistics
 from dwd.partitions.fan_out import FanOut
+from dwd.partitions.node_counters import NodeCounters
 from dwd.partitions.totals import GroupTotals
 from dwd.storage.maintenance.placement_reports import NO_QUORUM
 from dwd.storage.maintenance.quotas import quota_page
 from dwd.storage.metadata.read_views import ShowProgress
 from dwd.wire.admin import bricks, locks, protection, quotas
 from dwd.wire.admin.command import AdminCommand, Request
-from dwd.wire.admin.reports import Report, StatusReport
+from dwd.wire.admin.reports import Report, StatisticsReport, StatusReport
 
 _Request = TypeVar("_Request", bound=Request)
 _Report = TypeVar("_Report", bound=Report)
@@ -27,6 +28,7 @@ class VolumeCommands:
 
     _fan_out: FanOut
     _totals: GroupTotals
+    _counters: NodeCounters
 
     async def _everywhere(
         self, command: AdminCommand[_Request, _Report], request: _Request, own: InRoot[_Request, _Report]
@@ -43,7 +45,15 @@ class VolumeCommands:
     async def renewed(self, request: _Request, _: ShowProgress, own: InRoot[_Request, _Report]) -> _Report:
         """Run a command that reads the node's copy of the groups' statistics."""
         await self._totals.renew(0)
+        await self._counters.renew()
         return await own(request)
+
+    async def statistics(
+        self, request: _Request, _: ShowProgress, own: InRoot[_Request, StatisticsReport]
+    ) -> StatisticsReport:
+        """Run `dwd statistics`."""
+        await self._counters.renew()
+        return StatisticsReport(values=self._counters.added_to((await own(request)).values))
 
     async def what_if(
         self,

@@ -22,7 +22,9 @@ from dwd.model.errors import DwError, NamespaceRefusal, Overloaded, Unreachable
 from dwd.model.ids import NodeId
 from dwd.model.partition_ids import ROOT_GROUP
 from dwd.partitions.ports import GroupLog, RunningGroups
+from dwd.statemachine.namespace.snapshots import check_new
 from dwd.statemachine.schema import partition_commands as steps
+from dwd.statemachine.schema.protection_commands import CreateSnapshot
 from dwd.system.runtime.background import run_loop
 from dwd.system.runtime.concurrency import map_concurrently
 from dwd.system.runtime.waiting import Backoff, Wakeup
@@ -150,6 +152,22 @@ class WriteBarrier:
             if trio.current_time() > deadline:
                 raise Overloaded("a mount has not returned its leases, or a partition is between groups; try again")
             await trio.sleep(backoff.next_s())
+
+
+async def create_snapshot(root: GroupLog, groups: RunningGroups, wanted: CreateSnapshot) -> None:
+    """Create a snapshot of all groups. `FeatureSync` deletes the parts of one that fails. Raises DwError."""
+    check_new(root.state, wanted.name)
+    barrier, inodes = WriteBarrier(root, groups), dict[int, int]()
+
+    async def create_part(group: int) -> None:
+        if group != ROOT_GROUP:
+            inodes[group] = await barrier.apply(group, steps.SnapshotGroup(barrier.id, wanted.name))
+
+    async def commit() -> None:
+        fields = (wanted.name, wanted.series, wanted.lifetime_s, sum(inodes.values()))
+        await barrier.apply(ROOT_GROUP, steps.SnapshotGroup(barrier.id, *fields))
+
+    await barrier.run(create_part, commit)
 
 
 @attrs.define(eq=False)

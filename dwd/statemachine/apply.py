@@ -9,6 +9,7 @@ import errno
 import stat
 from typing import Final, TypeAlias, assert_never
 
+from dwd.model.cluster_version import SPANNING_FEATURES
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import ROOT, LogIndex
 from dwd.model.inode import Inode
@@ -42,6 +43,7 @@ from dwd.statemachine.namespace import (
     new_nodes,
     partition_groups,
     partition_moves,
+    partition_seals,
     partitions,
     policies,
     quotas,
@@ -49,6 +51,7 @@ from dwd.statemachine.namespace import (
     retention,
     scopes,
     sessions,
+    shared_quotas,
     snapshots,
     tree,
 )
@@ -70,11 +73,17 @@ from dwd.statemachine.schema.outcomes import Done, Outcome, Refused
 from dwd.statemachine.schema.partition_commands import (
     BarrierOperation,
     EnablePartitions,
+    ForgetSnapshots,
     MoveOperation,
     PartitionOperation,
+    PinStubs,
     RemovePartitionRoot,
     RemovePartitionStub,
+    SnapshotGroup,
+    SpanningOperation,
     SyncGroup,
+    SyncQuotas,
+    UnpinStubs,
 )
 from dwd.statemachine.schema.protection_commands import (
     CreateSnapshot,
@@ -256,10 +265,28 @@ def _dispatch_features(state: State, operation: _FeatureOperation | GeoOperation
             return partition_groups.perform(state, operation)
         case _ if isinstance(operation, BarrierOperation):
             return barriers.perform(state, operation)
+        case _ if isinstance(operation, SpanningOperation):
+            return _dispatch_spanning(state, operation)
         case _ if isinstance(operation, MoveOperation):
             return partition_moves.perform(state, operation)
         case _:
             return _dispatch_regions(state, operation)
+
+
+def _dispatch_spanning(state: State, operation: SpanningOperation) -> Done:
+    if state.version < SPANNING_FEATURES or not state.partitions.in_use:
+        raise NamespaceRefusal(errno.EOPNOTSUPP)
+    match operation:
+        case SnapshotGroup():
+            return snapshots.create_in_group(state, operation)
+        case ForgetSnapshots():
+            return snapshots.forget(state, operation)
+        case SyncQuotas():
+            return shared_quotas.sync(state, operation)
+        case PinStubs() | UnpinStubs():
+            return partition_seals.set_pins(state, operation)
+        case _:
+            assert_never(operation)
 
 
 def _dispatch_cluster(state: State, operation: _ClusterSetting) -> Done:

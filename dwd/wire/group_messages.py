@@ -13,13 +13,16 @@ from dwd.codec.budget import Budget
 from dwd.codec.undecodable import UNDECODABLE
 from dwd.codec.volume_identity import VolumeIdentity
 from dwd.model.errors import BadRequest
-from dwd.model.ids import NodeId, SessionId
+from dwd.model.ids import InodeNumber, NodeId, SessionId
 from dwd.model.mount_audit import AuditPolicy
 from dwd.model.tiers import Availability, Tier
 from dwd.model.topology import Level
 from dwd.model.units import MIB
-from dwd.statemachine.schema.partition_commands import PartitionOperation, SyncGroup
-from dwd.statemachine.schema.partition_table import PartitionRecord
+from dwd.statemachine.schema.outcomes import Done
+from dwd.statemachine.schema.partition_commands import Inheritance, PartitionOperation, SyncGroup
+from dwd.statemachine.schema.partition_table import FeatureCounts, PartitionRecord
+from dwd.statemachine.schema.records import QuotaRecord
+from dwd.wire.messages import Mutation
 from dwd.wire.peer_messages import PeerFailed
 
 GROUP_BODY_BYTES_MAX: Final = 8 * MIB
@@ -120,6 +123,47 @@ class TransferLeadership(msgspec.Struct, frozen=True, array_like=True, tag=8):
     node: NodeId
 
 
+class ReadFeatures(msgspec.Struct, frozen=True, array_like=True, tag=9):
+    """Read a group's part of the snapshots, quotas and seals that span groups. Reply: Features."""
+
+    partitions: tuple[int, ...] | None  # those to describe; None: all
+
+
+class ReadRows(msgspec.Struct, frozen=True, array_like=True, tag=10):
+    """Read the first rows, or the last, in a range of one inode's keys. Reply: Rows.
+
+    Directory entries are followed by their inodes. `remaining` is 1 if the range may have more rows.
+    """
+
+    snapshot: int  # its volume id; 0: the current files
+    start: bytes
+    end: bytes
+    limit: int  # 0: a full page
+    last: bool = False
+
+
+class ReadSnapshotData(msgspec.Struct, frozen=True, array_like=True, tag=11):
+    """Read at most one segment's length of a file in a snapshot. Reply: Data."""
+
+    snapshot: int
+    number: InodeNumber
+    offset: int
+    length: int
+
+
+class ChangeFiles(msgspec.Struct, frozen=True, array_like=True, tag=12):
+    """Change files in a session that the replica opens on first use. Reply: Changed."""
+
+    session: SessionId
+    label: str
+    operation: Mutation | None = None
+    write: tuple[InodeNumber, int, bytes] | None = None  # with neither: make the changes durable, and close
+
+
+class ReadCounters(msgspec.Struct, frozen=True, array_like=True, tag=13):
+    """Read the statistics of this process. Reply: Counters."""
+
+
 class Applied(msgspec.Struct, frozen=True, array_like=True, tag=40):
     """The value of a command's outcome."""
 
@@ -131,6 +175,7 @@ class PartitionFound(msgspec.Struct, frozen=True, array_like=True, tag=41):
 
     record: PartitionRecord | None
     obstacle: str = ""
+    counts: FeatureCounts | None = None  # of its import
 
 
 class Rows(msgspec.Struct, frozen=True, array_like=True, tag=42):
@@ -147,6 +192,7 @@ class Handover(msgspec.Struct, frozen=True, array_like=True, tag=43):
     next_number: int
     sessions: tuple[tuple[SessionId, str], ...]
     has_read_levels: bool
+    inheritance: Inheritance | None = None
 
 
 class Finding(msgspec.Struct, frozen=True, array_like=True):
@@ -171,7 +217,7 @@ class ReplicaReport(msgspec.Struct, frozen=True, kw_only=True, tag=44, array_lik
     configured: bytes  # a digest of what SyncGroup has given it
     inodes: int
     used_bytes: int
-    has_segments: bool
+    has_segments: bool  # or rows of snapshots
     unsettled: tuple[PartitionRecord, ...]  # those that are being imported or purged
     removed: tuple[int, ...]  # the partitions whose directories it has removed
     reads: dict[int, int]  # requests since the process started, by partition
@@ -180,10 +226,59 @@ class ReplicaReport(msgspec.Struct, frozen=True, kw_only=True, tag=44, array_lik
     term: int = 0
 
 
+class PartitionFeatures(msgspec.Struct, frozen=True, array_like=True):
+    """A partition that is included in a group's counters."""
+
+    is_frozen: bool  # the other fields are then unknown
+    quota: int = 0  # on or above its directory
+    has_seals: bool = False
+    has_own_quota: bool = False  # on or below its directory
+
+
+class Features(msgspec.Struct, frozen=True, array_like=True, tag=45):
+    """A group's part of the snapshots, quotas and seals that span groups."""
+
+    snapshots: tuple[int, ...]  # volume ids
+    quotas: dict[int, QuotaRecord]
+    partitions: dict[int, PartitionFeatures]
+
+
+class Data(msgspec.Struct, frozen=True, array_like=True, tag=46):
+    """File data."""
+
+    data: bytes
+
+
+class Changed(msgspec.Struct, frozen=True, array_like=True, tag=47):
+    """The outcome of ChangeFiles."""
+
+    done: Done
+
+
+class Counters(msgspec.Struct, frozen=True, array_like=True, tag=48):
+    """The values of `dwd statistics` in one process."""
+
+    pid: int
+    values: dict[str, int | float]
+
+
+FileRequest: TypeAlias = ReadRows | ReadSnapshotData | ChangeFiles
 GroupRequest: TypeAlias = (
-    Apply | Inspect | FindPartition | BeginExport | ExportRows | ExportChanges | FinishExport | TransferLeadership
+    ReadFeatures
+    | FileRequest
+    | ReadCounters
+    | Apply
+    | Inspect
+    | FindPartition
+    | BeginExport
+    | ExportRows
+    | ExportChanges
+    | FinishExport
+    | TransferLeadership
 )
-GroupReply: TypeAlias = Applied | PartitionFound | Rows | Handover | ReplicaReport | PeerFailed
+GroupReply: TypeAlias = (
+    Applied | PartitionFound | Rows | Handover | ReplicaReport | Features | Data | Changed | Counters | PeerFailed
+)
 
 encode_group = msgspec.msgpack.Encoder().encode
 _request_decoder: Final[msgspec.msgpack.Decoder[GroupRequest]] = msgspec.msgpack.Decoder(GroupRequest)

@@ -59,6 +59,13 @@ class RemoteVolume:
     dial_node: Callable[[Address], Awaitable[socket.socket]] | None = None  # also raises OSError
 
 
+@attrs.define
+class OpenedSnapshot:
+    """The snapshot that the root group has found by name. All later connections, to any group, ask for it by id."""
+
+    id: int = 0
+
+
 @attrs.frozen
 class ClientOptions:
     """The daemon's address, the session identity and the call timeout."""
@@ -73,6 +80,7 @@ class ClientOptions:
     remote: RemoteVolume | None = None  # used instead of `path` and `start_daemon`
     ready: Callable[[], Awaitable[None]] | None = None  # awaited before each attempt to connect
     group: int = 0  # another group is reached at its own socket on this host, or else through the daemon
+    opened: OpenedSnapshot = attrs.field(factory=OpenedSnapshot, eq=False)
 
     @property
     def address(self) -> str:
@@ -107,7 +115,6 @@ class Connector:
         self._path = options.address
         self._hello_state = hello_state
         self._volume: VolumeId | None = None
-        self._snapshot_id = 0
 
     async def connect(self) -> Connection:
         """Connect, starting the daemon if nothing is listening.
@@ -194,7 +201,7 @@ class Connector:
 
     def _hello(self) -> Hello | OpenSnapshot:
         if self._options.snapshot is not None:
-            return OpenSnapshot(PROTOCOL_VERSION, self._options.snapshot, self._snapshot_id, NEWEST)
+            return OpenSnapshot(PROTOCOL_VERSION, self._options.snapshot, self._options.opened.id, NEWEST)
         hello_state = self._hello_state()
         return Hello(
             PROTOCOL_VERSION,
@@ -245,7 +252,7 @@ class Connector:
         if isinstance(reply, Failed):
             raise VolumeMismatch(reply.message) if reply.code == VolumeMismatch.code else failure_of(reply)
         if isinstance(reply, SnapshotOpened):
-            self._snapshot_id, reply = reply.id, reply.welcome
+            self._options.opened.id, reply = reply.id, reply.welcome
         if not isinstance(reply, Welcome):
             raise BadRequest(f"the daemon at {self._path} sent an unexpected reply to the handshake")
         return reply

@@ -39,7 +39,11 @@ async def resolve(client: Client, observer: Observer, reply: Reply) -> Reply:
             found[number] = inode if (inode := call.reply.inode) is not None and inode.links else None
         call.forget()
     for number in [number for number, inode in found.items() if inode is None]:  # another mount was interrupted
-        await _remove_stub(client, number)
+        try:
+            await _remove_stub(client, number)
+        except NamespaceRefusal as refusal:  # a snapshot, a read-only token or a pin leaves it to the root leader
+            if refusal.number not in {errno.EROFS, errno.EPERM}:
+                raise
         observer.abandoned()  # the parent has changed
     return with_inodes(reply, lambda inode: found.get(inode.number, inode))
 

@@ -6,10 +6,12 @@ To keep the client cheap, requests are encoded one window ahead and only the typ
 import selectors
 import time
 from collections.abc import Callable, Sequence
+from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Final
 
 from dwd.codec.frame import FrameReader
+from dwd.model.cluster_version import PARTITIONS
 from dwd.model.ids import ROOT, InodeNumber, RequestNumber
 from dwd.statemachine.schema.commands import MakeNode
 from dwd.wire.messages import Barrier, Mutate, Recalled, Welcome, decode_reply
@@ -110,6 +112,17 @@ def open_creators(data: Path, count: int, *, alone: bool) -> list[Creator]:
     for creator in creators:
         creator.begin()
     return creators
+
+
+def creator_in(stack: ExitStack, data: Path, directory: Path, prefix: bytes = b"load") -> Creator:
+    """Open a session with the daemon or group at `data`, which creates files below a directory of the mount."""
+    creator = Creator(data, b"%b-%d" % (prefix, time.monotonic_ns()), alone=True)
+    stack.enter_context(closing(creator.client))
+    stack.callback(creator.client.goodbye)
+    creator.client.version = PARTITIONS
+    creator.welcomed(creator.client.send_hello())
+    creator.begin(InodeNumber(directory.stat().st_ino))
+    return creator
 
 
 def create_many(

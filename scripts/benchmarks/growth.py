@@ -1,11 +1,13 @@
-"""Measure how operation cost, restart time and memory grow on volumes of 10,000 to 1,000,000 files.
+"""Measure how operation cost, restart time and memory grow on volumes of 10,000 to 10,000,000 files.
 
 Each volume is filled through the mount protocol, in eight directories. Its daemon is then killed and the restart is
 timed. All volumes are mounted and take turns at the same operations on uncached files. Finally, all files are listed
 with attributes and peak memory is recorded. The listing is repeated on new mounts, because by then a mount has cached
-small directories completely but not large ones. A run takes up to ten minutes, or longer with --shared.
+small directories completely but not large ones. A run takes up to ten minutes, or longer with --shared. Filling
+10,000,000 files takes half an hour, so --keep leaves the volumes for later runs.
 """
 
+import math
 import os
 import random
 import re
@@ -21,12 +23,15 @@ from itertools import islice
 from pathlib import Path
 from typing import Final, TypeAlias
 
+from dwd.system.host.data_dir import GROUP_CONTROL_SOCKET, group_directory
+from dwd.system.host.unix_socket import connect, peer_of
 from scripts.benchmarks.command_line import SCRATCH_HELP, new_parser, write_json
-from scripts.benchmarks.create_load import create_many, open_creators
-from tests.mount.volume import Volume, dwd
+from scripts.benchmarks.create_load import create_many, creator_in
+from tests.mount.volume import Volume, dwd, run_admin_command, wait_until
 
 DIRECTORIES: Final = 8
 WINDOW: Final = 250
+BURST: Final = 48_000  # pipelined creates in new directories, before the kill
 ROUNDS: Final = 24
 EACH: Final = 100  # operations of each type per round
 BLOCK: Final = os.urandom(4096)
@@ -43,29 +48,68 @@ def note(text: str) -> None:
 class PopulatedVolume:
     """A volume with a given number of files."""
 
-    def __init__(self, volume: Volume, files: int) -> None:
+    def __init__(self, volume: Volume, files: int, *, has_groups: bool) -> None:
+        self._groups = range(1, DIRECTORIES + 1) if has_groups else range(0)
+        self._run = time.time_ns()  # in the names of new files
         self.volume = volume
         self.files = files
         self._random = random.Random(files)  # noqa: S311 - not used for security
         self._directories: Sequence[Path] = ()
         self._unseen: Iterator[int] = iter(self._random.sample(range(files), ROUNDS * EACH))
 
-    def fill(self) -> float:
-        """Create the files, kill the daemon, and return the seconds that it takes to restart."""
-        readable = self.volume.mount() / "readable"
-        readable.mkdir()
+    def fill(self) -> None:
+        """Create the files, unless an earlier run has."""
+        volume, top = self.volume, self.volume.mount() / "t"
+        if (mark := volume.root / "filled").exists():
+            return
+        top.mkdir()
+        if self._groups:
+            dwd("partition", "enable", "/t", "--yes", "--data", volume.data)
+        for number in range(DIRECTORIES):
+            (top / str(number)).mkdir()
+            if self._groups:
+                dwd("partition", "split", f"/t/{number}", "--data", volume.data)
+        (top / "0/readable").mkdir()
         for number in range(ROUNDS * EACH):
-            (readable / str(number)).write_bytes(BLOCK)
+            (top / f"0/readable/{number}").write_bytes(BLOCK)
+        self.load(b"load", self.files)
+        note(f"the largest daemon process reached {self.daemon_mib():.0f} MiB")
+        mark.touch()
+
+    def _data_directories(self) -> Sequence[Path]:
+        return [group_directory(self.volume.data, group) for group in self._groups] or [self.volume.data] * DIRECTORIES
+
+    def load(self, prefix: bytes, files: int) -> float:
+        """Create files in eight new directories, one after another, and return the creates per second."""
+        seconds = 0.0
+        for number, data in enumerate(self._data_directories()):
+            (directory := self.volume.path / f"t/{number}").stat()  # waits for its group
+            with ExitStack() as stack:
+                seconds += create_many([creator_in(stack, data, directory, prefix)], files // DIRECTORIES, WINDOW)
+        return files / seconds
+
+    def stored_bytes(self) -> int:
+        """Return the size of the state stores."""
+        return sum(path.stat().st_size for data in set(self._data_directories()) for path in (data / "store").iterdir())
+
+    def daemon_mib(self) -> float:
+        """Return the peak memory of the largest process of the daemon."""
+        pids = [self.volume.daemon()]
+        for group in self._groups:
+            with connect(group_directory(self.volume.data, group), GROUP_CONTROL_SOCKET, 10) as probe:
+                pids.append(peer_of(probe).pid)
+        return max(map(peak_mib, pids))
+
+    def restart(self) -> float:
+        """Kill the daemon, and return the seconds until it serves all groups again."""
         self.volume.unmount()
-        creators = open_creators(self.volume.data, DIRECTORIES, alone=True)
-        for creator in creators:
-            create_many([creator], self.files // DIRECTORIES, WINDOW)
-        for creator in creators:
-            creator.client.goodbye()
-            creator.client.close()
         self.volume.kill_daemon()
         began = time.perf_counter()
         dwd("serve", "--background", "--data", self.volume.data)
+        if self._groups:
+            wait_until(
+                lambda: "locks" in run_admin_command(self.volume.data, "lock ls", check=False), "the groups", 300
+            )
         return time.perf_counter() - began
 
     def mount(self, *, shared: bool = False) -> None:
@@ -73,7 +117,7 @@ class PopulatedVolume:
         self.volume.mount()
         if shared:
             self.volume.mount(at="idle")
-        self._directories = sorted(self.volume.path.glob("load-*"))
+        self._directories = sorted(self.volume.path.glob("t/*/load-*"))
 
     def remount(self) -> None:
         """Replace the mounts with new ones, which have nothing cached."""
@@ -85,7 +129,11 @@ class PopulatedVolume:
     def create(self, turn: int) -> None:
         """Create empty files in the existing directories."""
         for number in range(EACH):
-            os.close(os.open(self._random.choice(self._directories) / f"new-{turn}-{number}", os.O_CREAT | os.O_EXCL))
+            os.close(
+                os.open(
+                    self._random.choice(self._directories) / f"new-{self._run}-{turn}-{number}", os.O_CREAT | os.O_EXCL
+                )
+            )
 
     def stat(self, _: int) -> None:
         """Stat randomly chosen files."""
@@ -96,12 +144,12 @@ class PopulatedVolume:
     def read(self, turn: int) -> None:
         """Read 4 KiB files."""
         for number in range(turn * EACH, (turn + 1) * EACH):
-            if (self.volume.path / "readable" / str(number)).read_bytes() != BLOCK:
+            if (self.volume.path / "t/0/readable" / str(number)).read_bytes() != BLOCK:
                 raise SystemExit(f"bench growth: file {number} does not contain the data that was written")
 
     def fsync(self, turn: int) -> None:
         """Append blocks to a file, with an fsync after each."""
-        with (self._directories[0] / f"log-{turn}").open("wb", buffering=0) as file:
+        with (self._directories[0] / f"log-{self._run}-{turn}").open("wb", buffering=0) as file:
             for _ in range(EACH):
                 file.write(BLOCK)
                 os.fsync(file.fileno())
@@ -115,16 +163,18 @@ class PopulatedVolume:
 
 
 @contextmanager
-def new_volume(directory: Path) -> Iterator[Volume]:
-    """Yield a new volume; stop its processes and remove it on exit."""
-    root = Path(tempfile.mkdtemp(prefix="growth-", dir=directory))
+def new_volume(directory: Path, kept_name: str = "") -> Iterator[Volume]:
+    """Yield a new volume; stop its processes on exit, and remove it unless it has a name."""
+    root = directory / kept_name if kept_name else Path(tempfile.mkdtemp(prefix="growth-", dir=directory))
+    root.mkdir(exist_ok=True)
     volume = Volume(root, root / "data")
     try:
         yield volume
     finally:
         for problem in volume.end():
             note(problem)
-        shutil.rmtree(root)
+        if not kept_name:
+            shutil.rmtree(root)
 
 
 def peak_mib(pid: int) -> float:
@@ -159,22 +209,42 @@ def entry_ratios(volumes: Sequence[PopulatedVolume]) -> dict[int, float]:
     }
 
 
-def measure(directory: Path, sizes: Sequence[int], *, shared: bool = False, lists: bool = True) -> Measurements:
+def measure(
+    directory: Path,
+    sizes: Sequence[int],
+    *,
+    shared: bool = False,
+    lists: bool = True,
+    has_groups: bool = False,
+    keeps: bool = False,
+) -> Measurements:
     """Run all measurements on volumes of the given sizes."""
     measurements: Measurements = defaultdict(dict)
+    label = "growth-groups" if has_groups else "growth"
     with ExitStack() as stack:
-        volumes = [PopulatedVolume(stack.enter_context(new_volume(directory)), files) for files in sizes]
+        volumes = [
+            PopulatedVolume(
+                stack.enter_context(new_volume(directory, f"{label}-{files}" if keeps else "")),
+                files,
+                has_groups=has_groups,
+            )
+            for files in sizes
+        ]
         for populated in volumes:
             note(f"creating {populated.files:,} files")
-            measurements["start_s"][populated.files] = populated.fill()
+            populated.fill()
         for populated in volumes:
+            measurements["bytes_per_file"][populated.files] = populated.stored_bytes() / populated.files
+            measurements["creates_per_s"][populated.files] = populated.load(b"burst", min(BURST, sizes[0] // 10))
+            measurements["loaded dwd_MiB"][populated.files] = populated.daemon_mib()
+            measurements["start_s"][populated.files] = populated.restart()
             populated.mount(shared=shared)
         for work in (PopulatedVolume.stat, PopulatedVolume.read, PopulatedVolume.create, PopulatedVolume.fsync):
             measurements[f"{work.__name__} ratio"] = dict(zip(sizes, cost_ratios(volumes, work, ROUNDS), strict=True))
         if lists:
             measurements["list ratio"] = entry_ratios(volumes)
         for populated in volumes:
-            measurements["dwd_MiB"][populated.files] = peak_mib(populated.volume.daemon())
+            measurements["dwd_MiB"][populated.files] = populated.daemon_mib()
             measurements["dwfs_MiB"][populated.files] = peak_mib(populated.volume.pid)
             populated.remount()
         if lists:
@@ -199,14 +269,18 @@ def main(argv: Sequence[str]) -> int:
     )
     parser.add_argument("--shared", action="store_true", help="give each volume a second mount, which stays idle")
     parser.add_argument("--no-list", action="store_true", help="omit the listings, which take longest with --shared")
+    parser.add_argument("--groups", action="store_true", help="put each of the eight directories in its own group")
+    parser.add_argument("--keep", action="store_true", help="keep the volumes in DIR, and use those that are there")
     args = parser.parse_args(argv)
     if args.least >= args.most:
         parser.error("--least must be less than --most")
     sizes = [10**power for power in range(args.least, args.most + 1)]
-    measurements = measure(args.directory, sizes, shared=args.shared, lists=not args.no_list)
+    measurements = measure(
+        args.directory, sizes, shared=args.shared, lists=not args.no_list, has_groups=args.groups, keeps=args.keep
+    )
     print(f"{'files':16}{''.join(f'{files:12,}' for files in sizes)}{'limit':>10}")
     for name, row in measurements.items():
-        wanted = LIMITS[name.split()[-1]]
+        wanted = LIMITS.get(name.split()[-1], math.inf)
         verdict = "" if max(row.values()) <= wanted else "  MISSED"
         print(f"{name:16}{''.join(f'{value:12.2f}' for value in row.values())}{wanted:10.1f}{verdict}")
     write_json(args.json, measurements)

@@ -1,4 +1,4 @@
-"""Measure metadata partitions on one node: throughput and CPU time by number of groups, splits, and idle groups.
+"""Measure metadata partitions on one node: throughput and CPU time by number of groups, splits, snapshots and idle groups.
 
 Each group has one partition and one session, which creates files through the mount protocol. Rounds alternate between
 the numbers of groups. The split moves a partition while a mount keeps creating and syncing files in it.
@@ -9,39 +9,29 @@ import tempfile
 import threading
 import time
 from collections.abc import Sequence
-from contextlib import ExitStack, closing
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Final
 
-from dwd.model.cluster_version import PARTITIONS
-from dwd.model.ids import InodeNumber
 from dwd.system.host.data_dir import group_directory
 from scripts.benchmarks.command_line import MIB, SCRATCH_HELP, exit_on_sigterm, new_parser, write_json
 from scripts.benchmarks.cores import used
-from scripts.benchmarks.create_load import Creator, create_many
+from scripts.benchmarks.create_load import create_many, creator_in
 from tests.cluster.machines import Cluster, Machine
 from tests.mount.volume import durably, rss_bytes
 from tests.partitions.volumes import group_pid, partitioned
 
 GROUPS: Final = (1, 2, 4, 8)
 WINDOW: Final = 512
+SNAPSHOTS: Final = 10
+SMALL_PARTITIONS: Final = 300
 IDLE_S: Final = 10.0
 
 
 def cpu_seconds(pids: Sequence[int]) -> float:
     """Return the CPU time of all threads of some processes."""
     return sum(time.loop + time.others for time in map(used, pids))
-
-
-def creator_in(stack: ExitStack, data: Path, directory: Path) -> Creator:
-    """Open a session with the daemon or group at `data`, which creates files below a directory of the mount."""
-    creator = Creator(data, b"load-%d" % time.monotonic_ns(), alone=True)
-    stack.enter_context(closing(creator.client))
-    stack.callback(creator.client.goodbye)
-    creator.client.version = PARTITIONS
-    creator.welcomed(creator.client.send_hello())
-    creator.begin(InodeNumber(directory.stat().st_ino))
-    return creator
 
 
 def measure_idle(pids: Sequence[int]) -> dict[str, float]:
@@ -99,6 +89,45 @@ def measure_split(node: Machine, top: Path, files: int) -> dict[str, float]:
     return metrics | {"slowest_write_s": max(latencies), "store_bytes_per_file": stored / files}
 
 
+def measure_snapshots(node: Machine, top: Path) -> dict[str, float]:
+    """Take snapshots while a writer in each group creates files, and return the longest wait of a writer."""
+    stop = threading.Event()
+
+    def write(group: int) -> float:
+        longest, number = 0.0, 0
+        while not stop.wait(0.005):
+            began = time.perf_counter()
+            (top / f"p{group}/during-{(number := number + 1)}").write_bytes(b"x")
+            longest = max(longest, time.perf_counter() - began)
+        return longest
+
+    durations = []
+    with ThreadPoolExecutor(max(GROUPS)) as pool:
+        waits = pool.map(write, range(1, max(GROUPS) + 1))
+        try:
+            for _ in range(SNAPSHOTS):
+                time.sleep(1)
+                began = time.perf_counter()
+                node.request("snapshot create")
+                durations.append(time.perf_counter() - began)
+        finally:
+            stop.set()
+        return {"slowest_command_s": max(durations), "slowest_write_s": max(waits)}
+
+
+def measure_many(node: Machine, top: Path) -> dict[str, float]:
+    """Split half of a directory's small partitions off."""
+    (directory := top.with_name("many")).mkdir()
+    node.request("partition enable", "/many", "--yes")
+    for number in range(2 * SMALL_PARTITIONS):
+        (directory / str(number)).mkdir()
+        for name in "abc":
+            (directory / str(number) / name).write_bytes(b"x")
+    began = time.perf_counter()
+    report = node.request("partition split", "/many")
+    return {"rows": report["rows"], "seconds": time.perf_counter() - began, "pause_s": report["pause_s"]}
+
+
 def main() -> None:
     """Run the benchmark and report the results."""
     parser = new_parser("partitions", __doc__)
@@ -121,9 +150,16 @@ def main() -> None:
         for count, row in groups.items():
             rate, cost = row["creates_s"] / groups[1]["creates_s"], row["cpu_us"] / groups[1]["cpu_us"]
             print(f"| {count} | {row['creates_s']:,.0f} | {rate:.2f} | {row['cpu_us']:.0f} | {cost:.2f} |", flush=True)
-        split = measure_split(node, top, args.split_files)
-        print("\nsplit: " + ", ".join(f"{name} {value:,.3f}".removesuffix(".000") for name, value in split.items()))
-    write_json(args.json, {"idle": idle, "groups": groups, "split": split})
+        others = {
+            "split": measure_split(node, top, args.split_files),
+            "snapshots": measure_snapshots(node, top),
+            "small_partitions": measure_many(node, top),
+        }
+        for label, row in others.items():
+            print(
+                f"\n{label}: " + ", ".join(f"{name} {value:,.3f}".removesuffix(".000") for name, value in row.items())
+            )
+    write_json(args.json, {"idle": idle, "groups": groups, **others})
 
 
 if __name__ == "__main__":

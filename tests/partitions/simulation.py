@@ -5,6 +5,7 @@ consensus has its own simulation. The same operations go to an unsplit reference
 """
 
 import copy
+import errno
 import stat
 from collections import Counter
 from contextlib import suppress
@@ -35,17 +36,18 @@ from tests.unit.statemachine.volume import DIRECTORY, FILE, NONE, STEP_NS, Volum
 SESSION = b"simulated mount."
 _NAMES = (b"a", b"b", b"c", b"d", b"e")
 _GROUPS = 4
+_RETRIED = {MOVED, errno.EWOULDBLOCK}
 _REPEATED = {"ExportRows", "ExportChanges", "ImportRows"}
 
 
 class Group(Volume):
     """One group, which is also its `GroupLog`."""
 
-    def __init__(self, group=0, written=None):
+    def __init__(self, group=0, written=None, version=PARTITIONS):
         self.id, self.requests, self.tables = group, 0, []
         super().__init__()
         self.written = {} if written is None else written  # all groups share the bricks
-        self.do(SyncGroup(group, 1, (1,), PARTITIONS, ReadLevel.STRONG, ()) if group else c.RaiseVersion(PARTITIONS))
+        self.do(SyncGroup(group, 1, (1,), version, ReadLevel.STRONG, ()) if group else c.RaiseVersion(version))
         self.do(c.OpenSession(SESSION, "mount"))
         self.tables.clear()  # no replica serves before these commands
 
@@ -102,10 +104,12 @@ def tree(volume, directory):
 class Simulation:
     """One run. It is also the `GroupCalls` of every coordinator."""
 
+    version = PARTITIONS
+
     def __init__(self, seed, nursery):
         self.draw, self.nursery, self.counts = Random(seed), nursery, Counter()
-        self.root, self.reference = Group(), Group()
-        self.groups = [self.root, *(Group(group_id, self.root.written) for group_id in range(1, _GROUPS))]
+        self.root, self.reference = Group(version=self.version), Group(version=self.version)
+        self.groups = [self.root, *(Group(group_id, self.root.written, self.version) for group_id in range(1, _GROUPS))]
         self.fault_rate = self.draw.choice((0.0, 0.05, 0.1, 0.2))
         self.coordinator, self.has_ended = trio.CancelScope(), False
         self.roots, self.served = {}, {}  # by partition
@@ -117,6 +121,9 @@ class Simulation:
                 self.roots[partition_of(number)] = number  # the same in both
         self.routes = dict.fromkeys(self.roots, 0)  # the mount's map, which is refreshed only after a refusal
 
+    def start_features(self, nursery):
+        """Start what else runs during the moves."""
+
     # The network
 
     async def pick(self, group):
@@ -124,7 +131,7 @@ class Simulation:
         return 1
 
     async def request(self, group, node, request, reply):
-        service = ReplicaService(self.groups[group], None, None, page_rows=24)
+        service = ReplicaService(self.groups[group], None, None, None, None, page_rows=24)
         await trio.sleep(self.draw.random() / 100)
         fault, step = "", type(getattr(request, "operation", request)).__name__
         if self.draw.random() < self.fault_rate / (10 if step in _REPEATED else 1):
@@ -203,7 +210,7 @@ class Simulation:
             for group in self.groups:  # garbage collection, which may have begun before a freeze
                 if partition in group.state.exported:
                     group.do(c.ForgetSegments((segment_in(partition),)))
-            while (outcome := self._change(self.groups[self.routes[partition]], partition, seed)) == MOVED:
+            while (outcome := self._change(self.groups[self.routes[partition]], partition, seed)) in _RETRIED:
                 self.counts["redirected"] += 1
                 await trio.sleep(0.01)
                 self.routes[partition] = self.root.state.partitions.by_id[partition].group
@@ -295,13 +302,14 @@ class Simulation:
         assert sum(group.state.volume.inodes for group in self.groups) == self.reference.state.volume.inodes + extra
 
 
-async def simulate(seed, moves=8):
+async def simulate(seed, moves=8, kind=Simulation):
     """Run one seed, and return how often each event occurred."""
     async with trio.open_nursery() as faults:
-        simulation = Simulation(seed, faults)
+        simulation = kind(seed, faults)
         async with trio.open_nursery() as load:
             for _ in range(2):
                 load.start_soon(simulation.load)
+            simulation.start_features(load)
             await trio.sleep(0.3)
             await simulation.run_moves(moves)
             load.cancel_scope.cancel()

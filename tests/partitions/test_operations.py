@@ -188,60 +188,6 @@ def test_the_groups_of_a_node_share_its_background_limit(volume: Volume) -> None
     volume.node.request("heal set", "--rate", "0")
 
 
-@pytest.mark.parametrize(
-    ("arguments", "cause"),
-    [
-        (("snapshot create",), "a snapshot cannot span groups"),
-        (
-            ("schedule add", "hourly", "--every", "1h", "--", "snapshot", "create", "--expire", "1d"),
-            "a snapshot cannot span groups",
-        ),
-        (("quota set", "/t", "--bytes", "1G"), "a quota cannot span groups"),
-        (("retention hold", "/t/a/f0"), "/t/a/f0 is in group 1: files under retention"),
-        (("retention hold", "/t"), "/t contains partitions of other groups (/t/a, /t/b): files under retention"),
-        (("retention show", "/t/a"), "/t/a is in group 1"),
-        (("protect", "/", "None"), "not inherited across groups"),
-        (("region token create",), Combination.PARTITIONS_REGIONS.message),
-    ],
-)
-def test_refusals_name_their_cause(volume: Volume, arguments: tuple[str, ...], cause: str) -> None:
-    assert cause in refusal(volume.node, *arguments)
-
-
-@pytest.mark.parametrize(
-    ("first", "undo", "cause"),
-    [
-        (("quota set", "/q", "--bytes", "1G"), ("quota rm", "/q"), Combination.QUOTA_GROUPS.message),
-        (("retention hold", "/q/p"), ("retention release", "/q/p", "--yes"), "retention or a legal hold"),
-    ],
-)
-def test_a_split_is_refused_with_its_cause(
-    volume: Volume, first: tuple[str, ...], undo: tuple[str, ...], cause: str
-) -> None:
-    node, parent = volume.node, volume.top.parent / "q"
-    parent.mkdir(exist_ok=True)
-    node.request("partition enable", "/q", "--yes")
-    (parent / "p").mkdir(exist_ok=True)
-    durably(parent / "p/file", b"x")
-    node.request(*first)
-    assert cause in refusal(node, "partition split", "/q/p")
-    node.request(*undo)
-
-
-@pytest.mark.long
-def test_snapshots_prevent_the_first_split(clusters: Callable[[], Cluster]) -> None:
-    cluster = clusters()
-    (partitioned(cluster) / "a").mkdir()
-    node = cluster.machines[0]
-    node.request("schedule add", "nightly", "--every", "1d", "--", "snapshot", "create", "--expire", "7d")
-    wait_until(lambda: node.request("snapshot ls")["snapshots"], "the job has run")
-    assert Combination.SNAPSHOTS_GROUPS.message in refusal(node, "partition split", "/t/a")
-    node.request("snapshot rm", node.request("snapshot ls")["snapshots"][0]["name"], "--yes")
-    wait_until(
-        lambda: "job 'nightly' takes snapshots" in refusal(node, "partition split", "/t/a"), "only the job is left"
-    )
-
-
 @pytest.mark.long
 def test_regions_prevent_partitions(clusters: Callable[[], Cluster]) -> None:
     cluster = clusters()

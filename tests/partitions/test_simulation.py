@@ -14,7 +14,7 @@ from dwd.statemachine.schema.outcomes import Done
 from dwd.statemachine.schema.partition_table import PartitionTable
 from dwd.wire.group_messages import Rows
 from tests.harness.sizes import size
-from tests.partitions.simulation import simulate
+from tests.partitions.simulation import Simulation, simulate
 
 _STEPS = (
     *("BeginExport", "BeginImport", "ExportRows", "ImportRows", "ExportChanges", "DrainPartition", "FreezePartition"),
@@ -22,12 +22,12 @@ _STEPS = (
 )
 
 
-def run(seeds):
+def run(seeds, kind=Simulation):
     counts = Counter()
     for seed in seeds:
         try:
             with patch.multiple("trio._core._run", _ALLOW_DETERMINISTIC_SCHEDULING=True, _r=Random(seed)):
-                counts += trio.run(simulate, seed, clock=MockClock(autojump_threshold=0))
+                counts += trio.run(simulate, seed, 8, kind, clock=MockClock(autojump_threshold=0))
         except BaseException as error:
             error.add_note(f"seed {seed}")
             raise

@@ -38,9 +38,6 @@ COMMANDS = {
     Combination.QUOTA_NESTED_REALM: ["region quota set / --inodes 1", "region geo level /limited/sub quorum"],
     Combination.MIXED_ENCRYPTION: ["encrypted region add --token {token}"],
     Combination.PARTITIONS_REGIONS: ["region partition enable / --yes", "groups region token create"],
-    Combination.SNAPSHOTS_GROUPS: ["groups snapshot create"],
-    Combination.RETENTION_GROUPS: ["groups retention hold /moved", "groups partition split /held"],
-    Combination.QUOTA_GROUPS: ["groups quota set / --inodes 1"],
     Combination.POSTGRESQL_PARTITIONS: ["database partition enable / --yes"],
     Combination.POSTGRESQL_PEERS: ["database region token create", "database token create"],
     Combination.POSTGRESQL_DISKS: ["database brick add {directory}"],
@@ -78,11 +75,6 @@ def region(shared_clusters):
 def groups(shared_clusters):
     node = started(shared_clusters)
     node.request("partition enable", "/", "--yes")
-    node.mount()
-    for name in ("moved", "held"):
-        (node.path / name).mkdir()
-    node.request("partition split", "/moved")
-    node.request("retention hold", "/held")
     return node
 
 

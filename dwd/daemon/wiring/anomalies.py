@@ -66,6 +66,9 @@ def connect(context: FeatureContext) -> Feature:
 
         async def step() -> None:
             nonlocal saved
+            monitor.add_groups(
+                {group: part.changes for group, part in context.group_statistics.items() if part.changes}
+            )
             monitor.sample()
             if trio.current_time() - saved >= HOUR_S:
                 saved = trio.current_time()

@@ -138,6 +138,7 @@ class _Sources:
 
     async def retention(self) -> Observation:
         files = retention_rows.summary(self._context.metadata.state).files
+        files += sum(group.sealed_files for group in self._context.group_statistics.values())
         return Observation("pass" if files else "manual", f"{files} files are under retention or a legal hold")
 
     async def service_level(self) -> Observation:

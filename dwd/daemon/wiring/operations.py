@@ -1,6 +1,6 @@
 """Wiring that makes the root group's admin commands, statfs and monitoring cover all groups."""
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from functools import partial
 from typing import TypeVar, cast
 
@@ -8,6 +8,7 @@ import msgspec
 
 from dwd.daemon.feature import Feature, FeatureContext
 from dwd.daemon.wiring.bricks import heal_report
+from dwd.monitoring.anomaly.group_changes import GroupChanges
 from dwd.monitoring.sources import MonitoringSource
 from dwd.monitoring.status import shown_scrub
 from dwd.partitions.assessment import ASSESS, AllOtherGroups, Assessor
@@ -15,17 +16,24 @@ from dwd.partitions.core import volume_statistics
 from dwd.partitions.core.map_check import served
 from dwd.partitions.fan_out import FanOut
 from dwd.partitions.monitor import GROUP_CODES
+from dwd.partitions.node_counters import NodeCounters
 from dwd.partitions.path_commands import PathCommands
+from dwd.partitions.path_router import PathRouter
+from dwd.partitions.quota_commands import QuotaCommands
+from dwd.partitions.retention_commands import RetentionCommands
 from dwd.partitions.totals import GroupTotals
 from dwd.partitions.volume_commands import InRoot, VolumeCommands
 from dwd.partitions.volume_fsck import VolumeFsck
+from dwd.security.posture.segment_sample import sample_segments
 from dwd.servers.admin.server import BoundAdminCommand, ShowProgress, bind
-from dwd.statemachine.schema.partition_table import Residency
+from dwd.statemachine.namespace.partitions import own_inodes
+from dwd.statemachine.schema import retention_rows
 from dwd.statemachine.schema.shared_rows import used_bytes
 from dwd.storage.bricks.ejector import failing_bricks
+from dwd.storage.files.local_session import local_session
 from dwd.wire.admin import bricks, cluster, locks, metrics, overview, protection, quotas, registry, retention
 from dwd.wire.admin.command import AdminCommand, Request
-from dwd.wire.admin.group_statistics import SERVED, STATISTICS, GroupStatistics, ServedReport
+from dwd.wire.admin.group_statistics import SAMPLE, SERVED, STATISTICS, GroupStatistics, ServedReport, SyncReport
 from dwd.wire.admin.protocol import decode_arguments
 from dwd.wire.admin.reports import Report
 from dwd.wire.health import Symptom
@@ -37,7 +45,9 @@ _Handler = Callable[[_Request, ShowProgress, InRoot[_Request, _Report]], Awaitab
 _Wrapper = Callable[[BoundAdminCommand, msgspec.Raw, ShowProgress], Awaitable[Report]]
 
 
-def connect_root(context: FeatureContext, fan_out: FanOut, totals: GroupTotals) -> Feature:
+def connect_root(
+    context: FeatureContext, fan_out: FanOut, totals: GroupTotals, synchronize: Callable[[], Awaitable[SyncReport]]
+) -> Feature:
     """Return the feature of the root group."""
     admin, space = context.admin, context.files.space
     admin.bricks.register.others = admin.cluster.nodes.others = AllOtherGroups(fan_out, context.peering.is_connected)
@@ -47,7 +57,8 @@ def connect_root(context: FeatureContext, fan_out: FanOut, totals: GroupTotals) 
     )
     admin.overview.extend = partial(_overview, totals)
     admin.metrics_collector.extend = partial(_readings, context, totals)
-    handlers = _handlers(fan_out, totals)
+    counters = NodeCounters(fan_out, context.segments.counters)
+    handlers = _handlers(context, fan_out, VolumeCommands(fan_out, totals, counters), synchronize)
 
     def symptoms() -> Sequence[Symptom]:
         return () if context.consensus.leads else tuple(totals.symptoms())
@@ -55,13 +66,20 @@ def connect_root(context: FeatureContext, fan_out: FanOut, totals: GroupTotals) 
     def wrap(own: BoundAdminCommand) -> BoundAdminCommand:
         return _wrapped(own, handlers[own.definition.name], fan_out) if own.definition.name in handlers else own
 
-    return Feature(wrap=wrap, monitoring=MonitoringSource(symptoms), tasks=(totals.run,))
+    return Feature(
+        wrap=wrap, monitoring=MonitoringSource(symptoms, rows=partial(_rows, totals)), tasks=(totals.run, counters.run)
+    )
 
 
-def _handlers(fan_out: FanOut, totals: GroupTotals) -> dict[str, _Wrapper]:
-    volume, paths = VolumeCommands(fan_out, totals), PathCommands(fan_out)
+def _handlers(
+    context: FeatureContext, fan_out: FanOut, volume: VolumeCommands, synchronize: Callable[[], Awaitable[SyncReport]]
+) -> dict[str, _Wrapper]:
+    router, files = PathRouter(fan_out), context.files
+    paths, limits = PathCommands(router), QuotaCommands(router, synchronize)
+    seals = RetentionCommands(router, synchronize, partial(local_session, files.metadata, files.mounts, files.files))
     pairs = (
         _bound(registry.STATUS, volume.status),
+        _bound(registry.STATISTICS, volume.statistics),
         _bound(registry.FSCK, VolumeFsck(fan_out).run),
         _bound(overview.TOP, volume.renewed),
         _bound(metrics.METRICS_SHOW, volume.renewed),
@@ -76,13 +94,13 @@ def _handlers(fan_out: FanOut, totals: GroupTotals) -> dict[str, _Wrapper]:
         _bound(protection.WHERE, paths.where),
         _bound(protection.PROTECT, paths.protect),
         _bound(cluster.READ_LEVEL, paths.read_level),
-        _bound(quotas.QUOTA_SET, paths.quota_set),
-        _bound(quotas.QUOTA_BOUNDARY, paths.quota_boundary),
-        _bound(quotas.QUOTA_RM, paths.quota_remove),
-        _bound(retention.RETENTION_SET, paths.retain),
-        _bound(retention.RETENTION_HOLD, paths.retain),
-        _bound(retention.RETENTION_RELEASE, paths.retained),
-        _bound(retention.RETENTION_SHOW, paths.retained),
+        _bound(quotas.QUOTA_SET, limits.quota_set),
+        _bound(quotas.QUOTA_BOUNDARY, limits.quota_boundary),
+        _bound(quotas.QUOTA_RM, limits.quota_remove),
+        _bound(retention.RETENTION_SET, partial(seals.change, retention.RETENTION_SET)),
+        _bound(retention.RETENTION_HOLD, partial(seals.change, retention.RETENTION_HOLD)),
+        _bound(retention.RETENTION_RELEASE, partial(seals.change, retention.RETENTION_RELEASE)),
+        _bound(retention.RETENTION_SHOW, seals.show),
     )
     return dict(pairs)
 
@@ -113,25 +131,37 @@ def _overview(totals: GroupTotals, own: overview.OverviewReport) -> overview.Ove
     return msgspec.structs.replace(merged, partitions=totals.listing)
 
 
+def _rows(totals: GroupTotals) -> Iterator[overview.ProtectionRow]:
+    for group, part in totals.group_stats.items():
+        if part.sealed_files:
+            detail = f"sealed files: {part.sealed_files:,}; legal holds: {len(part.holds):,}"
+            yield overview.ProtectionRow(
+                subject=f"retention in group {group}", ok=True, last_success=None, detail=detail
+            )
+
+
 def _readings(context: FeatureContext, totals: GroupTotals, own: list[Reading]) -> list[Reading]:
     if not totals.group_stats:
         return own
-    return volume_statistics.readings(own, list(totals.group_stats.values()), context.admin.overview.repair())
+    return volume_statistics.readings(
+        own,
+        list(totals.group_stats.values()),
+        context.admin.overview.repair(),
+        {hold.name for hold in retention_rows.holds(context.metadata.state)},
+    )
 
 
 def connect(context: FeatureContext) -> Feature:
     """Return the feature of a group other than the root group: its replies to the root group."""
     admin, state = context.admin, context.metadata.state
-    status = admin.status_service
+    status, changes = admin.status_service, GroupChanges(state)
+    context.consensus.on_applied.append(changes.applied)
 
     async def statistics(_: Request, __: ShowProgress) -> GroupStatistics:
-        known = state.partitions.by_id.values()
         redundancy = status.redundancy(status.healing())
         return GroupStatistics(
             used=used_bytes(state),
-            inodes=state.volume.inodes
-            - 1
-            - sum(partition.residency <= Residency.FROZEN and not partition.removed for partition in known),
+            inodes=own_inodes(state),
             inline_bytes=state.volume.inline_bytes,
             segments=status.segment_counts(),
             has_garbage=state.has_garbage,
@@ -143,6 +173,10 @@ def connect(context: FeatureContext) -> Feature:
             failing=failing_bricks(admin.bricks.register.bricks),
             problems=tuple(symptom.text for symptom in status.symptoms() if symptom.code in GROUP_CODES),
             failures_tolerated=None if redundancy is None else redundancy.failures_tolerated,
+            sealed_files=retention_rows.summary(state).files,
+            holds=tuple(hold.name for hold in retention_rows.holds(state)),
+            quotas=context.quotas.fullest_rows(),
+            changes=changes.counts(),
         )
 
     async def partitions(_: Request, __: ShowProgress) -> ServedReport:
@@ -150,4 +184,11 @@ def connect(context: FeatureContext) -> Feature:
         return served(state.partitions)
 
     assessor = Assessor(admin.bricks, admin.brick_replacer, admin.cluster.nodes)
-    return Feature(commands=(bind(ASSESS, assessor.assess), bind(STATISTICS, statistics), bind(SERVED, partitions)))
+    return Feature(
+        commands=(
+            bind(ASSESS, assessor.assess),
+            bind(STATISTICS, statistics),
+            bind(SERVED, partitions),
+            bind(SAMPLE, lambda _, __: sample_segments(state, context.segments)),
+        )
+    )

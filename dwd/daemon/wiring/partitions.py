@@ -20,6 +20,7 @@ from dwd.partitions.commands import PartitionCommands
 from dwd.partitions.controller import Controller
 from dwd.partitions.core import directory
 from dwd.partitions.fan_out import FanOut
+from dwd.partitions.feature_sync import FeatureSync
 from dwd.partitions.groups import GROUP_DOCUMENTS
 from dwd.partitions.jobs import Jobs, follow
 from dwd.partitions.monitor import PartitionMonitor
@@ -36,20 +37,27 @@ from dwd.statemachine.schema.commands import (
     UseToken,
 )
 from dwd.statemachine.schema.outcomes import Done, Outcome
-from dwd.statemachine.schema.partition_commands import EnablePartitions, PlanMove, PublishMove, RemovePartitionStub
-from dwd.statemachine.schema.protection_commands import PutDocument
+from dwd.statemachine.schema.partition_commands import (
+    EnablePartitions,
+    EndBarrier,
+    PlanMove,
+    PublishMove,
+    RemovePartitionStub,
+)
+from dwd.statemachine.schema.protection_commands import DeleteSnapshot, PutDocument
+from dwd.statemachine.schema.quota_commands import DropQuota, PutQuota
 from dwd.storage.bricks.ejector import Ejector
 from dwd.wire.admin import partitions as commands_partitions
 from dwd.wire.admin.command import AdminCommand, Request
-from dwd.wire.admin.group_statistics import TOTALS
+from dwd.wire.admin.group_statistics import SYNC, TOTALS
 from dwd.wire.admin.protocol import decode_report
 from dwd.wire.admin.reports import Report
-from dwd.wire.admin.snapshots import SNAPSHOT_CREATE
 from dwd.wire.peer_messages import Purpose
 
 _Request = TypeVar("_Request", bound=Request)
 _Report = TypeVar("_Report", bound=Report)
 _SHARED = frozenset({PutBrick, PutNode, UseToken, RaiseVersion, SetVolumeReadLevel})  # what SyncGroup passes on
+_SPANNING = frozenset({DeleteSnapshot, EndBarrier, PutQuota, DropQuota, PublishMove})  # what FeatureSync passes on
 _ELECTION_S_MAX = 5.0
 
 
@@ -65,12 +73,13 @@ def connect(context: FeatureContext, controller: Controller) -> tuple[Feature, F
     jobs, monitor = Jobs(commands), PartitionMonitor(metadata.state, groups, context.survey)
     context.files.partitions.map_from = lambda start: directory.map_from(metadata.state, groups.placements(), start)
     context.files.partitions.connect = lambda group: groups.connect(group, Purpose.GROUP_MOUNT)
-    controller.obstacle = partial(_scheduled_snapshots, context)
+    features = FeatureSync(metadata, groups)
+    sync = _LeaderCommand(context, SYNC, lambda _: features.synchronize())
     fan_out = FanOut(metadata, groups, context.paths)
     ejector = Ejector(metadata, context.segments.brick_set, context.segments.protection)
     collect = _LeaderCommand(context, TOTALS, TotalsCollector(fan_out, commands.busiest, ejector.eject).handle)
-    totals = GroupTotals(fan_out, collect.request_now)
-    watcher = _Watcher(context, controller, supervisor, totals, fan_out)
+    totals = GroupTotals(fan_out, collect.request_now, context.group_statistics)
+    watcher = _Watcher(context, controller, supervisor, totals, fan_out, features)
     context.consensus.on_applied.append(watcher.applied)
     context.consensus.on_replaced.append(watcher.groups_changed)
 
@@ -100,16 +109,16 @@ def connect(context: FeatureContext, controller: Controller) -> tuple[Feature, F
             ),
         ),
         peer_commands=(
-            *(command.for_peers() for command in (*leader_commands, job, collect)),
+            *(command.for_peers() for command in (*leader_commands, job, collect, sync)),
             bind(commands_partitions.OLDER_MOUNTS, own_older_mounts),
         ),
         monitoring=MonitoringSource(monitor.symptoms, monitor.readings),
         early_tasks=(supervise,),
-        leader_tasks=(controller.run, jobs.run),
+        leader_tasks=(controller.run, jobs.run, features.run),
         fsck_tasks=(supervise,),
         before_stop=(supervisor.stop,),
     )
-    return feature, operations.connect_root(context, fan_out, totals)
+    return feature, operations.connect_root(context, fan_out, totals, partial(sync.request, Request()))
 
 
 @attrs.frozen
@@ -157,11 +166,14 @@ class _Watcher:
     supervisor: Supervisor
     totals: GroupTotals
     fan_out: FanOut
+    features: FeatureSync
 
     def applied(self, command: Command, outcome: Outcome) -> None:
         operation, kind = command.operation, type(command.operation)
         if not self.context.metadata.state.partitions.in_use or not isinstance(outcome, Done):
             return
+        if kind in _SPANNING:
+            self.features.wake.set()
         if kind is EnablePartitions or (isinstance(operation, PutDocument) and operation.kind == GROUP_DOCUMENTS):
             self.groups_changed()
         elif isinstance(operation, PlanMove):
@@ -182,12 +194,6 @@ class _Watcher:
         self.totals.changed()
         if self.context.metadata.state.partitions.in_use:
             self.context.files.mounts.announce_partitions()
-
-
-def _scheduled_snapshots(context: FeatureContext) -> str:
-    names = context.scheduler.running_command(SNAPSHOT_CREATE)
-    reason = "takes snapshots, and a snapshot cannot span groups; remove it first with `dwd schedule rm`"
-    return f"the scheduled job {names[0]!r} {reason}" if names else ""
 
 
 def _own_older_mounts(context: FeatureContext) -> tuple[str, ...]:

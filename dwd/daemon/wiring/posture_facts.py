@@ -1,7 +1,6 @@
 """The collectors of the security audit that need the running node. Imported by the first audit."""
 
 import os
-import random
 import re
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from pathlib import Path
@@ -10,26 +9,26 @@ from typing import Final, TypeVar
 import attrs
 import trio
 
-from dwd.codec.segment_frames import FrameRange
 from dwd.daemon.feature import FeatureContext
 from dwd.daemon.posture_host import host_collectors
-from dwd.model.cluster_version import NEWEST
-from dwd.model.errors import DecryptionFailed, NotFound, SegmentLost
+from dwd.model.cluster_version import NEWEST, SPANNING_FEATURES
+from dwd.model.errors import NotFound
 from dwd.model.escaping import read_name
 from dwd.model.identity import Role
 from dwd.model.ids import SegmentId
-from dwd.model.segment import Segment
 from dwd.model.units import NS_PER_S
+from dwd.partitions.fan_out import FanOut
 from dwd.security.posture.audit import Collector, in_thread
 from dwd.security.posture.core import facts
 from dwd.security.posture.io import processes
 from dwd.security.posture.io.files import NodeFiles
 from dwd.security.posture.io.listeners import probe_process
-from dwd.statemachine.schema import keys, records
+from dwd.security.posture.segment_sample import sample_segments
 from dwd.wire import health
 from dwd.wire.admin.audit import AuditVerifyReport, SinksReport
+from dwd.wire.admin.command import Request
+from dwd.wire.admin.group_statistics import SAMPLE
 
-_PROBES: Final = 16  # each yields the segments on both sides of a random id
 _GATEWAY: Final = "gateway "
 _GATEWAY_PORT: Final = re.compile(r" (rest|s3)=\S+:(\d+)")
 _PORT: Final = re.compile(r":(\d+)/")
@@ -118,39 +117,13 @@ class NodeCollectors:
         )
         return facts.Certificates((*stored, *presented))
 
-    def _sample(self) -> list[Segment]:
-        state, (start, end) = self._context.metadata.state, keys.table(b"S")
-        rows = list(state.store.range(start, end, 1))
-        if rows:
-            first, past = records.SEGMENT.decode(rows[0][1]).id, state.segments_end()
-            for number in (past, *(random.randrange(first, past) for _ in range(_PROBES))):  # noqa: S311
-                key = keys.segment(SegmentId(number))
-                rows += [*state.store.range(key, end, 1), *filter(None, [state.store.last(start, key)])]
-        return [records.SEGMENT.decode(raw) for raw in dict(rows).values()]
-
     async def _segments(self) -> facts.SegmentSample:
-        verdicts = {}
-        for segment in self._sample():
-            try:
-                verdicts[segment.id] = await self._is_ciphertext(segment)
-            except SegmentLost:
-                if self._context.metadata.state.find_segment(segment.id) is not None:  # otherwise deleted meanwhile
-                    raise
-        return facts.SegmentSample(
-            len(verdicts), tuple(sorted(segment for segment in verdicts if not verdicts[segment]))
-        )
-
-    async def _is_ciphertext(self, segment: Segment) -> bool:
-        """Return whether the stored bytes of a random frame authenticate under the volume key."""
-        transform, segments = segment.transform, self._context.segments
-        if transform is None or not transform.salt:
-            return False
-        frames = FrameRange(transform, segment.length, random.randrange(segment.length), 1)  # noqa: S311
-        try:
-            segments.codec.decode(frames, await segments.read_stored(segment, frames.start, frames.end - frames.start))
-        except DecryptionFailed:
-            return False
-        return True
+        context = self._context
+        parts = [await sample_segments(context.metadata.state, context.segments)]
+        if context.metadata.state.version >= SPANNING_FEATURES:  # otherwise the rule `upgrade-pending` fails
+            parts += (await FanOut(context.metadata, context.groups, context.paths).each(SAMPLE, Request())).complete()
+        plaintext = sorted(SegmentId(segment) for part in parts for segment in part.plaintext)
+        return facts.SegmentSample(sum(part.count for part in parts), tuple(plaintext))
 
     def _accounts(self) -> facts.Accounts:
         users = self._context.admin.users.stored()

@@ -3,14 +3,13 @@
 from dwd.daemon.feature import Feature, FeatureContext
 from dwd.monitoring.sources import MonitoringSource
 from dwd.servers.admin.server import bind
-from dwd.storage.maintenance.quota_monitor import QuotaMonitor
 from dwd.storage.maintenance.quotas import QuotaService
 from dwd.wire.admin.quotas import QUOTA_BOUNDARY, QUOTA_LS, QUOTA_RM, QUOTA_SET
 
 
 def connect(context: FeatureContext) -> Feature:
     """Return the feature's commands, tasks and reports."""
-    monitor = QuotaMonitor(context.metadata, context.views)
+    monitor = context.quotas
     quotas = QuotaService(context.metadata, context.files.mounts, context.files.files, monitor)
     return Feature(
         commands=(

@@ -9,10 +9,12 @@ from typing import Final, get_args
 from dwd.cluster.membership import Membership
 from dwd.daemon.feature import Feature, FeatureContext
 from dwd.model.ids import NodeId
+from dwd.operations.backup.snapshot_reclaim import SnapshotReclaimer
 from dwd.partitions.core import directory
 from dwd.partitions.monitor import GROUP_CODES, REPLICA_CODES
 from dwd.partitions.purge import Purger
 from dwd.partitions.replica import ReplicaService
+from dwd.partitions.replica_files import ReplicaFiles
 from dwd.partitions.write_barrier import BarrierExpiry
 from dwd.servers.admin.services import AdminServices
 from dwd.servers.mount.services import MountServices
@@ -29,7 +31,7 @@ from dwd.statemachine.schema.partition_commands import (
 from dwd.statemachine.schema.partition_table import Residency
 from dwd.statemachine.schema.shared_rows import used_bytes
 from dwd.storage.consensus.consensus import Consensus
-from dwd.wire.group_messages import Finding, ReplicaReport
+from dwd.wire.group_messages import Counters, Finding, ReplicaReport
 
 _FINDINGS_MAX: Final = 64
 _BARRIER_COMMANDS: Final = frozenset(get_args(BarrierOperation))
@@ -37,7 +39,13 @@ _BARRIER_COMMANDS: Final = frozenset(get_args(BarrierOperation))
 
 def service(consensus: Consensus, files: MountServices, admin: AdminServices, membership: Membership) -> ReplicaService:
     """Return the handler of the root group's requests."""
-    return ReplicaService(files.metadata, partial(_report, consensus, files, admin), membership.transfer_to)
+    return ReplicaService(
+        files.metadata,
+        partial(_report, consensus, files, admin),
+        membership.transfer_to,
+        ReplicaFiles(files.metadata, files.mounts, files.files, files.reader),
+        lambda: Counters(os.getpid(), admin.status_service.statistics("").values),
+    )
 
 
 def connect(context: FeatureContext) -> Feature:
@@ -53,7 +61,10 @@ def connect(context: FeatureContext) -> Feature:
             expiry.changed.set()
 
     context.consensus.on_applied.append(applied)
-    return Feature(leader_tasks=(purger.run, expiry.run))
+    return Feature(
+        tasks=(context.groups.own.files.run,),
+        leader_tasks=(purger.run, expiry.run, SnapshotReclaimer(context.metadata).run),
+    )
 
 
 def _report(consensus: Consensus, files: MountServices, admin: AdminServices) -> ReplicaReport:
@@ -72,7 +83,8 @@ def _report(consensus: Consensus, files: MountServices, admin: AdminServices) ->
         configured=directory.digest(state, table.group.replicas),
         inodes=state.volume.inodes,
         used_bytes=used_bytes(state),
-        has_segments=state.has_garbage or any(state.store.range(*keys.table(b"S"), 1)),
+        has_segments=state.has_garbage
+        or any(any(state.store.range(*keys.table(letter), 1)) for letter in (b"S", b"o")),
         unsettled=tuple(arriving),
         removed=() if table.is_root else tuple(partition.id for partition in table.by_id.values() if partition.removed),
         reads=dict(files.partitions.reads),

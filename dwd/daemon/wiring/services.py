@@ -138,6 +138,7 @@ from dwd.storage.maintenance.log_space import LogSpace
 from dwd.storage.maintenance.mirroring import MirrorMaintainer
 from dwd.storage.maintenance.placement_reports import PlacementReports
 from dwd.storage.maintenance.protection import ProtectionOperations
+from dwd.storage.maintenance.quota_monitor import QuotaMonitor
 from dwd.storage.maintenance.read_levels import ReadLevelOperations
 from dwd.storage.maintenance.rebalance import Rebalancer
 from dwd.storage.maintenance.scrub import DAY_S, Scrubber
@@ -560,13 +561,14 @@ def _features(  # noqa: PLR0913, PLR0917 - connects the services
         audit=file_services.audit,
         groups=groups,
         survey=survey,
+        quotas=QuotaMonitor(file_services.metadata, views),
         paths=PartitionPaths(file_services.metadata, views),
     )
     common = (node_status.connect(admin), bricks_wiring.connect(admin), cluster_wiring.connect(admin.cluster))
     if resources.identity.group:
         return [
             *map(_in_group, (*common, schedules.connect(context))),
-            *(wiring.connect(context) for wiring in (replicas, group_data, quotas)),
+            *(wiring.connect(context) for wiring in (replicas, group_data, quotas, retention)),
             *recovery.connect(context, None)[1:],
             operations.connect(context),
             bucket_wiring.connect(context, file_services.traffic),

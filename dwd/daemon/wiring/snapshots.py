@@ -11,7 +11,9 @@ from dwd.wire.admin.snapshots import SNAPSHOT_CREATE, SNAPSHOT_DIFF, SNAPSHOT_LS
 def connect(context: FeatureContext) -> Feature:
     """Return the feature's commands, tasks and reports."""
     files = context.files
-    snapshots = Snapshots(context.metadata, files.mounts, files.files, files.reader, context.views, SystemClock())
+    snapshots = Snapshots(
+        context.metadata, files.mounts, files.files, files.reader, context.views, SystemClock(), context.groups
+    )
     return Feature(
         commands=(
             bind(SNAPSHOT_CREATE, lambda request, _: snapshots.create(request)),

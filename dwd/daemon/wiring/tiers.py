@@ -58,7 +58,6 @@ class _TierCheck:
                 region.has_data and region.admin_state is RegionAdminState.ACTIVE for region in region_rows.peers(state)
             ),
             wants_second_region=self._wants_second_region,
-            can_have_snapshots=not state.partitions.spans_groups,
             jobs=jobs,
             drills=(await run_command(self._features, DRILL_LS)).drills,
             receivers=sum(1 for _ in state.store.range(*keys.documents(RECEIVERS))),

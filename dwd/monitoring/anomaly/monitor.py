@@ -13,11 +13,13 @@ from dwd.monitoring.anomaly.core.series import DELETES, ERRORS, GROWTH, INTERVAL
 from dwd.monitoring.history import quantile
 from dwd.statemachine.schema.commands import Command
 from dwd.statemachine.schema.outcomes import Done, Outcome
+from dwd.statemachine.schema.partition_commands import SnapshotGroup
 from dwd.statemachine.schema.protection_commands import CreateSnapshot
 from dwd.statemachine.schema.state import State
 from dwd.storage.files.mount_metrics import MountMetricsAggregator
 from dwd.wire import health, metrics_node
 from dwd.wire.admin.anomalies import SeriesRow
+from dwd.wire.admin.group_statistics import ChangeCounts
 from dwd.wire.admin.overview import ProtectionRow
 from dwd.wire.health import Symptom
 from dwd.wire.metric import Reading
@@ -47,6 +49,7 @@ class AnomalyMonitor:
         self._start = self._counters(now())
         self._used = state.volume.used if state.exists else 0
         self._growth = 0
+        self._groups: Mapping[int, ChangeCounts] = {}
         self._changes, self._earlier = Changes(), Changes()
         self._run = Changes()  # since the start of the interval or the latest snapshot, whichever is later
         self._bursts: deque[int] = deque(maxlen=_BURSTS_MAX)  # the log times at which large runs began
@@ -66,10 +69,23 @@ class AnomalyMonitor:
                 self._count(command, outcome)
 
     def _count(self, command: Command, done: Done) -> None:
-        if isinstance(command.operation, CreateSnapshot):
+        if isinstance(command.operation, CreateSnapshot | SnapshotGroup):
             self._run = Changes()
         for changes in (self._changes, self._run):
             changes.count(command.operation, done, self._state.overwritten, command.time)
+        self._note_burst()
+
+    def add_groups(self, groups: Mapping[int, ChangeCounts]) -> None:
+        """Count what the other groups have applied since their last reports, as of the earliest possible time."""
+        for group, now in groups.items():
+            if (before := self._groups.get(group)) is not None:
+                self._growth += now.used - before.used
+                for changes in (self._changes, self._run) if before.started_ns == now.started_ns else ():
+                    changes.add(now.deletes - before.deletes, now.rewrites - before.rewrites, before.time_ns)
+        self._groups = groups
+        self._note_burst()
+
+    def _note_burst(self) -> None:
         if self._run.is_burst and self._run.first_ns not in self._bursts:
             self._bursts.append(self._run.first_ns)
 

@@ -23,7 +23,6 @@ class Deployment:
     racks: int
     has_second_region: bool
     wants_second_region: bool  # because of its availability level
-    can_have_snapshots: bool
     jobs: Sequence[JobRow]
     drills: Sequence[DrillRow]  # oldest first
     receivers: int
@@ -80,8 +79,7 @@ def _storage(tier: Tier, deployment: Deployment) -> Iterator[tuple[str, str, str
 
 def _operation(tier: Tier, deployment: Deployment) -> Iterator[tuple[str, str, str]]:
     wanted = _TIERS[tier]
-    if deployment.can_have_snapshots:
-        yield _job("snapshots", "snapshot create", "auto --keep 24", wanted.snapshot_hours, deployment.jobs)
+    yield _job("snapshots", "snapshot create", "auto --keep 24", wanted.snapshot_hours, deployment.jobs)
     yield _job("backups", "backup create", "TARGET", wanted.backup_hours, deployment.jobs)
     if wanted.drill_days:
         yield "drills", *_drills(deployment, wanted.drill_days)

@@ -7,10 +7,9 @@ one path is reported, and the others are still restored.
 import errno
 import secrets
 import stat
-from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import Final
+from typing import Final, Protocol, TypeAlias, TypeVar
 
 import attrs
 import trio
@@ -22,7 +21,8 @@ from dwd.model.ids import InodeNumber
 from dwd.model.inode import Inode
 from dwd.model.limits import SEGMENT_BYTES_MAX
 from dwd.model.upload_names import TEMPORARY_PREFIX
-from dwd.statemachine.namespace import quotas, retention
+from dwd.partitions.volume_files import VolumeSession
+from dwd.statemachine.namespace import retention
 from dwd.statemachine.namespace.allocation import find_data
 from dwd.statemachine.namespace.queries import list_directory, list_xattrs, lookup
 from dwd.statemachine.namespace.tree_diff import is_same
@@ -30,7 +30,6 @@ from dwd.statemachine.schema.commands import Link, MakeNode, RemoveXattr, Rename
 from dwd.statemachine.schema.file_commands import MakeUnnamed, ReleaseUnnamed
 from dwd.statemachine.schema.state import State
 from dwd.storage.files.local_session import LocalSession
-from dwd.storage.files.reader import FileReader
 from dwd.storage.metadata.read_views import ShowProgress
 from dwd.system.runtime.concurrency import for_each
 from dwd.wire.admin.protocol import Progress
@@ -38,6 +37,17 @@ from dwd.wire.admin.protocol import Progress
 _PAGE_ENTRIES: Final = 8  # copied concurrently, each with at most one segment in memory
 _PROBLEMS_MAX: Final = 100  # listed; the rest are only counted
 _NEW: Final = InodeNumber(0)  # in a command: the leader chooses the number; in a dry run: a directory not created
+
+
+_T = TypeVar("_T")
+Session: TypeAlias = LocalSession | VolumeSession
+
+
+class Query(Protocol):
+    """Access to the metadata of a restore."""
+
+    async def __call__(self, query: Callable[[State, State], _T], /) -> _T:
+        """Run a function of the snapshot's state and the current one."""
 
 
 @attrs.frozen
@@ -76,15 +86,13 @@ class _Directory:
 class TreeRestorer:
     """One restore. Without a session, it only counts."""
 
-    snapshot: State
-    current: State
-    reader: FileReader  # of the snapshot
-    session: LocalSession | None
+    query: Query
+    read: Callable[[InodeNumber, int, int], Awaitable[Buffer]]  # from the snapshot
+    session: Session | None
     overwrite: bool
     show: ShowProgress
     totals: RestoreTotals = attrs.field(factory=RestoreTotals)
     _copies: dict[InodeNumber, InodeNumber] = attrs.field(factory=dict)  # of the files with several links
-    _writing: Counter[int] = attrs.field(factory=Counter)  # bytes in flight, by quota
 
     async def restore(self, sources: Sequence[Inode], names: Sequence[bytes], parent: Inode, path: bytes) -> None:
         """Copy the last of `sources` below `parent`, which is at `path`. The others are its missing ancestors.
@@ -109,11 +117,13 @@ class TreeRestorer:
     async def _advance(self, directory: _Directory) -> list[_Directory]:
         """Copy one page of a directory, and return what remains of it followed by its subdirectories."""
         await trio.lowlevel.checkpoint()
-        if directory.cookie is None:
+        if (cookie := directory.cookie) is None:
             with self._reporting(directory.path):
                 await self._attributes(directory.source, directory.target)
             return []
-        entries, complete = list_directory(self.snapshot, directory.source.number, directory.cookie, _PAGE_ENTRIES)
+        entries, complete = await self.query(
+            lambda old, _: list_directory(old, directory.source.number, cookie, _PAGE_ENTRIES)
+        )
         pending = [attrs.evolve(directory, cookie=None if complete else entries[-1].cookie)]
         independent = []
         for entry in entries:
@@ -142,15 +152,15 @@ class TreeRestorer:
             if len(self.totals.problems) < _PROBLEMS_MAX:
                 self.totals.problems.append(f"{shown_name(path)}: {error}")
 
-    def _existing(self, to: Destination) -> Inode | None:
-        found = None if to.parent == _NEW else lookup(self.current, to.parent, to.name)
+    async def _existing(self, to: Destination) -> Inode | None:
+        found = None if to.parent == _NEW else await self.query(lambda _, current: lookup(current, to.parent, to.name))
         if found is not None and not self.overwrite:
             raise NamespaceRefusal(errno.EEXIST)
         return found
 
     async def _directory(self, source: Inode, to: Destination) -> _Directory | None:
         with self._reporting(to.path):
-            existing, number = self._existing(to), _NEW
+            existing, number = await self._existing(to), _NEW
             if existing is not None and existing.is_directory:
                 return _Directory(source, existing.number, to.path)
             if existing is not None:
@@ -168,10 +178,10 @@ class TreeRestorer:
 
     async def _file(self, source: Inode, to: Destination) -> None:
         with self._reporting(to.path):
-            existing = self._existing(to)
+            existing = await self._existing(to)
             if existing is not None and existing.is_directory:
                 raise NamespaceRefusal(errno.EISDIR)
-            if existing is not None and self._is_unchanged(source, existing):
+            if existing is not None and await self._is_unchanged(source, existing):
                 self._remember(source, source.number)
                 self.totals.unchanged += 1
                 return
@@ -186,21 +196,21 @@ class TreeRestorer:
             self.totals.replaced += existing is not None
             self.show(Progress(self.totals.bytes, 0, "bytes", f"{self.totals.files} files"))
 
-    def _is_unchanged(self, source: Inode, existing: Inode) -> bool:
+    async def _is_unchanged(self, source: Inode, existing: Inode) -> bool:
         is_that_file = source.number == existing.number == self._copies.get(source.number, source.number)
-        return is_that_file and is_same(self.snapshot, source, self.current, existing)
+        return is_that_file and await self.query(lambda old, current: is_same(old, source, current, existing))
 
     def _remember(self, source: Inode, copy: InodeNumber) -> None:
         if source.links > 1:
             self._copies[source.number] = copy
 
-    async def _put(self, session: LocalSession, source: Inode, to: Destination, *, replaces: bool) -> None:
+    async def _put(self, session: Session, source: Inode, to: Destination, *, replaces: bool) -> None:
         name = f".dwfs-restore-{secrets.token_hex(8)}".encode() if replaces else to.name
-        if source.number in self._copies and self._can_link(self._copies[source.number], to.parent):
-            await session.change(Link(self._copies[source.number], to.parent, name))
-        elif source.is_regular:
+        copy = self._copies.get(source.number)
+        is_linked = copy is not None and await _try_link(session, Link(copy, to.parent, name))
+        if not is_linked and source.is_regular:
             self._remember(source, await self._copy(session, source, to.parent, name))
-        else:
+        elif not is_linked:
             fields = (source.mode, source.uid, source.gid, source.device, source.target)
             number = (await session.change(MakeNode(to.parent, name, _NEW, *fields))).inodes[0].number
             await self._attributes(source, number)
@@ -209,10 +219,10 @@ class TreeRestorer:
             try:
                 await session.change(Rename(to.parent, name, to.parent, to.name))
             finally:  # a rename between two links of one file leaves both
-                if self.current.find_entry(to.parent, name) is not None:
+                if await self.query(lambda _, current: current.find_entry(to.parent, name)) is not None:
                     await session.change(Unlink(to.parent, name))
 
-    async def _copy(self, session: LocalSession, source: Inode, parent: InodeNumber, name: bytes) -> InodeNumber:
+    async def _copy(self, session: Session, source: Inode, parent: InodeNumber, name: bytes) -> InodeNumber:
         """Copy a regular file, which appears under its name when it is complete."""
         fields, temporary = (_NEW, stat.S_IFREG, source.uid, source.gid), b""
         try:
@@ -233,29 +243,16 @@ class TreeRestorer:
             raise
         return number
 
-    def _can_link(self, copy: InodeNumber, parent: InodeNumber) -> bool:
-        """Return whether a file can be linked into a directory. Otherwise it is copied again."""
-        state, inode = self.current, self.current.inode(copy)
-        if inode.is_sealed or inode.realm != state.inode(parent).realm:
-            return False
-        return state.live_project(inode) == state.live_project(state.inode(parent))
+    async def _next_data(self, source: Inode, offset: int) -> tuple[int, int, bool]:
+        return await self.query(lambda old, _: find_data(old, source, offset))
 
-    async def _write(self, session: LocalSession, target: InodeNumber, offset: int, data: Buffer) -> None:
-        inode = self.current.inode(target)
-        self._writing[inode.project] += len(data)
-        try:
-            quotas.check_growth(self.current, inode, self._writing[inode.project])
-            await session.write(target, offset, data)
-        finally:
-            self._writing[inode.project] -= len(data)
-
-    async def _data(self, session: LocalSession, source: Inode, target: InodeNumber) -> None:
+    async def _data(self, session: Session, source: Inode, target: InodeNumber) -> None:
         offset = 0
         while offset < source.size:
-            start, end, _ = find_data(self.snapshot, source, offset)
+            start, end, _ = await self._next_data(source, offset)
             for offset in range(start, end, SEGMENT_BYTES_MAX):
-                data = await self.reader.read(source.number, offset, min(SEGMENT_BYTES_MAX, end - offset))
-                await self._write(session, target, offset, data)
+                data = await self.read(source.number, offset, min(SEGMENT_BYTES_MAX, end - offset))
+                await session.write(target, offset, data)
                 self.totals.bytes += len(data)
                 self.show(Progress(self.totals.bytes, 0, "bytes", f"{self.totals.files} files"))
             offset = end
@@ -263,16 +260,33 @@ class TreeRestorer:
     async def _attributes(self, source: Inode, target: InodeNumber) -> None:
         if self.session is None:
             return
-        if (inode := self.current.inode(target)).is_sealed:  # an existing directory
-            if not is_same(self.snapshot, source, self.current, inode):
-                retention.check_unsealed(inode)
-            return
-        wanted = list_xattrs(self.snapshot, source.number) if source.xattr_bytes else []
-        if inode.xattr_bytes:  # for example an ACL inherited from the new parent
-            for name in set(list_xattrs(self.current, target)).difference(wanted):
-                await self.session.change(RemoveXattr(target, name))
-        for name in wanted:
-            await self.session.change(SetXattr(target, name, self.snapshot.find_xattr(source.number, name) or b""))
-        size = source.size if source.is_regular else None
-        fields = (stat.S_IMODE(source.mode), source.uid, source.gid, size, source.atime, source.mtime)
-        await self.session.change(SetAttributes(target, *fields))
+        for change in await self.query(lambda old, current: _attribute_changes(old, source, current, target)):
+            await self.session.change(change)
+
+
+async def _try_link(session: Session, link: Link) -> bool:
+    """Link a file, unless it is sealed or in another quota, realm or partition. It must then be copied again."""
+    try:
+        await session.change(link)
+    except NamespaceRefusal as refusal:
+        if refusal.number not in {errno.EXDEV, errno.EPERM}:
+            raise
+        return False
+    return True
+
+
+def _attribute_changes(
+    old: State, source: Inode, current: State, target: InodeNumber
+) -> list[RemoveXattr | SetXattr | SetAttributes]:
+    if (inode := current.inode(target)).is_sealed:  # an existing directory
+        if not is_same(old, source, current, inode):
+            retention.check_unsealed(inode)
+        return []
+    wanted = list_xattrs(old, source.number) if source.xattr_bytes else []
+    present = list_xattrs(current, target) if inode.xattr_bytes else []  # such as an ACL from the new parent
+    size = source.size if source.is_regular else None
+    return [
+        *(RemoveXattr(target, name) for name in set(present).difference(wanted)),
+        *(SetXattr(target, name, old.find_xattr(source.number, name) or b"") for name in wanted),
+        SetAttributes(target, stat.S_IMODE(source.mode), source.uid, source.gid, size, source.atime, source.mtime),
+    ]

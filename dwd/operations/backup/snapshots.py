@@ -1,30 +1,34 @@
-"""The snapshot commands, and the leader's task that expires snapshots and frees their space."""
+"""The snapshot commands, and the leader's task that expires snapshots."""
 
 import errno
 import logging
-from collections.abc import Iterator
-from contextlib import AsyncExitStack
+from collections.abc import Callable, Iterator
+from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from datetime import UTC, datetime
-from typing import Final, Literal
+from functools import partial
+from typing import Final, Literal, TypeVar
 
 import attrs
+import trio
 
 from dwd.model import cluster_version
 from dwd.model.errors import DwError, NamespaceRefusal, NameTaken, NotFound, Refusal
 from dwd.model.escaping import read_name, shown_name
-from dwd.model.ids import LogIndex
 from dwd.model.inode import Inode
 from dwd.model.limits import SNAPSHOTS_MAX
 from dwd.model.names import NAME_CHARACTERS_MAX, check_name
 from dwd.model.quantities import parse_duration
 from dwd.model.units import KIB, NS_PER_S
 from dwd.operations.backup.snapshot_pins import SnapshotPins
-from dwd.operations.backup.snapshot_restore import TreeRestorer
+from dwd.operations.backup.snapshot_restore import Session, TreeRestorer
+from dwd.partitions.group_data import GroupData
+from dwd.partitions.groups import Groups
+from dwd.partitions.volume_files import VolumeFiles
+from dwd.partitions.write_barrier import create_snapshot
 from dwd.ports import WallClock
-from dwd.statemachine.namespace.snapshots import is_unused, pending_deletion
+from dwd.statemachine.namespace.snapshots import pending_deletion
 from dwd.statemachine.namespace.tree_diff import components, differences, inodes_on_path
-from dwd.statemachine.schema import keys
-from dwd.statemachine.schema.protection_commands import CreateSnapshot, DeleteSnapshot, DropSavedRows
+from dwd.statemachine.schema.protection_commands import CreateSnapshot, DeleteSnapshot
 from dwd.statemachine.schema.records import SnapshotRecord
 from dwd.statemachine.schema.state import State
 from dwd.statemachine.schema.store_snapshot import snapshot_state
@@ -33,19 +37,20 @@ from dwd.storage.files.local_session import local_session
 from dwd.storage.files.mounts import Mounts
 from dwd.storage.files.reader import FileReader
 from dwd.storage.metadata.metadata import Metadata
-from dwd.storage.metadata.read_views import PROGRESS_INTERVAL_ROWS, QueryProgressCallback, ReadViews, ShowProgress
+from dwd.storage.metadata.read_views import PROGRESS_INTERVAL_ROWS, ReadViews, ShowProgress
 from dwd.system.runtime.background import run_periodic
-from dwd.system.runtime.time_slicing import TimeSlicer
 from dwd.wire import metrics_node
 from dwd.wire.admin import snapshots as wire
 from dwd.wire.admin.overview import ProtectionRow
+from dwd.wire.admin.protocol import Progress
 from dwd.wire.metric import Reading
 
 _POLL_S: Final = 1.0
-_DROPPED_ROWS: Final = 256  # examined per command
 _SUFFIX_CHARACTERS: Final = 24  # of the time and the counter in the name of a series' snapshot
 _LISTED_BYTES_MAX: Final = 256 * KIB  # of paths in one diff; a reply must fit in a frame
 _ROW_BYTES: Final = 48  # in addition to the path
+
+_T = TypeVar("_T")
 
 log = logging.getLogger("dwd.backup")
 
@@ -60,6 +65,7 @@ class Snapshots:
     reader: FileReader
     views: ReadViews
     clock: WallClock
+    groups: Groups
 
     async def create(self, request: wire.SnapshotCreateRequest) -> wire.SnapshotCreateReport:
         """Create a snapshot that includes everything that mounts have written. Raises Refusal, Unreachable."""
@@ -80,15 +86,15 @@ class Snapshots:
         silent = await self.mounts.flush()
         name = request.name if request.name and not series else self._timed_name(series)
         try:
-            done = await self.metadata.perform(CreateSnapshot(name, series, lifetime_s))
+            await self._create(CreateSnapshot(name, series, lifetime_s))
         except NamespaceRefusal as refusal:
-            raise _explained(state, refusal, name) from refusal
+            raise _explained(refusal, name) from refusal
         row = _row(_find(state, name))
         members = [snapshot for snapshot in state.snapshots.by_id.values() if series and snapshot.series == series]
         removed = [
             snapshot
             for snapshot in members[: -(keep or 1)]
-            if snapshot.changed < done.value and not self._is_pinned(snapshot)
+            if snapshot.changed < row.id and not self._is_pinned(snapshot)
         ]
         for snapshot in removed:
             await self._delete(snapshot)
@@ -103,6 +109,18 @@ class Snapshots:
                 f"the mount at {label} did not respond; its latest writes may be missing" for label in silent
             ),
         )
+
+    async def _create(self, operation: CreateSnapshot) -> None:
+        try:
+            await self.metadata.perform(operation)
+        except NamespaceRefusal as refusal:
+            if refusal.number != errno.EOPNOTSUPP or not self.metadata.state.partitions.in_use:
+                raise
+            await create_snapshot(self.metadata, self.groups, operation)
+
+    async def _flush(self) -> None:
+        await self.mounts.flush()
+        await GroupData(self.metadata, self.groups).flush(pack=False)
 
     def _is_pinned(self, snapshot: SnapshotRecord) -> bool:
         return SnapshotPins(self.metadata).until(snapshot, self.clock.now_ns() / NS_PER_S) is not None
@@ -140,34 +158,57 @@ class Snapshots:
 
     async def diff(self, request: wire.SnapshotDiffRequest, show: ShowProgress) -> wire.SnapshotDiffReport:
         """Compare a snapshot with another one or with the current files. Raises NotFound, NamespaceRefusal."""
+        await (self.metadata.refresh() if request.new else self._flush())
+        state = self.metadata.state
+        before, after = _find(state, request.old).volume_id, _find(state, request.new).volume_id if request.new else 0
 
-        def compare(state: State, heartbeat: QueryProgressCallback) -> wire.SnapshotDiffReport:
-            old = snapshot_state(state, _find(state, request.old).changed)
-            new = snapshot_state(state, _find(state, request.new).changed) if request.new else state
+        def compare(old: State, new: State) -> wire.SnapshotDiffReport:
             rows, total, size = list[wire.ChangeRow](), 0, 0
             for seen, (change, path, inode) in enumerate(differences(old, new, read_name(request.path))):
                 if not seen % PROGRESS_INTERVAL_ROWS:
-                    heartbeat(seen)
+                    trio.from_thread.check_cancelled()
+                    trio.from_thread.run_sync(show, Progress(seen, 0, "rows", "metadata"))
                 total += change is not None
                 if change and request.offset < total <= request.offset + request.limit and size < _LISTED_BYTES_MAX:
                     rows.append(wire.ChangeRow(change=change, type=_type_of(inode), path=shown_name(path)))
                     size += len(rows[-1].path.encode()) + _ROW_BYTES
             return wire.SnapshotDiffReport(changes=tuple(sorted(rows, key=lambda row: row.path)), changes_total=total)
 
-        await (self.metadata.refresh() if request.new else self.mounts.flush())
-        return await self.views.request(compare, show)
+        if state.partitions.in_use:
+            return await VolumeFiles(self.metadata, self.groups).query(before, after, compare)
+        return await self.views.request(
+            lambda view, _: compare(snapshot_state(view, before), snapshot_state(view, after) if after else view)
+        )
 
     async def restore(self, request: wire.SnapshotRestoreRequest, show: ShowProgress) -> wire.SnapshotRestoreReport:
         """Copy a path from a snapshot. Raises NotFound, NameTaken, NoSpace or Fault."""
-        await self.mounts.flush()
-        state, original = self.metadata.state, components(read_name(request.path))
-        snapshot = snapshot_state(state, _find(state, request.name).changed)
-        sources = inodes_on_path(snapshot, original)
+        await self._flush()
+        state, label = self.metadata.state, f"restore of snapshot {request.name}"
+        volume_id, files = _find(state, request.name).volume_id, VolumeFiles(self.metadata, self.groups)
+        snapshot = None if state.partitions.in_use else snapshot_state(state, volume_id)
+
+        async def query(function: Callable[[State, State], _T]) -> _T:
+            return await files.query(volume_id, 0, function) if snapshot is None else function(snapshot, state)
+
+        read = partial(files.read, volume_id) if snapshot is None else self.reader.with_state(snapshot).read
+        opening = (
+            files.session(label) if snapshot is None else local_session(self.metadata, self.mounts, self.files, label)
+        )
+        return await self._restore(request, TreeRestorer(query, read, None, request.overwrite, show), opening)
+
+    async def _restore(
+        self,
+        request: wire.SnapshotRestoreRequest,
+        restorer: TreeRestorer,
+        opening: AbstractAsyncContextManager[Session],
+    ) -> wire.SnapshotRestoreReport:
+        original = components(read_name(request.path))
+        sources = await restorer.query(lambda old, _: inodes_on_path(old, original))
         if len(sources) <= len(original):
             raise NotFound(f"snapshot {request.name!r} does not contain {request.path}")
         names = components(read_name(request.to)) if request.to else original
         path = shown_name(b"/" + b"/".join(names))
-        existing = inodes_on_path(state, names)
+        existing = await restorer.query(lambda _, current: inodes_on_path(current, names))
         if len(existing) > len(names) and not request.overwrite:
             raise NameTaken(f"{path} exists; restore to a new path with --to, or pass --overwrite")
         depth = min(len(existing) - 1, max(len(names) - 1, 0))  # of the deepest parent that exists
@@ -176,16 +217,14 @@ class Snapshots:
         if not names and not sources[-1].is_directory:
             raise Refusal(f"{request.path} is not a directory, so it cannot replace /")
         async with AsyncExitStack() as stack:
-            opening = local_session(self.metadata, self.mounts, self.files, f"restore of snapshot {request.name}")
-            session = None if request.dry_run else await stack.enter_async_context(opening)
-            restorer = TreeRestorer(snapshot, state, self.reader.with_state(snapshot), session, request.overwrite, show)
+            restorer.session = None if request.dry_run else await stack.enter_async_context(opening)
             parent = b"".join(b"/" + name for name in names[:depth])
             await restorer.restore(sources[-max(len(names) - depth, 1) :], names[depth:], existing[depth], parent)
         totals = attrs.asdict(restorer.totals) | {"problems": tuple(restorer.totals.problems)}
         return wire.SnapshotRestoreReport(path=path, dry_run=request.dry_run, **totals)
 
     async def run(self) -> None:
-        """Delete expired snapshots and drop the rows that no snapshot contains, until cancelled. Runs on the leader."""
+        """Delete expired snapshots until cancelled. Runs on the leader."""
         await run_periodic("snapshot-expiry", _POLL_S, self._expire, retry_on=DwError)
 
     async def _expire(self) -> None:
@@ -193,18 +232,6 @@ class Snapshots:
         for snapshot in state.snapshots.by_id.values():
             if 0 < snapshot.expires <= self.clock.now_ns() and not self._is_pinned(snapshot):
                 await self._delete(snapshot)
-        if deletion := pending_deletion(state):
-            await self._reclaim(deletion)
-
-    async def _reclaim(self, deletion: LogIndex) -> None:
-        state, slicer, (start, end) = self.metadata.state, TimeSlicer(), keys.table(b"o")
-        while rows := list(state.store.range(start, end, _DROPPED_ROWS)):
-            start = rows[-1][0] + b"\0"
-            if unused := tuple(key for key, raw in rows if is_unused(state, key, raw)):
-                await self.metadata.perform(DropSavedRows(unused))
-                await self.metadata.catch_up()
-            await slicer.pause()
-        await self.metadata.perform(DropSavedRows((), deletion))
 
     def readings(self) -> Iterator[Reading]:
         """Yield the number of snapshots."""
@@ -225,13 +252,11 @@ def _find(state: State, name: str) -> SnapshotRecord:
     return found
 
 
-def _explained(state: State, refusal: NamespaceRefusal, name: str) -> Refusal:
+def _explained(refusal: NamespaceRefusal, name: str) -> Refusal:
     if refusal.number == errno.EEXIST:
         return NameTaken(f"snapshot {name!r} already exists")
     if refusal.number == errno.EDQUOT:
         return Refusal(f"the volume has {SNAPSHOTS_MAX} snapshots, which is the limit; delete some first")
-    if refusal.number == errno.EOPNOTSUPP and state.partitions.in_use:
-        return Refusal(wire.ACROSS_GROUPS)
     if refusal.number == errno.EBUSY:
         return Refusal("this region is a witness, is being resynced or lacks file data; see `dwd region ls`")
     return Refusal(f"cannot create snapshot {name!r}: {refusal}")

@@ -31,11 +31,10 @@ from dwd.storage.metadata.documents import Documents
 from dwd.storage.metadata.metadata import Metadata
 from dwd.system.runtime.background import run_periodic
 from dwd.wire import health, metrics_node
-from dwd.wire.admin.command import AnyAdminCommand, Scheduling
+from dwd.wire.admin.command import Scheduling
 from dwd.wire.admin.overview import ProtectionRow
 from dwd.wire.admin.registry import schedulable
 from dwd.wire.admin.schedules import JobHistoryReport, JobRow, JobRunRow, JobsReport, ScheduleAddRequest
-from dwd.wire.admin.snapshots import ACROSS_GROUPS, SNAPSHOT_CREATE
 from dwd.wire.health import Symptom
 from dwd.wire.metric import Reading
 
@@ -137,12 +136,6 @@ class Scheduler:
     def _jobs(self) -> dict[str, Job]:
         return self._stored.all() | {name: job.job for name, job in self._builtin.items()}
 
-    def running_command(self, command: AnyAdminCommand) -> list[str]:
-        """Return the names of the operator's jobs that run a command."""
-        return sorted(
-            name for name, job in self._stored.all().items() if job.command[: len(command.words)] == command.words
-        )
-
     def _now(self) -> int:
         return self._clock.now_ns() // NS_PER_S
 
@@ -172,8 +165,6 @@ class Scheduler:
             return new
 
         await self._metadata.refresh()
-        if schedulable(request.command) is SNAPSHOT_CREATE and self._metadata.state.partitions.spans_groups:
-            raise Refusal(ACROSS_GROUPS)
         await self._stored.update(name, put)
         return JobsReport(jobs=(self._row(name, new),))
 

@@ -9,11 +9,15 @@ from collections.abc import Iterable
 from itertools import islice
 from typing import Final
 
+from dwd.model.cluster_version import SPANNING_FEATURES
 from dwd.model.errors import NamespaceRefusal, Overloaded, Unreachable
 from dwd.model.units import KIB
+from dwd.statemachine.namespace import partition_seals, shared_quotas
 from dwd.statemachine.namespace.partition_moves import obstacle
+from dwd.statemachine.schema import keys, records, retention_rows
+from dwd.statemachine.schema.partition_commands import Inheritance
 from dwd.statemachine.schema.partition_rows import ChangedRows, ranges_of, scattered_rows
-from dwd.statemachine.schema.partition_table import Residency
+from dwd.statemachine.schema.partition_table import PartitionRecord, Residency
 from dwd.statemachine.schema.state import State
 from dwd.wire.group_messages import Handover, PartitionFound, Rows
 
@@ -25,7 +29,11 @@ _CHANGED_MAX: Final = 1 << 20  # about 100 MiB; the move then fails
 def find(state: State, partition: int) -> PartitionFound:
     """Return a partition's record in this group."""
     record = state.partitions.by_id.get(partition)
-    return PartitionFound(record, obstacle(state, record) if record is not None and record.is_visible else "")
+    reason, arrival = (
+        obstacle(state, record) if record is not None and record.is_visible else "",
+        state.arrival(partition),
+    )
+    return PartitionFound(record, reason, None if arrival is None else arrival.counts)
 
 
 def begin(state: State, partition: int, attempt: int) -> PartitionFound:
@@ -48,7 +56,15 @@ def _changes(state: State, partition: int, attempt: int) -> ChangedRows:
     return changes
 
 
-def _page(rows: Iterable[tuple[bytes, bytes | None]], rows_max: int) -> list[tuple[bytes, bytes | None]]:
+def _page(state: State, rows: Iterable[tuple[bytes, bytes | None]], rows_max: int) -> list[tuple[bytes, bytes | None]]:
+    return [
+        (key, partition_seals.exported(state, raw) if raw and partition_seals.is_seal(key) else raw)
+        for key, raw in page_of(rows, rows_max)
+    ]
+
+
+def page_of(rows: Iterable[tuple[bytes, bytes | None]], rows_max: int) -> list[tuple[bytes, bytes | None]]:
+    """Take as many rows as fit in a reply."""
     page, size = [], 0
     for key, value in islice(rows, rows_max):
         page.append((key, value))
@@ -63,14 +79,16 @@ def rows_from(state: State, partition: int, attempt: int, start: bytes, rows_max
     _changes(state, partition, attempt)
     ranges = ((max(first, start), end) for first, end in ranges_of(partition) if end > start)
     return Rows(
-        tuple(_page((row for key_range in ranges for row in state.all_rows.range(*key_range, rows_max)), rows_max))
+        tuple(
+            _page(state, (row for key_range in ranges for row in state.all_rows.range(*key_range, rows_max)), rows_max)
+        )
     )
 
 
 def take_changes(state: State, partition: int, attempt: int, rows_max: int = PAGE_ROWS) -> Rows:
     """Return a page of the changed rows, and forget their keys. Raises as rows_from() does."""
     changes = _changes(state, partition, attempt)
-    page = _page(((key, state.all_rows.get(key)) for key in changes.keys), rows_max)
+    page = _page(state, ((key, state.all_rows.get(key)) for key in changes.keys), rows_max)
     for key, _ in page:
         del changes.keys[key]
     return Rows(tuple(page), len(changes.keys))
@@ -84,4 +102,17 @@ def finish(state: State, partition: int, attempt: int) -> Handover:
         raise NamespaceRefusal(errno.ESTALE)
     sessions = tuple((session, record.label) for session, record in state.sessions() if not record.daemon)
     rows = (*late.rows, *scattered_rows(state.all_rows, partition))
-    return Handover(rows, state.volume.next_number, sessions, state.volume.has_read_levels)
+    return Handover(rows, state.volume.next_number, sessions, state.volume.has_read_levels, _inheritance(state, record))
+
+
+def _inheritance(state: State, record: PartitionRecord) -> Inheritance | None:
+    if state.version < SPANNING_FEATURES:
+        return None
+    root = records.INODE.decode(state.all_rows.get(keys.inode(record.root)) or b"")
+    tenure, quota = (*state.tenure(record.id), record.changed), state.quotas.by_id.get(root.project)
+    return Inheritance(
+        tenure,
+        tuple(state.snapshots.during(tenure).by_id.values()),
+        quota if quota is not None and shared_quotas.is_shared(quota) else None,
+        tuple(retention_rows.holds(state)) if root.retention else (),
+    )

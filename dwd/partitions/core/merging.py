@@ -8,11 +8,14 @@ import msgspec
 from msgspec.structs import replace
 
 from dwd.wire.admin.bricks import BalanceReport, ExposureRow
-from dwd.wire.admin.protection import DrainRow, HealReport, ScrubReport, WhatIfReport, WhereReport
+from dwd.wire.admin.protection import DrainRow, HealReport, ProtectReport, ScrubReport, WhatIfReport, WhereReport
 from dwd.wire.admin.reports import HealingStatus
+from dwd.wire.admin.retention import HoldRow, RetentionChangeReport, RetentionReport
 
 _OUTCOMES: Final = ("unreadable", "zero-margin", "degraded")
 _UNREADABLE_MAX: Final = 100
+_LISTED_MAX: Final = 100
+
 _Struct = TypeVar("_Struct", bound=msgspec.Struct)
 
 
@@ -61,6 +64,42 @@ def where(parts: Sequence[WhereReport], limit: int) -> WhereReport:
         margin=min((report.margin for report in parts if report.margin is not None), default=None),
         bricks=tuple(summed(same, "shards", "used") for same in bricks),
         segments=tuple(row for report in parts for row in report.segments)[:limit],
+    )
+
+
+def protect(parts: Sequence[ProtectReport]) -> ProtectReport:
+    """Combine the reports of `dwd protect`. The conversion is any that is unfinished."""
+    estimate, estimates = None, [report.estimate for report in parts if report.estimate is not None]
+    if estimates:
+        estimate = summed(estimates, "files", "directories", "bytes", "to_rewrite", "stored_before", "stored_after")
+        seconds, stubs = _total_seconds([part.seconds for part in estimates]), len(estimates) - 1
+        estimate = replace(estimate, seconds=seconds, directories=estimate.directories - stubs)
+    conversion = next(filter(None, (report.conversion for report in parts)), None)
+    return replace(parts[0], estimate=estimate, conversion=conversion, warning=joined(part.warning for part in parts))
+
+
+def retention_change(parts: Sequence[RetentionChangeReport], warnings: Sequence[str]) -> RetentionChangeReport:
+    """Combine the reports of a command that seals or releases files."""
+    return replace(
+        summed(parts, "files", "directories", "unchanged", "problems_total"),
+        until=min(filter(None, (report.until for report in parts)), default=None),
+        problems=tuple(text for report in parts for text in report.problems)[:_LISTED_MAX],
+        warnings=tuple(dict.fromkeys([*(text for report in parts for text in report.warnings), *warnings]))[
+            :_LISTED_MAX
+        ],
+    )
+
+
+def retention(parts: Sequence[RetentionReport]) -> RetentionReport:
+    """Combine the reports of `dwd retention show`."""
+    holds: dict[str, list[HoldRow]] = {}
+    for hold in sorted((hold for report in parts for hold in report.holds), key=lambda hold: (hold.name, hold.placed)):
+        holds.setdefault(hold.name, []).append(hold)
+    counted = () if parts[0].unsealed_files is None else ("unsealed_files",)
+    return replace(
+        summed(parts, "sealed_files", "sealed_directories", "retained", "on_hold", *counted),
+        clock_lag_s=max(report.clock_lag_s for report in parts),
+        holds=tuple(summed(same, "inodes") for same in holds.values()),
     )
 
 

@@ -4,6 +4,7 @@ Capacity and the inode count are not added here, because `dwd.storage.files.spac
 """
 
 from collections.abc import Sequence
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -12,7 +13,14 @@ from dwd.wire import metrics_node as m
 from dwd.wire.admin.group_statistics import GroupStatistics
 from dwd.wire.admin.overview import OverviewReport, Repair
 from dwd.wire.admin.reports import MigrationProgress, StatusReport
-from dwd.wire.metric import Reading, Value
+from dwd.wire.metric import SERIES_MAX, Reading, Value
+
+_QUOTA_FIELDS: Final = {
+    m.QUOTA_USED_BYTES.name: "used_bytes",
+    m.QUOTA_LIMIT_BYTES.name: "limit_bytes",
+    m.QUOTA_USED_INODES.name: "used_inodes",
+    m.QUOTA_LIMIT_INODES.name: "limit_inodes",
+}
 
 
 def status(own: StatusReport, others: Sequence[GroupStatistics], problems: Sequence[str]) -> StatusReport:
@@ -69,12 +77,16 @@ def _repair(own: Repair, others: Sequence[GroupStatistics]) -> Repair:
     )
 
 
-def readings(own: Sequence[Reading], others: Sequence[GroupStatistics], repair: Repair | None) -> list[Reading]:
+def readings(
+    own: Sequence[Reading], others: Sequence[GroupStatistics], repair: Repair | None, holds: set[str]
+) -> list[Reading]:
     """Return the metrics of the volume. As without groups, only the leader, which has `repair`, reports on repairs."""
     added = {
         m.VOLUME_STORED.name: sum(group_stats.segments.bytes for group_stats in others),
         m.VOLUME_INLINE.name: sum(group_stats.inline_bytes for group_stats in others),
         m.FILE_LOCKS.name: sum(group_stats.locks for group_stats in others),
+        m.RETENTION_SEALED_FILES.name: sum(group_stats.sealed_files for group_stats in others),
+        m.RETENTION_HOLDS.name: len({name for group_stats in others for name in group_stats.holds} - holds),
     }
     series: dict[str, dict[tuple[str, ...], Value]] = {}
     if repair is not None:
@@ -84,6 +96,10 @@ def readings(own: Sequence[Reading], others: Sequence[GroupStatistics], repair: 
     for reading in own:
         if reading.metric.name in added and isinstance(value := reading.series[()], int):
             series[reading.metric.name] = {(): value + added[reading.metric.name]}
+        elif (field := _QUOTA_FIELDS.get(reading.metric.name)) is not None:
+            values = (((row.path,), getattr(row, field)) for group_stats in others for row in group_stats.quotas)
+            known = (*reading.series.items(), *(pair for pair in values if pair[1] is not None))
+            series[reading.metric.name] = dict(known[: SERIES_MAX - 1])
         elif reading.metric is m.CONVERSIONS:
             states: list[tuple[str, ...]] = [(row.state,) for group in others for row in group.conversions]
             series[reading.metric.name] = {

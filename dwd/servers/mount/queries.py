@@ -99,7 +99,7 @@ def reply_to(services: MountServices, state: State, query: ImmediateQuery) -> wi
 def _usage(quota: QuotaRecord | None) -> wire.QuotaUsage:
     if quota is None:
         return wire.QuotaUsage(exists=False)
-    counters = (quota.bytes, quota.inodes, quota.orphan_bytes)
+    counters = (quota.total_bytes, quota.total_inodes, quota.orphan_bytes)
     return wire.QuotaUsage(True, quota.bytes_max, quota.inodes_max, *counters)  # noqa: FBT003
 
 

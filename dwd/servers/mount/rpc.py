@@ -382,7 +382,9 @@ class MountConnection:
             return False
         try:
             check_request(request)
-            state = (snapshot or self._services.metadata).state
+            state, live = (snapshot or self._services.metadata).state, self._services.metadata.state
+            if snapshot is not None and live.partitions.in_use:
+                check_query(live, request)
             if self._guard is not None:
                 self._guard.check(state, request)
             if (audit := self._active_audit) is not None:
@@ -391,6 +393,8 @@ class MountConnection:
                 self._read(frame, request, (snapshot or self._services).reader)
             elif isinstance(request, wire.Access):
                 self._start(frame, self._access(request))
+            elif isinstance(request, wire.GetPartitionMap):
+                self._send_reply(frame.correlation, self._partition_map(request.start))
             elif snapshot is not None:
                 self._send_reply(frame.correlation, snapshot.reply_to(request))
         except DwError as failure:
@@ -544,14 +548,16 @@ class MountConnection:
             case wire.Flushed(number=number):
                 mount.flushed = number
                 self._send_reply(correlation, wire.Acknowledged())
-            case wire.GetPartitionMap(start=start) if self._guard is not None:
-                self._send_reply(correlation, self._guard.partition_map(services.partitions, start))
             case wire.GetPartitionMap(start=start):
-                self._send_reply(correlation, services.partitions.map_from(start))
+                self._send_reply(correlation, self._partition_map(start))
             case wire.Hello() | wire.OpenSnapshot() | wire.OpenGroup() | wire.Confine() | wire.Identify():
                 raise BadRequest("duplicate Hello")
             case _:
                 self._send_reply(correlation, self._mark_cacheable(reply_to(services, state, request), mount))
+
+    def _partition_map(self, start: int) -> wire.PartitionMap:
+        access = self._services.partitions
+        return access.map_from(start) if self._guard is None else self._guard.partition_map(access, start)
 
     def _locate(self, request: wire.Locate) -> wire.Located:
         """Name the nodes that have a range. An audited mount cannot use them, because only this one has its record."""

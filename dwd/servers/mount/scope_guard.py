@@ -110,9 +110,15 @@ class ScopeGuard:
         return inode is not None and not scopes.contains(self._live, self.scope, inode)
 
     def partition_map(self, access: PartitionAccess, start: int) -> wire.PartitionMap:
-        """Return the map without the partitions of other directories. A quota lies in one group."""
+        """Return the map without the partitions of other directories."""
         if not self.scope.project:
             return access.map_from(start)
-        own = partition_of(self.scope.root)
-        page = access.map_from(own)
-        return replace(page, moved=tuple(moved for moved in page.moved if moved.id == own), complete=True)
+        if own := partition_of(self.scope.root):
+            page = access.map_from(own)
+            return replace(page, moved=tuple(moved for moved in page.moved if moved.id == own), complete=True)
+        while True:  # a removed partition has no parent, and may be in the scope's snapshots
+            page = access.map_from(start)
+            inside = tuple(moved for moved in page.moved if not self.is_outside(moved.parent))
+            if inside or page.complete:
+                return replace(page, moved=inside)
+            start = page.moved[-1].id + 1

@@ -4,9 +4,10 @@ import errno
 
 import attrs
 
-from dwd.model.errors import BadRequest, NamespaceRefusal, NotFound, NotPermitted, VolumeMismatch
-from dwd.model.ids import LogIndex
+from dwd.model.cluster_version import SPANNING_FEATURES
+from dwd.model.errors import BadRequest, NamespaceRefusal, NotFound, NotPermitted, ProtocolMismatch, VolumeMismatch
 from dwd.model.names import NAME_CHARACTERS_MAX
+from dwd.model.partition_ids import partition_of
 from dwd.model.scope import Scope
 from dwd.servers.mount.queries import ImmediateQuery, reply_to
 from dwd.servers.mount.services import MountServices
@@ -49,17 +50,27 @@ async def open_snapshot(
         raise BadRequest(f"the mount uses protocol {request.protocol} and this daemon uses {wire.PROTOCOL_VERSION}")
     await services.mounts.loaded.wait()
     await services.metadata.refresh()
-    live, name = services.metadata.state, request.name[:NAME_CHARACTERS_MAX]
-    found = live.snapshots.by_id.get(LogIndex(request.id)) if request.id else live.snapshots.named(request.name)
+    live = services.metadata.state
+    # Another group learns of the snapshot when a partition brings it, so it checks each request instead.
+    volume_id = _find(live, request) if live.partitions.is_root else request.id
+    state = snapshot_state(live, volume_id)
+    if scope is not None and live.partitions.serves(partition_of(scope.root)):
+        root = state.find_inode(scope.root)
+        if root is None or not scopes.contains(live, scope, root):
+            name = request.name[:NAME_CHARACTERS_MAX]
+            raise NotPermitted(f"snapshot {name!r} is older than the quota that bounds this token's directory")
+    identity = (wire.PROTOCOL_VERSION, services.mounts.volume, services.metadata.epoch)
+    welcome = wire.Welcome(*identity, exclusive=True, orphans=(), available=0, version=live.version, scope=scope)
+    return MountedSnapshot(services, state, services.reader.with_state(state)), wire.SnapshotOpened(volume_id, welcome)
+
+
+def _find(root: State, request: wire.OpenSnapshot) -> int:
+    name = request.name[:NAME_CHARACTERS_MAX]
+    found = root.snapshots.by_volume_id.get(request.id) if request.id else root.snapshots.named(request.name)
     if found is None and request.id:
         raise VolumeMismatch(f"snapshot {name!r} has been deleted; unmount it")
     if found is None:
         raise NotFound(f"there is no snapshot named {name!r}; see `dwd snapshot ls`")
-    state = snapshot_state(live, found.changed)
-    if scope is not None and not ((root := state.find_inode(scope.root)) and scopes.contains(live, scope, root)):
-        raise NotPermitted(f"snapshot {name!r} is older than the quota that bounds this token's directory")
-    identity = (wire.PROTOCOL_VERSION, services.mounts.volume, services.metadata.epoch)
-    welcome = wire.Welcome(*identity, exclusive=True, orphans=(), available=0, version=live.version, scope=scope)
-    return MountedSnapshot(services, state, services.reader.with_state(state)), wire.SnapshotOpened(
-        found.changed, welcome
-    )
+    if root.partitions.spans_groups and request.version < SPANNING_FEATURES:
+        raise ProtocolMismatch("the snapshot spans groups, which the mount's release does not support; upgrade it")
+    return found.volume_id

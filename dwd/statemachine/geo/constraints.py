@@ -20,8 +20,9 @@ from dwd.statemachine.schema.commands import Operation
 from dwd.statemachine.schema.constraint_commands import InodeConstraints, PutConstraints
 from dwd.statemachine.schema.outcomes import Done
 from dwd.statemachine.schema.quota_commands import DropQuota, PutQuota
+from dwd.statemachine.schema.records import HoldRecord
 from dwd.statemachine.schema.retention_commands import AdvanceRetentionClock, PlaceHold, ReleaseHold, Retain
-from dwd.statemachine.schema.retention_rows import HoldRecord, SealRecord
+from dwd.statemachine.schema.retention_rows import SealRecord
 from dwd.statemachine.schema.state import State
 
 COMMANDS: Final = frozenset({Retain, PlaceHold, ReleaseHold, AdvanceRetentionClock, PutQuota, DropQuota})

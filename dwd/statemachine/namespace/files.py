@@ -91,7 +91,7 @@ class ExtentEdit:
     def move_in_snapshots(self, move: Relocation, segment: SegmentId) -> bool:
         """Apply a move to an extent that snapshots contain, saved or not. Return False if it is not such an extent."""
         state, moved = self._state, Extent(LogIndex(move.changed), move.length, segment, move.at)
-        current, latest = state.find_extent(move.number, move.offset), state.snapshots.latest
+        current, latest = state.find_extent(move.number, move.offset), state.snapshots_of(move.number).latest
         if current is not None and (current.changed, current.length) == (move.changed, move.length):
             if latest is None or current.changed > latest.changed:
                 return False

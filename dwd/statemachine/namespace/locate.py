@@ -127,17 +127,18 @@ def exposures(state: State, classify: Callable[[Segment], int], inline: int) -> 
 
 def snapshot_exposures(
     state: State, classify: Callable[[Segment], int], inline: int
-) -> Iterator[tuple[int | None, int, int]]:
-    """Yield the class of every current and saved extent, with the first and last snapshot id that may contain it."""
+) -> Iterator[tuple[int | None, int, int, int]]:
+    """Yield the class of every current and saved extent, its inode, and the range of snapshots that may contain it."""
     latest = state.snapshots.latest
     if latest is None:
         return
     known: dict[SegmentId, int | None] = {}
-    current = ((raw, latest.changed) for _, raw in state.store.range(*keys.table(b"E")))
-    saved = ((raw, keys.saved_fields(key)[1]) for key, raw in state.store.range(b"oE", b"oF"))
-    for raw, until in chain(current, saved):
+    current = ((raw, key, latest.changed) for key, raw in state.store.range(*keys.table(b"E")))
+    saved = ((raw, *keys.saved_fields(key)) for key, raw in state.store.range(b"oE", b"oF"))
+    for raw, key, until in chain(current, saved):
         extent = records.EXTENT.decode(raw)
-        yield inline if extent.data else _classify_cached(state, extent.segment, classify, known), extent.changed, until
+        kind = inline if extent.data else _classify_cached(state, extent.segment, classify, known)
+        yield kind, keys.number_of(key), extent.changed, until
 
 
 def _classify_cached(

@@ -11,7 +11,7 @@ from dwd.model.ids import ROOT, InodeNumber, inode_bucket
 from dwd.model.limits import PARTITIONED_DIRECTORIES_MAX
 from dwd.model.partition_ids import group_of_index, partition_of, root_name
 from dwd.statemachine.cluster.bricks import has_bucket
-from dwd.statemachine.namespace import leases, partitions, policies, tree
+from dwd.statemachine.namespace import leases, partitions, policies, retention, tree
 from dwd.statemachine.schema import keys, partition_table, records
 from dwd.statemachine.schema.commands import RemoveDirectory
 from dwd.statemachine.schema.outcomes import Done
@@ -84,6 +84,7 @@ def _remove_stub(state: State, op: RemovePartitionStub) -> Done:
     stub = state.inode(op.number)
     if not stub.is_stub:
         raise NamespaceRefusal(errno.EINVAL)
+    retention.check_movable(stub)
     state.delete_entry(stub.parent, record.name)
     policies.forget(state, stub)
     for key in stub_keys(state.partitions, record.id):

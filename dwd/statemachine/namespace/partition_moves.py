@@ -9,12 +9,22 @@ from typing import Final, assert_never
 
 from msgspec.structs import astuple, replace
 
-from dwd.model.combinations import Combination
+from dwd.model.cluster_version import SPANNING_FEATURES
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import ROOT, LeaseId, SessionId
 from dwd.model.inode import STUB
 from dwd.model.partition_ids import GENERATIONS_END, GROUP_IDS_END, partition_of, root_name
-from dwd.statemachine.namespace import leases, partitions, pending_conversions, policies, sessions, tree
+from dwd.statemachine.namespace import (
+    leases,
+    partition_seals,
+    partitions,
+    pending_conversions,
+    policies,
+    sessions,
+    shared_quotas,
+    snapshots,
+    tree,
+)
 from dwd.statemachine.schema import keys, partition_rows, records, shared_rows, unnamed_rows
 from dwd.statemachine.schema.commands import CloseSession, OpenSession
 from dwd.statemachine.schema.outcomes import Done
@@ -26,16 +36,27 @@ from dwd.statemachine.schema.partition_commands import (
     DrainPartition,
     FreezePartition,
     ImportRows,
+    Inheritance,
     MoveOperation,
     PlanMove,
     PublishMove,
     PurgePartition,
     ReleasePartition,
 )
-from dwd.statemachine.schema.partition_table import PartitionRecord, Residency, Totals
+from dwd.statemachine.schema.partition_table import (
+    ARRIVAL,
+    ArrivalRecord,
+    FeatureCounts,
+    PartitionRecord,
+    Residency,
+    Totals,
+    arrival_key,
+)
 from dwd.statemachine.schema.records import LockHolderRecord, LockHolderState, PolicyRecord
 from dwd.statemachine.schema.state import State
 
+COUNTED: Final = (b"E", b"I", b"oE", b"u")  # the prefixes of the rows that make up `Totals`
+_STUB_ROWS: Final = 4  # read in addition by a purge; changing this requires a new cluster version
 _PURGED_ROWS: Final = 512  # per command; changing this requires a new cluster version
 
 
@@ -84,16 +105,11 @@ def obstacle(state: State, record: PartitionRecord) -> str:
     if record.removed or root is None:
         return "its directory has been removed"
     quota = state.quotas.by_id.get(root.project)
+    has_features = state.has_saved_rows or root.retention or (quota is not None and shared_quotas.is_shared(quota))
     reasons = (
         (
-            state.has_saved_rows and not state.snapshots.by_id,
-            "the space of deleted snapshots is still being freed; try again shortly",
-        ),
-        (state.has_saved_rows, Combination.SNAPSHOTS_GROUPS.message),
-        (root.retention, Combination.RETENTION_GROUPS.message),
-        (
-            quota is not None and partition_of(quota.directory) != record.id,
-            Combination.QUOTA_GROUPS.message,
+            has_features and state.version < SPANNING_FEATURES,
+            f"snapshots, seals and outer quotas need cluster version {SPANNING_FEATURES}; run `dwd upgrade finalize`",
         ),
         (state.quotas.scanning or state.quotas.pending, "a new quota is still being counted; try again later"),
         (
@@ -144,24 +160,39 @@ def _begin_import(state: State, op: BeginImport) -> None:
     ended = 0 if known is None else known.ended
     importing = (Residency.IMPORTING, op.generation)
     _put(state, PartitionRecord(state.index, op.partition, op.root, *importing, attempt=op.attempt, ended=ended))
+    if state.version >= SPANNING_FEATURES:
+        _put_arrival(state, op.partition, FeatureCounts())
+
+
+def _put_arrival(state: State, partition: int, counts: FeatureCounts, tenure: tuple[int, ...] = ()) -> None:
+    state.put(arrival_key(partition), ARRIVAL.encode(ArrivalRecord(state.index, counts, tenure)))
 
 
 def _import(state: State, op: ImportRows) -> None:
     record = _record_at_stage(state, op.partition, op.attempt, Residency.IMPORTING)
+    arrival = state.arrival(op.partition)
     for key, value in op.rows:
         found = partition_rows.ranged_partition(key) if value is None else partition_rows.row_partition(key, value)
-        if found != op.partition:
+        if found != op.partition or (arrival is None and key[:1] in b"or"):
             raise NamespaceRefusal(errno.EINVAL)
     totals = list(astuple(record.totals))
     for key, value in op.rows:
-        if key[:1] in b"EIu":
-            count_row(totals, key, state.all_rows.get(key), -1)
-            count_row(totals, key, value, 1)
-        if value is None:
+        if key.startswith(COUNTED):
+            for raw, sign in ((state.all_rows.get(key), -1), (value, 1)):
+                count_row(totals, key, raw, sign)
+                if raw is not None and arrival is not None and key.startswith(b"I"):
+                    inode = records.INODE.decode(raw)
+                    shared_quotas.count_inode(arrival.counts, inode, sign)
+                    partition_seals.count_inode(arrival.counts, inode, sign)
+        if arrival is not None and partition_seals.is_seal(key):
+            partition_seals.import_seal(state, arrival.counts, key, value)
+        elif value is None:
             state.all_rows.delete(key)
         else:
             state.all_rows.put(key, value)
     partitions.put_partition(state, replace(record, totals=Totals(*totals)))
+    if arrival is not None:
+        _put_arrival(state, op.partition, arrival.counts)
 
 
 def count_row(totals: list[int], key: bytes, value: bytes | None, sign: int) -> None:
@@ -173,6 +204,9 @@ def count_row(totals: list[int], key: bytes, value: bytes | None, sign: int) -> 
     elif key.startswith(b"E"):
         extent = records.EXTENT.decode(value)
         totals[2 if extent.inline else 1] += sign * extent.length
+    elif key.startswith(b"oE"):
+        extent = records.EXTENT.decode(value)
+        totals[1] += 0 if extent.inline else sign * extent.length
     else:
         totals[3] += sign * records.COUNT.decode(value).count
 
@@ -219,7 +253,9 @@ def _freeze(state: State, op: FreezePartition) -> None:
 
 def _activate(state: State, op: ActivatePartition) -> None:
     record = _record_at_stage(state, op.partition, op.attempt, Residency.IMPORTING)
-    if state.all_rows.get(keys.inode(record.root)) is None or state.has_saved_rows:
+    arrival, inheritance = state.arrival(op.partition), op.inheritance or Inheritance((), (), None, ())
+    is_uncounted = arrival is None and (op.inheritance or state.has_saved_rows)  # the version rose during the copy
+    if state.all_rows.get(keys.inode(record.root)) is None or is_uncounted:
         raise NamespaceRefusal(errno.EINVAL)
     for session, label in op.sessions:
         if sessions.find_session(state, session) is None:
@@ -229,7 +265,13 @@ def _activate(state: State, op: ActivatePartition) -> None:
     state.volume.next_number = max(state.volume.next_number, op.next_number)
     state.volume.has_read_levels |= op.has_read_levels
     add_totals(state, record.totals, 1)
+    if arrival is not None:
+        shared_quotas.arrive(state, op.partition, arrival.counts, inheritance.quota)
+        snapshots.put_records(state, inheritance.snapshots)
+        _put_arrival(state, op.partition, arrival.counts, (*inheritance.tenure, state.index))
     _serve(state, replace(record, arrival=op.attempt))
+    if arrival is not None:
+        partition_seals.arrive(state, record.root, arrival.counts, inheritance.holds)
     root = state.change(state.inode(record.root), parent=ROOT)
     if root.protection is not None and not policies.has_own(state, root):  # nothing above it has a policy here
         state.put_policy(root.number, PolicyRecord(state.index, root.protection))
@@ -238,6 +280,7 @@ def _activate(state: State, op: ActivatePartition) -> None:
 def _serve(state: State, record: PartitionRecord) -> None:
     """Make a partition's rows visible, and end the locks and unnamed files of the sessions that have been closed."""
     _put(state, replace(record, residency=Residency.ACTIVE))
+    snapshots.review(state, record.id)
     if not state.partitions.is_root:
         state.put_entry(ROOT, root_name(record.id), state.inode(record.root))
         tree.change_directory(state, state.inode(ROOT), 1, links=1)
@@ -299,6 +342,9 @@ def _release(state: State, op: ReleasePartition) -> None:
     if state.partitions.is_root:
         state.change(state.inode(record.root), size=0, links=2, xattr_bytes=0, project=0, device=STUB)
         state.volume.inodes += 1
+    if op.counts is not None:
+        shared_quotas.leave(state, op.counts)
+        partition_seals.leave(state, record.root, op.counts)
     _put(state, replace(record, residency=Residency.PURGING, ended=op.attempt))
 
 
@@ -319,9 +365,13 @@ def _purge(state: State, partition: int) -> None:
     found: list[bytes] = []
     for first, end in partition_rows.ranges_of(partition):
         if len(found) < _PURGED_ROWS and end > record.purged:
-            rows = state.all_rows.range(max(first, record.purged), end, _PURGED_ROWS - len(found) + len(stub))
+            rows = state.all_rows.range(
+                max(first, record.purged), end, _PURGED_ROWS - len(found) + _STUB_ROWS * bool(stub)
+            )
             found += [key for key, _ in rows if key not in stub]
     for key in found or [key for key, _ in partition_rows.scattered_rows(state.all_rows, partition)]:
+        if partition_seals.is_seal(key):
+            partition_seals.discard(state, key)
         state.all_rows.delete(key)
     if found:
         partitions.put_partition(state, replace(record, purged=found[-1] + b"\0"))

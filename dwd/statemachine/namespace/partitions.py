@@ -10,6 +10,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from dwd.model.cluster_version import SPANNING_FEATURES
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import ROOT, InodeNumber
 from dwd.model.inode import Inode
@@ -37,9 +38,9 @@ from dwd.statemachine.schema.commands import (
     Unlink,
 )
 from dwd.statemachine.schema.file_commands import CloneRange, ReleaseUnnamed, ReplaceEntry
-from dwd.statemachine.schema.partition_commands import RemovePartitionStub
+from dwd.statemachine.schema.partition_commands import PinStubs, RemovePartitionStub
 from dwd.statemachine.schema.partition_table import GroupRecord, PartitionRecord, Residency
-from dwd.statemachine.schema.retention_commands import PlaceHold, Retain
+from dwd.statemachine.schema.retention_commands import PlaceHold, ReleaseHold, Retain
 from dwd.statemachine.schema.state import State
 
 MOVED: Final = errno.EREMOTE  # another group has the partition, or it is being moved; nothing was changed
@@ -61,6 +62,10 @@ def check_operation(state: State, operation: Operation) -> None:  # noqa: C901, 
             check_served(state, operation.numbers)
         case ReleaseUnnamed():
             check_served(state, (operation.number,))
+        case Retain() | PlaceHold() if state.version >= SPANNING_FEATURES:
+            check_served(state, (target.number for target in operation.targets))
+        case ReleaseHold() if state.version >= SPANNING_FEATURES:
+            check_served(state, operation.numbers)
         case Retain() | PlaceHold():
             if not table.is_root or any(partition_of(target.number) in table.elsewhere for target in operation.targets):
                 raise NamespaceRefusal(errno.EOPNOTSUPP)
@@ -76,7 +81,7 @@ def check_operation(state: State, operation: Operation) -> None:  # noqa: C901, 
             raise NamespaceRefusal(errno.EOPNOTSUPP)  # the data is then copied
         case PutConversion() if table.has_frozen:
             raise NamespaceRefusal(errno.EBUSY)  # it would miss the hidden files
-        case RemovePartitionStub():
+        case RemovePartitionStub() | PinStubs():
             pass
         case _:
             check_served(state, RULES[type(operation)].touches(state, operation))
@@ -193,6 +198,31 @@ def reaches_other_groups(state: State, directory: InodeNumber) -> bool:
     parents = {state.inode(partition.root).parent for partition in remote} if table.is_root else set()
     return any(partition.root == directory for partition in remote) or any(
         directory in ancestors(state, partition) for partition in parents
+    )
+
+
+def remote_below(root: State, directory: InodeNumber) -> list[PartitionRecord]:
+    """Return the partitions of other groups that are below a directory of the root group."""
+    table = root.partitions
+    inside = {number for number in table.directories if directory in ancestors(root, number)}
+    records = (table.by_id[partition] for partition in sorted(table.elsewhere)) if inside else ()
+    return [
+        record for record in records if record.group and not record.removed and root.inode(record.root).parent in inside
+    ]
+
+
+def is_elsewhere(state: State, number: InodeNumber) -> bool:
+    """Return whether a visible inode is a stub, or the directory of a frozen partition."""
+    return partition_of(number) in state.partitions.elsewhere
+
+
+def own_inodes(state: State) -> int:
+    """Return the number of a group's inodes, without the directories that the root group also has."""
+    if state.partitions.is_root:
+        return state.volume.inodes
+    known = state.partitions.by_id.values()
+    return (
+        state.volume.inodes - 1 - sum(record.residency <= Residency.FROZEN and not record.removed for record in known)
     )
 
 

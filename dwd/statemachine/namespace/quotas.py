@@ -16,7 +16,7 @@ from typing import Final, assert_never
 
 from msgspec.structs import replace
 
-from dwd.model.cluster_version import NETWORK_ACCESS
+from dwd.model.cluster_version import NETWORK_ACCESS, SPANNING_FEATURES
 from dwd.model.combinations import Combination
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import InodeNumber
@@ -111,12 +111,15 @@ def conflict(state: State, directory: Inode) -> Combination | None:
             return Combination.QUOTA_ACTIVE_ACTIVE
         if realm.root not in {0, directory.number} and directory.number in partitions.ancestors(state, realm.root):
             return Combination.QUOTA_NESTED_REALM
-    return Combination.QUOTA_GROUPS if partitions.reaches_other_groups(state, directory.number) else None
+    return None
 
 
 def check_new(state: State, directory: Inode) -> None:
     """Refuse a new quota that has a conflict (EXDEV), is nested (EEXIST) or is one too many (EOVERFLOW)."""
     if conflict(state, directory) is not None:
+        raise NamespaceRefusal(errno.EXDEV)
+    is_unsettled = state.version < SPANNING_FEATURES or state.partitions.has_frozen  # a scan misses hidden rows
+    if is_unsettled and partitions.reaches_other_groups(state, directory.number):
         raise NamespaceRefusal(errno.EXDEV)
     if overlapping(state, directory) is not None:
         raise NamespaceRefusal(errno.EEXIST)
@@ -128,12 +131,21 @@ def overlapping(state: State, directory: Inode, ignored: Container[int] = ()) ->
     """Return a quota on, above or below a directory, or None."""
     table = state.quotas
     for number in partitions.ancestors(state, directory.number):
-        if number in table.by_directory and table.by_directory[number] not in ignored:
-            return table.by_id[table.by_directory[number]]
+        if (project := beginning_at(state, number)) and project not in ignored:
+            return table.by_id[project]
     if directory.links == 2:  # noqa: PLR2004 - it has no subdirectories
         return None
     others = (quota for quota in table.by_id.values() if quota.id not in ignored)
     return next((quota for quota in others if directory.number in partitions.ancestors(state, quota.directory)), None)
+
+
+def beginning_at(state: State, number: InodeNumber) -> int:
+    """Return the quota of a directory itself, or that above it if its parent is in another group, or 0."""
+    table = state.quotas
+    if number in table.by_directory or state.partitions.is_root or state.partitions.rooted_at(number) is None:
+        return table.by_directory.get(number, 0)
+    queued = (project for project in sorted(table.scanning) if state.store.get(keys.quota_scan(project, number)))
+    return state.live_project(state.inode(number)) or next(queued, 0)
 
 
 def _scan(state: State, project: int) -> Done:
@@ -153,7 +165,9 @@ def _scan(state: State, project: int) -> Done:
 def _scan_directory(state: State, project: int, cursor: QuotaScanRecord, budget: int) -> int:
     """Add up to `budget` entries of a directory to a quota, and return the cost."""
     directory = state.find_inode(cursor.directory)
-    if directory is not None and directory.project != project:  # the quota's own directory
+    if (
+        directory is not None and directory.links and directory.project != project
+    ):  # the quota's own directory, or a partition's
         state.change(directory, project=project)
     start, end = keys.rows_of(b"D", cursor.directory)
     entries = list(state.store.range(cursor.start or start, end, budget))
@@ -177,13 +191,18 @@ def _count_unscanned(state: State, project: int, count: int) -> None:
     state.put_quota(replace(quota, unscanned=quota.unscanned + count))
 
 
+def queue_scan(state: State, project: int, directory: InodeNumber) -> None:
+    """Have a directory and everything below it added to a quota."""
+    _put_cursor(state, project, directory, b"")
+    _count_unscanned(state, project, 1)
+
+
 def adopt(state: State, inode: Inode, project: int) -> Inode:
     """Add an inode to a quota, unless `project` is 0 or the inode is already in one. Return the current inode."""
-    if not project or inode.project in state.quotas.by_id:
+    if not project or inode.project in state.quotas.by_id or partitions.is_elsewhere(state, inode.number):
         return inode
     if inode.is_directory:
-        _put_cursor(state, project, inode.number, b"")
-        _count_unscanned(state, project, 1)
+        queue_scan(state, project, inode.number)
     return state.change(inode, project=project)
 
 
@@ -193,7 +212,7 @@ def enclosing(state: State, directory: Inode) -> int:
     if project or not table.scanning:
         return project
     above = partitions.ancestors(state, directory.number)
-    projects = (table.by_directory[number] for number in above if number in table.by_directory)
+    projects = filter(None, (beginning_at(state, number) for number in above))
     return next((project for project in projects if project not in table.pending), 0)
 
 
@@ -236,8 +255,8 @@ def check_link(state: State, inode: Inode, parent: Inode, replaced: Inode | None
     if not (inode.links or state.origin):
         freed = replaced if replaced is not None and (replaced.links, replaced.project) == (1, project) else None
         quota = state.quotas.by_id[project]
-        _check(quota.bytes_max, quota.bytes, inode.allocated - credit - (0 if freed is None else freed.allocated))
-        _check(quota.inodes_max, quota.inodes, int(freed is None and not credit))
+        _check(quota.bytes_max, quota.total_bytes, inode.allocated - credit - (0 if freed is None else freed.allocated))
+        _check(quota.inodes_max, quota.total_inodes, int(freed is None and not credit))
     return project
 
 
@@ -245,14 +264,16 @@ def check_create(state: State, parent: Inode) -> None:
     """Raise NamespaceRefusal(EDQUOT) if a directory's quota allows no further inode."""
     quota = state.quotas.by_id.get(parent.project)
     if quota is not None and not (state.is_acknowledged or state.origin):
-        _check(quota.inodes_max, quota.inodes, 1)
+        _check(quota.inodes_max, quota.total_inodes, 1)
 
 
 def check_growth(state: State, inode: Inode, growth: int) -> None:
     """Raise NamespaceRefusal(EDQUOT) if an inode's quota does not allow `growth` more bytes."""
     quota = state.quotas.by_id.get(inode.project)
     if quota is not None:
-        _check(quota.bytes_max, quota.bytes + (quota.orphan_bytes if state.is_orphan(inode.number) else 0), growth)
+        _check(
+            quota.bytes_max, quota.total_bytes + (quota.orphan_bytes if state.is_orphan(inode.number) else 0), growth
+        )
 
 
 def _check(limit: int, used: int, growth: int) -> None:

@@ -18,6 +18,7 @@ from dwd.model.units import NS_PER_S
 from dwd.statemachine.schema import group_version, region_rows
 from dwd.statemachine.schema import retention_rows as rows
 from dwd.statemachine.schema.outcomes import Done
+from dwd.statemachine.schema.records import HoldRecord
 from dwd.statemachine.schema.retention_commands import (
     AdvanceRetentionClock,
     PlaceHold,
@@ -26,7 +27,7 @@ from dwd.statemachine.schema.retention_commands import (
     RetentionOperation,
     SealTarget,
 )
-from dwd.statemachine.schema.retention_rows import HoldRecord, SealRecord
+from dwd.statemachine.schema.retention_rows import SealRecord
 from dwd.statemachine.schema.state import State
 
 # These constants determine outcomes, so changing one requires a new cluster version.
@@ -87,8 +88,14 @@ def _record_of(state: State, target: SealTarget) -> SealRecord | None:
 
 
 def _unsealed(state: State, directory: Inode) -> SealRecord:
-    """Return the empty record of a directory. Pins stop at the root of a realm, which cannot be moved anyway."""
-    return SealRecord(parents=() if region_rows.is_realm_root(state, directory.number) else (directory.parent,))
+    """Return the empty record of a directory.
+
+    Pins stop at the root of a realm, which cannot be moved anyway, and where the parent is in another group.
+    """
+    is_top = directory.parent == ROOT and not state.partitions.is_root
+    return SealRecord(
+        parents=() if is_top or region_rows.is_realm_root(state, directory.number) else (directory.parent,)
+    )
 
 
 def _retain(state: State, op: Retain) -> Done:
@@ -99,16 +106,16 @@ def _retain(state: State, op: Retain) -> Done:
     for target in op.targets:
         record = _record_of(state, target)
         if record is not None and record.until < op.until:
-            due = max(record.due, _start_clock(state) + op.period)
+            due = max(record.due, start_clock(state) + op.period)
             _update(state, target.number, record, replace(record, until=op.until, due=due))
             count += 1
     return Done(value=count)
 
 
-def _start_clock(state: State) -> int:
+def start_clock(state: State) -> int:
     """Start the retention clock if it is stopped, and return its value."""
     summary = rows.summary(state)
-    if not summary.retained:
+    if not (summary.retained or (state.partitions.hidden and rows.has_periods(state))):
         rows.put_summary(state, replace(summary, clock=state.logged, stepped=state.logged, step=state.index))
     return clock_now(state)
 
@@ -154,7 +161,7 @@ def _place_hold(state: State, op: PlaceHold) -> Done:
         if record is not None and op.name not in record.holds and len(record.holds) < INODE_HOLDS_MAX:
             _update(state, target.number, record, replace(record, holds=(*record.holds, op.name)))
             count += 1
-    _resize_hold(state, replace(hold, reason=hold.reason or op.reason), count)
+    resize_hold(state, replace(hold, reason=hold.reason or op.reason), count)
     return Done(value=count)
 
 
@@ -171,11 +178,12 @@ def _release_hold(state: State, op: ReleaseHold) -> Done:
                 state, number, record, replace(record, holds=tuple(hold for hold in record.holds if hold != op.name))
             )
             count += 1
-    _resize_hold(state, hold, -count)
+    resize_hold(state, hold, -count)
     return Done(value=count)
 
 
-def _resize_hold(state: State, hold: HoldRecord, count: int) -> None:
+def resize_hold(state: State, hold: HoldRecord, count: int) -> None:
+    """Add to the number of inodes in a legal hold, which creates or removes it if necessary."""
     if count:
         rows.put_hold(state, replace(hold, inodes=hold.inodes + count))
         summary = rows.summary(state)
@@ -193,20 +201,27 @@ def put_copy(state: State, inode: Inode, seal: SealRecord, remaining: int, holds
     """Store the record that an inode has in its primary region. The directories above it have their own copies."""
     before = rows.find_seal(state, inode.number) or SealRecord()
     if seal.until:
-        due = before.due if before.until == seal.until else _start_clock(state) + min(remaining, PERIOD_MAX)
+        due = before.due if before.until == seal.until else start_clock(state) + min(remaining, PERIOD_MAX)
         seal = replace(seal, due=due)
     for name in sorted(set(before.holds) ^ set(seal.holds)):
-        _resize_hold(state, rows.find_hold(state, name) or holds[name], 1 if name in holds else -1)
+        resize_hold(state, rows.find_hold(state, name) or holds[name], 1 if name in holds else -1)
     _count(state, inode, before, seal)
     _store(state, inode, before, seal)
 
 
 def pin_above(state: State, number: InodeNumber) -> None:
     """Extend the pins that ended at the root of a former realm to the directories above it."""
-    if number != ROOT and (record := rows.find_seal(state, number)) is not None and not record.parents:
+    is_top = number == ROOT or not state.partitions.is_root
+    if not is_top and (record := rows.find_seal(state, number)) is not None and not record.parents:
         parent = state.inode(number).parent
         rows.put_seal(state, number, record, replace(record, parents=(parent,)))
         _pin(state, [(parent, 1)])
+
+
+def set_stub_pins(state: State, stub: Inode, pins: int) -> None:
+    """Replace the record of a stub with one that has only pins. The counts of seals do not change."""
+    before = rows.find_seal(state, stub.number) or SealRecord()
+    _pin(state, _store(state, stub, before, SealRecord(parents=(stub.parent,), pins=pins)))
 
 
 def _count(state: State, inode: Inode, before: SealRecord, after: SealRecord) -> None:

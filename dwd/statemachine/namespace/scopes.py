@@ -62,6 +62,10 @@ def named_inodes(op: Operation, scope: Scope) -> Iterable[InodeNumber]:  # noqa:
             return ()
         case partition_commands.RemovePartitionRoot() | partition_commands.RemovePartitionStub() if not scope.project:
             return ()
+        case partition_commands.RemovePartitionRoot() | partition_commands.RemovePartitionStub() if (
+            op.number != scope.root
+        ):
+            return (op.number,)
     raise NamespaceRefusal(errno.EACCES)
 
 
@@ -69,7 +73,10 @@ def check_boundary(state: State, scope: Scope, operation: Operation) -> None:
     """Refuse a command that leaves the scope's directory (EACCES), or that a read-only scope forbids (EROFS)."""
     if scope.read_only and not isinstance(operation, _NEEDED_TO_READ):
         raise NamespaceRefusal(errno.EROFS)
-    for number in named_inodes(operation, scope):
+    numbers = named_inodes(operation, scope)
+    if isinstance(operation, partition_commands.RemovePartitionStub):  # a stub is in no quota
+        numbers = [stub.parent for stub in map(state.find_inode, numbers) if stub is not None]
+    for number in numbers:
         if scope.project and state.partitions.serves(partition_of(number)):  # otherwise it is refused as moved
             inode = state.find_inode(number) or _lending_inode(state, number)
             if inode is not None and not contains(state, scope, inode):
@@ -102,6 +109,8 @@ def find_crossing_link(state: State, root: InodeNumber, progress: Callable[[int]
     while directories:
         for _, raw in state.store.range(*keys.rows_of(b"D", directories.pop())):
             inode = state.inode(records.ENTRY.decode(raw).number)
+            if inode.is_stub:  # no link crosses a partition
+                continue
             if inode.project != project:
                 return inode.number
             if inode.is_directory:

@@ -1,6 +1,7 @@
 """Creation and deletion of snapshots (ADR 41). `State.put` and `State.delete` save the rows that they contain."""
 
 import errno
+from collections.abc import Iterable
 from typing import Final, assert_never
 
 from dwd.model.cluster_version import COMBINED_FEATURES
@@ -9,8 +10,12 @@ from dwd.model.ids import LogIndex
 from dwd.model.limits import SNAPSHOTS_MAX
 from dwd.model.units import NS_PER_S
 from dwd.statemachine.namespace.files import ExtentEdit
+from dwd.statemachine.namespace.partitions import own_inodes
 from dwd.statemachine.schema import keys, records, region_rows
 from dwd.statemachine.schema.outcomes import Done
+from dwd.statemachine.schema.partition_commands import ForgetSnapshots, SnapshotGroup
+from dwd.statemachine.schema.partition_rows import ranges_of
+from dwd.statemachine.schema.partition_table import BarrierStage
 from dwd.statemachine.schema.protection_commands import CreateSnapshot, DeleteSnapshot, DropSavedRows, SnapshotOperation
 from dwd.statemachine.schema.records import AnyRecord, SnapshotRecord
 from dwd.statemachine.schema.state import State
@@ -27,9 +32,7 @@ def perform(state: State, op: SnapshotOperation) -> Done:
         case DeleteSnapshot():
             if op.id not in state.snapshots.by_id:
                 raise NamespaceRefusal(errno.ENOENT)
-            state.delete(keys.snapshot(op.id))
-            state.put(keys.SNAPSHOT_DELETED, records.ANY.encode(AnyRecord(state.index)))
-            state.snapshots = state.read_snapshots()
+            _delete(state, [op.id])
         case DropSavedRows():
             _drop(state, op)
         case _:
@@ -45,7 +48,8 @@ def pending_deletion(state: State) -> LogIndex:
 
 def is_unused(state: State, key: bytes, raw: bytes) -> bool:
     """Return whether no snapshot contains a saved row."""
-    return not state.snapshots.any_between(records.ANY.decode(raw).changed, keys.saved_fields(key)[1])
+    original, until = keys.saved_fields(key)
+    return not state.snapshots_of(keys.number_of(original)).any_between(records.ANY.decode(raw).changed, until)
 
 
 def _lacks_data(state: State) -> bool:
@@ -64,14 +68,66 @@ def _create(state: State, op: CreateSnapshot) -> None:
         raise NamespaceRefusal(errno.EBUSY)
     if state.partitions.spans_groups:
         raise NamespaceRefusal(errno.EOPNOTSUPP)
-    if state.snapshots.named(op.name) is not None:
+    _add(state, op, volume.inodes)
+
+
+def create_in_group(state: State, op: SnapshotGroup) -> Done:
+    """Apply SnapshotGroup."""
+    barrier = state.partitions.barrier
+    if (barrier.id, barrier.stage) != (op.barrier, BarrierStage.PAUSED) or op.barrier in state.snapshots.by_volume_id:
+        raise NamespaceRefusal(errno.ESTALE)
+    inodes = own_inodes(state) + op.inodes_elsewhere
+    _add(state, op, inodes, op.barrier)
+    return Done(value=inodes)
+
+
+def check_new(state: State, name: str) -> None:
+    """Refuse a snapshot whose name is taken (EEXIST), or that is one too many (EDQUOT)."""
+    if state.snapshots.named(name) is not None:
         raise NamespaceRefusal(errno.EEXIST)
     if len(state.snapshots.by_id) >= SNAPSHOTS_MAX:
         raise NamespaceRefusal(errno.EDQUOT)
+
+
+def _add(state: State, op: CreateSnapshot | SnapshotGroup, inodes: int, barrier: int = 0) -> None:
+    if state.partitions.is_root:
+        check_new(state, op.name)
     expires = min(state.logged + op.lifetime_s * NS_PER_S, _EXPIRES_MAX) if op.lifetime_s > 0 else 0
-    record = SnapshotRecord(state.index, op.name, op.series, state.logged, expires, volume.next_number, volume.inodes)
-    state.put(keys.snapshot(state.index), records.SNAPSHOT.encode(record))
+    contents = (state.volume.next_number, inodes, barrier)
+    put_records(state, [SnapshotRecord(state.index, op.name, op.series, state.logged, expires, *contents)])
+
+
+def put_records(state: State, snapshots: Iterable[SnapshotRecord]) -> None:
+    """Store those of some records that this group lacks."""
+    if missing := [record for record in snapshots if record.changed not in state.snapshots.by_id]:
+        for record in missing:
+            state.put(keys.snapshot(record.changed), records.SNAPSHOT.encode(record))
+        state.snapshots = state.read_snapshots()
+
+
+def forget(state: State, op: ForgetSnapshots) -> Done:
+    """Apply ForgetSnapshots."""
+    if state.partitions.is_root:
+        raise NamespaceRefusal(errno.EINVAL)
+    _delete(state, [index for index, record in state.snapshots.by_id.items() if record.volume_id in op.volume_ids])
+    return Done()
+
+
+def _delete(state: State, ids: Iterable[LogIndex]) -> None:
+    for index in ids:
+        state.delete(keys.snapshot(index))
+    _request_reclaim(state)
     state.snapshots = state.read_snapshots()
+
+
+def _request_reclaim(state: State) -> None:
+    state.put(keys.SNAPSHOT_DELETED, records.ANY.encode(AnyRecord(state.index)))
+
+
+def review(state: State, partition: int) -> None:
+    """Have a partition's saved rows examined, because a deletion may have missed them while they were hidden."""
+    if any(any(state.store.range(first, end, 1)) for first, end in ranges_of(partition) if first.startswith(b"o")):
+        _request_reclaim(state)
 
 
 def _drop(state: State, op: DropSavedRows) -> None:

@@ -67,7 +67,7 @@ def differences(old: State, new: State, path: bytes) -> Iterator[tuple[Change | 
 def _children(path: bytes, *sides: tuple[State, Inode | None]) -> Iterator[_Pair]:
     listings = (_entries(side, state, inode) for side, (state, inode) in enumerate(sides))
     for (_, name), rows in groupby(merge(*listings), key=itemgetter(0)):
-        found = {side: sides[side][0].inode(records.ENTRY.decode(raw).number) for _, side, raw in rows}
+        found = {side: sides[side][0].find_inode(records.ENTRY.decode(raw).number) for _, side, raw in rows}
         yield path + b"/" + name, found.get(0), found.get(1)
 
 

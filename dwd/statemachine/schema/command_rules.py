@@ -64,13 +64,19 @@ def _written_files(_: State, op: commands.StoreData) -> list[InodeNumber]:
 
 def _sealed_and_pinned(state: State, op: Retain | PlaceHold) -> list[InodeNumber]:
     """Return the targets, and the directories above them that are not pinned yet."""
+    parents = {parent: None for target in op.targets for parent, _ in target.entries}
+    return [*(target.number for target in op.targets), *_unpinned(state, parents)]
+
+
+def _unpinned(state: State, directories: Iterable[InodeNumber]) -> list[InodeNumber]:
+    """Return the directories at or above some that are not pinned yet."""
     above: dict[InodeNumber, None] = {}
-    for parent in {parent: None for target in op.targets for parent, _ in target.entries}:
-        directory = state.find_inode(parent)
+    for number in directories:
+        directory = state.find_inode(number)
         while directory is not None and not directory.retention and directory.number not in above:
             above[directory.number] = None
             directory = state.find_inode(directory.parent)
-    return [*(target.number for target in op.targets), *above]
+    return list(above)
 
 
 def _stub_parent(state: State, op: partition_commands.RemovePartitionStub) -> list[InodeNumber]:
@@ -173,8 +179,10 @@ RULES: Final = checked_rules([
     _rule(partition_commands.RemovePartitionStub, _stub_parent, replicated=False),
     *_internal(
         partition_commands.EnablePartitions, partition_commands.SyncGroup, *get_args(partition_commands.MoveOperation),
-        *get_args(partition_commands.BarrierOperation),
+        *get_args(partition_commands.BarrierOperation), partition_commands.SnapshotGroup,
+        partition_commands.ForgetSnapshots, partition_commands.SyncQuotas, partition_commands.UnpinStubs,
     ),
+    _rule(partition_commands.PinStubs, lambda state, op: _unpinned(state, op.numbers), replicated=False),
     # Geo-replication itself. Where other regions must learn of these, their own handlers write the outbox.
     *_internal(
         commands.Replicate, commands.Transfer, region_commands.CreateRegionGroup, region_commands.JoinRegionGroup,

@@ -360,6 +360,11 @@ def documents(kind: str) -> tuple[bytes, bytes]:
     return document(kind, ""), b"d" + kind.encode() + b"\1"
 
 
+def seal(number: InodeNumber) -> bytes:
+    """Return the key in table r of an inode's retention, holds and pins."""
+    return b"ri" + number.to_bytes(8, "big")
+
+
 def quota(project: int) -> bytes:
     """Return a key of table g: directory quotas."""
     return _number(b"g", project)

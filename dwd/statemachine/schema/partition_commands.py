@@ -12,7 +12,8 @@ import msgspec
 
 from dwd.model.cluster import ReadLevel
 from dwd.model.ids import InodeNumber, NodeId, SessionId
-from dwd.statemachine.schema.partition_table import Totals
+from dwd.statemachine.schema.partition_table import FeatureCounts, Totals
+from dwd.statemachine.schema.records import HoldRecord, QuotaRecord, SnapshotRecord
 
 
 class EnablePartitions(msgspec.Struct, frozen=True, array_like=True, tag=100):
@@ -61,7 +62,10 @@ class BeginImport(msgspec.Struct, frozen=True, array_like=True, tag=105):
 
 
 class ImportRows(msgspec.Struct, frozen=True, array_like=True, tag=106):
-    """Write rows of an arriving partition, and remove those whose value is None."""
+    """Write rows of an arriving partition, and remove those whose value is None.
+
+    The `due` of a seal is the time that remains of its period.
+    """
 
     partition: int
     attempt: int
@@ -82,6 +86,15 @@ class FreezePartition(msgspec.Struct, frozen=True, array_like=True, tag=108):
     attempt: int
 
 
+class Inheritance(msgspec.Struct, frozen=True, array_like=True):
+    """The rows of the source group that a frozen partition's rows refer to."""
+
+    tenure: tuple[int, ...]  # as in ArrivalRecord, up to the freeze
+    snapshots: tuple[SnapshotRecord, ...]
+    quota: QuotaRecord | None  # on a directory above the partition
+    holds: tuple[HoldRecord, ...]
+
+
 class ActivatePartition(msgspec.Struct, frozen=True, array_like=True, tag=109):
     """Serve an imported partition. This decides the move."""
 
@@ -91,6 +104,7 @@ class ActivatePartition(msgspec.Struct, frozen=True, array_like=True, tag=109):
     sessions: tuple[tuple[SessionId, str], ...]  # its mounts, with their labels; they may have files open
     node: NodeId  # to which those that this group does not know are attached
     has_read_levels: bool
+    inheritance: Inheritance | None = None  # from cluster version SPANNING_FEATURES
 
 
 class CancelImport(msgspec.Struct, frozen=True, array_like=True, tag=110):
@@ -118,6 +132,7 @@ class ReleasePartition(msgspec.Struct, frozen=True, array_like=True, tag=111):
     partition: int
     attempt: int
     totals: Totals
+    counts: FeatureCounts | None = None  # from cluster version SPANNING_FEATURES
 
 
 class PublishMove(msgspec.Struct, frozen=True, array_like=True, tag=112):
@@ -156,6 +171,58 @@ class EndBarrier(msgspec.Struct, frozen=True, array_like=True, tag=151):
     id: int
 
 
+class SnapshotGroup(msgspec.Struct, frozen=True, array_like=True, tag=152):
+    """Create one group's part of a snapshot. Refused with ESTALE unless the group is paused for the barrier.
+
+    The root group's part comes last, and commits the snapshot. The outcome's value is the number of inodes.
+    """
+
+    barrier: int
+    name: str
+    series: str = ""
+    lifetime_s: int = 0
+    inodes_elsewhere: int = 0
+
+
+class ForgetSnapshots(msgspec.Struct, frozen=True, array_like=True, tag=153):
+    """Delete a group's parts of the snapshots that the root group has deleted or never committed."""
+
+    volume_ids: tuple[int, ...]
+
+
+class QuotaShare(msgspec.Struct, frozen=True, array_like=True):
+    """What a group is told of a quota on a directory above partitions."""
+
+    id: int
+    directory: InodeNumber
+    bytes_max: int
+    inodes_max: int
+    bytes_elsewhere: int
+    inodes_elsewhere: int
+    partitions: tuple[int, ...] = ()  # to be scanned and added to it
+
+
+class SyncQuotas(msgspec.Struct, frozen=True, array_like=True, tag=154):
+    """Update a group's rows of the quotas that span groups. The root group takes only the others' usage."""
+
+    shares: tuple[QuotaShare, ...]
+    dropped: tuple[int, ...] = ()
+
+
+class PinStubs(msgspec.Struct, frozen=True, array_like=True, tag=155):
+    """Keep the directories of partitions in other groups, and those above them, from being renamed."""
+
+    numbers: tuple[InodeNumber, ...]
+
+
+class UnpinStubs(msgspec.Struct, frozen=True, array_like=True, tag=156):
+    """Undo PinStubs, except for those that were pinned again after log index `seen`."""
+
+    numbers: tuple[InodeNumber, ...]
+    seen: int
+
+
+SpanningOperation: TypeAlias = SnapshotGroup | ForgetSnapshots | SyncQuotas | PinStubs | UnpinStubs
 BarrierOperation: TypeAlias = BeginBarrier | DrainForBarrier | PauseForBarrier | EndBarrier
 MoveOperation: TypeAlias = (
     PlanMove
@@ -171,5 +238,11 @@ MoveOperation: TypeAlias = (
     | PurgePartition
 )
 PartitionOperation: TypeAlias = (
-    EnablePartitions | SyncGroup | RemovePartitionRoot | RemovePartitionStub | MoveOperation | BarrierOperation
+    EnablePartitions
+    | SyncGroup
+    | RemovePartitionRoot
+    | RemovePartitionStub
+    | MoveOperation
+    | BarrierOperation
+    | SpanningOperation
 )

@@ -10,31 +10,36 @@ from dwd.statemachine.schema import keys, records
 from dwd.statemachine.schema.partition_table import PartitionTable
 from dwd.statemachine.schema.store import Store
 
-_BY_INODE: Final = b"BDEIJOPXfj"
-_BY_SEGMENT: Final = b"GSTu"
+_BY_INODE: Final = frozenset(b"B D E I J O P X f j oD oE oI oX ri".split())  # key prefixes
+_BY_SEGMENT: Final = frozenset(b"G S T u".split())
+_PREFIXES: Final = sorted(_BY_INODE | _BY_SEGMENT)
 _QUOTAS: Final = ord("g")
 _UNNAMED: Final = ord("t")
-_NUMBERED_BYTES: Final = 9
 
 
 def ranges_of(partition: int) -> list[tuple[bytes, bytes]]:
     """Return the key ranges of a partition in key order. For its other rows, see scattered_rows()."""
-    return [_range(letter, partition) for letter in sorted(_BY_INODE + _BY_SEGMENT)]
+    return [_range(prefix, partition) for prefix in _PREFIXES]
 
 
-def _range(letter: int, partition: int) -> tuple[bytes, bytes]:
-    first = (lambda partition_id: inode_in(partition_id, 0)) if letter in _BY_INODE else segment_in
-    prefix = bytes((letter,))
-    return prefix + first(partition).to_bytes(8, "big"), prefix + (first(partition) + inode_in(1, 0)).to_bytes(8, "big")
+def _range(prefix: bytes, partition: int) -> tuple[bytes, bytes]:
+    first = inode_in(partition, 0) if prefix in _BY_INODE else segment_in(partition)
+    return prefix + first.to_bytes(8, "big"), prefix + (first + inode_in(1, 0)).to_bytes(8, "big")
+
+
+def _prefix(key: bytes) -> bytes:
+    return key[:2] if key[:1] in b"or" else key[:1]
 
 
 def ranged_partition(key: bytes) -> int:
     """Return the partition in whose ranges a key lies, or 0."""
-    if len(key) < _NUMBERED_BYTES:
+    prefix = _prefix(key)
+    if len(key) < len(prefix) + 8:
         return 0
-    if key[0] in _BY_INODE:
-        return partition_of(keys.number_of(key))
-    return segment_partition(keys.number_of(key)) if key[0] in _BY_SEGMENT else 0
+    number = keys.number_of(key[len(prefix) - 1 :])
+    if prefix in _BY_INODE:
+        return partition_of(number)
+    return segment_partition(number) if prefix in _BY_SEGMENT else 0
 
 
 def row_partition(key: bytes, value: bytes) -> int:
@@ -53,11 +58,11 @@ def scattered_rows(store: Store, partition: int) -> list[tuple[bytes, bytes]]:
 
 
 def stub_keys(table: PartitionTable, partition: int) -> tuple[bytes, ...]:
-    """Return, in order, the keys of a partition that stay in the root group: its directory's inode and protection."""
+    """Return, in order, the keys that stay in the root group: the inode, protection and pin of its stub."""
     record = table.by_id[partition]
     if record.removed or not table.is_root:
         return ()
-    return tuple(key(record.root) for key in (keys.inode, keys.conversion, keys.policy, keys.arrival))
+    return tuple(key(record.root) for key in (keys.inode, keys.conversion, keys.policy, keys.arrival, keys.seal))
 
 
 class VisibleRows:
@@ -111,11 +116,13 @@ class VisibleRows:
 
     def _visible(self, start: bytes, end: bytes) -> list[tuple[bytes, bytes]]:
         """Return the parts of a key range that are not hidden."""
-        letters = [letter for letter in sorted(_BY_INODE + _BY_SEGMENT) if start[:1] <= bytes((letter,)) <= end[:1]]
+        own = ranged_partition(start)
+        if own and own not in self._hidden and end <= _range(_prefix(start), own)[1]:
+            return [(start, end)]
         parts = []
-        for letter in letters:
+        for prefix in [prefix for prefix in _PREFIXES if start[: len(prefix)] <= prefix < end]:
             for partition in sorted(self._hidden):
-                first, after = _range(letter, partition)
+                first, after = _range(prefix, partition)
                 parts.append((start, min(end, first)))
                 stubs = (key for key in self._stubs[partition] if first <= key < after)
                 parts += ((max(start, stub), min(end, stub + b"\0")) for stub in stubs)

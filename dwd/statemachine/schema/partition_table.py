@@ -11,6 +11,7 @@ from dwd.model.partition_ids import FIRST_PARTITION, ROOT_GROUP, partition_of, s
 from dwd.statemachine.schema.records import Format
 
 GROUP_KEY: Final = b"e"
+_ARRIVAL: Final = b"ea"
 BARRIER_KEY: Final = b"eb"
 _DIRECTORY: Final = b"ed"
 _PARTITION: Final = b"ep"
@@ -71,6 +72,25 @@ class GroupRecord(msgspec.Struct, frozen=True, array_like=True):
     synced: int = 0  # the index in the root group's log as of which it has the nodes and bricks
 
 
+class FeatureCounts(msgspec.Struct, array_like=True):
+    """What the rows of a partition contribute to the counts of seals and to quotas."""
+
+    sealed_files: int = 0
+    sealed_directories: int = 0
+    retained: int = 0
+    held: int = 0
+    holds: dict[str, int] = {}  # inodes, by legal hold
+    usage: dict[int, tuple[int, int, int]] = {}  # bytes, inodes and the bytes of orphans, by quota
+
+
+class ArrivalRecord(msgspec.Struct, frozen=True, array_like=True):
+    """A partition that this group has imported or is importing, from cluster version SPANNING_FEATURES on."""
+
+    changed: LogIndex
+    counts: FeatureCounts  # of the imported rows
+    tenure: tuple[int, ...] = ()  # the log indexes at which it arrived in and left each group, and arrived here
+
+
 class BarrierStage(IntEnum):
     """How far a write barrier has come in one group."""
 
@@ -87,6 +107,7 @@ class BarrierRecord(msgspec.Struct, frozen=True, array_like=True):
     stage: BarrierStage = BarrierStage.ENDED
 
 
+ARRIVAL: Final = Format(ArrivalRecord)
 BARRIER: Final = Format(BarrierRecord)
 GROUP: Final = Format(GroupRecord)
 PARTITION: Final = Format(PartitionRecord)
@@ -100,6 +121,11 @@ def directory_key(number: InodeNumber) -> bytes:
 def partition_key(partition: int) -> bytes:
     """Return the key of a partition's record."""
     return _PARTITION + partition.to_bytes(2, "big")
+
+
+def arrival_key(partition: int) -> bytes:
+    """Return the key of a partition's ArrivalRecord."""
+    return _ARRIVAL + partition.to_bytes(2, "big")
 
 
 class PartitionTable:
@@ -122,7 +148,7 @@ class PartitionTable:
                 self.directories.add(InodeNumber(int.from_bytes(key[2:], "big")))
             elif key == BARRIER_KEY:
                 self.barrier = BARRIER.decode(raw)
-            else:
+            elif key == GROUP_KEY:
                 self.group = GROUP.decode(raw)
 
     @property

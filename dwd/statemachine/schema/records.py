@@ -424,6 +424,12 @@ class SnapshotRecord(msgspec.Struct, frozen=True, array_like=True):
     expires: int  # ns since 1970; 0: never
     next_number: int  # of the inodes numbered from the volume's counter, it contains only those below this
     inodes: int
+    barrier: int = 0  # if it spans groups: the write barrier at which each of them created a record
+
+    @property
+    def volume_id(self) -> int:
+        """The number that identifies the snapshot in every group."""
+        return self.barrier or self.changed
 
 
 class QuotaRecord(msgspec.Struct, frozen=True, array_like=True):
@@ -438,6 +444,18 @@ class QuotaRecord(msgspec.Struct, frozen=True, array_like=True):
     inodes: int = 0  # likewise
     orphan_bytes: int = 0
     unscanned: int = 0  # its rows in table i
+    bytes_elsewhere: int = 0  # in the other groups, as last reported
+    inodes_elsewhere: int = 0
+
+    @property
+    def total_bytes(self) -> int:
+        """The bytes that count against the limit."""
+        return self.bytes + self.bytes_elsewhere
+
+    @property
+    def total_inodes(self) -> int:
+        """The inodes that count against the limit."""
+        return self.inodes + self.inodes_elsewhere
 
 
 class QuotaScanRecord(msgspec.Struct, frozen=True, array_like=True):
@@ -446,6 +464,16 @@ class QuotaScanRecord(msgspec.Struct, frozen=True, array_like=True):
     changed: LogIndex
     directory: InodeNumber
     start: bytes  # the key of table D at which to continue; empty: the first entry
+
+
+class HoldRecord(msgspec.Struct, frozen=True, array_like=True):
+    """A legal hold. It exists while it has inodes."""
+
+    changed: LogIndex
+    name: str
+    reason: str
+    placed: int  # ns since 1970
+    inodes: int
 
 
 class AnyRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -469,6 +497,24 @@ class Format(Generic[_T]):
 _encode = msgspec.msgpack.Encoder().encode
 _SHORT_INODE: Final = b"\xdc\x00\x12"  # the msgpack header of an array of 18
 _VERSION_3_INODE: Final = b"\xdc\x00\x14"  # of 20
+
+
+class _QuotaFormat(Format[QuotaRecord]):
+    """Table g. The usage in other groups is omitted if there is none, which gives the rows of earlier versions."""
+
+    @staticmethod
+    def encode(quota: QuotaRecord) -> bytes:
+        """Encode a quota."""
+        return _encode(quota if quota.bytes_elsewhere or quota.inodes_elsewhere else astuple(quota)[:-2])
+
+
+class _SnapshotFormat(Format[SnapshotRecord]):
+    """Table z. The barrier is omitted if it is 0, which gives the rows of earlier versions."""
+
+    @staticmethod
+    def encode(snapshot: SnapshotRecord) -> bytes:
+        """Encode a snapshot."""
+        return _encode(snapshot if snapshot.barrier else astuple(snapshot)[:-1])
 
 
 class _InodeFormat(Format[Inode]):
@@ -531,7 +577,7 @@ REALM = Format(RealmRecord)
 NAME = Format(NameRecord)
 MERGED = Format(MergedRecord)
 DOCUMENT = Format(DocumentRecord)
-SNAPSHOT = Format(SnapshotRecord)
-QUOTA = Format(QuotaRecord)
+SNAPSHOT = _SnapshotFormat(SnapshotRecord)
+QUOTA = _QuotaFormat(QuotaRecord)
 QUOTA_SCAN = Format(QuotaScanRecord)
 ANY = Format(AnyRecord)

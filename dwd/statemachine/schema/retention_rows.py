@@ -9,8 +9,9 @@ from msgspec.structs import replace
 
 from dwd.model.ids import InodeNumber, LogIndex
 from dwd.model.inode import PINNED, SEALED
+from dwd.model.partition_ids import partition_of
 from dwd.statemachine.schema import keys, records
-from dwd.statemachine.schema.records import AnyRecord, Format
+from dwd.statemachine.schema.records import AnyRecord, Format, HoldRecord
 from dwd.statemachine.schema.state import State
 
 
@@ -54,16 +55,6 @@ class SealRecord(msgspec.Struct, frozen=True, array_like=True):
         return (SEALED if self.is_sealed else 0) | (PINNED if self.pins else 0)
 
 
-class HoldRecord(msgspec.Struct, frozen=True, array_like=True):
-    """A legal hold. It exists while it has inodes."""
-
-    changed: LogIndex
-    name: str
-    reason: str
-    placed: int  # ns since 1970
-    inodes: int
-
-
 SUMMARY: Final = Format(RetentionSummary)
 SEAL: Final = Format(SealRecord)
 HOLD: Final = Format(HoldRecord)
@@ -71,8 +62,14 @@ _SUMMARY_KEY: Final = b"r"
 _EXPIRY_KEY: Final = struct.Struct(">2sQQ")
 
 
-def _seal_key(number: InodeNumber) -> bytes:
-    return b"ri" + number.to_bytes(8, "big")
+def expiry_key(number: InodeNumber, record: SealRecord) -> bytes:
+    """Return the key of a retained inode in the expiry index."""
+    return _EXPIRY_KEY.pack(b"re", record.due, number)
+
+
+def has_periods(state: State) -> bool:
+    """Return whether any inode has a period on this group's clock, even one of a partition that is moving."""
+    return any(state.all_rows.range(b"re", b"rf", 1))
 
 
 def _hold_key(name: str) -> bytes:
@@ -98,7 +95,7 @@ def is_in_use(state: State) -> bool:
 
 def find_seal(state: State, number: InodeNumber) -> SealRecord | None:
     """Return the record of a sealed or pinned inode, or None."""
-    raw = state.store.get(_seal_key(number))
+    raw = state.store.get(keys.seal(number))
     return None if raw is None else SEAL.decode(raw)
 
 
@@ -112,19 +109,20 @@ def put_seal(state: State, number: InodeNumber, before: SealRecord, after: SealR
     """Replace an inode's record and its row in the expiry index. A record with no effect is removed."""
     if before.due != after.due:
         if before.until:
-            state.delete(_EXPIRY_KEY.pack(b"re", before.due, number))
+            state.delete(expiry_key(number, before))
         if after.until:
-            state.put(_EXPIRY_KEY.pack(b"re", after.due, number), records.ANY.encode(AnyRecord(state.index)))
+            state.put(expiry_key(number, after), records.ANY.encode(AnyRecord(state.index)))
     if after.flags:
-        state.put(_seal_key(number), SEAL.encode(replace(after, changed=state.index)))
+        state.put(keys.seal(number), SEAL.encode(replace(after, changed=state.index)))
     else:
-        state.delete(_seal_key(number))
+        state.delete(keys.seal(number))
 
 
 def next_to_expire(state: State, count: int) -> list[tuple[InodeNumber, SealRecord]]:
-    """Return the `count` retained inodes that are due first."""
+    """Return the `count` retained inodes that are due first, without those of partitions that are moving."""
     numbers = [InodeNumber(keys.number_of(key[-9:])) for key, _ in state.store.range(b"re", b"rf", count)]
-    return [(number, record) for number in numbers if (record := find_seal(state, number)) is not None]
+    served = (number for number in numbers if state.partitions.serves(partition_of(number)))
+    return [(number, record) for number in served if (record := find_seal(state, number)) is not None]
 
 
 def find_hold(state: State, name: str) -> HoldRecord | None:

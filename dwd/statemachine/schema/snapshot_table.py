@@ -1,7 +1,7 @@
 """The snapshots of a volume, as cached by `State`."""
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 from dwd.model.ids import LogIndex
@@ -11,13 +11,26 @@ VERSIONED_TABLES: Final = b"IDXE"  # each key begins with an inode number
 
 
 class SnapshotTable:
-    """An immutable index of table z."""
+    """An immutable index of table z.
+
+    A group other than the root group also has the records of the groups that its partitions came from.
+    """
 
     def __init__(self, snapshots: Iterable[SnapshotRecord]) -> None:
         """Index snapshots, which must be ordered from oldest to newest."""
         self.by_id: Final = {snapshot.changed: snapshot for snapshot in snapshots}
         self._ids = list(self.by_id)
         self.latest: Final = self.by_id[self._ids[-1]] if self._ids else None
+        self.by_volume_id: Final = {snapshot.volume_id: snapshot for snapshot in self.by_id.values()}
+        self.by_partition: Final[dict[int, SnapshotTable]] = {}  # the cache of `State.snapshots_of`
+        self._subsets: dict[tuple[int, ...], SnapshotTable] = {}
+
+    def during(self, tenure: Sequence[int]) -> "SnapshotTable":
+        """Return the snapshots that were created while a partition was in their group (`ArrivalRecord.tenure`)."""
+        ids = tuple(index for index in self._ids if bisect_right(tenure, index) % 2)
+        if ids not in self._subsets:
+            self._subsets[ids] = SnapshotTable(self.by_id[index] for index in ids)
+        return self._subsets[ids]
 
     def named(self, name: str) -> SnapshotRecord | None:
         """Return the snapshot with a name, or None."""

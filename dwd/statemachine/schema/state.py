@@ -26,14 +26,14 @@ from dwd.model.ids import (
 from dwd.model.inode import Inode
 from dwd.model.invariants import invariant
 from dwd.model.limits import FILE_BYTES_MAX, SEGMENT_BYTES_MAX
-from dwd.model.partition_ids import FIRST_PARTITION, PARTITIONS_END, sequence_of
+from dwd.model.partition_ids import FIRST_PARTITION, PARTITIONS_END, first_index, partition_of, sequence_of
 from dwd.model.region import NO_REGION, RealmId, RegionId
 from dwd.model.segment import Extent, PackedRange, Segment
 from dwd.statemachine.schema import keys, records
 from dwd.statemachine.schema.lease_table import LeaseTable
 from dwd.statemachine.schema.lock_table import LockTable
 from dwd.statemachine.schema.partition_rows import ChangedRows, VisibleRows, ranged_partition
-from dwd.statemachine.schema.partition_table import PartitionTable
+from dwd.statemachine.schema.partition_table import ARRIVAL, ArrivalRecord, PartitionTable, arrival_key
 from dwd.statemachine.schema.quota_table import QuotaTable
 from dwd.statemachine.schema.records import (
     BrickRecord,
@@ -111,6 +111,7 @@ class State:
         self.store = VisibleRows(self.all_rows, self.partitions) if self.partitions.hidden else self.all_rows
         self._converting = self._locks = None
         self._reaped_to.clear()
+        self.snapshots.by_partition.clear()
         self.quotas = self._read_quotas()
 
     def _read_quotas(self) -> QuotaTable:
@@ -121,6 +122,27 @@ class State:
         """Return the contents of table z."""
         rows = self.store.range(*keys.table(b"z")) if self.exists else ()
         return SnapshotTable(records.SNAPSHOT.decode(raw) for _, raw in rows)
+
+    def snapshots_of(self, number: int) -> SnapshotTable:
+        """Return the snapshots that can contain an inode's rows in this group, each with the index that applies."""
+        snapshots = self.snapshots
+        if snapshots.latest is None or not self.partitions.in_use:
+            return snapshots
+        partition = partition_of(number)
+        if partition not in snapshots.by_partition:
+            is_served = self.partitions.serves(partition)
+            snapshots.by_partition[partition] = snapshots.during(self.tenure(partition) if is_served else ())
+        return snapshots.by_partition[partition]
+
+    def arrival(self, partition: int) -> ArrivalRecord | None:
+        """Return the record of a partition's import, or None."""
+        raw = self.all_rows.get(arrival_key(partition))
+        return None if raw is None else ARRIVAL.decode(raw)
+
+    def tenure(self, partition: int) -> tuple[int, ...]:
+        """Return `ArrivalRecord.tenure` for a partition of this group. One without a record predates all snapshots."""
+        arrival = self.arrival(partition)
+        return (first_index(self.partitions.group.id),) if arrival is None else arrival.tenure
 
     def _read_volume(self) -> VolumeRecord:
         raw = self.store.get(keys.VOLUME)
@@ -179,7 +201,7 @@ class State:
         if self.undo is not None:
             self.undo.note(self.store, key)
         if self.snapshots.latest is not None and key[0] in VERSIONED_TABLES:
-            self._save(key, self.snapshots.latest)
+            self._save(key)
         if self.changed_inodes is not None and key[0] in VERSIONED_TABLES:
             self.changed_inodes.add(InodeNumber(keys.number_of(key)))
         if self.exported:
@@ -192,27 +214,35 @@ class State:
         if self.undo is not None:
             self.undo.note(self.store, key)
         if self.snapshots.latest is not None and key[0] in VERSIONED_TABLES:
-            self._save(key, self.snapshots.latest)
+            self._save(key)
         if self.changed_inodes is not None and key[0] in VERSIONED_TABLES:
             self.changed_inodes.add(InodeNumber(keys.number_of(key)))
         if self.exported:
             self._note_export(key)
         self.store.delete(key)
 
+    def _put_unversioned(self, key: bytes, value: bytes) -> None:
+        if self.exported:
+            self._note_export(key)
+        self.store.put(key, value)
+
     def _note_export(self, key: bytes) -> None:
         if (changes := self.exported.get(ranged_partition(key))) is not None:
             changes.note(key)
 
-    def _save(self, key: bytes, latest: SnapshotRecord) -> None:
+    def _save(self, key: bytes) -> None:
         """Copy a row that is about to change to table o, if a snapshot contains it (ADR 41)."""
         number = InodeNumber(keys.number_of(key))
+        snapshots = self.snapshots_of(number)
+        if (latest := snapshots.latest) is None:
+            return
         raw = None if self._is_newer(number, latest) else self.store.get(key)
         if raw is None or (changed := records.ANY.decode(raw).changed) > latest.changed:
             return
         orphan = self.store.get(keys.orphan(number))  # later snapshots have no path to the inode
-        until = latest.changed if orphan is None else self.snapshots.last_before(records.ANY.decode(orphan).changed)
+        until = latest.changed if orphan is None else snapshots.last_before(records.ANY.decode(orphan).changed)
         if changed <= until:
-            self.store.put(keys.saved(key, until), raw)
+            self._put_unversioned(keys.saved(key, until), raw)
             if key.startswith(b"E"):
                 self.saved_extents.append(records.EXTENT.decode(raw))
 
@@ -381,7 +411,7 @@ class State:
     def repoint_extent(self, key: bytes, extent: Extent) -> None:
         """Replace a row of table E or o with one for the same data, which stays in the same snapshots."""
         self.writes += 1
-        self.store.put(key, records.EXTENT.encode(extent))
+        self._put_unversioned(key, records.EXTENT.encode(extent))
 
     def segments_end(self) -> SegmentId:
         """Return the highest segment id in use plus one. Each node has its own ids, so a newer one may be lower."""

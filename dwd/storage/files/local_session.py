@@ -4,6 +4,7 @@ It is admitted like a mount, so other mounts give up their caches and see its ch
 """
 
 import secrets
+from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from typing import Final
@@ -16,6 +17,7 @@ from dwd.model.cluster_version import NEWEST
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import InodeNumber, RequestNumber, SessionId
 from dwd.model.limits import INLINE_BYTES_MAX
+from dwd.statemachine.namespace import quotas
 from dwd.statemachine.schema.commands import FileData
 from dwd.statemachine.schema.outcomes import Done, Outcome, Refused
 from dwd.statemachine.schema.retention_commands import PlaceHold, Retain
@@ -69,8 +71,9 @@ class _Pending:
 class LocalSession:
     """An open session. It buffers and caches nothing, so it answers a recall at once."""
 
-    def __init__(self, metadata: Metadata, files: FileApi) -> None:
-        self.id: Final = SessionId(secrets.token_bytes(_SESSION_BYTES))
+    def __init__(self, metadata: Metadata, files: FileApi, session: SessionId) -> None:
+        self.id: Final = session
+        self._writing = Counter[int]()  # bytes in flight, by quota
         self.mount: Mount | None = None
         self._metadata = metadata
         self._files = files
@@ -103,7 +106,16 @@ class LocalSession:
         )
 
     async def write(self, number: InodeNumber, offset: int, data: Buffer) -> None:
-        """Write at most one segment of data. Raises NamespaceRefusal, NoSpace, BrickFault, Overloaded."""
+        """Add at most one segment within the quota. Raises NamespaceRefusal, NoSpace, BrickFault, Overloaded."""
+        inode = self._metadata.state.inode(number)
+        self._writing[inode.project] += len(data)
+        try:
+            quotas.check_growth(self._metadata.state, inode, self._writing[inode.project])
+            await self._store(number, offset, data)
+        finally:
+            self._writing[inode.project] -= len(data)
+
+    async def _store(self, number: InodeNumber, offset: int, data: Buffer) -> None:
         length = len(data) if len(data) > INLINE_BYTES_MAX else 0
         payload = new_buffer(length)
         payload[:length] = data[:length]
@@ -127,15 +139,28 @@ class LocalSession:
             self._numbers.finish(number)
 
 
+def new_session_id() -> SessionId:
+    """Return an id that no session has had."""
+    return SessionId(secrets.token_bytes(_SESSION_BYTES))
+
+
+async def open_session(
+    metadata: Metadata, mounts: Mounts, files: FileApi, label: str, session_id: SessionId
+) -> tuple[LocalSession, Mount]:
+    """Open a session, which the caller ends with `Mounts.close`."""
+    session = LocalSession(metadata, files, session_id)
+    hello = Hello(PROTOCOL_VERSION, session.id, label, RequestNumber(1), (), version=NEWEST)
+    session.mount, _ = await mounts.hello(session, hello)
+    return session, session.mount
+
+
 @asynccontextmanager
 async def local_session(metadata: Metadata, mounts: Mounts, files: FileApi, label: str) -> AsyncIterator[LocalSession]:
     """Open a session. Its changes are durable when the block ends normally."""
-    session = LocalSession(metadata, files)
-    hello = Hello(PROTOCOL_VERSION, session.id, label, RequestNumber(1), (), version=NEWEST)
-    session.mount, _ = await mounts.hello(session, hello)
+    session, mount = await open_session(metadata, mounts, files, label, new_session_id())
     try:
         yield session
         await metadata.barrier()
     finally:
         with trio.move_on_after(_CLOSE_S, shield=True):
-            await mounts.close(session.mount)
+            await mounts.close(mount)

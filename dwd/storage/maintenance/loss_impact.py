@@ -134,11 +134,11 @@ def expose(
             unplaced += _count_unplaced(segment, segment_impact.missing, targets)
     names = paths(state, [number for numbers in first.values() for number in numbers])
     snapshots: dict[int, set[LogIndex]] = {code: set() for code in range(_INTACT)}
-    for outcome_code, since, until in _with_progress(
+    for outcome_code, inode, since, until in _with_progress(
         snapshot_exposures(state, lambda segment: _code(judge(segment)), of_inline), progress
     ):
         if outcome_code is not None and outcome_code < _INTACT:
-            snapshots[outcome_code].update(state.snapshots.between(since, until))
+            snapshots[outcome_code].update(state.snapshots_of(inode).between(since, until))
     rows = tuple(
         ExposureRow(
             fate=fate.value,
@@ -146,7 +146,7 @@ def expose(
             bytes=sizes[code],
             segments=segments[code],
             some=tuple(_shown(names.get(number), number) for number in first[code]),
-            snapshots=tuple(state.snapshots.by_id[index].name for index in sorted(snapshots[code])),
+            snapshots=tuple(dict.fromkeys(state.snapshots.by_id[index].name for index in sorted(snapshots[code]))),
         )
         for code, fate in enumerate(_FATES)
         if segments[code] or sizes[code] or snapshots[code]

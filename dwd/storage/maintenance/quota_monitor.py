@@ -8,6 +8,7 @@ import attrs
 from dwd.model.errors import DwError
 from dwd.model.escaping import shown_name
 from dwd.statemachine.namespace.locate import directory_paths
+from dwd.statemachine.namespace.shared_quotas import owned
 from dwd.statemachine.schema.records import QuotaRecord
 from dwd.statemachine.schema.state import State
 from dwd.storage.metadata.metadata import Metadata
@@ -15,6 +16,7 @@ from dwd.storage.metadata.read_views import QueryProgressCallback, ReadViews
 from dwd.system.runtime.background import run_periodic
 from dwd.wire import health, metrics_node
 from dwd.wire.admin.overview import ProtectionRow
+from dwd.wire.admin.quotas import QuotaRow
 from dwd.wire.health import Symptom
 from dwd.wire.metric import SERIES_MAX, Reading
 
@@ -39,8 +41,8 @@ class QuotaMonitor:
         async def step() -> None:
             nonlocal age
             age += 1
-            quotas = self._metadata.state.quotas.by_id
-            if quotas and (age >= _PATH_POLLS or not quotas.keys() <= self._paths.keys()):
+            quotas = {quota.id for quota in owned(self._metadata.state)}
+            if quotas and (age >= _PATH_POLLS or not quotas <= self._paths.keys()):
                 age = 0
                 await self.refresh_paths()
 
@@ -53,6 +55,21 @@ class QuotaMonitor:
     def path(self, quota: QuotaRecord) -> str:
         """Return the escaped path of a quota's directory, as of the last refresh."""
         return self._paths.get(quota.id, f"inode {quota.directory}")
+
+    def row(self, quota: QuotaRecord) -> QuotaRow:
+        """Return a quota as `dwd quota ls` lists it."""
+        return QuotaRow(
+            path=self.path(quota),
+            used_bytes=quota.total_bytes,
+            limit_bytes=quota.bytes_max or None,
+            used_inodes=quota.total_inodes,
+            limit_inodes=quota.inodes_max or None,
+            scanning=quota.unscanned > 0 or quota.id in self._metadata.state.quotas.pending,
+        )
+
+    def fullest_rows(self) -> tuple[QuotaRow, ...]:
+        """Return the fullest quotas whose paths are known."""
+        return tuple(self.row(quota) for quota in self._fullest() if quota.id in self._paths)
 
     def symptoms(self) -> Iterator[Symptom]:
         """Yield a finding for each quota that is nearly full."""
@@ -69,11 +86,11 @@ class QuotaMonitor:
         named = [
             ((self._paths[quota.id],), quota) for quota in self._fullest(SERIES_MAX - 1) if quota.id in self._paths
         ]
-        yield Reading(metrics_node.QUOTA_USED_BYTES, {path: quota.bytes for path, quota in named})
+        yield Reading(metrics_node.QUOTA_USED_BYTES, {path: quota.total_bytes for path, quota in named})
         yield Reading(
             metrics_node.QUOTA_LIMIT_BYTES, {path: quota.bytes_max for path, quota in named if quota.bytes_max}
         )
-        yield Reading(metrics_node.QUOTA_USED_INODES, {path: quota.inodes for path, quota in named})
+        yield Reading(metrics_node.QUOTA_USED_INODES, {path: quota.total_inodes for path, quota in named})
         yield Reading(
             metrics_node.QUOTA_LIMIT_INODES, {path: quota.inodes_max for path, quota in named if quota.inodes_max}
         )
@@ -85,20 +102,20 @@ class QuotaMonitor:
             yield ProtectionRow(subject=f"quota {self.path(quota)}", ok=is_ok, last_success=None, detail=_usage(quota))
 
     def _fullest(self, count: int = _LISTED_MAX) -> list[QuotaRecord]:
-        return sorted(self._metadata.state.quotas.by_id.values(), key=_percent, reverse=True)[:count]
+        return sorted(owned(self._metadata.state), key=_percent, reverse=True)[:count]
 
 
 def _read_paths(state: State, progress: QueryProgressCallback) -> dict[int, str]:
-    projects = state.quotas.by_directory
+    projects = {quota.directory: quota.id for quota in owned(state)}
     return {projects[number]: shown_name(path) for number, path in directory_paths(state, projects, progress).items()}
 
 
 def _percent(quota: QuotaRecord) -> int:
-    pairs = ((quota.bytes, quota.bytes_max), (quota.inodes, quota.inodes_max))
+    pairs = ((quota.total_bytes, quota.bytes_max), (quota.total_inodes, quota.inodes_max))
     return max((100 * used // limit for used, limit in pairs if limit), default=0)
 
 
 def _usage(quota: QuotaRecord) -> str:
-    size = f"{quota.bytes:,} of {quota.bytes_max:,}" if quota.bytes_max else f"{quota.bytes:,}"
-    inodes = f"{quota.inodes:,} of {quota.inodes_max:,}" if quota.inodes_max else f"{quota.inodes:,}"
+    size = f"{quota.total_bytes:,} of {quota.bytes_max:,}" if quota.bytes_max else f"{quota.total_bytes:,}"
+    inodes = f"{quota.total_inodes:,} of {quota.inodes_max:,}" if quota.inodes_max else f"{quota.total_inodes:,}"
     return f"{_percent(quota)}% used: {size} bytes, {inodes} inodes"

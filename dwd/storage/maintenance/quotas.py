@@ -9,7 +9,7 @@ from typing import Final
 import attrs
 import trio
 
-from dwd.model.cluster_version import NETWORK_ACCESS, require
+from dwd.model.cluster_version import NETWORK_ACCESS, SPANNING_FEATURES, require
 from dwd.model.combinations import Combination
 from dwd.model.errors import DwError, NamespaceRefusal, NotFound, Refusal
 from dwd.model.escaping import read_name, shown_name
@@ -22,6 +22,7 @@ from dwd.statemachine.geo import constraints
 from dwd.statemachine.namespace import leases, quotas
 from dwd.statemachine.namespace.locate import paths, resolve
 from dwd.statemachine.namespace.scopes import find_crossing_link
+from dwd.statemachine.namespace.shared_quotas import is_copy, owned
 from dwd.statemachine.schema import group_version, keys
 from dwd.statemachine.schema.quota_commands import DropQuota, PutQuota, ScanQuota
 from dwd.statemachine.schema.records import QuotaRecord
@@ -73,7 +74,7 @@ class QuotaService:
         quota = state.quotas.by_id.get(project)
         if quota is None:
             raise NotFound(f"the quota of {request.path} was removed while it was being set")
-        row = self._row(quota)
+        row = self.monitor.row(quota)
         return wire.QuotaSetReport(
             path=row.path,
             used_bytes=row.used_bytes,
@@ -124,25 +125,31 @@ class QuotaService:
             mount.label for mount in self.mounts.all() if mount.peer is not None and mount.version < NETWORK_ACCESS
         ]
         warnings = [f"the mount at {label} runs an older release and ignores quotas; remount it" for label in older]
-        if 0 < quota.bytes_max < quota.bytes or 0 < quota.inodes_max < quota.inodes:
+        if 0 < quota.bytes_max < quota.total_bytes or 0 < quota.inodes_max < quota.total_inodes:
             warnings.append("the directory already exceeds its quota; nothing is deleted, but it cannot grow")
         return tuple(warnings)
 
     async def _explained(self, refusal: NamespaceRefusal, path: str, directory: Inode) -> Refusal:
         if refusal.number == errno.EXDEV and (conflict := quotas.conflict(self.metadata.state, directory)):
             return Refusal(f"{path}: {conflict.message}")
+        if refusal.number == errno.EXDEV:
+            require(self.metadata.state.version, SPANNING_FEATURES, "quotas that span groups")
+            return Refusal(f"a partition at or below {path} is changing groups; try again")
         if refusal.number == errno.EOVERFLOW:
             return Refusal(f"the volume has {QUOTAS_MAX} quotas, which is the limit")
         if refusal.number == errno.EEXIST and (other := quotas.overlapping(self.metadata.state, directory)):
             await self.monitor.refresh_paths()
-            return Refusal(f"quotas cannot be nested: {path} overlaps the quota of {self.monitor.path(other)}")
+            owner = (
+                "a directory above its partition" if is_copy(self.metadata.state, other) else self.monitor.path(other)
+            )
+            return Refusal(f"quotas cannot be nested: {path} overlaps the quota of {owner}")
         return Refusal(f"cannot set a quota on {path}: {refusal}")
 
     async def show(self, request: wire.QuotaListRequest) -> wire.QuotasReport:
         """Return the quotas. Raises Unreachable, Overloaded."""
         await self.metadata.refresh()
         await self.monitor.refresh_paths()
-        return quota_page(map(self._row, self.metadata.state.quotas.by_id.values()), request.offset)
+        return quota_page(map(self.monitor.row, owned(self.metadata.state)), request.offset)
 
     async def remove(self, request: wire.QuotaRemoveRequest) -> wire.QuotaRemoveReport:
         """Remove a quota. Raises NotFound if the directory has none."""
@@ -187,7 +194,7 @@ class QuotaService:
             await self.metadata.perform(ScanQuota(project))
             await self.metadata.catch_up()
             if (quota := state.quotas.by_id.get(project)) is not None:
-                show(Progress(quota.inodes, 0, "inodes", "counting existing files"))
+                show(Progress(quota.total_inodes, 0, "inodes", "counting existing files"))
             await slicer.pause()
 
     def _directory(self, path: str) -> Inode:
@@ -206,16 +213,6 @@ class QuotaService:
 
     def _is_counting(self, quota: QuotaRecord) -> bool:
         return quota.unscanned > 0 or quota.id in self.metadata.state.quotas.pending
-
-    def _row(self, quota: QuotaRecord) -> wire.QuotaRow:
-        return wire.QuotaRow(
-            path=self.monitor.path(quota),
-            used_bytes=quota.bytes,
-            limit_bytes=quota.bytes_max or None,
-            used_inodes=quota.inodes,
-            limit_inodes=quota.inodes_max or None,
-            scanning=self._is_counting(quota),
-        )
 
 
 def _crossing_link(root: InodeNumber, state: State, progress: QueryProgressCallback) -> str:

@@ -36,6 +36,7 @@ from dwd.storage.metadata.read_views import ReadViews, ShowProgress
 from dwd.wire.admin import retention as wire
 from dwd.wire.admin.protocol import Progress
 
+ALREADY_LONGER: Final = "is already retained for longer, and retention cannot be shortened"
 _NAME_CHARACTERS_MAX: Final = 64
 _REASON_CHARACTERS_MAX: Final = 500
 _WRITE_BACK_S: Final = 1.5  # a mount on another node sends what it has buffered without a lease within this time
@@ -71,7 +72,7 @@ class RetentionService:
 
         totals, warnings = await self._seal(request, command, is_wanted, lambda record: record.until >= until, show)
         if longer and longer == totals.unchanged and not (totals.files or totals.directories or totals.problems):
-            raise Refusal(f"{request.path} is already retained for longer, and retention cannot be shortened")
+            raise Refusal(f"{request.path} {ALREADY_LONGER}")
         if longer:
             warnings.append(f"{longer:,} files or directories keep a longer retention, which cannot be shortened")
         return _report(request, totals, warnings, until=until // NS_PER_S)

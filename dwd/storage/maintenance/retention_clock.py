@@ -12,6 +12,7 @@ from dwd.model.units import NS_PER_S
 from dwd.statemachine.schema import retention_rows as rows
 from dwd.statemachine.schema.commands import Command, Replicate, Transfer
 from dwd.statemachine.schema.outcomes import Outcome
+from dwd.statemachine.schema.partition_commands import ActivatePartition
 from dwd.statemachine.schema.retention_commands import AdvanceRetentionClock, Retain
 from dwd.storage.metadata.metadata import Metadata
 from dwd.system.runtime.aligned_ticks import next_tick
@@ -36,7 +37,7 @@ class RetentionClock:
 
     def applied(self, command: Command, _: Outcome) -> None:
         """Observe an applied command, which may have started the clock."""
-        if type(command.operation) in {Retain, Replicate, Transfer}:
+        if type(command.operation) in {Retain, Replicate, Transfer, ActivatePartition}:
             self._started.set()
 
     async def run(self) -> None:
@@ -54,7 +55,7 @@ class RetentionClock:
                 step, since = summary.step, now
             elapsed = int((now - since) * NS_PER_S)
             first = rows.next_to_expire(state, 1)
-            if not first or elapsed < min(_STEP_S * NS_PER_S, first[0][1].due - summary.clock):
+            if elapsed < min([_STEP_S * NS_PER_S, *(seal.due - summary.clock for _, seal in first)]):
                 await next_tick(_POLL_S)
                 return
             done = await self._metadata.perform(AdvanceRetentionClock(step, elapsed))

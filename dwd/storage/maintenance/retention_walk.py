@@ -8,11 +8,14 @@ from typing import Final, TypeAlias
 
 import attrs
 
+from dwd.model.errors import NotSafe
 from dwd.model.escaping import shown_name
 from dwd.model.ids import ROOT, InodeNumber
 from dwd.model.inode import Inode
+from dwd.model.partition_ids import partition_of
 from dwd.model.upload_names import UPLOADS_DIRECTORY
 from dwd.statemachine.namespace.locate import resolve
+from dwd.statemachine.namespace.partitions import is_elsewhere
 from dwd.statemachine.namespace.retention import BATCH_MAX, INODE_HOLDS_MAX
 from dwd.statemachine.schema import keys, records, retention_rows
 from dwd.statemachine.schema.retention_commands import PlaceHold, Retain, SealTarget
@@ -79,20 +82,25 @@ async def walk(state: State, top: Found) -> AsyncGenerator[list[Found], None]:
     """Yield an inode and everything below it in pages, each directory before its entries.
 
     Symbolic links are not followed. Unfinished multipart uploads are left out, because they must stay removable.
+    So are the partitions that other groups have when the walk begins.
     """
+    table = state.partitions
+    remote = {partition for partition in table.elsewhere if table.by_id[partition].group}
     yield [top]
     slicer = TimeSlicer()
     pending = [(top.inode.number, top.path.rstrip(b"/"), b"")] if top.inode.is_directory else []
     while pending:
         await slicer.pause()
         directory, path, cursor = pending.pop()
+        if is_elsewhere(state, directory):
+            raise NotSafe(f"{shown_name(path)} has changed groups meanwhile; run the command again")
         start, end = keys.rows_of(b"D", directory)
         rows = list(state.store.range(cursor or start, end, _PAGE_ENTRIES))
         if len(rows) == _PAGE_ENTRIES:
             pending.append((directory, path, rows[-1][0] + b"\0"))
         named = ((keys.entry_name(key), state.inode(records.ENTRY.decode(raw).number)) for key, raw in rows)
         page = [Found(inode, path + b"/" + name, ((directory, name),)) for name, inode in named]
-        page = [found for found in page if not _is_upload_area(found)]
+        page = [found for found in page if not (_is_upload_area(found) or partition_of(found.inode.number) in remote)]
         pending += [(found.inode.number, found.path, b"") for found in page if found.inode.is_directory]
         yield page
 

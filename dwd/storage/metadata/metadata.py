@@ -47,7 +47,7 @@ from dwd.statemachine.schema.commands import (
 )
 from dwd.statemachine.schema.file_commands import MakeUnnamed
 from dwd.statemachine.schema.outcomes import Done, Outcome, Refused
-from dwd.statemachine.schema.partition_commands import ActivatePartition, RemovePartitionStub
+from dwd.statemachine.schema.partition_commands import ActivatePartition, PinStubs, RemovePartitionStub
 from dwd.statemachine.schema.region_commands import PutRealm
 from dwd.statemachine.schema.state import State
 from dwd.storage.consensus.consensus import Consensus
@@ -63,7 +63,7 @@ _NO_SESSION = SessionId(b"")  # the session id of a standalone daemon
 _RECALLS_MAX = 16  # attempts at an operation while mounts take new leases
 
 # None of these may be given a `then` callback, since it can be logged again.
-_LEASE_CHECKED = CHANGES | {PutRealm, RemovePartitionStub}
+_LEASE_CHECKED = CHANGES | {PutRealm, RemovePartitionStub, PinStubs}
 
 
 class Recaller(Protocol):

@@ -4,7 +4,6 @@ from typing import Annotated, Final, Literal
 
 import msgspec
 
-from dwd.model.combinations import Combination
 from dwd.model.errors import Refusal
 from dwd.wire.admin.command import AdminCommand, AuditClass, PathKind, Permission, Request, Scheduling, argument, option
 from dwd.wire.admin.reports import ByteCount, Report, UnixTime
@@ -145,8 +144,6 @@ class SnapshotRestoreRequest(Request, frozen=True, kw_only=True):
         """The risk."""
         return "replaces current files with their versions in the snapshot"
 
-
-ACROSS_GROUPS: Final = Combination.SNAPSHOTS_GROUPS.message
 
 SNAPSHOT_CREATE: Final = AdminCommand(
     "snapshot create", "take a read-only snapshot of the whole volume",

@@ -41,6 +41,13 @@ class Changes:
         if not self.first_ns and (self.deletes or self.rewrites):
             self.first_ns = time_ns
 
+    def add(self, deletes: int, rewrites: int, time_ns: int) -> None:
+        """Add the counts of another group."""
+        self.deletes += deletes
+        self.rewrites += rewrites
+        if deletes or rewrites:
+            self.first_ns = min(self.first_ns or time_ns, time_ns)
+
     def rewrites_not_in(self, later: "Changes") -> int:
         """Return the number of rewritten files that a later period has not rewritten again."""
         return self.rewrites - len(self.rewritten & later.rewritten)

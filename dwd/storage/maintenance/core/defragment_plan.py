@@ -58,7 +58,7 @@ def planning_window(
     inode = state.find_inode(number)
     if inode is None or state.is_orphan(number):
         return Window((), None, 0)
-    latest = state.snapshots.latest
+    latest = state.snapshots_of(number).latest
     saved_by = 0 if latest is None else latest.changed
     moves: list[Move] = []
     following, rows, total, is_busy = None, 0, 0, False

@@ -13,6 +13,7 @@ from dwd.model.inode import Inode
 from dwd.model.segment import Segment
 from dwd.model.topology import BrickAdminState
 from dwd.statemachine.cluster.bricks import has_twice
+from dwd.statemachine.namespace.shared_quotas import is_copy
 from dwd.statemachine.schema import keys, merge_rows, records, shared_rows, unnamed_rows
 from dwd.statemachine.schema.partition_table import Residency
 from dwd.statemachine.schema.state import State
@@ -130,7 +131,9 @@ def _entry_in_quota(state: State, result: MetadataCheckResult, subject: str, par
     Through an older hard link, a file may be in another quota, which may have been removed since.
     """
     directory, table = state.find_inode(parent), state.quotas
-    if directory is None or table.scanning:
+    if directory is None or table.scanning or inode.is_stub or inode.number in result.frozen:
+        return
+    if parent == ROOT and inode.project in table.by_id and is_copy(state, table.by_id[inode.project]):
         return
     own = table.by_directory.get(inode.number, 0)
     want, have = (0 if own in table.pending else own) or state.live_project(directory), state.live_project(inode)
@@ -152,7 +155,7 @@ def _quotas(state: State, result: MetadataCheckResult) -> None:
     for _, raw in state.store.range(*keys.table(b"g")):
         quota = records.QUOTA.decode(raw)
         subject, directory = f"quota of directory {quota.directory}", state.find_inode(quota.directory)
-        if directory is None or not directory.is_directory or not directory.links:
+        if not is_copy(state, quota) and (directory is None or not directory.is_directory or not directory.links):
             result.found("wrong-quota", subject, "there is no such directory")
         for field in ("bytes", "inodes", "orphan_bytes", "unscanned"):
             if (have := getattr(quota, field)) != (want := result.quotas[quota.id, field]):

@@ -4,6 +4,7 @@ from collections import Counter
 from collections.abc import Iterator
 
 from dwd.model.ids import InodeNumber
+from dwd.statemachine.namespace.partitions import is_elsewhere
 from dwd.statemachine.schema import retention_rows as rows
 from dwd.statemachine.schema.state import State
 
@@ -15,7 +16,7 @@ def check_retention(state: State, flags: dict[InodeNumber, int]) -> Iterator[tup
         if (have := flags.pop(number, 0)) != record.flags:
             yield f"inode {number}", f"has retention flags {have}, expected {record.flags}"
         pins.update(record.parents)
-        pins[number] -= record.pins
+        pins[number] -= 0 if is_elsewhere(state, number) else record.pins
         holds.update(record.holds)
         counts.update(sealed=record.is_sealed, retained=record.until > 0, held=len(record.holds) > 0)
         yield None
@@ -23,7 +24,7 @@ def check_retention(state: State, flags: dict[InodeNumber, int]) -> Iterator[tup
     yield from ((f"inode {number}", "has a wrong count of protected entries") for number in pins if pins[number])
     summary = rows.summary(state)
     recorded = Counter(sealed=summary.files + summary.directories, retained=summary.retained, held=summary.held)
-    if (
+    if not state.partitions.has_frozen and (
         recorded != counts
         or summary.holds != len(holds)
         or holds != {hold.name: hold.inodes for hold in rows.holds(state)}

@@ -51,13 +51,14 @@ CLASSES = {
         LimitRegion PutRealm PromotePartialResync Acked AwaitSync ScheduleCopy DeferCopy SpendToken RestoreShadowed
         Promise CastVote EndVoting YieldPrimary Confirm PruneStableChanges MergeByName MarkConflictResolved
         DissolveRegionGroup""",
-    "affects only partitions that change groups, which cannot have seals": """PlanMove BeginImport ImportRows
+    "carries seals to another group, or checks or sets their pins": """PlanMove BeginImport ImportRows
         DrainPartition FreezePartition ActivatePartition CancelImport CancelExport ReleasePartition PublishMove
-        PurgePartition RemovePartitionRoot RemovePartitionStub""",
+        PurgePartition RemovePartitionRoot RemovePartitionStub PinStubs UnpinStubs""",
     "changes no file": """OpenSession OpenEpoch RaiseVersion PutBrick RecordScrub PutNode PutToken UseToken
         AdvanceRotation TakeNumbers TakeLease ReturnLeases RecallLeases RevokeLeases PutLocks RenewLocks ExpireLocks
         BeginRotation PutDocument CreateSnapshot DeleteSnapshot EnablePartitions SyncGroup ReserveSpace ReclaimLease
-        ShareDirectory ReserveName OpenScopedSession""",
+        ShareDirectory ReserveName OpenScopedSession BeginBarrier DrainForBarrier PauseForBarrier EndBarrier
+        SnapshotGroup ForgetSnapshots SyncQuotas""",
     "is refused unless the primary has shipped it": "PutConstraints",
     "consists of commands that are checked": "MakeNodes",
 }

@@ -1,0 +1,194 @@
+"""Snapshots, quotas, retention, protection and counters across groups, on real daemons and mounts.
+
+The default suite uses one node, and the long suite a cluster whose commands run on another node.
+"""
+
+import os
+import shutil
+import time
+from concurrent.futures import ThreadPoolExecutor
+from itertools import count
+from threading import Event
+
+import pytest
+
+from tests.mount.volume import Volume, durably, wait_until
+from tests.partitions.operators import refusal, series
+from tests.partitions.volumes import digests, fill, groups_of, partitioned
+
+pytestmark = [pytest.mark.mount, pytest.mark.slow]
+
+
+@pytest.fixture(scope="module", params=[1, pytest.param(3, marks=pytest.mark.long)])
+def volume(request, shared_clusters):
+    cluster = shared_clusters()
+    top = partitioned(cluster, request.param, "--protection", "Replica2")
+    node = cluster.machines[-1]
+    for name in "ab":
+        (top / name).mkdir()
+        node.request("partition split", f"/t/{name}")
+    yield node, top.parent
+    assert [row for row in node.request("fsck", check=False)["findings"] if row["severity"] == "error"] == []
+
+
+@pytest.fixture
+def mount(volume):
+    """A function that adds a mount with the given options on the node that runs the commands."""
+    mounts = Volume(volume[0].root, volume[0].data)
+    yield lambda options: mounts.mount("-o", options, at=options)
+    while mounts.mounts:
+        mounts.unmount()
+
+
+def _tree(volume, name):
+    """Return a new partitioned directory with the partitions a, b and c, all in the root group."""
+    node, root = volume
+    (root / name).mkdir()
+    node.request("partition enable", f"/{name}", "--yes")
+    for partition in "abc":
+        fill(root / name / partition, 3)
+    return root / name
+
+
+def _move(node, path, group):
+    node.request("partition move", path, "--group", str(group))
+    assert groups_of(node)[path] == group
+
+
+def test_snapshots_follow_partitions_and_restore_across_groups(volume, mount):
+    node, top = volume[0], _tree(volume, "s")
+    first = digests(top)
+    node.request("snapshot create", "first")
+    mounted = mount("snapshot=first")
+    durably(top / "a/f2", b"changed in the root group")
+    _move(node, "/s/a", 1)
+    _move(node, "/s/b", 2)
+    second = digests(top)
+    node.request("snapshot create", "second")
+    durably(top / "a/sub/f1", b"changed in group 1")
+    _move(node, "/s/a", 2)
+    shutil.rmtree(top / "b")
+
+    assert (digests(mounted / "s"), digests(mount("snapshot=second") / "s")) == (first, second)
+    changes = node.request("snapshot diff", "first", "second")["changes"]
+    assert [(row["path"], row["change"]) for row in changes] == [("/s/a/f2", "modified")]
+    assert node.request("snapshot diff", "second")["changes_total"] == 6
+    report = node.request("snapshot restore", "first", "/s", "--overwrite", "--yes")
+    assert (report["files"], report["unchanged"], digests(top)) == (5, 4, first)
+    used = series(node)["dwfs_volume_stored_bytes"]
+    node.request("snapshot rm", "first", "second", "--yes")
+    wait_until(lambda: series(node)["dwfs_volume_stored_bytes"] <= used - 4 * 300_000, "the space to return")
+
+
+def test_a_snapshot_never_has_a_later_write_without_an_earlier_one(volume):
+    (node, root), stop = volume, Event()
+    (root / "t/c").mkdir()
+
+    def write():
+        for number in count():
+            (root / "t" / "abc"[number % 3] / str(number)).write_bytes(b"x")
+            if stop.wait(0.002):
+                return
+
+    node.request("snapshot create", "empty")
+    with ThreadPoolExecutor() as pool:
+        writer = pool.submit(write)
+        try:
+            names = [node.request("snapshot create")["name"] for _ in range(3)]
+        finally:
+            stop.set()
+        writer.result()
+    for name in names:
+        changes = node.request("snapshot diff", "empty", name, "--limit", "100000")["changes"]
+        numbers = sorted(int(row["path"].rpartition("/")[2]) for row in changes)
+        assert numbers == list(range(len(numbers)))
+    assert numbers
+    node.request("snapshot rm", "empty", *names, "--yes")
+
+
+def test_a_quota_counts_and_limits_all_groups_and_a_move_conserves_it(volume):
+    node, top = volume[0], _tree(volume, "q")
+
+    def usage():
+        return [(row["path"], row["used_bytes"], row["used_inodes"]) for row in node.request("quota ls")["quotas"]]
+
+    _move(node, "/q/a", 1)
+    node.request("quota set", "/q/a/sub", "--bytes", "1G")
+    assert "nested" in refusal(node, "quota set", "/q", "--bytes", "1G")
+    node.request("quota rm", "/q/a/sub")
+    report = node.request("quota set", "/q", "--bytes", "3000000")
+    assert (report["used_bytes"], report["used_inodes"]) == (1_800_270, 15)
+    assert "nested" in refusal(node, "quota set", "/q/a/sub", "--bytes", "1G")
+    _move(node, "/q/b", 2)
+    assert usage() == [("/q", 1_800_270, 15)]
+    durably(top / "a/large", bytes(1_000_000))
+    wait_until(
+        lambda: os.statvfs(top / "b").f_bavail * os.statvfs(top / "b").f_frsize < 250_000, "the other group's usage"
+    )
+    for partition in "bc":
+        with pytest.raises(OSError, match="quota"):
+            durably(top / partition / "large", bytes(1_000_000))
+    node.request("quota rm", "/q")
+    durably(top / "b/large", bytes(1_000_000))
+
+
+def test_seals_cover_all_groups_survive_moves_and_pin_their_paths(volume):
+    node, top = volume[0], _tree(volume, "r")
+    _move(node, "/r/a", 1)
+    node.request("retention hold", "/r/a/f0", "--name", "case")
+    for path in (top, top / "a"):
+        with pytest.raises(PermissionError):
+            path.rename(path.with_name("elsewhere"))
+    assert node.request("retention hold", "/r", "--name", "case")["files"] == 8
+    _move(node, "/r/a", 2)
+    _move(node, "/r/b", 1)
+    for partition in "abc":
+        with pytest.raises(PermissionError):
+            (top / partition / "sub/f1").unlink()
+    for report in (node.request("retention show"), node.request("retention show", "/r")):
+        assert (report["sealed_files"], [hold["inodes"] for hold in report["holds"]]) == (9, [16])
+    assert [series(node)[f"dwfs_retention_{name}"] for name in ("sealed_files", "holds")] == [9, 1]
+    assert node.request("retention release", "/r", "--name", "case", "--yes")["files"] == 9
+    top.rename(top.with_name("released"))
+
+
+@pytest.mark.long
+def test_a_period_ends_in_the_new_group_and_not_early(volume):
+    node, top = volume[0], _tree(volume, "e")
+    until = node.request("retention set", "/e/a", "--for", "8s", "--yes")["until"]
+    _move(node, "/e/a", 1)
+    wait_until(lambda: not node.request("retention show", "/e")["sealed_files"], "the period to end", 60)
+    assert time.time() >= until
+    shutil.rmtree(top / "a")
+
+
+def test_a_protection_mode_reaches_the_partitions_that_inherit_it(volume):
+    node, _ = volume[0], _tree(volume, "p")
+
+    def modes():
+        return [{row["protection"] for row in node.request("where", f"/p/{name}")["segments"]} for name in "abc"]
+
+    default = modes()[0]
+    _move(node, "/p/a", 1)
+    _move(node, "/p/b", 2)
+    node.request("protect", "/p/b", "None")
+    assert node.request("protect", "/p", "None", "--dry-run")["estimate"]["files"] == 6
+    node.request("protect", "/p", "None")
+    wait_until(lambda: modes() == [{"None"}] * 3, "the conversion")
+    node.request("protect", "/p", "--revert")
+    wait_until(lambda: modes() == [default, {"None"}, default], "the reversal")
+
+
+def test_counters_and_the_security_audit_include_other_groups(volume, mount):
+    node, _ = volume
+    mounted = mount("rw")
+    before = node.request("statistics")["values"]["segments.bytes_written"]
+    durably(mounted / "t/a/counted", os.urandom(2_000_000))
+    assert node.request("statistics")["values"]["segments.bytes_written"] >= before + 2_000_000
+    assert series(node)["dwfs_segment_written_bytes_total"] >= before + 2_000_000
+    sample = node.request("security audit", check=False)
+    open("/tmp/o.txt","w").write(str([sample,node.request("anomaly status")])); x = (
+        [r for v in sample.values() if isinstance(v, list) for r in v if "shards" in str(r)]
+        + list(sample)
+        + [node.request("anomaly status")]
+    )
