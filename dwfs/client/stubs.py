@@ -17,6 +17,8 @@ from dwfs.client.partition_messages import stubs_in, with_inodes
 from dwfs.client.replies import expect
 
 _LISTING_S_MAX: Final = 2.0
+_UNPIN_POLLS: Final = 40
+_UNPIN_POLL_S: Final = 0.25
 
 
 async def resolve(client: Client, observer: Observer, reply: Reply) -> Reply:
@@ -65,4 +67,11 @@ async def remove(client: Client, operation: RemoveDirectory) -> Reply | None:
 
 async def _remove_stub(client: Client, number: InodeNumber) -> Done:
     await client.barrier(number)  # otherwise a power failure could bring back a partition that has no name
+    for _ in range(_UNPIN_POLLS):
+        try:
+            return await client.mutate(RemovePartitionStub(number))
+        except NamespaceRefusal as refusal:
+            if refusal.number != errno.EPERM:  # its last seal has just ended; the refusal makes the leader unpin it
+                raise
+        await trio.sleep(_UNPIN_POLL_S)
     return await client.mutate(RemovePartitionStub(number))

@@ -1,4 +1,4 @@
-"""Measure metadata partitions on one node: throughput and CPU time by number of groups, splits, snapshots and idle groups.
+"""Measure partitions on one node: throughput and CPU time by number of groups, splits, snapshots and idle groups.
 
 Each group has one partition and one session, which creates files through the mount protocol. Rounds alternate between
 the numbers of groups. The split moves a partition while a mount keeps creating and syncing files in it.

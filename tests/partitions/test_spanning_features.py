@@ -186,9 +186,20 @@ def test_counters_and_the_security_audit_include_other_groups(volume, mount):
     durably(mounted / "t/a/counted", os.urandom(2_000_000))
     assert node.request("statistics")["values"]["segments.bytes_written"] >= before + 2_000_000
     assert series(node)["dwfs_segment_written_bytes_total"] >= before + 2_000_000
-    sample = node.request("security audit", check=False)
-    open("/tmp/o.txt","w").write(str([sample,node.request("anomaly status")])); x = (
-        [r for v in sample.values() if isinstance(v, list) for r in v if "shards" in str(r)]
-        + list(sample)
-        + [node.request("anomaly status")]
+    (sample,) = (
+        row for row in node.request("security audit", check=False)["results"] if row["id"] == "shards-encrypted"
     )
+    assert node.request("where", "/t/a/counted")["segments"][0]["segment"] in sample["evidence"]
+
+
+@pytest.mark.long
+def test_anomaly_detection_counts_the_deletions_of_other_groups(volume):
+    node, root = volume
+
+    def deletions():
+        return next(row["observed"] for row in node.request("anomaly status")["series"] if row["series"] == "deletes")
+
+    for number in range(300):
+        durably(root / f"t/b/deleted{number}")
+        (root / f"t/b/deleted{number}").unlink()
+    wait_until(lambda: (deletions() or 0) >= 200, "the deletions to be counted", 40)

@@ -170,6 +170,8 @@ class _Watcher:
 
     def applied(self, command: Command, outcome: Outcome) -> None:
         operation, kind = command.operation, type(command.operation)
+        if kind is RemovePartitionStub and not isinstance(outcome, Done):  # its pin may be outdated
+            self.features.wake.set()
         if not self.context.metadata.state.partitions.in_use or not isinstance(outcome, Done):
             return
         if kind in _SPANNING:
