@@ -320,7 +320,7 @@ def _serve(parsed: argparse.Namespace, data: Path, *, as_json: bool) -> int:
             with suppress(OSError):  # the daemon is serving regardless
                 print_warnings(console(stderr=True), started.problems)
         return _show(started, as_json=as_json)
-    with loading():
+    with loading(collects=True):
         from dwd.daemon.app import serve  # noqa: PLC0415  # importing the daemon takes longer than most commands
 
     return serve(options)

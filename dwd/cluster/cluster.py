@@ -39,7 +39,7 @@ from dwd.model.tiers import NOTHING_CHOSEN, PlacementSettings
 from dwd.model.units import NS_PER_S
 from dwd.ports import WallClock
 from dwd.statemachine.cluster.ca import is_rotating
-from dwd.statemachine.cluster.nodes import node_named
+from dwd.statemachine.cluster.nodes import node_named, nodes_max
 from dwd.statemachine.schema.commands import PutNode, PutToken, UseToken
 from dwd.storage.bricks.buckets import Buckets
 from dwd.storage.metadata.cas_retry import change_record
@@ -184,7 +184,7 @@ class Cluster:
         try:
             node = NodeId((await self.metadata.perform(use)).value)
         except NamespaceRefusal as refusal:
-            raise _join_error(refusal, request) from refusal
+            raise _join_error(refusal, request, self.metadata.state.version) from refusal
         await self.metadata.barrier()
         version = self.metadata.state.version
         check_supported(_JOINER, request.supports, version)  # an upgrade may have been finalized meanwhile
@@ -285,7 +285,7 @@ def _check_key(request: JoinRequest, wrapped: WrappedKey | None) -> None:
         raise WrongKey(f"{given}; the volume is encrypted with key {wrapped.key_id}. The token is still valid")
 
 
-def _join_error(refusal: NamespaceRefusal, request: JoinRequest) -> Refusal:
+def _join_error(refusal: NamespaceRefusal, request: JoinRequest, version: int) -> Refusal:
     """Translate the state machine's errno into a join error."""
     match refusal.number:
         case errno.ENOENT:
@@ -299,4 +299,6 @@ def _join_error(refusal: NamespaceRefusal, request: JoinRequest) -> Refusal:
         case errno.EEXIST:
             return NameTaken(f"another node of this cluster is already named {request.name!r}")
         case _:
-            return Overloaded("the cluster has reached the maximum number of nodes")
+            return Overloaded(
+                f"the cluster has reached the maximum number of nodes for its version, {nodes_max(version)}"
+            )

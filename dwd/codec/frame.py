@@ -16,7 +16,7 @@ from typing import Final
 import msgspec
 import xxhash
 
-from dwd.codec.buffer_pool import RECEIVED, Writable
+from dwd.codec.buffer_pool import RECEIVED, Writable, uncleared
 from dwd.model.errors import BadRequest
 from dwd.model.limits import FRAME_BODY_BYTES_MAX, FRAME_PAYLOAD_BYTES_MAX
 from dwd.model.units import KIB
@@ -74,7 +74,7 @@ class FrameReader:
         self._body_max = body_max
         self.payload_max = payload_max  # may be changed; applies to headers that are read afterward
         self._slack = slack
-        self._buffer = bytearray(_BUFFER_BYTES)
+        self._buffer = uncleared(_BUFFER_BYTES)
         self._view = memoryview(self._buffer)
         self._start = 0
         self._end = 0

@@ -41,6 +41,7 @@ from dwd.system.runtime.stall_timeout import StallTimeout
 from dwd.wire.admin import registry
 from dwd.wire.admin.catalog import USAGE
 from dwd.wire.admin.command import AuditClass
+from dwd.wire.admin.overview import OverviewReport
 from dwd.wire.admin.protocol import AuditRecord, Progress
 from dwd.wire.admin.reports import FsckReport
 from dwd.wire.clients import Client, ClientKind
@@ -132,7 +133,7 @@ async def _serve(options: ServeOptions) -> None:
         stack.push_async_callback(sockets.close)  # before the node is closed
         admin, mounts = await sockets.open()
         gateway = AdminGateway(
-            [with_flush(command, node.mounts.flush) for command in node.commands()],
+            [node.dormancy.waking(with_flush(command, node.mounts.flush)) for command in node.commands()],
             owner_uid=os.geteuid(),
             peer_of=peer_of,
             audit=_audit,
@@ -228,6 +229,7 @@ async def _observe(
                 token,
                 dashboard,
                 node.audit.logins,
+                node.dormancy.wake,
             )
             status_service.metrics_at = f"{base_url}{METRICS_PATH}"
             status_service.ui_at = "" if dashboard is None else f"{base_url}{ROOT}"
@@ -253,7 +255,12 @@ def _dashboard(node: Node) -> WebUi:
     command = next(command for command in node.commands() if command.definition is USAGE)
     guards = [feature.guard for feature in node.features if feature.guard is not None]
     usage = UsageView(command.perform, {"uid:0", f"uid:{os.geteuid()}"}, guards, node.audit.record)
-    return WebUi(node.admin.overview.report, node.admin.logins, name, usage)
+
+    def report(since: float) -> OverviewReport:
+        node.dormancy.keep_awake()
+        return node.admin.overview.report(since)
+
+    return WebUi(report, node.admin.logins, name, usage)
 
 
 async def _log_problems(node: Node) -> None:

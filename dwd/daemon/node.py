@@ -193,7 +193,12 @@ async def build_node(
     peering = Peering(data_dir.path, identity, SystemClock())
     extra_timeouts = 0 if peering.is_in_area(options.lead_in) else 1
     group = Group(
-        identity.node, initial_voters, witness=peering.is_witness, extra_timeouts=extra_timeouts, lease_ns=LEASE_NS
+        identity.node,
+        initial_voters,
+        witness=peering.is_witness,
+        extra_timeouts=extra_timeouts,
+        lease_ns=LEASE_NS,
+        may_be_paced=True,
     )
     raft = RaftNode(group, recovery, store.applied_index, secrets.randbelow)
     state = State(store)

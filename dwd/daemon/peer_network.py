@@ -3,7 +3,7 @@
 import hashlib
 import logging
 import math
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -32,7 +32,7 @@ from dwd.servers.peer.ports import PeerStream
 from dwd.servers.peer.server import PeerGateway, PeerServices
 from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.records import BrickRecord, RegionRecord
-from dwd.storage.bricks.io.remote_brick import BrickConnectionPool, open_remote_brick
+from dwd.storage.bricks.io.remote_brick import BrickConnectionPool, RemoteBrick, open_remote_brick
 from dwd.storage.maintenance.damage_reports import Shard
 from dwd.storage.metadata.forwarding import PeerForwarder, log_forwarded
 from dwd.storage.metadata.routing import Router
@@ -409,11 +409,29 @@ class PeerStack:
 
     def open_brick(self, record: BrickRecord) -> Brick:
         """Open a brick on another node. Blocks. Raises BrickFault or a Refusal."""
+        return open_remote_brick(self._pool_of(record), record.id, record.uuid)
+
+    def presume_brick(self, record: BrickRecord) -> Brick:
+        """Return a brick on another node without contacting it."""
+        return RemoteBrick(self._pool_of(record), record.id, record.uuid)
+
+    @property
+    def node_count(self) -> int:
+        """The number of nodes whose address is known."""
+        return len(self._addresses)
+
+    def keep_links(self, nodes: Collection[NodeId] | None) -> None:
+        """Stay connected to these nodes and to no brick, or to all nodes if None."""
+        self._links.keep(nodes)
+        for pool in () if nodes is None else tuple(self._brick_pools.values()):
+            pool.close()
+
+    def _pool_of(self, record: BrickRecord) -> BrickConnectionPool:
         pool = self._brick_pools.get(record.node)
         if pool is None:
             created = BrickConnectionPool(self._credentials, record.node, partial(self._address_of, record.node))
             pool = self._brick_pools.setdefault(record.node, created)
-        return open_remote_brick(pool, record.id, record.uuid)
+        return pool
 
     def _address_of(self, node: NodeId) -> str | None:
         return self._addresses.get(node)

@@ -4,7 +4,7 @@ A standalone node does not use it until another node is to join. It then starts 
 that (dwd.daemon.peer_network and the cryptography library) is imported only at that point.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, cast
 
@@ -212,7 +212,7 @@ class Peering:
 
     def is_connected(self, node: NodeId) -> bool:
         """Return whether a node is connected. Always true for this node."""
-        return node == self._node or (self.others.links is not None and node in self.others.links.connected())
+        return node == self._node or (self.others.links is not None and self.others.links.is_connected(node))
 
     def _leader(self) -> NodeId:
         """Return the leader's id. Raises NotLeader if the leader is unknown or is this node."""
@@ -271,6 +271,26 @@ class Peering:
         if self._stack is None:
             raise BrickFault(f"brick {record.id} is on node {record.node}, but this node has no peer connections")
         return self._stack.open_brick(record)
+
+    def presume_brick(self, record: BrickRecord) -> Brick:
+        """Return a brick on another node of the cluster without contacting it."""
+        return cast("PeerStack", self._stack).presume_brick(record)
+
+    @property
+    def node_count(self) -> int:
+        """The number of known nodes, including those that a new node has only been told about."""
+        return 1 if self._stack is None else self._stack.node_count
+
+    def keep_links(self, nodes: Collection[NodeId] | None) -> None:
+        """Stay connected to these nodes and to no brick, or to all nodes if None."""
+        if self._stack is not None:
+            self._stack.keep_links(nodes)
+
+    @property
+    def are_links_tried(self) -> bool:
+        """Whether every link is either connected or known to have failed."""
+        links = self.others.links
+        return links is None or all(state.connected or state.problem for state in links.states().values())
 
     def nodes_changed(self) -> None:
         """Handle a change to the node table."""

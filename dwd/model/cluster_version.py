@@ -28,6 +28,7 @@ SHARED_DIRECTORIES: Final = 7  # ShareDirectory, ReserveName and GetAccess
 DIRECT_READS: Final = 7  # MapShards
 MANY_HOSTS: Final = 7  # sessions that survive a takeover
 SCOPED_TOKENS: Final = 7  # OpenScopedSession and Confine
+LARGE_CLUSTERS: Final = 7  # more than 64 nodes, and fewer heartbeats to idle learners
 LOCATED_READS: Final = 7  # Locate, OpenReader and ReadLocated
 FINGERPRINTS: Final = 7  # GetFingerprints
 COMBINED_FEATURES: Final = 7  # snapshots, seals, quotas, file operations and buckets in a volume with regions
@@ -52,6 +53,7 @@ _FEATURES: Final = {
     RETURNING_MOUNTS: (
         "mounts that resume after a long outage",
         "space grants",
+        "more than 64 nodes",
         "scoped tokens",
         "audited mounts",
         "mounts on standbys",

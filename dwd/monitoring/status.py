@@ -1,7 +1,7 @@
 """Responses to the status commands, built from the services' own statistics."""
 
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import suppress
 from typing import Final, Literal
 
@@ -32,6 +32,7 @@ from dwd.placement.redundancy import domains_within, failures_tolerated
 from dwd.ports import DurableStore
 from dwd.statemachine.namespace import leases
 from dwd.statemachine.schema import keys
+from dwd.statemachine.schema.records import BrickRecord
 from dwd.statemachine.schema.region_rows import has_remote_copy
 from dwd.storage.consensus.consensus import Consensus
 from dwd.storage.files.mounts import Mounts
@@ -248,6 +249,10 @@ class StatusService:
 
     def symptoms(self, healing: HealingStatus | None = None) -> tuple[Symptom, ...]:
         """Return the current problems with their health codes."""
+        if self.register.bricks.is_presuming:  # the voters report on the volume
+            own = filter(None, map(self.metadata.state.find_brick, self.register.bricks.watched()))
+            probed = (record for record in own if self.register.bricks.condition(record.id).is_seen)
+            return (*self.facts.metadata_symptoms(), *brick_symptoms(self.bricks(probed)))
         wanted, now, bricks = self.facts.identity.protection.name, self.protection_now(), self.register.bricks
         listed = self.bricks()
         seen = [brick for brick in listed if bricks.condition(BrickId(brick.id)).is_seen]
@@ -297,8 +302,8 @@ class StatusService:
         available, used = self.space.space().available, self.space.used()
         return SpaceStatus(total=self.space.total(), available=available, used=used)
 
-    def bricks(self) -> tuple[BrickStatus, ...]:
-        """Return the status of every brick that has not been removed."""
+    def bricks(self, records: Iterable[BrickRecord] | None = None) -> tuple[BrickStatus, ...]:
+        """Return the status of some bricks, by default of all that have not been removed."""
         register = self.register
         spaces = register.bricks.spaces()
         return tuple(
@@ -311,7 +316,7 @@ class StatusService:
                 standing=register.admin_state(record.id),
                 evidence=register.evidence(record.id),
             )
-            for record in register.present()
+            for record in (register.present() if records is None else records)
         )
 
     def healing(self) -> HealingStatus:

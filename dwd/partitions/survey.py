@@ -14,6 +14,7 @@ from dwd.model.ids import NodeId
 from dwd.model.partition_ids import ROOT_GROUP
 from dwd.partitions.core.load import NodeCapacity
 from dwd.partitions.groups import Groups
+from dwd.storage.files.reaper import holding_nodes
 from dwd.storage.metadata.documents import Documents
 from dwd.storage.metadata.metadata import Metadata
 from dwd.wire.group_messages import Inspect, ReplicaReport
@@ -97,7 +98,7 @@ class Survey:
             wanted = {
                 group: placement.running for group, placement in self._groups.placements().items() if placement.replicas
             }
-            wanted[ROOT_GROUP] = tuple(node.id for node in self.nodes()) or (self._groups.node,)
+            wanted[ROOT_GROUP] = self._root_replicas()
             reports: dict[int, dict[NodeId, ReplicaReport]] = {group: {} for group in sorted(wanted)}
             problems: dict[int, dict[NodeId, str]] = {group: {} for group in wanted}
 
@@ -116,6 +117,13 @@ class Survey:
                             problems[group][node] = f"node {node} is unreachable"
             self.reports, self.problems = reports, problems
             self._count()
+
+    def _root_replicas(self) -> tuple[NodeId, ...]:
+        """Return the nodes that have something to report: all but the reachable learners without mounts."""
+        own = self.reports.get(ROOT_GROUP, {}).get(self._groups.node)
+        idle = set(own.learners) - holding_nodes(self._metadata.state) if own and own.learners else set()
+        nodes = tuple(node.id for node in self.nodes() if node.id not in idle or not self._is_connected(node.id))
+        return nodes or (self._groups.node,)
 
     def _count(self) -> None:
         for group, reports in self.reports.items():

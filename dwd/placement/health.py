@@ -8,7 +8,7 @@ the brick's health, such as a single missing file or a full disk, do not count.
 
 import errno
 import math
-import statistics
+from bisect import bisect_left
 from collections import deque
 from collections.abc import Mapping
 from enum import StrEnum
@@ -166,12 +166,15 @@ class BrickHealth:
 
 def peer_medians(latencies: Mapping[BrickId, float | None]) -> dict[BrickId, float | None]:
     """Return, for each brick, the median latency of the others, or None if too few have a latency."""
-    known = {brick: latency for brick, latency in latencies.items() if latency is not None}
-    medians: dict[BrickId, float | None] = {}
-    for brick in latencies:
-        others = [latency for other, latency in known.items() if other != brick]
-        medians[brick] = statistics.median(others) if len(others) >= PEERS_LEAST else None
-    return medians
+    known = sorted(latency for latency in latencies.values() if latency is not None)
+
+    def median_without(own: float | None) -> float | None:
+        count, skipped = (len(known), len(known)) if own is None else (len(known) - 1, bisect_left(known, own))
+        if count < PEERS_LEAST:
+            return None
+        return sum(known[index + (index >= skipped)] for index in ((count - 1) // 2, count // 2)) / 2
+
+    return {brick: median_without(latency) for brick, latency in latencies.items()}
 
 
 def against(failure: DwError | None) -> str | None:

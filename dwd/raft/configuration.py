@@ -18,7 +18,7 @@ from dwd.model.ids import LogIndex, NodeId
 from dwd.model.invariants import invariant
 from dwd.raft.quorum import Voters
 
-MEMBERS_MAX: Final = 64  # a hard limit, because the leader keeps a pipeline for each member
+MEMBERS_MAX: Final = 256  # a hard limit, because the leader keeps a pipeline for each member
 
 
 class ChangeKind(IntEnum):

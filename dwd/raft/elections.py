@@ -51,6 +51,11 @@ class Elections:
         return max(0, self._timeout - self._elapsed - _WAKE_EARLY_TICKS)
 
     @property
+    def elapsed(self) -> int:
+        """The ticks since the timer was last reset."""
+        return self._elapsed
+
+    @property
     def trusting(self) -> bool:
         """Whether the leader was heard from so recently that no other node should be elected."""
         return self._elapsed < ELECTION_TICKS

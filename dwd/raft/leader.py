@@ -134,6 +134,10 @@ class Leadership:
         waits = self.reads.awaited or self._granting.recalls or self._transfer is not None
         return not waits and self._replication.is_level
 
+    def pace(self, idle: Collection[NodeId]) -> None:
+        """Implement RaftNode.pace()."""
+        self._replication.pace(idle)
+
     # Proposals
 
     def propose(self, payloads: Sequence[bytes], awaited_by: Collection[NodeId] | None = None) -> LogIndex:
@@ -226,6 +230,7 @@ class Leadership:
         self._replication.on_heartbeat_reply(reply.sender)
         self.reads.record_ack(reply.sender, reply.round)
         if reply.question:
+            self._replication.serve_promptly(reply.sender)
             self._granting.requested(reply.sender, reply.question)
         if reply.returned:
             self._granting.returned(reply.sender, reply.returned)
@@ -237,6 +242,7 @@ class Leadership:
 
     def request_read(self, context: ReadContext) -> None:
         """Queue a ReadIndex request."""
+        self._replication.serve_promptly(context.asker)
         self.reads.request(context)
 
     def begin_reads(self) -> None:

@@ -18,6 +18,7 @@ from dwd.raft.follower_lease import FollowerLease
 from dwd.raft.leader import LeaderContext, Leadership
 from dwd.raft.lease import LeaseClock
 from dwd.raft.log import RaftLog
+from dwd.raft.pacing import PATIENCE_TICKS
 from dwd.raft.quorum import Outcome, Voters
 from dwd.raft.types import (
     NOBODY,
@@ -59,6 +60,7 @@ class Group:
     witness: bool = attrs.field(default=False, kw_only=True)  # votes, and leads only to pass on its log
     extra_timeouts: int = attrs.field(default=0, kw_only=True)  # extra election timeouts, to let others run first
     lease_ns: int = attrs.field(default=0, kw_only=True)  # must always be equal on all members; 0 disables leases
+    may_be_paced: bool = attrs.field(default=False, kw_only=True)  # as a learner, it expects fewer heartbeats
 
 
 class Member:
@@ -104,7 +106,7 @@ class Member:
         """Advance by one tick."""
         self._clock.tick(now_ns)
         self._granted.tick()
-        due = self.elections.tick()
+        due = self.elections.tick() and not self._patience
         if self.leadership is not None:
             if not self.leadership.tick():
                 self._become_follower(self.term, NOBODY)
@@ -119,7 +121,14 @@ class Member:
             return self.leadership.idle_ticks
         if self.leader == NOBODY or self._granted.is_wanted or self._membership.alone or self._clock.is_awaited:
             return 0
-        return self.elections.idle_ticks
+        return max(self.elections.idle_ticks, self._patience - 1)
+
+    @property
+    def _patience(self) -> int:
+        """The ticks for which a learner still waits for its leader, whatever the election timer says."""
+        if not self._group.may_be_paced or self._membership.current.votes(self._id) or self._may_campaign:
+            return 0
+        return max(0, PATIENCE_TICKS - self.elections.elapsed)
 
     def lease_read(self, now_ns: int) -> LogIndex | None:
         """Implement RaftNode.lease_read().

@@ -266,6 +266,11 @@ class RaftNode:
         if self._member.leadership is not None:
             self._member.leadership.report_snapshot(node, ok=ok)
 
+    def pace(self, idle: Collection[NodeId]) -> None:
+        """Name the learners that the leader may serve slowly (dwd.raft.pacing). Call this periodically."""
+        if self._member.leadership is not None:
+            self._member.leadership.pace(idle)
+
     def report_unreachable(self, node: NodeId) -> None:
         """Report that a message to a node was definitely lost."""
         if self._member.leadership is not None:

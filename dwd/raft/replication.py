@@ -8,6 +8,7 @@ from dwd.model.ids import LogIndex, NodeId, Term
 from dwd.model.invariants import invariant
 from dwd.model.units import MIB
 from dwd.raft.log import ENTRY_OVERHEAD_BYTES, RaftLog
+from dwd.raft.pacing import BATCH_ENTRIES, Pacing
 from dwd.raft.progress import Progress, ProgressState
 from dwd.raft.quorum import Outcome, Voters
 from dwd.raft.types import Append, AppendReply, Grant, Heartbeat, InstallSnapshot, Message
@@ -32,6 +33,7 @@ class Replication:
         self._awaited: dict[NodeId, LogIndex] = {}  # the same, for individual followers
         self._announced = LogIndex(0)  # the commit index that the last heartbeats announced to all followers
         self.snapshot_wanted = False  # a follower needs a snapshot, and the offered one is missing or too old
+        self._pacing = Pacing()
         self.reconfigured()
 
     @property
@@ -52,9 +54,21 @@ class Replication:
         old = self._progress
         self._progress = {node: old.get(node) or Progress(next_index) for node in membership.others}
         self._awaited = {node: index for node, index in self._awaited.items() if node in self._progress}
+        self.pace(self._pacing.due)
+
+    def pace(self, idle: Collection[NodeId]) -> None:
+        """Serve those of these nodes that do not vote at a slower pace, and all others promptly."""
+        votes = self._log.membership.current.votes
+        self._pacing.select(node for node in idle if node in self._progress and not votes(node))
+
+    def serve_promptly(self, node: NodeId) -> None:
+        """Bring a follower up to date if it is paced, because it is waiting for a read or a commit."""
+        if node in self._progress and self._pacing.interrupt(node):
+            self._send(node, self._progress[node])
 
     def tick(self) -> None:
         """Advance by one tick."""
+        self._pacing.tick()
         for progress in self._progress.values():
             progress.tick()
 
@@ -68,6 +82,8 @@ class Replication:
     ) -> None:
         """Send each follower a heartbeat, with the commit index capped at that follower's match index."""
         for node, progress in self._progress.items():
+            if not self._pacing.take_heartbeat(node):
+                continue
             commit = min(progress.match, self._log.committed)
             lease = (grants.get(node), recalls.get(node, 0))
             self._outbox.append(Heartbeat(self._id, node, self._term, commit, read_round, *lease))
@@ -101,8 +117,9 @@ class Replication:
 
     @property
     def reached_by_all(self) -> LogIndex:
-        """The highest index that every follower is known to have."""
-        return min((progress.match for progress in self._progress.values()), default=self._log.last_index)
+        """The highest index that every follower is known to have, except the paced ones."""
+        matches = (progress.match for node, progress in self._progress.items() if node not in self._pacing.due)
+        return min(matches, default=self._log.last_index)
 
     @property
     def is_level(self) -> bool:
@@ -124,6 +141,8 @@ class Replication:
             self._awaited_by_all = index
         else:
             self._awaited.update((node, index) for node in nodes if node in self._progress)
+            for node in nodes:
+                self.serve_promptly(node)
 
     def commit(self, index: LogIndex, readers: Collection[NodeId]) -> bool:
         """Advance the commit index to `index`, which a quorum has reached. Return whether it advanced.
@@ -138,6 +157,8 @@ class Replication:
             return False
         self._log.commit_to(index)
         for node, progress in self._progress.items():
+            if node in self._pacing.due:
+                continue
             if max(self._awaited_by_all, self._awaited.get(node, 0)) > before or node in readers:
                 self._send(node, progress)
             else:
@@ -163,6 +184,8 @@ class Replication:
             self._progress[node].unreachable()
 
     def _send_pending(self, node: NodeId, progress: Progress) -> None:
+        if node in self._pacing.due and self._log.last_index - progress.next < BATCH_ENTRIES:
+            return
         while progress.next <= self._log.last_index and not progress.paused:
             self._send(node, progress)
 

@@ -87,6 +87,14 @@ def connect(context: FeatureContext) -> Feature:
     )
 
 
+def _is_dormant_near_a_voter(context: FeatureContext) -> bool:
+    members = context.consensus.members
+    full_voters = filter(members.may_lead, members.voters)
+    return context.segments.brick_set.is_presuming and (
+        not members.voters or any(map(context.peering.is_connected, full_voters))
+    )
+
+
 def _engine(context: FeatureContext) -> Engine:
     identity, admin, consensus = context.locations.identity, context.admin, context.consensus
     replica = Replica(StateFile(context.data_dir.path / ALERTS, context.key), SystemClock())
@@ -100,6 +108,7 @@ def _engine(context: FeatureContext) -> Engine:
             replica=replica,
             observer=observer,
             is_witness=cache(lambda: context.peering.is_witness),  # it may read a file
+            defers=lambda: _is_dormant_near_a_voter(context),
             call_node=context.peering.others.run_on_node,
         ),
         dispatcher=Dispatcher(

@@ -1,8 +1,7 @@
 """Wiring of the metadata load balancer."""
 
-import time
-
 from dwd.daemon.feature import Feature, FeatureContext
+from dwd.model.units import NS_PER_S
 from dwd.monitoring.sources import MonitoringSource
 from dwd.partitions.balance_commands import BalanceCommands
 from dwd.partitions.balance_monitor import BalanceMonitor
@@ -12,6 +11,7 @@ from dwd.partitions.cluster_balancing import ClusterBalancing
 from dwd.partitions.controller import Controller
 from dwd.servers.admin.server import bind
 from dwd.statemachine.schema.records import NodeRecord
+from dwd.system.host.wall_clock import SystemClock
 from dwd.wire.admin import balance as commands_balance
 
 
@@ -23,7 +23,7 @@ def connect(context: FeatureContext, controller: Controller) -> Feature:
         balanced=ClusterBalancing(context.metadata, context.groups, context.survey, controller, context.paths),
         is_enabled=lambda: context.metadata.state.partitions.in_use,
         node_count=lambda: max(len(_full_nodes(context)), 1),
-        now=time.time,
+        now=lambda: SystemClock().now_ns() / NS_PER_S,
     )
     commands, monitor = BalanceCommands(balancer), BalanceMonitor(balancer)
 

@@ -5,7 +5,7 @@ Drivers are connected to services only here and in dwd.daemon.node, dwd.daemon.s
 
 import os
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
-from functools import partial
+from functools import cached_property, partial
 from itertools import chain
 
 import attrs
@@ -21,6 +21,7 @@ from dwd.codec.encryption import SecretKey
 from dwd.codec.segment_frames import FrameCodec
 from dwd.codec.volume_identity import VolumeIdentity
 from dwd.daemon.config import ServeOptions
+from dwd.daemon.dormancy import Dormancy
 from dwd.daemon.feature import Feature, FeatureContext
 from dwd.daemon.group_host import dial_replica
 from dwd.daemon.operator_files import budget_file, mute_file
@@ -226,9 +227,19 @@ class Node:
     audit: AuditTrail
     replica: ReplicaService
 
+    @cached_property
+    def dormancy(self) -> Dormancy:
+        """The control of this node's dormancy."""
+        state, is_root = self.mount_services.metadata.state, not self.identity.group
+        return Dormancy(self.consensus, state, self.peering, self.bricks, self.space, self.mounts, is_root)
+
     async def run(self) -> None:
         """Run all background tasks. The first failure cancels the rest."""
+        self.mounts.before_hello = self.dormancy.wake
+        self.dormancy.review()  # before any link is opened
         async with trio.open_nursery() as nursery:
+            nursery.start_soon(self.dormancy.run)
+            nursery.start_soon(self.consensus.status.while_leading, self.dormancy.pace_learners)
             nursery.start_soon(self.run_for_fsck)
             for service in (self.mirroring, self.space, self.admin.health, self.admin.overview, self.geo):
                 nursery.start_soon(service.run)

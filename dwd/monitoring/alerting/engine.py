@@ -55,7 +55,7 @@ class Engine:
 
     async def _evaluate_when_due(self, nursery: trio.Nursery) -> None:
         await self._woken.wait_for_tick(PERIOD_S)
-        if not self.peers.is_witness() and await self._evaluate():
+        if not self.peers.abstains() and await self._evaluate():
             self.dispatcher.dispatch(nursery, self._changed)
         else:
             self._evaluator = None

@@ -36,7 +36,7 @@ class ObserveReport(Report, frozen=True, kw_only=True):
 
     observation: Observation
     state: State | None
-    is_witness: bool
+    is_witness: bool  # or it leaves the evaluation to others for another reason
     is_settled: bool
 
 
@@ -64,8 +64,13 @@ class Peers:
     replica: Replica
     observer: Observer
     is_witness: Callable[[], bool]
+    defers: Callable[[], bool] = bool  # to the voters, so that not every node polls all others without a leader
     call_node: Callable[[NodeId, str, bytes], Awaitable[bytes]]
     warmed_up: trio.Event = attrs.Factory(trio.Event)  # set once this node has had time to reach the others
+
+    def abstains(self) -> bool:
+        """Return whether this node leaves the evaluation to others even if there is no leader."""
+        return self.is_witness() or self.defers()
 
     def others(self, *, witnesses: bool = True) -> list[NodeId]:
         """Return the other members."""
@@ -112,7 +117,7 @@ class Peers:
         state = None if is_witness or request.digest == self.replica.digest else self.replica.state
         observation = self.observer.observe(request.metrics)
         return ObserveReport(
-            observation=observation, state=state, is_witness=is_witness, is_settled=self.warmed_up.is_set()
+            observation=observation, state=state, is_witness=self.abstains(), is_settled=self.warmed_up.is_set()
         )
 
     async def serve_merge(self, request: MergeRequest) -> Report:

@@ -5,7 +5,7 @@ loopback address. This prevents DNS rebinding, in which a web page reads these e
 under a name that resolves to 127.0.0.1.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from hmac import compare_digest
 from http import HTTPStatus
 from typing import Final
@@ -39,6 +39,7 @@ class MonitoringEndpoints:
     token: str | None  # None: no authentication
     dashboard: WebUi | None = None  # None: the web UI is disabled
     logins: LoginMonitor | None = None  # None: attempts are not recorded
+    before_scrape: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint
 
     async def handle(self, request: HttpRequest) -> HttpResponse | HttpStreamingResponse:
         """Return the response to a request."""
@@ -92,6 +93,7 @@ class MonitoringEndpoints:
         """Collect the readings without yielding, then render them in a worker thread."""
         if not self._may_read(request):
             return attrs.evolve(plain(HTTPStatus.UNAUTHORIZED), headers=(("WWW-Authenticate", "Bearer"),))
+        await self.before_scrape()
         readings, accept = self.readings(), request.headers.get("accept", "")
         body, kind = await trio.to_thread.run_sync(_page, readings, accept)
         return HttpResponse(HTTPStatus.OK, body, kind)

@@ -10,6 +10,7 @@ import errno
 from msgspec.structs import replace
 
 from dwd.model.cluster import NodeAdminState
+from dwd.model.cluster_version import LARGE_CLUSTERS
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import NodeId
 from dwd.model.limits import NODES_MAX, TOKENS_MAX
@@ -85,6 +86,11 @@ def put_token(state: State, op: PutToken) -> Done:
     return Done()
 
 
+def nodes_max(version: int) -> int:
+    """Return the number of nodes that a cluster may have at a cluster version."""
+    return NODES_MAX if version >= LARGE_CLUSTERS else 64
+
+
 def use_token(state: State, op: UseToken) -> Done:
     """Admit a node. The outcome's value is its id."""
     token = state.find_token(op.hash)
@@ -97,7 +103,7 @@ def use_token(state: State, op: UseToken) -> Done:
     if token.expires < state.time:
         raise NamespaceRefusal(errno.ETIME)
     _check_name(state, op.name, NodeId(0))
-    if sum(node.is_present for node in state.nodes()) >= NODES_MAX:
+    if sum(node.is_present for node in state.nodes()) >= nodes_max(state.version):
         raise NamespaceRefusal(errno.EOVERFLOW)
     number = _next_id(state)
     location = (op.name, op.address, op.region, op.zone, op.rack)

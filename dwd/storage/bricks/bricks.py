@@ -106,6 +106,9 @@ class Bricks:
         self.in_service = InServiceBricks(level, ())
         self._local_node = local_node
         self._entries: dict[BrickId, _BrickEntry] = {}
+        self._watched: dict[BrickId, _BrickEntry] = {}  # those that are probed and measured
+        self._presume: Callable[[BrickRecord], Brick] | None = None
+        self._has_changed = False  # since the last probe round
         self._online: dict[BrickId, Brick] = {}
         self._withheld_bytes: dict[int, int] = {}
         self._view: Mapping[BrickId, Brick] = MappingProxyType(self._online)
@@ -277,7 +280,7 @@ class Bricks:
         """Measure the space of every device. A device that times out keeps its previous values."""
         devices: set[int] = set()
         async with trio.open_nursery() as nursery:
-            for entry in self._entries.values():
+            for entry in self._watched.values():
                 if entry.brick is None or entry.is_measured or (entry.space and entry.space.device in devices):
                     continue
                 nursery.start_soon(self._measure, entry, entry.brick)
@@ -352,10 +355,35 @@ class Bricks:
         async with trio.open_nursery() as nursery:
             await run_loop("brick-probe", partial(self._probe_round, nursery))
 
+    def presume_remote(self, presume: Callable[[BrickRecord], Brick] | None) -> None:
+        """Stop watching the disks of other nodes and take them to be online, or with None, watch them again."""
+        self._presume = presume
+        self._notify_changed()
+
+    @property
+    def is_presuming(self) -> bool:
+        """Whether the condition and the space of other nodes' disks are unknown."""
+        return self._presume is not None
+
+    def watched(self) -> Collection[BrickId]:
+        """Return the bricks that are probed and measured."""
+        return self._watched.keys()
+
+    def _presume_online(self) -> None:
+        if self._presume is None or not self._has_changed:
+            return
+        for brick_id, entry in self._entries.items():
+            if brick_id not in self._watched:
+                entry.space = None
+                if entry.state.condition is not Condition.ONLINE:
+                    self._mark_online(entry, self._presume(entry.record), None)
+        self._has_changed = False
+
     async def _probe_round(self, nursery: trio.Nursery) -> None:
         after_error = self._probe_wakeup.clear()
         self._probe_intervals.begin_round(trio.current_time())
-        for entry in list(self._entries.values()):
+        self._presume_online()
+        for entry in list(self._watched.values()):
             if entry.probe_done is None and self._is_due(entry, after_error=after_error):
                 nursery.start_soon(self._run_probe, entry)
         self._assess_health()
@@ -441,7 +469,7 @@ class Bricks:
 
     def _assess_health(self) -> None:
         """Assess the online disks. A bucket is never suspected: it has no peers, and nothing could take its data."""
-        disks = ((brick_id, entry) for brick_id, entry in self._entries.items() if not is_bucket(brick_id))
+        disks = ((brick_id, entry) for brick_id, entry in self._watched.items() if not is_bucket(brick_id))
         online = {brick_id: entry for brick_id, entry in disks if entry.brick is not None}
         peers, now = (
             peer_medians({brick_id: entry.health.latency for brick_id, entry in online.items()}),
@@ -493,6 +521,12 @@ class Bricks:
             self._online.pop(brick_id, None)
 
     def _notify_changed(self) -> None:
+        self._watched = {
+            brick_id: entry
+            for brick_id, entry in self._entries.items()
+            if self._presume is None or entry.record.node == self._local_node or is_bucket(brick_id)
+        }
+        self._has_changed = True
         self.bucket = max(filter(is_bucket, self._entries), default=None)
         self.in_service = InServiceBricks(self._wanted_level, self.records().values())
         writable_domains = (entry.record.domain for entry in self._entries.values() if _takes_new(entry))

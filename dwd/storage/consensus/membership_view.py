@@ -1,6 +1,6 @@
 """View of the Raft group for membership management. Implements `cluster_ports.RaftGroup`."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 
 import trio
 
@@ -110,6 +110,10 @@ class GroupView:
         """
         self._node.propose_change(changes)
         self._drive_consensus()
+
+    def pace(self, idle: Collection[NodeId]) -> None:
+        """Name the learners that may be served slowly, if this node is the leader."""
+        self._node.pace(idle)
 
     def transfer(self, node: NodeId) -> None:
         """Start a leadership transfer. It has failed if this node is still leader after two election timeouts.

@@ -284,9 +284,9 @@ class GarbageCollector:
 
     async def _sweep_round(self) -> None:
         self._check_leadership()
-        for brick in list(self._segments.bricks):
+        for brick in list(self._segments.brick_set.watched()):
             if brick not in self._segments.bricks:
-                continue  # it went offline while others were being swept
+                continue  # it is offline
             first = self._is_new(brick)
             if first or self._is_due(brick):
                 self._schedule_recheck(brick, await self.sweep(brick, at_once=first))
@@ -300,7 +300,9 @@ class GarbageCollector:
         """Invalidate earlier sweeps while another node is the leader, because it may move shards."""
         if not self._role.leads():
             self._leftovers.clear()
-            self._swept = {brick: attrs.evolve(swept, leading=False) for brick, swept in self._swept.items()}
+            self._swept |= {
+                brick: attrs.evolve(swept, leading=False) for brick, swept in self._swept.items() if swept.leading
+            }
 
     def _is_new(self, brick: BrickId) -> bool:
         """Return whether the brick has come online since its last sweep."""

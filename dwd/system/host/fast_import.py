@@ -1,6 +1,6 @@
 """Fast imports, with the garbage collector disabled.
 
-Collections during import rescan every loaded object and free nothing. They would take a third of the startup time of a
+Collections during import rescan every loaded object and free little. They would take a third of the startup time of a
 command, daemon or mount.
 """
 
@@ -10,14 +10,17 @@ from contextlib import contextmanager
 
 
 @contextmanager
-def loading() -> Iterator[None]:
+def loading(*, collects: bool = False) -> Iterator[None]:
     """Disable garbage collection while importing. Use only at startup.
 
-    Objects that exist when the block exits are frozen and never collected.
+    Objects that exist when the block exits are frozen and never collected. A long-lived process sets `collects` to
+    free the classes that attrs has replaced, which take several megabytes.
     """
     gc.disable()
     try:
         yield
     finally:
+        if collects:
+            gc.collect()
         gc.freeze()
         gc.enable()

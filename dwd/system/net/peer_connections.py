@@ -263,6 +263,11 @@ class RpcConnection(OutboundConnection):
             self._put_if_supported(self._stream, self._number, needed, body)
             self.flush()
 
+    @property
+    def is_busy(self) -> bool:
+        """Whether a call awaits its reply."""
+        return bool(self._waiting)
+
     def _put_if_supported(self, stream: TlsStream, number: int, needed: int, body: bytes) -> None:
         """Queue a request, or fail it if the peer is too old: it would disconnect, failing all other calls."""
         if needed <= stream.protocol:

@@ -1,10 +1,12 @@
-"""Connections to all other nodes, for Raft messages and RPCs (the `Outbox` and `PeerCalls` ports).
+"""Connections to other nodes, for Raft messages and RPCs (the `Outbox` and `PeerCalls` ports).
 
 Nothing blocks, and every send queue is bounded. A stalled peer fills only its own queue and delays no other peer.
 """
 
-from collections.abc import Callable, Iterable, Mapping
+import math
+from collections.abc import Callable, Collection, Iterable, Mapping
 from functools import partial
+from typing import Final
 
 import attrs
 import trio
@@ -18,6 +20,8 @@ from dwd.system.net.peer_connections import RaftConnection, ReplyCallback, RpcCo
 from dwd.system.net.peer_dialer import PeerEndpoint
 from dwd.system.pki.credentials import Credentials
 from dwd.wire.peer_messages import PeerReply, PeerRequest
+
+_UNUSED_S: Final = 30.0  # after this, a link that need not be kept is closed
 
 
 @attrs.frozen
@@ -39,6 +43,7 @@ class _Link:
     raft: RaftConnection
     calls: RpcConnection
     scope: trio.CancelScope = attrs.field(factory=trio.CancelScope)
+    used_at: float = -math.inf
 
 
 class PeerLinks:
@@ -61,21 +66,42 @@ class PeerLinks:
         self._version = version
         self._group = group
         self._links: dict[NodeId, _Link] = {}
+        self._addresses: dict[NodeId, str] = {}
+        self._kept: Collection[NodeId] | None = None
         self._nursery: trio.Nursery | None = None
 
     def set_addresses(self, addresses: Mapping[NodeId, str]) -> None:
         """Set the complete list of peers and their HOST:PORT addresses, disconnecting any others."""
+        self._addresses = {node: address for node, address in addresses.items() if node != self._credentials.node}
+        self.keep(self._kept)
+
+    def keep(self, nodes: Collection[NodeId] | None) -> None:
+        """Keep links to these peers, or to all if None. Other links are opened on demand, and closed here if unused."""
+        self._kept, recently = nodes, trio.current_time() - _UNUSED_S
+        kept = self._addresses if nodes is None else nodes
         for node, link in list(self._links.items()):
-            if addresses.get(node) != link.raft.peer.address:
+            is_needed = node in kept or link.used_at > recently or link.calls.is_busy
+            if not is_needed or self._addresses.get(node) != link.raft.peer.address:
                 link.scope.cancel()
                 del self._links[node]
-        for node, address in addresses.items():
-            if node not in self._links and node != self._credentials.node:
-                peer = PeerEndpoint(node, address, self._group)
-                raft = RaftConnection(peer, self._credentials, partial(self._on_unreachable, node))
-                self._links[node] = link = _Link(raft, RpcConnection(peer, self._credentials))
-                link.raft.version = link.calls.version = self._version
-                self._start(link)
+        for node in kept:
+            self._open(node)
+
+    def _open(self, node: NodeId) -> _Link | None:
+        if node not in self._links and node in self._addresses:
+            peer = PeerEndpoint(node, self._addresses[node], self._group)
+            raft = RaftConnection(peer, self._credentials, partial(self._on_unreachable, node))
+            self._links[node] = link = _Link(raft, RpcConnection(peer, self._credentials))
+            link.raft.version = link.calls.version = self._version
+            self._start(link)
+        return self._links.get(node)
+
+    def _use(self, node: NodeId) -> _Link | None:
+        if self._kept is None:
+            return self._links.get(node)
+        if (link := self._open(node)) is not None:
+            link.used_at = trio.current_time()
+        return link
 
     def _start(self, link: _Link) -> None:
         if self._nursery is not None:
@@ -100,7 +126,7 @@ class PeerLinks:
         used: set[NodeId] = set()
         dropped: set[NodeId] = set()
         for message in messages:
-            link = self._links.get(message.to)
+            link = self._use(message.to)
             kept = link is not None and link.raft.put(message)
             (used if kept else dropped).add(message.to)
         for node in used:
@@ -115,7 +141,7 @@ class PeerLinks:
 
         `done` is called exactly once, with the reply and its payload, the peer's error, or Unreachable.
         """
-        link = self._links.get(node)
+        link = self._use(node)
         if link is None:
             done(Unreachable(f"node {node} is not a known peer"), b"")
         else:
@@ -171,6 +197,11 @@ class PeerLinks:
         """Return the newest cluster version that a peer supports, or None if it is not connected."""
         link = self._links.get(node)
         return None if link is None else link.calls.supports
+
+    def is_connected(self, node: NodeId) -> bool:
+        """Return whether a peer is connected. One to which no link is kept is presumed to be reachable."""
+        link = self._links.get(node)
+        return node in self._addresses if link is None else link.raft.is_up and link.calls.is_up
 
     def connected(self) -> frozenset[NodeId]:
         """Return the peers that are currently connected."""

@@ -22,6 +22,7 @@ NAMES = [
     "warmup",
     "takeover",
     "many_mounts",
+    "nodes",
     "compare",
     "workloads",
     "sparse",

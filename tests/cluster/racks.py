@@ -1,0 +1,34 @@
+"""Large clusters, whose nodes are spread over racks."""
+
+from concurrent.futures import ThreadPoolExecutor
+from typing import Final
+
+from tests.cluster.machines import Cluster, Machine
+from tests.mount.volume import wait_until
+
+RACKS: Final = 10
+
+
+def rack_of(machine: Machine) -> str:
+    """Return the name of a node's rack."""
+    return f"r{int(machine.name[1:]) % RACKS}"
+
+
+def grow_to(cluster: Cluster, count: int, *options: str) -> None:
+    """Start nodes until there are `count`, and wait for their bricks. `options` are passed to `dwd init`."""
+    if not cluster.machines:
+        first = cluster.machine()
+        first.init("--rack", rack_of(first), *options)
+        first.serve()
+    first, added = cluster.machines[0], [cluster.machine() for _ in range(len(cluster.machines), count)]
+    for machine in added:
+        machine.join(first.token(), "--rack", rack_of(machine))
+    with ThreadPoolExecutor(2) as pool:
+        list(pool.map(Machine.serve, added))
+    bricks = sum(len(machine.bricks) for machine in cluster.machines)
+    wait_until(lambda: online_bricks(first) == bricks, "all bricks are online", 300)
+
+
+def online_bricks(machine: Machine) -> int:
+    """Return the number of bricks that a node reports as online."""
+    return sum(brick["state"] == "online" for brick in machine.request("status", check=False)["bricks"])

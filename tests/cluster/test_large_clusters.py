@@ -1,0 +1,102 @@
+"""Clusters with many storage nodes, on real daemons."""
+
+import os
+import signal
+from collections import Counter
+from pathlib import Path
+from random import Random
+
+import pytest
+
+from tests.cluster.racks import RACKS, grow_to, online_bricks, rack_of
+from tests.mount.volume import durably, wait_until
+from tests.partitions.volumes import digests
+
+pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.long, pytest.mark.duration(400)]
+
+
+def with_role(cluster, *roles, via=None):
+    return [cluster.machines[row["id"] - 1] for row in cluster.members(via) if row["role"] in roles]
+
+
+def dialed_by(machine, cluster):
+    """Return the nodes to whose peer port a daemon has a connection."""
+    sockets = {os.path.realpath(path).rpartition("/")[2] for path in Path(f"/proc/{machine.pid}/fd").iterdir()}
+    rows = [line.split() for line in Path("/proc/net/tcp").read_text().splitlines()[1:]]
+    ports = {int(row[2].rpartition(":")[2], 16) for row in rows if f"socket:[{row[9]}]" in sockets}
+    return {other for other in cluster.machines if other.port in ports}
+
+
+def shards_of(machine):
+    return {path.name for brick in machine.bricks for path in brick.rglob("[0-9a-f]" * 16 + ".*")}
+
+
+def write(directory, files):
+    directory.mkdir(exist_ok=True)
+    for number in range(files):
+        durably(directory / f"f{number}", Random(f"{directory.name}{number}").randbytes(2 << 20))
+    return digests(directory)
+
+
+def test_100_nodes_spread_their_data_survive_the_loss_of_a_rack_and_balance_predictively(clusters):
+    cluster = clusters()
+    grow_to(cluster, 100, "--tier", "hyperscale")
+    first = cluster.machines[0]
+    mode = first.request("balance mode")
+    assert (mode["mode"], mode["strategy"], mode["nodes"]) == ("intelligent", "predictive", 100)
+    assert len(with_role(cluster, "learner")) == 95
+
+    (first.mount() / "t").mkdir()
+    first.request("partition enable", "/t", "--yes")
+    content = {name: write(first.path / "t" / name, 25) for name in "ab"}
+    first.request("partition split", "/t/b")
+    first.unmount()
+    shards = [(machine, name.partition(".")[0]) for machine in cluster.machines for name in shards_of(machine)]
+    assert set(Counter(segment for _, segment in shards).values()) == {16 + 4}
+    assert max(Counter((rack_of(machine), segment) for machine, segment in shards).values()) == 20 // RACKS
+    assert len({machine for machine, _ in shards}) >= 95
+
+    rack = rack_of(cluster.leader())
+    survivor = next(machine for machine in reversed(with_role(cluster, "learner")) if rack_of(machine) != rack)
+    for machine in cluster.machines:
+        if rack_of(machine) == rack:
+            machine.kill()
+    top = survivor.mount("-o", "timeout=120") / "t"
+    for name, expected in content.items():
+        assert digests(top / name) == expected
+        assert write(top / name / "later", 2)
+    assert online_bricks(survivor) == 180
+
+    def voters():
+        return [node for node in with_role(cluster, "leader", "voter", via=survivor) if rack_of(node) != rack]
+
+    wait_until(lambda: len(voters()) == 5, "a storage node replaces the lost voter", 180)
+
+
+def test_a_dormant_node_knows_only_the_voters_removes_no_shard_and_wakes_for_a_command(clusters):
+    cluster = clusters()
+    grow_to(cluster, 9)
+    first, (*_, lost, outdated, asked) = cluster.machines[0], with_role(cluster, "learner")
+    voters = set(with_role(cluster, "leader", "voter"))
+    wait_until(lambda: dialed_by(asked, cluster) == voters, "it is connected to the voters only", 60)
+
+    content = write(first.mount() / "d", 12)
+    outdated.kill()  # it has the last shards, but not yet their records
+    shards = shards_of(outdated)
+    assert shards
+    first.unmount()
+    pids = [voter.pid for voter in voters]
+    try:
+        for pid in pids:
+            os.kill(pid, signal.SIGSTOP)
+        outdated.serve()
+        wait_until(lambda: "DWFS_NO_LEADER" in outdated.health_codes(), "it runs with its outdated state")
+    finally:
+        for pid in pids:
+            os.kill(pid, signal.SIGCONT)
+    assert digests(outdated.mount() / "d") == content
+    assert shards_of(outdated) >= shards
+
+    lost.kill()
+    assert online_bricks(asked) == 16
+    assert [row["name"] for row in cluster.members(asked) if not row["connected"]] == [lost.name]
