@@ -29,6 +29,7 @@ DIRECT_READS: Final = 7  # MapShards
 MANY_HOSTS: Final = 7  # sessions that survive a takeover
 SCOPED_TOKENS: Final = 7  # OpenScopedSession and Confine
 LARGE_CLUSTERS: Final = 7  # more than 64 nodes, and fewer heartbeats to idle learners
+WRITE_FENCES: Final = 7  # SetFence, CheckFences and ReportWriters
 LOCATED_READS: Final = 7  # Locate, OpenReader and ReadLocated
 FINGERPRINTS: Final = 7  # GetFingerprints
 COMBINED_FEATURES: Final = 7  # snapshots, seals, quotas, file operations and buckets in a volume with regions

@@ -31,6 +31,7 @@ from dwd.model.limits import (
 from dwd.model.mount_audit import LINKS_MAX
 from dwd.model.space_grants import GRANT_BYTES_MAX
 from dwd.model.trace import SPAN_BYTES, TRACE_BYTES, SpanKind
+from dwd.model.write_fences import WRITERS_MAX
 from dwd.statemachine.schema.commands import (
     FileData,
     LeaveWhiteout,
@@ -66,6 +67,7 @@ from dwd.wire.messages import (
     PROTOCOL_VERSION,
     Access,
     Batch,
+    CheckFences,
     FindData,
     GetInode,
     GetLock,
@@ -84,7 +86,9 @@ from dwd.wire.messages import (
     ReadHashes,
     ReadNeighbors,
     ReadTree,
+    ReportWriters,
     Request,
+    SetFence,
     Spans,
     Store,
 )
@@ -147,6 +151,12 @@ def check_request(request: Request) -> None:  # noqa: C901, PLR0912, PLR0915 - o
                 _within("inode", number, 0, _NUMBER_MAX)
         case GetPartitionQuota(number=number) | ReadNeighbors(number=number):
             _within("inode", number, 0, _NUMBER_MAX)
+        case SetFence(number=number) | CheckFences(number=number):
+            _within("inode", number, 0, _NUMBER_MAX)
+        case ReportWriters():
+            _within("number of files", len(request.numbers), 0, WRITERS_MAX)
+            for number in request.numbers:
+                _within("inode", number, 0, _NUMBER_MAX)
         case OpenGroup():
             _within("protocol", request.protocol, PROTOCOL_VERSION, PROTOCOL_VERSION)
             _within("label length", len(request.label), 0, LABEL_CHARACTERS_MAX)

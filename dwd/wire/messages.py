@@ -18,6 +18,7 @@ from dwd.model.limits import DIRECTORY_PAGE_ENTRIES_MAX
 from dwd.model.mount_audit import Action, AuditPolicy, Principal
 from dwd.model.scope import Scope
 from dwd.model.trace import CONTEXT_BYTES, Span
+from dwd.model.write_fences import FenceStage
 from dwd.statemachine.namespace.prefetch import TreeDirectory
 from dwd.statemachine.namespace.queries import ListedEntry, ListedRow
 from dwd.statemachine.schema.commands import (
@@ -353,6 +354,26 @@ class GetLock(msgspec.Struct, frozen=True, array_like=True, tag=20):
     wanted: FileLock
 
 
+class SetFence(msgspec.Struct, frozen=True, array_like=True, tag=115):
+    """Begin a stage of the write fence on a directory that is being imported, unless it is None. Reply: FenceStatus."""
+
+    number: InodeNumber
+    stage: FenceStage | None
+
+
+class CheckFences(msgspec.Struct, frozen=True, array_like=True, tag=116):
+    """Ask which write fence covers an inode. Reply: FenceStatus, with only the stage."""
+
+    number: InodeNumber
+
+
+class ReportWriters(msgspec.Struct, frozen=True, array_like=True, tag=117):
+    """Answer FencesChanged: all changes have been sent, except to these open files. Reply: Acknowledged."""
+
+    rounds: tuple[int, ...]
+    numbers: tuple[InodeNumber, ...]
+
+
 class Flushed(msgspec.Struct, frozen=True, array_like=True, tag=22):
     """Confirm a FlushRequested: the mount has sent all that it had buffered by then. Reply: Acknowledged."""
 
@@ -444,6 +465,9 @@ Request: TypeAlias = (
     | ReadHashes
     | GetLock
     | Flushed
+    | SetFence
+    | CheckFences
+    | ReportWriters
     | OpenSnapshot
     | GetPartitionQuota
     | GetPartitionMap
@@ -581,6 +605,15 @@ class Hashes(msgspec.Struct, frozen=True, array_like=True, tag=46):
     hashes: tuple[int, ...]
     complete: bool
     seed: int  # may change: a volume that joins a region group adopts the group's seed
+
+
+class FenceStatus(msgspec.Struct, frozen=True, array_like=True, tag=118):
+    """The state of a write fence."""
+
+    stage: FenceStage
+    awaited: str = ""  # a mount that has not answered
+    writer: str = ""  # a mount that has a file of the tree open for writing
+    file: InodeNumber = InodeNumber(0)  # that file, or its directory if it has no name yet
 
 
 class Value(msgspec.Struct, frozen=True, array_like=True, tag=35):
@@ -725,6 +758,7 @@ _QueryReply: TypeAlias = (
 Reply: TypeAlias = (
     Welcome
     | SnapshotOpened
+    | FenceStatus
     | _QueryReply
     | LockFound
     | PartitionMap
@@ -822,6 +856,13 @@ class AuditChanged(msgspec.Struct, frozen=True, array_like=True, tag=76):
 
 
 # notifications unrelated to any request
+class FencesChanged(msgspec.Struct, frozen=True, array_like=True, tag=119):
+    """Notice that the write fences have changed. The mount sends ReportWriters if there are `rounds`."""
+
+    are_raised: bool  # a change outside partitions needs CheckFences first
+    rounds: tuple[int, ...]
+
+
 MountNotification: TypeAlias = (
     Recall
     | Orphaned
@@ -831,6 +872,7 @@ MountNotification: TypeAlias = (
     | LocksAvailable
     | LocksLost
     | FlushRequested
+    | FencesChanged
     | SpaceChanged
 )
 Push: TypeAlias = MountNotification | Logged | CacheInvalidated | PartitionsChanged | AuditChanged

@@ -1,8 +1,8 @@
 """`dwfs import`: replace an ordinary directory with a partition that has the same contents (ADR 63).
 
 A partition is part of its inode numbers, so the files must be copied. The copy is made in a hidden sibling and then
-exchanged with the directory atomically. Those two names are all the state, so repeating the command resumes it. The
-original is never deleted: a program that still has one of its files open would write into nothing.
+exchanged with the directory atomically. Those two names are all the state, so repeating the command resumes it. A
+write fence stops all changes to the original before the last comparison, and keeps it read-only afterward.
 """
 
 import argparse
@@ -14,6 +14,7 @@ import sys
 import time
 from collections.abc import Iterator
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -25,17 +26,21 @@ from dwd.model.escaping import shown_name
 from dwd.model.limits import NAME_BYTES_MAX
 from dwd.model.partition_ids import partition_of
 from dwd.model.units import MIB
+from dwd.model.write_fences import ORIGINAL, STAGING, FenceStage
 from dwd.system.host.user_files import user_path
 from dwfs.cli.diagnostics_client import mounts_of
 from dwfs.cli.preflight import absolute
 from dwfs.cli.tree_copy import DIRECTORY, TreeCopy, TreeSummary, copy_attributes, opened
+from dwfs.cli.tree_fence import TreeFence
 
-_STAGING: Final = b".%s.importing"
-_ORIGINAL: Final = b"%s.before-import"
 _PASSES_MAX: Final = 5
 _PROGRESS_S: Final = 2.0
 _RENAME_NOREPLACE: Final = 1
 _RENAME_EXCHANGE: Final = 2
+_UNFENCED_NOTE: Final = (
+    "open files were not checked, so a program may still write to the original; the check needs a mount of this "
+    "release and `dwd upgrade finalize`"
+)
 _SETTINGS_NOTE: Final = "a quota, protection or read level that was set on or below the original must be set again"
 
 
@@ -62,11 +67,19 @@ class ImportReport(msgspec.Struct, frozen=True):
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the command's arguments."""
     parser.epilog = (
-        "Stop the programs that use the directory first. The original is kept as NAME.before-import. Repeat the "
+        "Stop the programs that use the directory first. The original is kept, read-only, as NAME.before-import. "
+        "Repeat the "
         "command to resume it. Exit code: 1 if the original was changed during the switch."
     )
     parser.add_argument(
         "paths", nargs="+", type=user_path, metavar="DIR", help="a directory in a partitioned directory, on a mount"
+    )
+    parser.add_argument(
+        "--wait",
+        type=int,
+        default=2,
+        metavar="SECONDS",
+        help="how long to wait for files that are open for writing to be closed (default: %(default)s)",
     )
     parser.add_argument("--dry-run", action="store_true", help="show how much would be copied")
     parser.add_argument("--json", action="store_true", help="print one JSON object on stdout")
@@ -79,7 +92,7 @@ def run(parsed: argparse.Namespace) -> ImportReport:
         try:
             mounts_of(str(path))
             with opened(os.fsencode(path.parent), DIRECTORY) as parent:
-                results.append(_Import(path, parent).run(dry_run=parsed.dry_run))
+                results.append(_Import(path, parent, parsed.wait).run(dry_run=parsed.dry_run))
         except OSError as error:
             raise Refusal(f"cannot import {shown_name(os.fsencode(path))}: {error.strerror}") from error
     return ImportReport(tuple(results), parsed.dry_run)
@@ -107,6 +120,7 @@ class _Import:
 
     _path: Path
     _parent: int
+    _wait_s: float
     _shown_at: float = attrs.field(factory=time.monotonic)
 
     @property
@@ -127,23 +141,23 @@ class _Import:
             raise Refusal(f"{self._shown()} is not a directory")
         if partition_of(os.fstat(self._parent).st_ino):
             raise Refusal(f"{self._shown()} is inside a partition, and partitions cannot be nested")
-        if len(_ORIGINAL % self._name) > NAME_BYTES_MAX:
+        if len(ORIGINAL % self._name) > NAME_BYTES_MAX:
             raise Refusal(f"the name of {self._shown()} leaves no space for a suffix; rename it for the import")
-        staged = self._find(_STAGING)
+        staged = self._find(STAGING)
         if partition_of(status.st_ino) and (staged is None or partition_of(staged.st_ino)):
             return ImportedDirectory(self._shown())
-        if self._find(_ORIGINAL) is not None:
-            raise Refusal(f"{self._shown(_ORIGINAL)} exists, and the original would get that name; rename or remove it")
+        if self._find(ORIGINAL) is not None:
+            raise Refusal(f"{self._shown(ORIGINAL)} exists, and the original would get that name; rename or remove it")
         with opened(self._name, DIRECTORY, self._parent) as source:
             summary = TreeSummary().add(source)
-            result = ImportedDirectory(
-                self._shown(), not dry_run, self._shown(_ORIGINAL), summary.entries, summary.size
-            )
+            result = ImportedDirectory(self._shown(), not dry_run, self._shown(ORIGINAL), summary.entries, summary.size)
             if dry_run:
                 return msgspec.structs.replace(result, warnings=(_SETTINGS_NOTE,))
             if not partition_of(status.st_ino):  # otherwise an earlier run has made the exchange
                 result = self._replace(source, summary, result)
-        self._rename(_STAGING, _ORIGINAL, _RENAME_NOREPLACE)
+        with opened(STAGING % self._name, DIRECTORY, self._parent) as original:
+            TreeFence(original, self._shown(), self._wait_s).begin(FenceStage.RETIRED)
+        self._rename(STAGING, ORIGINAL, _RENAME_NOREPLACE)
         return msgspec.structs.replace(result, warnings=(*result.warnings, _SETTINGS_NOTE))
 
     def _replace(self, source: int, summary: TreeSummary, result: ImportedDirectory) -> ImportedDirectory:
@@ -151,43 +165,56 @@ class _Import:
             self._lock(target)
             os.fchown(target, os.geteuid(), os.getegid())
             os.fchmod(target, 0o700)
-            copied = 0
-            for _ in range(_PASSES_MAX):
-                copy = TreeCopy(source, target, lambda done: self._show_progress(done, summary.size))  # noqa: B023
-                copy.run()
-                copied += copy.copied
-                before, summary = summary, TreeSummary().add(source)
-                if copy.is_clean and summary.digest.digest() == before.digest.digest():
-                    break
-            else:
-                raise Overloaded(
-                    f"{self._shown()} keeps changing; stop the programs that use it, and repeat the command"
-                )
-            copy_attributes(source, target, os.fstat(source))
-            os.fsync(target)
-            self._rename(b"%s", _STAGING, _RENAME_EXCHANGE)
-        is_changed = TreeSummary().add(source).digest.digest() != summary.digest.digest()
+            fence = TreeFence(source, self._shown(), self._wait_s)
+            try:
+                copy, summary = self._copy_and_freeze(source, target, fence, summary)
+                copy_attributes(source, target, os.fstat(source))
+                os.fsync(target)
+                self._rename(b"%s", STAGING, _RENAME_EXCHANGE)
+            finally:
+                is_replaced = partition_of(os.lstat(self._name, dir_fd=self._parent).st_ino)
+                if not is_replaced:
+                    fence.begin(FenceStage.LIFTED)
+        is_changed = not TreeSummary().add(source).matches(summary)
         warnings = (
             (is_changed, f"a program changed the original during the switch; compare it with {self._shown()}"),
+            (not fence.is_supported, _UNFENCED_NOTE),
             (copy.outside_links, f"{copy.outside_links} files had hard links elsewhere, and are now separate copies"),
         )
         return msgspec.structs.replace(
             result,
             entries=summary.entries,
             bytes=summary.size,
-            copied=copied,
+            copied=copy.copied,
             original_changed=is_changed,
             warnings=tuple(text for applies, text in warnings if applies),
         )
 
+    def _copy_and_freeze(
+        self, source: int, target: int, fence: TreeFence, summary: TreeSummary
+    ) -> tuple[TreeCopy, TreeSummary]:
+        """Copy until the frozen original equals the copy. Return the last pass, with the count of all, and the tree."""
+        copied = 0
+        for _ in range(_PASSES_MAX):
+            fence.wait_for_writers()  # this also ends the freeze of an earlier pass or run
+            copy = TreeCopy(source, target, partial(self._show_progress, total=summary.size))
+            copy.run()
+            copy.copied = copied = copied + copy.copied
+            before, summary = summary, TreeSummary().add(source)
+            if copy.is_clean and summary.matches(before) and fence.freeze():
+                summary = TreeSummary().add(source)
+                if summary.matches(before):
+                    return copy, summary
+        raise Overloaded(f"{self._shown()} keeps changing; stop the programs that use it, and repeat the command")
+
     def _make_staging(self) -> bytes:
-        name = _STAGING % self._name
-        if is_new := self._find(_STAGING) is None:
+        name = STAGING % self._name
+        if is_new := self._find(STAGING) is None:
             os.mkdir(name, 0o700, dir_fd=self._parent)
         if partition_of(os.lstat(name, dir_fd=self._parent).st_ino):
             return name
         if not is_new:
-            raise Refusal(f"{self._shown(_STAGING)} exists and is not a partition; rename or remove it")
+            raise Refusal(f"{self._shown(STAGING)} exists and is not a partition; rename or remove it")
         os.rmdir(name, dir_fd=self._parent)
         raise Refusal(f"new directories next to {self._shown()} do not become partitions; see `dwd partition enable`")
 

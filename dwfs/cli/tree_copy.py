@@ -44,6 +44,18 @@ def _entries(directory: int, path: bytes) -> dict[bytes, os.stat_result]:
     return found
 
 
+def path_of(directory: int, number: int, path: bytes = b".") -> bytes | None:
+    """Return a path of an inode below a directory, or None. Raises OSError."""
+    for name, status in _entries(directory, path).items():
+        if status.st_ino == number:
+            return path + b"/" + name
+        if stat.S_ISDIR(status.st_mode):
+            with suppress(FileNotFoundError), opened(name, DIRECTORY, directory) as below:
+                if found := path_of(below, number, path + b"/" + name):
+                    return found
+    return None
+
+
 def _version(status: os.stat_result) -> bytes:
     return b"%d %d %d %d\0" % (status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns)
 
@@ -55,6 +67,10 @@ class TreeSummary:
     entries: int = 0
     size: int = 0
     digest: xxhash.xxh3_128 = attrs.field(factory=xxhash.xxh3_128)
+
+    def matches(self, other: "TreeSummary") -> bool:
+        """Return whether nothing has changed between two summaries."""
+        return self.digest.digest() == other.digest.digest()
 
     def add(self, directory: int, path: bytes = b".") -> "TreeSummary":
         """Add everything below a directory. Raises OSError."""

@@ -40,6 +40,7 @@ from dwd.wire.messages import (
     CacheInvalidated,
     Changed,
     Failed,
+    FencesChanged,
     FlushRequested,
     Granted,
     LeasesRecalled,
@@ -78,6 +79,7 @@ _EXPIRY_PERIOD_S: Final = 0.25
 _STORE_SLEEP_FACTOR: Final = 4  # 8 ms, which covers a cluster's commit; only while no other task waits for a reply
 _PUSHES: Final = (
     Recall,
+    FencesChanged,
     Orphaned,
     Granted,
     LeasesRecalled,

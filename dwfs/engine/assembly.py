@@ -53,6 +53,7 @@ from dwfs.engine.sync import MountSync
 from dwfs.engine.unnamed_files import UnnamedFiles
 from dwfs.engine.upload_areas import UploadAreas
 from dwfs.engine.warmup import Warmer
+from dwfs.engine.write_fences import WriteFences
 
 
 class _Common(TypedDict):
@@ -80,6 +81,7 @@ class Engine:
         self._gate = JournalGate(client, self.journal)
         client.order_after(self._gate)
         self.inodes = Inodes(client, self.coherence, self.dirty)
+        self.fences = WriteFences(client, read_only=options.read_only)
         self._speculative = SpeculativeState(self.inodes.cache, self.names)
         self.kernel = KernelCache(self.coherence, self.inodes.cache, self.names, self.references)
         common = _Common(client=client, coherence=self.coherence, inodes=self.inodes)
@@ -97,7 +99,17 @@ class Engine:
         self.upload_areas = UploadAreas(client, self.namespace)
         self._add_journal_services(client, options)
         listener.introduce(
-            (client, self.orphans, self.flusher, self.feeder, self._writeback, self.leasing, self.locks, self.kernel)
+            (
+                client,
+                self.orphans,
+                self.flusher,
+                self.feeder,
+                self._writeback,
+                self.leasing,
+                self.locks,
+                self.kernel,
+                self.fences,
+            )
         )
 
     def confine(self, scope: Scope) -> None:
@@ -117,6 +129,7 @@ class Engine:
         await nursery.start(self.flusher.run)
         await nursery.start(self._sender.run, self._replay)
         nursery.start_soon(self.lost_and_found.run)
+        nursery.start_soon(self.fences.run, self._writers, self._send_changes)
         for part in (self.feeder, self.orphans, self.listener, self.leasing, self.appender, self.pages, self.locks):
             nursery.start_soon(part.run)
         if self._subdir or self.root != ROOT:
@@ -126,6 +139,16 @@ class Engine:
             except BadConfig:
                 await self._client.call(Goodbye())
                 raise
+
+    def _writers(self) -> list[InodeNumber]:
+        """Return the files that are open for writing, and the directories of those that have no name yet."""
+        files = filter(self.handles.is_open_for_writing, self.references.open_numbers())
+        return [self.unnamed.directory_of(number) or number for number in files]
+
+    async def _send_changes(self) -> None:
+        await self.appender.send_all_held()
+        await self.flusher.send_closed()
+        await self.flusher.send_journal(self._client)
 
     async def _drop_attributes(self, numbers: Sequence[InodeNumber]) -> None:
         if self.root != ROOT:  # the kernel knows the mount's root as inode 1
@@ -183,6 +206,7 @@ class Engine:
         )
         self.files = Files(
             **common,
+            fences=self.fences,
             options=options,
             dirty=dirty,
             journal=self.journal,
@@ -277,6 +301,7 @@ class Engine:
             files=self.files,
             directories=self.directories,
             shared=self.shared,
+            fences=self.fences,
             first_use=first_use,
             sync=self.sync,
             quotas=self.quotas,

@@ -40,6 +40,7 @@ from dwfs.engine.quotas import Quotas
 from dwfs.engine.read_path import ReadPath
 from dwfs.engine.sync import MountSync
 from dwfs.engine.timestamps import stamp
+from dwfs.engine.write_fences import WriteFences
 
 _PRIVILEGES: Final = stat.S_ISUID | stat.S_ISGID
 CAPABILITIES: Final = b"security.capability"
@@ -69,6 +70,7 @@ class Files:
         lost: LostLocks,
         sync: MountSync,
         quotas: Quotas,
+        fences: WriteFences,
         drop_attributes: DropAttributes,
     ) -> None:
         self._client = client
@@ -87,6 +89,7 @@ class Files:
         self._pages = pages
         self._lost_locks = lost
         self._quotas = quotas
+        self._fences = fences
         self._drop_attributes = drop_attributes
         self._record_change = sync.changed
         self.maps_direct = False  # whether the kernel allows shared mappings of handles that use direct I/O
@@ -108,7 +111,12 @@ class Files:
                 await self._inodes.get_to_write(number)
         elif self._handles.is_open_for_writing(number) and await self._is_sealed(number):
             self._handles.refused.add(number)  # an older mapping may have changed the kernel's pages
-        is_emptied = bool(flags & os.O_TRUNC) and await self._truncate_at_open(number, privileged, is_member)
+        if self._fences.are_raised and flags & (os.O_ACCMODE | os.O_TRUNC):
+            await self._fences.check((number,))
+        is_emptied = False
+        if flags & os.O_TRUNC:
+            with self._fences.admitted:
+                is_emptied = await self._truncate_at_open(number, privileged, is_member)
         fh = self.opened(number, flags, opener)
         if is_emptied:
             self._handles.expose((number,))

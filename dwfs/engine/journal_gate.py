@@ -17,7 +17,9 @@ from dwfs.cache.journal import Batch, Journal, may_discard_data
 from dwfs.client.calls import Call
 from dwfs.client.client import Client
 
-_UNORDERED: Final = frozenset({wire.ReadNeighbors, wire.Renew, wire.Measured, wire.Spans, wire.GetPartitionMap})
+_UNORDERED: Final = frozenset(
+    {wire.ReadNeighbors, wire.CheckFences, wire.Renew, wire.Measured, wire.Spans, wire.GetPartitionMap}
+)
 _INODE_READS: Final = (
     wire.GetInode,
     wire.Read,

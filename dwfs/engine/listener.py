@@ -22,6 +22,7 @@ from dwd.model.invariants import invariant
 from dwd.system.runtime.background import run_loop
 from dwd.system.runtime.waiting import Wakeup
 from dwd.wire.messages import (
+    FencesChanged,
     Flushed,
     FlushRequested,
     Granted,
@@ -48,13 +49,14 @@ from dwfs.engine.locks import FileLocks
 from dwfs.engine.metadata_writeback import MetadataWriteback
 from dwfs.engine.orphans import Orphans
 from dwfs.engine.page_cache_fill import PageCacheFiller
+from dwfs.engine.write_fences import WriteFences
 
 _GRANT_DELAY_S: Final = 0.1  # delay before a grant takes effect
 _FLUSH_S_MAX: Final = 14.0  # together with the cache lifetime, fits within the daemon's recall timeout
 _DELEGATIONS_MAX_S: Final = 1.0  # likewise; a delegation that has not ended still excludes other mounts
 
 _Parts: TypeAlias = tuple[
-    Client, Orphans, Flusher, PageCacheFiller, MetadataWriteback, LeaseManager, FileLocks, KernelCache
+    Client, Orphans, Flusher, PageCacheFiller, MetadataWriteback, LeaseManager, FileLocks, KernelCache, WriteFences
 ]
 
 log = logging.getLogger("dwfs.engine")
@@ -104,7 +106,7 @@ class Listener:
 
     def welcomed(self, welcome: Welcome) -> None:
         """Handle a new connection. Other mounts may have changed anything while disconnected."""
-        _, orphans, flusher, _, writeback, leasing, locks, _ = self._require_components()
+        _, orphans, flusher, _, writeback, leasing, locks, *_ = self._require_components()
         self.coherence.version = welcome.version
         writeback.welcomed(welcome)
         writeback.forget()
@@ -119,7 +121,7 @@ class Listener:
         orphans.add(welcome.orphans)
         locks.verify()
 
-    def pushed(self, push: MountNotification) -> None:
+    def pushed(self, push: MountNotification) -> None:  # noqa: C901, PLR0912 - one case per notification
         """Handle a notification from the daemon."""
         match push:
             case Orphaned(numbers=numbers):
@@ -145,6 +147,8 @@ class Listener:
                 self._require_components()[6].available(number)
             case LocksLost():
                 self._require_components()[6].verify()
+            case FencesChanged():
+                self._require_components()[8].update(push)
             case FlushRequested(number=request):
                 self._enqueue(partial(self._flush, request))
             case _:
@@ -189,7 +193,7 @@ class Listener:
                 log.warning("could not acknowledge the flush request to the daemon: %s", error)
 
     async def _release_caches(self) -> None:
-        _, _, flusher, filler, writeback, _, locks, kernel = self._require_components()
+        _, _, flusher, filler, writeback, _, locks, kernel, _ = self._require_components()
         with trio.move_on_after(_FLUSH_S_MAX):
             await flusher.send_closed()
             await writeback.drain()

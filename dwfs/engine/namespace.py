@@ -49,6 +49,7 @@ from dwfs.engine.orphans import Orphans
 from dwfs.engine.quotas import Quotas
 from dwfs.engine.shared_directories import SharedDirectories
 from dwfs.engine.sync import MountSync
+from dwfs.engine.write_fences import WriteFences
 
 _XATTR_PREFIXES: Final = (b"user.", b"trusted.", b"security.")
 _ACCESS_ACL: Final = b"system.posix_acl_access"
@@ -83,6 +84,7 @@ class Namespace:
         first_use: FirstUse,
         sync: MountSync,
         quotas: Quotas,
+        fences: WriteFences,
     ) -> None:
         self._client = client
         self._options = options
@@ -99,6 +101,7 @@ class Namespace:
         self._torn = handles.torn
         self._files = files
         self._quotas = quotas
+        self._fences = fences
         self._directories = directories
         self._shared = shared
         self._first_use = first_use
@@ -142,6 +145,8 @@ class Namespace:
     async def make(self, node: MakeNode) -> Inode:
         """Create a file, directory, symbolic link or special file under an unused name."""
         _check_name(node.name)
+        if self._fences.are_raised:
+            await self._fences.check_change(node)
         if self._shared.contended and stat.S_ISREG(node.mode) and (done := self._shared.create(node)) is not None:
             self._record_change()
             self._references.record_lookup(done.inodes[0].number)
@@ -221,11 +226,14 @@ class Namespace:
         check_same(move.parent, move.new_parent)
         if isinstance(move, LeaveWhiteout) and not self._client.leaves_whiteouts:
             raise NamespaceRefusal(errno.EINVAL, "the daemon is older than this mount")
-        has_data = len(self._dirty) or self._torn
-        if has_data and not self._is_journaled(move):
-            move, has_data = await self._flush_before_rename(move), False
-        if await self._write_back(move) is None:
-            await self._send(await self._flush_before_rename(move) if has_data else move)
+        if self._fences.are_raised:
+            await self._fences.check_change(move)
+        with self._fences.admitted:
+            has_data = len(self._dirty) or self._torn
+            if has_data and not self._is_journaled(move):
+                move, has_data = await self._flush_before_rename(move), False
+            if await self._write_back(move) is None:
+                await self._send(await self._flush_before_rename(move) if has_data else move)
         self._directories.replaced(move.new_parent)
         self._directories.replaced(move.parent)
 
@@ -367,7 +375,10 @@ class Namespace:
         return True
 
     async def _mutate(self, operation: NamespaceOperation, *, by_daemon: bool = False) -> Done:
-        return (None if by_daemon else await self._write_back(operation)) or await self._send(operation)
+        if self._fences.are_raised:
+            await self._fences.check_change(operation)
+        with self._fences.admitted:
+            return (None if by_daemon else await self._write_back(operation)) or await self._send(operation)
 
     def _is_durable(self, operation: NamespaceOperation) -> bool:
         return self._options.sync or (self._options.dirsync and not isinstance(operation, _INODE_CHANGES))

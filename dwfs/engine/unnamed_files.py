@@ -6,9 +6,11 @@ close. It is therefore released only when the kernel forgets it, and then become
 
 import errno
 import logging
+from typing import Final
 
 import attrs
 
+from dwd.model.bounded_map import BoundedMap
 from dwd.model.cluster_version import SHARED_FILES
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import InodeNumber
@@ -23,6 +25,8 @@ from dwfs.client.client import Client
 from dwfs.engine.inodes import Inodes
 from dwfs.engine.orphans import Orphans
 
+_REMEMBERED_MAX: Final = 10_000
+
 log = logging.getLogger("dwfs.engine")
 
 
@@ -35,6 +39,9 @@ class UnnamedFiles:
     _inodes: Inodes
     _references: References
     _orphans: Orphans
+    _directories: BoundedMap[InodeNumber, InodeNumber] = attrs.field(
+        init=False, factory=lambda: BoundedMap(_REMEMBERED_MAX)
+    )
 
     async def create(self, node: MakeNode, *, unmetered: bool = False) -> Inode:
         """Create a file like `node`, but without its name. Raises NamespaceRefusal(EOPNOTSUPP) if unsupported."""
@@ -45,7 +52,12 @@ class UnnamedFiles:
         created = (await self._inodes.change(operation)).inodes[0]
         self._references.record_lookup(created.number)
         self._references.unnamed[created.number] = self._release
+        self._directories[created.number] = node.parent
         return created
+
+    def directory_of(self, number: InodeNumber) -> InodeNumber | None:
+        """Return the directory in which a file was recently created, if it still has no name."""
+        return self._directories.get(number) if number in self._references.unnamed else None
 
     def _release(self, number: InodeNumber) -> None:
         self._client.mutate_nowait(ReleaseUnnamed(number), 0, self._released)

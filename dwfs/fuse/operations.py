@@ -22,6 +22,7 @@ from dwd.model.inode import Inode
 from dwd.model.limits import NAME_BYTES_MAX
 from dwd.model.mount_audit import Action
 from dwd.model.units import KIB
+from dwd.model.write_fences import ATTRIBUTE as FENCE_ATTRIBUTE
 from dwd.statemachine.schema.commands import LeaveWhiteout, MakeNode, RemoveXattr, Rename, SetAttributes, SetXattr
 from dwd.system.host.procfs import supplementary_groups
 from dwfs.cache.kernel_names import FIRST_ALIAS, Name
@@ -511,6 +512,9 @@ class Operations(pyfuse3.Operations):
     @fuse_handler
     async def getxattr(self, inode: pyfuse3.InodeT, name: pyfuse3.XAttrNameT, ctx: pyfuse3.RequestContext) -> bytes:
         """Return the value of an extended attribute."""
+        if name.startswith(FENCE_ATTRIBUTE):
+            directory = await self._engine.inodes.get(self._number(inode))
+            return await self._engine.fences.control(directory, name.removeprefix(FENCE_ATTRIBUTE), ctx.uid)
         if name.startswith(WARMUP_ATTRIBUTE):
             if self._auditor.is_active:
                 await self._auditor.announce(Action.OPEN, ctx, self._number(inode))

@@ -3,9 +3,15 @@
 import errno
 import fcntl
 import hashlib
+import http.client
 import itertools
 import json
 import os
+import shutil
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from urllib.parse import urlsplit
 
 import pytest
 
@@ -262,6 +268,99 @@ def test_import_resumes_and_keeps_the_original(site):
     assert "already" in dwfs("import", old).stdout
     site.node.request("partition move", "/home/old", "--group", "1")
     assert digests(old) == content
+
+
+def importable(site):
+    """Return an ordinary directory in a partitioned one, as both mounts show it."""
+    name = f"imports{next(_NUMBERS)}"
+    fill(site.a.parent / name / "old")
+    site.node.request("partition enable", f"/{name}", "--yes")
+    return site.a.parent / name / "old", site.b.parent / name / "old"
+
+
+def test_import_refuses_while_a_file_is_open_for_writing_and_leaves_the_original_read_only(site):
+    here, there = importable(site)
+    os.link(here / "f2", outside := here.parent / "outside")
+    for tree, node in ((here, "n1"), (there, "n2")):
+        with (tree / "sub/f1").open("ab"):
+            refusal = dwfs("import", here, "--wait", "0", check=False).stderr
+        assert f"old/sub/f1 is open for writing through {tree.parent.parent} on node {node}" in refusal
+    with (there / "f0").open("rb"), (there.parent / "unrelated").open("wb"), ThreadPoolExecutor() as pool:
+        with (there / "late").open("wb") as late:
+            importing = pool.submit(dwfs, "import", here, "--wait", "60")
+            with pytest.raises(TimeoutError):
+                importing.result(1)
+            late.write(b"acknowledged")
+        importing.result()
+    assert (there / "late").read_bytes() == b"acknowledged"
+
+    original = there.with_name("old.before-import")
+    assert errno_of(os.open, original / "f0", os.O_WRONLY) == errno.EROFS
+    assert errno_of(os.mkdir, original / "sub/new") == errno.EROFS
+    assert errno_of(os.rename, there.parent / "unrelated", original / "f0") == errno.EROFS
+    durably(outside, b"still in use")
+    shutil.rmtree(original / "sub")
+    original = original.rename(there.with_name("kept"))
+    wait_until(lambda: appends(original / "f0", b"x"), "a renamed original is writable")
+
+
+def appends(path, data, directory=None):
+    """Append to a file, and return False if it is read-only."""
+    try:
+        descriptor = os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, dir_fd=directory)
+    except OSError as error:
+        if error.errno != errno.EROFS:
+            raise
+        return False
+    os.write(descriptor, data)
+    os.close(descriptor)
+    return True
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("pause_s", [0.05, 0.1, 0.2, 0.4, 0.8])
+def test_no_write_that_races_with_an_import_is_lost(site, pause_s):
+    here, there = importable(site)
+    directory, count = os.open(there, os.O_RDONLY), 0  # as the working directory of a program
+    with ThreadPoolExecutor() as pool:
+        importing = pool.submit(wait_until, lambda: not dwfs("import", here, check=False).returncode, "it ends", 120)
+        while count < 50 and appends("log", b"x", directory):
+            count += 1
+            time.sleep(pause_s * (1 + count / 10))
+        os.close(directory)
+        importing.result()
+    assert (here / "log").read_bytes() == b"x" * count
+
+
+@pytest.mark.long
+def test_the_fence_of_a_killed_import_holds_for_a_new_mount_until_the_command_is_repeated(site):
+    here, _ = importable(site)
+    here.with_name(".old.importing").mkdir()
+    os.getxattr(here, "dwfs.fence.frozen")
+    third = site.cluster.machines[2]
+    file = third.mount() / here.parent.name / "old/f0"
+    assert not appends(file, b"x")
+    dwfs("import", here)
+    assert appends(file, b"x")
+    third.unmount()
+
+
+@pytest.mark.long
+def test_import_refuses_during_an_upload_through_a_gateway(site, tmp_path):
+    (here, _), half = importable(site), os.urandom(16 << 20)
+    gateway = Gateway(site.cluster.machines[2].data, tmp_path / "gateway.log")
+    try:
+        s3 = gateway.s3(add_user(site.node.data, "uploader", 0))
+        url = urlsplit(s3.generate_presigned_url("put_object", {"Bucket": here.parent.name, "Key": "old/sub/object"}))
+        with closing(http.client.HTTPConnection(url.netloc)) as upload:
+            upload.request("PUT", f"{url.path}?{url.query}", half, {"Content-Length": str(2 * len(half))})
+            assert "old/sub is open for writing" in dwfs("import", here, check=False).stderr
+            upload.send(half)
+            assert upload.getresponse().status == 200
+        dwfs("import", here)
+    finally:
+        gateway.stop()
+    assert (here / "sub/object").read_bytes() == 2 * half
 
 
 def test_a_client_only_mount_warms_a_partition_of_another_group(site, tmp_path):

@@ -496,6 +496,7 @@ def connect(resources: NodeResources, state: State) -> Node:
             partial(geo.orphans.run, file_services.reaper),
             membership.run,
             file_services.offline_sessions.run,
+            file_services.mounts.fences.lift_unneeded,
             *(
                 ()
                 if resources.identity.group

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from dwd.codec.buffer_pool import Buffer, joined
 from dwd.codec.frame import Frame, FrameReader, encode_header
 from dwd.model.cluster import ReadLevel
-from dwd.model.cluster_version import AUDITED_MOUNTS, PARTITIONS, SCOPED_TOKENS, SHARED_FILES
+from dwd.model.cluster_version import AUDITED_MOUNTS, PARTITIONS, SCOPED_TOKENS, SHARED_FILES, WRITE_FENCES
 from dwd.model.errors import (
     BadRequest,
     DwError,
@@ -545,6 +545,8 @@ class MountConnection:
                 self._send_reply(correlation, wire.Acknowledged())
             case wire.Goodbye():
                 self._start(frame, self._goodbye(mount))
+            case wire.SetFence() | wire.CheckFences() | wire.ReportWriters():
+                self._start(frame, services.mounts.fences.answer(mount.session, request))
             case wire.Flushed(number=number):
                 mount.flushed = number
                 self._send_reply(correlation, wire.Acknowledged())
@@ -603,6 +605,8 @@ class MountConnection:
             return welcome
         self._send_reply(correlation, welcome)
         self.push(wire.PartitionsChanged())
+        if hello.version >= WRITE_FENCES:
+            self.push(mounts.fences.notice())
         return None
 
     async def _goodbye(self, mount: Mount) -> wire.Reply:

@@ -33,7 +33,7 @@ _PERMISSIONS: Final[dict[type, int]] = {
 }
 _CHECKED_SEPARATELY: Final = frozenset({
     wire.Lookup, wire.GetXattr, wire.ReadTree, wire.GetQuota, wire.GetPartitionQuota, wire.Mutate, wire.Store,
-    wire.Batch, wire.Access,
+    wire.Batch, wire.Access, wire.SetFence, wire.CheckFences, wire.ReportWriters,
 })  # fmt: skip
 _WITHOUT_INODES: Final = frozenset({  # or only with those that the session holds
     wire.Hello, wire.OpenSnapshot, wire.OpenGroup, wire.OpenReader, wire.Confine, wire.VolumeSpace, wire.Barrier,
@@ -66,6 +66,16 @@ class ScopeGuard:
                     scopes.check_boundary(state, self.scope, operation)
             case wire.Access():
                 self._check_access(state, request)
+            case wire.SetFence():
+                self._check_inode(state, request.number, 0)
+                self._check_inode(state, state.inode(request.number).parent, os.W_OK | os.X_OK)
+                is_foreign = self.scope.squash and self.scope.user.uid not in {0, state.inode(request.number).uid}
+                if self.scope.read_only or is_foreign:
+                    raise NamespaceRefusal(errno.EACCES)
+            case wire.CheckFences() | wire.ReportWriters():  # the mount may have yet to send a file's creation
+                numbers = (request.number,) if isinstance(request, wire.CheckFences) else request.numbers
+                if any(map(self.is_outside, numbers)):
+                    raise NamespaceRefusal(errno.EACCES, "outside the token's directory")
             case wire.Lookup():
                 self._check_inode(state, request.parent, os.X_OK)
             case wire.GetXattr():

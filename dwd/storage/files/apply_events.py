@@ -34,8 +34,10 @@ from dwd.statemachine.schema.partition_commands import (
     FreezePartition,
     SyncGroup,
 )
+from dwd.statemachine.schema.protection_commands import PutDocument
 from dwd.statemachine.schema.region_commands import CreateRegionGroup, DissolveRegionGroup, JoinRegionGroup, PutRegion
 from dwd.storage.bricks.roster import BrickRoster
+from dwd.storage.files import write_fences
 from dwd.storage.files.mounts import Mounts
 from dwd.storage.files.orphans import OrphanTracker
 
@@ -93,6 +95,8 @@ class ApplyEventDispatcher:
                 self.mounts.announce_version()
                 self.roster.call()
                 self.nodes_changed()
+            case PutDocument(kind=write_fences.KIND):
+                self.mounts.fences.reload()
             case PutBrick():
                 self.roster.call()
             case PutNode() | UseToken():
@@ -119,6 +123,6 @@ class ApplyEventDispatcher:
 _WATCHED = frozenset(
     {Reap, OpenSession, CloseSession, PutBrick, PutNode, UseToken, BeginRotation, AdvanceRotation, RaiseVersion}
     | {CreateRegionGroup, JoinRegionGroup, DissolveRegionGroup, PutRegion, RecallLeases, RevokeLeases, ReturnLeases}
-    | {SuspendSession, OpenScopedSession, EndBarrier}
+    | {PutDocument, SuspendSession, OpenScopedSession, EndBarrier}
     | {PutLocks, RenewLocks, ExpireLocks, ActivatePartition, CancelExport, FreezePartition, SyncGroup}
 )

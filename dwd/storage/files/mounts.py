@@ -22,7 +22,14 @@ import attrs
 import trio
 
 from dwd.model.cluster import FIRST_NODE
-from dwd.model.cluster_version import BASELINE, LEASES_WITH_REGIONS, PARTITIONS, RETURNING_MOUNTS, SHARED_FILES
+from dwd.model.cluster_version import (
+    BASELINE,
+    LEASES_WITH_REGIONS,
+    PARTITIONS,
+    RETURNING_MOUNTS,
+    SHARED_FILES,
+    WRITE_FENCES,
+)
 from dwd.model.errors import BadRequest, DwError, NamespaceRefusal, Overloaded, ProtocolMismatch, VolumeMismatch
 from dwd.model.escaping import shown_text
 from dwd.model.ids import InodeNumber, NodeId, RequestNumber, SessionId, VolumeId
@@ -45,11 +52,13 @@ from dwd.storage.files.lock_monitor import LockMonitor
 from dwd.storage.files.mount_metrics import MountMetricsAggregator
 from dwd.storage.files.orphans import OrphanTracker
 from dwd.storage.files.space import SpaceTracker
+from dwd.storage.files.write_fences import WriteFences
 from dwd.storage.metadata.metadata import Metadata
 from dwd.system.runtime.background import run_periodic
 from dwd.system.runtime.delays import DELAYS
 from dwd.wire.messages import (
     PROTOCOL_VERSION,
+    FencesChanged,
     FlushRequested,
     Granted,
     Hello,
@@ -138,6 +147,7 @@ class Mounts:
         self.recalling = LeaseRecaller(metadata, self)
         metadata.recaller = self.recalling
         self.locks = LockMonitor(metadata, self)
+        self.fences = WriteFences(metadata, self._announce_fences)
         self.invalidator = ReplyInvalidator()
         self._is_shared = False  # permanent once set: other nodes may have mounts
         self.volume = volume
@@ -165,6 +175,7 @@ class Mounts:
                     session, record.label, disconnected_at=now, awaited_until=awaited_until, is_resumed=True
                 )
         self._orphans.load(self._mounts)
+        self.fences.reload()
         self.loaded.set()
         self.recalling.wake()
 
@@ -219,6 +230,11 @@ class Mounts:
                 self.push(mount.session, PartitionsChanged())
             elif mount.peer is not None:
                 mount.peer.disconnect()
+
+    def _announce_fences(self, notice: FencesChanged) -> None:
+        for mount in self.all():
+            if mount.version >= WRITE_FENCES:
+                self.push(mount.session, notice)
 
     def send_logged(self, session: SessionId, request: RequestNumber) -> None:
         """Send an early acknowledgment to a mount, if its version supports that."""

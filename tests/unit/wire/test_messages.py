@@ -20,6 +20,7 @@ from dwd.model.mount_audit import Action, AuditPolicy, Principal
 from dwd.model.protection import Protection
 from dwd.model.scope import Scope
 from dwd.model.trace import Span
+from dwd.model.write_fences import FenceStage
 from dwd.statemachine.namespace.prefetch import TreeDirectory, TreeEntry
 from dwd.statemachine.namespace.queries import ListedEntry
 from dwd.statemachine.schema.commands import FileData, LeaveWhiteout, MakeNode, Rename, ReturnLeases, TakeLease
@@ -132,6 +133,8 @@ REQUESTS += [wire.ReadTree(9, (10,), 256, True), wire.ReadNeighbors(9), wire.Get
 REQUESTS += [wire.Locate(9, 0, 5), wire.ReadLocated(9, 0, 5, 7), wire.OpenReader(1, 2, "host:/mnt")]
 REQUESTS += [wire.Confine(Scope(Identity("web", 5, 6), 9, 7, True, True))]
 REQUESTS += [wire.GetFingerprints(9, 0, 2)]
+REQUESTS += [wire.SetFence(9, FenceStage.FROZEN), wire.CheckFences(9), wire.ReportWriters((7,), (9,))]
+REPLIES += [wire.FenceStatus(FenceStage.SURVEY, "a", "b", 9), wire.FencesChanged(True, (7,))]
 REQUESTS += [wire.Identify(Principal("host", "web", True))]
 REQUESTS += [wire.Access(Action.RENAME, 5, 6, 9, b"a", (9, b"b"), ((9, 1, b"d"),), False, True)]
 REPLIES += [wire.Accessed(1.5), wire.AuditChanged(AuditPolicy(True, b"ab"))]
