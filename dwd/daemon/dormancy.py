@@ -76,6 +76,8 @@ class Dormancy:
     async def _review_and_wait(self) -> None:
         changed = self._consensus.changed
         self.review()
+        if not self._is_storage_node:  # it may become the leader
+            self._pace()
         with until_next_tick(_REVIEW_S):
             await changed.wait()
 
@@ -131,5 +133,5 @@ class Dormancy:
 
     def _pace(self) -> None:
         members = self._consensus.members
-        may_pace = members.learners and len(members.voters) >= VOTERS_MAX and self._state.version >= LARGE_CLUSTERS
-        self._consensus.pace(set(members.learners) - holding_nodes(self._state) if may_pace else ())
+        may_pace = len(members.voters) + len(members.learners) > VOTERS_MAX and self._state.version >= LARGE_CLUSTERS
+        self._consensus.pace(set(members.learners) - holding_nodes(self._state) if may_pace and self._is_root else ())

@@ -7,6 +7,7 @@ records store its text form.
 import re
 from collections.abc import Iterable
 from enum import IntEnum, StrEnum
+from functools import lru_cache
 from typing import Final
 
 import attrs
@@ -107,6 +108,7 @@ def default_domain(node: NodeId) -> Domain:
     return Domain(HERE, HERE, str(node))
 
 
+@lru_cache(maxsize=1024)
 def parse_domain(text: str) -> Domain:
     """Parse "region/rack/node" or "region/zone/rack/node".
 

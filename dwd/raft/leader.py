@@ -50,6 +50,7 @@ class LeaderContext:
     clock: LeaseClock
     outbox: list[Message]
     read_results: list[ReadAnswer]
+    idle_learners: Collection[NodeId] = ()
 
 
 @attrs.define
@@ -69,6 +70,7 @@ class Leadership:
         self._context = context
         self._log = context.log
         self._replication = Replication(context.node, context.term, context.log, context.outbox)
+        self._replication.pace(context.idle_learners)
         self.reads = ReadRounds(context.node)
         self._lease = Lease(context.clock, excused=excused)
         self._granting = FollowerLeaseGrants(context.clock)
@@ -229,8 +231,7 @@ class Leadership:
         """Handle a heartbeat reply, which shows that the follower is alive and has seen no later term."""
         self._replication.on_heartbeat_reply(reply.sender)
         self.reads.record_ack(reply.sender, reply.round)
-        if reply.question:
-            self._replication.serve_promptly(reply.sender)
+        if reply.question and self._replication.pacing.allow_lease(reply.sender):
             self._granting.requested(reply.sender, reply.question)
         if reply.returned:
             self._granting.returned(reply.sender, reply.returned)
@@ -242,7 +243,6 @@ class Leadership:
 
     def request_read(self, context: ReadContext) -> None:
         """Queue a ReadIndex request."""
-        self._replication.serve_promptly(context.asker)
         self.reads.request(context)
 
     def begin_reads(self) -> None:
@@ -273,6 +273,7 @@ class Leadership:
         if context.asker == leader.node:
             leader.read_results.append(ReadAnswer(context, index))
         else:
+            self._replication.catch_up(context.asker)
             leader.outbox.append(ReadReply(leader.node, context.asker, leader.term, context, index))
 
     # Snapshots

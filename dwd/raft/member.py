@@ -4,7 +4,7 @@ Outgoing messages accumulate in `messages` and read results in `read_results`. `
 caller.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from enum import Enum
 
 import attrs
@@ -82,6 +82,7 @@ class Member:
         self.recovering = hard_state.recovering
         self._check_recovered()
         self.leadership: Leadership | None = None
+        self.idle_learners: Collection[NodeId] = ()  # to be paced if this node becomes the leader
         self.messages: list[Message] = []
         self.read_results: list[ReadAnswer] = []
         self._granted = FollowerLease(self._clock, incarnation)
@@ -224,7 +225,14 @@ class Member:
         self.role = Role.LEADER
         self.leader = self._id
         context = LeaderContext(
-            self._id, self._group.witness, self.term, self._log, self._clock, self.messages, self.read_results
+            self._id,
+            self._group.witness,
+            self.term,
+            self._log,
+            self._clock,
+            self.messages,
+            self.read_results,
+            self.idle_learners,
         )
         self.leadership = Leadership(context, excused=self.term == self._excused_term)
 

@@ -268,6 +268,7 @@ class RaftNode:
 
     def pace(self, idle: Collection[NodeId]) -> None:
         """Name the learners that the leader may serve slowly (dwd.raft.pacing). Call this periodically."""
+        self._member.idle_learners = idle
         if self._member.leadership is not None:
             self._member.leadership.pace(idle)
 

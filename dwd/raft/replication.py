@@ -33,7 +33,7 @@ class Replication:
         self._awaited: dict[NodeId, LogIndex] = {}  # the same, for individual followers
         self._announced = LogIndex(0)  # the commit index that the last heartbeats announced to all followers
         self.snapshot_wanted = False  # a follower needs a snapshot, and the offered one is missing or too old
-        self._pacing = Pacing()
+        self.pacing = Pacing()
         self.reconfigured()
 
     @property
@@ -54,21 +54,22 @@ class Replication:
         old = self._progress
         self._progress = {node: old.get(node) or Progress(next_index) for node in membership.others}
         self._awaited = {node: index for node, index in self._awaited.items() if node in self._progress}
-        self.pace(self._pacing.due)
+        self.pace(self.pacing.due)
 
     def pace(self, idle: Collection[NodeId]) -> None:
         """Serve those of these nodes that do not vote at a slower pace, and all others promptly."""
         votes = self._log.membership.current.votes
-        self._pacing.select(node for node in idle if node in self._progress and not votes(node))
+        self.pacing.select(node for node in idle if node in self._progress and not votes(node))
 
-    def serve_promptly(self, node: NodeId) -> None:
-        """Bring a follower up to date if it is paced, because it is waiting for a read or a commit."""
-        if node in self._progress and self._pacing.interrupt(node):
+    def catch_up(self, node: NodeId) -> None:
+        """Send a paced learner the committed entries now, because it is waiting for one."""
+        if node in self.pacing.due:
+            self._awaited[node] = max(self._awaited.get(node, LogIndex(0)), self._log.committed)
             self._send(node, self._progress[node])
 
     def tick(self) -> None:
         """Advance by one tick."""
-        self._pacing.tick()
+        self.pacing.tick()
         for progress in self._progress.values():
             progress.tick()
 
@@ -82,7 +83,7 @@ class Replication:
     ) -> None:
         """Send each follower a heartbeat, with the commit index capped at that follower's match index."""
         for node, progress in self._progress.items():
-            if not self._pacing.take_heartbeat(node):
+            if not self.pacing.take_heartbeat(node):
                 continue
             commit = min(progress.match, self._log.committed)
             lease = (grants.get(node), recalls.get(node, 0))
@@ -118,7 +119,7 @@ class Replication:
     @property
     def reached_by_all(self) -> LogIndex:
         """The highest index that every follower is known to have, except the paced ones."""
-        matches = (progress.match for node, progress in self._progress.items() if node not in self._pacing.due)
+        matches = (progress.match for node, progress in self._progress.items() if node not in self.pacing.due)
         return min(matches, default=self._log.last_index)
 
     @property
@@ -141,8 +142,6 @@ class Replication:
             self._awaited_by_all = index
         else:
             self._awaited.update((node, index) for node in nodes if node in self._progress)
-            for node in nodes:
-                self.serve_promptly(node)
 
     def commit(self, index: LogIndex, readers: Collection[NodeId]) -> bool:
         """Advance the commit index to `index`, which a quorum has reached. Return whether it advanced.
@@ -157,7 +156,7 @@ class Replication:
             return False
         self._log.commit_to(index)
         for node, progress in self._progress.items():
-            if node in self._pacing.due:
+            if node in self.pacing.due and self._awaited.get(node, 0) <= before:
                 continue
             if max(self._awaited_by_all, self._awaited.get(node, 0)) > before or node in readers:
                 self._send(node, progress)
@@ -184,7 +183,9 @@ class Replication:
             self._progress[node].unreachable()
 
     def _send_pending(self, node: NodeId, progress: Progress) -> None:
-        if node in self._pacing.due and self._log.last_index - progress.next < BATCH_ENTRIES:
+        if node in self.pacing.due and progress.next > max(
+            self._log.last_index - BATCH_ENTRIES, self._awaited.get(node, 0)
+        ):
             return
         while progress.next <= self._log.last_index and not progress.paused:
             self._send(node, progress)

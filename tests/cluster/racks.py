@@ -1,5 +1,6 @@
 """Large clusters, whose nodes are spread over racks."""
 
+import time
 from concurrent.futures import ThreadPoolExecutor
 from typing import Final
 
@@ -26,7 +27,12 @@ def grow_to(cluster: Cluster, count: int, *options: str) -> None:
     with ThreadPoolExecutor(2) as pool:
         list(pool.map(Machine.serve, added))
     bricks = sum(len(machine.bricks) for machine in cluster.machines)
-    wait_until(lambda: online_bricks(first) == bricks, "all bricks are online", 300)
+
+    def are_online() -> bool:
+        time.sleep(1)
+        return online_bricks(first) == bricks
+
+    wait_until(are_online, "all bricks are online", 300)
 
 
 def online_bricks(machine: Machine) -> int:

@@ -65,7 +65,7 @@ def test_100_nodes_spread_their_data_survive_the_loss_of_a_rack_and_balance_pred
     for name, expected in content.items():
         assert digests(top / name) == expected
         assert write(top / name / "later", 2)
-    assert online_bricks(survivor) == 180
+    wait_until(lambda: online_bricks(survivor) == 180, "the lost bricks are known", 60)
 
     def voters():
         return [node for node in with_role(cluster, "leader", "voter", via=survivor) if rack_of(node) != rack]

@@ -20,6 +20,7 @@ from dwd.model.errors import BrickFault, DwError, NoSpace, Refusal, ShardMissing
 from dwd.model.ids import BrickId, NodeId
 from dwd.model.protection import Protection
 from dwd.model.topology import BrickAdminState, Domain, Level, level_to_spread_over, parse_domain
+from dwd.model.units import GIB
 from dwd.placement.capacity import reserve_bytes
 from dwd.placement.health import BrickHealth, BrickHealthState, Health, against, peer_medians
 from dwd.placement.rendezvous import Candidate
@@ -40,6 +41,10 @@ _PROBE_TIMEOUT_S: Final = 5.0  # probe timeout; a slower brick is treated as off
 _BUCKET_PROBE_TIMEOUT_S: Final = 15.0  # longer than the timeout of its client, whose error names the cause
 _PROBES_MAX: Final = 8  # probe threads; a hung probe holds its thread until the disk responds
 _MEASURE_S_MAX: Final = 0.5  # after this timeout a brick keeps its previous measurement
+_MANY_BRICKS: Final = 16  # with more on other nodes, those are probed and measured less often
+_MANY_FACTOR: Final = 3
+_AMPLE_BYTES: Final = 16 * GIB  # no disk that takes a small share of the writes fills this much in _REMEASURE_S
+_REMEASURE_S: Final = 25.0
 _UNBOUNDED: Final = trio.CapacityLimiter(float("inf"))  # measuring threads, at most one per brick
 
 
@@ -60,6 +65,8 @@ class _BrickEntry:
     late_writes: set[object] = attrs.Factory(set)
     probe_done: trio.Event | None = None  # probe in progress; set when it ends
     probed_at: float = float("-inf")  # start time of the last completed probe
+    failed_at: float = float("-inf")
+    measured_at: float = float("-inf")
     hangs: bool = False  # a probe thread has not returned
     is_measured: bool = False  # a thread is measuring its free space
 
@@ -108,6 +115,7 @@ class Bricks:
         self._entries: dict[BrickId, _BrickEntry] = {}
         self._watched: dict[BrickId, _BrickEntry] = {}  # those that are probed and measured
         self._presume: Callable[[BrickRecord], Brick] | None = None
+        self._remote_count = 0
         self._has_changed = False  # since the last probe round
         self._online: dict[BrickId, Brick] = {}
         self._withheld_bytes: dict[int, int] = {}
@@ -283,7 +291,10 @@ class Bricks:
             for entry in self._watched.values():
                 if entry.brick is None or entry.is_measured or (entry.space and entry.space.device in devices):
                     continue
-                nursery.start_soon(self._measure, entry, entry.brick)
+                is_ample = entry.space is not None and entry.space.free >= _AMPLE_BYTES and self._is_one_of_many(entry)
+                if not is_ample or trio.current_time() - entry.measured_at >= _REMEASURE_S:
+                    entry.measured_at = trio.current_time()
+                    nursery.start_soon(self._measure, entry, entry.brick)
                 if entry.space is not None:
                     devices.add(entry.space.device)
 
@@ -320,6 +331,7 @@ class Bricks:
             self._probe_wakeup.set()  # a failed probe closes the brick's cached descriptors
         elif isinstance(failure, BrickFault) and not isinstance(failure, ShardMissing):  # normal on a new brick
             entry.faults += 1
+            entry.failed_at = trio.current_time()
             self._probe_wakeup.set()
 
     def _mark_full(self, full: _BrickEntry) -> None:
@@ -396,11 +408,18 @@ class Bricks:
         elapsed_s, is_online = trio.current_time() - entry.probed_at, entry.state.condition is Condition.ONLINE
         if is_bucket(entry.record.id):
             return elapsed_s >= (BUCKET_PROBE_S if is_online and not after_error else _SLACK_S)
+        if is_online and self._is_one_of_many(entry):
+            return entry.failed_at >= entry.probed_at or self._probe_intervals.is_due(
+                elapsed_s / _MANY_FACTOR, is_local=False
+            )
         return (
             after_error
             or not is_online
             or self._probe_intervals.is_due(elapsed_s, is_local=entry.record.node == self._local_node)
         )
+
+    def _is_one_of_many(self, entry: _BrickEntry) -> bool:
+        return self._remote_count > _MANY_BRICKS and entry.record.node != self._local_node
 
     async def inspect(self, brick_id: BrickId) -> bool:
         """Probe a brick now and return whether it is online."""
@@ -526,6 +545,7 @@ class Bricks:
             for brick_id, entry in self._entries.items()
             if self._presume is None or entry.record.node == self._local_node or is_bucket(brick_id)
         }
+        self._remote_count = sum(entry.record.node != self._local_node for entry in self._entries.values())
         self._has_changed = True
         self.bucket = max(filter(is_bucket, self._entries), default=None)
         self.in_service = InServiceBricks(self._wanted_level, self.records().values())

@@ -112,7 +112,7 @@ class GroupView:
         self._drive_consensus()
 
     def pace(self, idle: Collection[NodeId]) -> None:
-        """Name the learners that may be served slowly, if this node is the leader."""
+        """Name the learners that may be served slowly while this node is the leader."""
         self._node.pace(idle)
 
     def transfer(self, node: NodeId) -> None:
