@@ -63,7 +63,7 @@ def named_inodes(op: Operation, scope: Scope) -> Iterable[InodeNumber]:  # noqa:
         case partition_commands.RemovePartitionRoot() | partition_commands.RemovePartitionStub() if not scope.project:
             return ()
         case partition_commands.RemovePartitionRoot() | partition_commands.RemovePartitionStub() if (
-            op.number != scope.root
+            op.number != scope.root and not scope.squash
         ):
             return (op.number,)
     raise NamespaceRefusal(errno.EACCES)

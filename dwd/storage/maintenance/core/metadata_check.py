@@ -17,6 +17,7 @@ from dwd.statemachine.namespace.shared_quotas import is_copy
 from dwd.statemachine.schema import keys, merge_rows, records, shared_rows, unnamed_rows
 from dwd.statemachine.schema.partition_table import Residency
 from dwd.statemachine.schema.state import State
+from dwd.storage.maintenance.core.inode_counts import InodeCounts
 from dwd.storage.maintenance.core.retention_check import check_retention
 
 _REPORT_EVERY = 1024  # rows
@@ -40,13 +41,13 @@ class MetadataCheckResult:
     extents: int = 0
     segments: int = 0
     defects: list[Defect] = attrs.field(factory=list)
-    links: Counter[InodeNumber] = attrs.field(factory=Counter)
+    links: InodeCounts = attrs.field(factory=InodeCounts)
     children: Counter[InodeNumber] = attrs.field(factory=Counter)
     subdirectories: Counter[InodeNumber] = attrs.field(factory=Counter)
     live: Counter[SegmentId] = attrs.field(factory=Counter)
     inline: Counter[InodeNumber] = attrs.field(factory=Counter)
     missing: Counter[InodeNumber] = attrs.field(factory=Counter)  # bytes that another region could not supply
-    allocated: Counter[InodeNumber] = attrs.field(factory=Counter)
+    allocated: InodeCounts = attrs.field(factory=InodeCounts)
     bricks: set[BrickId] = attrs.field(factory=set)
     unnamed: set[InodeNumber] = attrs.field(factory=set)
     quotas: Counter[tuple[int, str]] = attrs.field(factory=Counter)  # by id and field of QuotaRecord
