@@ -107,8 +107,8 @@ class Engine:
                 self._writeback,
                 self.leasing,
                 self.locks,
-                self.kernel,
                 self.fences,
+                self.kernel,
             )
         )
 

@@ -56,7 +56,7 @@ _FLUSH_S_MAX: Final = 14.0  # together with the cache lifetime, fits within the 
 _DELEGATIONS_MAX_S: Final = 1.0  # likewise; a delegation that has not ended still excludes other mounts
 
 _Parts: TypeAlias = tuple[
-    Client, Orphans, Flusher, PageCacheFiller, MetadataWriteback, LeaseManager, FileLocks, KernelCache, WriteFences
+    Client, Orphans, Flusher, PageCacheFiller, MetadataWriteback, LeaseManager, FileLocks, WriteFences, KernelCache
 ]
 
 log = logging.getLogger("dwfs.engine")
@@ -148,7 +148,7 @@ class Listener:
             case LocksLost():
                 self._require_components()[6].verify()
             case FencesChanged():
-                self._require_components()[8].update(push)
+                self._require_components()[7].update(push)
             case FlushRequested(number=request):
                 self._enqueue(partial(self._flush, request))
             case _:
@@ -193,7 +193,7 @@ class Listener:
                 log.warning("could not acknowledge the flush request to the daemon: %s", error)
 
     async def _release_caches(self) -> None:
-        _, _, flusher, filler, writeback, _, locks, kernel, _ = self._require_components()
+        _, _, flusher, filler, writeback, _, locks, _, kernel = self._require_components()
         with trio.move_on_after(_FLUSH_S_MAX):
             await flusher.send_closed()
             await writeback.drain()

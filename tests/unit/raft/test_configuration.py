@@ -57,7 +57,7 @@ def test_a_witness_votes_but_cannot_lead() -> None:
         (THREE, [(VOTER, 4), (REMOVE, 4)]),
         (THREE, [(VOTER, 0)]),
         (THREE, []),
-        (THREE, [(LEARNER, number) for number in range(10, 100)]),
+        (THREE, [(LEARNER, number) for number in range(10, 300)]),
         (THREE, [(WITNESS, 3)]),
         (Configuration((NodeId(1), NodeId(2), NodeId(3)), (), (), (), (NodeId(3),)), [(VOTER, 3)]),
     ],

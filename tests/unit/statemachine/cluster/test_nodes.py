@@ -6,13 +6,14 @@ import pytest
 from msgspec.structs import replace
 
 from dwd.model.cluster import NodeAdminState
+from dwd.model.cluster_version import LARGE_CLUSTERS
 from dwd.model.ids import BrickId, Epoch, LogIndex, NodeId, segment_id
-from dwd.model.limits import NODES_MAX, TOKENS_MAX
+from dwd.model.limits import TOKENS_MAX
 from dwd.model.protection import Protection
 from dwd.model.segment import Segment
 from dwd.model.topology import Domain
 from dwd.statemachine.cluster.nodes import node_named
-from dwd.statemachine.schema.commands import FileData, OpenEpoch, PutNode, PutToken, StoreData, UseToken
+from dwd.statemachine.schema.commands import FileData, OpenEpoch, PutNode, PutToken, RaiseVersion, StoreData, UseToken
 from dwd.statemachine.schema.outcomes import Refused
 from tests.unit.statemachine.volume import STEP_NS, Volume
 
@@ -148,14 +149,16 @@ def test_since_tracks_the_admin_state_and_not_the_address(volume: Volume) -> Non
     assert (drained.since, drained.joined) == (volume.now, joined.joined)
 
 
-def test_nodes_are_bounded(volume: Volume) -> None:
+@pytest.mark.parametrize(("version", "limit"), [(LARGE_CLUSTERS - 1, 64), (LARGE_CLUSTERS, 256)])
+def test_nodes_are_bounded(volume: Volume, version: int, limit: int) -> None:
     """The limit is the number of nodes that one leader can serve."""
-    for number in range(1, NODES_MAX + 1):
+    volume.do(RaiseVersion(version, ()))
+    for number in range(1, limit + 1):
         volume.do(node(number, f"n{number}"))
     volume.do(PutToken(SECRET, NEVER))
     assert volume.refused(use()) == errno.EOVERFLOW
     volume.do(node(7, "n7", NodeAdminState.REMOVED))
-    assert volume.do(use()).value == NODES_MAX + 1
+    assert volume.do(use()).value == limit + 1
 
 
 def test_a_node_update_based_on_a_stale_record_is_refused(volume: Volume) -> None:
