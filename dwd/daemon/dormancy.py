@@ -1,4 +1,4 @@
-"""Dormancy, which keeps the cost of an idle storage node independent of the size of the cluster (ADR 72).
+"""Dormancy, which keeps the cost of an idle storage node independent of the size of the cluster (ADR 70).
 
 A node that does not vote, and that no mount or operator is using, stays connected only to the voters and watches only
 its own bricks. It still serves those bricks, runs its groups and applies the log.
@@ -25,13 +25,14 @@ from dwd.storage.consensus.consensus import Consensus
 from dwd.storage.files.mounts import Mounts
 from dwd.storage.files.reaper import holding_nodes
 from dwd.storage.files.space import SpaceTracker
-from dwd.system.runtime.aligned_ticks import until_next_tick
+from dwd.system.runtime.aligned_ticks import lengthen_ticks, until_next_tick
 from dwd.system.runtime.background import run_loop, run_periodic
 from dwd.wire.admin.registry import STATISTICS, STOP, VERSION
 from dwd.wire.admin.reports import Report
 
 _AWAKE_S: Final = 150.0  # after the last use; long enough to sweep what a failed write has left on other nodes
 _REVIEW_S: Final = 10.0
+_TICK_S: Final = 5.0  # the shortest period of housekeeping while dormant
 _PACE_S: Final = 1.0
 _WAKE_S_MAX: Final = 8.0  # longer than the timeout of a probe
 _CATCH_UP_S_MAX: Final = 1.0
@@ -67,6 +68,7 @@ class Dormancy:
         self._is_outdated |= is_dormant
         self._peering.keep_links(self._consensus.members.voters if is_dormant else None)
         if is_dormant != self._bricks.is_presuming:
+            lengthen_ticks(_TICK_S if is_dormant else 0.0)
             self._bricks.presume_remote(self._peering.presume_brick if is_dormant else None)
 
     async def run(self) -> None:

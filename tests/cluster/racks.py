@@ -24,15 +24,19 @@ def grow_to(cluster: Cluster, count: int, *options: str) -> None:
     first, added = cluster.machines[0], [cluster.machine() for _ in range(len(cluster.machines), count)]
     for machine in added:
         machine.join(first.token(), "--rack", rack_of(machine))
-    with ThreadPoolExecutor(2) as pool:
-        list(pool.map(Machine.serve, added))
-    bricks = sum(len(machine.bricks) for machine in cluster.machines)
+    for start in range(0, len(added), RACKS):
+        batch = added[start : start + RACKS]
+        with ThreadPoolExecutor(2) as pool:
+            list(pool.map(Machine.serve, batch))
+        _wait_for_bricks(first, len(first.bricks) * (cluster.machines.index(batch[-1]) + 1))
 
+
+def _wait_for_bricks(machine: Machine, count: int) -> None:
     def are_online() -> bool:
         time.sleep(1)
-        return online_bricks(first) == bricks
+        return online_bricks(machine) == count
 
-    wait_until(are_online, "all bricks are online", 300)
+    wait_until(are_online, f"{count} bricks are online", 300)
 
 
 def online_bricks(machine: Machine) -> int:

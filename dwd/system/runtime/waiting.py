@@ -5,7 +5,7 @@ import math
 import attrs
 import trio
 
-from dwd.system.runtime.aligned_ticks import tick_after
+from dwd.system.runtime.aligned_ticks import next_tick_at
 
 
 class Wakeup:
@@ -32,7 +32,7 @@ class Wakeup:
 
     async def wait_for_tick(self, period_s: float) -> bool:
         """Like wait(), until the next multiple of `period_s`."""
-        return await self.wait_until(tick_after(trio.current_time(), period_s))
+        return await self.wait_until(next_tick_at(period_s))
 
     async def wait_until(self, deadline: float) -> bool:
         """Like wait(), with a deadline."""
