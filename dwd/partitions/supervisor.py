@@ -11,7 +11,7 @@ import trio
 from dwd.model.errors import DwError
 from dwd.partitions.groups import Groups
 from dwd.storage.metadata.metadata import Metadata
-from dwd.system.runtime.aligned_ticks import until_next_tick
+from dwd.system.runtime.aligned_ticks import tick_after
 from dwd.system.runtime.background import run_loop
 from dwd.system.runtime.waiting import Backoff, Wakeup
 from dwd.wire.group_messages import GroupSettings, GroupStart
@@ -145,7 +145,7 @@ class Supervisor:
         settings = message.settings
         try:
             while self._host.generation() == generation:
-                with until_next_tick(_POLL_S):
+                with trio.move_on_at(tick_after(trio.current_time(), _POLL_S)):  # also on a dormant node
                     return f"exited with status {await process.wait()}"
                 if (current := self._host.settings(group)) != settings:
                     settings = current
