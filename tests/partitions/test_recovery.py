@@ -314,3 +314,50 @@ def test_an_encrypted_volume_has_no_plaintext_and_rotates_its_key_in_all_groups(
     copy = clusters().machine()
     dwd("backup", "restore", target, "--data", copy.data, "--key-file", new)
     check_recovered(copy, expected, a=1)
+
+
+@pytest.mark.long
+def test_snapshots_quotas_and_seals_survive_restore_and_recovery(clusters: Callable[[], Cluster]) -> None:
+    cluster = clusters()
+    top, node = partitioned(cluster), cluster.machines[0]
+    for name in "abc":
+        fill(top / name, 3)
+    node.request("partition split", "/t/b")
+    node.request("quota set", "/t", "--bytes", "1G")
+    for name in "ab":
+        node.request("retention hold", f"/t/{name}/sub")
+    saved = digests(top)
+    node.request("snapshot create", "saved")
+    for name in "abc":
+        durably(top / name / "f2", bytes(200_000))
+    expected = digests(top)
+    stop(node)
+    old_root = save_checkpoints(node, "checkpoints")
+    node.serve()
+    node.request("partition move", "/t/a", "--group", "1")
+    node.request("backup create", str(cluster.root / "backups"))
+    node.stop()
+
+    def check(machine: Machine, kept: str) -> None:
+        group = int(kept == "abc")
+        files = {name: digest for name, digest in expected.items() if name[0] in kept}
+        top = check_recovered(machine, files, a=group, b=group, c=0)
+        (quota,) = machine.request("quota ls")["quotas"]
+        assert (quota["used_bytes"], quota["used_inodes"]) == (len(kept) * 500_090, 3 + 4 * len(kept))
+        for name in kept[:-1]:
+            with pytest.raises(PermissionError):
+                (top / name / "sub" / "f1").unlink()
+        machine.request("snapshot restore", "saved", "/t", "--to", f"/{kept}")
+        assert digests(machine.path / kept) == {name: saved[name] for name in files}
+        stop(machine)
+
+    copy = clusters().machine()
+    dwd("backup", "restore", cluster.root / "backups", "--data", copy.data)
+    check(copy, "abc")
+    lose_data_directory(node)
+    old_root()  # which still has /t/a
+    assert node.request("recover", "--yes", *bricks_of(node))["damaged_snapshots"] == []
+    check(node, "abc")
+    lose_group(node, 1, checkpoints=True)
+    assert node.request("recover", "--yes", "--abandon-partitions", check=False)["damaged_snapshots"] == ["saved"]
+    check(node, "c")

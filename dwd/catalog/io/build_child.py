@@ -19,9 +19,10 @@ from dwd.model.errors import SqlLimit
 from dwd.model.ids import VolumeId
 from dwd.model.units import KIB, MIB, NS_PER_S
 from dwd.operations.backup.core.history import HISTORY, CompletedBackup
-from dwd.partitions.core.cuts import added_inodes, groups_with_data
+from dwd.partitions.core.cuts import groups_with_data
 from dwd.partitions.io.cut_files import open_cut
 from dwd.security.audit.io.directory import AuditDirectory
+from dwd.statemachine.namespace.partitions import own_inodes
 from dwd.statemachine.schema import keys, records
 from dwd.statemachine.schema.state import State
 from dwd.storage.metastore.keyring import add_key
@@ -59,7 +60,7 @@ def _fill(database: apsw.Connection, job: BuildJob) -> None:
     for group in groups:
         send(NeedsGroup(group))
         with open_cut(Path(os.fsdecode(receive(bytes))), root) as (state, _):
-            total += added_inodes(state)
+            total += own_inodes(state)
             served = (record.root for record in state.partitions.by_id.values() if record.is_visible)
             files.add_partitions(state.store, served)
             _insert(database, _segment_tables(state))

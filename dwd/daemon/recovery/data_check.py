@@ -1,6 +1,6 @@
 """The comparison of recovered states with the shards that have survived, one group at a time. Blocks."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import cached_property
 from itertools import chain
 
@@ -38,9 +38,13 @@ class DataCheck:
         total, files, snapshots = recovered.damaged_files(self._survey, DAMAGED_FILES_MAX - len(self._files))
         self._total += total
         self._files += map(in_volume, files)
-        self._snapshots |= dict.fromkeys(snapshots)
+        self.add_snapshots(snapshots)
         for segment in chain(state.segments(b"S"), state.segments(b"G")):
             self._known.add(segment.id.to_bytes(8))
+
+    def add_snapshots(self, names: Iterable[str]) -> None:
+        """Note snapshots that are damaged."""
+        self._snapshots |= dict.fromkeys(names)
 
     def finish(self, report: RecoverReport) -> RecoverReport:
         """Set aside the shards that no state knows, unless this is a dry run, and complete the report."""
@@ -49,6 +53,6 @@ class DataCheck:
             report,
             damaged_files_total=self._total,
             damaged_files=tuple(sorted(self._files)),
-            damaged_snapshots=tuple(dict.fromkeys((*report.damaged_snapshots, *self._snapshots))),
+            damaged_snapshots=tuple(self._snapshots),
             shards_set_aside=unknown,
         )

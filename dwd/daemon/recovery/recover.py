@@ -84,7 +84,7 @@ _RELEASED: Final = (
     "free space was short, so data that was deleted or replaced after this state was not kept for it; restore the "
     "damaged files from a backup"
 )
-_SET_ASIDE: Final = f"shards that this state does not know are kept in BRICK/{UNREFERENCED}"
+_QUARANTINED: Final = f"shards that this state does not know are kept in BRICK/{UNREFERENCED}"
 _UNMOUNT: Final = "unmount every existing mount of this volume; its cache may show changes that were lost"
 _MISSING: Final = (
     "no copy of these partitions was found: {} (groups without metadata: {}). Copy groups/N from the data directory of "
@@ -332,7 +332,7 @@ class _Recovery:
             check.add(recovered)
             self.show(Progress(3, _STEPS, "steps", "installing the metadata"))
             report = check.finish(report)
-        warnings = [_SET_ASIDE] if report.shards_set_aside else []
+        warnings = [_QUARANTINED] if report.shards_set_aside else []
         warnings += [_BUCKET_TAKEN] if bucket else []
         warnings += [_RELEASED] if report.damaged_files_total and self._was_short_of_space(newest, groups) else []
         warnings += [_UNMOUNT] if report.may_be_lost or groups.ids else []
@@ -410,6 +410,7 @@ class _Recovery:
         """Carry out a plan in the root group, and then in one group after another."""
         root, identity = recovered.state, self.survivor.identity
         in_volume = partial(_in_volume, _shown_paths(root, planned))
+        check.add_snapshots(recovery_plan.incomplete_snapshots(root, planned, None))
         settlement.keep_assigned(root, planned)
         settlement.publish(root, planned, partial(recovered.flush_if_full, root.index))
         settlement.place_groups(root, identity.node, groups.found, groups.ended)
@@ -420,6 +421,7 @@ class _Recovery:
                 settlement.configure(other.state, configuration(root, root.index, group, (identity.node,)))
                 settlement.keep_assigned(other.state, planned)
                 check.add(other, in_volume)
+                check.add_snapshots(recovery_plan.incomplete_snapshots(root, planned, other.state))
 
     def _force_group(
         self, stack: ExitStack, group: int, root: State, scratch: Path, report: RecoverReport

@@ -53,14 +53,6 @@ def check_served(root: PartitionTable, group: int, served: str) -> None:
         raise CutsDisagree.on(group)
 
 
-def added_inodes(state: State) -> int:
-    """Return the number of a group's inodes without the directories that the root group also has."""
-    if state.partitions.is_root:
-        return state.volume.inodes
-    served = sum(record.is_visible and not record.removed for record in state.partitions.by_id.values())
-    return state.volume.inodes - 1 - served
-
-
 def _digest(partitions: Iterable[PartitionRecord]) -> str:
     roots = sorted(record.root for record in partitions if not record.removed)
     return xxhash.xxh3_128_hexdigest(msgspec.msgpack.encode(roots))

@@ -4,13 +4,13 @@ The states may be of different ages, so a partition that has moved may be in sev
 only to groups with higher ids, so the copy in the highest group is the newest.
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 
 import attrs
 from msgspec.structs import replace
 
 from dwd.model.ids import ROOT, InodeNumber
-from dwd.model.partition_ids import ROOT_GROUP, root_name
+from dwd.model.partition_ids import ROOT_GROUP, root_name, sequence_of
 from dwd.statemachine.namespace.locate import directory_paths
 from dwd.statemachine.schema.partition_table import PartitionRecord, PartitionTable, Residency
 from dwd.statemachine.schema.state import State
@@ -72,6 +72,17 @@ def paths(root: State, planned: Mapping[int, Assignment]) -> dict[int, bytes]:
     named = {partition: location(root, chosen) for partition, chosen in planned.items() if not chosen.record.removed}
     directories = directory_paths(root, {parent for parent, _ in named.values()}, lambda _: None)
     return {partition: directories[parent].rstrip(b"/") + b"/" + name for partition, (parent, name) in named.items()}
+
+
+def incomplete_snapshots(root: State, planned: Mapping[int, Assignment], state: State | None) -> Iterator[str]:
+    """Yield the names of the snapshots that a group's partitions lack or, without a state, that have a lost one."""
+    group = None if state is None else state.partitions.group.id
+    for record in (chosen.record for chosen in planned.values() if chosen.group == group and not chosen.is_unnamed):
+        kept = {} if state is None else state.snapshots_of(record.root).by_volume_id
+        for snapshot in root.snapshots.by_id.values():
+            was_removed = record.removed and record.changed < snapshot.changed
+            if snapshot.volume_id not in kept and sequence_of(record.root) < snapshot.next_number and not was_removed:
+                yield snapshot.name
 
 
 def disagreements(root: PartitionTable, table: PartitionTable) -> list[int]:

@@ -10,17 +10,27 @@ from collections.abc import Callable, Collection, Mapping
 import msgspec
 from msgspec.structs import astuple, replace
 
-from dwd.model.ids import ROOT, InodeNumber, NodeId
+from dwd.model.ids import ROOT, InodeNumber, LogIndex, NodeId
 from dwd.model.inode import STUB, Inode
 from dwd.model.partition_ids import ROOT_GROUP, root_name
 from dwd.partitions.core.cuts import placements_of
 from dwd.partitions.core.directory import GroupPlacement
 from dwd.partitions.core.recovery_plan import Assignment, has_rows, location
-from dwd.statemachine.namespace import barriers, partition_groups, partition_moves, partitions, tree
+from dwd.statemachine.namespace import (
+    barriers,
+    partition_groups,
+    partition_moves,
+    partition_seals,
+    partitions,
+    quotas,
+    shared_quotas,
+    tree,
+)
 from dwd.statemachine.schema import keys, records
 from dwd.statemachine.schema import partition_commands as steps
 from dwd.statemachine.schema.partition_rows import ranges_of
-from dwd.statemachine.schema.partition_table import PartitionRecord, Residency, Totals
+from dwd.statemachine.schema.partition_table import FeatureCounts, PartitionRecord, Residency, Totals
+from dwd.statemachine.schema.retention_rows import find_seal
 from dwd.statemachine.schema.state import State
 
 
@@ -67,17 +77,39 @@ def keep_assigned(state: State, planned: Mapping[int, Assignment]) -> None:
     state.put_volume()
 
 
-def _release(state: State, record: PartitionRecord) -> None:
-    totals = list(astuple(Totals()))
-    for first, end in ranges_of(record.id):
-        for key, value in state.all_rows.range(first, end) if first[:1] in b"EIu" else ():
+def _count(state: State, partition: int) -> tuple[Totals, FeatureCounts]:
+    """Return what a partition adds to the counters of its group. In a move, the target group counts that."""
+    totals, counts = list(astuple(Totals())), FeatureCounts()
+    for first, end in ranges_of(partition):
+        for key, value in state.all_rows.range(first, end) if first.startswith(partition_moves.COUNTED) else ():
             partition_moves.count_row(totals, key, value, 1)
+            if key.startswith(b"I"):
+                _count_features(state, counts, records.INODE.decode(value))
+    return Totals(*totals), counts
+
+
+def _count_features(state: State, counts: FeatureCounts, inode: Inode) -> None:
+    if inode.is_sealed and (seal := find_seal(state, inode.number)) is not None:
+        partition_seals.count_inode(counts, inode, 1)
+        counts.retained += bool(seal.until)
+        counts.held += bool(seal.holds)
+        counts.holds |= {name: counts.holds.get(name, 0) + 1 for name in seal.holds}
+    if (quota := state.quotas.by_id.get(inode.project)) is not None and shared_quotas.is_shared(quota):
+        if not inode.links and state.is_orphan(inode.number):
+            size, inodes, orphan_bytes = counts.usage.get(quota.id, (0, 0, 0))
+            counts.usage[quota.id] = (size, inodes, orphan_bytes + inode.allocated)
+        else:
+            shared_quotas.count_inode(counts, inode, 1)
+
+
+def _release(state: State, record: PartitionRecord) -> None:
+    totals, counts = _count(state, record.id)
     if not (state.partitions.is_root or record.removed):
         state.delete_entry(ROOT, root_name(record.id))
         tree.change_directory(state, state.inode(ROOT), -1, links=-1)
     partitions.put_partition(state, replace(record, residency=Residency.FROZEN))
     state.hide_partitions()
-    partition_moves.perform(state, steps.ReleasePartition(record.id, record.attempt, Totals(*totals)))
+    partition_moves.perform(state, steps.ReleasePartition(record.id, record.attempt, totals, counts))
 
 
 def publish(root: State, planned: Mapping[int, Assignment], heartbeat: Callable[[], None]) -> None:
@@ -111,10 +143,13 @@ def _make_empty(root: State, partition: int, heartbeat: Callable[[], None]) -> N
     while (record := root.partitions.by_id[partition]).residency is Residency.PURGING:
         partition_moves.perform(root, steps.PurgePartition(partition))
         heartbeat()
-    partitions.put_partition(root, replace(record, residency=Residency.ACTIVE))
     if not record.removed:
         stub = root.inode(record.root)
-        root.put_inode(_empty_directory(root, record.root, stub.parent, stub))
+        partition_seals.set_pins(root, steps.UnpinStubs((stub.number,), root.index))
+        project = quotas.enclosing(root, root.inode(stub.parent))
+        empty = _empty_directory(root, record.root, stub.parent, stub)
+        root.put_inode(replace(empty, changed=LogIndex(0), project=project))  # so that snapshots also show it as empty
+    partitions.put_partition(root, replace(record, residency=Residency.ACTIVE))
 
 
 def _empty_directory(root: State, number: InodeNumber, parent: InodeNumber, like: Inode) -> Inode:

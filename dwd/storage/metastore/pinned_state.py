@@ -47,5 +47,7 @@ class PinnedState:
             with closing(connect(target, "mode=rw", self._volume, key_of(self._volume))) as copy:
                 copy.execute("PRAGMA synchronous = OFF")
                 self._connection.backup(copy)
-        except (OSError, *sql_errors()) as error:
+        except OSError as error:
+            raise CorruptStore(f"{target}: {error.strerror}") from error
+        except sql_errors() as error:
             raise CorruptStore(f"{self._path}: could not be copied to {target}: {error}") from error

@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterator
 import msgspec
 from msgspec.structs import replace
 
+from dwd.model.partition_ids import partition_of
 from dwd.model.secret_arguments import without_secrets
 from dwd.model.user import User
 from dwd.operations.backup.core.document_rules import RECEIVERS, SCHEDULES, USERS, parse_key
@@ -20,6 +21,8 @@ def selected_rows(state: State, omit: Callable[[str], None], *, is_encrypted: bo
     for key, value in state.store.range(b"\0", b"\xff"):
         if not is_backed_up(key):
             continue
+        if key.startswith(b"re") and partition_of(int.from_bytes(key[-8:])) in state.partitions.hidden:
+            continue  # the expiry of a hidden seal, which only the purge of that seal would remove
         kind, name = parse_key(key)
         if kind and key != (active := keys.document(kind, name)) and state.store.get(active) is not None:
             continue  # a suspended document that has been replaced

@@ -48,7 +48,7 @@ from dwd.operations.backup.io.audit_rows import CallDaemon, audit_rows
 from dwd.operations.backup.io.bounded import DigestSet, in_parallel, scratch_database
 from dwd.operations.backup.io.encryption import BackupKey, SealedSegments
 from dwd.operations.backup.io.repository import UNUSABLE, Repository, ShowProgress, digest_of, mark_name
-from dwd.partitions.core.cuts import added_inodes
+from dwd.statemachine.namespace.partitions import own_inodes
 from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.state import State
 from dwd.wire.admin.backup import BackupCreateReport
@@ -158,7 +158,7 @@ class _Uploader:
             yield from self._list(entry)
         segments = ((segment.id, segment.digest, segment.stored_length) for segment in state.segments(b"S"))
         self.database.executemany("INSERT INTO segments VALUES (?, ?, ?)", segments)
-        self.inodes += added_inodes(state)
+        self.inodes += own_inodes(state)
         self.data_bytes += state.volume.used
 
     def _sealed_uploads(self, batch: Sequence[_Segment], key: SecretKey) -> Iterator[_Upload]:
@@ -252,6 +252,11 @@ def _summarized(omitted: Sequence[str]) -> tuple[str, ...]:
     return distinct if more <= 0 else (*distinct[:_OMITTED_MAX], f"{more} more")
 
 
+def _one_group_format(checkpoint: Checkpoint) -> int:
+    is_encoded = checkpoint.identity.key or checkpoint.identity.compresses
+    return SEALED_FORMAT if checkpoint.backup_key else ENCODED_FORMAT if is_encoded else PLAIN_FORMAT
+
+
 def write_backup(
     repository: Repository, checkpoint: Checkpoint, key: Ed25519PrivateKey, show: ShowProgress, *, full: bool = False
 ) -> BackupCreateReport:
@@ -274,10 +279,8 @@ def write_backup(
         for size in in_parallel(uploader.uploads()):
             sent_objects, sent_bytes = sent_objects + 1, sent_bytes + size
             show(Progress(sent_bytes, 0, "bytes", "sent"))
-    is_encoded = checkpoint.identity.key or checkpoint.identity.compresses
-    one_group_format = SEALED_FORMAT if backup_key else ENCODED_FORMAT if is_encoded else PLAIN_FORMAT
     manifest = Manifest(
-        format=FORMAT if uploader.groups else one_group_format,
+        format=FORMAT if uploader.groups else _one_group_format(checkpoint),
         groups=tuple(uploader.groups),
         id=backup_id(checkpoint.created_ns),
         volume=checkpoint.identity.volume.hex(),
