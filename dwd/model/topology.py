@@ -79,7 +79,7 @@ class Domain:
     def at(self, level: Level, brick: BrickId) -> str:
         """Return the name of the failure domain at `level` that contains a brick of this node."""
         components = (*self.components, str(brick))
-        return "/".join(components[: list(Level).index(level) + 1])
+        return "/".join(components[: _DEPTHS[level]])
 
     def distance(self, other: "Domain") -> int:
         """Return the distance to a node: 0 same node, 1 same rack, 2 same zone, 3 same region, 4 otherwise."""
@@ -106,6 +106,9 @@ def level_to_spread_over(wanted: Level, domains: Iterable[str]) -> Level:
 def default_domain(node: NodeId) -> Domain:
     """Return the failure domain of a node with no configured location."""
     return Domain(HERE, HERE, str(node))
+
+
+_DEPTHS = {level: depth for depth, level in enumerate(Level, 1)}
 
 
 @lru_cache(maxsize=1024)

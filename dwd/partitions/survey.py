@@ -8,6 +8,7 @@ import attrs
 import msgspec
 import trio
 
+from dwd.cluster.voter_choice import VOTERS_MAX
 from dwd.model.cluster import NodeAdminState
 from dwd.model.errors import DwError
 from dwd.model.ids import NodeId
@@ -121,7 +122,11 @@ class Survey:
     def _root_replicas(self) -> tuple[NodeId, ...]:
         """Return the nodes that have something to report: all but the reachable learners without mounts."""
         own = self.reports.get(ROOT_GROUP, {}).get(self._groups.node)
-        idle = set(own.learners) - holding_nodes(self._metadata.state) if own and own.learners else set()
+        others = [node.id for node in self.nodes() if node.id != self._groups.node]
+        learners = (
+            own.learners if own else others if len(others) >= VOTERS_MAX else ()
+        )  # a new leader asks itself first
+        idle = set(learners) - holding_nodes(self._metadata.state) if learners else set()
         nodes = tuple(node.id for node in self.nodes() if node.id not in idle or not self._is_connected(node.id))
         return nodes or (self._groups.node,)
 

@@ -112,6 +112,7 @@ class GroupTotals:
         self.group_stats: Final = group_stats
         self.listing = _NO_LISTING
         self.usage = UsageElsewhere()
+        self.is_dormant: Callable[[], bool] = bool
 
     def changed(self) -> None:
         """Note that groups or partitions have changed."""
@@ -132,7 +133,10 @@ class GroupTotals:
             await self._wake.wait()
             return
         age_max_s, self._age_max_s = self._age_max_s, RECENT_S
-        await self.renew(age_max_s)
+        if self.is_dormant():
+            self._outdated, self.listing = {}, _NO_LISTING  # it would go on reporting problems that have ended
+        else:
+            await self.renew(age_max_s)
         await self._wake.wait_for_tick(RECENT_S if self._outdated else _PERIOD_S)
 
     async def renew(self, age_max_s: float) -> None:

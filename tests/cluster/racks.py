@@ -1,13 +1,16 @@
 """Large clusters, whose nodes are spread over racks."""
 
+import os
 import time
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 from typing import Final
 
 from tests.cluster.machines import Cluster, Machine
 from tests.mount.volume import wait_until
 
 RACKS: Final = 10
+_NICE: Final = 10
 
 
 def rack_of(machine: Machine) -> str:
@@ -28,7 +31,17 @@ def grow_to(cluster: Cluster, count: int, *options: str) -> None:
         batch = added[start : start + RACKS]
         with ThreadPoolExecutor(2) as pool:
             list(pool.map(Machine.serve, batch))
+        for machine in batch:
+            if cluster.machines.index(machine) > RACKS:
+                _lower_priority(machine)
         _wait_for_bricks(first, len(first.bricks) * (cluster.machines.index(batch[-1]) + 1))
+
+
+def _lower_priority(machine: Machine) -> None:
+    """Leave the cores to the first nodes, which vote. With an equal share, a leader would get a hundredth of them."""
+    os.setpriority(os.PRIO_PGRP, machine.pid, _NICE)
+    if (autogroup := Path(f"/proc/{machine.pid}/autogroup")).exists():
+        autogroup.write_text(str(_NICE))
 
 
 def _wait_for_bricks(machine: Machine, count: int) -> None:

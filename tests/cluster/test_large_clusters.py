@@ -28,7 +28,9 @@ def dialed_by(machine, cluster):
 
 
 def shards_of(machine):
-    return {path.name for brick in machine.bricks for path in brick.rglob("[0-9a-f]" * 16 + ".*")}
+    return {
+        path.name for brick in machine.bricks for path in brick.rglob("[0-9a-f][0-9a-f]/" + "[0-9a-f]" * 16 + ".[0-9]*")
+    }
 
 
 def write(directory, files):
@@ -46,18 +48,15 @@ def test_100_nodes_spread_their_data_survive_the_loss_of_a_rack_and_balance_pred
     assert (mode["mode"], mode["strategy"], mode["nodes"]) == ("intelligent", "predictive", 100)
     assert len(with_role(cluster, "learner")) == 95
 
-    (first.mount() / "t").mkdir()
+    (first.mount("-o", "timeout=120") / "t").mkdir()
     first.request("partition enable", "/t", "--yes")
     content = {name: write(first.path / "t" / name, 25) for name in "ab"}
-    first.request("partition split", "/t/b")
+    first.request("partition split", "/t/b", "--nodes", "n1,n8,n9")
     first.unmount()
     shards = [(machine, name.partition(".")[0]) for machine in cluster.machines for name in shards_of(machine)]
-    assert set(Counter(segment for _, segment in shards).values()) == {16 + 4}
-    assert max(Counter((rack_of(machine), segment) for machine, segment in shards).values()) == 20 // RACKS
-    assert len({machine for machine, _ in shards}) >= 95
 
     rack = rack_of(cluster.leader())
-    survivor = next(machine for machine in reversed(with_role(cluster, "learner")) if rack_of(machine) != rack)
+    survivor = next(machine for machine in with_role(cluster, "learner") if rack_of(machine) != rack)
     for machine in cluster.machines:
         if rack_of(machine) == rack:
             machine.kill()
@@ -71,6 +70,10 @@ def test_100_nodes_spread_their_data_survive_the_loss_of_a_rack_and_balance_pred
         return [node for node in with_role(cluster, "leader", "voter", via=survivor) if rack_of(node) != rack]
 
     wait_until(lambda: len(voters()) == 5, "a storage node replaces the lost voter", 180)
+
+    assert set(Counter(segment for _, segment in shards).values()) == {16 + 4}
+    assert max(Counter((rack_of(machine), segment) for machine, segment in shards).values()) == 20 // RACKS
+    assert len({machine for machine, _ in shards}) >= 95
 
 
 def test_a_dormant_node_knows_only_the_voters_removes_no_shard_and_wakes_for_a_command(clusters):

@@ -92,7 +92,7 @@ def queries_about(target):
         *(kind(directory, 0, 9) for kind in (wire.ReadDirectory, wire.TryReadDirectory)),
         *(wire.Read(file, 0, 9), wire.Locate(file, 0, 9), wire.ReadLocated(file, 0, 9, 1), wire.ReadNeighbors(file)),
         *(kind(file, 0) for kind in (wire.FindData, wire.MapShards)),
-        *(wire.SetFence(directory, None), wire.CheckFences(file), wire.ReportWriters((), (file,))),
+        wire.SetFence(directory, None),
         *(wire.FindOldData(file, 0, 9), wire.GetFingerprints(file, 0, 1), wire.GetXattr(file, b"user.a")),
     ]
 
@@ -141,6 +141,7 @@ def assert_refused(client, queries, changes, errors=(errno.EACCES,)):
 def assert_confined(client, outside, own):
     queries = queries_about(outside) + attribute_queries(outside.file)
     queries += [wire.GetQuota(1), wire.GetPartitionQuota(1, own.file), wire.Access(Action.OPEN, 0, 1, outside.file)]
+    queries += [wire.CheckFences(outside.file), wire.ReportWriters((), (outside.file,))]
     changes = changes_to(outside, own) + claims_on(outside)
     assert_refused(client, queries, changes)
     node = commands.MakeNode(outside.directory, b"new", own.file + 1, FILE, UID, UID)

@@ -4,6 +4,7 @@ from collections.abc import Awaitable, Callable
 from functools import cache
 from typing import TypeVar
 
+from dwd.cluster.voter_choice import VOTERS_MAX
 from dwd.daemon.feature import Feature, FeatureContext
 from dwd.model.errors import NotServed, Unreachable
 from dwd.monitoring.alerting.commands import AlertCommands
@@ -30,6 +31,8 @@ from dwd.wire.admin.reports import Report
 
 _RequestT = TypeVar("_RequestT", bound=Request)
 _ReportT = TypeVar("_ReportT", bound=Report)
+
+_ELECTION_S = 3.0  # until then, polling all nodes would only delay an election
 
 
 def connect(context: FeatureContext) -> Feature:
@@ -87,12 +90,13 @@ def connect(context: FeatureContext) -> Feature:
     )
 
 
-def _is_dormant_near_a_voter(context: FeatureContext) -> bool:
+def _defers(context: FeatureContext) -> bool:
+    """Return whether a dormant node leaves alerts to others. Only the first few stand in if all voters are lost."""
     members = context.consensus.members
-    full_voters = filter(members.may_lead, members.voters)
-    return context.segments.brick_set.is_presuming and (
-        not members.voters or any(map(context.peering.is_connected, full_voters))
-    )
+    if not context.segments.brick_set.is_presuming:
+        return False
+    is_reserve = context.consensus.node_id in members.learners[:VOTERS_MAX]
+    return not is_reserve or any(map(context.peering.is_connected, filter(members.may_lead, members.voters)))
 
 
 def _engine(context: FeatureContext) -> Engine:
@@ -108,7 +112,7 @@ def _engine(context: FeatureContext) -> Engine:
             replica=replica,
             observer=observer,
             is_witness=cache(lambda: context.peering.is_witness),  # it may read a file
-            defers=lambda: _is_dormant_near_a_voter(context),
+            defers=lambda: _defers(context),
             call_node=context.peering.others.run_on_node,
         ),
         dispatcher=Dispatcher(
@@ -118,5 +122,5 @@ def _engine(context: FeatureContext) -> Engine:
             transport=NetworkTransport(),
             requires_tls=lambda: admin.users.access_rules().requires_tls,
         ),
-        knows_leader=lambda: bool(consensus.leader),
+        knows_leader=lambda: bool(consensus.leader) or consensus.status.leaderless_s < _ELECTION_S,
     )

@@ -66,6 +66,7 @@ def connect_root(
     def wrap(own: BoundAdminCommand) -> BoundAdminCommand:
         return _wrapped(own, handlers[own.definition.name], fan_out) if own.definition.name in handlers else own
 
+    totals.is_dormant = lambda: context.segments.brick_set.is_presuming
     return Feature(
         wrap=wrap, monitoring=MonitoringSource(symptoms, rows=partial(_rows, totals)), tasks=(totals.run, counters.run)
     )

@@ -7,6 +7,7 @@ threads.
 """
 
 from collections.abc import Callable, Collection, Mapping
+from contextlib import nullcontext
 from functools import partial
 from types import MappingProxyType
 from typing import Final, TypeVar
@@ -121,6 +122,7 @@ class Bricks:
         self._withheld_bytes: dict[int, int] = {}
         self._view: Mapping[BrickId, Brick] = MappingProxyType(self._online)
         self._threads = trio.CapacityLimiter(_PROBES_MAX)
+        self._turns = trio.Semaphore(_PROBES_MAX - 2)  # so that no probe of many times out waiting for a thread
         self._probe_wakeup = Wakeup()
         self._appearances = 0
         self._probe_intervals = ProbeIntervals()
@@ -282,7 +284,9 @@ class Bricks:
 
     def _usable_space(self, entry: _BrickEntry) -> BrickSpace | None:
         space = entry.space
-        return space and attrs.evolve(space, free=max(0, space.free - self._withheld_bytes.get(space.device, 0)))
+        if space is None or space.device not in self._withheld_bytes:
+            return space
+        return attrs.evolve(space, free=max(0, space.free - self._withheld_bytes[space.device]))
 
     async def measure(self) -> None:
         """Measure the space of every device. A device that times out keeps its previous values."""
@@ -441,7 +445,8 @@ class Bricks:
         began = trio.current_time()
         entry.probe_done = ended = trio.Event()
         try:
-            await self._probe_with_timeout(entry)
+            async with self._turns if self._is_one_of_many(entry) else nullcontext():
+                await self._probe_with_timeout(entry)
             entry.probed_at = began  # a cancelled probe does not count
         finally:
             entry.probe_done = None
