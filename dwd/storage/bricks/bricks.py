@@ -7,7 +7,6 @@ threads.
 """
 
 from collections.abc import Callable, Collection, Mapping
-from contextlib import nullcontext
 from functools import partial
 from types import MappingProxyType
 from typing import Final, TypeVar
@@ -68,6 +67,7 @@ class _BrickEntry:
     probed_at: float = float("-inf")  # start time of the last completed probe
     failed_at: float = float("-inf")
     measured_at: float = float("-inf")
+    is_queued: bool = False  # for a periodic probe
     hangs: bool = False  # a probe thread has not returned
     is_measured: bool = False  # a thread is measuring its free space
 
@@ -122,7 +122,7 @@ class Bricks:
         self._withheld_bytes: dict[int, int] = {}
         self._view: Mapping[BrickId, Brick] = MappingProxyType(self._online)
         self._threads = trio.CapacityLimiter(_PROBES_MAX)
-        self._turns = trio.Semaphore(_PROBES_MAX - 2)  # so that no probe of many times out waiting for a thread
+        self._turns = trio.Semaphore(_PROBES_MAX // 2)  # so that no probe of many times out waiting for a thread
         self._probe_wakeup = Wakeup()
         self._appearances = 0
         self._probe_intervals = ProbeIntervals()
@@ -400,8 +400,8 @@ class Bricks:
         self._probe_intervals.begin_round(trio.current_time())
         self._presume_online()
         for entry in list(self._watched.values()):
-            if entry.probe_done is None and self._is_due(entry, after_error=after_error):
-                nursery.start_soon(self._run_probe, entry)
+            if entry.probe_done is None and not entry.is_queued and self._is_due(entry, after_error=after_error):
+                nursery.start_soon(self._probe_in_turn if self._is_one_of_many(entry) else self._run_probe, entry)
         self._assess_health()
         if after_error:
             await trio.sleep(_PERIOD_S_MIN)
@@ -438,6 +438,15 @@ class Bricks:
                 await self._run_probe(entry)
         return entry is not None and entry.brick is not None
 
+    async def _probe_in_turn(self, entry: _BrickEntry) -> None:
+        """Probe a brick when a thread is free. `inspect`, for which a read may be waiting, does not queue."""
+        entry.is_queued = True
+        try:
+            async with self._turns:
+                await self._run_probe(entry)
+        finally:
+            entry.is_queued = False
+
     async def _run_probe(self, entry: _BrickEntry) -> None:
         """Probe a brick, unless a probe is running. `inspect` waits for that one, and repeats it if too old."""
         if entry.probe_done is not None or entry.hangs:
@@ -445,8 +454,7 @@ class Bricks:
         began = trio.current_time()
         entry.probe_done = ended = trio.Event()
         try:
-            async with self._turns if self._is_one_of_many(entry) else nullcontext():
-                await self._probe_with_timeout(entry)
+            await self._probe_with_timeout(entry)
             entry.probed_at = began  # a cancelled probe does not count
         finally:
             entry.probe_done = None

@@ -15,14 +15,21 @@ from dwd.system.runtime.pausable_timeout import allowing
 
 # A dead machine does not even refuse connections. A write can use other bricks; a read cannot, and waits.
 _WRITE_WAITS_S: Final = 1.0
+_PROBES_AT_ONCE: Final = 16  # more could time out while they wait for a thread
 _UnavailableBrick: TypeAlias = tuple[BrickId, int, bool]  # brick, its last appearance, and whether it is offline
 
 
 async def seek(bricks: Bricks, brick_ids: Iterable[BrickId]) -> None:
     """Probe the given bricks concurrently; those that respond come online. `Bricks` applies the timeout."""
+    turns = trio.Semaphore(_PROBES_AT_ONCE)
+
+    async def inspect(brick_id: BrickId) -> None:
+        async with turns:
+            await bricks.inspect(brick_id)
+
     async with trio.open_nursery() as nursery:
         for brick_id in brick_ids:
-            nursery.start_soon(bricks.inspect, brick_id)
+            nursery.start_soon(inspect, brick_id)
 
 
 async def confirm(bricks: Bricks, *, but: Collection[BrickId] = ()) -> None:
