@@ -114,9 +114,9 @@ def open_creators(data: Path, count: int, *, alone: bool) -> list[Creator]:
     return creators
 
 
-def creator_in(stack: ExitStack, data: Path, directory: Path, prefix: bytes = b"load") -> Creator:
+def creator_in(stack: ExitStack, data: Path, directory: Path) -> Creator:
     """Open a session with the daemon or group at `data`, which creates files below a directory of the mount."""
-    creator = Creator(data, b"%b-%d" % (prefix, time.monotonic_ns()), alone=True)
+    creator = Creator(data, b"load-%d" % time.time_ns(), alone=True)
     stack.enter_context(closing(creator.client))
     stack.callback(creator.client.goodbye)
     creator.client.version = PARTITIONS

@@ -1,10 +1,12 @@
 """Measure how operation cost, restart time and memory grow on volumes of 10,000 to 10,000,000 files.
 
-Each volume is filled through the mount protocol, in eight directories. Its daemon is then killed and the restart is
-timed. All volumes are mounted and take turns at the same operations on uncached files. Finally, all files are listed
+The files are written straight into the state stores, in eight directories. After a burst of creates through the mount
+protocol, the daemon is killed and the restart is timed.
+
+All volumes are mounted and take turns at the same operations on uncached files. Finally, all files are listed
 with attributes and peak memory is recorded. The listing is repeated on new mounts, because by then a mount has cached
 small directories completely but not large ones. A run takes up to ten minutes, or longer with --shared. Filling
-10,000,000 files takes half an hour, so --keep leaves the volumes for later runs.
+10,000,000 files takes several minutes, so --keep leaves the volumes for later runs.
 """
 
 import math
@@ -23,8 +25,10 @@ from itertools import islice
 from pathlib import Path
 from typing import Final, TypeAlias
 
+from dwd.model.ids import InodeNumber, VolumeId
 from dwd.system.host.data_dir import GROUP_CONTROL_SOCKET, group_directory
 from dwd.system.host.unix_socket import connect, peer_of
+from scripts.benchmarks.bulk_files import multiply
 from scripts.benchmarks.command_line import SCRATCH_HELP, new_parser, write_json
 from scripts.benchmarks.create_load import create_many, creator_in
 from tests.mount.volume import Volume, dwd, run_admin_command, wait_until
@@ -48,7 +52,7 @@ def note(text: str) -> None:
 class PopulatedVolume:
     """A volume with a given number of files."""
 
-    def __init__(self, volume: Volume, files: int, *, has_groups: bool) -> None:
+    def __init__(self, volume: Volume, files: int, *, has_groups: bool = False) -> None:
         self._groups = range(1, DIRECTORIES + 1) if has_groups else range(0)
         self._run = time.time_ns()  # in the names of new files
         self.volume = volume
@@ -59,10 +63,10 @@ class PopulatedVolume:
 
     def fill(self) -> None:
         """Create the files, unless an earlier run has."""
-        volume, top = self.volume, self.volume.mount() / "t"
+        volume = self.volume
         if (mark := volume.root / "filled").exists():
             return
-        top.mkdir()
+        (top := volume.mount() / "t").mkdir()
         if self._groups:
             dwd("partition", "enable", "/t", "--yes", "--data", volume.data)
         for number in range(DIRECTORIES):
@@ -72,20 +76,29 @@ class PopulatedVolume:
         (top / "0/readable").mkdir()
         for number in range(ROUNDS * EACH):
             (top / f"0/readable/{number}").write_bytes(BLOCK)
-        self.load(b"load", self.files)
-        note(f"the largest daemon process reached {self.daemon_mib():.0f} MiB")
+        directories = [top / f"{number}/load" for number in range(DIRECTORIES)]
+        for directory in directories:
+            directory.mkdir()
+            (directory / "file-000000001").touch()
+        numbers = [InodeNumber(directory.stat().st_ino) for directory in directories]
+        identity = VolumeId(bytes.fromhex(run_admin_command(volume.data, "volume show")["id"]))
+        volume.unmount()
+        dwd("stop", "--data", volume.data)
+        for data, inode in zip(self._data_directories(), numbers, strict=True):
+            multiply(next((data / "store").glob("*.db")), identity, inode, self.files // DIRECTORIES)
         mark.touch()
+        dwd("serve", "--background", "--data", volume.data)
 
     def _data_directories(self) -> Sequence[Path]:
         return [group_directory(self.volume.data, group) for group in self._groups] or [self.volume.data] * DIRECTORIES
 
-    def load(self, prefix: bytes, files: int) -> float:
+    def load(self, files: int) -> float:
         """Create files in eight new directories, one after another, and return the creates per second."""
         seconds = 0.0
         for number, data in enumerate(self._data_directories()):
             (directory := self.volume.path / f"t/{number}").stat()  # waits for its group
             with ExitStack() as stack:
-                seconds += create_many([creator_in(stack, data, directory, prefix)], files // DIRECTORIES, WINDOW)
+                seconds += create_many([creator_in(stack, data, directory)], files // DIRECTORIES, WINDOW)
         return files / seconds
 
     def stored_bytes(self) -> int:
@@ -117,7 +130,7 @@ class PopulatedVolume:
         self.volume.mount()
         if shared:
             self.volume.mount(at="idle")
-        self._directories = sorted(self.volume.path.glob("t/*/load-*"))
+        self._directories = sorted(self.volume.path.glob("t/*/load"))
 
     def remount(self) -> None:
         """Replace the mounts with new ones, which have nothing cached."""
@@ -234,8 +247,9 @@ def measure(
             note(f"creating {populated.files:,} files")
             populated.fill()
         for populated in volumes:
+            populated.volume.mount()
             measurements["bytes_per_file"][populated.files] = populated.stored_bytes() / populated.files
-            measurements["creates_per_s"][populated.files] = populated.load(b"burst", min(BURST, sizes[0] // 10))
+            measurements["creates_per_s"][populated.files] = populated.load(min(BURST, sizes[0] // 10))
             measurements["loaded dwd_MiB"][populated.files] = populated.daemon_mib()
             measurements["start_s"][populated.files] = populated.restart()
             populated.mount(shared=shared)

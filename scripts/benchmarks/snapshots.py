@@ -28,7 +28,7 @@ def _stream(volume: PopulatedVolume, _: int) -> None:
 
 def _overwrite(volume: PopulatedVolume, turn: int) -> None:
     for number in range(turn * EACH, (turn + 1) * EACH):
-        with (volume.volume.path / "readable" / str(number)).open("r+b", buffering=0) as file:
+        with (volume.volume.path / "t/0/readable" / str(number)).open("r+b", buffering=0) as file:
             file.write(BLOCK)
 
 
