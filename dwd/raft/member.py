@@ -18,7 +18,7 @@ from dwd.raft.follower_lease import FollowerLease
 from dwd.raft.leader import LeaderContext, Leadership
 from dwd.raft.lease import LeaseClock
 from dwd.raft.log import RaftLog
-from dwd.raft.pacing import PATIENCE_TICKS
+from dwd.raft.pacing import LEADER_TIMEOUT_TICKS
 from dwd.raft.quorum import Outcome, Voters
 from dwd.raft.types import (
     NOBODY,
@@ -129,7 +129,7 @@ class Member:
         """The ticks for which a learner still waits for its leader, whatever the election timer says."""
         if not self._group.may_be_paced or self._membership.current.votes(self._id) or self._may_campaign:
             return 0
-        return max(0, PATIENCE_TICKS - self.elections.elapsed)
+        return max(0, LEADER_TIMEOUT_TICKS - self.elections.elapsed)
 
     def lease_read(self, now_ns: int) -> LogIndex | None:
         """Implement RaftNode.lease_read().

@@ -12,7 +12,7 @@ from dwd.model.ids import NodeId
 
 BATCH_ENTRIES: Final = 64  # well below the lag at which a learner can still be promoted
 HEARTBEAT_TICKS: Final = 15
-PATIENCE_TICKS: Final = 70  # for how long a learner believes in a silent leader
+LEADER_TIMEOUT_TICKS: Final = 70  # for how long a learner believes in a silent leader
 _PROMPT_TICKS: Final = 50  # after a request for a lease, which ends well before
 
 

@@ -50,10 +50,14 @@ def test_100_nodes_spread_their_data_survive_the_loss_of_a_rack_and_balance_pred
 
     (first.mount("-o", "timeout=120") / "t").mkdir()
     first.request("partition enable", "/t", "--yes")
-    content = {name: write(first.path / "t" / name, 25) for name in "ab"}
+    content = {name: write(first.path / "t" / name, 15) for name in "ab"}
     first.request("partition split", "/t/b", "--nodes", "n1,n8,n9")
     first.unmount()
-    shards = [(machine, name.partition(".")[0]) for machine in cluster.machines for name in shards_of(machine)]
+    segments = first.request("where", "/t")["segments"]
+    holders = [[cluster.machines[max(1, brick // 1000) - 1] for brick in row["bricks"]] for row in segments]
+    assert {(row["protection"], row["margin"]) for row in segments} == {("16+4", 4)}
+    assert {count for nodes in holders for count in Counter(map(rack_of, nodes)).values()} == {20 // RACKS}
+    assert sum(bool(shards_of(machine)) for machine in cluster.machines) >= 95
 
     rack = rack_of(cluster.leader())
     survivor = next(machine for machine in with_role(cluster, "learner") if rack_of(machine) != rack)
@@ -70,10 +74,6 @@ def test_100_nodes_spread_their_data_survive_the_loss_of_a_rack_and_balance_pred
         return [node for node in with_role(cluster, "leader", "voter", via=survivor) if rack_of(node) != rack]
 
     wait_until(lambda: len(voters()) == 5, "a storage node replaces the lost voter", 180)
-
-    assert set(Counter(segment for _, segment in shards).values()) == {16 + 4}
-    assert max(Counter((rack_of(machine), segment) for machine, segment in shards).values()) == 20 // RACKS
-    assert len({machine for machine, _ in shards}) >= 95
 
 
 def test_a_dormant_node_knows_only_the_voters_removes_no_shard_and_wakes_for_a_command(clusters):

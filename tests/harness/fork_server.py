@@ -182,6 +182,8 @@ def _serve(listener):
             connection.close()
             continue
         listener.close()
+        if (scheduler := sys.modules.get("trio._core._run")) is not None:
+            scheduler._r.seed()  # it offsets the clock; otherwise the periodic tasks of all daemons run at once
         signal.signal(signal.SIGCHLD, signal.SIG_DFL)
         message, descriptors, _, _ = socket.recv_fds(connection, _REQUEST_BYTES_MAX, _DESCRIPTORS_MAX)
         if pid := os.fork():

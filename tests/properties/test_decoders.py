@@ -38,6 +38,8 @@ _ELSEWHERE: Final = {
     "dwd.daemon.group_app._serve": "from the parent process, through a pipe",
     "dwd.system.net.group_sockets.receive_connection": "a descriptor from the kernel",
     "dwd.system.net.tls_stream.TlsStream._divert_if_requested": "a number, of a length that has been checked",
+    "dwd.statemachine.schema.partition_table.ARRIVAL": "a row of the state store, which has checksums",
+    "dwd.statemachine.schema.partition_table.BARRIER": "a row of the state store, which has checksums",
     "dwd.statemachine.schema.partition_table.GROUP": "a row of the state store, which has checksums",
     "dwd.statemachine.schema.partition_table.PARTITION": "a row of the state store, which has checksums",
     "dwfs.bench.baselines.load": "tests/monitoring/test_bench.py",

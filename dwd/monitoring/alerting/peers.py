@@ -21,6 +21,8 @@ from dwd.wire.admin.reports import Report
 
 _log = logging.getLogger("dwd.alerting")
 _REPLY_TIMEOUT_S: Final = 2.0
+_AT_ONCE: Final = 10  # more nodes are called in turns, so that their replies do not delay the Raft heartbeats
+_TURN_S: Final = 0.1
 _ReportT = TypeVar("_ReportT", bound=Report)
 
 
@@ -100,15 +102,16 @@ class Peers:
 
         async def call(node: NodeId) -> None:
             try:
-                reports.append(await self.call(node, command, request))
+                with trio.move_on_after(_REPLY_TIMEOUT_S):
+                    reports.append(await self.call(node, command, request))
             except DwError as failure:  # an unreachable node is a health finding already
                 _log.debug("%s failed on node %d: %s", command.name, node, failure)
 
-        if nodes:
-            with trio.move_on_after(_REPLY_TIMEOUT_S):
-                async with trio.open_nursery() as nursery:
-                    for node in nodes:
-                        nursery.start_soon(call, node)
+        async with trio.open_nursery() as nursery:
+            for position, node in enumerate(nodes):
+                if position and not position % _AT_ONCE:
+                    await trio.sleep(_TURN_S)
+                nursery.start_soon(call, node)
         return reports
 
     async def serve_observe(self, request: ObserveRequest) -> ObserveReport:

@@ -278,7 +278,9 @@ class Bricks:
     def spaces(self) -> Mapping[BrickId, BrickSpace]:
         """Return the last measured space of every online brick."""
         left = {
-            brick_id: self._usable_space(entry) for brick_id, entry in self._entries.items() if entry.brick is not None
+            brick_id: self._usable_space(entry)
+            for brick_id, entry in self._entries.items()
+            if entry.space is not None and entry.brick is not None
         }
         return {brick_id: space for brick_id, space in left.items() if space is not None}
 

@@ -8,13 +8,13 @@ from typing import Final, TypeAlias
 import msgspec
 import trio
 
-from dwd.model.buckets import BUCKET_BRICKS, BUCKET_DOMAIN, NO_NODE, is_bucket
+from dwd.model.buckets import BUCKET_BRICKS, BUCKET_DOMAIN, FIRST_BUCKET, NO_NODE
 from dwd.model.errors import BrickFault, NamespaceRefusal, Overloaded
 from dwd.model.ids import BrickId, LogIndex
 from dwd.model.topology import BrickAdminState
 from dwd.ports import Brick
 from dwd.statemachine.cluster.documents import find_document
-from dwd.statemachine.schema import keys
+from dwd.statemachine.schema import keys, records
 from dwd.statemachine.schema.commands import PutBrick
 from dwd.statemachine.schema.records import BrickRecord
 from dwd.statemachine.schema.state import State
@@ -33,7 +33,8 @@ class BucketLocation(msgspec.Struct, frozen=True):
 
 def present_bucket(state: State) -> BrickRecord | None:
     """Return the record of the bucket brick that has not been removed. A volume has at most one."""
-    buckets = (brick for brick in state.bricks() if is_bucket(brick.id))
+    rows = state.store.range(keys.brick(FIRST_BUCKET), keys.brick(BrickId(BUCKET_BRICKS.stop)))
+    buckets = (records.BRICK.decode(raw) for _, raw in rows)
     return next((brick for brick in buckets if brick.admin_state is not BrickAdminState.REMOVED), None)
 
 
