@@ -15,7 +15,7 @@ import attrs
 import trio
 
 from dwd.codec.buffer_pool import Buffer
-from dwd.model.errors import DataMissing, DwError, NamespaceRefusal, SegmentLost
+from dwd.model.errors import DataMissing, NamespaceRefusal, SegmentLost
 from dwd.model.escaping import shown_name
 from dwd.model.ids import InodeNumber
 from dwd.model.inode import Inode
@@ -31,7 +31,7 @@ from dwd.statemachine.schema.file_commands import MakeUnnamed, ReleaseUnnamed
 from dwd.statemachine.schema.state import State
 from dwd.storage.files.local_session import LocalSession
 from dwd.storage.metadata.read_views import ShowProgress
-from dwd.system.runtime.concurrency import for_each
+from dwd.system.runtime.concurrency import map_concurrently
 from dwd.wire.admin.protocol import Progress
 
 _PAGE_ENTRIES: Final = 8  # copied concurrently, each with at most one segment in memory
@@ -134,10 +134,7 @@ class TreeRestorer:
                 await self._file(entry.inode, to)
             else:
                 independent.append((entry.inode, to))
-        try:
-            await for_each(independent, len(independent), lambda pair: self._file(*pair))
-        except* DwError as errors:
-            raise errors.exceptions[0] from None
+        await map_concurrently(range(len(independent)), lambda position: self._file(*independent[position]))
         return pending
 
     @contextmanager
