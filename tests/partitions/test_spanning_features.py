@@ -5,6 +5,7 @@ The default suite uses one node, and the long suite a cluster whose commands run
 
 import os
 import shutil
+import signal
 import time
 from concurrent.futures import ThreadPoolExecutor
 from itertools import count
@@ -150,6 +151,25 @@ def test_seals_cover_all_groups_survive_moves_and_pin_their_paths(volume):
     assert [series(node)[f"dwfs_retention_{name}"] for name in ("sealed_files", "holds")] == [9, 1]
     assert node.request("retention release", "/r", "--name", "case", "--yes")["files"] == 9
     top.rename(top.with_name("released"))
+
+
+@pytest.mark.long
+def test_a_hold_fails_if_a_partition_leaves_while_it_waits_for_a_mount(clusters):
+    cluster = clusters()
+    top, node = partitioned(cluster), cluster.machines[0]
+    fill(top / "a")
+    node.unmount()
+    node.mount()  # without leases, which would delay the split
+    os.kill(node.mount_pid, signal.SIGSTOP)
+    with ThreadPoolExecutor() as pool:
+        try:
+            holding = pool.submit(refusal, node, "retention hold", "/t", "--name", "case")
+            time.sleep(0.5)
+            node.request("partition split", "/t/a")
+        finally:
+            os.kill(node.mount_pid, signal.SIGCONT)
+        assert "/t/a has changed groups" in holding.result()
+    assert node.request("retention hold", "/t", "--name", "case")["files"] == 6
 
 
 @pytest.mark.long

@@ -30,7 +30,7 @@ from dwd.storage.files.api import FileApi
 from dwd.storage.files.local_session import local_session
 from dwd.storage.files.mounts import Mounts
 from dwd.storage.maintenance.core.retention_period import retention_end
-from dwd.storage.maintenance.retention_walk import BatchSealer, Found, Totals, find, walk
+from dwd.storage.maintenance.retention_walk import BatchSealer, Found, Totals, find, remote_partitions, walk
 from dwd.storage.metadata.metadata import Metadata
 from dwd.storage.metadata.read_views import ReadViews, ShowProgress
 from dwd.wire.admin import retention as wire
@@ -105,6 +105,7 @@ class RetentionService:
         show: ShowProgress,
     ) -> tuple[Totals, list[str]]:
         state, totals, session = self.metadata.state, Totals(), None
+        remote = remote_partitions(state)
         await self._check_supported()
         silent = await self.mounts.flush()
         realms = self._realms(self._find(request.path))  # before any mount loses its caches
@@ -117,7 +118,8 @@ class RetentionService:
                 silent = await self.mounts.flush()
             sealer = BatchSealer(state, self.views, session, command, is_done, totals)
             try:
-                async for page in await stack.enter_async_context(aclosing(walk(state, self._find(request.path)))):
+                pages = walk(state, self._find(request.path), remote)
+                async for page in await stack.enter_async_context(aclosing(pages)):
                     for found in page:
                         if is_wanted(found.inode, self._record(found)):
                             await sealer.add(found)
@@ -141,11 +143,12 @@ class RetentionService:
     async def release(self, request: wire.ReleaseRequest, show: ShowProgress) -> wire.RetentionChangeReport:
         """Release files from a legal hold. Raises NotFound if none below the path is in it."""
         state, totals, retained = self.metadata.state, Totals(), 0
+        remote = remote_partitions(state)
         await self._check_supported()
         top = self._find(request.path)
         if reason := constraints.obstacle(state, top.inode, Combination.RETENTION_ACTIVE_ACTIVE):
             raise Refusal(f"{request.path}: {reason}")
-        async with aclosing(walk(state, top)) as pages:
+        async with aclosing(walk(state, top, remote)) as pages:
             async for page in pages:
                 held = {found.inode.number: found for found in page if request.name in self._record(found).holds}
                 totals.unchanged += len(page) - len(held)
@@ -170,6 +173,7 @@ class RetentionService:
     async def show(self, request: wire.RetentionShowRequest, show: ShowProgress) -> wire.RetentionReport:
         """Report on a path and everything below it, or on the volume. Raises Refusal, Unreachable."""
         state = self.metadata.state
+        remote = remote_partitions(state)
         await (self.mounts.flush() if request.path else self.metadata.refresh())
         top = self._find(request.path) if request.path else None
         summary, own = rows.summary(state), _UNSEALED if top is None else self._record(top)
@@ -178,7 +182,7 @@ class RetentionService:
         )
         names: set[str] = set()
         if top is not None:
-            counts = await self._count(top, names, show)
+            counts = await self._count(top, remote, names, show)
         return wire.RetentionReport(
             path=request.path or None,
             sealed=None if top is None else own.is_sealed,
@@ -197,10 +201,10 @@ class RetentionService:
             ),
         )
 
-    async def _count(self, top: Found, names: set[str], show: ShowProgress) -> Counter[str]:
+    async def _count(self, top: Found, remote: set[int], names: set[str], show: ShowProgress) -> Counter[str]:
         """Count the paths of a tree, and add the names of their holds to `names`."""
         counts = Counter[str]()
-        async with aclosing(walk(self.metadata.state, top)) as pages:
+        async with aclosing(walk(self.metadata.state, top, remote)) as pages:
             async for page in pages:
                 for found in page:
                     record = self._record(found)

@@ -78,14 +78,17 @@ def _is_upload_area(found: Found) -> bool:
     return is_private and found.path.endswith(b"/" + UPLOADS_DIRECTORY) and found.inode.uid in {0, os.geteuid()}
 
 
-async def walk(state: State, top: Found) -> AsyncGenerator[list[Found], None]:
+def remote_partitions(state: State) -> set[int]:
+    """Return the partitions that the root group has assigned to other groups."""
+    return {partition for partition in state.partitions.elsewhere if state.partitions.by_id[partition].group}
+
+
+async def walk(state: State, top: Found, remote: set[int]) -> AsyncGenerator[list[Found], None]:
     """Yield an inode and everything below it in pages, each directory before its entries.
 
     Symbolic links are not followed. Unfinished multipart uploads are left out, because they must stay removable.
-    So are the partitions that other groups have when the walk begins.
+    So are the partitions that were `remote` when the command began. Raises NotSafe at one that has left since.
     """
-    table = state.partitions
-    remote = {partition for partition in table.elsewhere if table.by_id[partition].group}
     yield [top]
     slicer = TimeSlicer()
     pending = [(top.inode.number, top.path.rstrip(b"/"), b"")] if top.inode.is_directory else []
