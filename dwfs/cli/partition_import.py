@@ -13,7 +13,7 @@ import stat
 import sys
 import time
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -33,6 +33,7 @@ from dwfs.cli.preflight import absolute
 from dwfs.cli.tree_copy import DIRECTORY, TreeCopy, TreeSummary, copy_attributes, opened
 from dwfs.cli.tree_fence import TreeFence
 
+_LOCK: Final = b".%s.import-lock"  # a file, because a lock on a directory does not exclude other mounts
 _PASSES_MAX: Final = 5
 _PROGRESS_S: Final = 2.0
 _RENAME_NOREPLACE: Final = 1
@@ -143,7 +144,13 @@ class _Import:
             raise Refusal(f"{self._shown()} is inside a partition, and partitions cannot be nested")
         if len(ORIGINAL % self._name) > NAME_BYTES_MAX:
             raise Refusal(f"the name of {self._shown()} leaves no space for a suffix; rename it for the import")
-        staged = self._find(STAGING)
+        if dry_run:
+            return self._import(dry_run=True)
+        with self._locked():
+            return self._import(dry_run=False)
+
+    def _import(self, *, dry_run: bool) -> ImportedDirectory:
+        status, staged = os.lstat(self._name, dir_fd=self._parent), self._find(STAGING)
         if partition_of(status.st_ino) and (staged is None or partition_of(staged.st_ino)):
             return ImportedDirectory(self._shown())
         if self._find(ORIGINAL) is not None:
@@ -162,7 +169,6 @@ class _Import:
 
     def _replace(self, source: int, summary: TreeSummary, result: ImportedDirectory) -> ImportedDirectory:
         with opened(self._make_staging(), DIRECTORY, self._parent) as target:
-            self._lock(target)
             os.fchown(target, os.geteuid(), os.getegid())
             os.fchmod(target, 0o700)
             fence = TreeFence(source, self._shown(), self._wait_s)
@@ -218,11 +224,21 @@ class _Import:
         os.rmdir(name, dir_fd=self._parent)
         raise Refusal(f"new directories next to {self._shown()} do not become partitions; see `dwd partition enable`")
 
-    def _lock(self, target: int) -> None:
-        try:
-            fcntl.flock(target, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            raise Refusal(f"{self._shown()} is being imported by another process") from None
+    @contextmanager
+    def _locked(self) -> Iterator[None]:
+        """Exclude another import, which would make the partition equal to the original even after the exchange."""
+        busy = Refusal(f"{self._shown()} is being imported by another process")
+        with opened(_LOCK % self._name, os.O_RDONLY | os.O_CREAT, self._parent) as lock:
+            try:
+                fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            except BlockingIOError:
+                raise busy from None
+            if (named := self._find(_LOCK)) is None or named.st_ino != os.fstat(lock).st_ino:
+                raise busy
+            try:
+                yield
+            finally:
+                os.unlink(_LOCK % self._name, dir_fd=self._parent)
 
     def _rename(self, old: bytes, new: bytes, flags: int) -> None:
         libc = ctypes.CDLL(None, use_errno=True)

@@ -17,6 +17,7 @@ import xxhash
 
 from dwd.model.errors import Refusal
 from dwd.model.escaping import shown_name
+from dwd.model.partition_ids import partition_of
 from dwd.model.units import MIB
 
 DEPTH_MAX: Final = 200
@@ -73,8 +74,11 @@ class TreeSummary:
         return self.digest.digest() == other.digest.digest()
 
     def add(self, directory: int, path: bytes = b".") -> "TreeSummary":
-        """Add everything below a directory. Raises OSError."""
+        """Add everything below a directory. Raises OSError, and Refusal at a partition, which no fence covers."""
+        partition = partition_of(os.fstat(directory).st_ino)
         for name, status in _entries(directory, path).items():
+            if partition_of(status.st_ino) != partition:
+                raise Refusal(f"the tree contains the partition {shown_name(path + b'/' + name)}; move that out first")
             self.entries += 1
             self.size += status.st_size if stat.S_ISREG(status.st_mode) else 0
             self.digest.update(name + b"\0" + _version(status))

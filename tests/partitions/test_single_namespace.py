@@ -304,6 +304,25 @@ def test_import_refuses_while_a_file_is_open_for_writing_and_leaves_the_original
     wait_until(lambda: appends(original / "f0", b"x"), "a renamed original is writable")
 
 
+def test_import_refuses_a_tree_that_contains_a_partition(site):
+    here, there = importable(site)
+    site.node.request("partition enable", f"/{here.parent.name}/old/sub", "--yes")
+    (there / "sub/inner").mkdir()
+    with (there / "sub/inner/log").open("ab"):
+        assert "contains the partition ./sub/inner" in dwfs("import", here, check=False).stderr
+
+
+def test_imports_on_two_mounts_exclude_each_other(site):
+    here, there = importable(site)
+    with ThreadPoolExecutor() as pool:
+        with (here / "f0").open("ab"):
+            first = pool.submit(dwfs, "import", here, "--wait", "60")
+            wait_until(there.with_name(".old.importing").exists, "the first import has begun")
+            assert "imported by another process" in dwfs("import", there, check=False).stderr
+        first.result()
+    assert sorted(os.listdir(here.parent)) == ["old", "old.before-import"]
+
+
 def appends(path, data, directory=None):
     """Append to a file, and return False if it is read-only."""
     try:
