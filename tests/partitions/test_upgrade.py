@@ -1,5 +1,6 @@
 """Upgrades, CA rotation, the security audit and the support bundle cover all groups."""
 
+import shutil
 import tarfile
 from collections.abc import Callable
 from pathlib import Path
@@ -13,6 +14,8 @@ from dwd.system.host.data_dir import group_directory
 from tests.cluster.machines import Cluster
 from tests.harness.versions import Installation
 from tests.mount.volume import dwd, wait_until
+from tests.partitions.operators import refusal
+from tests.partitions.restoring import restored, wait_for_replicas
 from tests.partitions.volumes import digests, fill, group_pid, partitioned
 from tests.recovery.rolling import mount, peers, start_cluster, under_load
 
@@ -60,6 +63,41 @@ def test_a_rolling_upgrade_keeps_groups_serving_and_raises_their_version(
         (node.data / "dwd.log").unlink()  # it has the failures of the flawed build
     with open_checkpoint(group_directory(first.data, 1) / "store" / "namespace.db") as (store, _):
         assert State(store).version == NEWEST + 1
+
+
+@pytest.mark.real_exec
+def test_groups_of_the_previous_release_replay_move_while_mixed_and_gain_snapshots(
+    clusters: Callable[[], Cluster], tmp_path: Path
+) -> None:
+    old, new = Installation.of_release(tmp_path / "old", "0.2.0"), Installation.of_source(tmp_path / "new")
+    cluster = clusters()
+    start_cluster(cluster, old)
+    first, second, third = cluster.machines
+    mount(first, old)
+    (top := first.path / "t").mkdir()
+    first.request("partition enable", "/t", "--yes")
+    for name in "abcd":
+        fill(top / name)
+    first.request("quota set", "/t/a", "--bytes", "1G")
+    first.request("partition split", "/t/a")
+    for node, name in zip((third, first, second), "bcd", strict=True):
+        node.kill()
+        new.dwd("serve", node.data, "--background")
+        wait_for_replicas(first, 3)
+        first.request("partition move", "/t/a", "--to", third.name)  # the target's leader has the new release
+        first.request("partition move", f"/t/{name}", "--group", "1")
+        fill(top / name / "later")
+        if node is third:
+            assert "version" in refusal(third, "snapshot create")
+            new.dwd("backup create", third.data, tmp_path / "backup")
+            assert digests(restored(clusters(), tmp_path / "backup").path / "t") == digests(top)
+    new.dwd("upgrade finalize", first.data, "--yes")
+    first.request("snapshot create", "upgraded")
+    expected = digests(top)
+    shutil.rmtree(top / "a" / "sub")
+    first.request("partition split", "/t/a")
+    assert digests(second.mount("-o", "snapshot=upgraded") / "t") == expected
+    assert [row for row in first.request("fsck", check=False)["findings"] if row["severity"] == "error"] == []
 
 
 def test_ca_rotation_security_audit_and_support_bundle_cover_all_groups(clusters: Callable[[], Cluster]) -> None:
