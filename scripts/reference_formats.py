@@ -90,6 +90,7 @@ _OTHER_ROWS: Final[dict[str, tuple[StructClass, ...]]] = {
         partition_table.GroupRecord,
         partition_table.PartitionRecord,
         partition_table.ArrivalRecord,
+        partition_table.HandoverRecord,
         partition_table.BarrierRecord,
     ),
     "r": (retention_rows.RetentionSummary, retention_rows.SealRecord, HoldRecord),

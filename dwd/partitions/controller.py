@@ -17,7 +17,7 @@ from dwd.model.cluster import NodeAdminState
 from dwd.model.errors import DwError, NamespaceRefusal, Overloaded, Refusal, Stalled
 from dwd.model.ids import NodeId
 from dwd.model.limits import PARTITION_GROUPS_MAX
-from dwd.model.partition_ids import GROUP_IDS_END, ROOT_GROUP
+from dwd.model.partition_ids import GROUP_IDS_END, ROOT_GROUP, first_index
 from dwd.partitions.core import directory
 from dwd.partitions.core.directory import REPLICAS, GroupPlacement
 from dwd.partitions.core.group_placement import choose_replicas
@@ -149,8 +149,14 @@ class Controller:
             report = await self._groups.request(group, await self._groups.pick(group), Inspect(), ReplicaReport)
             if report.inodes > 1 or report.has_segments or not report.is_serving:
                 return  # files of removed partitions are open, in snapshots, or being deleted
+        if self._groups.placements()[group].founded:
+            await self._upload_all(group)  # another group's next checkpoint may wait for it
         _log.info("group %d has no partitions and is being stopped", group)
         await self._change(group, lambda placement: replace(placement, replicas=(), leaving=()))
+
+    async def _upload_all(self, group: int) -> None:
+        """Wait until the bucket, if there is one, has a checkpoint of a group's whole log. Raises DwError."""
+        await self._groups.upload_checkpoint(group, first_index(group + 1))
 
     async def _until(
         self, group: int, is_done: Callable[[ReplicaReport], bool], seconds: float, description: str
@@ -228,6 +234,10 @@ class Controller:
                 ) from refusal
 
         await map_concurrently(partitions, move, CONNECTIONS_PER_REPLICA)
+        try:
+            await self._upload_all(group)
+        except DwError as failure:
+            _log.warning("group %d has its new partitions, and will upload a checkpoint later: %s", group, failure)
 
     def _may_receive(self, group: int, partitions: set[int], report: ReplicaReport) -> bool:
         """Return whether a group knows the current bricks, and has purged what a canceled move left."""

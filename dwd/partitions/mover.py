@@ -16,7 +16,7 @@ import trio
 
 from dwd.model.errors import DwError, NamespaceRefusal, Overloaded, Refusal, Unreachable
 from dwd.model.ids import NodeId
-from dwd.model.partition_ids import ROOT_GROUP
+from dwd.model.partition_ids import ROOT_GROUP, first_index
 from dwd.partitions.ports import GroupCalls, GroupLog, ReplyT, no_bucket
 from dwd.statemachine.schema import partition_commands as steps
 from dwd.statemachine.schema.partition_table import PartitionRecord
@@ -70,6 +70,8 @@ class Mover:
         """
         if (known := self._root.state.partitions.by_id.get(partition)) is not None:
             await self._upload_checkpoint(ROOT_GROUP, known.changed)  # only the root group has its name
+            if known.group != ROOT_GROUP:  # a group's first checkpoint waits for no other
+                await self._upload_checkpoint(known.group, first_index(known.group))
         await self._perform(steps.PlanMove(partition, target))
         await self._root.barrier()
         record, frozen_at = self._root.state.partitions.by_id[partition], [0.0]
@@ -127,8 +129,8 @@ class Mover:
                 found = await target.request(wire.FindPartition(record.id), wire.PartitionFound)
                 if found.record is None:
                     raise Unreachable(f"group {record.target} has lost partition {record.id}")
-                await self._upload_checkpoint(record.target, found.record.changed)  # the source's next one lacks it
-                await source.apply(steps.ReleasePartition(*move, found.record.totals, found.counts))
+                activated = 0 if found.counts is None else found.record.changed
+                await source.apply(steps.ReleasePartition(*move, found.record.totals, found.counts, activated))
             else:
                 await source.apply(steps.CancelExport(*move, thaw=True))
         await self._perform(steps.PublishMove(*move, has_moved))

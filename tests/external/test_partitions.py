@@ -106,6 +106,26 @@ def test_a_kill_at_any_step_of_a_move_leaves_each_partition_once(url, clusters, 
 
 
 @pytest.mark.long
+def test_a_moved_partition_is_served_before_the_target_has_a_checkpoint(url, clusters):  # noqa: F811
+    cluster = clusters()
+    cluster.module = "tests.partitions.crashing"
+    top, node = on_bucket(cluster, url)
+    for name in "ab":
+        fill(top / name)
+    node.request("partition split", "/t/b")
+    checkpoint(node, url)
+    (obstacle := node.data / "groups/1/store/checkpoint.draft").mkdir()  # fails every upload of the target group
+    node.request("partition move", "/t/a", "--group", "1")
+    fill(top / "a" / "later")
+    obstacle.rmdir()
+    checkpoint(node, url)
+    expected = digests(top)
+    node.unmount()
+    lose(node)
+    check_recovered(recovered(clusters(), url), expected, a=1, b=1)
+
+
+@pytest.mark.long
 def test_arriving_garbage_is_kept_until_the_target_has_a_checkpoint(url, clusters):  # noqa: F811
     cluster = clusters()
     cluster.module = "tests.partitions.crashing"

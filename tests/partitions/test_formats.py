@@ -44,10 +44,11 @@ SPANNING = (
     steps.SyncQuotas((steps.QuotaShare(1, 2, 3, 4, 5, 6, (16,)),), (7,)),
     *(steps.PinStubs((ROOT_OF_16,)), steps.UnpinStubs((ROOT_OF_16,), 9)),
     steps.ActivatePartition(16, 9, 100, (), 2, True, INHERITANCE),
-    steps.ReleasePartition(16, 9, TOTALS, COUNTS),
+    steps.ReleasePartition(16, 9, TOTALS, COUNTS, 7),
 )
 SPANNING_VALUES = (
     *SPANNING,
+    table.HandoverRecord(9, 7),
     *(table.ArrivalRecord(9, COUNTS, (0, 1, 2)), table.BarrierRecord(9, 8, table.BarrierStage.PAUSED)),
     *(wire.ReadFeatures((16,)), wire.Features((9,), {2: QUOTA}, {16: wire.PartitionFeatures(False, 2, True, False)})),
     *(wire.ReadRows(9, b"a", b"b", 1, True), wire.ReadSnapshotData(9, 1, 2, 3), wire.Data(b"data")),
@@ -57,9 +58,9 @@ ROWS = {"Partition": (table.PARTITION, RECORD), "Group": (table.GROUP, table.Gro
 
 
 def _as_in_version_6(value):
-    """Return the encoded fields, without the one that version 7 has appended and that older releases ignore."""
+    """Return the encoded fields, without those that version 7 has appended and that older releases ignore."""
     fields = msgpack.decode(msgpack.encode(value))
-    return fields[:-1] if value.__struct_fields__[-1:] in {("inheritance",), ("counts",)} else fields
+    return fields[: len(fields) - len({"inheritance", "counts", "activated"}.intersection(value.__struct_fields__))]
 
 
 def test_commands_and_rows_have_not_changed():

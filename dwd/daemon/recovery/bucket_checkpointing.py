@@ -3,15 +3,18 @@
 Every retained checkpoint must stay usable. Garbage collection therefore keeps the segments that died after the oldest
 one, and a log in PostgreSQL is kept back to it.
 
-Each group has its own checkpoints. The root group's schedule drives those of the others, and reports the oldest.
+Each group has its own checkpoints. The root group's schedule drives those of the others, and reports the oldest. A
+checkpoint that lacks a released partition becomes valid only after one of the target group that has it (ADR 69).
 """
 
 import logging
 import threading
 import time
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Final, TypeVar
 
+import attrs
 import trio
 
 from dwd.codec.checkpoint import CheckpointSeal
@@ -37,6 +40,7 @@ _UPLOAD_S_MIN: Final = 120.0  # timeout, in addition to the transfer time
 _BYTES_PER_S_MIN: Final = 1 * MIB
 _GROUPS_AT_ONCE: Final = 4
 _POLL_S: Final = 1.0
+_ARRIVAL_S: Final = 15.0  # for the coordinator of a move to ask for a checkpoint; the group then takes one itself
 _RETRY_S: Final = 10.0
 _LATE_INTERVALS: Final = 3
 
@@ -55,6 +59,7 @@ class BucketCheckpointer:
         self._retained: list[CheckpointSeal] | None = None  # newest first; None until this leader has listed them
         self._verified_at = 0.0  # Unix time at which the newest checkpoint was known to be current
         self._groups_as_of: dict[int, int] = {}  # the same for the other groups, on the root group's leader
+        self._covered_at = 0.0  # trio time at which the newest checkpoint last had every partition that has arrived
         self._lock = trio.Lock()
         self._working = threading.Lock()  # a thread that was abandoned still holds it
 
@@ -84,8 +89,9 @@ class BucketCheckpointer:
                 self._retained = []
         elif self._retained is None:
             self._retained = await self._in_thread(self._checkpoints().find, _UPLOAD_S_MIN)
-        elif not self._lock.locked() and (not self._retained or self._is_log_long()):
+        elif not self._lock.locked() and (not self._retained or self._is_log_long() or self._is_awaited()):
             await self.take()
+            self._covered_at = trio.current_time()
         else:
             for group in self._context.groups.running().keys() - self._groups_as_of.keys():
                 if seals := await self._in_thread(self._checkpoints(group).find, _UPLOAD_S_MIN):
@@ -182,6 +188,27 @@ class BucketCheckpointer:
         size = self._retained[0].length if self._retained else 0
         return self._logged_bytes() - self._logged_before > max(_LOG_BYTES_MIN, size)
 
+    def _is_awaited(self) -> bool:
+        """Return whether other groups' checkpoints may have been waiting for one of this group for some time."""
+        table, newest = self._context.metadata.state.partitions, self._retained[0].applied if self._retained else 0
+        if table.is_root or not any(record.arrival and record.changed > newest for record in table.by_id.values()):
+            self._covered_at = trio.current_time()
+        return trio.current_time() - self._covered_at > _ARRIVAL_S
+
+    def _wait_for_targets(self, own: BucketCheckpoints, abandoned: threading.Event) -> None:
+        """Block until the bucket has every partition that this group has released since its newest checkpoint."""
+        handovers = self._context.metadata.state.partitions.handovers.copy()  # atomic, and no older than the draft
+        if not (handovers and (seals := own.find())):
+            return
+        deadline = time.monotonic() + _UPLOAD_S_MIN / 2
+        for group, handover in handovers.items():
+            target = attrs.evolve(own, group=group)
+            while handover.changed > seals[0].applied and all(
+                seal.applied < handover.activated for seal in target.find()
+            ):
+                if abandoned.wait(_POLL_S) or time.monotonic() > deadline:
+                    raise StoreFailed(f"group {group} must first upload the partitions that it has received")
+
     def _checkpoints(self, group: int | None = None) -> BucketCheckpoints:
         buckets = self._context.buckets
         if (record := buckets.present) is None:
@@ -203,9 +230,10 @@ class BucketCheckpointer:
         if (record := context.buckets.present) is not None:
             await context.segments.brick_set.inspect(record.id)
         checkpoints, store, identity = self._checkpoints(), context.data_dir.store, context.locations.identity
+        wait = partial(self._wait_for_targets, checkpoints, finished)
         try:
             self._retained = await self._in_thread(
-                lambda: checkpoints.upload(store, identity, finished.is_set if throttled else None), timeout_s
+                lambda: checkpoints.upload(store, identity, finished.is_set if throttled else None, wait), timeout_s
             )
         finally:
             finished.set()

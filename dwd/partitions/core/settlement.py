@@ -29,7 +29,7 @@ from dwd.statemachine.namespace import (
 from dwd.statemachine.schema import keys, records
 from dwd.statemachine.schema import partition_commands as steps
 from dwd.statemachine.schema.partition_rows import ranges_of
-from dwd.statemachine.schema.partition_table import FeatureCounts, PartitionRecord, Residency, Totals
+from dwd.statemachine.schema.partition_table import FeatureCounts, PartitionRecord, Residency, Totals, handover_key
 from dwd.statemachine.schema.retention_rows import find_seal
 from dwd.statemachine.schema.state import State
 
@@ -38,6 +38,8 @@ def end_moves(state: State) -> None:
     """Cancel this group's part of every unfinished move, and of a write barrier."""
     if state.partitions.barrier.stage:
         barriers.perform(state, steps.EndBarrier(state.partitions.barrier.id))
+    while state.partitions.handovers:  # the target group may be lost
+        state.delete(handover_key(state.partitions.handovers.popitem()[0]))
     for record in list(state.partitions.by_id.values()):
         if record.target:
             partition_moves.perform(state, steps.PublishMove(record.id, record.plan, moved=False))

@@ -13,7 +13,7 @@ from dwd.model.cluster_version import SPANNING_FEATURES
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import ROOT, LeaseId, SessionId
 from dwd.model.inode import STUB
-from dwd.model.partition_ids import GENERATIONS_END, GROUP_IDS_END, partition_of, root_name
+from dwd.model.partition_ids import GENERATIONS_END, GROUP_IDS_END, group_of_index, partition_of, root_name
 from dwd.statemachine.namespace import (
     leases,
     partition_seals,
@@ -45,12 +45,15 @@ from dwd.statemachine.schema.partition_commands import (
 )
 from dwd.statemachine.schema.partition_table import (
     ARRIVAL,
+    HANDOVER,
     ArrivalRecord,
     FeatureCounts,
+    HandoverRecord,
     PartitionRecord,
     Residency,
     Totals,
     arrival_key,
+    handover_key,
 )
 from dwd.statemachine.schema.records import LockHolderRecord, LockHolderState, PolicyRecord
 from dwd.statemachine.schema.state import State
@@ -345,7 +348,16 @@ def _release(state: State, op: ReleasePartition) -> None:
     if op.counts is not None:
         shared_quotas.leave(state, op.counts)
         partition_seals.leave(state, record.root, op.counts)
+    if op.activated:
+        _put_handover(state, op.activated)
     _put(state, replace(record, residency=Residency.PURGING, ended=op.attempt))
+
+
+def _put_handover(state: State, activated: int) -> None:
+    group, handovers = group_of_index(activated), state.partitions.handovers
+    earlier = handovers[group].activated if group in handovers else 0  # concurrent moves end in any order
+    handovers[group] = HandoverRecord(state.index, max(earlier, activated))
+    state.put(handover_key(group), HANDOVER.encode(handovers[group]))
 
 
 def _publish(state: State, op: PublishMove) -> None:

@@ -133,6 +133,7 @@ class ReleasePartition(msgspec.Struct, frozen=True, array_like=True, tag=111):
     attempt: int
     totals: Totals
     counts: FeatureCounts | None = None  # from cluster version SPANNING_FEATURES
+    activated: int = 0  # likewise: an index of the target group's log at which that group has it
 
 
 class PublishMove(msgspec.Struct, frozen=True, array_like=True, tag=112):

@@ -14,6 +14,7 @@ GROUP_KEY: Final = b"e"
 _ARRIVAL: Final = b"ea"
 BARRIER_KEY: Final = b"eb"
 _DIRECTORY: Final = b"ed"
+_HANDOVER: Final = b"eh"
 _PARTITION: Final = b"ep"
 
 
@@ -91,6 +92,13 @@ class ArrivalRecord(msgspec.Struct, frozen=True, array_like=True):
     tenure: tuple[int, ...] = ()  # the log indexes at which it arrived in and left each group, and arrived here
 
 
+class HandoverRecord(msgspec.Struct, frozen=True, array_like=True):
+    """The latest release of a partition to one other group. It orders the two groups' checkpoints in a bucket."""
+
+    changed: LogIndex
+    activated: int  # an index of that group's log at which it had activated all that this group has released to it
+
+
 class BarrierStage(IntEnum):
     """How far a write barrier has come in one group."""
 
@@ -110,6 +118,7 @@ class BarrierRecord(msgspec.Struct, frozen=True, array_like=True):
 ARRIVAL: Final = Format(ArrivalRecord)
 BARRIER: Final = Format(BarrierRecord)
 GROUP: Final = Format(GroupRecord)
+HANDOVER: Final = Format(HandoverRecord)
 PARTITION: Final = Format(PartitionRecord)
 
 
@@ -128,6 +137,11 @@ def arrival_key(partition: int) -> bytes:
     return _ARRIVAL + partition.to_bytes(2, "big")
 
 
+def handover_key(group: int) -> bytes:
+    """Return the key of the HandoverRecord for a target group."""
+    return _HANDOVER + group.to_bytes(2, "big")
+
+
 class PartitionTable:
     """An index of table e, kept in sync by dwd.statemachine.namespace.partitions."""
 
@@ -140,12 +154,15 @@ class PartitionTable:
         self.elsewhere: Final[set[int]] = set()  # known partitions that this group does not serve
         self.hidden: Final[set[int]] = set()  # those of them that have rows here
         self.moving: Final[set[int]] = set()
+        self.handovers: Final[dict[int, HandoverRecord]] = {}  # by target group
         for key, raw in rows:
             self.in_use = True
             if key.startswith(_PARTITION):
                 self.put(PARTITION.decode(raw))
             elif key.startswith(_DIRECTORY):
                 self.directories.add(InodeNumber(int.from_bytes(key[2:], "big")))
+            elif key.startswith(_HANDOVER):
+                self.handovers[int.from_bytes(key[2:], "big")] = HANDOVER.decode(raw)
             elif key == BARRIER_KEY:
                 self.barrier = BARRIER.decode(raw)
             elif key == GROUP_KEY:

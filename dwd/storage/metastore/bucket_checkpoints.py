@@ -25,6 +25,7 @@ from dwd.model.units import MIB
 from dwd.storage.metastore.checkpoints import draft_checkpoint
 from dwd.storage.metastore.copy_throttle import CopyThrottle
 from dwd.storage.metastore.sqlite_snapshot import copy_bytes
+from dwd.system.host.durable_files import file_errors
 from dwd.system.net.s3 import S3Bucket
 
 _PIECE_BYTES: Final = 8 * MIB
@@ -58,7 +59,11 @@ class BucketCheckpoints:
             return self._seals(bucket, self._keys(bucket))
 
     def upload(
-        self, store: Path, identity: VolumeIdentity, is_cancelled: Callable[[], bool] | None
+        self,
+        store: Path,
+        identity: VolumeIdentity,
+        is_cancelled: Callable[[], bool] | None,
+        before_seal: Callable[[], None] = lambda: None,
     ) -> list[CheckpointSeal]:
         """Store the flushed state, delete all but the two newest checkpoints, and return those.
 
@@ -79,7 +84,9 @@ class BucketCheckpoints:
             except OSError as error:
                 raise StoreFailed(f"{draft}: {error.strerror}") from error
             finally:
-                draft.unlink(missing_ok=True)
+                with file_errors(draft):
+                    draft.unlink(missing_ok=True)
+            before_seal()
             bucket.put(self._directory(seal) + _SEAL, encode_checkpoint_seal(seal))
             keys = self._keys(bucket)
             retained = self._seals(bucket, keys)[:_RETAINED]
