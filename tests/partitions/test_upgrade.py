@@ -73,7 +73,7 @@ def test_groups_of_the_previous_release_replay_move_while_mixed_and_gain_snapsho
     cluster = clusters()
     start_cluster(cluster, old)
     first, second, third = cluster.machines
-    mount(first, old)
+    mount(first, old, "-o", "noautostart")
     (top := first.path / "t").mkdir()
     first.request("partition enable", "/t", "--yes")
     for name in "abcd":
