@@ -52,7 +52,7 @@ class Dormancy:
     _is_root: bool  # a group process is never dormant
     _used_at: float = attrs.field(default=-math.inf, init=False)
     _users: int = attrs.field(default=0, init=False)
-    _is_outdated: bool = attrs.field(default=False, init=False)  # it has not looked around since it was dormant
+    _is_outdated: bool = attrs.field(default=False, init=False)  # it has not probed the cluster since it was dormant
     _waking: trio.Lock = attrs.field(factory=trio.Lock, init=False)
 
     @property
@@ -99,10 +99,10 @@ class Dormancy:
         if self._is_outdated:
             async with self._waking:
                 if self._is_outdated:
-                    await self._look_around()
+                    await self._probe_cluster()
                     self._is_outdated = False
 
-    async def _look_around(self) -> None:
+    async def _probe_cluster(self) -> None:
         self.review()
         with trio.move_on_after(_WAKE_S_MAX):
             await seek(self._bricks, self._bricks.records())

@@ -107,7 +107,7 @@ class Member:
         """Advance by one tick."""
         self._clock.tick(now_ns)
         self._granted.tick()
-        due = self.elections.tick() and not self._patience
+        due = self.elections.tick() and not self._leader_timeout
         if self.leadership is not None:
             if not self.leadership.tick():
                 self._become_follower(self.term, NOBODY)
@@ -122,10 +122,10 @@ class Member:
             return self.leadership.idle_ticks
         if self.leader == NOBODY or self._granted.is_wanted or self._membership.alone or self._clock.is_awaited:
             return 0
-        return max(self.elections.idle_ticks, self._patience - 1)
+        return max(self.elections.idle_ticks, self._leader_timeout - 1)
 
     @property
-    def _patience(self) -> int:
+    def _leader_timeout(self) -> int:
         """The ticks for which a learner still waits for its leader, whatever the election timer says."""
         if not self._group.may_be_paced or self._membership.current.votes(self._id) or self._may_campaign:
             return 0

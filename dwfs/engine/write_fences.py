@@ -56,7 +56,11 @@ class WriteFences:
 
     async def check_change(self, operation: NamespaceOperation) -> None:
         """Like `check`, for the inodes that an operation names."""
-        numbers = [number for field in ("parent", "new_parent", "number") if (number := getattr(operation, field, 0))]
+        numbers = [
+            InodeNumber(number)
+            for field in ("parent", "new_parent", "number")
+            if (number := getattr(operation, field, 0))
+        ]
         await self.check(numbers, removes=_serves_removal(operation))
 
     async def check(self, numbers: Sequence[InodeNumber], *, removes: bool = False) -> None:

@@ -22,6 +22,7 @@ _READS: Final = {"decode", "unpack", "unpack_from", "iter_unpack", "b32decode", 
 _NAMED: Final = ("decode_", "parse", "_parse", "unseal", "scan", "unpack_")
 _ELSEWHERE: Final = {
     "dwfs.cli.warmup._Warmup.scan": "lists directories",
+    "dwfs.cli.tree_fence.TreeFence._ask": "msgspec, on a reply of the local mount",
     "dwfs.cli.warmup._request": "msgspec, with its error converted",
     "dwfs.engine.cache_file.CacheFile._stored": "tests/unit/dwfs/engine/test_cache_file.py",
     **GATEWAY_ELSEWHERE,

@@ -482,6 +482,7 @@ def connect(resources: NodeResources, state: State) -> Node:
     if resources.identity.group:
         consensus.on_applied.append(partial(_configured, startup, membership, maintenance.mover))
         consensus.on_replaced.append(startup.attach)
+    root_tasks = (cluster_services.ca_rotator.run, maintenance.ejector.run, *geo.leader_tasks)
     return Node(
         identity=resources.identity,
         consensus=consensus,
@@ -497,11 +498,7 @@ def connect(resources: NodeResources, state: State) -> Node:
             membership.run,
             file_services.offline_sessions.run,
             file_services.mounts.fences.lift_unneeded,
-            *(
-                ()
-                if resources.identity.group
-                else (cluster_services.ca_rotator.run, maintenance.ejector.run, *geo.leader_tasks)
-            ),
+            *(() if resources.identity.group else root_tasks),
             *maintenance.leader_tasks,
             *chain.from_iterable(feature.leader_tasks for feature in features),
         ),
