@@ -84,10 +84,10 @@ def test_groups_of_the_previous_release_replay_move_while_mixed_and_gain_snapsho
         node.kill()
         new.dwd("serve", node.data, "--background")
         wait_for_replicas(first, 3)
-        first.request("partition move", "/t/a", "--to", third.name)  # the target's leader has the new release
-        first.request("partition move", f"/t/{name}", "--group", "1")
-        fill(top / name / "later")
-        if node is third:
+        fill(top / "a" / name)
+        if node is third:  # the coordinator still has the old release; the new one refuses moves until finalization
+            first.request("partition move", "/t/a", "--to", third.name)
+            first.request("partition move", "/t/b", "--group", "1")
             assert "version" in refusal(third, "snapshot create")
             new.dwd("backup create", third.data, tmp_path / "backup")
             assert digests(restored(clusters(), tmp_path / "backup").path / "t") == digests(top)
