@@ -29,6 +29,7 @@ from dwd.storage.bricks.buckets import Buckets
 from dwd.storage.bricks.io.bucket_identity import make_bucket_brick, probe_new_brick
 from dwd.storage.bricks.io.directory import BrickDirectory, open_brick
 from dwd.storage.bricks.io.locations import BrickLocations
+from dwd.storage.bricks.reprobe import probe_unseen
 from dwd.storage.files.mounts import Mounts
 from dwd.storage.files.space import SpaceTracker
 from dwd.storage.metadata.cas_retry import change_record, put
@@ -81,6 +82,7 @@ class NodeStartup:
         self.attach()
         if (bucket := self.buckets.present) is not None:
             await self.bricks.inspect(bucket.id)
+        await probe_unseen(self.bricks)
         await self.space.measure()
         self.mounts.load()
 

@@ -42,6 +42,7 @@ _ELSEWHERE: Final = {
     "dwd.statemachine.schema.partition_table.ARRIVAL": "a row of the state store, which has checksums",
     "dwd.statemachine.schema.partition_table.BARRIER": "a row of the state store, which has checksums",
     "dwd.statemachine.schema.partition_table.GROUP": "a row of the state store, which has checksums",
+    "dwd.statemachine.schema.partition_table.HANDOVER": "a row of the state store, which has checksums",
     "dwd.statemachine.schema.partition_table.PARTITION": "a row of the state store, which has checksums",
     "dwfs.bench.baselines.load": "tests/monitoring/test_bench.py",
     "dwd.cli.main._conflict_extract": "converts a request that was already validated",

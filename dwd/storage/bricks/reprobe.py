@@ -11,11 +11,13 @@ import trio
 
 from dwd.model.ids import BrickId
 from dwd.storage.bricks.bricks import Bricks
+from dwd.system.runtime.concurrency import for_each
 from dwd.system.runtime.pausable_timeout import allowing
 
 # A dead machine does not even refuse connections. A write can use other bricks; a read cannot, and waits.
 _WRITE_WAITS_S: Final = 1.0
 _PROBES_AT_ONCE: Final = 16  # more could time out while they wait for a thread
+_FIRST_PROBES_S_MAX: Final = 20.0  # less than the timeout of a mount
 _UnavailableBrick: TypeAlias = tuple[BrickId, int, bool]  # brick, its last appearance, and whether it is offline
 
 
@@ -30,6 +32,21 @@ async def seek(bricks: Bricks, brick_ids: Iterable[BrickId]) -> None:
     async with trio.open_nursery() as nursery:
         for brick_id in brick_ids:
             nursery.start_soon(inspect, brick_id)
+
+
+async def probe_unseen(bricks: Bricks) -> None:
+    """Probe a large cluster's bricks for the first time, which takes longer than a write waits for them.
+
+    Until then, a starting process would write with a weaker protection, and report data as unreadable.
+    """
+
+    async def probe(brick_id: BrickId) -> None:
+        if brick_id in bricks.watched() and not bricks.condition(brick_id).is_seen:
+            await bricks.inspect(brick_id)
+
+    if len(bricks.watched()) > _PROBES_AT_ONCE:
+        with trio.move_on_after(_FIRST_PROBES_S_MAX):
+            await for_each(list(bricks.watched()), _PROBES_AT_ONCE, probe)
 
 
 async def confirm(bricks: Bricks, *, but: Collection[BrickId] = ()) -> None:
