@@ -62,10 +62,17 @@ class PopulatedVolume:
         self._unseen: Iterator[int] = iter(self._random.sample(range(files), ROUNDS * EACH))
 
     def fill(self) -> None:
-        """Create the files, unless an earlier run has."""
+        """Create the files, and keep the empty ones of an earlier run."""
+        if not (mark := self.volume.root / "filled").exists():
+            self._create_empty_files()
+            mark.touch()
+        (readable := self.volume.mount() / "t/0/readable").mkdir(exist_ok=True)
+        for number in range(ROUNDS * EACH):
+            (readable / str(number)).write_bytes(BLOCK)
+        self.volume.unmount()
+
+    def _create_empty_files(self) -> None:
         volume = self.volume
-        if (mark := volume.root / "filled").exists():
-            return
         (top := volume.mount() / "t").mkdir()
         if self._groups:
             dwd("partition", "enable", "/t", "--yes", "--data", volume.data)
@@ -73,9 +80,6 @@ class PopulatedVolume:
             (top / str(number)).mkdir()
             if self._groups:
                 dwd("partition", "split", f"/t/{number}", "--data", volume.data)
-        (top / "0/readable").mkdir()
-        for number in range(ROUNDS * EACH):
-            (top / f"0/readable/{number}").write_bytes(BLOCK)
         directories = [top / f"{number}/load" for number in range(DIRECTORIES)]
         for directory in directories:
             directory.mkdir()
@@ -86,8 +90,6 @@ class PopulatedVolume:
         dwd("stop", "--data", volume.data)
         for data, inode in zip(self._data_directories(), numbers, strict=True):
             multiply(next((data / "store").glob("*.db")), identity, inode, self.files // DIRECTORIES)
-        mark.touch()
-        dwd("serve", "--background", "--data", volume.data)
 
     def _data_directories(self) -> Sequence[Path]:
         return [group_directory(self.volume.data, group) for group in self._groups] or [self.volume.data] * DIRECTORIES
