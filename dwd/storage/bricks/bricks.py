@@ -290,8 +290,9 @@ class Bricks:
             return space
         return attrs.evolve(space, free=max(0, space.free - self._withheld_bytes[space.device]))
 
-    async def measure(self) -> None:
-        """Measure the space of every device. A device that times out keeps its previous values."""
+    async def measure(self) -> bool:
+        """Measure the space of every device. Return False if one was too slow, and keeps its previous values."""
+        began, is_late = trio.current_time(), any(entry.is_measured for entry in self._watched.values())
         devices: set[int] = set()
         async with trio.open_nursery() as nursery:
             for entry in self._watched.values():
@@ -303,6 +304,7 @@ class Bricks:
                     nursery.start_soon(self._measure, entry, entry.brick)
                 if entry.space is not None:
                     devices.add(entry.space.device)
+        return not is_late and trio.current_time() - began < _MEASURE_S_MAX
 
     async def _measure(self, entry: _BrickEntry, brick: Brick) -> None:
         def perform() -> BrickSpace | None:

@@ -73,7 +73,7 @@ class SpaceTracker:
         self._state = state
         self._metadata_space = metadata_space
         self._pending_bytes = pending_bytes
-        self._metadata_measured_at = self._requested_at = float("-inf")
+        self._metadata_measured_at = self._requested_at = self._accounted_at = float("-inf")
         self._measurement_requested = Wakeup()  # set to request a new measurement
         self._being_stored = 0
         self._stored = 0  # total since startup
@@ -157,8 +157,9 @@ class SpaceTracker:
     async def measure(self) -> None:
         """Measure the bricks now."""
         stored, was_removing = self._stored, self._state.has_garbage or self.elsewhere().has_garbage
-        await self._bricks.measure()
-        self._stored_before = stored
+        # Outdated values lack the recent writes. A device that hangs is offline before the period ends.
+        if await self._bricks.measure() or trio.current_time() - self._accounted_at > _PERIOD_S:
+            self._stored_before, self._accounted_at = stored, trio.current_time()
         self._recompute()
         if not (was_removing or self._state.has_garbage) and self._bricks.in_service.bucket is None:
             self._stable_total = self.used() + self._remaining_bytes

@@ -274,3 +274,16 @@ async def test_a_returning_brick_counts_toward_free_space_at_once(tmp_path: Path
     (tmp_path / "aside").rename(tmp_path / "2")
     assert await bricks.inspect(TWO)
     assert space.space().available > GIB
+
+
+async def test_a_measurement_that_times_out_does_not_forget_recent_writes(tmp_path, disks):
+    space = await make_tracker(make(tmp_path, 2)[0], disks)
+    await space.measure()
+    before = space.space().available
+    with space.reserve(GIB):
+        disks.gate = dict.fromkeys(disks.free, gate := threading.Event())
+    try:
+        await space.measure()
+    finally:
+        gate.set()
+    assert space.space().available == before - GIB
