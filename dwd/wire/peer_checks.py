@@ -130,6 +130,8 @@ def _check_numbers(value: object) -> None:
     elif isinstance(value, tuple):
         for item in value:
             _check_numbers(item)
+    elif isinstance(value, dict):
+        _check_numbers(tuple(value.items()))
     elif isinstance(value, msgspec.Struct):
         for name in value.__struct_fields__:
             _check_numbers(getattr(value, name))

@@ -66,6 +66,8 @@ class _Generator:
             inner = typing.get_args(kind)
             kinds = [inner[0]] * self._rng.randrange(5) if inner[-1] is Ellipsis else list(inner)
             return tuple(map(self.value, kinds))
+        if typing.get_origin(kind) is dict:
+            return dict(map(self.value, typing.get_args(kind)) for _ in range(self._rng.randrange(3)))
         if issubclass(kind, Enum):
             return self._rng.choice(list(kind))
         hints = typing.get_type_hints(kind)

@@ -231,9 +231,14 @@ def test_only_an_audited_directory_is_recorded(volumes):
     ]
 
 
+def reads_of(target):
+    """Return the requests that need a record. A lookup or a fence reveals no content."""
+    return [query for query in queries_about(target) if not isinstance(query, wire.Lookup | wire.SetFence)]
+
+
 def assert_enforced(node, client, target, path):
     """Check a client that announces nothing, and then a false name."""
-    assert_refused(client, queries_about(target)[1:], (), (UNRECORDED,))
+    assert_refused(client, reads_of(target), (), (UNRECORDED,))
     links = ((target.file, target.directory, b"false"),)
     client.call(wire.Access(Action.OPENDIR, 0, 1, target.directory))
     tree = client.call(wire.ReadTree(target.directory, (), 99))
@@ -283,7 +288,7 @@ def test_every_node_enforces_records_and_grants_for_client_only_mounts(clusters,
         reader.call(wire.OpenReader(1, 0, "raw:/mnt"))
         assert error_of(reader.call(wire.ReadLocated(target.file, 0, 9, 1))) == UNRECORDED
         snapshot.call(wire.OpenSnapshot(1, "monday", 0, NEWEST))
-        assert_refused(snapshot, queries_about(target)[1:], (), (UNRECORDED,))
+        assert_refused(snapshot, reads_of(target), (), (UNRECORDED,))
         client.hello()
         assert error_of(client.call(wire.Access(Action.OPEN, 77, 1, target.file))) == errno.EACCES
         assert_enforced(second, client, target, "/ward")

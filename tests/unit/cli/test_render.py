@@ -193,7 +193,7 @@ def test_health_codes_are_not_truncated_on_a_narrow_terminal():
     for code in codes:
         assert f"  {code.code} " in narrow
         assert f"summary: {code.summary} remedy: {code.remedy}" in " ".join(narrow.split())
-    assert len(shown(report, wide=True).splitlines()) == len(codes) + 3
+    assert len(shown(report, wide=True, width=100_000).splitlines()) == len(codes) + 3
 
 
 def example(kind, text):
