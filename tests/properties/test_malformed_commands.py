@@ -54,7 +54,7 @@ class _Generator:
         made: Operation = self.value(self._rng.choice(kinds))
         return made
 
-    def value(self, kind: Any) -> Any:
+    def value(self, kind: Any) -> Any:  # noqa: PLR0911 - one case per kind of type
         """Return a random value of a type."""
         if isinstance(kind, typing.NewType):
             return self.value(kind.__supertype__)
