@@ -19,7 +19,7 @@ from tests.partitions.test_recovery import check_recovered, stop
 from tests.partitions.volumes import digests, fill, partitioned
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow]
-STEPS = ("ImportRows", "DrainPartition", "FreezePartition", "ActivatePartition", "FindPartition", "ReleasePartition")
+STEPS = ("ImportRows", "DrainPartition", "FreezePartition", "ActivatePartition", "CancelImport", "ReleasePartition")
 
 
 def on_bucket(cluster, url, nodes=1):
