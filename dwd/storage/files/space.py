@@ -16,12 +16,13 @@ import trio
 from dwd.model.buckets import BUCKET_CAPACITY
 from dwd.model.errors import NoSpace
 from dwd.model.ids import SessionId
+from dwd.model.limits import SEGMENT_BYTES_MAX
 from dwd.model.protection import Protection
 from dwd.model.units import GIB, MIB
 from dwd.placement.capacity import capacity
 from dwd.placement.rendezvous import ShardPlacer
 from dwd.ports import BrickSpace
-from dwd.statemachine.namespace.sessions import granted_to_others
+from dwd.statemachine.namespace.sessions import granted_to_others, grants
 from dwd.statemachine.schema.shared_rows import used_bytes
 from dwd.statemachine.schema.state import State
 from dwd.storage.bricks.bricks import Bricks
@@ -169,8 +170,14 @@ class SpaceTracker:
         return length <= self.space().available
 
     def available_to(self, session: SessionId) -> int:
-        """Return the free bytes that have not been granted to other sessions."""
-        return max(0, self.space().available - granted_to_others(self._state, session))
+        """Return the free bytes that have not been granted to other sessions.
+
+        Free space is measured in whole segments, so one more is kept for their grants. Otherwise the next measurement
+        could round a grant away.
+        """
+        available, others = self.space().available, granted_to_others(self._state, session)
+        own = min(available - others, grants(self._state).get(session, 0))
+        return max(0, own, available - others - (SEGMENT_BYTES_MAX if others else 0))
 
     def grantable(self, *, measure: bool = True) -> int:
         """Return the free bytes from which grants are made: none if the metadata device is nearly full."""
