@@ -173,7 +173,7 @@ class SpaceTracker:
         """Return the free bytes that have not been granted to other sessions.
 
         Free space is measured in whole segments, so one more is kept for their grants. Otherwise the next measurement
-        could round a grant away.
+        could round a grant down to 0.
         """
         available, others = self.space().available, granted_to_others(self._state, session)
         own = min(available - others, grants(self._state).get(session, 0))

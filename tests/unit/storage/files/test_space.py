@@ -290,7 +290,7 @@ async def test_a_measurement_that_times_out_does_not_forget_recent_writes(tmp_pa
     assert space.space().available == before - GIB
 
 
-async def test_a_small_grant_is_not_rounded_away_when_another_mount_fills_the_volume(tmp_path, disks):
+async def test_a_small_grant_stays_usable_when_another_mount_fills_the_volume(tmp_path, disks):
     space = await make_tracker(make(tmp_path, 2)[0], disks, FakeState(known_grants={b"idle": MIB}))
     with space.reserve(length := space.available_to(b"filler"), b"filler"):
         disks.free = {brick: free - length for brick, free in disks.free.items()}
