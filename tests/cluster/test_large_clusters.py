@@ -102,4 +102,8 @@ def test_a_dormant_node_knows_only_the_voters_removes_no_shard_and_wakes_for_a_c
 
     lost.kill()
     assert online_bricks(asked) == 16
-    assert [row["name"] for row in cluster.members(asked) if not row["connected"]] == [lost.name]
+    wait_until(
+        lambda: [row["name"] for row in cluster.members(asked) if not row["connected"]] == [lost.name],
+        "the lost node is listed as disconnected",
+        15,
+    )
