@@ -18,6 +18,7 @@ from dwd.cluster.ports import PeerReachability, RaftGroup
 from dwd.cluster.quorum_check import QuorumCheck, deciding, majority
 from dwd.model.cluster import NodeAdminState
 from dwd.model.errors import BrickInUse, NothingToDo, NotLeader, NotSafe, Overloaded, QuorumAtRisk, UnknownNode
+from dwd.model.figures import shown_bytes
 from dwd.model.ids import BrickId, NodeId
 from dwd.model.topology import BrickAdminState
 from dwd.model.units import NS_PER_S
@@ -451,7 +452,7 @@ def _check_empty(node: NodeRecord, bricks: Collection[BrickRecord], held: ShardU
     """Raise BrickInUse if the node's bricks hold shards or are in service."""
     if held.shards:
         raise BrickInUse(
-            f"the bricks of node {node.name} hold {held.shards} shards ({held.bytes} bytes): drain it first "
+            f"the bricks of node {node.name} hold {held.shards} shards ({shown_bytes(held.bytes)}): drain it first "
             f"(dwd node drain {node.name}); without them {worst(exposed)}"
         )
     if any(brick.admin_state is BrickAdminState.ACTIVE for brick in bricks):

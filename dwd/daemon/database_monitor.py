@@ -8,6 +8,7 @@ import trio
 
 from dwd.daemon.ownership import Ownership
 from dwd.model.errors import Unreachable
+from dwd.model.figures import shown_duration
 from dwd.system.runtime.aligned_ticks import next_tick
 from dwd.wire import health, metrics_node
 from dwd.wire.admin.overview import ProtectionRow
@@ -95,4 +96,4 @@ class DatabaseMonitor:
         shipper = self._ownership.shipper
         if shipper is None or (not shipper.problem and shipper.silence_s() < _SILENT_S):
             return ""
-        return shipper.problem or f"{self._ownership.name} has not responded for {shipper.silence_s():.0f} s"
+        return shipper.problem or f"{self._ownership.name} has not responded for {shown_duration(shipper.silence_s())}"

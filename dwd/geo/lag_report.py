@@ -16,6 +16,7 @@ from dwd.geo.regions import Regions
 from dwd.geo.replication.feed_server import measure_backlog
 from dwd.geo.supervisor import ReplicationSupervisor
 from dwd.model.errors import RegionRefused
+from dwd.model.figures import shown_bytes, shown_duration
 from dwd.model.ids import InodeNumber
 from dwd.model.region import LagTarget, RegionAdminState, RegionId
 from dwd.model.schedule import rate_at, shown
@@ -84,12 +85,13 @@ class RegionLag:
                     f"{text}, such as {first}{self._unrepaired_advice(row)}",
                 )
             if row.state == "away" and row.lag_seconds > _OFFLINE_S:
-                text = f"nothing has been received from region {row.name} for {row.lag_seconds:.0f} s: {row.problem}"
+                silence = shown_duration(row.lag_seconds)
+                text = f"nothing has been received from region {row.name} for {silence}: {row.problem}"
                 code = health.REGION_REMOVED if self._has_removed_us(RegionId(row.id)) else health.REGION_AWAY
                 yield Symptom(code, f"region {row.name}", text)
             if row.state != "paused" and row.lag_commands and row.lag_seconds > self.target.seconds:
                 text = f"{row.lag_commands} changes have not been replicated to or from region {row.name} yet"
-                times = f"the oldest for {row.lag_seconds:.0f} s; the target is {self.target.seconds:g} s"
+                times = f"the oldest for {shown_duration(row.lag_seconds)}; the target is {self.target.seconds:g} s"
                 yield Symptom(health.REGION_LAGS, f"region {row.name}", f"{text}, {times}")
             elif row.lag_commands and (skew_s := self._clock_skew_s()):
                 text = (
@@ -105,7 +107,8 @@ class RegionLag:
         if files := [file for file in found if not missing_data.is_awaited(state, file[0])]:
             count = f"{len(files)} files{' or more' if len(found) == _INCOMPLETE_MAX else ''}"
             text = (
-                f"{sum(size for _, size in files)} bytes in {count} have not arrived from another region: run `dwd "
+                f"{shown_bytes(sum(size for _, size in files))} in {count} "
+                "have not arrived from another region: run `dwd "
                 "fsck`"
             )
             yield Symptom(health.BYTES_MISSING, "files", text, len(files))

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 import attrs
 
-from dwd.model.units import MIB
+from dwd.model.figures import shown_bytes
 from dwd.storage.maintenance.defragmentation import Defragmenter
 from dwd.wire import metrics_node
 from dwd.wire.admin.overview import ProtectionRow
@@ -28,6 +28,6 @@ class DefragmentationMonitor:
         """Yield the dashboard's row, once there has been something to rewrite."""
         stats, problem = self._defragmenter.statistics(), self._defragmenter.problem
         if stats.bytes_rewritten or problem:
-            detail = f"{stats.bytes_rewritten / MIB:,.0f} MiB rewritten; files waiting: {stats.files_waiting:,}"
+            detail = f"{shown_bytes(stats.bytes_rewritten)} rewritten; files waiting: {stats.files_waiting:,}"
             paused = f"; paused: {problem}" if problem else ""
             yield ProtectionRow(subject="defragmentation", ok=True, last_success=None, detail=detail + paused)

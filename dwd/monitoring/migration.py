@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 import attrs
 
-from dwd.model.units import MIB
+from dwd.model.figures import shown_bytes
 from dwd.storage.maintenance.bucket_migration import BucketMigrator
 from dwd.wire import health, metrics_node
 from dwd.wire.admin.overview import ProtectionRow
@@ -46,7 +46,7 @@ class MigrationMonitor:
     def rows(self) -> Iterator[ProtectionRow]:
         """Yield the dashboard's row while data remains to be moved."""
         if (progress := self.progress()) is not None:
-            detail = "; ".join(filter(None, (f"{progress.bytes_left / MIB:,.0f} MiB left", progress.problem)))
+            detail = "; ".join(filter(None, (f"{shown_bytes(progress.bytes_left)} left", progress.problem)))
             yield ProtectionRow(
                 subject=f"migration to the {progress.to}", ok=not progress.problem, last_success=None, detail=detail
             )

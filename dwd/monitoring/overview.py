@@ -11,18 +11,21 @@ import msgspec
 import trio
 
 from dwd.cluster.node_operations import NodeOperations
-from dwd.model.buckets import BUCKET_MODE
+from dwd.cluster.voter_choice import VOTERS_MAX
+from dwd.model.buckets import BUCKET_MODE, is_bucket
 from dwd.model.cluster_version import NEWEST
 from dwd.model.units import NS_PER_S
 from dwd.monitoring.health import Health
 from dwd.monitoring.history import SAMPLE_S, CounterSnapshot, History
 from dwd.monitoring.status import StatusService, shown_scrub
 from dwd.ports import WallClock
+from dwd.storage.files.reaper import holding_nodes
 from dwd.storage.maintenance.rebalance import Rebalancer
 from dwd.storage.maintenance.scrub import Scrubber
 from dwd.storage.maintenance.throttle import BackgroundThrottle
 from dwd.system.runtime.background import run_periodic
 from dwd.wire.admin.alerts import AlertRow
+from dwd.wire.admin.cluster import NodeListReport
 from dwd.wire.admin.health import HealthFinding
 from dwd.wire.admin.overview import OverviewReport, ProtectionRow, Repair, SecurityOverview
 from dwd.wire.admin.protection import DrainRow
@@ -82,7 +85,7 @@ class Overview:
         facts, space = services.facts, services.space_status()
         (health, detail), shown = self.health.both(), self.nodes.show()
         node_name = next((row.name for row in shown.nodes if row.id == shown.answered_by), "")
-        bricks = services.bricks()
+        bricks = _worst_first(services.bricks())
         alerts = sorted(self.alerts(), key=lambda row: (row.state != "firing", _SEVERITIES.index(row.severity)))
         state: Literal["serving", "degraded"] = "degraded" if services.symptoms() else "serving"
         own = OverviewReport(
@@ -105,7 +108,7 @@ class Overview:
             space=space,
             forecast=self.history.forecast(space.available),
             inodes=services.space.inodes(),
-            bricks=_worst_first(bricks)[:BRICKS_SHOWN],
+            bricks=bricks[:BRICKS_SHOWN],
             bricks_total=len(bricks),
             nodes=shown.nodes,
             regions=tuple(self.regions()),
@@ -121,8 +124,24 @@ class Overview:
             alerts=tuple(map(_public_alert, alerts[:FINDINGS_SHOWN])),
             alerts_total=len(alerts),
             budgets=tuple(self.budgets()),
+            brick_nodes=self._nodes_of(bricks[:BRICKS_SHOWN]),
+            dormant_nodes=self._dormant(shown),
         )
         return self.extend(own)
+
+    def _nodes_of(self, bricks: Iterable[BrickStatus]) -> tuple[int, ...]:
+        records = self.status_service.register.present()
+        nodes: dict[int, int] = {record.id: record.node for record in records if not is_bucket(record.id)}
+        return tuple(nodes.get(brick.id, 0) for brick in bricks)
+
+    def _dormant(self, cluster: NodeListReport) -> tuple[int, ...]:
+        """Infer dormancy from the state, because asking a node would wake it."""
+        if len(cluster.nodes) <= VOTERS_MAX:
+            return ()
+        in_use = {cluster.answered_by, *holding_nodes(self.status_service.metadata.state)}
+        return tuple(
+            row.id for row in cluster.nodes if row.role == "learner" and row.connected and row.id not in in_use
+        )
 
     def repair(self) -> Repair | None:
         """Return the backlog of this group's background work, or None if this node is not the leader."""

@@ -4,6 +4,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
 from dwd.model.buckets import is_bucket
+from dwd.model.figures import shown_bytes
 from dwd.model.ids import BrickId
 from dwd.model.protection import Protection
 from dwd.model.topology import Level
@@ -196,7 +197,8 @@ def space_symptoms(space: AvailableSpace, used: int, forecast: Forecast, metadat
         yield Symptom(health.VOLUME_FILLS, "volume", text)
     if space.metadata_free < metadata_floor:
         text = (
-            f"the data directory's device has only {space.metadata_free} bytes free, which are reserved for deleting "
+            f"the data directory's device has only {shown_bytes(space.metadata_free)} free, "
+            "which are reserved for deleting "
             "files"
         )
         yield Symptom(health.METADATA_FULL, "data folder", text)

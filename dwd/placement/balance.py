@@ -10,6 +10,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 
 import attrs
 
+from dwd.model.figures import shown_bytes
 from dwd.model.ids import BrickId, SegmentId, ShardIndex
 from dwd.model.protection import Protection
 from dwd.model.segment import Segment
@@ -156,7 +157,8 @@ def drain_shortfall(
     named = ", ".join(f"{number} at {protection.name}" for protection, number in short.items())
     reason = (
         f"only {chooser.bricks} bricks in {chooser.domains} failure domains would remain, too few for {count} "
-        f"segments ({named}) holding {live} bytes of file data: add bricks first, or choose a protection that fits"
+        f"segments ({named}) holding {shown_bytes(live)} of file data: "
+        "add bricks first, or choose a protection that fits"
     )
     return Shortfall(count, live, tuple(examples), reason)
 

@@ -12,10 +12,10 @@ import trio
 from dwd.codec.buffer_pool import GIVE_BACK_S, give_back_freed_memory
 from dwd.model.cluster import Address
 from dwd.model.errors import BadConfig
+from dwd.system.host.admin_client import AdminClient
 from dwd.system.host.systemd import notify
 from dwd.system.runtime.background import run_periodic
 from dwd.wire.clients import gateway_label
-from dwfs.gateway.admin_client import AdminClient
 from dwfs.gateway.auditor import Auditor
 from dwfs.gateway.authentication import Authenticator
 from dwfs.gateway.http.connection import Service

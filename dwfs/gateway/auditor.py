@@ -17,10 +17,10 @@ import trio
 from dwd.model.errors import Overloaded, Unreachable, UpgradeBlocked
 from dwd.model.throttle import Throttle
 from dwd.model.units import KIB, MIB
+from dwd.system.host.admin_client import AdminClient
 from dwd.system.runtime.background import Attempt, run_loop
 from dwd.wire.admin.audit import AUDIT_SUBMIT, OK, AuditSubmitRequest, GatewayEvent
 from dwd.wire.admin.protocol import CALL_BYTES_MAX, Failed, UnknownAdminCommand
-from dwfs.gateway.admin_client import AdminClient
 
 QUEUED_BYTES_MAX: Final = 8 * MIB  # as encoded: about 40,000 ordinary events
 PATH_BYTES_MAX: Final = 4 * KIB + 1  # longer than any valid path, and short enough that an event fits in a call

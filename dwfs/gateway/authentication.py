@@ -11,10 +11,10 @@ from dwd.model.bounded_map import BoundedMap
 from dwd.model.errors import Unauthenticated, Unreachable
 from dwd.model.identity import Identity
 from dwd.model.validation import InvalidInput, Reason
+from dwd.system.host.admin_client import AdminClient
 from dwd.wire.admin.protocol import Failed
 from dwd.wire.admin.users import CREDENTIAL_LOOKUP, CredentialReport, CredentialRequest
 from dwfs.engine.leases import boot_clock
-from dwfs.gateway.admin_client import AdminClient
 from dwfs.gateway.core.rate_limit import RateLimit
 
 REQUESTS_MAX: Final = 512  # in progress for one user

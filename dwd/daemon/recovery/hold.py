@@ -15,8 +15,8 @@ import trio
 from dwd.daemon.feature import FeatureContext
 from dwd.daemon.recovery.checkpointing import Checkpointer
 from dwd.model.errors import DwError, NotLeader
+from dwd.model.figures import shown_bytes
 from dwd.model.ids import LogIndex, NodeId
-from dwd.model.units import MIB
 from dwd.system.runtime.background import run_loop
 from dwd.system.runtime.concurrency import for_each
 from dwd.system.runtime.waiting import Wakeup
@@ -146,7 +146,7 @@ class RecoveryHold:
     def rows(self) -> Iterator[ProtectionRow]:
         """Yield the dashboard's row while there is deleted data that a recovery would need."""
         if (is_incomplete := self._is_incomplete()) or self._retained_bytes:
-            kept = f"{self._retained_bytes / MIB:.1f} MiB of deleted data are kept until the checkpoints are replaced"
+            kept = f"{shown_bytes(self._retained_bytes)} of deleted data are kept until the checkpoints are replaced"
             detail = _RELEASED if is_incomplete else kept
             taken = None if self._checkpointer is None else self._checkpointer.last_success
             yield ProtectionRow(subject="data for recovery", ok=not is_incomplete, last_success=taken, detail=detail)

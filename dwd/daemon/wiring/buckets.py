@@ -8,6 +8,8 @@ import trio
 
 from dwd.daemon.feature import Feature, FeatureContext
 from dwd.model.errors import DwError
+from dwd.model.figures import shown_bytes
+from dwd.model.units import NS_PER_S
 from dwd.monitoring.sources import MonitoringSource
 from dwd.statemachine.schema.commands import Command
 from dwd.statemachine.schema.outcomes import Outcome
@@ -96,13 +98,13 @@ class _BucketMonitor:
             return
         traffic, problem = self._traffic, self._problem()
         usage = (
-            f"{sum(traffic.requests().values()):,} requests, {traffic.bytes_read:,} bytes read, "
-            f"{traffic.bytes_written:,} written; cache {self._cache.size:,} of {self._cache.limit:,} bytes"
+            f"{sum(traffic.requests().values()):,} requests, {shown_bytes(traffic.bytes_read)} read, "
+            f"{shown_bytes(traffic.bytes_written)} written; "
+            f"cache {shown_bytes(self._cache.size)} of {shown_bytes(self._cache.limit)}"
         )
+        succeeded = traffic.last_success_ns and traffic.last_success_ns // NS_PER_S
         subject = f"bucket {self._buckets.url(record.id)}"
-        yield ProtectionRow(
-            subject=subject, ok=not problem, last_success=traffic.last_success_ns, detail=problem or usage
-        )
+        yield ProtectionRow(subject=subject, ok=not problem, last_success=succeeded, detail=problem or usage)
 
     def _problem(self) -> str:
         bricks = self._segments.brick_set

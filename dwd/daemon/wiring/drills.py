@@ -10,6 +10,7 @@ import trio
 
 from dwd.daemon.feature import Feature, FeatureContext
 from dwd.model.errors import DwError
+from dwd.model.figures import shown_duration
 from dwd.monitoring.sources import MonitoringSource
 from dwd.operations.backup.io.run_records import list_drills
 from dwd.servers.admin.server import ShowProgress, bind
@@ -52,12 +53,15 @@ class _DrillResults:
     def rows(self) -> Iterator[ProtectionRow]:
         for row in self._latest():
             passed = (
-                drill.started for drill in self._drills if drill.scenario == row.scenario and drill.outcome == "passed"
+                drill.started for drill in self._drills if drill.scenario == row.scenario and drill.outcome != "failed"
             )
-            detail = row.problem or f"RPO {row.rpo_seconds} s, RTO {row.rto_seconds} s"
+            measured = (("RPO", row.rpo_seconds), ("RTO", row.rto_seconds))
+            figures = ", ".join(f"{name} {shown_duration(value)}" for name, value in measured if value is not None)
+            detail = "; ".join(filter(None, (row.problem, figures)))
             yield ProtectionRow(
                 subject=f"{row.scenario} drill",
-                ok=row.outcome == "passed",
+                ok=row.outcome != "failed",
+                caveat="passed with risks" if row.outcome == "scratch-only" else "",
                 last_success=max(passed, default=None),
                 detail=f"{row.outcome}: {detail}",
             )

@@ -30,6 +30,7 @@ from dwd.geo.replication.dedup import DedupIndex
 from dwd.geo.replication.missing_data import may_count_elsewhere, must_withhold_ack
 from dwd.geo.replication.progress import ReplicationProgress, ReplicationStall
 from dwd.model.errors import BadRequest, DwError, NamespaceRefusal, NoSpace, Unreachable
+from dwd.model.figures import shown_bytes
 from dwd.model.ids import LogIndex
 from dwd.model.protection import Protection
 from dwd.model.region import RealmId, RegionId
@@ -134,7 +135,8 @@ class SourceRegion:
         """Fetch `length` bytes, and return them with the reply that describes them. Raises DwError."""
         if not self.space.fits(length):  # check first, to avoid transferring the data repeatedly
             raise NoSpace(
-                f"not enough free space here for {length} bytes: add a brick; deletions in the primary region are "
+                f"not enough free space here for {shown_bytes(length)}: "
+                "add a brick; deletions in the primary region are "
                 "replicated only after this data"
             )
         reply, payload = await self.calls.request(self.region, replace(request, rate=self.rate()), _FETCH_TIMEOUT_S)

@@ -63,4 +63,6 @@ class SloMonitor:
             if row.achieved_percent is not None:
                 detail = f"{row.achieved_percent:g}% in 30 days; {row.budget_left_percent:g}% of the budget is left"
             subject = f"{row.objective} objective ({row.target_percent:g}%)"
-            yield ProtectionRow(subject=subject, ok=row.objective not in troubled, last_success=None, detail=detail)
+            is_ok = row.objective not in troubled and row.outcome not in {"below-target", "missed"}
+            caveat = "" if row.outcome in {"met", "missed"} else row.outcome.replace("-", " ")
+            yield ProtectionRow(subject=subject, ok=is_ok, last_success=None, detail=detail, caveat=caveat)

@@ -246,7 +246,11 @@ class Scheduler:
         for row in self._rows():
             detail = row.problem or row.command
             yield ProtectionRow(
-                subject=f"job {row.name}", ok=not row.problem, last_success=row.last_success, detail=detail
+                subject=f"job {row.name}",
+                ok=not row.problem,
+                last_success=row.last_success,
+                detail=detail,
+                caveat="" if row.problem or row.last_success else "no run yet",
             )
 
 

@@ -1,5 +1,6 @@
 """The recording of admin commands and gateway events, and the findings for privilege changes and mass deletion."""
 
+import os
 from collections import Counter
 from typing import Final
 
@@ -55,7 +56,8 @@ class ActivityMonitor:
         actor = record.user or f"uid:{record.uid}"
         arguments = {} if request is None else recorded_arguments(request)
         detail = {"caller_uid": str(record.uid), "caller_pid": str(record.pid), **arguments}
-        via = "rest" if record.user else "admin-socket"
+        delegate = "dashboard" if record.pid == os.getpid() else "rest"  # the daemon calls itself for its console
+        via = delegate if record.user else "admin-socket"
         self._trail.record(
             Event(kind="admin", action=record.command, outcome=record.outcome, user=actor, via=via, detail=detail)
         )

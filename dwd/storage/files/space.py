@@ -15,6 +15,7 @@ import trio
 
 from dwd.model.buckets import BUCKET_CAPACITY
 from dwd.model.errors import NoSpace
+from dwd.model.figures import shown_bytes
 from dwd.model.ids import SessionId
 from dwd.model.limits import SEGMENT_BYTES_MAX
 from dwd.model.protection import Protection
@@ -193,7 +194,8 @@ class SpaceTracker:
         available = self.space().available if session is None else self.available_to(session)
         if length > available:
             raise NoSpace(
-                f"{length} bytes do not fit: the bricks have {available} bytes free; delete files or add a brick"
+                f"{shown_bytes(length)} do not fit: the bricks have {shown_bytes(available)} free; "
+                "delete files or add a brick"
             )
         self._being_stored += length
         try:
@@ -208,7 +210,8 @@ class SpaceTracker:
         free = self._metadata_free
         if free < METADATA_FLOOR_BYTES + _FLUSH_COST * self._pending_bytes():
             raise NoSpace(
-                f"the data directory's device has only {free} bytes left, which are reserved for deletions; free some "
+                f"the data directory's device has only {shown_bytes(free)} left, "
+                "which are reserved for deletions; free some "
                 "space on it"
             )
 

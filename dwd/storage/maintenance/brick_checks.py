@@ -8,6 +8,7 @@ from collections.abc import Collection, Iterable, Mapping
 import attrs
 
 from dwd.model.errors import BrickInUse, NotSafe, TooSmall
+from dwd.model.figures import shown_bytes
 from dwd.model.ids import BrickId
 from dwd.placement.balance import Shortfall, drain_shortfall
 from dwd.placement.capacity import reserve_bytes
@@ -49,7 +50,8 @@ class DrainCost:
         if self.shortfall is not None:
             return self.shortfall.reason
         lacking = (
-            f"there is no free space for {self.without_room} of its {self.held.bytes} bytes; delete files or add a "
+            f"there is no free space for {shown_bytes(self.without_room)} of its {shown_bytes(self.held.bytes)}; "
+            "delete files or add a "
             "brick"
         )
         return lacking if self.without_room else ""
@@ -150,7 +152,8 @@ def check_removal(brick: BrickId, cost: LossCost, *, is_in_service: bool, force:
         return
     if cost.held.shards:
         raise BrickInUse(
-            f"brick {brick} holds {cost.held.shards} shards ({cost.held.bytes} bytes): drain it first; without it "
+            f"brick {brick} holds {cost.held.shards} shards ({shown_bytes(cost.held.bytes)}): "
+            "drain it first; without it "
             f"{worst(cost.exposed)}"
         )
     if is_in_service:
@@ -161,7 +164,8 @@ def check_capacity(brick: BrickId, held: ShardUsage, free: int) -> None:
     """Raise TooSmall if the brick's shards do not fit in `free` bytes."""
     if free < held.bytes:
         raise TooSmall(
-            f"brick {brick} holds {held.bytes} bytes, but the directory has only {free} free: use a larger disk"
+            f"brick {brick} holds {shown_bytes(held.bytes)}, but the directory has only {shown_bytes(free)} free: "
+            "use a larger disk"
         )
 
 
@@ -177,7 +181,7 @@ def with_awaited(warning: str, awaited: int) -> str:
 def worst(exposed: ImpactSummary) -> str:
     """Summarize the impact on files, worst outcome first."""
     texts = (
-        f"{row.fate}: {row.files} files, {row.bytes} bytes"
+        f"{row.fate}: {row.files} files, {shown_bytes(row.bytes)}"
         + (f" and data of {len(row.snapshots)} snapshots" if row.snapshots else "")
         for row in exposed.rows
     )

@@ -9,6 +9,7 @@ import trio
 from dwd.model import cluster_version
 from dwd.model.buckets import bucket_url
 from dwd.model.errors import BadConfig, NamespaceRefusal, NothingToDo, NotSafe, Overloaded
+from dwd.model.figures import shown_bytes
 from dwd.model.ids import BrickId
 from dwd.model.protection import Protection
 from dwd.placement.capacity import capacity
@@ -96,7 +97,7 @@ async def bucket_drain_obstacle(register: BrickRegistry, views: ReadViews, brick
                 f"failure domains, and would be stored as {bricks.in_service.fitting(mode).name}; add bricks"
             )
     if sum(size / max(1, capacity(writable_spaces, mode).free) for mode, size in sizes.items()) > 1:
-        return f"the other bricks have no free space for its {sizes.total()} bytes; delete files or add a brick"
+        return f"the other bricks have no free space for its {shown_bytes(sizes.total())}; delete files or add a brick"
     return ""
 
 

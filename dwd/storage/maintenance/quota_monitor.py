@@ -7,6 +7,7 @@ import attrs
 
 from dwd.model.errors import DwError
 from dwd.model.escaping import shown_name
+from dwd.model.figures import shown_bytes
 from dwd.statemachine.namespace.locate import directory_paths
 from dwd.statemachine.namespace.shared_quotas import owned
 from dwd.statemachine.schema.records import QuotaRecord
@@ -116,6 +117,6 @@ def _percent(quota: QuotaRecord) -> int:
 
 
 def _usage(quota: QuotaRecord) -> str:
-    size = f"{quota.total_bytes:,} of {quota.bytes_max:,}" if quota.bytes_max else f"{quota.total_bytes:,}"
+    size = shown_bytes(quota.total_bytes) + (f" of {shown_bytes(quota.bytes_max)}" if quota.bytes_max else "")
     inodes = f"{quota.total_inodes:,} of {quota.inodes_max:,}" if quota.inodes_max else f"{quota.total_inodes:,}"
-    return f"{_percent(quota)}% used: {size} bytes, {inodes} inodes"
+    return f"{_percent(quota)}% used: {size}, {inodes} inodes"

@@ -5,7 +5,7 @@ from typing import Annotated, Final, Literal
 import msgspec
 
 from dwd.wire.admin.command import AdminCommand, AuditClass, Permission, Request, argument, option
-from dwd.wire.admin.reports import Report, UnixTime
+from dwd.wire.admin.reports import Report, UnixTime, WholeSeconds
 
 
 class SeriesRow(msgspec.Struct, frozen=True, kw_only=True):
@@ -30,7 +30,7 @@ class AnomalyReport(Report, frozen=True, kw_only=True):
     """This node's series, and the pinned snapshots."""
 
     series: tuple[SeriesRow, ...]
-    pin_seconds: int
+    pin_seconds: WholeSeconds
     pins: tuple[PinRow, ...]
 
 

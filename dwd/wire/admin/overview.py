@@ -72,8 +72,9 @@ class ProtectionRow(msgspec.Struct, frozen=True, kw_only=True):
 
     subject: str
     ok: bool
-    last_success: UnixTime | None
+    last_success: UnixTime | None  # None also for a measure that is not a recurring task
     detail: str
+    caveat: str = ""  # the state to show if neither "ok" nor a failure describes it
 
 
 class SinkLag(msgspec.Struct, frozen=True, kw_only=True):
@@ -152,6 +153,8 @@ class OverviewReport(Report, frozen=True, kw_only=True):
     alerts_total: int = 0
     budgets: tuple[ObjectiveRow, ...] = ()
     partitions: PartitionsReport | None = None  # with only the busiest ones; None in a volume without partitions
+    brick_nodes: tuple[int, ...] = ()  # the node of each of `bricks`; 0 for a bucket
+    dormant_nodes: tuple[int, ...] = ()  # the other storage nodes that have no mounts (ADR 70)
 
 
 class UiReport(Report, frozen=True, kw_only=True):

@@ -16,6 +16,7 @@ FINDINGS_MAX: Final = 1000  # longer lists are truncated and marked as such; fin
 ByteCount: TypeAlias = Annotated[int, msgspec.Meta(extra={"unit": "bytes"})]
 ByteRate: TypeAlias = Annotated[int, msgspec.Meta(extra={"unit": "bytes per second"})]
 Seconds: TypeAlias = Annotated[float, msgspec.Meta(extra={"unit": "seconds"})]
+WholeSeconds: TypeAlias = Annotated[int, msgspec.Meta(extra={"unit": "seconds"})]
 UnixTime: TypeAlias = Annotated[int, msgspec.Meta(extra={"unit": "time"})]  # seconds since 1970
 
 

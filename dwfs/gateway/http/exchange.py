@@ -19,9 +19,9 @@ from dwd.codec.access_token import user_key_of
 from dwd.model.errors import NotPermitted, Refusal
 from dwd.model.throttle import UNKNOWN_PRINCIPAL
 from dwd.model.validation import InvalidInput, Reason, parse_query, parse_text
+from dwd.system.host.admin_client import AdminClient
 from dwd.wire.admin.audit import OK, GatewayEvent
 from dwd.wire.admin.users import CredentialReport
-from dwfs.gateway.admin_client import AdminClient
 from dwfs.gateway.auditor import PATH_BYTES_MAX, Auditor, now_ms
 from dwfs.gateway.authentication import Authenticator
 from dwfs.gateway.filesystem import FileSystem

@@ -18,9 +18,9 @@ from botocore.exceptions import ClientError
 from dwd.model.errors import Unreachable, UpgradeBlocked
 from dwd.security.audit.io import log_files
 from dwd.security.audit.io.directory import AuditDirectory
+from dwd.system.host.admin_client import AdminClient
 from dwd.wire.admin.audit import GatewayEvent
 from dwfs.gateway import auditor
-from dwfs.gateway.admin_client import AdminClient
 from tests.gateway.harness import add_user, url_of
 from tests.harness.ports import free_port
 from tests.harness.versions import create_baseline_volume

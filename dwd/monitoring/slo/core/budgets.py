@@ -6,6 +6,7 @@ from typing import Final
 
 import attrs
 
+from dwd.model.figures import shown_duration
 from dwd.monitoring.slo.core.objectives import Objectives
 from dwd.wire import health
 from dwd.wire.admin.slo import ConditionRow, ObjectiveRow, Outcome, Tally
@@ -65,8 +66,8 @@ def indicators(objectives: Objectives, tally: Tally, period_s: float) -> tuple[I
     """Return availability and latency. `period_s` is the length of the period times the number of nodes."""
     down_budget = period_s * (100 - objectives.availability) / 100
     slow_budget = max(SLOW_BUDGET_MIN, tally.timed * (100 - objectives.latency) / 100)
-    down = f"{tally.down_s:.1f} s down; the budget is {down_budget:.0f} s"
-    slow = f"{tally.slow:.0f} of {tally.timed:.0f} requests over {objectives.latency_ms} ms"
+    down = f"{shown_duration(tally.down_s)} down; the budget is {shown_duration(down_budget)}"
+    slow = f"{tally.slow:,.0f} of {tally.timed:,.0f} requests over {objectives.latency_ms} ms"
     return (
         Indicator(OBJECTIVES[0], objectives.availability, tally.observed_s, tally.down_s, down_budget, down),
         Indicator(OBJECTIVES[1], objectives.latency, tally.timed, tally.slow, slow_budget, slow),

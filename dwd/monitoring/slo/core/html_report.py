@@ -1,23 +1,18 @@
 """A monthly report as one HTML page with inline SVG charts, without scripts or external resources."""
 
-from collections.abc import Iterable, Iterator, Sequence
-from datetime import UTC, datetime
-from html import escape
+from collections.abc import Iterator, Sequence
 from itertools import accumulate
 from typing import Final
 
-from dwd.wire.admin.slo import SloMonthReport
+from dwd.model.figures import shown_duration
+from dwd.monitoring.core.report_page import page, prose, shown_time, summary, table
+from dwd.wire.admin.slo import ObjectiveRow, SloMonthReport
 
-_STYLE: Final = (
-    "body{font:15px/1.45 system-ui,sans-serif;margin:2rem auto;max-width:60rem;padding:0 1rem;color:#1b1f24}"
-    "table{border-collapse:collapse;width:100%}th{background:#f0f2f4;text-align:left}"
-    "td,th{border:1px solid #c9ced4;padding:.3rem .6rem}svg{width:100%;font-size:12px}"
-    ".good{fill:#2f6fb3}.bad{fill:#b3151b}.none{fill:#e6e8eb}line{stroke:#57606a}.limit{stroke-dasharray:5 4}"
-)
+_STYLES: Final = {"met": "pass", "missed": "fail", "below-target": "unknown"}
 _METHOD: Final = (
     "Downtime is time in which a node was stopped, frozen or unable to serve, plus a share of the time in which "
     "requests failed. Nothing is excluded for maintenance. Time without data counts as neither good nor bad. The "
-    "targets are those in force when the report was generated. Gray columns in the charts are days without data."
+    "targets are those in force when the report was generated."
 )
 _LEFT: Final = 70
 _TOP: Final = 10
@@ -27,51 +22,50 @@ _DAY_WIDTH: Final = 26
 
 def render_html(report: SloMonthReport) -> str:
     """Return the page."""
-    title, days = escape(f"Service level report: {report.month}"), report.days
-    availability, latency = report.objectives
+    figures = (
+        *(
+            (_STYLES.get(row.outcome, ""), row.objective.capitalize(), _percent(row.achieved_percent))
+            for row in report.objectives
+        ),
+        ("", "Downtime", shown_duration(report.downtime_s)),
+        ("", "Data coverage", _percent(report.coverage_percent)),
+    )
     facts = (
         f"Volume {report.volume}, tier {report.tier}, nodes {', '.join(map(str, report.nodes)) or 'none'}.",
-        f"Generated at {_time(report.generated)}. The month is {'over' if report.complete else 'not over yet'}.",
-        f"Data coverage: {report.coverage_percent:g}%. Downtime: {report.downtime_s:.1f} s.",
-        f"Failed requests: {report.failed_requests} of {report.requests}.",
+        f"Generated at {shown_time(report.generated)}. The month is {'over' if report.complete else 'not over yet'}.",
+        f"Failed requests: {report.failed_requests:,} of {report.requests:,}.",
         *(f"Warning: {text}" for text in report.warnings),
     )
-    results = (
-        (
-            *(objective.objective, objective.outcome),
-            *map(_percent, (objective.target_percent, objective.achieved_percent, objective.budget_spent_percent)),
-            objective.detail,
-        )
-        for objective in report.objectives
+    incidents = (
+        ("", (shown_time(row.start), shown_time(row.end), str(row.node), shown_duration(row.downtime_s), row.cause))
+        for row in report.incidents
     )
-    incidents = [
-        (_time(incident.start), _time(incident.end), str(incident.node), f"{incident.downtime_s:.1f} s", incident.cause)
-        for incident in report.incidents
-    ]
     daily = (
-        (day.date, *map(_percent, (day.availability_percent, day.latency_percent, day.coverage_percent)))
-        for day in days
+        ("", (day.date, *map(_percent, (day.availability_percent, day.latency_percent, day.coverage_percent))))
+        for day in report.days
+        if day.availability_percent is not None or day.latency_percent is not None
     )
+    down_limit, slow_limit = (100 - row.target_percent for row in report.objectives)
+    results = map(_result, report.objectives)
     parts = (
-        '<!doctype html>\n<html lang="en"><head><meta charset="utf-8">',
-        """<meta http-equiv="Content-Security-Policy" content="default-src 'none'; style-src 'unsafe-inline'">""",
-        f"<title>{title}</title><style>{_STYLE}</style></head><body><h1>{title}</h1>",
-        *(f"<p>{escape(text)}</p>" for text in facts),
-        _table("Objectives", ("Objective", "Outcome", "Target", "Achieved", "Budget spent", "Detail"), results),
+        summary(figures),
+        *(f"<p>{prose(text)}</p>" for text in facts),
+        table("Objectives", ("Objective", "Outcome", "Target", "Achieved", "Budget spent", "Detail"), results),
         *_chart("Availability budget spent, cumulative", _spent(report), 100),
-        *_chart(
-            "Downtime by day",
-            [_complement(day.availability_percent) for day in days],
-            100 - availability.target_percent,
+        *_chart("Downtime by day", [_complement(day.availability_percent) for day in report.days], down_limit),
+        *_chart("Slow requests by day", [_complement(day.latency_percent) for day in report.days], slow_limit),
+        table("Worst incidents", ("Start", "End", "Node", "Downtime", "Main cause"), incidents),
+        table(
+            "Days with data", ("Date", "Availability", "Requests within the latency threshold", "Data coverage"), daily
         ),
-        *_chart(
-            "Slow requests by day", [_complement(day.latency_percent) for day in days], 100 - latency.target_percent
-        ),
-        _table("Worst incidents", ("Start", "End", "Node", "Downtime", "Main cause"), incidents),
-        _table("Days", ("Date", "Availability", "Requests within the latency threshold", "Data coverage"), daily),
-        f"<h2>Method</h2><p>{_METHOD}</p></body></html>\n",
+        f"<h2>Method</h2><p>{_METHOD}</p>",
     )
-    return "\n".join(parts)
+    return page(f"Service level report: {report.month}", parts)
+
+
+def _result(row: ObjectiveRow) -> tuple[str, Sequence[str]]:
+    percents = map(_percent, (row.target_percent, row.achieved_percent, row.budget_spent_percent))
+    return _STYLES.get(row.outcome, ""), (row.objective, row.outcome.replace("-", " "), *percents, row.detail)
 
 
 def _spent(report: SloMonthReport) -> list[float | None]:
@@ -88,27 +82,23 @@ def _chart(title: str, percents: Sequence[float | None], limit: float) -> Iterat
     """Yield a bar chart with a column for each day and a line at `limit`."""
     top = max((limit * 1.25, *(value or 0 for value in percents)))
     base, right = _TOP + _HEIGHT, _LEFT + 31 * _DAY_WIDTH
-    yield f"<h2>{title}</h2><p>The dashed line is the limit of {limit:.4g}%.</p>"
+    yield f"<h2>{title}</h2><p>The dashed line is the limit of {limit:.4g}%. A dot marks a day without data.</p>"
     yield f'<svg role="img" aria-label="{title}" viewBox="0 0 {right} {base + 22}">'
     for day, value in enumerate(percents):
-        x, height = _LEFT + day * _DAY_WIDTH, _HEIGHT if value is None else max(1, _HEIGHT * value / top)
-        style = "none" if value is None else "bad" if value > limit else "good"
-        yield (
-            f'<rect class="{style}" x="{x + 2}" y="{base - height:.1f}" width="{_DAY_WIDTH - 4}" height="{height:.1f}">'
-            f"<title>Day {day + 1}: {_percent(value)}</title></rect>"
-            f'<text x="{x + _DAY_WIDTH // 2}" y="{base + 16}" text-anchor="middle">{day + 1}</text>'
-        )
+        x, tip = _LEFT + day * _DAY_WIDTH, f"<title>Day {day + 1}: {_percent(value)}</title>"
+        middle = x + _DAY_WIDTH // 2
+        if value is None:
+            yield f'<circle class="none" cx="{middle}" cy="{base}" r="1.5">{tip}</circle>'
+        else:
+            height, style = max(2, _HEIGHT * value / top), "bad" if value > limit else "good"
+            place = f'x="{x + 2}" y="{base - height:.1f}" width="{_DAY_WIDTH - 4}" height="{height:.1f}"'
+            yield f'<rect class="{style}" {place}>{tip}</rect>'
+        yield f'<text x="{middle}" y="{base + 16}" text-anchor="middle">{day + 1}</text>'
     level = base - _HEIGHT * limit / top
     yield f'<line class="limit" x1="{_LEFT}" x2="{right}" y1="{level:.1f}" y2="{level:.1f}"/>'
     for value, y in ((0, base), (top, _TOP)):
         yield f'<text x="{_LEFT - 6}" y="{y + 4}" text-anchor="end">{value:.4g}%</text>'
     yield "</svg>"
-
-
-def _table(title: str, headings: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
-    head = "".join(f"<th>{text}</th>" for text in headings)
-    body = "\n".join(f"<tr>{''.join(f'<td>{escape(text)}</td>' for text in cells)}</tr>" for cells in rows)
-    return f"<h2>{title}</h2>\n" + (f"<table><tr>{head}</tr>\n{body}</table>" if body else "<p>None recorded.</p>")
 
 
 def _complement(percent: float | None) -> float | None:
@@ -117,7 +107,3 @@ def _complement(percent: float | None) -> float | None:
 
 def _percent(value: float | None) -> str:
     return "no data" if value is None else f"{value:g}%"
-
-
-def _time(seconds: int) -> str:
-    return datetime.fromtimestamp(seconds, UTC).strftime("%Y-%m-%d %H:%M:%S UTC")

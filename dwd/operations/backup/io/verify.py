@@ -14,6 +14,7 @@ import attrs
 
 from dwd.codec.undecodable import UNDECODABLE
 from dwd.model.errors import CorruptStore, DwError, ObjectArchived, WrongKey
+from dwd.model.figures import shown_duration
 from dwd.operations.backup.core.manifest import Manifest
 from dwd.operations.backup.core.objects import Entry
 from dwd.operations.backup.io.affected_files import affected_files
@@ -166,7 +167,10 @@ def verify(
     if not problems and not verifier.verified:
         problems.append(f"{location} contains no backups")
     if max_age_s and verifier.newest is not None and (age := time.time() - verifier.newest) > max_age_s:
-        problems.append(f"the newest backup is too old: its age is {age:.0f} s, and --max-age allows {max_age_s} s")
+        problems.append(
+            f"the newest backup is too old: its age is {shown_duration(age)}, "
+            f"and --max-age allows {shown_duration(max_age_s)}"
+        )
     if verifier.archived_objects:
         verifier.warnings.append(
             "archived objects are not damaged, but a backup that depends on them cannot be verified or restored until "

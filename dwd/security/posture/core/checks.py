@@ -3,6 +3,7 @@
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
+from dwd.model.figures import shown_duration
 from dwd.model.identity import Role
 from dwd.security.posture.core import facts
 from dwd.wire.admin.security import RuleStatus
@@ -168,7 +169,7 @@ def audit_retention(retention: facts.AuditRetention, _: float) -> Verdict:
 def siem(found: facts.Sinks, _: float) -> Verdict:
     """Check that every sink keeps up."""
     behind = (
-        f"sink {sink.name} {'is failing and ' if sink.problem else ''}is {sink.lag:.0f} s behind"
+        f"sink {sink.name} {'is failing and ' if sink.problem else ''}is {shown_duration(sink.lag)} behind"
         for sink in found.sinks
         if sink.problem or sink.lag > SIEM_LAG_S_MAX
     )

@@ -239,7 +239,7 @@ async def test_rewriting_pauses_and_resumes(autojump_clock, problem):
         await trio.sleep(5)
         assert (world.defragmenter.problem, world.rewritten) == (problem, 0)
         monitor = DefragmentationMonitor(world.defragmenter)
-        assert [row.detail for row in monitor.rows()] == [f"0 MiB rewritten; files waiting: 1; paused: {problem}"]
+        assert [row.detail for row in monitor.rows()] == [f"0 B rewritten; files waiting: 1; paused: {problem}"]
         assert len(list(monitor.readings())) == 3
         world.do(CloseSession(session))
         world.free = 1 << 40

@@ -1,4 +1,4 @@
-"""The gateway's client for the daemon's admin socket."""
+"""The client with which gateways and the web console use the daemon's admin socket."""
 
 import os
 from pathlib import Path
