@@ -33,6 +33,8 @@ from dwd.model.topology import Level
 from dwd.model.units import MIB
 from dwd.ports import MetadataCorruption
 from dwd.system.host import cli_exit
+from dwd.system.host.command_parser import CommandParser
+from dwd.system.host.user_files import DATA_VARIABLE
 from dwd.wire.admin.command import AnyAdminCommand
 from dwd.wire.admin.registry import COMMANDS_BY_NAME
 from dwd.wire.admin.remedies import REMEDIES
@@ -78,10 +80,10 @@ class Command:
 
     name: str
     summary: str
-    parser: argparse.ArgumentParser
+    parser: CommandParser
 
 
-def _commands(parser: argparse.ArgumentParser, name: str = "", summary: str = "") -> Iterator[Command]:
+def _commands(parser: CommandParser, name: str = "", summary: str = "") -> Iterator[Command]:
     """Yield the runnable commands at and below a parser, in the order of their definition."""
     groups = [action for action in parser._actions if isinstance(action, argparse._SubParsersAction)]
     if name and not any(group.required for group in groups):
@@ -90,7 +92,7 @@ def _commands(parser: argparse.ArgumentParser, name: str = "", summary: str = ""
         summaries = {choice.dest: choice.help or "" for choice in group._choices_actions}
         for word, child in group.choices.items():
             if summaries.get(word, argparse.SUPPRESS) != argparse.SUPPRESS:
-                yield from _commands(child, f"{name} {word}".strip(), summaries[word])
+                yield from _commands(child, child.prog.partition(" ")[2], summaries[word])
 
 
 def _arguments(parser: argparse.ArgumentParser) -> list[argparse.Action]:
@@ -107,13 +109,15 @@ def _spelling(action: argparse.Action) -> str:
     value = "|".join(map(str, action.choices)) if action.choices else str(action.metavar or action.dest.upper())
     if not action.option_strings:
         return value
-    return action.option_strings[-1] + ("" if action.nargs == 0 else f" {value}")
+    return action.option_strings[0] + ("" if action.nargs == 0 else f" {value}")
 
 
 def _row(action: argparse.Action) -> tuple[str, str]:
     text = (action.help or "") % vars(action)
     if text == "see below":  # refers to the epilog of --help
         text = "[mount options](#mount-options), separated by commas"
+    if aliases := action.option_strings[1:]:
+        text += f" (also {code_list(aliases)})"
     return f"`{_spelling(action)}`", text
 
 
@@ -129,7 +133,7 @@ def _synopsis(words: str, actions: Iterable[argparse.Action]) -> str:
     return f"```\n{text.replace(NO_BREAK, ' ')}\n```"
 
 
-def _program(parser: argparse.ArgumentParser, admin: Mapping[str, AnyAdminCommand]) -> Iterator[str]:
+def _program(parser: CommandParser, admin: Mapping[str, AnyAdminCommand]) -> Iterator[str]:
     """Describe one program. `admin` has the definitions of its admin commands, if any."""
     access = {name: (command.permission.name.lower(), command.audit.value) for name, command in admin.items()}
     commands, prog = list(_commands(parser)), parser.prog
@@ -183,6 +187,7 @@ def _command(
         yield _synopsis(f"{prog} {command.name}", actions)
     if described := [_row_with_default(action, definition) for action in actions if action.help]:
         yield markdown_table(("Argument", "Description"), described)
+        yield "\n".join(["```sh", *command.parser.examples, "```"])
 
 
 def _mount_options() -> Iterator[str]:
@@ -217,10 +222,13 @@ def _cli() -> Iterator[str]:
     yield prose("""[`dwd`](#dwd) runs and administers the daemon. [`dwfs`](#dwfs) mounts a volume, and
         [`mount.fuse.dwfs`](#mountfusedwfs) does so for mount(8). Both `dwd` and `dwfs` use the
         [exit codes](#exit-codes) below and the same [error codes](errors.md).""")
-    yield prose(f"""The data directory is `--data`, otherwise `${config.DATA_VARIABLE}`, otherwise `{_DEFAULT_DATA}`.
+    yield prose(f"""The data directory is `--data`, otherwise `${DATA_VARIABLE}`, otherwise `{_DEFAULT_DATA}`.
         Admin commands reach its daemon through `DATA/dwd.sock`. Results are printed as tables, or as one field per line
         on a narrow terminal. With `--json`, stdout carries exactly one JSON object, even for an error. Later versions
         may add fields but do not remove any.""")
+    yield prose("""The verbs `ls`, `add`, `rm` and `ack` work in every group that has such a command. Their aliases are
+        `list`, `create`, `remove` or `delete`, and `acknowledge`. This page lists each command under the name that REST
+        and the audit log use. A lifetime is always `--expires`, and an explanation `--reason`.""")
     yield prose("""Each admin command requires a permission: `observe` to view state, `operate` to start work that
         makes no lasting change, or `own` for everything. Each level includes those before it; see
         [Access control](../guides/access-control.md). The audit class records the command's effect in the log. A
@@ -229,7 +237,7 @@ def _cli() -> Iterator[str]:
     yield markdown_table(("Code", "Meaning"), ((str(code), text) for code, text in _EXIT_CODES.items()))
     yield from _program(dwd_cli.build_parser(), COMMANDS_BY_NAME)
     with (  # the help shows this default, and must not show the current user's home directory
-        mock.patch.dict(os.environ, {config.DATA_VARIABLE: _DEFAULT_DATA}),
+        mock.patch.dict(os.environ, {DATA_VARIABLE: _DEFAULT_DATA}),
         mock.patch("dwfs.config.user_path", Path),
     ):
         dwfs_parser = dwfs_cli.build_parser()
@@ -322,7 +330,7 @@ SETTINGS: Final[Mapping[str, Mapping[str, tuple[str, str, str]]]] = {
 
 # Variable: (default, description).
 ENVIRONMENT: Final = {
-    config.DATA_VARIABLE: (f"`{_DEFAULT_DATA}`", "The data directory when `--data` is omitted."),
+    DATA_VARIABLE: (f"`{_DEFAULT_DATA}`", "The data directory when `--data` is omitted."),
     "DWFS_TOKEN": ("unset", "The token of the [Python client](../guides/python.md) or of a client-only mount."),
     METADATA_VARIABLE: ("unset", "The value of `--metadata`; see [PostgreSQL](../guides/postgresql.md)."),
     "DWFS_ENDPOINT": ("`http://127.0.0.1:7480`", "The gateways of the Python client, separated by commas."),
@@ -347,7 +355,7 @@ def _variables_read() -> set[str]:
     """Return the environment variables that the programs read by name."""
     sources = (path.read_text(encoding="utf-8") for top in ("dwd", "dwfs") for path in (ROOT / top).rglob("*.py"))
     read = re.compile(r'\bos\.(?:environ\.get\(|environ\[|getenv\()"(\w+)"')
-    return {config.DATA_VARIABLE, METADATA_VARIABLE, *(name for source in sources for name in read.findall(source))}
+    return {DATA_VARIABLE, METADATA_VARIABLE, *(name for source in sources for name in read.findall(source))}
 
 
 def _configuration() -> Iterator[str]:

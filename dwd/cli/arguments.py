@@ -11,8 +11,11 @@ from typing import Final, NoReturn, TypeAlias
 
 import msgspec
 
+from dwd.cli.aliases import spellings
+from dwd.cli.examples import examples_of
 from dwd.model.errors import Refusal
 from dwd.model.quantities import Unit, parse_number, parse_whole_number
+from dwd.system.host.command_parser import CommandParser
 from dwd.wire.admin.command import AnyAdminCommand, AuditClass, PathKind, Request
 from dwd.wire.admin.parameters import Parameter, parameters
 
@@ -32,7 +35,7 @@ class NotConfirmed(Refusal):
     code = "not-confirmed"
 
 
-class Parser(argparse.ArgumentParser):
+class Parser(CommandParser):
     """An argument parser that raises Usage instead of exiting and does not accept abbreviated options."""
 
     def __init__(
@@ -72,6 +75,7 @@ def add_commands(commands: Commands, registry: Mapping[str, AnyAdminCommand]) ->
             group = tuple(parents[:count])
             if group not in groups:
                 parser = parsers.get(group) or groups[group[:-1]].add_parser(group[-1], help=_members(group, registry))
+                parser.examples = parser.examples or examples_of(command.name)
                 groups[group] = parser.add_subparsers(metavar="COMMAND", required=group not in parsers)
         parsers[command.words] = _add_command(groups[tuple(parents)], word, command, inherit=tuple(parents) in parsers)
 
@@ -80,7 +84,9 @@ def _members(group: tuple[str, ...], commands: Mapping[str, AnyAdminCommand]) ->
     """Return the subcommands of a command group, as help text."""
     depth = len(group)
     following = (
-        command.words[depth] for command in commands.values() if command.words[:depth] == group != command.words
+        spellings(command.name, command.words[depth])[0]
+        for command in commands.values()
+        if command.words[:depth] == group != command.words
     )
     return " | ".join(dict.fromkeys(following))
 
@@ -99,7 +105,11 @@ def add_common(parser: Parser, *, inherit: bool = False) -> None:
 
 
 def _add_command(commands: Commands, word: str, command: AnyAdminCommand, *, inherit: bool = False) -> Parser:
-    parser = commands.add_parser(word, help=command.summary, description=command.summary)
+    verb, *aliases = spellings(command.name, word)
+    parser = commands.add_parser(
+        verb, aliases=aliases, prog=f"dwd {command.name}", help=command.summary, description=command.summary
+    )
+    parser.examples = examples_of(command.name)
     parser.set_defaults(verb=command.name)
     add_common(parser, inherit=inherit)
     parser.add_argument(
@@ -111,11 +121,11 @@ def _add_command(commands: Commands, word: str, command: AnyAdminCommand, *, inh
     if command.audit is AuditClass.DESTRUCTIVE:
         parser.add_argument("--yes", action="store_true", help="do not ask for confirmation")
     for parameter in parameters(command.request):
-        _add_parameter(parser, parameter)
+        _add_parameter(parser, parameter, spellings(command.name, parameter.option))
     return parser
 
 
-def _add_parameter(parser: Parser, parameter: Parameter) -> None:
+def _add_parameter(parser: Parser, parameter: Parameter, flags: tuple[str, ...]) -> None:
     """Add one argument. If it is omitted it stays unset, so that the request's own default applies."""
     dest = _FIELD + parameter.name
     choices = parameter.choices or None
@@ -131,14 +141,12 @@ def _add_parameter(parser: Parser, parameter: Parameter) -> None:
             default=argparse.SUPPRESS,
         )
     elif parameter.kind is bool:
-        parser.add_argument(
-            parameter.option, dest=dest, help=_help(parameter), action="store_true", default=argparse.SUPPRESS
-        )
+        parser.add_argument(*flags, dest=dest, help=_help(parameter), action="store_true", default=argparse.SUPPRESS)
     else:
         parser.add_argument(
-            parameter.option,
+            *flags,
             dest=dest,
-            metavar=None if choices else parameter.name.upper(),
+            metavar=None if choices else flags[0].removeprefix("--").replace("-", "_").upper(),
             help=_help(parameter),
             type=_converter(parameter),
             choices=choices,
@@ -149,10 +157,11 @@ def _add_parameter(parser: Parser, parameter: Parameter) -> None:
 
 
 def _help(parameter: Parameter) -> str:
+    summary = parameter.summary.replace("%", "%%")
     if parameter.unit is None:
-        return parameter.summary
+        return summary
     example = "50M/s" if parameter.unit in {Unit.BYTES_PER_S, Unit.MEBIBYTES_PER_S} else "15m"
-    return f"{parameter.summary}; also accepts a unit, as in {example}"
+    return f"{summary}; also accepts a unit, as in {example}"
 
 
 def _converter(parameter: Parameter) -> Callable[[str], object]:

@@ -29,3 +29,7 @@ def call_daemon(invocation: Invocation) -> Report | Failed:
     """Run a command in the daemon. Raises NotRunning, Unreachable."""
     with open_admin(invocation.data) as connection:
         return connection.call(invocation.command, invocation.request, invocation.show)
+
+
+def silent(_: Progress) -> None:
+    """Discard progress updates."""

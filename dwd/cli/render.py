@@ -15,8 +15,6 @@ from typing import Final
 
 import msgspec
 from rich.console import Console
-from rich.progress import BarColumn, SpinnerColumn, TextColumn, TimeRemainingColumn
-from rich.progress import Progress as Bar
 from rich.text import Text
 
 from dwd.cli.labels import is_note, is_wide, label, shown_value
@@ -126,8 +124,11 @@ def progress_bar(output: Console, title: str) -> Iterator[Callable[[Progress], N
     if not output.is_terminal:
         yield lambda _: None
         return
-    columns = (SpinnerColumn(), TextColumn("{task.description}", markup=False), BarColumn(), TimeRemainingColumn())
-    with Bar(*columns, console=output, transient=True) as bar:
+    from rich import progress as bars  # noqa: PLC0415 - slow to import
+
+    description = bars.TextColumn("{task.description}", markup=False)
+    columns = (bars.SpinnerColumn(), description, bars.BarColumn(), bars.TimeRemainingColumn())
+    with bars.Progress(*columns, console=output, transient=True) as bar:
         task = bar.add_task(title, total=None)
 
         def show(progress: Progress) -> None:

@@ -30,13 +30,12 @@ from dwd.model.units import MIB
 from dwd.model.validation import check_host_path
 from dwd.system.host.durable_files import replace_file
 from dwd.system.host.key_source import KeySource
-from dwd.system.host.user_files import expand_tilde, read_user_text, user_path
+from dwd.system.host.user_files import expand_tilde, read_user_text
 from dwd.wire.messages import TracingPolicy
 from dwd.wire.otlp import parse_endpoint
 
 CONFIG_NAME: Final = "dwd.toml"
 CONFIG_BYTES_MAX: Final = 1 << 20  # larger files are rejected
-DATA_VARIABLE: Final = "DWFS_DATA"
 SNAPSHOT_SETTING_MAX: Final = 1_000_000_000
 HOUR_S: Final = 3600.0
 NOWHERE: Final = "off"
@@ -259,12 +258,6 @@ class ConfigFile(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
     region_lag_bounded: bool = False
     region_stale_reads_s: Annotated[float, msgspec.Meta(ge=1, le=_LAG_S_MAX)] | None = None
     require_fips: bool = False
-
-
-def default_data() -> Path:
-    """Return the default data directory."""
-    named = os.environ.get(DATA_VARIABLE)
-    return user_path(named) if named else Path.home() / ".local/share/dwfs"
 
 
 def read_config(data: Path) -> ConfigFile:

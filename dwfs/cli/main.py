@@ -25,6 +25,7 @@ from dwd.model.quantities import parse_duration
 from dwd.model.segment_settings import parse_compression
 from dwd.model.tiers import Availability, Tier, parse_availability, parse_tier
 from dwd.system.host.cli_exit import FAULT, end_with_bug, failure_json, run_command, written
+from dwd.system.host.command_parser import CommandParser
 from dwd.system.host.completion import (
     COMPLETION,
     COMPLETION_HELP,
@@ -42,6 +43,7 @@ from dwd.wire.admin.remedies import REMEDIES
 from dwfs.cli import bench, gateway, partition_import, warmup
 from dwfs.cli.background import LOG_NAME, MountFailed, is_fault, mount_in_background
 from dwfs.cli.diagnostics_client import mounts_of
+from dwfs.cli.help_text import ELSEWHERE, EXAMPLES, TASKS
 from dwfs.cli.preflight import absolute, check_can_mount, data_directory
 from dwfs.cli.top import shown_top, top_live, top_once
 from dwfs.cli.umount import unmount
@@ -110,11 +112,11 @@ class _Usage(BadConfig):
     code = "usage"
 
 
-class _Parser(argparse.ArgumentParser):
+class _Parser(CommandParser):
     """An argument parser that raises its errors, so that they can also be printed as JSON."""
 
     def error(self, message: str) -> NoReturn:
-        raise _Usage(f"{message}; see {self.prog} --help")
+        raise _Usage(f"{message} (see {self.prog} --help)")
 
 
 def main(argv: Sequence[str] | None = None) -> int:
@@ -125,7 +127,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     return run_command("dwfs", partial(_run, arguments), partial(_show_error, as_json="--json" in arguments))
 
 
-def build_parser() -> argparse.ArgumentParser:
+def build_parser() -> CommandParser:
     """Build the argument parser for all commands."""
     parser = _Parser(
         prog="dwfs",
@@ -149,6 +151,9 @@ def build_parser() -> argparse.ArgumentParser:
     version = commands.add_parser("version", help="show the version")
     version.add_argument("--json", action="store_true", help="print one JSON object on stdout")
     add_completion_arguments(commands.add_parser(COMPLETION, help=COMPLETION_HELP))
+    parser.tasks, parser.elsewhere = TASKS, ELSEWHERE
+    for command in parser.commands.values():
+        command.examples = [f"{command.prog} {arguments}" for arguments in EXAMPLES[command.prog]]
     return parser
 
 

@@ -31,6 +31,7 @@ ARGUMENT_BYTES = 4096  # padding in the server's command line, which each new pr
 _COMMANDS = [[sys.executable, "-m", module] for module in ("dwd", "dwfs", "dwd.daemon.group_app")]
 _PRELOADED = (
     *("dwd.cli.main", "dwd.daemon.app", "dwd.cli.init_join", "dwd.daemon.group_peers"),
+    *("dwd.cli.serve", "dwd.cli.offline", "dwd.cli.backup", "dwd.cli.upgrade", "dwd.cli.recovery"),
     *("dwfs.cli.main", "dwfs.app", "dwfs.cli.foreground", "dwfs.gateway.process"),
 )
 _READ_AT_STARTUP = re.compile(r"PYTHON(?!PATH)|LD_|MALLOC_|GLIBC_|TZ$")

@@ -121,7 +121,9 @@ def run_admin_command(data: Path, command: str, *arguments: object, check: bool 
     definition = COMMANDS_BY_NAME[parsed.verb]
     try:
         request = request_of(definition, parsed, partial(main._complete, data))
-        if (definition.name in main._PERFORMED_HERE and command not in _ONLY_FORWARDED) or request.endangers:
+        if (
+            main.performer_of(definition) is not main.call_daemon and command not in _ONLY_FORWARDED
+        ) or request.endangers:
             printed = dwd(*argv, check=check).stdout
         else:
             with open_admin(data) as connection:

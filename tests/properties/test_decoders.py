@@ -45,7 +45,7 @@ _ELSEWHERE: Final = {
     "dwd.statemachine.schema.partition_table.HANDOVER": "a row of the state store, which has checksums",
     "dwd.statemachine.schema.partition_table.PARTITION": "a row of the state store, which has checksums",
     "dwfs.bench.baselines.load": "tests/monitoring/test_bench.py",
-    "dwd.cli.main._conflict_extract": "converts a request that was already validated",
+    "dwd.cli.main._top": "converts a request that was already validated",
     "dwd.codec.segment_frames.FrameRange.__init__": "a row of the state store, which has checksums",
     "dwd.catalog.io.build_child._backups": "a row of the state store, which has checksums",
     "dwd.model.segment.Segment.stored_length": "the same",
@@ -139,8 +139,16 @@ _ELSEWHERE: Final = {
     "dwd.monitoring.slo.core.months.parse_month": "one regular expression: tests/unit/monitoring/slo/test_core.py",
 } | dict.fromkeys(
     (
-        f"dwd.cli.main._{command}"
-        for command in ("debug_bundle", "fsck", "init", "join", "metrics_certificate", "metrics_write", "top")
+        f"dwd.cli.offline._{command}"
+        for command in (
+            "debug_bundle",
+            "fsck",
+            "init",
+            "join",
+            "metrics_certificate",
+            "metrics_write",
+            "conflict_extract",
+        )
     ),
     "converts a request that was already validated",
 )

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from dwd.cli.admin_client import open_admin
-from dwd.cli.main import _PERFORMED_HERE
+from dwd.cli.main import call_daemon, performer_of
 from dwd.wire.admin.registry import COMMANDS_BY_NAME
 from tests.mount.volume import durably, dwd, wait_until
 
@@ -64,5 +64,5 @@ def test_a_failure_is_reported_across_a_restart_until_the_job_succeeds(volume):
     assert "needs retention" in add(volume.data, "x", "1d", "snapshot create fixed")["error"]["message"]
 
     with open_admin(volume.data) as connection:  # every command has a handler, which rejects these arguments
-        for command in (command for name, command in COMMANDS_BY_NAME.items() if name not in _PERFORMED_HERE):
+        for command in (command for command in COMMANDS_BY_NAME.values() if performer_of(command) is call_daemon):
             assert connection.call(command, {"no such field": 1}, lambda _: None).code == "bad-request", command.name

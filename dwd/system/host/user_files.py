@@ -2,10 +2,13 @@
 
 import os
 from pathlib import Path
+from typing import Final
 
 from dwd.codec.user_text import decode_text
 from dwd.model.errors import BadConfig
 from dwd.system.host.durable_files import read_beginning
+
+DATA_VARIABLE: Final = "DWFS_DATA"
 
 
 def expand_tilde(text: str, base: Path = Path()) -> str:
@@ -38,3 +41,9 @@ def read_user_text(path: Path, bytes_max: int) -> str:
         return decode_text(raw)
     except BadConfig as error:
         raise BadConfig(f"{path}: {error}") from error
+
+
+def default_data() -> Path:
+    """Return the default data directory."""
+    named = os.environ.get(DATA_VARIABLE)
+    return user_path(named) if named else Path.home() / ".local/share/dwfs"

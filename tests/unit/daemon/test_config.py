@@ -4,10 +4,11 @@ from pathlib import Path
 
 import pytest
 
-from dwd.daemon.config import ConfigFile, ServeOptions, default_data, read_config, with_config
+from dwd.daemon.config import ConfigFile, ServeOptions, read_config, with_config
 from dwd.model.errors import BadConfig
 from dwd.model.protection import Protection
 from dwd.model.tiers import Tier
+from dwd.system.host.user_files import default_data
 
 
 def test_without_a_file_only_the_command_line_applies(tmp_path: Path) -> None:

@@ -1,0 +1,40 @@
+"""The task groups and examples in the help of `dwfs`."""
+
+from typing import Final
+
+TASKS: Final = {
+    "Access a volume": {
+        "mount": "mount a volume, creating and starting it if necessary",
+        "umount": "unmount and wait until all written data is durable",
+        "gateway": "serve the volume over REST and S3",
+    },
+    "Move data": {
+        "warmup": "copy files into their mount's disk cache",
+        "import": "copy an existing directory into a partition",
+    },
+    "Diagnose": {
+        "top": "show live activity by operation and process",
+        "why-slow": "explain why operations are slow",
+        "bench": "measure a directory and compare it with a baseline",
+    },
+    "About this program": {
+        "version": "show the version",
+        "completion": "print a shell completion script",
+    },
+}
+EXAMPLES: Final = {
+    "dwfs mount": ("/mnt/files", "--server node1:7420,node2:7420 --token-file /etc/dwfs/token /mnt/files"),
+    "dwfs umount": ("/mnt/files",),
+    "dwfs gateway": ("--private-buckets",),
+    "dwfs warmup": ("/mnt/files/datasets/train",),
+    "dwfs import": ("/mnt/files/projects/old --dry-run",),
+    "dwfs top": ("/mnt/files",),
+    "dwfs why-slow": ("/mnt/files/projects --last 15m",),
+    "dwfs bench": ("/mnt/files",),
+    "dwfs version": ("--json",),
+    "dwfs completion": ("bash",),
+}
+ELSEWHERE: Final = {
+    **{word: f"dwd {word}" for word in ("status", "health", "serve", "stop", "snapshot", "backup", "trash", "fsck")},
+    "help": "dwfs --help",
+}
