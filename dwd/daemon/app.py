@@ -25,12 +25,14 @@ from dwd.monitoring.readiness import unready
 from dwd.servers.admin.server import AdminGateway, with_flush
 from dwd.servers.mount.rpc import serve_mounts
 from dwd.servers.mount.witness import refuse_mounts
-from dwd.servers.web.dashboard import LOGIN_PATH, ROOT, USAGE_PATH, WebUi
+from dwd.servers.web.commands import ConsoleCommands
+from dwd.servers.web.dashboard import POST_PATHS, ROOT, WebUi
 from dwd.servers.web.endpoints import METRICS_PATH, MonitoringEndpoints
 from dwd.servers.web.http import serve_http
 from dwd.servers.web.usage import UsageView
 from dwd.storage.metastore.discovery import find_volume
 from dwd.system.host import systemd
+from dwd.system.host.admin_client import AdminClient
 from dwd.system.host.log_format import FIELDS, NEVER_DROPPED, start_logging
 from dwd.system.host.wall_clock import SystemClock
 from dwd.system.net.http_listener import TlsHandshake, open_http_listener
@@ -123,10 +125,10 @@ async def _serve(options: ServeOptions) -> None:
             return
         if is_new and node.mount_services.metadata.epoch == 1:
             _log.info("created a new, empty volume in %s", options.data)
-        gc.freeze()  # startup objects are permanent, so exclude them from garbage collection
-        gc.set_threshold(YOUNG_OBJECTS_MAX)
+        _tune_collector()
         stop = trio.Event()
         node.admin.on_stop.append(stop.set)
+        node.admin.on_use.append(node.dormancy.wake)
         # Install the signal handlers before opening the sockets, so a client that sees the daemon running can stop it
         # cleanly.
         signals = stack.enter_context(trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT))
@@ -166,6 +168,11 @@ async def _serve(options: ServeOptions) -> None:
             await node.stopping()
             await node.step_down()
             nursery.cancel_scope.cancel()
+
+
+def _tune_collector() -> None:
+    gc.freeze()  # startup objects are permanent, so exclude them from garbage collection
+    gc.set_threshold(YOUNG_OBJECTS_MAX)
 
 
 async def _stand_by(sockets: LocalSockets, stop: Callable[[], None], ownership: Ownership) -> None:
@@ -221,7 +228,7 @@ async def _observe(
             stack.enter_context(_while_permitted(node, None if is_safe else f"metrics_listen = {listen}"))
             listener = await stack.enter_async_context(open_http_listener(options.data, listen, handshake))
             base_url = f"{'http' if handshake is None else 'https'}://{listener.address.text}"
-            dashboard = _dashboard(node) if listener.address.is_loopback and handshake is None else None
+            dashboard = _dashboard(node, options) if listener.address.is_loopback and handshake is None else None
             observation = MonitoringEndpoints(
                 node.admin.metrics_collector.readings,
                 lambda: tuple(unready(status_service)),
@@ -234,7 +241,7 @@ async def _observe(
             status_service.metrics_at = f"{base_url}{METRICS_PATH}"
             status_service.ui_at = "" if dashboard is None else f"{base_url}{ROOT}"
             task_status.started()
-            await serve_http(listener, observation.handle, {LOGIN_PATH, USAGE_PATH}, observation.untrusted)
+            await serve_http(listener, observation.handle, POST_PATHS, observation.untrusted)
     except DwError as failure:
         status_service.metrics_problem = str(failure)
         _log.warning("cannot serve metrics: %s", failure)
@@ -250,7 +257,7 @@ def _tls_handshake(node: Node, options: ServeOptions) -> TlsHandshake:
     return MetricsTls(options.data, node.identity.volume, SystemClock()).secure
 
 
-def _dashboard(node: Node) -> WebUi:
+def _dashboard(node: Node, options: ServeOptions) -> WebUi:
     name = f"dwfs-{node.identity.volume.hex()[:8]}-{node.identity.node}"
     command = next(command for command in node.commands() if command.definition is USAGE)
     guards = [feature.guard for feature in node.features if feature.guard is not None]
@@ -260,7 +267,8 @@ def _dashboard(node: Node) -> WebUi:
         node.dormancy.keep_awake()
         return node.admin.overview.report(since)
 
-    return WebUi(report, node.admin.logins, name, usage)
+    commands = ConsoleCommands(AdminClient(options.data), node.audit.logins)
+    return WebUi(report, node.admin.logins, name, usage, commands)
 
 
 async def _log_problems(node: Node) -> None:

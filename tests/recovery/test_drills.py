@@ -94,8 +94,7 @@ def test_a_scheduled_drill_reports_a_missed_target_and_leaves_the_volume_alone(s
     assert "physical disk" in report["volume_risks"][0]
     assert source.request("drill ls")["drills"][-1]["id"] == report["id"]
     assert any(name.startswith("dwfs_drill_rto_seconds") for name in series())
-    (shown,) = (row for row in source.request("top")["data_protection"] if row["subject"] == "brick drill")
-    assert (shown["ok"], shown["caveat"], bool(shown["last_success"])) == (True, "passed with risks", True)
+    assert any(row["subject"] == "brick drill" and not row["ok"] for row in source.request("top")["data_protection"])
     assert series().get("dwfs_backup_timestamp_seconds") == backed_up
     assert sorted(os.listdir(source.path)) == ["directory", "small", "symlink"]
 

@@ -1,15 +1,20 @@
 """The admin commands for bricks, protection, scrubbing and healing."""
 
 import os
+from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path
+from typing import TypeAlias
+
+import msgspec
 
 from dwd.codec.budget import Budget
 from dwd.daemon.feature import Feature
 from dwd.model.buckets import is_bucket, is_url
-from dwd.model.errors import BadConfig, Refusal
+from dwd.model.errors import BadConfig, NotFound, Refusal
 from dwd.model.escaping import read_name
-from dwd.model.ids import BrickId
+from dwd.model.ids import BrickId, NodeId
+from dwd.model.validation import excerpt
 from dwd.monitoring.status import shown_scrub
 from dwd.servers.admin.server import ShowProgress, bind
 from dwd.servers.admin.services import AdminServices
@@ -26,9 +31,12 @@ from dwd.wire.admin.protection import (
     ProtectReport,
     ScrubReport,
 )
+from dwd.wire.admin.protocol import decode_report
+
+_CallNode: TypeAlias = Callable[[NodeId, str, bytes], Awaitable[bytes]]
 
 
-def connect(services: AdminServices) -> Feature:
+def connect(services: AdminServices, call_node: _CallNode) -> Feature:
     """Return the feature's commands."""
     bricks, replacer, placement, scrubber = (
         services.bricks,
@@ -45,7 +53,7 @@ def connect(services: AdminServices) -> Feature:
             bind(
                 commands_bricks.BRICK_BALANCE, lambda request, show: bricks.balance(dry_run=request.dry_run, show=show)
             ),
-            bind(commands_bricks.BRICK_REPLACE, partial(_replace, replacer)),
+            bind(commands_bricks.BRICK_REPLACE, partial(_replace_on_node, replacer, call_node)),
             bind(
                 commands_bricks.BRICK_REMOVE,
                 lambda request, _: replacer.remove(BrickId(request.id), force=request.force, dry_run=request.dry_run),
@@ -57,7 +65,8 @@ def connect(services: AdminServices) -> Feature:
             bind(protection.SCRUB_STATUS, lambda _, __: shown_scrub(scrubber.status())),
             bind(protection.HEAL_STATUS, lambda _, __: heal_report(services)),
             bind(protection.HEAL_SET, partial(_set_budget, services)),
-        )
+        ),
+        peer_commands=(bind(commands_bricks.BRICK_REPLACE, partial(_replace_for_peer, services)),),
     )
 
 
@@ -87,6 +96,32 @@ async def _weigh(bricks: BrickOperations, request: commands_bricks.BrickWeighReq
     if request.dry_run:
         return await bricks.would_weigh(BrickId(request.id), request.weight)
     return await bricks.weigh(BrickId(request.id), request.weight)
+
+
+async def _replace_on_node(
+    replacer: BrickReplacer, call_node: _CallNode, request: commands_bricks.BrickReplaceRequest, show: ShowProgress
+) -> BrickReport:
+    """Replace a brick on the node that the request names."""
+    register, command = replacer.register, commands_bricks.BRICK_REPLACE
+    if not request.node:
+        return await _replace(replacer, request, show)
+    owner = register.metadata.state.find_node(register.record(BrickId(request.id)).node)
+    if owner is None or owner.name != request.node:
+        raise NotFound(f"brick {request.id} is not on node {excerpt(request.node)}; `dwd brick ls` shows its node")
+    if owner.id == register.places.identity.node:
+        return await _replace(replacer, request, show)
+    if request.wait:
+        raise BadConfig(f"--wait works only on node {owner.name}; omit it, and follow `dwd heal status`")
+    reply = await call_node(owner.id, command.name, msgspec.msgpack.encode(request))
+    return decode_report(command, msgspec.Raw(reply))
+
+
+async def _replace_for_peer(
+    services: AdminServices, request: commands_bricks.BrickReplaceRequest, show: ShowProgress
+) -> BrickReport:
+    for wake in services.on_use:  # the safety checks need the true state of the other nodes' bricks
+        await wake()
+    return await _replace(services.brick_replacer, request, show)
 
 
 async def _replace(

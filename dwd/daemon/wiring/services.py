@@ -573,7 +573,8 @@ def _features(  # noqa: PLR0913, PLR0917 - connects the services
         quotas=QuotaMonitor(file_services.metadata, views),
         paths=PartitionPaths(file_services.metadata, views),
     )
-    common = (node_status.connect(admin), bricks_wiring.connect(admin), cluster_wiring.connect(admin.cluster))
+    bricks = bricks_wiring.connect(admin, context.peering.others.run_on_node)
+    common = (node_status.connect(admin), bricks, cluster_wiring.connect(admin.cluster))
     if resources.identity.group:
         return [
             *map(_in_group, (*common, schedules.connect(context))),

@@ -1,6 +1,6 @@
 """The services of a node that its admin commands call."""
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Protocol
 
 import attrs
@@ -75,3 +75,4 @@ class AdminServices:
     users: Users
     rejections: Rejections
     on_stop: list[Callable[[], None]] = attrs.Factory(list)  # called by `dwd stop`
+    on_use: list[Callable[[], Awaitable[None]]] = attrs.field(factory=list)  # these wake a dormant node

@@ -1,4 +1,4 @@
-"""The web UI of `dwd ui`: static files, browser login and a stream of live updates.
+"""The web console of `dwd ui`: static files, browser login, commands and a stream of live updates.
 
 The static files are public; node data requires a session cookie. At most LISTENERS_MAX browsers receive updates at
 once, which leaves connections for other requests. Each gets at most one update per second, and fewer if building an
@@ -15,6 +15,7 @@ import attrs
 import msgspec
 import trio
 
+from dwd.servers.web.commands import ConsoleCommands
 from dwd.servers.web.http import HttpRequest, HttpResponse, HttpStreamingResponse, plain
 from dwd.servers.web.logins import SESSION_S, Logins
 from dwd.servers.web.usage import UsageView
@@ -25,6 +26,9 @@ LOGIN_PATH: Final = "/ui/login"
 SESSION_PATH: Final = "/ui/session"
 EVENTS_PATH: Final = "/ui/events"
 USAGE_PATH: Final = "/ui/usage"
+USER_PATH: Final = "/ui/user"
+COMMAND_PATH: Final = "/ui/command"
+POST_PATHS: Final = (LOGIN_PATH, USAGE_PATH, USER_PATH, COMMAND_PATH)
 LOGIN_HEADER: Final = "x-dwfs-login"  # a cross-origin page cannot send this header without CORS permission
 LISTENERS_MAX: Final = 8  # further ones are refused; the server allows 32 connections
 _EVERY_S: Final = 1.0
@@ -61,6 +65,7 @@ class WebUi:
     logins: Logins
     cookie: str  # cookie name; unique per node, because all ports of a host share cookies
     usage: UsageView | None = None
+    commands: ConsoleCommands | None = None
     _listeners: int = attrs.field(default=0, init=False)
 
     async def handle(self, request: HttpRequest) -> HttpResponse | HttpStreamingResponse:
@@ -76,6 +81,9 @@ class WebUi:
         elif request.path == USAGE_PATH and self.usage is not None:
             caller = self._caller(request)
             page = _not_logged_in() if caller is None else await self.usage.handle(request, caller)
+        elif request.path in {USER_PATH, COMMAND_PATH} and self.commands is not None:
+            handler = self.commands.sign_in if request.path == USER_PATH else self.commands.run
+            page = await handler(request) if self._may_read(request) else _not_logged_in()
         elif request.path == ROOT.rstrip("/"):
             page = attrs.evolve(plain(HTTPStatus.PERMANENT_REDIRECT), headers=(("Location", ROOT),))
         else:

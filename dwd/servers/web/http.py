@@ -1,4 +1,4 @@
-"""A minimal HTTP/1.1 server, based on h11, for a few small read-only pages.
+"""A minimal HTTP/1.1 server, based on h11, for a few small pages.
 
 It accepts GET and HEAD, and POST without a body on explicitly listed paths. A request that exceeds the size or time
 limits below closes its connection. A slow reader occupies only one of CONNECTIONS_MAX slots, and idle connections are

@@ -108,8 +108,8 @@ class BrickDrainRequest(Request, frozen=True, kw_only=True):
         return self.force and not self.dry_run and not self.cancel
 
 
-class BrickReplaceRequest(Request, frozen=True, kw_only=True):
-    """Arguments of `dwd brick replace`."""
+class BrickReplaceRequest(Request, frozen=True, kw_only=True, omit_defaults=True):
+    """Arguments of `dwd brick replace`. Defaults are not sent, because an older daemon lacks `node`."""
 
     id: Annotated[int, argument("the id of the lost or failing brick"), _ID]
     folder: Annotated[str, argument("an empty or nonexistent directory for the replacement brick", PathKind.BRICK)]
@@ -118,6 +118,7 @@ class BrickReplaceRequest(Request, frozen=True, kw_only=True):
         bool, option("proceed even if the brick is healthy or holds the only copy of some data, which is then lost")
     ] = False
     dry_run: Annotated[bool, option(_DRY_RUN)] = False
+    node: Annotated[str, option("the name of the node that has the brick and the directory (default: this node)")] = ""
 
     @property
     def endangers(self) -> bool:

@@ -3,7 +3,7 @@
 import msgspec
 
 from dwd.model.escaping import read_name
-from dwd.model.validation import check_host_path, check_no_nul, check_text
+from dwd.model.validation import InvalidInput, Reason, check_host_path, check_no_nul, check_text, excerpt
 from dwd.wire.admin.audit import AccessRequest, AuditSubmitRequest
 from dwd.wire.admin.command import PathKind, Request
 from dwd.wire.admin.parameters import parameters
@@ -30,3 +30,15 @@ def check_request(request: Request) -> None:
                 check_no_nul(parameter.name, read_name(text))
             else:
                 check_text(parameter.name, text)
+
+
+def check_absolute_paths(request: Request) -> None:
+    """Require absolute paths, which the command line makes from the paths that people type."""
+    for parameter, value in zip(parameters(type(request)), msgspec.structs.astuple(request), strict=True):
+        if parameter.path is None or not (value or parameter.required):
+            continue
+        for path in value if parameter.many else (value,):
+            if not path.startswith("/"):
+                root = "the volume" if parameter.path is PathKind.VOLUME else "the daemon's host"
+                message = f"{parameter.name} must be a path from the root of {root}, not {excerpt(path)}"
+                raise InvalidInput(Reason.MALFORMED, message)

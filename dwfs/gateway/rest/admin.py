@@ -6,11 +6,12 @@ import msgspec
 from starlette.responses import Response
 
 from dwd.model.errors import NotPermitted
-from dwd.model.validation import InvalidInput, Reason, check_json_depth, excerpt, parse_boolean, parse_text
-from dwd.wire.admin.command import AnyAdminCommand, AuditClass, PathKind, Request, allows
+from dwd.model.validation import InvalidInput, Reason, check_json_depth, parse_boolean, parse_text
+from dwd.wire.admin.command import AnyAdminCommand, AuditClass, Request, allows
 from dwd.wire.admin.parameters import parameters
 from dwd.wire.admin.protocol import CALL_BYTES_MAX, Failed
 from dwd.wire.admin.registry import COMMANDS_BY_NAME
+from dwd.wire.admin.request_checks import check_absolute_paths
 from dwfs.gateway.http.exchange import Exchange
 from dwfs.gateway.rest.problems import failure_response
 from dwfs.gateway.rest.requests import accept_parameters, authenticate, flag, json_response
@@ -48,7 +49,7 @@ async def handle(command: AnyAdminCommand, exchange: Exchange) -> Response:
     if not allows(user.role, command):
         raise NotPermitted(f"the role '{user.role}' may not run '{command.name}'")
     request = await _from_body(command, exchange) if exchange.method == "POST" else _from_query(command, exchange)
-    _check_paths(command, request)
+    check_absolute_paths(request)
     if request.endangers and not flag(exchange, CONFIRMATION):
         raise InvalidInput(
             Reason.MALFORMED, f"{command.name} {request.risk}; add ?{CONFIRMATION}=true to proceed, or set dry_run"
@@ -81,15 +82,3 @@ def _from_query(command: AnyAdminCommand, exchange: Exchange) -> Request:
         return msgspec.convert(given, command.request, strict=False)
     except msgspec.ValidationError as error:
         raise InvalidInput(Reason.MALFORMED, f"{command.name}: {error}") from error
-
-
-def _check_paths(command: AnyAdminCommand, request: Request) -> None:
-    """Require absolute paths, which the command line makes from the paths that people type."""
-    for parameter, value in zip(parameters(command.request), msgspec.structs.astuple(request), strict=True):
-        if parameter.path is None or not (value or parameter.required):
-            continue
-        for path in value if parameter.many else (value,):
-            if not path.startswith("/"):
-                root = "the volume" if parameter.path is PathKind.VOLUME else "the daemon's host"
-                message = f"{parameter.name} must be a path from the root of {root}, not {excerpt(path)}"
-                raise InvalidInput(Reason.MALFORMED, message)

@@ -15,7 +15,7 @@ from dwd.wire.messages import GetInode
 from dwfs.gateway.core import cors
 from dwfs.gateway.http.boundary import Boundary
 from dwfs.gateway.http.exchange import Backend, Exchange, endpoint, no_route
-from dwfs.gateway.rest import admin, files, openapi, sql
+from dwfs.gateway.rest import admin, files, links, openapi, sql
 from dwfs.gateway.rest.entries import PREFIX
 from dwfs.gateway.rest.problems import error_response
 from dwfs.gateway.rest.requests import authenticate, json_response
@@ -30,6 +30,7 @@ def build(backend: Backend) -> ASGIApp:
     routes = [
         Route(PREFIX + "/{path:path}", endpoint(files.handle), methods=_FILE_METHODS),
         Route(PREFIX, endpoint(files.handle), methods=_FILE_METHODS),
+        Route(links.PREFIX + "/{path:path}", endpoint(links.handle)),
         Route(sql.PATH, endpoint(sql.handle), methods=("POST",)),
         Route("/v1/user", endpoint(_user)),
         Route("/healthz", endpoint(_alive)),

@@ -25,6 +25,7 @@ from dwfs.gateway.filesystem import FileSystem, Location
 from dwfs.gateway.http.digests import hashed
 from dwfs.gateway.http.downloads import download
 from dwfs.gateway.http.exchange import Exchange
+from dwfs.gateway.rest import links
 from dwfs.gateway.rest.entries import PREFIX, Listing, entry_of, href_of
 from dwfs.gateway.rest.requests import accept_parameters, authenticate, flag, json_response
 from dwfs.gateway.upload import Destination, Upload, begin_upload
@@ -141,6 +142,12 @@ async def _list_directory(request: _Request, directory: Inode) -> Response:
 async def _stat(request: _Request) -> Response:
     location = await request.locate(follow=flag(request.exchange, "follow", default=True))
     return json_response(entry_of(request.path, location.existing))
+
+
+async def _link(request: _Request) -> Response:
+    inode = (await request.locate()).existing
+    await request.files.require_readable(request.user, inode)
+    return json_response(await links.issue(request.exchange, request.path, inode))
 
 
 async def _put(request: _Request) -> Response:
@@ -275,6 +282,7 @@ _OPERATIONS: Final[Mapping[str, Mapping[str, _Operation]]] = {
         "": _Operation(_get, ("snapshot", "limit", "cursor")),
         "read": _Operation(_read, ("snapshot",)),
         "list": _Operation(_list, ("snapshot", "limit", "cursor")),
+        "link": _Operation(_link, ("snapshot", "expires")),
         "stat": _Operation(_stat, ("snapshot", "follow")),
     },
     "PUT": {"": _Operation(_put, ("mode", "parents"))},

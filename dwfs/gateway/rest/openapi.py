@@ -11,7 +11,7 @@ from dwd.system.host.version import program_version
 from dwd.wire.admin.catalog import SQL, SqlReport
 from dwd.wire.admin.command import AnyAdminCommand, AuditClass, allows
 from dwd.wire.admin.parameters import parameters
-from dwfs.gateway.rest import admin, sql
+from dwfs.gateway.rest import admin, links, sql
 from dwfs.gateway.rest.entries import PREFIX, Entry, Listing
 from dwfs.gateway.rest.files import PAGE_ENTRIES_MAX
 from dwfs.gateway.rest.problems import MEDIA_TYPE, Problem
@@ -27,7 +27,7 @@ _BYTES: Final[_Json] = {"application/octet-stream": {"schema": {"type": "string"
 @cache
 def document() -> bytes:
     """Return the description as JSON."""
-    types: list[type] = [Entry, Listing, Problem, Identity, sql.Query, SqlReport]
+    types: list[type] = [Entry, Listing, links.Link, Problem, Identity, sql.Query, SqlReport]
     types += (kind for command in admin.COMMANDS for kind in (command.request, command.report))
     references, components = msgspec.json.schema_components(types, ref_template="#/components/schemas/{name}")
     schemas = dict(zip(types, references, strict=True))
@@ -62,8 +62,10 @@ def _files(schemas: _Schemas) -> _Json:
     )
     parents = _query("parents", "create missing parent directories", _BOOLEAN)
     conditions = [_header(name) for name in ("If-Match", "If-None-Match", "If-Unmodified-Since")]
+    lifetime = {"type": "integer", "minimum": 1, "maximum": links.LIFETIME_S_MAX}
     reading = [
-        _query("op", "default: read a file or list a directory", {**_STRING, "enum": ["read", "list", "stat"]}),
+        _query("op", "default: read a file or list a directory", {**_STRING, "enum": ["read", "list", "stat", "link"]}),
+        _query("expires", f"link: its lifetime in seconds (default {links.LIFETIME_S})", lifetime),
         _query("snapshot", "read from this snapshot", _STRING),
         _query("limit", f"list: entries per page, at most {PAGE_ENTRIES_MAX}", {"type": "integer", "minimum": 1}),
         _query("cursor", "list: the `next_cursor` of the previous page", _STRING),
@@ -71,10 +73,10 @@ def _files(schemas: _Schemas) -> _Json:
         *conditions,
         *(_header(name) for name in ("If-Modified-Since", "Range", "If-Range")),
     ]
-    described = {"application/json": {"schema": {"anyOf": [schemas[Listing], schemas[Entry]]}}}
+    described = {"application/json": {"schema": {"anyOf": [schemas[Listing], schemas[Entry], schemas[links.Link]]}}}
     found = {
         200: {
-            "description": "the contents, a page of a listing, or the attributes",
+            "description": "the contents, a page of a listing, the attributes, or an expiring link",
             "content": {**_BYTES, **described},
         },
         206: {"description": "the requested range", "content": _BYTES},

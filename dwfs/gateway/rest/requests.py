@@ -2,6 +2,7 @@
 
 from collections.abc import Collection, Mapping
 from http import HTTPStatus
+from urllib.parse import quote
 
 import msgspec
 from starlette.responses import Response
@@ -54,3 +55,13 @@ def json_response(value: object, status: int = HTTPStatus.OK, headers: Mapping[s
     """Return a JSON response that must not be cached."""
     head = {"cache-control": "no-store", **(headers or {})}
     return Response(msgspec.json.encode(value), status, head, "application/json")
+
+
+def attachment_headers(name: bytes) -> dict[str, str]:
+    """Return the headers that make a browser save a file. It must never be rendered in the origin that holds tokens."""
+    return {
+        "content-type": "application/octet-stream",
+        "content-security-policy": "sandbox allow-downloads",
+        "cache-control": "no-store",
+        "content-disposition": f"attachment; filename*=UTF-8''{quote(name.decode(errors='replace'), safe='')}",
+    }

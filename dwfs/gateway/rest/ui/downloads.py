@@ -5,7 +5,7 @@ posts a form that contains the token. The gateway keeps no state for this, so an
 """
 
 from typing import Final
-from urllib.parse import quote, unquote_to_bytes
+from urllib.parse import unquote_to_bytes
 
 from starlette.responses import Response
 
@@ -14,15 +14,10 @@ from dwd.model.units import KIB
 from dwd.model.validation import parse_query, parse_text, parse_url_path
 from dwfs.gateway.http.downloads import part_of
 from dwfs.gateway.http.exchange import Exchange
-from dwfs.gateway.rest.requests import accept_parameters, authenticate_token
+from dwfs.gateway.rest.requests import accept_parameters, attachment_headers, authenticate_token
 
 PREFIX: Final = "/ui/download"
 _FORM_BYTES_MAX: Final = 1 * KIB
-_HEADERS: Final = {  # a file must never be rendered in the origin that holds the token
-    "content-type": "application/octet-stream",
-    "content-security-policy": "sandbox allow-downloads",
-    "cache-control": "no-store",
-}
 
 
 async def handle(exchange: Exchange) -> Response:
@@ -40,5 +35,4 @@ async def handle(exchange: Exchange) -> Response:
     inode = (await files.locate(user, path)).existing
     exchange.resources.enter_context(files.hold(inode))
     await files.require_readable(user, inode)
-    name = quote(path[-1].decode(errors="replace"), safe="")
-    return part_of(files, inode, None, {**_HEADERS, "content-disposition": f"attachment; filename*=UTF-8''{name}"})
+    return part_of(files, inode, None, attachment_headers(path[-1]))

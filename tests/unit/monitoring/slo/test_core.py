@@ -247,7 +247,9 @@ def test_leap_february_and_its_boundaries():
     assert [(incident.end, incident.downtime_s) for incident in report.incidents] == [(FEBRUARY.end, 600)]
     assert monthly(history, parse_month("2028-03"), FEBRUARY.end + 3000).objectives[0].outcome == "missed"
     page = render_html(report)
-    assert (page.count("<svg"), page.count("<rect"), "<volume>" in page) == (3, 3 * 29, False)
+    assert (page.count("<svg"), "<volume>" in page) == (3, False)
+    assert page.count("<rect") + page.count("<circle") == 3 * 29
+    assert "no data</title></rect>" not in page
 
 
 def test_missing_data_is_never_success():

@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from dwd.model.errors import NotSafe, Stalled
+from dwd.model.figures import shown_bytes
 from dwd.model.ids import BrickId
 from dwd.model.protection import Protection
 from dwd.model.units import GIB
@@ -39,7 +40,7 @@ async def test_a_drain_needs_free_space_outside_the_reserve(admin: AdminNode, mo
     """Regression: the drain started and filled the volume. On a shared disk, a drain frees as much as it uses."""
     held = (await admin.register.held(ONE)).bytes
     set_free_space(admin, monkeypatch, reserve_bytes(TOTAL) + held // 3)
-    with pytest.raises(NotSafe, match=f"no free space for .* of its {held} bytes"):
+    with pytest.raises(NotSafe, match=f"no free space for .* of its {shown_bytes(held)}"):
         await admin.bricks.drain(ONE, force=False, dry_run=True)
     assert "no free space" in (await admin.bricks.drain(ONE, force=True, dry_run=True)).warning
     set_free_space(admin, monkeypatch, reserve_bytes(TOTAL) + held)
