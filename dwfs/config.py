@@ -15,6 +15,7 @@ from dwd.model.cluster import Address, parse_address
 from dwd.model.errors import BadConfig, Refusal, Unauthenticated
 from dwd.model.names import check_name
 from dwd.model.quantities import Unit, parse_number, parse_size
+from dwd.model.suggestions import suggestion
 from dwd.model.tiers import Availability, Tier
 from dwd.model.units import GIB, KIB, MIB, TIB
 from dwd.system.host.key_source import KeySource, encryption_arguments
@@ -291,7 +292,8 @@ def _with_option(options: MountOptions, option: str) -> MountOptions:
     updated = _with_flag(options, option)
     if updated is not None:
         return updated
-    raise BadConfig(f"mount option {option!r} is unknown; valid options: {', '.join(OPTION_NAMES)}")
+    question = suggestion(option.partition("=")[0], OPTION_NAMES)
+    raise BadConfig(f"mount option {option!r} is unknown; valid options: {', '.join(OPTION_NAMES)}{question}")
 
 
 def _with_flag(options: MountOptions, option: str) -> MountOptions | None:

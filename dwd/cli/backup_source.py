@@ -142,7 +142,7 @@ def create(
         None if temporary else partial(_call, data),
     )
     if not temporary and "://" not in location:
-        _check_directory(data, location)
+        check_directory(data, location)
     with ExitStack() as stack:
         repository = stack.enter_context(open_repository(location, streams=False, create=True))
         check_volume(repository, identity)
@@ -199,7 +199,7 @@ def _call(data: Path, command: AdminCommand[Request, _ReportT], request: Request
     return reply
 
 
-def _check_directory(data: Path, location: str) -> None:
+def check_directory(data: Path, location: str) -> None:
     """Refuse a target that is on the volume itself, or probably on a disk that is not mounted."""
     path = Path(os.path.realpath(location))
     mount = covering_mount(path, list_mounts())

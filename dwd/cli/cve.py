@@ -29,8 +29,7 @@ from dwd.wire.admin.reports import Report
 _REMEDIES: Final = {  # for codes whose usual remedy concerns a volume or a cluster
     "bad-request": "docs/guides/vulnerabilities.md describes the formats and their limits.",
     "corrupt-store": "Delete the file, then repeat the command that wrote it.",
-    "no-space": "",
-    "not-found": "",
+    "not-found": "Check the name or path; `dwd cve status` shows what has been imported and scanned.",
     "not-permitted": "Run the command as the daemon's user or as root.",
 }
 

@@ -189,10 +189,10 @@ def _placement_options(data: Path, accepted: JoinAccepted) -> ServeOptions:
     return attrs.evolve(options, protection=accepted.protection.name) if options.unmet(accepted.protection) else options
 
 
-def _joined_identity(accepted: JoinAccepted, brick_paths: Sequence[str]) -> VolumeIdentity:
+def _joined_identity(accepted: JoinAccepted, brick_paths: Sequence[str | None]) -> VolumeIdentity:
     """Return the identity of the newly joined node."""
     locations = tuple(
-        BrickLocation(BrickId(number), path)
+        BrickLocation(BrickId(number), path or f"bricks/{number}")
         for number, path in zip(brick_range(accepted.node), brick_paths, strict=False)
     )
     return VolumeIdentity(
@@ -208,11 +208,12 @@ def _joined_identity(accepted: JoinAccepted, brick_paths: Sequence[str]) -> Volu
     )
 
 
-def _brick_paths(bricks: Sequence[Path]) -> Sequence[str]:
-    brick_paths = [written_path(str(path)) for path in bricks] or [f"bricks/{number}" for number in range(_BRICKS)]
+def _brick_paths(bricks: Sequence[Path]) -> Sequence[str | None]:
+    """Return each brick's path, or None for a default brick, which is named after its id once that is known."""
+    brick_paths = [written_path(str(path)) for path in bricks]
     if len(set(brick_paths)) != len(brick_paths):
         raise BadConfig("the same brick is listed more than once")
-    return brick_paths
+    return brick_paths or (None,) * _BRICKS
 
 
 @contextmanager

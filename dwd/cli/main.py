@@ -5,6 +5,7 @@ Every admin command has the form `dwd <command> [--data DIR] [--json]`. Reports 
 neither a `Refusal` nor a `Fault` is a bug: it prints a traceback and exits with 70.
 """
 
+import argparse
 import os
 import shlex
 import sys
@@ -22,12 +23,12 @@ from dwd.cli.admin_client import AdminConnection, NotRunning, ProcessHandle, ope
 from dwd.cli.arguments import Commands, NotConfirmed, Parser, Usage, add_commands, add_common, request_of
 from dwd.cli.examples import examples_of
 from dwd.cli.invocation import Invocation, Performer, call_daemon, silent
-from dwd.cli.render import confirm, console, print_failure, print_report, progress_bar, report_json
+from dwd.cli.render import confirm, console, print_failure, print_report, print_warnings, progress_bar, report_json
 from dwd.cli.sql import print_result
 from dwd.cli.status import print_status
 from dwd.cli.tasks import ELSEWHERE, TASKS
 from dwd.model.buckets import bucket_url, is_url
-from dwd.model.errors import DatabaseUnavailable, DwError, NotPermitted, Unreachable
+from dwd.model.errors import DatabaseUnavailable, DwError, NotPermitted, Refusal, Unreachable
 from dwd.model.escaping import read_name, shown_name
 from dwd.system.host.cli_exit import BUG, FAULT, end_with_bug, failure_json, run_command, written
 from dwd.system.host.completion import (
@@ -44,9 +45,10 @@ from dwd.wire.admin.alerts import AlertRulesReport
 from dwd.wire.admin.backup import BackupKeyReport
 from dwd.wire.admin.catalog import SqlReport, SqlRequest
 from dwd.wire.admin.cluster import TOKEN_CREATE, TokenReport
-from dwd.wire.admin.command import AnyAdminCommand, PathKind
+from dwd.wire.admin.command import AnyAdminCommand, PathKind, Request
 from dwd.wire.admin.compliance import RenderedReport
 from dwd.wire.admin.cve import SbomReport
+from dwd.wire.admin.keys import KeyOptions
 from dwd.wire.admin.overview import TOP, TopRequest, UiReport
 from dwd.wire.admin.parameters import command_line
 from dwd.wire.admin.protocol import ADMIN_PROTOCOL, Failed, failed
@@ -59,6 +61,7 @@ from dwd.wire.admin.registry import (
     StatusRequest,
     schedulable,
 )
+from dwd.wire.admin.remedies import HELP
 from dwd.wire.admin.reports import Report, StatusReport, StopReport, VersionReport
 from dwd.wire.admin.schedules import SCHEDULE_ADD, ScheduleAddRequest
 from dwd.wire.admin.slo import RenderedSloReport
@@ -119,18 +122,43 @@ def _run(arguments: Sequence[str], *, as_json: bool) -> int:
         ended = parsed.run(parsed, data)
         return ended if isinstance(ended, int) else _show(ended, as_json=as_json)
     command = COMMANDS_BY_NAME[parsed.verb]
-    perform = performer_of(command)
+    return _run_command(command, parsed, data, as_json=as_json)
+
+
+def _perform(invocation: Invocation) -> Report | Failed:
+    """Run a command. Warn about the key that it has accepted, or name its help in the remedy for a failure."""
+    try:
+        result = performer_of(invocation.command)(invocation)
+    except Refusal as error:
+        result = failed(error)
+    if isinstance(result, Failed):
+        remedy = result.remedy.replace(HELP, f"`dwd {invocation.command.name} --help`")
+        return msgspec.structs.replace(result, remedy=remedy)
+    _warn_about_key(invocation.request)
+    return result
+
+
+def _warn_about_key(request: Request) -> None:
+    if isinstance(request, KeyOptions):
+        from dwd.system.host.key_source import source_of  # noqa: PLC0415 - slow to import
+
+        if (source := source_of(request)) is not None:
+            with suppress(OSError):  # the command has succeeded regardless
+                print_warnings(console(stderr=True), source.warnings(runs_command=True))
+
+
+def _run_command(command: AnyAdminCommand, parsed: argparse.Namespace, data: Path, *, as_json: bool) -> int:
     request = request_of(command, parsed, partial(_complete, data))
     as_json = as_json or (isinstance(request, SqlRequest) and request.format == "json")
     if request.endangers and not parsed.yes:
-        refused = _confirm_with_dry_run(perform, Invocation(command, request, data, silent), as_json=as_json)
+        refused = _confirm_with_dry_run(Invocation(command, request, data, silent), as_json=as_json)
         if refused is not None:
             return refused
     if command.name == TOP.name and not as_json:
         return _top(Invocation(command, request, data, silent))
     is_silent = as_json or not command.streams
     with nullcontext(silent) if is_silent else progress_bar(console(stderr=True), command.name) as show:
-        result = perform(Invocation(command, request, data, show))
+        result = _perform(Invocation(command, request, data, show))
     if isinstance(request, SqlRequest) and isinstance(result, SqlReport) and not as_json:
         with written():
             print_result(result, is_csv=request.format == "csv")
@@ -160,7 +188,7 @@ def _complete(data: Path, kind: PathKind, typed: str) -> str:
     return shown_name(raw if found is None else found)
 
 
-def _confirm_with_dry_run(perform: Performer, invocation: Invocation, *, as_json: bool) -> int | None:
+def _confirm_with_dry_run(invocation: Invocation, *, as_json: bool) -> int | None:
     """Show a dry run and ask for confirmation.
 
     Return None to proceed, or an exit code if the dry run failed. Raises NotConfirmed.
@@ -170,7 +198,7 @@ def _confirm_with_dry_run(perform: Performer, invocation: Invocation, *, as_json
         raise NotConfirmed(
             f"{command} {invocation.request.risk}; cannot prompt for confirmation, so pass --yes to proceed"
         )
-    preview = perform(attrs.evolve(invocation, request=msgspec.structs.replace(invocation.request, dry_run=True)))
+    preview = _perform(attrs.evolve(invocation, request=msgspec.structs.replace(invocation.request, dry_run=True)))
     if isinstance(preview, Failed):
         return _fail(preview, as_json=False)
     print_report(console(stderr=True), preview)
@@ -314,6 +342,8 @@ def _top(invocation: Invocation) -> int:
 
 def _schedule_add(invocation: Invocation) -> Report | Failed:
     """Check the job's command as if it ran now, and schedule it with its paths resolved."""
+    from dwd.cli.job_targets import check_targets  # noqa: PLC0415 - slow to import
+
     request = msgspec.convert(invocation.request, ScheduleAddRequest)
     try:
         words = shlex.split(request.command[0]) if len(request.command) == 1 else list(request.command)
@@ -327,7 +357,9 @@ def _schedule_add(invocation: Invocation) -> Report | Failed:
     job.check_repeatable()
     if job.endangers and not parsed.yes:
         raise NotConfirmed(f"dwd {command.name} {job.risk}; add --yes to the scheduled command")
-    resolved = msgspec.structs.replace(request, command=command_line(command, job))
+    if not request.no_check and (failure := check_targets(attrs.evolve(invocation, command=command, request=job))):
+        return failure
+    resolved = msgspec.structs.replace(request, command=command_line(command, job), no_check=False)
     return call_daemon(attrs.evolve(invocation, request=resolved))
 
 

@@ -15,11 +15,17 @@ from dwd.model.escaping import read_name, shown_name
 from dwd.model.segment_settings import parse_compression
 from dwd.model.tiers import parse_availability, parse_tier
 from dwd.system.host.fast_import import loading
-from dwd.system.host.key_source import source_of
+from dwd.system.host.key_source import generate_key, source_of
 from dwd.system.host.user_files import user_path
 from dwd.wire.admin.cluster import INIT, JOIN, InitRequest, NodeJoinRequest
 from dwd.wire.admin.debug import DEBUG_BUNDLE, DebugBundleRequest
-from dwd.wire.admin.keys import CONFLICT_EXTRACT, ConflictExtractRequest
+from dwd.wire.admin.keys import (
+    CONFLICT_EXTRACT,
+    KEY_GENERATE,
+    ConflictExtractRequest,
+    KeyGenerateReport,
+    KeyGenerateRequest,
+)
 from dwd.wire.admin.metrics import (
     METRICS_CERTIFICATE,
     METRICS_WRITE,
@@ -107,7 +113,13 @@ def _conflict_extract(invocation: Invocation) -> Report | Failed:
     return extract(invocation.data.absolute(), msgspec.convert(invocation.request, ConflictExtractRequest))
 
 
+def _key_generate(invocation: Invocation) -> Report | Failed:
+    file = msgspec.convert(invocation.request, KeyGenerateRequest).file
+    return KeyGenerateReport(file=file, key_id=generate_key(Path(os.fsdecode(read_name(file)))))
+
+
 PERFORMED_HERE: Final[Mapping[str, Performer]] = {
+    KEY_GENERATE.name: _key_generate,
     FSCK.name: _fsck,
     CONFIG_CHECK.name: _config_check,
     INIT.name: _init,

@@ -22,7 +22,7 @@ from dwd.model.escaping import shown_name
 from dwd.model.segment_settings import parse_compression
 from dwd.model.tiers import Availability, Tier, parse_availability, parse_tier
 from dwd.system.host.fast_import import loading
-from dwd.system.host.key_source import add_encryption_options, encryption_arguments, key_source
+from dwd.system.host.key_source import add_encryption_options, encryption_arguments, key_source, key_warnings
 from dwd.system.host.user_files import user_path
 from dwd.wire.admin.protocol import Failed
 from dwd.wire.admin.registry import (
@@ -134,7 +134,8 @@ def _serve_in_background(options: ServeOptions) -> StartReport | Failed:
             if isinstance(status, Failed):
                 return StartReport(pid=daemon.pid, data=data, log=log, problems=(status.message,), standby=True)
             created = not had_identity and status.epoch == 1  # otherwise the identity was restored from a mirror
-            return StartReport(pid=daemon.pid, data=data, log=log, problems=status.problems, created=created)
+            problems = (*status.problems, *key_warnings(options.data, options.key, is_new=created))
+            return StartReport(pid=daemon.pid, data=data, log=log, problems=problems, created=created)
         time.sleep(_START_POLL_S)
     raise Unreachable(f"the daemon (pid {daemon.pid}) is not serving after {_START_S_MAX:.0f} s; see {daemon.log}")
 

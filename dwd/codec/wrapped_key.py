@@ -12,6 +12,7 @@ from dwd.model.errors import DecryptionFailed, WrongKey
 
 _PURPOSE: Final = "volume key"
 _ID_BYTES: Final = 8
+_DISTINCT_MIN: Final = 17
 
 
 class WrappedKey(msgspec.Struct, frozen=True, array_like=True):
@@ -44,8 +45,7 @@ def parse_root_key(raw: bytes, origin: str) -> SecretKey:
     """Decode 32 bytes, given as they are, in hexadecimal or in base64. Raises WrongKey, which never quotes them."""
     if len(raw) == KEY_BYTES:
         return SecretKey(raw)
-    is_wide = raw.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-    text = "".join(raw.decode("utf-16" if is_wide else "utf-8-sig", "replace").split())
+    text = "".join(_words(raw))
     try:
         if len(text) == 2 * KEY_BYTES:
             secret = bytes.fromhex(text)
@@ -56,6 +56,21 @@ def parse_root_key(raw: bytes, origin: str) -> SecretKey:
     if len(secret) != KEY_BYTES:
         raise WrongKey(
             f"{origin} is not a key: it has {len(raw)} bytes, and a key is {KEY_BYTES} random bytes (raw, hexadecimal "
-            f"or base64). Create one with `head -c {KEY_BYTES} /dev/urandom`"
+            "or base64), not a passphrase. Create one with `dwd key generate FILE`"
         )
     return SecretKey(secret)
+
+
+def looks_like_passphrase(raw: bytes, key: SecretKey) -> bool:
+    """Return whether `raw`, which decodes to `key`, seems typed. A random key almost never does."""
+    as_text = "".join(key.secret.decode(errors="surrogateescape").split())
+    if as_text.isprintable() or len(set(key.secret)) < _DISTINCT_MIN:
+        return True
+    text = "".join(words := _words(raw))
+    is_base64 = len(raw) != KEY_BYTES and len(text) != 2 * KEY_BYTES
+    return is_base64 and not text.endswith("=") and (len(words) > 1 or text.islower() or text.isupper())
+
+
+def _words(raw: bytes) -> list[str]:
+    is_wide = raw.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+    return raw.decode("utf-16" if is_wide else "utf-8-sig", "replace").split()

@@ -33,6 +33,7 @@ from dwd.servers.web.usage import UsageView
 from dwd.storage.metastore.discovery import find_volume
 from dwd.system.host import systemd
 from dwd.system.host.admin_client import AdminClient
+from dwd.system.host.key_source import key_warnings
 from dwd.system.host.log_format import FIELDS, NEVER_DROPPED, start_logging
 from dwd.system.host.wall_clock import SystemClock
 from dwd.system.net.http_listener import TlsHandshake, open_http_listener
@@ -68,6 +69,8 @@ def serve(options: ServeOptions) -> int:
         )
     check_group(options.data, options.admin_group)  # before a volume is created
     start_logging(options.log_format or "console")
+    for warning in key_warnings(options.data, options.key):
+        _log.warning("%s", warning)
     keep_freed_memory()
     systemd.raise_open_file_limit()
     try:

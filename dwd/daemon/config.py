@@ -24,6 +24,7 @@ from dwd.model.protection import Protection, parse_protection
 from dwd.model.quantities import Unit, parse_number, parse_whole_number
 from dwd.model.region import LagTarget
 from dwd.model.snapshot_policy import SnapshotPolicy
+from dwd.model.suggestions import suggestion
 from dwd.model.tiers import Availability, PlacementSettings, Policy, Tier, choose_policy, parse_availability, parse_tier
 from dwd.model.topology import Level
 from dwd.model.units import MIB
@@ -270,7 +271,7 @@ def read_config(data: Path) -> ConfigFile:
     text = _text_of(path)
     try:
         table = decode_toml(text)
-        return msgspec.convert({key: _convert_unit(key, value) for key, value in table.items()}, ConfigFile)
+        return msgspec.convert({key: _setting(key, value) for key, value in table.items()}, ConfigFile)
     except (BadConfig, *UNDECODABLE) as error:
         raise BadConfig(f"{path}: {abridged(error)}") from error
 
@@ -284,8 +285,10 @@ def _text_of(path: Path) -> str:
         raise BadConfig(f"{path}: cannot be read: {error.strerror}") from error
 
 
-def _convert_unit(key: str, value: object) -> object:
-    """Convert a string such as "10m" to the unit that its key names. Raises BadConfig."""
+def _setting(key: str, value: object) -> object:
+    """Check a key, and convert a string such as "10m" to the unit that the key names. Raises BadConfig."""
+    if key not in ConfigFile.__struct_fields__:
+        raise BadConfig(f"unknown field `{key}`{suggestion(key, ConfigFile.__struct_fields__)}")
     if key not in _QUANTITIES or not isinstance(value, str):
         return value
     parse, unit = _QUANTITIES[key]

@@ -15,6 +15,7 @@ from dwd.model.escaping import shown_error, shown_name
 from dwd.model.ids import VolumeId
 from dwd.storage.metastore.diverged_file import check_not_diverged
 from dwd.system.host.data_dir import check_writable
+from dwd.system.host.key_source import key_warnings
 from dwd.system.host.wall_clock import SystemClock
 from dwd.system.net.tcp_listener import listening_at
 from dwd.system.net.unix_listener import check_group
@@ -31,7 +32,7 @@ def check_config(options: ServeOptions) -> ConfigReport:
     found, planned = find_or_plan(options, plan_database(options))
     check_writable(options.data)
     identity = None if found is None else found.identity
-    warnings = []
+    warnings = key_warnings(options.data, options.key)
     if identity is not None:
         check_not_diverged(options.data)
         warnings.append(options.unmet(identity.protection))

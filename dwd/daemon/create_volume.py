@@ -94,7 +94,8 @@ def _plan_identity(
     is then stored with the strongest protection that fits, and the status reports this.
     """
     default_count = _BRICKS if tier is None or protection is not None else max(_BRICKS, tier.width)
-    brick_paths = [written_path(str(path)) for path in paths] or [f"bricks/{i}" for i in range(bricks or default_count)]
+    numbers = range(1, (bricks or default_count) + 1)
+    brick_paths = [written_path(str(path)) for path in paths] or [f"bricks/{number}" for number in numbers]
     if len(set(brick_paths)) != len(brick_paths):
         raise BadConfig("a brick is specified twice")
     chosen = tier or _DEFAULT if protection is None else parse_protection(protection)

@@ -20,6 +20,7 @@ LEAVING_REGIONS: Final = 7  # DissolveRegionGroup, and snapshots and partitions 
 ASSEMBLED_FILES: Final = 7  # MakeUnmetered and ReplaceOnCredit
 GROWING_DOWNLOADS: Final = 7  # FindOldData
 ALERT_FORMATS: Final = 7  # the format of an alert receiver, which earlier releases ignore
+ALERT_SHARES: Final = 7  # the total of an alert rule, which earlier releases ignore
 UNCOPIED_REALMS: Final = 7  # a forced promotion dissolves a nested realm whose first full resync is unfinished
 RESTORED_REALMS: Final = 7  # a dissolved active-active realm is copied when it turns out to exist
 TREE_PREFETCH: Final = 7  # ReadTree and ReadNeighbors

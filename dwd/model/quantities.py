@@ -77,11 +77,14 @@ def parse_number(text: str, unit: Unit) -> float:
 
 
 def parse_whole_number(text: str, unit: Unit) -> int:
-    """Like parse_number(), but refuse a value that is not a whole number of `unit`."""
+    """Like parse_number(), but refuse a value that is not a whole number of `unit`.
+
+    A size is instead rounded down to mebibytes, but never to 0, because a decimal size such as 20GB is rarely whole.
+    """
     with suppress(ValueError):
         return int(text)
     number = _converted(text, unit)
-    if number.denominator != 1:
+    if number.denominator != 1 and not (unit is Unit.MEBIBYTES and number > 1):
         raise Refusal(f"{excerpt(text)} is not a whole number of {unit}")
     return int(number)
 

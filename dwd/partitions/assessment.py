@@ -264,5 +264,5 @@ def _usage(parts: Sequence[ShardUsage]) -> ShardUsage:
 def _required(replies: Answers[_T]) -> dict[int, _T]:
     if replies.failures:
         first: DwError = next(iter(replies.failures.values()))
-        raise NotSafe(f"the data of every group must be checked, but {replies.missing}") from first
+        raise NotSafe(f"the data of every group must be checked, but {replies.missing}; start its nodes") from first
     return replies.results

@@ -164,11 +164,11 @@ def _check_target(voters: frozenset[NodeId], learners: frozenset[NodeId], witnes
     if len(voters) + len(learners) > MEMBERS_MAX:
         raise BadRequest(f"a group can have at most {MEMBERS_MAX} members")
     if not voters - witnesses:
-        raise NotSafe("no voter that can become leader would remain")
+        raise NotSafe("no voter that can become leader would remain; add a storage node first")
     if len(witnesses) > len(voters) // 2:
         raise NotSafe(
             f"{len(witnesses)} witnesses out of {len(voters)} voters would form a majority on their own, and "
-            "witnesses cannot lead"
+            "witnesses cannot lead; add a storage node or remove a witness first"
         )
 
 

@@ -34,7 +34,7 @@ from dwd.system.host.completion import (
     print_completion,
 )
 from dwd.system.host.fast_import import loading
-from dwd.system.host.key_source import add_encryption_options, key_source
+from dwd.system.host.key_source import add_encryption_options, key_source, key_warnings
 from dwd.system.host.mountinfo import MountPoint
 from dwd.system.host.user_files import user_path
 from dwd.system.host.version import program_version
@@ -303,6 +303,8 @@ def _mount(parsed: argparse.Namespace) -> int:
 
         with reporting_errors(parsed.ready_fd):
             mountpoint = check_can_mount(absolute(parsed.mountpoint), volume, options)
+            if parsed.ready_fd is None:
+                warn(key_warnings(volume.data, volume.key))
             mount_in_foreground(mountpoint, volume, options, parsed.ready_fd)
         return OK
     mountpoint = check_can_mount(absolute(parsed.mountpoint), volume, options)
@@ -313,7 +315,7 @@ def _mount(parsed: argparse.Namespace) -> int:
         mountpoint=_shown(mountpoint),
         data=_shown(volume.data) if remote is None else "",
         pid=started.pid,
-        problems=started.problems,
+        problems=(*started.problems, *key_warnings(volume.data, volume.key, is_new=started.created)),
         created=started.created,
         log=_shown(volume.data / LOG_NAME),
         servers=() if remote is None else tuple(server.text for server in remote.servers),
@@ -322,7 +324,7 @@ def _mount(parsed: argparse.Namespace) -> int:
         announce_creation(volume.data)
     _show(report, "", as_json=parsed.json)
     if not parsed.json:
-        warn(started.problems)
+        warn(report.problems)
     return OK
 
 

@@ -175,7 +175,7 @@ def test_compressed_data_is_smaller_and_survives_lost_bricks(volumes, key, encry
     durably(top / "file", content)
     assert sum(path.stat().st_size for path in volume.data.glob("bricks/*/shards/*/*")) < len(content) / 4
     stop(volume)
-    for brick in ("0", "3"):
+    for brick in ("1", "4"):
         shutil.rmtree(volume.data / "bricks" / brick / "shards")
     volume.announce("brick")
     with (volume.mount() / "file").open("rb", buffering=0) as file:

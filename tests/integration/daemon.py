@@ -172,7 +172,7 @@ class Daemon:
 
     def brick(self, index: int) -> Path:
         """Return the directory of a brick, numbered from 0."""
-        return self.data / "bricks" / str(index)
+        return self.data / "bricks" / str(index + 1)
 
 
 def fingerprint(*directories: Path, ignoring: Iterable[str] = ()) -> str:

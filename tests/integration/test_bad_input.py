@@ -220,7 +220,7 @@ def newer_store(data: Path) -> None:
 def newer_superblock(data: Path) -> None:
     """Raise the version of both copies on a brick."""
     for copy in _COPIES:
-        newer_page(data / "bricks" / "3" / copy, 8)
+        newer_page(data / "bricks" / "4" / copy, 8)
 
 
 def newer_wal(data: Path) -> None:

@@ -29,8 +29,6 @@ def test_a_missing_brick_is_reported_can_be_muted_and_clears(daemon: Daemon) -> 
     options = ("--data", daemon.data, "--json")
     assert dwd("health", *options).code == 0
     brick, moved = daemon.data / "bricks/3", daemon.data.parent / "aside"
-    if not brick.exists():
-        brick = sorted((daemon.data / "bricks").iterdir())[2]
     brick.rename(moved)
     deadline = time.monotonic() + 20
     while (found := dwd("health", *options)).code == 0 and time.monotonic() < deadline:

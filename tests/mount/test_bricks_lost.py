@@ -147,7 +147,7 @@ def test_bricks_with_swapped_paths_are_identified_by_their_superblocks(volume: V
     volume.unmount()
     volume.stop_daemon()
     bricks = volume.data / "bricks"
-    for old, new in (("0", "x"), ("3", "0"), ("x", "3")):
+    for old, new in (("1", "x"), ("3", "1"), ("x", "3")):
         (bricks / old).rename(bricks / new)
     volume.mount()
     status = wait_until_protected(volume)

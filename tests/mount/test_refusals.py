@@ -182,7 +182,7 @@ def test_umount_reports_lost_writes(unmounted: Volume) -> None:
     """A program that has closed its file can no longer receive the error."""
     path = unmounted.mount("--bricks", "1", "--protection", "None", "-o", "timeout=2")
     unmounted.announce("brick|lost [0-9]+ bytes of inode|were not applied")
-    (unmounted.data / "bricks" / "0").rename(unmounted.root / "away")
+    (unmounted.data / "bricks" / "1").rename(unmounted.root / "away")
     (path / "file").write_bytes(bytes(512 << 10))
     done = dwfs("umount", unmounted.mounts.pop().path, check=False)
     _assert_refused(done, FAULT, "is unmounted, but data written to 1 of its files", "[writes-lost]")
@@ -232,7 +232,7 @@ def test_a_missing_read_only_or_swapped_brick_is_reported_at_mount(damage: str, 
     (volume.path / "file").write_bytes(content)
     volume.unmount()
     volume.stop_daemon()
-    first, second, moved = (volume.data / "bricks" / name for name in ("0", "1", "aside"))
+    first, second, moved = (volume.data / "bricks" / name for name in ("1", "2", "aside"))
     match damage:
         case "missing":
             first.rename(moved)

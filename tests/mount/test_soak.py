@@ -75,7 +75,7 @@ def test_the_soak_detects_unrecoverable_shard_damage(volume: Volume, loading: Lo
     volume.announce("shard|segment|brick")
     volume.remount()
     rng = random.Random(3)
-    for path in (volume.data / "bricks").glob("[123]/shards/*/*"):
+    for path in (volume.data / "bricks").glob("[234]/shards/*/*"):
         path.write_bytes(rng.randbytes(path.stat().st_size))
     loading.check()
     assert any("Input/output error" in violation for violation in loading.status().violations)

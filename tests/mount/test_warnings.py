@@ -27,7 +27,7 @@ def test_mount_warns_about_a_missing_brick(volumes: Callable[[], Volume]) -> Non
     volume = volumes()
     assert _mount(volume) == ("", f"dwfs: created a new, empty volume in {volume.data}\n")
     volume.unmount()
-    directory = volume.data / "bricks" / "3"
+    directory = volume.data / "bricks" / "4"
     destroy_brick(directory)
     wait_until(lambda: volume.request("status")["state"] == "degraded", "the loss is noticed", 20)
     out, err = _mount(volume)
@@ -50,7 +50,7 @@ def test_mount_warns_about_bricks_that_are_missing_at_daemon_startup(volumes: Ca
     _mount(volume)
     volume.unmount()
     volume.stop_daemon()
-    for name in ("0", "5"):
+    for name in ("1", "6"):
         destroy_brick(volume.data / "bricks" / name)
     _, err = _mount(volume)
     assert [line.split()[2] for line in err.splitlines() if line.startswith("warning: brick")] == ["1", "6"]

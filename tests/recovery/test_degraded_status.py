@@ -13,7 +13,7 @@ def test_status_names_the_brick_that_blocks_the_repair(volumes: Callable[[], Vol
     volume = volumes()
     durably(volume.mount() / "file", os.urandom(1 << 20))
     volume.announce("brick")
-    shutil.rmtree(volume.data / "bricks/3")  # brick 4
+    shutil.rmtree(volume.data / "bricks/4")
     wait_until(lambda: volume.request("status", check=False)["healing"]["blocked"], "the repair is blocked")
 
     (problem,) = (text for text in volume.request("status", check=False)["problems"] if "degraded" in text)

@@ -144,7 +144,7 @@ def test_a_stopped_drill_cleans_up_and_so_does_the_one_after_a_killed_drill(sour
 
 
 def test_an_unsuitable_scratch_directory_is_refused(source, scratch, monkeypatch):
-    for directory, cause in ((source.path, "on a dwfs mount"), (source.data / "bricks/0/x", "inside a brick")):
+    for directory, cause in ((source.path, "on a dwfs mount"), (source.data / "bricks/1/x", "inside a brick")):
         assert cause in source.request("drill run", "brick", "--scratch", directory, check=False)["error"]["message"]
     usage = shutil.disk_usage(scratch)._replace(free=1 << 20)
     monkeypatch.setattr(shutil, "disk_usage", lambda _: usage)

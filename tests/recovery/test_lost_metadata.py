@@ -92,7 +92,7 @@ def test_recover_handles_a_lost_log_store_or_data_directory(volume: Volume) -> N
     for path in data.iterdir():
         if path.name != "bricks":
             shutil.rmtree(path) if path.is_dir() else path.unlink()
-    shutil.rmtree(data / "bricks/0")
+    shutil.rmtree(data / "bricks/1")
     assert "dwd recover" in dwd("serve", "--data", data, check=False).stderr
     assert recover(data)["source"].startswith("checkpoint")
     _check(volume, files)
@@ -130,7 +130,7 @@ def test_recovery_from_an_old_checkpoint_lists_damage_and_keeps_newer_shards(vol
     for path, content in copies.items():  # the daemon had deleted them before it removed their data
         path.write_bytes(content)
     _remove(data, "wal", "store")
-    first, second = (next(path for path in shards if path.exists() and path.parts[-4] == n) for n in "01")
+    first, second = (next(path for path in shards if path.exists() and path.parts[-4] == n) for n in "12")
     first.rename(second.with_name(first.name))  # as if they had migrated since the checkpoint
     second.rename(first.with_name(second.name))
 

@@ -60,7 +60,19 @@ def _lose_quorum(cluster: Cluster, files: Mapping[str, bytes]) -> tuple[Machine,
     leader = cluster.leader()
     assert leader is not None
     survivor, other = (machine for machine in cluster.machines if machine is not leader)
-    job = ("job", "--every", "1d", "--at", "00:00", "--replace", "--", "backup", "verify", cluster.root / "backups")
+    job = (
+        "job",
+        "--every",
+        "1d",
+        "--at",
+        "00:00",
+        "--replace",
+        "--no-check",
+        "--",
+        "backup",
+        "verify",
+        cluster.root / "backups",
+    )
     dwd("schedule", "add", "--data", other.data, *job)
     other.request("audit verify")  # anchors every log
     other.mount()

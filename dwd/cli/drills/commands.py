@@ -23,7 +23,7 @@ _REMEDIES: Final = {  # for codes whose usual remedy concerns a volume or a clus
     "data-busy": "Wait for the other command to finish.",
     "no-space": "Free some space at the location named above, or choose another with --scratch.",
     "not-confirmed": "Check the steps with --dry-run, then add --yes.",
-    "not-found": "",
+    "not-found": "Check the name or path; `dwd drill ls` and `dwd runbook ls` list what exists.",
     "not-permitted": "Run the command as the daemon's user or as root.",
 }
 

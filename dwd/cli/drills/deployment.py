@@ -87,7 +87,7 @@ class Deployment:
 
     def bricks(self, number: int, count: int) -> list[Path]:
         """Return the directories for a node's bricks."""
-        return [self.node(number) / "bricks" / str(index) for index in range(count)]
+        return [self.node(number) / "bricks" / str(index) for index in range(1, count + 1)]
 
     def dwd(self, number: int, command: str, *arguments: str, database: str = "") -> None:
         """Run a command on a node. The URL of a database is kept out of the process list."""

@@ -50,7 +50,7 @@ class AlertCommands:
 
     async def acknowledge(self, request: wire.AlertAckRequest) -> wire.AlertsReport:
         """Acknowledge an alert, or those of a rule."""
-        check_text(request.comment, "--comment")
+        check_text(request.comment, "--reason")
         firing, now = self._replica.state.firing(), self._replica.now()
         check_known(
             request.alert, {name for alert in firing for name in (alert.id, alert.rule)}, "current alert", _HINT
@@ -67,7 +67,7 @@ class AlertCommands:
         """Add a silence."""
         check_pattern(request.rule, self._engine.settings.current().all_rules())
         check_text(request.subject, "--subject")
-        check_text(request.comment, "--comment")
+        check_text(request.comment, "--reason")
         now = self._replica.now()
         if sum(now < silence.until for silence in self._replica.state.silences.values()) >= SILENCES_MAX:
             raise Refusal(f"{SILENCES_MAX} silences have not reached their expiry time, which is the limit")

@@ -66,7 +66,8 @@ class Engine:
         settings = self.settings.current()
         if not self.observer.is_leader() and self.knows_leader():
             return False
-        metrics = sorted({rule.metric for rule in settings.rules.values() if rule.metric and rule.enabled})
+        enabled = [rule for rule in settings.rules.values() if rule.enabled]
+        metrics = sorted({name for rule in enabled for name in (rule.metric, rule.total) if name})
         reports = await self.peers.poll(metrics)
         own = self.observer.observe(metrics)
         for report in reports:

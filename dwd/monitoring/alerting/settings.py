@@ -32,6 +32,13 @@ class AlertSettings:
             features = "PagerDuty receivers and --format"
             cluster_version.require(self._metadata.state.version, cluster_version.ALERT_FORMATS, features)
 
+    def check_rule_version(self, rule: Rule) -> None:
+        """Raise UpgradeBlocked if a node of an earlier release could take a share for an absolute threshold."""
+        if rule.total:
+            cluster_version.require(
+                self._metadata.state.version, cluster_version.ALERT_SHARES, "percentages of a total"
+            )
+
     def current(self) -> Settings:
         """Return the settings, and update the copy."""
         rules, receivers, copy = self.rules.all(), self.receivers.all(), self._replica.settings

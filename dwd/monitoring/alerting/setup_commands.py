@@ -40,6 +40,7 @@ class SetupCommands:
         """Add or replace a rule."""
         rule = new_rule(request)
         await self._settings.refresh()
+        self._settings.check_rule_version(rule)
         await self._settings.rules.update(request.name, lambda _: None if rule == BUILT_IN.get(request.name) else rule)
         return wire.AlertRulesReport(rules=(rule_row(request.name, rule),))
 

@@ -2,6 +2,8 @@
 
 import argparse
 import os
+import secrets
+import shlex
 import signal
 import stat
 import subprocess
@@ -14,13 +16,13 @@ from typing import TYPE_CHECKING, Final
 import attrs
 import msgspec
 
-from dwd.codec.encryption import SecretKey
+from dwd.codec.encryption import KEY_BYTES, SecretKey
 from dwd.codec.sealed_value import seal_value, unseal_value
-from dwd.codec.wrapped_key import WrappedKey, key_id, parse_root_key, unwrap
-from dwd.model.errors import BadConfig, CorruptIdentity, StoreFailed, WrongKey
+from dwd.codec.wrapped_key import WrappedKey, key_id, looks_like_passphrase, parse_root_key, unwrap
+from dwd.model.errors import BadConfig, CorruptIdentity, Refusal, StoreFailed, WrongKey
 from dwd.model.escaping import read_name, shown_name, shown_text
 from dwd.model.segment_settings import COMPRESSION_HELP, COMPRESSIONS, KEY_COMMAND_HELP, KEY_FILE_HELP
-from dwd.system.host.durable_files import read_small, replace_file
+from dwd.system.host.durable_files import create_file, file_errors, make_directories, read_small, replace_file
 from dwd.system.host.user_files import user_path
 
 if TYPE_CHECKING:
@@ -57,6 +59,23 @@ class KeySource:
             return parse_root_key(self._read_file() if self.file else _run(self.command), self.name)
         except OSError as error:
             raise WrongKey(f"cannot read {self.name}: {error.strerror}") from error
+
+    def warnings(self, *, runs_command: bool = False) -> list[str]:
+        """Return what makes the key easy to obtain or guess. A command is checked only with `runs_command`. Blocks."""
+        found: list[str] = []
+        if not (self.file or runs_command):
+            return found
+        with suppress(OSError, WrongKey):  # read() reports these wherever the key is needed
+            raw = self._read_file() if self.file else _run(self.command)
+            if self.file and os.stat(self.file).st_mode & (stat.S_IRGRP | stat.S_IROTH):
+                path = shlex.quote(shown_name(os.fsencode(self.file)))
+                found.append(f"{self.name} is readable by other users; run `chmod 600 {path}`")
+            if looks_like_passphrase(raw, parse_root_key(raw, self.name)):
+                found.append(
+                    f"{self.name} looks like a passphrase, which can be guessed; create a key with "
+                    "`dwd key generate FILE`, and switch to it with `dwd key rotate --key-file FILE`"
+                )
+        return found
 
     def _read_file(self) -> bytes:
         if not stat.S_ISREG(os.stat(self.file).st_mode):
@@ -99,6 +118,26 @@ def _run(command: str) -> bytes:
             cause = f": {shown_text(errors[-1][:200])}" if errors else ""
             raise WrongKey(f"the key command, which runs in /, exited with status {status}{cause}")
     return output
+
+
+def generate_key(path: Path) -> str:
+    """Durably write a new root key that only its owner can read, and return its id. Raises Refusal, Fault."""
+    if os.path.lexists(path):
+        raise Refusal(f"{path} already exists, and a volume may depend on it; choose another name")
+    key = SecretKey(secrets.token_bytes(KEY_BYTES))
+    with file_errors(path):
+        make_directories(path.parent)
+        create_file(path, [f"{key.secret.hex()}\n".encode()])
+    return key_id(key)
+
+
+def key_warnings(data: Path, given: KeySource | None, *, is_new: bool = False) -> list[str]:
+    """Return the warnings about a volume's key. A key command is run again only for a new volume."""
+    try:
+        sources = remembered(data) if given is None else [given]
+    except WrongKey:  # only the daemon's user can read the record
+        return []
+    return [warning for source in sources for warning in source.warnings(runs_command=is_new)]
 
 
 def key_source(file: str | None, command: str | None) -> KeySource | None:

@@ -60,7 +60,7 @@ class AlertRuleSetRequest(Request, frozen=True, kw_only=True, rename={"duration"
     metric: Annotated[str, option("the gauge or counter to watch")] = ""
     label: Annotated[tuple[str, ...], option("select series by NAME=VALUE or NAME!=VALUE")] = ()
     rate: Annotated[str, option("compare a counter's increase per second over this period, such as 1m")] = ""
-    when: Annotated[str, option("the comparison and threshold for a metric, such as '< 10G' or '>= 250ms'")] = ""
+    when: Annotated[str, option("the comparison and threshold for a metric: '< 10G', '< 10%' or '>= 250ms'")] = ""
     duration: Annotated[str, option("how long the condition must hold (default: 0s)")] = "0s"
     severity: Annotated[AlertSeverity | None, option("the severity (default: the health code's, or warning)")] = None
     remedy: Annotated[str, option("what to do about the alert")] = ""

@@ -1,6 +1,6 @@
 """Admin commands for the keys of an encrypted volume, and the key options of other commands."""
 
-from typing import Annotated, Final, Protocol, TypeAlias
+from typing import Annotated, Final, Protocol, TypeAlias, runtime_checkable
 
 import msgspec
 
@@ -23,6 +23,7 @@ KeyCommand: TypeAlias = Annotated[str | None, option(KEY_COMMAND_HELP)]
 Compression: TypeAlias = Annotated[str | None, option(COMPRESSION_HELP)]
 
 
+@runtime_checkable
 class KeyOptions(Protocol):
     """A request that may name a root key."""
 
@@ -33,6 +34,20 @@ class KeyOptions(Protocol):
     @property
     def key_command(self) -> str | None:
         """The shell command."""
+
+
+class KeyGenerateRequest(Request, frozen=True, kw_only=True):
+    """Arguments of `dwd key generate`."""
+
+    file: Annotated[str, argument("the file to create; an existing one is never replaced", PathKind.FOLDER)]
+
+
+class KeyGenerateReport(Report, frozen=True, kw_only=True):
+    """A new root key."""
+
+    file: str
+    key_id: str
+    note: str = "keep a copy away from this machine: without it, the volume and its backups cannot be read"
 
 
 class KeyStatusRequest(Request, frozen=True, kw_only=True):
@@ -99,6 +114,10 @@ class ConflictExtractReport(Report, frozen=True, kw_only=True):
     path: str
 
 
+KEY_GENERATE: Final = AdminCommand(
+    "key generate", "write a random root key to a file that only its owner can read; needs no daemon",
+    KeyGenerateRequest, KeyGenerateReport, Permission.OWN, AuditClass.CHANGE, delegation=Delegation.NEVER,
+)  # fmt: skip
 KEY_STATUS: Final = AdminCommand(
     "key status", "show whether the volume is encrypted and compressed, and each node's root key",
     KeyStatusRequest, KeyStatusReport, Permission.OBSERVE, AuditClass.NONE,
@@ -111,4 +130,4 @@ CONFLICT_EXTRACT: Final = AdminCommand(
     "conflict extract", "decrypt the files of a branch on an encrypted volume",
     ConflictExtractRequest, ConflictExtractReport, Permission.OWN, AuditClass.READ, delegation=Delegation.NEVER,
 )  # fmt: skip
-COMMANDS: Final = (KEY_STATUS, KEY_ROTATE, CONFLICT_EXTRACT)
+COMMANDS: Final = (KEY_GENERATE, KEY_STATUS, KEY_ROTATE, CONFLICT_EXTRACT)

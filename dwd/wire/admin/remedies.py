@@ -1,14 +1,18 @@
-"""The remedy for each error code of `dwd` and `dwfs`. They are also listed in docs/reference/errors.md."""
+"""The remedy for each error code of `dwd` and `dwfs`. They are also listed in docs/reference/errors.md.
+
+A remedy must suit every error with its code. Advice for one cause belongs in that error's message.
+"""
 
 from collections.abc import Mapping
 from types import MappingProxyType
 from typing import Final
 
+HELP: Final = "the command's `--help`"  # the command line puts in the command's name
 REMEDIES: Final[Mapping[str, str]] = MappingProxyType(
     {
         "audit-damaged": "Run `dwd audit verify`, and find out who can write to the data directory.",
-        "bad-config": "Correct the setting or option, and verify it with `dwd config check`.",
-        "bad-request": "Use the same version of `dwd` as the daemon; see `dwd version`.",
+        "bad-config": "Change the option that the message names, or edit dwd.toml and run `dwd config check`.",
+        "bad-request": f"Compare the arguments with {HELP}, and check that `dwd version` shows one version.",
         "bad-token": "Get a new token from a member: `dwd token create --data DIR`, or `dwd region token create`.",
         "brick-fault": "See `dwd status`, then bring the brick back online or repair its disk.",
         "brick-in-use": "Drain it first: `dwd brick drain ID`; `--force --dry-run` shows the impact of proceeding.",
@@ -20,7 +24,7 @@ REMEDIES: Final[Mapping[str, str]] = MappingProxyType(
         "corrupt-wal": "Do not modify the data directory; stop the daemon and run `dwd recover --dry-run`.",
         "daemon-not-started": "See `dwd.log` in the data directory, fix the cause and mount again.",
         "daemon-refused": "Follow the message, which includes the daemon's own error code and remedy.",
-        "data-busy": "Only one daemon can use a data directory: run `dwd stop --data DIR`, or use another directory.",
+        "data-busy": "Wait for the process that uses it, stop it (a daemon: `dwd stop --data DIR`), or use another.",
         "disk-full": "Free up space on the disk that holds the data directory, then try again.",
         "error": "See the daemon's log.",
         "extra-missing": "Install the package named in the message.",
@@ -34,11 +38,11 @@ REMEDIES: Final[Mapping[str, str]] = MappingProxyType(
         "mount-busy": "`fuser -vm MOUNTPOINT` lists its users; `dwfs umount --lazy` detaches it without waiting.",
         "mount-failed": "See `dwfs.log` in the data directory, fix the cause and mount again.",
         "mount-not-asked": "See `dwfs.log` in the data directory; if the mount runs a different version, remount it.",
-        "invalid-input": "Correct the value that the message names.",
+        "invalid-input": f"Replace the value that the message names; see {HELP} for an example.",
         "name-taken": "Choose another name; the `ls` command of the same group lists the names in use.",
-        "namespace-refused": "Correct the operation or path; give a path on a mount or from the volume's root.",
+        "namespace-refused": "Check the path with `ls -ld`; give it on a mount or from the volume's root.",
         "no-route": "The gateway lists its routes in /openapi.json.",
-        "no-space": "Delete files or add brick capacity.",
+        "no-space": "Free up or add space where the message says; `dwd status` and `df` show what is left.",
         "nodes-away": "Bring the listed nodes back online and up to date, or remove them; see `dwd node ls`.",
         "not-a-member": "`dwd node ls` lists the members; a removed node must join again with an empty data directory.",
         "not-confirmed": "Type yes, or pass --yes in a script; `--dry-run` shows what would be done.",
@@ -47,10 +51,10 @@ REMEDIES: Final[Mapping[str, str]] = MappingProxyType(
         "not-mounted": "`findmnt -t fuse.dwfs` lists the mounts.",
         "not-permitted": "Run the command as root or as the daemon's user; a remote user needs another role.",
         "not-running": "Start the daemon: `dwd serve --data DIR --background`, or `dwfs mount --data DIR MOUNTPOINT`.",
-        "not-safe": "Add bricks first, or choose a protection mode that fits; `--force` overrides this check.",
-        "not-served": "Set `metrics_listen` to a loopback address or remove the setting, then restart the daemon.",
+        "not-safe": "Take the step that the message names, then try again; `dwd health` lists open problems.",
+        "not-served": "Run the command on another node (see `dwd node ls`), or change the setting in the message.",
         "not-trusted": "Check the nodes' clocks; a node from another cluster must join with an empty data directory.",
-        "nothing-to-do": "See `dwd protect PATH --status`, `dwd heal status`, `dwd brick ls` or `dwd region ls`.",
+        "nothing-to-do": "Check that you named the intended object; if so, skip this step.",
         "output-failed": "Free up space for the output, or redirect it; the operation itself may have completed.",
         "overloaded": "Try again later, or with fewer concurrent requests.",
         "precondition-failed": "Read the file again and repeat the request with its current ETag.",
@@ -58,7 +62,7 @@ REMEDIES: Final[Mapping[str, str]] = MappingProxyType(
         "quorum-at-risk": "Bring the offline nodes back, or add a node first; see `dwd node ls`.",
         "range-not-satisfiable": "Request a range that starts within the file.",
         "rate-limited": "Wait, and send fewer queries.",
-        "refused": "Correct the request.",
+        "refused": f"Change what the message names and try again; see {HELP} for an example.",
         "region-refused": "Follow the message; `dwd region ls` and `dwd geo ls` show the current state.",
         "replica-diverged": "Keep its data directory for a bug report, test its memory, then remove and rejoin it.",
         "reply-too-large": "Request less data at a time.",
@@ -69,9 +73,9 @@ REMEDIES: Final[Mapping[str, str]] = MappingProxyType(
         "shard-missing": "Run `dwd fsck`; missing shards are reconstructed from the remaining ones.",
         "shut-out": "Run `dwd region ls` in the other region to check whether this one is still in the group.",
         "sql-denied": "Use one SELECT statement with the tables and functions in docs/guides/sql.md.",
-        "sql-invalid": "Correct the query; docs/guides/sql.md lists the tables and their columns.",
+        "sql-invalid": "Compare the query with the tables and columns in docs/guides/sql.md.",
         "sql-limit": "Narrow the query, or raise `--timeout`; docs/guides/sql.md lists the limits.",
-        "stalled": "`dwd heal status` shows what it is waiting for; it resumes automatically once that is fixed.",
+        "stalled": "Remove the obstacle that `dwd heal status` or, for a partition, `dwd partition ls` shows.",
         "still-flushing": "Keep the daemon running until the mount process has exited; see `dwfs.log`.",
         "writes-lost": "`dwfs.log` lists the cause and the inodes (`find -inum`); fix it and rewrite the files.",
         "store-failed": "Repair the disk that holds the data directory, then restart the daemon.",
@@ -85,7 +89,7 @@ REMEDIES: Final[Mapping[str, str]] = MappingProxyType(
         "unknown-verb": "Use the same version of `dwd` as the daemon; see `dwd version`.",
         "unreachable": "Check that the daemon is still working: see its log and run `dwd status`.",
         "upgrade-blocked": "Upgrade, start or remove the listed nodes, then try again; see `dwd upgrade status`.",
-        "usage": "Run the command with `--help`.",
+        "usage": f"See {HELP}.",
         "volume-mismatch": "Use a data directory and bricks that belong to the same volume.",
         "wrong-key": "Give the current key with `--key-file` or `--key-command`.",
         "decryption-failed": "Find out who can write to the storage, and restore the data from a backup.",

@@ -44,7 +44,7 @@ class JobHistoryReport(Report, frozen=True, kw_only=True):
     runs: tuple[JobRunRow, ...]
 
 
-class ScheduleAddRequest(Request, frozen=True, kw_only=True):
+class ScheduleAddRequest(Request, frozen=True, kw_only=True, omit_defaults=True):
     """Arguments of `dwd schedule add`."""
 
     name: Annotated[str, argument("a name for the job")]
@@ -53,6 +53,7 @@ class ScheduleAddRequest(Request, frozen=True, kw_only=True):
     at: Annotated[str, option("align the runs to this time of day, as HH:MM in UTC (default: start now)")] = ""
     timeout: Annotated[str, option("stop a run that takes longer than this")] = "1d"
     replace: Annotated[bool, option("replace a job with the same name")] = False
+    no_check: Annotated[bool, option("add the job even if its target or files are unavailable now")] = False
 
 
 class ScheduleListRequest(Request, frozen=True, kw_only=True):

@@ -91,7 +91,7 @@ class SnapshotCreateRequest(Request, frozen=True, kw_only=True):
     def check_repeatable(self) -> None:
         """Require unique names and retention."""
         if self.keep is None and (self.name or not self.expire):
-            raise Refusal("a scheduled snapshot needs retention: give NAME --keep N, or --expire without a name")
+            raise Refusal("a scheduled snapshot needs retention: give NAME --keep N, or --expires without a name")
 
 
 class SnapshotListRequest(Request, frozen=True, kw_only=True):

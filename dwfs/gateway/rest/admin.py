@@ -24,7 +24,7 @@ _COMMAND_LINE_ONLY: Final = (
     *("metrics write", "metrics certificate", "schedule add", "backup ", "drill ", "runbook "),
     *("upgrade preflight", "upgrade start", "upgrade rollback", "audit export", "audit sink add"),
     "alert receiver add",
-    *("cve ", "sbom", "key rotate", "conflict extract"),
+    *("cve ", "sbom", "key generate", "key rotate", "conflict extract"),
     "sql",  # has its own route, which keeps queries out of URLs
 )
 COMMANDS: Final = tuple(

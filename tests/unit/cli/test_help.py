@@ -14,6 +14,7 @@ from dwd.cli.arguments import request_of
 from dwd.model.errors import Refusal
 from dwd.system.host.command_parser import CommandParser
 from dwd.wire.admin.registry import COMMANDS_BY_NAME
+from dwd.wire.admin.remedies import REMEDIES
 from dwfs.cli import main as dwfs_main
 
 TOP = Path(__file__).parents[3]
@@ -112,3 +113,8 @@ def test_status_does_not_import_the_daemon(tmp_path: Path) -> None:
     result = subprocess.run(command, cwd=TOP, capture_output=True, text=True, check=False)
     assert result.returncode == main.NOT_RUNNING
     assert [name for name in ("dwd.daemon", "dwd.statemachine", "trio") if f" {name}" in result.stderr] == []
+
+
+def test_remedies_name_an_action_that_suits_every_cause() -> None:
+    assert [code for code, remedy in REMEDIES.items() if remedy.startswith("Correct")] == []
+    assert [code for code in ("not-safe", "nothing-to-do", "no-space") if "brick" in REMEDIES[code]] == []

@@ -201,9 +201,9 @@ def test_join_writes_the_node_id_bricks_certificate_and_peer_addresses(tmp_path:
 def test_join_without_bricks_creates_the_default_bricks(tmp_path: Path, cluster: FakeCluster) -> None:
     """It creates as many in the data directory as a new volume has."""
     init_join.join(tmp_path / "data", [], cluster.command())
-    assert [location.path for location in identity_of(tmp_path / "data").bricks] == [
-        f"bricks/{number}" for number in range(6)
-    ]
+    bricks = identity_of(tmp_path / "data").bricks
+    assert len(bricks) == 6
+    assert all(location.path == f"bricks/{location.id}" for location in bricks)
 
 
 def test_an_interrupted_join_resumes_with_the_same_key(

@@ -111,3 +111,15 @@ def test_a_tier_that_the_volume_does_not_meet_is_reported(tmp_path: Path) -> Non
     made = Protection(1, 2)
     assert ServeOptions(tmp_path).unmet(made) == ""
     assert ServeOptions(tmp_path, tier=Tier.SMB).unmet(made).startswith("tier smb specifies 6+3, but the volume was")
+
+
+def test_a_decimal_size_is_rounded_down(tmp_path: Path) -> None:
+    (tmp_path / "dwd.toml").write_text('cache_mib = "20GB"')
+    assert read_config(tmp_path).cache_mib == 19073
+
+
+@pytest.mark.parametrize(("typed", "meant"), [("scrub-days", "scrub_days"), ("cache", "cache_mib"), ("Teir", "tier")])
+def test_a_mistyped_key_gets_a_suggestion(tmp_path: Path, typed: str, meant: str) -> None:
+    (tmp_path / "dwd.toml").write_text(f"{typed} = 7")
+    with pytest.raises(BadConfig, match=f"`{typed}`; did you mean `{meant}`"):
+        read_config(tmp_path)

@@ -56,7 +56,7 @@ def test_values_with_a_suffix_are_converted_to_the_settings_unit() -> None:
     assert parse_number("1.5s", Unit.MILLISECONDS) == 1500
     assert parse_whole_number("2w", Unit.DAYS) == 14
     assert parse_whole_number("1G", Unit.MEBIBYTES) == 1024
-    for text, unit in (("36h", Unit.DAYS), ("0.5", Unit.BYTES_PER_S), ("1GB", Unit.MEBIBYTES)):
+    for text, unit in (("36h", Unit.DAYS), ("0.5", Unit.BYTES_PER_S), ("1MB", Unit.MEBIBYTES)):
         with pytest.raises(Refusal, match="not a whole number"):
             parse_whole_number(text, unit)
 

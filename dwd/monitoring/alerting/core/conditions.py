@@ -88,6 +88,11 @@ class Conditions:
         return found
 
     def _of_metric(self, rule: Rule, observation: Observation, now: float) -> Iterator[tuple[str, Condition]]:
+        totals = {
+            frozenset(sample.labels.items()): sample.value
+            for sample in observation.samples
+            if sample.metric == rule.total
+        }
         for sample in observation.samples:
             if sample.metric != rule.metric:
                 continue
@@ -97,7 +102,10 @@ class Conditions:
                 continue
             subject = " ".join(f"{name}={value}" for name, value in sample.labels.items()) or rule.metric
             value: float | None = sample.value
-            if rule.rate_s:
+            if rule.total:
+                total = totals.get(frozenset(sample.labels.items()))
+                value = sample.value / total if total else None
+            elif rule.rate_s:
                 value = self._rate(
                     (rule.metric, rule.rate_s, observation.node, subject), rule.rate_s, sample.value, now
                 )

@@ -29,6 +29,13 @@ _SEVERITIES: Final[Mapping[Severity, AlertSeverity]] = {
 }  # fmt: skip
 _RATE_S_MIN: Final = 10  # two evaluations
 _MATCHERS_MAX: Final = 8
+TOTALS: Final = {  # what a percentage of a metric refers to; both have the same labels
+    "dwfs_volume_available_bytes": "dwfs_volume_size_bytes",
+    "dwfs_volume_used_bytes": "dwfs_volume_size_bytes",
+    "dwfs_brick_free_bytes": "dwfs_brick_size_bytes",
+    "dwfs_quota_used_bytes": "dwfs_quota_limit_bytes",
+    "dwfs_quota_used_inodes": "dwfs_quota_limit_inodes",
+}
 
 
 class Matcher(msgspec.Struct, frozen=True):
@@ -52,6 +59,7 @@ class Rule(msgspec.Struct, frozen=True, kw_only=True):
     duration_s: int = 0
     remedy: str = ""
     enabled: bool = True
+    total: str = ""  # the metric by which the value is divided
 
     @property
     def operand(self) -> str:
@@ -61,6 +69,8 @@ class Rule(msgspec.Struct, frozen=True, kw_only=True):
             for matcher in self.matchers
         )
         series = self.metric + (f"{{{chosen}}}" if chosen else "")
+        if self.total:
+            return f"{series} / ({self.total} > 0)"
         return f"rate({series}[{self.rate_s}s])" if self.rate_s else series
 
     @property
@@ -139,6 +149,7 @@ def _metric_rule(request: AlertRuleSetRequest) -> Rule:
         rate_s=rate_s,
         comparison=found[1],
         threshold=_threshold(metric, found[2].strip(), is_rate=bool(rate_s)),
+        total=TOTALS.get(metric.name, "") if found[2].endswith("%") else "",
     )
 
 
@@ -155,11 +166,19 @@ def _matcher(metric: Metric, text: str) -> Matcher:
 
 
 def _threshold(metric: Metric, text: str, *, is_rate: bool) -> float:
+    is_share = text.endswith("%")
+    if is_share and metric.unit in {"bytes", "seconds"} and metric.name not in TOTALS:
+        raise BadConfig(
+            f"{metric.name} has no total to take a percentage of; give the threshold in {metric.unit}, or use one of: "
+            + ", ".join(TOTALS)
+        )
     with suppress(ValueError):
-        number = float(text[:-1]) / 100 if text.endswith("%") and not metric.unit else float(text.removesuffix("/s"))
+        number = float(text[:-1]) / 100 if is_share else float(text.removesuffix("/s"))
         if math.isfinite(number):
             return number
         raise BadConfig(f"the threshold {excerpt(text)} is not a finite number")
+    if is_share:
+        raise BadConfig(f"the threshold {excerpt(text)} is not a percentage; use a value such as 10% or 2.5%")
     if metric.unit == "bytes":
         return float(parse_rate(text) if is_rate else parse_size(text))
     if metric.unit == "seconds":

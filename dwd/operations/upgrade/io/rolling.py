@@ -73,7 +73,8 @@ class Rollout:
             version = self._client(node).identity()[2]
             if version > min(self.journal.cluster_version, node.previous.supports):
                 raise NotSafe(
-                    f"cannot roll back: `dwd upgrade finalize` has raised node {node.name} to cluster version {version}"
+                    f"cannot roll back: `dwd upgrade finalize` has raised node {node.name} to cluster version "
+                    f"{version}; keep this release, or restore a backup from before the upgrade"
                 )
 
     def roll_back(self, *, automatic: bool) -> None:

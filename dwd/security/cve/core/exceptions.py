@@ -47,9 +47,9 @@ def new_exception(request: CveIgnoreRequest, now: float) -> CveException:
         is_day = "-" in request.until
         expires = _end_of(date.fromisoformat(request.until)) if is_day else int(now + parse_duration(request.until))
     except (ValueError, Refusal) as error:
-        raise BadRequest(f"--until {request.until} is neither a day (YYYY-MM-DD) nor a duration (30d)") from error
+        raise BadRequest(f"--expires {request.until} is neither a day (YYYY-MM-DD) nor a duration (30d)") from error
     if expires <= now:
-        raise BadRequest(f"--until {request.until} is in the past")
+        raise BadRequest(f"--expires {request.until} is in the past")
     return _checked(request, expires, now)
 
 

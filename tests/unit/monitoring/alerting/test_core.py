@@ -17,11 +17,12 @@ from dwd.monitoring.alerting.core.evaluator import OTHERS, SUBJECTS_MAX, Evaluat
 from dwd.monitoring.alerting.core.notices import Notice
 from dwd.monitoring.alerting.core.prometheus import rules_file
 from dwd.monitoring.alerting.core.receivers import new_receiver
-from dwd.monitoring.alerting.core.rules import BUILT_IN, new_rule
+from dwd.monitoring.alerting.core.rules import BUILT_IN, TOTALS, new_rule
 from dwd.monitoring.alerting.core.state import HISTORY_MAX, Alert, Silence, State, digest, merge
 from dwd.monitoring.alerting.io.transport import NetworkTransport
 from dwd.security.audit.core.arguments import recorded_arguments
 from dwd.wire.admin.alerts import AlertRuleSetRequest, ReceiverAddRequest
+from dwd.wire.metrics import METRICS
 from dwd.wire.metrics_node import FINDING
 from tests.monitoring.alert_receivers import Webhook, mail_server, server_tls
 
@@ -248,3 +249,22 @@ def test_prometheus_fires_the_exported_rules_at_the_same_times(tmp_path):
     for arguments in (("check", "rules", "rules.yml"), ("test", "rules", "test.yml")):
         done = subprocess.run(["promtool", *arguments], cwd=tmp_path, capture_output=True, text=True, check=False)
         assert done.returncode == 0, done.stdout + done.stderr
+
+
+def test_a_percentage_refers_to_the_total_of_the_same_series():
+    free, size = "dwfs_brick_free_bytes", "dwfs_brick_size_bytes"
+    values = {"1": (50, 1000), "2": (50, 100), "3": (0, 0)}
+    samples = tuple(
+        Sample(metric, {"brick": brick}, value)
+        for brick, pair in values.items()
+        for metric, value in zip((free, size), pair, strict=True)
+    )
+    site = Site({"mine": rule(metric=free, when="< 10 %")}, hook={})
+    assert site.run(5, seen=[Observation(node=1, leads=True, findings=(), samples=samples)]) == [
+        (0, "hook", ["brick=1"])
+    ]
+    assert f"{free} / ({size} > 0) < 0.1" in rules_file(site.rules)
+    assert all(METRICS[part].labels == METRICS[total].labels for part, total in TOTALS.items())
+    assert rule(metric="dwfs_slo_budget_spent_ratio", when="> 90%").threshold == pytest.approx(0.9)
+    with pytest.raises(Refusal, match="has no total"):
+        rule(metric="dwfs_wal_size_bytes", when="> 10%")

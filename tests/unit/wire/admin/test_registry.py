@@ -69,6 +69,7 @@ MATRIX = {
     "anomaly unpin": (Permission.OWN, AuditClass.DESTRUCTIVE),
     "key status": (Permission.OBSERVE, AuditClass.NONE),
     "key rotate": (Permission.OWN, AuditClass.CHANGE),
+    "key generate": (Permission.OWN, AuditClass.CHANGE),
     "conflict extract": (Permission.OWN, AuditClass.READ),
     "conflict resolve": (Permission.OWN, AuditClass.DESTRUCTIVE),
     "debug bundle": (Permission.OWN, AuditClass.READ),
@@ -191,7 +192,7 @@ MATRIX = {
     "user credential revoke": (Permission.OWN, AuditClass.DESTRUCTIVE),
 }
 # A login link outlives its user's credentials, and a diff shows files regardless of their modes.
-LOCAL_ONLY = {"key rotate", "conflict extract"}  # they run a shell command on the daemon's host
+LOCAL_ONLY = {"key generate", "key rotate", "conflict extract"}  # they use key sources on the daemon's host
 FOR_ADMINS_ONLY = {"ui", "conflict diff"}
 FOR_AUDITORS = {
     *("sql", "usage"),

@@ -1,0 +1,111 @@
+"""The README and the quick start, run in order. Only example hosts, ports and absolute paths are replaced."""
+
+import os
+import re
+import shlex
+import shutil
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.harness.external import external_options, keys_below
+from tests.harness.ports import free_port
+from tests.harness.s3_proxy import Reply, s3_proxy
+from tests.mount.volume import ROOT, dwd, dwfs, environment, mounts_below, run, wait_until
+
+pytestmark = [pytest.mark.mount, pytest.mark.slow]
+
+_DOCUMENT = Path("/usr/share/doc/bash/copyright")
+# Unlike `set -e`, this also notices a failure on the left of &&.
+_CHECK = "[ $? = 0 ] || {{ echo failed: {} >&2; exit 1; }}"
+
+
+@pytest.fixture
+def home(volumes):
+    """A home directory with a checkout, in which nothing is left running."""
+    root = volumes().root
+    for name in ("dwd", "dwfs", "scripts"):
+        shutil.copytree(ROOT / name, root / "clone" / name, ignore=shutil.ignore_patterns("__pycache__"))
+    for path in (ROOT / "pyproject.toml", ROOT / "README.md", ROOT / "LICENSE", *ROOT.glob("*.lock")):
+        shutil.copy(path, root / "clone")
+    (root / "clone/.venv").symlink_to(sys.prefix)
+    yield root
+    for path in mounts_below(root):
+        dwfs("umount", path)
+    for path in list(root.rglob("dwd.sock")):
+        dwd("stop", "--data", path.parent, check=False)
+
+
+def blocks(document):
+    """Return the commands under each heading that has some."""
+    sections = (ROOT / document).read_text().split("\n## ")
+    found = {text.partition("\n")[0]: re.findall(r"```(?:sh|console)\n(.*?)```", text, re.DOTALL) for text in sections}
+    return {heading: "".join(texts) for heading, texts in found.items() if texts}
+
+
+def replaced(text, replacements):
+    for old, new in replacements.items():
+        assert old in text
+        text = text.replace(old, new)
+    assert "example.com" not in text
+    return text
+
+
+def shell(home, script, **variables):
+    """Run lines in one shell, and return their output. Each must succeed."""
+    lines = [f"{line}\n{_CHECK.format(shlex.quote(line))}" for line in script.splitlines()]
+    program = "\n".join(["trap 'jobs -p | xargs -r kill; wait' EXIT", *lines])
+    env = environment() | {"HOME": str(home)} | variables
+    return run("bash", "-c", program, cwd=home / "clone", env=env, timeout=900).stdout
+
+
+def test_the_readme(home):
+    sections = blocks("README.md")
+    del sections["Running the tests"], sections["Installing with pip"]  # this suite, and the next test
+    rest = f"127.0.0.1:{free_port()}"
+    sections["Stopping"] = (
+        "dwd user ls --json > ~/users\n" + f"cmp {_DOCUMENT} mnt/bash/copyright\n" + sections["Stopping"]
+    )
+    with external_options() as (_, bucket, _, database), s3_proxy() as webhook:
+        webhook.fault = lambda _: Reply(200)
+        replacements = {
+            "dwfs gateway": f"dwfs gateway --listen {rest} --s3-listen 127.0.0.1:{free_port()}",
+            "s3://files/volume1": bucket,
+            "postgresql://dwfs@db.example.com/dwfs": shlex.quote(database),
+            "https://hooks.example.com": webhook.endpoint,
+        }
+        output = shell(home, replaced("".join(sections.values()), replacements))
+        assert keys_below(bucket)
+    assert f"serving REST at http://{rest}" in output
+    assert '"uid":1000' in (home / "users").read_text()
+    assert (home / "root.key").stat().st_mode & 0o077 == 0
+    assert sorted(os.listdir(home / ".local/share/dwfs/bricks")) == list("123456")
+    assert mounts_below(home) == list(home.rglob("dwd.sock")) == []
+
+
+@pytest.mark.long
+@pytest.mark.disk
+def test_installing_with_pip(home):
+    """The system's packages are checked instead of installed. The real home directory keeps pip's settings."""
+    script = replaced(blocks("README.md")["Installing with pip"], {"sudo apt-get install": "dpkg -s", "~": str(home)})
+    shell(home, script, PYTHONPATH="", HOME=str(Path.home()), DWFS_DATA=str(home / "data"))
+    assert mounts_below(home) == [str(home / "clone/mnt")]
+
+
+@pytest.mark.long
+def test_the_quick_start(home):
+    first, *others = blocks("docs/quickstart.md").values()
+    shell(home, first)
+    token = ""
+    for line in "".join(others).splitlines():
+        host, _, command = line.partition("$ ")
+        for name in ("disk1", "disk2", "mnt"):
+            (home / host / name).mkdir(parents=True, exist_ok=True)
+        command = re.sub(r" /(data|disk|mnt)", rf" {home}/{host}/\1", command)
+        command = re.sub(r"10\.[\d.]+:7420", f"127.0.0.1:{free_port()}", command)
+        output = shell(home, command.replace("TOKEN", token), PATH=f"{sys.prefix}/bin:{os.environ['PATH']}")
+        if "token create" in command:
+            token = output.strip()
+    copy = home / "x/mnt/bash/copyright"
+    wait_until(lambda: copy.exists() and copy.read_bytes() == _DOCUMENT.read_bytes(), "the second region has the file")
