@@ -20,6 +20,13 @@ def login_url(data: Path) -> str:
     return str(json.loads(dwd("ui", "--data", data, "--json").stdout)["address"])
 
 
+def visit(browser: Browser, name: str) -> None:
+    """Open a page of the console from its menu."""
+    browser.wait(LIVE)
+    browser.value(f"document.querySelector('#menu [href$={name}]').click()")
+    browser.wait(f"document.querySelector('[data-page={name}]').checkVisibility()")
+
+
 @contextmanager
 def load(directory: Path) -> Iterator[None]:
     """Write and read files in a directory from a background thread."""

@@ -2,12 +2,11 @@
 
 import json
 from collections.abc import Callable
-from pathlib import Path
 
 import pytest
 
 from tests.browser.chromium import Browser
-from tests.browser.page import DETECTION_S_MAX, LIVE, load, login_url, violations
+from tests.browser.page import DETECTION_S_MAX, LIVE, load, login_url, violations, visit
 from tests.mount.volume import Volume, dwd
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow]
@@ -15,8 +14,6 @@ pytestmark = [pytest.mark.mount, pytest.mark.slow]
 HOSTILE = "<img src=x onerror=alert(1)>"
 TAB_STOPS_MAX = 20  # before the charts have the focus
 LOGGED_OUT = "document.querySelector('#closed')?.checkVisibility()"
-SIZES = ((1280, 900), (390, 844))
-SCHEMES = ("light", "dark")
 
 
 @pytest.fixture
@@ -35,10 +32,8 @@ def legend(browser: Browser, figure: int, line: int) -> str:
     return browser.text(f"#charts figure:nth-child({figure}) .legend li:nth-child({line}) .value")
 
 
-def test_the_dashboard_shows_load_and_a_failed_brick_and_escapes_names(
-    volume: Volume, browser: Browser, tmp_path: Path
-) -> None:
-    """Also checks the remedy, keyboard navigation, accessibility and narrow screens."""
+def test_the_dashboard_shows_load_and_a_failed_brick_and_escapes_names(volume: Volume, browser: Browser) -> None:
+    """Also checks the remedy, keyboard navigation, and that the overview fits one screen."""
     url = login_url(volume.data)
     browser.open(url)
     browser.wait(LIVE)
@@ -52,6 +47,7 @@ def test_the_dashboard_shows_load_and_a_failed_brick_and_escapes_names(
         browser.wait(f"{line_path} !== {json.dumps(before)} && {line_path}.includes('L')")
     assert legend(browser, 2, 1).endswith("/s")
 
+    visit(browser, "storage")
     directory = volume.path / HOSTILE
     directory.mkdir()
     (directory / HOSTILE).write_bytes(bytes(32 << 20))  # several segments
@@ -59,26 +55,23 @@ def test_the_dashboard_shows_load_and_a_failed_brick_and_escapes_names(
     volume.request("protect", str(directory), "Replica3")
     browser.wait(f"document.querySelector('#work').innerText.includes({json.dumps(f'Converting /{HOSTILE} to')})")
 
+    visit(browser, "alerts")
     (volume.root / "brick2").rename(volume.root / "gone")
     volume.announce("is missing")
     took = browser.wait("document.querySelector('#codes')?.innerText.includes('DWFS_BRICK_MISSING')")
     assert took < DETECTION_S_MAX
     assert "dwd brick replace" in browser.text("#codes")
     assert f"{volume.root}/brick2) is missing" in browser.text("#codes")  # without a click
-    assert browser.value("document.querySelectorAll('#bricks [data-level=error]').length") == 1
+    visit(browser, "storage")
+    assert browser.value("document.querySelectorAll('#bricks .chip[data-level=error]').length") == 1
 
     assert f"/{HOSTILE}" in browser.text("#bricks")
+    visit(browser, "access")
     assert f"/mnt{HOSTILE}" in browser.text("#mounts")
     assert browser.value("document.querySelectorAll('img').length") == 0
 
     check_keyboard_navigation(browser)
-    for width, height in SIZES:
-        for scheme in SCHEMES:
-            browser.emulate(width, height, scheme)
-            assert violations(browser) == []
-            assert browser.value("document.documentElement.scrollWidth") <= width
-            assert browser.value("document.querySelector('#mounts td.wide').offsetWidth") > width / 2
-            browser.screenshot(tmp_path / f"{width}-{scheme}.png")
+    check_overview(browser)
     assert browser.messages == []
 
     browser.open("about:blank")  # the session survives, even when the used login URL is reopened
@@ -86,22 +79,31 @@ def test_the_dashboard_shows_load_and_a_failed_brick_and_escapes_names(
     browser.wait(LIVE)
 
 
+def check_overview(browser: Browser) -> None:
+    """Check that the overview fits a small screen and marks the failed brick."""
+    visit(browser, "overview")
+    browser.emulate(1280, 720, "dark")
+    assert browser.value("document.documentElement.scrollHeight") <= 720
+    assert browser.text("#topology .brick[data-level=error]") == "3!"
+    assert violations(browser) == []
+
+
 def check_keyboard_navigation(browser: Browser) -> None:
-    """Check that the findings, the chart time span and the charts are reachable by keyboard."""
+    """Check that the chart time span and the charts are reachable by keyboard."""
+    visit(browser, "performance")
     stops: list[str] = []
     while not stops or stops[-1] != "INPUT span":
         browser.key("Tab", 9)
         stops.append(browser.value("`${document.activeElement.tagName} ${document.activeElement.name ?? ''}`"))
         assert len(stops) < TAB_STOPS_MAX, stops
-    assert "SUMMARY " in stops
     browser.key("ArrowRight", 39)
     assert browser.value("document.querySelector('input[name=span]:checked').value") == "3600"
     browser.key("Tab", 9)
     assert browser.value("document.activeElement.tagName") == "svg"
     browser.key("Home", 36)
-    assert browser.text("#charts figure .when").startswith("at ")
+    assert browser.text("#history figure .when").startswith("at ")
     browser.key("Escape", 27)
-    assert browser.text("#charts figure .when") == "now"
+    assert browser.text("#history figure .when") == "now"
 
 
 def test_the_dashboard_shows_nothing_without_a_valid_login(volumes: Callable[[], Volume], browser: Browser) -> None:

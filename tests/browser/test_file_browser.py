@@ -2,6 +2,7 @@
 
 import os
 import random
+import time
 import urllib.parse
 import urllib.request
 
@@ -9,7 +10,7 @@ import pytest
 
 from tests.browser.chromium import open_browser
 from tests.browser.gateway_page import GatewayPage, visible
-from tests.browser.page import LIVE, login_url
+from tests.browser.page import login_url, visit
 from tests.gateway.conftest import gateways, home_dir, site
 from tests.gateway.harness import add_user
 from tests.mount.volume import durably, dwd, wait_until
@@ -171,7 +172,8 @@ def test_snapshots_are_browsed_read_only(site, home_dir, page):
     page.browser.value("document.querySelector('#snapshot-list').focus()")
     page.browser.key("ArrowDown", 40)
     assert page.download("draft.txt") == ("draft.txt", b"yesterday")
-    assert not page.browser.value(f"{visible('#upload')} || {visible('#entries .actions button')}")
+    assert not page.browser.value(f"{visible('#upload')} || {visible('#delete-selected')}")
+    assert page.browser.text("#entries td.actions") == "PreviewShare"
     page.browser.screenshot(page.directory / "snapshot.png")
 
     page.sign_in(site.alice.token, f"files/{home_dir.name}")  # her role may not list snapshots
@@ -256,7 +258,7 @@ def test_the_dashboard_links_to_running_gateways(volumes, gateways, page):
     dwd("serve", "--data", volume.data, "--bricks", "1", "--background")
     login = login_url(volume.data)
     browser.open(login)
-    browser.wait(LIVE)
+    visit(browser, "access")
     page.expect("#gateways", "dwfs gateway --data DIR --listen")
     gateway = gateways(volume.data)
     page.expect("#gateways", gateway.s3_url)
@@ -273,3 +275,92 @@ def test_the_dashboard_links_to_running_gateways(volumes, gateways, page):
     page.click("Sign in")
     page.expect("#conflicts", "No unresolved conflicts")
     browser.open("about:blank")
+
+
+def test_several_entries_are_downloaded_moved_and_deleted(site, home_dir, page):
+    def select(name, *, shift=False):
+        page.names()
+        event = f"new MouseEvent('click', {{shiftKey: {int(shift)}}})"
+        page.browser.value(f"document.querySelector('[aria-label=\"Select {name}\"]').dispatchEvent({event})")
+
+    (home_dir / "old").mkdir()
+    for name in ("a", "b", "c", "keep", "old/c"):
+        durably(home_dir / name, name.encode())
+    page.sign_in(site.root.token, f"files/{home_dir.name}")
+    select("a")
+    select("c", shift=True)
+    page.expect("#selected", "3 selected")
+    page.click("Download selected")
+    wait_until(lambda: sorted(os.listdir(page.downloads)) == ["a", "b", "c"], "all files are saved")
+    page.expect("#notice", "Started downloading 3 items")
+    select("a")
+    select("c", shift=True)
+    page.click("Move selected")
+    page.answer("Move", f"/{home_dir.name}/old")
+    page.expect("#error", "at c (2 of 3 done): File exists")
+    assert page.names() == ["old/", "c", "keep"]
+    page.browser.value("document.querySelector('#select-all').click()")
+    select("keep")
+    page.click("Delete selected")
+    page.answer("Delete")
+    page.expect("#notice", "Deleted 2 items")
+    assert os.listdir(home_dir) == ["keep"]
+
+
+def test_previews_never_run_content(site, home_dir, page):
+    script = "<svg onload='sessionStorage.clear()'><script>sessionStorage.clear()</script></svg>"
+    cases = {
+        "page.html": (script, script),
+        "drawing.svg": (script, script),
+        "false.png": (script, "cannot decode"),
+        "binary": ("\0", "no preview"),
+        "empty": ("", "is empty"),
+        "long.log": (("x" * 999 + "\n") * 300, "showing the first 256 KiB"),
+    }
+    for name, (content, _) in cases.items():
+        durably(home_dir / name, content.encode())
+    page.browser.screenshot(home_dir / "true.png")
+    page.sign_in(site.alice.token, f"files/{home_dir.name}")
+    for name, (_, shown) in cases.items():
+        page.click(f"Preview {name}")
+        page.expect("#preview[open]", shown)
+        assert page.browser.value("document.querySelectorAll('#preview-content * *').length") == 0
+        page.answer("Close")
+    page.click("Preview true.png")
+    page.browser.wait("document.querySelector('#preview canvas')?.width === 1280")
+    page.browser.screenshot(page.directory / "preview.png")
+    assert page.browser.value("sessionStorage.length") == 1
+
+
+def test_a_link_serves_one_file_until_it_expires_or_its_issuer_is_removed(site, home_dir, page):
+    def get(href):
+        return site.gateway.request(None, "GET", href)
+
+    def issue(name, query=""):
+        return site.gateway.request(user, "GET", f"/v1/fs/{home_dir.name}/{name}?op=link{query}")
+
+    user = add_user(site.volume.data, "dave", 1003)
+    for name in (MARKUP, "other"):
+        durably(home_dir / name, b"shared")
+    brief = issue("other", "&expires=1").json
+    page.sign_in(user.token, f"files/{home_dir.name}")
+    page.click(f"Share {MARKUP}")
+    page.answer("Create link")
+    page.expect("#share-note", "Expires")
+    link = page.browser.value("document.querySelector('#share-link').value").removeprefix(site.gateway.url)
+    assert (get(link).body, get(link).headers["content-type"]) == (b"shared", "application/octet-stream")
+    moved = f"/link/{home_dir.name}/other?{link.partition('?')[2]}"
+    for changed in (link[:-1], link.replace("expires=", "expires=0"), f"{link}&snapshot=daily", moved, "/link/x"):
+        assert get(changed).status == 401
+    assert (issue("other", "&expires=604801").status, issue("").status) == (400, 409)
+    wait_until(lambda: time.time() > brief["expires"], "the link has expired")
+    assert "has expired" in get(brief["href"]).json["detail"]
+
+    other = issue("other").json["href"]
+    (home_dir / "other").chmod(0o600)
+    assert (get(other).status, issue("other").status) == (403, 403)
+    (home_dir / "other").unlink()
+    (home_dir / "other").symlink_to(MARKUP)
+    assert get(other).status == 404
+    site.volume.request("user rm", "dave", "--yes")
+    assert get(link).status == 401

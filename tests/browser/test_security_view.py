@@ -5,7 +5,7 @@ import os
 
 import pytest
 
-from tests.browser.page import LIVE, login_url, violations
+from tests.browser.page import login_url, violations, visit
 from tests.gateway.harness import add_user
 from tests.harness.ports import free_port
 from tests.mount.volume import durably, dwd, wait_until
@@ -23,7 +23,7 @@ def test_the_security_view_shows_controls_and_findings_without_private_details(v
     dwd("serve", "--data", volume.data, "--key-file", key, "--background")
     volume.mount()
     browser.open(login_url(volume.data))
-    browser.wait(LIVE)
+    visit(browser, "security")
     browser.wait("document.querySelector('#security-rules').innerText === 'No audit has run.'")
 
     add_user(volume.data, "carol", 1000, "--role", "admin")
@@ -32,7 +32,7 @@ def test_the_security_view_shows_controls_and_findings_without_private_details(v
     volume.request("audit sink add", "soc", f"tcp://127.0.0.1:{port}")
     wait_until(lambda: volume.request("audit sink ls")["sinks"][0]["problem"], "the sink fails")
     volume.request("security audit", "--skip", "installed-files", check=False)
-    browser.wait("document.querySelector('#security-findings').innerText.includes('security audit failed')")
+    browser.wait("document.querySelector('#security-rules').innerText.includes('key-permissions')")
     controls = browser.text("#security-controls")
     for text in ("key age", "anchored", "0 failures", "SIEM sink soc", "behind", "legal holds: 1", "1 skipped"):
         assert text in controls
@@ -47,10 +47,10 @@ def test_the_security_view_shows_controls_and_findings_without_private_details(v
     for reserved in ("carol", "readable-key", f":{port}"):
         assert reserved not in json.dumps(overview)
 
-    row = {"subject": "compliance hipaa", "ok": False, "last_success": None, "detail": HOSTILE}
+    row = {"subject": "hipaa profile", "ok": False, "last_success": None, "detail": HOSTILE}
     overview["data_protection"].append(row)
     shown = browser.value(
         f"import('./security.js').then((view) => {{ view.showSecurity({json.dumps(overview)});"
         "return [document.querySelector('#security-controls').innerText, document.images.length]; })"
     )
-    assert ("Compliance hipaa" in shown[0], HOSTILE in shown[0], shown[1]) == (True, True, 0)
+    assert ("hipaa profile\nnot met" in shown[0], HOSTILE in shown[0], shown[1]) == (True, True, 0)

@@ -8,7 +8,7 @@ import trio
 from dwd.model.errors import NotPermitted
 from dwd.servers.web.http import HttpRequest
 from dwd.servers.web.usage import UsageView
-from tests.browser.page import LIVE, login_url, violations
+from tests.browser.page import login_url, violations, visit
 from tests.mount.volume import durably
 
 HOSTILE = os.fsdecode(b"<img src=x onerror=alert(1)> %41\\ \xff")
@@ -26,7 +26,7 @@ def test_alerts_budgets_and_usage(volumes, browser):
         "alert rule set", "has-files", "--metric", "dwfs_volume_available_bytes", "--when", "> 1", "--for", "0"
     )
     browser.open(login_url(volume.data))
-    browser.wait(LIVE)
+    visit(browser, "alerts")
 
     def wait(selector, text):
         browser.wait(f"document.querySelector({selector!r})?.innerText.includes({text!r})")
@@ -35,9 +35,11 @@ def test_alerts_budgets_and_usage(volumes, browser):
     (alert,) = (row for row in volume.request("alert ls", check=False)["alerts"] if row["rule"] == "has-files")
     volume.request("alert ack", alert["id"])
     wait("#alerts", "acknowledged")
+    visit(browser, "performance")
     wait("#budgets", "% spent")
-    assert "99.9 %" in browser.text("#budgets")
+    assert "99.9%" in browser.text("#budgets")
 
+    visit(browser, "storage")
     wait("#usage-about", "Not measured yet")
     browser.value("document.querySelector('#usage-measure').click()")
     wait("#usage tbody tr", "3.0 MiB")

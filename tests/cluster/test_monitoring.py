@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from tests.browser.chromium import open_browser
-from tests.browser.page import DETECTION_S_MAX, LIVE, load, login_url, violations
+from tests.browser.page import DETECTION_S_MAX, LIVE, load, login_url, violations, visit
 from tests.cluster.machines import Cluster, Machine
 from tests.cluster.prometheus import expressions, prometheus, series
 
@@ -89,6 +89,7 @@ def test_the_dashboard_shows_a_brick_failure_on_another_node(cluster: Cluster, t
             browser.wait("/[1-9].* .iB.s/.test(document.querySelector('#charts .legend .value').innerText)", 30)
             browser.wait(f"{line_path} !== {json.dumps(browser.value(line_path))}", 30)
         local.unmount()  # so that no read or write hits the fault
+        visit(browser, "alerts")
         brick.rename(gone)
         try:
             took = browser.wait("document.querySelector('#codes')?.innerText.includes('DWFS_BRICK_MISSING')")
@@ -110,6 +111,7 @@ def test_metrics_and_the_dashboard_respond_without_a_quorum(cluster: Cluster, tm
     with open_browser(tmp_path / "profile") as browser:
         browser.emulate(1280, 900, "light")
         browser.open(login_url(last.data))
+        visit(browser, "storage")
         browser.wait("document.querySelectorAll('#nodes tbody tr').length === 3")
         assert "(this node)" in browser.text("#nodes")
         browser.wait("!document.querySelector('#nodes').innerText.includes('unreachable')")
@@ -118,6 +120,7 @@ def test_metrics_and_the_dashboard_respond_without_a_quorum(cluster: Cluster, tm
             assert _best_latency(last) < _REPLY_TIMEOUT_S
         dead.kill()
         browser.wait("document.querySelector('#nodes').innerText.includes('unreachable')", 30)
+        visit(browser, "alerts")
         browser.wait("document.querySelector('#codes').innerText.includes('DWFS_NODE_UNREACHABLE')", 30)
         other.kill()
         browser.wait("document.querySelector('#codes').innerText.includes('DWFS_NO_LEADER')", 30)

@@ -29,7 +29,7 @@ from dwd.system.host.unix_socket import connect
 from dwd.wire import group_messages
 from dwd.wire.admin.protection import HEAL_STATUS, HealReport, HealStatusRequest
 from tests.browser.chromium import open_browser
-from tests.browser.page import login_url, violations
+from tests.browser.page import login_url, violations, visit
 from tests.cluster.disks import SmallDisk, can_make_disks
 from tests.cluster.machines import Cluster, Machine
 from tests.mount.volume import durably, wait_until
@@ -333,6 +333,7 @@ def test_the_dashboard_shows_groups_and_partitions(volume: Volume, tmp_path: Pat
     with open_browser(tmp_path / "profile") as browser:
         browser.emulate(1280, 2200, "light")
         browser.open(login_url(volume.node.data))
+        visit(browser, "storage")
         browser.wait("document.querySelectorAll('#groups tbody tr').length === 2")
         assert "0 (root)" in browser.text("#groups")
         assert "/t/b" in browser.text("#partitions")

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from tests.browser.chromium import open_browser
-from tests.browser.page import login_url, violations
+from tests.browser.page import login_url, violations, visit
 from tests.cluster.prometheus import expressions, prometheus, series
 from tests.mount.volume import durably, wait_until
 from tests.regions.sites import Site
@@ -31,8 +31,10 @@ def test_lag_appears_and_clears_in_metrics_and_the_dashboard(two: tuple[Site, Si
             "the lag is reported",
             60,
         )
-        browser.wait(r"/away[^]*3(\.\d+)?\sMiB/.test(document.querySelector('#regions').innerText)", 30)
+        browser.wait(r"/away[^]*3(\.\d+)?\sMiB/.test(document.querySelector('#topology').innerText)", 30)
         browser.screenshot(tmp_path / "regions.png")
+        visit(browser, "protection")
+        assert "MiB" in browser.text("#regions")
         assert violations(browser) == []
         primary.wire.repair()
         wait_until(lambda: series(collector, "max(dwfs_geo_lag_bytes) == 0"), "the secondary has caught up", 60)

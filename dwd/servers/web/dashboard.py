@@ -40,8 +40,10 @@ _KINDS: Final = {
     "svg": "image/svg+xml",
 }
 FILES: Final = (
-    *("index.html", "icon.svg", "style.css"),
-    *("app.js", "charts.js", "dom.js", "figures.js", "sections.js", "security.js", "service.js", "usage.js"),
+    *("index.html", "icon.svg", "style.css", "console.css"),
+    *("app.js", "charts.js", "dom.js", "figures.js", "cells.js", "states.js", "commands.js", "actions.js"),
+    *("overview.js", "topology.js", "storage.js", "usage.js", "service.js", "protection.js", "measures.js"),
+    *("access.js", "users.js", "security.js", "alerts.js"),
 )
 _POLICY: Final = (
     "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; "

@@ -251,6 +251,7 @@ def test_reports_assess_controls_in_json_html_and_oscal(clinic, tmp_path):
     assert page.startswith("<!doctype html>")
     assert "&lt;script&gt;" in page
     assert "<script" not in page
+    assert ("`" in page, f"<dt>Failed</dt><dd>{list(after.values()).count('fail')}</dd>" in page) == (False, True)
     assert "compliant" not in page.lower()
     volume.request("compliance report", "hipaa", "--format", "oscal", "--output", tmp_path / "ar.json", check=False)
     (result,) = AssessmentResults.oscal_read(tmp_path / "ar.json").results

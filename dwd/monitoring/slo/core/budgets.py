@@ -103,5 +103,7 @@ def conditions(found: Mapping[tuple[str, str], Indicator]) -> Iterator[Condition
 
 
 def coverage(tally: Tally, period_s: float) -> float:
-    """Return the percentage of a period that has data."""
-    return min(100.0, round(100 * tally.observed_s / period_s, 2)) if period_s > 0 else 0.0
+    """Return the percentage of a period that has data. It is 0 only if there are none."""
+    if period_s <= 0 or not tally.observed_s:
+        return 0.0
+    return min(100.0, max(0.01, round(100 * tally.observed_s / period_s, 2)))

@@ -4,7 +4,7 @@ import { draw, make, mark, say } from "./dom.js";
 import { clock } from "./figures.js";
 
 const HEIGHT = 132;
-const MARGIN = { left: 64, right: 8, top: 8, bottom: 20 };
+const MARGIN = { left: 74, right: 8, top: 8, bottom: 20 };
 const STEPS = 3;
 
 /** Return the y-axis maximum: the smallest value that covers `most` in STEPS equal, round steps. */

@@ -43,9 +43,13 @@ export const since = (now, time) => duration(Math.max(0, now - time));
 
 export const share = (part, whole) => (whole > 0 ? Math.min(1, Math.max(0, part / whole)) : 0);
 
-export const percent = (part) => `${(part * 100).toFixed(part > 0 && part < 0.1 ? 1 : 0)} %`;
+export const percent = (part) => (part > 0 && part < 0.001 ? "<0.1%" : `${(part * 100).toFixed(part > 0 && part < 0.1 ? 1 : 0)}%`);
 
 export const clock = (time) =>
   new Date(time * 1000).toLocaleTimeString([], { hour: "2-digit", minute: "2-digit", second: "2-digit", hour12: false });
 
 export const many = (number, one, several = `${one}s`) => `${count(number)} ${number === 1 ? one : several}`;
+
+const TIME_FORMAT = new Intl.DateTimeFormat([], { dateStyle: "medium", timeStyle: "short" });
+
+export const dateTime = (seconds) => TIME_FORMAT.format(seconds * 1000);

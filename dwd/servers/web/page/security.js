@@ -1,22 +1,23 @@
-// Rendering of the security section from an `OverviewReport`.
+// The security page.
 
+import { capitalized, chip, none } from "./cells.js";
 import { byId, say, sayWithCode, table } from "./dom.js";
 import { count, duration, many, since } from "./figures.js";
-import { chip, none } from "./sections.js";
+import { rowsOf, stateOf } from "./measures.js";
 
-const SECURITY_CODES =
-  /^DWFS_(AUDIT_|SIEM_|SECURITY_|COMPLIANCE_|CVE_|VULNERABLE_|BRUTE_FORCE|MASS_DELETION|PRIVILEGE_|KEYS_|CREDENTIAL_|RETENTION_)/;
 const OFF = { state: "off", level: "warning" };
 const NONE = { state: "none", level: "quiet" };
 
 const judged = (ok) => (ok ? { state: "ok", level: "ok" } : { state: "failed", level: "error" });
+
+const titleOf = ({ subject }) => (subject.endsWith(" profile") ? `Compliance: ${subject}` : capitalized(subject));
 
 function controls(overview) {
   const { security, time, data_protection: rows } = overview;
   const find = (subject) => rows.find((row) => row.subject === subject);
   const from = (name, subject, otherwise, detail = (row) => row.detail) => {
     const row = find(subject);
-    return row === undefined ? { name, ...otherwise } : { name, ...judged(row.ok), detail: detail(row) };
+    return row === undefined ? { name, ...otherwise } : { name, ...stateOf(row), detail: detail(row) };
   };
   const sinks = security.sinks.map((sink) => ({
     name: `SIEM sink ${sink.name}`,
@@ -33,23 +34,24 @@ function controls(overview) {
       detail: `${many(security.auth_failures, "failure")} since the daemon started, ${count(security.auth_throttled)} throttled now`,
     },
     ...(sinks.length ? sinks : [{ name: "SIEM export", ...NONE, detail: "No sinks." }]),
-    from("Retention and holds", "retention", { ...NONE, detail: "No retained files or legal holds." }),
+    from("Retention and holds", "retention", { ...NONE, detail: `No retained files or legal holds${overview.partitions ? " in the root group" : ""}.` }),
     { name: "Security audit", ...audit(security.audit, time) },
     from("Vulnerability scan", "vulnerability scan", { ...NONE, detail: "Never run. Run `dwd cve scan`." }),
-    ...rows.filter((row) => row.subject.startsWith("compliance ")).map((row) => from(`C${row.subject.slice(1)}`, row.subject)),
+    ...rowsOf(overview, "security").filter((row) => /^(\w+ profile$|profiles of |retention in )/.test(row.subject)).map((row) => from(titleOf(row), row.subject)),
   ];
 }
 
 function audit(latest, now) {
   if (latest === null) return { ...NONE, detail: "Never run. Run `dwd security audit`." };
   const totals = `${latest.passed} passed, ${latest.failing.length} failed or could not run, ${latest.skipped} skipped`;
-  return { ...judged(latest.outcome === "passed"), state: latest.outcome, detail: `${since(now, latest.audited)} ago: ${totals}` };
+  const minor = latest.outcome === "passed" && latest.failing.length > 0 && { state: "passed with findings", level: "warning" };
+  return { ...judged(latest.outcome === "passed"), state: latest.outcome, ...minor, detail: `${since(now, latest.audited)} ago: ${totals}` };
 }
 
 function showRules(latest) {
   const place = byId("security-rules");
   if (!latest?.failing.length) return none(place, latest === null ? "No audit has run." : "None.");
-  const columns = [["Rule", "mono"], ["Result", ""], ["Requirement", "wide"], ["Remedy", "wide"]];
+  const columns = [["Rule", "mono"], ["Result", ""], ["Requirement", "url"], ["Remedy", "url"]];
   table(place, "Failing rules", columns, latest.failing, (rule) => rule.id, (cells, rule) => {
     const severe = rule.status === "error" || ["high", "critical"].includes(rule.severity);
     say(cells[0], rule.id);
@@ -59,21 +61,7 @@ function showRules(latest) {
   });
 }
 
-function showFindings(overview) {
-  const place = byId("security-findings");
-  const codes = overview.codes.filter((code) => SECURITY_CODES.test(code.code));
-  if (codes.length === 0) return none(place, "None.");
-  const columns = [["Finding", "wide"], ["Severity", ""], ["Age", "number"], ["Remedy", "wide"]];
-  table(place, "Current security findings", columns, codes, (code) => code.code, (cells, code) => {
-    say(cells[0], code.summary);
-    chip(cells[1], code.muted_until === null ? code.severity : "muted", code.muted_until === null ? code.severity : "quiet");
-    say(cells[2], since(overview.time, code.since));
-    sayWithCode(cells[3], code.remedy);
-  });
-}
-
 export function showSecurity(overview) {
-  byId("security").hidden = !overview.security; // a daemon of an earlier release sends none
   if (!overview.security) return;
   const columns = [["Control", ""], ["State", ""], ["Details", "wide"]];
   table(byId("security-controls"), "Security controls", columns, controls(overview), (row) => row.name, (cells, row) => {
@@ -82,5 +70,4 @@ export function showSecurity(overview) {
     sayWithCode(cells[2], row.detail);
   });
   showRules(overview.security.audit);
-  showFindings(overview);
 }

@@ -2,7 +2,7 @@
 
 import { byId, make, say, table } from "./dom.js";
 import { bytes, count, many, share } from "./figures.js";
-import { gauge, none } from "./sections.js";
+import { gauge, none } from "./cells.js";
 
 let current = "/";
 let latest = 0;

@@ -10,8 +10,19 @@ from starlette.responses import Response
 
 from dwfs.gateway.http.exchange import Exchange
 
-_OWN: Final = ("index.html", "browser.css", "app.js", "api.js", "conflicts.js", "controls.js", "files.js", "paths.js")
-_SHARED: Final = ("style.css", "icon.svg", "dom.js", "figures.js")  # with the dashboard of `dwd ui`
+_OWN: Final = (
+    "index.html",
+    "browser.css",
+    "app.js",
+    "api.js",
+    "conflicts.js",
+    "controls.js",
+    "files.js",
+    "paths.js",
+    "preview.js",
+    "share.js",
+)
+_SHARED: Final = ("style.css", "icon.svg", "dom.js", "figures.js")  # with the console of `dwd ui`
 NAMES: Final = (*_OWN, *_SHARED)
 _MEDIA_TYPES: Final = {"html": "text/html", "css": "text/css", "js": "text/javascript", "svg": "image/svg+xml"}
 _HEADERS: Final = {

@@ -4,6 +4,7 @@ import json
 import subprocess
 from contextlib import asynccontextmanager
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import attrs
 import pytest
@@ -29,7 +30,7 @@ from dwd.monitoring.slo.monitor import SloMonitor
 from dwd.monitoring.slo.store import HistoryStore
 from dwd.monitoring.slo.tracker import Tracker
 from dwd.wire.admin.slo import NodeSloReport, SloSetRequest, Tally
-from dwd.wire.burn_rates import CONDITIONS
+from dwd.wire.burn_rates import CONDITIONS, PERIOD
 
 FEBRUARY = parse_month("2028-02")
 START = FEBRUARY.start
@@ -249,7 +250,18 @@ def test_leap_february_and_its_boundaries():
     page = render_html(report)
     assert (page.count("<svg"), "<volume>" in page) == (3, False)
     assert page.count("<rect") + page.count("<circle") == 3 * 29
-    assert "no data</title></rect>" not in page
+
+
+def test_days_without_data_have_no_bars():
+    page = render_html(monthly(History(), FEBRUARY, FEBRUARY.end))
+    assert (page.count("<rect"), page.count("<circle")) == (0, 3 * 29)
+
+
+def test_an_objective_below_its_target_is_not_also_ok():
+    tracker = Mock(windows=lambda: {PERIOD: Tally(observed_s=100, down_s=5)})
+    monitor = SloMonitor(tracker, lambda: attrs.evolve(goals(Tier.INDIVIDUAL), alerts=True))
+    row = next(monitor.rows())
+    assert (monitor.budgets()[0].outcome, row.ok, row.caveat) == ("below-target", False, "below target")
 
 
 def test_missing_data_is_never_success():

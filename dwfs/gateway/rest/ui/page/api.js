@@ -1,9 +1,10 @@
 // Requests to the gateway. The token is kept in the tab's session storage, and never appears in a URL or cookie.
 
-import { make } from "./dom.js";
+import { byId, make } from "./dom.js";
 import { located } from "./paths.js";
 
 const TOKEN_KEY = "dwfs-token";
+export const DOWNLOADS_MAX = 100; // that may await their response
 const NO_RESPONSE = "The gateway did not respond.";
 
 export const token = {
@@ -22,15 +23,21 @@ export class Problem extends Error {
   }
 }
 
-/** Send a request and return its JSON response, if it has one. Throws a Problem for an error response. */
-export async function request(method, url, { headers = {}, body } = {}) {
+/** Send a request and return the response. Throws a Problem for an error response. */
+export async function send(method, url, { headers = {}, body } = {}) {
   const options = { method, body, cache: "no-store", headers: { Authorization: `Bearer ${token.get()}`, ...headers } };
   const response = await fetch(url, options).catch((cause) => {
     throw new Error(NO_RESPONSE, { cause });
   });
   const contentType = response.headers.get("content-type");
   if (response.status >= 400) throw new Problem(response.status, contentType, await response.text());
-  return contentType === "application/json" ? response.json() : null;
+  return response;
+}
+
+/** Like send(), but return the JSON body, if there is one. */
+export async function request(method, url, options) {
+  const response = await send(method, url, options);
+  return response.headers.get("content-type") === "application/json" ? response.json() : null;
 }
 
 export const fileUrl = (path, parameters) => `/v1/fs${located(path, parameters)}`;
@@ -41,12 +48,26 @@ export function admin(command, parameters = {}, { confirmed = false } = {}) {
   return request("POST", url, { headers: { "Content-Type": "application/json" }, body: JSON.stringify(parameters) });
 }
 
+let frames = 0;
+
+/** Return the name of a new hidden frame. Reusing one would cancel a download that has not begun. */
+function newFrame() {
+  const frame = make("iframe", { name: `download-${++frames}`, title: "Download" });
+  frame.onload = () => {
+    // An attachment does not load in the frame, so this is an error response.
+    if (frame.contentDocument?.URL !== "about:blank") window.dispatchEvent(new Event("download-failed"));
+  };
+  if (byId("downloads").children.length >= DOWNLOADS_MAX) byId("downloads").firstElementChild.remove();
+  byId("downloads").append(frame);
+  return frame.name;
+}
+
 /** Let the browser save a file. It streams to disk, so its size does not matter. */
 export async function download(path, snapshot = "") {
   // The page cannot read the response to a form, so check access first. Success is a 304 without a body.
   await request("GET", fileUrl(path, { op: "read", snapshot }), { headers: { "If-None-Match": "*" } });
   const field = make("input", { type: "hidden", name: "token", value: token.get() });
-  const form = make("form", { method: "post", target: "download", action: `download${located(path, { snapshot })}` }, field);
+  const form = make("form", { method: "post", target: newFrame(), action: `download${located(path, { snapshot })}` }, field);
   document.body.append(form);
   form.submit();
   form.remove();

@@ -57,10 +57,7 @@ byId("sign-out").onclick = () => {
   notify("");
   showSignIn();
 };
-byId("download").onload = ({ target }) => {
-  // An attachment does not load in the frame, so this is an error response.
-  if (target.contentDocument?.URL !== "about:blank") warn("The download failed. Refresh the list and try again.");
-};
+window.addEventListener("download-failed", () => warn("The download failed. Refresh the list and try again."));
 window.addEventListener("signed-out", showSignIn);
 window.addEventListener("hashchange", route);
 

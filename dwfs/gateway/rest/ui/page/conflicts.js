@@ -1,9 +1,9 @@
 // The unresolved conflicts between regions, with the actions that the user's role allows.
 
 import { admin, download } from "./api.js";
-import { ask, attempt, button, dateTime, notify } from "./controls.js";
+import { ask, attempt, button, notify } from "./controls.js";
 import { byId, make, say, sayWithCode } from "./dom.js";
-import { bytes, many } from "./figures.js";
+import { bytes, dateTime, many } from "./figures.js";
 import { parseReportedPath } from "./paths.js";
 
 const CAUSES = {

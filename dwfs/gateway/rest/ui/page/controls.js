@@ -58,7 +58,3 @@ function openDialog({ title, text, accept, value = null }) {
     dialog.onclose = () => resolve(dialog.returnValue === "accept" ? input.value : null);
   });
 }
-
-const TIME_FORMAT = new Intl.DateTimeFormat([], { dateStyle: "medium", timeStyle: "short" });
-
-export const dateTime = (seconds) => TIME_FORMAT.format(seconds * 1000);

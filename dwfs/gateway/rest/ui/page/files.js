@@ -1,15 +1,18 @@
 // The file browser. The gateway lists a directory in no particular order, so the page loads a batch and sorts it.
 
-import { admin, download, fileUrl, request, upload } from "./api.js";
-import { ask, attempt, button, dateTime, fail, notify } from "./controls.js";
+import { admin, download, DOWNLOADS_MAX, fileUrl, request, upload } from "./api.js";
+import { ask, attempt, button, fail, notify } from "./controls.js";
 import { byId, make, mark, say, table } from "./dom.js";
-import { bytes, many } from "./figures.js";
-import { located, nameOf, parsePath, shownName, shownPath, shownText } from "./paths.js";
+import { bytes, dateTime, many } from "./figures.js";
+import { located, nameOf, parsePath, parseReportedPath, shownName, shownPath, shownText } from "./paths.js";
+import { preview } from "./preview.js";
+import { share } from "./share.js";
 
 const PAGE_ROWS = 100;
 const BATCH_ENTRIES = 10000;
 const ENTRIES_MAX = 200000;
-const COLUMNS = [["Name", "wide"], ["Size", "number"], ["Modified", "time"], ["Owner", ""], ["Mode", ""], ["Actions", "actions"]];
+const DOWNLOAD_PAUSE_MS = 200; // browsers drop downloads that begin in a burst
+const COLUMNS = [["Select", "pick"], ["Name", "wide"], ["Size", "number"], ["Modified", "time"], ["Owner", ""], ["Mode", ""], ["Actions", "actions"]];
 const collator = new Intl.Collator([], { numeric: true });
 
 let listing = null; // the directory on display; responses for an earlier one are discarded
@@ -28,12 +31,13 @@ export async function showFiles(address, session) {
 export function clearFiles() {
   listing = null;
   for (const id of ["entries", "crumbs", "count"]) byId(id).replaceChildren();
-  for (const id of ["upload", "new-folder", "read-only", "more-entries", "previous", "next"]) byId(id).hidden = true;
+  for (const id of ["selection", "upload", "new-folder", "read-only", "more-entries", "previous", "next"]) byId(id).hidden = true;
 }
 
 async function open(path, snapshot, page) {
-  const opened = (listing = { path, snapshot, page, entries: [], cursor: "" });
+  const opened = (listing = { path, snapshot, page, entries: [], cursor: "", matching: [], selected: new Set() });
   showPlace();
+  showSelection();
   await load(opened);
 }
 
@@ -96,6 +100,9 @@ function showEntries() {
   const { entries, cursor } = listing;
   const filter = byId("filter").value.toLowerCase();
   const matching = entries.filter((entry) => entry.label.toLowerCase().includes(filter));
+  listing.matching = matching;
+  listing.selected = new Set(matching.filter((entry) => listing.selected.has(entry))); // never act on what the filter hides
+  showSelection();
   const pages = Math.ceil(matching.length / PAGE_ROWS);
   listing.page = Math.max(0, Math.min(listing.page, pages - 1));
   const first = listing.page * PAGE_ROWS;
@@ -113,17 +120,23 @@ function showEntries() {
   byId("next").disabled = listing.page >= pages - 1;
 }
 
-function fillRow(cells, entry) {
+function fillRow([pick, ...cells], entry) {
   const { label, type } = entry;
+  const { snapshot } = listing;
+  if (pick.firstElementChild === null) pick.append(make("input", { type: "checkbox", "aria-label": `Select ${label}` }));
+  pick.firstElementChild.checked = listing.selected.has(entry);
+  pick.firstElementChild.onclick = (event) => select(entry, event.target.checked, event.shiftKey);
+  mark(cells[0], "data-type", type);
   const path = [...listing.path, entry.key];
-  cells[0].replaceChildren(nameCell(entry, path, listing.snapshot));
+  cells[0].replaceChildren(nameCell(entry, path, snapshot));
   say(cells[1], type === "directory" ? many(entry.size, "entry", "entries") : type === "file" ? bytes(entry.size) : "");
   say(cells[2], dateTime(entry.mtime_ns / 1e9));
   say(cells[3], `${entry.uid}:${entry.gid}`);
   say(cells[4], entry.mode);
   const action = (text, run) => button({ class: "link", text, "aria-label": `${text} ${label}` }, `${text.toLowerCase()} ${label}`, run);
   const actions = [action("Rename", () => rename(entry, path)), action("Delete", () => remove(entry, path))];
-  cells[5].replaceChildren(...(listing.snapshot ? [] : actions));
+  const views = [action("Preview", () => preview(label, path, snapshot)), action("Share", () => share(label, path, snapshot))];
+  cells[5].replaceChildren(...(type === "file" ? views : []), ...(snapshot ? [] : actions));
 }
 
 function nameCell({ label, type, target }, path, snapshot) {
@@ -137,7 +150,75 @@ function nameCell({ label, type, target }, path, snapshot) {
   });
 }
 
+// ---- selection ----
+
+/** Select or deselect an entry or, with `extend`, all from the one that was clicked before. */
+function select(entry, checked, extend) {
+  const { matching, selected, anchor } = listing;
+  const ends = [entry, extend && matching.includes(anchor) ? anchor : entry].map((one) => matching.indexOf(one));
+  for (const one of matching.slice(Math.min(...ends), Math.max(...ends) + 1)) selected[checked ? "add" : "delete"](one);
+  listing.anchor = entry;
+  showEntries();
+}
+
+function showSelection() {
+  const { matching, selected: { size }, snapshot, busy } = listing;
+  byId("selection").hidden = matching.length === 0;
+  Object.assign(byId("select-all"), { checked: size > 0, indeterminate: size > 0 && size < matching.length });
+  say(byId("selected"), size ? `${size} selected` : "Select all");
+  for (const verb of ["download", "move", "delete"]) {
+    Object.assign(byId(`${verb}-selected`), { disabled: size === 0 || busy, hidden: verb !== "download" && snapshot !== "" });
+  }
+}
+
+/** Apply an action to the selected entries in turn. Stop at the first failure, or when the user leaves the folder. */
+async function forSelected(opened, done, action) {
+  const entries = [...opened.selected];
+  let count = 0;
+  opened.busy = true;
+  showEntries();
+  try {
+    for (const entry of entries) {
+      if (opened !== listing) throw new Error("The folder was closed or refreshed.");
+      notify(`Working on ${count + 1} of ${entries.length}…`);
+      await action([...opened.path, entry.key], entry);
+      count += 1;
+    }
+    notify(`${done} ${many(count, "item")}.`);
+  } catch (error) {
+    fail(`continue at ${entries[count].label} (${count} of ${entries.length} done)`, error);
+  }
+  await refresh();
+}
+
+async function downloadSelected(opened) {
+  if ([...opened.selected].some((entry) => entry.type === "directory")) throw new Error("Select only files, not folders.");
+  if (opened.selected.size > DOWNLOADS_MAX) throw new Error(`Select at most ${DOWNLOADS_MAX} files.`);
+  await forSelected(opened, "Started downloading", async (path) => {
+    await download(path, opened.snapshot);
+    await new Promise((resolve) => setTimeout(resolve, DOWNLOAD_PAUSE_MS));
+  });
+}
+
+async function moveSelected(opened) {
+  const text = `Move ${many(opened.selected.size, "item")} to this folder, given from the root of the volume:`;
+  const typed = await ask({ title: "Move", text, accept: "Move", value: shownPath(opened.path) });
+  if (typed === null) return;
+  const target = parseReportedPath(typed);
+  await forSelected(opened, "Moved", (path, { key }) => move(path, [...target, key]));
+}
+
+async function deleteSelected(opened) {
+  const folders = [...opened.selected].filter((entry) => entry.type === "directory").length;
+  const text = `Delete ${many(opened.selected.size, "item")} in ${shownPath(opened.path)}${folders ? `, including everything in ${many(folders, "folder")}` : ""}?`;
+  if ((await ask({ title: "Delete", text, accept: "Delete" })) === null) return;
+  await forSelected(opened, "Deleted", (path, { type }) => request("DELETE", fileUrl(path, { recursive: type === "directory" })));
+}
+
 // ---- changes ----
+
+// The target is already percent-encoded.
+const move = (path, target) => request("POST", `${fileUrl(path, { op: "rename", replace: "false" })}&to=${located(target)}`);
 
 async function makeFolder() {
   const { path } = listing;
@@ -151,15 +232,14 @@ async function makeFolder() {
 async function rename(entry, path) {
   const name = await ask({ title: "Rename", text: `New name of ${entry.label}:`, accept: "Rename", value: entry.name });
   if (name === null || name === entry.name) return;
-  const target = located([...path.slice(0, -1), nameOf(name)]); // already percent-encoded
-  await request("POST", `${fileUrl(path, { op: "rename", replace: "false" })}&to=${target}`);
+  await move(path, [...path.slice(0, -1), nameOf(name)]);
   notify(`Renamed ${entry.label} to ${shownText(name)}.`);
   await refresh();
 }
 
 async function remove(entry, path) {
   const recursive = entry.type === "directory";
-  const text = `Permanently delete ${shownPath(path)}${recursive ? " and everything in it" : ""}?`;
+  const text = `Delete ${shownPath(path)}${recursive ? " and everything in it" : ""}?`;
   if ((await ask({ title: "Delete", text, accept: "Delete" })) === null) return;
   try {
     await request("DELETE", fileUrl(path, { recursive }));
@@ -224,6 +304,13 @@ function openSnapshot(name) {
   location.hash = linkTo(listing?.path ?? [], name);
 }
 
+byId("select-all").onchange = ({ target }) => {
+  listing.selected = new Set(target.checked ? listing.matching : []);
+  showEntries();
+};
+for (const [verb, action] of Object.entries({ download: downloadSelected, move: moveSelected, delete: deleteSelected })) {
+  byId(`${verb}-selected`).onclick = () => attempt(`${verb} the selection`, () => action(listing));
+}
 byId("previous").onclick = () => showPage(listing.page - 1);
 byId("next").onclick = () => showPage(listing.page + 1);
 byId("filter").oninput = () => showPage(0);
