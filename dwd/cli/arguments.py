@@ -105,9 +105,9 @@ def add_common(parser: Parser, *, inherit: bool = False) -> None:
 
 
 def _add_command(commands: Commands, word: str, command: AnyAdminCommand, *, inherit: bool = False) -> Parser:
-    verb, *aliases = spellings(command.name, word)
+    name, *aliases = spellings(command.name, word)
     parser = commands.add_parser(
-        verb, aliases=aliases, prog=f"dwd {command.name}", help=command.summary, description=command.summary
+        name, aliases=aliases, prog=f"dwd {command.name}", help=command.summary, description=command.summary
     )
     parser.examples = examples_of(command.name)
     parser.set_defaults(verb=command.name)

@@ -61,7 +61,7 @@ def parse_root_key(raw: bytes, origin: str) -> SecretKey:
     return SecretKey(secret)
 
 
-def looks_like_passphrase(raw: bytes, key: SecretKey) -> bool:
+def resembles_passphrase(raw: bytes, key: SecretKey) -> bool:
     """Return whether `raw`, which decodes to `key`, seems typed. A random key almost never does."""
     as_text = "".join(key.secret.decode(errors="surrogateescape").split())
     if as_text.isprintable() or len(set(key.secret)) < _DISTINCT_MIN:

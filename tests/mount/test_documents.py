@@ -22,7 +22,7 @@ _CHECK = "[ $? = 0 ] || {{ echo failed: {} >&2; exit 1; }}"
 
 
 @pytest.fixture
-def home(volumes):
+def root(volumes):
     """A home directory with a checkout, in which nothing is left running."""
     root = volumes().root
     for name in ("dwd", "dwfs", "scripts"):
@@ -52,15 +52,15 @@ def replaced(text, replacements):
     return text
 
 
-def shell(home, script, **variables):
+def shell(root, script, **variables):
     """Run lines in one shell, and return their output. Each must succeed."""
     lines = [f"{line}\n{_CHECK.format(shlex.quote(line))}" for line in script.splitlines()]
     program = "\n".join(["trap 'jobs -p | xargs -r kill; wait' EXIT", *lines])
-    env = environment() | {"HOME": str(home)} | variables
-    return run("bash", "-c", program, cwd=home / "clone", env=env, timeout=900).stdout
+    env = environment() | {"HOME": str(root)} | variables
+    return run("bash", "-c", program, cwd=root / "clone", env=env, timeout=900).stdout
 
 
-def test_the_readme(home):
+def test_the_readme(root):
     sections = blocks("README.md")
     del sections["Running the tests"], sections["Installing with pip"]  # this suite, and the next test
     rest = f"127.0.0.1:{free_port()}"
@@ -75,37 +75,37 @@ def test_the_readme(home):
             "postgresql://dwfs@db.example.com/dwfs": shlex.quote(database),
             "https://hooks.example.com": webhook.endpoint,
         }
-        output = shell(home, replaced("".join(sections.values()), replacements))
+        output = shell(root, replaced("".join(sections.values()), replacements))
         assert keys_below(bucket)
     assert f"serving REST at http://{rest}" in output
-    assert '"uid":1000' in (home / "users").read_text()
-    assert (home / "root.key").stat().st_mode & 0o077 == 0
-    assert sorted(os.listdir(home / ".local/share/dwfs/bricks")) == list("123456")
-    assert mounts_below(home) == list(home.rglob("dwd.sock")) == []
+    assert '"uid":1000' in (root / "users").read_text()
+    assert (root / "root.key").stat().st_mode & 0o077 == 0
+    assert sorted(os.listdir(root / ".local/share/dwfs/bricks")) == list("123456")
+    assert mounts_below(root) == list(root.rglob("dwd.sock")) == []
 
 
 @pytest.mark.long
 @pytest.mark.disk
-def test_installing_with_pip(home):
+def test_installing_with_pip(root):
     """The system's packages are checked instead of installed. The real home directory keeps pip's settings."""
-    script = replaced(blocks("README.md")["Installing with pip"], {"sudo apt-get install": "dpkg -s", "~": str(home)})
-    shell(home, script, PYTHONPATH="", HOME=str(Path.home()), DWFS_DATA=str(home / "data"))
-    assert mounts_below(home) == [str(home / "clone/mnt")]
+    script = replaced(blocks("README.md")["Installing with pip"], {"sudo apt-get install": "dpkg -s", "~": str(root)})
+    shell(root, script, PYTHONPATH="", HOME=str(Path.home()), DWFS_DATA=str(root / "data"))
+    assert mounts_below(root) == [str(root / "clone/mnt")]
 
 
 @pytest.mark.long
-def test_the_quick_start(home):
+def test_the_quick_start(root):
     first, *others = blocks("docs/quickstart.md").values()
-    shell(home, first)
+    shell(root, first)
     token = ""
     for line in "".join(others).splitlines():
         host, _, command = line.partition("$ ")
         for name in ("disk1", "disk2", "mnt"):
-            (home / host / name).mkdir(parents=True, exist_ok=True)
-        command = re.sub(r" /(data|disk|mnt)", rf" {home}/{host}/\1", command)
+            (root / host / name).mkdir(parents=True, exist_ok=True)
+        command = re.sub(r" /(data|disk|mnt)", rf" {root}/{host}/\1", command)
         command = re.sub(r"10\.[\d.]+:7420", f"127.0.0.1:{free_port()}", command)
-        output = shell(home, command.replace("TOKEN", token), PATH=f"{sys.prefix}/bin:{os.environ['PATH']}")
+        output = shell(root, command.replace("TOKEN", token), PATH=f"{sys.prefix}/bin:{os.environ['PATH']}")
         if "token create" in command:
             token = output.strip()
-    copy = home / "x/mnt/bash/copyright"
+    copy = root / "x/mnt/bash/copyright"
     wait_until(lambda: copy.exists() and copy.read_bytes() == _DOCUMENT.read_bytes(), "the second region has the file")

@@ -46,6 +46,7 @@ _ELSEWHERE: Final = {
     "dwd.statemachine.schema.partition_table.PARTITION": "a row of the state store, which has checksums",
     "dwfs.bench.baselines.load": "tests/monitoring/test_bench.py",
     "dwd.cli.offline._key_generate": "converts a request that was already validated",
+    "dwd.system.host.command_parser.CommandParser.parse_known_args": "reached through the command line",
     "dwd.cli.main._top": "converts a request that was already validated",
     "dwd.codec.segment_frames.FrameRange.__init__": "a row of the state store, which has checksums",
     "dwd.catalog.io.build_child._backups": "a row of the state store, which has checksums",

@@ -11,6 +11,7 @@ from typing import Final
 import attrs
 
 import dwd.operations.backup
+from dwd.cli.aliases import begins_with
 from dwd.cli.arguments import Parser, add_commands, add_common, request_of
 from dwd.model.errors import BadConfig, NotFound
 from dwd.model.escaping import shown_name
@@ -106,7 +107,7 @@ def _command(words: Sequence[str]) -> AnyAdminCommand | None:
     """Return the command that the words begin with, or None for `serve`."""
     if words[:1] == [SERVE]:
         return None
-    matching = [command for command in COMMANDS_BY_NAME.values() if tuple(words[: len(command.words)]) == command.words]
+    matching = [command for command in COMMANDS_BY_NAME.values() if begins_with(words, command.name)]
     if not matching:
         raise BadConfig(f"{' '.join(words[:2])!r} is not a dwd command; `dwd --help` lists them")
     command = max(matching, key=lambda command: len(command.words))

@@ -18,7 +18,7 @@ import msgspec
 
 from dwd.codec.encryption import KEY_BYTES, SecretKey
 from dwd.codec.sealed_value import seal_value, unseal_value
-from dwd.codec.wrapped_key import WrappedKey, key_id, looks_like_passphrase, parse_root_key, unwrap
+from dwd.codec.wrapped_key import WrappedKey, key_id, parse_root_key, resembles_passphrase, unwrap
 from dwd.model.errors import BadConfig, CorruptIdentity, Refusal, StoreFailed, WrongKey
 from dwd.model.escaping import read_name, shown_name, shown_text
 from dwd.model.segment_settings import COMPRESSION_HELP, COMPRESSIONS, KEY_COMMAND_HELP, KEY_FILE_HELP
@@ -70,7 +70,7 @@ class KeySource:
             if self.file and os.stat(self.file).st_mode & (stat.S_IRGRP | stat.S_IROTH):
                 path = shlex.quote(shown_name(os.fsencode(self.file)))
                 found.append(f"{self.name} is readable by other users; run `chmod 600 {path}`")
-            if looks_like_passphrase(raw, parse_root_key(raw, self.name)):
+            if resembles_passphrase(raw, parse_root_key(raw, self.name)):
                 found.append(
                     f"{self.name} looks like a passphrase, which can be guessed; create a key with "
                     "`dwd key generate FILE`, and switch to it with `dwd key rotate --key-file FILE`"

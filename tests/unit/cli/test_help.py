@@ -52,12 +52,12 @@ def test_help_lists_each_command_under_one_task(program: str) -> None:
     assert all(len(group.splitlines()) <= 10 for group in groups)
 
 
-@pytest.mark.parametrize("verbs", [{"ls", "list"}, {"rm", "remove", "delete"}, {"add", "create"}])
-def test_synonyms_name_the_same_command_in_every_group(verbs: set[str]) -> None:
-    groups = [parser for parser in below(PROGRAMS["dwd"]) if verbs & parser.commands.keys()]
+@pytest.mark.parametrize("words", [{"ls", "list"}, {"rm", "remove", "delete"}, {"add", "create"}])
+def test_synonyms_name_the_same_command_in_every_group(words: set[str]) -> None:
+    groups = [parser for parser in below(PROGRAMS["dwd"]) if words & parser.commands.keys()]
     assert groups
     for parser in groups:
-        assert len({parser.commands[verb] for verb in verbs}) == 1
+        assert len({parser.commands[word] for word in words}) == 1
 
 
 @pytest.mark.parametrize(

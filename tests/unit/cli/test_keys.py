@@ -7,7 +7,7 @@ import random
 import pytest
 
 from dwd.cli.main import REFUSED, main
-from dwd.codec.wrapped_key import key_id, looks_like_passphrase, parse_root_key
+from dwd.codec.wrapped_key import key_id, parse_root_key, resembles_passphrase
 from dwd.system.host.key_source import KeySource
 
 
@@ -34,14 +34,14 @@ def test_a_generated_key_is_private_and_never_replaced(tmp_path, capsys):
     ],
 )
 def test_a_passphrase_is_recognized(text):
-    assert looks_like_passphrase(text.encode(), parse_root_key(text.encode(), "it"))
+    assert resembles_passphrase(text.encode(), parse_root_key(text.encode(), "it"))
 
 
 def test_random_keys_are_not_taken_for_passphrases():
     for seed in range(2000):
         secret = random.Random(seed).randbytes(32)
         for raw in (secret, secret.hex(" ").encode(), base64.encodebytes(secret), base64.b64encode(secret)[:-1]):
-            assert not looks_like_passphrase(raw, parse_root_key(raw, "it"))
+            assert not resembles_passphrase(raw, parse_root_key(raw, "it"))
 
 
 def test_init_warns_about_the_output_of_a_key_command(tmp_path, capsys):

@@ -116,3 +116,9 @@ def test_drill_outcomes_reflect_risks_lost_writes_and_strictness():
     assert outcome(rpo_seconds=0, rpo_target_seconds=0) == "passed"
     assert outcome(volume_risks=("one node",)) == "scratch-only"
     assert outcome(volume_risks=("one node",), strict=True) == outcome(writes_lost=1) == "failed"
+
+
+def test_a_step_may_use_an_alias(plan):
+    with pytest.raises(BadConfig, match=r"required: ID .*dwd brick remove"):
+        plan("run = 'brick delete'")
+    plan("run = 'brick list'")
