@@ -70,6 +70,8 @@ _LABELS: Final = {
     "mending": "awaiting repair",
     "now": "mode for new data",
     "operations_most": "operations limit per second",
+    "pin_seconds": "snapshots pinned for",
+    "pause_s": "longest pause (s)",
     "protection_now": "protection for new data",
     "rate": "rate per second",
     "rate_is": "rate source",

@@ -18,19 +18,16 @@ from rich.console import Console
 from rich.text import Text
 
 from dwd.cli.labels import is_note, is_wide, label, shown_value
+from dwd.model.display import shown_bytes, shown_duration
 from dwd.model.escaping import shown_text
-from dwd.model.units import KIB
 from dwd.wire.admin.protocol import Failed, Progress
 from dwd.wire.admin.reports import Report
 
 _PIPE_COLUMNS: Final = 100_000  # never wrap lines written to a pipe
 _TABLE_COLUMNS: Final = 120
 _FOLDED_MIN: Final = 24  # cells up to this width, such as times, are never folded
+_EXPONENT_MIN: Final = 999_999.5  # from here on, the general format would use an exponent
 _INDENT: Final = "  "
-_BYTE_UNITS: Final = ("B", "KiB", "MiB", "GiB", "TiB", "PiB")
-_MINUTE_S: Final = 60
-_HOUR_S: Final = 3600
-_DAY_S: Final = 86400
 _STYLES: Final = {
     "serving": "green",
     "online": "green",
@@ -132,8 +129,11 @@ def progress_bar(output: Console, title: str) -> Iterator[Callable[[Progress], N
         task = bar.add_task(title, total=None)
 
         def show(progress: Progress) -> None:
-            total = f" of {progress.total}" if progress.total else ""
-            text = f"{title}: {progress.text} {progress.done}{total} {progress.unit}"
+            amounts = (progress.done, progress.total) if progress.total else (progress.done,)
+            if progress.unit == "bytes":
+                text = f"{title}: {progress.text} {' of '.join(map(shown_bytes, amounts))}"
+            else:
+                text = f"{title}: {progress.text} {' of '.join(map(str, amounts))} {progress.unit}"
             bar.update(task, description=shown_text(text), completed=progress.done, total=float(progress.total) or None)
 
         yield show
@@ -205,6 +205,8 @@ def _print_row(output: Console, row: Sequence[Text], widths: Sequence[int], inde
 
 def _field(struct: msgspec.Struct, field: str) -> Text:
     value = getattr(struct, field)
+    if isinstance(value, float) and getattr(struct, "unit", "").startswith("bytes"):  # a row with its own unit
+        return Text(shown_bytes(value))
     return _cell(shown_value(field, value) if isinstance(value, str) else value, _units(type(struct)).get(field))
 
 
@@ -228,7 +230,7 @@ def _cell(value: object, unit: str | None) -> Text:  # noqa: PLR0911 - one case 
     if isinstance(value, bool):
         return Text("yes" if value else "no")
     if isinstance(value, float):
-        return Text(f"{value:g}")
+        return Text(f"{value:,.0f}" if abs(value) >= _EXPONENT_MIN else f"{value:g}")
     if isinstance(value, tuple):
         return Text(" ").join(_cell(item, unit) for item in value) if value else Text("-")
     if isinstance(value, msgspec.Struct):
@@ -242,27 +244,6 @@ def _inline_struct(struct: msgspec.Struct) -> Text:
     return Text(", ").join(
         Text(f"{label(type(struct), field)} ").append_text(_field(struct, field)) for field in struct.__struct_fields__
     )
-
-
-def shown_bytes(value: float) -> str:
-    """Format a byte count with a suitable binary unit."""
-    for unit in _BYTE_UNITS[:-1]:
-        if abs(value) < KIB:
-            return f"{value:.0f} {unit}" if unit == "B" else f"{value:.1f} {unit}"
-        value /= KIB
-    return f"{value:.1f} {_BYTE_UNITS[-1]}"
-
-
-def shown_duration(seconds: float) -> str:
-    """Format a duration in its two largest units."""
-    whole = int(seconds)
-    if whole < _MINUTE_S:
-        return f"{seconds:.1f} s"
-    if whole < _HOUR_S:
-        return f"{whole // _MINUTE_S} min {whole % _MINUTE_S} s"
-    if whole < _DAY_S:
-        return f"{whole // _HOUR_S} h {whole % _HOUR_S // _MINUTE_S} min"
-    return f"{whole // _DAY_S} d {whole % _DAY_S // _HOUR_S} h"
 
 
 def _time(seconds: float) -> str:

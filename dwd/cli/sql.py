@@ -5,7 +5,7 @@ from datetime import UTC, datetime
 
 from rich.cells import cell_len
 
-from dwd.cli.render import shown_duration
+from dwd.model.display import shown_duration
 from dwd.model.escaping import shown_text
 from dwd.wire.admin.catalog import Cell, SqlReport
 from dwd.wire.sql_csv import as_csv

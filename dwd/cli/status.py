@@ -8,8 +8,9 @@ from rich.console import Console
 from rich.text import Text
 
 from dwd.cli.labels import shown_value
-from dwd.cli.render import print_fields, shown_bytes, shown_duration, wrapped
+from dwd.cli.render import print_fields, wrapped
 from dwd.model.buckets import BUCKET_MODE
+from dwd.model.display import shown_bytes, shown_duration
 from dwd.model.escaping import shown_text
 from dwd.wire.admin.reports import HealingStatus, StatusReport
 

@@ -19,8 +19,8 @@ from rich.table import Table
 from rich.text import Text
 
 from dwd.cli.labels import shown_value
-from dwd.cli.render import shown_bytes, shown_duration
 from dwd.model.buckets import BUCKET_MODE
+from dwd.model.display import shown_bytes, shown_duration
 from dwd.model.escaping import shown_text
 from dwd.wire.admin.overview import Gaps, OverviewReport, Samples
 from dwd.wire.admin.partitions import GroupRow

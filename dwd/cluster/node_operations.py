@@ -17,8 +17,8 @@ from dwd.cluster.membership_plan import find_successor, seen_from
 from dwd.cluster.ports import PeerReachability, RaftGroup
 from dwd.cluster.quorum_check import QuorumCheck, deciding, majority
 from dwd.model.cluster import NodeAdminState
+from dwd.model.display import shown_bytes
 from dwd.model.errors import BrickInUse, NothingToDo, NotLeader, NotSafe, Overloaded, QuorumAtRisk, UnknownNode
-from dwd.model.figures import shown_bytes
 from dwd.model.ids import BrickId, NodeId
 from dwd.model.topology import BrickAdminState
 from dwd.model.units import NS_PER_S

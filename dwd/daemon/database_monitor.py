@@ -7,8 +7,8 @@ import attrs
 import trio
 
 from dwd.daemon.ownership import Ownership
+from dwd.model.display import shown_duration
 from dwd.model.errors import Unreachable
-from dwd.model.figures import shown_duration
 from dwd.system.runtime.aligned_ticks import next_tick
 from dwd.wire import health, metrics_node
 from dwd.wire.admin.overview import ProtectionRow

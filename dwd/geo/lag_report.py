@@ -15,8 +15,8 @@ from dwd.geo.core.lag import LinkProbes
 from dwd.geo.regions import Regions
 from dwd.geo.replication.feed_server import measure_backlog
 from dwd.geo.supervisor import ReplicationSupervisor
+from dwd.model.display import shown_bytes, shown_duration
 from dwd.model.errors import RegionRefused
-from dwd.model.figures import shown_bytes, shown_duration
 from dwd.model.ids import InodeNumber
 from dwd.model.region import LagTarget, RegionAdminState, RegionId
 from dwd.model.schedule import rate_at, shown

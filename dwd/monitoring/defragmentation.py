@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 import attrs
 
-from dwd.model.figures import shown_bytes
+from dwd.model.display import shown_bytes
 from dwd.storage.maintenance.defragmentation import Defragmenter
 from dwd.wire import metrics_node
 from dwd.wire.admin.overview import ProtectionRow

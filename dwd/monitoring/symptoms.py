@@ -4,7 +4,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
 from dwd.model.buckets import is_bucket
-from dwd.model.figures import shown_bytes
+from dwd.model.display import shown_bytes
 from dwd.model.ids import BrickId
 from dwd.model.protection import Protection
 from dwd.model.topology import Level

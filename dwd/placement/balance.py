@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 
 import attrs
 
-from dwd.model.figures import shown_bytes
+from dwd.model.display import shown_bytes
 from dwd.model.ids import BrickId, SegmentId, ShardIndex
 from dwd.model.protection import Protection
 from dwd.model.segment import Segment

@@ -20,7 +20,7 @@ from dwd.cli.drills.runbook_plan import SHIPPED, load_runbook, plan_runbook
 from dwd.cli.drills.runbook_steps import StepRunner, pending_rows, problems_of
 from dwd.cli.drills.safeguards import raise_root_quota, safeguards
 from dwd.cli.drills.scenarios import PREPARATIONS, Failure
-from dwd.cli.render import shown_bytes
+from dwd.model.display import shown_bytes
 from dwd.model.errors import BadConfig, CorruptStore, DataBusy, DwError, Fault, NoSpace
 from dwd.model.escaping import read_name, shown_error
 from dwd.model.protection import parse_protection

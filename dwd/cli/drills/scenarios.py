@@ -10,6 +10,7 @@ import attrs
 from dwd.cli.drills.deployment import Deployment, free_address
 from dwd.cli.drills.risks import call_admin, connected_standbys, other_regions, volume_id
 from dwd.model.cluster_version import MANY_HOSTS
+from dwd.model.display import shown_bytes
 from dwd.operations.backup.io.canary import Canary
 from dwd.operations.backup.io.scratch_area import remove_tree
 from dwd.operations.backup.io.volume_client import VolumeClient
@@ -103,7 +104,7 @@ def _region(deployment: Deployment, client: VolumeClient, canary: Canary) -> Fai
         for row in (*received, *sent):
             if row.state != "active" or row.lag_commands:
                 inodes = call_admin(replica, STATUS, StatusRequest()).inodes
-                return f"{row.name} is {row.state}, with {inodes} inodes copied and {row.lag_bytes} bytes left"
+                return f"{row.name} is {row.state}, with {inodes} inodes copied and {shown_bytes(row.lag_bytes)} left"
         return "" if sent and received and received[0].applied is not None else "the first sync has not finished"
 
     client.connect(primary)

@@ -14,8 +14,8 @@ import trio
 
 from dwd.daemon.feature import FeatureContext
 from dwd.daemon.recovery.checkpointing import Checkpointer
+from dwd.model.display import shown_bytes
 from dwd.model.errors import DwError, NotLeader
-from dwd.model.figures import shown_bytes
 from dwd.model.ids import LogIndex, NodeId
 from dwd.system.runtime.background import run_loop
 from dwd.system.runtime.concurrency import for_each

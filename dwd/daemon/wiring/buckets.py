@@ -7,8 +7,8 @@ import attrs
 import trio
 
 from dwd.daemon.feature import Feature, FeatureContext
+from dwd.model.display import shown_bytes
 from dwd.model.errors import DwError
-from dwd.model.figures import shown_bytes
 from dwd.model.units import NS_PER_S
 from dwd.monitoring.sources import MonitoringSource
 from dwd.statemachine.schema.commands import Command

@@ -9,8 +9,8 @@ import attrs
 import trio
 
 from dwd.daemon.feature import Feature, FeatureContext
+from dwd.model.display import shown_duration
 from dwd.model.errors import DwError
-from dwd.model.figures import shown_duration
 from dwd.monitoring.sources import MonitoringSource
 from dwd.operations.backup.io.run_records import list_drills
 from dwd.servers.admin.server import ShowProgress, bind
@@ -56,8 +56,8 @@ class _DrillResults:
                 drill.started for drill in self._drills if drill.scenario == row.scenario and drill.outcome != "failed"
             )
             measured = (("RPO", row.rpo_seconds), ("RTO", row.rto_seconds))
-            figures = ", ".join(f"{name} {shown_duration(value)}" for name, value in measured if value is not None)
-            detail = "; ".join(filter(None, (row.problem, figures)))
+            statistics = ", ".join(f"{name} {shown_duration(value)}" for name, value in measured if value is not None)
+            detail = "; ".join(filter(None, (row.problem, statistics)))
             yield ProtectionRow(
                 subject=f"{row.scenario} drill",
                 ok=row.outcome != "failed",

@@ -29,8 +29,8 @@ from dwd.geo.core.fetch_planner import (
 from dwd.geo.replication.dedup import DedupIndex
 from dwd.geo.replication.missing_data import may_count_elsewhere, must_withhold_ack
 from dwd.geo.replication.progress import ReplicationProgress, ReplicationStall
+from dwd.model.display import shown_bytes
 from dwd.model.errors import BadRequest, DwError, NamespaceRefusal, NoSpace, Unreachable
-from dwd.model.figures import shown_bytes
 from dwd.model.ids import LogIndex
 from dwd.model.protection import Protection
 from dwd.model.region import RealmId, RegionId

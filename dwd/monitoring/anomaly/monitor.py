@@ -6,6 +6,7 @@ from typing import Final
 
 import attrs
 
+from dwd.model.display import shown_bytes
 from dwd.model.units import NS_PER_S
 from dwd.monitoring.anomaly.core.baseline import Band, Baseline
 from dwd.monitoring.anomaly.core.changes import Changes
@@ -147,10 +148,9 @@ class AnomalyMonitor:
         """Yield a finding for each anomaly."""
         for kind, series in self.series.items():
             if (anomaly := series.anomaly) is not None:
-                observed, expected, limit = map(_shown, (anomaly.observed, *anomaly.band))
-                text = (
-                    f"{kind.name}: observed {observed} {kind.unit} in 5 minutes; expected {expected}, at most {limit}"
-                )
+                shown, unit = (shown_bytes, "added") if kind is GROWTH else (_shown, kind.unit)
+                observed, expected, limit = map(shown, (anomaly.observed, *anomaly.band))
+                text = f"{kind.name}: observed {observed} {unit} in 5 minutes; expected {expected}, at most {limit}"
                 yield Symptom(health.MASS_REWRITE if kind is REWRITES else health.ANOMALY, kind.name, text)
 
     def readings(self) -> Iterator[Reading]:

@@ -37,11 +37,11 @@ def prose(text: str) -> str:
     return re.sub(r"`([^`]+)`", r"<code>\1</code>", escape(text))
 
 
-def summary(figures: Iterable[tuple[str, str, str]]) -> str:
-    """Return a row of figures, each given as its style, label and value."""
+def summary(statistics: Iterable[tuple[str, str, str]]) -> str:
+    """Return a row of statistics, each given as its style, label and value."""
     items = (
         f'<div class="{escape(style)}"><dt>{escape(label)}</dt><dd>{escape(value)}</dd></div>'
-        for style, label, value in figures
+        for style, label, value in statistics
     )
     return f"<dl>{''.join(items)}</dl>"
 

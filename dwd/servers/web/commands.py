@@ -64,7 +64,9 @@ class ConsoleCommands:
             return _response(failed(error))
         if user is not None:
             self._logins.note(_VIA, _principal(request), request.client, OK)
-        names = [name for name, one in COMMANDS.items() if _is_public(one) or (user and allows(user.role, one))]
+        names = [
+            name for name, command in COMMANDS.items() if _is_public(command) or (user and allows(user.role, command))
+        ]
         return _response({"user": user, "commands": names})
 
     async def run(self, request: HttpRequest) -> HttpResponse:

@@ -14,8 +14,8 @@ import attrs
 import trio
 
 from dwd.model.buckets import BUCKET_CAPACITY
+from dwd.model.display import shown_bytes
 from dwd.model.errors import NoSpace
-from dwd.model.figures import shown_bytes
 from dwd.model.ids import SessionId
 from dwd.model.limits import SEGMENT_BYTES_MAX
 from dwd.model.protection import Protection

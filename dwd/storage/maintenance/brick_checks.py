@@ -7,8 +7,8 @@ from collections.abc import Collection, Iterable, Mapping
 
 import attrs
 
+from dwd.model.display import shown_bytes
 from dwd.model.errors import BrickInUse, NotSafe, TooSmall
-from dwd.model.figures import shown_bytes
 from dwd.model.ids import BrickId
 from dwd.placement.balance import Shortfall, drain_shortfall
 from dwd.placement.capacity import reserve_bytes

@@ -8,8 +8,8 @@ import trio
 
 from dwd.model import cluster_version
 from dwd.model.buckets import bucket_url
+from dwd.model.display import shown_bytes
 from dwd.model.errors import BadConfig, NamespaceRefusal, NothingToDo, NotSafe, Overloaded
-from dwd.model.figures import shown_bytes
 from dwd.model.ids import BrickId
 from dwd.model.protection import Protection
 from dwd.placement.capacity import capacity

@@ -5,9 +5,9 @@ from typing import Final
 
 import attrs
 
+from dwd.model.display import shown_bytes
 from dwd.model.errors import DwError
 from dwd.model.escaping import shown_name
-from dwd.model.figures import shown_bytes
 from dwd.statemachine.namespace.locate import directory_paths
 from dwd.statemachine.namespace.shared_quotas import owned
 from dwd.statemachine.schema.records import QuotaRecord

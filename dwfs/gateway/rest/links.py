@@ -55,7 +55,7 @@ async def handle(exchange: Exchange) -> Response:
     encoded = exchange.raw_path.removeprefix(PREFIX.encode())
     exchange.action, exchange.path = "download", unquote_to_bytes(encoded)
     path = parse_url_path(encoded)
-    query = {name: exchange.parameter(name) for name in _SIGNED if name in exchange.query}
+    query: dict[str, str] = {name: exchange.parameter(name) for name in _SIGNED if name in exchange.query}
     exchange.claim(exchange.parameter("key"), is_link=True)
     issuer = await _credential(exchange, exchange.parameter("key"))
     if not hmac.compare_digest(_signature(issuer, path, query).encode(), exchange.query.get("signature", b"")):

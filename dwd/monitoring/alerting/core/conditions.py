@@ -9,6 +9,7 @@ from typing import Final, TypeAlias
 import attrs
 import msgspec
 
+from dwd.model.display import shown_bytes
 from dwd.model.escaping import shown_text
 from dwd.monitoring.alerting.core.arguments import TEXT_BYTES_MAX
 from dwd.monitoring.alerting.core.rules import COMPARISONS, Rule
@@ -110,7 +111,7 @@ class Conditions:
                     (rule.metric, rule.rate_s, observation.node, subject), rule.rate_s, sample.value, now
                 )
             if value is not None and COMPARISONS[rule.comparison](value, rule.threshold):
-                text = f"{rule.condition}: the value on node {observation.node} is {round(value, 6):.15g}"
+                text = f"{rule.condition}: the value on node {observation.node} is {_shown(rule, value)}"
                 yield subject, Condition(clipped(text), (observation.node,), is_local=not observation.leads)
 
     def _rate(self, key: object, window_s: int, value: float, now: float) -> float | None:
@@ -152,3 +153,9 @@ def clipped(text: str, bytes_max: int = TEXT_BYTES_MAX) -> str:
     """Shorten text to about `bytes_max` bytes."""
     raw = text.encode()
     return text if len(raw) <= bytes_max else raw[:bytes_max].decode(errors="ignore") + "..."
+
+
+def _shown(rule: Rule, value: float) -> str:
+    if rule.total or not rule.metric.endswith(("_bytes", "_bytes_total")):
+        return f"{round(value, 6):.15g}"
+    return shown_bytes(value) + ("/s" if rule.rate_s else "")

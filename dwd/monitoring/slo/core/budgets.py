@@ -6,7 +6,7 @@ from typing import Final
 
 import attrs
 
-from dwd.model.figures import shown_duration
+from dwd.model.display import shown_duration
 from dwd.monitoring.slo.core.objectives import Objectives
 from dwd.wire import health
 from dwd.wire.admin.slo import ConditionRow, ObjectiveRow, Outcome, Tally

@@ -4,7 +4,7 @@ from collections.abc import Iterator, Sequence
 from itertools import accumulate
 from typing import Final
 
-from dwd.model.figures import shown_duration
+from dwd.model.display import shown_duration
 from dwd.monitoring.core.report_page import page, prose, shown_time, summary, table
 from dwd.wire.admin.slo import ObjectiveRow, SloMonthReport
 
@@ -22,7 +22,7 @@ _DAY_WIDTH: Final = 26
 
 def render_html(report: SloMonthReport) -> str:
     """Return the page."""
-    figures = (
+    statistics = (
         *(
             (_STYLES.get(row.outcome, ""), row.objective.capitalize(), _percent(row.achieved_percent))
             for row in report.objectives
@@ -48,7 +48,7 @@ def render_html(report: SloMonthReport) -> str:
     down_limit, slow_limit = (100 - row.target_percent for row in report.objectives)
     results = map(_result, report.objectives)
     parts = (
-        summary(figures),
+        summary(statistics),
         *(f"<p>{prose(text)}</p>" for text in facts),
         table("Objectives", ("Objective", "Outcome", "Target", "Achieved", "Budget spent", "Detail"), results),
         *_chart("Availability budget spent, cumulative", _spent(report), 100),

@@ -13,8 +13,8 @@ from typing import Final
 import attrs
 
 from dwd.codec.undecodable import UNDECODABLE
+from dwd.model.display import shown_duration
 from dwd.model.errors import CorruptStore, DwError, ObjectArchived, WrongKey
-from dwd.model.figures import shown_duration
 from dwd.operations.backup.core.manifest import Manifest
 from dwd.operations.backup.core.objects import Entry
 from dwd.operations.backup.io.affected_files import affected_files

@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
-from dwd.model.figures import shown_duration
+from dwd.model.display import shown_duration
 from dwd.model.identity import Role
 from dwd.security.posture.core import facts
 from dwd.wire.admin.security import RuleStatus

@@ -167,7 +167,7 @@ async def test_replace_refuses_unsuitable_directories(admin: AdminNode, tmp_path
         await admin.brick_replacer.replace(BrickId(3), admin.storage.path(3), force=True, dry_run=False)
     admin.brick_replacer.measure_space = lambda directory: attrs.evolve(measure_space(directory), free=1000)
     for force in (False, True):
-        with pytest.raises(TooSmall, match="has only 1000 free"):
+        with pytest.raises(TooSmall, match="has only 1000 B free"):
             await admin.brick_replacer.replace(TWO, tmp_path / "new", force=force, dry_run=False)
     assert admin.places.identity == before
     assert admin.register.record(TWO).weight == 1.0

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
+from dwd.model.display import shown_bytes
 from dwd.model.errors import NotSafe, Stalled
-from dwd.model.figures import shown_bytes
 from dwd.model.ids import BrickId
 from dwd.model.protection import Protection
 from dwd.model.units import GIB
