@@ -9,6 +9,7 @@ from dwd.monitoring.core.report_page import page, prose, shown_time, summary, ta
 from dwd.wire.admin.slo import ObjectiveRow, SloMonthReport
 
 _STYLES: Final = {"met": "pass", "missed": "fail", "below-target": "unknown"}
+_LABELS: Final = {"availability": "Availability", "latency": "Requests served in time"}
 _METHOD: Final = (
     "Downtime is time in which a node was stopped, frozen or unable to serve, plus a share of the time in which "
     "requests failed. Nothing is excluded for maintenance. Time without data counts as neither good nor bad. The "
@@ -24,7 +25,7 @@ def render_html(report: SloMonthReport) -> str:
     """Return the page."""
     statistics = (
         *(
-            (_STYLES.get(row.outcome, ""), row.objective.capitalize(), _percent(row.achieved_percent))
+            (_STYLES.get(row.outcome, ""), _LABELS[row.objective], _percent(row.achieved_percent))
             for row in report.objectives
         ),
         ("", "Downtime", shown_duration(report.downtime_s)),
