@@ -64,7 +64,9 @@ def assert_recovered(report):
 def test_the_scratch_copy_recovers_where_the_volume_would_not(source, scratch, scenario):
     report = drill(source, scratch, scenario, "--rpo", "1h", "--rto", "1h")
     assert (report["outcome"], report["problems"]) == ("scratch-only", [])
-    (shown,) = (row for row in source.request("top")["data_protection"] if row["subject"] == f"{scenario} drill")
+    (shown,) = (
+        row for row in source.request("top")["data_protection"] if row["subject"] == f"{report['scenario']} drill"
+    )
     assert (shown["ok"], shown["caveat"], bool(shown["last_success"])) == (True, "passed with risks", True)
     assert_recovered(report)
     assert report["writes_acknowledged"] >= 10

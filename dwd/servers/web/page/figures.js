@@ -18,6 +18,7 @@ export const rate = (value) => `${bytes(value)}/s`;
 export function count(value) {
   if (value >= 1e6) return `${(value / 1e6).toFixed(1)} M`;
   if (value >= 1e4) return `${(value / 1e3).toFixed(1)} k`;
+  if (value < 1) return String(Number(value.toFixed(2)));
   return value >= 100 || Number.isInteger(value) ? value.toFixed(0) : value.toFixed(1);
 }
 
