@@ -5,6 +5,10 @@ durable, close the session, and release the mount point. A bug terminates the pr
 point dead (ENOTCONN), so that running programs do not fall through to the underlying directory.
 """
 
+from dwfs.client.snapshot_clients import SnapshotClients
+from dwfs.engine.snapshot_files import SnapshotFiles
+from dwfs.fuse.snapshot_operations import SnapshotOperations
+
 import dwfs.fuse  # noqa: F401  # isort: skip  # loads the shim, which must precede pyfuse3
 
 import gc
@@ -87,6 +91,7 @@ class MountComponents:
     reporter: Reporter
     diagnostics: DiagnosticsServer
     daemon: EmbeddedDaemon
+    snapshots: SnapshotClients
 
 
 def build(mountpoint: Path, volume: VolumeOptions, options: MountOptions) -> MountComponents:
@@ -95,22 +100,28 @@ def build(mountpoint: Path, volume: VolumeOptions, options: MountOptions) -> Mou
     listener = Listener(Coherence(Leases(boot_clock)), References(), drop_pages)
     TRACER.own_rate = options.trace_rate
     daemon = EmbeddedDaemon(volume, options)
-    client = RoutingClient(_client_options(mountpoint, volume, options, daemon), listener, poller)
+    client_options = _client_options(mountpoint, volume, options, daemon)
+    client, snapshots = RoutingClient(client_options, listener, poller), SnapshotClients(client_options, poller)
     waits = WaitRegistry(client.silence)
     engine = Engine(client, listener, options, waits, feed_pages)
     nodes = NodeIds(engine)
-    operations = Operations(engine, nodes)
+    snapshot_files = SnapshotFiles(client, snapshots, engine.auditor)
+    snapshot_operations = SnapshotOperations(snapshot_files, engine.namespace, is_enabled=options.snapdir)
+    operations = Operations(engine, nodes, snapshot_operations)
     shim = ShimRequests()
     shim.answer_from(CachedReplies(engine, nodes))
     shim.register("syncfs", lambda _request, _arguments: operations.syncfs())
     LockOperations(engine.locks).register(shim)
     AllocationOperations(engine.allocation, engine.auditor).register(shim)
+    snapshot_operations.register(shim)
     reporter = Reporter(client, engine.dirty, operations.traffic, engine.lost_and_found)
     interrupter = _interrupter(client, waits, engine.handles, mountpoint)
     diagnostics = DiagnosticsServer(
         os.fsencode(volume.data), client, engine.names, engine.coherence, reporter, interrupter
     )
-    return MountComponents(client, engine, operations, shim, interrupter, poller, reporter, diagnostics, daemon)
+    return MountComponents(
+        client, engine, operations, shim, interrupter, poller, reporter, diagnostics, daemon, snapshots
+    )
 
 
 def _client_options(
@@ -168,6 +179,7 @@ async def run(
         if welcome.scope is not None:
             options = _confine(components, options, welcome.scope)
         await components.engine.start(nursery)
+        components.snapshots.nursery = nursery
         problems = welcome.problems
         if options.cache_dir is not None:  # before mounting, so the cache file is never on this mount
             problems += await nursery.start(

@@ -40,6 +40,8 @@ _FLAGS: Final = {
     "async": ("sync", False),
     "nocreate": ("create", False),
     "noautostart": ("autostart", False),
+    "nosnapdir": ("snapdir", False),
+    "snapdir": ("snapdir", True),
     "nosymfollow": ("symfollow", False),
     "symfollow": ("symfollow", True),
 }
@@ -91,6 +93,7 @@ class MountOptions:
     kernel: tuple[str, ...] = ()
     create: bool = True  # create a volume if the data directory has none
     autostart: bool = True  # start the daemon if it is not running
+    snapdir: bool = True  # each directory has a hidden .snapshots
     symfollow: bool = True
     require_fips: bool = False  # of this process, and of a daemon that it starts
     raw_options: tuple[str, ...] = attrs.field(default=(), eq=False)  # the options as they were given
@@ -214,7 +217,7 @@ def parse_options(raw_options: Iterable[str], *, is_root: bool) -> MountOptions:
     if options.snapshot is None:
         return options
     check_name("snapshot", options.snapshot)
-    return attrs.evolve(options, read_only=True, local_locks=True)  # mount(8) passes rw by default
+    return attrs.evolve(options, read_only=True, local_locks=True, snapdir=False)  # mount(8) passes rw by default
 
 
 def last_of_opposites(raw_options: Iterable[str]) -> tuple[str, ...]:

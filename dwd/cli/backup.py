@@ -104,9 +104,26 @@ def _verify(invocation: Invocation) -> Report:
 
 
 def _restore(invocation: Invocation) -> Report:
+    request = msgspec.convert(invocation.request, commands.BackupRestoreRequest)
+    return (_restore_path if request.path or request.to else _restore_volume)(invocation, request)
+
+
+def _restore_path(invocation: Invocation, request: commands.BackupRestoreRequest) -> Report:
+    from dwd.daemon.recovery.path_restore import restore_path
+    from dwd.operations.backup.io.repository import open_repository
+
+    if not (request.path and request.to):
+        raise Usage("give both --path, the file in the backup, and --to, the directory that receives it")
+    if request.bricks or request.brick or request.protection or request.compression:
+        raise Usage("--path creates no volume; omit --bricks, --brick, --protection and --compression")
+    source = source_of(request)
+    with open_repository(_path(request.target), accepted_signers(request.key, None)) as repository:
+        return restore_path(repository, request, [source] if source else remembered(invocation.data), invocation.show)
+
+
+def _restore_volume(invocation: Invocation, request: commands.BackupRestoreRequest) -> Report:
     from dwd.daemon.recovery.restore import restore
 
-    request = msgspec.convert(invocation.request, commands.BackupRestoreRequest)
     if any(map(is_url, request.brick)):
         raise BadConfig("a backup is restored to directories; afterward, `dwd brick add s3://...` moves it to a bucket")
     options = ServeOptions(

@@ -88,7 +88,8 @@ class _AdminCall(threading.Thread):
 class _SegmentSource:
     """The connection for segments."""
 
-    def __init__(self, connected: socket.socket) -> None:
+    def __init__(self, connected: socket.socket, *, skips_lost: bool) -> None:
+        self._skips_lost = skips_lost
         self._socket = connected
 
     def send(self, request: SourceRequest) -> None:
@@ -99,7 +100,7 @@ class _SegmentSource:
             raise _Disconnected(f"lost the connection to the daemon: {error.strerror}") from error
 
     def read(self, segments: Sequence[SegmentId]) -> Iterator[bytes]:
-        self.send(ReadSegments(tuple(segments)))
+        self.send(ReadSegments(tuple(segments), self._skips_lost))
         for _ in segments:
             yield self._receive(*LENGTH.unpack(self._receive(LENGTH.size)))
 
@@ -160,7 +161,7 @@ def create(
         if "://" in location:
             check_storage_tls(root, endpoint_tls_problem(), BUCKET_REMEDY)
         try:
-            source = _SegmentSource(stack.enter_context(_connect(data)))
+            source = _SegmentSource(stack.enter_context(_connect(data)), skips_lost=not temporary)
             groups = stack.enter_context(closing(_group_cuts(data, root, source, offered)))
             checkpoint = Checkpoint(
                 identity, root, index, created_ns, source.read, key_of(identity.volume), own_key, call_daemon, groups
@@ -171,7 +172,8 @@ def create(
                 raise
             return outcome
         with suppress(_Disconnected):  # the backup is complete even if the daemon cannot record it
-            source.send(Finish(key.public_key().public_bytes_raw(), report, temporary))
+            without_paths = msgspec.structs.replace(report, damaged_files=())  # they may exceed a request
+            source.send(Finish(key.public_key().public_bytes_raw(), without_paths, temporary))
         outcome = call.wait_ended()
         warnings = outcome.warnings if isinstance(outcome, BackupCreateReport) else report.warnings
         return msgspec.structs.replace(report, warnings=warnings)  # an older daemon drops the fields that it lacks

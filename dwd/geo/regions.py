@@ -45,6 +45,7 @@ from dwd.statemachine.geo.conflict_names import has_portable_names
 from dwd.statemachine.geo.realms import shown
 from dwd.statemachine.geo.reconfiguration import for_joiner
 from dwd.statemachine.geo.regions import combined_features, founder_id, has_own_history, next_region
+from dwd.statemachine.namespace import trash
 from dwd.statemachine.schema import group_version, keys, region_rows
 from dwd.statemachine.schema.records import RegionRecord
 from dwd.statemachine.schema.region_commands import (
@@ -361,6 +362,8 @@ class Regions:
                 "would replace: move them elsewhere first, or create the token here and join from the other "
                 "volume"
             )
+        if any(trash.first_keys(state)):
+            raise RegionRefused("this volume has files in its trash: run `dwd trash empty`, and try again")
         while (left := state.volume.inodes) > 1:
             if not await _poll_until(partial(_has_fewer, state, left), _REAP_WAIT_S):
                 raise RegionRefused(f"{left - 1} removed files are still open on a mount: close them and try again")

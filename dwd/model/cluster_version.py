@@ -15,6 +15,7 @@ DIRECTORY_PREFETCH: Final = 5  # TryReadDirectory
 JOINED_EXTENTS: Final = 5  # Relocate joins adjacent extents
 PARTITIONS: Final = 6  # metadata partitions and their groups
 RETURNING_MOUNTS: Final = 7  # suspended sessions, and the replay of changes after a lease was lost
+TRASH: Final = 7  # the trash, and ListSnapshots
 SPACE_GRANTS: Final = 7  # ReserveSpace
 LEAVING_REGIONS: Final = 7  # DissolveRegionGroup, and snapshots and partitions in a volume that was a region
 ASSEMBLED_FILES: Final = 7  # MakeUnmetered and ReplaceOnCredit
@@ -55,6 +56,8 @@ _FEATURES: Final = {
     RETURNING_MOUNTS: (
         "mounts that resume after a long outage",
         "space grants",
+        "the trash",
+        ".snapshots directories",
         "more than 64 nodes",
         "scoped tokens",
         "audited mounts",

@@ -1,7 +1,7 @@
 """The inode: a file's attributes, as kept in the state store and presented by the mount."""
 
 import stat
-from typing import Final
+from typing import Final, Literal
 
 import msgspec
 
@@ -96,3 +96,10 @@ def without_privileges(mode: int) -> int:
     if mode & stat.S_IXGRP:
         mode &= ~stat.S_ISGID
     return mode
+
+
+def type_name(mode: int) -> Literal["file", "directory", "symlink", "special"]:
+    """Return the type of a file as reports name it."""
+    if stat.S_ISREG(mode):
+        return "file"
+    return "directory" if stat.S_ISDIR(mode) else "symlink" if stat.S_ISLNK(mode) else "special"

@@ -8,6 +8,7 @@ GIB: Final = 1 << 30
 TIB: Final = 1 << 40
 
 NS_PER_S: Final = 1_000_000_000
+DAY_S: Final = 86_400
 
 
 def div_ceil(dividend: int, divisor: int) -> int:

@@ -77,7 +77,7 @@ class MetricsCollector:
         volume, space = self.status_service.metadata.state.volume, self.status_service.space.space()
         if not self.status_service.register.bricks.is_presuming:  # alert rules are evaluated without waking the node
             yield _scalar(m.VOLUME_SIZE, self.status_service.space.total())
-            yield _scalar(m.VOLUME_AVAILABLE, space.available)
+            yield _scalar(m.VOLUME_AVAILABLE, self.status_service.space.free())
         yield _scalar(m.VOLUME_USED, self.status_service.space.used())
         yield _scalar(m.VOLUME_STORED, volume.stored_bytes)
         yield _scalar(m.VOLUME_INLINE, volume.inline_bytes)

@@ -2,6 +2,8 @@
 
 from collections.abc import Iterator
 
+import attrs
+
 from dwd.cluster.ca_rotation import CaRotator
 from dwd.geo.lag_report import RegionLag
 from dwd.monitoring.history import History
@@ -24,6 +26,7 @@ def every_symptom(
         yield from shared_disk_symptoms(status_service.register.bricks.spaces())
     if status_service.register.bricks.spaces():  # free space is unknown until the bricks are measured
         space, used = status_service.space.cached_space(), status_service.space.used()
+        space = attrs.evolve(space, available=space.available + status_service.space.trash_bytes())
         yield from space_symptoms(space, used, history.forecast(space.available), METADATA_FLOOR_BYTES)
     if status_service.consensus.leads:
         yield from scrub_symptoms(scrubber.status())

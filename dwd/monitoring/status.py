@@ -299,7 +299,7 @@ class StatusService:
 
     def space_status(self) -> SpaceStatus:
         """Return the volume's capacity and usage at its protection mode."""
-        available, used = self.space.space().available, self.space.used()
+        available, used = self.space.free(), self.space.used()
         return SpaceStatus(total=self.space.total(), available=available, used=used)
 
     def bricks(self, records: Iterable[BrickRecord] | None = None) -> tuple[BrickStatus, ...]:

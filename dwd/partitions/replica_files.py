@@ -66,7 +66,8 @@ class ReplicaFiles:
     async def _data(self, request: wire.ReadSnapshotData) -> wire.Data:
         state = self._metadata.state
         if self._snapshot_reader is None or self._snapshot_reader[0] != request.snapshot:
-            self._snapshot_reader = request.snapshot, self._reader.with_state(snapshot_state(state, request.snapshot))
+            source = snapshot_state(state, request.snapshot) if request.snapshot else state
+            self._snapshot_reader = request.snapshot, self._reader.with_state(source)
         length = min(request.length, SEGMENT_BYTES_MAX)
         try:
             data = await self._snapshot_reader[1].read(request.number, request.offset, length)

@@ -162,6 +162,8 @@ class GroupTotals:
             sum(group_stats.used for group_stats in parts),
             sum(group_stats.inodes for group_stats in parts),
             any(group_stats.has_garbage for group_stats in parts),
+            sum(group_stats.trash_bytes for group_stats in parts),
+            sum(group_stats.trash_inodes for group_stats in parts),
         )
 
     def problems(self) -> Iterator[str]:

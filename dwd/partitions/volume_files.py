@@ -71,6 +71,11 @@ class VolumeFiles:
         """Read at most one segment's length of a file in a snapshot."""
         return (await self.request(number, wire.ReadSnapshotData(snapshot, number, offset, length), wire.Data)).data
 
+    async def sync(self) -> None:
+        """Make the changes so far durable, as the end of any session does."""
+        async with self.session("sync"):
+            pass
+
     @asynccontextmanager
     async def session(self, label: str) -> AsyncIterator["VolumeSession"]:
         """Open a session. Its changes are durable when the block ends normally."""

@@ -53,6 +53,7 @@ from dwd.statemachine.namespace import (
     sessions,
     shared_quotas,
     snapshots,
+    trash,
     tree,
 )
 from dwd.statemachine.schema import commands, merge_rows, region_commands
@@ -153,6 +154,8 @@ def apply(state: State, index: LogIndex, command: Command) -> Outcome:
 def _perform(state: State, command: Command) -> Outcome:
     writes, clock = state.writes, state.volume.clock
     operation = command.operation
+    if type(operation) is commands.UnlinkBy or type(operation) is commands.RemoveDirectoryBy:
+        state.actor, operation = operation.actor, commands.without_actor(operation)
     try:
         if state.partitions.in_use:
             partitions.check_operation(state, operation)
@@ -207,8 +210,8 @@ def _dispatch(state: State, operation: Operation) -> Done:  # noqa: C901, PLR091
             return file_operations.perform(state, operation)
         case commands.Relocate():
             return files.relocate(state, operation)
-        case commands.Reap():
-            return files.reap(state, operation)
+        case commands.Reap() | commands.PurgeTrash():
+            return trash.perform(state, operation)
         case commands.ForgetSegments():
             return files.forget_segments(state, operation)
         case commands.OpenSession():

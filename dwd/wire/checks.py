@@ -74,6 +74,7 @@ from dwd.wire.messages import (
     GetPartitionQuota,
     GetXattr,
     Hello,
+    ListSnapshots,
     ListXattrs,
     Lookup,
     MapShards,
@@ -129,7 +130,13 @@ def check_request(request: Request) -> None:  # noqa: C901, PLR0912, PLR0915 - o
             _check_access(request)
         case Hello():
             _check_hello(request)
-        case Lookup(parent=number) | GetInode(number=number) | GetXattr(number=number) | ListXattrs(number=number):
+        case (
+            Lookup(parent=number)
+            | GetInode(number=number)
+            | GetXattr(number=number)
+            | ListXattrs(number=number)
+            | ListSnapshots(number=number)
+        ):
             _within("inode", number, 0, _NUMBER_MAX)
         case ReadDirectory():
             _within("inode", request.number, 0, _NUMBER_MAX)

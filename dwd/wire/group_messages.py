@@ -145,7 +145,7 @@ class ReadRows(msgspec.Struct, frozen=True, array_like=True, tag=10):
 class ReadSnapshotData(msgspec.Struct, frozen=True, array_like=True, tag=11):
     """Read at most one segment's length of a file in a snapshot. Reply: Data."""
 
-    snapshot: int
+    snapshot: int  # 0: the current files and the trash
     number: InodeNumber
     offset: int
     length: int

@@ -233,6 +233,10 @@ QUOTA_FULL: Final = _code(
     "QUOTA_FULL", Severity.WARNING, "a directory has used 90% or more of its quota",
     "Delete files below it, or raise the limit with `dwd quota set`; `dwd quota ls` shows the usage.",
 )  # fmt: skip
+TRASH_PURGED_EARLY: Final = _code(
+    "TRASH_PURGED_EARLY", Severity.WARNING, "in the last hour, the trash gave up files early because space was short",
+    "Add a brick, or shorten the period with `dwd trash set`. `dwd trash ls` shows what can still be restored.",
+)  # fmt: skip
 SLO_FAST_BURN: Final = _code(
     "SLO_FAST_BURN", Severity.ERROR, "at the current rate, a 30-day error budget lasts less than five days",
     "Fix the cause that `dwd health detail` or `dwd slo report` shows. The finding ends within 30 minutes of recovery.",
@@ -453,7 +457,7 @@ CODES: Final = MappingProxyType(
                 METRICS_UNSERVED,
             ),
             *(GROUP_UNAVAILABLE, GROUP_DEGRADED, PARTITIONS_EXHAUSTED),
-            *(KEYS_DIFFER, ANOMALY, MASS_REWRITE),
+            *(KEYS_DIFFER, ANOMALY, MASS_REWRITE, TRASH_PURGED_EARLY),
             *(SUSPICIOUS_SQL, CATALOG_FAILED),
             *(PARTITION_HOT, BALANCER_FAILING),
             *(ALERTING_FAILING, USERS_NOT_REPLICATED, REGION_LACKS_PROFILE),

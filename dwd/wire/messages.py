@@ -29,6 +29,7 @@ from dwd.statemachine.schema.commands import (
     MakeNodes,
     PutLocks,
     ReclaimLease,
+    RemovalBy,
     RemoveDirectory,
     RemoveXattr,
     Rename,
@@ -55,6 +56,7 @@ Mutation: TypeAlias = (
     | Link
     | Unlink
     | RemoveDirectory
+    | RemovalBy
     | Rename
     | SetAttributes
     | SetXattr
@@ -73,7 +75,9 @@ Mutation: TypeAlias = (
     | ShareDirectory
     | ReserveName
 )
-WriteBack: TypeAlias = MakeNode | Link | Unlink | RemoveDirectory | Rename | SetAttributes | SetXattr | RemoveXattr
+WriteBack: TypeAlias = (
+    MakeNode | Link | Unlink | RemoveDirectory | RemovalBy | Rename | SetAttributes | SetXattr | RemoveXattr
+)
 
 
 class Hello(msgspec.Struct, frozen=True, array_like=True, tag=1):
@@ -170,6 +174,12 @@ class GetXattr(msgspec.Struct, frozen=True, array_like=True, tag=5):
 
 class ListXattrs(msgspec.Struct, frozen=True, array_like=True, tag=6):
     """List the names of an inode's extended attributes. Reply: Names."""
+
+    number: InodeNumber
+
+
+class ListSnapshots(msgspec.Struct, frozen=True, array_like=True, tag=121):
+    """List the snapshots that contain a directory. Reply: SnapshotVersions. Requires version 7."""
 
     number: InodeNumber
 
@@ -448,6 +458,7 @@ Request: TypeAlias = (
     | TryReadDirectory
     | GetXattr
     | ListXattrs
+    | ListSnapshots
     | Read
     | FindData
     | FindOldData
@@ -515,6 +526,7 @@ class Welcome(msgspec.Struct, frozen=True, array_like=True, tag=32):
     has_regions: bool = False  # other regions may receive only a part of a batch
     scope: Scope | None = None  # of the mount's token
     audit: AuditPolicy | None = None  # if set, the mount sends Access; AuditChanged announces another
+    has_trash: bool = False  # removed files are kept, so the mount must store their data; see TrashChanged
 
 
 class Found(msgspec.Struct, frozen=True, array_like=True, tag=33):
@@ -626,6 +638,12 @@ class Names(msgspec.Struct, frozen=True, array_like=True, tag=36):
     """Names of extended attributes."""
 
     names: tuple[bytes, ...]
+
+
+class SnapshotVersions(msgspec.Struct, frozen=True, array_like=True, tag=122):
+    """The name and the id of each snapshot, oldest first, with the directory as it was then."""
+
+    versions: tuple[tuple[str, int, Inode], ...]
 
 
 class Bytes(msgspec.Struct, frozen=True, array_like=True, tag=37):
@@ -760,6 +778,7 @@ Reply: TypeAlias = (
     | SnapshotOpened
     | FenceStatus
     | _QueryReply
+    | SnapshotVersions
     | LockFound
     | PartitionMap
     | Tree
@@ -823,6 +842,12 @@ class VersionRaised(msgspec.Struct, frozen=True, array_like=True, tag=70):
     version: int
 
 
+class TrashChanged(msgspec.Struct, frozen=True, array_like=True, tag=120):
+    """Notice that the trash has been turned on or off."""
+
+    has_trash: bool
+
+
 class LocksAvailable(msgspec.Struct, frozen=True, array_like=True, tag=71):
     """Notice that a waiting lock request on a file should be tried again."""
 
@@ -869,6 +894,7 @@ MountNotification: TypeAlias = (
     | Granted
     | LeasesRecalled
     | VersionRaised
+    | TrashChanged
     | LocksAvailable
     | LocksLost
     | FlushRequested

@@ -282,6 +282,8 @@ SEGMENTS_CONCENTRATED: Final = gauge(
     "dwfs_segments_concentrated", "Segments that would be unreadable if one node or wider failure domain stopped."
 )
 SNAPSHOTS: Final = gauge("dwfs_snapshots", "Snapshots of the volume.")
+TRASH_BYTES: Final = gauge("dwfs_trash_bytes", "File data that only the trash holds. It counts as free space.")
+TRASH_INODES: Final = gauge("dwfs_trash_inodes", "Files and directories in the trash.")
 QUOTA_USED_BYTES: Final = gauge("dwfs_quota_used_bytes", "File data below a directory with a quota.", _PATH)
 QUOTA_LIMIT_BYTES: Final = gauge("dwfs_quota_limit_bytes", "Byte limit of a quota, if it has one.", _PATH)
 QUOTA_USED_INODES: Final = gauge("dwfs_quota_used_inodes", "Inodes below a directory with a quota.", _PATH)
@@ -457,7 +459,7 @@ NODE_METRICS: Final = (
     *(ALERTS, ALERT_NOTICES, ALERT_FAILING),
     *(INPUT_REJECTED, USERS, REMOTE_MOUNTS, GATEWAYS),
     *(REGIONS_WITHOUT_USERS, PROFILE_MISMATCHES),
-    *(JOB_OK, JOB_SUCCEEDED, SNAPSHOTS, BACKUP_CREATED, SUSPENDED, DRILL_RPO, DRILL_RTO),
+    *(JOB_OK, JOB_SUCCEEDED, SNAPSHOTS, TRASH_BYTES, TRASH_INODES, BACKUP_CREATED, SUSPENDED, DRILL_RPO, DRILL_RTO),
     *(CVE_VULNERABILITIES, CVE_SCAN_OK, CVE_SCANNED, CVE_DATA_MODIFIED),
     *(SECURITY_FAILED, SECURITY_ERRORS, SECURITY_OK, SECURITY_AUDITED),
     *(RECOVERY_RETAINED, RECOVERY_RELEASED),

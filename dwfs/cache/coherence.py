@@ -12,6 +12,7 @@ class Coherence:
         self.leases = leases
         self.exclusive = False
         self.version = BASELINE  # the cluster version
+        self.has_trash = False
         self._period = 0
 
     @property

@@ -25,7 +25,7 @@ from dwd.model.partition_ids import inode_in, partition_of
 from dwd.model.protection import Protection
 from dwd.model.region import RealmId
 from dwd.model.units import KIB
-from dwd.statemachine.schema.commands import Link, MakeNode, Rename, SetAttributes, SetXattr, Unlink
+from dwd.statemachine.schema.commands import Link, MakeNode, Rename, SetAttributes, SetXattr, Unlink, UnlinkBy
 from dwd.wire.messages import WriteBack
 from dwfs.cache.changes import Change
 from dwfs.cache.combining import Step
@@ -323,7 +323,9 @@ class Journal:
 
 def may_discard_data(operation: object) -> bool:
     """Return whether a change can remove the original of a copy. It must then follow the copies in all partitions."""
-    return type(operation) in {Unlink, Rename} or (type(operation) is SetAttributes and operation.size is not None)
+    return type(operation) in {Unlink, UnlinkBy, Rename} or (
+        type(operation) is SetAttributes and operation.size is not None
+    )
 
 
 def _timing(running: _RunningBatch) -> tuple[float, float]:

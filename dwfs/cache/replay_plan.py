@@ -161,7 +161,9 @@ class _Simulation:
         if not (self.has_omitted and change.done.orphans):
             return False
         subject = change.done.inodes[0]
-        may_be_original = type(change.operation) is Unlink and subject.size > 0 and subject.number not in self.created
+        may_be_original = (
+            isinstance(change.operation, Unlink) and subject.size > 0 and subject.number not in self.created
+        )
         return self.omissions.keeps_removed or may_be_original
 
     def _links_deleted_file(self, found: Found, change: Change) -> bool:

@@ -209,6 +209,11 @@ class SpeculativeState(State):
         """Return None: policies are not cached."""
         return None
 
+    @property
+    def trash_period_s(self) -> int:
+        """Zero: the daemon keeps the trash."""
+        return 0
+
     # Writes by apply()
 
     def put_volume(self) -> None:
@@ -235,7 +240,7 @@ class SpeculativeState(State):
         self.writes += 1
         self._new_xattrs[number, name] = value
 
-    def put_orphan(self, number: InodeNumber) -> None:
+    def put_orphan(self, number: InodeNumber, expires: int = 0) -> None:
         """Count the write only: `References` tracks orphans."""
         self.writes += 1
 

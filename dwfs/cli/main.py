@@ -84,7 +84,8 @@ apply to this mount only), timeout=SECONDS (how long to wait for an unresponsive
 fsname=NAME, cache_memory=SIZE, cache_dir=DIR, cache_size=SIZE (as above), snapshot=NAME (mount a snapshot, read-only),
 nocreate (fail if the volume does not exist), noautostart (never start the daemon), dev, suid, exec, nodev, nosuid,
 noexec, nosymfollow, lazytime, subdir=PATH (mount a directory of the volume), token_file=FILE, balance=POLICY,
-weights=N:N (as above), require_fips (fail unless the cryptographic libraries are in FIPS mode)
+weights=N:N (as above), require_fips (fail unless the cryptographic libraries are in FIPS mode), nosnapdir (no
+hidden .snapshots directories)
 """
 
 

@@ -60,6 +60,7 @@ from dwd.wire.messages import (
     SpaceChanged,
     Store,
     Stored,
+    TrashChanged,
     VersionRaised,
     Welcome,
     decode_reply,
@@ -92,6 +93,7 @@ _PUSHES: Final = (
     PartitionsChanged,
     SpaceChanged,
     AuditChanged,
+    TrashChanged,
 )
 
 NamespaceOperation: TypeAlias = Mutation

@@ -19,6 +19,7 @@ from dwfs.cache.speculative_apply import SpeculativeState
 from dwfs.client.client import Client
 from dwfs.client.waits import WaitRegistry
 from dwfs.config import MountOptions
+from dwfs.engine.actors import Actors
 from dwfs.engine.allocation import Allocation
 from dwfs.engine.appends import Appender
 from dwfs.engine.auditor import Auditor
@@ -96,6 +97,7 @@ class Engine:
             disk=self.disk,
             drop_pages=listener.drop_pages,
         )
+        self.actors = Actors(self.coherence)
         self.upload_areas = UploadAreas(client, self.namespace)
         self._add_journal_services(client, options)
         listener.introduce(
@@ -173,7 +175,7 @@ class Engine:
         self.disk = DiskCache(client, self.flusher.on_disk, options.cache_size)
         self.warmer = Warmer(client, self.inodes, dirty, self.flusher, self.disk)
         self.direct = DirectReads(**common, handles=handles)
-        self.orphans = Orphans(client, self.coherence, self.references, dirty, self.inodes, self.flusher.blocks)
+        self.orphans = Orphans(client, self.coherence, self.references, dirty, self.inodes, self.flusher)
         self.feeder = PageCacheFiller(**common, dirty=dirty, handles=handles, disk=self.disk, feed_pages=store_pages)
         self.pages = PageCache(**common, handles=handles, drop_pages=self.listener.drop_pages, store_pages=store_pages)
         self._writeback = MetadataWriteback(

@@ -177,7 +177,7 @@ class Flusher:
         """Flush the current dirty data of several files in shared batches. Raises as `flush_file` does."""
         files = [file for file in map(self._dirty.hold, numbers) if file is not None]
         try:
-            with self._waits.bounded("timed out flushing the files of a directory quota"):
+            with self._waits.bounded("timed out flushing files"):
                 self._journal.seal_all()
                 for inflight in self._dirty.plan_files(files):
                     self._start(partial(self._send, durable=False), inflight)

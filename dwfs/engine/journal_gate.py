@@ -25,6 +25,7 @@ _INODE_READS: Final = (
     wire.Read,
     wire.GetXattr,
     wire.ListXattrs,
+    wire.ListSnapshots,
     wire.FindData,
     wire.GetLock,
     wire.MapShards,

@@ -34,6 +34,7 @@ from dwd.wire.messages import (
     Recall,
     Recalled,
     SpaceChanged,
+    TrashChanged,
     VersionRaised,
     Welcome,
 )
@@ -107,7 +108,7 @@ class Listener:
     def welcomed(self, welcome: Welcome) -> None:
         """Handle a new connection. Other mounts may have changed anything while disconnected."""
         _, orphans, flusher, _, writeback, leasing, locks, *_ = self._require_components()
-        self.coherence.version = welcome.version
+        self.coherence.version, self.coherence.has_trash = welcome.version, welcome.has_trash
         writeback.welcomed(welcome)
         writeback.forget()
         self._connections += 1
@@ -141,6 +142,8 @@ class Listener:
                 self._require_components()[6].verify()
                 grant = self._require_components()[2].grant
                 grant.update(grant.available)
+            case TrashChanged(has_trash=has_trash):
+                self.coherence.has_trash = has_trash
             case SpaceChanged(available=available):
                 self._require_components()[2].grant.update(available)
             case LocksAvailable(number=number):

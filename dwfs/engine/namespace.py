@@ -20,11 +20,13 @@ from dwd.statemachine.schema.commands import (
     Link,
     MakeNode,
     RemoveDirectory,
+    RemoveDirectoryBy,
     RemoveXattr,
     Rename,
     SetAttributes,
     SetXattr,
     Unlink,
+    UnlinkBy,
 )
 from dwd.statemachine.schema.file_commands import ReplaceEntry
 from dwd.statemachine.schema.outcomes import Done
@@ -190,16 +192,16 @@ class Namespace:
             self._torn.pop(change.number, None)
         return await self._files.shown(await self._inodes.current(changed, counters))
 
-    async def unlink(self, parent: InodeNumber, name: bytes) -> None:
-        """Remove a directory entry that is not a directory."""
+    async def unlink(self, parent: InodeNumber, name: bytes, actor: int = 0) -> None:
+        """Remove a directory entry that is not a directory. The trash restores the removals of an actor together."""
         _check_name(name)
-        await self._mutate(Unlink(parent, name))
+        await self._mutate(UnlinkBy(parent, name, actor) if actor else Unlink(parent, name))
         self._removed(parent, name)
 
-    async def remove_directory(self, parent: InodeNumber, name: bytes) -> None:
+    async def remove_directory(self, parent: InodeNumber, name: bytes, actor: int = 0) -> None:
         """Remove an empty directory."""
         _check_name(name)
-        await self._mutate(RemoveDirectory(parent, name))
+        await self._mutate(RemoveDirectoryBy(parent, name, actor) if actor else RemoveDirectory(parent, name))
         self._removed(parent, name, is_directory=True)
 
     async def link(self, number: InodeNumber, parent: InodeNumber, name: bytes) -> Inode:

@@ -13,11 +13,11 @@ from dwd.model.inode import Inode
 from dwd.model.partition_ids import partition_of
 from dwd.system.runtime.background import Attempt, run_loop
 from dwd.wire.messages import Release
-from dwfs.cache.blocks import BlockCache
 from dwfs.cache.coherence import Coherence
 from dwfs.cache.dirty import WriteBuffer
 from dwfs.cache.references import References
 from dwfs.client.client import Client
+from dwfs.engine.flusher import Flusher
 from dwfs.engine.inodes import Inodes
 
 _PAUSE_S: Final = 0.05  # batching delay; removing a tree creates many orphans at once
@@ -36,14 +36,14 @@ class Orphans:
         references: References,
         dirty: WriteBuffer,
         inodes: Inodes,
-        blocks: BlockCache,
+        flusher: Flusher,
     ) -> None:
         self._client = client
         self._coherence = coherence
         self._references = references
         self._dirty = dirty
         self._inodes = inodes
-        self._blocks = blocks
+        self._flusher, self._blocks = flusher, flusher.blocks
         self._wake = trio.Event()
         self._to_disown: deque[tuple[float, Sequence[InodeNumber]]] = deque()  # with the time at which to do so
 
@@ -112,7 +112,9 @@ class Orphans:
         self._wake_if_releasable()
 
     def _discard_dirty_data(self, number: InodeNumber) -> None:
-        """Discard an orphan's dirty data, unless a lease deferred it and another mount may have the file open."""
+        """Discard an orphan's dirty data, unless the trash needs it, or a lease deferred it and it may be open."""
+        if self._coherence.has_trash:
+            return
         file, coherence = self._dirty.get(number), self._coherence
         if file is not None and (not file.lease or coherence.exclusive or coherence.leases.is_unseen(number)):
             self._dirty.forget(number)
@@ -124,6 +126,8 @@ class Orphans:
     async def _release(self, numbers: tuple[InodeNumber, ...]) -> None:
         while numbers:
             with Attempt("orphan-release"):
+                if self._coherence.has_trash and any(self._dirty.get(number) is not None for number in numbers):
+                    await self._flusher.flush_files(numbers)
                 await self._client.call(Release(numbers))
                 return
             await trio.sleep(_RETRY_S)

@@ -27,14 +27,14 @@ class UploadAreas:
     _client: Client
     _namespace: Namespace
 
-    async def remove_directory(self, parent: InodeNumber, name: bytes) -> None:
+    async def remove_directory(self, parent: InodeNumber, name: bytes, actor: int = 0) -> None:
         """Remove a directory that has no entry except an upload area. As DeleteBucket does, this aborts the uploads."""
         try:
-            await self._namespace.remove_directory(parent, name)
+            await self._namespace.remove_directory(parent, name, actor)
         except NamespaceRefusal as refusal:
             if refusal.number != errno.ENOTEMPTY or not await self._may_be_empty(parent, name):
                 raise
-            await self._namespace.remove_directory(parent, name)
+            await self._namespace.remove_directory(parent, name, actor)
 
     async def _may_be_empty(self, parent: InodeNumber, name: bytes) -> bool:
         try:

@@ -13,15 +13,16 @@ from dwfs.cache.kernel_names import FIRST_ALIAS
 from dwfs.client.fd_poller import REQUESTS
 from dwfs.engine.assembly import Engine
 from dwfs.engine.metrics import INODES, METERS
+from dwfs.engine.snapshot_files import DIRECTORY_NAME
+from dwfs.fuse.entries import LISTED_BYTES, PREFERRED_BYTES
 from dwfs.fuse.node_ids import NodeIds
-from dwfs.fuse.operations import LISTED_BYTES, PREFERRED_BYTES
 
 # The timeouts of the name and of the attributes, then the fields of `struct stat`. A missing name has only the first.
 CachedReply: TypeAlias = tuple[float | int, ...]
 
 _LOOKUPS: Final = METERS["lookup"]
 _GETATTRS: Final = METERS["getattr"]
-_DOTS: Final = frozenset({b".", b".."})
+_SPECIAL_NAMES: Final = frozenset({b".", b"..", DIRECTORY_NAME})
 
 
 class CachedReplies:
@@ -40,7 +41,7 @@ class CachedReplies:
 
     def lookup(self, parent: InodeNumber, name: bytes, thread: int) -> CachedReply | None:
         """Answer a lookup."""
-        if not (_LOOKUPS.left and REQUESTS.plain_s) or name in _DOTS or len(name) > NAME_BYTES_MAX:
+        if not (_LOOKUPS.left and REQUESTS.plain_s) or name in _SPECIAL_NAMES or len(name) > NAME_BYTES_MAX:
             return None
         if parent == ROOT:
             parent = self._engine.root

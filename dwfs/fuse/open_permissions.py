@@ -33,12 +33,20 @@ def check_open(inode: Inode, acl: Acl | None, directory: Inode, flags: int, call
     if _is_protected(inode, directory, caller.uid):
         raise NamespaceRefusal(errno.EACCES)
     wanted = _WANTED.get(flags & os.O_ACCMODE, os.R_OK | os.W_OK) | (os.W_OK if flags & os.O_TRUNC else 0)
-    groups = {caller.gid, *supplementary_groups(caller.pid)}
-    is_privileged = overrides_permissions(caller.pid) if caller.pid else caller.uid == 0
-    if not (is_privileged or permits(inode, acl, caller.uid, groups.__contains__, wanted)):
+    if not may_access(inode, acl, wanted, caller):
         raise NamespaceRefusal(errno.EACCES)
-    if flags & os.O_NOATIME and not (is_privileged or caller.uid == inode.uid):
+    if flags & os.O_NOATIME and not (_is_privileged(caller) or caller.uid == inode.uid):
         raise NamespaceRefusal(errno.EPERM)
+
+
+def may_access(inode: Inode, acl: Acl | None, wanted: int, caller: pyfuse3.RequestContext) -> bool:
+    """Return whether a caller has some permission bits."""
+    groups = {caller.gid, *supplementary_groups(caller.pid)}
+    return permits(inode, acl, caller.uid, groups.__contains__, wanted) or _is_privileged(caller)
+
+
+def _is_privileged(caller: pyfuse3.RequestContext) -> bool:
+    return overrides_permissions(caller.pid) if caller.pid else caller.uid == 0
 
 
 def _is_protected(inode: Inode, directory: Inode, uid: int) -> bool:

@@ -32,17 +32,18 @@ from dwfs.client.fd_poller import REQUESTS
 from dwfs.engine.assembly import Engine
 from dwfs.engine.kernel_cache import Listing
 from dwfs.engine.metrics import Traffic
+from dwfs.engine.snapshot_files import DIRECTORY_NAME
 from dwfs.fuse import _shim
+from dwfs.fuse.entries import LISTED_BYTES, PREFERRED_BYTES, entry_of, fill_entry, new_entry
 from dwfs.fuse.errno_map import fuse_handler
 from dwfs.fuse.node_ids import NodeIds
 from dwfs.fuse.open_permissions import check_open
+from dwfs.fuse.snapshot_operations import FIRST_SNAPSHOT_HANDLE, FIRST_SNAPSHOT_NODE, SnapshotOperations
 from dwfs.fuse.squashed_user import SquashedUser
 from dwfs.fuse.system_calls import is_creating
 
 _BLOCK_BYTES: Final = 4 * KIB  # block size reported by statfs
 _FIELDS: Final = attrgetter(*(f"update_{name}" for name in ("mode", "uid", "gid", "size", "atime", "mtime")))
-PREFERRED_BYTES: Final = 512 * KIB  # st_blksize of a file: what cp reads and writes at a time
-LISTED_BYTES: Final = 4 * KIB  # st_blksize of a directory: see _entry
 _ALL_PERMISSIONS: Final = 0o777  # the mode of a symbolic link, and the only bits that a umask clears
 _RENAME_WHITEOUT: Final = 4  # renameat2(2) flag that pyfuse3 does not define
 _RENAME_FLAGS: Final = pyfuse3.RENAME_EXCHANGE | pyfuse3.RENAME_NOREPLACE | _RENAME_WHITEOUT
@@ -58,8 +59,9 @@ class Operations(pyfuse3.Operations):
     enable_writeback_cache = False
     enable_acl = True
 
-    def __init__(self, engine: Engine, nodes: NodeIds) -> None:
+    def __init__(self, engine: Engine, nodes: NodeIds, snapshots: SnapshotOperations) -> None:
         super().__init__()
+        self._snapshots = snapshots
         self._engine = engine
         self._namespace = engine.namespace
         self._files = engine.files
@@ -91,6 +93,8 @@ class Operations(pyfuse3.Operations):
         self, parent_inode: pyfuse3.InodeT, name: pyfuse3.FileNameT, ctx: pyfuse3.RequestContext
     ) -> pyfuse3.EntryAttributes:
         """Look up a name. A missing name is cached as a negative entry, with inode number 0."""
+        if parent_inode >= FIRST_SNAPSHOT_NODE:
+            return await self._snapshots.lookup(parent_inode, name, ctx)
         if parent_inode == ROOT and name == b"..":
             name = b"."
         parent, renames, began = self._number(parent_inode), self._renames, REQUESTS.last
@@ -103,7 +107,8 @@ class Operations(pyfuse3.Operations):
         if inode is None:
             if not self._coherence.exclusive:
                 self._nodes.missed(self._name(parent_inode, name), ctx.pid)
-            return self._absent(parent, name, ctx)
+            is_virtual = name == DIRECTORY_NAME
+            return await self._snapshots.enter(parent, ctx) if is_virtual else self._absent(parent, name, ctx)
         if (inode.is_directory or not self._coherence.exclusive) and name not in {b".", b".."}:
             kernel_name = self._name(parent_inode, name)
             if not self._nodes.found(kernel_name, inode, ctx.pid, began):
@@ -117,7 +122,7 @@ class Operations(pyfuse3.Operations):
 
     async def _displaced(self, name: Name, inode: Inode, thread: int, began: float) -> pyfuse3.EntryAttributes:
         """Answer the lookup of an inode that the kernel may hold under another name."""
-        entry = _pack(inode, 0.0, 0.0)
+        entry = entry_of(inode, 0.0, 0.0)
         try:
             # pyfuse3 has one field for the node id and st_ino; stat(2) gets the latter from the GETATTR that follows
             entry.st_ino = pyfuse3.InodeT(await self._nodes.choose(name, inode, thread, began))
@@ -128,6 +133,8 @@ class Operations(pyfuse3.Operations):
 
     async def forget(self, inode_list: Sequence[tuple[pyfuse3.InodeT, int]]) -> None:
         """Drop the kernel's references to inodes."""
+        if self._snapshots.has_nodes:
+            inode_list = self._snapshots.forget(inode_list)
         root = self._engine.root
         numbers = [self._number(node) for node, _ in inode_list] if self._auditor.is_active else ()
         counts = ((root if node == ROOT else node, count) for node, count in inode_list)
@@ -137,13 +144,15 @@ class Operations(pyfuse3.Operations):
     @fuse_handler
     async def getattr(self, inode: pyfuse3.InodeT, ctx: pyfuse3.RequestContext) -> pyfuse3.EntryAttributes:
         """Return an inode's attributes."""
+        if inode >= FIRST_SNAPSHOT_NODE:
+            return self._snapshots.getattr(inode)
         if inode >= FIRST_ALIAS or inode in self._unsettled:
             self._nodes.used(inode, ctx.pid)
         number = self._number(inode)
         if self._shared.is_contended(number) and await is_creating(ctx.pid):
-            return _pack(await self._shared.for_access(number), 0.0, 0.0)
+            return entry_of(await self._shared.for_access(number), 0.0, 0.0)
         attributes = await self._namespace.attributes(number, ctx.pid)
-        return _pack(attributes, 0.0, 0.0) if inode in self._unsettled else self._attributes(attributes, ctx)
+        return entry_of(attributes, 0.0, 0.0) if inode in self._unsettled else self._attributes(attributes, ctx)
 
     @fuse_handler
     async def setattr(
@@ -185,6 +194,8 @@ class Operations(pyfuse3.Operations):
     @fuse_handler
     async def readlink(self, inode: pyfuse3.InodeT, ctx: pyfuse3.RequestContext) -> pyfuse3.FileNameT:
         """Return the target of a symbolic link."""
+        if inode >= FIRST_SNAPSHOT_NODE:
+            return self._snapshots.file(inode).inode.target
         return await self._namespace.target(self._number(inode))
 
     @fuse_handler
@@ -248,7 +259,7 @@ class Operations(pyfuse3.Operations):
             self._lost.check_thread(ctx.pid)
         if self._auditor.is_active:
             await self._auditor.announce(Action.REMOVE, ctx, self._number(parent_inode), name)
-        await self._namespace.unlink(self._number(parent_inode), name)
+        await self._namespace.unlink(self._number(parent_inode), name, self._engine.actors.of_thread(ctx.pid))
         if self._auditor.is_active:
             self._auditor.links.remove((self._number(parent_inode), name))
         if not self._coherence.exclusive:
@@ -261,7 +272,8 @@ class Operations(pyfuse3.Operations):
             self._lost.check_thread(ctx.pid)
         if self._auditor.is_active:
             await self._auditor.announce(Action.REMOVE, ctx, self._number(parent_inode), name)
-        await self._engine.upload_areas.remove_directory(self._number(parent_inode), name)
+        actor = self._engine.actors.of_thread(ctx.pid)
+        await self._engine.upload_areas.remove_directory(self._number(parent_inode), name, actor)
         if not self._coherence.exclusive:
             self._nodes.removed(self._name(parent_inode, name))
 
@@ -364,7 +376,7 @@ class Operations(pyfuse3.Operations):
             await self.squashed.check_open(inode.number, flags)
         until = await self._auditor.open(ctx, inode.number, flags) if self._auditor.is_active else 0.0
         fh = await self._open(inode.number, flags, ctx)
-        entry = _pack(inode, 0.0, 0.0)
+        entry = entry_of(inode, 0.0, 0.0)
         if flags & os.O_TRUNC:
             entry.st_size = 0
         return self._file_info(fh, ctx, until), entry
@@ -372,6 +384,8 @@ class Operations(pyfuse3.Operations):
     @fuse_handler
     async def open(self, inode: pyfuse3.InodeT, flags: pyfuse3.FlagT, ctx: pyfuse3.RequestContext) -> pyfuse3.FileInfo:
         """Open a file. An alias would have a page cache of its own, so the kernel must look the file up again."""
+        if inode >= FIRST_SNAPSHOT_NODE:
+            return pyfuse3.FileInfo(await self._snapshots.open(inode, flags, ctx), keep_cache=False)
         if inode >= FIRST_ALIAS:
             self._nodes.used(inode, ctx.pid)
             raise NamespaceRefusal(errno.ESTALE, "another mount has renamed the file")
@@ -389,6 +403,8 @@ class Operations(pyfuse3.Operations):
     @fuse_handler
     async def read(self, fh: pyfuse3.FileHandleT, off: int, size: int) -> bytes:
         """Read file data. pyfuse3 accepts any buffer, despite its type stubs."""
+        if fh >= FIRST_SNAPSHOT_HANDLE:
+            return cast("bytes", await self._snapshots.read(fh, off, size))
         if self._auditor.is_active:
             await self._auditor.use(fh)
         data = await self._files.read(fh, off, size)
@@ -408,6 +424,8 @@ class Operations(pyfuse3.Operations):
     @fuse_handler
     async def flush(self, fh: pyfuse3.FileHandleT) -> None:
         """Handle the close of a file descriptor. Its process's POSIX locks end even if the flush fails."""
+        if fh >= FIRST_SNAPSHOT_HANDLE:
+            return
         if not self._locks.is_involved(fh):
             await self._files.flush(fh, _shim.closer())
             return
@@ -420,10 +438,14 @@ class Operations(pyfuse3.Operations):
     @fuse_handler
     async def fsync(self, fh: pyfuse3.FileHandleT, datasync: bool) -> None:  # noqa: FBT001  pyfuse3's signature
         """Make a file durable."""
-        await self._files.fsync(fh)
+        if fh < FIRST_SNAPSHOT_HANDLE:
+            await self._files.fsync(fh)
 
     async def release(self, fh: pyfuse3.FileHandleT) -> None:
         """Release a file handle. Like forget, it is not metered: it cannot fail or block, and no caller waits."""
+        if fh >= FIRST_SNAPSHOT_HANDLE:
+            self._snapshots.release(fh)
+            return
         if self._locks.is_involved(fh):
             self._locks.handle_closed(fh)
         self._files.release(fh)
@@ -431,6 +453,8 @@ class Operations(pyfuse3.Operations):
     @fuse_handler
     async def opendir(self, inode: pyfuse3.InodeT, ctx: pyfuse3.RequestContext) -> pyfuse3.FileHandleT:
         """Open a directory. It is audited at its first read, because many programs open it only to resolve paths."""
+        if inode >= FIRST_SNAPSHOT_NODE:
+            return await self._snapshots.open(inode, os.O_RDONLY, ctx)
         fh = self._directories.open(self._number(inode), ctx.pid)
         self._engine.handles.directory(fh).uid = ctx.uid
         if inode >= FIRST_ALIAS:
@@ -440,10 +464,13 @@ class Operations(pyfuse3.Operations):
     @fuse_handler
     async def readdir(self, fh: pyfuse3.FileHandleT, start_id: int, token: pyfuse3.ReaddirToken) -> None:
         """Reply with as many entries, including attributes, as fit."""
+        if fh >= FIRST_SNAPSHOT_HANDLE:
+            await self._snapshots.readdir(fh, start_id, token)
+            return
         kernel, thread, parent = self._kernel, _shim.thread(), self._engine.handles.directory(fh).number
         if self._auditor.is_active:
             await self._auditor.use(fh)
-        directory, other = _entry(LISTED_BYTES), _entry(PREFERRED_BYTES)  # pyfuse3 copies them
+        directory, other = new_entry(LISTED_BYTES), new_entry(PREFERRED_BYTES)  # pyfuse3 copies them
         node, listed = self._alias_handles.get(fh, parent), self._nodes.listed
         listing: Listing | None = None
         kernel.reading(thread)
@@ -451,7 +478,7 @@ class Operations(pyfuse3.Operations):
         def take(name: bytes, inode: Inode, cookie: int) -> bool:
             nonlocal listing
             entry = directory if stat.S_ISDIR(inode.mode) else other
-            _fill(entry, inode)
+            fill_entry(entry, inode)
             if cookie > DOT_DOT_COOKIE:  # the kernel does not cache "." and ".."
                 listing, number = listing or kernel.listing(parent, thread), inode.number
                 if (entry is other or listed((node, name), number)) and (
@@ -474,13 +501,17 @@ class Operations(pyfuse3.Operations):
     @fuse_handler
     async def releasedir(self, fh: pyfuse3.FileHandleT) -> None:
         """Close a directory."""
+        if fh >= FIRST_SNAPSHOT_HANDLE:
+            self._snapshots.release(fh)
+            return
         self._alias_handles.pop(fh, None)
         self._orphans.closed(self._directories.close(fh))
 
     @fuse_handler
     async def fsyncdir(self, fh: pyfuse3.FileHandleT, datasync: bool) -> None:  # noqa: FBT001  pyfuse3's signature
         """Make a directory's entries durable."""
-        await self._directories.sync(fh)
+        if fh < FIRST_SNAPSHOT_HANDLE:
+            await self._directories.sync(fh)
 
     @fuse_handler
     async def syncfs(self) -> None:
@@ -490,7 +521,8 @@ class Operations(pyfuse3.Operations):
     @fuse_handler
     async def statfs(self, ctx: pyfuse3.RequestContext) -> pyfuse3.StatvfsData:
         """Return capacity, free space and inode counts: those of the quota, where one limits them."""
-        quota = await self._quotas.usage(self._number(_shim.statfs_inode() or ROOT))
+        node = _shim.statfs_inode() or ROOT
+        quota = await self._quotas.usage(self._number(ROOT if node >= FIRST_SNAPSHOT_NODE else node))
         space = await self._namespace.space()
         free_blocks = space.available // _BLOCK_BYTES
         data = pyfuse3.StatvfsData()
@@ -512,6 +544,8 @@ class Operations(pyfuse3.Operations):
     @fuse_handler
     async def getxattr(self, inode: pyfuse3.InodeT, name: pyfuse3.XAttrNameT, ctx: pyfuse3.RequestContext) -> bytes:
         """Return the value of an extended attribute."""
+        if inode >= FIRST_SNAPSHOT_NODE:
+            return await self._snapshots.getxattr(inode, name, ctx)
         if name.startswith(FENCE_ATTRIBUTE):
             directory = await self._engine.inodes.get(self._number(inode))
             return await self._engine.fences.control(directory, name.removeprefix(FENCE_ATTRIBUTE), ctx.uid)
@@ -531,6 +565,8 @@ class Operations(pyfuse3.Operations):
     @fuse_handler
     async def listxattr(self, inode: pyfuse3.InodeT, ctx: pyfuse3.RequestContext) -> Sequence[pyfuse3.XAttrNameT]:
         """Return the names of an inode's extended attributes."""
+        if inode >= FIRST_SNAPSHOT_NODE:
+            return await self._snapshots.listxattr(inode, ctx)
         return await self._namespace.xattrs(self._number(inode), privileged=ctx.uid == 0)
 
     @fuse_handler
@@ -564,6 +600,8 @@ class Operations(pyfuse3.Operations):
     def _number(self, node: int) -> InodeNumber:
         """Return the inode for a node id. The kernel's id of the mount's root is always 1."""
         if node >= FIRST_ALIAS:
+            if node >= FIRST_SNAPSHOT_NODE:  # only a change gets this far
+                raise NamespaceRefusal(errno.EROFS)
             return self._nodes.number(node)
         return self._engine.root if node == ROOT else cast("InodeNumber", node)
 
@@ -571,14 +609,14 @@ class Operations(pyfuse3.Operations):
         return self._engine.root if parent_node == ROOT else parent_node, name
 
     def _attributes(self, inode: Inode, ctx: pyfuse3.RequestContext) -> pyfuse3.EntryAttributes:
-        return _pack(inode, 0.0, self._kernel.attributes(inode, ctx.pid))
+        return entry_of(inode, 0.0, self._kernel.attributes(inode, ctx.pid))
 
     def _named(
         self, parent: InodeNumber, name: bytes, inode: Inode, ctx: pyfuse3.RequestContext
     ) -> pyfuse3.EntryAttributes:
         if self._auditor.is_active:
             self._auditor.links.add(inode.number, None if name in {b".", b".."} else (parent, name))
-        return _pack(inode, *self._kernel.entry(parent, name, inode, ctx.pid))
+        return entry_of(inode, *self._kernel.entry(parent, name, inode, ctx.pid))
 
     def _absent(self, parent: InodeNumber, name: bytes, ctx: pyfuse3.RequestContext) -> pyfuse3.EntryAttributes:
         lifetime = self._kernel.absent(parent, name, ctx.pid)
@@ -591,38 +629,6 @@ class Operations(pyfuse3.Operations):
         handle = self._engine.handles.file(fh)
         handle.uid, handle.authorized_until = ctx.uid, authorized_until
         return pyfuse3.FileInfo(pyfuse3.FileHandleT(fh), self._files.is_direct(fh), self._files.keeps_cache(fh))
-
-
-def _pack(inode: Inode, name_s: float, attributes_s: float) -> pyfuse3.EntryAttributes:
-    entry = _entry(LISTED_BYTES if inode.is_directory else PREFERRED_BYTES)
-    entry.entry_timeout, entry.attr_timeout = name_s, attributes_s
-    _fill(entry, inode)
-    return entry
-
-
-def _entry(preferred_bytes: int) -> pyfuse3.EntryAttributes:
-    """Return an entry with the fields that do not depend on the inode.
-
-    The C library reads a directory in chunks of its st_blksize, but at least 32 KiB. With 512 KiB, a program would wait
-    for thousands of entries before getting the first, and the daemon would then wait for the program.
-    """
-    entry = pyfuse3.EntryAttributes()
-    entry.st_blksize = preferred_bytes
-    return entry
-
-
-def _fill(entry: pyfuse3.EntryAttributes, inode: Inode) -> None:
-    entry.st_ino = inode.number
-    entry.st_mode = inode.mode
-    entry.st_nlink = inode.links
-    entry.st_uid = inode.uid
-    entry.st_gid = inode.gid
-    entry.st_rdev = inode.device
-    entry.st_size = inode.size
-    entry.st_blocks = inode.stat_blocks
-    entry.st_atime_ns = inode.atime
-    entry.st_mtime_ns = inode.mtime
-    entry.st_ctime_ns = inode.ctime
 
 
 def _is_member(context: pyfuse3.RequestContext, group: int) -> bool:

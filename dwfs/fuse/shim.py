@@ -20,7 +20,7 @@ from dwfs.fuse import _shim
 from dwfs.fuse.cached_replies import CachedReplies
 
 Result: TypeAlias = "int | tuple[int, int, int, int] | Deferred | None"
-_Handler: TypeAlias = Callable[[int, tuple[int, ...]], Awaitable[Result]]
+Handler: TypeAlias = Callable[[int, tuple[int, ...]], Awaitable[Result]]
 
 _NUMBER_REPLIES: Final = {"lseek": _shim.reply_offset, "copy_file_range": _shim.reply_length}
 
@@ -52,13 +52,17 @@ class ShimRequests:
     """The handlers of the shim's operations, and the requests that wait."""
 
     def __init__(self) -> None:
-        self._handlers: dict[str, _Handler] = {}
+        self._handlers: dict[str, Handler] = {}
         self._waiting: dict[int, trio.CancelScope] = {}
         self._send, self._receive = trio.open_memory_channel[tuple[int, Deferred]](0)
 
-    def register(self, operation: str, handler: _Handler) -> None:
+    def register(self, operation: str, handler: Handler) -> None:
         """Set the handler of an operation. It receives the request and the arguments that _shim.c lists."""
         self._handlers[operation] = handler
+
+    def wrap(self, operation: str, wrapper: Callable[[Handler], Handler]) -> None:
+        """Replace the handler of an operation with one that may call it."""
+        self._handlers[operation] = wrapper(self._handlers[operation])
 
     @staticmethod
     def answer_from(replies: CachedReplies) -> None:

@@ -363,9 +363,9 @@ class FileSystem:
                 raise conditions_unsupported() from None
             raise
 
-    async def remove_tree(self, user: Identity, location: Location) -> None:
+    async def remove_tree(self, user: Identity, location: Location, actor: int = 0) -> None:
         """Remove an entry and everything below it, as `rm -r` does. It stops at the first failure."""
-        inode = location.existing
+        inode, actor = location.existing, actor or self.engine.actors.new()
         await self.require_change(user, location)
         if inode.is_directory and inode.size:
             if len(location.ancestors) > PATH_DEPTH_MAX:
@@ -376,11 +376,12 @@ class FileSystem:
                 if is_upload_area(name, child):
                     continue  # removed with the directory
                 try:
-                    await self.remove_tree(user, Location(ancestors, name, child))
+                    await self.remove_tree(user, Location(ancestors, name, child), actor)
                 except NamespaceRefusal as refusal:
                     if refusal.number != errno.ENOENT:
                         raise
-        await (self.remove_directory if inode.is_directory else self.remove)(user, location)
+        remove = self.engine.upload_areas.remove_directory if inode.is_directory else self._namespace.unlink
+        await remove(location.directory.number, location.name, actor)
 
     async def rename(self, user: Identity, source: Location, target: Location, *, replace: bool) -> None:
         """Rename an entry."""

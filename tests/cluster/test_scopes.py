@@ -98,7 +98,8 @@ def queries_about(target):
 
 
 def attribute_queries(file):
-    return [wire.GetInode(file), wire.GetAccess(file), wire.ListXattrs(file), wire.GetLock(file, LOCK)]
+    kinds = (wire.GetInode, wire.GetAccess, wire.ListXattrs, wire.ListSnapshots)
+    return [*(kind(file) for kind in kinds), wire.GetLock(file, LOCK)]
 
 
 def changes_to(target, own):

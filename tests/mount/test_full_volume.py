@@ -154,3 +154,21 @@ def test_filling_with_small_files_returns_enospc_and_recovers(small: Volume) -> 
     for number in range(200):
         (small.path / f"again{number}").write_bytes(b"x" * 16_000)
     small.assert_fsck_clean()
+
+
+def test_the_trash_counts_as_free_space_and_gives_up_its_oldest_files(small):
+    small.request("trash set", "--days", "1")
+    initial, piece = _available(small), os.urandom(20 * MIB)
+    count = int(0.7 * initial / len(piece))
+    for number in range(count):
+        durably(small.path / str(number), piece)
+        (small.path / str(number)).unlink()
+    wait_until(lambda: _available(small) > 0.9 * initial, "the trash to count as free")
+
+    durably(small.path / "new", piece * (count * 2 // 3))
+
+    kept = [row["path"] for row in small.request("trash ls")["entries"]]
+    assert (f"/{count - 1}" in kept, "/0" in kept) == (True, False)
+    wait_until(lambda: "TRASH_PURGED_EARLY" in str(small.request("health", check=False)), "the warning")
+    small.request("trash restore", kept[0])
+    assert (small.path / str(count - 1)).read_bytes() == piece

@@ -27,6 +27,8 @@ def test_run_twice_and_stop(volumes: Callable[[], Volume]) -> None:
     assert f"Mounted at {mountpoint}." in first.stdout
     status = volume.request("status")
     assert (status["protection"], len(status["bricks"])) == ("4+2", 6)
+    assert volume.request("trash status")["days"] == 1
+    volume.request("trash set", "--days", "0")
     volume.mounts.append(Mount(mountpoint, status["mounts"][0]["pid"]))
     (mountpoint / "file").write_bytes(b"content")
     second = run(*command, timeout=600)
@@ -41,6 +43,7 @@ def test_run_twice_and_stop(volumes: Callable[[], Volume]) -> None:
     assert f"Mounted at {mountpoint}." in run(*command, timeout=600).stdout
     volume.mounts.append(Mount(mountpoint, volume.request("status")["mounts"][0]["pid"]))
     assert (mountpoint / "file").read_bytes() == b"content"
+    assert not volume.request("trash status")["enabled"]
     assert (mountpoint / "bash").is_dir()
 
 

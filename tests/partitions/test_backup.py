@@ -54,6 +54,8 @@ def test_a_restored_backup_keeps_its_groups(volume: Volume, clusters: Callable[[
     expected = digests(volume.top)
     second = volume.node.request("backup create", str(volume.target))
     assert second["sent_bytes"] < first["sent_bytes"] / 10
+    volume.node.request("backup restore", str(volume.target), "--path", "/t", "--to", str(volume.target.parent / "out"))
+    assert digests(volume.target.parent / "out/t") == expected
 
     node = restored(clusters(), volume.target)
     top = node.path / "t"

@@ -81,6 +81,27 @@ def test_snapshots_follow_partitions_and_restore_across_groups(volume, mount):
     wait_until(lambda: series(node)["dwfs_volume_stored_bytes"] <= used - 4 * 300_000, "the space to return")
 
 
+def test_the_trash_and_snapshot_directories_follow_partitions(volume):
+    node, top = volume[0], _tree(volume, "u")
+    before = digests(top)
+    node.request("trash set", "--days", "1")
+    node.request("snapshot create", "browsed")
+    shutil.rmtree(top / "a/sub")
+    _move(node, "/u/a", 1)
+    _move(node, "/u/b", 2)
+    assert (digests(top / ".snapshots/browsed"), digests(top / "b/.snapshots/browsed")) == (before, digests(top / "b"))
+    node.request("snapshot rm", "browsed", "--yes")
+    node.request("trash restore", "/u/a/sub")
+    assert digests(top) == before
+    shutil.rmtree(top)
+    assert [row["path"] for row in node.request("trash ls")["entries"]] == ["/u"]
+    assert "had a quota, protection or partitions" in node.request("trash restore", "/u")["warnings"][0]
+    assert digests(top) == before
+    node.request("trash set", "--days", "0")
+    node.request("trash empty", "--yes")
+    wait_until(lambda: not node.request("trash status")["inodes"], "all groups to be empty")
+
+
 def test_a_snapshot_never_has_a_later_write_without_an_earlier_one(volume):
     (node, root), stop = volume, Event()
     (root / "t/c").mkdir()

@@ -127,6 +127,45 @@ def target(first_backup, tmp_path):
     return shutil.copytree(first_backup[0], tmp_path / "target")
 
 
+def test_a_path_is_restored_from_only_the_objects_that_it_needs(source, first_backup, tmp_path):
+    def restore_path(path, status=0):
+        return backup(tmp_path / "none", "restore", first_backup[0], "--path", path, "--to", tmp_path, status=status)
+
+    assert restore_path("small/9")["read_bytes"] < first_backup[1]["data_bytes"] / 2
+    assert (tmp_path / "9").read_bytes() == (source.path / "small/9").read_bytes()
+    assert restore_path("/small/9", 3)["error"]["code"] == "name-taken"
+    assert restore_path("/small/9/x", 3)["error"]["code"] == "not-found"
+    assert_same(source.path, restore_path("/")["restored"])
+    assert sorted(os.listdir(tmp_path)) == [first_backup[1]["id"], "9"]
+
+
+@pytest.mark.parametrize("is_sealed", [pytest.param(False, marks=pytest.mark.long), True])
+def test_a_damaged_file_is_named_and_the_rest_is_saved(volumes, tmp_path, is_sealed):
+    volume, new, target, content = volumes(), volumes(), tmp_path / "target", os.urandom(MIB)
+    for one in (volume, new):
+        one.announce("segment")
+    volume.mount()
+    (tmp_path / "key").touch(0o600)
+    (tmp_path / "key").write_bytes(os.urandom(32))
+    key = ("--key-file", tmp_path / "key") if is_sealed else ()
+    complete = volume.request("backup create", target, *key)["id"]
+    durably(volume.path / "bad", os.urandom(MIB))
+    shards = [path for path in volume.data.glob("bricks/*/shards/**/*") if path.is_file()]
+    durably(volume.path / "good", content)
+    for shard in shards:
+        shard.write_bytes(b"")
+
+    report = backup(volume.data, "create", target, *key, status=1)
+    assert report["damaged_files"] == ["/bad"]
+    assert volume.request("backup prune", target, "--keep-last", "1", "--yes")["kept"] == [complete, report["id"]]
+    copied = backup(new.data, "restore", target, *key, "--path", "/", "--to", tmp_path, status=1)
+    assert (os.listdir(copied["restored"]), copied["problems"][0][:5]) == (["good"], "/bad:")
+    assert backup(new.data, "restore", target, *key, status=1)["damaged_files"] == ["/bad"]
+    assert (new.mount() / "good").read_bytes() == content
+    with pytest.raises(OSError, match="Input/output"):
+        (new.path / "bad").read_bytes()
+
+
 def test_increments_are_small_and_restore_exactly(source, first_backup, target, volumes):
     source.request("snapshot create", "before")
     old = (source.path / "small/7").read_bytes()

@@ -99,8 +99,8 @@ def test_recover_handles_a_lost_log_store_or_data_directory(volume: Volume) -> N
 
 
 def _remove_unreadable_snapshot(volume: Volume) -> None:
-    refused = command("backup", "create", volume.root / "backups", "--data", volume.data)["error"]
-    assert refused["message"].endswith("it holds data of snapshot old")
+    report = command("backup", "create", volume.root / "backups", "--data", volume.data)
+    assert (report["unreadable_segments"] > 0, report["damaged_files"]) == (True, [])
     volume.request("brick weigh", "1", "2")  # starts another round of repair
     wait_until(lambda: volume.request("status")["healing"]["state"] == "waiting", "the round has ended")
     assert "DWFS_SEGMENTS_LOST" in {row["code"] for row in volume.request("health", check=False)["codes"]}

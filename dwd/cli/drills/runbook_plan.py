@@ -38,7 +38,9 @@ from dwd.wire.admin.reports import Report, StartReport
 SHIPPED: Final = Path(dwd.operations.backup.__file__ or "").with_name("runbooks")
 SERVE: Final = "serve"
 MASK: Final = "(secret)"
-_ALSO_READ_ONLY: Final = frozenset({"backup ls", "snapshot diff", "drill report", "runbook ls", "runbook history"})
+_ALSO_READ_ONLY: Final = frozenset(
+    {"backup ls", "snapshot diff", "trash ls", "drill report", "runbook ls", "runbook history"}
+)
 _NOT_READ_ONLY: Final = frozenset({"metrics write"})
 _REPORT_IS_SECRET: Final = frozenset({"token create", "region token", "ui", "user add", "user credential add"})
 

@@ -43,7 +43,7 @@ from dwd.model.topology import BrickAdminState, Level, default_domain
 from dwd.model.units import MIB
 from dwd.operations.backup.core.document_rules import RULES, restored_key, suspended_kind
 from dwd.operations.backup.core.manifest import Manifest
-from dwd.operations.backup.core.objects import Entry, Kind, Row
+from dwd.operations.backup.core.objects import UNREADABLE, Entry, Kind, Row
 from dwd.operations.backup.core.standalone import (
     is_backed_up,
     pin_above_realms,
@@ -51,6 +51,7 @@ from dwd.operations.backup.core.standalone import (
     reserve_region_ids,
     without_regions,
 )
+from dwd.operations.backup.io.affected_files import damaged_files, incompleteness
 from dwd.operations.backup.io.bounded import in_parallel, scratch_database
 from dwd.operations.backup.io.decryption import BackupDecoder, unlock_backup
 from dwd.operations.backup.io.repository import (
@@ -121,6 +122,7 @@ def restore(
             raise FormatTooNew(f"backup {manifest.id} has cluster version {manifest.cluster_version}; upgrade dwd")
         sources = [options.key] if options.key else []
         decoder = unlock_backup(repository, manifest, sources)
+        damaged = damaged_files(repository, manifest, decoder)
         if options.compresses is None:
             options = attrs.evolve(options, compresses=manifest.compresses)
         with closing(DataDirectory.open(options.data)) as data_dir:
@@ -150,7 +152,9 @@ def restore(
         audit_logs=tuple(audit.logs),
         omitted=tuple(map(shown_text, manifest.omitted)),
         review=tuple(map(shown_text, writer.review)),
-        warnings=(*([UNPINNED] if signers is None else []), *audit.warnings),
+        warnings=(*([UNPINNED] if signers is None else []), *audit.warnings, *incompleteness(manifest)),
+        unreadable_segments=manifest.unreadable_segments,
+        damaged_files=damaged,
     )
 
 
@@ -387,6 +391,8 @@ class _Restore:
 
     def _matches(self, segment: Segment, entry: Entry) -> bool:
         """Return whether an object can hold a segment. A sealed one is compared when it has been decrypted."""
+        if entry == UNREADABLE:
+            return self._manifest.unreadable_segments > 0
         return self._decoder.seals_segments or entry == Entry(Kind.SEGMENT, segment.digest, segment.stored_length)
 
     def _mismatch(self) -> CorruptStore:
@@ -406,7 +412,9 @@ class _Restore:
 
     def _write(self, segment: Segment, read: Callable[[], bytes]) -> Segment | None:
         """Write a segment with the new volume's key and compression, and return its record if that has changed."""
-        data, codec = self._decoder.data(segment, read()), self._codec
+        if not (content := read()):
+            return None  # its record stays without shards, so its files give EIO and never zeros
+        data, codec = self._decoder.data(segment, content), self._codec
         buffer = bytearray(stored_bytes_max(segment.length) + PAYLOAD_SLACK)
         transform = codec.encode(data, secrets.token_bytes(SALT_BYTES), buffer) if codec.is_active else None
         if transform is None:

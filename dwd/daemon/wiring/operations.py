@@ -31,11 +31,13 @@ from dwd.statemachine.schema import retention_rows
 from dwd.statemachine.schema.shared_rows import used_bytes
 from dwd.storage.bricks.ejector import failing_bricks
 from dwd.storage.files.local_session import local_session
+from dwd.storage.files.space import own_trash_bytes
 from dwd.wire.admin import bricks, cluster, locks, metrics, overview, protection, quotas, registry, retention
 from dwd.wire.admin.command import AdminCommand, Request
 from dwd.wire.admin.group_statistics import SAMPLE, SERVED, STATISTICS, GroupStatistics, ServedReport, SyncReport
 from dwd.wire.admin.protocol import decode_arguments
 from dwd.wire.admin.reports import Report
+from dwd.wire.admin.trash import TRASH_STATUS
 from dwd.wire.health import Symptom
 from dwd.wire.metric import Reading
 
@@ -82,6 +84,7 @@ def _handlers(
         _bound(registry.STATUS, volume.status),
         _bound(registry.STATISTICS, volume.statistics),
         _bound(registry.FSCK, VolumeFsck(fan_out).run),
+        _bound(TRASH_STATUS, volume.renewed),
         _bound(overview.TOP, volume.renewed),
         _bound(metrics.METRICS_SHOW, volume.renewed),
         _bound(bricks.BRICK_BALANCE, volume.balance),
@@ -178,6 +181,8 @@ def connect(context: FeatureContext) -> Feature:
             holds=tuple(hold.name for hold in retention_rows.holds(state)),
             quotas=context.quotas.fullest_rows(),
             changes=changes.counts(),
+            trash_bytes=own_trash_bytes(state),
+            trash_inodes=state.trash_usage.inodes,
         )
 
     async def partitions(_: Request, __: ShowProgress) -> ServedReport:

@@ -36,6 +36,7 @@ from dwd.statemachine.schema.commands import (
     SetVolumeReadLevel,
     UseToken,
 )
+from dwd.statemachine.schema.keys import TRASH_SETTINGS
 from dwd.statemachine.schema.outcomes import Done, Outcome
 from dwd.statemachine.schema.partition_commands import (
     EnablePartitions,
@@ -186,7 +187,7 @@ class _Watcher:
         elif isinstance(operation, Rename) and operation.parent != operation.new_parent:
             if any(inode.is_stub for inode in outcome.inodes):
                 self.context.files.mounts.announce_partitions()
-        elif kind in _SHARED:
+        elif kind in _SHARED or (isinstance(operation, PutDocument) and operation.kind == TRASH_SETTINGS):
             self.controller.wake()
 
     def groups_changed(self) -> None:

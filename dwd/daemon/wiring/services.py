@@ -53,6 +53,7 @@ from dwd.daemon.wiring import (
     schedules,
     slo,
     tiers,
+    trash,
     users,
 )
 from dwd.daemon.wiring import audit as audit_wiring
@@ -580,11 +581,11 @@ def _features(  # noqa: PLR0913, PLR0917 - connects the services
             *map(_in_group, (*common, schedules.connect(context))),
             *(wiring.connect(context) for wiring in (replicas, group_data, quotas, retention)),
             *recovery.connect(context, None)[1:],
-            operations.connect(context),
+            *(operations.connect(context), trash.connect_group(context)),
             bucket_wiring.connect(context, file_services.traffic),
         ]
     controller = Controller(file_services.metadata, resources.consensus, groups, survey)
-    wirings = (replicas, snapshot_wiring, backup, drills, upgrade_wiring, quotas)
+    wirings = (replicas, snapshot_wiring, backup, drills, upgrade_wiring, quotas, trash)
     features = [
         *common,
         *(wiring.connect(context) for wiring in wirings),

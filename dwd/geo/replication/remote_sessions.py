@@ -41,7 +41,8 @@ class RemoteSessions:
         """Report which of the given sessions and orphans still exist in this region."""
         await self.metadata.refresh()
         state = self.metadata.state
-        inodes = [inode for inode in map(state.find_inode, request.orphans[:_BATCH_MAX]) if inode is not None]
+        numbers = (number for number in request.orphans[:_BATCH_MAX] if not state.is_in_trash(number))
+        inodes = [inode for inode in map(state.find_inode, numbers) if inode is not None]
         return LiveSessionsReply(
             tuple(session for session in request.sessions if find_session(state, session)),
             held=tuple(inode.number for inode in inodes if not inode.links),

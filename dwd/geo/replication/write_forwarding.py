@@ -33,6 +33,7 @@ from dwd.statemachine.schema.commands import (
     MakeNode,
     PutLocks,
     ReclaimLease,
+    RemovalBy,
     RenewLocks,
     Replicate,
     ReserveName,
@@ -44,6 +45,7 @@ from dwd.statemachine.schema.commands import (
     TakeLease,
     TakeNumbers,
     Transfer,
+    without_actor,
 )
 from dwd.statemachine.schema.file_commands import (
     CloneRange,
@@ -111,8 +113,9 @@ class WriteForwarder:
         """Forward a change to the primary. Raises Unreachable or the primary's Fault; retrying is safe."""
         if isinstance(request.operation, _LocalOnlyOperation):
             raise BadRequest("a region grants inode numbers, leases and locks only to its own mounts")
-        forwarded = ForwardChange(session, request.request, request.answered, request.operation)
-        return await self._send(session, request.operation, forwarded)
+        operation = without_actor(request.operation) if isinstance(request.operation, RemovalBy) else request.operation
+        forwarded = ForwardChange(session, request.request, request.answered, operation)
+        return await self._send(session, operation, forwarded)
 
     async def store(self, session: SessionId, request: Store, data: bytes) -> Outcome:
         """Forward a data write to the primary, with the same guarantees as `change()`."""

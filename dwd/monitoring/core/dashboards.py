@@ -116,7 +116,7 @@ OVERVIEW: Final = Dashboard(
                 ),
                 _now("Free space by brick", _BYTES, node.BRICK_FREE),
                 _now("Metadata", _BYTES, node.METADATA_FREE, node.LOG_RESERVE, node.WAL_SIZE, node.VOLUME_INLINE),
-                _now("Files", _COUNT, node.VOLUME_INODES, node.ORPHANS),
+                _now("Files", _COUNT, node.VOLUME_INODES, node.ORPHANS, node.TRASH_INODES),
             ),
         ),
         (

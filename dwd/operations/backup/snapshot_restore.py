@@ -15,6 +15,7 @@ import attrs
 import trio
 
 from dwd.codec.buffer_pool import Buffer
+from dwd.model.content_versions import S3_XATTR, content_version
 from dwd.model.errors import DataMissing, NamespaceRefusal, SegmentLost
 from dwd.model.escaping import shown_name
 from dwd.model.ids import InodeNumber
@@ -184,14 +185,17 @@ class TreeRestorer:
                 return
             if existing is not None:
                 retention.check_unsealed(existing)
-            if self.session is not None:
-                await self._put(self.session, source, to, replaces=existing is not None)
-            elif source.number not in self._copies:
-                self._remember(source, _NEW)
-                self.totals.bytes += source.allocated
-            self.totals.files += 1
-            self.totals.replaced += existing is not None
-            self.show(Progress(self.totals.bytes, 0, "bytes", f"{self.totals.files} files"))
+            await self._add_file(source, to, replaces=existing is not None)
+
+    async def _add_file(self, source: Inode, to: Destination, *, replaces: bool) -> None:
+        if self.session is not None:
+            await self._put(self.session, source, to, replaces=replaces)
+        elif source.number not in self._copies:
+            self._remember(source, _NEW)
+            self.totals.bytes += source.allocated
+        self.totals.files += 1
+        self.totals.replaced += replaces
+        self.show(Progress(self.totals.bytes, 0, "bytes", f"{self.totals.files} files"))
 
     async def _is_unchanged(self, source: Inode, existing: Inode) -> bool:
         is_that_file = source.number == existing.number == self._copies.get(source.number, source.number)
@@ -231,8 +235,7 @@ class TreeRestorer:
             made = await session.change(MakeNode(parent, temporary, *fields))
         number = made.inodes[0].number
         try:
-            await self._data(session, source, number)
-            await self._attributes(source, number)
+            await self._fill(session, source, number)
             renaming = Rename(parent, temporary, parent, name, replace=False)
             await session.change(renaming if temporary else Link(number, parent, name))
         except (NamespaceRefusal, SegmentLost, DataMissing):
@@ -240,16 +243,26 @@ class TreeRestorer:
             raise
         return number
 
+    async def _fill(self, session: Session, source: Inode, target: InodeNumber) -> None:
+        await self._data(session, source, target)
+        await self._attributes(source, target)
+        if source.xattr_bytes:  # an S3 object keeps its entity tag
+            value, copy = await self.query(
+                lambda old, new: (old.find_xattr(source.number, S3_XATTR), new.inode(target))
+            )
+            if value is not None:
+                versions = content_version(source).encode(), content_version(copy).encode()
+                await session.change(SetXattr(target, S3_XATTR, value.replace(*versions)))
+
     async def _next_data(self, source: Inode, offset: int) -> tuple[int, int, bool]:
         return await self.query(lambda old, _: find_data(old, source, offset))
 
-    async def _data(self, session: Session, source: Inode, target: InodeNumber) -> None:
-        offset = 0
+    async def _data(self, session: Session, source: Inode, target: InodeNumber, offset: int = 0) -> None:
         while offset < source.size:
             start, end, _ = await self._next_data(source, offset)
-            for offset in range(start, end, SEGMENT_BYTES_MAX):
-                data = await self.read(source.number, offset, min(SEGMENT_BYTES_MAX, end - offset))
-                await session.write(target, offset, data)
+            for position in range(start, end, SEGMENT_BYTES_MAX):
+                data = await self.read(source.number, position, min(SEGMENT_BYTES_MAX, end - position))
+                await session.write(target, position, data)
                 self.totals.bytes += len(data)
                 self.show(Progress(self.totals.bytes, 0, "bytes", f"{self.totals.files} files"))
             offset = end

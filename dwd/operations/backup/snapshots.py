@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from datetime import UTC, datetime
 from functools import partial
-from typing import Final, Literal, TypeVar
+from typing import Final, TypeVar
 
 import attrs
 import trio
@@ -14,7 +14,7 @@ import trio
 from dwd.model import cluster_version
 from dwd.model.errors import DwError, NamespaceRefusal, NameTaken, NotFound, Refusal
 from dwd.model.escaping import read_name, shown_name
-from dwd.model.inode import Inode
+from dwd.model.inode import type_name
 from dwd.model.limits import SNAPSHOTS_MAX
 from dwd.model.names import NAME_CHARACTERS_MAX, check_name
 from dwd.model.quantities import parse_duration
@@ -170,7 +170,7 @@ class Snapshots:
                     trio.from_thread.run_sync(show, Progress(seen, 0, "rows", "metadata"))
                 total += change is not None
                 if change and request.offset < total <= request.offset + request.limit and size < _LISTED_BYTES_MAX:
-                    rows.append(wire.ChangeRow(change=change, type=_type_of(inode), path=shown_name(path)))
+                    rows.append(wire.ChangeRow(change=change, type=type_name(inode.mode), path=shown_name(path)))
                     size += len(rows[-1].path.encode()) + _ROW_BYTES
             return wire.SnapshotDiffReport(changes=tuple(sorted(rows, key=lambda row: row.path)), changes_total=total)
 
@@ -270,16 +270,4 @@ def _row(snapshot: SnapshotRecord) -> wire.SnapshotRow:
         expires=snapshot.expires // NS_PER_S or None,
         series=snapshot.series,
         inodes=snapshot.inodes,
-    )
-
-
-def _type_of(inode: Inode) -> Literal["file", "directory", "symlink", "special"]:
-    return (
-        "file"
-        if inode.is_regular
-        else "directory"
-        if inode.is_directory
-        else "symlink"
-        if inode.is_symlink
-        else "special"
     )

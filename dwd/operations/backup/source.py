@@ -19,7 +19,15 @@ from dwd.model.segment import Segment
 from dwd.operations.backup.archived_targets import ArchivedTargets
 from dwd.operations.backup.core.history import HISTORY, HISTORY_MAX, CompletedBackup
 from dwd.operations.backup.core.manifest import fingerprint
-from dwd.operations.backup.core.source_protocol import LENGTH, READY, REQUEST_BYTES_MAX, Finish, ReadCut, SourceRequest
+from dwd.operations.backup.core.source_protocol import (
+    LENGTH,
+    READY,
+    REQUEST_BYTES_MAX,
+    Finish,
+    ReadCut,
+    ReadSegments,
+    SourceRequest,
+)
 from dwd.partitions.group_data import GroupData
 from dwd.placement.loss_analysis import SegmentCondition
 from dwd.storage.maintenance.garbage_holds import GarbageHolds
@@ -126,9 +134,10 @@ class BackupSource:
         return msgspec.structs.replace(finish.report, warnings=(*finish.report.warnings, *warnings))
 
     async def _record(self, finish: Finish, target: str) -> None:
-        self._latest = finish.report.created
+        """Record a backup. One that lacks files does not count as the latest, so alerts on its age still fire."""
+        self._latest = finish.report.created if finish.report.clean else self._latest_backup()
         if self._signers.is_available:
-            signer = Signer(finish.public_key, finish.report.created)
+            signer = Signer(finish.public_key, self._latest)
             await self._signers.update(fingerprint(finish.public_key), lambda _: signer)
             await self._add_to_history(finish.report, target)
             await ArchivedTargets(self._metadata).record(finish.report, target)
@@ -165,33 +174,41 @@ class BackupSource:
                 await _send_message(stream, [path.name.encode()])
             else:
                 await cuts.release()
-                await self._send(stream, request.segments)
+                await self._send(stream, request)
 
-    async def _send(self, stream: trio.SocketStream, numbers: Sequence[SegmentId]) -> None:
+    async def _send(self, stream: trio.SocketStream, request: ReadSegments) -> None:
         """Send segments in order, reading each while its predecessor is sent."""
+        numbers = request.segments
         sender, receiver = trio.open_memory_channel[list[Buffer]](0)
 
         async def read() -> None:
             found = await self._groups.find_segments(numbers) if self._metadata.state.partitions.spans_groups else {}
+            retry_s = _RETRY_S
             for number in numbers:
-                await sender.send(await self._read(number, found.get(number)))
+                pieces = await self._read(number, found.get(number), retry_s, skips_lost=request.skips_lost)
+                retry_s = retry_s if pieces else 0.0  # the loss of many must not take hours to report
+                await sender.send(pieces)
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(read)
             for _ in numbers:
                 await _send_message(stream, await receiver.receive())
 
-    async def _read(self, number: SegmentId, known: Segment | None) -> list[Buffer]:
+    async def _read(
+        self, number: SegmentId, known: Segment | None, retry_s: float, *, skips_lost: bool
+    ) -> list[Buffer]:
         for _ in range(_READ_ATTEMPTS - 1):
             segment, known = known or await self._find(number), None
             try:
                 return await self._segments.read_stored(segment, 0, segment.stored_length)
             except SegmentLost:
-                await trio.sleep(_RETRY_S)
+                await trio.sleep(retry_s)
         segment = await self._find(number)
         try:
             return await self._segments.read_stored(segment, 0, segment.stored_length)
         except SegmentLost as error:
+            if skips_lost:
+                return []
             raise SegmentLost(f"{error}{await self._owners(number)}") from error
 
     async def _owners(self, number: SegmentId) -> str:

@@ -59,7 +59,8 @@ def configuration(root: State, index: int, group: int, replicas: Sequence[NodeId
 
 def _shared_rows(state: State) -> tuple[tuple[bytes, bytes], ...]:
     buckets = state.store.range(*keys.documents(keys.BUCKETS)) if state.version >= SPANNING_FEATURES else ()
-    return (*state.store.range(*keys.table(b"K")), *state.store.range(*keys.table(b"N")), *buckets)
+    trash = state.store.range(*keys.documents(keys.TRASH_SETTINGS))
+    return (*state.store.range(*keys.table(b"K")), *state.store.range(*keys.table(b"N")), *buckets, *trash)
 
 
 def digest(state: State, replicas: Sequence[NodeId]) -> bytes:

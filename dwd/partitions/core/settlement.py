@@ -59,7 +59,7 @@ def place_groups(root: State, node: NodeId, running: Collection[int], ended: Col
 
 def configure(state: State, configuration: steps.SyncGroup) -> None:
     """Replace a group's nodes and bricks, even if it has received them from a newer state of the root group."""
-    ranges = (keys.table(b"K"), keys.table(b"N"), keys.documents(keys.BUCKETS))
+    ranges = (keys.table(b"K"), keys.table(b"N"), keys.documents(keys.BUCKETS), keys.documents(keys.TRASH_SETTINGS))
     for key in [key for bounds in ranges for key, _ in state.store.range(*bounds)]:
         state.delete(key)
     partitions.put_group(state, replace(state.partitions.group, synced=0))

@@ -15,7 +15,7 @@ from dwd.model.units import NS_PER_S
 from dwd.security.audit.core.arguments import recorded_arguments
 from dwd.security.audit.core.records import Event, event_of
 from dwd.security.audit.trail import AuditTrail
-from dwd.statemachine.schema.commands import Command, RemoveDirectory, Unlink
+from dwd.statemachine.schema.commands import Command, RemoveDirectory, RemoveDirectoryBy, Unlink, UnlinkBy
 from dwd.statemachine.schema.file_commands import ReplaceEntry
 from dwd.statemachine.schema.outcomes import Done, Outcome
 from dwd.storage.metadata.metadata import Metadata
@@ -35,7 +35,7 @@ from dwd.wire.admin.users import CredentialAddRequest, UserAddRequest, UserRemov
 
 DELETION_WINDOW_S: Final = 300
 _BLOCKS_MAX: Final = 256  # in a reply to a gateway
-_REMOVALS: Final = frozenset({Unlink, RemoveDirectory, ReplaceEntry})
+_REMOVALS: Final = frozenset({Unlink, UnlinkBy, RemoveDirectory, RemoveDirectoryBy, ReplaceEntry})
 
 
 class ActivityMonitor:

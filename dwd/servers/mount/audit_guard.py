@@ -37,7 +37,7 @@ _WITHOUT_CONTENTS: Final = frozenset({
     wire.Hello, wire.OpenSnapshot, wire.OpenGroup, wire.OpenReader, wire.Confine, wire.Identify, wire.VolumeSpace,
     wire.Barrier, wire.Release, wire.Goodbye, wire.Recalled, wire.Measured, wire.Spans, wire.Renew, wire.Flushed,
     wire.GetPartitionMap, wire.GetQuota, wire.GetPartitionQuota, wire.Lookup, wire.GetInode, wire.GetAccess,
-    wire.ListXattrs, wire.GetLock, wire.SetFence, wire.CheckFences, wire.ReportWriters,
+    wire.ListXattrs, wire.ListSnapshots, wire.GetLock, wire.SetFence, wire.CheckFences, wire.ReportWriters,
 })  # fmt: skip
 if _unknown := set(get_args(wire.Request)) - _READS - _CHECKED_SEPARATELY - _WITHOUT_CONTENTS:
     raise TypeError(f"each request needs a rule in {__name__}: {_unknown}")

@@ -16,6 +16,7 @@ from dwd.statemachine.namespace import allocation, queries
 from dwd.statemachine.schema.outcomes import Done, Outcome
 from dwd.statemachine.schema.records import QuotaRecord
 from dwd.statemachine.schema.state import State
+from dwd.statemachine.schema.store_snapshot import directory_versions
 from dwd.storage.files.fingerprints import fingerprints
 from dwd.wire import messages as wire
 
@@ -26,6 +27,7 @@ QUERIES: Final[dict[type[wire.Request], Callable[[wire.Request], InodeNumber]]] 
     **dict.fromkeys((wire.GetInode, wire.ReadDirectory, wire.GetXattr, wire.ListXattrs, wire.Read), _NUMBER),
     wire.TryReadDirectory: _NUMBER,
     wire.GetAccess: _NUMBER,
+    wire.ListSnapshots: _NUMBER,
     wire.MapShards: _NUMBER,
     wire.Locate: _NUMBER,
     wire.ReadLocated: _NUMBER,
@@ -49,6 +51,7 @@ ImmediateQuery: TypeAlias = (
     | wire.ReadHashes
     | wire.GetXattr
     | wire.ListXattrs
+    | wire.ListSnapshots
     | wire.FindData
     | wire.VolumeSpace
     | wire.GetQuota
@@ -80,6 +83,8 @@ def reply_to(services: MountServices, state: State, query: ImmediateQuery) -> wi
             return failed(NamespaceRefusal(errno.ENODATA)) if value is None else wire.Value(value)
         case wire.ListXattrs(number=number):
             return wire.Names(tuple(queries.list_xattrs(state, number)))
+        case wire.ListSnapshots(number=number):
+            return wire.SnapshotVersions(tuple(directory_versions(services.metadata.state, number)))
         case wire.GetFingerprints():
             return fingerprints(state, services.mounts.volume + services.reader.fingerprint_secret, query)
         case wire.FindData(number=number, offset=offset):
@@ -89,7 +94,7 @@ def reply_to(services: MountServices, state: State, query: ImmediateQuery) -> wi
                 return wire.DataRun(start, start if until else file.size, complete=True)
             return wire.DataRun(*allocation.find_data(state, file, offset, until))
         case wire.VolumeSpace():
-            return wire.Space(services.space.total(), services.space.space().available, services.space.inodes())
+            return wire.Space(services.space.total(), services.space.free(), services.space.inodes())
         case wire.GetQuota(project=project):
             return _usage(state.quotas.by_id.get(project) if state is services.metadata.state else None)
         case _:

@@ -56,6 +56,7 @@ from dwd.servers.mount.strong_queries import MountReplyMessage, StrongQueries
 from dwd.statemachine.schema.commands import LeaveWhiteout, PutLocks, RenewLocks, ReserveSpace, TakeLease
 from dwd.statemachine.schema.outcomes import Done, Outcome, Refused
 from dwd.statemachine.schema.partition_commands import RemovePartitionRoot, RemovePartitionStub
+from dwd.statemachine.schema.state import State
 from dwd.storage.files.mounts import Mount
 from dwd.storage.files.reader import FileReader
 from dwd.storage.segments.segments import PAYLOAD_SLACK
@@ -85,6 +86,10 @@ async def serve_mounts(listener: trio.SocketListener, services: MountServices) -
     """Serve every mount that connects, until cancelled."""
     slots = ConnectionSlots(CONNECTIONS_MAX)
     await attend(listener, lambda stream, slot: MountConnection(stream, services, slot).run(), lambda _: slots)
+
+
+def _is_deleted(state: State, number: InodeNumber) -> bool:
+    return state.find_inode(number) is None or state.is_in_trash(number)
 
 
 class MountConnection:
@@ -480,7 +485,7 @@ class MountConnection:
             check_query(state, request)
             count(services.partitions, request)
         if self._guard is not None:
-            if isinstance(request, wire.GetInode) and state.find_inode(request.number) is None:
+            if isinstance(request, wire.GetInode) and _is_deleted(state, request.number):
                 self._send_reply(frame.correlation, wire.Found(None))
                 return False
             self._guard.check(state, request)

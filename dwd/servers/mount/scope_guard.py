@@ -26,7 +26,7 @@ from dwd.wire import messages as wire
 _LIST: Final = os.R_OK | os.X_OK
 # The queries about the inode `number`, with the permission bits that a squashed mount needs.
 _PERMISSIONS: Final[dict[type, int]] = {
-    **dict.fromkeys((wire.GetInode, wire.GetAccess, wire.ListXattrs, wire.GetLock), 0),
+    **dict.fromkeys((wire.GetInode, wire.GetAccess, wire.ListXattrs, wire.ListSnapshots, wire.GetLock), 0),
     **dict.fromkeys((wire.ReadDirectory, wire.TryReadDirectory, wire.ReadHashes), _LIST),
     **dict.fromkeys((wire.Read, wire.FindData, wire.FindOldData, wire.ReadNeighbors, wire.MapShards), os.R_OK),
     **dict.fromkeys((wire.Locate, wire.ReadLocated, wire.GetFingerprints), os.R_OK),

@@ -33,7 +33,7 @@ from dwd.statemachine.geo.changes import Change, meant, pieces_of, source_of, st
 from dwd.statemachine.geo.resolution import ChangeResolver
 from dwd.statemachine.namespace import files, policies
 from dwd.statemachine.schema import keys, merge_rows, records, region_rows
-from dwd.statemachine.schema.commands import FileData, MakeNode, Reap, Shippable, Shipped, StoreData
+from dwd.statemachine.schema.commands import FileData, MakeNode, Shippable, Shipped, StoreData
 from dwd.statemachine.schema.merge_rows import ChangeRecord, PeerPositionRecord, change_at
 from dwd.statemachine.schema.outcomes import Done
 from dwd.statemachine.schema.region_commands import Confirm
@@ -170,8 +170,8 @@ def merge(state: State, origin: RegionId, entries: Sequence[Shipped], dispatch: 
 def _reap_stale_orphans(state: State, entries: Sequence[Shipped]) -> None:
     """Reap orphans that are about to be created again. They are left over from a copy that did not include them."""
     made = (entry.operation.number for entry in entries if isinstance(entry.operation, MakeNode))
-    left = Reap(tuple(filter(state.is_orphan, made)))
-    while left.numbers and files.reap(state, left).value:
+    left = tuple(filter(state.is_orphan, made))
+    while left and files.delete_orphans(state, left).value:
         pass  # each round removes some of their rows
 
 

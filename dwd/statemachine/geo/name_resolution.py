@@ -65,7 +65,7 @@ class NameResolver(ChangeEffects):
         state = self._state
         name = self._claim_name(parent, wanted, inode.number, is_directory=inode.is_directory)
         if not inode.links:
-            state.delete(keys.orphan(inode.number))
+            state.forget_orphan(inode.number)
         links = 2 if inode.is_directory else inode.links + 1
         new_parent = parent if inode.is_directory else NOBODY
         attached = state.change(state.inode(inode.number), links=links, parent=new_parent, ctime=state.time)

@@ -143,7 +143,7 @@ def put_inode(state: State, row: Inode) -> None:
         state.put_inode(replace(row, changed=state.index, allocated=0, protection=None, read_level=None))
         return
     if known.links == 0:
-        state.delete(keys.orphan(known.number))  # it is linked at the source and will be linked here
+        state.forget_orphan(known.number)  # it is linked at the source and will be linked here
     if row.size == known.size:
         row = replace(row, content=known.content)
     if known.is_regular and row.size < known.size:

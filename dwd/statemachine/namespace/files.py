@@ -6,6 +6,7 @@ field counts the bytes that extents refer to, and at 0 the segment is garbage (N
 
 import errno
 from collections import Counter
+from collections.abc import Iterable
 from typing import TypeAlias
 
 from msgspec.structs import replace
@@ -21,7 +22,7 @@ from dwd.statemachine.cluster.epochs import check_epoch
 from dwd.statemachine.namespace import shadowed_extents
 from dwd.statemachine.namespace.queries import extents_within
 from dwd.statemachine.schema import keys, records, shared_rows
-from dwd.statemachine.schema.commands import AppendData, FileData, ForgetSegments, Reap, Relocate, Relocation, StoreData
+from dwd.statemachine.schema.commands import AppendData, FileData, ForgetSegments, Relocate, Relocation, StoreData
 from dwd.statemachine.schema.merge_rows import is_unsettled
 from dwd.statemachine.schema.outcomes import Done
 from dwd.statemachine.schema.state import State
@@ -398,11 +399,11 @@ def _fills(state: State, move: Relocation) -> bool:
     return move.offset + move.length <= found[0] + found[1].length
 
 
-def reap(state: State, op: Reap) -> Done:
+def delete_orphans(state: State, numbers: Iterable[InodeNumber]) -> Done:
     """Delete orphans. The outcome's value is the number that are not yet fully deleted."""
     edit = ExtentEdit(state)
     budget, unfinished = _REAP_ROWS, 0
-    for number in op.numbers:
+    for number in numbers:
         if not state.is_orphan(number) or (state.volume.region and is_unsettled(state, number)):
             continue
         budget = _reap_extents(state, edit, number, budget)

@@ -11,8 +11,8 @@ from dwd.model.ids import ROOT, InodeNumber, inode_bucket
 from dwd.model.limits import PARTITIONED_DIRECTORIES_MAX
 from dwd.model.partition_ids import group_of_index, partition_of, root_name
 from dwd.statemachine.cluster.bricks import has_bucket
-from dwd.statemachine.namespace import leases, partitions, policies, retention, tree
-from dwd.statemachine.schema import keys, partition_table, records
+from dwd.statemachine.namespace import leases, partitions, policies, retention, trash, tree
+from dwd.statemachine.schema import keys, partition_table, records, trash_settings
 from dwd.statemachine.schema.commands import RemoveDirectory
 from dwd.statemachine.schema.outcomes import Done
 from dwd.statemachine.schema.partition_commands import (
@@ -61,7 +61,8 @@ def _enable(state: State, op: EnablePartitions) -> Done:
 
 
 def _sync(state: State, op: SyncGroup) -> Done:
-    shared = (b"K", b"N", *([keys.document(keys.BUCKETS, "")] if op.version >= SPANNING_FEATURES else []))
+    documents = (keys.document(keys.BUCKETS, ""), trash_settings.KEY)
+    shared = (b"K", b"N", *(documents if op.version >= SPANNING_FEATURES else []))
     if not op.group or op.group != group_of_index(state.index) or not all(key.startswith(shared) for key, _ in op.rows):
         raise NamespaceRefusal(errno.EINVAL)
     known = state.partitions.group
@@ -85,6 +86,7 @@ def _remove_stub(state: State, op: RemovePartitionStub) -> Done:
     if not stub.is_stub:
         raise NamespaceRefusal(errno.EINVAL)
     retention.check_movable(stub)
+    trash.record_removal(state, state.inode(stub.parent), record.name, stub)
     state.delete_entry(stub.parent, record.name)
     policies.forget(state, stub)
     for key in stub_keys(state.partitions, record.id):

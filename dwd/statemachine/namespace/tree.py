@@ -13,7 +13,7 @@ from dwd.model.invariants import invariant
 from dwd.model.limits import LINKS_MAX, NAME_BYTES_MAX, SYMLINK_BYTES_MAX
 from dwd.model.partition_ids import partition_of, sequence_of
 from dwd.model.region import ROOT_REALM
-from dwd.statemachine.namespace import acl, partitions, policies, quotas, retention, sessions
+from dwd.statemachine.namespace import acl, partitions, policies, quotas, retention, sessions, trash
 from dwd.statemachine.schema import unnamed_rows
 from dwd.statemachine.schema.commands import LeaveWhiteout, Link, MakeNode, RemoveDirectory, Rename, Unlink
 from dwd.statemachine.schema.outcomes import Done
@@ -179,7 +179,7 @@ def unlink(state: State, op: Unlink) -> Done:
         raise NamespaceRefusal(errno.EISDIR)
     retention.check_unsealed(inode)
     state.delete_entry(op.parent, op.name)
-    left = drop_link(state, inode)
+    left = drop_link(state, inode, trash.record_removal(state, parent, op.name, inode))
     return Done((left, change_directory(state, parent, -1)), _orphaned(left))
 
 
@@ -195,15 +195,15 @@ def remove_directory(state: State, op: RemoveDirectory) -> Done:
         raise NamespaceRefusal(errno.ENOTEMPTY)
     retention.check_unsealed(inode)
     state.delete_entry(op.parent, op.name)
-    left = drop_link(state, inode)
+    left = drop_link(state, inode, trash.record_removal(state, parent, op.name, inode))
     return Done((left, change_directory(state, parent, -1, links=-1)), _orphaned(left))
 
 
-def drop_link(state: State, inode: Inode) -> Inode:
+def drop_link(state: State, inode: Inode, expires: int = 0) -> Inode:
     """Decrement an inode's link count. A directory has only one link, so its count drops to 0."""
     links = 0 if inode.is_directory else inode.links - 1
     if links == 0:
-        state.put_orphan(inode.number)
+        state.put_orphan(inode.number, expires)
         policies.forget(state, inode)
         quotas.forget(state, inode)
         if state.partitions.in_use and inode.is_directory:
@@ -278,7 +278,9 @@ def _move(state: State, op: Rename, moved: Inode, victim: Inode | None, source: 
     touched: list[Inode] = []
     orphans: tuple[InodeNumber, ...] = ()
     if victim is not None:
-        left = drop_link(state, victim)
+        # The paths of the files that were removed from a directory depend on its record.
+        expires = trash.record_removal(state, target, op.new_name, victim) if victim.is_directory else 0
+        left = drop_link(state, victim, expires)
         touched.append(left)
         orphans = _orphaned(left)
     replaced_entries = 1 if victim is not None else 0

@@ -128,6 +128,9 @@ RULES: Final = checked_rules([
     _rule(commands.StoreData, _written_files, replicated=True),
     # Applied and replicated as the StoreData that it resolves to.
     _rule(commands.AppendData, _written_files, replicated=False),
+    # Applied and replicated without the actor.
+    _rule(commands.UnlinkBy, lambda state, op: entry_inodes(state, op.parent, op.name), replicated=False),
+    _rule(commands.RemoveDirectoryBy, lambda state, op: entry_inodes(state, op.parent, op.name), replicated=False),
     # Never applied in a volume with regions.
     _rule(commands.MakeNodes, _parents_and_adjusted, replicated=False),
     # Locks belong to one cluster.
@@ -149,7 +152,7 @@ RULES: Final = checked_rules([
     *_internal(
         commands.Relocate, commands.Reap, commands.ForgetSegments, commands.MigrateShards, commands.SetProtection,
         commands.SetPolicy, commands.PutBrick, commands.PutConversion, commands.DropConversion, commands.RecordScrub,
-        commands.ReencodeSegment,
+        commands.ReencodeSegment, commands.PurgeTrash,
     ),
     # Sessions, leases and read levels belong to one cluster.
     *_internal(

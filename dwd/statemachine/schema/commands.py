@@ -84,6 +84,26 @@ class RemoveDirectory(msgspec.Struct, frozen=True, array_like=True, tag=4):
     name: bytes
 
 
+class UnlinkBy(Unlink, frozen=True, array_like=True, tag=170):
+    """An Unlink that tells the trash which removals belong together. Requires cluster version TRASH."""
+
+    actor: int
+
+
+class RemoveDirectoryBy(RemoveDirectory, frozen=True, array_like=True, tag=171):
+    """The same for RemoveDirectory."""
+
+    actor: int
+
+
+RemovalBy: TypeAlias = UnlinkBy | RemoveDirectoryBy
+
+
+def without_actor(removal: RemovalBy) -> Unlink | RemoveDirectory:
+    """Return a removal in the form that is applied, and that other regions receive."""
+    return (Unlink if type(removal) is UnlinkBy else RemoveDirectory)(removal.parent, removal.name)
+
+
 class Rename(msgspec.Struct, frozen=True, array_like=True, tag=5):
     """Rename an entry. `exchange` swaps two entries; `replace` allows the target to exist."""
 
@@ -184,9 +204,17 @@ class Relocate(msgspec.Struct, frozen=True, array_like=True, tag=10):
 
 
 class Reap(msgspec.Struct, frozen=True, array_like=True, tag=11):
-    """Delete orphans that no mount holds open, a bounded number of extents at a time."""
+    """Move orphans that no mount holds open to the trash, or delete them, a bounded number of extents at a time."""
 
     numbers: tuple[InodeNumber, ...]
+
+
+class PurgeTrash(msgspec.Struct, frozen=True, array_like=True, tag=172):
+    """Delete rows of table 0 with their orphans. The outcome's value is the number that need another command."""
+
+    keys: tuple[bytes, ...]
+    hidden: tuple[bytes, ...] = ()  # rows that are only hidden, because other rows depend on them
+    cut: tuple[bytes, ...] = ()  # rows that continue a removal whose beginning this command purges
 
 
 class ForgetSegments(msgspec.Struct, frozen=True, array_like=True, tag=12):
@@ -600,6 +628,8 @@ Operation: TypeAlias = (
     | Relocate
     | FileOperation
     | Reap
+    | RemovalBy
+    | PurgeTrash
     | ForgetSegments
     | OpenSession
     | OpenScopedSession

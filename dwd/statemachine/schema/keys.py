@@ -138,6 +138,26 @@ def orphan(number: InodeNumber) -> bytes:
     return _number(b"O", number)
 
 
+def removal(first_inode: InodeNumber, expires: int, number: InodeNumber, link: int) -> bytes:
+    """Return a key of table 0: the trash, by partition, expiry, inode, and hash of the directory and name."""
+    return _pair(b"0", first_inode, expires) + number.to_bytes(8, "big") + link.to_bytes(8, "big")
+
+
+def removal_expiry(key: bytes) -> int:
+    """Return the expiry in a key of table 0."""
+    return int.from_bytes(key[9:17], "big")
+
+
+def trashed(number: InodeNumber) -> bytes:
+    """Return a key of table 1: the orphans that only the trash holds."""
+    return _number(b"1", number)
+
+
+def trash_usage(first_inode: InodeNumber) -> bytes:
+    """Return a key of table 2: the totals of table 1, by partition."""
+    return _number(b"2", first_inode)
+
+
 def unnamed(owner: SessionId, number: InodeNumber) -> bytes:
     """Return a key of table t: files created without a link, by session and inode."""
     return b"t" + owner + number.to_bytes(8, "big")
@@ -345,9 +365,10 @@ def saved_between(start: bytes, end: bytes) -> tuple[bytes, bytes]:
     return saved(start, 0), saved(end, 0)
 
 
-COMPLIANCE_PROFILES: Final = "compliance profiles"  # backups contain only documents of this kind and the next
+COMPLIANCE_PROFILES: Final = "compliance profiles"
 BUCKETS: Final = "buckets"
 GROUP_PLACEMENTS: Final = "groups"
+TRASH_SETTINGS: Final = "trash settings"
 
 
 def document(kind: str, name: str) -> bytes:

@@ -113,9 +113,37 @@ class ContentsRecord(msgspec.Struct, frozen=True, array_like=True):
 
 
 class OrphanRecord(msgspec.Struct, frozen=True, array_like=True):
-    """Table O: an orphan. Table t: an unnamed file."""
+    """Table O: an orphan. Table t: an unnamed file. Table 1: an orphan in the trash."""
+
+    changed: LogIndex  # of an orphan: when it lost its last link, which decides the snapshots that contain it
+    expires: int = 0  # of its row in table 0; 0: it is deleted as soon as no mount holds it
+    bytes: int = 0  # in table 1: the space that deleting it is expected to free
+
+
+class RemovalRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """Table 0: a removed directory entry."""
 
     changed: LogIndex
+    number: InodeNumber
+    kind: int  # S_IFMT bits
+    size: int  # allocated bytes
+    parent: InodeNumber
+    name: bytes
+    time: int  # ns since 1970
+    actor: int  # stands for the process or request that removed it; 0: unknown; -1: that of its entries
+    parent_mtime: int  # before the removal
+    is_last_link: bool
+    had_settings: bool  # a directory had a quota, a protection or partitions of its own
+    is_hidden: bool = False  # it has been restored, or is partly purged
+    is_cut: bool = False  # earlier records of the same removal have expired or were purged for space
+
+
+class TrashUsageRecord(msgspec.Struct, frozen=True, array_like=True):
+    """Table 2: the totals of a partition's rows in table 1."""
+
+    changed: LogIndex = LogIndex(0)
+    inodes: int = 0
+    bytes: int = 0
 
 
 class CountRecord(msgspec.Struct, frozen=True, array_like=True):
@@ -508,6 +536,15 @@ class _QuotaFormat(Format[QuotaRecord]):
         return _encode(quota if quota.bytes_elsewhere or quota.inodes_elsewhere else astuple(quota)[:-2])
 
 
+class _OrphanFormat(Format[OrphanRecord]):
+    """Tables O, t and 1. The fields of the trash are omitted if unused, which gives the rows of earlier versions."""
+
+    @staticmethod
+    def encode(orphan: OrphanRecord) -> bytes:
+        """Encode an orphan."""
+        return _encode(orphan if orphan.expires else (orphan.changed,))
+
+
 class _SnapshotFormat(Format[SnapshotRecord]):
     """Table z. The barrier is omitted if it is 0, which gives the rows of earlier versions."""
 
@@ -556,7 +593,9 @@ EXTENT = Format(Extent)
 INLINE = Format(InlineRecord)
 SEGMENT = Format(Segment)
 CONTENTS = Format(ContentsRecord)
-ORPHAN = Format(OrphanRecord)
+ORPHAN = _OrphanFormat(OrphanRecord)
+REMOVAL = Format(RemovalRecord)
+TRASH_USAGE = Format(TrashUsageRecord)
 COUNT = Format(CountRecord)
 SESSION = _SessionFormat(SessionRecord)
 LEASE = _LeaseFormat(LeaseRecord)

@@ -26,10 +26,10 @@ from dwd.model.ids import (
 from dwd.model.inode import Inode
 from dwd.model.invariants import invariant
 from dwd.model.limits import FILE_BYTES_MAX, SEGMENT_BYTES_MAX
-from dwd.model.partition_ids import FIRST_PARTITION, PARTITIONS_END, first_index, partition_of, sequence_of
+from dwd.model.partition_ids import FIRST_PARTITION, PARTITIONS_END, first_index, inode_in, partition_of, sequence_of
 from dwd.model.region import NO_REGION, RealmId, RegionId
 from dwd.model.segment import Extent, PackedRange, Segment
-from dwd.statemachine.schema import keys, records
+from dwd.statemachine.schema import keys, records, trash_settings
 from dwd.statemachine.schema.lease_table import LeaseTable
 from dwd.statemachine.schema.lock_table import LockTable
 from dwd.statemachine.schema.partition_rows import ChangedRows, VisibleRows, ranged_partition
@@ -55,6 +55,7 @@ from dwd.statemachine.schema.records import (
     SessionRecord,
     SnapshotRecord,
     TokenRecord,
+    TrashUsageRecord,
     VolumeRecord,
     XattrRecord,
 )
@@ -73,6 +74,8 @@ class State:
         self.time = 0  # of the current command, used for file timestamps
         self.logged = 0  # its log time; decreases only after a large clock error, and never with regions
         self.session = SessionId(b"")  # the session that requested it
+        self.actor = 0  # `RemovalRecord.actor` for the current command
+        self._trash_usage: TrashUsageRecord | None = None  # cache of the sum of table 2
         self.is_acknowledged = False  # its mount has already reported it as done
         self.origin = NO_REGION  # the region that shipped it; NO_REGION: local
         self.writes = 0  # incremented by every write; a refusal must leave it unchanged
@@ -109,7 +112,7 @@ class State:
     def hide_partitions(self) -> None:
         """Update `store`, and the caches of its tables, after a change to the set of hidden partitions."""
         self.store = VisibleRows(self.all_rows, self.partitions) if self.partitions.hidden else self.all_rows
-        self._converting = self._locks = None
+        self._converting = self._locks = self._trash_usage = None
         self._reaped_to.clear()
         self.snapshots.by_partition.clear()
         self.quotas = self._read_quotas()
@@ -188,7 +191,7 @@ class State:
         self.overwritten.clear()
         self.patched.clear()
         self.index, self.logged, self.time, self.session = index, logged, stamp or logged, session
-        self.is_acknowledged = stamp != 0
+        self.is_acknowledged, self.actor = stamp != 0, 0
 
     def put_volume(self) -> None:
         """Store the volume record."""
@@ -239,7 +242,7 @@ class State:
         raw = None if self._is_newer(number, latest) else self.store.get(key)
         if raw is None or (changed := records.ANY.decode(raw).changed) > latest.changed:
             return
-        orphan = self.store.get(keys.orphan(number))  # later snapshots have no path to the inode
+        orphan = self._orphan_row(number)  # later snapshots have no path to the inode
         until = latest.changed if orphan is None else snapshots.last_before(records.ANY.decode(orphan).changed)
         if changed <= until:
             self._put_unversioned(keys.saved(key, until), raw)
@@ -299,7 +302,7 @@ class State:
         if self.quotas.by_id and (inode := self.find_inode(number)) is not None:
             self._count(inode, orphan_bytes=-inode.allocated)
         self.delete(keys.inode(number))
-        self.delete(keys.orphan(number))
+        self.forget_orphan(number)
 
     def change(self, inode: Inode, **fields: object) -> Inode:
         """Store an inode with some fields replaced and return it."""
@@ -475,20 +478,81 @@ class State:
 
     # Orphans
 
-    def put_orphan(self, number: InodeNumber) -> None:
-        """Record that an inode lost its last link."""
+    def put_orphan(self, number: InodeNumber, expires: int = 0) -> None:
+        """Record that an inode lost its last link. The trash keeps it until `expires`."""
         if self.quotas.by_id and (inode := self.find_inode(number)) is not None:
             self._count(inode, size=-inode.allocated, inodes=-1, orphan_bytes=inode.allocated)
-        self.put(keys.orphan(number), records.ORPHAN.encode(OrphanRecord(self.index)))
+        self.put(keys.orphan(number), records.ORPHAN.encode(OrphanRecord(self.index, expires)))
 
     def is_orphan(self, number: InodeNumber) -> bool:
-        """Return whether an inode has lost its last link and has not been reaped yet."""
+        """Return whether an inode has lost its last link and has not been deleted yet."""
+        return self._orphan_row(number) is not None
+
+    def _orphan_row(self, number: InodeNumber) -> bytes | None:
+        raw = self.store.get(keys.orphan(number))
+        return self.store.get(keys.trashed(number)) if raw is None and self.trash_usage.inodes else raw
+
+    def find_orphan(self, number: InodeNumber) -> OrphanRecord | None:
+        """Return an orphan's row in table O or 1, or None."""
+        raw = self._orphan_row(number)
+        return None if raw is None else records.ORPHAN.decode(raw)
+
+    def awaits_reaping(self, number: InodeNumber) -> bool:
+        """Return whether an inode is an orphan that mounts may still hold."""
         return self.store.get(keys.orphan(number)) is not None
 
+    def forget_orphan(self, number: InodeNumber) -> None:
+        """Remove the row of an orphan that is being deleted or linked again."""
+        if self.trash_usage.inodes and (raw := self.store.get(keys.trashed(number))) is not None:
+            self.delete(keys.trashed(number))
+            self._count_trash(number, -1, -records.ORPHAN.decode(raw).bytes)
+        else:
+            self.delete(keys.orphan(number))
+
     def orphans(self) -> Iterator[InodeNumber]:
-        """Yield all orphans."""
+        """Yield the orphans that await reaping."""
         for key, _ in self.store.range(*keys.table(b"O")):
             yield InodeNumber(keys.number_of(key))
+
+    # The trash
+
+    @property
+    def trash_period_s(self) -> int:
+        """The time for which removed files are kept; 0 if the trash is off."""
+        raw = self.store.get(trash_settings.KEY)
+        return 0 if raw is None else trash_settings.period_s(raw)
+
+    @property
+    def trash_usage(self) -> TrashUsageRecord:
+        """The totals of this group's trash."""
+        if self._trash_usage is None:
+            parts = [records.TRASH_USAGE.decode(raw) for _, raw in self.store.range(*keys.table(b"2"))]
+            self._trash_usage = TrashUsageRecord(
+                inodes=sum(part.inodes for part in parts), bytes=sum(part.bytes for part in parts)
+            )
+        return self._trash_usage
+
+    def is_in_trash(self, number: InodeNumber) -> bool:
+        """Return whether an inode exists only because the trash holds it."""
+        return self.store.get(keys.trashed(number)) is not None
+
+    def move_to_trash(self, inode: Inode, orphan: OrphanRecord) -> None:
+        """Move an orphan from table O to table 1. It leaves its quota, and with that every token's scope."""
+        if inode.project:
+            self._count(inode, orphan_bytes=-inode.allocated)
+            self.change(inode, project=0)
+        self.delete(keys.orphan(inode.number))
+        self.put(keys.trashed(inode.number), records.ORPHAN.encode(orphan))
+        self._count_trash(inode.number, 1, orphan.bytes)
+
+    def _count_trash(self, number: InodeNumber, inodes: int, size: int) -> None:
+        total, key = self.trash_usage, keys.trash_usage(inode_in(partition_of(number), 0))
+        self._trash_usage = TrashUsageRecord(total.changed, total.inodes + inodes, total.bytes + size)
+        old = TrashUsageRecord() if (raw := self.store.get(key)) is None else records.TRASH_USAGE.decode(raw)
+        if remaining := old.inodes + inodes:
+            self.put(key, records.TRASH_USAGE.encode(TrashUsageRecord(self.index, remaining, old.bytes + size)))
+        else:
+            self.delete(key)
 
     # Quotas
 

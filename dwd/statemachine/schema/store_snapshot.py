@@ -121,3 +121,11 @@ def snapshot_state(live: State, volume_id: int) -> State:
     state = State(SnapshotStore(live, volume_id))
     state.store = state.all_rows  # `live` hides the partitions that are moving at the time of each read
     return state
+
+
+def directory_versions(live: State, number: InodeNumber) -> Iterator[tuple[str, int, Inode]]:
+    """Yield the name and the volume id of each snapshot that contains a directory, with its inode there."""
+    for snapshot in live.snapshots_of(number).by_id.values():
+        raw = SnapshotStore(live, snapshot.volume_id).get(keys.inode(number))
+        if raw is not None and (inode := records.INODE.decode(raw)).is_directory and inode.links:
+            yield snapshot.name, snapshot.volume_id, inode

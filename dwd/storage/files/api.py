@@ -17,7 +17,7 @@ import attrs
 from msgspec.structs import replace
 
 from dwd.codec.buffer_pool import Writable
-from dwd.model.cluster_version import RETURNING_MOUNTS, SHARED_DIRECTORIES
+from dwd.model.cluster_version import RETURNING_MOUNTS, SHARED_DIRECTORIES, TRASH
 from dwd.model.errors import NamespaceRefusal, NoSpace
 from dwd.model.ids import SessionId
 from dwd.statemachine.geo.realms import NOT_AT_PRIMARY, client_outcome
@@ -30,11 +30,13 @@ from dwd.statemachine.schema.commands import (
     Link,
     MakeNode,
     ReclaimLease,
+    RemovalBy,
     ReserveName,
     ReserveSpace,
     SetXattr,
     ShareDirectory,
     StoreData,
+    without_actor,
 )
 from dwd.statemachine.schema.file_commands import CloneRange, FileOperation, MakeUnmetered, MakeUnnamed, ReplaceEntry
 from dwd.statemachine.schema.outcomes import Done, Outcome, Refused
@@ -133,6 +135,8 @@ class FileApi:
             operation = self._completed(operation)
         elif isinstance(operation, ShareDirectory | ReserveName) and self._metadata.state.version < SHARED_DIRECTORIES:
             raise NamespaceRefusal(errno.EOPNOTSUPP, f"this needs cluster version {SHARED_DIRECTORIES}")
+        elif isinstance(operation, RemovalBy) and self._metadata.state.version < TRASH:
+            operation = without_actor(operation)  # an older node would stop at the command
         if self._forwarder.is_sent(operation):
             self._check_fence(session, operation)
             pending.start(
@@ -164,6 +168,8 @@ class FileApi:
         state = self._metadata.state
         if state.volume.region and any(map(self._forwarder.is_sent, (*batch.operations, StoreData(None, batch.files)))):
             raise NamespaceRefusal(errno.EOPNOTSUPP, "the changes belong to another region")
+        if state.version < TRASH and any(isinstance(operation, RemovalBy) for operation in batch.operations):
+            raise NamespaceRefusal(errno.EOPNOTSUPP, f"this needs cluster version {TRASH}")
         committed = partial(self._committed, batch, pending)
         if not (length or batch.after):
             self._batches.submit(session, batch, committed)

@@ -5,6 +5,7 @@ from collections.abc import Callable
 import attrs
 
 from dwd.model.ids import NodeId
+from dwd.statemachine.schema import keys
 from dwd.statemachine.schema.commands import (
     AdvanceRotation,
     BeginRotation,
@@ -67,7 +68,7 @@ class ApplyEventDispatcher:
         if type(command.operation) in _WATCHED:
             self._dispatch(command)
 
-    def _dispatch(self, command: Command) -> None:  # noqa: C901, PLR0912 - one case per command
+    def _dispatch(self, command: Command) -> None:  # noqa: C901, PLR0912, PLR0915 - one case per command
         match command.operation:
             case Reap(numbers=numbers):
                 self.orphans.gone(numbers)
@@ -97,6 +98,8 @@ class ApplyEventDispatcher:
                 self.nodes_changed()
             case PutDocument(kind=write_fences.KIND):
                 self.mounts.fences.reload()
+            case PutDocument(kind=keys.TRASH_SETTINGS):
+                self.mounts.announce_trash()
             case PutBrick():
                 self.roster.call()
             case PutNode() | UseToken():
@@ -114,6 +117,7 @@ class ApplyEventDispatcher:
         self.mounts.reload()
         self.mounts.locks.changed()
         self.mounts.announce_version()
+        self.mounts.announce_trash()
         self.roster.call()
         self.nodes_changed()
         self.authority_changed()

@@ -83,7 +83,7 @@ class BatchWriter:
         if not length:
             await follow()
             return await self._log_inline(session, batch)
-        if not await self._writer.is_ready_for(request, length):
+        if not await self._writer.is_ready_for(session, request, length):
             return [Refused(MOVED)] * len(steps)
         with self._space.reserve(length, session):
             segment = await self._writer.write_segment(request, payload, length, _protection_sources(batch))

@@ -28,6 +28,7 @@ from dwd.model.cluster_version import (
     PARTITIONS,
     RETURNING_MOUNTS,
     SHARED_FILES,
+    TRASH,
     WRITE_FENCES,
 )
 from dwd.model.errors import BadRequest, DwError, NamespaceRefusal, Overloaded, ProtocolMismatch, VolumeMismatch
@@ -69,6 +70,7 @@ from dwd.wire.messages import (
     Recall,
     SpaceChanged,
     TracingPolicy,
+    TrashChanged,
     VersionRaised,
     Welcome,
 )
@@ -222,6 +224,13 @@ class Mounts:
         for mount in self._mounts.values():
             if mount.version > BASELINE:
                 self.push(mount.session, VersionRaised(self._metadata.state.version))
+
+    def announce_trash(self) -> None:
+        """Tell the mounts of the root group whether the trash is on."""
+        state = self._metadata.state
+        for mount in self._mounts.values():
+            if min(mount.version, state.version) >= TRASH and state.partitions.is_root:
+                self.push(mount.session, TrashChanged(bool(state.trash_period_s)))
 
     def announce_partitions(self) -> None:
         """Tell the mounts that the partition map has changed, and disconnect those that do not support it."""
@@ -481,6 +490,7 @@ class Mounts:
             lists_hashes=True,
             version=self._metadata.state.version,
             takes_batches=True,
+            has_trash=bool(self._metadata.state.trash_period_s),
             has_regions=bool(self._metadata.state.volume.region),
         )
 

@@ -48,7 +48,7 @@ class OrphanTracker:
 
     def add(self, number: InodeNumber, sessions: Iterable[SessionId]) -> None:
         """Register an inode that was unlinked while these sessions were open. Known orphans are ignored."""
-        if number in self._holders or number in self._released or not self._metadata.state.is_orphan(number):
+        if number in self._holders or number in self._released or not self._metadata.state.awaits_reaping(number):
             return
         self._holders[number] = set(sessions)
         if not self._holders[number]:
@@ -81,7 +81,7 @@ class OrphanTracker:
     def gone(self, numbers: Iterable[InodeNumber]) -> None:
         """Forget the orphans that were reaped. Those reaped only in part are reported again."""
         for number in numbers:
-            if not self._metadata.state.is_orphan(number):
+            if not self._metadata.state.awaits_reaping(number):
                 self._holders.pop(number, None)
                 self._released.pop(number, None)
 

@@ -53,7 +53,7 @@ class Reaper:
         """Record that none of a node's mounts holds these orphans. This is idempotent."""
         holding = self._holding()
         for number in numbers:
-            if not self._metadata.state.is_orphan(number):
+            if not self._metadata.state.awaits_reaping(number):
                 continue
             nodes = self._released_by.setdefault(number, set())
             nodes.add(node)
@@ -109,7 +109,7 @@ class Reaper:
         done = await self._metadata.perform(Reap(batch))
         self.reaped += len(batch) - done.value
         if done.value:
-            self._free.extend(n for n in batch if self._metadata.state.is_orphan(n))
+            self._free.extend(n for n in batch if self._metadata.state.awaits_reaping(n))
             await trio.sleep(_PAUSE_FACTOR * (trio.current_time() - began))
             if self._yield_budget.should_yield(_YIELD_S):
                 await trio.sleep(_YIELD_S)

@@ -19,6 +19,7 @@ from dwd.model.errors import NoSpace
 from dwd.model.ids import SessionId
 from dwd.model.limits import SEGMENT_BYTES_MAX
 from dwd.model.protection import Protection
+from dwd.model.topology import BrickAdminState
 from dwd.model.units import GIB, MIB
 from dwd.placement.capacity import capacity
 from dwd.placement.rendezvous import ShardPlacer
@@ -39,6 +40,10 @@ _FRESH_S = 0.1
 _PLENTY_BYTES = 16 * GIB  # with this much free space, the longer maximum age below applies
 _FRESH_WITH_PLENTY_S = 1.0  # no disk fills that much in this time, and measuring six bricks takes milliseconds
 _AMPLE_BYTES = 2 * GIB  # several seconds of the fastest write stream
+_TRASH_FREE_BYTES = (32 * MIB, 4 * GIB)  # the range of the free space that the trash leaves
+_TRASH_FREE_PARTS = 20  # within that range, it leaves this fraction of the volume
+_PURGE_WAIT_S = 20.0  # the longest that a write waits for the trash to be purged
+_RECLAIM_S = 8.0  # from the end of a purge until its space is free
 _PERIOD_S = 10.0  # interval between unrequested measurements
 
 
@@ -57,6 +62,13 @@ class UsageElsewhere:
     used: int = 0
     inodes: int = 0
     has_garbage: bool = False
+    trash_bytes: int = 0  # included in `used`
+    trash_inodes: int = 0  # included in `inodes`
+
+
+def own_trash_bytes(state: State) -> int:
+    """Return the part of a group's used bytes that its trash holds."""
+    return min(state.trash_usage.bytes, used_bytes(state))
 
 
 class SpaceTracker:
@@ -78,6 +90,7 @@ class SpaceTracker:
         self._metadata_measured_at = self._requested_at = self._accounted_at = float("-inf")
         self._measurement_requested = Wakeup()  # set to request a new measurement
         self._being_stored = 0
+        self._trash_seen_at = float("-inf")
         self._stored = 0  # total since startup
         self._stored_before = 0  # value of _stored at the last measurement
         self._metadata_free = 0
@@ -114,15 +127,49 @@ class SpaceTracker:
         if self._bricks.in_service.bucket is not None:
             return BUCKET_CAPACITY
         self.on_report()
-        return max(self._stable_total, self.used() + self.space().available)
+        return max(self._stable_total, self.used() + self.free())
 
     def used(self) -> int:
-        """Return the bytes of file data in the volume."""
-        return used_bytes(self._state) + self.elsewhere().used
+        """Return the bytes of file data in the volume, without the trash."""
+        return used_bytes(self._state) + self.elsewhere().used - self.trash_bytes()
+
+    def free(self) -> int:
+        """Return the free space as users see it, which includes the trash."""
+        return self.space().available + self.trash_bytes()
+
+    def trash_bytes(self) -> int:
+        """Return the space that emptying the trash would free."""
+        return own_trash_bytes(self._state) + self.elsewhere().trash_bytes
+
+    def trash_inodes(self) -> int:
+        """Return the number of inodes in the trash."""
+        return self._state.trash_usage.inodes + self.elsewhere().trash_inodes
+
+    def shortfall(self, planned: int = 0) -> int:
+        """Return the bytes that the trash must give up after `planned` more are stored, or 0 during a brick outage."""
+        space, (least, most) = self.cached_space(), _TRASH_FREE_BYTES
+        in_service = sum(brick.admin_state is BrickAdminState.ACTIVE for brick in self._state.bricks())
+        if len(self._bricks.spaces()) < max(1, min(in_service, self._protection.k)):
+            return 0
+        wanted = min(max((self.used() + self.trash_bytes() + space.available) // _TRASH_FREE_PARTS, least), most)
+        unreserved = space.available - planned - sum(grants(self._state).values())
+        return max(0, wanted - unreserved, METADATA_RESERVE_BYTES - space.metadata_free)
+
+    async def wait_for_purge(self, length: int, session: SessionId) -> None:
+        """Wait while a write does not fit only because the leaders have yet to purge the trash."""
+        deadline = trio.current_time() + _PURGE_WAIT_S
+        while self._may_gain_space() and length > self.available_to(session) and trio.current_time() < deadline:  # noqa: ASYNC110 - other nodes free it
+            await trio.sleep(_FRESH_S)
+
+    def _may_gain_space(self) -> bool:
+        state = self._state
+        if self.trash_inodes() or (state.trash_period_s and not state.partitions.is_root):  # it knows only its own
+            self._trash_seen_at = trio.current_time()
+        return trio.current_time() - self._trash_seen_at < _RECLAIM_S
 
     def inodes(self) -> int:
-        """Return the number of inodes in the volume."""
-        return self._state.volume.inodes + self.elsewhere().inodes
+        """Return the number of inodes in the volume, without the trash."""
+        return self._state.volume.inodes + self.elsewhere().inodes - self.trash_inodes()
 
     @property
     def has_ample_space(self) -> bool:
@@ -163,8 +210,10 @@ class SpaceTracker:
         if await self._bricks.measure() or trio.current_time() - self._accounted_at > _PERIOD_S:
             self._stored_before, self._accounted_at = stored, trio.current_time()
         self._recompute()
+        if self.trash_inodes():
+            self._trash_seen_at = trio.current_time()
         if not (was_removing or self._state.has_garbage) and self._bricks.in_service.bucket is None:
-            self._stable_total = self.used() + self._remaining_bytes
+            self._stable_total = self.used() + self.trash_bytes() + self._remaining_bytes
 
     def fits(self, length: int) -> bool:
         """Return whether `length` bytes of file data fit now."""

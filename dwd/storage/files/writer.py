@@ -75,19 +75,20 @@ class FileWriter:
         outcome = self._metadata.recalled(session, request.request)
         if outcome is not None:
             return outcome
-        if not await self.is_ready_for(request, length):
+        if not await self.is_ready_for(session, request, length):
             return self._metadata.recalled(session, request.request) or Refused(MOVED)
         with self._space.reserve(length, session):
             sources = (file.number for file in request.files if file.ranges)
             segment = await self.write_segment(request, payload, length, sources)
             return await self.commit(segment, partial(self._submit, session, request, segment))
 
-    async def is_ready_for(self, request: Store, length: int) -> bool:
+    async def is_ready_for(self, session: SessionId, request: Store, length: int) -> bool:
         """Bring the state and the free space up to date if needed; return whether this group has the files."""
         if not self._is_served(request):
             await self._metadata.refresh()  # this node may not know yet that the partition has arrived
         if self._metadata.state.partitions.in_use and not self._space.fits(length):
             await self._space.measure()  # another group may have freed space since the last measurement
+        await self._space.wait_for_purge(length, session)
         return self._is_served(request)
 
     def _is_served(self, request: Store) -> bool:

@@ -99,4 +99,5 @@ def _reserve_needed(request: Mutate | Store) -> int:
     if request.stamp or type(operation) in _NEVER_REFUSED:
         return 0
     is_truncation = isinstance(operation, SetAttributes) and operation.size == 0
-    return _DELETION_BYTES_MIN if is_truncation or type(operation) in {Unlink, RemoveDirectory} else _CHANGE_BYTES_MIN
+    is_removal = isinstance(operation, Unlink | RemoveDirectory)
+    return _DELETION_BYTES_MIN if is_truncation or is_removal else _CHANGE_BYTES_MIN

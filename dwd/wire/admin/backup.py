@@ -72,6 +72,13 @@ class BackupCreateReport(Report, frozen=True, kw_only=True):
     archived_objects: int = 0  # those that it shares with earlier backups, and that are known to be archived
     omitted: tuple[str, ...] = ()  # secrets and audit logs that the backup lacks
     warnings: tuple[str, ...] = ()
+    unreadable_segments: int = 0  # that the volume could not supply
+    damaged_files: tuple[str, ...] = ()  # up to 100 of those with data in them
+
+    @property
+    def clean(self) -> bool:
+        """Whether all files are complete."""
+        return not self.unreadable_segments
 
 
 class BackupListRequest(Request, frozen=True, kw_only=True):
@@ -91,6 +98,7 @@ class BackupRow(msgspec.Struct, frozen=True, kw_only=True):
     volume: str
     signer: str
     encrypted: bool = False
+    complete: bool = True  # otherwise it lacks data that the volume could not read
 
 
 class BackupListReport(Report, frozen=True, kw_only=True):
@@ -150,6 +158,8 @@ class BackupRestoreRequest(Request, frozen=True, kw_only=True):
     target: _Source
     backup: _Backup = ""
     key: _Key = ""
+    path: Annotated[str, option("restore only this file or directory, given from the root of the volume")] = ""
+    to: Annotated[str, option("with --path: the directory on this host that receives it", PathKind.FOLDER)] = ""
     bricks: Annotated[int | None, option("number of bricks to create in the data directory")] = None
     brick: Annotated[tuple[str, ...], option("a brick directory; repeat for each brick")] = ()
     protection: Annotated[str, option("protection mode of the new volume (default: that of the original)")] = ""
@@ -178,6 +188,35 @@ class BackupRestoreReport(Report, frozen=True, kw_only=True):
     omitted: tuple[str, ...] = ()  # secrets and audit logs that the backup lacks
     review: tuple[str, ...] = ()  # what is suspended, and the protections that are newer than the backup
     warnings: tuple[str, ...]
+    unreadable_segments: int = 0  # that the volume could not supply
+    damaged_files: tuple[str, ...] = ()  # up to 100 of those with data in them
+
+    @property
+    def clean(self) -> bool:
+        """Whether all files are complete."""
+        return not self.unreadable_segments
+
+
+class BackupPathReport(Report, frozen=True, kw_only=True):
+    """The result of `dwd backup restore --path`."""
+
+    id: str
+    created: UnixTime
+    restored: str  # the new path on this host; empty if nothing could be restored
+    files: int  # including links and special files
+    directories: int
+    data_bytes: ByteCount
+    read_bytes: ByteCount  # of the backup's metadata and segments
+    signer: str
+    pinned: bool
+    problems: tuple[str, ...]
+    problems_total: int
+    warnings: tuple[str, ...]
+
+    @property
+    def clean(self) -> bool:
+        """Whether everything was restored."""
+        return not self.problems_total
 
 
 class BackupPruneRequest(Request, frozen=True, kw_only=True):
@@ -355,7 +394,7 @@ BACKUP_VERIFY: Final = AdminCommand(
     streams=True, scheduling=Scheduling.ON_NODE,
 )  # fmt: skip
 BACKUP_RESTORE: Final = AdminCommand(
-    "backup restore", "create a new volume from a backup, in the empty directory given by --data",
+    "backup restore", "copy one --path out of a backup, or create a new volume in the empty directory --data",
     BackupRestoreRequest, BackupRestoreReport, Permission.OWN, AuditClass.CHANGE, streams=True,
 )  # fmt: skip
 BACKUP_PRUNE: Final = AdminCommand(

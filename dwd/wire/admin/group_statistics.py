@@ -41,6 +41,8 @@ class GroupStatistics(Report, frozen=True, kw_only=True):
     holds: tuple[str, ...] = ()
     quotas: tuple[QuotaRow, ...] = ()  # the fullest of its own
     changes: ChangeCounts | None = None
+    trash_bytes: int = 0
+    trash_inodes: int = 0
 
 
 class TotalsRequest(Request, frozen=True, kw_only=True):

@@ -42,6 +42,7 @@ from dwd.wire.admin import (
     slo,
     snapshots,
     tiers,
+    trash,
     upgrade,
     users,
 )
@@ -146,6 +147,7 @@ COMMANDS_BY_NAME: Final = _registry(
     *users.COMMANDS,
     *audit.COMMANDS,
     *quotas.COMMANDS,
+    *trash.COMMANDS,
     *partitions.COMMANDS,
     *slo.COMMANDS,
     *tiers.COMMANDS,

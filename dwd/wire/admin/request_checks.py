@@ -8,6 +8,7 @@ from dwd.wire.admin.audit import AccessRequest, AuditSubmitRequest
 from dwd.wire.admin.command import PathKind, Request
 from dwd.wire.admin.parameters import parameters
 from dwd.wire.admin.schedules import ScheduleAddRequest
+from dwd.wire.admin.trash import GroupTrashRequest
 from dwd.wire.admin.users import CredentialRequest
 
 
@@ -17,6 +18,8 @@ def check_request(request: Request) -> None:
     A volume path may contain `..`, which is resolved within the volume, and may be as deep as the tree is.
     """
     if isinstance(request, CredentialRequest):  # a malformed credential is only a wrong one
+        return
+    if isinstance(request, GroupTrashRequest):  # it has only keys and numbers
         return
     if isinstance(request, AuditSubmitRequest | AccessRequest):  # events are escaped when they are recorded
         return

@@ -7,9 +7,9 @@ from urllib.parse import quote_from_bytes
 
 import msgspec
 
+from dwd.model.content_versions import content_version
 from dwd.model.inode import Inode
 from dwd.model.validation import VolumePath
-from dwfs.gateway.core.versions import content_version
 
 PREFIX: Final = "/v1/fs"
 EntryType: TypeAlias = Literal["file", "directory", "symlink", "other"]

@@ -12,6 +12,7 @@ from urllib.parse import unquote_to_bytes
 import attrs
 from starlette.responses import Response
 
+from dwd.model.content_versions import content_version
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.identity import Identity
 from dwd.model.inode import Inode
@@ -20,7 +21,6 @@ from dwd.model.validation import InvalidInput, Reason, VolumePath, excerpt, pars
 from dwfs.gateway.core.checksums import Digest, encoded
 from dwfs.gateway.core.conditions import Conditions, PreconditionFailed, Validators
 from dwfs.gateway.core.creation import ModeRequest
-from dwfs.gateway.core.versions import content_version
 from dwfs.gateway.filesystem import FileSystem, Location
 from dwfs.gateway.http.digests import hashed
 from dwfs.gateway.http.downloads import download

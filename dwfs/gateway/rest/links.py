@@ -13,12 +13,12 @@ from urllib.parse import unquote_to_bytes, urlencode
 import msgspec
 from starlette.responses import Response
 
+from dwd.model.content_versions import content_version
 from dwd.model.errors import NamespaceRefusal, Unauthenticated
 from dwd.model.inode import Inode
 from dwd.model.validation import VolumePath, parse_integer, parse_url_path
 from dwd.wire.admin.users import CredentialReport, CredentialRequest
 from dwfs.gateway.core.conditions import Validators
-from dwfs.gateway.core.versions import content_version
 from dwfs.gateway.http.downloads import download
 from dwfs.gateway.http.exchange import Exchange
 from dwfs.gateway.rest import entries

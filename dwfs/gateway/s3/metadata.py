@@ -13,14 +13,14 @@ from typing import Final
 import msgspec
 
 from dwd.codec.undecodable import UNDECODABLE
+from dwd.model.content_versions import S3_XATTR, content_version
 from dwd.model.identity import Identity
 from dwd.model.inode import Inode
 from dwfs.gateway.core.conditions import Validators
 from dwfs.gateway.core.s3_errors import S3Error
-from dwfs.gateway.core.versions import content_version
 from dwfs.gateway.filesystem import FileSystem
 
-XATTR: Final = b"user.dwfs.s3"
+XATTR: Final = S3_XATTR
 USER_PREFIX: Final = "x-amz-meta-"
 USER_BYTES_MAX: Final = 8192
 STANDARD_HEADERS: Final = (

@@ -19,6 +19,7 @@ import attrs
 from starlette.responses import Response
 from xxhash import xxh3_128_hexdigest
 
+from dwd.model.content_versions import content_version
 from dwd.model.errors import DwError, NamespaceRefusal
 from dwd.model.ids import ROOT
 from dwd.model.inode import Inode
@@ -30,7 +31,6 @@ from dwfs.gateway.core.checksums import HEADER_PREFIX
 from dwfs.gateway.core.creation import ModeRequest
 from dwfs.gateway.core.s3_errors import S3Error
 from dwfs.gateway.core.s3_xml import Field
-from dwfs.gateway.core.versions import content_version
 from dwfs.gateway.filesystem import FileSystem, Location
 from dwfs.gateway.http.exchange import Backend
 from dwfs.gateway.s3 import metadata, objects

@@ -167,6 +167,13 @@ def test_a_snapshot_mount_is_audited_and_has_no_disk_cache(ward, tmp_path):
     assert chart.read_bytes() == SECRET
     last = accesses(ward)[-1]
     assert (last["path"], last["snapshot"], list(tmp_path.iterdir())) == ("/ward/chart", "monday", [])
+    (ward.path / "moved").rename(ward.path / "ward")
+    ward.request("snapshot create", "tuesday")
+    browsed = ward.path / "ward/.snapshots/tuesday/chart"
+    assert browsed.read_bytes() == SECRET
+    assert [row["path"] for row in accesses(ward) if row.get("snapshot") == "tuesday"] == ["/ward/chart"]
+    ward.request("compliance revoke", "doctor")
+    assert fails(browsed.read_bytes)
     ward.request("compliance revoke", "doctor")
     assert fails(chart.read_bytes)
 
@@ -174,6 +181,7 @@ def test_a_snapshot_mount_is_audited_and_has_no_disk_cache(ward, tmp_path):
 def test_sql_and_restores_need_a_grant(ward):
     ward.request("snapshot create", "monday")
     calls = [("sql", "SELECT path FROM files"), ("usage",), ("snapshot restore", "monday", "/ward", "--to", "/copy")]
+    calls += [("trash ls",), ("trash empty", "--yes")]
     for call in calls:
         ward.request(*call)
     authorized = [record for record in records(ward, "--kind", "access") if "authorized" in record["detail"]]
@@ -188,6 +196,7 @@ def test_sql_and_restores_need_a_grant(ward):
 def test_files_reach_a_host_path_only_with_a_grant(ward, volumes, tmp_path):
     backups, key, first, second = tmp_path / "backups", ("--key-file", ward.root / "root.key"), volumes(), volumes()
     extract = ("conflict extract", "1:none", tmp_path / "out")
+    one_file = ("--path", "/ward/chart", "--to", tmp_path)
     granted = ward.request("backup create", backups)["id"]
     first.request("backup restore", backups, *key)
     assert [record["user"] for record in records(serve(first), "--action", "backup restore")] == ["doctor"]
@@ -197,6 +206,9 @@ def test_files_reach_a_host_path_only_with_a_grant(ward, volumes, tmp_path):
     for backup in ((), ("--backup", granted)):
         assert "require a grant" in refusal(second, "backup restore", backups, *key, *backup)
         assert not (second.data / "store").exists()
+        assert "require a grant" in refusal(second, "backup restore", backups, *key, *backup, *one_file)
+    second.request("backup restore", backups, *key, *one_file, "--emergency-access", "urgent")
+    assert ((tmp_path / "chart").read_bytes(), len(list(tmp_path.glob("dwfs-audit-*")))) == (SECRET, 1)
     second.request("backup restore", backups, *key, "--emergency-access", "site lost")
     assert "site lost" in str(records(serve(second), "--action", "backup restore"))
     assert fails((second.mount() / "ward/chart").read_bytes)

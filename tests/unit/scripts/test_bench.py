@@ -28,6 +28,7 @@ NAMES = [
     "sparse",
     "audit",
     "snapshots",
+    "undo",
     "backup",
     "upgrade",
     "gateway",

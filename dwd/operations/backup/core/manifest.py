@@ -16,7 +16,8 @@ from dwd.model.region import REGIONS_MAX
 from dwd.model.units import MIB
 from dwd.operations.backup.core.objects import INDEX_BYTES_MAX, Entry, Kind
 
-FORMAT: Final = 4  # of a volume with several groups
+FORMAT: Final = 5  # of a backup that lacks unreadable segments
+GROUPS_FORMAT: Final = 4  # of a volume with several groups
 SEALED_FORMAT: Final = 3  # of an encrypted backup of an unencrypted volume
 ENCODED_FORMAT: Final = 2  # of a volume with encryption or compression
 PLAIN_FORMAT: Final = 1  # of a volume without encryption and compression
@@ -65,6 +66,7 @@ class Manifest(_Versioned, frozen=True, kw_only=True, omit_defaults=True):
     omitted: tuple[str, ...] = ()  # secrets and audit logs that it lacks
     last_region: Annotated[int, msgspec.Meta(ge=0, le=REGIONS_MAX)] = 0  # the highest region id that was ever used
     groups: tuple[GroupRows, ...] = ()
+    unreadable_segments: _Count = 0  # each is listed as an empty object
 
     def __post_init__(self) -> None:
         """Check the order of the groups."""

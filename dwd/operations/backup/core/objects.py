@@ -68,6 +68,9 @@ class Entry(NamedTuple):
         return _ENTRY.pack(*self)
 
 
+UNREADABLE: Final = Entry.of(Kind.SEGMENT, b"")  # stands for a segment that the volume could not supply
+
+
 def object_name(digest: bytes) -> str:
     """Return the name of the object with this digest."""
     return f"objects/{digest[:1].hex()}/{digest.hex()}"

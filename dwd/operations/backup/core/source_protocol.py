@@ -29,6 +29,7 @@ class ReadSegments(msgspec.Struct, frozen=True, array_like=True, tag=1):
     """A request for the data of segments that the checkpoint names."""
 
     segments: tuple[SegmentId, ...]
+    skips_lost: bool = False  # a segment that cannot be read is answered with an empty message
 
 
 class Finish(msgspec.Struct, frozen=True, array_like=True, tag=2):

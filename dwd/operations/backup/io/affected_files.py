@@ -8,6 +8,7 @@ from typing import Final
 from dwd.model.escaping import shown_name
 from dwd.model.ids import ROOT
 from dwd.operations.backup.core.manifest import Manifest
+from dwd.operations.backup.core.objects import UNREADABLE
 from dwd.operations.backup.io.bounded import scratch_database
 from dwd.operations.backup.io.decryption import BackupDecoder
 from dwd.operations.backup.io.repository import Repository
@@ -33,6 +34,22 @@ def affected_files(
             elif key[:1] == b"E" and records.EXTENT.decode(value).segment in segments:
                 files.add(keys.number_of(key))
         return sorted(_path(database, number) for number in files)
+
+
+def damaged_files(repository: Repository, manifest: Manifest, decoder: BackupDecoder) -> tuple[str, ...]:
+    """Name the files that could not be read when a backup was taken. An export cannot be searched for them."""
+    if not manifest.unreadable_segments or repository.target.is_stream:
+        return ()
+    return tuple(affected_files(repository, manifest, {UNREADABLE.digest}, decoder))
+
+
+def incompleteness(manifest: Manifest) -> tuple[str, ...]:
+    """Return a warning if a backup has such files."""
+    warning = (
+        f"backup {manifest.id} lacks data that the volume could not read (segments: {manifest.unreadable_segments}); "
+        "all other data is complete, and `dwd fsck` names every damaged file"
+    )
+    return (warning,) if manifest.unreadable_segments else ()
 
 
 def _path(database: sqlite3.Connection, number: int) -> str:

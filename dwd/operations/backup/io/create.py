@@ -16,12 +16,13 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from dwd.codec.encryption import SecretKey
 from dwd.codec.merkle_tree import MerkleTree
 from dwd.codec.volume_identity import VolumeIdentity
-from dwd.model.errors import BadConfig, CorruptShard, DwError, ObjectArchived, VolumeMismatch
+from dwd.model.errors import BadConfig, DwError, ObjectArchived, VolumeMismatch
 from dwd.model.ids import LogIndex, SegmentId
 from dwd.model.units import NS_PER_S
 from dwd.operations.backup.core.manifest import (
     ENCODED_FORMAT,
     FORMAT,
+    GROUPS_FORMAT,
     PLAIN_FORMAT,
     SEALED_FORMAT,
     GroupRows,
@@ -32,6 +33,7 @@ from dwd.operations.backup.core.manifest import (
     signature_name,
 )
 from dwd.operations.backup.core.objects import (
+    UNREADABLE,
     Entry,
     Kind,
     Row,
@@ -44,8 +46,10 @@ from dwd.operations.backup.core.objects import (
 from dwd.operations.backup.core.selection import selected_rows
 from dwd.operations.backup.core.source_protocol import SEGMENTS_PER_REQUEST
 from dwd.operations.backup.core.standalone import check_complete
+from dwd.operations.backup.io.affected_files import damaged_files, incompleteness
 from dwd.operations.backup.io.audit_rows import CallDaemon, audit_rows
 from dwd.operations.backup.io.bounded import DigestSet, in_parallel, scratch_database
+from dwd.operations.backup.io.decryption import BackupDecoder
 from dwd.operations.backup.io.encryption import BackupKey, SealedSegments
 from dwd.operations.backup.io.repository import UNUSABLE, Repository, ShowProgress, digest_of, mark_name
 from dwd.statemachine.namespace.partitions import own_inodes
@@ -80,6 +84,11 @@ class _Segment(NamedTuple):
     id: SegmentId
     digest: bytes
     stored_length: int
+
+    @property
+    def entry(self) -> Entry:
+        """Its object, unless the backup encrypts it."""
+        return Entry(Kind.SEGMENT, self.digest, self.stored_length)
 
 
 def check_volume(repository: Repository, identity: VolumeIdentity) -> list[str]:
@@ -121,6 +130,7 @@ class _Uploader:
     indexes: list[Entry] = attrs.field(factory=list)
     objects: int = 0
     archived_objects: int = 0
+    unreadable_segments: int = 0
     _index: list[bytes] = attrs.field(factory=list)
 
     def uploads(self) -> Iterator[_Upload]:
@@ -135,15 +145,7 @@ class _Uploader:
             yield from self._row_uploads(state)
         segments = map(_Segment._make, self.database.execute("SELECT * FROM segments ORDER BY rowid"))
         while batch := list(islice(segments, SEGMENTS_PER_REQUEST)):
-            if backup_key is not None:
-                yield from self._sealed_uploads(batch, backup_key.key)
-                continue
-            entries = {segment.id: Entry(Kind.SEGMENT, segment.digest, segment.stored_length) for segment in batch}
-            absent = [number for number, entry in entries.items() if self._is_absent(entry)]
-            for number, content in zip(absent, self.checkpoint.read(absent), strict=True):
-                yield len(content), partial(self._put_segment, number, entries[number], content)
-            for entry in entries.values():
-                yield from self._list(entry)
+            yield from self._segment_uploads(batch, None if backup_key is None else backup_key.key)
         yield from self._end_index()
 
     def _row_uploads(self, state: State, following: Iterable[Row] = ()) -> Iterator[_Upload]:
@@ -161,15 +163,16 @@ class _Uploader:
         self.inodes += own_inodes(state)
         self.data_bytes += state.volume.used
 
-    def _sealed_uploads(self, batch: Sequence[_Segment], key: SecretKey) -> Iterator[_Upload]:
-        known = ((segment.id, self.sealed.find(segment.digest)) for segment in batch)
+    def _segment_uploads(self, batch: Sequence[_Segment], key: SecretKey | None) -> Iterator[_Upload]:
+        known = ((segment.id, segment.entry if key is None else self.sealed.find(segment.digest)) for segment in batch)
         entries = {number: entry for number, entry in known if entry is not None and entry.digest in self.present}
         self.archived_objects += sum(self.archived.discard(entry.digest) for entry in entries.values())
         absent = [segment for segment in batch if segment.id not in entries]
         contents = zip(absent, self.checkpoint.read([segment.id for segment in absent]), strict=True)
-        jobs = ((len(content), partial(_seal, key, segment, content)) for segment, content in contents)
+        jobs = ((len(content), partial(_object_of, key, segment, content)) for segment, content in contents)
         for segment, (entry, sealed) in zip(absent, in_parallel(jobs), strict=True):
             entries[segment.id] = entry
+            self.unreadable_segments += entry == UNREADABLE
             yield from self._if_absent(entry, sealed)
         for segment in batch:
             yield from self._list(entries[segment.id])
@@ -196,10 +199,6 @@ class _Uploader:
         if self._is_absent(entry):
             yield len(content), partial(self._put, entry, content)
 
-    def _put_segment(self, number: SegmentId, entry: Entry, content: bytes) -> int:
-        _check_segment(number, entry, content)
-        return self._put(entry, content)
-
     def _put(self, entry: Entry, content: bytes) -> int:
         stored = encode_object(content)
         self.repository.target.put(entry.name, stored)
@@ -210,13 +209,12 @@ class _Uploader:
         return len(stored)
 
 
-def _check_segment(number: SegmentId, entry: Entry, content: bytes) -> None:
-    if Entry.of(Kind.SEGMENT, content) != entry:
-        raise CorruptShard(f"segment {number:016x} of the volume does not match its digest; run `dwd fsck`")
-
-
-def _seal(key: SecretKey, segment: _Segment, content: bytes) -> tuple[Entry, bytes]:
-    _check_segment(segment.id, Entry(Kind.SEGMENT, segment.digest, segment.stored_length), content)
+def _object_of(key: SecretKey | None, segment: _Segment, content: bytes) -> tuple[Entry, bytes]:
+    """Return the object for what the volume has supplied as a segment."""
+    if Entry.of(Kind.SEGMENT, content) != segment.entry:
+        return UNREADABLE, b""
+    if key is None:
+        return segment.entry, content
     sealed = seal_segment(key, content)
     return Entry.of(Kind.SEGMENT, sealed), sealed
 
@@ -252,9 +250,40 @@ def _summarized(omitted: Sequence[str]) -> tuple[str, ...]:
     return distinct if more <= 0 else (*distinct[:_OMITTED_MAX], f"{more} more")
 
 
-def _one_group_format(checkpoint: Checkpoint) -> int:
+def _oldest_format(uploader: _Uploader) -> int:
+    if uploader.unreadable_segments or uploader.groups:
+        return FORMAT if uploader.unreadable_segments else GROUPS_FORMAT
+    checkpoint = uploader.checkpoint
     is_encoded = checkpoint.identity.key or checkpoint.identity.compresses
     return SEALED_FORMAT if checkpoint.backup_key else ENCODED_FORMAT if is_encoded else PLAIN_FORMAT
+
+
+def _manifest(uploader: _Uploader, signer: str) -> Manifest:
+    checkpoint = uploader.checkpoint
+    state, backup_key = checkpoint.state, checkpoint.backup_key
+    return Manifest(
+        format=_oldest_format(uploader),
+        unreadable_segments=uploader.unreadable_segments,
+        groups=tuple(uploader.groups),
+        id=backup_id(checkpoint.created_ns),
+        volume=checkpoint.identity.volume.hex(),
+        node=checkpoint.identity.node,
+        created=checkpoint.created_ns // NS_PER_S,
+        log_index=checkpoint.index,
+        cluster_version=state.version,
+        protection=checkpoint.identity.protection.name,
+        inodes=uploader.inodes,
+        data_bytes=uploader.data_bytes,
+        objects=uploader.objects,
+        merkle_root=uploader.tree.root().hex(),
+        public_key=signer,
+        indexes=tuple((index.digest.hex(), index.length) for index in uploader.indexes),
+        key=backup_key.wrapped if backup_key else checkpoint.identity.key,
+        last_region=max((region.id for region in region_rows.regions(state)), default=0),
+        seals_segments=backup_key is not None,
+        omitted=_summarized(uploader.omitted),
+        compresses=checkpoint.identity.compresses,
+    )
 
 
 def write_backup(
@@ -279,28 +308,7 @@ def write_backup(
         for size in in_parallel(uploader.uploads()):
             sent_objects, sent_bytes = sent_objects + 1, sent_bytes + size
             show(Progress(sent_bytes, 0, "bytes", "sent"))
-    manifest = Manifest(
-        format=FORMAT if uploader.groups else _one_group_format(checkpoint),
-        groups=tuple(uploader.groups),
-        id=backup_id(checkpoint.created_ns),
-        volume=checkpoint.identity.volume.hex(),
-        node=checkpoint.identity.node,
-        created=checkpoint.created_ns // NS_PER_S,
-        log_index=checkpoint.index,
-        cluster_version=state.version,
-        protection=checkpoint.identity.protection.name,
-        inodes=uploader.inodes,
-        data_bytes=uploader.data_bytes,
-        objects=uploader.objects,
-        merkle_root=uploader.tree.root().hex(),
-        public_key=signer,
-        indexes=tuple((index.digest.hex(), index.length) for index in uploader.indexes),
-        key=backup_key.wrapped if backup_key else checkpoint.identity.key,
-        last_region=max((region.id for region in region_rows.regions(state)), default=0),
-        seals_segments=backup_key is not None,
-        omitted=_summarized(uploader.omitted),
-        compresses=checkpoint.identity.compresses,
-    )
+    manifest = _manifest(uploader, signer)
     stored = encode_manifest(manifest)
     target.put(signature_name(manifest.id), key.sign(stored))
     target.sync()
@@ -313,6 +321,7 @@ def write_backup(
     target.check_lock()
     target.put(manifest_name(manifest.id), stored)
     target.sync()
+    decoder = BackupDecoder(backup_key.key if backup_key else checkpoint.key)
     return BackupCreateReport(
         id=manifest.id,
         created=manifest.created,
@@ -325,5 +334,7 @@ def write_backup(
         signer=manifest.signer,
         archived_objects=uploader.archived_objects,
         omitted=manifest.omitted,
-        warnings=tuple(warnings),
+        unreadable_segments=manifest.unreadable_segments,
+        damaged_files=damaged_files(repository, manifest, decoder),
+        warnings=(*warnings, *incompleteness(manifest)),
     )

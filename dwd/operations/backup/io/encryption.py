@@ -16,7 +16,7 @@ from dwd.codec.volume_identity import VolumeIdentity
 from dwd.codec.wrapped_key import WrappedKey, wrap
 from dwd.model.errors import BadConfig
 from dwd.operations.backup.core.manifest import Manifest
-from dwd.operations.backup.core.objects import Entry, Kind
+from dwd.operations.backup.core.objects import UNREADABLE, Entry, Kind
 from dwd.operations.backup.io.decryption import BackupDecoder
 from dwd.operations.backup.io.repository import Repository
 from dwd.system.host.key_source import KeySource
@@ -53,7 +53,8 @@ class SealedSegments:
     def load(self, repository: Repository, manifest: Manifest, key: SecretKey) -> None:
         """Read the metadata of a trusted backup. Raises CorruptStore, and the errors of the target."""
         for segment, entry in BackupDecoder(key).segments(repository, manifest):
-            self._run("INSERT OR IGNORE INTO sealed VALUES (?, ?, ?)", (segment.digest, entry.digest, entry.length))
+            if entry != UNREADABLE:
+                self._run("INSERT OR IGNORE INTO sealed VALUES (?, ?, ?)", (segment.digest, entry.digest, entry.length))
 
     def find(self, digest: bytes) -> Entry | None:
         """Return the object of a segment, if it is known."""

@@ -61,11 +61,14 @@ def prune(
 
 def _choose(repository: Repository, rules: KeepRules, ids: list[str], used: DigestSet) -> set[str]:
     """Return the backups to keep, and add their objects to `used`."""
-    created, backup = {}, ""
+    created, complete, backup = {}, [], ""
     try:
         for backup in ids:
-            created[backup] = repository.load(backup).manifest.created
-        kept = rules.kept(created)
+            manifest = repository.load(backup).manifest
+            created[backup] = manifest.created
+            if not manifest.unreadable_segments:
+                complete.append(backup)
+        kept = rules.kept(created) | set(complete[-1:])  # it may have the last good copy of a damaged file
         for backup in kept:
             for index, entries in repository.indexes(repository.load(backup).manifest):
                 for entry in (index, *entries):

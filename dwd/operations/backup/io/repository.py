@@ -231,6 +231,7 @@ def list_backups(location: str) -> BackupListReport:
                     volume=manifest.volume,
                     signer=manifest.signer,
                     encrypted=manifest.key is not None,
+                    complete=not manifest.unreadable_segments,
                     **sizes,
                 )
             )

@@ -17,7 +17,7 @@ from dwd.model.display import shown_duration
 from dwd.model.errors import CorruptStore, DwError, ObjectArchived, WrongKey
 from dwd.operations.backup.core.manifest import Manifest
 from dwd.operations.backup.core.objects import Entry
-from dwd.operations.backup.io.affected_files import affected_files
+from dwd.operations.backup.io.affected_files import affected_files, incompleteness
 from dwd.operations.backup.io.bounded import DigestSet, in_parallel, scratch_database
 from dwd.operations.backup.io.decryption import unlock_backup
 from dwd.operations.backup.io.repository import (
@@ -62,6 +62,7 @@ class _Verifier:
         damaged: set[bytes] = set()
         try:
             manifest = self.repository.load(backup).manifest
+            self.warnings += incompleteness(manifest)
             self.signers.add(manifest.signer)
             self.newest = max(self.newest or 0, manifest.created)
             self._check_objects(manifest, problems, damaged)

@@ -20,7 +20,10 @@ NODES: Final = "nodes"
 # These list file names or copy files elsewhere, without a grant or a record of each read.
 UNAUDITED_COMMANDS: Final = frozenset({"snapshot diff", "conflict diff"})
 # These list file names or copy or delete files, and need a grant and a durable record of their arguments.
-GRANTED_COMMANDS: Final = frozenset({"sql", "usage", "snapshot restore", "conflict resolve", "conflict extract begin"})
+GRANTED_COMMANDS: Final = frozenset(
+    {"sql", "usage", "snapshot restore", "conflict resolve", "conflict extract begin"}
+    | {"trash ls", "trash restore", "trash empty"}
+)
 DATABASE_REMEDY: Final = "add sslmode=verify-full and sslrootcert=FILE to the --metadata URL, and restart the daemon"
 BUCKET_REMEDY: Final = "use an https:// URL for AWS_ENDPOINT_URL or the profile's endpoint_url"
 _ROWS_MAX: Final = 50  # per requirement and profile; the rest are counted

@@ -10,6 +10,7 @@ import attrs
 
 from dwd.model.ids import NO_BRICK, ROOT, BrickId, InodeNumber, SegmentId
 from dwd.model.inode import Inode
+from dwd.model.partition_ids import inode_in, partition_of
 from dwd.model.segment import Segment
 from dwd.model.topology import BrickAdminState
 from dwd.statemachine.cluster.bricks import has_twice
@@ -73,7 +74,7 @@ def survey(state: State, progress: Callable[[int], None]) -> MetadataCheckResult
     result = MetadataCheckResult(frozen={partition.root for partition in frozen})
     seen = 0
     steps = (_bricks, _entries, _extents, _missing, _held, _unnamed, _inodes, _segments, _policies, _conversions)
-    for step in (*steps, _retention):
+    for step in (*steps, _retention, _trash):
         for _ in step(state, result):
             seen += 1
             if seen % _REPORT_EVERY == 0:
@@ -257,6 +258,20 @@ def _inodes(state: State, result: MetadataCheckResult) -> Iterator[None]:
         if (inode.links == 0 and inode.number not in result.unnamed) != state.is_orphan(inode.number):
             result.found("wrong-orphan", subject, "is unlinked but not an orphan, or is an orphan but still linked")
         yield
+
+
+def _trash(state: State, result: MetadataCheckResult) -> Iterator[None]:
+    inodes = size = 0
+    for key, raw in state.store.range(*keys.table(b"1")):
+        number, orphan = InodeNumber(keys.number_of(key)), records.ORPHAN.decode(raw)
+        inodes, size = inodes + 1, size + orphan.bytes
+        first_inode = inode_in(partition_of(number), 0)
+        start, end = (keys.removal(first_inode, orphan.expires, number, link) for link in (0, 1 << 63))
+        if state.find_inode(number) is None or not any(state.store.range(start, end, 1)):
+            result.found("wrong-orphan", f"inode {number}", "is in the trash, but is missing or would never expire")
+        yield
+    if (recorded := (state.trash_usage.inodes, state.trash_usage.bytes)) != (inodes, size):
+        result.found("wrong-inode-total", "the trash", f"recorded {recorded} inodes and bytes, counted {inodes, size}")
 
 
 def _retention(state: State, result: MetadataCheckResult) -> Iterator[None]:

@@ -44,7 +44,8 @@ CLASSES = {
     "seals or unseals": "Retain PlaceHold ReleaseHold AdvanceRetentionClock",
     "creates an inode": "MakeVolume MakeNode MakeUnnamed MakeUnmetered",
     "affects only what has no link or reference": """Reap ReleaseUnnamed CloseSession ForgetSegments DropSavedRows
-        SuspendSession""",
+        SuspendSession PurgeTrash""",
+    "is applied as Unlink or RemoveDirectory": "UnlinkBy RemoveDirectoryBy",
     "changes how data is stored or counted": """Relocate MigrateShards ReencodeSegment SetProtection SetPolicy
         PutConversion DropConversion SetReadLevel SetVolumeReadLevel PutQuota DropQuota ScanQuota PurgeRegionRows""",
     "needs regions, which exclude retention": """Replicate Transfer CreateRegionGroup JoinRegionGroup PutRegion

@@ -20,9 +20,11 @@ from dwd.statemachine.schema.commands import (
     MakeNodes,
     OpenScopedSession,
     OpenSession,
+    PurgeTrash,
     PutLocks,
     RecallLeases,
     ReclaimLease,
+    RemoveDirectoryBy,
     RenewLocks,
     ReserveName,
     ReserveSpace,
@@ -33,6 +35,7 @@ from dwd.statemachine.schema.commands import (
     SuspendSession,
     TakeLease,
     TakeNumbers,
+    UnlinkBy,
     decode_command,
     encode_command,
 )
@@ -50,7 +53,11 @@ OPERATIONS += (ShareDirectory((1,), True, 4, 20), ReserveName(9, 1, b"a"))
 SCOPE = Scope(Identity("web", 5, 6), 9, 7, True, True)
 OPERATIONS += (OpenScopedSession(A, "host:/mnt", 1, scope=SCOPE),)
 OPERATIONS += (PutConstraints((InodeConstraints(9, (1,), 8, 7, (0,), 2, (5, 6)),), (("case", "reason", 4),)),)
+OPERATIONS += (UnlinkBy(1, b"a", 7), RemoveDirectoryBy(1, b"a", 7), PurgeTrash((b"0a",), (b"0b",), (b"0c",)))
 ROWS = {
+    "removal": (records.REMOVAL, records.RemovalRecord(9, 2, 0o100000, 3, 1, b"a", 5, 7, 4, True, False)),
+    "trashed": (records.ORPHAN, records.OrphanRecord(9, 8, 3)),
+    "trash-usage": (records.TRASH_USAGE, records.TrashUsageRecord(9, 1, 3)),
     "scoped-session": (records.SESSION, records.SessionRecord(9, "/mnt", 5, 1, scope=SCOPE)),
     "shared-lease": (
         records.LEASE,

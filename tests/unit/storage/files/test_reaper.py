@@ -26,7 +26,7 @@ class Orphans:
         self.haste = SyncPressure()
         self.parts = 0  # Reap commands still needed before an orphan is finished
 
-    def is_orphan(self, number: InodeNumber) -> bool:
+    def awaits_reaping(self, number: InodeNumber) -> bool:
         """Return whether the inode exists and has no links."""
         return number in self.left
 

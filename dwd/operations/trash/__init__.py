@@ -1,0 +1,1 @@
+"""The commands and the expiry of the trash (ADR 71)."""

@@ -1,0 +1,153 @@
+"""One group's part of the trash: access to its rows, and the leader's task that purges them."""
+
+import heapq
+import logging
+import math
+from collections.abc import Iterator, Sequence
+from itertools import islice
+from typing import Final
+
+import attrs
+import trio
+
+from dwd.model.errors import DwError
+from dwd.model.ids import ROOT, InodeNumber
+from dwd.operations.trash.removals import continues
+from dwd.ports import WallClock
+from dwd.statemachine.namespace.trash import first_keys
+from dwd.statemachine.schema import keys, records
+from dwd.statemachine.schema.commands import PurgeTrash
+from dwd.storage.files.space import SpaceTracker
+from dwd.storage.maintenance.gc import GarbageCollector
+from dwd.storage.metadata.metadata import Metadata
+from dwd.system.runtime.background import run_periodic
+from dwd.system.runtime.time_slicing import TimeSlicer
+from dwd.wire import health
+from dwd.wire.admin.trash import GroupTrashReport, GroupTrashRequest
+from dwd.wire.health import Symptom
+
+PAGE_ROWS: Final = 1024
+_BATCH: Final = 128  # rows purged by one command
+_POLL_S: Final = 1.0
+_EXPIRY_S: Final = 5.0  # between searches for expired rows
+_ROW_BYTES: Final = 512  # about what the metadata of a file takes
+_COLLECTION_S: Final = 1.25  # longer than a round of the garbage collector
+_COLLECTIONS_MAX: Final = 6
+_WARNING_S: Final = 3600.0
+
+log = logging.getLogger("dwd.maintenance")
+
+
+@attrs.define(eq=False)
+class GroupTrash:
+    """The trash of the group that this process serves."""
+
+    _metadata: Metadata
+    _space: SpaceTracker
+    _garbage: GarbageCollector
+    _clock: WallClock
+    _expiry_due: float = attrs.field(default=-math.inf, init=False)
+    _purged_early_at: float = attrs.field(default=-math.inf, init=False)
+
+    async def handle(self, request: GroupTrashRequest) -> GroupTrashReport:
+        """Perform a request. Raises Unreachable, Overloaded."""
+        state = self._metadata.state
+        await self._metadata.refresh()
+        if request.purge or request.hide:
+            await self._purge(request.purge, request.hide)
+            await self._metadata.barrier()
+        start, end = keys.table(b"0")
+        rows = tuple(state.store.range(max(start, request.start), end, PAGE_ROWS)) if request.start else ()
+        return GroupTrashReport(period_s=state.trash_period_s, rows=rows, names=await self._names(request.directories))
+
+    async def _names(self, numbers: Sequence[int]) -> dict[int, tuple[int, bytes]]:
+        state, slicer, names = self._metadata.state, TimeSlicer(), dict[int, tuple[int, bytes]]()
+        children: dict[int, set[int]] = {}
+        for inode in filter(None, (state.find_inode(InodeNumber(number)) for number in numbers)):
+            if inode.links and (state.partitions.is_root or inode.parent != ROOT):
+                children.setdefault(inode.parent, set()).add(inode.number)
+        for parent, sought in children.items():
+            start, end = keys.rows_of(b"D", parent)
+            while sought and (page := list(state.store.range(start, end, PAGE_ROWS))):
+                for key, raw in page:
+                    if (number := records.ENTRY.decode(raw).number) in sought:
+                        names[number] = parent, keys.entry_name(key)
+                        sought.remove(number)
+                start = page[-1][0] + b"\0"
+                await slicer.pause()
+        return names
+
+    async def _purge(self, purged: Sequence[bytes], hidden: Sequence[bytes] = (), cut: tuple[bytes, ...] = ()) -> None:
+        for first in range(0, max(len(purged), len(hidden)), _BATCH):
+            command = PurgeTrash(tuple(purged[first : first + _BATCH]), tuple(hidden[first : first + _BATCH]), cut)
+            remaining = 1
+            while remaining:
+                began = trio.current_time()
+                remaining = (await self._metadata.perform(command)).value
+                await self._metadata.catch_up()
+                await trio.sleep(trio.current_time() - began)  # half of the time is left to applications
+
+    async def run(self) -> None:
+        """Purge what has expired, and the oldest of the rest while space is short. Runs on the leader."""
+        await run_periodic("trash-purge", _POLL_S, self._round, retry_on=DwError)
+
+    async def _round(self) -> None:
+        if trio.current_time() >= self._expiry_due:
+            now = self._clock.now_ns()
+            while expired := self._oldest(now):
+                await self._purge_oldest(expired)
+            self._expiry_due = trio.current_time() + _EXPIRY_S
+        if self._metadata.state.trash_usage.inodes:
+            if not self._space.has_ample_space:
+                await self._space.measure()
+            if self._space.shortfall():
+                await self._free_space()
+
+    async def _purge_oldest(self, rows: list[tuple[bytes, bytes]]) -> None:
+        """Purge the first rows, and mark the rest of their removals, so that a restore reports the gap."""
+        latest = {record.actor: record for record in (records.REMOVAL.decode(raw) for _, raw in rows)}
+        cut = []
+        for key, raw in self._oldest(count=4 * _BATCH)[len(rows) :]:
+            record = records.REMOVAL.decode(raw)
+            if (earlier := latest.pop(record.actor, None)) is not None and continues(earlier, record):
+                cut.append(key)
+        await self._purge([key for key, _ in rows], cut=tuple(cut))
+
+    def _oldest(self, until: float = math.inf, count: int = _BATCH) -> list[tuple[bytes, bytes]]:
+        """Return the rows that expire first, and no later than `until`."""
+        state = self._metadata.state
+        due = (key for key in first_keys(state) if keys.removal_expiry(key) <= until)
+        starts = heapq.nsmallest(count, due, key=keys.removal_expiry)
+        parts = (state.store.range(key, keys.rows_of(b"0", keys.number_of(key))[1], count) for key in starts)
+        rows = islice(heapq.merge(*parts, key=lambda row: keys.removal_expiry(row[0])), count)
+        return [row for row in rows if keys.removal_expiry(row[0]) <= until]
+
+    async def _free_space(self) -> None:
+        await self._space.measure()
+        wanted, count = self._space.shortfall(), 0
+        while wanted > 0 and (rows := self._oldest()):
+            batch = []
+            for key, raw in rows:
+                if wanted > 0:
+                    batch.append((key, raw))
+                    orphan = self._metadata.state.find_orphan(records.REMOVAL.decode(raw).number)
+                    wanted -= _ROW_BYTES + (0 if orphan is None else orphan.bytes)
+            await self._purge_oldest(batch)
+            count += len(batch)
+        if count:
+            self._purged_early_at = trio.current_time()
+            log.warning("free space is low: purged %d entries from the trash before their expiry", count)
+            await self._wait_for_collection()
+
+    async def _wait_for_collection(self) -> None:
+        """Wait while the freed space is returning, so that the next round does not purge more than is needed."""
+        for _ in range(_COLLECTIONS_MAX):
+            removed = self._garbage.segments_removed
+            await trio.sleep(_COLLECTION_S)
+            if self._garbage.segments_removed == removed or not self._metadata.state.has_garbage:
+                return
+
+    def symptoms(self) -> Iterator[Symptom]:
+        """Yield a warning for an hour after files were purged early, unless the trash is off."""
+        if trio.current_time() - self._purged_early_at < _WARNING_S and self._metadata.state.trash_period_s:
+            yield Symptom(health.TRASH_PURGED_EARLY, "trash", "removed files were purged early because space was short")

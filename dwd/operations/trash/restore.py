@@ -1,0 +1,151 @@
+"""Bringing items back from the trash. They get new inodes, which share the old data where the volume allows that."""
+
+import errno
+from collections.abc import Awaitable, Callable, Sequence
+from operator import attrgetter
+from typing import Final
+
+import attrs
+import trio
+from msgspec.structs import replace
+
+from dwd.model.errors import NamespaceRefusal
+from dwd.model.ids import InodeNumber
+from dwd.model.inode import Inode
+from dwd.operations.backup.snapshot_restore import Destination, Session, TreeRestorer
+from dwd.operations.trash.removals import Directories, Item, is_within
+from dwd.statemachine.namespace.queries import lookup
+from dwd.statemachine.schema import keys, records
+from dwd.statemachine.schema.file_commands import CloneRange
+from dwd.statemachine.schema.state import State
+from dwd.storage.files.space import SpaceTracker
+from dwd.system.runtime.concurrency import for_each
+
+_AT_ONCE: Final = 8  # each with at most one segment in memory
+_PAGE_FILES: Final = 1024
+_COMPARED: Final = attrgetter("mode", "uid", "gid", "size", "mtime", "target")
+
+
+@attrs.define(eq=False, kw_only=True)
+class TrashRestorer(TreeRestorer):
+    """One restore of what was at or below the path `top`. It overwrites nothing."""
+
+    directories: Directories
+    space: SpaceTracker
+    top: bytes
+    new_top: bytes
+    base: tuple[bytes, InodeNumber]  # an original path above or at `top`, and the directory that stands for it
+    _targets: dict[bytes, InodeNumber | None] = attrs.field(factory=dict)  # by original path; None: it failed
+    _created: list[tuple[Inode, InodeNumber, bytes]] = attrs.field(factory=list)
+    _copying: int = 0  # bytes
+    _restored: list[Item] = attrs.field(factory=list)
+    _present: list[Item] = attrs.field(factory=list)
+
+    async def run(self, items: Sequence[Item], done: Callable[[list[Item], list[Item]], Awaitable[None]]) -> None:
+        """Restore items, given newest first. `done` receives those that may be purged, and those to hide."""
+        self._targets[self.base[0]] = self.base[1]
+        for item in items:
+            await self._make_path(item.record.number if item.is_directory else item.record.parent)
+        files, linked = [item for item in items if not item.is_directory], self.directories.hard_links
+        for first in range(0, len(files), _PAGE_FILES):
+            page = files[first : first + _PAGE_FILES]
+            await for_each([item for item in page if item.record.number not in linked], _AT_ONCE, self._restore_file)
+            await for_each([item for item in page if item.record.number in linked], 1, self._restore_file)
+            await done(self._restored, self._present)
+            self._restored, self._present = [], []
+        mtimes = {item.record.parent: item.record.parent_mtime for item in items}  # before the first removal
+        for source, target, path in self._created:
+            with self._reporting(path):
+                await self._attributes(replace(source, mtime=mtimes.get(source.number, source.mtime)), target)
+        await done([], [item for item in items if item.is_directory and self._targets.get(item.path) is not None])
+
+    def _destination(self, path: bytes) -> Destination | None:
+        parent = self._targets.get(path.rpartition(b"/")[0])
+        new_path = self.new_top + path[len(self.top) :] if is_within(path, self.top) else path
+        return None if parent is None else Destination(parent, new_path.rpartition(b"/")[2], new_path)
+
+    async def _find(self, number: InodeNumber, to: Destination) -> tuple[Inode | None, Inode | None]:
+        """Return a source, and what has its new name now. A dry run's new directories have the number 0."""
+        await trio.lowlevel.checkpoint()
+        return await self.query(
+            lambda state, _: (state.find_inode(number), lookup(state, to.parent, to.name) if to.parent else None)
+        )
+
+    async def _make_path(self, directory: InodeNumber) -> None:
+        missing = []
+        for number, _ in self.directories.upward(directory):
+            if (path := self.directories.path(number)) in self._targets:
+                break
+            missing.append((number, path))
+        for number, path in reversed(missing):
+            self._targets[path] = None
+            if (to := self._destination(path)) is not None:
+                with self._reporting(to.path):
+                    self._targets[path] = await self._make_directory(number, to)
+
+    async def _make_directory(self, number: InodeNumber, to: Destination) -> InodeNumber | None:
+        source, existing = await self._find(number, to)
+        if source is None:
+            raise NamespaceRefusal(errno.ENOENT, "it has been purged; restore its entries with --to")
+        if existing is not None:
+            if not existing.is_directory or existing.uid != source.uid:  # its owner would gain the files
+                raise NamespaceRefusal(errno.EEXIST, "a file or another user's directory has that name; use --to")
+            return existing.number
+        if (made := await self._directory(source, to)) is None:
+            return None
+        await self._attributes(source, made.target)  # in case the restore is interrupted
+        self._created.append((source, made.target, to.path))
+        return made.target
+
+    async def _restore_file(self, item: Item) -> None:
+        if (to := self._destination(item.path)) is None:
+            return  # its directory has been reported
+        with self._reporting(to.path):
+            source, existing = await self._find(item.record.number, to)
+            if source is None or (not source.links and source.allocated < item.record.size):
+                raise _purged()
+            if existing is not None:
+                if _COMPARED(existing) != _COMPARED(source):
+                    raise NamespaceRefusal(errno.EEXIST, "another file has that name now; use --to")
+                self._copies.setdefault(source.number, existing.number)  # an interrupted restore has made it
+                return
+            if source.links:
+                self._copies.setdefault(source.number, source.number)
+            is_linked = source.number in self.directories.hard_links
+            await self._add_file(replace(source, links=2 if is_linked else 1), to, replaces=False)
+            (self._present if is_linked else self._restored).append(item)
+
+    async def _fill(self, session: Session, source: Inode, target: InodeNumber) -> None:
+        await super()._fill(session, source, target)
+        if not await self.query(lambda state, _: _is_whole(state, source)):  # purged extents read as holes
+            raise _purged()
+
+    async def _data(self, session: Session, source: Inode, target: InodeNumber, offset: int = 0) -> None:
+        try:
+            while offset < source.size:
+                done = await session.change(CloneRange(target, offset, source.size - offset, source.number, offset))
+                offset += done.value or source.size
+        except NamespaceRefusal as refusal:
+            if refusal.number != errno.EOPNOTSUPP:
+                raise
+        else:
+            self.totals.bytes += source.allocated
+            return
+        self._copying += source.allocated
+        try:
+            if self.space.shortfall(self._copying):
+                raise NamespaceRefusal(errno.ENOSPC, "copying it would purge the trash; free some space and repeat")
+            await super()._data(session, source, target, offset)
+        finally:
+            self._copying -= source.allocated
+
+
+def _purged() -> NamespaceRefusal:
+    return NamespaceRefusal(errno.ENOENT, "its data has been purged")
+
+
+def _is_whole(state: State, source: Inode) -> bool:
+    rows = state.store.range(*keys.rows_of(b"X", source.number)) if source.xattr_bytes else ()
+    xattr_bytes = sum(len(keys.xattr_name(key)) + len(records.XATTR.decode(raw).value) for key, raw in rows)
+    inode = state.find_inode(source.number)
+    return inode is not None and inode.allocated >= source.allocated and xattr_bytes >= source.xattr_bytes
