@@ -107,6 +107,7 @@ def changes_to(target, own):
     moves = [(directory, b"file", own.directory, b"new"), (own.directory, b"file", directory, b"new")]
     return [
         *(commands.MakeNode(directory, b"new", 0, FILE, UID, UID), commands.Unlink(directory, b"file")),
+        *(kind(directory, b"file", 7) for kind in (commands.UnlinkBy, commands.RemoveDirectoryBy)),
         *(commands.Link(file, own.directory, b"new"), commands.Link(own.file, directory, b"new")),
         *(commands.RemoveDirectory(directory, b"sub"), commands.SetAttributes(file, size=0)),
         *(commands.Rename(*move) for move in moves),

@@ -174,7 +174,6 @@ def test_a_snapshot_mount_is_audited_and_has_no_disk_cache(ward, tmp_path):
     assert [row["path"] for row in accesses(ward) if row.get("snapshot") == "tuesday"] == ["/ward/chart"]
     ward.request("compliance revoke", "doctor")
     assert fails(browsed.read_bytes)
-    ward.request("compliance revoke", "doctor")
     assert fails(chart.read_bytes)
 
 

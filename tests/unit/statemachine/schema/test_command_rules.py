@@ -39,4 +39,5 @@ def test_a_command_from_a_mount_is_not_classified_as_internal():
     ) | refused_with_regions | {
         "PutLocks",
         "ReclaimLease",
+        *("UnlinkBy", "RemoveDirectoryBy"),  # replicated without the actor
     }

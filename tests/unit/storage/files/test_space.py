@@ -14,6 +14,7 @@ from dwd.model.ids import BrickId
 from dwd.model.protection import Protection
 from dwd.model.units import GIB, MIB
 from dwd.ports import BrickSpace
+from dwd.statemachine.schema.records import TrashUsageRecord
 from dwd.statemachine.schema.state import State
 from dwd.statemachine.schema.store_memory import MemoryStore
 from dwd.storage.bricks import bricks as module
@@ -62,6 +63,7 @@ class FakeState:
     used: int = 0
     has_garbage: bool = False
     known_grants: dict[bytes, int] = attrs.Factory(dict)
+    trash_usage = TrashUsageRecord()
     store = MemoryStore()  # no segment is shared
 
     @property

@@ -20,6 +20,9 @@ from tests.unit.statemachine.volume import MIRROR, NONE, RS, Volume
 class UnlimitedSpace:
     """A space tracker for a volume that is never full."""
 
+    async def wait_for_purge(self, *_):
+        """Return at once."""
+
     def reserve(self, length: int, _session: bytes) -> AbstractContextManager[None]:
         """Always succeed."""
         assert length
