@@ -2,6 +2,7 @@
 
 import json
 import os
+import shutil
 import urllib.error
 import urllib.request
 from urllib.parse import quote
@@ -12,7 +13,7 @@ from tests.browser.gateway_page import GatewayPage
 from tests.browser.page import login_url, violations, visit
 from tests.cluster.conftest import clusters
 from tests.gateway.harness import add_user
-from tests.mount.volume import durably, dwd
+from tests.mount.volume import durably, dwd, wait_until
 
 __all__ = ["clusters"]
 pytestmark = [pytest.mark.mount, pytest.mark.slow]
@@ -80,6 +81,7 @@ def test_a_cluster_is_operated_from_a_follower(clusters, browser, tmp_path):
     browser.wait("document.querySelector('dialog .bad').innerText")
     submit(page, "Take snapshot", name="before-upgrade")
     page.expect("#snapshots", "before-upgrade")
+    restore_from_trash(page, local)
     manage_users(page)
 
     remote.bricks[0].rename(cluster.root / "gone")
@@ -93,7 +95,7 @@ def test_a_cluster_is_operated_from_a_follower(clusters, browser, tmp_path):
     replace_brick(page, remote, cluster.root / "new")
     page.expect("#quotas", "3.0 MiB of 10.0 MiB")
     audited = {row["action"] for row in local.request("audit ls", "--user", "ann")["records"]}
-    assert {"login", "snapshot create", "user add", "user rm", "alert ack", "brick replace"} <= audited
+    assert {"login", "snapshot create", "user add", "user rm", "alert ack", "trash restore", "brick replace"} <= audited
     page.click("Sign out")
     visit(browser, "access")
     page.expect("#users", "Sign in to see")
@@ -120,6 +122,27 @@ def submit(page, label, **values):
     for name, value in values.items():
         page.type(f"dialog [name={name}]", value)
     page.answer(label)
+
+
+def restore_from_trash(page, machine):
+    page.click("Set period")
+    submit(page, "Set period", days="2")
+    page.expect("#trash-about", "kept for 2 days")
+    for name in ("drafts", "reports"):
+        (machine.path / name).mkdir()
+        durably(machine.path / name / "file", b"needed")
+        shutil.rmtree(machine.path / name)
+    wait_until(lambda: machine.request("trash status")["inodes"] == 4, "both trees are in the trash")
+    page.click("Search")
+    page.click("Restore /reports")
+    page.answer("Restore")
+    page.expect("#notice", "Restored 1 file")
+    page.type("#trash-path", "drafts")
+    page.click("Search")
+    page.click("Restore /drafts/file")
+    submit(page, "Restore", to="/saved")
+    page.expect("#notice", "to /saved")
+    assert (machine.path / "reports/file").read_bytes() == (machine.path / "saved").read_bytes() == b"needed"
 
 
 def manage_users(page):

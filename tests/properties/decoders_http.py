@@ -6,14 +6,18 @@ import h11
 import trio
 from trio.testing import MemoryReceiveStream, MemorySendStream
 
+from dwd.model.errors import BadRequest
 from dwd.model.units import MIB
+from dwd.model.validation import InvalidInput
+from dwd.servers.web.commands import ARGUMENTS_HEADER, _arguments
 from dwd.servers.web.dashboard import LOGIN_PATH, WebUi
 from dwd.servers.web.endpoints import MonitoringEndpoints
-from dwd.servers.web.http import _Connection
+from dwd.servers.web.http import HttpRequest, _Connection
 from dwd.servers.web.logins import Logins
 from dwd.servers.web.metrics_page import metrics_page
 from dwd.system.net.connection_slots import ConnectionSlots
 from dwd.system.net.http_client import _read_head
+from dwd.wire.admin.bricks import BRICK_REPLACE
 from tests.properties.decoder import Decoder
 from tests.properties.envelopes import TEXT
 from tests.unit.servers.web.overviews import overview
@@ -79,6 +83,15 @@ def over_http() -> list[Decoder]:
             (_Refused,),
             _REQUESTS,
             page,
+            TEXT,
+            extra_memory_bytes=MIB,
+        ),
+        Decoder(
+            "console arguments",
+            lambda raw: _arguments(BRICK_REPLACE, HttpRequest("", {ARGUMENTS_HEADER: raw.decode("latin-1")})),
+            (BadRequest, InvalidInput),
+            (b'{"id": 1, "folder": "%2Fnew", "node": "n2", "dry_run": true}',),
+            ("dwd.servers.web.commands._arguments",),
             TEXT,
             extra_memory_bytes=MIB,
         ),

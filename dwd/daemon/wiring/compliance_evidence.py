@@ -117,8 +117,10 @@ class _Sources:
         if not (rows := (await self._run(drills.DRILL_LS)).drills):
             return Observation("unknown", "this node has no drill report; run `dwd drill run`")
         latest = {row.scenario: row for row in rows}.values()
-        if failed := [f"{row.scenario} ({row.outcome})" for row in latest if row.outcome != "passed"]:
+        if failed := [f"{row.scenario} ({row.outcome})" for row in latest if row.outcome == "failed"]:
             return Observation("fail", f"the latest drill did not pass: {', '.join(failed)}")
+        if risks := [f"{row.scenario} ({row.problem})" for row in latest if row.outcome == "scratch-only"]:
+            return Observation("fail", f"the drill's copy recovered, but the volume is at risk: {', '.join(risks)}")
         return self._recent("the latest passed drill", max(row.started for row in latest), _DRILL_DAYS_MAX)
 
     async def grants(self) -> Observation:

@@ -31,7 +31,7 @@ ARGUMENTS_HEADER: Final = "x-dwfs-arguments"  # a percent-encoded JSON object; t
 CONFIRMED_HEADER: Final = "x-dwfs-confirmed"
 _NAMES: Final = (
     *("alert ack", "brick replace", "heal status", "quota ls", "region ls", "scrub status"),
-    *("snapshot create", "snapshot ls"),
+    *("snapshot create", "snapshot ls", "trash ls", "trash restore", "trash set", "trash status"),
     *("user add", "user ls", "user rm", "user credential add", "user credential ls", "user credential revoke"),
 )
 COMMANDS: Final = {name: COMMANDS_BY_NAME[name] for name in _NAMES}

@@ -43,7 +43,7 @@ FILES: Final = (
     *("index.html", "icon.svg", "style.css", "console.css"),
     *("app.js", "charts.js", "dom.js", "figures.js", "cells.js", "states.js", "commands.js", "actions.js"),
     *("overview.js", "topology.js", "storage.js", "usage.js", "service.js", "protection.js", "measures.js"),
-    *("access.js", "users.js", "security.js", "alerts.js"),
+    *("access.js", "users.js", "security.js", "alerts.js", "trash.js"),
 )
 _POLICY: Final = (
     "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; "

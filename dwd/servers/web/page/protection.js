@@ -7,10 +7,12 @@ import { byId, say, table } from "./dom.js";
 import { bytes, count, dateTime, duration } from "./figures.js";
 import { showMeasures } from "./measures.js";
 import { regionState } from "./states.js";
+import { showTrash } from "./trash.js";
 
 const NO_BACKUP = { subject: "backup", caveat: "none recorded", last_success: null, detail: "Make one with `dwd backup create TARGET`." };
 
 export function showProtection(overview) {
+  showTrash();
   showSnapshots();
   const rows = overview.data_protection;
   showMeasures({ ...overview, data_protection: rows.some((row) => row.subject === "backup") ? rows : [NO_BACKUP, ...rows] }, "protection");
