@@ -142,8 +142,8 @@ def test_a_path_is_restored_from_only_the_objects_that_it_needs(source, first_ba
 @pytest.mark.parametrize("is_sealed", [pytest.param(False, marks=pytest.mark.long), True])
 def test_a_damaged_file_is_named_and_the_rest_is_saved(volumes, tmp_path, is_sealed):
     volume, new, target, content = volumes(), volumes(), tmp_path / "target", os.urandom(MIB)
-    for one in (volume, new):
-        one.announce("segment")
+    for site in (volume, new):
+        site.announce("segment")
     volume.mount()
     (tmp_path / "key").touch(0o600)
     (tmp_path / "key").write_bytes(os.urandom(32))
