@@ -101,7 +101,7 @@ def build(mountpoint: Path, volume: VolumeOptions, options: MountOptions) -> Mou
     TRACER.own_rate = options.trace_rate
     daemon = EmbeddedDaemon(volume, options)
     client_options = _client_options(mountpoint, volume, options, daemon)
-    client, snapshots = RoutingClient(client_options, listener, poller), SnapshotClients(client_options, poller)
+    client, snapshots = RoutingClient(client_options, listener, poller), SnapshotClients(client_options)
     waits = WaitRegistry(client.silence)
     engine = Engine(client, listener, options, waits, feed_pages)
     nodes = NodeIds(engine)

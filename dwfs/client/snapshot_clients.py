@@ -55,8 +55,8 @@ class _Connection:
 class SnapshotClients:
     """A pool of clients, which connect on demand and close when idle."""
 
-    def __init__(self, options: ClientOptions, poller: FdPoller) -> None:
-        self._options, self._poller = options, poller
+    def __init__(self, options: ClientOptions) -> None:
+        self._options = options
         self._connections: dict[Snapshot, _Connection] = {}
         self._connecting = trio.Lock()
         self._released = trio.Event()
@@ -90,7 +90,8 @@ class SnapshotClients:
             while len(self._connections) >= _CONNECTIONS_MAX:
                 await self._close_one()
             options = attrs.evolve(self._options, snapshot=snapshot.name, opened=OpenedSnapshot(snapshot.id))
-            connection = _Connection(RoutingClient(options, _NoCaches(), self._poller))
+            # A poller has one descriptor per group, so sharing the mount's would displace its connections.
+            connection = _Connection(RoutingClient(options, _NoCaches(), FdPoller()))
             if (failure := await self.nursery.start(_run, connection)) is not None:
                 raise failure
             self._connections[snapshot] = connection
