@@ -210,6 +210,7 @@ def _confine(components: MountComponents, options: MountOptions, scope: Scope) -
     """Make the mount stay within its token's scope, and return the options to mount with."""
     components.engine.confine(scope)
     if scope.squash:
+        components.operations.snapshots.squashed = scope.user
         components.operations.squashed = SquashedUser(scope.user, components.engine.namespace)
     return attrs.evolve(options, read_only=options.read_only or scope.read_only)
 

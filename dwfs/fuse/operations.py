@@ -61,7 +61,7 @@ class Operations(pyfuse3.Operations):
 
     def __init__(self, engine: Engine, nodes: NodeIds, snapshots: SnapshotOperations) -> None:
         super().__init__()
-        self._snapshots = snapshots
+        self.snapshots = snapshots
         self._engine = engine
         self._namespace = engine.namespace
         self._files = engine.files
@@ -94,7 +94,7 @@ class Operations(pyfuse3.Operations):
     ) -> pyfuse3.EntryAttributes:
         """Look up a name. A missing name is cached as a negative entry, with inode number 0."""
         if parent_inode >= FIRST_SNAPSHOT_NODE:
-            return await self._snapshots.lookup(parent_inode, name, ctx)
+            return await self.snapshots.lookup(parent_inode, name, ctx)
         if parent_inode == ROOT and name == b"..":
             name = b"."
         parent, renames, began = self._number(parent_inode), self._renames, REQUESTS.last
@@ -108,7 +108,7 @@ class Operations(pyfuse3.Operations):
             if not self._coherence.exclusive:
                 self._nodes.missed(self._name(parent_inode, name), ctx.pid)
             is_virtual = name == DIRECTORY_NAME
-            return await self._snapshots.enter(parent, ctx) if is_virtual else self._absent(parent, name, ctx)
+            return await self.snapshots.enter(parent, ctx) if is_virtual else self._absent(parent, name, ctx)
         if (inode.is_directory or not self._coherence.exclusive) and name not in {b".", b".."}:
             kernel_name = self._name(parent_inode, name)
             if not self._nodes.found(kernel_name, inode, ctx.pid, began):
@@ -133,8 +133,8 @@ class Operations(pyfuse3.Operations):
 
     async def forget(self, inode_list: Sequence[tuple[pyfuse3.InodeT, int]]) -> None:
         """Drop the kernel's references to inodes."""
-        if self._snapshots.has_nodes:
-            inode_list = self._snapshots.forget(inode_list)
+        if self.snapshots.has_nodes:
+            inode_list = self.snapshots.forget(inode_list)
         root = self._engine.root
         numbers = [self._number(node) for node, _ in inode_list] if self._auditor.is_active else ()
         counts = ((root if node == ROOT else node, count) for node, count in inode_list)
@@ -145,7 +145,7 @@ class Operations(pyfuse3.Operations):
     async def getattr(self, inode: pyfuse3.InodeT, ctx: pyfuse3.RequestContext) -> pyfuse3.EntryAttributes:
         """Return an inode's attributes."""
         if inode >= FIRST_SNAPSHOT_NODE:
-            return self._snapshots.getattr(inode)
+            return self.snapshots.getattr(inode)
         if inode >= FIRST_ALIAS or inode in self._unsettled:
             self._nodes.used(inode, ctx.pid)
         number = self._number(inode)
@@ -195,7 +195,7 @@ class Operations(pyfuse3.Operations):
     async def readlink(self, inode: pyfuse3.InodeT, ctx: pyfuse3.RequestContext) -> pyfuse3.FileNameT:
         """Return the target of a symbolic link."""
         if inode >= FIRST_SNAPSHOT_NODE:
-            return self._snapshots.file(inode).inode.target
+            return self.snapshots.file(inode).inode.target
         return await self._namespace.target(self._number(inode))
 
     @fuse_handler
@@ -385,7 +385,7 @@ class Operations(pyfuse3.Operations):
     async def open(self, inode: pyfuse3.InodeT, flags: pyfuse3.FlagT, ctx: pyfuse3.RequestContext) -> pyfuse3.FileInfo:
         """Open a file. An alias would have a page cache of its own, so the kernel must look the file up again."""
         if inode >= FIRST_SNAPSHOT_NODE:
-            return pyfuse3.FileInfo(await self._snapshots.open(inode, flags, ctx), keep_cache=False)
+            return pyfuse3.FileInfo(await self.snapshots.open(inode, flags, ctx), keep_cache=False)
         if inode >= FIRST_ALIAS:
             self._nodes.used(inode, ctx.pid)
             raise NamespaceRefusal(errno.ESTALE, "another mount has renamed the file")
@@ -404,7 +404,7 @@ class Operations(pyfuse3.Operations):
     async def read(self, fh: pyfuse3.FileHandleT, off: int, size: int) -> bytes:
         """Read file data. pyfuse3 accepts any buffer, despite its type stubs."""
         if fh >= FIRST_SNAPSHOT_HANDLE:
-            return cast("bytes", await self._snapshots.read(fh, off, size))
+            return cast("bytes", await self.snapshots.read(fh, off, size))
         if self._auditor.is_active:
             await self._auditor.use(fh)
         data = await self._files.read(fh, off, size)
@@ -444,7 +444,7 @@ class Operations(pyfuse3.Operations):
     async def release(self, fh: pyfuse3.FileHandleT) -> None:
         """Release a file handle. Like forget, it is not metered: it cannot fail or block, and no caller waits."""
         if fh >= FIRST_SNAPSHOT_HANDLE:
-            self._snapshots.release(fh)
+            self.snapshots.release(fh)
             return
         if self._locks.is_involved(fh):
             self._locks.handle_closed(fh)
@@ -454,7 +454,7 @@ class Operations(pyfuse3.Operations):
     async def opendir(self, inode: pyfuse3.InodeT, ctx: pyfuse3.RequestContext) -> pyfuse3.FileHandleT:
         """Open a directory. It is audited at its first read, because many programs open it only to resolve paths."""
         if inode >= FIRST_SNAPSHOT_NODE:
-            return await self._snapshots.open(inode, os.O_RDONLY, ctx)
+            return await self.snapshots.open(inode, os.O_RDONLY, ctx)
         fh = self._directories.open(self._number(inode), ctx.pid)
         self._engine.handles.directory(fh).uid = ctx.uid
         if inode >= FIRST_ALIAS:
@@ -465,7 +465,7 @@ class Operations(pyfuse3.Operations):
     async def readdir(self, fh: pyfuse3.FileHandleT, start_id: int, token: pyfuse3.ReaddirToken) -> None:
         """Reply with as many entries, including attributes, as fit."""
         if fh >= FIRST_SNAPSHOT_HANDLE:
-            await self._snapshots.readdir(fh, start_id, token)
+            await self.snapshots.readdir(fh, start_id, token)
             return
         kernel, thread, parent = self._kernel, _shim.thread(), self._engine.handles.directory(fh).number
         if self._auditor.is_active:
@@ -502,7 +502,7 @@ class Operations(pyfuse3.Operations):
     async def releasedir(self, fh: pyfuse3.FileHandleT) -> None:
         """Close a directory."""
         if fh >= FIRST_SNAPSHOT_HANDLE:
-            self._snapshots.release(fh)
+            self.snapshots.release(fh)
             return
         self._alias_handles.pop(fh, None)
         self._orphans.closed(self._directories.close(fh))
@@ -545,7 +545,7 @@ class Operations(pyfuse3.Operations):
     async def getxattr(self, inode: pyfuse3.InodeT, name: pyfuse3.XAttrNameT, ctx: pyfuse3.RequestContext) -> bytes:
         """Return the value of an extended attribute."""
         if inode >= FIRST_SNAPSHOT_NODE:
-            return await self._snapshots.getxattr(inode, name, ctx)
+            return await self.snapshots.getxattr(inode, name, ctx)
         if name.startswith(FENCE_ATTRIBUTE):
             directory = await self._engine.inodes.get(self._number(inode))
             return await self._engine.fences.control(directory, name.removeprefix(FENCE_ATTRIBUTE), ctx.uid)
@@ -566,7 +566,7 @@ class Operations(pyfuse3.Operations):
     async def listxattr(self, inode: pyfuse3.InodeT, ctx: pyfuse3.RequestContext) -> Sequence[pyfuse3.XAttrNameT]:
         """Return the names of an inode's extended attributes."""
         if inode >= FIRST_SNAPSHOT_NODE:
-            return await self._snapshots.listxattr(inode, ctx)
+            return await self.snapshots.listxattr(inode, ctx)
         return await self._namespace.xattrs(self._number(inode), privileged=ctx.uid == 0)
 
     @fuse_handler

@@ -18,8 +18,10 @@ import xxhash
 
 from dwd.model.bounded_map import BoundedMap
 from dwd.model.errors import NamespaceRefusal
+from dwd.model.identity import Identity
 from dwd.model.ids import InodeNumber
 from dwd.model.mount_audit import Action
+from dwd.statemachine.namespace import squash
 from dwfs.engine.namespace import Namespace
 from dwfs.engine.snapshot_files import DIRECTORY_NAME, SnapshotFile, SnapshotFiles
 from dwfs.fuse.entries import entry_of
@@ -53,6 +55,7 @@ class SnapshotOperations:
         self._nodes: dict[int, tuple[SnapshotFile, int]] = {}  # with the kernel's lookup count
         self._names: BoundedMap[tuple[int, bytes], SnapshotFile] = BoundedMap(_NAMES_MAX)  # by directory node
         self._handles: dict[int, _Handle] = {}
+        self.squashed: Identity | None = None  # the user as whom the server treats every process
         self._numbers = count(FIRST_SNAPSHOT_HANDLE)
 
     @property
@@ -104,7 +107,7 @@ class SnapshotOperations:
         return _entry(self.file(node))
 
     async def _check_current(self, file: SnapshotFile, wanted: int, caller: pyfuse3.RequestContext) -> None:
-        if caller.uid == 0 or file.snapshot is None:
+        if (caller.uid == 0 and self.squashed is None) or file.snapshot is None:
             return
         try:
             inode = await self._current.attributes(file.inode.number)
@@ -113,7 +116,8 @@ class SnapshotOperations:
             if refusal.number not in {errno.ENOENT, errno.ESTALE}:
                 raise
             return
-        if inode.links and not may_access(inode, acl, wanted, caller):
+        is_within_token = self.squashed is None or squash.permits(self.squashed, inode, acl, wanted)
+        if inode.links and not (is_within_token and may_access(inode, acl, wanted, caller)):
             raise NamespaceRefusal(errno.EACCES)
 
     async def open(self, node: int, flags: int, caller: pyfuse3.RequestContext) -> pyfuse3.FileHandleT:

@@ -301,3 +301,19 @@ def test_a_scoped_mount_is_warmed(node, tmp_path):
     (node.path / "warmed").mkdir()
     user = scoped(node, "--path", "/warmed", "--read-only", "--squash")
     check_warmup(node.path / "warmed", tmp_path, "--server", node.address, "--token", user.token)
+
+
+def test_a_squashed_token_needs_the_current_permissions_in_a_snapshot(node, connect, mount):
+    target, file = populate(node.path / "closing"), node.path / "closing/file"
+    os.chown(file, 1, 1)
+    file.parent.chmod(0o755)
+    file.chmod(0o644)
+    user = scoped(node, "--path", "/closing", "--squash")
+    node.request("snapshot create", "open")
+    old, client = mount(node.address, "--token", user.token).path / ".snapshots/open/file", connect(user)
+    client.call(wire.OpenSnapshot(1, "open"))
+    assert old.read_bytes() == file.read_bytes()
+    file.chmod(0o600)
+    with pytest.raises(PermissionError):
+        old.open("rb")
+    assert_refused(client, [wire.Read(target.file, 0, 9)], ())

@@ -3,10 +3,13 @@
 import fcntl
 import os
 import subprocess
+import time
+from pathlib import Path
 
 import pytest
 
 from tests.harness.sizes import size
+from tests.mount.test_why_slow import paused
 from tests.mount.volume import run
 from tests.recovery.test_snapshots import assert_same, populate
 from tests.sharing.conftest import deployment, two_mounts  # noqa: F401 - fixtures
@@ -75,3 +78,20 @@ def test_both_the_earlier_and_the_current_permissions_apply(deployment, two_moun
 
     assert all((top / ".snapshots/modes" / name).exists() for name in modes)
     assert list(filter(reads, modes)) == ["open"]
+
+
+@pytest.mark.long
+def test_a_mount_works_after_its_snapshot_connections_have_closed(volume):
+    (volume.path / "file").touch()
+    volume.request("snapshot create", "idle")
+    assert (volume.path / ".snapshots/idle/file").exists()
+    time.sleep(17)
+    idle_ticks = _cpu_ticks(volume.pid)
+    with paused(volume.daemon()):  # the mount must sleep while it waits for a reply
+        waiting = subprocess.Popen(["stat", "-f", volume.path], stdout=subprocess.DEVNULL)
+        time.sleep(2)
+    assert (waiting.wait(20), _cpu_ticks(volume.pid) - idle_ticks < 50) == (0, True)
+
+
+def _cpu_ticks(pid):
+    return sum(map(int, Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()[11:13]))

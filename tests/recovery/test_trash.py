@@ -65,7 +65,7 @@ def test_buffered_data_and_older_versions_are_restored_and_nothing_is_overwritte
     assert contents == {"file": b"third", "file1": b"first" * 50_000, "file2": b"second"}
 
 
-def test_since_covers_several_processes_and_no_file_goes_to_another_owner(admin, two_mounts):
+def test_since_covers_several_processes_and_no_file_is_exposed(admin, two_mounts):
     private, path = two_mounts[0] / "private", f"/{two_mounts[0].name}/private"
     private.mkdir(0o700)
     for name in "ab":
@@ -73,8 +73,10 @@ def test_since_covers_several_processes_and_no_file_goes_to_another_owner(admin,
         run("rm", private / name)
     private.rmdir()
     private.mkdir()
-    os.chown(private, 99, 99)
-    assert admin.request("trash restore", path, "--since", "1h", check=False)["problems_total"] == 1
+    for owner, mode in ((0, 0o755), (99, 0o700)):
+        os.chown(private, owner, owner)
+        private.chmod(mode)
+        assert admin.request("trash restore", path, "--since", "1h", check=False)["problems_total"] == 1
     private.rename(private.with_name("other"))
     admin.request("trash restore", path, "--since", "1h")
     assert (sorted(os.listdir(private)), os.listdir(private.with_name("other"))) == (["a", "b"], [])

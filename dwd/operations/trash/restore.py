@@ -14,6 +14,7 @@ from dwd.model.ids import InodeNumber
 from dwd.model.inode import Inode
 from dwd.operations.backup.snapshot_restore import Destination, Session, TreeRestorer
 from dwd.operations.trash.removals import Directories, Item, is_within
+from dwd.statemachine.namespace import acl
 from dwd.statemachine.namespace.queries import lookup
 from dwd.statemachine.schema import keys, records
 from dwd.statemachine.schema.file_commands import CloneRange
@@ -88,8 +89,8 @@ class TrashRestorer(TreeRestorer):
         if source is None:
             raise NamespaceRefusal(errno.ENOENT, "it has been purged; restore its entries with --to")
         if existing is not None:
-            if not existing.is_directory or existing.uid != source.uid:  # its owner would gain the files
-                raise NamespaceRefusal(errno.EEXIST, "a file or another user's directory has that name; use --to")
+            if not await self.query(lambda state, _: _is_as_private(state, existing, source)):
+                raise NamespaceRefusal(errno.EEXIST, "it exists with another owner or wider permissions; use --to")
             return existing.number
         if (made := await self._directory(source, to)) is None:
             return None
@@ -138,6 +139,13 @@ class TrashRestorer(TreeRestorer):
             await super()._data(session, source, target, offset)
         finally:
             self._copying -= source.allocated
+
+
+def _is_as_private(state: State, existing: Inode, removed: Inode) -> bool:
+    """Return whether a directory admits nobody whom the removed one kept out."""
+    acls = {state.find_xattr(inode.number, acl.ACCESS) if inode.xattr_bytes else None for inode in (existing, removed)}
+    is_wider = existing.mode & ~removed.mode & 0o055 or len(acls) > 1
+    return existing.is_directory and (existing.uid, existing.gid) == (removed.uid, removed.gid) and not is_wider
 
 
 def _purged() -> NamespaceRefusal:

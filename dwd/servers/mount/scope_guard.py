@@ -105,6 +105,9 @@ class ScopeGuard:
             raise NamespaceRefusal(errno.EACCES, "outside the token's directory")
         if scope.squash and not squash.may_access(state, scope.user, inode, wanted):
             raise NamespaceRefusal(errno.EACCES)
+        current = self._live.find_inode(number) if scope.squash and state is not self._live else None
+        if current is not None and current.links and not squash.may_access(self._live, scope.user, current, wanted):
+            raise NamespaceRefusal(errno.EACCES)  # chmod also protects the versions in snapshots
 
     def allows(self, number: InodeNumber) -> bool:
         """Return whether the mount may read a file or list a directory that it has not named."""

@@ -41,6 +41,8 @@ def record_removal(state: State, parent: Inode, name: bytes, inode: Inode) -> in
             inode.is_directory or inode.links == 1, inode.is_directory and _has_settings(state, inode.number),
         )  # fmt: skip
         state.put(key, records.REMOVAL.encode(record))
+        if not record.is_last_link:
+            state.put(keys.removed_link(inode.number), records.ORPHAN.encode(OrphanRecord(state.index, expires)))
     return expires
 
 
@@ -97,7 +99,9 @@ def _purge(state: State, op: PurgeTrash) -> Done:
         raise NamespaceRefusal(errno.EOPNOTSUPP)
     purged, owned = _existing(state, op.keys), dict[bytes, InodeNumber]()
     for key, record in purged.items():
-        orphan = state.find_orphan(record.number) if record.is_last_link else None
+        if not record.is_last_link and state.removed_link_expiry(record.number) == keys.removal_expiry(key):
+            state.delete(keys.removed_link(record.number))
+        orphan = state.find_orphan(record.number)
         if orphan is None or orphan.expires != keys.removal_expiry(key):
             continue
         if state.awaits_reaping(record.number):

@@ -158,6 +158,11 @@ def trash_usage(first_inode: InodeNumber) -> bytes:
     return _number(b"2", first_inode)
 
 
+def removed_link(number: InodeNumber) -> bytes:
+    """Return a key of table 3: the files of which table 0 has a link that was not the last."""
+    return _number(b"3", number)
+
+
 def unnamed(owner: SessionId, number: InodeNumber) -> bytes:
     """Return a key of table t: files created without a link, by session and inode."""
     return b"t" + owner + number.to_bytes(8, "big")

@@ -113,7 +113,7 @@ class ContentsRecord(msgspec.Struct, frozen=True, array_like=True):
 
 
 class OrphanRecord(msgspec.Struct, frozen=True, array_like=True):
-    """Table O: an orphan. Table t: an unnamed file. Table 1: an orphan in the trash."""
+    """Table O: an orphan. Table t: an unnamed file. Table 1: an orphan in the trash. Table 3: a removed link."""
 
     changed: LogIndex  # of an orphan: when it lost its last link, which decides the snapshots that contain it
     expires: int = 0  # of its row in table 0; 0: it is deleted as soon as no mount holds it

@@ -482,6 +482,8 @@ class State:
         """Record that an inode lost its last link. The trash keeps it until `expires`."""
         if self.quotas.by_id and (inode := self.find_inode(number)) is not None:
             self._count(inode, size=-inode.allocated, inodes=-1, orphan_bytes=inode.allocated)
+        if not expires and self.trash_period_s:  # it was replaced, but another of its links may be in the trash
+            expires = self.removed_link_expiry(number)
         self.put(keys.orphan(number), records.ORPHAN.encode(OrphanRecord(self.index, expires)))
 
     def is_orphan(self, number: InodeNumber) -> bool:
@@ -531,6 +533,11 @@ class State:
                 inodes=sum(part.inodes for part in parts), bytes=sum(part.bytes for part in parts)
             )
         return self._trash_usage
+
+    def removed_link_expiry(self, number: InodeNumber) -> int:
+        """Return the expiry in a file's row of table 3, or 0."""
+        raw = self.store.get(keys.removed_link(number))
+        return 0 if raw is None else records.ORPHAN.decode(raw).expires
 
     def is_in_trash(self, number: InodeNumber) -> bool:
         """Return whether an inode exists only because the trash holds it."""

@@ -54,6 +54,7 @@ def checkout(tmp_path: Path) -> Path:
     stubs = {
         ".venv/bin/python": PYTHON,
         ".venv/bin/dwfs": "#!/bin/sh\n",
+        ".venv/bin/dwd": "#!/bin/sh\n",
         "stubs/id": "#!/bin/sh\necho 1000\n",  # not root, so /sbin is not modified
         "stubs/sudo": "#!/bin/sh\n",
         "stubs/apt-get": "#!/bin/sh\n",

@@ -40,7 +40,7 @@ def test_a_file_lasts_as_long_as_its_record_and_purging_changes_no_snapshot(seed
             assert survey(state, lambda _: None).defects == []
     history.do(commands.PurgeTrash(tuple(_rows(history))))
     history.do(commands.Reap(tuple(state.orphans())))
-    assert list(state.store.range(b"0", b"3")) == []
+    assert list(state.store.range(b"0", b"4")) == []
     assert all(records.INODE.decode(raw).links for _, raw in state.store.range(*keys.table(b"I")))
     assert {number: history.tree(snapshot_state(state, number)) for number in expected} == expected
 
@@ -68,3 +68,14 @@ def test_two_directories_with_one_path_are_never_mixed():
     items = [directories.item(0, *row) for row in reversed(_rows(history).items())]
     for last, name in ((items[0], b"/d/new"), (items[2], b"/d/old")):
         assert [item.path for item in newest_versions(removal_ending_at(items, last), directories)] == [b"/d", name]
+
+
+def test_a_removed_link_keeps_a_file_whose_other_name_is_replaced():
+    history = _with_trash()
+    file, _ = _make(history, 1, b"a"), _make(history, 1, b"new")
+    history.do(commands.Link(file, 1, b"b"))
+    history.do(commands.Unlink(1, b"b"))
+    history.do(commands.Reap(history.do(commands.Rename(1, b"new", 1, b"a")).orphans))
+    assert history.state.is_in_trash(file)
+    history.do(commands.PurgeTrash(tuple(_rows(history))))
+    assert history.state.find_inode(file) is None

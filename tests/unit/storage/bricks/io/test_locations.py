@@ -89,7 +89,7 @@ def test_a_refused_location_change_has_no_effect(
 
 @pytest.mark.parametrize(
     "directory",
-    ["data/bricks/0/in", "data/bricks/0/shards/in", "data/bricks", "data/wal/in", "data/store/in", "data", "."],
+    ["data/bricks/1/in", "data/bricks/1/shards/in", "data/bricks", "data/wal/in", "data/store/in", "data", "."],
 )
 def test_a_brick_cannot_overlap_another_brick_or_the_metadata(
     directory: str, locations: BrickLocations, tmp_path: Path
