@@ -2,6 +2,8 @@
 
 from collections.abc import Callable
 
+import pytest
+
 from tests.cluster.machines import Cluster, Machine
 from tests.mount.volume import durably, dwd, wait_until
 
@@ -13,6 +15,7 @@ def _set_lead_in(machine: Machine) -> None:
     settings.write_text('lead_in = "eu"\n' + (settings.read_text() if settings.exists() else ""))
 
 
+@pytest.mark.long
 def test_leadership_moves_to_the_preferred_region(clusters: Callable[[], Cluster]) -> None:
     """Leadership leaves when that site fails and returns with it. A mount elsewhere is unaffected."""
     cluster = clusters()

@@ -52,6 +52,7 @@ def _best_latency(machine: Machine) -> float:
     return min(_page(machine)[2] for _ in range(_TRIES))
 
 
+@pytest.mark.long
 def test_every_dashboard_and_alert_expression_returns_data(cluster: Cluster, tmp_path: Path) -> None:
     """Prometheus scrapes three nodes under load, and promtool accepts each metrics page."""
     machines = cluster.machines
@@ -102,6 +103,7 @@ def test_the_dashboard_shows_a_brick_failure_on_another_node(cluster: Cluster, t
         assert browser.messages == []
 
 
+@pytest.mark.long
 def test_metrics_and_the_dashboard_respond_without_a_quorum(cluster: Cluster, tmp_path: Path) -> None:
     """With two of three nodes down, the last one responds promptly and reports why it is not ready.
 

@@ -37,6 +37,7 @@ def shell(node, script, **variables):
     run("bash", "-ec", script, env=environment() | {name: str(value) for name, value in variables.items()})
 
 
+@pytest.mark.long
 def test_the_guide_reaches_each_tier(clusters):
     cluster, reached = clusters(), []
     first = cluster.machine()

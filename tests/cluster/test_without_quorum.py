@@ -36,6 +36,7 @@ def _error(result: tuple[Completed, float]) -> dict[str, Any]:
     return error
 
 
+@pytest.mark.long
 def test_commands_time_out_without_a_quorum(three_nodes: Cluster) -> None:
     """With two of three nodes down, the error names them and the remedy. So does an offline fsck."""
     last, *others = reversed(three_nodes.machines)

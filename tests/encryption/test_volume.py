@@ -151,6 +151,7 @@ def test_rotation_under_load_retires_the_old_key(volumes, key, other_key, tmp_pa
     assert_files(restored.mount(), dict(list(files.items())[:3]))
 
 
+@pytest.mark.long
 def test_a_backup_is_verified_without_the_key_and_drilled_with_it(volumes, key, tmp_path):
     volume, backups = volumes(), tmp_path / "backups"
     write_marked_files(volume.mount("--key-file", key, "--compression", "zstd"))

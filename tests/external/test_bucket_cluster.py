@@ -18,6 +18,7 @@ def prepare(command, machine, *arguments, **options):
     )
 
 
+@pytest.mark.long
 def test_nodes_without_disks_share_one_bucket(url, clusters, mount):  # noqa: F811
     cluster, digests = clusters(), {}
     first, second, third = (cluster.machine() for _ in range(3))

@@ -81,6 +81,7 @@ def test_garbage_is_collected_once_no_checkpoint_needs_it(url, volumes):
     wait_until(is_empty, "the objects are deleted")
 
 
+@pytest.mark.long
 def test_recovery_skips_a_damaged_checkpoint_and_fences_the_old_daemon(url, volumes):
     old, new = volumes(), volumes()
     old.announce("brick|taken over|checkpoint|bucket")
@@ -118,6 +119,7 @@ def shards_by_brick(volume):
     return {row["id"]: row["shards"] for row in volume.request("brick ls")["bricks"] if row["shards"]}
 
 
+@pytest.mark.long
 def test_recovery_finds_data_that_has_migrated_since_the_checkpoint(url, volumes):
     volume, data = volumes(), os.urandom(20 << 20)
     save(volume.mount() / "f", data)

@@ -55,6 +55,7 @@ def stored(database):
     ("scenario", "risks"),
     [("region", ["no other region"]), ("takeover", ["no standby"]), ("bucket", [])],
 )
+@pytest.mark.long
 def test_a_scheduled_drill_recovers_a_copy_and_leaves_the_volume_alone(clinic, database, scratch, scenario, risks):
     before, daemon = stored(database), clinic.daemon()
     command = ("drill", "run", scenario, "--rpo=1h", "--scratch", scratch)

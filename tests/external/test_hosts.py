@@ -79,6 +79,7 @@ def test_gateways_and_client_only_mounts_survive_a_takeover(options, volumes, ga
     assert gateway.request(user, "GET", "/v1/fs/before").body == b"13"
 
 
+@pytest.mark.long
 def test_a_warm_standby_waits_out_a_bucket_outage_and_downloads_nothing_more(proxy, options, volumes):
     first, second = volumes(), volumes()
     first.announce("brick|bucket")
@@ -171,6 +172,7 @@ def test_a_mount_that_starts_during_a_takeover_waits_for_it(options, volumes):
     durably(second.mount(*options) / "file")
 
 
+@pytest.mark.long
 def test_a_mount_on_a_standby_is_audited_before_and_after_a_takeover(options, volumes, tmp_path):
     first, second = volumes(), volumes()
     second.announce("audit log")  # the former owner's log stays on its host

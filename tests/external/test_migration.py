@@ -108,6 +108,7 @@ def verify_remounted(volume, digests, in_snapshot):
     verify(volume.remount(), digests)
 
 
+@pytest.mark.long
 def test_migration_to_a_bucket_and_back_survives_load_and_kills(url, volumes):
     volume, digests = volumes(), {}
     root = volume.mount()

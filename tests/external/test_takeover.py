@@ -85,6 +85,7 @@ def start_writers(stack, hosts, stop):
 
 
 @pytest.mark.parametrize("failover", ["before", pytest.param("together", marks=pytest.mark.long)])
+@pytest.mark.long
 def test_every_acknowledged_change_exists_once_after_a_takeover(site, url, volumes, tmp_path, failover):
     networks, primary, replica, database_url = site
     owner, second, third = hosts = [volumes() for _ in range(3)]

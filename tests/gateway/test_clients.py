@@ -82,6 +82,7 @@ s3.delete_dir("{home_dir.name}/gone")
     assert not (home_dir / "gone").exists()
 
 
+@pytest.mark.long
 def test_schemathesis_finds_no_server_error(site, tmp_path):
     # An operator reaches every read-only command. Commands that change the cluster would wreck the shared volume.
     user = add_user(site.volume.data, "fuzzer", 0, "--role", "operator")

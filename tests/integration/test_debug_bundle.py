@@ -98,6 +98,7 @@ def test_a_bundle_is_complete_and_redacted(node: Daemon) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.long
 def test_a_bundle_is_created_when_the_daemon_hangs_or_is_dead(node: Daemon) -> None:
     """Disk and kernel state are collected within a timeout. Damaged and missing parts are reported."""
     os.kill(node.running.pid, signal.SIGSTOP)

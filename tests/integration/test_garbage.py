@@ -98,6 +98,7 @@ def test_half_dead_segments_are_compacted(daemon: Daemon) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.long
 def test_inline_bytes_are_moved_to_segments(daemon: Daemon) -> None:
     """Above the high-water mark, inline data moves to the bricks while it stays readable and writable."""
     client = daemon.client()

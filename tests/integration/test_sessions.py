@@ -115,6 +115,7 @@ def reconnect_session(daemon: Daemon, first: MountClient) -> tuple[MountClient, 
 
 
 @pytest.mark.slow
+@pytest.mark.long
 def test_a_mount_that_ignores_the_recall_is_evicted(daemon: Daemon) -> None:
     """After the timeout its connection is closed and its session is refused."""
     first = daemon.client()

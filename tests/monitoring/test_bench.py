@@ -26,6 +26,7 @@ def test_only_a_drop_beyond_the_noise_is_a_regression(factor, sigma, least, most
 
 @pytest.mark.mount
 @pytest.mark.slow
+@pytest.mark.long
 def test_baselines_are_stored_by_tier_and_a_regression_fails(volumes, tmp_path):  # noqa: F811
     top = volumes().mount("--tier", "smb")
     command = ("bench", top, "--baselines", tmp_path, "--rounds", "3")

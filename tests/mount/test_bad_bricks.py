@@ -110,6 +110,7 @@ def _make_files(directory: Path) -> dict[Path, str]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("fault_kind", "evidence"), [("slow", "ms per operation for"), ("eio", "3 errors within")])
+@pytest.mark.long
 def test_a_slow_or_failing_disk_is_ejected(fault_kind: str, evidence: str, faulty_volume: tuple[Volume, Path]) -> None:
     """It is first suspected and then ejected, with evidence. Reads stay correct while its shards are migrated."""
     volume, fault = faulty_volume
@@ -142,6 +143,7 @@ def test_a_slow_or_failing_disk_is_ejected(fault_kind: str, evidence: str, fault
 
 @pytest.mark.slow
 @pytest.mark.parametrize("faulty_volume", [pytest.param("0", marks=pytest.mark.long), "1"], indirect=True)
+@pytest.mark.long
 def test_a_hung_disk_does_not_stall_the_daemon(
     faulty_volume: tuple[Volume, Path], processes: list[subprocess.Popen[bytes]], request: pytest.FixtureRequest
 ) -> None:

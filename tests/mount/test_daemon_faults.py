@@ -169,6 +169,7 @@ def _reports_loss(path: Path) -> bool:
 
 
 @pytest.mark.parametrize("variant", [pytest.param("hang", marks=pytest.mark.long), "eio"])
+@pytest.mark.long
 def test_unreadable_bricks_cause_eio_and_the_data_returns_afterward(variant: str, disk: tuple[Volume, Path]) -> None:
     """Every brick read takes 30 s or fails. Readers get EIO, other calls work, and stored data is intact later.
 

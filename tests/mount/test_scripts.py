@@ -93,6 +93,7 @@ def test_run_in_a_fresh_clone(volumes: Callable[[], Volume], tmp_path: Path) -> 
 
 
 @pytest.mark.skipif(os.getuid() != 0, reason="dropping caches requires root")
+@pytest.mark.long
 def test_bench_on_a_mount(volume: Volume) -> None:
     """scripts/bench --quick reports every rate, in JSON and as a table, and leaves no files behind."""
     report = volume.root / "report.json"

@@ -39,6 +39,7 @@ class _SoakWithFaults(Soak):
         )
 
 
+@pytest.mark.long
 def test_a_short_soak_finds_nothing(tmp_path: Path) -> None:
     """Each run injects faults from a new seed, which is printed. Data stays correct, and nothing is left over."""
     seed = int(_SEED) if _SEED else secrets.randbelow(1 << 32)

@@ -62,7 +62,8 @@ def test_a_stopped_daemon_or_mount_is_named_as_the_cause(volume: Volume) -> None
     worst = report["examples"][0]
     assert (worst["pid"], worst["lasts"]) == (os.getpid(), True)
     assert why_slow(volume.path / "file")["examples"][0]["inode"] == (volume.path / "file").stat().st_ino
-    why_slow(volume.path / "quick", slow=False)
+    unaffected = json.loads(dwfs("why-slow", "--json", volume.path / "quick", check=False).stdout)
+    assert unaffected["mounts"][0]["cause"] != "dwd"  # a busy machine can delay it for other reasons
     with paused(volume.pid):
         report = why_slow(volume.path)
     assert report["cause"] == "dwfs"

@@ -30,6 +30,7 @@ def test_random_pairs_survive_every_cut() -> None:
     assert outcome.restarts > 2 * outcome.sequences
 
 
+@pytest.mark.long
 def test_random_pairs_survive_every_cut_on_an_encrypted_volume(monkeypatch) -> None:
     monkeypatch.setenv(ENCRYPTED_VARIABLE, "1")
     outcome = run_jobs(pairs(_SEED, _PAIRS))

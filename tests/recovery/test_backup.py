@@ -328,6 +328,7 @@ def test_scheduled_verification_raises_a_finding(source, target):
         source.request("schedule rm", name)
 
 
+@pytest.mark.long
 def test_backup_prune_restore_and_locking_work_on_s3(source, volumes, tmp_path, monkeypatch):
     url = f"s3://{BUCKET}/some prefix"
     with s3_server(tmp_path) as variables:
@@ -360,6 +361,7 @@ def test_backup_prune_restore_and_locking_work_on_s3(source, volumes, tmp_path, 
         bucket.close()
 
 
+@pytest.mark.long
 def test_a_backup_on_a_version_1_follower_pauses_garbage_collection(clusters, volumes, tmp_path):
     cluster = clusters()
     first = cluster.machine()

@@ -61,6 +61,7 @@ def assert_recovered(report):
 
 
 @pytest.mark.parametrize("scenario", sampled(["node-loss", "quorum", "site"], 3))
+@pytest.mark.long
 def test_the_scratch_copy_recovers_where_the_volume_would_not(source, scratch, scenario):
     report = drill(source, scratch, scenario, "--rpo", "1h", "--rto", "1h")
     assert (report["outcome"], report["problems"]) == ("scratch-only", [])

@@ -13,6 +13,7 @@ from tests.mount.volume import durably, dwd, dwfs, run, umount, wait_until
 pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.duration(30)]
 
 
+@pytest.mark.long
 def test_existing_files_survive_the_first_node_after_two_small_nodes_join(clusters, tmp_path):
     cluster = clusters()
     first, second, third = (cluster.machine() for _ in range(3))

@@ -92,6 +92,7 @@ def test_settings_are_restored_suspended_and_secrets_need_encryption(started, re
     assert not copy.request("user credential ls", "ann")["credentials"]
 
 
+@pytest.mark.long
 def test_the_audit_logs_of_all_nodes_verify_after_a_restore(three_nodes, restored, tmp_path):
     first, second, third = three_nodes.machines
     wait_until(lambda: "users" in second.request("user ls", check=False), "the node serves")
@@ -118,6 +119,7 @@ def test_the_audit_logs_of_all_nodes_verify_after_a_restore(three_nodes, restore
 
 
 @pytest.mark.parametrize("compression", ["none", "zstd"])
+@pytest.mark.long
 def test_an_unencrypted_volume_has_an_incremental_encrypted_backup(
     started, restored, tmp_path, monkeypatch, compression
 ):

@@ -120,6 +120,7 @@ def _standalone(cluster: Cluster, build: Installation) -> Machine:
     return machine
 
 
+@pytest.mark.long
 def test_three_nodes_upgrade_under_load(
     clusters: Callable[[], Cluster], old: Installation, new: Installation, flawed: Installation
 ) -> None:
@@ -201,6 +202,7 @@ def _finalize_with_a_crash(machine: Machine, new: Installation) -> None:
     assert new.dwd("upgrade finalize", machine.data, "--yes")["changed"]
 
 
+@pytest.mark.long
 def test_a_standalone_node_keeps_its_settings(
     clusters: Callable[[], Cluster], installations_dir: Path, old: Installation, new: Installation
 ) -> None:
@@ -261,6 +263,7 @@ def _delay_until_displaced(machine: Machine, delay: Path) -> None:
 
 
 @pytest.mark.parametrize("trouble", sampled(["", "broken build", "the mount starts a daemon first"], 3))
+@pytest.mark.long
 def test_a_supervised_daemon_is_switched_through_its_link(
     clusters: Callable[[], Cluster], old: Installation, new: Installation, flawed: Installation, trouble: str
 ) -> None:

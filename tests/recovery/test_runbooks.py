@@ -78,6 +78,7 @@ def test_a_killed_run_resumes_at_its_first_unfinished_step(volume):
     assert run("--resume")["error"]["code"] == "nothing-to-do"
 
 
+@pytest.mark.long
 def test_site_loss_resumes_after_a_failure_in_a_directory_without_a_volume(volume, tmp_path):
     def run(*arguments):
         done = dwd("runbook", "run", "site-loss", "--data", data, "--json", *arguments, check=False)

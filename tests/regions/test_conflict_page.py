@@ -71,6 +71,7 @@ def discard_a_branch(page, primary):
     assert not branch.exists()
 
 
+@pytest.mark.long
 def test_conflicts_are_resolved_by_an_administrator_only(two, gateways, tmp_path):
     primary = two[0]
     primary_mount, secondary_mount = make_conflicts(two)

@@ -45,6 +45,7 @@ def test_a_difference_is_reported_and_repaired_automatically(two: tuple[Site, Si
     wait_until_same(*_diverge(*two))
 
 
+@pytest.mark.long
 def test_an_active_active_difference_is_repaired_only_on_request(two: tuple[Site, Site]) -> None:
     """The local version is quarantined, and writes are replicated again afterwards."""
     primary, secondary = two

@@ -13,6 +13,7 @@ from tests.regions.sites import Site
 pytestmark = [pytest.mark.mount, pytest.mark.slow]
 
 
+@pytest.mark.long
 def test_lag_appears_and_clears_in_metrics_and_the_dashboard(two: tuple[Site, Site], tmp_path: Path) -> None:
     """Every panel and rule about regions has data, and the page shows the unreplicated bytes."""
     primary, secondary = two

@@ -95,6 +95,7 @@ def _bytes_to_catch_up(
     return primary.wire.bytes - bytes_before - (time.monotonic() - began) * _IDLE_BYTES_PER_S
 
 
+@pytest.mark.long
 def test_resync_sends_only_differences_and_resumes_after_a_link_cut(synced: tuple[Site, Site]) -> None:
     """First a few changes in a large tree, then four segments of data with a link cut during the last."""
     primary, secondary = synced

@@ -43,7 +43,7 @@ def test_a_replica_that_is_recovered_from_a_checkpoint_keeps_its_seals(two):
     west.unmount()
     wait_until(checkpoints, "the replica has taken its regular checkpoint")
     before = checkpoints()
-    east.request("retention hold", "/file")
+    wait_until(lambda: "error" not in east.request("retention hold", "/file", check=False), "the link back is up")
     wait_until(lambda: checkpoints() - before, "the replica takes a checkpoint", 20)
     west.kill()
     west.wire.end()
@@ -76,6 +76,7 @@ def test_a_region_that_is_restored_after_a_failover_admits_new_regions(two, site
     assert copy.request("fsck")["findings_total"] == 0
 
 
+@pytest.mark.long
 def test_the_region_drill_runs_in_the_second_region(two, scratch):  # noqa: F811
     durably(two[0].mount() / "file")
     wait_until_same(two[0].path, two[1].mount())

@@ -162,6 +162,7 @@ def test_the_write_leases_of_a_stopped_mount_expire_together(writers):
         assert time.monotonic() - began < 25, "not 10 s for each lease"
 
 
+@pytest.mark.long
 def test_health_reports_unapplied_changes_that_cannot_be_stored(volume):
     def codes():
         return {row["code"] for row in volume.request("health", check=False)["codes"]}
@@ -209,6 +210,7 @@ def test_racing_renames_claim_each_file_once_and_whole(writers):
 
 
 @pytest.mark.parametrize("cluster", [pytest.param(1, marks=pytest.mark.long), 3], indirect=True)
+@pytest.mark.long
 def test_a_client_only_mount_resumes_after_its_session_has_expired(cluster, writers, lockers):
     writer, node = writers("-o", "timeout=5", is_remote=True), cluster.machines[len(cluster.machines) // 2]
     durably(writer.root / "locked")
@@ -237,6 +239,7 @@ def can_write(writer):
     return True
 
 
+@pytest.mark.long
 def test_a_stopped_exclusive_mount_resumes_after_another_has_mounted(volume):
     (volume.path / "results").mkdir()
     for number in range(30):

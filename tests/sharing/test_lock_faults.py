@@ -83,6 +83,7 @@ def test_a_log_opened_on_an_exclusive_mount_reads_correctly_once_it_is_shared(vo
         assert received + reader.readall() == stored
 
 
+@pytest.mark.long
 def test_locks_survive_leader_loss_and_a_stalled_mount_is_fenced(three_nodes, lockers):
     leader = three_nodes.leader()
     first, second = (machine for machine in three_nodes.machines if machine is not leader)

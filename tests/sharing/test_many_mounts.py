@@ -28,6 +28,7 @@ def test_every_mount_makes_progress_and_sees_the_files_of_the_others(volume):
     volume.assert_fsck_clean()
 
 
+@pytest.mark.long
 def test_a_mount_obtains_a_lease_after_others_have_asked_for_all(clusters):
     cluster = clusters()
     cluster.begin(1)
