@@ -267,3 +267,18 @@ def test_groups_of_the_previous_release_are_backed_up_and_restored(
     for name, group in (("old-command", 0), ("old-daemon", 1), ("not-finalized", 1)):
         copy = restored(clusters(), tmp_path / name)
         assert (digests(copy.path / "t"), groups_of(copy)) == (expected, {"/t/a": group})
+
+
+def test_paths_are_restored_into_a_partitioned_directory(clusters: Callable[[], Cluster], tmp_path: Path) -> None:
+    cluster = clusters()
+    top, node = partitioned(cluster), cluster.machines[0]
+    fill(top / "a")
+    node.request("trash set", "--days", "1")
+    node.request("backup create", str(tmp_path))
+    for name in ("sub", "f2"):
+        node.request("backup restore", str(tmp_path), "--path", f"/t/a/{name}", "--to", str(top))
+        copy, original = (top / name).stat(), (top / "a" / name).stat()
+        assert (copy.st_mode, copy.st_mtime_ns) == (original.st_mode, original.st_mtime_ns)
+    assert digests(top / "sub") == digests(top / "a/sub")
+    assert (top / "f2").read_bytes() == (top / "a/f2").read_bytes()
+    assert node.request("trash ls")["entries"] == []

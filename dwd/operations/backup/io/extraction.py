@@ -1,7 +1,8 @@
 """Writing files of a backup to a directory of this host.
 
-They are built in a private directory and renamed when they are durable. No other user can redirect a write, and an
-interrupted run leaves nothing under the final name.
+They are built in a private directory or an unnamed file, and get their name when they are durable. No other user can
+redirect a write, and an interrupted run leaves nothing under the final name. A tree is that private directory itself:
+on a mount, nothing can be renamed out of a partition, and a removed directory would go to the trash.
 """
 
 import errno
@@ -11,7 +12,7 @@ import tempfile
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from typing import Final
+from typing import BinaryIO, Final
 
 import attrs
 
@@ -49,9 +50,34 @@ class Extraction:
 
     def run(self, source: Inode, path: bytes, target: Path) -> None:
         """Write the inode at `path` in the volume to the new path `target`. Raises Refusal, Fault."""
-        with file_errors(target), _private_directory(target.parent) as private:
+        with file_errors(target):
+            target.parent.mkdir(0o700, parents=True, exist_ok=True)
             _check_unused(target)
-            draft = private / "draft"
+            if source.is_regular and (file := _unnamed_file(target.parent)) is not None:
+                with file:
+                    self._restore_unnamed(source, path, file, target)
+            else:
+                self._restore_in_directory(source, path, target)
+            sync_directory(target.parent)
+
+    def _restore_unnamed(self, source: Inode, path: bytes, file: BinaryIO, target: Path) -> None:
+        draft = _path_of(file.fileno())
+        _make_private(draft, acl.ACCESS, target.parent)
+        with self._reporting(path):
+            self._write_data(source, file)
+            self._set_attributes(source, draft)
+            os.link(draft, target, src_dir_fd=file.fileno())  # with a descriptor, Python follows the link in /proc
+            os.fsync(file.fileno())
+            self.files += 1
+
+    def _restore_in_directory(self, source: Inode, path: bytes, target: Path) -> None:
+        with (
+            tempfile.TemporaryDirectory(prefix=".dwfs-restore-", dir=target.parent) as name,
+            _opened(Path(name)) as private,
+        ):
+            _make_private(private, acl.DEFAULT, target.parent)
+            _make_private(private, acl.ACCESS, target.parent)
+            draft = private if source.is_directory else private / "draft"
             pending = [(source.number, path, draft)]
             while pending:
                 number, path, place = pending.pop()
@@ -60,19 +86,13 @@ class Extraction:
             for inode, place in reversed(list(self.directories.values())[1:]):
                 sync_directory(place)
                 self._set_attributes(inode, place)
-            if os.path.lexists(draft):
-                self._publish(source, draft, target)
-
-    def _publish(self, source: Inode, draft: Path, target: Path) -> None:
-        _check_unused(target)
-        if source.is_directory:  # it must be writable to be moved
-            with _opened(draft) as directory:
-                sync_directory(directory)
+            _check_unused(target)
+            if source.is_directory:
+                sync_directory(draft)
+                Path(name).rename(target)
+                self._set_attributes(source, draft)
+            elif os.path.lexists(draft):
                 draft.rename(target)
-                self._set_attributes(source, directory)
-        else:
-            draft.rename(target)
-        sync_directory(target.parent)
 
     @contextmanager
     def _reporting(self, path: bytes) -> Iterator[None]:
@@ -92,7 +112,10 @@ class Extraction:
         if inode.number in self._links:
             os.link(self._links[inode.number], place, follow_symlinks=False)
         elif inode.is_regular:
-            self._write_data(inode, place)
+            with place.open("xb") as file, ExitStack() as unless_complete:
+                unless_complete.callback(place.unlink)
+                self._write_data(inode, file)
+                unless_complete.pop_all()
         elif inode.is_symlink:
             place.symlink_to(os.fsdecode(inode.target))
         else:
@@ -105,32 +128,28 @@ class Extraction:
     def _write_directory(self, inode: Inode, path: bytes, place: Path) -> list[tuple[InodeNumber, bytes, Path]]:
         if inode.number in self.directories:
             raise CorruptStore("the backup has this directory under two names")
-        place.mkdir(0o700)
+        if self.directories:  # the first is the private directory
+            place.mkdir(0o700)
         self.directories[inode.number], entries = (inode, place), []
         for key, raw in self._contents.rows_of(b"D", inode.number):
             check_name(name := keys.entry_name(key))
             entries.append((records.ENTRY.decode(raw).number, path + b"/" + name, place / os.fsdecode(name)))
         return sorted(entries, reverse=True)  # files that were created together share segments
 
-    def _write_data(self, inode: Inode, place: Path) -> None:
-        with place.open("xb") as file, ExitStack() as unless_complete:
-            unless_complete.callback(place.unlink)
-            for key, raw in self._contents.rows_of(b"E", inode.number):
-                extent = records.EXTENT.decode(raw)
-                file.seek(keys.extent_offset(key))
-                if extent.inline:
-                    written = file.write(extent.data)
-                else:
-                    written = file.write(
-                        memoryview(self._contents.segment(extent.segment))[extent.at :][: extent.length]
-                    )
-                if written != extent.length:
-                    raise CorruptStore("the backup lacks a part of its data")
-                self.data_bytes += written
-                self._show(Progress(self.data_bytes, 0, "bytes", "restored"))
-            file.truncate(inode.size)
-            os.fsync(file.fileno())
-            unless_complete.pop_all()
+    def _write_data(self, inode: Inode, file: BinaryIO) -> None:
+        for key, raw in self._contents.rows_of(b"E", inode.number):
+            extent = records.EXTENT.decode(raw)
+            file.seek(keys.extent_offset(key))
+            if extent.inline:
+                written = file.write(extent.data)
+            else:
+                written = file.write(memoryview(self._contents.segment(extent.segment))[extent.at :][: extent.length])
+            if written != extent.length:
+                raise CorruptStore("the backup lacks a part of its data")
+            self.data_bytes += written
+            self._show(Progress(self.data_bytes, 0, "bytes", "restored"))
+        file.truncate(inode.size)
+        os.fsync(file.fileno())
 
     def _set_attributes(self, inode: Inode, place: Path) -> None:
         """Apply what this user and file system allow. What is left out never gives anyone more access."""
@@ -164,20 +183,30 @@ def _opened(directory: Path) -> Iterator[Path]:
     """Provide a path that keeps referring to a directory if that is renamed."""
     descriptor = os.open(directory, _DIRECTORY)
     try:
-        yield Path(f"/proc/self/fd/{descriptor}")
+        yield _path_of(descriptor)
     finally:
         os.close(descriptor)
 
 
-@contextmanager
-def _private_directory(parent: Path) -> Iterator[Path]:
-    parent.mkdir(0o700, parents=True, exist_ok=True)
-    with tempfile.TemporaryDirectory(prefix=".dwfs-restore-", dir=parent) as name, _opened(Path(name)) as private:
-        if private.stat().st_uid != os.geteuid():
-            raise NotSafe(f"new files in {parent} do not belong to you; give another directory as --to")
-        try:
-            os.removexattr(private, acl.DEFAULT)
-        except OSError as error:
-            if error.errno not in {errno.ENODATA, errno.EOPNOTSUPP}:
-                raise
-        yield private
+def _path_of(descriptor: int) -> Path:
+    return Path(f"/proc/self/fd/{descriptor}")
+
+
+def _unnamed_file(parent: Path) -> BinaryIO | None:
+    """Return a new file without a name, or None if the file system does not support that."""
+    try:
+        return os.fdopen(os.open(parent, os.O_TMPFILE | os.O_WRONLY, 0o600), "wb")
+    except OSError as error:
+        if error.errno in _UNSUPPORTED:
+            return None
+        raise
+
+
+def _make_private(draft: Path, inherited_acl: bytes, parent: Path) -> None:
+    if draft.stat().st_uid != os.geteuid():
+        raise NotSafe(f"new files in {parent} do not belong to you; give another directory as --to")
+    try:
+        os.removexattr(draft, inherited_acl)
+    except OSError as error:
+        if error.errno not in {errno.ENODATA, errno.EOPNOTSUPP}:
+            raise
