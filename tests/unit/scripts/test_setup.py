@@ -49,7 +49,7 @@ def checkout(tmp_path: Path) -> Path:
     root = tmp_path.resolve() / "checkout"
     for directory in ("scripts", "stubs", ".venv/bin", "dwfs/fuse"):
         (root / directory).mkdir(parents=True)
-    for name in ("scripts/setup", "scripts/run", "pyproject.toml", "dwfs/fuse/_shim.c", *LOCKS):
+    for name in ("scripts/setup", "scripts/run", "scripts/test", "pyproject.toml", "dwfs/fuse/_shim.c", *LOCKS):
         shutil.copy(ROOT / name, root / name)
     stubs = {
         ".venv/bin/python": PYTHON,
@@ -117,6 +117,21 @@ def test_development_dependencies_are_added_once(checkout: Path, option: str, af
     assert installed_by(checkout, "setup", option) == DEVELOPMENT | BUILD
     assert installed_by(checkout, "setup") == {}
     assert installed_by(checkout, "setup", option) == {}
+
+
+@pytest.mark.parametrize("arguments", [(), ("--long",)])
+def test_only_the_long_suite_installs_its_programs(checkout: Path, arguments: tuple[str, ...], monkeypatch) -> None:
+    """A shell function hides the programs, which this machine may have."""
+    for name in ("sudo", "micromamba"):
+        (checkout / "stubs" / name).write_text('#!/bin/sh\necho "$*" >>installers.log\n')
+    hidden = "fio|restic|debootstrap|buildah|podman|crun|helm|kube-apiserver|etcd|actionlint"
+    monkeypatch.setenv("BASH_FUNC_command%%", f'() {{ [[ ! $2 =~ ^({hidden})$ ]] && builtin command "$@"; }}')
+    monkeypatch.delenv("DWFS_TEST_LONG", raising=False)
+    installed_by(checkout, "test", *arguments)
+    installed = set((checkout / "installers.log").read_text().split())
+    long = {"debootstrap", "buildah", "podman", "crun", "kubernetes-helm", "kubernetes-server", "etcd", "actionlint"}
+    assert {"fio", "restic"} <= installed
+    assert installed & long == (long if arguments else set())
 
 
 def test_a_changed_lock_is_installed_again(checkout: Path) -> None:
