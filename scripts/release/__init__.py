@@ -1,0 +1,1 @@
+"""The steps of scripts/build. They need only the standard library."""
