@@ -40,7 +40,7 @@ from dwd.system.host.user_files import user_path
 from dwd.system.host.version import program_version
 from dwd.wire.admin.protocol import Failed
 from dwd.wire.admin.remedies import REMEDIES
-from dwfs.cli import bench, gateway, partition_import, warmup
+from dwfs.cli import bench, csi, gateway, partition_import, warmup
 from dwfs.cli.background import LOG_NAME, MountFailed, is_fault, mount_in_background
 from dwfs.cli.diagnostics_client import mounts_of
 from dwfs.cli.help_text import ELSEWHERE, EXAMPLES, TASKS
@@ -144,6 +144,7 @@ def build_parser() -> CommandParser:
     umount.add_argument("--lazy", action="store_true", help="detach the mount even if it is in use, and do not wait")
     umount.add_argument("--json", action="store_true", help="print one JSON object on stdout")
     gateway.add_arguments(commands.add_parser("gateway", help="serve the volume over REST and S3 until stopped"))
+    csi.add_arguments(commands.add_parser("csi", help="run a part of the Kubernetes CSI driver until stopped"))
     bench.add_arguments(commands.add_parser("bench", help="measure a directory and compare it with a baseline"))
     partition_import.add_arguments(commands.add_parser("import", help="copy an existing directory into a partition"))
     warmup.add_arguments(commands.add_parser("warmup", help="copy files into their mount's disk cache"))
@@ -253,8 +254,9 @@ def _run(arguments: Sequence[str]) -> int:  # noqa: PLR0911  # one per command
         print_completion(parser, parsed)
     elif parsed.command == "mount":
         return _mount(parsed)
-    elif parsed.command == "gateway":
-        gateway.serve(parsed, partial(_show, as_json=parsed.json))
+    elif parsed.command in {"gateway", "csi"}:
+        serve = gateway.serve if parsed.command == "gateway" else csi.serve
+        serve(parsed, partial(_show, as_json=parsed.json))
     elif parsed.command == "umount":
         mountpoint = absolute(parsed.mountpoint)
         unmount(mountpoint, lazy=parsed.lazy)

@@ -1,0 +1,1 @@
+"""The Kubernetes CSI driver (ADR 72)."""
