@@ -14,7 +14,7 @@ from tests.harness.sizes import sampled
 ROOT: Final = Path(__file__).parents[2]
 CONTRACTS: Final = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["importlinter"]["contracts"]
 
-WIRING: Final = {"__main__", "services", "cli", "daemon", "servers"}
+WIRING: Final = {"__main__", "services", "container", "cli", "daemon", "servers"}
 DRIVERS: Final = {"system.host", "storage.metastore", "system.net", "system.pki"}
 SHARED_WITH_DWFS: Final = {"system.host", "system.runtime", "wire", "statemachine", "codec", "model"}
 
