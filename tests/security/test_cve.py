@@ -270,7 +270,7 @@ def test_the_ci_step_fails_on_an_injected_advisory(write, monkeypatch):
         return "--exceptions", write("ignore.toml", f'[[ignore]]\nid = "CVE-2099-1"\nuntil = {day}\nreason = "unused"')
 
     status, output = step()
-    assert (status, "DID NOT RUN" in output, "clean" in output) == (0, True, False)
+    assert (status, "DID NOT RUN" in output, "clean" in output) == (1, True, False)
     monkeypatch.setenv("DWFS_ADVISORIES", str(write("planted.json", CRITICAL_ADVISORY)))
     for days, expected in ((None, (1, "failing")), (1, (0, "ignored")), (-1, (1, "exception-expired"))):
         status, output = step(*(until(days) if days else ()))

@@ -1,0 +1,52 @@
+name: CI
+
+on:
+  push:
+  pull_request:
+  schedule:
+    - cron: "17 3 * * *"
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.event_name }}-${{ github.ref }}
+  cancel-in-progress: true
+
+jobs:
+  check:
+    name: ${{ matrix.name }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    container: # the tests mount file systems and create network namespaces and loop devices
+      image: debian:12
+      options: --privileged --init --shm-size 8g --volume /dev/fuse:/dev/fuse
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - name: tests
+            command: .ci/run
+          - name: security audit
+            command: scripts/setup && scripts/audit_deployment
+          - name: dependency scan
+            command: scripts/setup --dev && DWFS_ADVISORIES="$ADVISORIES" scripts/scan_dependencies
+    steps:
+      - name: Install what the checkout and the tests assume
+        run: |
+          apt-get update -qq
+          apt-get install -qq -y --no-install-recommends ca-certificates git bzip2 curl procps psmisc
+          git config --system --add safe.directory '*'
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0 # the upgrade tests run the released commits
+          persist-credentials: false
+      - if: matrix.name == 'tests'
+        uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
+      - name: Run the ${{ matrix.name }}
+        env:
+          ADVISORIES: ${{ vars.DWFS_ADVISORIES || 'https://osv-vulnerabilities.storage.googleapis.com/PyPI/all.zip' }}
+        run: ${{ matrix.command }}
