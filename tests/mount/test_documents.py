@@ -63,6 +63,7 @@ def shell(root, script, **variables):
 def test_the_readme(root):
     sections = blocks("README.md")
     del sections["Running the tests"], sections["Installing with pip"]  # this suite, and the next test
+    del sections["Installing without a compiler"]  # tests/packaging runs it in a Debian root
     rest = f"127.0.0.1:{free_port()}"
     sections["Stopping"] = (
         "dwd user ls --json > ~/users\n" + f"cmp {_DOCUMENT} mnt/bash/copyright\n" + sections["Stopping"]
