@@ -9,6 +9,7 @@ import os
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from pathlib import PurePosixPath
 
 import attrs
 import msgspec
@@ -43,7 +44,9 @@ class Volumes:
 
     def create(self, volume_id: str, size: int, parameters: Parameters) -> None:
         """Create a volume's directory and quota."""
-        self._client.mkdir(self._root, parents=True)
+        root = PurePosixPath(self._root)
+        for directory in (*reversed(root.parents[:-1]), root):  # hosts must reach the tokens despite --private-buckets
+            self._client.mkdir(directory, mode=0o755, parents=True)
         self._client.mkdir(self._directory(""), mode=0o700, parents=True)
         self._client.mkdir(self._directory(volume_id), mode=parameters.mode, parents=True)
         self._client.admin("quota set", path=self._directory(volume_id), bytes=str(size), inodes=parameters.inodes)

@@ -26,7 +26,7 @@ SHARED = capability()
 
 
 class Container:
-    """`dwfs csi` as process 1 of a PID namespace. When it ends, the kernel kills all its descendants."""
+    """`dwfs csi` as process 1 of a PID namespace. Its end kills all its descendants, as killing a cgroup would."""
 
     def __init__(self, log, *arguments):
         self.log, self.arguments = log, arguments
