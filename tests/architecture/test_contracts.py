@@ -43,6 +43,8 @@ VIOLATIONS: Final = {
     "dwd does not import the mount": [("dwd.daemon.app", "pyfuse3")],
     "dwfs imports only the shared packages of dwd": [("dwfs.app", "dwd.raft"), ("dwfs.app", "dwd.wire.peer_messages")],
     "The Python client needs only urllib3 and fsspec": [("dwfs.sdk.client", "dwd.model.errors")],
+    "Only the CSI driver needs its extra": [("dwfs.app", "grpc")],
+    "The CSI driver serves no files itself": [("dwfs.csi.node", "pyfuse3")],
     "No cycles": [("dwd.model.ids", "dwd.model.unlisted")],
 }
 
