@@ -47,7 +47,7 @@ def _parse() -> argparse.Namespace:
     return options
 
 
-def _say(text: str) -> None:
+def _report(text: str) -> None:
     print(f"build: {text}", file=sys.stderr)
 
 
@@ -56,22 +56,22 @@ def _build(options: argparse.Namespace, work: Path, output: Path) -> None:
         require_debian()
     if options.only != "client":
         require_compiler()
-    _say("installing the build tools")
+    _report("installing the build tools")
     builder, wheels, environment = Builder(work), output / "wheels", work / "environment"
-    _say("building the client")
+    _report("building the client")
     write_client_source(work / "client", options.version)
     builder.wheel(wheels, work / "client")
     if options.only == "client":
         return
-    _say("collecting the dependencies")
+    _report("collecting the dependencies")
     builder.dependencies(wheels, options.reuse and options.reuse.resolve())
-    _say("building the full distribution")
+    _report("building the full distribution")
     builder.product(wheels, options.version)
-    _say("installing the wheels and writing the bill of materials")
+    _report("installing the wheels and writing the bill of materials")
     builder.install(wheels, options.version, environment)
     write(output / "sbom.json", run(environment / "bin/dwd", "sbom"))
     if options.only is None:
-        _say("building the Debian packages")
+        _report("building the Debian packages")
         build_packages(environment, options.version, work, output)
 
 
@@ -89,7 +89,7 @@ def main() -> int:
             write(staged / "SHA256SUMS", "".join(f"{digest}  {path}\n" for path, digest in sums.items()))
             shutil.copytree(staged, options.output, dirs_exist_ok=True)
     except (BuildFailed, OSError) as error:
-        _say(str(error))
+        _report(str(error))
         return 1
     print(json.dumps({"output": str(options.output), "sha256": sums}) if options.json else options.output)
     return 0

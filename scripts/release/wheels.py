@@ -29,9 +29,9 @@ class Builder:
             CFLAGS=flags,
         )
 
-    def wheel(self, wheels: Path, *what: object) -> None:
+    def wheel(self, wheels: Path, *sources: object) -> None:
         """Download or build wheels, without their dependencies."""
-        self._pip("wheel", "--no-deps", "--no-build-isolation", "--wheel-dir", wheels, *what)
+        self._pip("wheel", "--no-deps", "--no-build-isolation", "--wheel-dir", wheels, *sources)
 
     def dependencies(self, wheels: Path, earlier: Path | None) -> None:
         """Add the dependencies of the product and its extras, from the index or from an earlier build's wheels."""

@@ -16,6 +16,7 @@ pytestmark = [pytest.mark.long, pytest.mark.mount, pytest.mark.duration(600)]
 NEWEST = "3.14"  # sqlcipher3 has no wheels for 3.15
 TOOLS = ("pytest", "pytest-timeout", "pytest-trio", "pytest-xdist", "hypothesis", "boto3")
 SUITE = (
+    "tests/unit/cli/test_help.py",
     "tests/unit/codec",
     "tests/unit/ec",
     "tests/mount/test_files.py",
