@@ -336,6 +336,8 @@ ENVIRONMENT: Final = {
     "DWFS_ENDPOINT": ("`http://127.0.0.1:7480`", "The gateways of the Python client, separated by commas."),
     "DWFS_BALANCE": ("`latency`", "How the Python client chooses among several gateways."),
     "DWFS_CA_FILE": ("unset", "The certificate authorities that the Python client trusts instead of the system's."),
+    "CSI_ENDPOINT": ("unset", "The socket of the [CSI driver](../guides/kubernetes.md), as `unix://PATH`."),
+    "GRPC_ENABLE_FORK_SUPPORT": ("unset", "The CSI driver sets it to 0 for its gRPC library."),
     "PGSSLROOTCERT": ("unset", "The certificate authority of [PostgreSQL](../guides/postgresql.md#tls), as in libpq."),
     "REQUESTS_CA_BUNDLE": ("unset", "The certificate authorities of an S3 server, unless `AWS_CA_BUNDLE` names them."),
     "XDG_RUNTIME_DIR": ("`~/.cache`", "Mount lock files go in `dwfs/` below it. Root always uses `/run/dwfs`."),

@@ -39,11 +39,11 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     for name, variable, metavar, summary in (
         ("--endpoint", "CSI_ENDPOINT", "unix://PATH", "the socket of the controller or node service"),
         ("--gateway", "DWFS_ENDPOINT", "URL", "a REST gateway of the volume"),
-        ("--server", "DWFS_SERVERS", "HOST:PORT,...", "for node: the nodes to mount from"),
     ):
         add(name, default=os.environ.get(variable, ""), metavar=metavar, help=f"{summary} (default ${variable})")
     add("--token-file", type=user_path, metavar="FILE", help=f"the token for the gateway (default ${TOKEN_VARIABLE})")
     add("--ca-file", type=user_path, metavar="FILE", help="the gateway's certificate authority (default $DWFS_CA_FILE)")
+    add("--server", metavar="HOST:PORT,...", help="for node: the nodes to mount from")
     add("--node-id", metavar="NAME", help="for node: the name of this Kubernetes node (default: the host name)")
     for name, default, metavar, summary in (
         ("--root", "/kubernetes", "DIR", "the directory of the volume that holds the persistent volumes"),
