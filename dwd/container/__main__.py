@@ -37,6 +37,8 @@ def _command(role: str, settings: Settings) -> list[str]:
 
 def _probe(arguments: list[str], settings: Settings) -> str:
     match arguments:
+        case ["csi", "live" | "ready"]:  # the controller has the same probe
+            os.execv(sys.executable, [*program("dwfs"), "csi", "node", "--probe"])  # noqa: S606
         case [role, "live" | "ready" as kind] if role in _ROLES:
             return probes.problem(role, settings, is_readiness=kind == "ready")
     raise BadConfig(f"usage: dwfs-container probe {'|'.join(_ROLES)} live|ready")

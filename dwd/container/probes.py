@@ -1,8 +1,6 @@
-"""The liveness and readiness probes of each role. They connect only within the container."""
+"""The liveness and readiness probes of the daemon and the gateway. They connect only within the container."""
 
 import http.client
-import os
-import socket
 import ssl
 from contextlib import closing
 from typing import Final
@@ -22,7 +20,7 @@ def problem(role: str, settings: Settings, *, is_readiness: bool) -> str:
     try:
         if role == "gateway":
             return _get(settings.gateway_listen[0], path, uses_tls=bool(settings.get("TLS_CERT")))
-        return _daemon(settings, path) if role == "daemon" else _csi()
+        return _daemon(settings, path)
     except _FAILURES as error:
         return f"the {role} does not answer: {error}"
 
@@ -49,10 +47,3 @@ def _get(listen: str, path: str, *, uses_tls: bool) -> str:
         connection.request("GET", path)
         reply = connection.getresponse()
         return "" if reply.status == http.client.OK else f"{reply.status} {reply.read(1024).decode(errors='replace')}"
-
-
-def _csi() -> str:
-    with socket.socket(socket.AF_UNIX) as connection:
-        connection.settimeout(_TIMEOUT_S)
-        connection.connect(os.environ.get("CSI_ENDPOINT", "").removeprefix("unix://"))
-        return "" if connection.recv(1) else "the driver closed the connection"  # a gRPC server speaks first
