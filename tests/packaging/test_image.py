@@ -75,5 +75,5 @@ def test_unprivileged_containers_keep_their_data_and_stop_cleanly(podman, tmp_pa
 def test_the_csi_driver_answers_its_probe_and_stops_cleanly(podman, part):
     options = ["--env=CSI_ENDPOINT=unix:///run/csi.sock", "--env=DWFS_ENDPOINT=http://127.0.0.1:7480"]
     probe = ["dwfs", "csi", part, "--probe"] if part == "mounter" else ["dwfs-container", "probe", "csi", "ready"]
-    _start(podman, part, [*options, "--env=DWFS_TOKEN=dummy"], ["csi", part], probe)
+    _start(podman, part, [*options, f"--env=DWFS_TOKEN=dwfs_DW{'A' * 18}_{'0' * 64}"], ["csi", part], probe)
     _stop(podman, part)
