@@ -9,6 +9,7 @@ OWN_LOOPS = {
     "dwd/system/runtime/background.py",
     "dwd/system/net/accept_loop.py",
     "dwd/servers/peer/server.py",
+    "dwd/container/enrollment.py",
     "dwfs/fuse/diagnostics_server.py",
     "dwfs/gateway/http/listening.py",
     "dwfs/gateway/http/server.py",

@@ -34,6 +34,7 @@ _ELSEWHERE: Final = {
     "dwd.statemachine.geo.merge._restore": "a row of the state store, which has checksums",
     "dwd.security.compliance.restores._users": "a row of the state store, which has checksums",
     "dwd.statemachine.schema.trash_settings.period_s": "a row of the store; a malformed one means 0",
+    "dwd.container.enrollment.request_token": "text that it has authenticated",
     "dwd.security.audit.core.records.escaped_path": "bytes that it has found to be ASCII",
     "dwd.security.compliance.enforcement.check_storage_tls": "a row of the state store, which has checksums",
     "dwd.storage.metastore.database_tls.database_tls_problem": "the keywords of libpq",
