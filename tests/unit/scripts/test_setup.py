@@ -124,12 +124,12 @@ def test_only_the_long_suite_installs_its_programs(checkout: Path, arguments: tu
     """A shell function hides the programs, which this machine may have."""
     for name in ("sudo", "micromamba"):
         (checkout / "stubs" / name).write_text('#!/bin/sh\necho "$*" >>installers.log\n')
-    hidden = "fio|restic|debootstrap|buildah|podman|crun|helm|kube-apiserver|etcd|actionlint"
+    hidden = "fio|restic|debootstrap|buildah|podman|runc|helm|kube-apiserver|etcd|actionlint"
     monkeypatch.setenv("BASH_FUNC_command%%", f'() {{ [[ ! $2 =~ ^({hidden})$ ]] && builtin command "$@"; }}')
     monkeypatch.delenv("DWFS_TEST_LONG", raising=False)
     installed_by(checkout, "test", *arguments)
     installed = set((checkout / "installers.log").read_text().split())
-    long = {"debootstrap", "buildah", "podman", "crun", "kubernetes-helm", "kubernetes-server", "etcd", "actionlint"}
+    long = {"debootstrap", "buildah", "podman", "runc", "kubernetes-helm", "kubernetes-server", "etcd", "actionlint"}
     assert {"fio", "restic"} <= installed
     assert installed & long == (long if arguments else set())
 
