@@ -357,7 +357,12 @@ def _variables_read() -> set[str]:
     """Return the environment variables that the programs read by name."""
     sources = (path.read_text(encoding="utf-8") for top in ("dwd", "dwfs") for path in (ROOT / top).rglob("*.py"))
     read = re.compile(r'\bos\.(?:environ\.get\(|environ\[|getenv\()"(\w+)"')
-    return {DATA_VARIABLE, METADATA_VARIABLE, *(name for source in sources for name in read.findall(source))}
+    return {
+        DATA_VARIABLE,
+        METADATA_VARIABLE,
+        "CSI_ENDPOINT",
+        *(name for source in sources for name in read.findall(source)),
+    }
 
 
 def _configuration() -> Iterator[str]:
