@@ -6,10 +6,12 @@ ROOT/tokens/ID. The token is written last and removed first, and each step can b
 
 import hashlib
 import os
+import stat
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import PurePosixPath
+from typing import Final
 
 import attrs
 import msgspec
@@ -19,10 +21,13 @@ from dwd.model.units import KIB
 from dwd.wire.admin.quotas import QuotaRow, QuotasReport
 from dwd.wire.admin.users import CredentialRow, CredentialsReport
 from dwfs.config import TOKEN_VARIABLE, checked_token, read_token
+from dwfs.csi.errors import CallError, Status
 from dwfs.csi.options import CsiOptions
 from dwfs.csi.rules import Parameters, is_volume_id
 from dwfs.sdk.client import Client
 from dwfs.sdk.errors import GatewayError
+
+_ACCESS_BITS: Final = stat.S_ISGID | stat.S_IRWXG | stat.S_IRWXO  # setgid would give the tokens to another group
 
 
 @attrs.frozen
@@ -46,8 +51,9 @@ class Volumes:
         """Create a volume's directory and quota."""
         root = PurePosixPath(self._root)
         for directory in (*reversed(root.parents[:-1]), root):  # hosts must reach the tokens despite --private-buckets
-            self._client.mkdir(directory, mode=0o755, parents=True)
-        self._client.mkdir(self._directory(""), mode=0o700, parents=True)
+            self._ensure_directory(str(directory), 0o755)
+        self._ensure_directory(self._directory(""), 0o700)
+        self._ensure_directory(self._token_path(""), 0o750)
         self._client.mkdir(self._directory(volume_id), mode=parameters.mode, parents=True)
         self._client.admin("quota set", path=self._directory(volume_id), bytes=str(size), inodes=parameters.inodes)
 
@@ -90,8 +96,18 @@ class Volumes:
                 if not token or (current and row.created > current.created):
                     self._client.admin("user credential revoke", access_key=row.access_key, yes=True)
             issued = self._client.admin("user credential add", name=user, expires=f"{lifetime_s}s")
-        self._client.mkdir(self._token_path(""), mode=0o750, parents=True)
         self._client.write(self._token_path(volume_id), issued["token"].encode(), mode=0o640)
+
+    def _ensure_directory(self, path: str, mode: int) -> None:
+        """Create a directory. Raises CallError if an existing one would let other users reach volumes or tokens."""
+        self._client.mkdir(path, mode=mode, parents=True)
+        found = self._client.stat(path.rstrip("/"), follow=False)
+        if found.uid or found.mode & _ACCESS_BITS & ~mode:
+            raise CallError(
+                Status.FAILED_PRECONDITION,
+                f"{path} has owner {found.uid} and mode {stat.S_IMODE(found.mode):04o}, so other users could reach the "
+                f"volumes; give it owner 0 and mode {mode:04o}, or use another --root",
+            )
 
     def _credentials(self, user: str) -> tuple[CredentialRow, ...] | None:
         with _unless_missing():
