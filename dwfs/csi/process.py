@@ -51,15 +51,20 @@ def run_driver(options: CsiOptions, ready: Callable[[], None]) -> None:
 def run_mounter(options: CsiOptions, mounter: Mounter, ready: Callable[[], None]) -> None:
     """Serve until a signal has arrived and the last mount has ended, because the mounts die with the container."""
     signals = _prepare()
-    with serving(options.socket, {messages.IDENTITY: _identity(options), messages.MOUNTER: mounter.methods()}):
+    services = {messages.IDENTITY: _identity(options), messages.MOUNTER: mounter.methods()}
+    with serving(options.socket, services) as reclaim_socket:
+
+        def poll() -> None:
+            time.sleep(_POLL_S)
+            mounter.reap()
+            reclaim_socket()  # a successor can end first, as when an upgrade is rolled back
+
         ready()
         while not signals:
-            time.sleep(_POLL_S)
-            mounter.reap()
+            poll()
         log.info("stopping once all volumes of this mounter are unmounted")
         while not mounter.close_if_idle():
-            time.sleep(_POLL_S)
-            mounter.reap()
+            poll()
 
 
 def probe(socket: Path) -> None:

@@ -3,6 +3,7 @@
 import errno
 import logging
 import secrets
+import socket
 from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -16,7 +17,7 @@ import grpc
 from dwd.model.errors import BadConfig, DwError, Refusal
 from dwd.model.escaping import shown_text
 from dwd.model.units import MIB
-from dwd.system.host.unix_socket import directory_opened
+from dwd.system.host.unix_socket import connect_at, directory_opened
 from dwfs.csi.codec import decode, encode
 from dwfs.csi.errors import CallError, Status
 from dwfs.csi.messages import Message
@@ -39,8 +40,11 @@ def method(kind: type[_M], handler: Callable[[_M], Message]) -> Method:
 
 
 @contextmanager
-def serving(path: Path, services: Mapping[str, Mapping[str, Method]]) -> Iterator[None]:
-    """Serve on a socket, taking its name over from any earlier server. Raises BadConfig."""
+def serving(path: Path, services: Mapping[str, Mapping[str, Method]]) -> Iterator[Callable[[], None]]:
+    """Serve on a socket, taking its name over from any earlier server. Raises BadConfig.
+
+    The function that it provides takes the name back if a later server has ended.
+    """
     server = grpc.server(
         ThreadPoolExecutor(_THREADS),
         options=[("grpc.max_receive_message_length", MIB)],
@@ -52,7 +56,7 @@ def serving(path: Path, services: Mapping[str, Mapping[str, Method]]) -> Iterato
         }
         server.add_generic_rpc_handlers([grpc.method_handlers_generic_handler(service, handlers)])
     # On stopping, gRPC deletes the name that it bound. That must not be the name that a successor has taken over.
-    bound = path.parent / f".{secrets.token_hex(8)}"
+    bound = path.parent / f".{secrets.token_hex(8)}.bound"
     try:
         if path.exists() and not path.is_socket():
             raise BadConfig(f"{path} exists and is not a socket")
@@ -61,13 +65,40 @@ def serving(path: Path, services: Mapping[str, Mapping[str, Method]]) -> Iterato
             server.add_insecure_port(f"unix:/proc/self/fd/{directory}/{bound.name}")
         bound.chmod(0o600)
         server.start()
-        bound.rename(path)
+        _take_name(bound, path)
     except (OSError, RuntimeError) as error:
         raise BadConfig(f"cannot listen on {path}: {error}") from error
     try:
-        yield
+        yield partial(_reclaim, bound, path)
     finally:
         server.stop(_STOP_S).wait()
+        bound.unlink(missing_ok=True)
+
+
+def _take_name(bound: Path, path: Path) -> None:
+    for left in filter(_is_abandoned, path.parent.glob(".*.bound")):  # by servers that were killed
+        left.unlink(missing_ok=True)
+    link = bound.with_suffix(".new.bound")
+    link.hardlink_to(bound)
+    link.rename(path)
+
+
+def _reclaim(bound: Path, path: Path) -> None:
+    try:
+        if bound.exists() and bound.stat().st_nlink == 1 and _is_abandoned(path):
+            _take_name(bound, path)
+            log.info("serving at %s again, because its server has ended", path)
+    except OSError as error:  # a mounter must keep its mounts
+        log.warning("cannot serve at %s again: %s", path, error)
+
+
+def _is_abandoned(path: Path) -> bool:
+    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as caller:
+        try:
+            connect_at(caller, path)
+        except OSError as error:
+            return error.errno in {errno.ECONNREFUSED, errno.ENOENT}
+    return False
 
 
 def call(path: Path, name: str, request: Message, reply: type[_M], timeout_s: float) -> _M:

@@ -10,6 +10,8 @@ import pytest
 from dwd.model.units import MIB
 from dwfs.csi import messages as m
 from dwfs.csi.errors import CallError, Status
+from dwfs.csi.rules import parse_parameters
+from dwfs.csi.volumes import Volumes
 from dwfs.sdk.client import Client
 from tests.csi.harness import SHARED, Host, capability
 from tests.mount.volume import durably, dwfs, wait_until
@@ -119,6 +121,22 @@ def test_open_files_survive_the_replacement_of_every_container(driver, host):
     dwfs("csi", *host.mounter.arguments, "--probe")
     with client_of(driver, "controller") as client:
         assert client.read("/kubernetes/volumes/upgraded/file") == b"ababc"
+
+
+def test_a_mounter_serves_again_when_its_successor_is_withdrawn(driver, host):
+    for number in (signal.SIGTERM, signal.SIGKILL):
+        with host.staged(driver.create("rolled-back")):
+            host.start("mounter").stop(number)
+            wait_until(lambda: not dwfs("csi", *host.mounter.arguments, "--probe", check=False).returncode, "it serves")
+    assert len(list(host.directory.glob("state/.*"))) == 1
+
+
+@pytest.mark.parametrize(("path", "mode"), [("/a/volumes", 0o755), ("/b/tokens", 0o777), ("/c", 0o777)])
+def test_no_volume_is_created_where_other_users_could_reach_it(driver, path, mode):
+    with client_of(driver, "controller") as client:
+        client.mkdir(path, mode=mode, parents=True)
+        with refused(Status.FAILED_PRECONDITION, f"{path}/? has owner 0 and mode 0{mode:o}"):
+            Volumes(client, path[:2]).create("exposed", MIB, parse_parameters({}))
 
 
 def test_a_killed_mounter_is_reported_and_new_pods_get_a_new_mount(driver, host):
