@@ -56,7 +56,7 @@ class Settings:
     @property
     def metrics_listen(self) -> str:
         """Where the daemon serves its metrics and probes."""
-        return self.get("METRICS_LISTEN") or "127.0.0.1:9420"
+        return self.get("METRICS_LISTEN") or self.get("SET_METRICS_LISTEN").strip("\"'") or "127.0.0.1:9420"
 
     @property
     def gateway_listen(self) -> tuple[str, str]:

@@ -62,6 +62,10 @@ def test_variables_replace_their_keys_and_stay_values():
     assert settings.merged_config(merged) == merged
 
 
+def test_the_default_metrics_address_does_not_override_a_setting():
+    assert Settings({"DWFS_SET_METRICS_LISTEN": '"127.0.0.2:9000"'}).metrics_listen == "127.0.0.2:9000"
+
+
 def test_a_gateway_waits_for_its_daemon_and_both_stop_cleanly(start):
     gateway = start("a", "gateway", REST_LISTEN=f"127.0.0.1:{free_port()}", S3_LISTEN=f"127.0.0.1:{free_port()}")
     mistyped = start("a", SET_SCRUB_DAY=7)
