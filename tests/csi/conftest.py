@@ -1,5 +1,6 @@
 """A three-node cluster with a gateway and a CSI driver, which the tests of a module share."""
 
+import contextlib
 import os
 
 import pytest
@@ -12,10 +13,16 @@ from tests.mount.volume import run
 
 @pytest.fixture(scope="module")
 def driver(shared_clusters):  # noqa: F811
-    if os.geteuid() != 0:
-        pytest.skip("needs root for namespaces and bind mounts")
     cluster = shared_clusters()
     cluster.begin(3)
+    with driver_on(cluster) as started:
+        yield started
+
+
+@contextlib.contextmanager
+def driver_on(cluster):
+    if os.geteuid() != 0:
+        pytest.skip("needs root for namespaces and bind mounts")
     kubelet = cluster.root / "kubelet"
     kubelet.mkdir()
     gateway = Gateway(cluster.machines[0].data, cluster.root / "gateway.log")

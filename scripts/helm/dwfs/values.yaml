@@ -18,6 +18,7 @@ server:
   tlsSecret: ""  # the gateway's tls.crt and tls.key; generated if empty
   clusterSecret: ""  # has the entry `secret`, with which nodes join; generated if empty
   settings: {}  # for dwd.toml, such as scrub_days: 7
+  stopWaitSeconds: 600  # how long a stopping server of a cluster waits until the others can spare it; 0 never waits
   separateHosts: true  # never put two servers on one Kubernetes node
   resources:
     requests: {cpu: 500m, memory: 1Gi}

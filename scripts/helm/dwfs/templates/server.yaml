@@ -1,6 +1,7 @@
 {{- $server := .Values.server }}
 {{- if ne $server.mode "none" }}
 {{- $labels := include "dwfs.labels" (list . "server") }}
+{{- $wait := and (eq $server.mode "cluster") (gt (int $server.replicas) 2) | ternary (int $server.stopWaitSeconds) 0 }}
 {{- if and .Values.csi.enabled $server.storageClassName (eq $server.storageClassName .Values.csi.storageClass.name) }}
 {{- fail "server.storageClassName must not be the class that these servers provide" }}
 {{- end }}
@@ -48,7 +49,7 @@ spec:
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
-      terminationGracePeriodSeconds: 120
+      terminationGracePeriodSeconds: {{ add 120 $wait }}
       imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
       nodeSelector: {{ toJson $server.nodeSelector }}
       tolerations: {{ toJson $server.tolerations }}
@@ -105,7 +106,17 @@ spec:
             - {name: peers, containerPort: 7420}
           lifecycle:
             preStop:
-              exec: {command: [sleep, "20"]}  # while the gateway drains
+              exec:
+                command:
+                  - sh
+                  - -c
+                  - |
+                    sleep 20 &  # while the gateway drains
+                    {{- if $wait }}
+                    # A restarted server is ready before it has its share of what was written meanwhile.
+                    timeout {{ $wait }} sh -c 'while dwd node ok-to-stop "$DWFS_NODE_NAME"; [ $? = 1 ]; do sleep 5; done'
+                    {{- end }}
+                    wait
           {{- include "dwfs.probes" "daemon" | nindent 10 }}
           {{ include "dwfs.unprivileged" . }}
           resources: {{ toJson $server.resources }}
