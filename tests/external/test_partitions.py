@@ -12,7 +12,7 @@ from tests.cluster.conftest import clusters  # noqa: F401  fixture
 from tests.external.test_bucket_cluster import prepare
 from tests.external.test_bucket_recovery import checkpoint
 from tests.harness.external import keys_below
-from tests.mount.volume import dwd, wait_until
+from tests.mount.volume import dwd, processes_naming, wait_until, wait_until_ended
 from tests.partitions.crashing import TRIGGER
 from tests.partitions.restoring import wait_for_replicas
 from tests.partitions.test_recovery import check_recovered, stop
@@ -40,6 +40,8 @@ def lose(*nodes):
         os.killpg(node.daemon.pid, signal.SIGKILL)
     for node in nodes:
         node.daemon.wait()
+        for pid in processes_naming(node.data / "groups"):  # they remove their sockets as they exit
+            wait_until_ended(pid)
         shutil.rmtree(node.data)
 
 

@@ -100,7 +100,8 @@ def test_recover_handles_a_lost_log_store_or_data_directory(volume: Volume) -> N
 
 def _remove_unreadable_snapshot(volume: Volume) -> None:
     report = command("backup", "create", volume.root / "backups", "--data", volume.data)
-    assert (report["unreadable_segments"] > 0, report["damaged_files"]) == (True, [])
+    assert report["unreadable_segments"] > 0
+    assert all(name.startswith("inode ") for name in report["damaged_files"])  # removed, but perhaps not reaped yet
     volume.request("brick weigh", "1", "2")  # starts another round of repair
     wait_until(lambda: volume.request("status")["healing"]["state"] == "waiting", "the round has ended")
     assert "DWFS_SEGMENTS_LOST" in {row["code"] for row in volume.request("health", check=False)["codes"]}
