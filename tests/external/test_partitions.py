@@ -4,6 +4,7 @@ import os
 import shutil
 import signal
 import time
+from contextlib import suppress
 
 import pytest
 
@@ -37,11 +38,17 @@ def on_bucket(cluster, url, nodes=1):
 def lose(*nodes):
     """Kill all processes of some nodes, so that none takes a last checkpoint, and delete their files."""
     for node in nodes:
+        os.killpg(node.daemon.pid, signal.SIGSTOP)  # so that it restarts no group
+    groups = [pid for node in nodes for pid in processes_naming(node.data / "groups")]
+    for pid in groups:  # they may be in other process groups, and would stop cleanly without their daemon
+        with suppress(ProcessLookupError):
+            os.kill(pid, signal.SIGKILL)
+    for node in nodes:
         os.killpg(node.daemon.pid, signal.SIGKILL)
+    for pid in groups:
+        wait_until_ended(pid)
     for node in nodes:
         node.daemon.wait()
-        for pid in processes_naming(node.data / "groups"):  # they remove their sockets as they exit
-            wait_until_ended(pid)
         shutil.rmtree(node.data)
 
 
