@@ -244,7 +244,8 @@ def test_df_matches_dwd_status(volumes: Callable[[], Volume]) -> None:
     wait_until(lambda: volume.request("status")["space"]["used"] == 0, "its space is freed")
     shards = list((volume.data / "bricks").glob("*/shards"))
     assert shards
-    wait_until(lambda: int(run("du", "-scm", *shards).stdout.split()[-2]) < 8, "its shards are removed")
+    # du exits with 1 if the daemon removes a file that it has listed.
+    wait_until(lambda: int(run("du", "-scm", *shards, check=False).stdout.split()[-2]) < 8, "its shards are removed")
 
 
 def test_mount_again_after_everything_was_killed(volume: Volume) -> None:
