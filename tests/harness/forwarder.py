@@ -1,4 +1,4 @@
-"""A TCP forwarder to a loopback port. It can listen in a network namespace, and can fall silent."""
+"""A TCP forwarder. It can listen in a network namespace, and can fall silent."""
 
 import ctypes
 import socket
@@ -8,17 +8,24 @@ from contextlib import suppress
 from pathlib import Path
 
 
-def _listen(network, address):
-    if network:
-        with Path("/var/run/netns", network).open("rb") as namespace:
-            assert ctypes.CDLL(None).setns(namespace.fileno(), 0) == 0
-    return socket.create_server(address)
+def in_namespace(network, function, *arguments):
+    """Call a function in a network namespace, to which the sockets that it creates belong."""
+
+    def call():
+        if network:
+            with Path("/var/run/netns", network).open("rb") as namespace:
+                assert ctypes.CDLL(None).setns(namespace.fileno(), 0) == 0
+        return function(*arguments)
+
+    with ThreadPoolExecutor(1) as pool:  # only that thread enters the namespace
+        return pool.submit(call).result()
 
 
 class Forwarder:
-    def __init__(self, target_port, address=("127.0.0.1", 0), network=""):
-        with ThreadPoolExecutor(1) as pool:  # only that thread enters the namespace
-            self._listener = pool.submit(_listen, network, address).result()
+    def __init__(self, target_port, address=("127.0.0.1", 0), network="", target_host=None):
+        """Forward to this process's loopback interface, or to `target_host` as `network` reaches it."""
+        self._listener = in_namespace(network, socket.create_server, address)
+        self._target_host, self._target_network = (target_host, network) if target_host else ("127.0.0.1", "")
         self.port = self._listener.getsockname()[1]
         self._target_port, self._sockets, self._silent = target_port, [], set()
         threading.Thread(target=self._accept, daemon=True).start()
@@ -37,7 +44,8 @@ class Forwarder:
             while True:
                 near, _ = self._listener.accept()
                 try:
-                    far = socket.create_connection(("127.0.0.1", self._target_port))
+                    target = (self._target_host, self._target_port)
+                    far = in_namespace(self._target_network, socket.create_connection, target)
                 except OSError:
                     near.close()
                     continue

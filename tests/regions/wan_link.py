@@ -25,6 +25,7 @@ _TUNSETIFF: Final = 0x400454CA
 _BARE_PACKETS: Final = 0x1001  # IFF_TUN | IFF_NO_PI
 _PACKET_BYTES: Final = 2048
 _SUBNET_AT: Final = 18  # the offset of the third byte of the destination address in an IPv4 header
+HOST_AT: Final = 19  # and of the fourth
 _IN_FLIGHT_MAX: Final = 4096  # packets; any more are dropped, as in a router
 _POLL_S: Final = 0.1
 
@@ -41,6 +42,7 @@ class WanLink:
     delay_s: float
     loss: float
     cut: frozenset[tuple[int, int]] = frozenset()  # (sender, receiver) pairs whose packets are dropped
+    receiver_at: int = _SUBNET_AT  # HOST_AT connects the hosts of one subnet instead
     carried: int = 0  # packets
     lost: int = 0  # dropped at random or on overflow, not by a cut
     _devices: dict[int, int] = attrs.field(factory=dict)
@@ -50,10 +52,18 @@ class WanLink:
     def begin(self, switches: Iterable[Networks]) -> None:
         """Connect the switches, each of which must already have all of its nodes."""
         for switch in switches:
-            name = f"dwt{os.getpid()}t{switch.subnet}"
-            self._devices[switch.subnet] = device = os.open(_TUN, os.O_RDWR)
-            fcntl.ioctl(device, _TUNSETIFF, struct.pack("16sH22x", name.encode(), _BARE_PACKETS))
-            switch.route_by(name)
+            switch.route_by(self.add_device(switch.subnet))
+        self.start()
+
+    def add_device(self, number: int) -> str:
+        """Create the device of a sender and receiver, and return its name."""
+        name = f"dwt{os.getpid()}t{number}"
+        self._devices[number] = device = os.open(_TUN, os.O_RDWR)
+        fcntl.ioctl(device, _TUNSETIFF, struct.pack("16sH22x", name.encode(), _BARE_PACKETS))
+        return name
+
+    def start(self) -> None:
+        """Start forwarding between the devices."""
         threading.Thread(target=self._forward, daemon=True).start()
 
     def end(self) -> None:
@@ -72,7 +82,7 @@ class WanLink:
             os.close(device)
 
     def _enqueue(self, sender: int, packet: bytes) -> None:
-        receiver = packet[_SUBNET_AT]
+        receiver = packet[self.receiver_at]
         if packet[0] >> 4 != 4 or receiver not in self._devices or (sender, receiver) in self.cut:
             return
         if random.random() < self.loss or len(self._in_flight) >= _IN_FLIGHT_MAX:
