@@ -153,6 +153,17 @@ class Deployment(ABC):
             admin.dwd("schedule add", "snapshots", "--every=2m", "--", "snapshot", "create", "periodic", "--keep=3")
         self.admin.dwd("schedule add", "backups", "--every=5m", "--", "backup", "create", self.backup_target)
 
+    def make_leader(self, node):
+        """Transfer leadership to a node that is one of several in its cluster."""
+
+        def transfer():
+            members = node.dwd("node ls")["nodes"]
+            if any(member["name"] == node.node_name and member["role"] == "voter" for member in members):
+                node.dwd("node transfer", node.node_name)
+
+        if node in self.serving_nodes:
+            retry(transfer)
+
     def replace_node(self, node):
         """Follow the runbook for a node whose disk is lost."""
         member = next(other for other in self.nodes if other.region == node.region and other is not node)

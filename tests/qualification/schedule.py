@@ -9,6 +9,7 @@ import attrs
 from tests.qualification.faults import Scene
 
 _STAGGER_S = 8  # the faults of a round begin within this time
+_LEADER_SHARE = 0.6  # of the rounds; otherwise leadership would settle on a node that no fault kills
 
 
 @attrs.frozen
@@ -26,6 +27,8 @@ class Round:
             time.sleep(random.uniform(0, _STAGGER_S))
             fault(Scene(deployment, fault.__name__, self.node, random))
 
+        if Random(self.seed).random() < _LEADER_SHARE:
+            deployment.make_leader(self.node)
         with ThreadPoolExecutor(len(self.faults)) as pool:
             list(pool.map(run, self.faults))
 
