@@ -65,7 +65,6 @@ class Journal:
     examples: list[str] = attrs.field(factory=list)  # of failed operations
     violations: list[str] = attrs.field(factory=list)
     fails: frozenset[int] = _FAULT_ERRNOS  # indeterminate on a live mount; any other errno is a violation
-    busy: int = 0  # operations in progress
     _lock: threading.Lock = attrs.field(factory=threading.Lock)
 
     def add_violation(self, violation: object) -> None:
@@ -80,7 +79,7 @@ class Journal:
         Raises Indeterminate if the operation failed in a way that a fault can cause, and Violation if it failed in any
         other way.
         """
-        times, began = self._begin(mounted), time.monotonic()
+        times, began = mounted.wait(), time.monotonic()
         try:
             yield
         except OSError as error:
@@ -97,16 +96,7 @@ class Journal:
             if is_same_mount and error.errno not in self.fails:
                 raise Violation(f"{kind} after {time.monotonic() - began:.1f} s: {error}") from error
             raise Indeterminate from error
-        finally:
-            with self._lock:
-                self.busy -= 1
         self._record_completion(kind, mounted, began)
-
-    def _begin(self, mounted: Mounted) -> int:
-        times = mounted.wait()
-        with self._lock:
-            self.busy += 1
-        return times
 
     def _record_completion(self, kind: str, mounted: Mounted, began: float) -> None:
         with self._lock:

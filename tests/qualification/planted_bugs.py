@@ -1,0 +1,77 @@
+"""Bugs for an installed copy of the product, one for each check."""
+
+import attrs
+
+
+@attrs.frozen
+class Bug:
+    check: str
+    report: str  # a pattern for the violation that this bug, and no other, causes
+    module: str
+    old: str
+    new: str
+
+    def plant(self, packages):
+        path = packages / self.module
+        path.write_text(path.read_text().replace(self.old, self.new))
+
+
+def _before(check, report, module, line, statement):
+    """Return a bug that inserts a statement before a line."""
+    indent = line[: len(line) - len(line.lstrip())]
+    return Bug(check, report, module, line, f"{indent}{statement}\n{line}")
+
+
+def _in_write(check, report, program, statement):
+    """Return a bug in the writes of one program, so that the others still run."""
+    line = "        taken = await self._files.write(fh, off, buf, flags, thread)\n"
+    condition = f"thread and b':{program}' in open(f'/proc/{{thread}}/cmdline', 'rb').read()"
+    return _before(check, report, "dwfs/fuse/operations.py", line, f"if {condition}:\n            {statement}")
+
+
+_WRITE = "await self._files.write(fh, off, {}, flags, thread); return len(buf)"
+ON_ONE_NODE = (
+    _in_write("lost", r"^writer-node.*instead of", "Writer", "return len(buf)"),
+    _in_write("duplicated", r"^appender-node.*more than once", "Appender", _WRITE.format("bytes(buf) * 2")),
+    _in_write("short", r"^closer-node.*instead of", "Closer", _WRITE.format("buf[: len(buf) // 2 + 1]")),
+    _in_write("errors", r"^probe-node.*Errno 74", "Probe", "if off == 4096: raise pyfuse3.FUSEError(74)"),
+    _in_write("logs", r"dwfs\.log has a traceback", "Probe", "if off == 8192: 1 / 0"),
+    _before(
+        "backup",
+        "entries differ",
+        "dwd/operations/backup/core/standalone.py",
+        "    if key == keys.VOLUME:\n",
+        "if key[:1] == b'I': value = records.INODE.encode(replace(records.INODE.decode(value), gid=7))",
+    ),
+    Bug("space", "the bricks of the empty", "dwd/storage/maintenance/gc.py", "await self._collect(unwanted)", "pass"),
+    Bug("health", "DWFS_VOLUME_FILLS", "dwd/monitoring/symptoms.py", "left < NEARLY_FULL", "left > NEARLY_FULL"),
+    Bug(
+        "alerts", "lose_brick", "dwd/monitoring/alerting/io/transport.py", "await self._send(receiver, notice)", "pass"
+    ),
+)
+IN_REGIONS = (
+    Bug(
+        "regions",
+        "entries differ",
+        "dwd/statemachine/geo/replication.py",
+        "        state.time = entry.time\n",
+        "        state.time = entry.time + 1\n",
+    ),
+    Bug("fsck", "link", "dwd/statemachine/namespace/tree.py", "links=inode.links + 1,", "links=inode.links + 2,"),
+    Bug(
+        "features",
+        "sealed file",
+        "dwd/statemachine/namespace/retention.py",
+        "_update(state, target.number, record, replace(record, until=op.until, due=due))",
+        "pass",
+    ),
+)
+AT_RESTART = (
+    _before(
+        "recovery",
+        "dwd serve",
+        "dwd/system/host/data_dir.py",
+        "            if not (path / _IDENTITY).exists():\n",
+        "if (path / 'mount.sock').exists(): raise FileExistsError(17, 'a stale socket')",
+    ),
+)
