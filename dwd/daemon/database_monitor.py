@@ -38,11 +38,6 @@ class DatabaseMonitor:
 
     _ownership: Ownership
 
-    def has_lease(self) -> bool:
-        """Return whether the daemon may serve mounts."""
-        shipper = self._ownership.shipper
-        return shipper is not None and shipper.has_lease()
-
     async def confirm_owner(self) -> None:
         """Wait until the database responds, so that leases and locks do not expire in an outage. Raises Unreachable."""
         if (shipper := self._ownership.shipper) is None:
@@ -94,6 +89,6 @@ class DatabaseMonitor:
 
     def _problem(self) -> str:
         shipper = self._ownership.shipper
-        if shipper is None or (not shipper.problem and shipper.silence_s() < _SILENT_S):
+        if shipper is None or shipper.is_suspended() or (not shipper.problem and shipper.silence_s() < _SILENT_S):
             return ""
         return shipper.problem or f"{self._ownership.name} has not responded for {shown_duration(shipper.silence_s())}"

@@ -1,6 +1,7 @@
 """The owner's service to other hosts: its listener, and the switch to sessions that survive a takeover (ADR 50)."""
 
 import logging
+import math
 from collections.abc import Iterator
 from typing import Final
 
@@ -10,9 +11,10 @@ import trio
 from dwd.daemon.config import NOWHERE
 from dwd.daemon.feature import FeatureContext
 from dwd.daemon.ownership import Ownership
+from dwd.daemon.standby_roster import StandbyRoster
 from dwd.model import cluster_version
 from dwd.model.cluster import parse_address
-from dwd.model.errors import DwError
+from dwd.model.errors import DwError, NoSpace, StoreFailed
 from dwd.servers.peer.hosts import HostServer
 from dwd.statemachine.schema.commands import CloseSession
 from dwd.storage.metadata.documents import Documents
@@ -27,10 +29,11 @@ from dwd.wire import health, metrics_node
 from dwd.wire.admin.overview import ProtectionRow
 from dwd.wire.health import Symptom
 from dwd.wire.metric import Reading
-from dwd.wire.remote_mount import Enrolled
+from dwd.wire.remote_mount import HEARTBEAT_S, Enrolled, StandbyStatus
 
 _RENEWAL_S: Final = 3600.0
 _RETRY_S: Final = 1.0
+_HANDOVER_INTERVAL_S: Final = 600.0  # an attempt pauses all mounts
 _NAME: Final = "volume"
 _ANY_HOST: Final = frozenset({"0.0.0.0", "::"})  # noqa: S104 - compared, not bound
 
@@ -39,6 +42,8 @@ _log = logging.getLogger("dwd.daemon")
 
 class _Shared(msgspec.Struct, frozen=True):
     """The permanent record that no mount is exclusive, or sees a change that the database lacks."""
+
+    daemons: tuple[str, ...] = ()  # the owner and the standbys that it expects
 
 
 class HostSharing:
@@ -55,14 +60,20 @@ class HostSharing:
             lambda: connect_local(context.data_dir.path / ADMIN_SOCKET, "the owner"),
             ownership.secret,
             self._share,
+            lambda status: self._roster.record(status, trio.current_time()),
             context.standbys,
         )
         self._address = self._problem = ""
+        self._roster = StandbyRoster((), "", 0)
+        self._status = StandbyStatus(ownership.daemon)
+        self._next_handover = -math.inf
 
     async def begin(self) -> None:
         """Decide which sessions continue, before anything is served."""
         metadata, is_takeover = self._context.metadata, self._ownership.is_takeover
-        if self._documents.get(_NAME) is not None:
+        if (shared := self._documents.get(_NAME)) is not None:
+            self._roster = StandbyRoster(shared.daemons, self._ownership.owner(), trio.current_time())
+            self._roster.record(self._status, trio.current_time())
             await self._mounts.share_with_standbys()
             self._mounts.resume_shared(is_takeover=is_takeover)
         elif is_takeover:  # their caches may hold changes that the database never received
@@ -74,7 +85,36 @@ class HostSharing:
             version = self._context.metadata.state.version
             cluster_version.require(version, cluster_version.MANY_HOSTS, "mounts on other hosts")
             await self._mounts.share_with_standbys()
-            await self._documents.update(_NAME, lambda _: _Shared())
+            await self._documents.update(_NAME, lambda shared: shared or _Shared())
+
+    def may_serve(self) -> bool:
+        """Return whether to serve mounts. A full disk would fail the changes of all hosts, so it begins a handover."""
+        if (shipper := self._ownership.shipper) is None:
+            return False
+        if self._server.standbys and (now := trio.current_time()) > self._next_handover:
+            try:
+                self._context.files.space.check_metadata()
+            except (NoSpace, StoreFailed) as error:
+                if self._roster.ready(now) - {self._ownership.daemon}:
+                    _log.warning("leaving the volume to a standby: %s", error)
+                    self._next_handover = now + _HANDOVER_INTERVAL_S
+                    shipper.suspend()
+        return shipper.has_lease()
+
+    async def _keep_roster(self) -> None:
+        """Store the roster, so that the next owner knows which daemons are missing."""
+        if (shared := self._documents.get(_NAME)) is None:
+            return
+        self._roster.record(self._status, trio.current_time())
+        self._roster.advance(trio.current_time(), is_serving=self.may_serve())
+        if shared.daemons != self._roster.names and self.may_serve():
+            with trio.move_on_after(HEARTBEAT_S), Attempt("standby-roster"):
+                await self._documents.update(_NAME, lambda _: _Shared(self._roster.names))
+
+    async def stopping(self) -> None:
+        """Leave the roster."""
+        self._status = StandbyStatus(self._ownership.daemon, is_stopping=True)
+        await self._keep_roster()
 
     def enroll(self, access_key: str, csr: bytes) -> Enrolled:
         """Issue a mount certificate. Raises BadRequest."""
@@ -84,6 +124,7 @@ class HostSharing:
         """Serve other hosts until cancelled. A failure does not affect the mounts on this host."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(run_periodic, "certificate-renewal", _RENEWAL_S, self._ca.renew)
+            nursery.start_soon(run_periodic, "standby-roster", HEARTBEAT_S, self._keep_roster)
             await run_loop("host-listener", self._listen_or_report)
 
     async def _listen_or_report(self) -> None:
@@ -106,7 +147,8 @@ class HostSharing:
             await self._server.serve(listener)
 
     def symptoms(self) -> Iterator[Symptom]:
-        """Yield a finding while other hosts cannot connect."""
+        """Yield a finding while other hosts cannot connect, and for each that cannot take over."""
+        yield from self._roster.symptoms(trio.current_time())
         if self._problem:
             yield Symptom(health.OWNER_NOT_LISTENING, "owner", f"other hosts cannot mount the volume: {self._problem}")
 
@@ -117,5 +159,6 @@ class HostSharing:
     def rows(self) -> Iterator[ProtectionRow]:
         """Yield the dashboard's row."""
         hosts = ", ".join(sorted(self._server.standbys)) or "none"
-        detail = self._problem or f"{hosts}; the owner's address is {self._address or 'not published'}"
-        yield ProtectionRow(subject="standbys", ok=not self._problem, last_success=None, detail=detail)
+        problem = next((symptom.text for symptom in self.symptoms()), "")
+        detail = problem or f"{hosts}; the owner's address is {self._address or 'not published'}"
+        yield ProtectionRow(subject="standbys", ok=not problem, last_success=None, detail=detail)

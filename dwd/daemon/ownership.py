@@ -18,6 +18,7 @@ from dwd.codec.volume_identity import VolumeIdentity
 from dwd.daemon.database_plan import DatabasePlan
 from dwd.daemon.feature import FeatureContext
 from dwd.model.database_url import shown_database
+from dwd.model.display import shown_bytes
 from dwd.model.errors import (
     BadConfig,
     CorruptStore,
@@ -26,12 +27,14 @@ from dwd.model.errors import (
     DwError,
     Fenced,
     FormatTooNew,
+    NoSpace,
     Standby,
     VolumeMismatch,
 )
 from dwd.model.escaping import shown_text
 from dwd.model.ids import VolumeId
 from dwd.ports import Wal
+from dwd.storage.files.space import METADATA_RESERVE_BYTES
 from dwd.storage.metastore.database_file import DatabaseLink, write_link
 from dwd.storage.metastore.database_tls import database_tls_problem
 from dwd.storage.metastore.keyring import key_of
@@ -64,6 +67,7 @@ class Ownership:
 
     def __init__(self, plan: DatabasePlan, data_dir: DataDirectory) -> None:
         self.name: Final = shown_database(plan.url)
+        self.daemon: Final = _this_daemon(data_dir)
         self.shipper: LogShipper | None = None
         self._plan = plan
         self._volume = plan.volume or VolumeId(b"")  # known once the volume is registered
@@ -172,7 +176,7 @@ class Ownership:
                 is_due = row.silence_s > TAKEOVER_S and lease_clock() > not_before
                 if row.token in {self._plan.token, self._token} or (is_due and await self._is_ready(follower)):
                     began = lease_clock()
-                    acquire = partial(database.acquire, volume, row, self._token, _this_daemon(self._data_dir))
+                    acquire = partial(database.acquire, volume, row, self._token, self.daemon)
                     if await trio.to_thread.run_sync(acquire, abandon_on_cancel=True) is not None:
                         return row, began
                 elif (is_alive or is_due) and not is_standby:
@@ -196,10 +200,11 @@ class Ownership:
 
     async def _follow(self, follower: LogFollower) -> None:
         try:
+            self._check_space()
             await trio.to_thread.run_sync(follower.advance, abandon_on_cancel=True)
         except DwError as error:
             self._report(error)
-            await trio.sleep(_FOLLOW_S if isinstance(error, DatabaseUnavailable) else _FOLLOW_RETRY_S)
+            await trio.sleep(_FOLLOW_S if isinstance(error, DatabaseUnavailable | NoSpace) else _FOLLOW_RETRY_S)
         else:
             if self._row is not None and self._row.silence_s < TAKEOVER_S:  # otherwise _is_ready decides
                 self.problem = ""
@@ -208,6 +213,7 @@ class Ownership:
     async def _is_ready(self, follower: LogFollower) -> bool:
         """Return whether this daemon could serve at once. Until it could, it leaves the volume to other standbys."""
         try:
+            self._check_space()
             await trio.to_thread.run_sync(partial(follower.advance, checks_bucket=True), abandon_on_cancel=True)
         except (CorruptWal, CorruptStore, FormatTooNew):
             raise
@@ -216,6 +222,10 @@ class Ownership:
             await trio.sleep(_FOLLOW_S)
             return False
         return True
+
+    def _check_space(self) -> None:
+        if (free := self._data_dir.space().free) < METADATA_RESERVE_BYTES:
+            raise NoSpace(f"its data directory's device has only {shown_bytes(free)} free")
 
     def _report(self, error: DwError) -> None:
         if not self.problem:
@@ -257,7 +267,7 @@ class Ownership:
     def _register(self, identity: VolumeIdentity, bucket: str, brick: bytes, replaced: bytes, last: int) -> None:
         database, volume = LogDatabase(self._plan.url), identity.volume
         self._token = secrets.token_bytes(_TOKEN_BYTES)
-        row = VolumeRow(bucket, brick, self._token, _this_daemon(self._data_dir), datetime.now(UTC), 0.0)
+        row = VolumeRow(bucket, brick, self._token, self.daemon, datetime.now(UTC), 0.0)
         began = lease_clock()
         if not database.register(volume, row, replaced, records_after(self._data_dir.wal, volume, 0)):
             raise Fenced(f"another daemon has registered the volume in {self.name}")

@@ -10,6 +10,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
+import attrs
 import msgspec
 import trio
 
@@ -34,10 +35,12 @@ from dwd.wire.admin.audit import AUDIT_SUBMIT
 from dwd.wire.admin.registry import COMMANDS_BY_NAME, STOP, StopRequest
 from dwd.wire.admin.reports import Report, StopReport
 from dwd.wire.admin.users import CREDENTIAL_LOOKUP
-from dwd.wire.remote_mount import Relayed
+from dwd.wire.remote_mount import HEARTBEAT_S, Relayed, StandbyStatus, encode_remote
 
 _GATEWAY_COMMANDS: Final = frozenset({CREDENTIAL_LOOKUP.name, AUDIT_SUBMIT.name})
 _SWITCH_S: Final = 0.0002  # how long a relay waits for the thread that applies the log
+_STOP_S_MAX: Final = 1.0
+_PROBLEM_CHARACTERS_MAX: Final = 1000
 _RECONNECT_S: Final = 0.25
 
 _log = logging.getLogger("dwd.daemon")
@@ -55,10 +58,12 @@ async def stand_by(
         )
 
     async def stop_daemon(_: StopRequest, __: ShowProgress) -> StopReport:
+        await reporter.report_stop()
         stop()
         return StopReport(was_running=True, pid=os.getpid())
 
     dialer, slots, switch_s = OwnerDialer(ownership), ConnectionSlots(CONNECTIONS_MAX), sys.getswitchinterval()
+    reporter = _Reporter(dialer, ownership)
     gateway = AdminGateway(
         [*(BoundAdminCommand(command, refuse) for command in COMMANDS_BY_NAME.values()), bind(STOP, stop_daemon)],
         owner_uid=os.geteuid(),
@@ -75,22 +80,47 @@ async def stand_by(
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(gateway.run, trio.SocketListener(admin.socket.dup()))
                 nursery.start_soon(attend, mounts, partial(_relay_mount, dialer, ownership), lambda _: slots)
-                nursery.start_soon(partial(run_loop, "owner-connection", partial(_announce, dialer), retry_on=DwError))
+                nursery.start_soon(partial(run_loop, "owner-connection", reporter.report, retry_on=DwError))
                 _log.info("standing by; the volume is served by %s", ownership.owner())
                 systemd.notify("READY=1")
                 async for _ in signals:
+                    await reporter.report_stop()
                     stop()
         finally:
             sys.setswitchinterval(switch_s)
 
 
-async def _announce(dialer: OwnerDialer) -> None:
-    """Stay connected to the owner, which then prepares its mounts for a takeover and counts this standby."""
-    with suppress(OSError, trio.BrokenResourceError):  # the next connection reports the cause
-        async with await dialer.open(Relayed.NOTHING) as stream:
-            await stream.send_all(b"\0")  # starts the heartbeats
-            await stream.receive_some()
-    await trio.sleep(_RECONNECT_S)
+@attrs.define
+class _Reporter:
+    """The connection that makes the owner prepare its mounts for a takeover, and watch this standby."""
+
+    _dialer: OwnerDialer
+    _ownership: Ownership
+    _stopping: trio.Event = attrs.Factory(trio.Event)
+    _connected: trio.Lock = attrs.Factory(trio.Lock)
+
+    async def report(self) -> None:
+        with suppress(OSError, trio.BrokenResourceError):  # the next connection reports the cause
+            async with await self._dialer.open(Relayed.NOTHING) as stream, self._connected:
+                while not self._stopping.is_set():
+                    await self._send(stream)
+                    with trio.move_on_after(HEARTBEAT_S):
+                        await self._stopping.wait()
+                await self._send(stream)
+                await stream.send_eof()
+                await stream.receive_some()  # the relay closes its end once it has sent everything
+        await trio.sleep(_RECONNECT_S)
+
+    async def report_stop(self) -> None:
+        self._stopping.set()
+        with trio.move_on_after(_STOP_S_MAX):
+            async with self._connected:
+                return
+
+    async def _send(self, stream: trio.SocketStream) -> None:
+        problem = self._ownership.problem[:_PROBLEM_CHARACTERS_MAX]
+        body = encode_remote(StandbyStatus(self._ownership.daemon, problem, self._stopping.is_set()))
+        await stream.send_all(encode_header(1, len(body), 0) + body)
 
 
 async def _relay_mount(

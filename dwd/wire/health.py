@@ -277,6 +277,10 @@ OWNER_NOT_LISTENING: Final = _code(
     "OWNER_NOT_LISTENING", Severity.WARNING, "the owner of a volume in PostgreSQL cannot serve other hosts",
     "Set `listen` in dwd.toml to a free address of this host and restart the daemon, or correct the database's error.",
 )  # fmt: skip
+STANDBY_UNAVAILABLE: Final = _code(
+    "STANDBY_UNAVAILABLE", Severity.WARNING, "a standby or former owner of a volume in PostgreSQL cannot take over",
+    "Repair that host and start its daemon, or add another standby. A lost host is forgotten after a day.",
+)  # fmt: skip
 METADATA_FULL: Final = _code(
     "METADATA_FULL", Severity.ERROR, "the data directory's device is full: new files and directories cannot be created",
     "Free up space on the device that holds the data directory. Service then resumes without a restart.",
@@ -467,7 +471,7 @@ CODES: Final = MappingProxyType(
             *(LOCKS_LOST, UPGRADE_FAILED, UPGRADE_PENDING, CHECKPOINT_FAILED, BACKUP_FAILED, DRILL_FAILED, JOB_FAILED),
             RECOVERY_INCOMPLETE,
             *(AUDIT_GAP, AUDIT_FAILING, AUDIT_DROPPED, SIEM_LAGS, BRUTE_FORCE, MASS_DELETION, PRIVILEGE_CHANGED),
-            *(CREDENTIAL_EXPIRING, DATABASE_UNAVAILABLE, OWNER_NOT_LISTENING, CHANGES_UNAPPLIED),
+            *(CREDENTIAL_EXPIRING, DATABASE_UNAVAILABLE, OWNER_NOT_LISTENING, STANDBY_UNAVAILABLE, CHANGES_UNAPPLIED),
             *(SLO_FAST_BURN, SLO_SLOW_BURN, SLO_BUDGET_EXHAUSTED, SLO_BUDGET_LOW, SLO_HISTORY_FAILING),
             ACCESS_DENIED,
             TASK_FAILING,

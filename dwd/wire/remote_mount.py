@@ -55,7 +55,7 @@ class Attach(msgspec.Struct, frozen=True, array_like=True, tag=202):
 class Relayed(enum.IntEnum):
     """The protocol that a standby relays."""
 
-    NOTHING = 0  # the connection only shows that the standby exists
+    NOTHING = 0  # the standby sends a frame with its StandbyStatus every HEARTBEAT_S
     MOUNT = 1
     ADMIN = 2
 
@@ -69,6 +69,14 @@ class OpenRelay(msgspec.Struct, frozen=True, array_like=True, tag=203):
     proof: bytes  # see relay_proofs()
     host: Annotated[str, msgspec.Meta(max_length=255)]
     pid: int  # of the mount on that host
+
+
+class StandbyStatus(msgspec.Struct, frozen=True, array_like=True, tag=204):
+    """A standby's report to the owner. It has no reply."""
+
+    name: str
+    problem: str = ""  # why it cannot take over
+    is_stopping: bool = False
 
 
 class Proof(msgspec.Struct, frozen=True, array_like=True, tag=210):
@@ -98,7 +106,7 @@ class Rejected(msgspec.Struct, frozen=True, array_like=True, tag=33):
     message: str
 
 
-RemoteRequest: TypeAlias = Challenge | Enroll | Attach | OpenRelay
+RemoteRequest: TypeAlias = Challenge | Enroll | Attach | OpenRelay | StandbyStatus
 RemoteReply: TypeAlias = Proof | Enrolled | Attached | Rejected
 
 _request_decoder: Final[msgspec.msgpack.Decoder[RemoteRequest]] = msgspec.msgpack.Decoder(RemoteRequest)

@@ -1,7 +1,9 @@
 """Several hosts on a volume in PostgreSQL: gateways, client-only mounts, warm standbys and outages."""
 
+from tests.cluster.disks import SmallDisk, can_make_disks
 import os
 import signal
+import time
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import closing
 
@@ -189,3 +191,47 @@ def test_a_mount_on_a_standby_is_audited_before_and_after_a_takeover(options, vo
         wait_until(lambda: serves(second), "the standby serves", 60)
         assert file.read() == b"x"
     assert ("resume", "/chart") in actions(second, "--user", "doctor")
+
+
+@pytest.mark.long
+def test_a_lost_standby_or_owner_is_reported_until_it_returns_or_is_replaced(options, volumes):
+    first, second, third = volumes(), volumes(), volumes()
+
+    def wait_for_report(owner, *, expected):
+        wait_until(lambda: serves(owner) and ("DWFS_STANDBY_UNAVAILABLE" in codes(owner)) == expected, "health", 60)
+
+    first.request("serve", "--background", *options)
+    standby = start_standby(second, options)
+    wait_until(lambda: metric(first, "dwfs_database_standbys") == 1, "the standby is connected")
+    os.kill(standby, signal.SIGSTOP)
+    try:
+        wait_for_report(first, expected=True)
+    finally:
+        os.kill(standby, signal.SIGCONT)
+    wait_for_report(first, expected=False)
+    first.kill_daemon()
+    wait_for_report(second, expected=True)
+    start_standby(third, options)
+    wait_for_report(second, expected=False)
+    third.stop_daemon()
+    time.sleep(12)  # longer than a standby may be silent
+    assert "DWFS_STANDBY_UNAVAILABLE" not in codes(second)
+
+
+@pytest.mark.long
+@pytest.mark.skipif(not can_make_disks(), reason="needs loop devices")
+def test_an_owner_with_a_full_disk_yields_to_a_standby(options, volumes):
+    first, second = volumes(), volumes()
+    first.announce("space|full|taken over")
+    (disk := SmallDisk(first.root / "disk")).begin(200)
+    first.devices.append(disk.path)
+    first.data = disk.path / "data"
+    first.request("serve", "--background", *options)
+    start_standby(second, options)
+    durably(second.mount() / "before")
+    disk.fill()
+    time.sleep(0.2)  # the daemon caches the free space
+    durably(second.path / "after")
+    assert serves(second)
+    disk.free()
+    wait_until(lambda: first.find_daemon() is None, "the former owner has exited")

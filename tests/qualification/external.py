@@ -1,7 +1,6 @@
 """The deployment on S3 and replicated PostgreSQL, and the faults of these services."""
 
 import shutil
-import signal
 import sys
 import time
 
@@ -43,8 +42,12 @@ def kill_object_store(scene):
 
 @faults.fault()
 def corrupt_cache(scene):
-    with scene.outage([scene.node]):
-        faults.flip_bits(scene.node.data / "cache", scene.random)
+    """Only the owner uses its cache, and another fault may be replacing the owner."""
+    with scene.outage(scene.deployment.nodes):
+        caches = [node.data / "cache" for node in scene.deployment.nodes]
+        require(any(any(cache.glob("*")) for cache in caches), "no host has cached data")
+        for cache in caches:
+            faults.flip_bits(cache, scene.random)
 
 
 class External(Deployment):
@@ -66,6 +69,12 @@ class External(Deployment):
     @property
     def serving_nodes(self):
         return [self.admin]
+
+    def victim(self, planned):
+        """Choose the owner in two rounds of three, and otherwise a standby."""
+        owner, wants_owner = self.admin, planned.seed % 3 > 0
+        nodes = [node for node in (planned.node, *self.nodes) if not (planned.faults[0].kills and node in self.spared)]
+        return next((node for node in nodes if (node is owner) == wants_owner), planned.node)
 
     def _owner(self):
         for node in self.nodes:
@@ -96,7 +105,7 @@ class External(Deployment):
         self.add_schedules_and_receivers()
 
     def data_directories(self):
-        return [self.hosts["s3"].directory / "data" / _BUCKET / "volume/segments"]
+        return [self.hosts["s3"].directory / "data" / _BUCKET / "volume/shards"]
 
     def start_object_store(self):
         host = self.hosts["s3"]
@@ -118,15 +127,17 @@ class External(Deployment):
         node.dwd("serve", "--background", "--brick", f"s3://{_BUCKET}/volume", "--metadata", url, *self.key_options)
 
     def rotate_key(self):
-        """Replace the key file of all hosts, rotate on the owner, and restart the standbys."""
-        path, owner = self.key_options[1], self.admin
+        """Rotate on the owner, and replace the key files that the other hosts remember."""
         self.generate_key()
+        new = self.key_options[1]
         retry(lambda: self.admin.dwd("key rotate", *self.key_options))
-        for earlier in set(self.root.glob("root-*.key")) - {self.key_options[1]} | {path}:
-            shutil.copy(self.key_options[1], earlier)
-        for node in self.nodes:
-            if node is not owner:
-                node.kill("daemon", number=signal.SIGTERM)
+        for earlier in set(self.root.glob("root-*.key")) - {new}:
+            shutil.copy(new, self.root / "key.new").replace(earlier)
 
     def recover(self):
         retry(super().recover, 60)
+        retry(self._require_standbys)
+
+    def _require_standbys(self):
+        findings = self.admin.dwd("health detail", check=False).get("findings")
+        require(findings is not None and "DWFS_STANDBY_UNAVAILABLE" not in str(findings), f"{findings}")

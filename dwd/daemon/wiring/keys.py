@@ -94,6 +94,8 @@ class RootKeys:
                 await self._publish()
         other_nodes = tuple(row.name for row in self._differing())
         remaining = [f"run the same command on the other nodes: {', '.join(other_nodes)}"] if other_nodes else []
+        if standbys := ", ".join(sorted(self._context.standbys)):
+            remaining.append(f"replace the key file on these standbys, or restart them with the new key: {standbys}")
         return commands.KeyRotateReport(
             key_id=current.key_id,
             previous_key_id=before.key_id,

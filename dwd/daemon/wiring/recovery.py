@@ -61,7 +61,6 @@ def connect(context: FeatureContext, ownership: Ownership | None) -> list[Featur
     if ownership is None or monitor is None:
         return [addresses, checkpoints, hold, Feature(monitoring=MonitoringSource(readings=no_readings))]
     context.consensus.log_needed_from = lambda durable: min(durable, in_bucket.needed_from() or LogIndex(0))
-    context.files.mounts.may_serve = monitor.has_lease
     context.metadata.confirm_owner = monitor.confirm_owner
     database = Feature(
         monitoring=MonitoringSource(monitor.symptoms, monitor.readings, monitor.rows),
@@ -96,9 +95,10 @@ def _other_hosts(context: FeatureContext, ownership: Ownership) -> Feature:
     from dwd.daemon.host_sharing import HostSharing  # noqa: PLC0415 - loads the cryptography library
 
     sharing = HostSharing(context, ownership)
+    context.files.mounts.may_serve = sharing.may_serve
     context.peering.enroll_without_cluster = sharing.enroll
     monitoring = MonitoringSource(sharing.symptoms, sharing.readings, sharing.rows)
-    return Feature(monitoring=monitoring, tasks=[sharing.run], at_start=[sharing.begin])
+    return Feature(monitoring=monitoring, tasks=[sharing.run], at_start=[sharing.begin], before_stop=[sharing.stopping])
 
 
 def _hold(context: FeatureContext, checkpointer: Checkpointer | None) -> Feature:

@@ -9,6 +9,7 @@ from typing import Final
 import attrs
 import trio
 
+from dwd.codec.frame import FrameReader
 from dwd.model.errors import DwError, NotTrusted, Overloaded, Unreachable
 from dwd.model.escaping import shown_text
 from dwd.model.limits import PEER_CONNECTIONS_MAX, PEER_STRANGERS_MAX
@@ -22,7 +23,7 @@ from dwd.servers.peer.ports import PeerListener
 from dwd.servers.peer.remote_mounts import RemoteMountServer, check_protocol, send_reply, serve_while
 from dwd.system.net.connection_slots import ConnectionSlot, ConnectionSlots
 from dwd.system.net.relay import relay
-from dwd.system.runtime.background import run_loop
+from dwd.system.runtime.background import Attempt, run_loop
 from dwd.wire.metrics_node import Boundary, Rejection
 from dwd.wire.remote_mount import (
     MESSAGE_BYTES_MAX,
@@ -30,10 +31,12 @@ from dwd.wire.remote_mount import (
     Proof,
     Rejected,
     Relayed,
+    StandbyStatus,
     decode_remote_request,
     relay_proofs,
 )
 
+_REPORT_S_MAX: Final = 10.0
 _GREETING_S_MAX: Final = 30.0  # includes the recall of an exclusive mount
 
 
@@ -47,6 +50,7 @@ class HostServer:
     _connect_admin: Callable[[], ByteStream]  # raises Unreachable
     _secret: Callable[[], bytes]  # which a standby must know
     _share: Callable[[], Awaitable[None]]  # precedes any service; raises DwError
+    _record: Callable[[StandbyStatus], None]
     standbys: list[str] = attrs.Factory(list)  # the host names of those that are connected
     _unauthenticated: ConnectionSlots = attrs.Factory(lambda: ConnectionSlots(PEER_STRANGERS_MAX))
     _established: ConnectionSlots = attrs.Factory(lambda: ConnectionSlots(PEER_CONNECTIONS_MAX))
@@ -127,10 +131,19 @@ class HostServer:
         else:
             self.standbys.append(host)
             try:
-                while await stream.receive_into(memoryview(bytearray(1))):
-                    pass
+                await self._receive_reports(stream)
             finally:
                 self.standbys.remove(host)
+
+    async def _receive_reports(self, stream: RemoteStream) -> None:
+        """Record a standby's reports until it disconnects, falls silent or sends a malformed frame."""
+        reader = FrameReader(body_max=MESSAGE_BYTES_MAX, payload_max=0)
+        with trio.move_on_after(_REPORT_S_MAX) as scope, Attempt("standby-reports"):
+            while count := await stream.receive_into(reader.space()):
+                scope.deadline = trio.current_time() + _REPORT_S_MAX
+                for frame in reader.received(count):
+                    if isinstance(status := decode_remote_request(frame.body), StandbyStatus):
+                        self._record(status)
 
     async def _check_lease(self) -> None:
         if not self._services.mounts.may_serve():

@@ -52,6 +52,7 @@ from dwd.wire.remote_mount import (
     Proof,
     RemoteReply,
     RemoteRequest,
+    StandbyStatus,
     decode_remote_request,
     encode_remote,
     server_proof,
@@ -90,7 +91,7 @@ class RemoteMountServer:
         try:
             if isinstance(request, Enroll):
                 raise BadRequest("enrollment must begin with a challenge")
-            if isinstance(request, OpenRelay):
+            if isinstance(request, OpenRelay | StandbyStatus):
                 raise BadRequest("this node belongs to a cluster, which has no standbys")
             check_protocol(request.protocol)
             source = frames.stream.remote.partition(" port ")[0]

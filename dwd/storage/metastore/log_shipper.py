@@ -17,6 +17,7 @@ from dwd.storage.metastore.log_database import LogDatabase, Record, batches
 
 TAKEOVER_S: Final = 10.0  # a standby takes over when the owner has not renewed for this long
 _LEASE_S: Final = 8.0  # the owner serves for this long after it sent a renewal that succeeded
+_SUSPENSION_S: Final = TAKEOVER_S + 6.0
 _RENEW_S: Final = 1.0
 _RETRY_S: Final = 0.25
 _SYNC_S_MAX: Final = 3600.0  # the daemon then exits; mounts have given up much earlier
@@ -48,13 +49,22 @@ class LogShipper:
         self._wanted = last
         self._trim_before = self._trimmed_before = 0
         self._stopped_at = float("inf")
+        self._suspended_until = 0.0
         self._is_closed = False
         self._changed = threading.Condition()
         threading.Thread(target=self._run, name="log-shipper", daemon=True).start()
 
     def has_lease(self) -> bool:
         """Return whether no other daemon can have taken over."""
-        return self.failure is None and self.silence_s() < _LEASE_S
+        return self.failure is None and self.silence_s() < _LEASE_S and not self.is_suspended()
+
+    def suspend(self) -> None:
+        """Stop writing and renewing for long enough that a standby can take over. If none does, continue."""
+        self._suspended_until = lease_clock() + _SUSPENSION_S
+
+    def is_suspended(self) -> bool:
+        """Return whether the volume is being left to the standbys."""
+        return lease_clock() < self._suspended_until
 
     def silence_s(self) -> float:
         """Return the seconds since the last renewal that succeeded was sent."""
@@ -99,7 +109,10 @@ class LogShipper:
         failure: DwError = WalFault("the thread that writes to the database has ended")
         try:
             while not self._is_closed:
-                self._attempt()
+                if self.is_suspended():
+                    time.sleep(_RETRY_S)
+                else:
+                    self._attempt()
         except DwError as error:
             failure = error
         finally:
