@@ -85,6 +85,10 @@ class Deployment(ABC):
     def backup_target(self):
         return self.root / "backups"
 
+    def victim(self, planned):
+        """Return the node that a round damages."""
+        return planned.node
+
     def programs(self):
         """Yield the class and host of each program."""
         mounts = self.primary_mounts

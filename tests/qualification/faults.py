@@ -15,7 +15,7 @@ from tests.qualification.hosts import Host, require, retry, send_signal
 from tests.qualification.records import Record
 
 OUTAGE_S = 25  # long enough for an alert, and for leases and locks to expire
-_NODE_ALERTS = ("DWFS_NODE_UNREACHABLE",)
+_NODE_ALERTS = ("DWFS_NODE_UNREACHABLE", "DWFS_STANDBY_UNAVAILABLE")
 _ALL_ROLES = ("daemon", "group", "mount", "gateway")
 _IDS = itertools.count(1)
 

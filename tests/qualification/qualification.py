@@ -6,6 +6,8 @@ import time
 from collections import Counter
 from contextlib import contextmanager
 
+import attrs
+
 from tests.cluster.mounted import Violation
 from tests.qualification import checks
 from tests.qualification.hosts import retry
@@ -56,9 +58,10 @@ class Qualification:
         deployment.recover()
         lanes = [[f for f in lane if not options.only or f.__name__ in options.only] for lane in deployment.lanes]
         nodes = [node for node in deployment.nodes if node.region != "witness"]
-        for number, faults in enumerate(rounds(filter(None, lanes), nodes, deployment.spared, options.seed), 1):
+        for number, planned in enumerate(rounds(filter(None, lanes), nodes, deployment.spared, options.seed), 1):
             if self._seconds >= options.minutes * 60:
                 return
+            faults = attrs.evolve(planned, node=deployment.victim(planned))
             log(f"round {number} on {faults}")
             faults.inject(deployment)
             ended = time.time()
