@@ -73,6 +73,18 @@ async def test_messages_arrive_intact_and_in_order(cluster: Cluster) -> None:
         assert two.unreachable == []
 
 
+async def test_a_backlog_of_small_messages_is_received_in_a_few_turns(cluster):
+    async with serving(cluster, ONE) as served, linking(cluster.node(TWO), {ONE: served.address}) as two:
+        await two.until(lambda: ONE in two.links.connected())
+        for number in range(200):
+            two.links.send([heartbeat(number)])
+        counts = set()
+        while len(served.admin.heard) < 200:
+            counts.add(len(served.admin.heard))
+            await trio.lowlevel.checkpoint()
+        assert len(counts) < 50
+
+
 @pytest.mark.parametrize("is_still_leader", [True, False])
 async def test_a_durable_forward_waits_for_the_disk(cluster: Cluster, *, is_still_leader: bool) -> None:
     """It does not block later requests on the connection."""

@@ -5,7 +5,8 @@ Each waiting read gets exactly one callback: either it may be served from the lo
 
 import heapq
 from collections.abc import Callable
-from itertools import count
+from functools import partial
+from itertools import count, takewhile
 from typing import Final
 
 import attrs
@@ -35,10 +36,9 @@ class _PendingRead:
 
 @attrs.define
 class _ReadIndexBatch:
-    """The reads that share one ReadIndex request, and the age of that request."""
+    """The reads that share one ReadIndex request, and the time of that request."""
 
     reads: list[_PendingRead]
-    ticks: int = 0
     since: float = attrs.field(factory=trio.current_time)
 
 
@@ -65,6 +65,7 @@ class LinearizableReads:
         self._drive_consensus = drive_consensus
         self._new: list[_PendingRead] = []
         self._in_flight: dict[ReadContext, _ReadIndexBatch] = {}
+        self._unanswered_ticks = 0  # since the last request
         self._due: list[tuple[LogIndex, int, _PendingRead]] = []  # heap ordered by the awaited index
         self._order = count()
         self._waiting = 0
@@ -138,25 +139,25 @@ class LinearizableReads:
     # Calls from consensus
 
     def request(self) -> None:
-        """Issue one ReadIndex request for all new reads. Without a leader, they stay queued."""
-        if not self._new:
+        """Issue one ReadIndex request for all new and overdue reads. Without a leader, they stay queued."""
+        if not self._new and not (self._in_flight and self._unanswered_ticks > ELECTION_TICKS):
             return
         try:
             context = self._node.read_index()
         except NotLeader:
             return
-        new, self._new = self._new, []
-        self._in_flight.setdefault(context, _ReadIndexBatch([])).reads += new
+        new, self._new, self._unanswered_ticks = self._new, [], 0
+        if new:
+            self._in_flight.setdefault(context, _ReadIndexBatch([])).reads += new
 
     def on_replies(self, replies: tuple[ReadAnswer, ...]) -> None:
         """Record ReadIndex replies and release the reads whose index has been applied."""
         for reply in replies:
-            batch = self._in_flight.pop(reply.context, None)
-            if batch is None:
-                continue
-            self._status.waited(trio.current_time() - batch.since)
-            for read in batch.reads:
-                heapq.heappush(self._due, (reply.index, next(self._order), read))
+            for context in list(takewhile(partial(_answers, reply), self._in_flight)):
+                batch = self._in_flight.pop(context)
+                self._status.waited(trio.current_time() - batch.since)
+                for read in batch.reads:
+                    heapq.heappush(self._due, (reply.index, next(self._order), read))
         applied = self._store.applied_index
         while self._due and self._due[0][0] <= applied:
             _, _, read = heapq.heappop(self._due)
@@ -175,22 +176,29 @@ class LinearizableReads:
             read.done()
 
     def tick(self) -> None:
-        """Retry requests that are unanswered after an election timeout, and fail reads past their deadline."""
-        for context, batch in tuple(self._in_flight.items()):
-            batch.ticks += 1
-            if batch.ticks > ELECTION_TICKS:
-                self._status.waited(trio.current_time() - batch.since, still=True)
-                del self._in_flight[context]
-                self._new += batch.reads
+        """Age the unanswered requests, and fail reads past their deadline."""
+        if self._in_flight:
+            self._unanswered_ticks += 1
+            if self._unanswered_ticks == ELECTION_TICKS + 1:
+                self._status.waited(trio.current_time() - next(iter(self._in_flight.values())).since, still=True)
         if self._waiting:
             self._expire(trio.current_time())
 
     def _expire(self, now: float) -> None:
         late = [read for read in self._new if read.until <= now]
         self._new = [read for read in self._new if read.until > now]
+        for batch in self._in_flight.values():
+            late += [read for read in batch.reads if read.until <= now]
+            batch.reads = [read for read in batch.reads if read.until > now]
+        self._in_flight = {context: batch for context, batch in self._in_flight.items() if batch.reads}
         late += [read for _, _, read in self._due if read.until <= now]
         self._due = [due for due in self._due if due[2].until > now]
         heapq.heapify(self._due)
         for read in late:
             self._waiting -= 1
             read.failed()
+
+
+def _answers(reply: ReadAnswer, request: ReadContext) -> bool:
+    """Return whether a reply is to this request or a later one. It is valid however late it arrives."""
+    return reply.context.incarnation == request.incarnation and reply.context.number >= request.number

@@ -158,12 +158,15 @@ class TlsStream:
                 return self._receive_more(space, count) if count else 0
 
     def _receive_more(self, space: memoryview, count: int) -> int:
-        """Read any further data that has already arrived, to avoid yielding once per TLS record."""
-        while count % _RECORD_BYTES == 0 and count < len(space) and count < MIB:
+        """Read any further data that has already arrived.
+
+        With one TLS record per turn of the event loop, a busy node would fall ever further behind its peer.
+        """
+        while count < len(space) and count < MIB:
             try:
                 more = self._socket.recv_into(space[count:])
-            except (ssl.SSLWantReadError, ssl.SSLWantWriteError):
-                break
+            except OSError:
+                break  # nothing more has arrived, or the next call finds the connection closed
             if not more:
                 break  # end of stream; the next call reports it
             count += more

@@ -189,6 +189,19 @@ async def test_a_read_fails_when_no_leader_answers(ensemble: Ensemble, monkeypat
     await isolated.reads.barrier()
 
 
+async def test_a_read_succeeds_when_every_reply_takes_longer_than_an_election_timeout(ensemble, monkeypatch):
+    await ensemble.make(3)
+    reads = ensemble.machines[3].running.reads
+    deliver, held, results = reads.on_replies, [], []
+    monkeypatch.setattr(reads, "on_replies", held.extend)
+    reads.when_fresh(lambda: results.append("first"), pytest.fail, lease=False)
+    await ensemble.until(lambda: len(held) >= 2)  # it has asked again
+    reads.when_fresh(lambda: results.append("later"), pytest.fail, lease=False)
+    reads.request()
+    deliver((held[0],))
+    assert results == ["first"]
+
+
 async def test_a_mounts_read_waits_longer_than_a_services(ensemble: Ensemble, monkeypatch: pytest.MonkeyPatch) -> None:
     """A mount has its own timeout, so a read that can succeed after the partition heals does not fail early."""
     monkeypatch.setattr("dwd.storage.consensus.linearizable_reads.WAIT_S_MAX", 0.3)
