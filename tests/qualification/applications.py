@@ -6,6 +6,7 @@ import shutil
 import signal
 import sqlite3
 import sys
+import time
 from contextlib import closing, contextmanager
 from random import Random
 
@@ -15,6 +16,7 @@ from dwd.system.host.durable_files import sync_directory
 from tests.qualification.postgres import Postgres
 from tests.qualification.program import WORK, Program, content, difference, read_or_none, run
 
+_BUSY_S_MAX = 120
 _OBJECTS_KEPT = 20
 _OBJECT_BYTES_MAX = 12_000_000  # enough for multipart uploads
 
@@ -95,8 +97,22 @@ class Sqlite(Program):
     errors = (*Program.errors, sqlite3.Error)
 
     def _execute(self, script):
-        with closing(sqlite3.connect(self.directory / "db", timeout=120, isolation_level=None)) as connection:
-            connection.executescript(f"PRAGMA synchronous = EXTRA; BEGIN IMMEDIATE; {script}; COMMIT")
+        with closing(sqlite3.connect(self.directory / "db", timeout=0, isolation_level=None)) as connection:
+            self._begin(connection)
+            for statement in (f"PRAGMA busy_timeout = {_BUSY_S_MAX * 1000}", *script.split(";"), "COMMIT"):
+                connection.execute(statement)
+
+    def _begin(self, connection):
+        """Back off for longer than SQLite does. On slow hosts, the read locks of its retries starve the commit."""
+        deadline = time.monotonic() + _BUSY_S_MAX
+        while not connection.in_transaction:
+            start = time.monotonic()
+            try:
+                connection.executescript("PRAGMA synchronous = EXTRA; BEGIN IMMEDIATE")
+            except sqlite3.OperationalError as error:
+                if error.sqlite_errorcode != sqlite3.SQLITE_BUSY or start > deadline:
+                    raise
+                time.sleep(min(10, 0.5 + 10 * (time.monotonic() - start)) * Random().random())
 
     def prepare(self):
         super().prepare()
