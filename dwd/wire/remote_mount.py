@@ -28,7 +28,7 @@ MESSAGE_BYTES_MAX: Final = 16 * KIB
 NONCE_BYTES: Final = 32
 CHUNK: Final = struct.Struct("<I")  # the number of bytes that follow
 HEARTBEAT_S: Final = 1.0
-SILENCE_S_MAX: Final = 5.0  # the client then tries another node; well below the limits for leases and locks
+SILENCE_S_MAX: Final = 3.0  # the client then tries another node; well below the limits for leases and locks
 
 
 class Challenge(msgspec.Struct, frozen=True, array_like=True, tag=200):

@@ -42,7 +42,6 @@ from dwd.wire.remote_mount import (
     HEARTBEAT_S,
     MESSAGE_BYTES_MAX,
     REMOTE_PROTOCOL,
-    SILENCE_S_MAX,
     Attach,
     Attached,
     Challenge,
@@ -61,7 +60,8 @@ from dwd.wire.remote_mount import (
 _log = logging.getLogger("dwd.gateways")
 
 _MOUNTING_ROLES: Final = frozenset({Role.MOUNT, Role.ADMIN})
-_CHECK_S_MAX: Final = SILENCE_S_MAX - HEARTBEAT_S
+_CHECK_INTERVAL_S: Final = 1.0
+_CHECK_S_MAX: Final = 4.0  # outlasts an election
 _REJECTIONS: Final = {
     BadRequest.code: Rejection.MALFORMED,
     NotPermitted.code: Rejection.NOT_PERMITTED,
@@ -179,18 +179,19 @@ async def serve_while(
 ) -> None:
     """Run `serve` and send heartbeats, until it returns, the connection fails, or `check` raises DwError."""
 
-    async def watch() -> None:
-        while True:
-            await trio.sleep(HEARTBEAT_S)
-            try:
-                await check()
-                stream.send_heartbeat()
-            except (DwError, OSError):
-                break
+    async def send_heartbeat() -> None:
+        stream.send_heartbeat()
+
+    async def repeat(action: Callable[[], Awaitable[None]], interval_s: float) -> None:
+        with suppress(DwError, OSError):
+            while True:
+                await trio.sleep(interval_s)
+                await action()
         nursery.cancel_scope.cancel()
 
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(watch)
+        nursery.start_soon(repeat, check, _CHECK_INTERVAL_S)
+        nursery.start_soon(repeat, send_heartbeat, HEARTBEAT_S)  # also while a check waits for a new leader
         with suppress(OSError, trio.ClosedResourceError):
             await serve()
         nursery.cancel_scope.cancel()
