@@ -257,6 +257,7 @@ class PeerStack:
                 install_ca=self.own_authority.keep,
                 when_written=consensus.own_log.when_written,
                 prepare_version=local.prepare_version,
+                metadata_free=local.metadata_free,
             ),
             bricks=BrickServer(self._volume, local.find_brick, local.tracing),
             version=lambda: local.state.version,

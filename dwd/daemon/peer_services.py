@@ -38,6 +38,7 @@ class LocalServices:
     begun: Callable[[], Awaitable[None]]  # called when the running node becomes a cluster member
     tracing: Tracing
     prepare_version: Callable[[int], Awaitable[None]]
+    metadata_free: Callable[[], int]
     mount_server: Callable[[], RemoteMountServer]
     logins: LoginMonitor | None = None
     replica: ReplicaService | None = None

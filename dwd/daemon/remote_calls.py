@@ -10,9 +10,11 @@ from dwd.raft.types import Message
 from dwd.wire.peer_messages import (
     AdminAnswer,
     AdminCall,
+    AskMetadataSpace,
     AskStateHash,
     FetchSnapshot,
     JudgedState,
+    MetadataSpace,
     PeerDone,
     PeerReply,
     PeerRequest,
@@ -95,6 +97,10 @@ class RemoteNodeCalls:
     async def prepare_version(self, node: NodeId, version: int) -> None:
         """Have a node bar older releases from its data directory."""
         await self._typed_request(node, PrepareVersion(version), PeerDone, _PREPARE_S_MAX)
+
+    async def metadata_free(self, node: NodeId) -> int:
+        """Return the free bytes on the device of a node's data directory."""
+        return (await self._typed_request(node, AskMetadataSpace(), MetadataSpace))[0].free
 
     async def run_on_node(self, node: NodeId, command: str, arguments: bytes) -> bytes:
         """Run an admin command on another node and return its encoded response."""

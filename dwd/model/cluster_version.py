@@ -37,6 +37,7 @@ FINGERPRINTS: Final = 7  # GetFingerprints
 COMBINED_FEATURES: Final = 7  # snapshots, seals, quotas, file operations and buckets in a volume with regions
 AUDITED_MOUNTS: Final = 7  # Access and Identify
 SPANNING_FEATURES: Final = 7  # write barriers, and snapshots, quotas and seals that span groups
+QUORUM_SPACE: Final = 7  # AskMetadataSpace
 NEWEST: Final = 7
 
 _FEATURES: Final = {

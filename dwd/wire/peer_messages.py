@@ -196,6 +196,10 @@ class PrepareVersion(msgspec.Struct, frozen=True, array_like=True, tag=68):
     version: int
 
 
+class AskMetadataSpace(msgspec.Struct, frozen=True, array_like=True, tag=80):
+    """Get the free space of the data directory's device, from cluster version 7. Reply: MetadataSpace."""
+
+
 PeerRequest: TypeAlias = (
     Forward
     | FetchSnapshot
@@ -211,6 +215,7 @@ PeerRequest: TypeAlias = (
     | AskAuthority
     | TakeAuthority
     | PrepareVersion
+    | AskMetadataSpace
     | JoinRegion
     | EncryptedJoinRegion
     | RegionRequest
@@ -328,6 +333,12 @@ class CaStatusReply(msgspec.Struct, frozen=True, array_like=True, tag=43):
     current: bool  # all of the node's outbound connections use that certificate
 
 
+class MetadataSpace(msgspec.Struct, frozen=True, array_like=True, tag=81):
+    """The free bytes on the device of a node's data directory."""
+
+    free: int
+
+
 PeerReply: TypeAlias = (
     PeerWelcome
     | PeerFailed
@@ -343,6 +354,7 @@ PeerReply: TypeAlias = (
     | BucketJoinAccepted
     | EncodedJoinAccepted
     | CaStatusReply
+    | MetadataSpace
     | RegionAccepted
     | RegionReply
     | CompressedReply
@@ -419,7 +431,7 @@ def decode_raft(body: bytes) -> Message:
 def protocol_of(request: PeerRequest) -> int:  # noqa: PLR0911 - one case per version
     """Return the oldest protocol version that supports a request."""
     match request:
-        case PrepareVersion():
+        case PrepareVersion() | AskMetadataSpace():
             return 9
         case BeginComparing() | AskSubtrees() | AskLeaves():
             return 8

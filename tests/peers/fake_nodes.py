@@ -258,6 +258,7 @@ class AdminNode:
             self.take,
             self.when_written,
             AsyncMock(),
+            lambda: 0,
         )
         return PeerServices(
             cluster.volume,

@@ -140,6 +140,7 @@ from dwd.storage.maintenance.log_space import LogSpace
 from dwd.storage.maintenance.mirroring import MirrorMaintainer
 from dwd.storage.maintenance.placement_reports import PlacementReports
 from dwd.storage.maintenance.protection import ProtectionOperations
+from dwd.storage.maintenance.quorum_space import QuorumSpace
 from dwd.storage.maintenance.quota_monitor import QuotaMonitor
 from dwd.storage.maintenance.read_levels import ReadLevelOperations
 from dwd.storage.maintenance.rebalance import Rebalancer
@@ -366,7 +367,9 @@ def _file_services(resources: NodeResources, state: State) -> _FileServices:
     )
     reaper = Reaper(metadata, offline_sessions.holding)
     audit = AuditTrail(metadata, SystemClock())
-    log_space = LogSpace(resources.data_dir.reserve, consensus, metadata, space)
+    quorum_space = QuorumSpace(consensus, state, space, resources.peering.others.metadata_free)
+    space.may_rely_on_peers = quorum_space.is_expected
+    log_space = LogSpace(resources.data_dir.reserve, consensus, metadata, space, quorum_space, mounts.is_remote)
     metadata.may_stall = lambda: resources.data_dir.reserve.is_short
     return _FileServices(
         metadata,
@@ -714,6 +717,7 @@ def _register_callbacks(  # noqa: PLR0913, PLR0917 - connects the services
             begun=on_cluster_entry,
             tracing=resources.tracing,
             prepare_version=admin.upgrade.prepare,
+            metadata_free=lambda: file_services.space.cached_space().metadata_free,
             mount_server=peering.mount_server,
             logins=file_services.audit.logins,
             replica=replica,

@@ -25,12 +25,14 @@ from dwd.wire.peer_messages import (
     AdminAnswer,
     AdminCall,
     AskAuthority,
+    AskMetadataSpace,
     AskStateHash,
     CaStatusReply,
     FetchSnapshot,
     Forward,
     FoundDamaged,
     JudgedState,
+    MetadataSpace,
     NotLeaderReply,
     PeerDone,
     PeerReply,
@@ -68,6 +70,7 @@ class CallServices:
     install_ca: Callable[[NodeId, TakeAuthority], Awaitable[None]]
     when_written: Callable[[Callable[[bool], None]], None]  # reports whether all entries are on the leader's disk
     prepare_version: Callable[[int], Awaitable[None]]
+    metadata_free: Callable[[], int]
 
 
 class PeerCallServer:
@@ -158,6 +161,8 @@ class PeerCallServer:
                     reply = StateHash(outcomes, to_come=digest is None, rows=rows)
                 case JudgedState():
                     services.on_state_verdict(request.end, request.digest + request.rows, request.odd)
+                case AskMetadataSpace():
+                    reply = MetadataSpace(services.metadata_free())
                 case RenewRequest():
                     reply = Renewed(self._issuer.issue(self._node, request.csr))
                 case _:

@@ -98,6 +98,7 @@ class SpaceTracker:
         self._stable_total = 0
         self._outdated = bricks.changed
         self.elsewhere: Callable[[], UsageElsewhere] = UsageElsewhere
+        self.may_rely_on_peers: Callable[[], bool] = lambda: False  # a quorum without this node has metadata space
         self.on_report: Callable[[], None] = lambda: None  # called when the capacity is asked for
         self.space()
         self._recompute()
@@ -153,7 +154,8 @@ class SpaceTracker:
             return 0
         wanted = min(max((self.used() + self.trash_bytes() + space.available) // _TRASH_FREE_PARTS, least), most)
         unreserved = space.available - planned - sum(grants(self._state).values())
-        return max(0, wanted - unreserved, METADATA_RESERVE_BYTES - space.metadata_free)
+        for_metadata = METADATA_RESERVE_BYTES - space.metadata_free
+        return max(0, wanted - unreserved, 0 if for_metadata > 0 and self.may_rely_on_peers() else for_metadata)
 
     async def wait_for_purge(self, length: int, session: SessionId) -> None:
         """Wait while a write does not fit only because the leaders have yet to purge the trash."""
@@ -257,7 +259,7 @@ class SpaceTracker:
         """Raise NoSpace if there is too little metadata space to create anything new."""
         self._measure_metadata(trio.current_time())  # skips the bricks: remote ones would cost RPCs
         free = self._metadata_free
-        if free < METADATA_FLOOR_BYTES + _FLUSH_COST * self._pending_bytes():
+        if free < METADATA_FLOOR_BYTES + _FLUSH_COST * self._pending_bytes() and not self.may_rely_on_peers():
             raise NoSpace(
                 f"the data directory's device has only {shown_bytes(free)} left, "
                 "which are reserved for deletions; free some "

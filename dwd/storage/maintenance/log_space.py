@@ -4,9 +4,10 @@ As the reserve shrinks, ordinary changes are refused first and deletions later. 
 cannot be refused: sessions, leases, locks, garbage collection, and what a mount has already acknowledged.
 """
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Final
 
+import attrs
 import trio
 
 from dwd.model.errors import NoSpace, StoreFailed
@@ -29,6 +30,7 @@ from dwd.statemachine.schema.commands import (
 from dwd.statemachine.schema.file_commands import ReleaseUnnamed
 from dwd.storage.consensus.consensus import Consensus
 from dwd.storage.files.space import SpaceTracker
+from dwd.storage.maintenance.quorum_space import QuorumSpace
 from dwd.storage.metadata.metadata import Metadata
 from dwd.system.runtime.aligned_ticks import next_tick
 from dwd.system.runtime.background import run_loop
@@ -47,14 +49,16 @@ _RETRY_S: Final = 600.0
 _REMEDY: Final = "free some space on it, and service resumes by itself"
 
 
+@attrs.define(eq=False)
 class LogSpace:
     """The owner of one replica's log reserve."""
 
-    def __init__(self, reserve: LogReserve, consensus: Consensus, metadata: Metadata, space: SpaceTracker) -> None:
-        self._space = space
-        self._reserve = reserve
-        self._consensus = consensus
-        self._metadata = metadata
+    _reserve: LogReserve
+    _consensus: Consensus
+    _metadata: Metadata
+    _space: SpaceTracker
+    _quorum: QuorumSpace
+    _is_remote: Callable[[SessionId], bool]
 
     async def run(self) -> None:
         """Keep the reserve full until canceled."""
@@ -64,6 +68,7 @@ class LogSpace:
         if self._reserve.size < LOG_RESERVE_BYTES:
             await trio.to_thread.run_sync(self._reserve.refill)
             self._space.forget()  # bricks on the same device may have free space again
+        await self._quorum.refresh()
         await next_tick(_POLL_S if self._reserve.is_short else 2 * _POLL_S)
 
     def check(self, session: SessionId, request: Mutate | Store) -> None:
@@ -72,8 +77,13 @@ class LogSpace:
             self._reserve.is_short
             and self._reserve.size < _reserve_needed(request)
             and self._metadata.recalled(session, request.request) is None
+            and not (self._can_move(session) and self._quorum.is_expected())
         ):
             raise NoSpace(f"the data directory's device is full; {_REMEDY}")
+
+    def _can_move(self, session: SessionId) -> bool:
+        """Return whether a mount may be on another host, and so uses another replica once this one stalls."""
+        return self._is_remote(session) or not self._metadata.state.partitions.is_root
 
     def symptoms(self) -> Iterator[Symptom]:
         """Yield a symptom while the log or the state store lacks space."""

@@ -165,10 +165,17 @@ def test_the_joins_of_an_encrypted_volume_have_not_changed() -> None:
 
 def test_every_message_has_an_example() -> None:
     """This ensures that the tests below cover every new message."""
-    assert {type(m) for m in (*REQUESTS, *KEYED_JOINS)} == set(get_args(wire.PeerRequest))
-    assert {type(m) for m in (*REPLIES, BUCKET_JOIN, ENCODED_JOIN)} == set(get_args(wire.PeerReply))
+    assert {type(m) for m in (*REQUESTS, *KEYED_JOINS, wire.AskMetadataSpace())} == set(get_args(wire.PeerRequest))
+    assert {type(m) for m in (*REPLIES, BUCKET_JOIN, ENCODED_JOIN, wire.MetadataSpace(1))} == set(
+        get_args(wire.PeerReply)
+    )
     assert {type(m) for m in BRICK_REQUESTS} == set(get_args(brick.BrickRequest))
     assert {type(m) for m in BRICK_REPLIES} == set(get_args(brick.BrickReply))
+
+
+def test_the_encodings_of_the_metadata_space_messages() -> None:
+    assert wire.decode_peer_request(bytes.fromhex("9150")) == wire.AskMetadataSpace()
+    assert wire.decode_peer_reply(bytes.fromhex("925107")) == wire.MetadataSpace(7)
 
 
 def test_every_message_round_trips() -> None:

@@ -1,8 +1,10 @@
 """Free space accounting, which must never block on a hung disk."""
 
 import threading
+from contextlib import nullcontext
 from pathlib import Path
 from typing import cast
+from unittest.mock import AsyncMock, Mock
 
 import attrs
 import pytest
@@ -14,6 +16,7 @@ from dwd.model.ids import BrickId
 from dwd.model.protection import Protection
 from dwd.model.units import GIB, MIB
 from dwd.ports import BrickSpace
+from dwd.raft.quorum import Voters
 from dwd.statemachine.schema.records import TrashUsageRecord
 from dwd.statemachine.schema.state import State
 from dwd.statemachine.schema.store_memory import MemoryStore
@@ -22,6 +25,7 @@ from dwd.storage.bricks.bricks import Bricks
 from dwd.storage.bricks.conditions import Condition
 from dwd.storage.bricks.io.directory import BrickDirectory
 from dwd.storage.files.space import SpaceTracker
+from dwd.storage.maintenance.quorum_space import QuorumSpace
 from tests.unit.fixtures.brick_set import make
 
 ONE, TWO = BrickId(1), BrickId(2)
@@ -298,3 +302,18 @@ async def test_a_small_grant_stays_usable_when_another_mount_fills_the_volume(tm
         disks.free = {brick: free - length for brick, free in disks.free.items()}
     await space.measure()
     assert space.available_to(b"idle") >= MIB
+
+
+@pytest.mark.parametrize(
+    ("others", "version", "is_refused"),
+    [([GIB, GIB], 7, False), ([GIB, 0], 7, True), ([GIB], 7, True), ([], 7, True), ([GIB, GIB], 6, True)],
+)
+async def test_a_full_node_accepts_changes_while_a_quorum_has_space(tmp_path, disks, others, version, is_refused):
+    bricks, _ = make(tmp_path, 2)
+    space = SpaceTracker(bricks, Protection(1, 1), FakeState(), lambda: BrickSpace(GIB, 0, 7), lambda: 0)
+    consensus = Mock(node_id=0, members=Mock(quorum=Voters(frozenset(range(len(others) + 1)))))
+    quorum = QuorumSpace(consensus, Mock(version=version), space, AsyncMock(side_effect=others))
+    space.may_rely_on_peers = quorum.is_expected
+    await quorum.refresh()
+    with pytest.raises(NoSpace) if is_refused else nullcontext():
+        space.check_metadata()
