@@ -150,11 +150,18 @@ class Postgresql(Program):
         self._connection = self._server.connect()
 
     def prepare(self):
-        super().prepare()
-        self._new_server(self.directory).create()
-        self._start()
-        self._connection.execute("CREATE TABLE steps (step int, data bytea); CREATE INDEX by_step ON steps (step)")
-        self.close()
+        """Copy a minimal cluster to the mount. Running initdb there takes minutes when regions share few cores."""
+        self.scratch.mkdir()
+        server = self._new_server(self.scratch)
+        server.create()
+        server.start("--fsync=off")
+        server.query("CREATE TABLE steps (step int, data bytea); CREATE INDEX by_step ON steps (step)")
+        for name in ("template0", "template1"):
+            server.query(f"ALTER DATABASE {name} IS_TEMPLATE false")
+            server.query(f"DROP DATABASE {name}")
+        server.stop(signal.SIGINT)
+        run("mv", self.scratch, self.directory)
+        run("find", self.directory, "-exec", "sync", "{}", "+")
 
     def step(self, number):
         if self._connection is None:
