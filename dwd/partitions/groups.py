@@ -1,9 +1,13 @@
 """Access to all groups from a node's root daemon: their placement, and calls to their replicas."""
 
+import math
+from collections import defaultdict
 from collections.abc import Awaitable, Callable
 from contextlib import closing, suppress
+from functools import partial
 from typing import Final, TypeVar
 
+import attrs
 import trio
 
 from dwd.codec.frame import FrameReader, encode_header
@@ -27,11 +31,22 @@ from dwd.wire.peer_messages import PeerFailed, Purpose
 GROUP_DOCUMENTS: Final = GROUP_PLACEMENTS
 CONNECTIONS_PER_REPLICA: Final = 8  # kept while idle
 _INSPECT_S_MAX: Final = 3.0
+_WATCH_S: Final = 1.0
+_UNAVAILABLE_S_MAX: Final = 3.5  # a relayed mount then moves to another replica; longer than an election
+_SUSPECT_S: Final = 30.0  # for this long, a replica that has failed is tried last
 _CALL_S_MAX: Final = 15.0
 _SILENCE_S_MAX: Final = 30.0  # a command that reports progress does so at least every five seconds
 _QUIET_COMMAND_S_MAX: Final = 120.0
 
 _Report = TypeVar("_Report", bound=Report)
+
+
+@attrs.define(eq=False)
+class _Watch:
+    """The availability of one replica."""
+
+    turn: trio.Lock = attrs.field(factory=trio.Lock)
+    failed_at: float = -math.inf
 
 
 class Groups:
@@ -43,6 +58,7 @@ class Groups:
         self.upload_checkpoint: Callable[[int, int], Awaitable[None]] = no_bucket
         self.own: Final = own
         self._dial = dial
+        self._watches: defaultdict[tuple[int, NodeId], _Watch] = defaultdict(_Watch)
         self._idle: dict[tuple[int, NodeId], list[ByteStream]] = {}
         self._placements: dict[int, GroupPlacement] | None = None
 
@@ -84,8 +100,8 @@ class Groups:
         return report.node
 
     async def _serving(self, group: int) -> wire.ReplicaReport:
-        problems = []
-        for node in self._candidates(group):
+        problems, recently = [], trio.current_time() - _SUSPECT_S
+        for node in sorted(self._candidates(group), key=lambda node: self._watches[group, node].failed_at > recently):
             try:
                 report = await self.request(group, node, wire.Inspect(), wire.ReplicaReport)
             except DwError as failure:
@@ -96,9 +112,26 @@ class Groups:
             problems.append(f"its replica on node {node} {'has no leader' if report.is_serving else 'is starting'}")
         raise Unreachable(f"group {group} is unavailable: {'; '.join(problems)}")
 
-    async def connect(self, group: int, purpose: Purpose) -> ByteStream:
-        """Connect to a socket of a serving replica, preferably on this node. Raises DwError."""
-        return await self._dial(group, (await self._serving(group)).node, purpose)
+    async def connect_mount(self, group: int) -> tuple[ByteStream, Callable[[], Awaitable[None]]]:
+        """Connect to the mount socket of a serving replica, preferably on this node. Raises DwError.
+
+        Also return a function that waits until the replica stops serving: one that hangs keeps its connections open.
+        """
+        node = (await self._serving(group)).node
+        return await self._dial(group, node, Purpose.GROUP_MOUNT), partial(self._until_failed, group, node)
+
+    async def _until_failed(self, group: int, node: NodeId) -> None:
+        watch, began = self._watches[group, node], trio.current_time()
+        async with watch.turn:  # one relay polls for all
+            with trio.move_on_after(_UNAVAILABLE_S_MAX) as timeout:
+                while watch.failed_at < began:
+                    await trio.sleep(_WATCH_S)
+                    with suppress(DwError):
+                        report = await self.request(group, node, wire.Inspect(), wire.ReplicaReport)
+                        if report.is_serving and report.leader:
+                            timeout.deadline = trio.current_time() + _UNAVAILABLE_S_MAX
+            if timeout.cancelled_caught:
+                watch.failed_at = trio.current_time()
 
     async def request(self, group: int, node: NodeId, request: wire.GroupRequest, reply: type[ReplyT]) -> ReplyT:
         """Send a request to one replica. Raises its error, or Unreachable, after which it may still take effect."""

@@ -53,7 +53,6 @@ from dwd.wire.admin.command import AdminCommand, Request
 from dwd.wire.admin.group_statistics import SYNC, TOTALS
 from dwd.wire.admin.protocol import decode_report
 from dwd.wire.admin.reports import Report
-from dwd.wire.peer_messages import Purpose
 
 _Request = TypeVar("_Request", bound=Request)
 _Report = TypeVar("_Report", bound=Report)
@@ -73,7 +72,7 @@ def connect(context: FeatureContext, controller: Controller) -> tuple[Feature, F
     )
     jobs, monitor = Jobs(commands), PartitionMonitor(metadata.state, groups, context.survey)
     context.files.partitions.map_from = lambda start: directory.map_from(metadata.state, groups.placements(), start)
-    context.files.partitions.connect = lambda group: groups.connect(group, Purpose.GROUP_MOUNT)
+    context.files.partitions.connect = groups.connect_mount
     features = FeatureSync(metadata, groups)
     sync = _LeaderCommand(context, SYNC, lambda _: features.synchronize())
     fan_out = FanOut(metadata, groups, context.paths)

@@ -76,7 +76,7 @@ def _report(consensus: Consensus, files: MountServices, admin: AdminServices) ->
     return ReplicaReport(
         node=consensus.node_id,
         pid=os.getpid(),
-        is_serving=is_serving and consensus.node_id in members.members,
+        is_serving=is_serving and consensus.node_id in members.members and not consensus.is_stalled,
         leader=NodeId(0) if consensus.leader == consensus.node_id and not consensus.leads else consensus.leader,
         voters=members.voters if consensus.members_settled else (),
         learners=members.learners,

@@ -166,7 +166,7 @@ class MountConnection:
         try:
             check_request(request)
             self._enter_gate(request.label, max(PARTITIONS, services.metadata.state.version))
-            replica = await services.partitions.connect(request.group)
+            replica, until_failed = await services.partitions.connect(request.group)
         except DwError as failure:
             self._refuse(correlation, failure)
             self._flush()
@@ -182,7 +182,7 @@ class MountConnection:
         replica.put(*(encode_header(correlation, len(body), 0) + body for body in map(wire.encode_message, ahead)))
         with suppress(OSError):  # the relay then ends at once
             replica.flush()
-        await relay(self._channel, replica)
+        await relay(self._channel, replica, until_failed)
 
     def _enter_gate(self, label: str, version: int) -> None:
         origin = self._origin

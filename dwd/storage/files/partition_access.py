@@ -2,6 +2,7 @@
 
 from collections import Counter
 from collections.abc import Awaitable, Callable
+from typing import NoReturn
 
 import attrs
 
@@ -10,7 +11,7 @@ from dwd.ports import ByteStream
 from dwd.wire.messages import PartitionMap
 
 
-async def _refuse(group: int) -> ByteStream:
+async def _refuse(group: int) -> NoReturn:
     raise BadRequest(f"this daemon does not relay connections to group {group}")
 
 
@@ -19,6 +20,7 @@ class PartitionAccess:
     """The hooks that the root group sets, and the requests that this replica has served, by partition."""
 
     map_from: Callable[[int], PartitionMap] = lambda _: PartitionMap((), (), complete=True)
-    connect: Callable[[int], Awaitable[ByteStream]] = _refuse  # to a group's mount socket; raises DwError
+    # Connects to a group's mount socket, or raises DwError. The second result waits until that replica fails.
+    connect: Callable[[int], Awaitable[tuple[ByteStream, Callable[[], Awaitable[None]]]]] = _refuse
     reads: Counter[int] = attrs.field(factory=Counter)
     writes: Counter[int] = attrs.field(factory=Counter)

@@ -1,5 +1,6 @@
 """The copying of bytes between two connections."""
 
+from collections.abc import Awaitable, Callable
 from contextlib import closing, suppress
 from typing import Final
 
@@ -12,12 +13,23 @@ _CHUNK_BYTES: Final = 256 * KIB
 _LINGER_S: Final = 10.0
 
 
-async def relay(served: ByteStream, other: ByteStream) -> None:
-    """Copy in both directions until either side closes, then close `other`. The caller runs and closes `served`."""
+async def relay(
+    served: ByteStream, other: ByteStream, until: Callable[[], Awaitable[None]] = trio.sleep_forever
+) -> None:
+    """Copy in both directions until either side closes or `until` returns, then close `other`.
+
+    The caller runs and closes `served`.
+    """
+
+    async def watch() -> None:
+        await until()
+        nursery.cancel_scope.cancel()
+
     with closing(other):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(_copy, served, other, nursery.cancel_scope)
             nursery.start_soon(_copy, other, served, nursery.cancel_scope)
+            nursery.start_soon(watch)
             await other.run()
             nursery.cancel_scope.cancel()
 
