@@ -135,7 +135,8 @@ class Host:
         self.gateway_arguments = arguments or self.gateway_arguments
         program = self.installation / "bin/dwfs"
         process = self.spawn("gateway", program, "gateway", "--data", self.data, *self.gateway_arguments)
-        retry(lambda: require(process.poll() is not None or ":7481" in self.run("ss", "-ltn"), "no gateway"), 90, 0.5)
+        owner = f"pid={process.pid},"  # the socket of a killed gateway can still be there
+        retry(lambda: require(process.poll() is not None or owner in self.run("ss", "-ltnp"), "no gateway"), 90, 1)
         require(process.poll() is None, f"{self.name}: the gateway exited with {process.returncode}")
 
     def processes(self):
