@@ -35,6 +35,7 @@ from dwfs.config import RemoteOptions, read_token
 
 _STAGGER_S: Final = 0.5  # after this long, the next node is tried in parallel
 _COMPARE_S_MAX: Final = 0.5  # how long after the first node the others may answer and still be compared
+_RENEWAL_WAIT_S_MAX: Final = 3.0  # for the certificate that another attempt is obtaining
 _RETRY_S: Final = 1.0
 _TOKEN_FILE_S_MAX: Final = 1.0
 _NOT_LISTENING: Final = (
@@ -58,6 +59,7 @@ class RemoteDialer:
         self._token = options.token
         self._context: ssl.SSLContext | None = None
         self._has_connected = False
+        self._enrollments = 0  # in progress
 
     async def dial(self) -> socket.socket:
         """Return a socket that leads to a node that admits the mount, chosen by the balancing policy.
@@ -141,11 +143,19 @@ class RemoteDialer:
 
     async def _attach(self, server: Address) -> tuple[ssl.SSLSocket, Offer]:
         try:
-            if self._context is not None:
+            if (context := self._context) is not None:
                 with suppress(ssl.SSLError, ConnectionResetError, BrokenPipeError):  # a rejected certificate
-                    return await _attach_with(server, self._context)
-            self._context = context = await self._enroll(server)
-            return await _attach_with(server, context)
+                    return await _attach_with(server, context)
+                with trio.move_on_after(_RENEWAL_WAIT_S_MAX):  # after a CA rotation, all nodes reject it at once
+                    while self._enrollments and self._context is context:  # noqa: ASYNC110 - either may change
+                        await trio.sleep(_RENEWAL_WAIT_S_MAX / 100)
+            if self._context is None or self._context is context:
+                self._enrollments += 1
+                try:
+                    self._context = await self._enroll(server)
+                finally:
+                    self._enrollments -= 1
+            return await _attach_with(server, self._context)
         except trio.TooSlowError:
             raise Unreachable("timed out") from None
         except ConnectionRefusedError:

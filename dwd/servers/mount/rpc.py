@@ -142,19 +142,21 @@ class MountConnection:
 
     async def run(self) -> None:
         """Serve until either side closes the connection. Only exceptions caused by bugs propagate."""
+        has_hung_up = not self._origin.is_remote  # a remote mount that this node dismisses needs time to find another
         try:
             async with trio.open_nursery() as nursery:
                 self._nursery = nursery
                 nursery.start_soon(self._send)
                 nursery.start_soon(self._end_if_silent)
                 await self._read_frames()
+                has_hung_up = self._principal is None  # otherwise only the node that relays it may have failed
                 if self._relayed is not None:
                     await self._relay(*self._relayed)
                 nursery.cancel_scope.cancel()
         finally:
             self._nursery = None
             if self._mount is not None:
-                self._services.mounts.disconnected(self._mount, self)
+                self._services.mounts.disconnected(self._mount, self, has_hung_up=has_hung_up)
             self._services.mounts.invalidator.forget(self.push)
             self._services.mounts.gate.leave(self.disconnect)
             self._services.auditing.observers.discard(self._audit_changed)

@@ -514,10 +514,10 @@ class Mounts:
         if not recalled.is_set():
             await self.close(mount, may_return=True)
 
-    def disconnected(self, mount: Mount, peer: MountPeer) -> None:
+    def disconnected(self, mount: Mount, peer: MountPeer, *, has_hung_up: bool) -> None:
         """Record that a connection ended. The session stays open for the mount to reconnect."""
         if mount.peer is peer:
-            mount.peer, mount.has_hung_up = None, True
+            mount.peer, mount.has_hung_up = None, has_hung_up
             mount.disconnected_at = trio.current_time()
             mount.recalled.set()
 

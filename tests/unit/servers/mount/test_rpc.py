@@ -22,7 +22,7 @@ from dwd.model.region import ROOT_REALM, RealmId
 from dwd.model.units import MIB
 from dwd.ports import RegionCalls
 from dwd.servers.mount.rpc import MountConnection
-from dwd.servers.mount.services import MountServices
+from dwd.servers.mount.services import MountServices, Origin
 from dwd.statemachine.schema.commands import FileData, RemoveXattr
 from dwd.statemachine.schema.state import State
 from dwd.storage.files.api import FileApi
@@ -97,6 +97,7 @@ class Services:
     haste: SyncPressure = attrs.Factory(SyncPressure)
     has_ample_space: bool = True
     has_standbys: bool = False
+    has_hung_up: bool | None = None
     may_serve: Callable[[], bool] = lambda: True
 
     def level(self, _: InodeNumber) -> ReadLevel:
@@ -129,8 +130,9 @@ class Services:
         """Accept every mount."""
         return Mount(SESSION, "/mnt"), WELCOME
 
-    def disconnected(self, *_: object) -> None:
-        """Ignore the disconnect."""
+    def disconnected(self, *_: object, has_hung_up: bool) -> None:
+        """Record who ended the connection."""
+        self.has_hung_up = has_hung_up
 
     def after_outcomes(self, action: Callable[[], None]) -> None:
         """Run the action at once, because no outcomes are being delivered."""
@@ -375,3 +377,21 @@ async def test_concurrent_small_reads_all_start_before_one_waits_for_the_disk(mo
             await mount.send_all(b"".join(_frame(number, wire.Read(5, number, 1)) for number in (1, 2, 3)))
             assert await _read_replies(mount, 3) == [wire.Bytes()] * 3
     assert polls == [False] * 3 + [True] * 3
+
+
+@pytest.mark.parametrize("end", ["mount", "node", "relay"])
+async def test_a_remote_mount_is_taken_for_dead_only_if_it_has_closed_the_connection(end):
+    services, (mount, served) = Services(), map(trio.SocketStream, trio.socket.socketpair())
+    connection = MountConnection(served, services.bound(), connection_slot())
+    connection._origin = Origin("" if end == "relay" else "host")
+    async with mount, trio.open_nursery() as nursery:
+        nursery.start_soon(connection.run)
+        if end == "relay":
+            await mount.send_all(_frame(1, wire.Identify(Origin().principal)))
+        await mount.send_all(_frame(1, HELLO))
+        await _read_replies(mount, 1)
+        if end == "node":
+            nursery.cancel_scope.cancel()
+        else:
+            await mount.aclose()
+    assert services.has_hung_up == (end == "mount")
