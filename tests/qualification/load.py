@@ -1,6 +1,7 @@
 """The programs of a deployment, each in a process on its host."""
 
 import sys
+from concurrent.futures import ThreadPoolExecutor
 
 from tests.mount.volume import ROOT
 from tests.qualification.hosts import require, retry
@@ -38,13 +39,18 @@ class Load:
 
     def verify(self, host, *, running=False):
         """Yield the violations that a host's mount shows."""
-        for program in self.programs:
-            if program.is_verified_while_running or not running:
-                try:
-                    violations = list(program.verify(program.directory_in(host.mountpoint)))
-                except program.errors as error:
-                    violations = [("lost", describe(error))]
-                yield from ((check, f"{program.name}, read on {host.name}: {text}") for check, text in violations)
+
+        def verify(program):
+            try:
+                violations = list(program.verify(program.directory_in(host.mountpoint)))
+            except program.errors as error:
+                violations = [("lost", describe(error))]
+            return [(check, f"{program.name}, read on {host.name}: {text}") for check, text in violations]
+
+        programs = [program for program in self.programs if program.is_verified_while_running or not running]
+        with ThreadPoolExecutor(len(programs)) as pool:
+            for violations in pool.map(verify, programs):
+                yield from violations
 
 
 def _require_progress(program, since):
