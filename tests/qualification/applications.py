@@ -7,14 +7,16 @@ import signal
 import sqlite3
 import sys
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
+from pathlib import Path
 from random import Random
 
 import psycopg
 
 from dwd.system.host.durable_files import sync_directory
-from tests.qualification.postgres import Postgres
-from tests.qualification.program import WORK, Program, content, difference, read_or_none, run
+from tests.qualification.postgres import UID, Postgres
+from tests.qualification.program import WORK, Program, content, difference, read_or_none, run, write
 
 _BUSY_S_MAX = 120
 _OBJECTS_KEPT = 20
@@ -160,8 +162,22 @@ class Postgresql(Program):
             server.query(f"ALTER DATABASE {name} IS_TEMPLATE false")
             server.query(f"DROP DATABASE {name}")
         server.stop(signal.SIGINT)
-        run("mv", self.scratch, self.directory)
-        run("find", self.directory, "-exec", "sync", "{}", "+")
+        super().prepare()
+        paths = sorted(self.scratch.rglob("*"))
+        for path in filter(Path.is_dir, paths):
+            self._copy(path)
+        with ThreadPoolExecutor(32) as pool:
+            list(pool.map(self._copy, filter(Path.is_file, paths)))
+        sync_directory(self.directory)
+        shutil.rmtree(self.scratch)
+
+    def _copy(self, source):
+        target = self.directory / source.relative_to(self.scratch)
+        if source.is_dir():
+            target.mkdir(0o700)
+        else:
+            write(target, source.read_bytes())
+        os.chown(target, UID, UID)
 
     def step(self, number):
         if self._connection is None:

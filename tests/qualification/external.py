@@ -101,7 +101,7 @@ class External(Deployment):
             node.mount("--data", node.data)  # a mount restarts a former owner as a standby
         (self.nodes[0].mountpoint / WORK).mkdir()
         self.add_user()
-        self.start_gateways(self.nodes[1])
+        self.start_gateways(*self.nodes[1:])
         self.add_schedules_and_receivers()
 
     def data_directories(self):
@@ -137,6 +137,14 @@ class External(Deployment):
     def recover(self):
         retry(super().recover, 60)
         retry(self._require_standbys)
+        retry(self._acknowledge_audit_logs)
+
+    def _acknowledge_audit_logs(self):
+        """Account for the logs that former owners have kept, as the guide says. The owner must not lack its own."""
+        owner = self.admin
+        for row in owner.dwd("audit status")["logs"]:
+            if row["state"] == "missing" and not (owner.data / "audit" / row["log"]).exists():
+                owner.dwd("audit acknowledge", row["log"], "--reason=takeover")
 
     def _require_standbys(self):
         findings = self.admin.dwd("health detail", check=False).get("findings")

@@ -101,6 +101,14 @@ class Regions(Deployment):
         self.admin.dwd("audit set", "--retention-days=2190", "--yes")
         self.admin.dwd("compliance enable", "hipaa", "--yes")
 
+    def replace_node(self, node):
+        """Also account for the lost node's audit log."""
+        super().replace_node(node)
+        admin = self.hosts[f"{node.region}1"]
+        for row in admin.dwd("audit verify", check=False)["logs"]:
+            if row["state"] == "missing":  # refused for the log of another member
+                admin.dwd("audit acknowledge", row["log"], "--reason=lost node")
+
     def recover(self):
         """Also return the primary role to the first region, as an operator would."""
         super().recover()
