@@ -369,6 +369,7 @@ class Unreachable(Fault):
 
     code = "unreachable"
     errno = errno.EIO
+    may_have_run = True  # false if this process never sent the request
 
 
 class CorruptIdentity(Fault):

@@ -6,6 +6,7 @@ from tests.qualification import faults
 from tests.qualification.deployment import Deployment
 from tests.qualification.hosts import require, retry
 from tests.qualification.program import content, read_or_none, write
+from tests.qualification.writers import Appender
 
 _REGION_OUTAGE_S = 50
 _SEALED = "archive/record"
@@ -89,6 +90,10 @@ class Regions(Deployment):
         write(east.mountpoint / _SEALED, content(_SEALED))
         east.dwd("retention set", "/archive", "--for=7y", "--yes")
         self.add_schedules_and_receivers()
+
+    def programs(self):
+        yield from super().programs()
+        yield Appender, self.hosts["west1"]  # shows a forwarded change that is applied twice
 
     def _enable_profile(self):
         for admin in self.admins:

@@ -55,17 +55,21 @@ from dwd.statemachine.schema.file_commands import (
 )
 from dwd.statemachine.schema.outcomes import Done, Outcome, Refused
 from dwd.statemachine.schema.partition_commands import RemovePartitionRoot, RemovePartitionStub
+from dwd.statemachine.schema.records import RealmRecord
 from dwd.storage.files.writer import FileWriter
 from dwd.storage.metadata.metadata import Metadata
 from dwd.storage.metadata.routing import SessionOperation
 from dwd.storage.segments.segments import new_buffer
 from dwd.system.runtime.delays import DELAYS
 from dwd.wire.messages import Mutate, Store
+from dwd.wire.peer_messages import PeerReply
 from dwd.wire.region_messages import ForwardChange, ForwardedChangeReply, StoreThere
 
 _REPLY_TIMEOUT_S: Final = 30.0
 _REPLICATION_TIMEOUT_S: Final = 30.0
 _RETRY_S: Final = 0.2  # delay before looking for a new primary
+_FAILOVER_S: Final = 20.0  # later in an outage, changes fail at once
+_RECONNECT_S: Final = 1.0  # likewise, for a primary with one node and no automatic failover
 _REMOTE_OPERATIONS: Final = frozenset({Replicate, Transfer})
 _LocalOnlyOperation = (
     TakeNumbers
@@ -89,6 +93,7 @@ class WriteForwarder:
         self._metadata = metadata
         self._calls = calls
         self._session_locks: dict[SessionId, trio.Lock] = {}
+        self._outages: dict[RegionId, tuple[float, float]] = {}  # the start, and the time of the latest failure
         self._arrived = trio.Event()
 
     def applied(self, command: Command, _: Outcome) -> None:
@@ -129,6 +134,7 @@ class WriteForwarder:
         return await when_open(self._metadata.state, operation, may_forward=True)
 
     async def _send(self, session: SessionId, operation: Shippable, request: ForwardChange | StoreThere) -> Outcome:
+        is_declined = False
         with trio.move_on_after(_REPLY_TIMEOUT_S):
             while True:
                 realm = may_change(self._metadata.state, operation)
@@ -136,14 +142,50 @@ class WriteForwarder:
                     return RETRY_REQUEST  # this region accepts the change by now
                 with DELAYS.during("region", self._name_of(realm.primary)):
                     async with self._session_locks.setdefault(session, trio.Lock()):
-                        reply, _ = await self._calls.request(realm.primary, request, _REPLY_TIMEOUT_S)
+                        if (reply := await self._deliver(realm, request)) is None:
+                            continue
                     if not isinstance(reply, ForwardedChangeReply):
                         raise BadRequest(f"unexpected reply {type(reply).__name__} from region {realm.primary}")
-                    if reply.outcome != NOT_AT_PRIMARY:
+                    if not (is_declined := reply.outcome == NOT_AT_PRIMARY):
                         await self._wait_for_replication(realm.primary, reply.upto)
                         return self._with_local_inodes(operation, reply.outcome)
                 await trio.sleep(_RETRY_S)  # no longer the primary; the new one will be known soon
-        return NOT_AT_PRIMARY
+        if is_declined:
+            return NOT_AT_PRIMARY
+        raise Unreachable(f"the primary region did not confirm the change within {_REPLY_TIMEOUT_S:.0f} s")
+
+    async def _deliver(self, realm: RealmRecord, request: ForwardChange | StoreThere) -> PeerReply | None:
+        """Send a request, and repeat it through a short outage. Return None if it should go to a new primary.
+
+        A new primary may have the change but not its outcome. It therefore gets only a request that was never sent, or
+        a write that does no harm when repeated. Raises Unreachable for any other, or if the outage lasts.
+        """
+        state, started, may_have_run = self._metadata.state, trio.current_time(), False
+        while (current := region_rows.realms(state).get(realm.id)) is not None and current.primary == realm.primary:
+            try:
+                reply, _ = await self._calls.request(realm.primary, request, _REPLY_TIMEOUT_S)
+            except Unreachable as failure:
+                if not self._may_recover(realm, started):
+                    raise
+                may_have_run |= failure.may_have_run
+                await trio.sleep(_RETRY_S)
+                continue
+            self._outages.pop(realm.primary, None)
+            if not (may_have_run and isinstance(reply, ForwardedChangeReply) and reply.outcome == NOT_AT_PRIMARY):
+                return reply
+            await trio.sleep(_RETRY_S)
+        if may_have_run and (isinstance(request, ForwardChange) or request.append):
+            raise Unreachable("the primary region was replaced before it replied; the change may have been applied")
+        return None
+
+    def _may_recover(self, realm: RealmRecord, started: float) -> bool:
+        """Record a failed request, and return whether a new connection, node or primary may still take it."""
+        now, record = trio.current_time(), region_rows.find_region(self._metadata.state, realm.primary)
+        first, last = self._outages.get(realm.primary, (started, now))
+        first = first if now - last < _FAILOVER_S else started
+        self._outages[realm.primary] = (first, now)
+        has_substitute = realm.voters or (record is not None and len(record.addresses) > 1)
+        return now - first < (_FAILOVER_S if has_substitute else _RECONNECT_S)
 
     def _name_of(self, region: RegionId) -> str:
         record = region_rows.find_region(self._metadata.state, region)

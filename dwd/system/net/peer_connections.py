@@ -237,7 +237,9 @@ class RpcConnection(OutboundConnection):
     def call(self, request: PeerRequest, done: ReplyCallback, timeout_s: float) -> None:
         """Implement PeerCalls.call. Fails immediately if disconnected, so the caller can try another peer."""
         if self._stream is None and self.problem is not None:
-            done(Unreachable(self.problem), b"")
+            failure = Unreachable(self.problem)
+            failure.may_have_run = False
+            done(failure, b"")
             return
         if len(self._waiting) >= _CALLS_MAX:
             done(Overloaded(f"{_CALLS_MAX} requests to node {self.peer.node} are already waiting for a reply"), b"")

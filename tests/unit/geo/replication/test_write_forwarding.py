@@ -70,3 +70,37 @@ async def test_a_full_resync_does_not_copy_changes_to_an_unlinked_file(
     assert stored == Done((two.inode(number),) if replicate is ship else ())
     truncated = await forwarding.change(session, Mutate(*numbers, SetAttributes(number, size=1)))
     assert truncated == (Done((two.inode(number),)) if replicate is ship else Refused(errno.ESTALE))
+
+
+@pytest.mark.parametrize(
+    ("ending", "was_sent", "expected"),
+    [
+        ("reconnection", True, Done()),
+        ("failover", False, Refused(errno.EAGAIN)),
+        ("failover", True, "may have been applied"),
+        ("none", False, "connection lost"),
+    ],
+)
+async def test_a_change_waits_through_an_outage_but_never_runs_twice(ending, was_sent, expected, autojump_clock):
+    site = create_first_region()
+    two = add_region("two", [site])
+    sync(site, two)
+    realm = region_rows.realms(two.state)[ROOT_REALM]
+    region_rows.put_region(two.state, replace(region_rows.find_region(two.state, site.region), addresses=("a", "b")))
+
+    class Calls:
+        async def request(self, *_):
+            if autojump_clock.current_time() > 10 and ending == "reconnection":
+                return ForwardedChangeReply(Done(), 0), b""
+            if autojump_clock.current_time() > 10 and ending == "failover":
+                two.do(replace(shown(realm), primary=two.region, epoch=2))
+            failure = Unreachable("connection lost")
+            failure.may_have_run = was_sent
+            raise failure
+
+    change = WriteForwarder(DirectMetadata(two), Calls()).change(b"s" * 16, Mutate(1, 0, Unlink(ROOT, b"file")))
+    if isinstance(expected, str):
+        with pytest.raises(Unreachable, match=expected):
+            await change
+    else:
+        assert await change == expected
