@@ -45,6 +45,7 @@ from dwd.wire.metric import Reading
 
 _LISTED_BYTES_MAX: Final = 512 * KIB  # a reply must fit in a frame
 _ROW_BYTES: Final = 96  # in addition to the path
+_CALL_ROWS: Final = 128  # of each list in a call to a group, which must fit in CALL_BYTES_MAX
 _RESTORED_MAX: Final = 5_000_000  # items that one restore holds in memory, about 500 bytes each
 _WARNINGS_MAX: Final = 20
 _LABEL: Final = "restore from the trash"
@@ -244,8 +245,8 @@ class TrashCommands:
         return silent
 
     async def _name(self, numbers: Sequence[InodeNumber], directories: Directories) -> None:
-        for first in range(0, len(numbers), PAGE_ROWS):
-            request = wire.GroupTrashRequest(directories=tuple(numbers[first : first + PAGE_ROWS]))
+        for first in range(0, len(numbers), _CALL_ROWS):
+            request = wire.GroupTrashRequest(directories=tuple(numbers[first : first + _CALL_ROWS]))
             for group in self._groups():
                 for number, (parent, name) in (await self._request(group, request)).names.items():
                     directories.names[InodeNumber(number)] = InodeNumber(parent), name
@@ -253,8 +254,8 @@ class TrashCommands:
     async def _purge(self, purged: list[Item], hidden: list[Item]) -> None:
         for group in {item.group for item in (*purged, *hidden)}:
             purge, hide = (tuple(item.key for item in items if item.group == group) for items in (purged, hidden))
-            for first in range(0, max(len(purge), len(hide)), PAGE_ROWS):
-                page = slice(first, first + PAGE_ROWS)
+            for first in range(0, max(len(purge), len(hide)), _CALL_ROWS):
+                page = slice(first, first + _CALL_ROWS)
                 await self._request(group, wire.GroupTrashRequest(purge=purge[page], hide=hide[page]))
 
     def readings(self) -> Iterator[Reading]:
