@@ -616,7 +616,12 @@ class Client:
         return reply
 
     def _complete(self, correlation: int, reply: Reply, payload: memoryview) -> None:
-        if not self._calls.complete(correlation, reply, payload):
+        may_be_applied = (  # as when too few regions have confirmed it
+            type(reply) is Failed
+            and reply.code == Unreachable.code
+            and isinstance(self._calls.question(correlation), Mutate | Store)
+        )
+        if not self._calls.complete(correlation, reply, payload) or may_be_applied:
             self._observer.abandoned()
 
     def _pushed(self, push: Push) -> None:

@@ -389,3 +389,12 @@ async def test_a_store_polls_longer_unless_another_task_waits(tmp_path: Path, mo
         await _until(lambda: world.daemon.has_received(_operation(b"a")))
         world.client.begin_store((), durable=True)
         assert timeouts[-1] == 2
+
+
+@pytest.mark.parametrize(("code", "invalidations"), [(Unreachable.code, 1), (NoSpace.code, 0)])
+async def test_a_change_that_fails_with_an_unknown_outcome_invalidates_the_caches(tmp_path, code, invalidations):
+    async with connected(tmp_path / "socket") as world:
+        world.daemon.reply = partial(_refuse, code)
+        with pytest.raises(DwError):
+            await world.client.mutate(_operation(b"name"))
+        assert world.heard.abandonments == invalidations
