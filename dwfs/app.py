@@ -151,14 +151,7 @@ def _interrupter(client: Client, waits: WaitRegistry, handles: Handles, mountpoi
     SLOW_OP_HISTORY.handles = handles
     lag_monitor = SchedulerLagMonitor(SLOW_OP_HISTORY, lambda: client.daemon, scheduler_times)
     scan_inherited = partial(signalled_requests, mountpoint=mountpoint)
-    return Interrupter(
-        (client.waits, waits.waits),
-        handles,
-        gives_up,
-        lag_monitor.record_tick,
-        scan_inherited,
-        lambda: client.silence.reply_count,
-    )
+    return Interrupter((client.waits, waits.waits), handles, gives_up, lag_monitor.record_tick, scan_inherited)
 
 
 async def run(

@@ -35,7 +35,6 @@ class InheritedFdRequest:
 
     opener: int
     number: int  # inode number
-    silent_s: float  # how long the daemon has been unresponsive during the request
 
 
 def signalled_requests(requests: Collection[InheritedFdRequest], mountpoint: Path) -> set[InheritedFdRequest]:
@@ -46,19 +45,14 @@ def signalled_requests(requests: Collection[InheritedFdRequest], mountpoint: Pat
     candidates = {
         request for request in requests if (device, request.number) not in map(_file_of, _threads_of(request.opener))
     }
-    longest_s = max((request.silent_s for request in candidates), default=0.0)
     processes = list(islice(_numbers_in(Path("/proc")), _PROCESSES_MAX)) if candidates else []
     found: set[InheritedFdRequest] = set()
-    for thread in chain.from_iterable(_threads_of(pid) for pid in processes if gives_up(pid, longest_s)):
+    for thread in chain.from_iterable(_threads_of(pid) for pid in processes if gives_up(pid)):
         file = _file_of(thread)
-        found |= {
-            request for request in candidates if file == (device, request.number) and gives_up(thread, request.silent_s)
-        }
+        found |= {request for request in candidates if file == (device, request.number) and gives_up(thread)}
     for thread in chain.from_iterable(map(_threads_of, processes)) if found else ():
         file = _file_of(thread)
-        found -= {
-            request for request in found if file == (device, request.number) and not gives_up(thread, request.silent_s)
-        }
+        found -= {request for request in found if file == (device, request.number) and not gives_up(thread)}
     return found
 
 

@@ -31,18 +31,16 @@ class Interrupter:
         self,
         sources: Sequence[Callable[[], Iterable[Wait]]],
         handles: Handles,
-        gives_up: Callable[[int, float], bool],
+        gives_up: Callable[[int], bool],
         on_poll_delay: Callable[[float], None],
         scan_inherited: Callable[[Collection[InheritedFdRequest]], Collection[InheritedFdRequest]],
-        reply_count: Callable[[], int],
     ) -> None:
         """Create the interrupter from its callbacks.
 
-        - `gives_up` returns whether a process should be interrupted after the given time without a daemon reply.
+        - `gives_up` returns whether a process should be interrupted.
         - `on_poll_delay` receives the scheduling delay of each poll.
         - `scan_inherited` returns the requests whose inherited descriptor is used by a process with a pending signal.
           It runs in a thread.
-        - `reply_count` returns the number of replies received from the daemon.
         """
         self._sources = sources
         self._handles = handles
@@ -50,8 +48,6 @@ class Interrupter:
         self._on_poll_delay = on_poll_delay
         self._scan_inherited = scan_inherited
         self._next_scan_at = 0.0
-        self._reply_count = reply_count
-        self._last_reply = 0, 0.0  # the reply count, and the time of the last poll at which it had changed
 
     async def run(self) -> None:
         """Poll for pending signals until cancelled."""
@@ -73,19 +69,16 @@ class Interrupter:
     def _poll(self, now: float) -> Mapping[Wait, InheritedFdRequest]:
         """Interrupt requesters with a pending signal; return the waits that may use an inherited descriptor."""
         inherited = {}
-        if self._reply_count() != self._last_reply[0]:
-            self._last_reply = self._reply_count(), now
         for wait in self.waits():
             waited_s = now - wait.since
             if waited_s < POLL_S:
                 continue
             closer = self._handles.closers.get(wait.task)
             pid, number = (closer, 0) if closer else self._requester(arguments_of(wait.task))
-            silent_s = min(waited_s, now - self._last_reply[1])
-            if pid > 0 and self._gives_up(pid, silent_s):
+            if pid > 0 and self._gives_up(pid):
                 wait.interrupt()
             elif number and waited_s >= _INHERITED_POLL_S:
-                inherited[wait] = InheritedFdRequest(pid, number, silent_s)
+                inherited[wait] = InheritedFdRequest(pid, number)
         return inherited
 
     async def _poll_inherited(self, inherited: Mapping[Wait, InheritedFdRequest]) -> None:

@@ -4,9 +4,8 @@ The kernel reports signals to a FUSE file system with INTERRUPT, which libfuse c
 Until the request is answered, not even SIGKILL ends the process. The mount therefore polls the callers of long-running
 requests.
 
-A fatal signal, or one that asks the process to terminate, interrupts the wait immediately. Any other caught signal does
-so after ROUTINE_S. Git reports progress with SIGALRM and language runtimes suspend threads with signals, all with
-SA_RESTART, which /proc does not show; a short operation must not fail because of them.
+Only a fatal signal, or one that asks the process to terminate, interrupts the wait. Programs catch the others for
+timers and reloads with SA_RESTART, which /proc does not show, and do not expect EINTR from a file: PostgreSQL crashes.
 """
 
 import os
@@ -17,14 +16,12 @@ from typing import Final
 
 from dwd.system.host.procfs import read_process_file
 
-ROUTINE_S: Final = 5.0  # longer than most failovers; after this, any caught signal interrupts a wait
-
 
 def _mask(signals: Iterable[Signals]) -> int:
     return sum(1 << (number - 1) for number in signals)
 
 
-_STOPPING: Final = _mask((Signals.SIGHUP, Signals.SIGINT, Signals.SIGQUIT, Signals.SIGKILL, Signals.SIGTERM))
+_STOPPING: Final = _mask((Signals.SIGINT, Signals.SIGQUIT, Signals.SIGKILL, Signals.SIGTERM))
 _INFORMATIONAL: Final = _mask(
     (Signals.SIGCHLD, Signals.SIGURG, Signals.SIGWINCH, Signals.SIGCONT)
 )  # never interrupt a call
@@ -35,14 +32,14 @@ _FLAGS_AT: Final = 6  # index after the parenthesized name
 _EXIT_STATUS_AT: Final = 49  # likewise
 
 
-def has_signal(status: str, waited_s: float) -> bool:
-    """Return whether /proc/PID/status text shows a signal that interrupts a wait of `waited_s` seconds."""
+def has_signal(status: str) -> bool:
+    """Return whether /proc/PID/status text shows a signal that interrupts a wait."""
     masks = {name: int(digits, 16) for name, digits in _MASKS.findall(status)}
     pending = masks.get("SigPnd", 0) | masks.get("ShdPnd", 0)
     deliverable = pending & ~(masks.get("SigBlk", 0) | masks.get("SigIgn", 0) | _INFORMATIONAL)
     caught = deliverable & masks.get("SigCgt", 0)
     fatal = deliverable & ~caught & ~_HALTING
-    return bool(fatal or caught & _STOPPING or (caught and waited_s >= ROUTINE_S))
+    return bool(fatal or caught & _STOPPING)
 
 
 def was_killed(stat: str) -> bool:
@@ -55,9 +52,9 @@ def was_killed(stat: str) -> bool:
     return is_exiting and os.WIFSIGNALED(int(fields[_EXIT_STATUS_AT]))
 
 
-def gives_up(pid: int, waited_s: float) -> bool:
+def gives_up(pid: int) -> bool:
     """Return whether a waiting process or thread has an interrupting signal or was killed; False if unknown."""
     try:
-        return has_signal(read_process_file(pid, "status"), waited_s) or was_killed(read_process_file(pid, "stat"))
+        return has_signal(read_process_file(pid, "status")) or was_killed(read_process_file(pid, "stat"))
     except OSError:
         return False

@@ -240,25 +240,25 @@ def test_concurrent_fsyncs_of_one_file_do_not_time_out_in_series(short_timeout: 
     assert (short_timeout.path / "shared").read_bytes() == b"a" + 12 * b"b"
 
 
-def test_sigalrm_and_sigkill_interrupt_blocked_calls(volume: Volume) -> None:
-    """An alarm ends a program's call, and a process that writes to an inherited descriptor can be killed."""
+def test_sigkill_interrupts_a_blocked_call_and_a_caught_alarm_does_not(volume: Volume) -> None:
+    """The killed process writes to an inherited descriptor. The other one, like PostgreSQL, does not retry EINTR."""
     script = (
-        "import os, signal, sys\n"
-        "def ring(*_): raise TimeoutError\n"
-        "signal.signal(signal.SIGALRM, ring)\n"
+        "import ctypes, os, signal, sys\n"
+        "signal.signal(signal.SIGALRM, lambda *_: None)\n"
         "signal.alarm(1)\n"
-        "try: os.statvfs(sys.argv[1])\n"
-        "except TimeoutError: print('rung')\n"
+        "sys.exit(ctypes.CDLL(None).statvfs(os.fsencode(sys.argv[1]), ctypes.create_string_buffer(256)))\n"
     )
-    with (volume.path / "out").open("wb") as out, daemon_faults.stopped(volume):
-        argv = ["dd", "if=/dev/zero", "bs=1M", "count=1", "conv=fsync"]
-        with subprocess.Popen(argv, stdout=out, stderr=subprocess.DEVNULL) as child:
-            began = time.monotonic()
-            assert run(sys.executable, "-S", "-c", script, volume.path).stdout == "rung\n"
+    with ExitStack() as processes:
+        with (volume.path / "out").open("wb") as out, daemon_faults.stopped(volume):
+            argv = ["dd", "if=/dev/zero", "bs=1M", "count=1", "conv=fsync"]
+            child = processes.enter_context(subprocess.Popen(argv, stdout=out, stderr=subprocess.DEVNULL))
+            timed = processes.enter_context(subprocess.Popen([sys.executable, "-S", "-c", script, volume.path]))
+            with pytest.raises(subprocess.TimeoutExpired):
+                timed.wait(7)
             assert child.poll() is None, "it waits for the daemon"
             child.kill()
             assert child.wait(KILLED_S_MAX + SLACK_S) == -signal.SIGKILL
-        assert time.monotonic() - began < 20, "the timeout is 30 s"
+        assert timed.wait(30) == 0
 
 
 def test_a_close_at_a_normal_exit_waits_for_the_data(volume):

@@ -30,12 +30,13 @@ def _in_write(check, report, program, statement):
 
 
 _WRITE = "await self._files.write(fh, off, {}, flags, thread); return len(buf)"
+_PRINT_TRACEBACK = "import threading; off == 8192 and threading.Thread(target=lambda: 1 / 0).start()"
 ON_ONE_NODE = (
     _in_write("lost", r"^writer-node.*instead of", "Writer", "return len(buf)"),
     _in_write("duplicated", r"^appender-node.*more than once", "Appender", _WRITE.format("bytes(buf) * 2")),
     _in_write("short", r"^closer-node.*instead of", "Closer", _WRITE.format("buf[: len(buf) // 2 + 1]")),
     _in_write("errors", r"^probe-node.*Errno 74", "Probe", "if off == 4096: raise pyfuse3.FUSEError(74)"),
-    _in_write("logs", r"dwfs\.log has a traceback", "Probe", "if off == 8192: 1 / 0"),
+    _in_write("logs", r"dwfs\.log has a traceback", "Probe", _PRINT_TRACEBACK),
     _before(
         "backup",
         "entries differ",

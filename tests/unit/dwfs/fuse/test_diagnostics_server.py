@@ -72,7 +72,7 @@ async def serve(tmp_path: Path, nursery: trio.Nursery) -> Daemon:
     daemon, names, handles = Daemon(), NameCache(), Handles()
     client = cast("Client", daemon)
     names.put(ROOT, b"known", InodeNumber(7), 1)
-    interrupter = Interrupter((), handles, lambda _, __: False, lambda _: None, lambda _: (), lambda: 0)
+    interrupter = Interrupter((), handles, lambda _: False, lambda _: None, lambda _: ())
     reporter = Reporter(client, WriteBuffer(), Traffic())
     server = DiagnosticsServer(
         os.fsencode(tmp_path), client, names, Coherence(Leases(lambda: 0.0)), reporter, interrupter

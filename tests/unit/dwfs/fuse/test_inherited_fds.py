@@ -41,19 +41,19 @@ def test_a_signalled_process_with_an_inherited_descriptor_is_found(
     pipe: int, heir: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It is matched by the file of its system call. Without a signal, the request continues."""
-    request = InheritedFdRequest(os.getpid(), os.fstat(pipe).st_ino, 1.0)
+    request = InheritedFdRequest(os.getpid(), os.fstat(pipe).st_ino)
     assert signalled_requests([request], _MOUNT) == set()
-    monkeypatch.setattr(inherited_fds, "gives_up", lambda pid, _: pid == heir)
+    monkeypatch.setattr(inherited_fds, "gives_up", lambda pid: pid == heir)
     assert signalled_requests([request], _MOUNT) == {request}
-    assert signalled_requests([InheritedFdRequest(os.getpid(), request.number + 1, 1.0)], _MOUNT) == set(), (
+    assert signalled_requests([InheritedFdRequest(os.getpid(), request.number + 1)], _MOUNT) == set(), (
         "it waits for another file"
     )
 
 
 def test_a_waiting_opener_is_taken_to_be_the_requester(pipe: int, heir: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Another process's signal must not fail the opener's call."""
-    monkeypatch.setattr(inherited_fds, "gives_up", lambda pid, _: pid == heir)
-    own, another = (InheritedFdRequest(opener, os.fstat(pipe).st_ino, 1.0) for opener in (heir, os.getpid()))
+    monkeypatch.setattr(inherited_fds, "gives_up", lambda pid: pid == heir)
+    own, another = (InheritedFdRequest(opener, os.fstat(pipe).st_ino) for opener in (heir, os.getpid()))
     assert signalled_requests([own, another], _MOUNT) == {another}
 
 
@@ -61,8 +61,8 @@ def test_a_request_continues_while_any_waiter_has_no_signal(
     pipe: int, heir: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Two processes inherited the descriptor, and it is unknown which of them made the request."""
-    monkeypatch.setattr(inherited_fds, "gives_up", lambda pid, _: pid == heir)
-    request = InheritedFdRequest(os.getpid(), os.fstat(pipe).st_ino, 1.0)
+    monkeypatch.setattr(inherited_fds, "gives_up", lambda pid: pid == heir)
+    request = InheritedFdRequest(os.getpid(), os.fstat(pipe).st_ino)
     with subprocess.Popen(["cat"], stdin=pipe, stdout=subprocess.DEVNULL) as other:
         deadline = time.monotonic() + 20
         while inherited_fds._file_of(other.pid)[1] != request.number:
@@ -76,4 +76,4 @@ def test_a_request_continues_while_any_waiter_has_no_signal(
 def test_nothing_is_found_where_nothing_is_mounted(monkeypatch: pytest.MonkeyPatch) -> None:
     """The mount was detached with --lazy."""
     monkeypatch.setattr(inherited_fds, "gives_up", lambda *_: True)
-    assert signalled_requests([InheritedFdRequest(1, 5, 1.0)], Path("/nowhere")) == set()
+    assert signalled_requests([InheritedFdRequest(1, 5)], Path("/nowhere")) == set()

@@ -50,11 +50,6 @@ def _no_inheritors(_: Collection[InheritedFdRequest]) -> Collection[InheritedFdR
     return ()
 
 
-def _no_replies() -> int:
-    """Report that the daemon has sent no replies."""
-    return 0
-
-
 async def _outcome(call: Callable[[], Any]) -> tuple[int, float]:
     began = trio.current_time()
     with pytest.raises(pyfuse3.FUSEError) as raised:
@@ -70,7 +65,7 @@ async def test_a_signal_to_the_opener_interrupts_the_wait(
     mount = _Mount()
     fh = mount.handles.open_file(InodeNumber(5), 0, durable=False, opener=opener)
     interrupter = Interrupter(
-        (mount.waits.waits,), mount.handles, lambda pid, _: pid == _OURS, _ignore_lateness, _no_inheritors, _no_replies
+        (mount.waits.waits,), mount.handles, lambda pid: pid == _OURS, _ignore_lateness, _no_inheritors
     )
     async with trio.open_nursery() as nursery:
         nursery.start_soon(interrupter.run)
@@ -99,9 +94,7 @@ async def test_a_signal_to_an_inheriting_process_interrupts_the_wait(
         searches.append(sorted(requests, key=lambda request: request.number))
         return searches[-1][:1] if len(searches) == 3 else ()
 
-    interrupter = Interrupter(
-        (mount.waits.waits,), mount.handles, lambda _, __: False, _ignore_lateness, find_interrupted, _no_replies
-    )
+    interrupter = Interrupter((mount.waits.waits,), mount.handles, lambda _: False, _ignore_lateness, find_interrupted)
     outcomes: dict[int, tuple[int, float]] = {}
 
     async def read(handle: int) -> None:
@@ -119,38 +112,10 @@ async def test_a_signal_to_an_inheriting_process_interrupts_the_wait(
     assert len(searches) <= _TIMEOUT_S
 
 
-async def test_a_daemon_that_replies_to_other_calls_is_not_silent(
-    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Only one call is slow: the silence is measured from the last reply to any call."""
-    monkeypatch.setattr(trio.to_thread, "run_sync", _run_inline)
-    mount, silences, replies = _Mount(), list[float](), iter(range(1, 1000))
-    fh = mount.handles.open_file(InodeNumber(5), 0, durable=False, opener=_OURS)
-
-    def gives_up(_: int, silent_s: float) -> bool:
-        silences.append(silent_s)
-        return False
-
-    def reply_count() -> int:
-        return next(replies) if trio.current_time() < _TIMEOUT_S / 2 else 1000
-
-    interrupter = Interrupter(
-        (mount.waits.waits,), mount.handles, gives_up, _ignore_lateness, _no_inheritors, reply_count
-    )
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(interrupter.run)
-        await _outcome(lambda: mount.read(fh, 0, 10))
-        nursery.cancel_scope.cancel()
-    assert set(silences[:20]) == {0}
-    assert max(silences) == pytest.approx(_TIMEOUT_S / 2, abs=2 * POLL_S)
-
-
 async def test_a_background_wait_is_never_interrupted(autojump_clock: MockClock) -> None:
     """A task that serves no request has no process whose signal could end its wait."""
     mount = _Mount()
-    interrupter = Interrupter(
-        (mount.waits.waits,), mount.handles, lambda pid, _: True, _ignore_lateness, _no_inheritors, _no_replies
-    )
+    interrupter = Interrupter((mount.waits.waits,), mount.handles, lambda pid: True, _ignore_lateness, _no_inheritors)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(interrupter.run)
         with pytest.raises(Unreachable), mount.waits.bounded("nothing came"):

@@ -6,7 +6,7 @@ import subprocess
 
 import pytest
 
-from dwfs.fuse.pending_signals import ROUTINE_S, gives_up, has_signal, was_killed
+from dwfs.fuse.pending_signals import gives_up, has_signal, was_killed
 
 
 def _status(pending: int = 0, shared: int = 0, blocked: int = 0, ignored: int = 0, caught: int = 0) -> str:
@@ -27,38 +27,37 @@ def _mask(number: signal.Signals) -> int:
 )
 def test_a_fatal_signal_interrupts_at_once(number: signal.Signals) -> None:
     """It may be sent to the thread or to the process. A blocked or ignored signal does not count."""
-    assert has_signal(_status(pending=_mask(number)), 0.5)
-    assert has_signal(_status(shared=_mask(number)), 0.5)
-    assert not has_signal(_status(shared=_mask(number), blocked=_mask(number)), 30)
-    assert not has_signal(_status(shared=_mask(number), ignored=_mask(number)), 30)
+    assert has_signal(_status(pending=_mask(number)))
+    assert has_signal(_status(shared=_mask(number)))
+    assert not has_signal(_status(shared=_mask(number), blocked=_mask(number)))
+    assert not has_signal(_status(shared=_mask(number), ignored=_mask(number)))
 
 
-@pytest.mark.parametrize("number", [signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM])
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGQUIT, signal.SIGTERM])
 def test_a_caught_termination_signal_interrupts_at_once(number: signal.Signals) -> None:
     """The process has been asked to stop, and its handler needs to clean up."""
-    assert has_signal(_status(shared=_mask(number), caught=_mask(number)), 0.5)
+    assert has_signal(_status(shared=_mask(number), caught=_mask(number)))
 
 
-@pytest.mark.parametrize("number", [signal.SIGALRM, signal.SIGUSR1, signal.SIGPIPE, signal.SIGXCPU, signal.SIGTSTP])
-def test_any_other_caught_signal_interrupts_after_a_delay(number: signal.Signals) -> None:
-    """A program with a progress timer must not fail because one call is slightly slow."""
+@pytest.mark.parametrize("number", [signal.SIGALRM, signal.SIGUSR1, signal.SIGHUP, signal.SIGXCPU, signal.SIGTSTP])
+def test_no_other_caught_signal_interrupts(number: signal.Signals) -> None:
+    """A program with a progress timer must not fail because a call waits for a failover."""
     status = _status(shared=_mask(number), caught=_mask(number))
-    assert not has_signal(status, ROUTINE_S - 0.1)
-    assert has_signal(status, ROUTINE_S)
+    assert not has_signal(status)
 
 
 @pytest.mark.parametrize("number", [signal.SIGCHLD, signal.SIGURG, signal.SIGWINCH, signal.SIGCONT])
 def test_an_informational_signal_never_interrupts(number: signal.Signals) -> None:
     """A file read must not fail because a child exited or a runtime preempted a thread."""
-    assert not has_signal(_status(shared=_mask(number)), 30)
-    assert not has_signal(_status(shared=_mask(number), caught=_mask(number)), 30)
-    assert not has_signal(_status(), 30)
+    assert not has_signal(_status(shared=_mask(number)))
+    assert not has_signal(_status(shared=_mask(number), caught=_mask(number)))
+    assert not has_signal(_status())
 
 
 @pytest.mark.parametrize("number", [signal.SIGSTOP, signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU])
 def test_a_stop_signal_does_not_interrupt(number: signal.Signals) -> None:
     """The wait continues afterward, as on any other file system."""
-    assert not has_signal(_status(shared=_mask(number)), 30)
+    assert not has_signal(_status(shared=_mask(number)))
 
 
 def test_only_a_killed_process_does_not_wait_for_its_files_at_exit():
@@ -74,12 +73,12 @@ def test_only_a_killed_process_does_not_wait_for_its_files_at_exit():
 
 def test_real_processes_without_a_deliverable_signal_keep_waiting() -> None:
     """The cases are a live process, one that blocks its signal, one that has exited, and an invalid PID."""
-    assert not gives_up(os.getpid(), 30)
+    assert not gives_up(os.getpid())
     script = "import signal, os; signal.pthread_sigmask(0, [2]); os.kill(os.getpid(), 2); print(flush=True); input()"
     with subprocess.Popen(["python3", "-c", script], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
         assert process.stdout is not None
         process.stdout.readline()
-        assert not gives_up(process.pid, 30)
+        assert not gives_up(process.pid)
         process.kill()
-    assert not gives_up(process.pid, 30)
-    assert not gives_up(0, 30)
+    assert not gives_up(process.pid)
+    assert not gives_up(0)
