@@ -26,10 +26,12 @@ from tests.qualification.regions import Regions
 
 DEPLOYMENTS = {kind.__name__.lower(): kind for kind in (Cluster, Regions, External, Partitions, Single)}
 _RATE_MAX = 10
+# The namespace's copies of the machine's own mounts would keep them from ending.
+_PREPARE = "umount -alic -t fuse.dwfs; mount -t tmpfs -o mode=755 run /run && ip link set lo up"
 # However a run ends, the kernel removes its processes, mounts and networks. The shell reaps orphaned daemons.
 _ISOLATED = (
     *("unshare", "--mount", "--net", "--ipc", "--pid", "--fork", "--kill-child", "--mount-proc"),
-    *("sh", "-c", 'mount -t tmpfs -o mode=755 run /run && ip link set lo up && "$@"; exit', "sh"),
+    *("sh", "-c", f'{_PREPARE} && "$@"; exit', "sh"),
 )
 
 
