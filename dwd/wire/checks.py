@@ -66,6 +66,7 @@ from dwd.statemachine.schema.partition_commands import RemovePartitionRoot, Remo
 from dwd.wire.messages import (
     PROTOCOL_VERSION,
     Access,
+    Barrier,
     Batch,
     CheckFences,
     FindData,
@@ -126,6 +127,8 @@ def check_request(request: Request) -> None:  # noqa: C901, PLR0912, PLR0915 - o
             _check_numbered(request)
         case Batch():
             _check_batch(request)
+        case Barrier():
+            _within("inode number", request.number, 0, (1 << 64) - 1)
         case Access():
             _check_access(request)
         case Hello():

@@ -311,6 +311,8 @@ class Batch(msgspec.Struct, frozen=True, array_like=True, tag=29):
 class Barrier(msgspec.Struct, frozen=True, array_like=True, tag=11):
     """Wait until everything acknowledged so far would survive a power failure. Reply: Acknowledged."""
 
+    number: int = 0  # an inode whose visible changes must also be in as many regions as its level requires
+
 
 class Release(msgspec.Struct, frozen=True, array_like=True, tag=12):
     """Report that the mount no longer holds these orphans open. Reply: Acknowledged."""

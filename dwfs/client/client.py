@@ -238,9 +238,9 @@ class Client:
         """Return the clients of the groups in which this mount has a session."""
         return (self,)
 
-    async def barrier(self, number: InodeNumber) -> None:  # noqa: ARG002
+    async def barrier(self, number: InodeNumber) -> None:
         """Make the acknowledged changes in an inode's group durable. Raises the same as `call`."""
-        await self.call(Barrier())
+        await self.call(Barrier(number))
 
     @property
     def is_refused(self) -> bool:

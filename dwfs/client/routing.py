@@ -176,7 +176,7 @@ class RoutingClient(Client):
     async def barrier(self, number: InodeNumber) -> None:
         """Make the acknowledged changes in an inode's group durable. A move does that for the group that it leaves."""
         client = self._previous.get(partition_of(number), self.serving(number))
-        await Client.call(client if client in self._groups.values() else self, Barrier())
+        await Client.call(client if client in self._groups.values() else self, Barrier(number))
 
     def read(self, number: InodeNumber, offset: int, length: int) -> Coroutine[object, object, memoryview]:
         """See `Client.read`."""

@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import shutil
 import signal
 import sqlite3
@@ -19,6 +20,7 @@ from tests.qualification.postgres import UID, Postgres
 from tests.qualification.program import WORK, Program, content, difference, read_or_none, run, write
 
 _BUSY_S_MAX = 120
+_STARTS_MAX = 5
 _OBJECTS_KEPT = 20
 _OBJECT_BYTES_MAX = 12_000_000  # enough for multipart uploads
 
@@ -143,12 +145,25 @@ class Postgresql(Program):
     errors = (*Program.errors, psycopg.Error)
     _server = _connection = None
 
+    @property
+    def _log(self):
+        return self.scratch.with_suffix(".server.log")
+
     def _new_server(self, directory):
-        return Postgres(directory / "data", self.scratch.with_suffix(".server.log"))
+        return Postgres(directory / "data", self._log)
 
     def _start(self):
         self._server = self._server or self._new_server(self.directory)
-        self._server.start("--checkpoint_timeout=60", "--max_wal_size=8MB", "--recovery_init_sync_method=syncfs")
+        for remaining in reversed(range(_STARTS_MAX)):
+            offset = self._log.stat().st_size
+            try:
+                self._server.start(
+                    "--checkpoint_timeout=60", "--max_wal_size=8MB", "--recovery_init_sync_method=syncfs"
+                )
+                break
+            except OSError:  # as on any file system, each file whose writes have failed fails its next sync
+                if not (remaining and re.search(rb"could not f(data)?sync", self._log.read_bytes()[offset:])):
+                    raise
         self._connection = self._server.connect()
 
     def prepare(self):

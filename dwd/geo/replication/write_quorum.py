@@ -19,7 +19,7 @@ from dwd.geo.core.leases import PrimaryLease
 from dwd.geo.core.quorum import is_kept
 from dwd.geo.replication.deferred_acks import DeferredAcks
 from dwd.model.errors import Unreachable
-from dwd.model.ids import LogIndex
+from dwd.model.ids import InodeNumber, LogIndex
 from dwd.model.region import GeoLevel, LagTarget, RealmId, RegionAdminState, RegionId
 from dwd.model.units import NS_PER_S
 from dwd.ports import SteadyClock
@@ -158,12 +158,25 @@ class WriteQuorum:
         if not realms:
             await self._wait_for_lag_limit()
             return
-        index = max(inode.changed for inode in outcome.inodes)
-        row = outbox.find(self.state, index)
-        own_row = index if row is not None and names_bytes(row.operation) else _NO_ROW
+        own_row = self._row_with_bytes(max(inode.changed for inode in outcome.inodes))
         if not all(is_changed_here(self.state, realm) for realm in realms):  # a retry, or the primary just changed
             raise Unreachable(_REPLACED)
         await self._wait_for_quorum(realms, outbox.last(self.state), own_row)
+
+    async def confirm(self, number: InodeNumber) -> None:
+        """Wait until enough regions have an inode as it appears here. Raises Unreachable."""
+        inode = self.state.find_inode(number)
+        realm = None if inode is None else region_rows.realms(self.state).get(inode.realm)
+        if inode is None or realm is None or not is_promised(realm):
+            return
+        if realm.diverged_after is not None and inode.changed > realm.diverged_after:
+            raise Unreachable(_REPLACED)
+        if is_changed_here(self.state, realm) and (index := outbox.last(self.state, inode.changed)):
+            await self._wait_for_quorum((realm,), index, self._row_with_bytes(inode.changed))
+
+    def _row_with_bytes(self, index: LogIndex) -> LogIndex:
+        row = outbox.find(self.state, index)
+        return index if row is not None and names_bytes(row.operation) else _NO_ROW
 
     async def kept(self, realm: RealmRecord, index: LogIndex) -> None:
         """Wait until the outbox up to `index` is in as many regions as the realm requires. Raises Unreachable."""

@@ -54,7 +54,7 @@ from dwd.servers.mount.services import MountServices, Origin
 from dwd.servers.mount.snapshots import MountedSnapshot, open_snapshot
 from dwd.servers.mount.strong_queries import MountReplyMessage, StrongQueries
 from dwd.statemachine.schema.commands import LeaveWhiteout, PutLocks, RenewLocks, ReserveSpace, TakeLease
-from dwd.statemachine.schema.outcomes import Done, Outcome, Refused
+from dwd.statemachine.schema.outcomes import Outcome, Refused
 from dwd.statemachine.schema.partition_commands import RemovePartitionRoot, RemovePartitionStub
 from dwd.statemachine.schema.state import State
 from dwd.storage.files.mounts import Mount
@@ -537,7 +537,7 @@ class MountConnection:
                 conflicts = state.locks.conflicts(number, mount.session, wanted)
                 self._send_reply(correlation, wire.LockFound(next((lock for _, lock in conflicts), None)))
             case wire.Barrier():
-                services.files.finish_when_durable(Done(), _Pending(self, frame, request, mount.session))
+                services.files.sync(InodeNumber(request.number), _Pending(self, frame, request, mount.session))
             case wire.Release(numbers=numbers):
                 services.orphans.release(mount.session, numbers)
                 self._send_reply(correlation, wire.Acknowledged())

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from dwd.codec.buffer_pool import Writable
 from dwd.model.cluster_version import RETURNING_MOUNTS, SHARED_DIRECTORIES, TRASH
 from dwd.model.errors import NamespaceRefusal, NoSpace
-from dwd.model.ids import SessionId
+from dwd.model.ids import InodeNumber, SessionId
 from dwd.statemachine.geo.realms import NOT_AT_PRIMARY, client_outcome
 from dwd.statemachine.namespace import leases, locks, scopes, sessions
 from dwd.statemachine.namespace.file_operations import check_supported
@@ -78,6 +78,9 @@ class RegionQuorum(Protocol):
 
     async def reached(self, outcome: Done) -> None:
         """Wait until enough regions have the change. Raises Unreachable if that is not confirmed in time."""
+
+    async def confirm(self, number: InodeNumber) -> None:
+        """Wait until enough regions have an inode as it appears here. Raises Unreachable."""
 
 
 class PendingRequest(Protocol):
@@ -226,6 +229,18 @@ class FileApi:
 
         pending.start(store(), length)
         return False
+
+    def sync(self, number: InodeNumber, pending: PendingRequest) -> None:
+        """Finish an fsync that has no data. A change is visible before other regions confirm it, even if none does."""
+
+        async def confirm() -> None:
+            await self._quorum.confirm(number)
+            self.finish_when_durable(Done(), pending)
+
+        if number and self._metadata.state.volume.region:
+            pending.start(confirm())
+        else:
+            self.finish_when_durable(Done(), pending)
 
     def finish_when_durable(self, outcome: Outcome, pending: PendingRequest) -> None:
         """Finish a request once all changes so far are durable."""

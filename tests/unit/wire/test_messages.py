@@ -193,12 +193,14 @@ def test_encodings_match_the_golden_files() -> None:
     (without_version,) = (line for line in earlier if line.startswith("OpenSnapshot"))
     assert wire.decode_request(bytes.fromhex(without_version.split()[1])) in REQUESTS
     earlier.remove(without_version)
+    earlier.remove(without_inode := "Barrier 910b")
+    assert wire.decode_request(bytes.fromhex(without_inode.split()[1])) == wire.Barrier()
     unchanged = [line for line in earlier if line not in without_batches and not line.startswith("Measured")]
     assert [line for line in lines if line not in added] == unchanged
     assert all(wire.decode_reply(bytes.fromhex(line.split()[1])) in REPLIES for line in without_batches)
     (measured,) = (line for line in earlier if line.startswith("Measured"))  # without unstored incidents
     assert wire.decode_request(bytes.fromhex(measured.split()[1])) in REQUESTS
-    lines += (measured, without_version)
+    lines += (measured, without_version, without_inode)
     for line in set((GOLDEN / "mount_messages_v1.18.txt").read_text().splitlines()) - set(lines):  # no retention flags
         assert wire.decode_reply(bytes.fromhex(line.split()[1])) in REPLIES
     before = set((GOLDEN / "mount_messages_v1.17.txt").read_text().splitlines())
@@ -385,7 +387,7 @@ def test_messages_of_the_first_version_decode() -> None:
 
 def test_a_message_is_encoded_as_an_array_of_tag_and_fields() -> None:
     assert wire.encode_message(wire.Lookup(InodeNumber(1), b"a")) == b"\x93\x02\x01\xc4\x01a"
-    assert wire.encode_message(wire.Barrier()) == b"\x91\x0b"
+    assert wire.encode_message(wire.Barrier()) == b"\x92\x0b\x00"
     assert wire.encode_message(wire.Failed("x", 2, "")) == b"\x94\x2a\xa1x\x02\xa0"
     assert wire.decode_request(b"\x94\x02\x01\xc4\x01a\xa5later") == wire.Lookup(InodeNumber(1), b"a")
 

@@ -57,7 +57,7 @@ async def test_a_synchronous_file_is_made_durable(world: World, flags: int) -> N
     _finalize(world)
     _, fh = await world.open(flags=os.O_RDWR | flags)
     await world.allocation.allocate(fh, 0, 0, 10, privileged=False)
-    assert (Barrier() in world.client.asked) == bool(flags)
+    assert world.client.count_requests(Barrier) == bool(flags)
 
 
 async def test_a_long_run_of_missing_data_is_not_a_hole(world: World) -> None:

@@ -303,3 +303,19 @@ async def test_nothing_is_acknowledged_once_a_new_primary_is_known(autojump_cloc
         assert primary.levels.is_far(done)
         with pytest.raises(Unreachable, match="another region has become the primary"):
             await primary.levels.reached(done)
+
+
+async def test_fsync_fails_while_a_failover_could_undo_a_visible_change(autojump_clock: MockClock) -> None:
+    async with _secondary_lost() as (world, files):
+        primary, other, _ = world.regions.values()
+        assert await primary.make(b"confirmed")
+        await primary.levels.confirm(ROOT)
+        world.lost = {primary.site.region}
+        assert not await primary.make(b"unconfirmed")
+        await primary.levels.confirm(files[b"near"])
+        with pytest.raises(Unreachable, match="not confirmed"):
+            await primary.levels.confirm(ROOT)
+        assert other.holds
+        ship(other.site, primary.site)
+        with pytest.raises(Unreachable, match="another region"):
+            await primary.levels.confirm(ROOT)
