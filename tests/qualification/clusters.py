@@ -5,7 +5,6 @@ from tests.qualification.deployment import Deployment
 from tests.qualification.hosts import require, retry
 from tests.qualification.program import WORK
 
-_GROUPS = 3  # each costs three processes
 _SPLITTING_CAPACITY = 3  # writes per second, which the probes alone exceed
 
 
@@ -92,12 +91,12 @@ class Partitions(Deployment):
         self.add_schedules_and_receivers()
 
     def recover(self):
-        """Also wait for the groups, and let the balancer split them only while there are few."""
+        """Also wait for the groups, and make further splits rare, because each costs three processes."""
         super().recover()
         groups = retry(self._healthy_groups, 300)
         load = sum(group["requests_per_s"] for group in groups)
-        # At the second capacity, a node can be hot but a group cannot, so leaders and replicas move.
-        capacity = _SPLITTING_CAPACITY if len(groups) < _GROUPS else max(8, round(0.7 * load))
+        # At the second capacity, a node can be hot but a group seldom is, so leaders and replicas move.
+        capacity = _SPLITTING_CAPACITY if len(groups) == 1 else max(8, round(0.7 * load))
         retry(lambda: self._set_balancer(capacity, cool_down_s=240))
 
     def _healthy_groups(self):

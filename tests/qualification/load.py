@@ -1,6 +1,7 @@
 """The programs of a deployment, each in a process on its host."""
 
 import sys
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 from tests.mount.volume import ROOT
@@ -21,13 +22,14 @@ class Load:
     def start(self):
         """Start the programs, and wait until each has completed a step."""
         stop_file(self._deployment.root).unlink(missing_ok=True)
+        started = time.time()
         for program in self.programs:
             runner = ("env", f"PYTHONPATH={ROOT}", sys.executable, "-m", "tests.qualification.runner")
             arguments = (program.root, program.host, f"{program.__module__}:{type(program).__name__}", self._rate)
             self._processes[program] = self._deployment.hosts[program.host].spawn("programs", *runner, *arguments)
-        self.wait_for_progress()
+        self.wait_for_progress(started)
 
-    def wait_for_progress(self, since=0):
+    def wait_for_progress(self, since):
         """Wait until every program has had a step acknowledged after a time."""
         for program in self.programs:
             retry(lambda program=program: _require_progress(program, since), 300, 1)

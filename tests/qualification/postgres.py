@@ -1,5 +1,6 @@
 """A PostgreSQL server that can be crashed and restarted in place, on a mount or on a host of its own."""
 
+import os
 import shutil
 import signal
 import subprocess
@@ -49,7 +50,9 @@ class Postgres:
         while self.process.poll() is None and time.monotonic() < deadline:
             with suppress(psycopg.OperationalError), self.connect():
                 return
-            time.sleep(0.5)
+            with suppress(FileNotFoundError):  # it has exited
+                os.statvfs(f"/proc/{self.process.pid}/cwd")  # a server outlives its mount, but never becomes ready
+            time.sleep(1)
         raise OSError(f"PostgreSQL did not start: {self._log.read_text()[-400:]}")
 
     def stop(self, number=signal.SIGQUIT):
