@@ -99,9 +99,10 @@ class Groups:
                 report = await self.request(group, report.leader, wire.Inspect(), wire.ReplicaReport)
         return report.node
 
-    async def _serving(self, group: int) -> wire.ReplicaReport:
+    async def _serving(self, group: int, but: NodeId | None = None) -> wire.ReplicaReport:
         problems, recently = [], trio.current_time() - _SUSPECT_S
-        for node in sorted(self._candidates(group), key=lambda node: self._watches[group, node].failed_at > recently):
+        nodes = (node for node in self._candidates(group) if node != but)
+        for node in sorted(nodes, key=lambda node: self._watches[group, node].failed_at > recently):
             try:
                 report = await self.request(group, node, wire.Inspect(), wire.ReplicaReport)
             except DwError as failure:
@@ -123,15 +124,20 @@ class Groups:
     async def _until_failed(self, group: int, node: NodeId) -> None:
         watch, began = self._watches[group, node], trio.current_time()
         async with watch.turn:  # one relay polls for all
-            with trio.move_on_after(_UNAVAILABLE_S_MAX) as timeout:
-                while watch.failed_at < began:
-                    await trio.sleep(_WATCH_S)
-                    with suppress(DwError):
-                        report = await self.request(group, node, wire.Inspect(), wire.ReplicaReport)
-                        if report.is_serving and report.leader:
-                            timeout.deadline = trio.current_time() + _UNAVAILABLE_S_MAX
-            if timeout.cancelled_caught:
-                watch.failed_at = trio.current_time()
+            while watch.failed_at < began:
+                await self._until_silent(group, node)
+                with suppress(Unreachable):  # a slow replica is better than none
+                    await self._serving(group, but=node)
+                    watch.failed_at = trio.current_time()
+
+    async def _until_silent(self, group: int, node: NodeId) -> None:
+        with trio.move_on_after(_UNAVAILABLE_S_MAX) as timeout:
+            while True:
+                await trio.sleep(_WATCH_S)
+                with suppress(DwError):
+                    report = await self.request(group, node, wire.Inspect(), wire.ReplicaReport)
+                    if report.is_serving and report.leader:
+                        timeout.deadline = trio.current_time() + _UNAVAILABLE_S_MAX
 
     async def request(self, group: int, node: NodeId, request: wire.GroupRequest, reply: type[ReplyT]) -> ReplyT:
         """Send a request to one replica. Raises its error, or Unreachable, after which it may still take effect."""

@@ -4,14 +4,17 @@ from unittest.mock import AsyncMock, Mock
 
 import trio
 
+from dwd.model.errors import Unreachable
 from dwd.partitions.groups import Groups
 from dwd.system.net.relay import relay
 
 
-async def test_relays_leave_a_replica_that_hangs(autojump_clock):
+async def test_relays_leave_a_replica_that_hangs_once_another_serves(autojump_clock):
     async def inspect(group, node, request, reply):
-        if node == 1 and trio.current_time() > 60:
+        if node == 1 and trio.current_time() > 30:
             await trio.sleep_forever()
+        if node != 1 and trio.current_time() < 60:
+            raise Unreachable("too slow")
         return Mock(node=node)
 
     silent = Mock(run=trio.sleep_forever, receive_into=lambda _: trio.Event().wait())
