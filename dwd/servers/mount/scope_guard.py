@@ -35,7 +35,7 @@ _CHECKED_SEPARATELY: Final = frozenset({
     wire.Lookup, wire.GetXattr, wire.ReadTree, wire.GetQuota, wire.GetPartitionQuota, wire.Mutate, wire.Store,
     wire.Batch, wire.Access, wire.SetFence, wire.CheckFences, wire.ReportWriters,
 })  # fmt: skip
-_WITHOUT_INODES: Final = frozenset({  # or only with those that the session holds
+_WITHOUT_INODES: Final = frozenset({  # or only with those that the session holds, or for which it only waits
     wire.Hello, wire.OpenSnapshot, wire.OpenGroup, wire.OpenReader, wire.Confine, wire.VolumeSpace, wire.Barrier,
     wire.Release, wire.Goodbye, wire.Recalled, wire.Measured, wire.Spans, wire.Renew, wire.Flushed,
     wire.GetPartitionMap, wire.Identify,
