@@ -69,6 +69,8 @@ class ReadRepairer:
 
     async def run(self) -> None:
         """Repair reported shards until cancelled."""
+        await self._report_again(0, list(self._deferred))  # their timers ended with an earlier term as leader
+        self._reported.set()
         async with trio.open_nursery() as nursery:
             await run_loop("read-repair", partial(self._repair_reported, nursery))
 

@@ -198,6 +198,20 @@ async def test_damage_in_a_claimed_segment_is_repaired_soon_after_release(tmp_pa
     await storage.check_intact()
 
 
+async def test_a_deferred_repair_is_retried_in_the_next_term(tmp_path: Path) -> None:
+    storage = StorageNode(tmp_path)
+    segment, repairer = (await storage.fill(1))[0], storage.healer.repairer
+    flip(storage.shard(segment, 1))
+    with storage.claims.claim(segment):
+        storage.healer.damaged(segment, ShardIndex(1))
+        assert await repairer.repair_all()
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(repairer.run)
+        await _until(lambda: repairer.status().repaired)
+        nursery.cancel_scope.cancel()
+    await storage.check_intact()
+
+
 async def test_a_false_damage_report_causes_no_write(tmp_path: Path) -> None:
     """A shard that verifies as intact is left alone, as is a segment that no longer exists."""
     storage = StorageNode(tmp_path)
