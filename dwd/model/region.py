@@ -16,6 +16,8 @@ RealmId = NewType("RealmId", int)  # 0 is the root realm
 
 NO_REGION: Final = RegionId(0)
 FOUNDER: Final = RegionId(1)
+# Mounts recognize this message, so it is part of their protocol.
+DATA_UNCONFIRMED: Final = "the write was applied here, but is not confirmed in enough regions that store file data"
 ROOT_REALM: Final = RealmId(0)
 REGIONS_MAX: Final = 15  # refuse; a lifetime limit, because ids are never reused
 VOTERS_MIN: Final = 3  # refuse; a majority of two is both, so losing one would stop the other

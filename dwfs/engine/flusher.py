@@ -33,6 +33,7 @@ from dwd.model.ids import InodeNumber
 from dwd.model.inode import Inode
 from dwd.model.invariants import invariant
 from dwd.model.limits import INLINE_BYTES_MAX, SEGMENT_BYTES_MAX, SEGMENT_WRITES_MAX
+from dwd.model.region import DATA_UNCONFIRMED
 from dwd.statemachine.namespace.leases import FENCED
 from dwd.system.runtime.background import run_loop
 from dwd.system.runtime.waiting import Wakeup
@@ -409,6 +410,8 @@ class Flusher:
             await self._store_each(inflight, durable=durable)
         elif _is_fenced_error(error):
             self._fail(inflight, errno.EIO)
+        elif DATA_UNCONFIRMED in str(error):  # a repetition would overwrite it, which stops all changes (ADR 31)
+            self._fail(inflight, errno.EIO, is_kept=True)
         elif _is_sealed_error(error):
             self._fail(inflight, errno.EPERM)
         elif not inflight.bytes and isinstance(error, NamespaceRefusal) and error.number == errno.EROFS:

@@ -20,7 +20,7 @@ from dwd.geo.core.quorum import is_kept
 from dwd.geo.replication.deferred_acks import DeferredAcks
 from dwd.model.errors import Unreachable
 from dwd.model.ids import InodeNumber, LogIndex
-from dwd.model.region import GeoLevel, LagTarget, RealmId, RegionAdminState, RegionId
+from dwd.model.region import DATA_UNCONFIRMED, GeoLevel, LagTarget, RealmId, RegionAdminState, RegionId
 from dwd.model.units import NS_PER_S
 from dwd.ports import SteadyClock
 from dwd.statemachine.geo import outbox
@@ -197,6 +197,8 @@ class WriteQuorum:
                 ):
                     return
                 await wakeup.wait()
+        if own_row and all(self._is_replicated(realm, index, _NO_ROW) for realm in realms):
+            raise Unreachable(DATA_UNCONFIRMED)
         raise Unreachable(
             "the change was applied here, but is not confirmed in as many regions as `dwd geo level` requires"
         )

@@ -11,6 +11,7 @@ from trio.testing import MockClock
 from dwd.model.errors import Fault, NamespaceRefusal, NoSpace, Unreachable
 from dwd.model.ids import ROOT
 from dwd.model.limits import SEGMENT_BYTES_MAX
+from dwd.model.region import DATA_UNCONFIRMED
 from dwd.model.units import KIB, MIB
 from dwd.wire.messages import Barrier, VolumeSpace
 from dwfs.cache.dirty import BYTES_MAX
@@ -286,3 +287,13 @@ async def test_drain_sends_everything(world: World, autojump_clock: MockClock) -
     assert len(world.dirty) == 0
     assert world.stored(made.number) == b"content"
     assert world.client.volume.inode(made.number).atime == 5
+
+
+async def test_a_write_that_only_lacks_a_data_region_is_not_repeated(world: World, autojump_clock: MockClock) -> None:
+    """The repetition would be an overwrite, behind which a witness can confirm nothing."""
+    world.welcome(exclusive=False)
+    _, fh = await world.open()
+    world.client.failures.append(DaemonFault("unreachable", errno.EIO, DATA_UNCONFIRMED))
+    await world.files.write(fh, 0, b"content")
+    with pytest.raises(NamespaceRefusal, match="could not be stored"):
+        await world.files.fsync(fh)

@@ -17,7 +17,7 @@ from dwd.geo.replication.backfill import Backfiller
 from dwd.geo.replication.write_quorum import WriteQuorum
 from dwd.model.errors import Unreachable
 from dwd.model.ids import ROOT, InodeNumber
-from dwd.model.region import GeoLevel
+from dwd.model.region import DATA_UNCONFIRMED, GeoLevel
 from dwd.statemachine.geo import primary_change, witness_log
 from dwd.statemachine.geo.realms import next_realm, shown
 from dwd.statemachine.schema import region_rows
@@ -319,3 +319,11 @@ async def test_fsync_fails_while_a_failover_could_undo_a_visible_change(autojump
         ship(other.site, primary.site)
         with pytest.raises(Unreachable, match="another region"):
             await primary.levels.confirm(ROOT)
+
+
+async def test_a_write_whose_data_is_unconfirmed_says_so(autojump_clock: MockClock) -> None:
+    async with _secondary_lost() as (world, files):
+        primary, *_ = world.regions.values()
+        assert not await _write(primary, files[b"far"], 3, b"NEW")
+        with pytest.raises(Unreachable, match=DATA_UNCONFIRMED):
+            await primary.levels.confirm(files[b"far"])
