@@ -70,6 +70,10 @@ class External(Deployment):
     def serving_nodes(self):
         return [self.admin]
 
+    @property
+    def spared(self):
+        return self.nodes[-1:]  # not the first owner
+
     def victim(self, planned):
         """Choose the owner in two rounds of three, and otherwise a standby."""
         owner, wants_owner = self.admin, planned.seed % 3 > 0

@@ -134,9 +134,11 @@ class Host:
     def start_gateway(self, *arguments):
         self.gateway_arguments = arguments or self.gateway_arguments
         program = self.installation / "bin/dwfs"
+        (log := self.directory / "gateway.log").touch()
+        offset = log.stat().st_size
         process = self.spawn("gateway", program, "gateway", "--data", self.data, *self.gateway_arguments)
-        owner = f"pid={process.pid},"  # the socket of a killed gateway can still be there
-        retry(lambda: require(process.poll() is not None or owner in self.run("ss", "-ltnp"), "no gateway"), 90, 1)
+        ready = b"serving S3"  # it listens earlier, while its start can still fail
+        retry(lambda: require(process.poll() is not None or ready in log.read_bytes()[offset:], "no gateway"), 90, 1)
         require(process.poll() is None, f"{self.name}: the gateway exited with {process.returncode}")
 
     def processes(self):
