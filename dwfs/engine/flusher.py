@@ -411,6 +411,7 @@ class Flusher:
         elif _is_fenced_error(error):
             self._fail(inflight, errno.EIO)
         elif DATA_UNCONFIRMED in str(error):  # a repetition would overwrite it, which stops all changes (ADR 31)
+            log.warning("a failover could lose %d bytes: %s", inflight.bytes, error)
             self._fail(inflight, errno.EIO, is_kept=True)
         elif _is_sealed_error(error):
             self._fail(inflight, errno.EPERM)

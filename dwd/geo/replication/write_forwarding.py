@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from dwd.geo.replication.frozen_realms import RETRY_REQUEST, when_open
 from dwd.geo.replication.remote_sessions import RemoteSessions
 from dwd.geo.replication.write_quorum import WriteQuorum
-from dwd.model.errors import BadRequest, Unreachable
+from dwd.model.errors import BadRequest, DwError, Unreachable
 from dwd.model.ids import LogIndex, SessionId
 from dwd.model.inode import Inode
 from dwd.model.region import RegionId
@@ -137,6 +137,7 @@ class WriteForwarder:
         is_declined = False
         with trio.move_on_after(_REPLY_TIMEOUT_S):
             while True:
+                is_declined = False
                 realm = may_change(self._metadata.state, operation)
                 if realm is None:
                     return RETRY_REQUEST  # this region accepts the change by now
@@ -170,6 +171,10 @@ class WriteForwarder:
                 may_have_run |= failure.may_have_run
                 await trio.sleep(_RETRY_S)
                 continue
+            except DwError as failure:
+                if may_have_run:  # a mount would repeat a refused change as a new one
+                    raise Unreachable(f"the change may have been applied before this error: {failure}") from failure
+                raise
             self._outages.pop(realm.primary, None)
             if not (may_have_run and isinstance(reply, ForwardedChangeReply) and reply.outcome == NOT_AT_PRIMARY):
                 return reply

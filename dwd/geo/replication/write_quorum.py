@@ -29,7 +29,7 @@ from dwd.statemachine.geo.realms import is_changed_here, is_locally_writable
 from dwd.statemachine.geo.votes import has_conceded
 from dwd.statemachine.geo.witness_quorum import names_bytes, restricts_later_commits
 from dwd.statemachine.schema import keys, region_rows
-from dwd.statemachine.schema.commands import Command, FileData
+from dwd.statemachine.schema.commands import Command, FileData, Operation, StoreData
 from dwd.statemachine.schema.outcomes import Done, Outcome, Refused
 from dwd.statemachine.schema.records import RealmRecord, RegionRecord
 from dwd.statemachine.schema.region_commands import Acked, DissolveRegionGroup, PutRegion
@@ -40,6 +40,7 @@ from dwd.system.runtime.delays import DELAYS
 WAIT_S_MAX: Final = 25.0  # shorter than a mount's reply timeout
 _REPLACED: Final = "another region has become the primary: the change made here may be lost"
 _NO_ROW: Final = LogIndex(0)
+_PASSABLE_WRITES_MAX: Final = 16_384
 _SCAN_ROWS_MAX: Final = 1000  # outbox rows scanned once, which takes some 10 ms
 
 
@@ -57,6 +58,8 @@ class WriteQuorum:
     _last_seen: LogIndex = attrs.field(default=LogIndex(0), init=False)  # last command seen by applied()
     _missed: LogIndex = attrs.field(default=LogIndex(0), init=False)  # commands up to here may be unseen
     _changed: dict[RealmId, LogIndex] = attrs.field(factory=dict, init=False)  # last change seen per realm
+    _passable_writes: dict[InodeNumber, LogIndex] = attrs.field(factory=dict, init=False)  # the last of each file
+    _forgotten_write: LogIndex = attrs.field(default=LogIndex(0), init=False)  # the last that is no longer listed
     _leases: dict[RealmId, PrimaryLease] = attrs.field(factory=dict, init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -71,6 +74,17 @@ class WriteQuorum:
             self._wake_waiters()
         elif names_bytes(operation) and self._is_blocking_write():
             self._last_blocking_write = self.state.index
+        elif self.state.volume.region and names_bytes(operation) and self._row_with_bytes(self.state.index):
+            self._record_passable_write(operation, self.state.index)
+
+    def _record_passable_write(self, operation: Operation, index: LogIndex) -> None:
+        """Remember a write that later changes to its files do not wait for, but that their fsync must."""
+        writes = self._passable_writes
+        for file in operation.files if isinstance(operation, StoreData) and names_bytes(operation) else ():
+            if file.ranges:
+                writes[file.number] = max(index, writes.pop(file.number, index))
+        while len(writes) > _PASSABLE_WRITES_MAX:
+            self._forgotten_write = max(self._forgotten_write, writes.pop(next(iter(writes))))
 
     def _is_blocking_write(self) -> bool:
         """Return whether later commands cannot be acknowledged until the current command's data is replicated."""
@@ -172,7 +186,10 @@ class WriteQuorum:
         if realm.diverged_after is not None and inode.changed > realm.diverged_after:
             raise Unreachable(_REPLACED)
         if is_changed_here(self.state, realm) and (index := outbox.last(self.state, inode.changed)):
-            await self._wait_for_quorum((realm,), index, self._row_with_bytes(inode.changed))
+            if index > self._last_seen:
+                self._scan_unseen_rows()
+            written = _NO_ROW if inode.is_directory else self._passable_writes.get(number, self._forgotten_write)
+            await self._wait_for_quorum((realm,), index, max(min(index, written), self._row_with_bytes(inode.changed)))
 
     def _row_with_bytes(self, index: LogIndex) -> LogIndex:
         row = outbox.find(self.state, index)
@@ -231,8 +248,9 @@ class WriteQuorum:
             if row is None:
                 return
             end = row[0]
-            if restricts_later_commits(OUTBOX.decode(row[1])):
+            if restricts_later_commits(record := OUTBOX.decode(row[1])):
                 break
+            self._record_passable_write(record.operation, LogIndex(keys.number_of(end)))
         self._last_blocking_write = LogIndex(keys.number_of(end))
 
     def _slowest_region(self) -> str:

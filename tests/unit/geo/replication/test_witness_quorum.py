@@ -327,3 +327,17 @@ async def test_a_write_whose_data_is_unconfirmed_says_so(autojump_clock: MockClo
         assert not await _write(primary, files[b"far"], 3, b"NEW")
         with pytest.raises(Unreachable, match=DATA_UNCONFIRMED):
             await primary.levels.confirm(files[b"far"])
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+async def test_a_later_small_change_does_not_let_fsync_confirm_a_large_write(restarts, autojump_clock):
+    async with _secondary_lost(fails_over=False) as (world, files):
+        primary, number = next(iter(world.regions.values())), files[b"far"]
+        await primary.levels.confirm(number)
+        assert not await _write(primary, number, 3, b"NEW")
+        assert await primary.change(StoreData(None, (FileData(number, (), ((6, b"!"),)),)))
+        if restarts:
+            primary.levels = WriteQuorum(primary.site.state, TrioClock())
+        await primary.levels.confirm(ROOT)
+        with pytest.raises(Unreachable, match="store file data"):
+            await primary.levels.confirm(number)

@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from dwd.geo.replication.write_forwarding import WriteForwarder
-from dwd.model.errors import Unreachable
+from dwd.model.errors import Overloaded, Unreachable
 from dwd.model.ids import ROOT, InodeNumber, RequestNumber, SessionId
 from dwd.model.region import ROOT_REALM, RegionId
 from dwd.ports import RegionCalls
@@ -78,6 +78,7 @@ async def test_a_full_resync_does_not_copy_changes_to_an_unlinked_file(
         ("reconnection", True, Done()),
         ("failover", False, Refused(errno.EAGAIN)),
         ("failover", True, "may have been applied"),
+        ("overload", True, "may have been applied"),
         ("none", False, "connection lost"),
     ],
 )
@@ -94,6 +95,8 @@ async def test_a_change_waits_through_an_outage_but_never_runs_twice(ending, was
                 return ForwardedChangeReply(Done(), 0), b""
             if autojump_clock.current_time() > 10 and ending == "failover":
                 two.do(replace(shown(realm), primary=two.region, epoch=2))
+            if autojump_clock.current_time() > 10 and ending == "overload":
+                raise Overloaded("too many requests")
             failure = Unreachable("connection lost")
             failure.may_have_run = was_sent
             raise failure
