@@ -1,5 +1,6 @@
 """The daemons that an owner expects as standbys, and what they have last reported."""
 
+from collections import deque
 from collections.abc import Iterable, Iterator
 from typing import Final
 
@@ -10,6 +11,7 @@ from dwd.wire.remote_mount import StandbyStatus
 
 _SILENT_S: Final = 10.0
 _FORGOTTEN_S: Final = 86400.0
+_STOPPED_MAX: Final = 256
 _NAMES_BYTES_MAX: Final = 15_000  # further standbys are not watched; the escaped names must fit in a document
 
 
@@ -18,6 +20,7 @@ class StandbyRoster:
 
     def __init__(self, names: Iterable[str], former_owner: str, now: float) -> None:
         self._reports = {name: (now - _SILENT_S if name == former_owner else now, "") for name in names}
+        self._stopped: deque[str] = deque(maxlen=_STOPPED_MAX)  # these replace nobody when they return
 
     @property
     def names(self) -> tuple[str, ...]:
@@ -29,9 +32,10 @@ class StandbyRoster:
         name = shown_text(status.name)
         if status.is_stopping:
             self._reports.pop(name, None)
+            self._stopped.append(name)
             return
         if name not in self._reports:
-            if silent := self._silent(now, _SILENT_S):
+            if name not in self._stopped and (silent := self._silent(now, _SILENT_S)):
                 del self._reports[silent[0]]
             if len('","'.join([name, *self._reports]).encode()) > _NAMES_BYTES_MAX:
                 return

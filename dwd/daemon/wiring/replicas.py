@@ -70,13 +70,14 @@ def connect(context: FeatureContext) -> Feature:
 def _report(consensus: Consensus, files: MountServices, admin: AdminServices) -> ReplicaReport:
     state, members = files.metadata.state, consensus.members
     table, is_serving = state.partitions, files.mounts.loaded.is_set()
+    is_replaceable = consensus.is_stalled and len(members.voters) > 1  # an only replica still serves reads
     arriving = (
         table.by_id[partition] for partition in table.hidden if table.by_id[partition].residency is not Residency.FROZEN
     )
     return ReplicaReport(
         node=consensus.node_id,
         pid=os.getpid(),
-        is_serving=is_serving and consensus.node_id in members.members and not consensus.is_stalled,
+        is_serving=is_serving and consensus.node_id in members.members and not is_replaceable,
         leader=NodeId(0) if consensus.leader == consensus.node_id and not consensus.leads else consensus.leader,
         voters=members.voters if consensus.members_settled else (),
         learners=members.learners,

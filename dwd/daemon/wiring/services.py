@@ -369,7 +369,7 @@ def _file_services(resources: NodeResources, state: State) -> _FileServices:
     audit = AuditTrail(metadata, SystemClock())
     quorum_space = QuorumSpace(consensus, state, space, resources.peering.others.metadata_free)
     space.may_rely_on_peers = quorum_space.is_expected
-    log_space = LogSpace(resources.data_dir.reserve, consensus, metadata, space, quorum_space, mounts.is_remote)
+    log_space = LogSpace(resources.data_dir.reserve, consensus, metadata, space, quorum_space, mounts.can_move)
     metadata.may_stall = lambda: resources.data_dir.reserve.is_short
     return _FileServices(
         metadata,

@@ -605,6 +605,7 @@ class MountConnection:
         self._mount, welcome = await mounts.hello(self, hello, is_remote=origin.is_remote, scope=origin.scope)
         if self._guard is not None:  # a problem may name a path
             welcome = replace(welcome, scope=origin.scope, problems=(), orphans=self._orphans_in_scope(welcome.orphans))
+        self._mount.can_move = origin.is_remote or self._principal is not None
         self._mount.pid, self._mount.host = 0 if origin.is_remote else origin.pid, origin.host
         welcome = self._with_audit_policy(welcome, hello.version)
         table = self._services.metadata.state.partitions

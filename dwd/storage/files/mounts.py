@@ -110,7 +110,7 @@ class Mount:
     peer: MountPeer | None = None
     pid: int = 0
     host: str = ""  # of the standby that relays it
-    is_remote: bool = False
+    can_move: bool = False  # it is client-only or relayed
     exclusive: bool = False
     takes_grants: bool = False
     takes_logged: bool = False
@@ -259,9 +259,9 @@ class Mounts:
         is_ours = self._role.is_alone() and not (self._is_shared or self._metadata.state.volume.region)
         return is_ours and mount.takes_cacheable and not mount.exclusive and self._metadata.state.partitions.is_root
 
-    def is_remote(self, session: SessionId) -> bool:
-        """Return whether a mount of this node runs on another host."""
-        return session in self._mounts and self._mounts[session].is_remote
+    def can_move(self, session: SessionId) -> bool:
+        """Return whether a mount uses another replica once this one stalls."""
+        return session in self._mounts and self._mounts[session].can_move
 
     def has_hung_up(self, session: SessionId) -> bool:
         """Return whether a mount was connected to this process and has disconnected."""
@@ -315,7 +315,6 @@ class Mounts:
                 self._may_be_exclusive and not (others_connected or is_remote) and self._is_unblocked(mount)
             )
             mount.awaited_until = min(mount.awaited_until, trio.current_time() + _RESENT_S)
-            mount.is_remote = is_remote
             mount.takes_grants, mount.takes_logged = hello.takes_grants and not is_remote, hello.takes_logged
             mount.takes_cacheable, mount.version = hello.takes_cacheable and not is_remote, hello.version
             self.recalling.wake()

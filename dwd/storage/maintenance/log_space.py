@@ -58,7 +58,7 @@ class LogSpace:
     _metadata: Metadata
     _space: SpaceTracker
     _quorum: QuorumSpace
-    _is_remote: Callable[[SessionId], bool]
+    _can_move: Callable[[SessionId], bool]
 
     async def run(self) -> None:
         """Keep the reserve full until canceled."""
@@ -80,10 +80,6 @@ class LogSpace:
             and not (self._can_move(session) and self._quorum.is_expected())
         ):
             raise NoSpace(f"the data directory's device is full; {_REMEDY}")
-
-    def _can_move(self, session: SessionId) -> bool:
-        """Return whether a mount may be on another host, and so uses another replica once this one stalls."""
-        return self._is_remote(session) or not self._metadata.state.partitions.is_root
 
     def symptoms(self) -> Iterator[Symptom]:
         """Yield a symptom while the log or the state store lacks space."""
