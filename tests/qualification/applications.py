@@ -41,6 +41,10 @@ class Rsync(Program):
     interval_s = 6.0
 
     def step(self, number):
+        if self.follows_success(number):  # rsync would copy a lost file again
+            violations = list(self.verify(self.directory))
+            sync_directory(self.directory)  # fails if the files seemed missing because the mount has ended
+            self.report(violations)
         random = Random(number)
         for index in random.sample(range(100), 8):
             path = self.scratch / f"d{index % 7}" / f"f{index}"
@@ -51,7 +55,8 @@ class Rsync(Program):
                     path.symlink_to(f"f{number}")
                 case 1 | 2 | 3 | 4:
                     path.write_bytes(content(f"{number}/{index}"))
-        run("rsync", "-a", "--delete", f"{self.scratch}/", self.directory)
+        run("rsync", "-a", "--delete", "--fsync", f"{self.scratch}/", self.directory)
+        sync_directory(self.directory)
 
     def verify(self, directory):
         if changes := run("rsync", "-anci", "--omit-dir-times", "--delete", f"{self.scratch}/", directory):
@@ -223,6 +228,7 @@ class Postgresql(Program):
 class Rclone(Program):
     """Mirrors a local directory through the S3 gateway of its host."""
 
+    client = "gateway"
     interval_s = 6.0
     is_verified_while_running = True
 
@@ -235,7 +241,12 @@ class Rclone(Program):
         options += ["--s3-endpoint=https://127.0.0.1:7481", "--s3-upload-cutoff=5M", "--s3-no-check-bucket"]
         options += ["--s3-access-key-id", user["access_key"], "--s3-secret-access-key", user["secret_key"]]
         options += ["--size-only", "--retries=1", "--low-level-retries=3"]
-        run(f"{sys.prefix}/servers/bin/rclone", *options, "sync", self.scratch, f":s3:{WORK}/{self.name}")
+        options += ["--combined=-", self.scratch, f":s3:{WORK}/{self.name}"]
+        changes = run(f"{sys.prefix}/servers/bin/rclone", "sync", *options).decode()
+        uploaded = set(map(int, re.findall(r"^[+*] (\d+)$", changes, re.MULTILINE)))
+        assert number in uploaded, changes
+        if again := uploaded.intersection(self.record.acknowledged()):
+            self.report([("lost", f"objects {sorted(again)} had to be uploaded again")])
 
     def verify(self, directory):
         for step in self.record.acknowledged()[-_OBJECTS_KEPT:]:

@@ -23,7 +23,7 @@ def unexplained_errors(deployment, programs):
     faults = faults_of(deployment.root)
     for program in programs:
         for event in program.record.events("failed"):
-            if not is_disrupted(faults, program.host, event["start"], event["time"]):
+            if not is_disrupted(faults, program.host, event["start"], event["time"], program.client):
                 duration = f"at {_clock(event['time'])}, after {event['time'] - event['start']:.1f} s"
                 yield f"{program.name} failed {duration}: {event['error']}"
 
@@ -33,12 +33,15 @@ def missing_alerts(deployment):
     periods = {}
     for alert in deployment.alerts.events("alert"):
         end = alert["ended"] or (None if alert["status"] == "firing" else alert["started"])
-        key = (alert["rule"], alert["volume"], alert["id"], datetime.fromisoformat(alert["started"]).timestamp())
+        key = (alert["rule"], alert["volume"], alert["summary"], datetime.fromisoformat(alert["started"]).timestamp())
         periods[key] = datetime.fromisoformat(end).timestamp() if end else alert["time"]
     for fault in faults_of(deployment.root):
         if fault["alerts"] and not any(
-            rule in fault["alerts"] and start <= fault["ended"] + _ALERT_DELAY_S and fault["time"] <= end
-            for (rule, _, _, start), end in periods.items()
+            rule in fault["alerts"]
+            and start <= fault["ended"] + _ALERT_DELAY_S
+            and fault["time"] <= end
+            and any(subject in summary for subject in fault.get("subjects", [""]))
+            for (rule, _, summary, start), end in periods.items()
         ):
             yield f"{fault['kind']} of {fault['hosts']} at {_clock(fault['time'])} raised none of {fault['alerts']}"
 
@@ -54,6 +57,14 @@ def logs(deployment):
     yield from Path("/run/dwfs").rglob("*.log*")  # of client-only mounts
     for host in deployment.hosts.values():
         yield from (*host.directory.glob("*.log*"), *host.data.glob("*.log*"))
+
+
+def missed_jobs(deployment, seconds):
+    """A job must have succeeded if the faults lasted for three of its intervals."""
+    for admin in deployment.admins:
+        for job in admin.dwd("schedule ls", check=False)["jobs"]:
+            if seconds > 3 * job["every"] and not job["last_success"]:
+                yield f"a scheduled job of {admin.name} has never succeeded: {job}"
 
 
 def require_equal_regions(deployment):
@@ -84,6 +95,7 @@ def require_clean_fsck(deployment):
 
 
 def remove_everything(deployment):
+    require(any(any(path.iterdir()) for path in deployment.data_directories()), "no directory holds file data")
     mountpoint = deployment.mounts[0].mountpoint
     deployment.mounts[0].run("rm", "-rf", *(mountpoint / WORK).iterdir())
     for admin in deployment.admins:

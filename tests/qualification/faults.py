@@ -40,16 +40,20 @@ class Scene:
     random: Random | None = None
 
     @contextmanager
-    def outage(self, hosts, disrupted=(), alerts=(), scope=None):
+    def outage(self, hosts, disrupted=(), alerts=(), scope=None, **details):
         """Record the fault. Only the `disrupted` hosts may see errors, and one of the `alerts` must fire."""
         record, number = Record(self.deployment.root / "faults.jsonl"), next(_IDS)
         names = {"hosts": [host.name for host in hosts], "disrupts": [host.name for host in disrupted]}
-        record.add("begun", id=number, kind=self.kind, alerts=alerts, scope=scope, **names)
+        record.add("begun", id=number, kind=self.kind, alerts=alerts, scope=scope, **names, **details)
         yield
         record.add("ended", id=number)
 
+    def node_details(self):
+        """Return the texts by which an alert can name the node."""
+        return {"subjects": [f"({self.node.node_name})", str(self.node.data)]}
+
     def node_outage(self):
-        return self.outage([self.node], [self.node], _NODE_ALERTS, "node")
+        return self.outage([self.node], [self.node], _NODE_ALERTS, "node", **self.node_details())
 
     def clients(self, hosts):
         """Choose one of some hosts, or none if each is spared or already has this round's outage."""
@@ -101,8 +105,9 @@ def restart_daemon(scene):
 
 @fault(kills=True)
 def kill_groups(scene):
-    with scene.outage([scene.node]):
-        scene.node.kill("group")
+    if scene.node.pids("group"):  # otherwise the fault is not counted
+        with scene.outage([scene.node]):
+            scene.node.kill("group")
 
 
 @fault(kills=True)
@@ -195,8 +200,11 @@ def flip_bits(directory, random):
 
 @fault()
 def corrupt_shards(scene):
+    bricks = [brick for brick in scene.node.bricks() if any(brick.glob("shards/*/*"))]
+    if not bricks:  # a new node may have no shards yet, and the fault is then not counted
+        return
     with scene.outage([scene.node]):
-        flip_bits(scene.random.choice(scene.node.bricks()) / "shards", scene.random)
+        flip_bits(scene.random.choice(bricks) / "shards", scene.random)
         time.sleep(OUTAGE_S + 10)
         retry(lambda: scene.node.dwd("scrub start", "--wait"), 600)  # fails until a scrub finds no damage
 
@@ -204,7 +212,7 @@ def corrupt_shards(scene):
 @fault()
 def kill_mount(scene):
     for host in scene.clients(scene.deployment.mounts):
-        with scene.outage([host], [host]):
+        with scene.outage([host], [host], client="mount"):
             host.kill("mount")
             time.sleep(scene.random.uniform(0, 10))
             retry(host.mount)
@@ -213,7 +221,7 @@ def kill_mount(scene):
 @fault()
 def pause_mount(scene):
     for host in scene.clients(scene.deployment.mounts):
-        with scene.outage([host], [host]):
+        with scene.outage([host], [host], client="mount"):
             _pause(host.pids("mount"), scene.random.uniform(3, OUTAGE_S))
 
 
@@ -228,7 +236,7 @@ def isolate_client(scene):
 @fault()
 def kill_gateway(scene):
     for host in scene.clients(scene.deployment.gateways):
-        with scene.outage([host], [host]):
+        with scene.outage([host], [host], client="gateway"):
             host.kill("gateway")
             retry(host.start_gateway)
 

@@ -23,6 +23,7 @@ class Program(ABC):
     host: str
 
     interval_s = 1.0
+    client = "mount"  # the process through which it reaches the volume
     is_shared = False  # its instances on all hosts use one directory
     is_verified_while_running = False
     errors = (OSError, subprocess.SubprocessError)
@@ -69,6 +70,14 @@ class Program(ABC):
     @abstractmethod
     def verify(self, directory):
         """Compare a view of the program's directory with its record, and yield (check, message) for each violation."""
+
+    def report(self, violations):
+        """Record what a step has found in data that it is about to replace."""
+        for check, message in violations:
+            self.record.add("violation", check=check, message=message)
+
+    def follows_success(self, number):
+        return self.record.acknowledged()[-1:] == [number - 1]
 
     def exactly_once(self, steps, acknowledged):
         """Yield the violations in the list of steps that have taken effect."""

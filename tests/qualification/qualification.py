@@ -73,6 +73,9 @@ class Qualification:
             self._seconds = time.monotonic() - start
 
     def _check_records(self, load):
+        for program in load.programs:
+            events = program.record.events("violation")
+            self._add((event["check"], f"{program.name}: {event['message']}") for event in events)
         self._add(("errors", text) for text in checks.unexplained_errors(self._deployment, load.programs))
         self._add(("logs", text) for text in checks.tracebacks(self._deployment))
 
@@ -84,6 +87,7 @@ class Qualification:
         self._add(load.verify(host))
         host.run("rm", "-rf", host.mountpoint / "lost+found.dwfs")  # nothing that was verified depends on it
         with self._check("features"):
+            self._add(("features", text) for text in checks.missed_jobs(deployment, self._seconds))
             self._add(deployment.check_features())
         self._eventually("regions", checks.require_equal_regions)
         with self._check("backup"):

@@ -40,8 +40,9 @@ def faults_of(root):
     return [event | {"ended": ends.get(event["id"], math.inf)} for event in record.events("begun")]
 
 
-def is_disrupted(faults, host, start, end):
-    """Return whether a fault that may fail the calls of a host overlaps a period."""
+def is_disrupted(faults, host, start, end, client="mount"):
+    """Return whether a fault that may fail the calls to a host's mount or gateway overlaps a period."""
+    faults = [fault for fault in faults if fault.get("client") in (None, client)]
     return any(
         host in fault["disrupts"] and fault["time"] <= end and start <= fault["ended"] + _RECOVERY_S for fault in faults
     )

@@ -18,7 +18,7 @@ def _region_outage(scene, region):
     deployment = scene.deployment
     hosts = [host for host in deployment.hosts.values() if host.region == region]
     disrupted = [] if region == "witness" else deployment.mounts
-    return hosts, scene.outage(hosts, disrupted, ["DWFS_REGION_AWAY"], scope="region")
+    return hosts, scene.outage(hosts, disrupted, ["DWFS_REGION_AWAY"], scope="region", subjects=[f"region {region}"])
 
 
 def _require_primary(node, region):

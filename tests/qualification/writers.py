@@ -7,15 +7,10 @@ from dwd.system.host.durable_files import sync_directory
 from tests.qualification.program import Program, checksum, content, difference, read_or_none, write
 from tests.qualification.records import Record, faults_of, is_disrupted
 
-_FILES_KEPT = 120  # more than one round of faults produces, so each file is verified before it is removed
+_FILES_KEPT = 120
 _WRITE_BACK_S = 35  # a closed file stays in its mount for this long if the volume is unavailable
+_MOUNT_KILLS = {"kill_mount", "crash_host", "lose_node", "crash_primary_region"}
 _BLOCKS, _BLOCK_BYTES = 16, 4096
-
-
-def _remove_old_files(directory, number):
-    for name in os.listdir(directory):
-        if int(name) <= number - _FILES_KEPT:
-            (directory / name).unlink()
 
 
 class Writer(Program):
@@ -26,7 +21,7 @@ class Writer(Program):
 
     def step(self, number):
         write(self.directory / str(number), content(f"{self.name}/{number}"))
-        _remove_old_files(self.directory, number)
+        self._remove_old_files(number)
         sync_directory(self.directory)
 
     def verify(self, directory):
@@ -34,7 +29,21 @@ class Writer(Program):
         removed = {step for step in acknowledged if step <= acknowledged[-1] - _FILES_KEPT}
         if returned := removed & set(map(int, os.listdir(directory))):
             yield "lost", f"removed files have returned: {sorted(returned)[:10]}"
-        for step, actual, expected in self._differing(directory, set(acknowledged) - removed):
+        yield from self._verify_files(directory, set(acknowledged) - removed)
+
+    def _remove_old_files(self, number):
+        """Also verify the file that the next step removes."""
+        violations = list(
+            self._verify_files(self.directory, {number + 1 - _FILES_KEPT} & {*self.record.acknowledged()})
+        )
+        names = os.listdir(self.directory)  # fails if the file seemed missing because the mount has ended
+        self.report(violations)
+        for name in names:
+            if int(name) <= number - _FILES_KEPT:
+                (self.directory / name).unlink()
+
+    def _verify_files(self, directory, steps):
+        for step, actual, expected in self._differing(directory, steps):
             yield "lost", f"file {step} {difference(actual, expected)}"
 
     def _differing(self, directory, steps):
@@ -45,19 +54,25 @@ class Writer(Program):
 
 
 class Closer(Writer):
-    """Closes files without syncing them. Each must be whole, or absent if its mount failed."""
+    """Closes files without syncing them. Each must be whole, kept for the operator, or lost with its mount."""
 
     def step(self, number):
         write(self.directory / str(number), content(f"{self.name}/{number}"), sync=False)
-        _remove_old_files(self.directory, number)
+        self._remove_old_files(number)
 
     def verify(self, directory):
-        times = {event["step"]: event["time"] for event in self.record.events("acknowledged")[-_FILES_KEPT:]}
-        for step, actual, expected in self._differing(directory, times):
+        return self._verify_files(directory, self.record.acknowledged()[-_FILES_KEPT:])
+
+    def _verify_files(self, directory, steps):
+        for step, actual, expected in self._differing(directory, steps):
+            closed = next(event["time"] for event in self.record.events("acknowledged") if event["step"] == step)
+            faults = [fault for fault in faults_of(self.root) if fault["kind"] in _MOUNT_KILLS]
             if actual is not None:
                 yield "short", f"closed file {step} {difference(actual, expected)}"
-            elif not is_disrupted(faults_of(self.root), self.host, times[step], times[step] + _WRITE_BACK_S):
-                yield "lost", f"closed file {step} is missing, although its mount did not fail"
+            elif not is_disrupted(faults, self.host, closed, closed + _WRITE_BACK_S):
+                kept = directory.parents[1].glob("lost+found.dwfs/*/*")
+                if not any(path.read_bytes() == expected for path in kept):
+                    yield "lost", f"closed file {step} is missing, although its mount was not killed"
 
 
 class Appender(Program):
@@ -85,6 +100,8 @@ class Appender(Program):
 class Probe(Program):
     """Overwrites and syncs one block at a time. The duration of its steps shows when its mount pauses."""
 
+    _recent = ()  # the last steps that succeeded
+
     def interval_at(self, rate):
         return 0.7  # the resolution of the measurement
 
@@ -93,11 +110,17 @@ class Probe(Program):
         write(self.directory / "blocks", bytes(_BLOCKS * _BLOCK_BYTES))
 
     def step(self, number):
+        if number % (_BLOCKS // 2) == 0:
+            self.report(self._verify_blocks(self.directory, self._recent))
         write(self.directory / "blocks", _block(number), "r+b", number % _BLOCKS * _BLOCK_BYTES)
+        self._recent = (*self._recent[-_BLOCKS:], number)
 
     def verify(self, directory):
+        return self._verify_blocks(directory, self.record.acknowledged())
+
+    def _verify_blocks(self, directory, steps):
         data = (directory / "blocks").read_bytes()
-        for index, step in {step % _BLOCKS: step for step in self.record.acknowledged()}.items():
+        for index, step in {step % _BLOCKS: step for step in steps}.items():
             block = data[index * _BLOCK_BYTES :][:_BLOCK_BYTES]
             stored = int.from_bytes(block[:8])
             if stored < step or block != _block(stored):
