@@ -57,6 +57,7 @@ def connect(context: FeatureContext) -> Feature:
             purger.wake()
         elif type(command.operation) in {ActivatePartition, CancelExport}:  # writes were refused during the pause
             context.segments.request_sweep()
+            context.admin.healer.relist()  # no group has healed it meanwhile
         elif type(command.operation) in _BARRIER_COMMANDS:
             expiry.changed.set()
 

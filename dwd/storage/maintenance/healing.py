@@ -83,6 +83,8 @@ class Healer:
         self._resynced = 0
         self._rounds = 0
         self._woken = False
+        self._idle = trio.CancelScope()  # of the wait between rounds
+        self._must_relist = False
         self._bricks_changed: trio.Event | None = None  # set once the bricks have changed since the last round
         self.repairer = ReadRepairer(metadata, segments, migration)
         self.damaged = self.repairer.damaged  # for Segments.on_damage
@@ -113,8 +115,8 @@ class Healer:
         """Wait until bricks change, a write loses shards, a grace period ends or the interval elapses."""
         seconds = _RETRY_S if self._tally.is_unfinished else _PERIOD_S
         end = trio.current_time() + min(seconds, max(0.0, self._diagnoser.next_grace_s()))
-        while trio.current_time() < end and not self._needs_round(failures):
-            with trio.move_on_after(min(_POLL_S, end - trio.current_time())):
+        while trio.current_time() < end and not (self._must_relist or self._needs_round(failures)):
+            with trio.move_on_after(min(_POLL_S, end - trio.current_time())) as self._idle:
                 await changed.wait()
                 return
 
@@ -122,13 +124,21 @@ class Healer:
         """Request a new round soon, after an admin change."""
         self._woken = True
 
+    def relist(self) -> None:
+        """Compare all bricks with the records soon, because segments have arrived whose shards may be missing."""
+        self._must_relist = True
+        self._idle.cancel()
+
     async def heal(self) -> None:
         """Run one healing round. It ends early if the bricks change, because priorities may then differ."""
         changed = self._bricks.changed
         self._active, self._woken = True, False
         try:
-            await self._take_censuses()
+            if self._must_relist:
+                self._bricks_changed = None
+            unlisted = await self._take_censuses()
             self._tally = tally = await self._count()
+            tally.has_unlisted_brick, tally.problem = bool(unlisted), unlisted
             self._bricks_changed = changed  # only now do the counts reflect the current bricks
             self._rounds += 1
             for urgency in sorted(tally.by_urgency):
@@ -139,13 +149,17 @@ class Healer:
             self._active = False
             self._throttle.least_bytes_per_s = 0.0
 
-    async def _take_censuses(self) -> None:
+    async def _take_censuses(self) -> str:
         """Inventory the new and returned bricks, which need only their difference from the records rebuilt.
 
         Other bricks are listed periodically, because files can vanish, or a disk be swapped for an older copy, while
-        the superblock stays valid.
+        the superblock stays valid. Return why a disk could not be listed, or "".
         """
         self._retry_unreadable_on_new_brick()
+        if self._must_relist:
+            self._must_relist = False
+            self._censused = {number: (known, float("-inf")) for number, (known, _) in self._censused.items()}
+        problem = ""
         for number, brick in list(self._segments.bricks.items()):
             if number not in self._segments.bricks:
                 continue  # it went offline while others were being listed
@@ -154,21 +168,25 @@ class Healer:
             period_s = BUCKET_LISTING_S if is_bucket(number) else _CENSUS_S
             if known == appearances and trio.current_time() - taken < period_s:
                 continue
-            census = ShardInventory(min((*self._segments.in_flight, self._metadata.state.segments_end())))
+            # Ids are ordered by partition and node, not by time, so a write in progress cannot serve as the limit.
+            census = ShardInventory(self._metadata.state.segments_end())
             try:
                 await census.take(brick)
-            except BrickFault:
-                continue  # its condition will change and trigger another round
+            except BrickFault as fault:
+                if not is_bucket(number):  # whose outage has its own finding
+                    problem = str(fault)
+                continue
             self._resynced += len(census) if known not in {None, appearances} else 0
             self._diagnoser.censuses[number] = census
             self._censused[number] = appearances, trio.current_time()
+        return problem
 
     def _retry_unreadable_on_new_brick(self) -> None:
         """Retry unreadable segments when a brick comes online. Relist all bricks to find their other defects."""
         latest = max(map(self._bricks.appearances, self._segments.bricks), default=0)
         if latest > self._latest_appearance and self._unreadable:
             self._unreadable.clear()
-            self._censused = {number: (known, float("-inf")) for number, (known, _) in self._censused.items()}
+            self._must_relist = True
         self._latest_appearance = max(latest, self._latest_appearance)
 
     def _chunks(self) -> Iterator[list[Segment]]:
@@ -381,11 +399,11 @@ class Healer:
         """Return the current healing status."""
         tally, done = self._tally, self._migration.status()
         repairing = self.repairer.status()
-        is_outdated = self._rounds == 0 or self._bricks_changed is None or self._bricks_changed.is_set()
+        is_outdated = self._must_relist or self._bricks_changed is None or self._bricks_changed.is_set()
         has_work = tally.bytes_left and not 0 < tally.degraded + tally.leaving <= tally.blocked
         is_healing = bool((self._active and (has_work or tally.concentrated)) or repairing.waiting or is_outdated)
         unfinished = bool(tally.degraded or tally.no_brick or tally.leaving or tally.concentrated or repairing.stuck)
-        idle: Literal["waiting", "whole"] = "waiting" if unfinished else "whole"
+        idle: Literal["waiting", "whole"] = "waiting" if unfinished or tally.has_unlisted_brick else "whole"
         return HealingStatus(
             state="healing" if is_healing else idle,
             surveyed=self._rounds > 0,

@@ -72,6 +72,7 @@ class HealingCounters:
     margin: int | None = None
     failed: int = 0
     absent: int = 0  # missing shards known only from inventories, which must be kept for another round
+    has_unlisted_brick: bool = False  # it may lack shards
     problem: str = ""
     bytes_left: int = 0
     bytes_to_move: int = 0  # read and written
@@ -120,7 +121,7 @@ class HealingCounters:
     @property
     def is_unfinished(self) -> bool:
         """Whether another round should follow soon."""
-        is_waiting = self.no_brick or self.failed or self.degraded or self.concentrated
+        is_waiting = self.no_brick or self.failed or self.degraded or self.concentrated or self.has_unlisted_brick
         return bool(is_waiting or self.at_fallback > self.too_few_bricks)
 
     def bytes_per_s(self, now: float) -> float:

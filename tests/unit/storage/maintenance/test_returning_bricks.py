@@ -1,11 +1,12 @@
 """Unreadable data becomes readable and repairable again once its bricks return."""
 
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 import trio
 
-from dwd.model.errors import SegmentLost
+from dwd.model.errors import BrickFault, SegmentLost
 from dwd.model.ids import BrickId
 from dwd.model.topology import BrickAdminState
 from tests.unit.fixtures.storage_node import LENGTH, StorageNode
@@ -75,5 +76,39 @@ async def test_missing_shards_that_cannot_be_rebuilt_stay_tracked(tmp_path: Path
         assert (storage.healer.status().state, storage.healer.status().no_brick) == ("waiting", 2)
     assert [len(storage.healer.bad_shards()(segment)) for segment in storage.state.segments(b"S")] == [1, 1]
     storage.stand(2, BrickAdminState.ACTIVE)
+    await storage.healer.heal()
+    await storage.check_intact()
+
+
+async def _with_emptied_brick(tmp_path: Path, *, is_listed_before: bool = False) -> StorageNode:
+    storage = StorageNode(tmp_path)
+    await storage.fill(2)
+    if is_listed_before:
+        await storage.healer.heal()
+    for path in storage.path(2).rglob("shards/*/*"):
+        path.unlink()
+    return storage
+
+
+async def test_a_write_in_progress_with_a_low_id_hides_no_missing_shard(tmp_path: Path) -> None:
+    storage = await _with_emptied_brick(tmp_path)
+    storage.segments.in_flight.add(1)
+    await storage.healer.heal()
+    assert storage.healer.status().shards_rebuilt == 2
+
+
+async def test_the_volume_is_not_whole_until_each_brick_has_been_listed(tmp_path: Path) -> None:
+    storage = await _with_emptied_brick(tmp_path)
+    with patch("dwd.storage.bricks.inventory._next_batch", side_effect=BrickFault("timed out")):
+        await storage.healer.heal()
+    assert (storage.healer.status().state, storage.healer.status().problem) == ("waiting", "timed out")
+    await storage.healer.heal()
+    await storage.check_intact()
+
+
+async def test_the_bricks_are_listed_again_for_a_partition_that_arrives(tmp_path: Path) -> None:
+    storage = await _with_emptied_brick(tmp_path, is_listed_before=True)
+    storage.healer.relist()
+    assert storage.healer.status().state == "healing"
     await storage.healer.heal()
     await storage.check_intact()
