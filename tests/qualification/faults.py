@@ -146,7 +146,7 @@ def isolate_node(scene):
 
 
 @fault()
-def partition_one_way(scene):
+def partition_one_direction(scene):
     outgoing = scene.random.random() < 0.5
     with (
         scene.node_outage(),
@@ -255,6 +255,6 @@ def rotate_ca(scene):
         retry(lambda: require(not admin.dwd("ca status")["under_way"], "the CA rotation has not ended"))
 
 
-NODE = (kill_daemon, crash_host, lose_node, pause_node, isolate_node, partition_one_way, fill_disk)
+NODE = (kill_daemon, crash_host, lose_node, pause_node, isolate_node, partition_one_direction, fill_disk)
 STORAGE = (lose_brick, corrupt_shards)
 CLIENT = (kill_mount, pause_mount, isolate_client, kill_gateway)

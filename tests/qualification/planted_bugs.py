@@ -11,7 +11,7 @@ class Bug:
     old: str
     new: str
 
-    def plant(self, packages):
+    def apply(self, packages):
         path = packages / self.module
         path.write_text(path.read_text().replace(self.old, self.new))
 

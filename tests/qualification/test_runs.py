@@ -33,7 +33,7 @@ def qualify(directory, *arguments, bugs=()):
     options = ("--json", "--minutes=0.01", "--seed=1", "--rate=0.5", "--directory", directory)
     try:
         for bug in bugs:
-            bug.plant(packages)
+            bug.apply(packages)
         argv = [sys.executable, "-m", "tests.qualification.cli", *arguments, *options, "--installations", directory]
         process = subprocess.run(argv, cwd=ROOT, stdout=subprocess.PIPE, check=False)
     finally:

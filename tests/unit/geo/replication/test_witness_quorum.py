@@ -321,7 +321,7 @@ async def test_fsync_fails_while_a_failover_could_undo_a_visible_change(autojump
             await primary.levels.confirm(ROOT)
 
 
-async def test_a_write_whose_data_is_unconfirmed_says_so(autojump_clock: MockClock) -> None:
+async def test_a_write_whose_data_is_unconfirmed_reports_that(autojump_clock: MockClock) -> None:
     async with _secondary_lost() as (world, files):
         primary, *_ = world.regions.values()
         assert not await _write(primary, files[b"far"], 3, b"NEW")
