@@ -4,7 +4,7 @@ import ast
 from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
-# The runner itself, the loops that accept connections, and a writer that ends with its connection.
+# The runner itself, the loops that accept connections, and a writer and monitors that end with their connection.
 OWN_LOOPS = {
     "dwd/system/runtime/background.py",
     "dwd/system/net/accept_loop.py",
@@ -14,6 +14,8 @@ OWN_LOOPS = {
     "dwfs/gateway/http/listening.py",
     "dwfs/gateway/http/server.py",
     "dwfs/client/send_queue.py",
+    "dwd/servers/peer/remote_mounts.py",
+    "dwd/partitions/groups.py",
 }
 
 

@@ -1,6 +1,5 @@
 """Several hosts on a volume in PostgreSQL: gateways, client-only mounts, warm standbys and outages."""
 
-from tests.cluster.disks import SmallDisk, can_make_disks
 import os
 import signal
 import time
@@ -18,6 +17,7 @@ from dwd.statemachine.schema.commands import MakeNode
 from dwd.system.net import tls_connection
 from dwd.wire.messages import Changed, Goodbye
 from dwd.wire.remote_mount import REMOTE_PROTOCOL, OpenRelay, Proof, Relayed, relay_proofs
+from tests.cluster.disks import SmallDisk, can_make_disks
 from tests.cluster.test_remote_mounts import mount  # noqa: F401  fixture
 from tests.cluster.test_scopes import FILE, RawClient
 from tests.external.test_database import (  # noqa: F401  fixtures
