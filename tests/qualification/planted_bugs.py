@@ -63,8 +63,8 @@ IN_REGIONS = (
         "features",
         "sealed file",
         "dwd/statemachine/namespace/retention.py",
-        "_update(state, target.number, record, replace(record, until=op.until, due=due))",
-        "pass",
+        "    if inode.retention & SEALED:\n",
+        "    if False:\n",
     ),
 )
 AT_RESTART = (
