@@ -230,6 +230,7 @@ def _mount(
     components.engine.files.maps_direct = relay is not None and relay.maps_direct
     invalidator = KernelInvalidator(descriptor, expires_names=relay is not None and relay.expires_names)
     components.engine.appender.wait_for_writer = partial(wait_for_writer, descriptor)
+    components.engine.pages.raise_size = invalidator.raise_size
     components.engine.kernel.attach(invalidator, nursery)
     return relay
 

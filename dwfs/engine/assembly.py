@@ -177,7 +177,9 @@ class Engine:
         self.direct = DirectReads(**common, handles=handles)
         self.orphans = Orphans(client, self.coherence, self.references, dirty, self.inodes, self.flusher)
         self.feeder = PageCacheFiller(**common, dirty=dirty, handles=handles, disk=self.disk, feed_pages=store_pages)
-        self.pages = PageCache(**common, handles=handles, drop_pages=self.listener.drop_pages, store_pages=store_pages)
+        self.pages = PageCache(
+            coherence=self.coherence, inodes=self.inodes, handles=handles, drop_pages=self.listener.drop_pages
+        )
         self._writeback = MetadataWriteback(
             **common,
             options=options,

@@ -230,10 +230,13 @@ class Files:
 
     async def _write_after_held_append(self, handle: FileHandle, inode: Inode, offset: int, data: bytes) -> None:
         await self._appender.send_held(handle.number)
-        if self._buffer(handle, inode, offset, data):
-            await self._flush_after_write(handle)
-        if handle.is_direct:
+        await self._complete_write(handle, must_flush=self._buffer(handle, inode, offset, data))
+
+    async def _complete_write(self, handle: FileHandle, *, must_flush: bool) -> None:
+        if handle.is_direct:  # before any other wait, during which a reply could expose the new size
             await self._pages.prepare_growth(handle.number)
+        if must_flush:
+            await self._flush_after_write(handle)
 
     async def _append(self, fh: int, inode: Inode, offset: int, data: bytes, thread: int) -> None:
         handle, appender = self._handles.file(fh), self._appender
@@ -248,13 +251,12 @@ class Files:
             self._handles.expose((handle.number,))
             handle.atime_due = True
             await appender.append(inode, data, durable=handle.durable)
+            await self._complete_write(handle, must_flush=False)
             self._hint_error(handle)
         elif end + len(data) > FILE_BYTES_MAX:
             raise NamespaceRefusal(errno.EFBIG)
-        elif self._buffer(handle, inode, end, data):
-            await self._flush_after_write(handle)
-        if handle.is_direct:
-            await self._pages.prepare_growth(handle.number)
+        else:
+            await self._complete_write(handle, must_flush=self._buffer(handle, inode, end, data))
 
     def _buffer(self, handle: FileHandle, inode: Inode, offset: int, data: bytes) -> bool:
         """Buffer a write; return whether it must be flushed, as the file is synchronous or the grant is exceeded."""
@@ -348,7 +350,7 @@ class Files:
         """Return the same as `shown`, once the kernel has no stale pages that it would combine with it."""
         inode = await self._after_pending_writes(inode)
         shown = self._inodes.shown(inode)
-        if not self._pages.is_current(inode.number):
+        if not self._pages.may_reply(inode.number):
             await self._pages.prepare_reply(inode, shown, thread)
         return shown
 
@@ -366,7 +368,7 @@ class Files:
 
     def needs_waiting(self, number: InodeNumber) -> bool:
         """Return whether `published` may have to wait for an inode that is open or has dirty data."""
-        return self._inodes.is_uncertain(number) or not self._pages.is_current(number)
+        return self._inodes.is_uncertain(number) or not self._pages.may_reply(number)
 
     async def _after_pending_writes(self, inode: Inode) -> Inode:
         if self._inodes.is_uncertain(inode.number) or inode.number in self._appender.unstored:
@@ -408,6 +410,7 @@ class Files:
         if file is not None and file.end > size and (size or inode.size or file.inflight_writes):
             await self._flusher.flush_file(number, durable=False)
         self._dirty.truncate(number, size)
+        self._pages.truncated(number, size)
         await self._flusher.wait_for_inflight(number)
 
     async def prepare_times(self, number: InodeNumber, *, atime: bool, mtime: bool) -> None:

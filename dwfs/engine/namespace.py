@@ -190,7 +190,9 @@ class Namespace:
         changed = (await self._mutate(change)).inodes[0]
         if change.size == 0:
             self._torn.pop(change.number, None)
-        return await self._files.shown(await self._inodes.current(changed, counters))
+        # During a truncate, the kernel writes no pages back, so an attempt to drop them would wait forever.
+        show = self._files.published if change.size is None else self._files.shown
+        return await show(await self._inodes.current(changed, counters))
 
     async def unlink(self, parent: InodeNumber, name: bytes, actor: int = 0) -> None:
         """Remove a directory entry that is not a directory. The trash restores the removals of an actor together."""
@@ -216,7 +218,7 @@ class Namespace:
         linked = (await self._mutate(Link(number, parent, name))).inodes[0]
         self._references.unnamed.pop(number, None)
         self._references.record_lookup(number)
-        return await self._files.shown(await self._inodes.current(linked, counters))
+        return await self._files.published(await self._inodes.current(linked, counters))
 
     async def rename(self, move: Rename | LeaveWhiteout) -> None:
         """Rename an entry after its file's data, so that a crash leaves the old or the new file intact.

@@ -10,12 +10,11 @@ Three properties of the kernel shape the order of these steps:
 - It drops the pages itself when a reply changes the size or mtime, but only after it has exposed the new size. Another
   reader can then see the zeros that follow the old end of file in the last page.
 - Dropping pages makes it ignore the attributes of all replies in progress, although stat(2) still reports them.
-- Storing a byte in the page cache raises the size.
+- A notification can raise the size without a reply.
 
-Growth past a cached last page is therefore published by dropping the pages and then storing the new last byte.
+Growth past a cached last page is therefore published by dropping the pages and then raising the size.
 """
 
-import logging
 import math
 from collections.abc import Awaitable, Callable
 from itertools import islice
@@ -23,22 +22,18 @@ from typing import Final
 
 import attrs
 import trio
+from msgspec.structs import replace
 
-from dwd.model.errors import DwError
 from dwd.model.ids import InodeNumber
 from dwd.model.inode import Inode
 from dwd.system.runtime.background import Attempt, run_loop
 from dwfs.cache.coherence import Coherence
 from dwfs.cache.inodes import INODES_MAX, SPECULATIVE
-from dwfs.client.client import Client
 from dwfs.engine.handles import Handles
 from dwfs.engine.inodes import Inodes
-from dwfs.engine.page_cache_fill import PageCacheStore
 
 _POLL_S: Final = 0.5
 _RECENT_DROP_S: Final = 0.05  # a reply this soon after a drop may belong to a request that the kernel sent before it
-
-log = logging.getLogger("dwfs.engine")
 
 
 @attrs.define(eq=False)
@@ -51,6 +46,7 @@ class _OpenFile:
     period: int  # Coherence.period during which that was true; no other mount changes the file within a period
     has_pages: bool
     has_last_page: bool  # a cached page may extend beyond the end of the file
+    was_filled: bool = False  # the kernel has cached a page since the file was opened
     may_be_dirty: bool = False  # it was opened for reading and writing, so it may have a writable shared mapping
     misplaced_by: int | None = None  # the thread whose append is cached at the wrong offset
     lock: trio.Lock | None = None
@@ -64,19 +60,16 @@ class PageCache:
     def __init__(
         self,
         *,
-        client: Client,
         coherence: Coherence,
         inodes: Inodes,
         handles: Handles,
         drop_pages: Callable[[InodeNumber], Awaitable[None]],
-        store_pages: PageCacheStore,
     ) -> None:
-        self._client = client
         self._coherence = coherence
         self._inodes = inodes
         self._handles = handles
         self._drop_pages = drop_pages
-        self._store_pages = store_pages
+        self.raise_size: Callable[[InodeNumber, int], Awaitable[None]] = _without_kernel
         self._files: dict[InodeNumber, _OpenFile] = {}
         self._closed: dict[InodeNumber, int] = {}  # the revision of each closed file that has pages, oldest first
 
@@ -118,7 +111,7 @@ class PageCache:
     def filled(self, number: InodeNumber, end: int) -> None:
         """Record that the kernel is caching pages of a file up to an offset."""
         file = self._files[number]
-        file.has_pages = True
+        file.has_pages = file.was_filled = True
         if file.shown is None or end > file.shown.size:
             file.has_last_page = True
 
@@ -132,6 +125,16 @@ class PageCache:
         file = self._files.get(number)
         return file is None or 0 != file.period == self._coherence.period(number)
 
+    def may_reply(self, number: InodeNumber) -> bool:
+        """Return whether the kernel may receive a file's attributes without `prepare_reply`."""
+        file = self._files.get(number)
+        return file is None or (self.is_current(number) and not (file.lock is not None and file.lock.locked()))
+
+    def truncated(self, number: InodeNumber, size: int) -> None:
+        """Record that the kernel is setting a file's size."""
+        if (file := self._files.get(number)) is not None and file.shown is not None:
+            file.shown = replace(file.shown, size=size)
+
     async def prepare_reply(self, stored: Inode, shown: Inode, thread: int) -> None:
         """Drop stale pages as far as necessary before the kernel receives the attributes `shown`.
 
@@ -142,13 +145,17 @@ class PageCache:
         if file is None:
             return
         async with _lock_of(file):
+            if self._coherence.exclusive and self.is_current(file.number):
+                return
             before, file.shown = file.shown, shown
             grows = before is None or shown.size > before.size
             is_ignored = trio.current_time() - file.dropped_at < _RECENT_DROP_S
-            is_remote = 0 < stored.size == shown.size and not self._handles.is_written_through_cache(stored.number)
-            if grows and is_remote and (file.has_last_page or is_ignored):
+            is_known = shown.size > stored.size and self._handles.is_written_through_cache(stored.number)
+            if grows and shown.size and not is_known and (file.has_last_page or is_ignored):
                 await self._drop(file, stored)
-                await self._raise_size(file, stored)
+                if file.shown is shown:  # otherwise it was truncated meanwhile
+                    await self.raise_size(file.number, shown.size)
+                    file.dropped_at = trio.current_time()
             elif not file.has_pages or file.revision == stored.changed:
                 self._validate(file, stored)
             elif file.misplaced_by not in {None, thread} or (
@@ -159,9 +166,10 @@ class PageCache:
     async def prepare_growth(self, number: InodeNumber) -> None:
         """Drop a cached last page before the reply to a direct write raises the size past it."""
         file = self._files[number]
-        if file.has_last_page and self._handles.is_cached(number):
-            async with _lock_of(file):
-                await self._drop(file, None)
+        if file.was_filled or self._handles.is_cached(number):
+            async with _lock_of(file):  # which also waits for a drop in progress
+                if file.has_last_page:
+                    await self._drop(file, None)
 
     def misplaced(self, number: InodeNumber, thread: int) -> None:
         """Record that the kernel has cached an append at another offset than the file has it."""
@@ -205,23 +213,16 @@ class PageCache:
         if stored is not None:
             self._validate(file, stored)
 
-    async def _raise_size(self, file: _OpenFile, stored: Inode) -> None:
-        try:
-            last = await self._client.read(stored.number, stored.size - 1, 1)
-        except DwError as error:  # stat(2) must work on a damaged file, and the next reply raises the size
-            log.debug("the last byte of inode %d could not be read: %s", stored.number, error)
-            return
-        if len(last) and not self._handles.is_written_through_cache(stored.number):
-            await self._store_pages(stored.number, stored.size - 1, last)
-            file.has_pages = file.has_last_page = True
-            file.dropped_at = trio.current_time()
-
     def _validate(self, file: _OpenFile, stored: Inode) -> None:
         if file.misplaced_by is not None:  # appended while the pages were being dropped
             return
         file.revision = stored.changed
         if self._inodes.known(stored.number) == stored:
             file.period = self._coherence.period(stored.number)
+
+
+async def _without_kernel(_number: InodeNumber, _size: int) -> None:
+    """Return at once, because only the kernel caches a size."""
 
 
 def _lock_of(file: _OpenFile) -> trio.Lock:

@@ -10,6 +10,7 @@ exited.
 
 import errno
 import logging
+import mmap
 import os
 import struct
 from collections.abc import Container, Mapping, Sequence
@@ -26,8 +27,10 @@ from dwfs.fuse.thread_state import thread_state
 
 _INODE: Final = struct.Struct("=IiQQqq")  # fuse_out_header and fuse_notify_inval_inode_out
 _ENTRY: Final = struct.Struct("=IiQQII")  # fuse_out_header and fuse_notify_inval_entry_out; the name follows
+_STORE: Final = struct.Struct("=IiQQQI4x")  # fuse_out_header and fuse_notify_store_out; the data follows
 _NOTIFY_INODE: Final = 2
 _NOTIFY_ENTRY: Final = 3
+_NOTIFY_STORE: Final = 4
 _ATTRIBUTES_ONLY: Final = -1  # in place of an offset
 _EXPIRE_ONLY: Final = 1
 _BATCH: Final = 1024  # notifications between checks for cancellation
@@ -67,6 +70,20 @@ class KernelInvalidator:
             if statuses != [0]:
                 return False
         return True
+
+    async def raise_size(self, number: InodeNumber, size: int) -> None:
+        """Raise the size that the kernel has cached of a file, without changing any page."""
+        await NOTICES.notify(partial(self._store_unreadable_byte, number, size - 1))
+
+    def _store_unreadable_byte(self, number: InodeNumber, offset: int) -> None:
+        """The kernel raises the size, and then fails to copy the byte, which could overwrite a concurrent write."""
+        header = _STORE.pack(_STORE.size + 1, _NOTIFY_STORE, 0, number, offset, 1)
+        try:
+            with mmap.mmap(-1, 1, prot=0) as unreadable:
+                os.writev(self._descriptor, (header, unreadable))
+        except OSError as error:
+            if error.errno not in {errno.EFAULT, errno.ENOENT, errno.ENODEV}:
+                log.warning("could not raise the cached size of inode %d; the next reply does: %s", number, error)
 
     def _send(self, inodes: Sequence[int], names: Sequence[tuple[int, bytes]], statuses: list[int]) -> None:
         messages = [_INODE.pack(_INODE.size, _NOTIFY_INODE, 0, number, _ATTRIBUTES_ONLY, 0) for number in inodes]

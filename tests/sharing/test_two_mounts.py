@@ -344,9 +344,10 @@ def test_readers_of_a_growing_file_get_only_written_bytes(two_mounts):
     assert all(reader.result() == written for reader in readers)
 
 
-def test_a_held_reader_gets_each_remote_append_with_its_next_read(two_mounts):
+@pytest.mark.parametrize("flags", [os.O_RDONLY, os.O_RDWR])
+def test_a_held_reader_gets_each_remote_append_with_its_next_read(two_mounts, flags):
     (two_mounts[0] / "log").write_bytes(b"first")
-    with open_file(two_mounts[1] / "log", os.O_RDONLY) as log:
+    with open_file(two_mounts[1] / "log", flags) as log:
         assert log.read(4096) == b"first"
         for n in range(30):
             with (two_mounts[0] / "log").open("ab") as writer:
