@@ -308,6 +308,9 @@ class Batch(msgspec.Struct, frozen=True, array_like=True, tag=29):
         return Store(self.last_step, self.answered, self.files, self.durable)
 
 
+ALL_INODES = (1 << 64) - 1  # as the `number` of a Barrier
+
+
 class Barrier(msgspec.Struct, frozen=True, array_like=True, tag=11):
     """Wait until everything acknowledged so far would survive a power failure. Reply: Acknowledged."""
 

@@ -11,7 +11,7 @@ import trio
 
 from dwd.model.errors import NamespaceRefusal
 from dwd.system.runtime.background import Attempt, run_loop
-from dwd.wire.messages import Barrier
+from dwd.wire.messages import ALL_INODES, Barrier
 from dwfs.client.client import Client
 from dwfs.client.waits import WaitRegistry
 from dwfs.engine.appends import Appender
@@ -57,7 +57,7 @@ class MountSync:
             await self._client.call(Barrier(), no_timeout=True)
 
     async def sync(self) -> None:
-        """Make all earlier changes durable.
+        """Make all earlier changes durable, in as many regions as their levels require.
 
         Raises:
             NamespaceRefusal: EIO, some data could not be stored since the last call.
@@ -67,7 +67,7 @@ class MountSync:
             await self._appender.wait_for_held(number)
         with self._waits.bounded("timed out flushing the mount"):
             await self._flusher.send_closed()
-        await self._client.call(Barrier())
+        await self._client.call(Barrier(ALL_INODES))
         reported, self._failures_reported = self._failures_reported, self._handles.failures
         if reported != self._failures_reported:
             raise NamespaceRefusal(errno.EIO, "some written data could not be stored")

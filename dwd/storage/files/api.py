@@ -18,12 +18,14 @@ from msgspec.structs import replace
 
 from dwd.codec.buffer_pool import Writable
 from dwd.model.cluster_version import RETURNING_MOUNTS, SHARED_DIRECTORIES, TRASH
-from dwd.model.errors import NamespaceRefusal, NoSpace
-from dwd.model.ids import InodeNumber, SessionId
-from dwd.statemachine.geo.realms import NOT_AT_PRIMARY, client_outcome
+from dwd.model.errors import NamespaceRefusal, NoSpace, Unreachable
+from dwd.model.ids import InodeNumber, LogIndex, SessionId
+from dwd.statemachine.geo import outbox
+from dwd.statemachine.geo.realms import NOT_AT_PRIMARY, client_outcome, is_changed_here
 from dwd.statemachine.namespace import leases, locks, scopes, sessions
 from dwd.statemachine.namespace.file_operations import check_supported
 from dwd.statemachine.namespace.files import is_sealed_against
+from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.commands import (
     FileData,
     LeaveWhiteout,
@@ -40,6 +42,8 @@ from dwd.statemachine.schema.commands import (
 )
 from dwd.statemachine.schema.file_commands import CloneRange, FileOperation, MakeUnmetered, MakeUnnamed, ReplaceEntry
 from dwd.statemachine.schema.outcomes import Done, Outcome, Refused
+from dwd.statemachine.schema.records import RealmRecord
+from dwd.statemachine.schema.state import State
 from dwd.storage.consensus.leader_term import ANYBODYS
 from dwd.storage.files.batches import BatchWriter
 from dwd.storage.files.lease_recall import LeaseRecaller
@@ -47,7 +51,7 @@ from dwd.storage.files.space import SpaceTracker
 from dwd.storage.files.writer import FileWriter
 from dwd.storage.metadata.metadata import Metadata
 from dwd.storage.metadata.routing import SessionOperation
-from dwd.wire.messages import Batch, Mutate, Mutation, Store
+from dwd.wire.messages import ALL_INODES, Batch, Mutate, Mutation, Store
 
 # refused when metadata space is low
 _GROWING: Final = frozenset({MakeNode, Link, SetXattr, LeaveWhiteout, CloneRange, MakeUnnamed, MakeUnmetered})
@@ -81,6 +85,24 @@ class RegionQuorum(Protocol):
 
     async def confirm(self, number: InodeNumber) -> None:
         """Wait until enough regions have an inode as it appears here. Raises Unreachable."""
+
+    def last_of(self, realm: RealmRecord) -> LogIndex:
+        """Return an outbox index after which no entry changes the realm."""
+
+    async def kept(self, realm: RealmRecord, index: LogIndex) -> None:
+        """Wait until the outbox up to `index` is in as many regions as the realm requires. Raises Unreachable."""
+
+
+async def confirm_realms(state: State, quorum: RegionQuorum) -> None:
+    """Wait until enough regions have this region's changes to every realm that requires it. Raises Unreachable."""
+    for number in list(region_rows.realms(state)):
+        realm = region_rows.realms(state).get(number)  # it may have changed during the wait for another
+        if realm is None or not region_rows.is_promised(realm):
+            continue
+        if realm.diverged_after is not None:
+            raise Unreachable("another region has become the primary: changes made here may be lost")
+        if realm.root and is_changed_here(state, realm) and (index := outbox.last(state, quorum.last_of(realm))):
+            await quorum.kept(realm, index)
 
 
 class PendingRequest(Protocol):
@@ -231,10 +253,13 @@ class FileApi:
         return False
 
     def sync(self, number: InodeNumber, pending: PendingRequest) -> None:
-        """Finish an fsync that has no data. A change is visible before other regions confirm it, even if none does."""
+        """Finish syncfs, or an fsync without data. A change is visible even if no other region has confirmed it."""
 
         async def confirm() -> None:
-            await self._quorum.confirm(number)
+            if number == ALL_INODES:
+                await confirm_realms(self._metadata.state, self._quorum)
+            else:
+                await self._quorum.confirm(number)
             self.finish_when_durable(Done(), pending)
 
         if number and self._metadata.state.volume.region:

@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from dwd.model.errors import NamespaceRefusal, NoSpace
-from dwd.wire.messages import Barrier
+from dwd.wire.messages import ALL_INODES, Barrier
 from dwfs.engine.sync import IDLE_S
 
 
@@ -27,7 +27,7 @@ async def test_syncfs_stores_everything_and_reports_a_loss_once(world, autojump_
     made, fh = await world.open()
     await world.files.write(fh, 0, b"kept")
     await world.sync.sync()
-    assert (world.stored(made.number), world.client.asked[-1]) == (b"kept", Barrier())
+    assert (world.stored(made.number), world.client.asked[-1]) == (b"kept", Barrier(ALL_INODES))
     world.client.failures.append(NoSpace("full"))
     await world.files.write(fh, 0, b"lost")
     with pytest.raises(NamespaceRefusal, check=lambda refusal: refusal.number == errno.EIO):
