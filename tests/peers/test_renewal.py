@@ -49,7 +49,7 @@ class Calls:
 
 
 async def test_links_are_redialed_after_a_reload_without_failing_calls(cluster: Cluster) -> None:
-    """Calls in flight complete on the old connection, and calls made during the switch use the new one."""
+    """Calls in flight complete on the old connection, and so do calls made during the switch."""
     credentials = cluster.node(TWO)
     async with serving(cluster, ONE) as served, linking(credentials, {ONE: served.address}) as two:
         await two.until(lambda: ONE in two.links.connected())
@@ -68,16 +68,16 @@ async def test_links_are_redialed_after_a_reload_without_failing_calls(cluster: 
         assert calls.answers == []
         served.admin.hold.set()
         await two.until(lambda: two.links.are_current and len(calls.answers) == 2)
-        assert calls.answers == [AdminAnswer(b"under way "), AdminAnswer(b"meanwhile ")]
+        assert set(calls.answers) == {AdminAnswer(b"under way "), AdminAnswer(b"meanwhile ")}
         assert two.links.connected() == {ONE}
-        assert len(served.gateway._established) == 2
+        await two.until(lambda: len(served.gateway._established) == 2)
 
 
 async def test_a_busy_link_is_redialed_after_the_drain_timeout(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The slow call is aborted, but calls that wait for the new connection succeed."""
-    monkeypatch.setattr(peer_connections, "_DRAIN_S_MAX", 0.2)
+    """The slow call is aborted, but other calls succeed."""
+    monkeypatch.setattr(peer_connections, "_RETIRE_S_MAX", 0.2)
     credentials = cluster.node(TWO)
     async with serving(cluster, ONE) as served, linking(credentials, {ONE: served.address}) as two:
         served.admin.hold = trio.Event()
@@ -87,8 +87,42 @@ async def test_a_busy_link_is_redialed_after_the_drain_timeout(
         credentials.reload()
         two.links.renew()
         assert await two.links.request(ONE, AskStateHash(LogIndex(7)), 5) == (StateHash(b"hash of 7"), b"")
+        await two.until(lambda: two.links.are_current)
         assert [type(reply) for reply in calls.answers] == [Unreachable]
-        assert two.links.are_current
+
+
+async def test_a_link_serves_until_its_replacement_is_established(cluster, monkeypatch):
+    credentials, attempts = cluster.node(TWO), []
+
+    async def failing_dial(*arguments):
+        attempts.append(arguments)
+        raise Unreachable("too slow")
+
+    async with serving(cluster, ONE) as served, linking(credentials, {ONE: served.address}) as two:
+        await two.until(lambda: ONE in two.links.connected())
+        before = two.links.states()
+        monkeypatch.setattr(peer_connections, "dial", failing_dial)
+        credentials.reload()
+        two.links.renew()
+        await two.until(lambda: len(attempts) >= 4)
+        assert await two.links.request(ONE, AskStateHash(LogIndex(7)), 5) == (StateHash(b"hash of 7"), b"")
+        assert not two.links.are_current
+        monkeypatch.setattr(peer_connections, "dial", dial)
+        await two.until(lambda: two.links.are_current and len(served.gateway._established) == 2)
+        assert two.links.states() == before
+
+
+@pytest.mark.parametrize("stalls", [False, True])
+async def test_a_link_to_a_distrusted_peer_ends_without_a_replacement(cluster, monkeypatch, stalls):
+    credentials = cluster.node(TWO)
+    async with serving(cluster, ONE) as served, linking(credentials, {ONE: served.address}) as two:
+        await two.until(lambda: ONE in two.links.connected())
+        if stalls:
+            monkeypatch.setattr(peer_connections, "dial", lambda *_: trio.Event().wait())
+            monkeypatch.setattr(peer_connections, "_RETIRE_S_MAX", 0.05)
+        replace_ca(cluster, TWO, credentials)
+        two.links.renew()
+        await two.until(lambda: not served.gateway._established)
 
 
 async def test_a_link_that_is_connecting_during_a_reload_is_redialed(

@@ -2,11 +2,13 @@
 
 Sending never blocks the caller. A message that cannot be sent is dropped, and the drop is reported. Each call completes
 exactly once: with the peer's reply, a timeout, or the loss of the connection. A peer that sends nothing at all is
-disconnected.
+disconnected. When the credentials change, a connection stays in use until its replacement is established.
 """
 
+import math
 import random
 from collections.abc import Callable
+from contextlib import closing
 from functools import partial
 from typing import Final, TypeAlias
 
@@ -16,7 +18,7 @@ import xxhash
 
 from dwd.codec.frame import FrameReader, encode_header
 from dwd.model.cluster_version import BASELINE
-from dwd.model.errors import BadRequest, DwError, Overloaded, ProtocolMismatch, Refusal, Unreachable
+from dwd.model.errors import BadRequest, DwError, NotTrusted, Overloaded, ProtocolMismatch, Refusal, Unreachable
 from dwd.model.limits import PEER_BODY_BYTES_MAX, SNAPSHOT_PIECE_BYTES_MAX
 from dwd.model.trace import TRACE
 from dwd.model.units import MIB
@@ -24,11 +26,12 @@ from dwd.raft.types import Message
 from dwd.system.net.peer_dialer import PeerEndpoint, dial
 from dwd.system.net.tls_stream import TlsStream
 from dwd.system.pki.credentials import Credentials
-from dwd.system.runtime.background import run_loop
+from dwd.system.runtime.background import Attempt, run_loop
 from dwd.system.runtime.waiting import Backoff, Wakeup
 from dwd.wire.failures import revived
 from dwd.wire.peer_messages import (
     TRACED_SINCE,
+    Forward,
     PeerFailed,
     PeerReply,
     PeerRequest,
@@ -48,10 +51,18 @@ _REFUSED_S: Final = 30.0  # retry delay after a refusal, for example from a peer
 _OUTBOX_BYTES_MAX: Final = 32 * MIB
 _CALLS_MAX: Final = 4096  # further calls fail with Overloaded
 _STALLED_S: Final = 2.0  # disconnect if a call has timed out and nothing has arrived for at least this long
-_DRAIN_S_MAX: Final = 2.0  # reconnect after this long; forwarded requests have been answered by then, or are sent again
+_DRAIN_S_MAX: Final = 2.0  # forwarded requests have been answered by then, or are sent again
+_RETIRE_S_MAX: Final = 20.0  # a connection is closed this long after it was replaced, or its peer was distrusted
+_POLL_S: Final = 0.01
 _SWEEP_S: Final = 0.1  # resolution of call timeouts
 
 ReplyCallback: TypeAlias = Callable[[PeerReply | DwError, bytes], None]
+
+
+async def _poll(is_done: Callable[[], bool], timeout_s: float) -> None:
+    with trio.move_on_after(timeout_s):
+        while not is_done():  # noqa: ASYNC110 - rare, and it keeps events off the path of every message
+            await trio.sleep(_POLL_S)
 
 
 class OutboundConnection:
@@ -67,8 +78,8 @@ class OutboundConnection:
         self._woken = Wakeup()
         self._scope = trio.CancelScope()
         self._stream: TlsStream | None = None
-        self._renewing = False  # this connection is about to be replaced
-        self._tls_context: object = None  # the TLS context of the current or pending connection
+        self._outdated = Wakeup()
+        self._tls_context: object = None  # the TLS context of the oldest open or pending connection
         self.since = trio.current_time()
         self.problem: str | None = None  # why connecting failed or the connection was lost; None if it is up or untried
         self.refusal: Refusal | None = None  # set if the problem is a refusal
@@ -102,14 +113,11 @@ class OutboundConnection:
         return self._tls_context is None or self._tls_context is self._credentials.client
 
     def renew(self) -> None:
-        """Reconnect if the connection uses outdated credentials."""
+        """Replace the connection if it uses outdated credentials."""
         if self._stream is not None and not self.is_current:
-            self._renewing = True
-            self._drain()
-
-    def _drain(self) -> None:
-        """Close the connection for replacement as soon as no work would be lost."""
-        self._break()
+            self._outdated.set()
+            if not self._stream.is_trusted:
+                self._scope.deadline = min(self._scope.deadline, trio.current_time() + _RETIRE_S_MAX)
 
     async def run(self) -> None:
         """Maintain the connection until cancelled."""
@@ -127,9 +135,6 @@ class OutboundConnection:
         else:
             backoff.reset()
             await self._use_until_broken(stream)
-            if self._renewing:
-                self._renewing = False
-                return
             delay_s = backoff.next_s()
         self._tls_context = None
         if await self._woken.wait(delay_s * random.uniform(0.5, 1.0)):  # noqa: S311  # jitter
@@ -141,21 +146,74 @@ class OutboundConnection:
         try:
             with self._scope:
                 async with trio.open_nursery() as nursery:
-                    nursery.start_soon(self._send, stream)
+                    nursery.start_soon(self._serve, stream, serving := trio.CancelScope())
                     self._begin(stream)
-                    self.renew()
-                    await self._receive(stream)
-                    nursery.cancel_scope.cancel()
+                    while True:
+                        stream, serving = await self._replace(stream, serving, nursery)
         finally:
-            stream.close()
             self._stream, self.since = None, trio.current_time()
-            if not self._renewing:
-                self.problem = f"{self.peer}: the connection was lost"
+            self.problem = f"{self.peer}: the connection was lost"
             self._lost()
 
-    async def _send(self, stream: TlsStream) -> None:
-        await stream.run()
-        self._break()
+    async def _serve(self, stream: TlsStream, scope: trio.CancelScope) -> None:
+        """Send and receive until the stream fails or `scope` is cancelled, and close it."""
+
+        async def send() -> None:
+            await stream.run()
+            scope.cancel()
+
+        with closing(stream), scope:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(send)
+                await self._receive(stream)
+                scope.cancel()
+        if stream is self._stream:
+            self._break()
+
+    async def _replace(
+        self, old: TlsStream, serving: trio.CancelScope, nursery: trio.Nursery
+    ) -> tuple[TlsStream, trio.CancelScope]:
+        """Wait for renew(), switch to a new stream, and close the old one once it is idle."""
+        self._outdated.clear()
+        self.renew()  # the credentials may have changed during the handshake
+        await self._outdated.wait()
+        new, context = await self._dial_replacement(old)
+        try:
+            await self._drain()
+        except BaseException:
+            new.close()
+            raise
+        self.flush()
+        self._stream, self._scope.deadline = new, math.inf
+        nursery.start_soon(self._serve, new, scope := trio.CancelScope())
+        self._begin(new)
+        self.renew()
+        await _poll(lambda: serving.cancel_called or self._is_idle(old), _RETIRE_S_MAX)
+        serving.cancel()
+        self._tls_context = context
+        self._retired()
+        return new, scope
+
+    async def _dial_replacement(self, old: TlsStream) -> tuple[TlsStream, object]:
+        """Return a new stream and its TLS context. Retries for as long as the old stream lasts."""
+        backoff = Backoff(_BACK_OFF_S_MIN, _BACK_OFF_S_MAX)
+        while True:
+            context = self._credentials.client
+            with Attempt("peer-renewal", subject=str(self.peer)) as attempt:
+                return await dial(self.peer, self._credentials, self.purpose, self.version()), context
+            if isinstance(attempt.failure, NotTrusted) and not old.is_trusted:
+                self._break()
+            await trio.sleep(backoff.next_s())
+
+    async def _drain(self) -> None:
+        """Wait until the messages sent so far may be overtaken by those on a new stream."""
+
+    def _is_idle(self, old: TlsStream) -> bool:
+        """Return whether a replaced stream can be closed without losing work."""
+        return not old.waiting_bytes
+
+    def _retired(self) -> None:
+        """Handle the closing of a replaced stream."""
 
     def _break(self) -> None:
         self._scope.cancel()
@@ -215,6 +273,7 @@ class _PendingCall:
     done: ReplyCallback
     started_at: float
     deadline: float
+    is_ordered: bool  # later calls must not overtake it
 
 
 class RpcConnection(OutboundConnection):
@@ -232,7 +291,8 @@ class RpcConnection(OutboundConnection):
         self._call_started = Wakeup()
         self._number = 0
         self._received_at = 0.0
-        self._drained_by = 0.0  # deadline for reconnecting, even if calls are still in flight
+        self._is_draining = False  # new calls are held for the next stream
+        self._retiring: set[int] = set()  # the calls that were sent on the replaced stream
 
     def call(self, request: PeerRequest, done: ReplyCallback, timeout_s: float) -> None:
         """Implement PeerCalls.call. Fails immediately if disconnected, so the caller can try another peer."""
@@ -252,10 +312,10 @@ class RpcConnection(OutboundConnection):
             return
         self._number += 1
         now = trio.current_time()
-        self._waiting[self._number] = _PendingCall(done, now, now + timeout_s)
+        self._waiting[self._number] = _PendingCall(done, now, now + timeout_s, type(request) is Forward)
         self._call_started.set()
         needed, body = protocol_of(request), encode_peer(request)
-        if self._stream is None or self._renewing:
+        if self._stream is None or self._is_draining:
             self._unsent.append((self._number, needed, body))
             self._unsent_bytes += len(body)
         else:
@@ -303,33 +363,33 @@ class RpcConnection(OutboundConnection):
                 nursery.start_soon(self._end_late_calls)
                 await super().run()
         finally:
-            self.problem, self._renewing = f"the connection to node {self.peer.node} has been shut down", False
+            self.problem = f"the connection to node {self.peer.node} has been shut down"
             self._lost()
 
-    def _drain(self) -> None:
-        """Hold new calls for the next connection, and give in-flight calls a short time to complete."""
-        self._drained_by = trio.current_time() + _DRAIN_S_MAX
-        self._call_started.set()
-        self._break_when_drained()
+    async def _drain(self) -> None:
+        self._retiring, self._is_draining = set(self._waiting), True
+        ordered = [number for number, call in self._waiting.items() if call.is_ordered]
+        try:
+            await _poll(lambda: self._waiting.keys().isdisjoint(ordered), _DRAIN_S_MAX)
+        finally:
+            self._is_draining = False
 
-    def _break_when_drained(self) -> None:
-        if self._renewing and (not self._in_flight() or self._drained_by <= trio.current_time()):
-            self._break()
+    def _is_idle(self, old: TlsStream) -> bool:  # noqa: ARG002
+        return self._retiring.isdisjoint(self._waiting)
 
-    def _in_flight(self) -> set[int]:
-        """Return the numbers of the calls that were sent and await a reply."""
-        return self._waiting.keys() - {number for number, _, _ in self._unsent}
+    def _retired(self) -> None:
+        for number in sorted(self._retiring):
+            self._complete(number, Unreachable(f"{self.peer}: the connection was replaced"), b"")
 
     async def _end_late_calls(self) -> None:
         await run_loop("peer-timeouts", self._sweep_late_calls)
 
     async def _sweep_late_calls(self) -> None:
-        if not (self._waiting or self._renewing):
+        if not self._waiting:
             self._call_started.clear()
             await self._call_started.wait()
         await trio.sleep(_SWEEP_S)
         now = trio.current_time()
-        self._break_when_drained()
         late = {number: call for number, call in self._waiting.items() if call.deadline <= now}
         for number in late:
             failure = Unreachable(f"{self.peer} did not respond in time")
@@ -370,11 +430,9 @@ class RpcConnection(OutboundConnection):
         waiting = self._waiting.pop(number, None)
         if waiting is not None:  # otherwise the call has already timed out
             waiting.done(reply, payload)
-            self._break_when_drained()
 
     def _lost(self) -> None:
-        if not self._renewing:
-            self._take_unsent()
-        failed = {number: self._waiting.pop(number) for number in self._in_flight()}
+        self._take_unsent()
+        failed, self._waiting = self._waiting, {}
         for waiting in failed.values():
             waiting.done(Unreachable(self.problem or "the connection was lost"), b"")

@@ -164,7 +164,7 @@ class PeerLinks:
         return reply, payload
 
     def renew(self) -> None:
-        """Reconnect after the certificate or trusted CAs changed, letting in-flight calls finish first."""
+        """Replace the connections after the certificate or trusted CAs changed, without interrupting them."""
         for link in self._links.values():
             link.raft.renew()
             link.calls.renew()
