@@ -4,6 +4,7 @@ from collections.abc import Awaitable, Callable, Iterable
 
 import attrs
 import trio
+from msgspec.structs import replace
 
 from dwd.cluster.rotation_plan import RotationStep
 from dwd.model.errors import NodesUnavailable, NotLeader
@@ -37,17 +38,25 @@ class NodePki:
     _leader: Callable[[], NodeId]
     _renew: Callable[[], Awaitable[None]]  # renews this node's certificate from the signing CA
     gateway: PeerGateway | None = None  # set once the node is listening
+    are_groups_current: Callable[[], Awaitable[bool]] | None = None  # `are_links_current` of the group processes
     _writing: trio.Lock = attrs.field(factory=trio.Lock)
 
     def fingerprint(self, certificate: bytes) -> bytes:
         """Return the fingerprint of a CA certificate. Raises CorruptIdentity."""
         return certificates.fingerprint(certificate)
 
+    @property
+    def are_links_current(self) -> bool:
+        """Whether every connection of this process uses its current credentials."""
+        return self._links.are_current and all(pool.are_current for pool in self._brick_pools())
+
     async def status(self) -> CaStatusReply:
         """Return this node's CA status. Raises CorruptIdentity."""
-        current = self._links.are_current and all(pool.are_current for pool in self._brick_pools())
         async with self._writing:
-            return await trio.to_thread.run_sync(lambda: self._cluster_dir.authorities.status(current=current))
+            status = await trio.to_thread.run_sync(lambda: self._cluster_dir.authorities.status(current=False))
+        # Checked last, because the certificate may have been renewed in the meantime.
+        in_groups = self.are_groups_current is None or await self.are_groups_current()
+        return replace(status, current=in_groups and self.are_links_current)
 
     async def make(self) -> tuple[bytes, bytes]:
         """Create and store a new CA, and return its certificate and key (PEM). Raises StoreFailed."""

@@ -4,7 +4,7 @@ A standalone node does not use it until another node is to join. It then starts 
 that (dwd.daemon.peer_network and the cryptography library) is imported only at that point.
 """
 
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, cast
 
@@ -59,6 +59,7 @@ class Peering:
         self._beginning = trio.Lock()
         self._begun = trio.Event()
         self.others = RemoteNodeCalls()
+        self.are_groups_current: Callable[[], Awaitable[bool]] | None = None  # see `NodePki`; set before bind()
         self.regions = RemoteRegionCalls()
         self.remote_mounts: RemoteMountServer | None = None  # set once the node serves files
         self.enroll_without_cluster: Callable[[str, bytes], Enrolled] | None = None  # for a volume in PostgreSQL
@@ -107,6 +108,7 @@ class Peering:
 
         stack_class, cluster_dir = GroupPeerStack if self._group else PeerStack, ClusterDirectory(self._data)
         self._stack = stack_class(cluster_dir, self._volume, self._clock, local, self.others, self.regions, self._group)
+        self._stack.own_authority.are_groups_current = self.are_groups_current
         self._begun.set()
         return self._stack
 
@@ -178,6 +180,11 @@ class Peering:
     def shared_with_groups(self) -> tuple[tuple[tuple[NodeId, str], ...], bytes]:
         """Return the addresses of the nodes, and a value that changes with this node's certificates."""
         return ((), b"") if self._stack is None else self._stack.shared_with_groups()
+
+    def certificates_in_use(self) -> bytes:
+        """Return the value for the certificates, or an empty one while a connection still has older ones."""
+        is_current = self._stack is not None and self._stack.own_authority.are_links_current
+        return self.shared_with_groups()[1] if is_current else b""
 
     def configure_group(self, settings: GroupSettings) -> None:
         """In a group process, adopt the settings from the node's daemon. Raises CorruptIdentity, NotTrusted."""

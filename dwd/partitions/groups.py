@@ -21,9 +21,11 @@ from dwd.ports import ByteStream
 from dwd.statemachine.schema.keys import GROUP_PLACEMENTS
 from dwd.storage.metadata.documents import Documents
 from dwd.storage.metadata.metadata import Metadata
+from dwd.system.runtime.concurrency import map_concurrently
 from dwd.wire import group_messages as wire
 from dwd.wire.admin import protocol as admin
 from dwd.wire.admin.command import AdminCommand, Request
+from dwd.wire.admin.group_data import GROUP_LINKS
 from dwd.wire.admin.reports import Report
 from dwd.wire.failures import revived
 from dwd.wire.peer_messages import PeerFailed, Purpose
@@ -31,6 +33,7 @@ from dwd.wire.peer_messages import PeerFailed, Purpose
 GROUP_DOCUMENTS: Final = GROUP_PLACEMENTS
 CONNECTIONS_PER_REPLICA: Final = 8  # kept while idle
 _INSPECT_S_MAX: Final = 3.0
+_LINKS_S_MAX: Final = 3.0  # shorter than the leader waits for a CA status
 _WATCH_S: Final = 1.0
 _UNAVAILABLE_S_MAX: Final = 3.5  # a relayed mount then moves to another replica; longer than an election
 _SUSPECT_S: Final = 30.0  # for this long, a replica that has failed is tried last
@@ -189,6 +192,21 @@ class Groups:
     def _close_idle(self, group: int, node: NodeId) -> None:
         for stream in self._idle.pop((group, node), ()):
             stream.close()
+
+    async def use_certificates(self, certificates: bytes) -> bool:
+        """Return whether all connections of this node's group processes are known to use these certificates."""
+
+        async def uses(group: int) -> bool:
+            try:
+                report = await self.run_command(group, GROUP_LINKS, Request(), node=self.node)
+            except DwError as failure:
+                return isinstance(failure, Unreachable)  # a process that is not running has no connections
+            return report.certificates == certificates
+
+        own = [group for group, placement in self.placements().items() if self.node in placement.running]
+        with trio.move_on_after(_LINKS_S_MAX):
+            return all((await map_concurrently(own, uses)).values())
+        return False
 
     async def run_command(
         self,

@@ -47,6 +47,10 @@ def connect(context: FeatureContext) -> Feature:
         commands=(
             bind(commands.GROUP_FLUSH, lambda request, show: with_heartbeats(partial(_flush, context, request), show)),
             bind(commands.GROUP_CUT, lambda _, show: with_heartbeats(cuts.take, show)),
+            bind(
+                commands.GROUP_LINKS,
+                lambda _, __: commands.LinksReport(certificates=context.peering.certificates_in_use()),
+            ),
             bind(commands.GROUP_PIN, lambda _, __: cuts.pin()),
             bind(commands.GROUP_RENEW_PIN, lambda request, _: cuts.renew(request.id)),
             bind(commands.GROUP_RELEASE_PIN, lambda request, _: cuts.release(request.id)),

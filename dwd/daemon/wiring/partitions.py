@@ -73,6 +73,7 @@ def connect(context: FeatureContext, controller: Controller) -> tuple[Feature, F
     jobs, monitor = Jobs(commands), PartitionMonitor(metadata.state, groups, context.survey)
     context.files.partitions.map_from = lambda start: directory.map_from(metadata.state, groups.placements(), start)
     context.files.partitions.connect = groups.connect_mount
+    context.peering.are_groups_current = lambda: groups.use_certificates(context.peering.shared_with_groups()[1])
     features = FeatureSync(metadata, groups)
     sync = _LeaderCommand(context, SYNC, lambda _: features.synchronize())
     fan_out = FanOut(metadata, groups, context.paths)

@@ -76,6 +76,12 @@ class RewrapRequest(Request, frozen=True, kw_only=True):
     key: str
 
 
+class LinksReport(Report, frozen=True, kw_only=True):
+    """The `GroupSettings.certificates` that all of a replica's connections use; empty while some are outdated."""
+
+    certificates: bytes
+
+
 _INTERNAL: Final = (Permission.OWN, AuditClass.NONE)
 GROUP_FLUSH: Final = AdminCommand("group flush", "", FlushRequest, FlushReport, *_INTERNAL, streams=True)
 GROUP_CUT: Final = AdminCommand("group cut", "", Request, CutReport, *_INTERNAL, streams=True)
@@ -83,6 +89,7 @@ GROUP_READ_CUT: Final = AdminCommand("group read-cut", "", ReadCutRequest, DataR
 GROUP_SEGMENTS: Final = AdminCommand("group segments", "", SegmentsRequest, DataReport, *_INTERNAL)
 GROUP_HOLD: Final = AdminCommand("group hold", "", HoldRequest, DataReport, *_INTERNAL)
 GROUP_REWRAP: Final = AdminCommand("group rewrap", "", RewrapRequest, DataReport, *_INTERNAL, streams=True)
+GROUP_LINKS: Final = AdminCommand("group links", "", Request, LinksReport, *_INTERNAL)
 GROUP_PIN: Final = AdminCommand("group pin", "", Request, PinReport, *_INTERNAL)
 GROUP_RENEW_PIN: Final = AdminCommand("group renew-pin", "", PinRequest, DataReport, *_INTERNAL)
 GROUP_RELEASE_PIN: Final = AdminCommand("group release-pin", "", PinRequest, DataReport, *_INTERNAL)
