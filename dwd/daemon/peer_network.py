@@ -106,7 +106,7 @@ class PeerStack:
         self._region_links = RegionLinks(self._credentials, partial(region_rows.find_region, local.state))
         forwarding = PeerForwarder(peer_calls, local.metadata.early)
         self._router = Router(local.consensus, forwarding, local.metadata.log, local.metadata.recalled)
-        self.clock_watch: Final = ClockSkewMonitor(clock)
+        self.clock_watch: Final = ClockSkewMonitor(clock, local.has_started)
         self.settings = cluster_dir.settings()
         self.own_authority: Final = NodePki(
             volume,

@@ -40,6 +40,7 @@ class LocalServices:
     prepare_version: Callable[[int], Awaitable[None]]
     metadata_free: Callable[[], int]
     mount_server: Callable[[], RemoteMountServer]
+    has_started: Callable[[], bool]  # the node has caught up with the log once, and serves
     logins: LoginMonitor | None = None
     replica: ReplicaService | None = None
 

@@ -256,6 +256,9 @@ class StatusService:
         wanted, now, bricks = self.facts.identity.protection.name, self.protection_now(), self.register.bricks
         listed = self.bricks()
         seen = [brick for brick in listed if bricks.condition(BrickId(brick.id)).is_seen]
+        if self.consensus.leader and not self.mounts.loaded.is_set():  # its records may name bricks that are long gone
+            own_bricks = {record.id for record in self.register.present() if record.node == self.consensus.node_id}
+            seen = [brick for brick in seen if brick.id in own_bricks]
         is_known = len(seen) == len(listed)  # a starting node has not yet probed remote bricks
         return (
             *self.facts.metadata_symptoms(),

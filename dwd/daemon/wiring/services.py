@@ -719,6 +719,7 @@ def _register_callbacks(  # noqa: PLR0913, PLR0917 - connects the services
             prepare_version=admin.upgrade.prepare,
             metadata_free=lambda: file_services.space.cached_space().metadata_free,
             mount_server=peering.mount_server,
+            has_started=file_services.mounts.loaded.is_set,
             logins=file_services.audit.logins,
             replica=replica,
         )

@@ -1,6 +1,6 @@
 """The collection of the facts that the profiles' requirements concern."""
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Final
 
 import attrs
@@ -15,7 +15,7 @@ from dwd.security.audit.mount_access import MountAuditing
 from dwd.security.audit.trail import AuditTrail
 from dwd.security.compliance.core.rules import Deployment
 from dwd.security.compliance.storage_tls import StorageTls
-from dwd.storage.files.mounts import Mounts
+from dwd.storage.files.mounts import Mount, Mounts
 from dwd.storage.metadata.metadata import Metadata
 from dwd.wire.admin.compliance import NODE_CLIENTS, NodeClientsReport
 from dwd.wire.admin.protocol import decode_report
@@ -39,15 +39,19 @@ class Survey:
     call_node: Callable[[NodeId, str, bytes], Awaitable[bytes]]
 
     def local(self) -> Deployment:
-        """Return the facts in this node's state, with only its own clients."""
-        return self._deployment([self._clients()], {})
+        """Return the facts in this node's state, with only its own clients.
+
+        A mount that has not connected since the daemon started is left out, because its release is unknown.
+        """
+        known = [mount for mount in self.mounts.all() if mount.has_hung_up or not mount.is_resumed]
+        return self._deployment([self._clients(known)], {})
 
     async def of_node(self) -> NodeClientsReport:
         """Return this node's clients, once it has applied every committed change. Raises Unreachable."""
         await self.metadata.refresh()
         await self.trail.flush()
         await self.storage.refresh()
-        return self._clients()
+        return self._clients(self.mounts.all())
 
     async def of_cluster(self) -> Deployment:
         """Return the current facts, with the clients of every node. Raises Unreachable."""
@@ -77,10 +81,10 @@ class Survey:
             if client.kind in {ClientKind.MOUNT, ClientKind.SNAPSHOT_MOUNT} and not client.is_auditable
         ]
 
-    def _clients(self) -> NodeClientsReport:
+    def _clients(self, mounts: Iterable[Mount]) -> NodeClientsReport:
         disconnected = (  # a disconnected mount still has its caches, and would not learn that auditing has begun
             Client(ClientKind.MOUNT, f"{mount.label} (disconnected; its session ends within a minute)")
-            for mount in self.mounts.all()
+            for mount in mounts
             if self.auditing.policy is None or mount.version < AUDITED_MOUNTS
             if mount.peer is None and kind_of(mount.label, NEWEST, is_remote=False) is ClientKind.MOUNT
         )
