@@ -91,6 +91,8 @@ class LogSpace:
             effect = "files can be read and deleted, but other changes fail with ENOSPC"
         else:
             return
+        if not self._consensus.is_stalled and self._quorum.is_expected():
+            effect = f"on this node's own mounts, {effect}; mounts on other hosts continue, and move if necessary"
         yield Symptom(health.METADATA_FULL, "log", f"the data directory's device is full: {effect}; {_REMEDY}")
 
     def readings(self) -> Iterator[Reading]:
