@@ -2,12 +2,11 @@
 
 from typing import Final
 
-from dwd.model.units import KIB
+from dwd.model.units import DAY_S, KIB
 
 _BYTE_UNITS: Final = ("B", "KiB", "MiB", "GiB", "TiB", "PiB")
 _MINUTE_S: Final = 60
 _HOUR_S: Final = 3600
-_DAY_S: Final = 86400
 
 
 def shown_bytes(value: float) -> str:
@@ -26,6 +25,6 @@ def shown_duration(seconds: float) -> str:
         return f"{seconds:.1f} s"
     if whole < _HOUR_S:
         return f"{whole // _MINUTE_S} min {whole % _MINUTE_S} s"
-    if whole < _DAY_S:
+    if whole < DAY_S:
         return f"{whole // _HOUR_S} h {whole % _HOUR_S // _MINUTE_S} min"
-    return f"{whole // _DAY_S} d {whole % _DAY_S // _HOUR_S} h"
+    return f"{whole // DAY_S} d {whole % DAY_S // _HOUR_S} h"

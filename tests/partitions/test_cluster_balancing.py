@@ -7,15 +7,13 @@ from contextlib import contextmanager
 
 import pytest
 
-from dwd.model.units import NS_PER_S
+from dwd.model.units import DAY_S, NS_PER_S
 from dwd.partitions.core.forecast import SLOT_S
 from tests.cluster.own_clock import set_clock
 from tests.mount.volume import durably, wait_until
 from tests.partitions.volumes import groups_of, partitioned
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.long, pytest.mark.duration(200)]
-
-DAY_S = 86_400
 
 
 @contextmanager

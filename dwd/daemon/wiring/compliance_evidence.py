@@ -7,12 +7,12 @@ import attrs
 import trio
 
 from dwd.daemon.feature import Feature, FeatureContext, run_command
+from dwd.model.units import DAY_S
 from dwd.monitoring.slo.core.evidence import verdict
 from dwd.monitoring.slo.core.months import month_of
 from dwd.operations.backup.source import latest_backup
 from dwd.security.audit.forwarder import LAG_S_MAX
 from dwd.security.compliance.core.html_report import timestamp
-from dwd.security.compliance.core.rules import DAY_S
 from dwd.security.compliance.evidence import Observation, Provider, pass_or_fail
 from dwd.security.cve.io.store import latest_scan
 from dwd.security.posture.io.store import latest_report

@@ -69,6 +69,7 @@ from dwd.geo.io.unshipped_store import UnshippedStore
 from dwd.model.cluster import Area
 from dwd.model.ids import BrickId, NodeId, SegmentId
 from dwd.model.region import LagTarget
+from dwd.model.units import DAY_S
 from dwd.monitoring.collector import MetricsCollector
 from dwd.monitoring.defragmentation import DefragmentationMonitor
 from dwd.monitoring.health import Health
@@ -144,7 +145,7 @@ from dwd.storage.maintenance.quorum_space import QuorumSpace
 from dwd.storage.maintenance.quota_monitor import QuotaMonitor
 from dwd.storage.maintenance.read_levels import ReadLevelOperations
 from dwd.storage.maintenance.rebalance import Rebalancer
-from dwd.storage.maintenance.scrub import DAY_S, Scrubber
+from dwd.storage.maintenance.scrub import Scrubber
 from dwd.storage.maintenance.segment_locks import SegmentLocks
 from dwd.storage.maintenance.shard_migration import ShardMigrator
 from dwd.storage.maintenance.throttle import BackgroundThrottle

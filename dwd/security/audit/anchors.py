@@ -7,6 +7,7 @@ import trio
 from msgspec.structs import replace
 
 from dwd.model.errors import AuditDamaged, DwError, NotFound, Refusal, Unreachable
+from dwd.model.units import DAY_S
 from dwd.security.audit.core.checkpoints import Anchor, fingerprint
 from dwd.security.audit.core.records import Event
 from dwd.security.audit.ports import AuditLog
@@ -25,7 +26,6 @@ LOGS_MAX: Final = 1000  # at the limit, an acknowledged log is evicted for a new
 _TIMEOUT_S: Final = 10.0
 _STOP_S_MAX: Final = 1.0
 _PRUNE_S: Final = 3600.0
-_DAY_S: Final = 86_400
 
 
 def anchor_documents(metadata: Metadata) -> Documents[Anchor]:
@@ -195,7 +195,7 @@ class Anchors:
             return
         await self._metadata.refresh()
         days = self._trail.settings.retention_days
-        first = await trio.to_thread.run_sync(log.expired, days * _DAY_S, self._trail.now_ms())
+        first = await trio.to_thread.run_sync(log.expired, days * DAY_S, self._trail.now_ms())
         if (needed := self.needed_from()) is not None:
             first = max(
                 (start for start in await trio.to_thread.run_sync(log.starts) if start <= min(first, needed)), default=0

@@ -13,7 +13,7 @@ import trio
 
 from dwd.model.ids import SegmentId
 from dwd.model.segment import Segment
-from dwd.model.units import NS_PER_S
+from dwd.model.units import DAY_S, NS_PER_S
 from dwd.ports import WallClock
 from dwd.statemachine.schema import keys, records
 from dwd.statemachine.schema.commands import RecordScrub
@@ -26,7 +26,6 @@ from dwd.system.runtime.background import run_loop
 from dwd.system.runtime.waiting import Wakeup
 from dwd.wire.admin.protocol import Progress
 
-DAY_S: Final = 86_400.0
 _BEGINNING: Final = SegmentId(0)
 _PERIOD_FRACTION: Final = 0.9  # fraction of the period after which a pass should be done and the next one starts
 _RECORD_INTERVAL_S: Final = 60.0

@@ -8,7 +8,8 @@ from typing import Final, TypeVar
 
 import msgspec
 
-from dwd.monitoring.slo.core.months import DAY_S, Month, month_of
+from dwd.model.units import DAY_S
+from dwd.monitoring.slo.core.months import Month, month_of
 from dwd.monitoring.slo.core.objectives import Settings
 from dwd.monitoring.slo.core.samples import Cause, Moment, Sample
 from dwd.wire.admin.slo import Tally

@@ -8,8 +8,8 @@ from typing import Final
 import attrs
 
 from dwd.model.errors import Refusal
+from dwd.model.units import DAY_S
 
-DAY_S: Final = 86_400
 _MONTH: Final = re.compile(r"([2-9][0-9]{3})-(0[1-9]|1[0-2])")
 
 

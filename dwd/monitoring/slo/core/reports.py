@@ -4,9 +4,10 @@ from collections.abc import Iterator, Mapping, Sequence
 
 import attrs
 
+from dwd.model.units import DAY_S
 from dwd.monitoring.slo.core.budgets import COVERAGE_MIN, by_window, conditions, coverage, indicators
 from dwd.monitoring.slo.core.history import INCIDENTS_MAX, History, total
-from dwd.monitoring.slo.core.months import DAY_S, Month
+from dwd.monitoring.slo.core.months import Month
 from dwd.monitoring.slo.core.objectives import Objectives
 from dwd.monitoring.slo.core.samples import CAUSES
 from dwd.wire.admin.slo import DayRow, IncidentRow, NodeSloReport, SloMonthReport, SloStatusReport, Tally

@@ -10,7 +10,7 @@ from typing import Final
 import attrs
 import msgspec
 
-from dwd.monitoring.slo.core.months import DAY_S
+from dwd.model.units import DAY_S
 from dwd.wire.admin.slo import Tally
 
 PROBE_S: Final = 5.0

@@ -10,11 +10,12 @@ from typing import Final, Literal
 import msgspec
 from msgspec.structs import replace
 
+from dwd.model.units import DAY_S
+
 RUNS_KEPT: Final = 10
 OVERDUE_S: Final = 300
 _RETRY_S: Final = 60
 _DOUBLINGS_MAX: Final = 20
-_DAY_S: Final = 86_400
 _PROBLEM_CHARACTERS_MAX: Final = 400
 
 
@@ -34,7 +35,7 @@ class Job(msgspec.Struct, frozen=True, kw_only=True):
     every_s: int
     origin: int
     due: int
-    timeout_s: int = _DAY_S
+    timeout_s: int = DAY_S
     node: int = 0  # 0: the leader
     started: int = 0  # of the run in progress; 0: none
     runner: int = 0  # the node of that run
@@ -52,7 +53,7 @@ def first_run(now: int, every_s: int, minute_of_day: int | None) -> int:
     """Return the time of a new job's first run, which is also its origin."""
     if minute_of_day is None:
         return now
-    return now + (minute_of_day * 60 - now % _DAY_S) % min(every_s, _DAY_S)
+    return now + (minute_of_day * 60 - now % DAY_S) % min(every_s, DAY_S)
 
 
 def next_regular(job: Job, now: int) -> int:

@@ -6,10 +6,10 @@ from typing import Final
 import attrs
 
 from dwd.model.cluster_version import AUDITED_MOUNTS, SECURITY
+from dwd.model.units import DAY_S
 from dwd.wire.admin.compliance import NodeClientsReport, UnmetRow
 from dwd.wire.clients import Client, ClientKind
 
-DAY_S: Final = 86_400
 ENCRYPTION: Final = "encryption"
 TRANSPORT: Final = "transport"
 AUDIT_LOG: Final = "audit-log"

@@ -10,10 +10,10 @@ import msgspec
 from dwd.codec.undecodable import UNDECODABLE
 from dwd.model.errors import BadRequest, Refusal
 from dwd.model.quantities import parse_duration
+from dwd.model.units import DAY_S
 from dwd.security.cve.core.advisory import normalized
 from dwd.wire.admin.cve import CveException, CveIgnoreRequest, Vulnerability
 
-DAY_S: Final = 86400
 EXCEPTIONS_MAX: Final = 1000
 _DAYS_MAX: Final = 366
 _REASON_MAX: Final = 1000

@@ -5,7 +5,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from dwd.security.cve.core.exceptions import DAY_S, covers
+from dwd.model.units import DAY_S
+from dwd.security.cve.core.exceptions import covers
 from dwd.wire.admin.cve import RATINGS, CveException, CveReport, Outcome, Rating, ScanProblem, Threshold, Vulnerability
 
 _NAMED_MAX: Final = 5

@@ -14,9 +14,8 @@ from urllib.parse import parse_qs, urlsplit
 import attrs
 
 from dwd.model.errors import BadRequest, ExtraMissing
-from dwd.model.units import MIB
+from dwd.model.units import DAY_S, MIB
 from dwd.security.cve.core.advisory import Advisory, advisories_in, decode_advisories
-from dwd.security.cve.core.exceptions import DAY_S
 from dwd.security.cve.core.nvd import NvdRecord
 from dwd.security.cve.core.nvd_stream import HEAD_BYTES, Page, decode_nvd, is_nvd
 from dwd.security.cve.io.documents import YAML_SUFFIXES, documents

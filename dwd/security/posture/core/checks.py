@@ -5,10 +5,10 @@ from typing import Final, NamedTuple
 
 from dwd.model.display import shown_duration
 from dwd.model.identity import Role
+from dwd.model.units import DAY_S
 from dwd.security.posture.core import facts
 from dwd.wire.admin.security import RuleStatus
 
-_DAY_S: Final = 86_400
 KEY_DAYS_MAX: Final = 365
 CERTIFICATE_DAYS_MIN: Final = 14
 ADMINS_MAX: Final = 5
@@ -17,7 +17,7 @@ SIEM_LAG_S_MAX: Final = 60
 CVE_DATA_DAYS_MAX: Final = 7
 BACKUP_DAYS_MAX: Final = 7
 DRILL_DAYS_MAX: Final = 90
-_TOKEN_S_MAX: Final = _DAY_S + 300  # the default lifetime, with an allowance for the leader's clock
+_TOKEN_S_MAX: Final = DAY_S + 300  # the default lifetime, with an allowance for the leader's clock
 _LISTED_MAX: Final = 10
 _MOUNT_FLAGS: Final = frozenset({"nosuid", "nodev", "default_permissions"})
 _UNENCRYPTED: Final = "the volume is not encrypted"
@@ -44,9 +44,7 @@ def _checked(count: int, noun: str, violations: Iterable[str]) -> Verdict:
 
 
 def _age(subject: str, age_s: float, days_max: int) -> Verdict:
-    return Verdict(
-        "fail" if age_s > days_max * _DAY_S else "pass", f"{subject} is {max(age_s, 0) / _DAY_S:.1f} days old"
-    )
+    return Verdict("fail" if age_s > days_max * DAY_S else "pass", f"{subject} is {max(age_s, 0) / DAY_S:.1f} days old")
 
 
 def file_modes(found: facts.FileModes, _: float) -> Verdict:
@@ -86,7 +84,7 @@ def certificates(found: facts.Certificates, now: float) -> Verdict:
     expiring = (
         f"{certificate.name} has expired" if days <= 0 else f"{certificate.name} expires in {days:.1f} days"
         for certificate in found.certificates
-        if (days := (certificate.expires - now) / _DAY_S) < CERTIFICATE_DAYS_MIN
+        if (days := (certificate.expires - now) / DAY_S) < CERTIFICATE_DAYS_MIN
     )
     return _checked(len(found.certificates), "certificates", expiring)
 
@@ -143,7 +141,7 @@ def join_tokens(tokens: facts.JoinTokens, now: float) -> Verdict:
     """Check that no unused token stays valid for long."""
     remaining = [expire - now for expire in tokens.expires if expire > now]
     violations = (
-        f"an unused token is valid for another {remaining_s / _DAY_S:.1f} days"
+        f"an unused token is valid for another {remaining_s / DAY_S:.1f} days"
         for remaining_s in remaining
         if remaining_s > _TOKEN_S_MAX
     )

@@ -14,6 +14,7 @@ from hypothesis import strategies as st
 
 from dwd.model.errors import Refusal, StoreFailed, Unreachable
 from dwd.model.tiers import Tier
+from dwd.model.units import DAY_S
 from dwd.monitoring.core.alerts import ALERTS, in_yaml
 from dwd.monitoring.slo.commands import SloCommands
 from dwd.monitoring.slo.core import file_format
@@ -21,7 +22,7 @@ from dwd.monitoring.slo.core.budgets import by_window, conditions
 from dwd.monitoring.slo.core.evidence import verdict
 from dwd.monitoring.slo.core.history import HOURS_MAX, INCIDENTS_MAX, MINUTES_MAX, History, total
 from dwd.monitoring.slo.core.html_report import render_html
-from dwd.monitoring.slo.core.months import DAY_S, parse_month
+from dwd.monitoring.slo.core.months import parse_month
 from dwd.monitoring.slo.core.objectives import Settings, changed, objectives_of
 from dwd.monitoring.slo.core.reports import Answers, incident_rows, month_report, status_report
 from dwd.monitoring.slo.core.samples import PROBE_S, Cause, Moment, Sample, Traffic, after_probe, after_restart

@@ -6,11 +6,11 @@ import pytest
 import trio
 
 from dwd.model.protection import Protection
-from dwd.model.units import NS_PER_S
+from dwd.model.units import DAY_S, NS_PER_S
 from dwd.monitoring.status import shown_scrub
 from dwd.statemachine.schema.commands import SetProtection
 from dwd.storage.bricks.bricks import Bricks
-from dwd.storage.maintenance.scrub import DAY_S, Scrubber
+from dwd.storage.maintenance.scrub import Scrubber
 from dwd.wire.admin.protocol import Progress
 from tests.unit.fixtures.storage_node import LENGTH, StorageNode, TrioClock, flip
 
