@@ -16,6 +16,7 @@ from dwd.partitions.groups import Groups
 from dwd.partitions.paths import PartitionPaths
 from dwd.partitions.survey import Survey
 from dwd.security.audit.trail import AuditTrail
+from dwd.servers.admin.leader_proxy import routed
 from dwd.servers.admin.server import BoundAdminCommand, CommandObserver
 from dwd.servers.admin.services import AdminServices
 from dwd.servers.mount.services import MountServices
@@ -83,6 +84,14 @@ class Feature:
     fsck_tasks: Sequence[Task] = ()  # run during an offline fsck
     before_stop: Sequence[Task] = ()  # run when a clean stop begins, while changes can still be logged
     at_stop: Sequence[Task] = ()  # run after a clean stop, once the state store is flushed
+
+
+def served_commands(features: Sequence[Feature], admin: AdminServices) -> list[BoundAdminCommand]:
+    """Return the handlers of the features' commands, each routed to the node and group that run it."""
+    commands = [routed(admin.cluster, command) for feature in features for command in feature.commands]
+    for wrap in (feature.wrap for feature in features if feature.wrap is not None):
+        commands = list(map(wrap, commands))
+    return commands
 
 
 async def run_command(

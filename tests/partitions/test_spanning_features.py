@@ -93,9 +93,21 @@ def test_the_trash_and_snapshot_directories_follow_partitions(volume):
     node.request("snapshot rm", "browsed", "--yes")
     node.request("trash restore", "/u/a/sub")
     assert digests(top) == before
+    (top.parent / "ordinary").mkdir()
+    (top.parent / "ordinary").rename(top / "ordinary")
+    durably(top / "ordinary/file", b"x")
+    policies = {"/u": "None", "/u/a": None, "/u/b": "Replica2", "/u/ordinary/file": "Replica2"}
+    for path in filter(policies.get, policies):
+        node.request("protect", path, policies[path])
+    node.request("quota set", "/u/a", "--bytes", "1G", "--inodes", "1")  # which it exceeds
+    before, quotas = digests(top), node.request("quota ls")["quotas"]
     shutil.rmtree(top)
     assert [row["path"] for row in node.request("trash ls")["entries"]] == ["/u"]
-    assert "had a quota, protection or partitions" in node.request("trash restore", "/u")["warnings"][0]
+    assert node.request("trash restore", "/u")["warnings"] == []
+    assert {path: node.request("protect", path)["policy"] for path in policies} == policies
+    assert node.request("quota ls")["quotas"] == quotas
+    assert {path for path in groups_of(node) if path.startswith("/u/")} == {"/u/a", "/u/b", "/u/c"}
+    node.request("quota rm", "/u/a")
     assert digests(top) == before
     node.request("trash set", "--days", "0")
     node.request("trash empty", "--yes")

@@ -22,7 +22,7 @@ from dwd.codec.segment_frames import FrameCodec
 from dwd.codec.volume_identity import VolumeIdentity
 from dwd.daemon.config import ServeOptions
 from dwd.daemon.dormancy import Dormancy
-from dwd.daemon.feature import Feature, FeatureContext
+from dwd.daemon.feature import Feature, FeatureContext, served_commands
 from dwd.daemon.group_host import dial_replica
 from dwd.daemon.operator_files import budget_file, mute_file
 from dwd.daemon.ownership import Ownership
@@ -93,7 +93,7 @@ from dwd.partitions.replica import ReplicaService
 from dwd.partitions.survey import Survey
 from dwd.ports import Brick
 from dwd.security.audit.trail import AuditTrail
-from dwd.servers.admin.leader_proxy import routed, served_for_peers
+from dwd.servers.admin.leader_proxy import served_for_peers
 from dwd.servers.admin.server import BoundAdminCommand, with_commands
 from dwd.servers.admin.services import AdminServices, ClusterServices
 from dwd.servers.mount.services import MountServices
@@ -265,10 +265,7 @@ class Node:
 
     def commands(self) -> list[BoundAdminCommand]:
         """Return the handlers of all admin commands, each routed to the node that runs it."""
-        commands = [routed(self.admin.cluster, command) for feature in self.features for command in feature.commands]
-        for wrap in (feature.wrap for feature in self.features if feature.wrap is not None):
-            commands = list(map(wrap, commands))
-        return commands
+        return served_commands(self.features, self.admin)
 
     async def stopping(self) -> None:
         """Run the features' tasks that precede a clean stop."""
@@ -589,7 +586,7 @@ def _features(  # noqa: PLR0913, PLR0917 - connects the services
             bucket_wiring.connect(context, file_services.traffic),
         ]
     controller = Controller(file_services.metadata, resources.consensus, groups, survey)
-    wirings = (replicas, snapshot_wiring, backup, drills, upgrade_wiring, quotas, trash)
+    wirings = (replicas, snapshot_wiring, backup, drills, upgrade_wiring, quotas)
     features = [
         *common,
         *(wiring.connect(context) for wiring in wirings),
@@ -607,6 +604,7 @@ def _features(  # noqa: PLR0913, PLR0917 - connects the services
         bucket_wiring.connect(context, file_services.traffic),
         schedules.connect(context),
     ]
+    features.append(trash.connect(context, tuple(features)))
     features.append(tiers.connect(context, features))
     return compliance.connect(context, features, resources.ownership)
 

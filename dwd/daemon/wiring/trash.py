@@ -1,17 +1,28 @@
 """Wiring of the trash."""
 
-from dwd.daemon.feature import Feature, FeatureContext
+from collections.abc import Sequence
+
+import msgspec
+
+from dwd.daemon.feature import Feature, FeatureContext, served_commands
 from dwd.monitoring.sources import MonitoringSource
 from dwd.operations.trash.commands import TrashCommands
 from dwd.operations.trash.group_trash import GroupTrash
 from dwd.partitions.fan_out import FanOut
 from dwd.servers.admin.server import bind
+from dwd.storage.metadata.read_views import ShowProgress
 from dwd.system.host.wall_clock import SystemClock
+from dwd.wire.admin.command import AnyAdminCommand, Request
 from dwd.wire.admin.trash import GROUP_TRASH, TRASH_EMPTY, TRASH_LS, TRASH_RESTORE, TRASH_SET, TRASH_STATUS
 
 
-def connect(context: FeatureContext) -> Feature:
-    """Return the feature of the root group."""
+def connect(context: FeatureContext, features: Sequence[Feature]) -> Feature:
+    """Return the feature of the root group. A restore runs commands of `features`."""
+
+    async def run_command(show: ShowProgress, definition: AnyAdminCommand, request: Request) -> object:
+        handlers = {command.definition.name: command for command in served_commands(features, context.admin)}
+        return await handlers[definition.name].perform(msgspec.Raw(msgspec.msgpack.encode(request)), show)
+
     files, own = context.files, _own(context)
     trash = TrashCommands(
         metadata=context.metadata,
@@ -22,6 +33,7 @@ def connect(context: FeatureContext) -> Feature:
         clock=SystemClock(),
         fan_out=FanOut(context.metadata, context.groups, context.paths),
         own=own,
+        run_command=run_command,
     )
     return Feature(
         commands=(

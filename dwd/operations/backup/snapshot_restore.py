@@ -146,9 +146,12 @@ class TreeRestorer:
         except (NamespaceRefusal, SegmentLost, DataMissing) as error:
             if isinstance(error, NamespaceRefusal) and error.number == errno.ESTALE:
                 raise  # the snapshot or the session is gone
-            self.totals.problems_total += 1
-            if len(self.totals.problems) < _PROBLEMS_MAX:
-                self.totals.problems.append(f"{shown_name(path)}: {error}")
+            self._report(path, str(error))
+
+    def _report(self, path: bytes, problem: str) -> None:
+        self.totals.problems_total += 1
+        if len(self.totals.problems) < _PROBLEMS_MAX:
+            self.totals.problems.append(f"{shown_name(path)}: {problem}")
 
     async def _existing(self, to: Destination) -> Inode | None:
         found = None if to.parent == _NEW else await self.query(lambda _, current: lookup(current, to.parent, to.name))

@@ -40,6 +40,7 @@ from dwd.storage.metadata.metadata import Metadata
 from dwd.storage.metadata.read_views import ShowProgress
 from dwd.wire import metrics_node
 from dwd.wire.admin import trash as wire
+from dwd.wire.admin.command import AnyAdminCommand, Request
 from dwd.wire.admin.protocol import Progress
 from dwd.wire.metric import Reading
 
@@ -65,6 +66,7 @@ class TrashCommands:
     clock: WallClock
     fan_out: FanOut
     own: GroupTrash
+    run_command: Callable[[ShowProgress, AnyAdminCommand, Request], Awaitable[object]]
 
     async def put(self, request: wire.TrashSetRequest) -> wire.TrashStatusReport:
         """Set the period, and wait until all groups and mounts follow it."""
@@ -143,6 +145,7 @@ class TrashCommands:
         restorer = TrashRestorer(
             query, self.reader.read if volume is None else partial(volume.read, 0), None, overwrite=False, show=show,
             directories=directories, space=self.space, top=top, new_top=new_top, base=await _base(query, top, new_top),
+            run_command=partial(self.run_command, show), warnings=warnings,
         )  # fmt: skip
         async with AsyncExitStack() as stack:
             if volume is not None and not request.dry_run:
@@ -186,10 +189,7 @@ class TrashCommands:
             warnings.append(f"items of other removals that stay in the trash: {others:,}; see --since and --id")
         if any(item.record.is_cut for item in items):
             warnings.append("the beginning of this removal has expired or was purged for space, so files are missing")
-        configured = (shown_name(item.path) for item in items if item.record.had_settings)
-        return items, warnings + [
-            f"{path} had a quota, protection or partitions; set that again" for path in configured
-        ]
+        return items, warnings
 
     def _groups(self) -> list[int]:
         return [ROOT_GROUP, *(self.fan_out.groups.running() if self.fan_out.exist else ())]

@@ -14,7 +14,7 @@ from dwd.model.ids import ROOT, InodeNumber
 from dwd.model.partition_ids import ROOT_GROUP
 from dwd.model.units import NS_PER_S
 from dwd.statemachine.namespace.trash import INHERITED_ACTOR
-from dwd.statemachine.schema.records import RemovalRecord
+from dwd.statemachine.schema.records import RemovalRecord, RemovedSettings
 
 _PROCESS_PAUSE_NS: Final = 120 * NS_PER_S  # a longer pause ends a removal; this covers a failover
 _UNKNOWN_PAUSE_NS: Final = 30 * NS_PER_S  # the same if the actor is unknown, as between S3 requests
@@ -58,12 +58,14 @@ class Directories:
         self.removed: dict[InodeNumber, RemovalRecord] = {}
         self.hard_links: set[InodeNumber] = set()  # the files that may have several records
         self._latest: dict[InodeNumber, RemovalRecord] = {}  # of each directory's entries
+        self._partition_quotas: dict[InodeNumber, tuple[int, int] | None] = {}
         self._sought = {ROOT}
         self.path = lru_cache(_CACHED_PATHS)(self._path)
 
     def add(self, group: int, record: RemovalRecord) -> None:
         """Learn from a record."""
         if _is_partition_root(group, record):
+            self._partition_quotas[record.number] = None if record.settings is None else record.settings.quota
             return
         if record.time >= self._latest.get(record.parent, record).time:
             self._latest[record.parent] = record
@@ -71,6 +73,12 @@ class Directories:
             self.removed[record.number], self.names[record.number] = record, (record.parent, record.name)
         elif not record.is_last_link:
             self.hard_links.add(record.number)
+
+    def settings(self, number: InodeNumber) -> RemovedSettings:
+        """Return a removed directory's settings. A partition's quota is in its group, and the rest with its stub."""
+        record = self.removed.get(number)
+        settings = RemovedSettings() if record is None or record.settings is None else record.settings
+        return replace(settings, quota=self._partition_quotas.get(number, settings.quota))
 
     def take_unnamed(self) -> list[InodeNumber]:
         """Return the directories that must be added to `names`, each only once."""

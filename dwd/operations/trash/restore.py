@@ -3,28 +3,37 @@
 import errno
 from collections.abc import Awaitable, Callable, Sequence
 from operator import attrgetter
-from typing import Final
+from typing import Final, TypeAlias
 
 import attrs
 import trio
 from msgspec.structs import replace
 
-from dwd.model.errors import NamespaceRefusal
+from dwd.model.errors import NamespaceRefusal, Refusal
+from dwd.model.escaping import shown_name
 from dwd.model.ids import InodeNumber
 from dwd.model.inode import Inode
+from dwd.model.partition_ids import partition_of
 from dwd.operations.backup.snapshot_restore import Destination, Session, TreeRestorer
 from dwd.operations.trash.removals import Directories, Item, is_within
 from dwd.statemachine.namespace import acl
 from dwd.statemachine.namespace.queries import lookup
 from dwd.statemachine.schema import keys, records
 from dwd.statemachine.schema.file_commands import CloneRange
+from dwd.statemachine.schema.records import RemovedSettings
 from dwd.statemachine.schema.state import State
 from dwd.storage.files.space import SpaceTracker
 from dwd.system.runtime.concurrency import for_each
+from dwd.wire.admin.command import AnyAdminCommand, Request
+from dwd.wire.admin.partitions import PARTITION_ENABLE, PartitionEnableRequest
+from dwd.wire.admin.protection import PROTECT, ProtectRequest
+from dwd.wire.admin.quotas import QUOTA_SET, QuotaSetRequest
 
 _AT_ONCE: Final = 8  # each with at most one segment in memory
 _PAGE_FILES: Final = 1024
 _COMPARED: Final = attrgetter("mode", "uid", "gid", "size", "mtime", "target")
+
+RunCommand: TypeAlias = Callable[[AnyAdminCommand, Request], Awaitable[object]]
 
 
 @attrs.define(eq=False, kw_only=True)
@@ -33,6 +42,8 @@ class TrashRestorer(TreeRestorer):
 
     directories: Directories
     space: SpaceTracker
+    run_command: RunCommand
+    warnings: list[str]
     top: bytes
     new_top: bytes
     base: tuple[bytes, InodeNumber]  # an original path above or at `top`, and the directory that stands for it
@@ -45,8 +56,7 @@ class TrashRestorer(TreeRestorer):
     async def run(self, items: Sequence[Item], done: Callable[[list[Item], list[Item]], Awaitable[None]]) -> None:
         """Restore items, given newest first. `done` receives those that may be purged, and those to hide."""
         self._targets[self.base[0]] = self.base[1]
-        for item in items:
-            await self._make_path(item.record.number if item.is_directory else item.record.parent)
+        await self._make_directories(items)
         files, linked = [item for item in items if not item.is_directory], self.directories.hard_links
         for first in range(0, len(files), _PAGE_FILES):
             page = files[first : first + _PAGE_FILES]
@@ -58,7 +68,39 @@ class TrashRestorer(TreeRestorer):
         for source, target, path in self._created:
             with self._reporting(path):
                 await self._attributes(replace(source, mtime=mtimes.get(source.number, source.mtime)), target)
+            if quota := self.directories.settings(source.number).quota:  # last, because the tree may exceed it
+                request = QuotaSetRequest(path=shown_name(path), bytes=str(quota[0]), inodes=quota[1])
+                await self._configure(path, QUOTA_SET, request, RemovedSettings(quota=quota))
         await done([], [item for item in items if item.is_directory and self._targets.get(item.path) is not None])
+
+    async def _make_directories(self, items: Sequence[Item]) -> None:
+        """Make the ordinary directories before partitions are enabled, so that only former partitions become ones."""
+        wanted = dict.fromkeys(item.record.number if item.is_directory else item.record.parent for item in items)
+        for directory in wanted:
+            ordinary = (number for number, _ in self.directories.upward(directory) if not partition_of(number))
+            if (number := next(ordinary, None)) and is_within(self.directories.path(number), self.base[0]):
+                await self._make_path(number)
+        for source, _, path in self._created:
+            if self.directories.settings(source.number).is_partitioned:
+                request = PartitionEnableRequest(path=shown_name(path))
+                await self._configure(path, PARTITION_ENABLE, request, RemovedSettings(is_partitioned=True))
+        for directory in wanted:
+            await self._make_path(directory)
+
+    async def _protect(self, path: bytes, settings: RemovedSettings | None) -> None:
+        if settings is not None and settings.protection is not None:
+            request = ProtectRequest(path=shown_name(path), mode=settings.protection.name)
+            await self._configure(path, PROTECT, request, RemovedSettings(settings.protection))
+
+    async def _configure(
+        self, path: bytes, command: AnyAdminCommand, request: Request, setting: RemovedSettings
+    ) -> None:
+        """Restore one setting. If that is refused, the files are still restored."""
+        if self.session is not None:
+            try:
+                await self.run_command(command, request)
+            except Refusal as refusal:
+                self._report(path, f"cannot restore {_described(setting)}: {refusal}")
 
     def _destination(self, path: bytes) -> Destination | None:
         parent = self._targets.get(path.rpartition(b"/")[0])
@@ -88,13 +130,19 @@ class TrashRestorer(TreeRestorer):
         source, existing = await self._find(number, to)
         if source is None:
             raise NamespaceRefusal(errno.ENOENT, "it has been purged; restore its entries with --to")
+        settings = self.directories.settings(number)
         if existing is not None:
             if not await self.query(lambda state, _: _is_as_private(state, existing, source)):
                 raise NamespaceRefusal(errno.EEXIST, "it exists with another owner or wider permissions; use --to")
+            if former := _described(settings):
+                self.warnings.append(
+                    f"{shown_name(to.path)} exists and keeps its settings; the removed one had {former}"
+                )
             return existing.number
         if (made := await self._directory(source, to)) is None:
             return None
         await self._attributes(source, made.target)  # in case the restore is interrupted
+        await self._protect(to.path, settings)
         self._created.append((source, made.target, to.path))
         return made.target
 
@@ -114,6 +162,8 @@ class TrashRestorer(TreeRestorer):
                 self._copies.setdefault(source.number, source.number)
             is_linked = source.number in self.directories.hard_links
             await self._add_file(replace(source, links=2 if is_linked else 1), to, replaces=False)
+            if not source.links:
+                await self._protect(to.path, item.record.settings)
             (self._present if is_linked else self._restored).append(item)
 
     async def _fill(self, session: Session, source: Inode, target: InodeNumber) -> None:
@@ -139,6 +189,15 @@ class TrashRestorer(TreeRestorer):
             await super()._data(session, source, target, offset)
         finally:
             self._copying -= source.allocated
+
+
+def _described(settings: RemovedSettings) -> str:
+    parts = [] if settings.protection is None else [f"protection {settings.protection.name}"]
+    if settings.quota is not None:
+        parts.append(f"a quota (--bytes {settings.quota[0]} --inodes {settings.quota[1]})")
+    if settings.is_partitioned:
+        parts.append("partitions")
+    return ", ".join(parts)
 
 
 def _is_as_private(state: State, existing: Inode, removed: Inode) -> bool:

@@ -19,7 +19,7 @@ from dwd.statemachine.schema import keys, records, shared_rows
 from dwd.statemachine.schema.commands import PurgeTrash, Reap
 from dwd.statemachine.schema.merge_rows import is_unsettled
 from dwd.statemachine.schema.outcomes import Done
-from dwd.statemachine.schema.records import OrphanRecord, RemovalRecord
+from dwd.statemachine.schema.records import OrphanRecord, RemovalRecord, RemovedSettings
 from dwd.statemachine.schema.state import State
 
 INHERITED_ACTOR: Final = -1
@@ -38,7 +38,7 @@ def record_removal(state: State, parent: Inode, name: bytes, inode: Inode) -> in
     if state.undo is None or state.store.get(key) is None:  # an active-active change may be applied again
         record = RemovalRecord(
             state.index, inode.number, inode.kind, inode.allocated, parent.number, name, time, actor, parent.mtime,
-            inode.is_directory or inode.links == 1, inode.is_directory and _has_settings(state, inode.number),
+            inode.is_directory or inode.links == 1, _settings(state, inode),
         )  # fmt: skip
         state.put(key, records.REMOVAL.encode(record))
         if not record.is_last_link:
@@ -46,9 +46,16 @@ def record_removal(state: State, parent: Inode, name: bytes, inode: Inode) -> in
     return expires
 
 
-def _has_settings(state: State, directory: InodeNumber) -> bool:
-    has_protection = (policy := state.policy(directory)) is not None and policy.protection is not None
-    return has_protection or directory in state.quotas.by_directory or directory in state.partitions.directories
+def _settings(state: State, inode: Inode) -> RemovedSettings | None:
+    if not inode.is_directory and inode.protection is None:
+        return None
+    policy, quota = state.policy(inode.number), state.quotas.of_directory(inode.number)
+    settings = RemovedSettings(
+        None if policy is None else policy.protection,
+        None if quota is None else (quota.bytes_max, quota.inodes_max),
+        inode.number in state.partitions.directories,
+    )
+    return None if settings == RemovedSettings() else settings
 
 
 def _is_upload(state: State, parent: Inode, name: bytes, inode: Inode) -> bool:

@@ -120,6 +120,14 @@ class OrphanRecord(msgspec.Struct, frozen=True, array_like=True):
     bytes: int = 0  # in table 1: the space that deleting it is expected to free
 
 
+class RemovedSettings(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """What had been set on a removed file or directory itself."""
+
+    protection: Protection | None = None
+    quota: tuple[int, int] | None = None  # the limits on bytes and inodes
+    is_partitioned: bool = False
+
+
 class RemovalRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Table 0: a removed directory entry."""
 
@@ -133,7 +141,7 @@ class RemovalRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
     actor: int  # stands for the process or request that removed it; 0: unknown; -1: that of its entries
     parent_mtime: int  # before the removal
     is_last_link: bool
-    had_settings: bool  # a directory had a quota, a protection or partitions of its own
+    settings: RemovedSettings | None  # None: it had none
     is_hidden: bool = False  # it has been restored, or is partly purged
     is_cut: bool = False  # earlier records of the same removal have expired or were purged for space
 

@@ -8,6 +8,7 @@ import pytest
 from dwd.model.file_lock import FileLock, LockWait
 from dwd.model.identity import Identity
 from dwd.model.ids import ROOT
+from dwd.model.protection import Protection
 from dwd.model.scope import Scope
 from dwd.model.space_grants import GRANT_BYTES_MAX
 from dwd.model.units import GIB, MIB
@@ -54,8 +55,9 @@ SCOPE = Scope(Identity("web", 5, 6), 9, 7, True, True)
 OPERATIONS += (OpenScopedSession(A, "host:/mnt", 1, scope=SCOPE),)
 OPERATIONS += (PutConstraints((InodeConstraints(9, (1,), 8, 7, (0,), 2, (5, 6)),), (("case", "reason", 4),)),)
 OPERATIONS += (UnlinkBy(1, b"a", 7), RemoveDirectoryBy(1, b"a", 7), PurgeTrash((b"0a",), (b"0b",), (b"0c",)))
+SETTINGS = records.RemovedSettings(Protection(4, 2), (8, 6), True)
 ROWS = {
-    "removal": (records.REMOVAL, records.RemovalRecord(9, 2, 0o100000, 3, 1, b"a", 5, 7, 4, True, False)),
+    "removal": (records.REMOVAL, records.RemovalRecord(9, 2, 0o100000, 3, 1, b"a", 5, 7, 4, True, SETTINGS)),
     "trashed": (records.ORPHAN, records.OrphanRecord(9, 8, 3)),
     "trash-usage": (records.TRASH_USAGE, records.TrashUsageRecord(9, 1, 3)),
     "scoped-session": (records.SESSION, records.SessionRecord(9, "/mnt", 5, 1, scope=SCOPE)),
