@@ -6,7 +6,6 @@ import re
 import shutil
 import signal
 import sqlite3
-import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
@@ -16,6 +15,7 @@ from random import Random
 import psycopg
 
 from dwd.system.host.durable_files import sync_directory
+from tests.gateway.harness import program
 from tests.qualification.postgres import UID, Postgres
 from tests.qualification.program import WORK, Program, content, difference, read_or_none, run, write
 
@@ -242,7 +242,7 @@ class Rclone(Program):
         options += ["--s3-access-key-id", user["access_key"], "--s3-secret-access-key", user["secret_key"]]
         options += ["--size-only", "--retries=1", "--low-level-retries=3"]
         options += ["--combined=-", self.scratch, f":s3:{WORK}/{self.name}"]
-        changes = run(f"{sys.prefix}/servers/bin/rclone", "sync", *options).decode()
+        changes = run(program("rclone"), "sync", *options).decode()
         uploaded = set(map(int, re.findall(r"^[+*] (\d+)$", changes, re.MULTILINE)))
         assert number in uploaded, changes
         if again := uploaded.intersection(self.record.acknowledged()):

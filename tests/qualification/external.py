@@ -1,10 +1,10 @@
 """The deployment on S3 and replicated PostgreSQL, and the faults of these services."""
 
 import shutil
-import sys
 import time
 
 from tests.cluster.mounted import Violation
+from tests.gateway.harness import program
 from tests.harness.forwarder import Forwarder
 from tests.harness.s3_server import SECRET, USER
 from tests.qualification import faults
@@ -88,7 +88,7 @@ class External(Deployment):
 
     def build(self):
         self.start_object_store()
-        self.hosts["s3"].run(f"{sys.prefix}/servers/bin/aws", "s3", "mb", f"s3://{_BUCKET}")
+        self.hosts["s3"].run(program("aws"), "s3", "mb", f"s3://{_BUCKET}")
         self.database_hosts = [self.hosts["db1"], self.hosts["db2"]]
         self.databases = [
             Postgres(host.directory / "data", host.directory / "postgres.log", host.command(), host.address)
@@ -114,7 +114,7 @@ class External(Deployment):
     def start_object_store(self):
         host = self.hosts["s3"]
         settings = (f"MINIO_ROOT_USER={USER}", f"MINIO_ROOT_PASSWORD={SECRET}", "MINIO_UPDATE=off", "MINIO_CI_CD=1")
-        server = (f"{sys.prefix}/servers/bin/minio", "server", "--quiet", f"--address=:{S3_PORT}")
+        server = (program("minio"), "server", "--quiet", f"--address=:{S3_PORT}")
         self.object_store = host.spawn("minio", "env", "MINIO_BROWSER=off", *settings, *server, host.directory / "data")
         retry(lambda: require(f":{S3_PORT}" in host.run("ss", "-ltn"), "MinIO does not listen"), 60, 0.5)
 
