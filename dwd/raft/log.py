@@ -7,6 +7,7 @@ date.
 
 from collections import deque
 from collections.abc import Iterable, Sequence
+from itertools import accumulate
 from typing import Final
 
 from dwd.model.ids import LogIndex, Term
@@ -73,6 +74,12 @@ class RaftLog:
             if bytes_left < 0 and count > 0:
                 return found[: self._unjoined(first, count)]
         return found
+
+    def count_back(self, last: int, entries_max: int, bytes_max: int) -> int:
+        """Return the length of the longest run of entries that ends at `last` and is within both limits."""
+        end = max(0, last - self._base_index)
+        sizes = (len(entry.data) for entry in reversed(self._entries[max(0, end - entries_max) : end]))
+        return sum(total <= bytes_max for total in accumulate(sizes))
 
     def _unjoined(self, first: int, count: int) -> int:
         """Return the largest number of entries from `first`, up to `count`, that divides no run; else `count`."""

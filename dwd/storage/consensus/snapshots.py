@@ -12,6 +12,7 @@ new one replaces it.
 """
 
 import logging
+import math
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final
@@ -76,6 +77,8 @@ class SnapshotManager:
         self._callbacks = callbacks
         self._bytes = 0  # size of the commands applied since the last snapshot
         self._taken_at = 0.0
+        self._duration_s = 0.0  # of the last snapshot
+        self._trailing = 0  # entries before the offered snapshot that stay in the log
         self._kept = (LogIndex(0), LogIndex(0))  # indexes of the previous and newest snapshots; 0 if unknown
         self._transfers_started = 0  # transfers started for the offered snapshot
         self._suspect: Manifest | None = None  # the offered snapshot, if it needs verification
@@ -105,15 +108,14 @@ class SnapshotManager:
             self._take.set()
 
     def _is_due(self, now: float) -> bool:
-        policy = self._policy
         grown = self._node.log.applied - self.newest
         if self._repository is None or grown <= 0:
             return False
         if self._node.snapshot_wanted:
             return True
         factor = _FETCHING_FACTOR if self._is_fetching else 1
-        old = now - self._taken_at >= policy.age_s
-        return grown >= factor * policy.entries or self._bytes >= factor * policy.bytes or old
+        duration_s = math.inf if self._is_fetching else self._duration_s
+        return self._policy.is_due(grown / factor, self._bytes / factor, now - self._taken_at, duration_s)
 
     @property
     def _is_fetching(self) -> bool:
@@ -127,7 +129,7 @@ class SnapshotManager:
             node.compact(durable)
             return durable
         if not self._is_fetching or node.log.applied - node.log.base_index > _FETCHING_FACTOR * self._policy.entries:
-            node.compact(LogIndex(max(0, min(durable, self.newest - self._policy.trailing))))
+            node.compact(LogIndex(max(0, min(durable, self.newest - self._trailing))))
         return LogIndex(min(durable, node.log.base_index, self._kept[0]))
 
     # Serving
@@ -156,6 +158,7 @@ class SnapshotManager:
     def _offer(self, manifest: Manifest) -> None:
         self._transfers_started = 0
         self._node.offer_snapshot(manifest)
+        self._trailing = self._node.log.count_back(manifest.index, self._policy.trailing, self._policy.trailing_bytes)
 
     async def _verify_suspect(self, repository: SnapshotRepository) -> None:
         suspect, self._suspect = self._suspect, None
@@ -217,7 +220,7 @@ class SnapshotManager:
             raise
 
     async def _take_snapshot(self, repository: SnapshotRepository) -> None:
-        self._bytes = 0
+        self._bytes, started = 0, trio.current_time()
         await self._parts.durability.flush()
         compared = self._parts.store.durable_index
         if not await self._callbacks.compare(compared):
@@ -239,6 +242,7 @@ class SnapshotManager:
         async with self._repository_lock:
             await trio.to_thread.run_sync(repository.keep, manifest, draft)
         self._taken_at = trio.current_time()
+        self._duration_s = self._taken_at - started
         if self.newest < manifest.index and self._to_install is None:
             self._kept = (self._kept[1], manifest.index)
             self._offer(manifest)

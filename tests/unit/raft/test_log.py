@@ -107,3 +107,12 @@ def test_the_conflict_hint_is_the_last_entry_that_can_match() -> None:
     assert raft_log.last_not_after(LogIndex(5), Term(2)) == (2, 1)
     assert raft_log.last_not_after(LogIndex(9), Term(3)) == (5, 3)
     assert raft_log.last_not_after(LogIndex(4), Term(0)) == (0, 0)
+
+
+@pytest.mark.parametrize(
+    ("last", "entries_max", "bytes_max", "count"), [(9, 3, 99, 3), (9, 3, 29, 2), (9, 9, 99, 4), (4, 9, 99, 0)]
+)
+def test_trailing_entries_are_limited_by_number_and_size(last, entries_max, bytes_max, count):
+    raft_log = log(base=5)
+    raft_log.append([entry(1, index, bytes(10)) for index in range(6, 12)])
+    assert raft_log.count_back(last, entries_max, bytes_max) == count

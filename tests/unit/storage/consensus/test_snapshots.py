@@ -201,3 +201,11 @@ async def test_a_leader_reports_a_snapshot_rejected_for_a_corrupt_row(
     assert behind.running.applied < 100
     await ensemble.kill(1)
     await ensemble.equal()
+
+
+@pytest.mark.parametrize(
+    ("mib", "age_s", "duration_s", "is_due"),
+    [(8, 180, 1, True), (7, 3600, 1, False), (63, 179, 0, False), (63, 999, 10, False), (64, 0, 10, True)],
+)
+def test_only_a_cheap_snapshot_is_taken_early(mib, age_s, duration_s, is_due):
+    assert SnapshotPolicy().is_due(1, mib << 20, age_s, duration_s) == is_due
