@@ -56,6 +56,7 @@ from dwd.statemachine.schema.file_commands import (
 from dwd.statemachine.schema.outcomes import Done, Outcome, Refused
 from dwd.statemachine.schema.partition_commands import RemovePartitionRoot, RemovePartitionStub
 from dwd.statemachine.schema.records import RealmRecord
+from dwd.statemachine.schema.region_commands import PutRealm
 from dwd.storage.files.writer import FileWriter
 from dwd.storage.metadata.metadata import Metadata
 from dwd.storage.metadata.routing import SessionOperation
@@ -70,7 +71,8 @@ _REPLICATION_TIMEOUT_S: Final = 30.0
 _RETRY_S: Final = 0.2  # delay before looking for a new primary
 _FAILOVER_S: Final = 20.0  # later in an outage, changes fail at once
 _RECONNECT_S: Final = 1.0  # likewise, for a primary with one node and no automatic failover
-_REMOTE_OPERATIONS: Final = frozenset({Replicate, Transfer})
+_LATE_REPLY_S: Final = 1.0  # how long a primary may still reply once an election has replaced it
+_WAKING_OPERATIONS: Final = frozenset({Replicate, Transfer, PutRealm})
 _LocalOnlyOperation = (
     TakeNumbers
     | TakeLease
@@ -95,15 +97,24 @@ class WriteForwarder:
         self._session_locks: dict[SessionId, trio.Lock] = {}
         self._outages: dict[RegionId, tuple[float, float]] = {}  # the start, and the time of the latest failure
         self._arrived = trio.Event()
+        self._in_flight: dict[trio.CancelScope, RealmRecord] = {}
 
     def applied(self, command: Command, _: Outcome) -> None:
-        """Wake waiters when changes arrive from another region, and clean up after closed sessions."""
+        """Wake waiters when remote changes arrive or a realm changes, and clean up after closed sessions."""
         operation = command.operation
         if isinstance(operation, CloseSession):
             self._session_locks.pop(operation.session, None)
-        elif type(operation) in _REMOTE_OPERATIONS:
+        elif type(operation) in _WAKING_OPERATIONS:
             arrived, self._arrived = self._arrived, trio.Event()
             arrived.set()
+            for scope, realm in self._in_flight.items():
+                if self._elected_successor(realm):
+                    scope.deadline = min(scope.deadline, trio.current_time() + _LATE_REPLY_S)
+
+    def _elected_successor(self, before: RealmRecord) -> RegionId | None:
+        """Return the region that has replaced a realm's primary by an automatic failover, if any."""
+        current = region_rows.realms(self._metadata.state).get(before.id)
+        return current.primary if current and current.voters and current.primary != before.primary else None
 
     def is_sent(self, operation: Shippable | _LocalOnlyOperation) -> bool:
         """Return whether a change must be forwarded to its primary region instead of logged locally."""
@@ -148,7 +159,7 @@ class WriteForwarder:
                     if not isinstance(reply, ForwardedChangeReply):
                         raise BadRequest(f"unexpected reply {type(reply).__name__} from region {realm.primary}")
                     if not (is_declined := reply.outcome == NOT_AT_PRIMARY):
-                        await self._wait_for_replication(realm.primary, reply.upto)
+                        await self._wait_for_replication(realm, reply.upto)
                         return self._with_local_inodes(operation, reply.outcome)
                 await trio.sleep(_RETRY_S)  # no longer the primary; the new one will be known soon
         if is_declined:
@@ -164,9 +175,9 @@ class WriteForwarder:
         state, started, may_have_run = self._metadata.state, trio.current_time(), False
         while (current := region_rows.realms(state).get(realm.id)) is not None and current.primary == realm.primary:
             try:
-                reply, _ = await self._calls.request(realm.primary, request, _REPLY_TIMEOUT_S)
+                reply = await self._request(realm, request)
             except Unreachable as failure:
-                if not self._may_recover(realm, started):
+                if not (self._elected_successor(realm) or self._may_recover(realm, started)):
                     raise
                 may_have_run |= failure.may_have_run
                 await trio.sleep(_RETRY_S)
@@ -183,6 +194,16 @@ class WriteForwarder:
             raise Unreachable("the primary region was replaced before it replied; the change may have been applied")
         return None
 
+    async def _request(self, realm: RealmRecord, request: ForwardChange | StoreThere) -> PeerReply:
+        """Send a request once. A failover ends the wait, since a lost region does not close its connections."""
+        with trio.CancelScope() as scope:
+            self._in_flight[scope] = realm
+            try:
+                return (await self._calls.request(realm.primary, request, _REPLY_TIMEOUT_S))[0]
+            finally:
+                del self._in_flight[scope]
+        raise Unreachable("the primary region was replaced before it replied")
+
     def _may_recover(self, realm: RealmRecord, started: float) -> bool:
         """Record a failed request, and return whether a new connection, node or primary may still take it."""
         now, record = trio.current_time(), region_rows.find_region(self._metadata.state, realm.primary)
@@ -196,12 +217,15 @@ class WriteForwarder:
         record = region_rows.find_region(self._metadata.state, region)
         return str(region) if record is None else record.name
 
-    async def _wait_for_replication(self, primary: RegionId, upto: LogIndex) -> None:
+    async def _wait_for_replication(self, realm: RealmRecord, upto: LogIndex) -> None:
+        primary = realm.primary
         with trio.move_on_after(_REPLICATION_TIMEOUT_S):
             while True:
                 arrived, record = self._arrived, region_rows.find_region(self._metadata.state, primary)
                 if record is not None and not record.partially_resynced and record.applied >= upto:
                     return
+                if self._elected_successor(realm) == self._metadata.state.volume.region:
+                    return  # it has every acknowledged change, but `upto` may include others
                 await arrived.wait()
         raise Unreachable(
             f"region {primary} applied the change, but it was not replicated back within {_REPLICATION_TIMEOUT_S:.0f} s"

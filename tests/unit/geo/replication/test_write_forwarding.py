@@ -5,16 +5,17 @@ from collections.abc import Callable
 from typing import cast
 
 import pytest
+import trio
 from msgspec.structs import replace
 
 from dwd.geo.replication.write_forwarding import WriteForwarder
 from dwd.model.errors import Overloaded, Unreachable
 from dwd.model.ids import ROOT, InodeNumber, RequestNumber, SessionId
-from dwd.model.region import ROOT_REALM, RegionId
+from dwd.model.region import ROOT_REALM, GeoLevel, RegionId
 from dwd.ports import RegionCalls
 from dwd.statemachine.geo.realms import shown
 from dwd.statemachine.schema import region_rows
-from dwd.statemachine.schema.commands import FileData, MakeNode, SetAttributes, StoreData, Unlink
+from dwd.statemachine.schema.commands import Command, FileData, MakeNode, SetAttributes, StoreData, Unlink
 from dwd.statemachine.schema.outcomes import Done, Refused
 from dwd.storage.metadata.metadata import Metadata
 from dwd.wire.messages import Mutate, Store
@@ -107,3 +108,46 @@ async def test_a_change_waits_through_an_outage_but_never_runs_twice(ending, was
             await change
     else:
         assert await change == expected
+
+
+@pytest.mark.parametrize("declines", [0, 1, 1000])
+async def test_a_timeout_gives_erofs_only_if_the_last_attempt_was_declined(declines, autojump_clock):
+    """EROFS tells the program that nothing has changed."""
+    site = create_first_region()
+    two = add_region("two", [site])
+    sync(site, two)
+    replies = [ForwardedChangeReply(Refused(errno.EROFS), 0)] * declines
+
+    class Calls:
+        async def request(self, *_):
+            return (replies.pop(), b"") if replies else await trio.sleep_forever()
+
+    change = WriteForwarder(DirectMetadata(two), Calls()).change(b"s" * 16, Mutate(1, 0, Unlink(ROOT, b"file")))
+    if declines > 1:
+        assert await change == Refused(errno.EROFS)
+    else:
+        with pytest.raises(Unreachable, match="did not confirm"):
+            await change
+
+
+@pytest.mark.parametrize(("replies", "expected"), [(True, Done()), (False, Refused(errno.EAGAIN))])
+async def test_an_election_ends_the_wait_for_a_silent_primary(replies, expected, autojump_clock):
+    site = create_first_region()
+    two, number = add_region("two", [site]), site.make(b"file").number
+    sync(site, two)
+    realm = shown(region_rows.realms(two.state)[ROOT_REALM])
+
+    class Calls:
+        async def request(self, *_):
+            return (ForwardedChangeReply(Done(), 1000), b"") if replies else await trio.sleep_forever()
+
+    async def elect():
+        await trio.sleep(10)
+        elected = replace(realm, primary=two.region, epoch=2, level=GeoLevel.QUORUM, voters=(1, 2, 3))
+        forwarder.applied(Command(0, elected), two.do(elected))
+
+    forwarder = WriteForwarder(DirectMetadata(two), Calls())
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(elect)
+        store = Store(1, 0, (FileData(number, (), ((0, b"new"),)),), durable=True)
+        assert await forwarder.store(b"s" * 16, store, b"") == expected
