@@ -126,7 +126,7 @@ _WIDE: Final = {
     "NodeRow": {"region", "zone", "rack", "since"},
     "RegionRow": {
         "addresses", "limit", "limits", "arrived", "arrived_in_time", "in_time_share", "loss", "one_way",
-        "compared_seconds", "left_out", "applied",
+        "compared_seconds", "left_out", "applied", "out_of_sync",
     },
 }  # fmt: skip
 # Fields that hold sentences, lists or structs. Without --wide they are printed below their row, unless empty.

@@ -51,6 +51,7 @@ class RegionLag:
     kept: Callable[[], Sequence[str]]  # directories of unreplicated changes
     probes: Mapping[RegionId, LinkProbes]
     target: LagTarget
+    is_out_of_sync: Callable[[RegionRecord], bool] = lambda _: False
     # start of each pending resync, in trio time
     _unsynced: dict[RegionId, float] = attrs.field(factory=dict, init=False)
 
@@ -76,6 +77,9 @@ class RegionLag:
             yield Symptom(health.REGION_UNSHIPPED, "this node", text)
         yield from self._missing_data_symptoms()
         for row in self.shown():
+            if row.out_of_sync:
+                text = f"region {row.name} may lack acknowledged file data, and cannot take over until it has caught up"
+                yield Symptom(health.REGION_OUT_OF_SYNC, f"region {row.name}", text)
             if row.differing:
                 text = f"{row.differing} files and directories differ from their primary region {row.name}"
                 first = ", ".join(row.differing_paths[:_PATHS_LISTED])
@@ -225,6 +229,7 @@ class RegionLag:
             limits=shown(region.limits),
             witness=region.witness,
             rpo_seconds=rpo_s,
+            out_of_sync=self.is_out_of_sync(region),
             applied=None if region.partially_resynced else region.applied,
             round_trip_ms=round(1000 * probes.round_trip_s, 1),
             loss=round(probes.loss, 2),

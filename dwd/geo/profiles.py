@@ -40,7 +40,7 @@ _REPLY_S_MAX: Final = 5.0
 _WITHOUT_DATA: Final = frozenset(
     {
         *(wire.AskRegions, wire.AcknowledgeFeed, wire.RenewPrimaryLease, wire.AskSessions, wire.ConfirmRead),
-        *(wire.ReportProfiles, wire.EnableProfile, wire.MergeUsers),
+        *(wire.ReportProfiles, wire.EnableProfile, wire.MergeUsers, wire.UpdateFailoverFence, wire.AskFailoverFence),
     }
 )
 

@@ -38,6 +38,7 @@ COMBINED_FEATURES: Final = 7  # snapshots, seals, quotas, file operations and bu
 AUDITED_MOUNTS: Final = 7  # Access and Identify
 SPANNING_FEATURES: Final = 7  # write barriers, and snapshots, quotas and seals that span groups
 QUORUM_SPACE: Final = 7  # AskMetadataSpace
+DEGRADED_WRITES: Final = 7  # UpdateFailoverFence and AskFailoverFence
 NEWEST: Final = 7
 
 _FEATURES: Final = {

@@ -191,6 +191,7 @@ class MetricsCollector:
         yield Reading(m.GEO_IN_TIME, {(row.name,): row.arrived_in_time for row in remote_regions})
         shares = {row.name: 1.0 if row.in_time_share is None else row.in_time_share for row in remote_regions}
         yield Reading(m.GEO_IN_TIME_SHARE, {(name,): share for name, share in shares.items()})
+        yield Reading(m.GEO_OUT_OF_SYNC, {(row.name,): row.out_of_sync for row in remote_regions})
         yield Reading(m.GEO_HEARD, {(row.name,): row.state != "away" for row in remote_regions})
 
     def _store(self) -> Iterator[Reading]:

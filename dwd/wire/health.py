@@ -96,6 +96,11 @@ REGION_LAGS: Final = _code(
     "REGION_LAGS", Severity.WARNING, "replication between regions is lagging",
     "`dwd region ls` shows the lag. Check the network link and the free space in the receiving region.",
 )  # fmt: skip
+REGION_OUT_OF_SYNC: Final = _code(
+    "REGION_OUT_OF_SYNC", Severity.WARNING, "acknowledged file data exists only in the primary region",
+    "Bring both data regions and the witness online; `dwd region ls` shows the lag. Until the region has caught up, "
+    "there is no automatic failover, and a forced promotion loses that data.",
+)  # fmt: skip
 REGION_DIFFERS: Final = _code(
     "REGION_DIFFERS", Severity.WARNING, "this region differs from a primary despite applying the same changes",
     "`dwd region status` lists the paths. Data with a single primary region is resynced automatically; for the "
@@ -446,6 +451,7 @@ CODES: Final = MappingProxyType(
         for code in (
             *(NO_LEADER, NODE_REMOVED, NODE_RECOVERING, NODE_UNREACHABLE, REPLICAS_DIFFER, SNAPSHOT_FAILED, CLOCK_SKEW),
             *(ROTATION_WAITS, REGION_AWAY, REGION_REMOVED, REGION_LAGS, REGION_DIFFERS, REGION_UNSHIPPED),
+            REGION_OUT_OF_SYNC,
             *(REGION_CONFLICTS, BYTES_MISSING, BUCKET_UNAVAILABLE, BUCKET_ARCHIVED, BUCKET_UNPROTECTED),
             *(BRICK_MISSING, BRICK_FAULTED, BRICK_SUSPECTED, BRICK_FOREIGN, BRICK_EJECTED, METADATA_MIRRORS),
             *(BRICKS_FULL, PROTECTION_FALLBACK, SEGMENTS_LOST, ZERO_MARGIN, DEGRADED, DAMAGED, AT_FALLBACK),

@@ -211,6 +211,9 @@ GEO_LAG: Final = gauge(
 )
 GEO_LAG_BYTES: Final = gauge("dwfs_geo_lag_bytes", "Bytes of file data awaiting replication.", _REGION)
 GEO_LAG_COMMANDS: Final = gauge("dwfs_geo_lag_commands", "Changes awaiting replication.", _REGION)
+GEO_OUT_OF_SYNC: Final = gauge(
+    "dwfs_geo_out_of_sync", "1 if the region cannot take over because it may lack degraded writes.", _REGION
+)
 GEO_ARRIVED: Final = counter("dwfs_geo_arrived_total", "Changes received from the region.", _REGION)
 GEO_IN_TIME: Final = counter(
     "dwfs_geo_arrived_in_time_total", "Changes received from the region within region_lag_target_s.", _REGION
@@ -498,7 +501,16 @@ NODE_METRICS: Final = (
     *(RAFT_ROLE, RAFT_TERM, RAFT_HAS_LEADER, RAFT_LEADERLESS, RAFT_VOTERS, RAFT_LAST, RAFT_COMMITTED, RAFT_APPLIED),
     *(RAFT_DURABLE, RAFT_LAG, NODE_HEARD, WAL_SIZE, WAL_RECORDS, WAL_SYNCS, WAL_SYNC_SECONDS, WAL_BARRIERS),
     *(STORE_PENDING_ROWS, STORE_PENDING, STORE_CACHED_ROWS, STORE_CACHED, STORE_READS, STORE_FLUSHES, STORE_FLUSHED),
-    *(GEO_LAG, GEO_LAG_BYTES, GEO_LAG_COMMANDS, GEO_ARRIVED, GEO_IN_TIME, GEO_IN_TIME_SHARE, GEO_HEARD),
+    *(
+        GEO_LAG,
+        GEO_LAG_BYTES,
+        GEO_LAG_COMMANDS,
+        GEO_ARRIVED,
+        GEO_IN_TIME,
+        GEO_IN_TIME_SHARE,
+        GEO_HEARD,
+        GEO_OUT_OF_SYNC,
+    ),
     *(
         MOUNTS,
         MOUNTS_EXCLUSIVE,

@@ -167,6 +167,19 @@ class AskVote(msgspec.Struct, frozen=True, array_like=True, tag=27):
     trial: bool  # pre-vote: only ask whether the vote would be granted
 
 
+class UpdateFailoverFence(msgspec.Struct, frozen=True, array_like=True, tag=82):
+    """Raise or release a witness's failover fence for the sender. Safe to retry and reorder. Reply: FailoverFence."""
+
+    upto: LogIndex  # the sender wants to acknowledge file data up to this outbox index alone; 0: none
+    replicated: LogIndex  # its possible successors have all file data up to this index
+
+
+class AskFailoverFence(msgspec.Struct, frozen=True, array_like=True, tag=83):
+    """Get a witness's failover fence for a primary region. Reply: FailoverFence."""
+
+    primary: RegionId
+
+
 class PackedRequest(msgspec.Struct, frozen=True, array_like=True, tag=28):
     """A compressed request. The reply is that of the request inside."""
 
@@ -348,6 +361,13 @@ class Vote(msgspec.Struct, frozen=True, array_like=True, tag=53):
     epoch: int  # the latest epoch known to the voter
 
 
+class FailoverFence(msgspec.Struct, frozen=True, array_like=True, tag=84):
+    """The witness votes for no successor until the primary reports that `upto` is replicated."""
+
+    upto: LogIndex  # 0: there is no fence
+    realms: tuple[tuple[RealmId, int], ...]  # those in which it still supports that primary, each with its epoch
+
+
 class SyncAnswer(msgspec.Struct, frozen=True, array_like=True, tag=49):
     """The requested part of a resync snapshot."""
 
@@ -429,6 +449,8 @@ RegionRequest: TypeAlias = (
     | EnableProfile
     | MergeUsers
     | ConfirmSeals
+    | UpdateFailoverFence
+    | AskFailoverFence
 )
 RegionReply: TypeAlias = (
     Feed
@@ -449,6 +471,7 @@ RegionReply: TypeAlias = (
     | Profiles
     | ProfileProblems
     | UsersMerged
+    | FailoverFence
 )
 
 _encoder: Final = msgspec.msgpack.Encoder()

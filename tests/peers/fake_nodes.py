@@ -225,7 +225,7 @@ class AdminNode:
             unexpected_call,
             unexpected_call,
             store,
-            *(unexpected_call,) * 12,
+            *(unexpected_call,) * 13,
             no_wait,
             lambda *_: None,
         )

@@ -143,6 +143,7 @@ class GeoServices:
             hold=self.bandwidth_limiter.hold,
             renew_primary_lease=self.fail_over.grant_lease,
             vote=self.fail_over.vote,
+            fence=self.fail_over.fences.handle_request,
             digests=self.comparing.digests,
             begin_comparing=self.resync_server.begin_comparing,
             subtrees=self.resync_server.subtrees,
@@ -219,20 +220,23 @@ def connect_regions(  # noqa: PLR0913, PLR0917  # one parameter per service
     sync, progress = supervisor.sync, lambda: supervisor.progress
     anti_entropy = AntiEntropy(metadata, snapshots, calls, progress, sync, exporter.keep_differing)
     gossip = RegionGossip(regions, calls, reconcile, sessions.end_gone)
+    failover = Failover(metadata, calls, BootClock(), levels)
+    lag = RegionLag(regions, supervisor, SystemClock(), lambda: consensus.leads, unshipped.names, gossip.probes, target)
+    lag.is_out_of_sync = failover.fences.is_out_of_sync
     return GeoServices(
         regions,
         gossip,
         supervisor,
         feed_source,
         ResyncServer(consensus, open_snapshot, metadata),
-        RegionLag(regions, supervisor, SystemClock(), lambda: consensus.leads, unshipped.names, gossip.probes, target),
+        lag,
         realms,
         ForwardedWriteHandler(metadata, writer, sessions, levels, mounts.expect_others, mounts.recalling.submit),
         WriteForwarder(metadata, calls),
         levels,
         ConflictOperations(metadata, reader),
         bandwidth_limiter,
-        Failover(metadata, calls, BootClock(), levels),
+        failover,
         anti_entropy,
         StrongReads(metadata, calls, levels),
         BoundedStaleness(metadata, calls, BootClock(), target.stale_reads_s),

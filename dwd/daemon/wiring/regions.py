@@ -91,7 +91,8 @@ def _realm_commands(handlers: RegionHandlers) -> Iterator[BoundAdminCommand]:
 
     async def failover(request: geo.GeoFailoverRequest, __: ShowProgress) -> RealmReport:
         fails_over = None if request.automatic is None else request.automatic == "on"
-        return await realms.set(request.path, fails_over=fails_over)
+        degraded = None if request.degraded_writes is None else request.degraded_writes == "allow"
+        return await realms.set_failover(request.path, fails_over=fails_over, degraded=degraded)
 
     yield bind(geo.REGION_PROMOTE, promote)
     yield bind(geo.GEO_LS, show)

@@ -43,9 +43,12 @@ class PrimaryLease:
 
         The primary counts toward the majority, because it grants no votes to other regions.
         """
-        grants = [self._grants[region] for region in others if region in self._grants]
-        valid = sum(grant_epoch == epoch and now - requested_ns < HELD_NS for grant_epoch, requested_ns in grants)
-        return 1 + valid >= majority(len(others) + 1)
+        return 1 + sum(self.is_granted_by(region, epoch, now) for region in others) >= majority(len(others) + 1)
+
+    def is_granted_by(self, region: RegionId, epoch: int, now: int) -> bool:
+        """Return whether a region's latest grant is still valid."""
+        grant = self._grants.get(region)
+        return grant is not None and grant[0] == epoch and now - grant[1] < HELD_NS
 
 
 @attrs.define(eq=False)

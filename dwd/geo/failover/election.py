@@ -18,9 +18,11 @@ from msgspec.structs import replace
 
 from dwd.geo.core.leases import RENEW_S, GrantTimers, may_grant_lease, why_not
 from dwd.geo.core.quorum import majority
+from dwd.geo.failover.fences import FailoverFences
 from dwd.geo.failover.witness_catchup import WitnessCatchup
 from dwd.geo.replication.missing_data import may_be_elsewhere
 from dwd.geo.replication.write_quorum import WriteQuorum
+from dwd.geo.resync.merkle_diff import call_region
 from dwd.model.errors import BadRequest, NamespaceRefusal
 from dwd.model.ids import LogIndex
 from dwd.model.region import RealmId, RegionId
@@ -54,8 +56,10 @@ class Failover:
         self._calls = calls
         self._clock = clock
         self._quorum = quorum
+        self.fences = FailoverFences(metadata, calls, quorum)
         self._grant_timers = GrantTimers()
         self._reported_epochs: dict[RealmId, int] = {}  # the latest epoch reported by another region
+        self._reporters: dict[RealmId, RegionId] = {}  # the region that last reported it
         self._changed = trio.Event()
 
     @property
@@ -82,9 +86,15 @@ class Failover:
         return [region for region in realm.voters or realm.former_voters if region != self._me]
 
     async def run(self) -> None:
-        """Renew the leases of all realms for which this region is the primary, until cancelled."""
+        """Maintain the leases and fences of all realms for which this region is the primary, until cancelled."""
         async with trio.open_nursery() as nursery:
+            nursery.start_soon(run_loop, "geo-fence", self._update_fences)
             await run_loop("geo-lease", partial(self._renew_leases, nursery))
+
+    async def _update_fences(self) -> None:
+        if not self._me:
+            await self._changed.wait()
+        await self.fences.update_witnesses()
 
     async def _renew_leases(self, nursery: trio.Nursery) -> None:
         if not self._me:
@@ -104,12 +114,13 @@ class Failover:
             if not isinstance(reply, PrimaryLeaseReply):
                 raise BadRequest(f"unexpected reply {type(reply).__name__} from region {region}")
             for realm, epoch, primary in reply.realms:
-                self._record_epoch(realm, epoch)
+                self._record_epoch(region, realm, epoch)
                 if primary == self._me:
                     self._quorum.record_grant(realm, region, epoch, requested_ns)
 
-    def _record_epoch(self, realm: RealmId, epoch: int) -> None:
-        self._reported_epochs[realm] = max(epoch, self._reported_epochs.get(realm, 0))
+    def _record_epoch(self, region: RegionId, realm: RealmId, epoch: int) -> None:
+        if epoch >= self._reported_epochs.get(realm, 0):
+            self._reported_epochs[realm], self._reporters[realm] = epoch, region
 
     # ---- voter ----
 
@@ -190,12 +201,12 @@ class Failover:
         """Return whether this region should stand for election.
 
         That is the case if the primary appears lost, or if this region is the primary but other regions have moved to a
-        later epoch.
+        later epoch. A candidate that lost acknowledges nothing until the primary has been elected again.
         """
         if self._me not in realm.voters or region_rows.is_witness(self._metadata.state):
             return False
         if realm.primary == self._me:
-            return self._reported_epochs.get(realm.id, 0) > realm.epoch and not self._quorum.holds(realm)
+            return self._reported_epochs.get(realm.id, 0) > realm.epoch
         return self._grant_timers.is_free(realm, self._clock.now_ns())
 
     async def _campaign(self, realm: RealmRecord) -> None:
@@ -206,7 +217,7 @@ class Failover:
         realm = self._realms[realm.id]
         epoch = max(latest(realm)[0], self._reported_epochs.get(realm.id, 0)) + 1
         proposal = ballot(self._metadata.state, realm, epoch)
-        if proposal is None or self._objection(proposal):
+        if proposal is None or self._objection(proposal) or await self._may_override_promotion(realm, proposal):
             return
         pre_vote = replace(proposal, reached=_ALL) if has_more else proposal
         if not await self._request_votes(realm, AskVote(pre_vote, trial=True)) or await self._cast(proposal):
@@ -222,6 +233,15 @@ class Failover:
         await self._metadata.perform(taken)
         _log.warning("this region was elected primary of realm %d, replacing region %d", realm.id, realm.primary)
 
+    async def _may_override_promotion(self, realm: RealmRecord, proposal: Ballot) -> bool:
+        """For a primary with a lease, return whether the later epoch may be a forced promotion, not a lost election."""
+        if realm.primary != self._me or not self._quorum.holds(realm):
+            return False
+        reporter, request = self._reporters.get(realm.id), AskVote(proposal, trial=True)
+        if reporter is None:
+            return True
+        return bool((await call_region(self._calls, reporter, request, Vote, _REPLY_TIMEOUT_S)).objection)
+
     async def _request_votes(self, realm: RealmRecord, request: AskVote) -> bool:
         """Request votes, and return whether a majority of voters, including this region, granted them."""
         votes = [self._me]
@@ -231,7 +251,7 @@ class Failover:
                 reply, _ = await self._calls.request(region, request, _REPLY_TIMEOUT_S)
                 if not isinstance(reply, Vote):
                     raise BadRequest(f"unexpected reply {type(reply).__name__} from region {region}")
-                self._record_epoch(realm.id, reply.epoch)
+                self._record_epoch(region, realm.id, reply.epoch)
                 if not reply.objection:
                     votes.append(region)
                 if len(votes) >= majority(len(realm.voters)):

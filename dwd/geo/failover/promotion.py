@@ -23,7 +23,7 @@ from dwd.model.errors import DwError, NothingToDo, Overloaded, RegionRefused, Un
 from dwd.model.ids import InodeNumber, LogIndex
 from dwd.model.region import GeoLevel, RegionAdminState, RegionId
 from dwd.ports import RegionCalls
-from dwd.statemachine.geo import missing_data, partial_resync, primary_change, stable_cut
+from dwd.statemachine.geo import degraded_writes, missing_data, partial_resync, primary_change, stable_cut
 from dwd.statemachine.geo.comparison import ReplicationPosition
 from dwd.statemachine.geo.realms import is_partially_resynced, shown
 from dwd.statemachine.geo.reconfiguration import may_have_been_split
@@ -33,7 +33,16 @@ from dwd.statemachine.schema.region_commands import PromotePartialResync, PutRea
 from dwd.statemachine.schema.region_rows import is_leased
 from dwd.statemachine.schema.state import State
 from dwd.storage.metadata.read_views import ReadViews
-from dwd.wire.region_messages import AskLeaves, AskRegions, CloseRealm, KnownRegions, Leaves, RealmFrozen
+from dwd.wire.region_messages import (
+    AskFailoverFence,
+    AskLeaves,
+    AskRegions,
+    CloseRealm,
+    FailoverFence,
+    KnownRegions,
+    Leaves,
+    RealmFrozen,
+)
 
 _log = logging.getLogger("dwd.geo")
 _REPLY_TIMEOUT_S: Final = 5.0
@@ -149,6 +158,7 @@ class Promotion:
                 f"primary region {self._name(realm.primary)} was not consulted: {failure}. When it returns, it keeps "
                 "its unreplicated changes in `unshipped` in its data directory"
             )
+            warning += await self._check_not_fenced(realm)
             reached = await self._catch_up_from_witnesses(realm)
             if not self.force:
                 warning += await self._check_most_current(realm, reached)
@@ -165,6 +175,23 @@ class Promotion:
                 replace(shown(current), primary=self.regions.me, epoch=current.epoch + 1, is_frozen=False, voters=())
             )
         return warning
+
+    async def _check_not_fenced(self, realm: RealmRecord) -> str:
+        """Return a warning if degraded writes may be lost. Without `force`, a known fence raises RegionRefused."""
+        request, warnings = AskFailoverFence(realm.primary), ""
+        for witness in degraded_writes.witnesses(self._state):
+            try:
+                fence = await call_region(self.calls, witness.id, request, FailoverFence, _REPLY_TIMEOUT_S)
+            except DwError as failure:
+                if degraded_writes.is_allowed(self._state, realm):
+                    warnings += f"; witness {witness.name} may know of degraded writes that are missing here: {failure}"
+                continue
+            if fence.upto:
+                problem = f"region {self._name(realm.primary)} has acknowledged file data that may exist nowhere else"
+                if not self.force:
+                    raise RegionRefused(f"{problem}: wait for it. --force takes over without that data")
+                return f"; {problem}"
+        return warnings
 
     def _check_not_frozen(self, before: RealmRecord) -> None:
         """Raise RegionRefused if the realm is frozen, as its primary may have reconfigured it unseen (ADR 16)."""

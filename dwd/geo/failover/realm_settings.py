@@ -28,15 +28,15 @@ from dwd.model.inode import Inode
 from dwd.model.limits import REALM_INODES_MAX
 from dwd.model.region import VOTERS_MIN, GeoLevel, RealmId, RealmMode, RegionId
 from dwd.ports import RegionCalls
-from dwd.statemachine.geo import outbox
+from dwd.statemachine.geo import degraded_writes, outbox
 from dwd.statemachine.geo.change_effects import LAST_WRITE_WINS, POLICY
 from dwd.statemachine.geo.comparison import NAMED_MAX
 from dwd.statemachine.geo.conflict_names import PORTABLE_NAMES, has_portable_names
 from dwd.statemachine.geo.manual_conflicts import MANUAL
-from dwd.statemachine.geo.realms import conflict, may_fail_over, next_realm, shown
+from dwd.statemachine.geo.realms import conflict, may_fail_over, next_realm, recorded, shown
 from dwd.statemachine.geo.reconfiguration import needs_agreement
 from dwd.statemachine.namespace.locate import paths, resolve
-from dwd.statemachine.schema import region_rows
+from dwd.statemachine.schema import group_version, region_rows
 from dwd.statemachine.schema.commands import SetXattr
 from dwd.statemachine.schema.records import RealmRecord
 from dwd.statemachine.schema.region_commands import PromotePartialResync, PutRealm
@@ -62,6 +62,14 @@ _MERGING: Final = (
 _UNPORTABLE: Final = (
     "conflict copies get names with spaces, which break git repositories, because {}; repeat this command when all "
     "regions are upgraded and online"
+)
+_DEGRADED: Final = (
+    "while the other data region is down or lagging, acknowledged file data exists only in the primary, and there is "
+    "no automatic failover until that region has caught up"
+)
+_NOT_DEGRADED: Final = (
+    "writes of more than 64 KiB fail while either data region is down, because a witness does not store them; "
+    "--degraded-writes=allow acknowledges them with a copy in one region"
 )
 _MODES: Final[dict[RealmMode, GeoModeName]] = {RealmMode.HOME: "home", RealmMode.ACTIVE_ACTIVE: "active-active"}
 _LEVELS: Final[dict[GeoLevel, GeoLevelName]] = {
@@ -131,6 +139,40 @@ class RealmSettings:
         ):
             warnings.append(_UNPORTABLE.format(reason))
         return RealmReport(path=path, realm=self._row(realm, path), warnings=tuple(warnings))
+
+    async def set_failover(self, path: str, *, fails_over: bool | None, degraded: bool | None) -> RealmReport:
+        """Change automatic failover, and whether degraded writes are allowed. Raises as `set()`, or UpgradeBlocked."""
+        metadata, state = self.regions.metadata, self.regions.metadata.state
+        if degraded is not None:
+            fails_over = self._check_degraded(path, fails_over=fails_over, degraded=degraded)
+        report = await self.set(path, fails_over=fails_over)
+        realm = self._realms[resolve(state, volume_path(path)).realm]
+        if degraded is not None and degraded != degraded_writes.is_allowed(state, realm):
+            await metadata.perform(degraded_writes.setting(state, realm, allow=degraded))
+            await metadata.barrier()
+        if (fails_over or degraded is not None) and degraded_writes.sole_replica(state, realm):
+            warning = _DEGRADED if degraded_writes.is_allowed(state, realm) else _NOT_DEGRADED
+            report = replace(report, warnings=(warning,))
+        return replace(report, realm=self._row(realm, path))
+
+    def _check_degraded(self, path: str, *, fails_over: bool | None, degraded: bool) -> bool | None:
+        """Refuse before anything is changed. Return `fails_over`, or None if the realm already has that setting."""
+        state = self.regions.metadata.state
+        try:
+            command = self._settings_command(path, None, None, forwards=None, fails_over=fails_over)
+        except NothingToDo:
+            command, fails_over = self._settings_command(path, None, None, forwards=None, fails_over=None), None
+        if fails_over is None and command.id not in self._realms:
+            raise RegionRefused(f"{path} is not the root of a realm: `dwd geo ls` lists them")
+        if state.inode(command.root).is_sealed:
+            raise RegionRefused(f"{path} is sealed, so its setting for degraded writes cannot change")
+        if degraded:
+            group_version.require(state, "degraded writes")
+            if degraded_writes.sole_replica(state, recorded(state, command)) is None:
+                raise RegionRefused(
+                    "degraded writes require level quorum, and automatic failover among two data regions and a witness"
+                )
+        return fails_over
 
     async def _use_portable_names(self, realm: RealmRecord) -> str:
         """Enable portable conflict names if all data regions support them. Otherwise return the reason."""
@@ -294,6 +336,7 @@ class RealmSettings:
             fails_over=bool(realm.voters),
             conflicts=self._conflicts(realm),
             closed=realm.is_frozen,
+            degraded_writes=degraded_writes.is_allowed(self.regions.metadata.state, realm),
         )
 
     def _conflicts(self, realm: RealmRecord) -> str:

@@ -7,6 +7,8 @@ that the result is unknown and may retry; the change is still applied only once.
 Witnesses count for commands, but file data counts only in regions that store it. For a realm with automatic failover,
 its voters are counted regardless of their admin state, and a majority of them must have granted this region a lease. If
 lag is bounded, a change at any level waits while some change older than the limit exists in no other region.
+
+In a realm that allows degraded writes, a failover fence can replace the second copy of file data (ADR 31).
 """
 
 from collections.abc import Callable, Collection, Iterable
@@ -15,6 +17,7 @@ from typing import Final, TypeGuard
 import attrs
 import trio
 
+from dwd.geo.core.fences import ConfirmedFences, is_overdue
 from dwd.geo.core.leases import PrimaryLease
 from dwd.geo.core.quorum import is_kept
 from dwd.geo.replication.deferred_acks import DeferredAcks
@@ -23,7 +26,7 @@ from dwd.model.ids import InodeNumber, LogIndex
 from dwd.model.region import DATA_UNCONFIRMED, GeoLevel, LagTarget, RealmId, RegionAdminState, RegionId
 from dwd.model.units import NS_PER_S
 from dwd.ports import SteadyClock
-from dwd.statemachine.geo import outbox
+from dwd.statemachine.geo import degraded_writes, outbox
 from dwd.statemachine.geo.outbox import OUTBOX
 from dwd.statemachine.geo.realms import is_changed_here, is_locally_writable
 from dwd.statemachine.geo.votes import has_conceded
@@ -36,6 +39,7 @@ from dwd.statemachine.schema.region_commands import Acked, DissolveRegionGroup, 
 from dwd.statemachine.schema.region_rows import is_leased, is_promised
 from dwd.statemachine.schema.state import State
 from dwd.system.runtime.delays import DELAYS
+from dwd.system.runtime.waiting import Wakeup
 
 WAIT_S_MAX: Final = 25.0  # shorter than a mount's reply timeout
 _REPLACED: Final = "another region has become the primary: the change made here may be lost"
@@ -61,6 +65,9 @@ class WriteQuorum:
     _passable_writes: dict[InodeNumber, LogIndex] = attrs.field(factory=dict, init=False)  # the last of each file
     _forgotten_write: LogIndex = attrs.field(default=LogIndex(0), init=False)  # the last that is no longer listed
     _leases: dict[RealmId, PrimaryLease] = attrs.field(factory=dict, init=False)
+    _fences: ConfirmedFences = attrs.field(factory=ConfirmedFences, init=False)
+    _wanted_fence: LogIndex = attrs.field(default=_NO_ROW, init=False)
+    _needs_fence: Wakeup = attrs.field(factory=Wakeup, init=False)
 
     def __attrs_post_init__(self) -> None:
         self.deferred_acks = DeferredAcks(self.is_alone, self._wake_waiters)
@@ -113,6 +120,17 @@ class WriteQuorum:
         """Record a lease grant from `region` in reply to a request sent at time `requested_ns`."""
         self._leases.setdefault(realm, PrimaryLease()).record_grant(region, epoch, requested_ns)
         self._wake_waiters()
+
+    async def next_fence(self, period_s: float) -> LogIndex:
+        """Return the index up to which a writer needs a fence, or 0 at the next tick. Each grant repeats a request."""
+        await self._needs_fence.wait_for_tick(period_s)
+        wanted, self._wanted_fence = self._wanted_fence, _NO_ROW
+        return wanted
+
+    def record_fence(self, realm: RealmId, witness: RegionId, upto: LogIndex) -> None:
+        """Record that a witness has a durable fence, and has not voted for another primary of the realm."""
+        if self._fences.record(realm, witness, upto):
+            self._wake_waiters()
 
     def _wake_waiters(self) -> None:
         """Wake all waiters."""
@@ -204,6 +222,7 @@ class WriteQuorum:
         if index > self._last_seen:
             self._scan_unseen_rows()
         with_bytes = max(own_row, min(index, self._last_blocking_write))
+        started = trio.current_time()
         with trio.move_on_after(WAIT_S_MAX), DELAYS.during("region", self._slowest_region()):
             while True:
                 wakeup, current = self._wakeup, [self._current_record(realm, own_row) for realm in realms]
@@ -213,12 +232,33 @@ class WriteQuorum:
                     if is_promised(realm)
                 ):
                     return
+                waited_s = trio.current_time() - started
+                if any(self._lacks_only_fence(realm, index, with_bytes, waited_s) for realm in current):
+                    self._wanted_fence = max(self._wanted_fence, with_bytes)
+                    self._needs_fence.set()
                 await wakeup.wait()
         if own_row and all(self._is_replicated(realm, index, _NO_ROW) for realm in realms):
             raise Unreachable(DATA_UNCONFIRMED)
         raise Unreachable(
             "the change was applied here, but is not confirmed in as many regions as `dwd geo level` requires"
         )
+
+    def _optional_replica(self, realm: RealmRecord) -> RegionRecord | None:
+        """Return the data region that degraded writes may do without, or None if they are not allowed now."""
+        replica = degraded_writes.sole_replica(self.state, realm)
+        return replica if replica and degraded_writes.is_allowed(self.state, realm) and not self._lags() else None
+
+    def _lacks_only_fence(self, realm: RealmRecord, index: LogIndex, with_bytes: LogIndex, waited_s: float) -> bool:
+        """Return whether to request a fence. A primary that cannot acknowledge anyway must not prevent a failover."""
+        replica = self._optional_replica(realm)
+        if replica is None or not self.holds(realm) or not self._is_replicated(realm, index, _NO_ROW):
+            return False
+        if self._is_replicated(realm, index, with_bytes):
+            return False
+        oldest = outbox.shipped(self.state, self.deferred_acks.acked_index(replica), 1, 1)
+        lag_s = max((waited_s, *((self.state.logged - row.time) / NS_PER_S for _, row in oldest)))
+        grants_lease = self._leases[realm.id].is_granted_by(replica.id, realm.epoch, self.clock.now_ns())
+        return is_overdue(lag_s, grants_lease=grants_lease)
 
     def _current_record(self, before: RealmRecord, own_row: LogIndex) -> RealmRecord:
         """Return the realm's current record. Raises Unreachable if the change can no longer be acknowledged."""
@@ -274,6 +314,8 @@ class WriteQuorum:
         others = self._peers()
         is_strong = realm.level is GeoLevel.STRONG
         if is_leased(realm):
+            if with_bytes and self._fences.cover(realm, with_bytes) and self._optional_replica(realm):
+                with_bytes = _NO_ROW
             voters = [region for region in others if region.id in (realm.voters or realm.former_voters)]
             if not self._has_quorum(voters, index, with_bytes, strong=False):
                 return False

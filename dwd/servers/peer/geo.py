@@ -23,6 +23,7 @@ from dwd.wire.region_messages import (
     COMPRESSION_SINCE,
     AcknowledgeFeed,
     AskDigests,
+    AskFailoverFence,
     AskFeed,
     AskLeaves,
     AskRegions,
@@ -36,6 +37,7 @@ from dwd.wire.region_messages import (
     ComparisonStarted,
     ConfirmRead,
     EnableProfile,
+    FailoverFence,
     Feed,
     FetchFiles,
     FetchSegment,
@@ -60,6 +62,7 @@ from dwd.wire.region_messages import (
     Subtrees,
     SyncAnswer,
     SyncBegun,
+    UpdateFailoverFence,
     UsersMerged,
     Vote,
     decode_region_request,
@@ -95,6 +98,7 @@ class RegionServices:
     sessions: Callable[[AskSessions], Awaitable[LiveSessionsReply]]
     renew_primary_lease: Callable[[RegionId, RenewPrimaryLease], Awaitable[PrimaryLeaseReply]]
     vote: Callable[[RegionId, AskVote], Awaitable[Vote]]
+    fence: Callable[[RegionId, UpdateFailoverFence | AskFailoverFence], Awaitable[FailoverFence]]
     digests: Callable[[RegionId, AskDigests], Awaitable[RealmDigests]]
     begin_comparing: Callable[[RegionId], Awaitable[ComparisonStarted]]
     subtrees: Callable[[RegionId, AskSubtrees], Awaitable[Subtrees]]
@@ -200,6 +204,8 @@ class RegionCallServer:
                 return await services.renew_primary_lease(self._region, request), b""
             case AskVote():
                 return await services.vote(self._region, request), b""
+            case UpdateFailoverFence() | AskFailoverFence():
+                return await services.fence(self._region, request), b""
             case AskDigests():
                 return await services.digests(self._region, request), b""
             case BeginComparing():

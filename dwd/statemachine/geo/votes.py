@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import LogIndex
 from dwd.model.region import RegionId
-from dwd.statemachine.geo import witness_log
+from dwd.statemachine.geo import degraded_writes, witness_log
 from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.outcomes import Done
 from dwd.statemachine.schema.records import RealmRecord
@@ -70,6 +70,9 @@ def objection(state: State, proposal: Ballot) -> str:
     epoch, region = latest(realm)
     if proposal.epoch <= epoch:
         return f"it supports region {region} in epoch {epoch}"
+    primaries = {realm.primary, region, proposal.last[1]} - {proposal.region}
+    if any(degraded_writes.is_fenced(state, primary) for primary in primaries):
+        return "the primary has acknowledged file data that the candidate may lack"
     if proposal.last != (realm.epoch, realm.primary):
         return "" if proposal.last > (realm.epoch, realm.primary) else "it knows of a newer primary"
     return "it has more changes from the last primary" if _has_more(state, realm, proposal) else ""

@@ -64,7 +64,7 @@ class GeoWritesRequest(Request, frozen=True, kw_only=True):
     ] = None
 
 
-class GeoFailoverRequest(Request, frozen=True, kw_only=True):
+class GeoFailoverRequest(Request, frozen=True, kw_only=True, omit_defaults=True):
     """Arguments of `dwd geo failover`."""
 
     path: Annotated[str, argument(_PATH, PathKind.VOLUME)]
@@ -73,6 +73,13 @@ class GeoFailoverRequest(Request, frozen=True, kw_only=True):
         argument(
             "on: another region takes over when a majority of regions cannot reach the primary; off: promote "
             "manually; omit to show the current setting"
+        ),
+    ] = None
+    degraded_writes: Annotated[
+        Literal["allow", "refuse"] | None,
+        option(
+            "with two data regions and a witness, whether to acknowledge large writes that only the primary has while "
+            "the other is down or lagging (initially refuse)"
         ),
     ] = None
 

@@ -47,6 +47,7 @@ class RegionRow(msgspec.Struct, frozen=True, kw_only=True):
     differing: int = 0  # files and directories that differed
     differing_paths: tuple[str, ...] = ()  # the first ten differing paths
     applied: int | None = None  # its last log index applied locally; None if unknown or partially resynced
+    out_of_sync: bool = False  # it may lack degraded writes and cannot take over; known to the primary and witnesses
 
 
 class RegionListReport(Report, frozen=True, kw_only=True):
@@ -79,6 +80,7 @@ class RealmRow(msgspec.Struct, frozen=True, kw_only=True):
     fails_over: bool = False  # another region takes over when a majority cannot reach the primary
     conflicts: str = ""  # the conflict policy in active-active mode; unknown on a witness
     closed: bool = False  # frozen: changes wait while its primary or configuration changes
+    degraded_writes: bool = False  # the primary may acknowledge file data alone; unknown on a witness
 
 
 class RealmReport(Report, frozen=True, kw_only=True):

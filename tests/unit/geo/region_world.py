@@ -43,6 +43,7 @@ from dwd.storage.segments.segments import Segments
 from dwd.wire.peer_messages import PeerDone, PeerReply
 from dwd.wire.region_messages import (
     AcknowledgeFeed,
+    AskFailoverFence,
     AskFeed,
     AskLeaves,
     AskRegions,
@@ -57,6 +58,7 @@ from dwd.wire.region_messages import (
     RegionRequest,
     RenewPrimaryLease,
     SyncBegun,
+    UpdateFailoverFence,
 )
 from tests.unit.fixtures.fakes import DirectMetadata, MemorySegments
 from tests.unit.geo.groups import settings_of
@@ -273,6 +275,8 @@ class Calls:
                 return KnownRegions(()), b""
             case AskVote():
                 return await other.fail_over.vote(self.sender, request), b""
+            case UpdateFailoverFence() | AskFailoverFence():
+                return await other.fail_over.fences.handle_request(self.sender, request), b""
             case _:
                 raise AssertionError(request)
 

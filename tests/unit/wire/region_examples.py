@@ -67,6 +67,8 @@ REGION_REQUESTS: Final[list[PeerRequest]] = [
     wire.EnableProfile("hipaa", dry_run=True),
     wire.MergeUsers((wire.UserCopy("A" * 10, User(Identity("ann", 1, 2, (), Role.USER), 3), (("part", 4),)),)),
     wire.ConfirmSeals(RealmId(0), 2, RegionId(1)),
+    wire.UpdateFailoverFence(LogIndex(9), LogIndex(7)),
+    wire.AskFailoverFence(RegionId(1)),
 ]
 REGION_REPLIES: Final[list[PeerReply]] = [
     wire.RegionAccepted(RegionId(2), b"g" * 16, 7, (_REGION,), (_REALM,)),
@@ -98,4 +100,5 @@ REGION_REPLIES: Final[list[PeerReply]] = [
     wire.Profiles(LogIndex(7), ("soc2",)),
     wire.ProfileProblems((("problem", "remedy"),)),
     wire.UsersMerged(accepts=True, digest=b"d", problems=("problem",)),
+    wire.FailoverFence(LogIndex(9), ((RealmId(0), 3),)),
 ]

@@ -85,3 +85,12 @@ async def test_a_change_undone_by_another_primary_is_not_acknowledged(autojump_c
                 ship(site, two)
                 ship(site, three)
                 levels.record_grant(ROOT_REALM, two.region, 9, TrioClock().now_ns())
+
+
+async def test_a_primary_with_a_lease_does_not_override_a_forced_promotion(autojump_clock: MockClock) -> None:
+    site = create_first_region()
+    two = add_region("two", [site])
+    async with running(site, two, add_region("three", [site, two], witness=True)) as world:
+        await world.regions[two.region].take_over()
+        await trio.sleep(20)
+        assert world.regions[site.region].realm.epoch == 1
