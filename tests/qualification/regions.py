@@ -14,11 +14,27 @@ _UIDS = range(65530, 65536)  # of PostgreSQL and pjdfstest
 
 
 def _region_outage(scene, region):
-    """Return a region's hosts, and the record of its outage. Large writes need both data regions."""
+    """Return a region's hosts, and the record of its outage."""
     deployment = scene.deployment
     hosts = [host for host in deployment.hosts.values() if host.region == region]
-    disrupted = [] if region == "witness" else deployment.mounts
-    return hosts, scene.outage(hosts, disrupted, ["DWFS_REGION_AWAY"], scope="region", subjects=[f"region {region}"])
+    return hosts, scene.outage(hosts, hosts, ["DWFS_REGION_AWAY"], scope="region", subjects=[f"region {region}"])
+
+
+def _primary_outage(scene):
+    """Like _region_outage(), but also excuse the other region's steps that begin in the first 30 s.
+
+    A forwarded change whose reply is lost with the primary fails, because its successor cannot tell whether it ran.
+    """
+    deployment = scene.deployment
+    retry(lambda: _require_in_sync(deployment.hosts["east1"]), 120)  # otherwise there must be no failover
+    forwarding = [host for host in deployment.mounts if host.region != "east"]
+    with faults.Scene(deployment, "lose_forwarded_replies").outage([], forwarding):
+        return _region_outage(scene, "east")
+
+
+def _require_in_sync(node):
+    for region in node.dwd("region ls")["regions"]:
+        require(not region.get("out_of_sync"), f"{node.name} reports {region}")
 
 
 def _require_primary(node, region):
@@ -28,7 +44,7 @@ def _require_primary(node, region):
 
 @faults.fault(alone=True)
 def crash_primary_region(scene):
-    hosts, outage = _region_outage(scene, "east")
+    hosts, outage = _primary_outage(scene)
     with outage, faults.crashed(scene.deployment, hosts):
         time.sleep(_REGION_OUTAGE_S)
         _require_primary(scene.deployment.hosts["west1"], "west")
@@ -36,7 +52,7 @@ def crash_primary_region(scene):
 
 @faults.fault()
 def isolate_primary_region(scene):
-    hosts, outage = _region_outage(scene, "east")
+    hosts, outage = _primary_outage(scene)
     with outage, scene.deployment.network.partition(hosts):
         time.sleep(_REGION_OUTAGE_S)
         _require_primary(scene.deployment.hosts["west1"], "west")
@@ -83,6 +99,7 @@ class Regions(Deployment):
         self.hosts["witness"].dwd("region add", "--witness", "--token", east.dwd("region token create")["token"])
         for command, value in (("geo level", "quorum"), ("geo writes", "forward"), ("geo failover", "on")):
             retry(lambda command=command, value=value: east.dwd(command, "/", value), 60)
+        retry(lambda: east.dwd("geo failover", "/", "--degraded-writes=allow"), 60)
         self._enable_profile()
         self.mount(east, self.hosts["east2"], west)
         self.start_gateways(self.hosts["east2"])
@@ -128,6 +145,7 @@ class Regions(Deployment):
 
     def _require_replication(self):
         for admin in self.admins:
+            _require_in_sync(admin)
             for region in admin.dwd("region ls")["regions"]:
                 require(not region["problem"] and (region["lag_seconds"] or 0) < 5, f"{admin.name} reports {region}")
 
