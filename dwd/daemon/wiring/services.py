@@ -604,8 +604,7 @@ def _features(  # noqa: PLR0913, PLR0917 - connects the services
         bucket_wiring.connect(context, file_services.traffic),
         schedules.connect(context),
     ]
-    features.append(trash.connect(context, tuple(features)))
-    features.append(tiers.connect(context, features))
+    features += trash.connect(context, tuple(features)), tiers.connect(context, features)
     return compliance.connect(context, features, resources.ownership)
 
 

@@ -28,6 +28,6 @@ def test_only_a_mount_that_can_move_to_another_node_uses_up_the_reserve(can_move
 
 
 @pytest.mark.parametrize("others_have_space", [False, True])
-def test_the_finding_says_which_mounts_fail(others_have_space):
+def test_the_finding_reports_which_mounts_fail(others_have_space):
     (symptom,) = _full_node(others_have_space=others_have_space).symptoms()
     assert ("mounts on other hosts continue" in symptom.text) is others_have_space
