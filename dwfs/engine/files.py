@@ -10,6 +10,7 @@ import os
 import stat
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 import trio
@@ -87,6 +88,7 @@ class Files:
         self._handles = handles
         self._appender = appender
         self._pages = pages
+        self.apply_truncate = pages.truncate
         self._lost_locks = lost
         self._quotas = quotas
         self._fences = fences
@@ -410,7 +412,6 @@ class Files:
         if file is not None and file.end > size and (size or inode.size or file.inflight_writes):
             await self._flusher.flush_file(number, durable=False)
         self._dirty.truncate(number, size)
-        self._pages.truncated(number, size)
         await self._flusher.wait_for_inflight(number)
 
     async def prepare_times(self, number: InodeNumber, *, atime: bool, mtime: bool) -> None:
@@ -442,7 +443,8 @@ class Files:
             await self.prepare_times(number, atime=False, mtime=True)
             mode = _mode_to_set(inode, None, is_member)
             with self._flusher.following.emptying(number):
-                await self._inodes.change(SetAttributes(number, mode=mode, size=0, privileged=privileged))
+                change = SetAttributes(number, mode=mode, size=0, privileged=privileged)
+                await self.apply_truncate(number, partial(self._inodes.change, change))
         else:
             self._dirty.touch(number, mtime=stamp(), realm=inode.realm)
             self._flusher.written()

@@ -187,12 +187,14 @@ class Namespace:
             mtime = change.size is not None or change.mtime is not None
             await self._files.prepare_times(change.number, atime=change.atime is not None, mtime=mtime)
         counters = self._inodes.sample_counters()
-        changed = (await self._mutate(change)).inodes[0]
+        if change.size is None:
+            changed = (await self._mutate(change)).inodes[0]
+            return await self._files.published(await self._inodes.current(changed, counters))
+        changed = (await self._files.apply_truncate(change.number, lambda: self._mutate(change))).inodes[0]
         if change.size == 0:
             self._torn.pop(change.number, None)
         # During a truncate, the kernel writes no pages back, so an attempt to drop them would wait forever.
-        show = self._files.published if change.size is None else self._files.shown
-        return await show(await self._inodes.current(changed, counters))
+        return await self._files.shown(await self._inodes.current(changed, counters))
 
     async def unlink(self, parent: InodeNumber, name: bytes, actor: int = 0) -> None:
         """Remove a directory entry that is not a directory. The trash restores the removals of an actor together."""

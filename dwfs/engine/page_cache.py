@@ -22,10 +22,11 @@ from typing import Final
 
 import attrs
 import trio
-from msgspec.structs import replace
 
+from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import InodeNumber
 from dwd.model.inode import Inode
+from dwd.statemachine.schema.outcomes import Done
 from dwd.system.runtime.background import Attempt, run_loop
 from dwfs.cache.coherence import Coherence
 from dwfs.cache.inodes import INODES_MAX, SPECULATIVE
@@ -33,6 +34,7 @@ from dwfs.engine.handles import Handles
 from dwfs.engine.inodes import Inodes
 
 _POLL_S: Final = 0.5
+_RAISE_S_MAX: Final = 1.0  # after raising the size, the kernel can wait for a page that a truncate holds up
 _RECENT_DROP_S: Final = 0.05  # a reply this soon after a drop may belong to a request that the kernel sent before it
 
 
@@ -49,6 +51,8 @@ class _OpenFile:
     was_filled: bool = False  # the kernel has cached a page since the file was opened
     may_be_dirty: bool = False  # it was opened for reading and writing, so it may have a writable shared mapping
     misplaced_by: int | None = None  # the thread whose append is cached at the wrong offset
+    is_truncating: bool = False
+    raised: trio.Event | None = None  # set once the latest notification of its size has returned
     lock: trio.Lock | None = None
     getattr_at: float = -math.inf  # when the kernel last requested the attributes
     dropped_at: float = -math.inf
@@ -130,10 +134,20 @@ class PageCache:
         file = self._files.get(number)
         return file is None or (self.is_current(number) and not (file.lock is not None and file.lock.locked()))
 
-    def truncated(self, number: InodeNumber, size: int) -> None:
-        """Record that the kernel is setting a file's size."""
-        if (file := self._files.get(number)) is not None and file.shown is not None:
-            file.shown = replace(file.shown, size=size)
+    async def truncate(self, number: InodeNumber, change: Callable[[], Awaitable[Done]]) -> Done:
+        """Apply a change that sets a file's size, which no concurrent reply may raise again."""
+        if (file := self._files.get(number)) is None:
+            return await change()
+        file.is_truncating = True  # the kernel allows one at a time
+        try:
+            if file.raised is not None:
+                with trio.move_on_after(_RAISE_S_MAX):
+                    await file.raised.wait()
+            done = await change()
+        finally:
+            file.is_truncating = False
+        file.shown = done.inodes[0]
+        return done
 
     async def prepare_reply(self, stored: Inode, shown: Inode, thread: int) -> None:
         """Drop stale pages as far as necessary before the kernel receives the attributes `shown`.
@@ -153,9 +167,7 @@ class PageCache:
             is_known = shown.size > stored.size and self._handles.is_written_through_cache(stored.number)
             if grows and shown.size and not is_known and (file.has_last_page or is_ignored):
                 await self._drop(file, stored)
-                if file.shown is shown:  # otherwise it was truncated meanwhile
-                    await self.raise_size(file.number, shown.size)
-                    file.dropped_at = trio.current_time()
+                await self._publish_size(file, shown)
             elif not file.has_pages or file.revision == stored.changed:
                 self._validate(file, stored)
             elif file.misplaced_by not in {None, thread} or (
@@ -212,6 +224,22 @@ class PageCache:
             file.dropped_at = trio.current_time()
         if stored is not None:
             self._validate(file, stored)
+
+    async def _publish_size(self, file: _OpenFile, shown: Inode) -> None:
+        """Raise the size unless the file has shrunk. The kernel discards a stale reply, but not a notification."""
+        try:
+            current = self._inodes.shown(await self._inodes.get(file.number))
+        except NamespaceRefusal:  # a concurrent deletion must not fail a listing
+            return
+        if current.size < shown.size:
+            file.shown = current
+        elif file.shown is shown and not file.is_truncating:
+            file.raised = trio.Event()
+            try:
+                await self.raise_size(file.number, shown.size)
+            finally:
+                file.raised.set()
+            file.dropped_at = trio.current_time()
 
     def _validate(self, file: _OpenFile, stored: Inode) -> None:
         if file.misplaced_by is not None:  # appended while the pages were being dropped

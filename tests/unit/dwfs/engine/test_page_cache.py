@@ -1,6 +1,7 @@
 """No reply raises a file's size while the kernel caches the zeros that follow its old end."""
 
 import os
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -79,3 +80,20 @@ async def test_attributes_wait_until_a_buffered_append_has_dropped_the_pages(wor
     await trio.sleep(0.01)
     assert (await world.files.attributes(number)).size == 22
     assert world.dropped == [number]
+
+
+@pytest.mark.parametrize(("delay_s", "sizes"), [(0, []), (0.05, []), (1, [22])])
+async def test_a_reply_does_not_raise_the_size_after_a_truncate(world, slow_drops, delay_s, sizes):
+    number, _, _ = await read_to_the_end(world)
+    await append_remotely(world, number)
+    inode = await world.inodes.get(number)
+    raise_size = world.files._pages.raise_size = AsyncMock()
+
+    async def truncate():
+        await trio.sleep(delay_s)
+        await world.namespace.set_attributes(SetAttributes(number, size=1))
+
+    world.nursery.start_soon(truncate)
+    await trio.sleep(0.01)
+    await world.files.published(inode)
+    assert [call.args[1] for call in raise_size.call_args_list] == sizes
