@@ -8,6 +8,7 @@ ROOT = Path(__file__).parents[2]
 OWN_LOOPS = {
     "dwd/system/runtime/background.py",
     "dwd/system/net/accept_loop.py",
+    "dwd/system/net/peer_connections.py",
     "dwd/servers/peer/server.py",
     "dwd/container/enrollment.py",
     "dwfs/fuse/diagnostics_server.py",

@@ -54,9 +54,9 @@ IN_REGIONS = (
     Bug(
         "regions",
         "entries differ",
-        "dwd/statemachine/geo/replication.py",
-        "        state.time = entry.time\n",
-        "        state.time = entry.time + 1\n",
+        "dwd/statemachine/namespace/tree.py",
+        "make.mode, make.gid, state.time",
+        "make.mode, make.gid + bool(state.origin), state.time",
     ),
     Bug("fsck", "link", "dwd/statemachine/namespace/tree.py", "links=inode.links + 1,", "links=inode.links + 2,"),
     Bug(
