@@ -32,7 +32,7 @@ from dwd.model.ids import SessionId
 from dwd.model.limits import LABEL_CHARACTERS_MAX
 from dwd.model.scope import Scope
 from dwd.system.runtime.background import run_periodic
-from dwd.wire.messages import ALL_INODES, Barrier, Goodbye, Welcome
+from dwd.wire.messages import Goodbye, Welcome
 from dwd.wire.remote_mount import remote_label
 from dwfs.cache.coherence import Coherence
 from dwfs.cache.leases import Leases
@@ -279,8 +279,7 @@ async def _finish(components: MountComponents) -> str:
             await components.engine.appender.send_all_held()
             await components.engine.flusher.drain()
             await components.engine.lost_and_found.store_all()
-            # Acknowledged changes are confirmed already, so most mounts need no other region in order to end.
-            await components.client.call(Barrier(ALL_INODES if components.client.had_unknown_outcome else 0))
+            await components.engine.sync.finish()
             is_durable = True
             await components.engine.disk.close()
             await components.reporter.push_metrics()

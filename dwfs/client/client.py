@@ -180,7 +180,7 @@ class Client:
         self.announcer: Announcer | None = None
         self.takes_batches = False  # whether the daemon supports Batch
         self.has_partitions = False
-        self.had_unknown_outcome = False  # whether a change that failed may have been applied
+        self.unknown_outcomes = 0  # changes that failed, but may have been applied
         self.version = BASELINE  # of the cluster
         self.connections = 0  # connections made so far
         self.leaves_whiteouts = False  # whether the daemon supports whiteouts
@@ -623,7 +623,7 @@ class Client:
             and isinstance(self._calls.question(correlation), Mutate | Store)
         )
         if not self._calls.complete(correlation, reply, payload) or may_be_applied:
-            self.had_unknown_outcome = True
+            self.unknown_outcomes += 1
             self._observer.abandoned()
 
     def _pushed(self, push: Push) -> None:
@@ -657,7 +657,7 @@ class Client:
     def _abandon(self, call: Call, failure: DwError) -> None:
         self._calls.abandon(call, failure)
         if isinstance(call.request, Mutate | Store):
-            self.had_unknown_outcome = True
+            self.unknown_outcomes += 1
             self._observer.abandoned()
 
     def _hello_state(self) -> HelloState:

@@ -34,6 +34,7 @@ class MountSync:
         self._waits = waits
         self._has_changed = False
         self._changed = trio.Event()
+        self._outcomes_confirmed = 0
         self._failures_reported = 0
 
     def changed(self) -> None:
@@ -56,6 +57,11 @@ class MountSync:
         with Attempt("idle-sync"):  # not retried, because the daemon also syncs every second
             await self._client.call(Barrier(), no_timeout=True)
 
+    async def finish(self) -> None:
+        """Make the changes that were sent durable. Only one with an unknown outcome can still need another region."""
+        is_confirmed = self._client.unknown_outcomes == self._outcomes_confirmed
+        await self._client.call(Barrier() if is_confirmed else Barrier(ALL_INODES))
+
     async def sync(self) -> None:
         """Make all earlier changes durable, in as many regions as their levels require.
 
@@ -67,7 +73,9 @@ class MountSync:
             await self._appender.wait_for_held(number)
         with self._waits.bounded("timed out flushing the mount"):
             await self._flusher.send_closed()
+        unknown = self._client.unknown_outcomes
         await self._client.call(Barrier(ALL_INODES))
+        self._outcomes_confirmed = unknown
         reported, self._failures_reported = self._failures_reported, self._handles.failures
         if reported != self._failures_reported:
             raise NamespaceRefusal(errno.EIO, "some written data could not be stored")

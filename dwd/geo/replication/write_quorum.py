@@ -63,6 +63,7 @@ class WriteQuorum:
     _missed: LogIndex = attrs.field(default=LogIndex(0), init=False)  # commands up to here may be unseen
     _changed: dict[RealmId, LogIndex] = attrs.field(factory=dict, init=False)  # last change seen per realm
     _passable_writes: dict[InodeNumber, LogIndex] = attrs.field(factory=dict, init=False)  # the last of each file
+    _last_passable: dict[RealmId, LogIndex] = attrs.field(factory=dict, init=False)  # and of each realm
     _forgotten_write: LogIndex = attrs.field(default=LogIndex(0), init=False)  # the last that is no longer listed
     _leases: dict[RealmId, PrimaryLease] = attrs.field(factory=dict, init=False)
     _fences: ConfirmedFences = attrs.field(factory=ConfirmedFences, init=False)
@@ -90,6 +91,8 @@ class WriteQuorum:
         for file in operation.files if isinstance(operation, StoreData) and names_bytes(operation) else ():
             if file.ranges:
                 writes[file.number] = max(index, writes.pop(file.number, index))
+                if (inode := self.state.find_inode(file.number)) is not None:
+                    self._last_passable[inode.realm] = max(index, self._last_passable.get(inode.realm, index))
         while len(writes) > _PASSABLE_WRITES_MAX:
             self._forgotten_write = max(self._forgotten_write, writes.pop(next(iter(writes))))
 
@@ -206,8 +209,23 @@ class WriteQuorum:
         if is_changed_here(self.state, realm) and (index := outbox.last(self.state, inode.changed)):
             if index > self._last_seen:
                 self._scan_unseen_rows()
-            written = _NO_ROW if inode.is_directory else self._passable_writes.get(number, self._forgotten_write)
+            forgotten = min(self._forgotten_write, max(realm.changed, self._last_passable.get(realm.id, _NO_ROW)))
+            written = _NO_ROW if inode.is_directory else self._passable_writes.get(number, forgotten)
             await self._wait_for_quorum((realm,), index, max(min(index, written), self._row_with_bytes(inode.changed)))
+
+    async def confirm_all(self) -> None:
+        """Wait until enough regions have this region's changes to every realm that requires it. Raises Unreachable."""
+        state = self.state
+        for number in list(region_rows.realms(state)):
+            realm = region_rows.realms(state).get(number)  # it may have changed during the wait for another
+            if realm is None or not is_promised(realm):
+                continue
+            if realm.diverged_after is not None:
+                raise Unreachable(_REPLACED)
+            if realm.root and is_changed_here(state, realm) and (index := outbox.last(state, self.last_of(realm))):
+                if index > self._last_seen:
+                    self._scan_unseen_rows()
+                await self._wait_for_quorum((realm,), index, min(index, self._last_passable.get(number, _NO_ROW)))
 
     def _row_with_bytes(self, index: LogIndex) -> LogIndex:
         row = outbox.find(self.state, index)

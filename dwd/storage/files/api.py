@@ -18,14 +18,12 @@ from msgspec.structs import replace
 
 from dwd.codec.buffer_pool import Writable
 from dwd.model.cluster_version import RETURNING_MOUNTS, SHARED_DIRECTORIES, TRASH
-from dwd.model.errors import NamespaceRefusal, NoSpace, Unreachable
-from dwd.model.ids import InodeNumber, LogIndex, SessionId
-from dwd.statemachine.geo import outbox
-from dwd.statemachine.geo.realms import NOT_AT_PRIMARY, client_outcome, is_changed_here
+from dwd.model.errors import NamespaceRefusal, NoSpace
+from dwd.model.ids import InodeNumber, SessionId
+from dwd.statemachine.geo.realms import NOT_AT_PRIMARY, client_outcome
 from dwd.statemachine.namespace import leases, locks, scopes, sessions
 from dwd.statemachine.namespace.file_operations import check_supported
 from dwd.statemachine.namespace.files import is_sealed_against
-from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.commands import (
     FileData,
     LeaveWhiteout,
@@ -42,8 +40,6 @@ from dwd.statemachine.schema.commands import (
 )
 from dwd.statemachine.schema.file_commands import CloneRange, FileOperation, MakeUnmetered, MakeUnnamed, ReplaceEntry
 from dwd.statemachine.schema.outcomes import Done, Outcome, Refused
-from dwd.statemachine.schema.records import RealmRecord
-from dwd.statemachine.schema.state import State
 from dwd.storage.consensus.leader_term import ANYBODYS
 from dwd.storage.files.batches import BatchWriter
 from dwd.storage.files.lease_recall import LeaseRecaller
@@ -86,23 +82,8 @@ class RegionQuorum(Protocol):
     async def confirm(self, number: InodeNumber) -> None:
         """Wait until enough regions have an inode as it appears here. Raises Unreachable."""
 
-    def last_of(self, realm: RealmRecord) -> LogIndex:
-        """Return an outbox index after which no entry changes the realm."""
-
-    async def kept(self, realm: RealmRecord, index: LogIndex) -> None:
-        """Wait until the outbox up to `index` is in as many regions as the realm requires. Raises Unreachable."""
-
-
-async def confirm_realms(state: State, quorum: RegionQuorum) -> None:
-    """Wait until enough regions have this region's changes to every realm that requires it. Raises Unreachable."""
-    for number in list(region_rows.realms(state)):
-        realm = region_rows.realms(state).get(number)  # it may have changed during the wait for another
-        if realm is None or not region_rows.is_promised(realm):
-            continue
-        if realm.diverged_after is not None:
-            raise Unreachable("another region has become the primary: changes made here may be lost")
-        if realm.root and is_changed_here(state, realm) and (index := outbox.last(state, quorum.last_of(realm))):
-            await quorum.kept(realm, index)
+    async def confirm_all(self) -> None:
+        """Wait until enough regions have this region's changes to every realm that requires it. Raises Unreachable."""
 
 
 class PendingRequest(Protocol):
@@ -257,7 +238,7 @@ class FileApi:
 
         async def confirm() -> None:
             if number == ALL_INODES:
-                await confirm_realms(self._metadata.state, self._quorum)
+                await self._quorum.confirm_all()
             else:
                 await self._quorum.confirm(number)
             self.finish_when_durable(Done(), pending)

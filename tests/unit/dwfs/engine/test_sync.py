@@ -33,3 +33,12 @@ async def test_syncfs_stores_everything_and_reports_a_loss_once(world, autojump_
     with pytest.raises(NamespaceRefusal, check=lambda refusal: refusal.number == errno.EIO):
         await world.sync.sync()
     await world.sync.sync()
+
+
+async def test_an_unmount_needs_other_regions_only_for_an_outcome_that_is_still_unknown(world):
+    world.client.unknown_outcomes += 1
+    await world.sync.finish()
+    assert world.client.asked[-1] == Barrier(ALL_INODES)
+    await world.sync.sync()
+    await world.sync.finish()
+    assert world.client.asked[-1] == Barrier()

@@ -341,3 +341,15 @@ async def test_a_later_small_change_does_not_let_fsync_confirm_a_large_write(res
         await primary.levels.confirm(ROOT)
         with pytest.raises(Unreachable, match="store file data"):
             await primary.levels.confirm(number)
+        with pytest.raises(Unreachable, match="store file data"):
+            await primary.levels.confirm_all()
+
+
+async def test_writes_at_level_local_do_not_fail_a_sync_at_level_quorum(autojump_clock, monkeypatch):
+    monkeypatch.setattr("dwd.geo.replication.write_quorum._PASSABLE_WRITES_MAX", 0)
+    async with _secondary_lost(fails_over=False) as (world, files):
+        primary = next(iter(world.regions.values()))
+        assert await _write(primary, files[b"near"], 3, b"NEW")
+        assert await primary.change(StoreData(None, (FileData(files[b"far"], (), ((6, b"!"),)),)))
+        await primary.levels.confirm(files[b"far"])
+        await primary.levels.confirm_all()
