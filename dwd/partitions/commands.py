@@ -24,7 +24,7 @@ from dwd.partitions.mover import MoveProgress
 from dwd.partitions.paths import PartitionPaths, locate
 from dwd.partitions.survey import NodeWeight, Survey
 from dwd.statemachine.cluster.bricks import has_bucket
-from dwd.statemachine.namespace.locate import resolve
+from dwd.statemachine.namespace.locate import check_expected, resolve
 from dwd.statemachine.schema.partition_commands import EnablePartitions
 from dwd.statemachine.schema.partition_table import PartitionRecord
 from dwd.storage.files.mounts import Mounts
@@ -55,6 +55,7 @@ class PartitionCommands:
         state = self._metadata.state
         self._check_supported()
         directory = self._directory(request.path)
+        check_expected(request.path, directory.number, request.if_inode)
         if partition_of(directory.number):
             raise Refusal(f"{request.path} is in a partition, and partitions cannot be nested")
         is_new = directory.number not in state.partitions.directories

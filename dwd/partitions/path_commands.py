@@ -14,7 +14,7 @@ from dwd.partitions.core import merging
 from dwd.partitions.path_router import PathRouter, top_of
 from dwd.partitions.paths import Location
 from dwd.partitions.volume_commands import InRoot
-from dwd.statemachine.namespace.locate import resolve
+from dwd.statemachine.namespace.locate import check_expected, resolve
 from dwd.statemachine.namespace.partitions import reaches_other_groups
 from dwd.statemachine.namespace.policies import ruler, ruling
 from dwd.statemachine.schema.commands import SetPolicy
@@ -109,6 +109,7 @@ class PathCommands:
         router, status = self._router, protection.ProtectRequest(path=request.path)
         state = router.fan_out.metadata.state
         top = resolve(state, read_name(request.path)).number
+        check_expected(request.path, top, request.if_inode)  # the partitions are chosen by this lookup
         heirs = [record for record in router.below(request.path) if ruler(state, record.root) == ruler(state, top)]
         before = await own(status)
         parts = await router.for_each(heirs, lambda location: self._protect_at(location, status, show))
@@ -116,7 +117,8 @@ class PathCommands:
             above = ruling(state, state.inode(top).parent) if top != ROOT else None
             inherited = {before.protection if ruling(state, top) else None, before.previous or (above and above.name)}
             first = await own(request)
-            request = replace(request, mode=first.policy or (above.name if above else "default"), revert=False)
+            mode = first.policy or (above.name if above else "default")
+            request = replace(request, mode=mode, revert=False, if_inode=None)
             follows = [part.policy in inherited or part.policy in {None, request.mode} for part in parts]
             if kept := [record.id for record, is_heir in zip(heirs, follows, strict=True) if not is_heir]:
                 text = f"{len(kept)} partitions keep their own mode, such as {router.fan_out.named(kept[:_NAMED_MAX])}"

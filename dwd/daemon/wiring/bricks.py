@@ -165,10 +165,12 @@ async def _protect(
         raise Refusal(
             "specify either a MODE (optionally with --dry-run) or one of --status, --pause, --resume, --revert"
         )
+    if request.if_inode is not None and (request.dry_run or not request.mode):
+        raise Refusal("--if-inode needs a MODE, and cannot be combined with --dry-run")
     if request.dry_run:
         return await protection_operations.estimate(request.path, request.mode, show)
     if request.mode:
-        return await protection_operations.set(request.path, request.mode)
+        return await protection_operations.set(request.path, request.mode, request.if_inode)
     changes = {
         "pause": protection_operations.pause,
         "resume": protection_operations.resume,

@@ -190,15 +190,17 @@ class TreeRestorer:
                 retention.check_unsealed(existing)
             await self._add_file(source, to, replaces=existing is not None)
 
-    async def _add_file(self, source: Inode, to: Destination, *, replaces: bool) -> None:
+    async def _add_file(self, source: Inode, to: Destination, *, replaces: bool) -> InodeNumber:
+        number = _NEW
         if self.session is not None:
-            await self._put(self.session, source, to, replaces=replaces)
+            number = await self._put(self.session, source, to, replaces=replaces)
         elif source.number not in self._copies:
             self._remember(source, _NEW)
             self.totals.bytes += source.allocated
         self.totals.files += 1
         self.totals.replaced += replaces
         self.show(Progress(self.totals.bytes, 0, "bytes", f"{self.totals.files} files"))
+        return number
 
     async def _is_unchanged(self, source: Inode, existing: Inode) -> bool:
         is_that_file = source.number == existing.number == self._copies.get(source.number, source.number)
@@ -208,23 +210,25 @@ class TreeRestorer:
         if source.links > 1:
             self._copies[source.number] = copy
 
-    async def _put(self, session: Session, source: Inode, to: Destination, *, replaces: bool) -> None:
+    async def _put(self, session: Session, source: Inode, to: Destination, *, replaces: bool) -> InodeNumber:
         name = f".dwfs-restore-{secrets.token_hex(8)}".encode() if replaces else to.name
         copy = self._copies.get(source.number)
-        is_linked = copy is not None and await _try_link(session, Link(copy, to.parent, name))
-        if not is_linked and source.is_regular:
-            self._remember(source, await self._copy(session, source, to.parent, name))
-        elif not is_linked:
+        if copy is not None and await _try_link(session, Link(copy, to.parent, name)):
+            number = copy
+        elif source.is_regular:
+            number = await self._copy(session, source, to.parent, name)
+        else:
             fields = (source.mode, source.uid, source.gid, source.device, source.target)
             number = (await session.change(MakeNode(to.parent, name, _NEW, *fields))).inodes[0].number
             await self._attributes(source, number)
-            self._remember(source, number)
+        self._remember(source, number)
         if replaces:
             try:
                 await session.change(Rename(to.parent, name, to.parent, to.name))
             finally:  # a rename between two links of one file leaves both
                 if await self.query(lambda _, current: current.find_entry(to.parent, name)) is not None:
                     await session.change(Unlink(to.parent, name))
+        return number
 
     async def _copy(self, session: Session, source: Inode, parent: InodeNumber, name: bytes) -> InodeNumber:
         """Copy a regular file, which appears under its name when it is complete."""

@@ -69,7 +69,7 @@ class TrashRestorer(TreeRestorer):
             with self._reporting(path):
                 await self._attributes(replace(source, mtime=mtimes.get(source.number, source.mtime)), target)
             if quota := self.directories.settings(source.number).quota:  # last, because the tree may exceed it
-                request = QuotaSetRequest(path=shown_name(path), bytes=str(quota[0]), inodes=quota[1])
+                request = QuotaSetRequest(path=shown_name(path), bytes=str(quota[0]), inodes=quota[1], if_inode=target)
                 await self._configure(path, QUOTA_SET, request, RemovedSettings(quota=quota))
         await done([], [item for item in items if item.is_directory and self._targets.get(item.path) is not None])
 
@@ -80,22 +80,25 @@ class TrashRestorer(TreeRestorer):
             ordinary = (number for number, _ in self.directories.upward(directory) if not partition_of(number))
             if (number := next(ordinary, None)) and is_within(self.directories.path(number), self.base[0]):
                 await self._make_path(number)
-        for source, _, path in self._created:
+        for source, target, path in self._created:
             if self.directories.settings(source.number).is_partitioned:
-                request = PartitionEnableRequest(path=shown_name(path))
+                request = PartitionEnableRequest(path=shown_name(path), if_inode=target)
                 await self._configure(path, PARTITION_ENABLE, request, RemovedSettings(is_partitioned=True))
         for directory in wanted:
             await self._make_path(directory)
 
-    async def _protect(self, path: bytes, settings: RemovedSettings | None) -> None:
+    async def _protect(self, path: bytes, target: InodeNumber, settings: RemovedSettings | None) -> None:
         if settings is not None and settings.protection is not None:
-            request = ProtectRequest(path=shown_name(path), mode=settings.protection.name)
+            request = ProtectRequest(path=shown_name(path), mode=settings.protection.name, if_inode=target)
             await self._configure(path, PROTECT, request, RemovedSettings(settings.protection))
 
     async def _configure(
         self, path: bytes, command: AnyAdminCommand, request: Request, setting: RemovedSettings
     ) -> None:
-        """Restore one setting. If that is refused, the files are still restored."""
+        """Restore one setting. If that is refused, the files are still restored.
+
+        The request must have `if_inode`, because the owner can already redirect the path to another user's files.
+        """
         if self.session is not None:
             try:
                 await self.run_command(command, request)
@@ -142,7 +145,7 @@ class TrashRestorer(TreeRestorer):
         if (made := await self._directory(source, to)) is None:
             return None
         await self._attributes(source, made.target)  # in case the restore is interrupted
-        await self._protect(to.path, settings)
+        await self._protect(to.path, made.target, settings)
         self._created.append((source, made.target, to.path))
         return made.target
 
@@ -161,9 +164,9 @@ class TrashRestorer(TreeRestorer):
             if source.links:
                 self._copies.setdefault(source.number, source.number)
             is_linked = source.number in self.directories.hard_links
-            await self._add_file(replace(source, links=2 if is_linked else 1), to, replaces=False)
+            target = await self._add_file(replace(source, links=2 if is_linked else 1), to, replaces=False)
             if not source.links:
-                await self._protect(to.path, item.record.settings)
+                await self._protect(to.path, target, item.record.settings)
             (self._present if is_linked else self._restored).append(item)
 
     async def _fill(self, session: Session, source: Inode, target: InodeNumber) -> None:

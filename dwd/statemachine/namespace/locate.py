@@ -12,7 +12,7 @@ from typing import Final
 
 import attrs
 
-from dwd.model.errors import NamespaceRefusal
+from dwd.model.errors import NamespaceRefusal, Refusal
 from dwd.model.escaping import shown_name
 from dwd.model.ids import ROOT, InodeNumber, SegmentId
 from dwd.model.inode import Inode
@@ -46,6 +46,12 @@ class Exposure:
 
 def _shown(name: bytes) -> str:
     return f"'{shown_name(name)}'"
+
+
+def check_expected(path: str, found: InodeNumber, expected: int | None) -> None:
+    """Raise Refusal if a path led to another inode than the expected one. The caller must then act on `found`."""
+    if expected is not None and found != expected:
+        raise Refusal(f"{path} is inode {found}, not {expected}; check whether it was moved or replaced")
 
 
 def resolve(state: State, path: bytes) -> Inode:

@@ -20,7 +20,7 @@ from dwd.model.topology import Level
 from dwd.model.units import NS_PER_S
 from dwd.placement.capacity import capacity
 from dwd.placement.rendezvous import ShardPlacer
-from dwd.statemachine.namespace.locate import paths, resolve
+from dwd.statemachine.namespace.locate import check_expected, paths, resolve
 from dwd.statemachine.namespace.policies import effective
 from dwd.statemachine.schema.records import ConversionState
 from dwd.statemachine.schema.state import State
@@ -64,15 +64,17 @@ class ProtectionOperations:
         """Report the protection of a path. Raises NamespaceRefusal."""
         return self._report(self._find(path), dry_run=False)
 
-    async def set(self, path: str, mode: str) -> ProtectReport:
+    async def set(self, path: str, mode: str, if_inode: int | None = None) -> ProtectReport:
         """Set a policy and start converting what it covers.
 
         Raises:
             NamespaceRefusal: the path does not exist, or has no data to protect.
             BadConfig: the mode is unknown, or there are too few bricks for it.
+            Refusal: the path does not lead to `if_inode`.
         """
         self._check_no_bucket()
         resolved, wanted = self._find(path), self._parse(mode)
+        check_expected(path, resolved.inode.number, if_inode)
         async with finishing():
             await self.converter.start(resolved.inode.number, wanted, inherited=resolved.inherited)
         return self._report(self._find(path), dry_run=False)

@@ -20,7 +20,7 @@ from dwd.model.quantities import SIZE_MAX, parse_size
 from dwd.model.units import KIB
 from dwd.statemachine.geo import constraints
 from dwd.statemachine.namespace import leases, quotas
-from dwd.statemachine.namespace.locate import paths, resolve
+from dwd.statemachine.namespace.locate import check_expected, paths, resolve
 from dwd.statemachine.namespace.scopes import find_crossing_link
 from dwd.statemachine.namespace.shared_quotas import is_copy, owned
 from dwd.statemachine.schema import group_version, keys
@@ -59,6 +59,7 @@ class QuotaService:
         require(state.version, NETWORK_ACCESS, "directory quotas")
         await self.mounts.flush()
         directory = self._local_directory(request.path)
+        check_expected(request.path, directory.number, request.if_inode)
         before = state.quotas.of_directory(directory.number)
         try:
             if before is not None and not self._is_counting(before):

@@ -6,7 +6,7 @@ positional. File names are escaped by dwd.model.escaping.
 
 import enum
 from collections.abc import Mapping
-from typing import Final, Generic, TypeAlias, TypeVar
+from typing import Annotated, Final, Generic, TypeAlias, TypeVar
 
 import attrs
 import msgspec
@@ -77,6 +77,10 @@ def option(description: str, path: PathKind | None = None, *, unit: Unit | None 
 def argument(description: str, path: PathKind | None = None, *, unit: Unit | None = None) -> msgspec.Meta:
     """Return the annotation for a positional field."""
     return msgspec.Meta(description=description, extra={"positional": True, "path": path, "bare": unit})
+
+
+# A request with this field needs omit_defaults, because release 0.2.0 refuses unknown fields.
+ExpectedInode: TypeAlias = Annotated[int | None, option("refuse the change unless the path has this inode number")]
 
 
 class Request(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

@@ -4,7 +4,16 @@ from typing import Annotated, Final
 
 import msgspec
 
-from dwd.wire.admin.command import AdminCommand, AuditClass, PathKind, Permission, Request, argument, option
+from dwd.wire.admin.command import (
+    AdminCommand,
+    AuditClass,
+    ExpectedInode,
+    PathKind,
+    Permission,
+    Request,
+    argument,
+    option,
+)
 from dwd.wire.admin.reports import ByteCount, Report
 
 EXDEV_NOTE: Final = (
@@ -75,11 +84,12 @@ class NodeWeightReport(Report, frozen=True, kw_only=True):
     weight: float
 
 
-class PartitionEnableRequest(Request, frozen=True, kw_only=True):
+class PartitionEnableRequest(Request, frozen=True, kw_only=True, omit_defaults=True):
     """Arguments of `dwd partition enable`."""
 
     path: Annotated[str, argument("the directory whose new subdirectories become partitions", PathKind.VOLUME)]
     dry_run: Annotated[bool, option("check the directory and show the consequences, without changing it")] = False
+    if_inode: ExpectedInode = None
 
     @property
     def endangers(self) -> bool:

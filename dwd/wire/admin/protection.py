@@ -6,7 +6,17 @@ import msgspec
 
 from dwd.model.quantities import Unit
 from dwd.wire.admin.bricks import BrickAdminStateName, ConditionName, ExposureRow
-from dwd.wire.admin.command import AdminCommand, AuditClass, PathKind, Permission, Request, Routing, argument, option
+from dwd.wire.admin.command import (
+    AdminCommand,
+    AuditClass,
+    ExpectedInode,
+    PathKind,
+    Permission,
+    Request,
+    Routing,
+    argument,
+    option,
+)
 from dwd.wire.admin.reports import ByteCount, ByteRate, ConversionProgress, HealingStatus, Report, Seconds, UnixTime
 
 ROWS_MAX: Final = 10_000  # larger limits are refused, because the rows would not fit in a reply
@@ -151,7 +161,7 @@ class HealReport(Report, frozen=True, kw_only=True):
     problem: str  # the most recent failure
 
 
-class ProtectRequest(Request, frozen=True, kw_only=True):
+class ProtectRequest(Request, frozen=True, kw_only=True, omit_defaults=True):
     """Arguments of `dwd protect`. At most one action may be given: a mode, status, pause, resume or revert."""
 
     path: Annotated[
@@ -170,6 +180,7 @@ class ProtectRequest(Request, frozen=True, kw_only=True):
     dry_run: Annotated[bool, option("count files and bytes and estimate space and time, without changing anything")] = (
         False
     )
+    if_inode: ExpectedInode = None
 
 
 class WhereRequest(Request, frozen=True, kw_only=True):

@@ -5,7 +5,17 @@ from typing import Annotated, Final
 import msgspec
 
 from dwd.model.ids import InodeNumber
-from dwd.wire.admin.command import AdminCommand, AuditClass, Delegation, PathKind, Permission, Request, argument, option
+from dwd.wire.admin.command import (
+    AdminCommand,
+    AuditClass,
+    Delegation,
+    ExpectedInode,
+    PathKind,
+    Permission,
+    Request,
+    argument,
+    option,
+)
 from dwd.wire.admin.reports import ByteCount, Report
 
 
@@ -45,13 +55,14 @@ class QuotaRemoveReport(Report, frozen=True, kw_only=True):
     dry_run: bool
 
 
-class QuotaSetRequest(Request, frozen=True, kw_only=True):
+class QuotaSetRequest(Request, frozen=True, kw_only=True, omit_defaults=True):
     """Arguments of `dwd quota set`."""
 
     path: Annotated[str, argument("the directory", PathKind.VOLUME)]
     bytes: Annotated[str, option("limit the data below it to this size, such as 500M or 2T; 0 is unlimited")] = ""
     size: Annotated[str, option("the same as --bytes")] = ""
     inodes: Annotated[int | None, option("limit the number of files and directories below it; 0 is unlimited")] = None
+    if_inode: ExpectedInode = None
 
 
 class QuotaListRequest(Request, frozen=True, kw_only=True):
