@@ -93,7 +93,7 @@ async def test_a_candidate_that_has_the_commands_without_their_data_is_rejected(
 
 async def test_writes_stop_waiting_for_a_region_that_votes_but_lags(autojump_clock, monkeypatch):
     async with _regions() as (_, primary, other, _):
-        monkeypatch.setattr(other.segments, "write", lambda *_: trio.sleep_forever())
+        monkeypatch.setattr(other.segments, "write", lambda *_: trio.Event().wait())
         started = trio.current_time()
         assert await _write(primary, b"new")
         assert trio.current_time() - started > 10
