@@ -32,7 +32,7 @@ from dwd.placement.redundancy import domains_within, failures_tolerated
 from dwd.ports import DurableStore
 from dwd.statemachine.namespace import leases
 from dwd.statemachine.schema import keys
-from dwd.statemachine.schema.records import BrickRecord
+from dwd.statemachine.schema.records import BrickRecord, NodeRecord
 from dwd.statemachine.schema.region_rows import has_remote_copy
 from dwd.storage.consensus.consensus import Consensus
 from dwd.storage.files.mounts import Mounts
@@ -262,7 +262,7 @@ class StatusService:
         is_known = len(seen) == len(listed)  # a starting node has not yet probed remote bricks
         return (
             *self.facts.metadata_symptoms(),
-            *(Symptom(health.NODE_UNREACHABLE, f"node {node}", _SILENT.format(node)) for node in self._silent_voters()),
+            *(_silent_symptom(node, self.metadata.state.find_node(node)) for node in self._silent_voters()),
             *brick_symptoms(seen),
             *(mode_symptoms(wanted, now, bricks.full()) if is_known and now != BUCKET_MODE else ()),
             *self._settings_symptoms(),
@@ -415,3 +415,8 @@ def shown_healing(healing: HealerStatus, obstacle: str = "") -> HealingStatus:
         obstacle=obstacle,
         margin=healing.margin,
     )
+
+
+def _silent_symptom(node: NodeId, record: NodeRecord | None) -> Symptom:
+    name = node if record is None else f"{node} ({record.name})"
+    return Symptom(health.NODE_UNREACHABLE, f"node {node}", _SILENT.format(name))
