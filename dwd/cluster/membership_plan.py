@@ -78,7 +78,7 @@ def plan_step(
     learners = [MemberChange(ChangeKind.LEARNER, node.id) for node in joining if not node.witness]
     if learners:
         return MembershipStep(tuple(learners), grows=True)
-    ready = [id_ for id_ in members.learners if id_ in placed and _is_ready(id_, view)]
+    ready = [id_ for id_ in members.learners if id_ in placed and _is_ready(id_, view) and view.has_caught_up(id_)]
     linked = [node.id for node in joining if view.is_linked(node.id)]
     choice = VoterChoice(
         known=known,

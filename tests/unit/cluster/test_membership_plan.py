@@ -98,3 +98,9 @@ def test_a_witness_is_added_only_as_a_minority() -> None:
         change(ChangeKind.WITNESS, 4), grows=True
     )
     assert plan_step(nodes, group(1, 2, 3, witnesses=(3,)), member_view()) == MembershipStep()
+
+
+def test_a_learner_with_an_empty_log_is_not_promoted_even_if_the_log_is_short():
+    view = MemberView(NodeId(1), lambda _: 20, lambda _: True, lambda _: True, has_caught_up=lambda id_: id_ != 3)
+    step = plan_step([node(1), node(2), node(3)], group(1, learners=(2, 3)), view)
+    assert step == MembershipStep(change(ChangeKind.VOTER, 2))
