@@ -1,11 +1,12 @@
 """Support for brick tests: a brick's identity, sample shards and ways to corrupt them."""
 
 import ctypes
+import errno
 import mmap
 import os
 import random
-import time
 from pathlib import Path
+from unittest import mock
 
 from dwd.ec.segment_image import build_shards
 from dwd.model.ids import BrickId, SegmentId, ShardIndex, VolumeId
@@ -54,19 +55,19 @@ def open_descriptors() -> int:
     return len(os.listdir("/proc/self/fd"))
 
 
-def uncache(path: Path) -> None:
-    """Evict a file from the page cache, retrying because the kernel keeps pages that are busy."""
-    path.read_bytes()
-    fd = os.open(path, os.O_RDONLY)
-    try:
-        for _ in range(200):
-            os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_DONTNEED)
-            if not cached_pages(path):
-                return
-            time.sleep(0.01)
-        raise AssertionError(f"the kernel keeps pages of {path}")
-    finally:
-        os.close(fd)
+def uncached():
+    """Return a context in which non-blocking reads miss.
+
+    Evicting the pages is not enough: a miss starts read-ahead, and succeeds if that completes before the call returns.
+    """
+    preadv = os.preadv
+
+    def miss(fd, buffers, offset, flags=0):
+        if flags & os.RWF_NOWAIT:
+            raise BlockingIOError(errno.EAGAIN, "not cached")
+        return preadv(fd, buffers, offset, flags)
+
+    return mock.patch.object(os, "preadv", miss)
 
 
 def cached_pages(path: Path) -> int:

@@ -26,7 +26,7 @@ from tests.unit.storage.bricks.io.brick import (
     flip,
     open_descriptors,
     shards,
-    uncache,
+    uncached,
 )
 
 pytestmark = pytest.mark.disk
@@ -249,12 +249,11 @@ def test_a_non_blocking_read_returns_only_cached_data(brick: BrickDirectory) -> 
     """It returns None while the header or body is not in the page cache."""
     page, body = shards()[INDEX]
     brick.write_shard(SEGMENT, INDEX, (page, body))
-    uncache(file_of(brick))
-    assert brick.read(SEGMENT, INDEX, 0, 10, wait=False) is None
-    assert brick.read(SEGMENT, INDEX, 0, 10, wait=True) == body[:10]
-    uncache(file_of(brick))
-    assert brick.read(SEGMENT, INDEX, 2 * BLOCK_BYTES, 10, wait=False) is None
-    assert brick.read(SEGMENT, INDEX, 2 * BLOCK_BYTES, 10, wait=True) == body[2 * BLOCK_BYTES :][:10]
+    with uncached():
+        assert brick.read(SEGMENT, INDEX, 0, 10, wait=False) is None
+        assert brick.read(SEGMENT, INDEX, 0, 10, wait=True) == body[:10]
+        assert brick.read(SEGMENT, INDEX, 2 * BLOCK_BYTES, 10, wait=False) is None
+        assert brick.read(SEGMENT, INDEX, 2 * BLOCK_BYTES, 10, wait=True) == body[2 * BLOCK_BYTES :][:10]
     assert brick.read(SEGMENT, INDEX, 2 * BLOCK_BYTES, 10, wait=False) == body[2 * BLOCK_BYTES :][:10]
 
 
@@ -262,10 +261,10 @@ def test_a_non_blocking_miss_leaks_no_descriptor(brick: BrickDirectory) -> None:
     segments = [SegmentId(number) for number in range(4)]
     for segment in segments:
         brick.write_shard(segment, INDEX, shards(segment)[INDEX])
-        uncache(file_of(brick, segment))
     before = open_descriptors()
-    for segment in segments:
-        assert brick.read(segment, INDEX, 0, 10, wait=False) is None
+    with uncached():
+        for segment in segments:
+            assert brick.read(segment, INDEX, 0, 10, wait=False) is None
     assert open_descriptors() == before
 
 
