@@ -26,6 +26,7 @@ from tests.qualification.regions import Regions
 
 DEPLOYMENTS = {kind.__name__.lower(): kind for kind in (Cluster, Regions, External, Partitions, Single)}
 _RATE_MAX = 10
+_LINK_LIMIT_TEST = "link/05.t"  # creates 65,000 links on a local volume of its own
 # The namespace's copies of the machine's own mounts would keep them from ending.
 _PREPARE = "umount -alic -t fuse.dwfs; mount -t tmpfs -o mode=755 run /run && ip link set lo up"
 # However a run ends, the kernel removes its processes, mounts and networks. The shell reaps orphaned daemons.
@@ -84,7 +85,10 @@ def _pjdfstest(deployment, options):
     if isinstance(deployment, Partitions):
         deployment.admin.dwd("partition split", f"/{WORK}/pjdfstest")
     outcomes = open_outcomes(None, "pjdfstest", "")
-    result = run_pjdfstest(Task(directory, options.pjdfstest, scratch, (), 0, options.seed, log, outcomes))
+    log(f"leaving out {_LINK_LIMIT_TEST}, which does not use the deployment")
+    names = {f"{path.parent.name}/{path.name}" for path in options.pjdfstest.glob("tests/*/*.t")}
+    selected = tuple(sorted(names - {_LINK_LIMIT_TEST}))
+    result = run_pjdfstest(Task(directory, options.pjdfstest, scratch, selected, 0, options.seed, log, outcomes))
     checks.require_clean_fsck(deployment)
     return {"pjdfstest": result.lines(), "violations": [*result.failed, *checks.tracebacks(deployment)]}
 
