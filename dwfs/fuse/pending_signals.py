@@ -4,8 +4,8 @@ The kernel reports signals to a FUSE file system with INTERRUPT, which libfuse c
 Until the request is answered, not even SIGKILL ends the process. The mount therefore polls the callers of long-running
 requests.
 
-Only a fatal signal, or one that asks the process to terminate, interrupts the wait. Programs catch the others for
-timers and reloads with SA_RESTART, which /proc does not show, and do not expect EINTR from a file: PostgreSQL crashes.
+Only a fatal signal interrupts the wait. The request may still take effect, so a process that survived EINTR would
+either repeat it, as Python does with an append, or crash, as PostgreSQL does.
 """
 
 import os
@@ -21,11 +21,10 @@ def _mask(signals: Iterable[Signals]) -> int:
     return sum(1 << (number - 1) for number in signals)
 
 
-_STOPPING: Final = _mask((Signals.SIGINT, Signals.SIGQUIT, Signals.SIGKILL, Signals.SIGTERM))
 _INFORMATIONAL: Final = _mask(
     (Signals.SIGCHLD, Signals.SIGURG, Signals.SIGWINCH, Signals.SIGCONT)
 )  # never interrupt a call
-_HALTING: Final = _mask((Signals.SIGSTOP, Signals.SIGTSTP, Signals.SIGTTIN, Signals.SIGTTOU))  # unless caught
+_HALTING: Final = _mask((Signals.SIGSTOP, Signals.SIGTSTP, Signals.SIGTTIN, Signals.SIGTTOU))
 _MASKS: Final = re.compile(r"^(SigPnd|ShdPnd|SigBlk|SigIgn|SigCgt):\s+([0-9a-f]+)$", re.MULTILINE)
 _EXITING: Final = 0x4  # PF_EXITING, of the flags in `stat`
 _FLAGS_AT: Final = 6  # index after the parenthesized name
@@ -37,9 +36,7 @@ def has_signal(status: str) -> bool:
     masks = {name: int(digits, 16) for name, digits in _MASKS.findall(status)}
     pending = masks.get("SigPnd", 0) | masks.get("ShdPnd", 0)
     deliverable = pending & ~(masks.get("SigBlk", 0) | masks.get("SigIgn", 0) | _INFORMATIONAL)
-    caught = deliverable & masks.get("SigCgt", 0)
-    fatal = deliverable & ~caught & ~_HALTING
-    return bool(fatal or caught & _STOPPING)
+    return bool(deliverable & ~masks.get("SigCgt", 0) & ~_HALTING)
 
 
 def was_killed(stat: str) -> bool:

@@ -65,7 +65,7 @@ def _calls(directory: str, kind: str) -> list[Callable[[], object]]:
 def main(directory: str, kind: str) -> None:
     """Run a probe. It reports the duration of its longest call, because the timeout applies to each call."""
     # the test runner may have been started with SIGINT ignored
-    signal.signal(signal.SIGINT, signal.default_int_handler)
+    signal.signal(signal.SIGINT, signal.SIG_DFL)
     calls = _calls(directory, kind)
     sys.stdout.write("ready\n")
     sys.stdout.flush()

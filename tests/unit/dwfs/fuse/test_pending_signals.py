@@ -34,9 +34,9 @@ def test_a_fatal_signal_interrupts_at_once(number: signal.Signals) -> None:
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGQUIT, signal.SIGTERM])
-def test_a_caught_termination_signal_interrupts_at_once(number: signal.Signals) -> None:
-    """The process has been asked to stop, and its handler needs to clean up."""
-    assert has_signal(_status(shared=_mask(number), caught=_mask(number)))
+def test_a_caught_termination_signal_does_not_interrupt(number: signal.Signals) -> None:
+    """After EINTR, the process would repeat an append that has taken effect."""
+    assert not has_signal(_status(shared=_mask(number), caught=_mask(number)))
 
 
 @pytest.mark.parametrize("number", [signal.SIGALRM, signal.SIGUSR1, signal.SIGHUP, signal.SIGXCPU, signal.SIGTSTP])
