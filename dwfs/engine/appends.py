@@ -6,7 +6,8 @@ once, and the log places it at the end of the file.
 
 The kernel passes a write through its page cache unless the handle uses direct I/O, and then splits it at the end of a
 page that is not cached. The first part of such a write is held until the rest arrives, so that another mount cannot
-append in between. It is sent alone only when its write is known to have returned.
+append in between. It is sent alone only when its write is known to have returned. The kernel has counted it as written,
+so no signal interrupts the request that stores it.
 """
 
 import errno
@@ -124,7 +125,8 @@ class Appender:
         part = self.held.pop(number)
         part.watch.cancel()
         try:
-            yield part.data
+            with self._handles.interruptible_by(0):
+                yield part.data
         except DwError as error:
             if isinstance(error, NamespaceRefusal) and error.number in {errno.EDQUOT, errno.EFBIG}:
                 self._hold(number, attrs.evolve(part, is_watched=False, watch=trio.CancelScope()))  # it fits by itself
@@ -156,7 +158,8 @@ class Appender:
         part.watch.cancel()
         part.is_sending = True
         try:
-            await self.append(await self._inodes.get(number), part.data, durable=False)
+            with self._handles.interruptible_by(0):
+                await self.append(await self._inodes.get(number), part.data, durable=False)
         except DwError as error:
             self._record_failure(number, error)
         finally:

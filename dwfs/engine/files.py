@@ -310,12 +310,8 @@ class Files:
         self._hint_error(handle)
 
     async def _flush_at_close(self, handle: FileHandle, closer: int, *, durable: bool) -> None:
-        task = trio.lowlevel.current_task()
-        self._handles.closers[task] = closer
-        try:
+        with self._handles.interruptible_by(closer):
             await self._flusher.flush_file(handle.number, durable=durable, early=True)
-        finally:
-            del self._handles.closers[task]
 
     def to_change(self, fh: int) -> FileHandle:
         """Return the handle of a file whose extents will be changed. Raises EIO if the caller has lost a lock."""

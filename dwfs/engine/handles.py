@@ -12,10 +12,12 @@ with a torn one.
 """
 
 import os
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
 from typing import Final, TypeVar
 
 import msgspec
+import trio
 
 from dwd.model.bounded_map import BoundedMap
 from dwd.model.ids import InodeNumber
@@ -95,7 +97,7 @@ class Handles:
         self.failed_while_closed: set[InodeNumber] = set()  # until fsync reports it
         self.failures = 0  # failed stores so far
         self.torn: BoundedMap[InodeNumber, int] = BoundedMap(_UNREPORTED_MAX)  # errno by file
-        self.closers: dict[object, int] = {}  # by task, the threads whose close is waiting
+        self.callers: dict[object, int] = {}  # by task, the thread whose fatal signal ends its waits; 0: none
 
     def open_file(
         self, number: InodeNumber, flags: int, *, durable: bool, opener: int = 0, exclusive_period: int = 0
@@ -203,6 +205,19 @@ class Handles:
     def all(self) -> list[FileHandle | DirectoryHandle]:
         """Return all open files and directories."""
         return [*self._files.values(), *self._directories.values()]
+
+    @contextmanager
+    def interruptible_by(self, thread: int) -> Iterator[None]:
+        """Let only a signal to this thread end the current task's waits, or none if it is 0."""
+        task = trio.lowlevel.current_task()
+        before, self.callers[task] = self.callers.get(task), thread
+        try:
+            yield
+        finally:
+            if before is None:
+                del self.callers[task]
+            else:
+                self.callers[task] = before
 
     def opener(self, fh: int) -> int:
         """Return the pid that opened a handle, including the one just closed, or 0 if unknown."""

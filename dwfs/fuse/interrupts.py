@@ -1,8 +1,8 @@
-"""Signal handling: a long-waiting request fails with EINTR if the requesting process has a pending signal.
+"""Signal handling: a long-waiting request fails with EINTR if the requesting process has a fatal signal.
 
 The requester is the process that the kernel names in the request. A request on a file handle names none, except for a
-close, so the handle's opener is used. If the opener has no signal, another process may have inherited the descriptor.
-Finding it requires scanning all processes (dwfs.fuse.inherited_fds), so that is done less often and in a thread.
+write or close, so the handle's opener is used. If the opener has no signal, another process may have inherited the
+descriptor. Finding it requires scanning all processes (dwfs.fuse.inherited_fds), which is done less often, in a thread.
 
 Background work, such as write-back and read-ahead, is never interrupted.
 """
@@ -73,8 +73,8 @@ class Interrupter:
             waited_s = now - wait.since
             if waited_s < POLL_S:
                 continue
-            closer = self._handles.closers.get(wait.task)
-            pid, number = (closer, 0) if closer else self._requester(arguments_of(wait.task))
+            caller = self._handles.callers.get(wait.task)
+            pid, number = (caller, 0) if caller is not None else self._requester(arguments_of(wait.task))
             if pid > 0 and self._gives_up(pid):
                 wait.interrupt()
             elif number and waited_s >= _INHERITED_POLL_S:

@@ -30,6 +30,7 @@ from dwfs.cache.pages import DOT_DOT_COOKIE
 from dwfs.cache.warmup import ATTRIBUTE as WARMUP_ATTRIBUTE
 from dwfs.client.fd_poller import REQUESTS
 from dwfs.engine.assembly import Engine
+from dwfs.engine.files import MAPPED
 from dwfs.engine.kernel_cache import Listing
 from dwfs.engine.metrics import Traffic
 from dwfs.engine.snapshot_files import DIRECTORY_NAME
@@ -65,6 +66,7 @@ class Operations(pyfuse3.Operations):
         self._engine = engine
         self._namespace = engine.namespace
         self._files = engine.files
+        self._callers = engine.handles.callers
         self._directories = engine.directories
         self._orphans = engine.orphans
         self._kernel = engine.kernel
@@ -415,9 +417,14 @@ class Operations(pyfuse3.Operations):
     async def write(self, fh: pyfuse3.FileHandleT, off: int, buf: bytes) -> int:
         """Write file data and return the number of bytes accepted."""
         flags, thread = _shim.write_flags(), _shim.thread()  # before any wait
-        if self._auditor.is_active:
-            await self._auditor.use(fh)
-        taken = await self._files.write(fh, off, buf, flags, thread)
+        task = trio.lowlevel.current_task()
+        self._callers[task] = 0 if flags == MAPPED else thread  # the kernel never repeats an interrupted writeback
+        try:
+            if self._auditor.is_active:
+                await self._auditor.use(fh)
+            taken = await self._files.write(fh, off, buf, flags, thread)
+        finally:
+            del self._callers[task]
         self.traffic.written += taken
         return taken
 

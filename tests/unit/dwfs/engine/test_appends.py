@@ -44,3 +44,19 @@ async def test_the_start_is_stored_if_the_rest_exceeds_a_quota(world, autojump_c
     await trio.sleep(0.5)
     await world.files.flush(fh, 1)
     assert world.stored(number) == b"ab"
+
+
+@pytest.mark.parametrize("continues", [False, True])
+async def test_no_signal_can_interrupt_the_storing_of_a_held_part(world, autojump_clock, monkeypatch, continues):
+    """Its write may have returned, so killing the process must not lose it."""
+    _, fh = await hold_and_delay_the_rest(world, monkeypatch)
+    task, append, callers = trio.lowlevel.current_task(), world.inodes.append, []
+
+    def record_caller(*arguments, **options):
+        callers.append(world.handles.callers[task])
+        return append(*arguments, **options)
+
+    monkeypatch.setattr(world.inodes, "append", record_caller)
+    world.handles.callers[task] = 1
+    await (world.files.write(fh, 4096, b"cd", os.O_APPEND, 1) if continues else world.files.flush(fh, 1))
+    assert (callers, world.handles.callers) == ([0], {task: 1})

@@ -3,6 +3,7 @@
 import errno
 from collections.abc import Callable, Collection
 from typing import Any, Final
+from unittest.mock import Mock
 
 import pyfuse3
 import pytest
@@ -13,7 +14,9 @@ from dwd.model.errors import Unreachable
 from dwd.model.ids import InodeNumber
 from dwfs.client.timeout_policy import TimeoutPolicy
 from dwfs.client.waits import Interrupted, WaitRegistry
+from dwfs.engine.files import MAPPED
 from dwfs.engine.handles import Handles
+from dwfs.fuse import operations
 from dwfs.fuse.errno_map import arguments_of, fuse_handler
 from dwfs.fuse.inherited_fds import InheritedFdRequest
 from dwfs.fuse.interrupts import POLL_S, Interrupter
@@ -74,6 +77,25 @@ async def test_a_signal_to_the_opener_interrupts_the_wait(
     assert found == number
     assert took <= seconds
     assert not mount.waits.waits()
+
+
+@pytest.mark.parametrize(
+    ("flags", "thread", "number"), [(0, _OURS, errno.EINTR), (0, 78, errno.EIO), (MAPPED, _OURS, errno.EIO)]
+)
+async def test_killing_the_opener_interrupts_only_its_own_writes(flags, thread, number, autojump_clock, monkeypatch):
+    """The kernel discards a page whose writeback fails, and a child would repeat its append."""
+    mount = _Mount()
+    engine = Mock(handles=mount.handles, auditor=Mock(is_active=False))
+    engine.files.write = lambda fh, *_: mount.read(fh, 0, 0)
+    monkeypatch.setattr(operations, "_shim", Mock(write_flags=lambda: flags, thread=lambda: thread))
+    monkeypatch.setattr(trio.to_thread, "run_sync", _run_inline)
+    fh = mount.handles.open_file(InodeNumber(5), 0, durable=False, opener=_OURS)
+    interrupter = Interrupter((mount.waits.waits,), mount.handles, lambda pid: pid == _OURS, _ignore_lateness, list)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(interrupter.run)
+        found, _ = await _outcome(lambda: operations.Operations(engine, Mock(), Mock()).write(fh, 0, b"new"))
+        nursery.cancel_scope.cancel()
+    assert found == number
 
 
 async def _run_inline(work: Callable[..., Any], *arguments: object) -> object:
