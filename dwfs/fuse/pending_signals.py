@@ -26,6 +26,7 @@ _INFORMATIONAL: Final = _mask(
 )  # never interrupt a call
 _HALTING: Final = _mask((Signals.SIGSTOP, Signals.SIGTSTP, Signals.SIGTTIN, Signals.SIGTTOU))
 _MASKS: Final = re.compile(r"^(SigPnd|ShdPnd|SigBlk|SigIgn|SigCgt):\s+([0-9a-f]+)$", re.MULTILINE)
+_ENDED: Final = re.compile(r"^State:\s+Z.*^Threads:\s+1$", re.MULTILINE | re.DOTALL)  # any caller is another process
 _EXITING: Final = 0x4  # PF_EXITING, of the flags in `stat`
 _FLAGS_AT: Final = 6  # index after the parenthesized name
 _EXIT_STATUS_AT: Final = 49  # likewise
@@ -52,6 +53,7 @@ def was_killed(stat: str) -> bool:
 def gives_up(pid: int) -> bool:
     """Return whether a waiting process or thread has an interrupting signal or was killed; False if unknown."""
     try:
-        return has_signal(read_process_file(pid, "status")) or was_killed(read_process_file(pid, "stat"))
+        status = read_process_file(pid, "status")
+        return not _ENDED.search(status) and (has_signal(status) or was_killed(read_process_file(pid, "stat")))
     except OSError:
         return False

@@ -82,3 +82,11 @@ def test_real_processes_without_a_deliverable_signal_keep_waiting() -> None:
         process.kill()
     assert not gives_up(process.pid)
     assert not gives_up(0)
+
+
+def test_a_process_that_has_ended_interrupts_no_call():
+    """Until it is reaped, it remains the opener of the descriptors that its children use."""
+    with subprocess.Popen(["sleep", "600"]) as opener:
+        opener.kill()
+        os.waitid(os.P_PID, opener.pid, os.WEXITED | os.WNOWAIT)
+        assert not gives_up(opener.pid)
