@@ -82,6 +82,7 @@ def test_a_join_is_refused_if_another_cluster_listens_at_the_address(
     impostor.machines.append(Machine(impostor.root, "n1", port))
     impostor.machines[0].init()
     impostor.machines[0].serve()
+    impostor.wait_for_voters(1)  # the peer port opens after the admin socket
     error = try_to_join(one_node.machine(), token)
     assert error["code"] == "volume-mismatch"
     assert member_names(impostor) == ["n1"]
