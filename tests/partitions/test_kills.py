@@ -107,7 +107,6 @@ def _move_with_kill(cluster, path, step, victim):
 
 
 @pytest.mark.duration(45)
-@pytest.mark.timeout(900)
 @pytest.mark.long
 def test_a_kill_at_any_step_of_a_move_loses_nothing(clusters):
     cluster = clusters()
