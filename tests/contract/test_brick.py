@@ -23,7 +23,7 @@ from dwd.storage.bricks.bricks import Bricks
 from dwd.storage.bricks.calls import BrickCalls, ShardRead
 from dwd.storage.bricks.io import quarantine
 from dwd.storage.bricks.io.directory import BrickDirectory, create_brick
-from dwd.storage.bricks.io.remote_brick import BrickConnectionPool, open_remote_brick
+from dwd.storage.bricks.io.remote_brick import BrickConnectionPool, RemoteBrick, open_remote_brick
 from dwd.wire import peer_messages
 from dwd.wire.brick_messages import NAMES_MAX, QUARANTINE_SINCE
 from tests.peers.fake_nodes import ONE, TWO, Cluster, Served, serving
@@ -289,6 +289,21 @@ def test_concurrent_threads_read_back_their_own_shards(subject: Subject) -> None
 def test_a_remote_device_id_includes_the_node_id(remote: Subject) -> None:
     """Bricks on different nodes never appear to share a disk."""
     assert remote.brick.space().device == ONE << 64 | remote.directory.space().device
+
+
+def test_calls_to_a_replaced_brick_fail_as_for_a_lost_one(remote: Subject) -> None:
+    """Until a node learns of the replacement, it must use the other bricks, which only a BrickFault makes it do."""
+    brick = RemoteBrick(remote.lines, BRICK, b"x" * 16)
+    for call in (
+        brick.space,
+        lambda: brick.read(SEGMENT, INDEX, 0, 1, wait=True),
+        lambda: brick.write_shard(SEGMENT, INDEX, (b"header", b"body")),
+        lambda: brick.verify_shard(SEGMENT, INDEX),
+        lambda: brick.remove_shard(SEGMENT, INDEX),
+        lambda: list(brick.list_shards()),
+    ):
+        with pytest.raises(BrickFault, match="has a different uuid"):
+            call()
 
 
 def test_a_wrong_uuid_or_unknown_brick_id_is_refused(remote: Subject) -> None:

@@ -17,7 +17,17 @@ import attrs
 import xxhash
 
 from dwd.codec.buffer_pool import Buffer
-from dwd.model.errors import BadRequest, BrickFault, CorruptShard, DwError, Fault, NoSpace, Refusal, is_exhaustion
+from dwd.model.errors import (
+    BadRequest,
+    BrickFault,
+    CorruptShard,
+    DwError,
+    Fault,
+    NoSpace,
+    Refusal,
+    VolumeMismatch,
+    is_exhaustion,
+)
 from dwd.model.ids import BrickId, NodeId, SegmentId, ShardIndex
 from dwd.model.limits import STORED_BYTES_MAX
 from dwd.model.trace import TRACE, SpanKind, SpanScope
@@ -230,7 +240,12 @@ class RemoteBrick(RemoteReads):
 
     def probe(self) -> None:
         """Check that the brick is still present and the same. Blocks. Raises BrickFault, VolumeMismatch."""
-        self._call(ProbeBrick(self._brick, self._uuid), _PROBE_S_MAX)
+        try:
+            self._call(ProbeBrick(self._brick, self._uuid), _PROBE_S_MAX)
+        except BrickFault as fault:
+            if isinstance(fault.__cause__, VolumeMismatch):
+                raise VolumeMismatch(str(fault)) from None
+            raise
 
     def close(self) -> None:
         """Do nothing: connections belong to the node's pool, not to one brick."""
@@ -420,6 +435,10 @@ class RemoteBrick(RemoteReads):
     def _translate_error(self, failure: DwError) -> DwError:
         """Convert the remote node's error to a brick error, preserving the underlying OS error."""
         text = f"node {self.node}: {failure}"
+        if isinstance(failure, VolumeMismatch):  # the brick was replaced; callers treat it as lost until it is probed
+            fault = BrickFault(text)
+            fault.__cause__ = failure
+            return fault
         error_type = type(failure) if isinstance(failure, (BrickFault, CorruptShard, NoSpace, Refusal)) else BrickFault
         error = error_type(text)
         error.__cause__ = failure.__cause__
