@@ -24,9 +24,9 @@ def _before(check, report, module, line, statement):
 
 def _in_write(check, report, program, statement):
     """Return a bug in the writes of one program, so that the others still run."""
-    line = "        taken = await self._files.write(fh, off, buf, flags, thread)\n"
+    line = "            taken = await self._files.write(fh, off, buf, flags, thread)\n"
     condition = f"thread and b':{program}' in open(f'/proc/{{thread}}/cmdline', 'rb').read()"
-    return _before(check, report, "dwfs/fuse/operations.py", line, f"if {condition}:\n            {statement}")
+    return _before(check, report, "dwfs/fuse/operations.py", line, f"if {condition}:\n{16 * ' '}{statement}")
 
 
 _WRITE = "await self._files.write(fh, off, {}, flags, thread); return len(buf)"
