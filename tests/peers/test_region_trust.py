@@ -153,6 +153,23 @@ async def test_a_region_link_fails_over_to_the_next_address(two: RegionPair) -> 
         nursery.cancel_scope.cancel()
 
 
+async def test_a_new_region_is_reachable_as_soon_as_it_trusts_this_one(two):
+    """The group calls a joining region before that has stored the group's CA."""
+    two.credentials.trust_regions({})
+    async with serving(two.here, ONE, two.credentials) as served, trio.open_nursery() as nursery:
+        served.admin.known_regions[OTHER] = RegionId(2)
+        fields = (RegionId(1), "a", (served.address,), VOLUME, two.here.issuer.ca, RegionAdminState.ACTIVE)
+        record = RegionRecord(LogIndex(1), *fields, witness=False, joined=0)
+        links = RegionLinks(two.there.node(TWO), lambda _: record)
+        nursery.start_soon(links.run)
+        request = partial(links.request, RegionId(1), AskFeed(LogIndex(7), 1.0), 5)
+        assert "has no remote regions" in str(await failure_of(request))
+        assert isinstance(await failure_of(request), RegionNotTrusted)
+        two.credentials.trust_regions({OTHER: two.there.issuer.ca})
+        assert (await request())[0] == Feed((), LogIndex(7), 0, 0)
+        nursery.cancel_scope.cancel()
+
+
 async def test_a_region_joins_with_a_token(two: RegionPair) -> None:
     """The secret is sent only to a server with the token's CA, and a wrong secret is refused."""
     request = JoinRegion(SECRET, OTHER, "b", ("127.0.0.1:7",), two.there.issuer.ca)

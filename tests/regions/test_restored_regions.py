@@ -43,7 +43,7 @@ def test_a_replica_that_is_recovered_from_a_checkpoint_keeps_its_seals(two):
     west.unmount()
     wait_until(checkpoints, "the replica has taken its regular checkpoint")
     before = checkpoints()
-    wait_until(lambda: "error" not in east.request("retention hold", "/file", check=False), "the link back is up")
+    east.request("retention hold", "/file")
     wait_until(lambda: checkpoints() - before, "the replica takes a checkpoint", 20)
     west.kill()
     west.wire.end()

@@ -14,7 +14,7 @@ from typing import Final
 import attrs
 import trio
 
-from dwd.model.errors import DwError, Unreachable
+from dwd.model.errors import DwError, RegionNotTrusted, Unreachable
 from dwd.model.ids import NodeId
 from dwd.model.limits import SEGMENT_BYTES_MAX
 from dwd.model.region import RegionId
@@ -41,6 +41,7 @@ from dwd.wire.region_messages import (
 )
 
 _ANY: Final = NodeId(0)  # any node of the region
+_JOINING_S_MAX: Final = 10.0  # for this long, the peer of a new link may still be joining the group
 
 
 class _RegionNodeConnection(RpcConnection):
@@ -59,6 +60,7 @@ class _RegionControlConnection(_RegionNodeConnection):
         self._addresses = cycle(addresses)
         self._has_alternatives = len(addresses) > 1
         self._bulk: _RegionNodeConnection | None = None
+        self._created_at = trio.current_time()
         super().__init__(self._next(), credentials)
 
     def _next(self) -> PeerEndpoint:
@@ -86,6 +88,14 @@ class _RegionControlConnection(_RegionNodeConnection):
         if isinstance(request, FetchSegment | FetchFiles | StoreThere) and bulk is not None and bulk.problem is None:
             return bulk
         return self
+
+    def retry_if_joining(self) -> bool:
+        """Reconnect at once if the region may have refused only because it had not finished joining."""
+        if not isinstance(self.refusal, RegionNotTrusted) or trio.current_time() > self._created_at + _JOINING_S_MAX:
+            return False
+        self.problem = None  # calls wait for the attempt
+        self.wake()
+        return True
 
     def try_another(self) -> None:
         """Switch to another node, because the current one is cut off from the rest of its region."""
@@ -143,12 +153,15 @@ class RegionLinks:
 
         await self._started.wait()  # the daemon may still be starting
         connection = self._connection(region)
-        if connection.refusal is not None:
+        is_retry = connection.retry_if_joining()
+        if connection.refusal is not None and not is_retry:
             raise connection.refusal
         compressed = await _compress(request) if connection.protocol >= COMPRESSION_SINCE else None
         deadline = trio.current_time() + timeout_s  # a failure after this may be due to a slow link, not to the node
         connection.connection_for(request).call(request if compressed is None else compressed, done, timeout_s)
         await replied.wait()
+        if is_retry and connection.refusal is not None:
+            raise connection.refusal
         reply, payload = replies[0]
         if isinstance(reply, CompressedReply):
             body, payload = await _decompress(reply)
