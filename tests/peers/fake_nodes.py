@@ -48,6 +48,7 @@ from dwd.wire.region_messages import (
     FetchSegment,
     ForwardedChangeReply,
     JoinRegion,
+    LiveSessionsReply,
     RegionAccepted,
     SegmentBytes,
     StoreThere,
@@ -225,10 +226,17 @@ class AdminNode:
             unexpected_call,
             unexpected_call,
             store,
-            *(unexpected_call,) * 13,
+            unexpected_call,
+            self._sessions,
+            *(unexpected_call,) * 11,
             no_wait,
             lambda *_: None,
         )
+
+    async def _sessions(self, _):
+        if self.is_cut_off:
+            raise Unreachable("no leader of the cluster has answered")
+        return LiveSessionsReply(())
 
     def peer_connected(self, node: NodeId) -> None:
         """Record that a peer has connected."""

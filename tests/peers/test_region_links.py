@@ -2,7 +2,7 @@
 
 import random
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -12,6 +12,7 @@ import trio
 import zstandard
 from trio.testing import assert_no_checkpoints
 
+from dwd.geo.io import region_links
 from dwd.geo.io.region_links import RegionLinks
 from dwd.model.errors import BadRequest, DwError, Unreachable
 from dwd.model.ids import LogIndex, RequestNumber, SessionId, VolumeId
@@ -67,7 +68,7 @@ class Link:
 
 
 @asynccontextmanager
-async def linked(directory: Path) -> AsyncIterator[Link]:
+async def linked(directory: Path, alternatives=lambda _: ()) -> AsyncIterator[Link]:
     """Yield a link between two regions that trust each other, through a TCP proxy."""
     local, remote = Cluster(directory / "here"), Cluster(directory / "there", OTHER)
     credentials = local.node(ONE)
@@ -75,7 +76,9 @@ async def linked(directory: Path) -> AsyncIterator[Link]:
     async with serving(local, ONE, credentials) as served, trio.open_nursery() as nursery:
         served.admin.known_regions[OTHER] = RegionId(2)
         wire = Wire(int(served.address.rpartition(":")[2]))
-        fields = (RegionId(1), "a", (f"127.0.0.1:{wire.port}",), VOLUME, local.issuer.ca, RegionAdminState.ACTIVE)
+        addresses = (f"127.0.0.1:{wire.port}", *alternatives(served.address))
+        addresses = (addresses[-1], *addresses[:-1])  # a link starts with the second address
+        fields = (RegionId(1), "a", addresses, VOLUME, local.issuer.ca, RegionAdminState.ACTIVE)
         record = RegionRecord(LogIndex(1), *fields, witness=False, joined=0)
         links = RegionLinks(remote.node(TWO), lambda _: record)
         nursery.start_soon(links.run)
@@ -84,6 +87,44 @@ async def linked(directory: Path) -> AsyncIterator[Link]:
         yield link
         nursery.cancel_scope.cancel()
         wire.end()
+
+
+@pytest.fixture
+def frequent_probes(monkeypatch):
+    monkeypatch.setattr(region_links, "_PROBE_PERIOD_S", 0.05)
+
+
+async def test_a_write_does_not_wait_for_a_silent_node_if_another_answers(tmp_path, frequent_probes):
+    async with linked(tmp_path, lambda address: ("127.0.0.1:1", address)) as link:
+        link.wire.rate = 1
+        with pytest.raises(Unreachable, match=r"was lost|shut down"):
+            await link.store(b"data")
+        with trio.fail_after(10):
+            while link.admin.content != b"data":
+                await trio.sleep(0.05)
+                with suppress(Unreachable):
+                    await link.store(b"data")
+
+
+async def test_a_request_does_not_wait_for_a_node_without_a_leader(tmp_path, frequent_probes):
+    async with linked(tmp_path, lambda address: (address,)) as link:
+        link.admin.hangs = link.admin.is_cut_off = True
+        with pytest.raises(Unreachable, match="the connection was lost"):
+            await link.links.request(RegionId(1), AskFeed(LogIndex(0), 0), 10)
+
+
+async def test_a_link_keeps_a_silent_node_if_no_other_answers(tmp_path, frequent_probes):
+    async with linked(tmp_path, lambda _: ("127.0.0.1:1",)) as link:
+        link.wire.rate = 1
+        with pytest.raises(Unreachable, match="did not respond in time"):
+            await link.links.request(RegionId(1), AskFeed(LogIndex(0), 0), 3)
+
+
+async def test_a_link_keeps_a_responsive_node_during_a_slow_request(tmp_path, frequent_probes):
+    async with linked(tmp_path, lambda address: (address,)) as link:
+        link.admin.hangs = True
+        with pytest.raises(Unreachable, match="did not respond in time"):
+            await link.links.request(RegionId(1), AskFeed(LogIndex(0), 0), 3)
 
 
 async def test_compressible_payloads_are_compressed_in_both_directions(tmp_path: Path) -> None:

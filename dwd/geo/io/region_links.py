@@ -7,8 +7,8 @@ File data can saturate a slow link for minutes. It uses its own connection so th
 do not queue behind it.
 """
 
+from collections import deque
 from collections.abc import Callable, Collection
-from itertools import cycle
 from typing import Final
 
 import attrs
@@ -20,15 +20,17 @@ from dwd.model.limits import SEGMENT_BYTES_MAX
 from dwd.model.region import RegionId
 from dwd.statemachine.schema.records import RegionRecord
 from dwd.system.net.peer_connections import RpcConnection
-from dwd.system.net.peer_dialer import PeerEndpoint
+from dwd.system.net.peer_dialer import PeerEndpoint, dial
 from dwd.system.net.tls_stream import TlsStream
 from dwd.system.pki.credentials import Credentials, RegionCredentials
+from dwd.system.runtime.background import run_loop
 from dwd.wire.peer_checks import check_region_reply
 from dwd.wire.peer_messages import PeerReply, Purpose, decode_peer_reply, encode_peer
 from dwd.wire.region_messages import (
     COMPRESS_INLINE_BYTES,
     COMPRESSION_SINCE,
     AskFeed,
+    AskSessions,
     BeginSync,
     CompressedReply,
     FetchFiles,
@@ -42,6 +44,10 @@ from dwd.wire.region_messages import (
 
 _ANY: Final = NodeId(0)  # any node of the region
 _JOINING_S_MAX: Final = 10.0  # for this long, the peer of a new link may still be joining the group
+_PROBE: Final = AskSessions(())  # changes nothing, and succeeds only if the node can reach its leader
+_PROBE_PERIOD_S: Final = 1.0
+_PROBE_LATE_S: Final = 2.0
+_PROBE_TIMEOUT_S: Final = 30.0
 
 
 class _RegionNodeConnection(RpcConnection):
@@ -57,22 +63,59 @@ class _RegionControlConnection(_RegionNodeConnection):
     """The control connection to a region. Each attempt uses the region's next address."""
 
     def __init__(self, addresses: Collection[str], credentials: RegionCredentials) -> None:
-        self._addresses = cycle(addresses)
+        self._addresses = deque(addresses)  # the next one first, and the current one last
         self._has_alternatives = len(addresses) > 1
         self._bulk: _RegionNodeConnection | None = None
         self._created_at = trio.current_time()
         super().__init__(self._next(), credentials)
 
     def _next(self) -> PeerEndpoint:
-        return PeerEndpoint(_ANY, next(self._addresses))
+        self._addresses.rotate(-1)
+        return PeerEndpoint(_ANY, self._addresses[-1])
 
     async def _use_until_broken(self, stream: TlsStream) -> None:
         """Run the bulk connection for as long as this one, whose short calls detect a dead link sooner."""
         async with trio.open_nursery() as nursery:
             self._bulk = _RegionNodeConnection(self.peer, self._credentials)
             nursery.start_soon(self._bulk.run)
+            if self._has_alternatives:
+                nursery.start_soon(run_loop, "region-probe", self._leave_silent_node)
             await super()._use_until_broken(stream)
             nursery.cancel_scope.cancel()
+
+    async def _leave_silent_node(self) -> None:
+        """Switch nodes if requests wait for one that is silent or has no leader. Neither closes its connections.
+
+        Another node must answer first. Otherwise the cause may be a slow link, on which requests would never finish.
+        """
+        received_at = self.received_at
+        await trio.sleep(_PROBE_PERIOD_S)
+        if self.received_at != received_at or not (self.is_busy or (self._bulk is not None and self._bulk.is_busy)):
+            return
+        if isinstance(reply := await self._probe(), Unreachable):
+            received_at = self.received_at  # this reply is no sign of progress
+        elif reply is not None:
+            return
+        for position, address in enumerate(list(self._addresses)[:-1]):
+            if self.received_at == received_at and await self._answers(address) and self.received_at == received_at:
+                self._addresses.rotate(-position)
+                self._break()
+                return
+
+    async def _probe(self) -> PeerReply | DwError | None:
+        """Return the outcome of a probe, or None if it is late."""
+        sender, receiver = trio.open_memory_channel[PeerReply | DwError](1)
+        self.call(_PROBE, lambda reply, _: sender.send_nowait(reply), _PROBE_TIMEOUT_S)
+        with trio.move_on_after(_PROBE_LATE_S):
+            return await receiver.receive()
+        return None
+
+    async def _answers(self, address: str) -> bool:
+        try:
+            (await dial(PeerEndpoint(_ANY, address), self._credentials, self.purpose)).close()
+        except DwError:
+            return False
+        return True
 
     @property
     def received_at(self) -> float:
