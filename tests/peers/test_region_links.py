@@ -4,7 +4,7 @@ import random
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import attrs
 import pytest
@@ -29,6 +29,7 @@ from dwd.wire.region_messages import (
     CompressedReply,
     FetchSegment,
     ForwardedChangeReply,
+    LiveSessionsReply,
     RegionRequest,
     SegmentBytes,
     StoreThere,
@@ -106,11 +107,21 @@ async def test_a_write_does_not_wait_for_a_silent_node_if_another_answers(tmp_pa
                     await link.store(b"data")
 
 
-async def test_a_request_does_not_wait_for_a_node_without_a_leader(tmp_path, frequent_probes):
+async def test_a_request_does_not_wait_for_a_node_without_a_leader(tmp_path, frequent_probes, monkeypatch):
+    monkeypatch.setattr(
+        AdminNode, "_sessions", AsyncMock(side_effect=[Unreachable("no leader"), LiveSessionsReply(())])
+    )
     async with linked(tmp_path, lambda address: (address,)) as link:
-        link.admin.hangs = link.admin.is_cut_off = True
+        link.admin.hangs = True
         with pytest.raises(Unreachable, match="the connection was lost"):
             await link.links.request(RegionId(1), AskFeed(LogIndex(0), 0), 10)
+
+
+async def test_a_link_keeps_its_node_while_no_node_has_a_leader(tmp_path, frequent_probes):
+    async with linked(tmp_path, lambda address: (address,)) as link:
+        link.admin.hangs = link.admin.is_cut_off = True
+        with pytest.raises(Unreachable, match="did not respond in time"):
+            await link.links.request(RegionId(1), AskFeed(LogIndex(0), 0), 1)
 
 
 async def test_a_link_keeps_a_silent_node_if_no_other_answers(tmp_path, frequent_probes):

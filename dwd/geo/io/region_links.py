@@ -20,7 +20,7 @@ from dwd.model.limits import SEGMENT_BYTES_MAX
 from dwd.model.region import RegionId
 from dwd.statemachine.schema.records import RegionRecord
 from dwd.system.net.peer_connections import RpcConnection
-from dwd.system.net.peer_dialer import PeerEndpoint, dial
+from dwd.system.net.peer_dialer import PeerEndpoint
 from dwd.system.net.tls_stream import TlsStream
 from dwd.system.pki.credentials import Credentials, RegionCredentials
 from dwd.system.runtime.background import run_loop
@@ -58,6 +58,14 @@ class _RegionNodeConnection(RpcConnection):
     refused_s = 2.0  # the region does not know this one yet, or has paused it
     sends_traces = False  # traces stay within a region: remote regions do not accept trace envelopes
 
+    async def probe(self, late_s: float) -> PeerReply | DwError | None:
+        """Return the outcome of a probe, or None if it is late."""
+        sender, receiver = trio.open_memory_channel[PeerReply | DwError](1)
+        self.call(_PROBE, lambda reply, _: sender.send_nowait(reply), _PROBE_TIMEOUT_S)
+        with trio.move_on_after(late_s):
+            return await receiver.receive()
+        return None
+
 
 class _RegionControlConnection(_RegionNodeConnection):
     """The control connection to a region. Each attempt uses the region's next address."""
@@ -86,13 +94,14 @@ class _RegionControlConnection(_RegionNodeConnection):
     async def _leave_silent_node(self) -> None:
         """Switch nodes if requests wait for one that is silent or has no leader. Neither closes its connections.
 
-        Another node must answer first. Otherwise the cause may be a slow link, on which requests would never finish.
+        Another node must pass the same probe first. Otherwise the cause may be a slow link or a slow leader, and
+        switching would only abort the transfers in progress.
         """
         received_at = self.received_at
         await trio.sleep(_PROBE_PERIOD_S)
         if self.received_at != received_at or not (self.is_busy or (self._bulk is not None and self._bulk.is_busy)):
             return
-        if isinstance(reply := await self._probe(), Unreachable):
+        if isinstance(reply := await self.probe(_PROBE_LATE_S), Unreachable):
             received_at = self.received_at  # this reply is no sign of progress
         elif reply is not None:
             return
@@ -102,20 +111,13 @@ class _RegionControlConnection(_RegionNodeConnection):
                 self._break()
                 return
 
-    async def _probe(self) -> PeerReply | DwError | None:
-        """Return the outcome of a probe, or None if it is late."""
-        sender, receiver = trio.open_memory_channel[PeerReply | DwError](1)
-        self.call(_PROBE, lambda reply, _: sender.send_nowait(reply), _PROBE_TIMEOUT_S)
-        with trio.move_on_after(_PROBE_LATE_S):
-            return await receiver.receive()
-        return None
-
     async def _answers(self, address: str) -> bool:
-        try:
-            (await dial(PeerEndpoint(_ANY, address), self._credentials, self.purpose)).close()
-        except DwError:
-            return False
-        return True
+        connection = _RegionNodeConnection(PeerEndpoint(_ANY, address), self._credentials)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(connection.run)
+            reply = await connection.probe(2 * _PROBE_LATE_S)  # including the handshake
+            nursery.cancel_scope.cancel()
+        return reply is not None and not isinstance(reply, Unreachable)
 
     @property
     def received_at(self) -> float:
