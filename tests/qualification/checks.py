@@ -2,6 +2,7 @@
 
 import os
 import stat
+import time
 from contextlib import contextmanager
 from datetime import datetime
 from pathlib import Path
@@ -60,11 +61,13 @@ def logs(deployment):
 
 
 def missed_jobs(deployment, seconds):
-    """A job must have succeeded if the faults lasted for three of its intervals."""
+    """If the faults lasted for three of a job's intervals, it must have succeeded within the last five."""
     for admin in deployment.admins:
-        for job in admin.dwd("schedule ls", check=False)["jobs"]:
-            if seconds > 3 * job["every"] and not job["last_success"]:
-                yield f"a scheduled job of {admin.name} has never succeeded: {job}"
+        if not (jobs := admin.dwd("schedule ls", check=False)["jobs"]):
+            yield f"{admin.name} has lost its scheduled jobs"
+        for job in jobs:
+            if seconds > 3 * job["every"] and (job["last_success"] or 0) < time.time() - 5 * job["every"]:
+                yield f"a scheduled job of {admin.name} has not succeeded recently: {job}"
 
 
 def require_equal_regions(deployment):
@@ -91,7 +94,8 @@ def require_equal_restore(deployment):
 
 def require_clean_fsck(deployment):
     for admin in deployment.admins:
-        admin.dwd("fsck")
+        limits = admin.dwd("fsck")["limits"]
+        require(not limits, f"the check on {admin.name} was incomplete: {limits}")
 
 
 def remove_everything(deployment):

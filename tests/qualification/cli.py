@@ -46,6 +46,8 @@ def main():
         parser.error(f"--only: the faults of this deployment are {', '.join(sorted(names))}")
     if not 0 < options.rate <= _RATE_MAX:
         parser.error(f"--rate must be above 0 and at most {_RATE_MAX}")
+    if options.artifacts and options.installations and is_installed(options.installations):
+        parser.error(f"{options.installations} already has an installation, so --artifacts would not be tested")
     if os.geteuid():
         parser.error("namespaces and loop devices require root")
     root = Path(tempfile.mkdtemp(prefix="dwq-", dir=options.directory))

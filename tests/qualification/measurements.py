@@ -44,15 +44,20 @@ def growth(samples):
         share = (sample["time"] - samples[0]["time"]) / (samples[-1]["time"] - samples[0]["time"] + 1)
         quarters[sample["process"]][int(4 * share)].append(sample)
     return {
-        process: {
-            "restarted": second[0]["pid"] not in {sample["pid"] for sample in last},
-            **{
-                key: [round(median(sample[key] for sample in quarter)) for quarter in (second, last)]
-                for key in ("memory_mib", "descriptors")
-            },
-        }
-        for process, (_, second, _, last) in sorted(quarters.items())
-        if second and last
+        process: _compare(second, last) for process, (_, second, _, last) in sorted(quarters.items()) if second and last
+    }
+
+
+def _compare(second, last):
+    """Compare only the processes that ran in both quarters, if any did. A host can have several groups."""
+    pids = {sample["pid"] for sample in second} & {sample["pid"] for sample in last}
+    quarters = [[sample for sample in quarter if not pids or sample["pid"] in pids] for quarter in (second, last)]
+    return {
+        "restarted": second[0]["pid"] not in pids,
+        **{
+            key: [round(median(sample[key] for sample in quarter)) for quarter in quarters]
+            for key in ("memory_mib", "descriptors")
+        },
     }
 
 

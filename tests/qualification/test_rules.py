@@ -60,6 +60,12 @@ def test_a_pause_counts_from_the_failure_on_the_surviving_mounts():
     assert pauses([OUTAGE], {"a": [99, 130], "b": [50, 99, 104, 105], "c": [99, 101]}) == {"kill": [4]}
 
 
+def test_growth_omits_a_group_that_started_after_the_second_quarter():
+    samples = [{"process": "a group", "pid": 1, "time": at, "memory_mib": 80, "descriptors": 9} for at in range(100)]
+    samples += [sample | {"pid": 2, "memory_mib": 200} for sample in samples[60:]]
+    assert growth(samples)["a group"]["memory_mib"] == [80, 80]
+
+
 def test_growth_compares_the_second_quarter_with_the_last():
     samples = [{"process": "a mount", "pid": 1, "time": at, "memory_mib": at, "descriptors": 9} for at in range(100)]
     assert growth(samples) == {"a mount": {"restarted": False, "memory_mib": [37, 87], "descriptors": [9, 9]}}

@@ -66,7 +66,9 @@ class Closer(Writer):
     def _verify_files(self, directory, steps):
         for step, actual, expected in self._differing(directory, steps):
             closed = next(event["time"] for event in self.record.events("acknowledged") if event["step"] == step)
-            faults = [fault for fault in faults_of(self.root) if fault["kind"] in _MOUNT_KILLS]
+            faults = [
+                fault for fault in faults_of(self.root) if fault["kind"] in _MOUNT_KILLS and closed <= fault["ended"]
+            ]
             if actual is not None:
                 yield "short", f"closed file {step} {difference(actual, expected)}"
             elif not is_disrupted(faults, self.host, closed, closed + _WRITE_BACK_S):
