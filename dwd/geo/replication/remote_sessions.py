@@ -1,7 +1,7 @@
 """Sessions for remote mounts that forward changes to this region, and their cleanup.
 
 Each region is asked which of its mounts still exist. An unreachable region keeps all its sessions, so that a resent
-change is still recognized. A mount with a change in flight always has a session in its own region.
+change is still recognized. A mount with a change in flight always has an open or suspended session in its own region.
 """
 
 from collections.abc import Iterator
@@ -13,7 +13,7 @@ from dwd.model.errors import BadRequest
 from dwd.model.ids import NodeId, SessionId
 from dwd.model.region import RegionId
 from dwd.ports import RegionCalls
-from dwd.statemachine.namespace.sessions import find_session
+from dwd.statemachine.namespace.sessions import find_resumable, find_session
 from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.commands import CloseSession, OpenSession
 from dwd.statemachine.schema.records import SessionRecord
@@ -44,7 +44,7 @@ class RemoteSessions:
         numbers = (number for number in request.orphans[:_BATCH_MAX] if not state.is_in_trash(number))
         inodes = [inode for inode in map(state.find_inode, numbers) if inode is not None]
         return LiveSessionsReply(
-            tuple(session for session in request.sessions if find_session(state, session)),
+            tuple(session for session in request.sessions if find_resumable(state, session)),
             held=tuple(inode.number for inode in inodes if not inode.links),
             named=tuple(inode.number for inode in inodes if inode.links),
         )

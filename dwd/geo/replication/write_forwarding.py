@@ -6,6 +6,7 @@ state, which gives read-your-writes consistency.
 """
 
 import errno
+import time
 from collections.abc import Awaitable, Callable
 from functools import partial
 from itertools import filterfalse
@@ -17,9 +18,10 @@ from msgspec.structs import replace
 
 from dwd.geo.replication.frozen_realms import RETRY_REQUEST, when_open
 from dwd.geo.replication.remote_sessions import RemoteSessions
+from dwd.geo.replication.resent_changes import ResentChanges
 from dwd.geo.replication.write_quorum import WriteQuorum
 from dwd.model.errors import BadRequest, DwError, Unreachable
-from dwd.model.ids import LogIndex, SessionId
+from dwd.model.ids import LogIndex, RequestNumber, SessionId
 from dwd.model.inode import Inode
 from dwd.model.region import RegionId
 from dwd.ports import RegionCalls
@@ -72,7 +74,9 @@ _RETRY_S: Final = 0.2  # delay before looking for a new primary
 _FAILOVER_S: Final = 20.0  # later in an outage, changes fail at once
 _RECONNECT_S: Final = 1.0  # likewise, for a primary with one node and no automatic failover
 _LATE_REPLY_S: Final = 1.0  # how long a primary may still reply once an election has replaced it
+_PRIMARY_REPLACED: Final = "the primary region was replaced before it replied; the change may have been applied"
 _WAKING_OPERATIONS: Final = frozenset({Replicate, Transfer, PutRealm})
+_LocalFileOperation = MakeUnnamed | ReleaseUnnamed | ReplaceEntry
 _LocalOnlyOperation = (
     TakeNumbers
     | TakeLease
@@ -98,13 +102,16 @@ class WriteForwarder:
         self._outages: dict[RegionId, tuple[float, float]] = {}  # the start, and the time of the latest failure
         self._arrived = trio.Event()
         self._in_flight: dict[trio.CancelScope, RealmRecord] = {}
+        self._resent = ResentChanges(metadata.state, time.time_ns)
 
     def applied(self, command: Command, _: Outcome) -> None:
         """Wake waiters when remote changes arrive or a realm changes, and clean up after closed sessions."""
         operation = command.operation
         if isinstance(operation, CloseSession):
             self._session_locks.pop(operation.session, None)
+            self._resent.closed(operation.session)
         elif type(operation) in _WAKING_OPERATIONS:
+            self._resent.observe(self._metadata.state)
             arrived, self._arrived = self._arrived, trio.Event()
             arrived.set()
             for scope, realm in self._in_flight.items():
@@ -116,11 +123,30 @@ class WriteForwarder:
         current = region_rows.realms(self._metadata.state).get(before.id)
         return current.primary if current and current.voters and current.primary != before.primary else None
 
+    def connected(self, session: SessionId, next_request: RequestNumber) -> None:
+        """Record that a mount may have sent its earlier requests on another connection."""
+        self._resent.connected(session, next_request)
+
+    def check_resent(self, session: SessionId, request: Mutate | Store) -> None:
+        """Raise Unreachable if a former primary may have applied a request that must not run twice."""
+        if not self._resent.includes(session, request.request):
+            return
+        if isinstance(request, Store):
+            operation: Shippable | _LocalOnlyOperation = StoreData(None, request.files)
+            is_repeatable = not request.append
+        else:  # a change with a timestamp was made under a lease, and is never forwarded
+            operation, is_repeatable = request.operation, bool(request.stamp)
+        if is_repeatable or isinstance(operation, _LocalOnlyOperation | _LocalFileOperation):
+            return
+        has_outcome = self._metadata.recalled(session, request.request) is not None
+        if not has_outcome and self._resent.predates_primary(self._metadata.state, operation):
+            raise Unreachable(_PRIMARY_REPLACED)
+
     def is_sent(self, operation: Shippable | _LocalOnlyOperation) -> bool:
         """Return whether a change must be forwarded to its primary region instead of logged locally."""
         if not self._metadata.state.volume.region or isinstance(operation, _LocalOnlyOperation):
             return False  # inode numbers, leases and locks are local
-        if isinstance(operation, MakeUnnamed | ReleaseUnnamed | ReplaceEntry):
+        if isinstance(operation, _LocalFileOperation):
             return False  # so are unnamed files and content versions
         realm = may_change(self._metadata.state, operation)
         return realm is not None and realm.forwards and realm.primary != self._metadata.state.volume.region
@@ -172,7 +198,9 @@ class WriteForwarder:
         A new primary may have the change but not its outcome. It therefore gets only a request that was never sent, or
         a write that does no harm when repeated. Raises Unreachable for any other, or if the outage lasts.
         """
-        state, started, may_have_run = self._metadata.state, trio.current_time(), False
+        state, started = self._metadata.state, trio.current_time()
+        is_repeatable = isinstance(request, StoreThere) and not request.append
+        may_have_run = not is_repeatable and self._resent.includes(request.session, request.request)
         while (current := region_rows.realms(state).get(realm.id)) is not None and current.primary == realm.primary:
             try:
                 reply = await self._request(realm, request)
@@ -190,8 +218,8 @@ class WriteForwarder:
             if not (may_have_run and isinstance(reply, ForwardedChangeReply) and reply.outcome == NOT_AT_PRIMARY):
                 return reply
             await trio.sleep(_RETRY_S)
-        if may_have_run and (isinstance(request, ForwardChange) or request.append):
-            raise Unreachable("the primary region was replaced before it replied; the change may have been applied")
+        if may_have_run and not is_repeatable:
+            raise Unreachable(_PRIMARY_REPLACED)
         return None
 
     async def _request(self, realm: RealmRecord, request: ForwardChange | StoreThere) -> PeerReply:

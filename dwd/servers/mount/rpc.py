@@ -603,6 +603,7 @@ class MountConnection:
                 raise ProtocolMismatch("the token has a scope, which the mount's release does not support; upgrade it")
             hello = replace(hello, session=self._guard.session_for(hello.session))
         self._mount, welcome = await mounts.hello(self, hello, is_remote=origin.is_remote, scope=origin.scope)
+        self._services.files.connected(hello.session, hello.next_request)
         if self._guard is not None:  # a problem may name a path
             welcome = replace(welcome, scope=origin.scope, problems=(), orphans=self._orphans_in_scope(welcome.orphans))
         self._mount.can_move = origin.is_remote or self._principal is not None

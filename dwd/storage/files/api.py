@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from dwd.codec.buffer_pool import Writable
 from dwd.model.cluster_version import RETURNING_MOUNTS, SHARED_DIRECTORIES, TRASH
 from dwd.model.errors import NamespaceRefusal, NoSpace
-from dwd.model.ids import InodeNumber, SessionId
+from dwd.model.ids import InodeNumber, RequestNumber, SessionId
 from dwd.statemachine.geo.realms import NOT_AT_PRIMARY, client_outcome
 from dwd.statemachine.namespace import leases, locks, scopes, sessions
 from dwd.statemachine.namespace.file_operations import check_supported
@@ -56,6 +56,12 @@ _SEALED: Final = Refused(errno.EPERM)
 
 class PrimaryForwarder(Protocol):
     """Forwards changes to the primary region of their realm."""
+
+    def connected(self, session: SessionId, next_request: RequestNumber) -> None:
+        """Record that a mount may have sent its earlier requests on another connection."""
+
+    def check_resent(self, session: SessionId, request: Mutate | Store) -> None:
+        """Raise Unreachable if a former primary may have applied a request that must not run twice."""
 
     def is_sent(self, operation: Mutation | StoreData) -> bool:
         """Return whether a change must be forwarded instead of logged locally."""
@@ -124,6 +130,11 @@ class FileApi:
         default=attrs.Factory(lambda api: BatchWriter(api._metadata, api._writer, api._space), takes_self=True),  # noqa: SLF001
     )
 
+    def connected(self, session: SessionId, next_request: RequestNumber) -> None:
+        """Record a new connection, on which a mount repeats its unanswered requests below `next_request`."""
+        if self._metadata.state.volume.region:
+            self._forwarder.connected(session, next_request)
+
     def change(self, session: SessionId, request: Mutate, pending: PendingRequest) -> bool:
         """Submit a namespace change. Return True if it goes to the local log, and False if it is forwarded.
 
@@ -132,6 +143,8 @@ class FileApi:
             NamespaceRefusal: EOPNOTSUPP, the volume does not support the change.
         """
         self._check_log_space(session, request)
+        if self._metadata.state.volume.region:
+            self._forwarder.check_resent(session, request)
         operation = request.operation
         if isinstance(operation, FileOperation):
             check_supported(self._metadata.state, operation)  # before logging: an older node would stop at the command
@@ -215,6 +228,8 @@ class FileApi:
             BadRequest, NoSpace: nothing was changed.
         """
         self._check_log_space(session, request)
+        if self._metadata.state.volume.region:
+            self._forwarder.check_resent(session, request)
         is_forwarded = self._forwarder.is_sent(StoreData(None, request.files))
         if is_forwarded:
             self._check_fence(session, StoreData(None, request.files))

@@ -15,7 +15,7 @@ from dwd.model.ids import NodeId, SessionId
 from dwd.model.region import RegionAdminState, RegionId
 from dwd.ports import RegionCalls
 from dwd.statemachine.cluster.version import DAEMON_LABEL, WITH_MISSING_BYTES, all_nodes_are
-from dwd.statemachine.schema.commands import CloseSession, OpenSession, PutNode
+from dwd.statemachine.schema.commands import CloseSession, OpenSession, PutNode, SuspendSession
 from dwd.storage.metadata.metadata import Metadata
 from dwd.wire.region_messages import AskRegions, AskSessions, KnownRegions, LiveSessionsReply
 from tests.unit.geo.groups import THREE, TWO, AloneMetadata, group, put_region, regions_of
@@ -112,3 +112,12 @@ async def test_remote_sessions_are_not_mistaken_for_older_nodes() -> None:
         volume.do(OpenSession(SessionId(bytes([10 + node]) * 16), DAEMON_LABEL, node, daemon=True))
     await RemoteSessions(cast("Metadata", AloneMetadata(volume)), cast("RegionCalls", None)).open(TWO, LIVE)
     assert all_nodes_are(volume.state, WITH_MISSING_BYTES)
+
+
+async def test_the_primary_keeps_the_session_of_a_suspended_mount(primary, secondary):
+    """The mount can resume and send a change again."""
+    sessions = RemoteSessions(AloneMetadata(primary), Calls(secondary))
+    await sessions.open(TWO, LIVE)
+    secondary.do(SuspendSession(LIVE))
+    await sessions.end_gone(TWO)
+    assert LIVE in open_sessions(primary)

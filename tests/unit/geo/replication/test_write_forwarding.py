@@ -151,3 +151,22 @@ async def test_an_election_ends_the_wait_for_a_silent_primary(replies, expected,
         nursery.start_soon(elect)
         store = Store(1, 0, (FileData(number, (), ((0, b"new"),)),), durable=True)
         assert await forwarder.store(b"s" * 16, store, b"") == expected
+
+
+async def test_a_resent_change_is_not_repeated_after_a_failover_that_it_waited_for(autojump_clock):
+    """This daemon never reached the primary, but the mount's previous daemon may have."""
+    site = create_first_region()
+    two = add_region("two", [site])
+    sync(site, two)
+
+    class Calls:
+        async def request(self, *_):
+            two.do(replace(shown(region_rows.realms(two.state)[ROOT_REALM]), primary=two.region, epoch=2))
+            failure = Unreachable("connection refused")
+            failure.may_have_run = False
+            raise failure
+
+    forwarder = WriteForwarder(DirectMetadata(two), Calls())
+    forwarder.connected(b"s" * 16, 2)
+    with pytest.raises(Unreachable, match="may have been applied"):
+        await forwarder.change(b"s" * 16, Mutate(1, 0, Unlink(ROOT, b"file")))

@@ -132,7 +132,7 @@ def test_a_full_volume_refuses_new_names_but_answers_a_retry():
 )
 def test_new_commands_are_not_logged_before_the_upgrade_is_finalized(operation):
     node = Node()
-    node.state = SimpleNamespace(version=1)
+    node.state = SimpleNamespace(version=1, volume=node.state.volume)
     with pytest.raises(NamespaceRefusal) as refusal:
         node.api.change(SESSION, Mutate(1, 0, operation), node)
     assert (refusal.value.number, node.events) == (errno.EOPNOTSUPP, [])
