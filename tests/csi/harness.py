@@ -12,7 +12,7 @@ from dwd.model.units import MIB
 from dwfs.csi import messages as m
 from dwfs.csi.rpc import call
 from tests.gateway.harness import add_user
-from tests.mount.volume import environment, run
+from tests.mount.volume import DROP_OTHER_MOUNTS, environment, run
 
 _NUMBERS = itertools.count()
 
@@ -31,7 +31,8 @@ class Container:
     def __init__(self, log, *arguments):
         self.log, self.arguments = log, arguments
         namespaces = ("unshare", "--pid", "--kill-child", "--mount-proc", "--propagation", "unchanged")
-        command = [*namespaces, sys.executable, "-m", "dwfs", "csi", "--json", *map(str, arguments)]
+        shell = ("sh", "-c", DROP_OTHER_MOUNTS + 'exec "$@"', "sh")
+        command = [*namespaces, *shell, sys.executable, "-m", "dwfs", "csi", "--json", *map(str, arguments)]
         with log.open("ab") as errors:
             self.process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=errors, env=environment())
         with self.process.stdout:

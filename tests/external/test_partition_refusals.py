@@ -22,6 +22,7 @@ def test_partitions_are_refused_with_the_cause(volumes):
 def test_a_log_in_postgresql_excludes_partitions(url, volumes):
     volume = volumes()
     with postgres_server() as server:
-        assert "log is in PostgreSQL" in _refusal(volume, "--brick", url, "--metadata", server.new_database())
+        message = _refusal(volume, "--brick", url, "--metadata", server.new_database())
         volume.unmount()
         volume.stop_daemon()
+    assert "a log in PostgreSQL cannot be combined with partitions" in message
