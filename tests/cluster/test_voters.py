@@ -54,6 +54,6 @@ def test_five_of_seven_nodes_vote(clusters: Callable[[], Cluster]) -> None:
     assert voter_file.read_bytes() == b"as a voter"
 
     first.request("node remove", "--force", "--yes", in_b.name)
-    cluster.wait_for_voters(5)
-    assert sorted(voters().values()) == list("aabbc")
+    # The drained node votes until the restarted one has caught up.
+    wait_until(lambda: sorted(voters().values()) == list("aabbc"), "the voters are spread", _CONVERGE_TIMEOUT_S)
     assert lost.name in voters()
