@@ -53,7 +53,12 @@ _SPACE: Final[Any] = SimpleNamespace(
     has_ample_space=True,
 )
 _NO_REGIONS: Final[Any] = SimpleNamespace(
-    is_sent=lambda _: False, is_far=lambda _: False, realm_of=lambda _: None, lasts=lambda _: True
+    is_sent=lambda _: False,
+    is_far=lambda _: False,
+    realm_of=lambda _: None,
+    lasts=lambda _: True,
+    connected=lambda *_: None,
+    check_resent=lambda *_: None,
 )
 _NO_SEGMENTS: Final[Any] = SimpleNamespace(brick_set=Bricks())
 _UNUSED: Final[Any] = None  # for bricks (all data fits in the log) and the reaper (no inode is ever deleted)
