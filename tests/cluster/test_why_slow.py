@@ -34,12 +34,17 @@ def test_a_slow_follower_is_named(clusters: Callable[[], Cluster]) -> None:
     slow = threading.Thread(target=pause_repeatedly)
     slow.start()
     end = time.monotonic() + 5
-    for index in count():
-        (path / f"folder{index}").mkdir()
-        if time.monotonic() > end:
-            break
-    stop.set()
-    slow.join()
+    directory_fd = os.open(path, os.O_RDONLY)
+    try:
+        for index in count():
+            (path / f"folder{index}").mkdir()
+            os.fsync(directory_fd)  # under a lease, mkdir alone does not wait for the commit
+            if time.monotonic() > end:
+                break
+    finally:
+        os.close(directory_fd)
+        stop.set()
+        slow.join()
     done = dwfs("why-slow", "--json", path, check=False)
     (report,) = json.loads(done.stdout)["mounts"]
     assert (done.returncode, report["cause"]) == (1, "node"), report
