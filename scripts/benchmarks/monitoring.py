@@ -64,7 +64,7 @@ class Volume:
 def process(*argv: object) -> Iterator[int]:
     """Run a Python child process and terminate it on exit."""
     words = [sys.executable, *map(str, argv)]
-    started = subprocess.Popen(words, cwd=ROOT, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+    started = subprocess.Popen(words, cwd=ROOT, stdout=subprocess.DEVNULL)
     try:
         yield started.pid
     finally:

@@ -10,8 +10,6 @@ import sys
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import TypeVarTuple
 
-from pyfuse3 import FUSEError
-
 from dwd.model.errors import DwError, NamespaceRefusal
 from dwd.monitoring.health import Health
 from dwd.monitoring.history import History
@@ -48,6 +46,7 @@ def run_daemon(switch: mmap.mmap) -> int:
 
 def run_mount(switch: mmap.mmap) -> int:
     """Run dwfs with switchable metering, tracing and reporting."""
+    from pyfuse3 import FUSEError  # noqa: PLC0415 - dwfs.fuse must load its shim first
 
     def gated(handler: Callable[[*_Args], Coroutine[None, None, object]]) -> Callable[[*_Args], Awaitable[object]]:
         monitored = fuse_handler(handler)

@@ -7,10 +7,12 @@ import shutil
 import subprocess
 import tomllib
 from collections.abc import Callable
+from http.server import ThreadingHTTPServer
 from pathlib import Path
 
 import pytest
 
+from scripts.benchmarks import monitoring
 from tests.mount.volume import ROOT, Mount, Volume, environment, run, wait_until_ended
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow]
@@ -108,3 +110,12 @@ def test_bench_on_a_mount(volume: Volume) -> None:
     assert os.listdir(volume.path) == []
     assert subprocess.run(["findmnt", volume.path], check=False, capture_output=True).returncode == 0
     volume.assert_fsck_clean()
+
+
+def test_the_monitoring_benchmark_mounts_and_times_both_cases(volumes):
+    pairs = {"create": [], "stream": []}
+    with ThreadingHTTPServer(("127.0.0.1", 0), monitoring.TraceCollector) as collector:
+        (base := volumes().root / "bench").mkdir()
+        with monitoring.served(base, collector.server_port, 0.0) as volume:
+            monitoring.measure_workloads(volume, 1, pairs)
+    assert [len(found) for found in pairs.values()] == [monitoring.CREATE_PAIRS, 1]
