@@ -51,7 +51,9 @@ def _flip_log(wal: Path) -> None:
     for page in range(used // 2 // _PAGE_BYTES, used // _PAGE_BYTES + 1, 3):
         offset = page * _PAGE_BYTES + 60
         raw[offset] ^= 4
-    raw[used - 20] ^= 4  # in the last record, regardless of what the state store has applied
+    # The last record too, whatever the state store has applied. In a record of 80 bytes this is the byte that was
+    # changed above, so it takes another bit.
+    raw[used - 20] ^= 8
     path.write_bytes(raw)
 
 

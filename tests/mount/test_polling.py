@@ -1,6 +1,6 @@
 """The wait function of dwfs.fuse.request_wait in the installed pyfuse3, and the CPU use of an idle mount."""
 
-import os
+import ctypes
 import subprocess
 import sys
 import time
@@ -65,8 +65,10 @@ def test_pyfuse3_calls_the_installed_wait_function(variant: str, tmp_path: Path)
 
 
 def _cpu_s(pid: int) -> float:
-    fields = Path(f"/proc/{pid}/stat").read_text(encoding="utf-8").rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+    """Read the CPU clock of a process. The ticks in /proc are a third of the allowed time each."""
+    clock = ctypes.c_int()
+    assert ctypes.CDLL(None).clock_getcpuclockid(pid, ctypes.byref(clock)) == 0
+    return time.clock_gettime(clock.value)
 
 
 def test_an_idle_mount_uses_almost_no_cpu(volume: Volume) -> None:
@@ -75,6 +77,10 @@ def test_an_idle_mount_uses_almost_no_cpu(volume: Volume) -> None:
         (volume.path / f"file{number}").write_bytes(b"content")
     wait_until(lambda: volume.request("status")["space"]["used"] > 0, "the data is stored")
     time.sleep(1.5)
-    before = _cpu_s(volume.pid)
-    time.sleep(_IDLE_S)
-    assert _cpu_s(volume.pid) - before <= _IDLE_SHARE_MAX * _IDLE_S
+
+    def is_idle():
+        before = _cpu_s(volume.pid)
+        time.sleep(_IDLE_S)
+        return _cpu_s(volume.pid) - before <= _IDLE_SHARE_MAX * _IDLE_S
+
+    wait_until(is_idle, "the mount has finished the work that follows a burst", 5 * _IDLE_S)

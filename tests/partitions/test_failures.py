@@ -1,6 +1,7 @@
 """Groups that become unavailable, are removed, or move to other nodes."""
 
 import errno
+import itertools
 import os
 import signal
 import subprocess
@@ -44,24 +45,32 @@ def test_a_move_between_partitions_removes_the_original_only_after_its_copy_is_s
     (node.path / "moves").mkdir()
     node.request("partition enable", "/moves", "--yes")
     source, target = node.path / "moves/source", node.path / "moves/target"
-    for directory in (source, target):
-        directory.mkdir()
-        durably(directory / "file", b"content")
-    pid = group_pid(node, node.request("partition split", "/moves/target")["group"])
-    for number in range(20):  # until the mount has write leases on both
-        for directory in (source, target):
-            durably(directory / str(number))
-    (target / "copy").write_bytes(b"content")
-    os.kill(pid, signal.SIGSTOP)
-    try:
-        mover = threading.Thread(target=(source / "file").unlink)
-        mover.start()
-        mover.join(1)
-        assert mover.is_alive()
-    finally:
-        os.kill(pid, signal.SIGCONT)
-    mover.join()
-    assert ((source / "file").exists(), (target / "copy").read_bytes()) == (False, b"content")
+    source.mkdir()
+    target.mkdir()
+    group = node.request("partition split", "/moves/target")["group"]
+    pid, log = group_pid(node, group), group_directory(node.data, group) / "wal"
+    numbers = itertools.count()
+
+    def removal_waits():
+        """It need not if the mount has no write lease yet, or sends the copy before the group stops."""
+        name = f"moved-file-{next(numbers)}"
+        durably(source / name, b"content")
+        (target / name).write_bytes(b"content")
+        os.kill(pid, signal.SIGSTOP)
+        try:
+            mover = threading.Thread(target=(source / name).unlink)
+            mover.start()
+            mover.join(1)
+            has_waited = mover.is_alive()
+            assert has_waited or any(name.encode() in path.read_bytes() for path in log.glob("*.wal"))
+        finally:
+            os.kill(pid, signal.SIGCONT)
+        mover.join()
+        assert ((source / name).exists(), (target / name).read_bytes()) == (False, b"content")
+        return has_waited
+
+    for _ in range(4):  # the mount also gets a write lease on the source
+        wait_until(removal_waits, "a removal waits for its copy", 30)
 
 
 def test_an_unresponsive_group_affects_only_its_own_partitions(node):
