@@ -30,6 +30,7 @@ from dwd.codec.wal_frame import (
     encode_file_header,
     encode_record,
     framed_length,
+    intact_runs,
     overwritten_header,
     scan,
 )
@@ -318,7 +319,7 @@ def check_end(directory: Path, volume: VolumeId, end: WalEnd) -> None:
 def _check_last_record(path: Path, volume: VolumeId) -> None:
     data = read_beginning(path, WAL_FILE_BYTES)
     header = read_header(data, volume, str(path))
-    content = scan(data, header.first_sequence, header.number)
+    _, content = intact_runs(data, header.first_sequence, header.number)[-1]  # a salvage may skip earlier damage
     at = overwritten_header(data, content, header.number) if content.tail is Tail.TORN else None
     if at is not None:
         raise CorruptWal(f"{path}: byte {at}: {_damage(content)}")

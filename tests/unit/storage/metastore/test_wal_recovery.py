@@ -123,6 +123,15 @@ def test_zeros_in_the_last_command_do_not_disguise_damage_as_a_torn_write(tmp_pa
     assert open_replica(data_dir).hard_state.recovering == FLOOR
 
 
+def test_earlier_damage_does_not_hide_an_overwritten_last_record(tmp_path: Path) -> None:
+    """The earlier damage alone could be skipped, and the node would vote without an entry that it acknowledged."""
+    data_dir, file, at = with_last_record(tmp_path, b"a" * 100)
+    damage(data_dir, 5)
+    overwrite(file, at, random.Random(1).randbytes(512))
+    recovery = open_replica(data_dir)
+    assert (recovery.last_index, recovery.hard_state.recovering) == (RECORDS, FLOOR)
+
+
 @pytest.mark.parametrize("length", [100, 3000])
 def test_garbage_in_the_header_of_the_last_record_is_damage(tmp_path: Path, length: int) -> None:
     """It does not resemble a record, but a torn write would have left a header or zeros there."""
