@@ -1,5 +1,6 @@
 """The link between two regions: compression, deduplication, bandwidth limits and pausing."""
 
+import itertools
 import os
 import time
 from datetime import UTC, datetime, timedelta
@@ -130,19 +131,28 @@ def test_a_lagging_region_shows_only_states_that_the_primary_had(two: tuple[Site
     """This includes a file that the primary has since replaced, and whose data it would otherwise have collected."""
     primary, secondary = two
     primary_mount, secondary_mount = primary.mount(), secondary.mount()
-    secondary.request("region pause", "home")
-    first = os.urandom(MIB // 4)
-    for name, content in (("file", first), ("long", os.urandom(8 * MIB)), ("file", os.urandom(MIB))):
-        durably(primary_mount / "new", content)
-        (primary_mount / "new").rename(primary_mount / name)
-    wait_until(lambda: primary.values()["orphans.reaped"], "the primary has reaped the first version")
-    time.sleep(2.5)  # the collector runs every second
-    secondary.request("region limit", "home", "2")
-    secondary.request("region resume", "home")
-    wait_until((secondary_mount / "file").exists, "the first version is replicated")
-    assert (secondary_mount / "file").read_bytes() == first
-    secondary.request("region limit", "home", "0")
-    wait_until_same(primary_mount, secondary_mount)
+    numbers = itertools.count()
+
+    def shows_the_first_version():
+        """Segments are fetched concurrently, so both versions arrive together if the long file is sent first."""
+        file, reaped = f"file{next(numbers)}", primary.values()["orphans.reaped"]
+        secondary.request("region pause", "home")
+        first, last = os.urandom(MIB // 4), os.urandom(MIB)
+        for name, content in ((file, first), (f"{file}-long", os.urandom(8 * MIB)), (file, last)):
+            durably(primary_mount / "new", content)
+            (primary_mount / "new").rename(primary_mount / name)
+        wait_until(lambda: primary.values()["orphans.reaped"] > reaped, "the primary has reaped the first version")
+        time.sleep(2.5)  # the collector runs every second
+        secondary.request("region limit", "home", "2")
+        secondary.request("region resume", "home")
+        wait_until((secondary_mount / file).exists, "a version is replicated")
+        shown = (secondary_mount / file).read_bytes()
+        assert shown in {first, last}
+        secondary.request("region limit", "home", "0")
+        wait_until_same(primary_mount, secondary_mount)
+        return shown == first
+
+    wait_until(shows_the_first_version, "the secondary shows the replaced version", 60)
     wait_until(lambda: not primary.request("status")["segments"]["dead"], "the primary has collected the dead segments")
 
 
