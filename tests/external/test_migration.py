@@ -185,6 +185,8 @@ def test_a_bucket_volume_refuses_disk_commands_and_a_drain_can_be_canceled(url, 
     assert "would be stored as Replica2" in refusal(volume, "brick drain", "1001")
     volume.request("brick drain", "1001", "--force", "--yes", "--wait", check=False)
     assert modes(volume, "/f") == {"Replica2"}
+    write(root, "g", 5 << 20, digests)
+    volume.request("heal set", "--rate", "4M", check=False)  # so that healing counts a segment before it has moved
     volume.request("brick drain", "1001", "--cancel")
     wait_until(lambda: not on_disks(volume), "the disks are empty")
     assert_clean(volume)

@@ -428,6 +428,7 @@ def _maintenance_services(resources: NodeResources, file_services: _FileServices
     mirroring = MirrorMaintainer(resources.consensus, metadata.state, resources.opened.mirrors)
     scrubber.after_pass.append(mirroring.scrub)
     migrator = BucketMigrator(metadata, segments, claims, compactor, throttle)
+    migrator.on_moved = healer.wake  # its counts describe the old locations
     garbage = GarbageCollector(metadata, segments, file_services.space, claims, resources.part)
     defragmenter = Defragmenter(metadata, compactor, throttle, file_services.space, garbage.holds, segments.protection)
     resources.consensus.on_applied.append(defragmenter.applied)

@@ -10,7 +10,7 @@ to a new segment, as the healer does.
 """
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
 from itertools import islice
@@ -99,6 +99,7 @@ class BucketMigrator:
         self._backlog: Backlog | None = None
         self._retiring = trio.Semaphore(_RETIRING_MAX)
         self._failure = ""  # the last one in this pass
+        self.on_moved: Callable[[], None] = lambda: None  # called after a pass that has moved data
         self.bytes_moved = 0  # since startup
         self.problem = ""  # why segments remain; cleared by a pass without failures
 
@@ -133,6 +134,7 @@ class BucketMigrator:
         self.problem = self._failure
         backoff.limit_s = _PERIOD_S if self.backlog is None else _RETRY_S
         if self.bytes_moved > moved:
+            self.on_moved()
             backoff.reset()
         with trio.move_on_after(max(backoff.next_s(), _PAUSE_FACTOR * scan_s)):
             await changed.wait()
