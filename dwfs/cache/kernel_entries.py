@@ -14,7 +14,8 @@ import attrs
 from dwd.model.ids import InodeNumber
 
 DELIVERY_S: Final = 0.5  # the kernel is assumed to process a reply, and to start its timeout, within this time
-ENTRIES_MAX: Final = 1 << 17  # about 15 MiB
+# About 60 MiB. A tree walk must fit: du and find list up to 100,000 names before they stat the first.
+ENTRIES_MAX: Final = 1 << 19
 CROWDED_S: Final = 0.25  # the timeout while the record is full
 _GENERATION_S: Final = 0.5
 

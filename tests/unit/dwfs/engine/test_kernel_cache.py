@@ -130,6 +130,14 @@ async def test_a_kernel_that_cannot_expire_names_keeps_them_briefly_or_not_at_al
     assert trio.current_time() >= EXPIRING_S
 
 
+async def test_a_walk_of_large_directories_keeps_the_full_timeout(nursery, autojump_clock):
+    mount = Mount(nursery, exclusive=True)
+    for batch in range(4):
+        mount.kernel.listing(ROOT, THREAD).inodes.update(range(batch * 100_000, (batch + 1) * 100_000))
+        await trio.sleep(1)
+        assert mount.entry() == (EXCLUSIVE_S, EXCLUSIVE_S)
+
+
 async def test_timeouts_are_short_while_the_record_is_full(nursery, autojump_clock):
     mount = Mount(nursery, exclusive=True)
     mount.kernel.listing(ROOT, THREAD).inodes.update(range(ENTRIES_MAX + 1))
