@@ -8,7 +8,7 @@ import signal
 import socket
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -111,6 +111,15 @@ def test_a_brick_with_only_another_groups_shards_is_in_use(volume: Volume) -> No
     assert {"/t/a/f2", "/t/b/sub/f1"} <= set(exposed["some"])
 
 
+def _live_shard(brick: Path) -> Path:
+    """Return the largest shard. A small one may hold only a truncated file, and scrub skips dead segments."""
+    sizes = {}
+    for path in shard_files(brick):
+        with suppress(FileNotFoundError):  # it has just been collected
+            sizes[path] = path.stat().st_size
+    return max(sizes, key=sizes.__getitem__)
+
+
 def _damage(path: Path) -> None:
     with path.open("r+b") as shard:
         shard.seek(-100, os.SEEK_END)
@@ -121,12 +130,12 @@ def test_fsck_and_scrub_find_and_repair_damage_in_another_group(volume: Volume) 
     node = volume.node
     clean = node.request("fsck")
     assert (clean["inodes"], clean["shards"]) == (node.request("status")["inodes"], sum(volume.held().values()))
-    _damage(shard_files(node.bricks[0])[0])
+    _damage(_live_shard(node.bricks[0]))
     assert node.request("fsck", "--metadata-only")["findings_total"] == 0
     assert node.request("scrub start", "--wait", check=False)["damaged"] == 1
     wait_until(lambda: node.request("heal status")["mended"] == 1, "the shard is rewritten")
     assert node.request("scrub status", check=False)["bytes_read"] >= 8 * 300_000
-    _damage(shard_files(node.bricks[1])[0])
+    _damage(_live_shard(node.bricks[1]))
     (finding,) = node.request("fsck", check=False)["findings"]
     assert finding["subject"].endswith(("(/t/a, group 1)", "(/t/b, group 1)"))
     node.request("scrub start", "--wait", check=False)
