@@ -64,7 +64,8 @@ class Volume:
 def process(*argv: object) -> Iterator[int]:
     """Run a Python child process and terminate it on exit."""
     words = [sys.executable, *map(str, argv)]
-    started = subprocess.Popen(words, cwd=ROOT, stdout=subprocess.DEVNULL)
+    # In its own process group, so that Ctrl-C does not stop the daemon before the mount.
+    started = subprocess.Popen(words, cwd=ROOT, stdout=subprocess.DEVNULL, process_group=0)
     try:
         yield started.pid
     finally:
