@@ -229,11 +229,11 @@ class Flusher:
         finally:
             self._draining -= 1
 
-    async def send_journal(self, group: Client) -> None:
-        """Wait, with no timeout, until everything that the journal has for a group now is applied or abandoned."""
+    async def send_journal(self, group: Client | None = None) -> None:
+        """Wait, with no timeout, until the current batches of one group, or of all, are applied or abandoned."""
         batches: list[Batch] = []
         for stream in list(self._journal.streams.values()):
-            if self._client.serving(stream.member) is group:
+            if group is None or self._client.serving(stream.member) is group:
                 self._journal.seal(stream)
                 batches += stream.sealed
         while not all(batch.is_done for batch in batches):

@@ -186,10 +186,10 @@ class Listener:
             log.warning("could not acknowledge the cache recall to the daemon: %s", error)
 
     async def _flush(self, request: int) -> None:
-        client, _, flusher, _, writeback, *_ = self._require_components()
+        client, _, flusher, *_ = self._require_components()
         with trio.move_on_after(_FLUSH_S_MAX):
             await flusher.send_closed()
-            await writeback.drain()
+            await flusher.send_journal()  # applications keep writing, so the journal may never be empty
             try:
                 await client.call(Flushed(request))
             except DwError as error:

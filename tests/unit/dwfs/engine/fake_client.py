@@ -100,7 +100,7 @@ class FakeClient(Client):
             case wire.Release(numbers=numbers):
                 self._volume.do(Reap(numbers))
                 return wire.Acknowledged()
-            case wire.Barrier() | wire.Recalled():
+            case wire.Barrier() | wire.Recalled() | wire.Flushed():
                 return wire.Acknowledged()
             case _:
                 raise AssertionError(f"the fake does not know {request}")

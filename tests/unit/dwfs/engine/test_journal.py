@@ -11,7 +11,7 @@ from dwd.model.errors import Fault, NamespaceRefusal, NoSpace, Unreachable
 from dwd.model.ids import ROOT
 from dwd.model.units import KIB, MIB
 from dwd.statemachine.schema.commands import MakeNode, Rename
-from dwd.wire.messages import SpaceChanged
+from dwd.wire.messages import Flushed, FlushRequested, SpaceChanged
 
 
 async def create(world, name, data=b"content"):
@@ -71,6 +71,19 @@ async def test_close_waits_once_a_part_of_the_file_has_left_the_mount(world, aut
     await world.files.write(fh, 8 * MIB, b"the rest")
     with pytest.raises(Unreachable):
         await world.files.flush(fh)
+
+
+async def test_a_flush_for_a_snapshot_ends_although_the_journal_is_never_empty(world, autojump_clock):
+    await world.namespace.attributes(ROOT)
+    await world.make(b"earlier")
+    world.listener.pushed(FlushRequested(1))
+    await trio.sleep(0.1)
+    assert Flushed(1) not in world.client.asked
+    for number in range(5):
+        await world.make(b"%d" % number)
+        world.client.poll_for_batch(None)  # answers the batch before this change
+        await trio.sleep(0.1)
+    assert Flushed(1) in world.client.asked
 
 
 async def test_later_batches_wait_for_one_that_has_failed(world, autojump_clock):
