@@ -48,7 +48,7 @@ _MNT_DETACH: Final = 2
 # The mount at $0, if there is one, stays. So do shared mounts, whose removal would propagate.
 DROP_OTHER_MOUNTS: Final = r"""
 findmnt -rno PROPAGATION,TARGET -t fuse,fuse.dwfs | sed -n 's/^private //p' | grep -vxF "$0" |
-    xargs -rd '\n' printf '%b\0' | xargs -r0 umount --lazy --no-canonicalize 2>/dev/null
+    xargs -rd '\n' printf '%b\0' | xargs -r0 umount --lazy --internal-only --no-canonicalize 2>/dev/null
 """
 
 Completed = subprocess.CompletedProcess[str]
