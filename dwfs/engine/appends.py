@@ -51,6 +51,12 @@ class _HeldPart:
     is_sending: bool = False
     gone: trio.Event = attrs.field(factory=trio.Event)
 
+    def extend_read(self, offset: int, data: bytes) -> bytes:
+        """Add this part to a read that reached the end of the file, if the kernel has placed the part there."""
+        start = self.end - len(self.data)
+        skipped = max(0, offset - start)
+        return data + self.data[skipped:] if offset + len(data) == start + skipped else data
+
 
 class Appender:
     """The placement of appends, and the parts of split writes that wait for the rest."""

@@ -8,7 +8,7 @@ lease, and nothing of what the writer did has left it yet (dwfs.cache.journal).
 import errno
 import os
 import stat
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from functools import partial
 from typing import Final
@@ -87,6 +87,7 @@ class Files:
         self._references = references
         self._handles = handles
         self._appender = appender
+        self.unstored_appends: Collection[InodeNumber] = appender.unstored  # files with data outside the write buffer
         self._pages = pages
         self.apply_truncate = pages.truncate
         self._lost_locks = lost
@@ -170,6 +171,8 @@ class Files:
         self._pages.filled(handle.number, offset + size)
         if self._appender.unstored and handle.is_direct:
             await self._appender.wait_for_held(handle.number)
+        # Other reads cannot wait, because they may have locked a page that the rest of the append needs.
+        held_part = self._appender.unstored.get(handle.number)
         while True:
             file = self._dirty.get(handle.number)
             if file is not None and self._inodes.is_uncertain(handle.number):
@@ -183,6 +186,8 @@ class Files:
             if file is None or completions == self._dirty.completions:
                 if len(data) < size:
                     self._pages.filled(handle.number, FILE_BYTES_MAX)
+                    if held_part is not None:
+                        return held_part.extend_read(offset, bytes(data))[:size]
                 return data  # otherwise a write completed during the read: retry
 
     async def write(self, fh: int, offset: int, data: bytes, flags: int | None = None, thread: int = 0) -> int:  # noqa: C901, PLR0912, PLR0915 - a hot path

@@ -212,8 +212,8 @@ class Namespace:
         """Create a hard link, after early-acknowledged writes complete, since programs publish files this way."""
         _check_name(name)
         check_same(number, parent)
-        if number in self._references.unnamed:  # as for a rename, a crash must not leave the name without the data
-            await self._flusher.flush_file(number, durable=False)
+        if number in self._references.unnamed or number in self._files.unstored_appends:
+            await self._files.flush_all(number)  # as for a rename, a crash must not leave the name without the data
         if (file := self._dirty.get(number)) is not None and file.has_logged:
             await self._flusher.wait_for_inflight(number)
         counters = self._inodes.sample_counters()
@@ -235,7 +235,7 @@ class Namespace:
         if self._fences.are_raised:
             await self._fences.check_change(move)
         with self._fences.admitted:
-            has_data = len(self._dirty) or self._torn
+            has_data = len(self._dirty) or self._torn or self._files.unstored_appends
             if has_data and not self._is_journaled(move):
                 move, has_data = await self._flush_before_rename(move), False
             if await self._write_back(move) is None:
@@ -375,8 +375,9 @@ class Namespace:
             names.append((move.new_parent, move.new_name))
         for parent, name in names:
             number = self._names.get(parent, name)
-            file = self._dirty.get(number) if number else None
-            if not number or number in self._torn or (file is not None and file.bytes and not file.is_all_journaled):
+            if not number or number in self._torn or number in self._files.unstored_appends:
+                return False
+            if (file := self._dirty.get(number)) is not None and file.bytes and not file.is_all_journaled:
                 return False
         return True
 
@@ -474,8 +475,9 @@ class Namespace:
             return 0
         file = self._dirty.get(number)
         # an access time can wait
-        if file is not None and (file.bytes or file.inflight_writes or file.mtime is not None):
-            await self._flusher.flush_file(number, durable=False)
+        is_dirty = file is not None and (file.bytes or file.inflight_writes or file.mtime is not None)
+        if is_dirty or number in self._files.unstored_appends:
+            await self._files.flush_all(number)
         return self._torn.get(number, 0)
 
     def _removed(self, parent: InodeNumber, name: bytes, *, is_directory: bool = False) -> None:

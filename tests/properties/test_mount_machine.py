@@ -176,7 +176,7 @@ class Machine:
         """Flush other mounts' unclosed writes to the file, which this mount is not guaranteed to see."""
         for other in self.mounts:
             if other is not mount and node in other.unsent:
-                await other.world.flusher.flush_file(node.number, durable=False)
+                await other.world.files.flush_all(node.number)
                 other.unsent.discard(node)
 
     # -- Steps: each takes four operand bytes -----------------------------------------------------------------------

@@ -216,6 +216,21 @@ def test_lock_ls_shows_holders(deployment, two_mounts, lockers):
 # Appends
 
 
+def test_sendfile_includes_an_append_that_ends_at_a_page_boundary(two_mounts, tmp_path):
+    """Unlike read, sendfile does not request the file's attributes first."""
+    path, start = two_mounts[0] / "f", b"a" * (mmap.PAGESIZE - 2)
+    (two_mounts[1] / "f").write_bytes(start)
+    with (
+        open_file(path, os.O_WRONLY) as writer,
+        open_file(path, os.O_RDWR) as reader,
+        open_file(tmp_path / "copy", os.O_WRONLY) as copy,
+    ):
+        fcntl.fcntl(writer, fcntl.F_SETFL, os.O_APPEND)
+        os.write(writer.fileno(), b"bc")
+        os.sendfile(copy.fileno(), reader.fileno(), 0, mmap.PAGESIZE)
+    assert (tmp_path / "copy").read_bytes() == path.read_bytes() == start + b"bc"
+
+
 def append_records(directory, tag, count, open_mode):
     records = [b"%s %d %s\n" % (tag, n, b"x" * (n * 977 % 6000 if n % 50 else 100_000)) for n in range(count)]
     flags = {"write only": os.O_WRONLY | os.O_APPEND, "read write": os.O_RDWR | os.O_APPEND}.get(open_mode, os.O_RDWR)

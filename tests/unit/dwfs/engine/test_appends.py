@@ -7,6 +7,8 @@ import pytest
 import trio
 
 from dwd.model.errors import NamespaceRefusal
+from dwd.model.ids import ROOT
+from dwd.statemachine.schema.commands import Rename
 
 
 async def hold_and_delay_the_rest(world, monkeypatch, failure=None):
@@ -60,3 +62,32 @@ async def test_no_signal_can_interrupt_the_storing_of_a_held_part(world, autojum
     world.handles.callers[task] = 1
     await (world.files.write(fh, 4096, b"cd", os.O_APPEND, 1) if continues else world.files.flush(fh, 1))
     assert (callers, world.handles.callers) == ([0], {task: 1})
+
+
+@pytest.mark.parametrize(
+    ("offset", "length", "expected"),
+    [(4092, 9, b"xyab"), (4092, 3, b"xya"), (4094, 9, b"ab"), (4095, 9, b"b"), (4096, 9, b"")],
+)
+async def test_a_read_includes_a_held_part_without_waiting(world, autojump_clock, offset, length, expected):
+    world.welcome(exclusive=False)
+    _, fh = await world.open(flags=os.O_RDWR)
+    await world.files.write(fh, 4092, b"xy")
+    await world.files.write(fh, 4094, b"ab", os.O_APPEND, 1)
+    assert (await world.read(fh, offset, length), world.client.stores) == (expected, [])
+    await world.files.flush(fh, 1)
+    assert await world.read(fh, offset, length) == expected
+
+
+@pytest.mark.parametrize("operation", ["rename", "link"])
+async def test_a_held_part_is_stored_before_its_file_is_published(world, autojump_clock, operation):
+    world.welcome(exclusive=False)
+    inode, fh = await world.open(flags=os.O_RDWR)
+    await world.files.write(fh, 4094, b"ab", os.O_APPEND, 1)
+    if operation == "rename":
+        world.nursery.start_soon(world.namespace.rename, Rename(ROOT, b"file", ROOT, b"published"))
+    else:
+        world.nursery.start_soon(world.namespace.link, inode.number, ROOT, b"published")
+    with trio.fail_after(1):
+        while world.client.volume.state.find_entry(ROOT, b"published") is None:  # noqa: ASYNC110 - it has no event
+            await trio.sleep(0.001)
+    assert world.stored(inode.number) == b"ab"
