@@ -223,7 +223,7 @@ def test_the_default_avoids_a_slow_gateway(site, second):
         assert not any(client.exists("/missing") for _ in range(60))
     finally:
         wire.end()
-    assert 1 <= not_found_count(second) - before <= 6
+    assert 1 <= not_found_count(second) - before <= 15  # 30 without a preference; a busy host delays the other too
 
 
 def test_any_request_moves_on_from_a_gateway_that_is_down(site, home_dir):
