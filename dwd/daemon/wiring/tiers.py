@@ -1,5 +1,6 @@
 """Wiring of the tier check, which gathers its facts from the other features."""
 
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import Final
 
@@ -17,6 +18,8 @@ from dwd.monitoring.sources import MonitoringSource
 from dwd.servers.admin.server import bind
 from dwd.statemachine.cluster.bricks import has_bucket
 from dwd.statemachine.schema import keys, region_rows
+from dwd.statemachine.schema.records import NodeRecord
+from dwd.statemachine.schema.state import State
 from dwd.system.runtime.background import run_periodic
 from dwd.wire import health, metrics_node
 from dwd.wire.admin.drills import DRILL_LS
@@ -26,6 +29,15 @@ from dwd.wire.health import Symptom
 from dwd.wire.metric import Reading
 
 _PERIOD_S: Final = 300.0
+
+
+def storage_of(state: State) -> tuple[list[NodeRecord], int | None]:
+    """Return the nodes that can store new data, and the number of their bricks, or None if there is a bucket."""
+    nodes = [node for node in state.nodes() if node.is_present and not node.witness]
+    if has_bucket(state):
+        return nodes, None
+    bricks_by_node = Counter(brick.node for brick in state.bricks() if brick.admin_state.takes_new)
+    return [node for node in nodes if node.id in bricks_by_node], bricks_by_node.total()
 
 
 @attrs.define(eq=False)
@@ -45,13 +57,11 @@ class _TierCheck:
     async def _deployment(self) -> Deployment:
         context, state = self._context, self._context.metadata.state
         jobs = (await context.scheduler.show()).jobs  # this also brings the state up to date
-        bricks = [brick for brick in state.bricks() if brick.admin_state.takes_new]
-        nodes = [node for node in state.nodes() if node.is_present and not node.witness]
-        nodes = [node for node in nodes if has_bucket(state) or any(brick.node == node.id for brick in bricks)]
+        nodes, bricks = storage_of(state)
         return Deployment(
             now=context.admin.users.now(),
             protection=state.inode(ROOT).protection or context.segments.protection,
-            bricks=None if has_bucket(state) else len(bricks),
+            bricks=bricks,
             nodes=max(1, len(nodes)) + len(context.standbys),
             racks=len({(node.zone, node.rack) for node in nodes}),
             has_second_region=any(
