@@ -69,6 +69,7 @@ class PartitionCommands:
         if is_new and not request.dry_run:
             await self._mounts.share()
             await self._metadata.perform(EnablePartitions(directory.number))
+        if not request.dry_run:  # an earlier attempt may have been interrupted here
             await self._metadata.barrier()
             await self._mounts.flush()  # a mount with a write lease would still create ordinary directories
             await self._mounts.recalling.recall_writers(but=())

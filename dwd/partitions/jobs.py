@@ -95,6 +95,6 @@ async def follow(
         show(Progress(report.rows, 0, "rows", report.stage))
         try:
             report = await call_leader(JobRequest(id=report.id))
-        except Fault as failure:
+        except (Fault, NotLeader) as failure:
             raise Stalled(_LOST) from failure
     return report.result

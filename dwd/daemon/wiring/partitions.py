@@ -1,7 +1,7 @@
 """Wiring of partitions in the root group: the control of other groups, their processes, and the commands."""
 
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import partial
 from typing import Generic, TypeVar
 
@@ -13,7 +13,7 @@ from dwd.daemon.feature import Feature, FeatureContext
 from dwd.daemon.group_host import NodeGroupHost
 from dwd.daemon.wiring import operations
 from dwd.model.cluster_version import PARTITIONS
-from dwd.model.errors import DwError, NotLeader, Refusal
+from dwd.model.errors import DwError, NotLeader, Refusal, Unreachable
 from dwd.model.escaping import shown_text
 from dwd.monitoring.sources import MonitoringSource
 from dwd.partitions.commands import PartitionCommands
@@ -59,6 +59,8 @@ _Report = TypeVar("_Report", bound=Report)
 _SHARED = frozenset({PutBrick, PutNode, UseToken, RaiseVersion, SetVolumeReadLevel})  # what SyncGroup passes on
 _SPANNING = frozenset({DeleteSnapshot, EndBarrier, PutQuota, DropQuota, PublishMove})  # what FeatureSync passes on
 _ELECTION_S_MAX = 5.0
+_RETRIES_MAX = 4
+_RETRY_S = 2.0  # normally enough for an election
 
 
 def connect(context: FeatureContext, controller: Controller) -> tuple[Feature, Feature]:
@@ -147,7 +149,18 @@ class _LeaderCommand(Generic[_Request, _Report]):
         return await self.request(request)
 
     def for_callers(self) -> BoundAdminCommand:
-        return bind(self.command, lambda request, _: self.request(request))
+        """Return the command, which must be idempotent, because it is repeated if the leader fails or changes."""
+
+        async def perform(request: _Request, _: ShowProgress) -> _Report:
+            for _attempt in range(_RETRIES_MAX):
+                with suppress(NotLeader, Unreachable):
+                    return await self.request(request)
+                await trio.sleep(_RETRY_S)
+                if not self.context.consensus.leader:  # the last attempt waits for one
+                    break
+            return await self.request(request)
+
+        return bind(self.command, perform)
 
     def for_peers(self) -> BoundAdminCommand:
         async def perform(request: _Request, _: ShowProgress) -> _Report:
