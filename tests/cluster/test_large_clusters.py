@@ -40,13 +40,14 @@ def write(directory, files):
     return digests(directory)
 
 
-def test_100_nodes_spread_their_data_survive_the_loss_of_a_rack_and_balance_predictively(clusters):
+@pytest.mark.parametrize(("size", "strategy"), [(40, "aggressive"), (100, "predictive")])
+def test_many_nodes_spread_their_data_and_survive_the_loss_of_a_rack(clusters, size, strategy):
     cluster = clusters()
-    grow_to(cluster, 100, "--tier", "hyperscale")
+    grow_to(cluster, size, "--tier", "hyperscale")
     first = cluster.machines[0]
     mode = first.request("balance mode")
-    assert (mode["mode"], mode["strategy"], mode["nodes"]) == ("intelligent", "predictive", 100)
-    assert len(with_role(cluster, "learner")) == 95
+    assert (mode["mode"], mode["strategy"], mode["nodes"]) == ("intelligent", strategy, size)
+    assert len(with_role(cluster, "learner")) == size - 5
 
     (first.mount("-o", "timeout=120") / "t").mkdir()
     first.request("partition enable", "/t", "--yes")
@@ -57,7 +58,7 @@ def test_100_nodes_spread_their_data_survive_the_loss_of_a_rack_and_balance_pred
     holders = [[cluster.machines[max(1, brick // 1000) - 1] for brick in row["bricks"]] for row in segments]
     assert {(row["protection"], row["margin"]) for row in segments} == {("16+4", 4)}
     assert {count for nodes in holders for count in Counter(map(rack_of, nodes)).values()} == {20 // RACKS}
-    assert sum(bool(shards_of(machine)) for machine in cluster.machines) >= 95
+    assert sum(bool(shards_of(machine)) for machine in cluster.machines) >= 0.95 * size
 
     rack = rack_of(cluster.leader())
     survivor = next(machine for machine in with_role(cluster, "learner") if rack_of(machine) != rack)
@@ -68,7 +69,7 @@ def test_100_nodes_spread_their_data_survive_the_loss_of_a_rack_and_balance_pred
     for name, expected in content.items():
         assert digests(top / name) == expected
         assert write(top / name / "later", 2)
-    wait_until(lambda: online_bricks(survivor) == 180, "the lost bricks are known", 60)
+    wait_until(lambda: online_bricks(survivor) == 2 * (size - size // RACKS), "the lost bricks are known", 60)
 
     def voters():
         return [node for node in with_role(cluster, "leader", "voter", via=survivor) if rack_of(node) != rack]
