@@ -4,6 +4,7 @@
 every read and write, and selects the fault. If it does not exist, there is none.
 
 * "slow": each read takes 200 ms.
+* "very slow": each read takes 1 s, which outweighs the delays of a busy machine.
 * "eio": reads of shards fail.
 * "hang": each read of a shard creates FAULT.met and blocks for 30 s, or until FAULT is removed.
 * "slow writes": each write takes 200 ms.
@@ -156,8 +157,8 @@ class BadDisk(pyfuse3.Operations):
     @translate_errors
     async def read(self, fh: FileHandleT, off: int, size: int) -> bytes:
         fault = self._fault.read_text() if self._fault.exists() else ""
-        if fault == "slow":
-            await trio.sleep(_SLOW_S)
+        if fault in {"slow", "very slow"}:
+            await trio.sleep(_SLOW_S if fault == "slow" else 1.0)
         if "/shards/" in os.readlink(f"/proc/self/fd/{fh}"):
             if fault == "eio":
                 raise OSError(errno.EIO, "a bad disk")

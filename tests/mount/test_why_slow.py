@@ -134,7 +134,7 @@ def test_a_slow_brick_is_named_by_its_id(
     for number in range(4):
         durably(volume.path / f"file{number}", os.urandom(300_000))
     volume.remount()
-    fault.write_text("slow")
+    fault.write_text("very slow")
     for number in range(4):
         (volume.path / f"file{number}").read_bytes()
     fault.unlink()
