@@ -11,7 +11,7 @@ import trio
 from dwd.model.errors import DwError
 from dwd.model.ids import NodeId
 from dwd.monitoring.alerting.core.conditions import Observation
-from dwd.monitoring.alerting.core.state import State
+from dwd.monitoring.alerting.core.state import State, changes, digest
 from dwd.monitoring.alerting.observer import Observer
 from dwd.monitoring.alerting.replica import Replica
 from dwd.storage.metadata.metadata import Metadata
@@ -27,7 +27,7 @@ _ReportT = TypeVar("_ReportT", bound=Report)
 
 
 class ObserveRequest(Request, frozen=True, kw_only=True):
-    """The metrics that rules need, and the digest of the caller's state."""
+    """The metrics that rules need, and the digest of the state that the caller expects the node to have."""
 
     metrics: tuple[str, ...]
     digest: str
@@ -43,7 +43,7 @@ class ObserveReport(Report, frozen=True, kw_only=True):
 
 
 class MergeRequest(Request, frozen=True, kw_only=True):
-    """The caller's state."""
+    """The caller's state, or the part of it that the node lacks."""
 
     state: State
 
@@ -58,6 +58,17 @@ MERGE: Final = AdminCommand(
 )  # fmt: skip
 
 
+@attrs.frozen
+class _Copy:
+    """The state that a node is believed to have. Each poll verifies it."""
+
+    state: State
+    digest: str
+
+
+_UNKNOWN: Final = _Copy(State(), "")
+
+
 @attrs.frozen(kw_only=True)
 class Peers:
     """Both ends of the exchange. A witness is observed, but keeps no state."""
@@ -69,6 +80,7 @@ class Peers:
     defers: Callable[[], bool] = bool  # to the voters, so that not every node polls all others without a leader
     call_node: Callable[[NodeId, str, bytes], Awaitable[bytes]]
     warmed_up: trio.Event = attrs.Factory(trio.Event)  # set once this node has had time to reach the others
+    _copies: dict[NodeId, _Copy] = attrs.field(factory=dict, init=False)
 
     def abstains(self) -> bool:
         """Return whether this node leaves the evaluation to others even if there is no leader."""
@@ -86,33 +98,34 @@ class Peers:
         )
 
     async def poll(self, metrics: Collection[str]) -> list[ObserveReport]:
-        """Return the reports of the nodes that reply."""
-        request = ObserveRequest(metrics=tuple(metrics), digest=self.replica.digest)
-        reports = await self._call_each(self.others(), OBSERVE, request)
+        """Return the reports of the nodes that reply. The caller must merge their states."""
+        nodes, reports = self.others(), list[ObserveReport]()
+        for removed in self._copies.keys() - nodes:
+            del self._copies[removed]
+
+        async def observe(node: NodeId) -> None:
+            copy = self._copies.get(node) or self._own_copy()
+            report = await self.call(node, OBSERVE, ObserveRequest(metrics=tuple(metrics), digest=copy.digest))
+            self._copies[node] = copy if report.state is None else _Copy(report.state, digest(report.state))
+            reports.append(report)
+
+        await _call_each(nodes, observe)
         return sorted(reports, key=lambda report: report.observation.node)
 
-    async def publish(self) -> None:
-        """Send the state to the other nodes. One that misses it gets it after the next poll."""
-        await self._call_each(self.others(witnesses=False), MERGE, MergeRequest(state=self.replica.state))
+    async def publish(self, skipped: Collection[int] = ()) -> None:
+        """Send the other nodes what they lack. One that misses it gets it after the next poll."""
 
-    async def _call_each(
-        self, nodes: Collection[NodeId], command: AdminCommand[Request, _ReportT], request: Request
-    ) -> list[_ReportT]:
-        reports: list[_ReportT] = []
+        async def send(node: NodeId) -> None:
+            own, copy = self._own_copy(), self._copies.get(node, _UNKNOWN)
+            await self.call(node, MERGE, MergeRequest(state=changes(copy.state, own.state)))
+            self._copies[node] = own
 
-        async def call(node: NodeId) -> None:
-            try:
-                with trio.move_on_after(_REPLY_TIMEOUT_S):
-                    reports.append(await self.call(node, command, request))
-            except DwError as failure:  # an unreachable node is a health finding already
-                _log.debug("%s failed on node %d: %s", command.name, node, failure)
+        nodes = (node for node in self.others(witnesses=False) if node not in skipped)
+        outdated = [node for node in nodes if self._copies.get(node, _UNKNOWN).digest != self.replica.digest]
+        await _call_each(outdated, send)
 
-        async with trio.open_nursery() as nursery:
-            for position, node in enumerate(nodes):
-                if position and not position % _AT_ONCE:
-                    await trio.sleep(_TURN_S)
-                nursery.start_soon(call, node)
-        return reports
+    def _own_copy(self) -> _Copy:
+        return _Copy(self.replica.state, self.replica.digest)
 
     async def serve_observe(self, request: ObserveRequest) -> ObserveReport:
         """Serve a peer's poll()."""
@@ -127,3 +140,18 @@ class Peers:
         """Serve a peer's publish()."""
         self.replica.merge(request.state)
         return Report()
+
+
+async def _call_each(nodes: Collection[NodeId], call: Callable[[NodeId], Awaitable[None]]) -> None:
+    async def attempt(node: NodeId) -> None:
+        try:
+            with trio.move_on_after(_REPLY_TIMEOUT_S):
+                await call(node)
+        except DwError as failure:  # an unreachable node is a health finding already
+            _log.debug("the exchange of alerts with node %d failed: %s", node, failure)
+
+    async with trio.open_nursery() as nursery:
+        for position, node in enumerate(nodes):
+            if position and not position % _AT_ONCE:
+                await trio.sleep(_TURN_S)
+            nursery.start_soon(attempt, node)

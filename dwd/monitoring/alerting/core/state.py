@@ -125,6 +125,14 @@ def merge(ours: State, theirs: State, now: float) -> State:
     )
 
 
+def changes(before: State, after: State) -> State:
+    """Return the part of `after` that a copy equal to `before` needs to merge."""
+    return State(
+        alerts={key: alert for key, alert in after.alerts.items() if before.alerts.get(key) != alert},
+        silences={id_: silence for id_, silence in after.silences.items() if before.silences.get(id_) != silence},
+    )
+
+
 def combined(alert: Alert, other: Alert) -> Alert:
     """Combine two records of the same problem."""
     if alert == other:
