@@ -39,13 +39,16 @@ _PERIOD_S: Final = 1.0
 _PERIOD_S_MIN: Final = 0.05  # minimum time between probe rounds, however many errors occur
 _PROBE_TIMEOUT_S: Final = 5.0  # probe timeout; a slower brick is treated as offline
 _BUCKET_PROBE_TIMEOUT_S: Final = 15.0  # longer than the timeout of its client, whose error names the cause
-_PROBES_MAX: Final = 8  # probe threads; a hung probe holds its thread until the disk responds
+_PERIODIC_PROBES_MAX: Final = 4  # at once, of many remote bricks
 _MEASURE_S_MAX: Final = 0.5  # after this timeout a brick keeps its previous measurement
 _MANY_BRICKS: Final = 16  # with more on other nodes, those are probed and measured less often
 _MANY_FACTOR: Final = 3
+_OFFLINE_PROBE_S_MAX: Final = 8.0  # the interval for one of many offline bricks doubles up to this
 _AMPLE_BYTES: Final = 16 * GIB  # no disk that takes a small share of the writes fills this much in _REMEASURE_S
 _REMEASURE_S: Final = 25.0
-_UNBOUNDED: Final = trio.CapacityLimiter(float("inf"))  # measuring threads, at most one per brick
+# A brick has at most one thread that probes it and one that measures it. With a shared limit, bricks that hang would
+# make the others time out.
+_UNBOUNDED: Final = trio.CapacityLimiter(float("inf"))
 
 
 @attrs.define(eq=False)
@@ -121,8 +124,7 @@ class Bricks:
         self._online: dict[BrickId, Brick] = {}
         self._withheld_bytes: dict[int, int] = {}
         self._view: Mapping[BrickId, Brick] = MappingProxyType(self._online)
-        self._threads = trio.CapacityLimiter(_PROBES_MAX)
-        self._turns = trio.Semaphore(_PROBES_MAX // 2)  # so that no probe of many times out waiting for a thread
+        self._turns = trio.Semaphore(_PERIODIC_PROBES_MAX)
         self._probe_wakeup = Wakeup()
         self._appearances = 0
         self._probe_intervals = ProbeIntervals()
@@ -298,13 +300,20 @@ class Bricks:
             for entry in self._watched.values():
                 if entry.brick is None or entry.is_measured or (entry.space and entry.space.device in devices):
                     continue
-                is_ample = entry.space is not None and entry.space.free >= _AMPLE_BYTES and self._is_one_of_many(entry)
-                if not is_ample or trio.current_time() - entry.measured_at >= _REMEASURE_S:
+                if trio.current_time() - entry.measured_at >= self._measure_interval_s(entry):
                     entry.measured_at = trio.current_time()
                     nursery.start_soon(self._measure, entry, entry.brick)
                 if entry.space is not None:
                     devices.add(entry.space.device)
         return not is_late and trio.current_time() - began < _MEASURE_S_MAX
+
+    def _measure_interval_s(self, entry: _BrickEntry) -> float:
+        """Return how long a measurement stays valid: for one of many remote bricks, in proportion to its free space."""
+        if not self._is_one_of_many(entry):
+            return 0.0
+        if entry.space is None:  # its next probe measures it too
+            return _REMEASURE_S
+        return _REMEASURE_S * min(1.0, (entry.space.free - reserve_bytes(entry.space.total)) / _AMPLE_BYTES)
 
     async def _measure(self, entry: _BrickEntry, brick: Brick) -> None:
         def perform() -> BrickSpace | None:
@@ -416,6 +425,8 @@ class Bricks:
         elapsed_s, is_online = trio.current_time() - entry.probed_at, entry.state.condition is Condition.ONLINE
         if is_bucket(entry.record.id):
             return elapsed_s >= (BUCKET_PROBE_S if is_online and not after_error else _SLACK_S)
+        if entry.brick is None and self._is_one_of_many(entry):  # a read or write that needs it probes it at once
+            return elapsed_s >= min(entry.probed_at - entry.state.since, _OFFLINE_PROBE_S_MAX)
         if is_online and self._is_one_of_many(entry):
             return entry.failed_at >= entry.probed_at or self._probe_intervals.is_due(
                 elapsed_s / _MANY_FACTOR, is_local=False
@@ -443,7 +454,7 @@ class Bricks:
         return entry is not None and entry.brick is not None
 
     async def _probe_in_turn(self, entry: _BrickEntry) -> None:
-        """Probe a brick when a thread is free. `inspect`, for which a read may be waiting, does not queue."""
+        """Probe a brick when it is its turn. `inspect`, for which a read may be waiting, does not queue."""
         entry.is_queued = True
         try:
             async with self._turns:
@@ -485,13 +496,13 @@ class Bricks:
 
     async def _in_thread(self, entry: _BrickEntry, function: Callable[[], _T]) -> _T:
         def perform() -> _T:
-            entry.hangs = True  # set only here: a call cancelled while queued for a thread never runs
+            entry.hangs = True  # set only here: a call that is cancelled before its thread starts never runs
             try:
                 return function()
             finally:
                 entry.hangs = False
 
-        return await trio.to_thread.run_sync(perform, limiter=self._threads, abandon_on_cancel=True)
+        return await trio.to_thread.run_sync(perform, limiter=_UNBOUNDED, abandon_on_cancel=True)
 
     def _probe(self, entry: _BrickEntry, brick: Brick) -> None:
         try:

@@ -1,6 +1,6 @@
 """On-demand probing of offline bricks, before a decision is based on their absence.
 
-Offline bricks are probed every second anyway, but in a rolling restart the next node stops as soon as the previous one
+Offline bricks are probed periodically anyway, but in a rolling restart the next node stops as soon as the previous one
 is back.
 """
 
@@ -16,7 +16,7 @@ from dwd.system.runtime.pausable_timeout import allowing
 
 # A dead machine does not even refuse connections. A write can use other bricks; a read cannot, and waits.
 _WRITE_WAITS_S: Final = 1.0
-_PROBES_AT_ONCE: Final = 16  # more could time out while they wait for a thread
+_PROBES_AT_ONCE: Final = 16
 _FIRST_PROBES_S_MAX: Final = 20.0  # less than the timeout of a mount
 _UnavailableBrick: TypeAlias = tuple[BrickId, int, bool]  # brick, its last appearance, and whether it is offline
 

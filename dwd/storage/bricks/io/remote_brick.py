@@ -62,7 +62,7 @@ from dwd.wire.failures import revived
 from dwd.wire.peer_messages import TRACED_SINCE, PeerDone, PeerFailed, Purpose, encode_peer, in_envelope
 
 _CONNECTIONS_MAX: Final = 8  # connections per node; further calls wait for a free one
-_IDLE_S_MAX: Final = 30.0  # a connection that has been idle for longer is closed
+_IDLE_S_MAX: Final = 120.0  # then a connection is closed; longer than any probe interval, to save handshakes
 _BORROW_TIMEOUT_S: Final = 5.0  # how long to wait for a free connection
 _BACKOFF_S: Final = 1.0  # how long other callers fail fast after a failed connection attempt
 _REFUSED_BACKOFF_S: Final = 30.0  # the same, after the node refused this one

@@ -1,0 +1,84 @@
+"""Probes and measurements of the many remote bricks of a large cluster."""
+
+import threading
+from collections import Counter
+from functools import partial
+from types import SimpleNamespace
+
+import pytest
+import trio
+
+from dwd.model.errors import BrickFault
+from dwd.model.units import GIB
+from dwd.ports import BrickSpace
+from dwd.storage.bricks.bricks import Bricks
+from dwd.storage.bricks.reprobe import seek
+from tests.unit.fixtures.brick_set import record, vanished
+
+NUMBERS = range(2, 22)
+
+
+def remote_bricks(reopen):
+    bricks = Bricks()
+    for number in NUMBERS:
+        bricks.expect(record(number, b"", node=number), partial(reopen, number), "not contacted")
+    return bricks
+
+
+def brick(space=lambda: None):
+    return SimpleNamespace(uuid=b"u", probe=lambda: None, space=space)
+
+
+@pytest.fixture
+def simulated_time(monkeypatch, autojump_clock):
+    """Run blocking calls in the event loop, so that no time passes during them."""
+
+    async def run_sync(function, **_):
+        return function()
+
+    monkeypatch.setattr(trio.to_thread, "run_sync", run_sync)
+
+
+async def test_bricks_that_hang_do_not_make_a_healthy_one_time_out():
+    *hung, healthy = NUMBERS
+    released = threading.Event()
+
+    def reopen(number):
+        if number in hung:
+            released.wait(60)
+        return brick()
+
+    bricks = remote_bricks(reopen)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(seek, bricks, hung)
+        await trio.sleep(0.1)
+        is_online = await bricks.inspect(healthy)
+        released.set()
+    assert is_online
+
+
+async def test_bricks_that_stay_offline_are_probed_less_often(simulated_time):
+    probes = Counter()
+    bricks = remote_bricks(lambda number: probes.update([number]) or vanished())
+    with trio.move_on_after(80):
+        await bricks.run()
+    assert all(10 <= probes[number] <= 15 for number in NUMBERS), probes
+
+
+async def test_a_brick_is_measured_more_often_the_fuller_it_is(simulated_time):
+    full, half, ample, failing = NUMBERS[:4]
+    calls = Counter()
+
+    def space(number):
+        calls[number] += 1
+        if number == failing:
+            raise BrickFault("timed out")
+        return BrickSpace(100 * GIB, {full: 0, half: 9 * GIB}.get(number, 90 * GIB), number)
+
+    bricks = remote_bricks(lambda number: brick(partial(space, number)))
+    await seek(bricks, NUMBERS)
+    calls.clear()
+    for _ in range(50):
+        await bricks.measure()
+        await trio.sleep(1)
+    assert [calls[number] for number in (full, half, ample, failing)] == [50, 4, 2, 2]
