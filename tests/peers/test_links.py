@@ -14,6 +14,7 @@ from dwd.raft.types import Append, Entry, EntryKind, Heartbeat, Message
 from dwd.servers.peer import calls
 from dwd.statemachine.schema.commands import Unlink
 from dwd.system.host.wall_clock import SystemClock
+from dwd.system.net import peer_connections
 from dwd.system.runtime.tracing import Tracing
 from dwd.wire import peer_messages
 from dwd.wire.messages import TracingPolicy
@@ -298,3 +299,17 @@ async def test_a_traced_call_creates_a_span_only_on_a_peer_that_supports_tracing
         assert [(span.name, span.trace, span.parent) for span in spans] == [
             (name, b"t" * 16, b"s" * 8) for name in expected_spans
         ]
+
+
+@pytest.mark.parametrize(("peers", "least", "most"), [(2, 50, 110), (40, 10, 30)])
+async def test_many_unreachable_peers_are_dialed_less_often(cluster, monkeypatch, autojump_clock, peers, least, most):
+    dialed = []
+
+    async def refuse(peer, *_):
+        dialed.append(peer.node)
+        raise Unreachable("refused")
+
+    monkeypatch.setattr(peer_connections, "dial", refuse)
+    async with linking(cluster.node(ONE), dict.fromkeys(range(2, 2 + peers), "127.0.0.1:1")):
+        await trio.sleep(100)
+    assert least <= dialed.count(TWO) / 2 <= most  # a link has two connections

@@ -46,6 +46,8 @@ from dwd.wire.region_messages import SegmentBytes
 
 _BACK_OFF_S_MIN: Final = 0.05
 _BACK_OFF_S_MAX: Final = 2.0  # a peer that comes back triggers an immediate reconnect by contacting this node
+_BACK_OFF_S_PER_PEER: Final = 0.25  # the limit grows with the unreachable peers, so that dialing them stays cheap
+_MANY_BACK_OFF_S_MAX: Final = 10.0
 _REFUSED_S: Final = 30.0  # retry delay after a refusal, for example from a peer that knows this node was removed
 # beyond this, Raft messages are dropped and calls fail with Overloaded; twice what can be in flight to one follower
 _OUTBOX_BYTES_MAX: Final = 32 * MIB
@@ -75,6 +77,7 @@ class OutboundConnection:
         self.peer = peer
         self._credentials = credentials
         self.version: Callable[[], int] = lambda: BASELINE  # the cluster version that the peer must support
+        self.unreachable_peers: Callable[[], int] = lambda: 0
         self._woken = Wakeup()
         self._scope = trio.CancelScope()
         self._stream: TlsStream | None = None
@@ -130,6 +133,8 @@ class OutboundConnection:
             stream = await dial(self.peer, self._credentials, self.purpose, self.version())
         except DwError as failure:  # kept in `problem`, which health reports
             self.problem, self.refusal = str(failure), failure if isinstance(failure, Refusal) else None
+            shared_s = min(self.unreachable_peers() * _BACK_OFF_S_PER_PEER, _MANY_BACK_OFF_S_MAX)
+            backoff.limit_s = max(_BACK_OFF_S_MAX, shared_s)
             delay_s = backoff.next_s() if self.refusal is None else self.refused_s
             self._lost()
         else:

@@ -93,8 +93,12 @@ class PeerLinks:
             raft = RaftConnection(peer, self._credentials, partial(self._on_unreachable, node))
             self._links[node] = link = _Link(raft, RpcConnection(peer, self._credentials))
             link.raft.version = link.calls.version = self._version
+            link.raft.unreachable_peers = link.calls.unreachable_peers = self._count_unreachable
             self._start(link)
         return self._links.get(node)
+
+    def _count_unreachable(self) -> int:
+        return sum(link.raft.problem is not None for link in self._links.values())
 
     def _use(self, node: NodeId) -> _Link | None:
         if self._kept is None:
