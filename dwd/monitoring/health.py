@@ -5,8 +5,7 @@ code's count rises above its count at the time of muting. At most FINDINGS_MAX f
 """
 
 from collections.abc import Callable, Iterable, Mapping
-from itertools import islice
-from typing import Final, Literal, Protocol
+from typing import Final, Literal, Protocol, TypeAlias
 
 import attrs
 import trio
@@ -22,6 +21,8 @@ from dwd.system.runtime.shield import finishing
 from dwd.wire.admin.health import HealthDetailReport, HealthFinding, HealthReport, HealthRow, MuteReport, MuteRow
 from dwd.wire.admin.reports import FINDINGS_MAX
 from dwd.wire.health import CODES, HealthCode, Severity, Symptom
+
+_Task: TypeAlias = Literal["evaluation", "log"]
 
 _PERIOD_S: Final = 5.0
 _ORDER: Final = {Severity.ERROR: 0, Severity.WARNING: 1, Severity.INFO: 2}
@@ -56,9 +57,17 @@ class CodeState:
 class Health:
     """The health monitor of a node."""
 
-    def __init__(self, symptoms: Callable[[], Iterable[Symptom]], store: MuteStore, clock: WallClock) -> None:
-        """Load the stored mutes. `symptoms` returns the current problems."""
+    def __init__(
+        self,
+        symptoms: Callable[[], Iterable[Symptom]],
+        store: MuteStore,
+        clock: WallClock,
+        is_costly: Callable[[], bool] = bool,
+    ) -> None:
+        """Load the stored mutes. `symptoms` scans for problems; while that `is_costly`, periodic tasks share scans."""
         self._symptoms = symptoms
+        self._is_costly = is_costly
+        self._unread: dict[_Task, list[Symptom]] = {}  # the latest scan, for the tasks that have not seen it
         self._store = store
         self._clock = clock
         self._since: dict[str, int] = {}
@@ -71,18 +80,29 @@ class Health:
         """Evaluate health periodically, so that each code's `since` time is accurate."""
         await run_periodic("health", _PERIOD_S, self._evaluate, at_once=True, retry_on=StoreFailed)
 
+    def _scan(self) -> list[Symptom]:
+        symptoms = list(self._symptoms())
+        self._unread = {"evaluation": symptoms, "log": symptoms}
+        return symptoms
+
+    def _scan_for(self, task: _Task) -> list[Symptom]:
+        """Return a scan that was made since the task's last call."""
+        if task not in self._unread or not self._is_costly():
+            self._scan()
+        return self._unread.pop(task)
+
     async def _evaluate(self) -> None:
-        self.active_codes()
+        self._states(self._scan_for("evaluation"))
         if self._mutes != self._saved:  # a mute has ended and must not return after a restart
             await self._update_mutes(lambda mutes: mutes)
 
     def active_codes(self) -> list[CodeState]:
         """Return the active codes, most severe first, with causes before their effects."""
-        return self._states(self._symptoms())
+        return self._states(self._scan())
 
     def symptoms(self) -> list[tuple[Symptom, bool]]:
         """Return every current symptom, and whether its code is muted."""
-        symptoms = list(self._symptoms())
+        symptoms = self._scan()
         muted = {state.code.name for state in self._states(symptoms) if not state.counts}
         return [(symptom, symptom.code.name in muted) for symptom in symptoms]
 
@@ -114,7 +134,7 @@ class Health:
 
         A symptom is identified by its code and subject, not by its text. Only the first FINDINGS_MAX are considered.
         """
-        current = {(symptom.code.name, symptom.subject): symptom for symptom in islice(self._symptoms(), FINDINGS_MAX)}
+        current = {(symptom.code.name, symptom.subject): symptom for symptom in self._scan_for("log")[:FINDINGS_MAX]}
         appeared = [symptom for key, symptom in current.items() if key not in self._reported]
         cleared = [symptom for key, symptom in self._reported.items() if key not in current]
         self._reported = current
@@ -132,10 +152,10 @@ class Health:
 
     def both(self) -> tuple[HealthReport, HealthDetailReport]:
         """Return the summary and the individual findings from a single evaluation."""
-        symptoms = list(self._symptoms())
+        symptoms = self._scan()
         states = self._states(symptoms)
         by_name = {state.code.name: state for state in states}
-        symptoms.sort(key=lambda symptom: _SORT_KEYS[symptom.code.name])
+        symptoms = sorted(symptoms, key=lambda symptom: _SORT_KEYS[symptom.code.name])
         found = tuple(_finding(symptom, by_name) for symptom in symptoms[:FINDINGS_MAX])
         detail = HealthDetailReport(status=_status(states), findings=found, findings_total=len(symptoms))
         return _report(states), detail

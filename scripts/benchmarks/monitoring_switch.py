@@ -37,7 +37,7 @@ def run_daemon(switch: mmap.mmap) -> int:
     """Run dwd with switchable tracing, timing, health checks and history."""
     gate_property(switch, RequestTraces, "is_on")
     gate_method(switch, Durations, "add", lambda: None)
-    gate_method(switch, Health, "active_codes", list)
+    gate_method(switch, Health, "_scan_for", list)
     gate_method(switch, History, "take", lambda: None)
     from dwd.cli.main import main  # noqa: PLC0415 - must be imported after patching
 

@@ -17,6 +17,7 @@ from dwd.cluster.membership import Membership
 from dwd.cluster.node_operations import NodeOperations
 from dwd.cluster.offline_sessions import OfflineSessions
 from dwd.cluster.users import Users
+from dwd.cluster.voter_choice import VOTERS_MAX
 from dwd.codec.encryption import SecretKey
 from dwd.codec.segment_frames import FrameCodec
 from dwd.codec.volume_identity import VolumeIdentity
@@ -833,7 +834,7 @@ def _admin_services(
     history, upgrade = History(), Upgrade(metadata, locations, resources.peering.others, file_services.mounts)
     own = partial(every_symptom, status_service, history, scrubber, cluster.ca_rotator, cluster.regions.lag)
     symptoms = (own, upgrade.symptoms, partial(_mount_symptoms, file_services), sources.symptoms)
-    health = Health(lambda: chain.from_iterable(find() for find in symptoms), mute_file(data_dir.path), SystemClock())
+    health = _health(resources, symptoms)
     return AdminServices(
         status_service=status_service,
         fsck=Fsck(consensus, metadata, segments, maintenance.garbage, store, snapshot, maintenance.mirroring.verify),
@@ -875,6 +876,15 @@ def _admin_services(
         upgrade=upgrade,
         users=Users(metadata, SystemClock()),
         rejections=Rejections(),
+    )
+
+
+def _health(resources: NodeResources, sources: Sequence[Callable[[], Iterable[Symptom]]]) -> Health:
+    return Health(
+        lambda: chain.from_iterable(find() for find in sources),
+        mute_file(resources.data_dir.path),
+        SystemClock(),
+        is_costly=lambda: resources.peering.node_count > VOTERS_MAX,
     )
 
 

@@ -8,10 +8,14 @@ A read consults four layers, newest first: `pending` (changes since the last flu
 is written and then as a cache until the next flush), the read cache, and the file. A deleted key is None in the first
 two layers and masks the rest. A cached value of a pending key is masked too, and is discarded when that batch begins to
 flush. The file is not read for a name that the filter reports as absent.
+
+The file's pages of a few small tables are cached too, until the next flush begins. Only the rows of `flushed` can
+change in the file meanwhile, and those are masked.
 """
 
 from collections.abc import Iterator, Sequence
 from enum import Enum, auto
+from functools import lru_cache
 from itertools import islice
 from pathlib import Path
 from typing import Final, Self
@@ -27,6 +31,8 @@ from dwd.storage.metastore.sqlite_file import SqliteFile
 
 _CACHE_BYTES: Final = 24 * MIB  # about 80,000 inodes
 _PAGE_ROWS: Final = 256  # rows that range() merges at a time: most directories fit, and it takes well under 1 ms
+_POLLED_TABLES: Final = frozenset({b"K", b"M", b"N"})  # bricks, sessions and nodes, which periodic tasks read in full
+_POLLED_PAGES_MAX: Final = 32
 
 
 class _Flush(Enum):
@@ -48,6 +54,7 @@ class SqliteStore:
         self._pending_bytes = 0
         self._flushed = RowOverlay()
         self._cache = RowCache(_CACHE_BYTES)
+        self._polled_page = lru_cache(_POLLED_PAGES_MAX)(file.page)
         self._names = NameFilter(file.keys, ())
         self._flush = _Flush.NONE
         self._flush_index = self._applied = self._durable = file.applied_index
@@ -171,6 +178,7 @@ class SqliteStore:
             return False
         self._flushed, self._pending, self._pending_bytes = self._pending, RowOverlay(), 0
         self._cache.discard(self._flushed.rows.keys())
+        self._polled_page.cache_clear()
         if self._names.is_spent:
             self._names = NameFilter(self._file.keys, self._flushed.rows)
         self._flush_index = self._applied
@@ -221,6 +229,7 @@ class SqliteStore:
         invariant(self._flush is _Flush.REPLACED, "K2", f"a replacement must be written before it ends: {self._flush}")
         self._pending, self._pending_bytes, self._flushed = RowOverlay(), 0, RowOverlay()
         self._cache = RowCache(_CACHE_BYTES)
+        self._polled_page.cache_clear()
         self._names = NameFilter(self._file.keys, ())
         self._applied = self._durable = self._flush_index
         self._inside_batch = False
@@ -262,8 +271,9 @@ class SqliteStore:
         self, start: bytes, end: bytes, rows_max: int, *, reverse: bool
     ) -> tuple[list[tuple[bytes, bytes]], bytes | None]:
         """Merge the next rows of the three layers; return them and the key they are complete up to (None: all)."""
+        file_page = self._polled_page if start[:1] in _POLLED_TABLES else self._file.page
         sources = (
-            self._file.page(start, end, rows_max, reverse=reverse),
+            file_page(start, end, rows_max, reverse=reverse),
             self._flushed.page(start, end, rows_max, reverse=reverse),
             self._pending.page(start, end, rows_max, reverse=reverse),
         )

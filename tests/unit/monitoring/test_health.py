@@ -85,6 +85,22 @@ def test_a_finding_is_reported_once_when_raised_and_once_when_cleared(node: Fake
     assert node.health.poll_changes() == ([], missing(2))
 
 
+async def test_periodic_tasks_share_a_costly_scan_but_requests_do_not(node, autojump_clock):
+    scans = []
+
+    def scan():
+        scans.append(trio.current_time())
+        return missing(len(scans))
+
+    health = Health(scan, mute_file(node.directory), node, is_costly=lambda: True)
+    health.symptoms()
+    with trio.move_on_after(1):
+        await health.run()
+    assert health.poll_changes() == (missing(1), [])
+    assert health.poll_changes() == (missing(2), missing(1))
+    assert [finding.subject for finding in health.detail().findings] == ["brick 3"]
+
+
 def test_a_code_dates_from_its_first_symptom(node: FakeNode) -> None:
     """A code that clears and returns gets a new time."""
     node.symptoms = missing(1)

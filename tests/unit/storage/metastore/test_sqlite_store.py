@@ -47,6 +47,25 @@ def test_a_new_store_is_empty_and_at_index_zero(store: SqliteStore) -> None:
     assert store.quick_check() == []
 
 
+def test_a_polled_table_is_read_once_per_flush_and_stays_current(path, monkeypatch):
+    reads, page = [], sqlite_file.SqliteFile.page
+    monkeypatch.setattr(sqlite_file.SqliteFile, "page", lambda *args, **flags: reads.append(1) or page(*args, **flags))
+    with closing(SqliteStore.open(path, VOLUME)) as store:
+        for index in range(1, 6):
+            store.put(b"N%d" % index, b"node")
+            store.delete(b"N%d" % (index - 3))
+            store.mark_applied(LogIndex(index))
+            expected = [b"N%d" % number for number in range(max(1, index - 2), index + 1)]
+            for step in (store.begin_flush, store.write_flush, store.end_flush):
+                step()
+                assert [key for key, _ in store.range(b"N", b"O")] == expected
+        assert len(reads) == 5
+        SqliteStore.create(empty := path.with_name("empty"), VOLUME)
+        store.write_replacement(str(empty))
+        store.end_replacement()
+        assert not list(store.range(b"N", b"O"))
+
+
 # --- flushing
 
 
