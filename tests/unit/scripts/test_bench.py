@@ -22,6 +22,7 @@ NAMES = [
     "warmup",
     "takeover",
     "many_mounts",
+    "overheads",
     "nodes",
     "compare",
     "workloads",
