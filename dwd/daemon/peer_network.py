@@ -103,6 +103,7 @@ class PeerStack:
         self._renewing = trio.Lock()
         self._gateway: PeerGateway | None = None  # set once the node is listening
         self._links = PeerLinks(self._credentials, local.consensus.unreachable, lambda: local.state.version, group)
+        self._links.is_voter = lambda node: node in local.consensus.members.voters
         self._region_links = RegionLinks(self._credentials, partial(region_rows.find_region, local.state))
         forwarding = PeerForwarder(peer_calls, local.metadata.early)
         self._router = Router(local.consensus, forwarding, local.metadata.log, local.metadata.recalled)

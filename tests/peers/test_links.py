@@ -302,7 +302,7 @@ async def test_a_traced_call_creates_a_span_only_on_a_peer_that_supports_tracing
 
 
 @pytest.mark.parametrize(("peers", "least", "most"), [(2, 50, 110), (40, 10, 30)])
-async def test_many_unreachable_peers_are_dialed_less_often(cluster, monkeypatch, autojump_clock, peers, least, most):
+async def test_many_offline_learners_are_dialed_less_often(cluster, monkeypatch, autojump_clock, peers, least, most):
     dialed = []
 
     async def refuse(peer, *_):
@@ -310,6 +310,8 @@ async def test_many_unreachable_peers_are_dialed_less_often(cluster, monkeypatch
         raise Unreachable("refused")
 
     monkeypatch.setattr(peer_connections, "dial", refuse)
-    async with linking(cluster.node(ONE), dict.fromkeys(range(2, 2 + peers), "127.0.0.1:1")):
+    async with linking(cluster.node(ONE), dict.fromkeys(range(2, 2 + peers), "127.0.0.1:1")) as one:
+        one.links.is_voter = lambda node: node == 3
         await trio.sleep(100)
+    assert dialed.count(3) / 2 >= 50
     assert least <= dialed.count(TWO) / 2 <= most  # a link has two connections

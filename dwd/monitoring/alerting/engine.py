@@ -36,7 +36,6 @@ class Engine:
     dispatcher: Dispatcher
     knows_leader: Callable[[], bool]
     _evaluator: Evaluator | None = attrs.field(default=None, init=False)
-    _unresponsive: set[int] = attrs.field(factory=set, init=False)  # in the last poll; they may be overloaded
     _woken: Wakeup = attrs.field(factory=Wakeup, init=False)
     _unpublished: Wakeup = attrs.field(factory=Wakeup, init=False)
 
@@ -74,7 +73,6 @@ class Engine:
         for report in reports:
             if report.state is not None:
                 self.replica.merge(report.state)
-        self._unresponsive = set[int](self.peers.others()) - {report.observation.node for report in reports}
         if reports:
             self._changed()  # a node may have missed an earlier change
         if not _is_in_charge(own, reports):
@@ -92,7 +90,7 @@ class Engine:
 
     async def _publish(self) -> None:
         await self._unpublished.wait()
-        await self.peers.publish(self._unresponsive)
+        await self.peers.publish()
 
 
 def _is_in_charge(own: Observation, reports: Sequence[ObserveReport]) -> bool:

@@ -112,7 +112,7 @@ class Peers:
         await _call_each(nodes, observe)
         return sorted(reports, key=lambda report: report.observation.node)
 
-    async def publish(self, skipped: Collection[int] = ()) -> None:
+    async def publish(self) -> None:
         """Send the other nodes what they lack. One that misses it gets it after the next poll."""
 
         async def send(node: NodeId) -> None:
@@ -120,7 +120,7 @@ class Peers:
             await self.call(node, MERGE, MergeRequest(state=changes(copy.state, own.state)))
             self._copies[node] = own
 
-        nodes = (node for node in self.others(witnesses=False) if node not in skipped)
+        nodes = self.others(witnesses=False)
         outdated = [node for node in nodes if self._copies.get(node, _UNKNOWN).digest != self.replica.digest]
         await _call_each(outdated, send)
 

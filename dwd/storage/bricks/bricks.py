@@ -44,6 +44,7 @@ _MEASURE_S_MAX: Final = 0.5  # after this timeout a brick keeps its previous mea
 _MANY_BRICKS: Final = 16  # with more on other nodes, those are probed and measured less often
 _MANY_FACTOR: Final = 3
 _OFFLINE_PROBE_S_MAX: Final = 8.0  # the interval for one of many offline bricks doubles up to this
+_PROMPT_S: Final = 60.0  # except for this long after a write, whose protection may depend on them
 _AMPLE_BYTES: Final = 16 * GIB  # no disk that takes a small share of the writes fills this much in _REMEASURE_S
 _REMEASURE_S: Final = 25.0
 # A brick has at most one thread that probes it and one that measures it. With a shared limit, bricks that hang would
@@ -126,6 +127,7 @@ class Bricks:
         self._view: Mapping[BrickId, Brick] = MappingProxyType(self._online)
         self._turns = trio.Semaphore(_PERIODIC_PROBES_MAX)
         self._probe_wakeup = Wakeup()
+        self._prompt_until = float("-inf")
         self._appearances = 0
         self._probe_intervals = ProbeIntervals()
         self._locality: NodeLocality | None = None
@@ -300,20 +302,13 @@ class Bricks:
             for entry in self._watched.values():
                 if entry.brick is None or entry.is_measured or (entry.space and entry.space.device in devices):
                     continue
-                if trio.current_time() - entry.measured_at >= self._measure_interval_s(entry):
+                is_ample = entry.space is not None and entry.space.free >= _AMPLE_BYTES and self._is_one_of_many(entry)
+                if not is_ample or trio.current_time() - entry.measured_at >= _REMEASURE_S:
                     entry.measured_at = trio.current_time()
                     nursery.start_soon(self._measure, entry, entry.brick)
                 if entry.space is not None:
                     devices.add(entry.space.device)
         return not is_late and trio.current_time() - began < _MEASURE_S_MAX
-
-    def _measure_interval_s(self, entry: _BrickEntry) -> float:
-        """Return how long a measurement stays valid: for one of many remote bricks, in proportion to its free space."""
-        if not self._is_one_of_many(entry):
-            return 0.0
-        if entry.space is None:  # its next probe measures it too
-            return _REMEASURE_S
-        return _REMEASURE_S * min(1.0, (entry.space.free - reserve_bytes(entry.space.total)) / _AMPLE_BYTES)
 
     async def _measure(self, entry: _BrickEntry, brick: Brick) -> None:
         def perform() -> BrickSpace | None:
@@ -325,7 +320,8 @@ class Bricks:
 
         with trio.move_on_after(_MEASURE_S_MAX):
             space = await trio.to_thread.run_sync(perform, limiter=_UNBOUNDED, abandon_on_cancel=True)
-            if entry.brick is brick:
+            # A busy node keeps its value, as after a timeout. Without one, it would be asked at every measurement.
+            if entry.brick is brick and (space is not None or not self._is_one_of_many(entry)):
                 entry.space = space
             for other in self._entries.values():
                 if space is not None and other.space is not None and other.space.device == space.device:
@@ -425,7 +421,7 @@ class Bricks:
         elapsed_s, is_online = trio.current_time() - entry.probed_at, entry.state.condition is Condition.ONLINE
         if is_bucket(entry.record.id):
             return elapsed_s >= (BUCKET_PROBE_S if is_online and not after_error else _SLACK_S)
-        if entry.brick is None and self._is_one_of_many(entry):  # a read or write that needs it probes it at once
+        if entry.brick is None and self._is_one_of_many(entry) and trio.current_time() >= self._prompt_until:
             return elapsed_s >= min(entry.probed_at - entry.state.since, _OFFLINE_PROBE_S_MAX)
         if is_online and self._is_one_of_many(entry):
             return entry.failed_at >= entry.probed_at or self._probe_intervals.is_due(
@@ -436,6 +432,13 @@ class Bricks:
             or not is_online
             or self._probe_intervals.is_due(elapsed_s, is_local=entry.record.node == self._local_node)
         )
+
+    def probe_promptly(self) -> bool:
+        """Probe the offline bricks every second for a while. Return whether they were being probed less often."""
+        now = trio.current_time()
+        had_backed_off = self._remote_count > _MANY_BRICKS and now >= self._prompt_until
+        self._prompt_until = now + _PROMPT_S
+        return had_backed_off
 
     def _is_one_of_many(self, entry: _BrickEntry) -> bool:
         return self._remote_count > _MANY_BRICKS and entry.record.node != self._local_node

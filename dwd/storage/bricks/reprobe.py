@@ -64,6 +64,8 @@ class RemoteBrickProber:
 
     async def seek(self, failed: set[BrickId]) -> None:
         """Probe the offline remote bricks if one has gone offline or is newly in `failed` since the last call."""
+        if self._bricks.probe_promptly():  # one may have returned unnoticed
+            self._probed = set()
         if self._unavailable(failed) <= self._probed:
             return
         async with self._probe_lock:

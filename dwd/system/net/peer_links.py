@@ -65,6 +65,7 @@ class PeerLinks:
         self._on_unreachable = on_unreachable
         self._version = version
         self._group = group
+        self.is_voter: Callable[[NodeId], bool] = lambda _: False
         self._links: dict[NodeId, _Link] = {}
         self._addresses: dict[NodeId, str] = {}
         self._kept: Collection[NodeId] | None = None
@@ -93,12 +94,13 @@ class PeerLinks:
             raft = RaftConnection(peer, self._credentials, partial(self._on_unreachable, node))
             self._links[node] = link = _Link(raft, RpcConnection(peer, self._credentials))
             link.raft.version = link.calls.version = self._version
-            link.raft.unreachable_peers = link.calls.unreachable_peers = self._count_unreachable
+            link.raft.unreachable_peers = link.calls.unreachable_peers = partial(self._count_unreachable, node)
             self._start(link)
         return self._links.get(node)
 
-    def _count_unreachable(self) -> int:
-        return sum(link.raft.problem is not None for link in self._links.values())
+    def _count_unreachable(self, node: NodeId) -> int:
+        """Return the number of peers that slow the dialing of a node: none for a voter, which a quorum may need."""
+        return 0 if self.is_voter(node) else sum(link.raft.problem is not None for link in self._links.values())
 
     def _use(self, node: NodeId) -> _Link | None:
         if self._kept is None:

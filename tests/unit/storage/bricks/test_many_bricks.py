@@ -9,10 +9,11 @@ import pytest
 import trio
 
 from dwd.model.errors import BrickFault
+from dwd.model.topology import default_domain
 from dwd.model.units import GIB
 from dwd.ports import BrickSpace
 from dwd.storage.bricks.bricks import Bricks
-from dwd.storage.bricks.reprobe import seek
+from dwd.storage.bricks.reprobe import RemoteBrickProber, seek
 from tests.unit.fixtures.brick_set import record, vanished
 
 NUMBERS = range(2, 22)
@@ -65,20 +66,35 @@ async def test_bricks_that_stay_offline_are_probed_less_often(simulated_time):
     assert all(10 <= probes[number] <= 15 for number in NUMBERS), probes
 
 
-async def test_a_brick_is_measured_more_often_the_fuller_it_is(simulated_time):
-    full, half, ample, failing = NUMBERS[:4]
+async def test_writes_find_bricks_that_return_after_a_long_outage(simulated_time):
+    returned = set()
+    bricks = remote_bricks(lambda number: brick() if number in returned else vanished())
+    bricks.set_location(1, default_domain(1))
+    prober = RemoteBrickProber(bricks)
+    await prober.seek(set())
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(bricks.run)
+        await trio.sleep(100.5)
+        returned.add(2)
+        await prober.seek(set())
+        assert set(bricks.online()) == returned
+        returned.add(3)
+        await trio.sleep(1)
+        assert set(bricks.online()) == returned
+        nursery.cancel_scope.cancel()
+
+
+async def test_a_failed_measurement_keeps_the_value_and_is_not_repeated_at_once(simulated_time):
     calls = Counter()
 
     def space(number):
         calls[number] += 1
-        if number == failing:
+        if calls[number] > 1:
             raise BrickFault("timed out")
-        return BrickSpace(100 * GIB, {full: 0, half: 9 * GIB}.get(number, 90 * GIB), number)
+        return BrickSpace(100 * GIB, 90 * GIB, number)
 
     bricks = remote_bricks(lambda number: brick(partial(space, number)))
     await seek(bricks, NUMBERS)
-    calls.clear()
-    for _ in range(50):
+    for _ in range(5):
         await bricks.measure()
-        await trio.sleep(1)
-    assert [calls[number] for number in (full, half, ample, failing)] == [50, 4, 2, 2]
+    assert (set(calls.values()), set(bricks.spaces())) == ({2}, set(NUMBERS))
