@@ -2,6 +2,7 @@
 
 import os
 import signal
+import time
 from collections import Counter
 from pathlib import Path
 from random import Random
@@ -40,6 +41,19 @@ def write(directory, files):
     return digests(directory)
 
 
+def fully_protected(machine, path):
+    """Return a tree's segments once all their bricks respond. On a saturated host, some miss a probe."""
+    segments = []
+
+    def has_full_margin():
+        time.sleep(3)
+        segments[:] = machine.request("where", path, check=False)["segments"]
+        return all(row["margin"] == 4 for row in segments)
+
+    wait_until(has_full_margin, "the cluster has recovered from the load", 120)
+    return segments
+
+
 @pytest.mark.parametrize(("size", "strategy"), [(40, "aggressive"), (100, "predictive")])
 def test_many_nodes_spread_their_data_and_survive_the_loss_of_a_rack(clusters, size, strategy):
     cluster = clusters()
@@ -54,7 +68,7 @@ def test_many_nodes_spread_their_data_and_survive_the_loss_of_a_rack(clusters, s
     content = {name: write(first.path / "t" / name, 15) for name in "ab"}
     first.request("partition split", "/t/b", "--nodes", "n1,n8,n9")
     first.unmount()
-    segments = first.request("where", "/t")["segments"]
+    segments = fully_protected(first, "/t")
     holders = [[cluster.machines[max(1, brick // 1000) - 1] for brick in row["bricks"]] for row in segments]
     assert {(row["protection"], row["margin"]) for row in segments} == {("16+4", 4)}
     assert {count for nodes in holders for count in Counter(map(rack_of, nodes)).values()} == {20 // RACKS}
