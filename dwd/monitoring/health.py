@@ -68,6 +68,8 @@ class Health:
         self._symptoms = symptoms
         self._is_costly = is_costly
         self._unread: dict[_Task, list[Symptom]] = {}  # the latest scan, for the tasks that have not seen it
+        self._latest: list[Symptom] = []
+        self._scanned_ns = 0
         self._store = store
         self._clock = clock
         self._since: dict[str, int] = {}
@@ -82,6 +84,7 @@ class Health:
 
     def _scan(self) -> list[Symptom]:
         symptoms = list(self._symptoms())
+        self._latest, self._scanned_ns = symptoms, self._clock.now_ns()
         self._unread = {"evaluation": symptoms, "log": symptoms}
         return symptoms
 
@@ -105,6 +108,11 @@ class Health:
         symptoms = self._scan()
         muted = {state.code.name for state in self._states(symptoms) if not state.counts}
         return [(symptom, symptom.code.name in muted) for symptom in symptoms]
+
+    def recent_symptoms(self) -> list[Symptom]:
+        """Return the symptoms for a frequent poll. If scans are costly, they may be one period old."""
+        age_s = (self._clock.now_ns() - self._scanned_ns) / NS_PER_S
+        return self._latest if self._is_costly() and 0 <= age_s < _PERIOD_S else self._scan()
 
     def was_active(self, code: HealthCode) -> bool:
         """Return whether the latest evaluation found a code, muted or not."""

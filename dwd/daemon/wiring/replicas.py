@@ -100,6 +100,6 @@ def _report(consensus: Consensus, files: MountServices, admin: AdminServices) ->
 
 def _findings(admin: AdminServices, *, leads: bool) -> Iterator[Finding]:
     """Yield the replica's own problems and, on the leader, those of the group's data."""
-    for symptom, _ in admin.health.symptoms():
+    for symptom in admin.health.recent_symptoms():
         if symptom.code in (GROUP_CODES if leads else REPLICA_CODES):
             yield Finding(symptom.code.name, symptom.subject, symptom.text, symptom.count, symptom.unnamed)

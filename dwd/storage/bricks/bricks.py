@@ -43,6 +43,7 @@ _PERIODIC_PROBES_MAX: Final = 4  # at once, of many remote bricks
 _MEASURE_S_MAX: Final = 0.5  # after this timeout a brick keeps its previous measurement
 _MANY_BRICKS: Final = 16  # with more on other nodes, those are probed and measured less often
 _MANY_FACTOR: Final = 3
+_SUSPECTED_PROBE_S: Final = 4.0  # for one of many: often enough to clear it before it is ejected
 _OFFLINE_PROBE_S_MAX: Final = 8.0  # the interval for one of many offline bricks doubles up to this
 _PROMPT_S: Final = 60.0  # except for this long after a write, whose protection may depend on them
 _AMPLE_BYTES: Final = 16 * GIB  # no disk that takes a small share of the writes fills this much in _REMEASURE_S
@@ -423,9 +424,11 @@ class Bricks:
             return elapsed_s >= (BUCKET_PROBE_S if is_online and not after_error else _SLACK_S)
         if entry.brick is None and self._is_one_of_many(entry) and trio.current_time() >= self._prompt_until:
             return elapsed_s >= min(entry.probed_at - entry.state.since, _OFFLINE_PROBE_S_MAX)
-        if is_online and self._is_one_of_many(entry):
-            return entry.failed_at >= entry.probed_at or self._probe_intervals.is_due(
-                elapsed_s / _MANY_FACTOR, is_local=False
+        if entry.brick is not None and self._is_one_of_many(entry):
+            return (
+                entry.failed_at >= entry.probed_at
+                or (not is_online and elapsed_s >= _SUSPECTED_PROBE_S - _SLACK_S)
+                or self._probe_intervals.is_due(elapsed_s / _MANY_FACTOR, is_local=False)
             )
         return (
             after_error
@@ -582,7 +585,8 @@ class Bricks:
         self.in_service = InServiceBricks(self._wanted_level, self.records().values())
         writable_domains = (entry.record.domain for entry in self._entries.values() if _takes_new(entry))
         self.level = level_to_spread_over(self._wanted_level, writable_domains)
-        self._probe_intervals.record_activity()
+        if self._remote_count <= _MANY_BRICKS:  # or a few late replies would make every node probe all bricks faster
+            self._probe_intervals.record_activity()
         self.changed.set()
         self.changed = trio.Event()
 

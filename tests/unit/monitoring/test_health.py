@@ -99,6 +99,9 @@ async def test_periodic_tasks_share_a_costly_scan_but_requests_do_not(node, auto
     assert health.poll_changes() == (missing(1), [])
     assert health.poll_changes() == (missing(2), missing(1))
     assert [finding.subject for finding in health.detail().findings] == ["brick 3"]
+    assert health.recent_symptoms() == missing(3)
+    node.now += 5 * 10**9
+    assert health.recent_symptoms() == missing(4)
 
 
 def test_a_code_dates_from_its_first_symptom(node: FakeNode) -> None:

@@ -26,8 +26,8 @@ def remote_bricks(reopen):
     return bricks
 
 
-def brick(space=lambda: None):
-    return SimpleNamespace(uuid=b"u", probe=lambda: None, space=space)
+def brick(space=lambda: None, probe=lambda: None):
+    return SimpleNamespace(uuid=b"u", probe=probe, space=space)
 
 
 @pytest.fixture
@@ -64,6 +64,26 @@ async def test_bricks_that_stay_offline_are_probed_less_often(simulated_time):
     with trio.move_on_after(80):
         await bricks.run()
     assert all(10 <= probes[number] <= 15 for number in NUMBERS), probes
+
+
+async def test_suspected_and_flapping_bricks_cause_few_probes(simulated_time):
+    suspected, flapping, healthy = NUMBERS[:3]
+    probes = Counter()
+    bricks = remote_bricks(lambda number: brick(probe=partial(probes.update, [number])))
+    await seek(bricks, NUMBERS)
+    for _ in range(3):
+        bricks.report(suspected, None, BrickFault("I/O error"))
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(bricks.run)
+        for _ in range(100):
+            assert not probes or bricks.is_suspect(suspected)
+            bricks.renew(flapping)
+            await trio.sleep(1)
+        assert probes[suspected] <= 30
+        assert probes[healthy] <= 4
+        await trio.sleep(25)
+        assert not bricks.is_suspect(suspected)
+        nursery.cancel_scope.cancel()
 
 
 async def test_writes_find_bricks_that_return_after_a_long_outage(simulated_time):
