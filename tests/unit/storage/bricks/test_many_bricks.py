@@ -31,7 +31,7 @@ def brick(space=lambda: None, probe=lambda: None):
 
 
 @pytest.fixture
-def simulated_time(monkeypatch, autojump_clock):
+def no_threads(monkeypatch):
     """Run blocking calls in the event loop, so that no time passes during them."""
 
     async def run_sync(function, **_):
@@ -58,7 +58,7 @@ async def test_bricks_that_hang_do_not_make_a_healthy_one_time_out():
     assert is_online
 
 
-async def test_bricks_that_stay_offline_are_probed_less_often(simulated_time):
+async def test_bricks_that_stay_offline_are_probed_less_often(no_threads, autojump_clock):
     probes = Counter()
     bricks = remote_bricks(lambda number: probes.update([number]) or vanished())
     with trio.move_on_after(80):
@@ -66,7 +66,7 @@ async def test_bricks_that_stay_offline_are_probed_less_often(simulated_time):
     assert all(10 <= probes[number] <= 15 for number in NUMBERS), probes
 
 
-async def test_suspected_and_flapping_bricks_cause_few_probes(simulated_time):
+async def test_suspected_and_flapping_bricks_cause_few_probes(no_threads, autojump_clock):
     suspected, flapping, healthy = NUMBERS[:3]
     probes = Counter()
     bricks = remote_bricks(lambda number: brick(probe=partial(probes.update, [number])))
@@ -86,7 +86,7 @@ async def test_suspected_and_flapping_bricks_cause_few_probes(simulated_time):
         nursery.cancel_scope.cancel()
 
 
-async def test_writes_find_bricks_that_return_after_a_long_outage(simulated_time):
+async def test_writes_find_bricks_that_return_after_a_long_outage(no_threads, autojump_clock):
     returned = set()
     bricks = remote_bricks(lambda number: brick() if number in returned else vanished())
     bricks.set_location(1, default_domain(1))
@@ -104,7 +104,7 @@ async def test_writes_find_bricks_that_return_after_a_long_outage(simulated_time
         nursery.cancel_scope.cancel()
 
 
-async def test_a_failed_measurement_keeps_the_value_and_is_not_repeated_at_once(simulated_time):
+async def test_a_failed_measurement_keeps_the_value_and_is_not_repeated_at_once(no_threads, autojump_clock):
     calls = Counter()
 
     def space(number):
