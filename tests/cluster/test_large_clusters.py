@@ -41,6 +41,21 @@ def write(directory, files):
     return digests(directory)
 
 
+def split(machine, path, nodes):
+    """Move a partition to a new group. If an election interrupts that, repeat the command as its error advises."""
+
+    def has_moved():
+        rows = machine.request("partition ls", check=False).get("partitions", ())
+        groups = [row["group"] for row in rows if row["path"] == path and not row["moving_to"]]
+        if groups != [0]:
+            return bool(groups)
+        error = machine.request("partition split", path, "--nodes", nodes, check=False).get("error")
+        assert error is None or error["code"] == "stalled", error
+        return error is None
+
+    wait_until(has_moved, f"{path} is in a new group", 240)
+
+
 def fully_protected(machine, path):
     """Return a tree's segments once all their bricks respond. On a saturated host, some miss a probe."""
     segments = []
@@ -66,7 +81,7 @@ def test_many_nodes_spread_their_data_and_survive_the_loss_of_a_rack(clusters, s
     (first.mount("-o", "timeout=120") / "t").mkdir()
     first.request("partition enable", "/t", "--yes")
     content = {name: write(first.path / "t" / name, 15) for name in "ab"}
-    first.request("partition split", "/t/b", "--nodes", "n1,n8,n9")
+    split(first, "/t/b", "n1,n8,n9")
     first.unmount()
     segments = fully_protected(first, "/t")
     holders = [[cluster.machines[max(1, brick // 1000) - 1] for brick in row["bricks"]] for row in segments]
