@@ -310,8 +310,8 @@ async def test_many_offline_learners_are_dialed_less_often(cluster, monkeypatch,
         raise Unreachable("refused")
 
     monkeypatch.setattr(peer_connections, "dial", refuse)
-    async with linking(cluster.node(ONE), dict.fromkeys(range(2, 2 + peers), "127.0.0.1:1")) as one:
-        one.links.is_voter = lambda node: node == 3
+    async with linking(cluster.node(ONE), dict.fromkeys(range(2, 2 + peers), "127.0.0.1:1")) as linked:
+        linked.links.is_voter = lambda node: node == 3
         await trio.sleep(100)
     assert dialed.count(3) / 2 >= 50
     assert least <= dialed.count(TWO) / 2 <= most  # a link has two connections
