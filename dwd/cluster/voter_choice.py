@@ -5,7 +5,7 @@ as no node changes its state. The leader always remains a voter.
 """
 
 from collections import Counter
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Hashable, Mapping
 from collections.abc import Set as AbstractSet
 from typing import Final, NamedTuple
 
@@ -89,14 +89,22 @@ class VoterChoice:
         """Return the candidate and the voter whose exchange lowers the cost most, if any may be exchanged now."""
         if len(voters) != self.limit(voters):
             return None
+        distinct = {self._traits(id_): id_ for id_ in sorted(candidates, reverse=True)}  # the lowest ID wins a tie
         options = [
             (self.cost(voters - {old} | {new}), new, -old)
             for old in self._replaceable(voters)
-            for new in candidates
+            for new in distinct.values()
             if self._may_replace(voters, old, new)
         ]
         best = min(options, default=None)
         return None if best is None or best[0] >= self.cost(voters) else (best[1], NodeId(-best[2]))
+
+    def _traits(self, id_: NodeId) -> Hashable:
+        """Return all that the choice considers about a candidate. Most nodes of a rack are interchangeable."""
+        if (node := self.known.get(id_)) is None:
+            return id_
+        sets = (self.witnesses, self.displaced, self.working, self.lost, self.steady)
+        return node.region, node.zone, node.rack, node.witness, node.admin_state, *(id_ in nodes for nodes in sets)
 
     def keeps_tolerance(self, before: AbstractSet[NodeId], after: AbstractSet[NodeId]) -> bool:
         """Return whether the smaller set tolerates as many failures as before, or as many as its size allows."""
