@@ -10,7 +10,7 @@ from tests.cluster.machines import Cluster, Machine
 from tests.mount.volume import wait_until
 
 RACKS: Final = 10
-_NICE: Final = 19
+_NICE: Final = 10  # at 19, a storage node gets less CPU time beside busy voters than it needs when idle
 
 
 def rack_of(machine: Machine) -> str:
