@@ -238,9 +238,9 @@ class StatusService:
         ]
 
     def _offline_bricks(self) -> dict[BrickId, str]:
-        """Return the offline bricks, each with the name of its node if that is unreachable too."""
-        absent, members = self.register.absent(), self.consensus.members
-        peers = (*members.voters, *members.learners)  # a group has no connection to the other nodes
+        """Return the offline bricks, each with the name of its node if that is known to be unreachable too."""
+        absent = self.register.absent()
+        peers = self.consensus.members.members  # a group has no connection to the other nodes
         unreachable = {node for node in peers if not self.is_connected(node)}
         names = {node.id: node.name for node in self.metadata.state.nodes() if node.id in unreachable}
         return {record.id: names.get(record.node, "") for record in self.register.present() if record.id in absent}

@@ -559,7 +559,10 @@ class Bricks:
         if entry.state.condition is condition:
             entry.state = attrs.evolve(entry.state, evidence=evidence, is_seen=True)
             return
-        entry.state = BrickCondition(condition, evidence)
+        # Repair begins after a time offline, which a change in the cause must not restart.
+        stays_offline = condition.is_offline and entry.state.condition.is_offline
+        since = entry.state.since if stays_offline else trio.current_time()
+        entry.state = BrickCondition(condition, evidence, since=since)
         self._update_online(entry)
         self._notify_changed()
 

@@ -15,10 +15,15 @@ class Condition(StrEnum):
     FAULTED = "faulted"  # not responding
     FOREIGN = "foreign"  # a different brick is in its place
 
+    @property
+    def is_offline(self) -> bool:
+        """Whether a brick in this condition cannot be read."""
+        return self not in {Condition.ONLINE, Condition.SUSPECTED}
+
 
 @attrs.frozen
 class BrickCondition:
-    """A condition with its evidence and start time (on trio's clock)."""
+    """A condition with its evidence and start time (on trio's clock). While offline, that is the outage's start."""
 
     condition: Condition
     evidence: str

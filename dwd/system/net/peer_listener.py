@@ -3,8 +3,8 @@
 Each connection performs its own TLS handshake (see TlsStream.secure()), and until then costs only its socket. When file
 descriptors run out, the listener waits.
 
-The newest connection is served first. All nodes of a large cluster dial a new or restarted voter at once. In order of
-arrival, it would spend its time on handshakes whose clients are about to time out and dial again, and complete none.
+The newest connection is served first. All nodes of a large cluster dial a new or restarted voter at once. If it served
+them in order of arrival, each client could time out just before its handshake completed, and join the queue again.
 """
 
 import select

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from dwd.model.errors import BrickFault
+from dwd.model.errors import BrickFault, VolumeMismatch
 from dwd.model.topology import default_domain
 from dwd.model.units import GIB
 from dwd.ports import BrickSpace
@@ -118,3 +118,19 @@ async def test_a_failed_measurement_keeps_the_value_and_is_not_repeated_at_once(
     for _ in range(5):
         await bricks.measure()
     assert (set(calls.values()), set(bricks.spaces())) == ({2}, set(NUMBERS))
+
+
+async def test_a_change_in_the_cause_does_not_restart_an_outage(no_threads, autojump_clock):
+    errors = [BrickFault("timed out"), VolumeMismatch("another brick")] * 3
+
+    def reopen(_):
+        if errors:
+            raise errors.pop()
+        return brick()
+
+    bricks = remote_bricks(reopen)
+    while errors:
+        assert not await bricks.inspect(2)
+        await trio.sleep(100)
+    assert await bricks.inspect(2)
+    assert bricks.absence(2) == 600
