@@ -15,6 +15,7 @@ from collections import Counter
 from collections.abc import Callable, Collection
 from typing import Final
 
+import attrs
 import trio
 from xxhash import xxh3_128_digest
 
@@ -37,6 +38,19 @@ _TIE_POLL_S: Final = 0.1
 _INDEX_BYTES: Final = 8
 
 
+@attrs.frozen
+class _Tie:
+    """A mismatch without a majority."""
+
+    end: LogIndex
+    digests: dict[NodeId, bytes]
+
+    @property
+    def description(self) -> str:
+        details = ", ".join(f"node {node}: {digest.hex()}" for node, digest in sorted(self.digests.items()))
+        return f"replicas have diverged after log entry {self.end}, and no hash has a majority: {details}"
+
+
 class StateHashes:
     """The window hashes of one replica, and their comparison with other replicas."""
 
@@ -55,7 +69,7 @@ class StateHashes:
         self._marks: dict[LogIndex, bytes] = {}  # likewise
         self._compared: dict[NodeId, LogIndex] = {}  # index up to which each node has been compared
         self._divergent: dict[NodeId, LogIndex] = {}  # members that diverged from the majority, and at which index
-        self._undecided: list[str] = []
+        self._tie: _Tie | None = None
         self.mark: Callable[[str], None] = lambda _: None  # persists this replica's divergence for its next start
         self.diverged: Callable[[InvariantViolated], None] = lambda _: None
         status.on_alone = self.forget  # a single node computes no hashes
@@ -69,7 +83,7 @@ class StateHashes:
             for node, end in sorted(self._divergent.items())
             if node in members
         )
-        return [*stopped, *self._undecided]
+        return [*stopped] if self._tie is None else [*stopped, self._tie.description]
 
     def forget(self) -> None:
         """Discard the current window, because the next entry will not follow the last one."""
@@ -109,7 +123,7 @@ class StateHashes:
     def record_verdict(self, end: LogIndex, digest: bytes, odd: Collection[NodeId]) -> None:
         """Record that the majority computed `digest` and the `odd` nodes did not. Stop if this replica differs."""
         self._divergent |= dict.fromkeys(self._status.now.members.members.intersection(odd), end)
-        self._undecided = []
+        self._tie = None
         local_digest = self.of(end)
         if _differ(local_digest, digest):
             description = (
@@ -131,7 +145,7 @@ class StateHashes:
         mark = LogIndex(index - index % self._mark_entries)
         deadline = trio.current_time() + _TIE_WAIT_S
         while self.of(mark) and not await self._compare(mark):
-            if not self._undecided or trio.current_time() >= deadline:
+            if self._tie is None or trio.current_time() >= deadline:
                 break
             await trio.sleep(_TIE_POLL_S)
         return self._node_id not in self._divergent
@@ -164,6 +178,9 @@ class StateHashes:
         """Compare a hash across all replicas, and return whether all have replied and received any verdict."""
         replies = {self._node_id: self.of(end)} | {node: await self._request_hash(node, end) for node in self._peers}
         found = {node: digest for node, digest in replies.items() if digest}
+        if self._tie is not None and self._tie.end == end:  # a replica may have stopped since it answered
+            silent = {node for node, digest in replies.items() if digest is None}
+            found |= {node: digest for node, digest in self._tie.digests.items() if node in silent}
         notified = not found or await self._judge(end, _contested(found, self.of(end)), len(replies))
         return notified and None not in replies.values()
 
@@ -174,8 +191,8 @@ class StateHashes:
         if not divergent:
             return True
         if 2 * votes <= replicas:
-            details = ", ".join(f"node {node}: {node_digest.hex()}" for node, node_digest in sorted(found.items()))
-            self._undecided = [f"replicas have diverged after log entry {end}, and no hash has a majority: {details}"]
+            if len({found[node] for node in found.keys() - self._divergent.keys()}) > 1:  # no verdict explains it
+                self._tie = _Tie(end, found)
             return True
         try:
             return await self._send_verdict(found.keys() - {self._node_id}, end, digest, divergent)

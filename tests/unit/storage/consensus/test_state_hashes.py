@@ -250,3 +250,27 @@ async def test_stopping_a_replica_for_its_rows_needs_a_majority_of_all_nodes(
     assert "no hash has a majority" in ensemble.machines[1].running.hashes.problems[0]
     await ensemble.write(1)
     assert not any(machine.failure for machine in ensemble.machines.values())
+
+
+@pytest.mark.parametrize("receives_verdict", [False, True])
+async def test_a_tie_ends_when_another_node_stops_the_diverged_replica(
+    ensemble: Ensemble, monkeypatch: pytest.MonkeyPatch, receives_verdict: bool
+) -> None:
+    """The diverged replica answers once and stops, while the third lags. A lasting tie would delay every snapshot."""
+    monkeypatch.setattr("dwd.storage.consensus.state_hashes._PERIOD_S", 3600.0)
+    await _three_in_a_window(ensemble)
+    await ensemble.write(10)
+    leader, end = ensemble.machines[1], LogIndex(70)
+    hashes = leader.running.hashes
+    await hashes.compare_at(end)
+    replies = {2: iter([] if receives_verdict else [None, hashes.of(end)]), 3: iter([b"x" * 16])}
+
+    async def state_hash(node, _end):
+        if receives_verdict and node == 2 and not hashes.problems:
+            hashes.record_verdict(end, hashes.of(end), [NodeId(3)])
+        return next(replies[node], None)
+
+    monkeypatch.setattr(leader, "state_hash", state_hash)
+    assert await hashes.compare_at(end)
+    (problem,) = hashes.problems
+    assert "node 3 diverged from the majority" in problem
