@@ -23,7 +23,7 @@ from dwfs.client.client import Client
 from dwfs.engine.inodes import Inodes
 
 HELD_MAX: Final = 64  # 4 MiB
-UNANSWERED_MAX: Final = 8  # a quarter of the daemon's concurrent requests per connection
+UNANSWERED_MAX: Final = 8  # a quarter of the daemon's concurrent reads per connection
 
 
 @attrs.frozen

@@ -1,5 +1,6 @@
 """A volume in a bucket: requests, cache, outages and maintenance, with a real daemon, mount and server."""
 
+import fcntl
 import os
 import random
 import shutil
@@ -112,6 +113,31 @@ def test_a_short_outage_is_waited_out(proxy, url, volumes):
     volume.assert_fsck_clean()
     wait_until(lambda: not OUTAGE_CODES & findings(volume).keys(), "the findings clear", 5)
     assert not (volume.data / "cache").exists()
+
+
+def test_metadata_and_locks_work_while_many_reads_wait_for_the_bucket(proxy, url, volumes):
+    volume = create_volume(volumes, url, "cache_mib = 0")
+    volume.announce("BUCKET_UNAVAILABLE|SEGMENTS_LOST|brick 1001")
+    files = {volume.path / str(number): os.urandom(MIB // 4) for number in range(40)}
+    for path, data in files.items():
+        path.write_bytes(data)
+    volume.remount()
+    proxy.fault = lambda _: HANG_UP
+
+    def create_and_lock():
+        with (volume.path / "new").open("wb") as file:
+            fcntl.flock(file, fcntl.LOCK_EX)
+            os.fsync(file.fileno())
+
+    with ThreadPoolExecutor(len(files) + 1) as pool:
+        reads = [pool.submit(path.read_bytes) for path in files]
+        try:
+            wait_until(lambda: "DWFS_BUCKET_UNAVAILABLE" in findings(volume), "health names the bucket")
+            pool.submit(create_and_lock).result(10)
+            assert not any(read.done() for read in reads)
+        finally:
+            proxy.fault = lambda _: None
+        assert [read.result(20) for read in reads] == list(files.values())
 
 
 @pytest.mark.long

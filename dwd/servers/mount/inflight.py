@@ -1,5 +1,10 @@
-"""Backpressure for one mount connection: reading stops while any limit on in-flight work is reached."""
+"""Backpressure for one mount connection: reading stops while any limit on in-flight work is reached.
 
+Reads of file data have their own limits, and queue beyond them. They may wait through an outage of the storage, during
+which the connection must still carry metadata requests and the renewals of locks and leases.
+"""
+
+from collections import deque
 from collections.abc import Callable
 from typing import Final
 
@@ -8,11 +13,13 @@ import trio
 from dwd.model.limits import FRAME_PAYLOAD_BYTES_MAX, SEGMENT_WRITES_MAX
 from dwd.model.units import MIB
 
-_SLOW_MAX: Final = 32  # requests waiting for disk I/O or for the state to be confirmed up to date
+_SLOW_MAX: Final = 32  # requests waiting for a write or for the state to be confirmed up to date
 _HELD_BYTES_MAX: Final = (
     SEGMENT_WRITES_MAX + 2
 ) * FRAME_PAYLOAD_BYTES_MAX  # request and reply payloads of those requests
 _OUTBOX_BYTES_MAX: Final = 4 * MIB  # unsent replies
+_READS_MAX: Final = 32  # running; each holds up to READ_BYTES_MAX
+_QUEUED_READS_MAX: Final = 1024  # these hold no data
 
 
 class InflightLimiter:
@@ -22,12 +29,17 @@ class InflightLimiter:
         self._unsent_bytes = unsent_bytes
         self._slow = 0
         self._held_bytes = 0
+        self._running_reads = 0
+        self._queued_reads: deque[trio.Event] = deque()
         self._load_dropped = trio.Event()  # replaced each time the load drops
 
     def is_full(self) -> bool:
         """Return whether a limit is reached, so that no more requests may be read."""
         return (
-            self._slow >= _SLOW_MAX or self._held_bytes >= _HELD_BYTES_MAX or self._unsent_bytes() >= _OUTBOX_BYTES_MAX
+            self._slow >= _SLOW_MAX
+            or self._held_bytes >= _HELD_BYTES_MAX
+            or len(self._queued_reads) >= _QUEUED_READS_MAX
+            or self._unsent_bytes() >= _OUTBOX_BYTES_MAX
         )
 
     async def wait_for_capacity(self) -> None:
@@ -46,7 +58,30 @@ class InflightLimiter:
         self._held_bytes -= held_bytes
         self.ease()
 
+    def queue_read(self) -> trio.Event:
+        """Return an event that is set once a read may run, possibly at once. It must then call release_read()."""
+        admitted = trio.Event()
+        self._queued_reads.append(admitted)
+        self._admit_reads()
+        return admitted
+
+    def release_read(self) -> None:
+        """Release a read that has run."""
+        self._running_reads -= 1
+        self.ease()
+
+    def flushed(self) -> None:
+        """Admit the reads that were waiting for replies to be sent."""
+        if self._queued_reads:
+            self.ease()
+
+    def _admit_reads(self) -> None:
+        while self._queued_reads and self._running_reads < _READS_MAX and self._unsent_bytes() < _OUTBOX_BYTES_MAX:
+            self._running_reads += 1
+            self._queued_reads.popleft().set()
+
     def ease(self) -> None:
-        """Wake the tasks waiting in wait_for_capacity() so that they recheck the limits."""
+        """Admit queued reads, and wake the tasks in wait_for_capacity() so that they recheck the limits."""
+        self._admit_reads()
         event, self._load_dropped = self._load_dropped, trio.Event()
         event.set()

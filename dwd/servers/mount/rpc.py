@@ -525,7 +525,7 @@ class MountConnection:
             case wire.ReadTree():
                 self._start(frame, self._read_tree(request, mount))
             case wire.ReadNeighbors():
-                self._start(frame, self._read_neighbors(correlation, request, mount), brings(request))
+                self._start_read(frame, request, partial(self._read_neighbors, correlation, request, mount))
             case wire.GetAccess():  # never cacheable, because it may lack other mounts' files
                 self._send_reply(correlation, reply_to(services, state, request))
             case wire.MapShards():
@@ -661,7 +661,7 @@ class MountConnection:
     def _read(self, frame: Frame, request: wire.Read, reader: FileReader) -> None:
         """Reply to a read. The small ones of a batch all start their disk I/O before any of them waits for it."""
         if isinstance(request, wire.ReadLocated):
-            self._start(frame, self._read_located(frame.correlation, request, reader), request.length)
+            self._start_read(frame, request, partial(self._read_located, frame.correlation, request, reader))
             return
         defers = self._batches_reads and request.length <= _JOIN_BYTES_MAX
         data = reader.read_nowait(request.number, request.offset, request.length, poll=not defers)
@@ -689,7 +689,26 @@ class MountConnection:
             pieces = await read_served(self._services.metadata.state, reader, request)
             self._send_reply(frame.correlation, wire.Bytes(), *pieces)
 
-        self._start(frame, read(), request.length)
+        self._start_read(frame, request, read)
+
+    def _start_read(self, frame: Frame, request: wire.Request, read: Callable[[], Awaitable[None]]) -> None:
+        """Start a task that runs `read` once the limiter admits it."""
+
+        async def run(admitted: trio.Event, *, is_queued: bool) -> None:
+            if is_queued:
+                await admitted.wait()
+            try:
+                if is_queued and self._guard is not None:  # the file may have left the scope
+                    self._guard.check((self._snapshot or self._services.metadata).state, request)
+                await read()
+            except DwError as failure:
+                self._refuse(frame.correlation, failure)
+            finally:
+                self._limiter.release_read()
+
+        if self._nursery is not None:
+            admitted = self._limiter.queue_read()
+            self._nursery.start_soon(partial(run, admitted, is_queued=not admitted.is_set()))
 
     async def _read_located(self, correlation: int, request: wire.ReadLocated, reader: FileReader) -> None:
         self._send_reply(correlation, wire.Bytes(), *await reader.read_located(self._services.mounts.node, request))
@@ -762,6 +781,7 @@ class MountConnection:
             self._channel.flush()
         except OSError:
             self.disconnect()
+        self._limiter.flushed()
 
 
 class _Pending:

@@ -15,7 +15,7 @@ from dwd.codec.frame import Frame, FrameReader, encode_header
 from dwd.geo.replication.bounded_staleness import BoundedStaleness
 from dwd.geo.replication.strong_reads import StrongReads
 from dwd.model.cluster import ReadLevel
-from dwd.model.errors import Overloaded, Unreachable
+from dwd.model.errors import NamespaceRefusal, Overloaded, Unreachable
 from dwd.model.ids import Epoch, InodeNumber, RequestNumber, SessionId, VolumeId
 from dwd.model.limits import FRAME_PAYLOAD_BYTES_MAX
 from dwd.model.region import ROOT_REALM, RealmId
@@ -235,13 +235,48 @@ async def test_queries_waiting_for_freshness_respect_the_in_flight_limits(
         async with trio.open_nursery() as nursery, await _connect(services, nursery) as mount:
             await mount.send_all(b"".join(_frame(number, READ) for number in range(1, MANY + 1)))
             await trio.testing.wait_all_tasks_blocked()
+            services.asked.pop()[0]()
+            await trio.testing.wait_all_tasks_blocked()
+            assert services.reading == limit
             await services.answer(is_fresh=True)
-            assert services.reading == services.reading_most == limit
+            assert services.reading == 32
             services.disks.set()
             await trio.testing.wait_all_tasks_blocked()
             await services.answer(is_fresh=True)
             assert await _read_replies(mount, MANY) == [wire.Bytes()] * MANY
-            assert services.reading_most == limit
+            assert services.reading_most == 32
+
+
+@pytest.mark.parametrize(("reads", "is_answered"), [(MANY, True), (2 * MANY, False)])
+async def test_waiting_reads_delay_a_renewal_only_if_their_queue_is_full(reads, is_answered):
+    services = Services(is_always_fresh=True)
+    with trio.fail_after(_TIMEOUT_S):
+        async with trio.open_nursery() as nursery, await _connect(services, nursery) as mount:
+            requests = [*[READ] * reads, wire.Renew()]
+            await mount.send_all(b"".join(_frame(number, request) for number, request in enumerate(requests, 1)))
+            await trio.testing.wait_all_tasks_blocked()
+            assert mount.socket.is_readable() == is_answered
+            services.disks.set()
+            replies = await _read_replies(mount, len(requests))
+            assert replies.count(wire.Bytes()) == reads
+            assert wire.LeaseStatusReply((), ()) in replies
+
+
+async def test_a_queued_read_is_refused_if_its_file_has_left_the_scope():
+    services, guard = Services(is_always_fresh=True), Mock()
+    ours, theirs = trio.socket.socketpair()
+    connection = MountConnection(trio.SocketStream(theirs), services.bound(), connection_slot())
+    with trio.fail_after(_TIMEOUT_S):
+        async with trio.open_nursery() as nursery, trio.SocketStream(ours) as mount:
+            nursery.start_soon(connection.run)
+            await mount.send_all(_frame(MANY, HELLO))
+            await _read_replies(mount, 1)
+            connection._guard = guard
+            await mount.send_all(b"".join(_frame(number, READ) for number in range(1, 101)))
+            await trio.testing.wait_all_tasks_blocked()
+            guard.check.side_effect = NamespaceRefusal(errno.EACCES)
+            services.disks.set()
+            assert (await _read_replies(mount, 100)).count(wire.Bytes()) == 32
 
 
 @pytest.mark.parametrize("is_overloaded", [False, True])
