@@ -155,6 +155,8 @@ class StateHashes:
         return sorted(self._status.now.members.members - {self._node_id})
 
     async def _compare_windows(self) -> None:
+        if self._tie is not None and self.of(self._tie.end):
+            await self._compare(self._tie.end)
         self._compared = {node: self._compared.get(node, LogIndex(0)) for node in self._peers}
         for node, compared in list(self._compared.items()):
             for end in [end for end in self._windows if end > compared]:

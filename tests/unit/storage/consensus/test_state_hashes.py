@@ -274,3 +274,18 @@ async def test_a_tie_ends_when_another_node_stops_the_diverged_replica(
     assert await hashes.compare_at(end)
     (problem,) = hashes.problems
     assert "node 3 diverged from the majority" in problem
+
+
+async def test_a_tie_in_a_complete_window_ends_when_the_third_replica_answers(ensemble, monkeypatch):
+    monkeypatch.setattr("dwd.storage.consensus.state_hashes._PERIOD_S", 3600.0)
+    await _three_in_a_window(ensemble)
+    await ensemble.write(64)
+    leader, replies = ensemble.machines[1], {3: b"x" * 16}
+    hashes = leader.running.hashes
+    monkeypatch.setattr(leader, "state_hash", AsyncMock(side_effect=lambda node, _: replies.get(node)))
+    await hashes.compare_at(LogIndex(0))
+    assert "no hash has a majority" in hashes.problems[0]
+    replies.update({2: hashes.of(LogIndex(128)), 3: None})
+    await hashes.compare_at(LogIndex(0))
+    (problem,) = hashes.problems
+    assert "node 3 diverged from the majority" in problem
