@@ -1,7 +1,7 @@
 """Backpressure for one mount connection: reading stops while any limit on in-flight work is reached.
 
-Reads of file data have their own limits, and queue beyond them. They may wait through an outage of the storage, during
-which the connection must still carry metadata requests and the renewals of locks and leases.
+Reads and writes of file data may wait through an outage of the storage, during which the connection must still carry
+metadata requests and the renewals of locks and leases. Their limits therefore exceed what a mount has outstanding.
 """
 
 from collections import deque
@@ -10,13 +10,12 @@ from typing import Final
 
 import trio
 
-from dwd.model.limits import FRAME_PAYLOAD_BYTES_MAX, SEGMENT_WRITES_MAX
+from dwd.model.space_grants import GRANT_BYTES_MAX
 from dwd.model.units import MIB
 
-_SLOW_MAX: Final = 32  # requests waiting for a write or for the state to be confirmed up to date
-_HELD_BYTES_MAX: Final = (
-    SEGMENT_WRITES_MAX + 2
-) * FRAME_PAYLOAD_BYTES_MAX  # request and reply payloads of those requests
+_SLOW_MAX: Final = 32  # requests that wait for anything but file data, such as a sync of the log
+_WRITES_MAX: Final = 256  # a mount has at most 100 kernel requests in flight, and its background writes
+_HELD_BYTES_MAX: Final = GRANT_BYTES_MAX + 112 * MIB  # of both kinds: a write buffer, and 100 appends of 1 MiB
 _OUTBOX_BYTES_MAX: Final = 4 * MIB  # unsent replies
 _READS_MAX: Final = 32  # running; each holds up to READ_BYTES_MAX
 _QUEUED_READS_MAX: Final = 1024  # these hold no data
@@ -28,6 +27,7 @@ class InflightLimiter:
     def __init__(self, unsent_bytes: Callable[[], int]) -> None:
         self._unsent_bytes = unsent_bytes
         self._slow = 0
+        self._writes = 0
         self._held_bytes = 0
         self._running_reads = 0
         self._queued_reads: deque[trio.Event] = deque()
@@ -37,6 +37,7 @@ class InflightLimiter:
         """Return whether a limit is reached, so that no more requests may be read."""
         return (
             self._slow >= _SLOW_MAX
+            or self._writes >= _WRITES_MAX
             or self._held_bytes >= _HELD_BYTES_MAX
             or len(self._queued_reads) >= _QUEUED_READS_MAX
             or self._unsent_bytes() >= _OUTBOX_BYTES_MAX
@@ -47,14 +48,20 @@ class InflightLimiter:
         while self.is_full():
             await self._load_dropped.wait()
 
-    def take(self, held_bytes: int = 0) -> None:
+    def take(self, held_bytes: int = 0, *, is_write: bool = False) -> None:
         """Count a request that has to wait."""
-        self._slow += 1
+        if is_write:
+            self._writes += 1
+        else:
+            self._slow += 1
         self._held_bytes += held_bytes
 
-    def release(self, held_bytes: int = 0) -> None:
+    def release(self, held_bytes: int = 0, *, is_write: bool = False) -> None:
         """Release a request counted by take()."""
-        self._slow -= 1
+        if is_write:
+            self._writes -= 1
+        else:
+            self._slow -= 1
         self._held_bytes -= held_bytes
         self.ease()
 

@@ -125,7 +125,7 @@ class MountConnection:
         self._relayed: tuple[int, wire.OpenGroup] | None = None  # also in place of a session
         self._in_batch = False  # the reader task is handling frames and will flush their replies
         self._batches_reads = False
-        self._started_reads: list[tuple[Frame, wire.Read, FileReader]] = []
+        self._started_reads: list[tuple[int, wire.Read, FileReader]] = []
         self._has_changes = False  # this batch contains a change for the log
         self._submitted = False  # a submitted change has not been applied yet
         self._is_awaited = False  # a request is waiting for that change to become durable
@@ -397,7 +397,7 @@ class MountConnection:
             if (audit := self._active_audit) is not None:
                 audit.check_read(state, request)
             if isinstance(request, wire.Read):
-                self._read(frame, request, (snapshot or self._services).reader)
+                self._read(frame.correlation, request, (snapshot or self._services).reader)
             elif isinstance(request, wire.Access):
                 self._start(frame, self._access(request))
             elif isinstance(request, wire.GetPartitionMap):
@@ -513,7 +513,7 @@ class MountConnection:
             case wire.Locate():
                 self._send_reply(correlation, self._locate(request))
             case wire.Read():
-                self._read(frame, request, services.reader)
+                self._read(frame.correlation, request, services.reader)
             case wire.Store():
                 self._has_changes = self._submitted = True
                 self._store(frame, request, mount)
@@ -525,7 +525,7 @@ class MountConnection:
             case wire.ReadTree():
                 self._start(frame, self._read_tree(request, mount))
             case wire.ReadNeighbors():
-                self._start_read(frame, request, partial(self._read_neighbors, correlation, request, mount))
+                self._start_read(correlation, request, partial(self._read_neighbors, correlation, request, mount))
             case wire.GetAccess():  # never cacheable, because it may lack other mounts' files
                 self._send_reply(correlation, reply_to(services, state, request))
             case wire.MapShards():
@@ -658,40 +658,40 @@ class MountConnection:
         if self._services.files.store(mount.session, request, frame.payload, frame.payload_length, pending):
             self._is_awaited |= request.durable
 
-    def _read(self, frame: Frame, request: wire.Read, reader: FileReader) -> None:
+    def _read(self, correlation: int, request: wire.Read, reader: FileReader) -> None:
         """Reply to a read. The small ones of a batch all start their disk I/O before any of them waits for it."""
         if isinstance(request, wire.ReadLocated):
-            self._start_read(frame, request, partial(self._read_located, frame.correlation, request, reader))
+            self._start_read(correlation, request, partial(self._read_located, correlation, request, reader))
             return
         defers = self._batches_reads and request.length <= _JOIN_BYTES_MAX
         data = reader.read_nowait(request.number, request.offset, request.length, poll=not defers)
         if data is None and defers:
-            self._started_reads.append((frame, request, reader))
+            self._started_reads.append((correlation, request, reader))
             self._limiter.take(request.length)
         else:
-            self._finish_read(frame, request, reader, data)
+            self._finish_read(correlation, request, reader, data)
 
     def _finish_started_reads(self) -> None:
         started, self._started_reads, self._batches_reads = self._started_reads, [], False
-        for frame, request, reader in started:
+        for correlation, request, reader in started:
             data = None
             with suppress(DwError):  # the read that waits reports it
                 data = reader.read_nowait(request.number, request.offset, request.length)
-            self._finish_read(frame, request, reader, data)
+            self._finish_read(correlation, request, reader, data)
             self._limiter.release(request.length)
 
-    def _finish_read(self, frame: Frame, request: wire.Read, reader: FileReader, data: Buffer | None) -> None:
+    def _finish_read(self, correlation: int, request: wire.Read, reader: FileReader, data: Buffer | None) -> None:
         if data is not None:
-            self._send_reply(frame.correlation, wire.Bytes(), data)
+            self._send_reply(correlation, wire.Bytes(), data)
             return
 
         async def read() -> None:
             pieces = await read_served(self._services.metadata.state, reader, request)
-            self._send_reply(frame.correlation, wire.Bytes(), *pieces)
+            self._send_reply(correlation, wire.Bytes(), *pieces)
 
-        self._start_read(frame, request, read)
+        self._start_read(correlation, request, read)
 
-    def _start_read(self, frame: Frame, request: wire.Request, read: Callable[[], Awaitable[None]]) -> None:
+    def _start_read(self, correlation: int, request: wire.Request, read: Callable[[], Awaitable[None]]) -> None:
         """Start a task that runs `read` once the limiter admits it."""
 
         async def run(admitted: trio.Event, *, is_queued: bool) -> None:
@@ -702,7 +702,7 @@ class MountConnection:
                     self._guard.check((self._snapshot or self._services.metadata).state, request)
                 await read()
             except DwError as failure:
-                self._refuse(frame.correlation, failure)
+                self._refuse(correlation, failure)
             finally:
                 self._limiter.release_read()
 
@@ -729,7 +729,9 @@ class MountConnection:
             correlation, *await read_neighbors(state, reader, mount.session, request.number, self._may_read)
         )
 
-    def _start(self, frame: Frame, work: Awaitable[wire.Reply | None], held_bytes: int = 0) -> None:
+    def _start(
+        self, frame: Frame, work: Awaitable[wire.Reply | None], held_bytes: int = 0, *, is_write: bool = False
+    ) -> None:
         """Start a task that runs `work` and replies to the frame."""
 
         async def run_and_reply() -> None:
@@ -740,9 +742,9 @@ class MountConnection:
             except DwError as failure:
                 self._refuse(frame.correlation, failure)
             finally:
-                self._limiter.release(held_bytes)
+                self._limiter.release(held_bytes, is_write=is_write)
 
-        self._limiter.take(held_bytes)
+        self._limiter.take(held_bytes, is_write=is_write)
         if self._nursery is not None:
             self._nursery.start_soon(run_and_reply)
 
@@ -805,7 +807,8 @@ class _Pending:
         self._connection._send_reply(self._frame.correlation, self._reply(outcome))
 
     def start(self, work: Awaitable[None], held_bytes: int = 0) -> None:
-        self._connection._start(self._frame, work, held_bytes)
+        is_write = isinstance(self._request, wire.Store | wire.Batch)
+        self._connection._start(self._frame, work, held_bytes + len(self._frame.body), is_write=is_write)
 
     def hold(self) -> Callable[[], None]:
         self._connection._limiter.take()

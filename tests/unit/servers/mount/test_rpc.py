@@ -1,6 +1,7 @@
 """Limits on the in-flight requests of a mount connection while the node confirms that its state is fresh."""
 
 import errno
+import tracemalloc
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from typing import cast
@@ -161,6 +162,11 @@ class Services:
         self.changes += 1
         self.is_behind = True
 
+    async def store(self, *_: object) -> None:
+        """Wait for the disks, and fail."""
+        await self.disks.wait()
+        raise Unreachable("the bucket is offline")
+
     def store_inline(self, *_: object) -> None:
         """Accept inline data that stays pending."""
 
@@ -197,9 +203,9 @@ class Services:
             await trio.testing.wait_all_tasks_blocked()
 
 
-def _frame(correlation: int, message: wire.Request) -> bytes:
+def _frame(correlation: int, message: wire.Request, payload: bytes = b"") -> bytes:
     body = wire.encode_message(message)
-    return encode_header(correlation, len(body), 0) + body
+    return encode_header(correlation, len(body), len(payload)) + body + payload
 
 
 async def _connect(services: Services, nursery: trio.Nursery) -> trio.SocketStream:
@@ -260,6 +266,35 @@ async def test_waiting_reads_delay_a_renewal_only_if_their_queue_is_full(reads, 
             replies = await _read_replies(mount, len(requests))
             assert replies.count(wire.Bytes()) == reads
             assert wire.LeaseStatusReply((), ()) in replies
+
+
+@pytest.mark.parametrize(("writes", "size", "is_answered"), [(164, MIB, True), (256, 1, False), (22, 8 * MIB, False)])
+async def test_all_writes_of_a_mount_can_wait_without_delaying_a_renewal(writes, size, is_answered):
+    """A mount has at most its write buffer and 100 appends outstanding. Beyond that, backpressure applies."""
+    services = Services(is_always_fresh=True)
+    files = (FileData(InodeNumber(2), ranges=((0, size, 0),)),)
+    with trio.fail_after(6 * _TIMEOUT_S):
+        async with trio.open_nursery() as nursery, await _connect(services, nursery) as mount:
+            for number in range(1, writes + 1):
+                store = wire.Store(RequestNumber(number), RequestNumber(0), files, durable=False)
+                await mount.send_all(_frame(number, store, bytes(size)))
+            await mount.send_all(_frame(MANY, wire.Renew()))
+            await trio.testing.wait_all_tasks_blocked()
+            assert mount.socket.is_readable() == is_answered
+            services.disks.set()
+            assert wire.LeaseStatusReply((), ()) in await _read_replies(mount, writes + 1)
+
+
+async def test_a_waiting_read_does_not_retain_an_unused_payload():
+    with trio.fail_after(_TIMEOUT_S):
+        async with trio.open_nursery() as nursery, await _connect(Services(is_always_fresh=True), nursery) as mount:
+            tracemalloc.start()
+            try:
+                for number in range(1, 41):
+                    await mount.send_all(_frame(number, READ, bytes(MIB)))
+                assert tracemalloc.get_traced_memory()[0] < 20 * MIB
+            finally:
+                tracemalloc.stop()
 
 
 async def test_a_queued_read_is_refused_if_its_file_has_left_the_scope():
