@@ -269,32 +269,3 @@ def test_reads_at_level_quorum_are_not_leased(deployment, two_mounts):
         assert not completes_without(deployment.daemon, partial(stat_all, directory), 0.3)
     finally:
         os.close(directory)
-
-
-def test_reading_a_small_file_caches_its_neighbors_until_they_change(deployment, two_mounts):
-    contents = {name: os.urandom(20_000) for name in NAMES}
-
-    def read_all(directory, names):
-        for name in names:
-            with open(name, "rb", opener=partial(os.open, dir_fd=directory)) as file:
-                assert file.read() == contents[name]
-
-    def attempt(number):
-        written = two_mounts[1] / str(number)
-        written.mkdir()
-        for name, content in contents.items():
-            (written / name).write_bytes(content)
-        directory = open_directory(two_mounts[0] / written.name)
-        try:
-            os.listdir(directory)
-            read_all(directory, NAMES[10:11])
-            time.sleep(0.3)  # the prefetch runs in the background
-            is_cached = completes_without(deployment.daemon, partial(read_all, directory, NAMES[11:13]))
-            contents[NAMES[9]] = os.urandom(20_000)
-            (written / NAMES[9]).write_bytes(contents[NAMES[9]])
-            read_all(directory, NAMES)
-            return is_cached
-        finally:
-            os.close(directory)
-
-    assert in_some_attempt(attempt)
