@@ -305,8 +305,8 @@ class Cluster:
         report = (via or self.machines[0]).request("node ls")
         return None if not report["leader"] else self.machines[report["leader"] - 1]
 
-    def wait_for_clean_fsck(self, seconds: float = 60.0) -> None:
-        """Wait until fsck on the leader has no findings."""
+    def wait_for_clean_fsck(self, seconds: float = 60.0, *, wait_for_sweep: bool = True) -> None:
+        """Wait until fsck on the leader has no findings. Without `wait_for_sweep`, unreferenced shards may remain."""
         report: dict[str, Any] = {}
 
         def findings() -> int:
@@ -322,7 +322,7 @@ class Cluster:
 
         try:
             wait_until(lambda: findings() == unreferenced_shards(), "fsck finds only unreferenced shards", seconds)
-            if unreferenced_shards():
+            if wait_for_sweep and unreferenced_shards():
                 wait_until(lambda: findings() == 0, "fsck finds nothing", _SWEPT_S_MAX)
         except AssertionError as error:
             raise AssertionError(f"{error}: {report}") from None

@@ -178,9 +178,8 @@ def test_three_nodes_upgrade_from_a_release_and_roll_back(
         assert new.dwd("upgrade rollback", first.data, "--yes", *_QUICK)["state"] == "rolled-back"
         assert interpreters() == {bytes(release.python)}
     load.verify(first.path)
-    report = release.dwd("fsck", first.data, status=None)
-    # A write that a restart interrupts leaves unreferenced shards until the next sweep.
-    assert {finding["code"] for finding in report["findings"]} <= {"stray-shard"}, report
+    # The release must repair what was written while a node was restarting.
+    cluster.wait_for_clean_fsck(120, wait_for_sweep=False)
 
 
 def _codes(machine: Machine) -> set[str]:
