@@ -419,6 +419,12 @@ def is_exhaustion(error: BaseException | None) -> bool:
     return isinstance(cause, OSError) and cause.errno in {errno.EMFILE, errno.ENFILE}
 
 
+def is_unresponsive(error: BaseException) -> bool:
+    """Return whether an error's cause is that a node or disk did not reply, which says nothing about its data."""
+    cause = error.__cause__
+    return isinstance(cause, OSError) and cause.errno in {errno.EHOSTUNREACH, errno.ETIMEDOUT}
+
+
 def first_error(error: BaseException) -> BaseException:
     """Return the first error of a group that contains only expected errors. Anything else is returned unchanged."""
     if isinstance(error, BaseExceptionGroup) and error.split(DwError)[1] is None:

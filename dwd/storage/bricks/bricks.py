@@ -16,7 +16,7 @@ import trio
 
 from dwd.model.buckets import BUCKET_PROBE_S, is_bucket
 from dwd.model.cluster import FIRST_NODE
-from dwd.model.errors import BrickFault, DwError, NoSpace, Refusal, ShardMissing, is_exhaustion
+from dwd.model.errors import BrickFault, DwError, NoSpace, Refusal, ShardMissing, is_exhaustion, is_unresponsive
 from dwd.model.ids import BrickId, NodeId
 from dwd.model.protection import Protection
 from dwd.model.topology import BrickAdminState, Domain, Level, level_to_spread_over, parse_domain
@@ -494,11 +494,13 @@ class Bricks:
                     self._mark_online(entry, *await self._in_thread(entry, lambda: _reopen(entry)))
             except BrickFault as fault:
                 if not is_exhaustion(fault):  # otherwise the probe has shown nothing, and is repeated
-                    self._mark_offline(entry, Condition.MISSING, str(fault))
+                    self._mark_offline(entry, Condition.MISSING, str(fault), unresponsive=is_unresponsive(fault))
             except Refusal as refusal:
                 self._mark_offline(entry, Condition.FOREIGN, str(refusal))
         if timeout.scope.cancelled_caught:
-            self._mark_offline(entry, Condition.FAULTED, f"it has not responded for {timeout_s:.0f} s")
+            self._mark_offline(
+                entry, Condition.FAULTED, f"it has not responded for {timeout_s:.0f} s", unresponsive=True
+            )
 
     async def _in_thread(self, entry: _BrickEntry, function: Callable[[], _T]) -> _T:
         def perform() -> _T:
@@ -550,10 +552,13 @@ class Bricks:
         entry.appearances = self._appearances
         self._set_condition(entry, Condition.ONLINE, "")
 
-    def _mark_offline(self, entry: _BrickEntry, condition: Condition, evidence: str) -> None:
+    def _mark_offline(
+        self, entry: _BrickEntry, condition: Condition, evidence: str, *, unresponsive: bool = False
+    ) -> None:
         entry.brick = None
         entry.verdict = None
         self._set_condition(entry, condition, evidence)
+        entry.state = attrs.evolve(entry.state, is_unresponsive=unresponsive)
 
     def _set_condition(self, entry: _BrickEntry, condition: Condition, evidence: str) -> None:
         if entry.state.condition is condition:

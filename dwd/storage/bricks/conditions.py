@@ -29,3 +29,4 @@ class BrickCondition:
     evidence: str
     is_seen: bool = True  # False until the first probe; the condition is then no evidence of a fault
     since: float = attrs.field(factory=trio.current_time)
+    is_unresponsive: bool = False  # offline because it or its node did not reply

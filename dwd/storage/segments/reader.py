@@ -5,6 +5,7 @@ result wins. Near shards are preferred to far ones (see `dwd.placement.locality`
 reported.
 """
 
+import errno
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from time import perf_counter
@@ -16,7 +17,7 @@ import trio
 from dwd.codec.buffer_pool import Buffer, joined
 from dwd.ec.layout import ShardRange, shard_ranges
 from dwd.ec.reed_solomon import Codec
-from dwd.model.buckets import is_bucket
+from dwd.model.buckets import OUTAGE_WAIT_S, is_bucket
 from dwd.model.errors import BrickFault, CorruptShard, FormatTooNew, SegmentLost, ShardMissing, is_exhaustion
 from dwd.model.ids import SegmentId, ShardIndex
 from dwd.model.segment import Segment
@@ -28,12 +29,14 @@ from dwd.storage.bricks.reprobe import seek
 from dwd.storage.segments.bucket_reads import BucketReader, is_one_object
 from dwd.storage.segments.counters import SegmentStatistics
 from dwd.storage.segments.hedging import HedgePolicy
+from dwd.storage.segments.outage import is_recent_outage
 from dwd.storage.segments.partial_reconstruction import Problems, in_halves
 from dwd.storage.segments.polling import POLL_BYTES_MAX, DiskPoller
 from dwd.storage.segments.reconstruction_cache import ReconstructedShardCache
 from dwd.system.runtime.pausable_timeout import allowing
 
 _REPLY_TIMEOUT_S: Final = 5.0  # brick timeout when no hedge is possible
+_RETRY_S: Final = 0.5  # between attempts while bricks do not respond
 _INLINE_BYTES_MAX: Final = 32 * 1024  # decoding a range this small is cheaper than a thread handoff
 
 OnDamage = Callable[[SegmentId, ShardIndex], None]
@@ -113,27 +116,34 @@ class SegmentReader:
             SegmentLost: fewer than k shards are readable.
         """
         shard_length = segment.protection.shard_length(segment.stored_length)
-        problems: Problems = []
         if is_one_object(segment):
+            problems: Problems = []
             if (fetched := await self.bucket.read(segment, at, length, problems)) is None:
                 raise lost(segment, problems)
             self._count(length)
             return fetched
-        pieces: list[Buffer] = []
-        for part in shard_ranges(at, length, shard_length):
-            offline = [number for number in segment.bricks if number not in self._online]
-            piece = await self._read_part(segment, part, problems)
-            if piece is None:
-                await seek(self._bricks, offline)
-                if any(number in self._online for number in offline):
-                    piece = await self._read_part(segment, part, problems)
-            if piece is None:
-                piece = await self._salvage(segment, part, problems)
-            if piece is None:
-                raise lost(segment, problems)
-            pieces.append(piece)
+        pieces = [await self._read_or_wait(segment, part) for part in shard_ranges(at, length, shard_length)]
         self._count(length)
         return pieces
+
+    async def _read_or_wait(self, segment: Segment, part: ShardRange) -> Buffer:
+        """Read a shard range, waiting through a short outage of the bricks that it needs. Raises SegmentLost."""
+        deadline = trio.current_time() + OUTAGE_WAIT_S
+        while True:
+            problems: Problems = []
+            offline = [number for number in segment.bricks if number not in self._online]
+            if (piece := await self._read_part(segment, part, problems)) is not None:
+                return piece
+            may_retry = trio.current_time() < deadline
+            await seek(self._bricks, offline)
+            if may_retry and any(number in self._online for number in offline):
+                continue
+            may_retry = may_retry and is_recent_outage(self._bricks, segment, problems)
+            if (piece := await self._salvage(segment, part, problems)) is not None:
+                return piece
+            if not may_retry:
+                raise lost(segment, problems)
+            await trio.sleep(_RETRY_S)
 
     async def is_readable(self, segment: Segment) -> bool:
         """Return whether k shards are intact at every offset, even if fewer than k are entirely intact."""
@@ -226,6 +236,10 @@ class SegmentReader:
         if shard_read.failure is not None:
             problems.append(shard_read.failure)
             await self.report(segment.id, part.index, shard_read.brick, shard_read.failure)
+        elif computed is None and shard_read.found is None:
+            timeout = BrickFault(f"brick {shard_read.brick.id} has not responded for {_REPLY_TIMEOUT_S:.0f} s")
+            timeout.__cause__ = OSError(errno.ETIMEDOUT, str(timeout))
+            problems.append(timeout)
         self._counters.hedges_won += computed is not None
         return shard_read.found if computed is None else computed
 
