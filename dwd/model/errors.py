@@ -301,6 +301,7 @@ class SegmentLost(Fault):
 
     code = "segment-lost"
     is_outage = False  # its bucket has failed to answer, so the data may still exist
+    is_transient = False  # its bricks have only just stopped responding, so the read is worth repeating
 
 
 class DataMissing(Fault):

@@ -25,6 +25,7 @@ from dwd.model.errors import (
     NamespaceRefusal,
     Overloaded,
     ProtocolMismatch,
+    SegmentLost,
     Unreachable,
 )
 from dwd.model.ids import InodeNumber, LeaseId, SessionId
@@ -694,17 +695,26 @@ class MountConnection:
     def _start_read(self, correlation: int, request: wire.Request, read: Callable[[], Awaitable[None]]) -> None:
         """Start a task that runs `read` once the limiter admits it."""
 
-        async def run(admitted: trio.Event, *, is_queued: bool) -> None:
+        async def attempt(admitted: trio.Event, *, is_queued: bool = True) -> None:
             if is_queued:
                 await admitted.wait()
             try:
                 if is_queued and self._guard is not None:  # the file may have left the scope
                     self._guard.check((self._snapshot or self._services.metadata).state, request)
                 await read()
-            except DwError as failure:
-                self._refuse(correlation, failure)
             finally:
                 self._limiter.release_read()
+
+        async def run(admitted: trio.Event, *, is_queued: bool) -> None:
+            try:
+                try:
+                    await attempt(admitted, is_queued=is_queued)
+                except SegmentLost as failure:
+                    if isinstance(request, wire.ReadLocated | wire.ReadNeighbors):  # the mount falls back to Read
+                        raise
+                    await self._limiter.retry_read(attempt, failure)
+            except DwError as failure:
+                self._refuse(correlation, failure)
 
         if self._nursery is not None:
             admitted = self._limiter.queue_read()
@@ -730,7 +740,7 @@ class MountConnection:
         )
 
     def _start(
-        self, frame: Frame, work: Awaitable[wire.Reply | None], held_bytes: int = 0, *, is_write: bool = False
+        self, frame: Frame, work: Awaitable[wire.Reply | None], held_bytes: int = 0, *, is_change: bool = False
     ) -> None:
         """Start a task that runs `work` and replies to the frame."""
 
@@ -742,9 +752,9 @@ class MountConnection:
             except DwError as failure:
                 self._refuse(frame.correlation, failure)
             finally:
-                self._limiter.release(held_bytes, is_write=is_write)
+                self._limiter.release(held_bytes, is_change=is_change)
 
-        self._limiter.take(held_bytes, is_write=is_write)
+        self._limiter.take(held_bytes, is_change=is_change)
         if self._nursery is not None:
             self._nursery.start_soon(run_and_reply)
 
@@ -807,12 +817,11 @@ class _Pending:
         self._connection._send_reply(self._frame.correlation, self._reply(outcome))
 
     def start(self, work: Awaitable[None], held_bytes: int = 0) -> None:
-        is_write = isinstance(self._request, wire.Store | wire.Batch)
-        self._connection._start(self._frame, work, held_bytes + len(self._frame.body), is_write=is_write)
+        self._connection._start(self._frame, work, held_bytes + len(self._frame.body), is_change=True)
 
     def hold(self) -> Callable[[], None]:
-        self._connection._limiter.take()
-        return self._connection._limiter.release
+        self._connection._limiter.take(is_change=True)
+        return partial(self._connection._limiter.release, is_change=True)
 
     def applied(self) -> None:
         if isinstance(self._request, wire.Mutate) and self._request.stamp:

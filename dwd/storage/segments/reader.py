@@ -17,7 +17,7 @@ import trio
 from dwd.codec.buffer_pool import Buffer, joined
 from dwd.ec.layout import ShardRange, shard_ranges
 from dwd.ec.reed_solomon import Codec
-from dwd.model.buckets import OUTAGE_WAIT_S, is_bucket
+from dwd.model.buckets import is_bucket
 from dwd.model.errors import BrickFault, CorruptShard, FormatTooNew, SegmentLost, ShardMissing, is_exhaustion
 from dwd.model.ids import SegmentId, ShardIndex
 from dwd.model.segment import Segment
@@ -36,7 +36,6 @@ from dwd.storage.segments.reconstruction_cache import ReconstructedShardCache
 from dwd.system.runtime.pausable_timeout import allowing
 
 _REPLY_TIMEOUT_S: Final = 5.0  # brick timeout when no hedge is possible
-_RETRY_S: Final = 0.5  # between attempts while bricks do not respond
 _INLINE_BYTES_MAX: Final = 32 * 1024  # decoding a range this small is cheaper than a thread handoff
 
 OnDamage = Callable[[SegmentId, ShardIndex], None]
@@ -122,28 +121,27 @@ class SegmentReader:
                 raise lost(segment, problems)
             self._count(length)
             return fetched
-        pieces = [await self._read_or_wait(segment, part) for part in shard_ranges(at, length, shard_length)]
+        pieces = [await self._read_or_raise(segment, part) for part in shard_ranges(at, length, shard_length)]
         self._count(length)
         return pieces
 
-    async def _read_or_wait(self, segment: Segment, part: ShardRange) -> Buffer:
-        """Read a shard range, waiting through a short outage of the bricks that it needs. Raises SegmentLost."""
-        deadline = trio.current_time() + OUTAGE_WAIT_S
-        while True:
-            problems: Problems = []
+    async def _read_or_raise(self, segment: Segment, part: ShardRange) -> Buffer:
+        """Read a shard range, probing the offline bricks if it needs them. Raises SegmentLost."""
+        problems: Problems = []
+        has_returned = False
+        for _ in range(2):
             offline = [number for number in segment.bricks if number not in self._online]
             if (piece := await self._read_part(segment, part, problems)) is not None:
                 return piece
-            may_retry = trio.current_time() < deadline
             await seek(self._bricks, offline)
-            if may_retry and any(number in self._online for number in offline):
-                continue
-            may_retry = may_retry and is_recent_outage(self._bricks, segment, problems)
-            if (piece := await self._salvage(segment, part, problems)) is not None:
-                return piece
-            if not may_retry:
-                raise lost(segment, problems)
-            await trio.sleep(_RETRY_S)
+            if not (has_returned := any(number in self._online for number in offline)):
+                break
+        is_transient = has_returned or is_recent_outage(self._bricks, segment, problems)
+        if (piece := await self._salvage(segment, part, problems)) is not None:
+            return piece
+        failure = lost(segment, problems)
+        failure.is_transient = is_transient
+        raise failure
 
     async def is_readable(self, segment: Segment) -> bool:
         """Return whether k shards are intact at every offset, even if fewer than k are entirely intact."""

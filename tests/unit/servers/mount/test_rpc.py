@@ -16,7 +16,7 @@ from dwd.codec.frame import Frame, FrameReader, encode_header
 from dwd.geo.replication.bounded_staleness import BoundedStaleness
 from dwd.geo.replication.strong_reads import StrongReads
 from dwd.model.cluster import ReadLevel
-from dwd.model.errors import NamespaceRefusal, Overloaded, Unreachable
+from dwd.model.errors import NamespaceRefusal, Overloaded, SegmentLost, Unreachable
 from dwd.model.ids import Epoch, InodeNumber, RequestNumber, SessionId, VolumeId
 from dwd.model.limits import FRAME_PAYLOAD_BYTES_MAX
 from dwd.model.region import ROOT_REALM, RealmId
@@ -283,6 +283,43 @@ async def test_all_writes_of_a_mount_can_wait_without_delaying_a_renewal(writes,
             assert mount.socket.is_readable() == is_answered
             services.disks.set()
             assert wire.LeaseStatusReply((), ()) in await _read_replies(mount, writes + 1)
+
+
+@pytest.mark.parametrize(("outage_s", "reply_type"), [(25, wire.Bytes), (60, wire.Failed)])
+async def test_reads_wait_out_a_short_outage_without_delaying_other_reads(
+    monkeypatch, autojump_clock, outage_s, reply_type
+):
+    async def read_pieces(_, number, *__):
+        if number == READ.number and trio.current_time() < outage_s:
+            await trio.sleep(4)
+            failure = SegmentLost("no reply")
+            failure.is_transient = True
+            raise failure
+        return [b"x"]
+
+    monkeypatch.setattr(Services, "read_pieces", read_pieces)
+    async with trio.open_nursery() as nursery, await _connect(Services(is_always_fresh=True), nursery) as mount:
+        await mount.send_all(b"".join(_frame(number, READ) for number in range(1, 61)))
+        await trio.sleep(10)
+        await mount.send_all(_frame(MANY, wire.Read(InodeNumber(3), 0, MIB)))
+        assert await _read_replies(mount, 1) == [wire.Bytes()]
+        assert trio.current_time() == 10
+        assert {type(reply) for reply in await _read_replies(mount, 60)} == {reply_type}
+
+
+@pytest.mark.parametrize("wait", [lambda pending: pending.hold(), lambda pending: pending.start(trio.Event().wait())])
+async def test_waiting_namespace_changes_do_not_delay_a_renewal(monkeypatch, wait):
+    services, waiting = Services(is_always_fresh=True), []
+    monkeypatch.setattr(type(services.bound().files), "change", lambda *arguments: waiting.append(wait(arguments[-1])))
+    with trio.fail_after(_TIMEOUT_S):
+        async with trio.open_nursery() as nursery, await _connect(services, nursery) as mount:
+            for number in range(1, 101):
+                change = wire.Mutate(RequestNumber(number), RequestNumber(0), RemoveXattr(InodeNumber(2), b"user.x"))
+                await mount.send_all(_frame(number, change))
+            await mount.send_all(_frame(MANY, wire.Renew()))
+            assert await _read_replies(mount, 1) == [wire.LeaseStatusReply((), ())]
+            assert len(waiting) == 100
+            nursery.cancel_scope.cancel()
 
 
 async def test_a_waiting_read_does_not_retain_an_unused_payload():

@@ -5,7 +5,6 @@ import random
 import threading
 
 import pytest
-import trio
 
 from dwd.model.errors import BrickFault, SegmentLost
 from dwd.model.protection import Protection
@@ -44,17 +43,12 @@ class StoredSegment:
             self.bricks.expect(record(disk.id, disk.uuid, **changes), reopen, "disconnected")
 
     async def read(self):
-        with trio.fail_after(20):
-            return await self.segments.read(self.segment, 0, len(CONTENT))
+        return await self.segments.read(self.segment, 0, len(CONTENT))
 
-    async def read_until(self, recover):
-        async def recover_later():
-            await trio.sleep(0.4)
-            recover()
-
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(recover_later)
-            return await self.read()
+    async def fails_transiently(self):
+        with pytest.raises(SegmentLost) as raised:
+            await self.read()
+        return raised.value.is_transient
 
 
 @pytest.fixture
@@ -65,51 +59,43 @@ async def stored(tmp_path):
 
 
 @pytest.mark.parametrize("missing", [0, 2])
-async def test_a_read_waits_for_unreachable_bricks(stored, missing):
+async def test_unreachable_bricks_are_a_transient_failure(stored, missing):
     for index in range(missing):
         stored.disks[index].remove_shard(1, index)
     stored.disconnect(stored.disks[missing:3])
-    assert await stored.read_until(stored.connected.set) == CONTENT
+    assert await stored.fails_transiently()
+    stored.connected.set()
+    assert await stored.read() == CONTENT
 
 
-async def test_a_read_is_repeated_if_it_times_out_on_bricks_that_answer_probes(stored):
+async def test_timeouts_on_bricks_that_answer_probes_are_a_transient_failure(stored):
     for disk in stored.disks[:3]:
         disk.read_failure = fault(errno.EHOSTUNREACH)
-    assert await stored.read_until(lambda: setattr(stored.disks[0], "read_failure", None)) == CONTENT
+    assert await stored.fails_transiently()
 
 
-async def test_a_read_waits_for_a_slow_disk_that_it_cannot_do_without(stored, monkeypatch):
+async def test_a_slow_disk_is_a_transient_failure(stored, monkeypatch):
     monkeypatch.setattr("dwd.storage.segments.reader._REPLY_TIMEOUT_S", 0.01)
     stored.disconnect(stored.disks[4:], errno.ENOENT)
     stored.disks[0].read_gate = gate = threading.Event()
-    assert await stored.read_until(gate.set) == CONTENT
+    assert await stored.fails_transiently()
+    gate.set()
 
 
 @pytest.mark.parametrize("cause", [{"code": errno.ENOENT}, {"admin_state": BrickAdminState.REMOVED}])
-async def test_a_read_does_not_wait_for_missing_or_removed_bricks(stored, cause):
+async def test_missing_or_removed_bricks_are_not_awaited(stored, cause):
     stored.disconnect(stored.disks[:3], **cause)
-    with pytest.raises(SegmentLost):
-        await stored.read()
+    assert not await stored.fails_transiently()
 
 
-async def test_a_read_does_not_wait_for_a_deleted_segment(stored):
+async def test_a_deleted_segment_is_not_awaited(stored):
     for index in range(4):
         stored.disks[index].remove_shard(1, index)
     stored.disconnect(stored.disks[4:])
-    with pytest.raises(SegmentLost):
-        await stored.read()
+    assert not await stored.fails_transiently()
 
 
-async def test_a_read_fails_once_the_outage_has_lasted_too_long(stored, monkeypatch):
-    monkeypatch.setattr("dwd.storage.segments.outage.OUTAGE_WAIT_S", 0.2)
+async def test_a_long_outage_is_not_awaited(stored, monkeypatch):
+    monkeypatch.setattr("dwd.storage.segments.outage.OUTAGE_WAIT_S", 0)
     stored.disconnect(stored.disks[:3])
-    with pytest.raises(SegmentLost):
-        await stored.read()
-
-
-async def test_a_read_that_keeps_timing_out_fails(stored, monkeypatch):
-    monkeypatch.setattr("dwd.storage.segments.reader.OUTAGE_WAIT_S", 0.2)
-    for disk in stored.disks[:3]:
-        disk.read_failure = fault(errno.EHOSTUNREACH)
-    with pytest.raises(SegmentLost):
-        await stored.read()
+    assert not await stored.fails_transiently()
