@@ -39,7 +39,8 @@ AUDITED_MOUNTS: Final = 7  # Access and Identify
 SPANNING_FEATURES: Final = 7  # write barriers, and snapshots, quotas and seals that span groups
 QUORUM_SPACE: Final = 7  # AskMetadataSpace
 DEGRADED_WRITES: Final = 7  # UpdateFailoverFence and AskFailoverFence
-NEWEST: Final = 7
+GUARDED_CLOCK: Final = 8  # the document that stores the guarded clock
+NEWEST: Final = 8
 
 _FEATURES: Final = {
     SHARED_FILES: (
@@ -72,6 +73,7 @@ _FEATURES: Final = {
         "downloads of files that are being appended to",
         "alert receivers with --format, and PagerDuty",
     ),
+    GUARDED_CLOCK: ("expiry that survives a wrong clock",),
 }
 
 

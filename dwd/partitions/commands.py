@@ -181,7 +181,7 @@ class PartitionCommands:
         await self._mounts.flush()
         await self._paths.refresh()
         state, directory = self._metadata.state, self._directory(path)
-        cluster_version.require(state.version, cluster_version.NEWEST, "splits and moves")
+        cluster_version.require(state.version, cluster_version.SPANNING_FEATURES, "splits and moves")
         if (record := state.partitions.rooted_at(directory.number)) is not None:
             return [record]
         if (record := state.partitions.by_id.get(partition_of(directory.number))) is not None:

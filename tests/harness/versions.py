@@ -19,7 +19,7 @@ from dwd.daemon.create_volume import plan_volume
 from dwd.model.cluster_version import BASELINE
 from dwd.system.host.data_dir import DataDirectory, read_identity
 
-RELEASES: Final = {"0.1.0": "5e3475f", "0.2.0": "36d7a8d1"}
+RELEASES: Final = {"0.1.0": "5e3475f", "0.2.0": "36d7a8d1", "0.3.0": "e62ede0c"}
 _ROOT: Final = Path(__file__).resolve().parents[2]
 PLAIN_ENVIRONMENT: Final = {"PATH": os.environ["PATH"], "LC_ALL": "C.UTF-8"}  # no fork server and no test timers
 
