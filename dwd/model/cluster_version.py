@@ -40,6 +40,7 @@ SPANNING_FEATURES: Final = 7  # write barriers, and snapshots, quotas and seals 
 QUORUM_SPACE: Final = 7  # AskMetadataSpace
 DEGRADED_WRITES: Final = 7  # UpdateFailoverFence and AskFailoverFence
 GUARDED_CLOCK: Final = 8  # the document that stores the guarded clock
+UPLOAD_POLICIES: Final = 8  # an upload takes over the protection policy of the file that it replaces
 NEWEST: Final = 8
 
 _FEATURES: Final = {
@@ -73,7 +74,10 @@ _FEATURES: Final = {
         "downloads of files that are being appended to",
         "alert receivers with --format, and PagerDuty",
     ),
-    GUARDED_CLOCK: ("expiry that survives a wrong clock",),
+    GUARDED_CLOCK: (
+        "expiry that survives a wrong clock",
+        "uploads that keep a file's protection mode",
+    ),
 }
 
 

@@ -419,3 +419,21 @@ def test_unsupported_calls_return_not_implemented(s3, bucket):
     ]
     assert set(refused) == {"NotImplemented"}
     assert read(s3, bucket, "k") == b"data"
+
+
+def test_an_upload_over_a_file_keeps_its_protection_mode(site, s3, bucket):
+    data, where, path = os.urandom(MIB), {"Bucket": bucket, "Key": "k"}, f"/{bucket}/k"
+    s3.put_object(**where, Body=b"old")
+    s3.put_object(Bucket=bucket, Key="source", Body=data)
+    site.volume.request("protect", path, "Replica3")
+
+    assert site.gateway.request(site.alice, "PUT", f"/v1/fs{path}", data).status < 300
+    s3.put_object(**where, Body=data)
+    s3.copy_object(**where, CopySource=f"{bucket}/source")
+    where["UploadId"] = s3.create_multipart_upload(**where)["UploadId"]
+    part = {"PartNumber": 1, "ETag": s3.upload_part(**where, PartNumber=1, Body=data)["ETag"]}
+    s3.complete_multipart_upload(**where, MultipartUpload={"Parts": [part]})
+
+    query = f"SELECT protection FROM files WHERE path = '{path}'"
+    assert site.volume.request("sql", query, "--fresh")["rows"] == [["Replica3"]]
+    assert read(s3, bucket, "k") == data

@@ -10,10 +10,11 @@ from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import InodeNumber
 from dwd.model.inode import Inode
 from dwd.model.region import ConflictKind, RegionId
+from dwd.model.upload_names import TEMPORARY_NAME
 from dwd.statemachine.geo.change_effects import ChangeEffects, EntryLocation
 from dwd.statemachine.geo.changes import NOBODY, maker
 from dwd.statemachine.geo.conflict_names import conflict_names, has_portable_names, portable_conflict_names
-from dwd.statemachine.namespace import tree
+from dwd.statemachine.namespace import policies, tree
 from dwd.statemachine.schema import keys, merge_rows, region_rows
 from dwd.statemachine.schema.commands import Link, MakeNode, RemoveDirectory, Rename, Unlink
 from dwd.statemachine.schema.merge_rows import Touch, touches
@@ -194,6 +195,8 @@ class NameResolver(ChangeEffects):
         existing = state.find_entry(target, op.new_name)
         if existing is not None and existing.number == number:
             return
+        if existing is not None and TEMPORARY_NAME.fullmatch(op.name):
+            policies.on_upload(state, state.inode(number), state.inode(existing.number), target)
         self._replace(victim, target, op.new_name)
         source = source or self._only_location(state.inode(number))
         if source is None:

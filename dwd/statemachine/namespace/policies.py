@@ -12,6 +12,7 @@ does not know where its other links are, so its protection is only ever strength
 import errno
 from collections.abc import Iterable, Iterator
 
+from dwd.model.cluster_version import UPLOAD_POLICIES
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import ROOT, InodeNumber
 from dwd.model.inode import Inode
@@ -171,6 +172,16 @@ def on_link(state: State, linked: Inode, parent: Inode) -> None:
     """Record a pending conversion for a new hard link in `parent`, which may require a stronger protection."""
     if linked.protection != parent.protection and linked.is_regular and not has_own(state, linked):
         pending_conversions.note(state, linked.number, parent.number, parent.protection)
+
+
+def on_upload(state: State, uploaded: Inode, replaced: Inode, parent: InodeNumber) -> Inode:
+    """Give an uploaded file the explicit policy of the file that it is about to replace, and return it."""
+    own = _own_policy(state, replaced) if uploaded.is_regular and replaced.is_regular else None
+    if own is None or state.version < UPLOAD_POLICIES:
+        return uploaded
+    state.put_policy(uploaded.number, PolicyRecord(state.index, own.protection, own.previous))
+    pending_conversions.note(state, uploaded.number, parent, own.protection)
+    return _changed(state, uploaded, own.protection)
 
 
 def forget(state: State, inode: Inode) -> None:

@@ -37,6 +37,8 @@ def replace_entry(state: State, op: ReplaceEntry) -> Done:
     for name, value in xattrs.items():
         state.put_xattr(inode.number, name, value)
     unnamed_rows.remove(state, session, inode.number)
+    if old is not None:
+        inode = policies.on_upload(state, inode, old, op.parent)
     replaced = () if old is None else (tree.drop_link(state, old),)
     state.put_entry(op.parent, op.name, inode)
     policies.on_link(state, inode, parent)

@@ -13,6 +13,7 @@ from dwd.model.invariants import invariant
 from dwd.model.limits import LINKS_MAX, NAME_BYTES_MAX, SYMLINK_BYTES_MAX
 from dwd.model.partition_ids import partition_of, sequence_of
 from dwd.model.region import ROOT_REALM
+from dwd.model.upload_names import TEMPORARY_NAME
 from dwd.statemachine.namespace import acl, partitions, policies, quotas, retention, sessions, trash
 from dwd.statemachine.schema import unnamed_rows
 from dwd.statemachine.schema.commands import LeaveWhiteout, Link, MakeNode, RemoveDirectory, Rename, Unlink
@@ -278,6 +279,8 @@ def _move(state: State, op: Rename, moved: Inode, victim: Inode | None, source: 
     touched: list[Inode] = []
     orphans: tuple[InodeNumber, ...] = ()
     if victim is not None:
+        if TEMPORARY_NAME.fullmatch(op.name):
+            moved = policies.on_upload(state, moved, victim, op.new_parent)
         # The paths of the files that were removed from a directory depend on its record.
         expires = trash.record_removal(state, target, op.new_name, victim) if victim.is_directory else 0
         left = drop_link(state, victim, expires)
