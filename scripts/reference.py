@@ -315,6 +315,8 @@ SETTINGS: Final[Mapping[str, Mapping[str, tuple[str, str, str]]]] = {
             `/metrics` must send, at least 32 characters long."""),
         "metrics_tls": ("boolean", "`false`", """Serve `/metrics` over TLS and require a client certificate from
             `dwd metrics certificate`. Only for a full member of a cluster."""),
+        "trusted_proxy": ("string", "unset", """The addresses or networks, separated by commas, of the
+            [reverse proxies](../guides/gateway.md#reverse-proxies) in front of `/metrics` and the web UI."""),
         "require_fips": ("boolean", "`false`", """Refuse to start unless every cryptographic library in use is in
             [FIPS mode](../guides/encryption.md#fips-mode)."""),
         "metrics_interval_s": ("number", f"{config._MEASURE_S:g}", f"""How often mounts report their metrics,

@@ -19,6 +19,7 @@ from dwd.model.buckets import split_bricks
 from dwd.model.database_url import METADATA_HELP, METADATA_VARIABLE, database_url
 from dwd.model.errors import Standby, Unreachable
 from dwd.model.escaping import shown_name
+from dwd.model.proxies import TRUSTED_PROXY_HELP
 from dwd.model.segment_settings import parse_compression
 from dwd.model.tiers import Availability, Tier, parse_availability, parse_tier
 from dwd.system.host.fast_import import loading
@@ -64,6 +65,7 @@ def add_arguments(serve: Parser) -> None:
         metavar="HOST:PORT",
         help="address on which to serve /metrics, or off (default: a loopback port)",
     )
+    serve.add_argument("--trusted-proxy", action="append", default=[], metavar="ADDRESS", help=TRUSTED_PROXY_HELP)
     serve.add_argument(
         "--log-format", choices=["console", "json"], help="human-readable lines (default) or JSON objects"
     )
@@ -97,6 +99,7 @@ def run(parsed: argparse.Namespace, data: Path) -> int | StartReport | Failed:
         metadata_mirrors=parsed.metadata_mirrors,
         existing=parsed.existing,
         metrics_listen=parsed.metrics_listen,
+        trusted_proxy=",".join(parsed.trusted_proxy) or None,
         log_format=parsed.log_format,
         require_fips=parsed.require_fips,
     )

@@ -244,7 +244,7 @@ async def _observe(
             status_service.metrics_at = f"{base_url}{METRICS_PATH}"
             status_service.ui_at = "" if dashboard is None else f"{base_url}{ROOT}"
             task_status.started()
-            await serve_http(listener, observation.handle, POST_PATHS, observation.untrusted)
+            await serve_http(listener, observation.handle, POST_PATHS, observation.untrusted, options.proxies)
     except DwError as failure:
         status_service.metrics_problem = str(failure)
         _log.warning("cannot serve metrics: %s", failure)

@@ -21,6 +21,7 @@ from dwd.model.errors import BadConfig, Refusal
 from dwd.model.escaping import shown_name
 from dwd.model.limits import BRICKS_MADE_MAX, SHARDS_MAX
 from dwd.model.protection import Protection, parse_protection
+from dwd.model.proxies import TrustedProxies
 from dwd.model.quantities import Unit, parse_number, parse_whole_number
 from dwd.model.region import LagTarget
 from dwd.model.snapshot_policy import SnapshotPolicy
@@ -90,6 +91,7 @@ class ServeOptions:
     metrics_listen: str | None = None  # HOST:PORT or NOWHERE; None selects a loopback port
     metrics_token_file: Path | None = None  # token that clients must present when not on loopback
     metrics_tls: bool = False  # or require a client certificate from the cluster CA
+    trusted_proxy: str | None = attrs.field(default=None, kw_only=True)  # addresses and networks, with commas
     metrics_interval_s: float | None = None  # how often mounts report their metrics
     log_format: LogFormatName | None = None
     trace_endpoint: str | None = None  # where spans are exported; None disables tracing
@@ -128,6 +130,7 @@ class ServeOptions:
             "metrics_token_file": None if self.metrics_token_file is None else str(self.metrics_token_file),
             "metrics_tls": "true" if self.metrics_tls else None,
             "require_fips": "true" if self.require_fips else None,
+            "trusted_proxy": self.trusted_proxy,
             "log_format": self.log_format,
             "trace_endpoint": self.trace_endpoint,
             "trace_rate": None if self.trace_rate is None else f"{self.trace_rate:g}",
@@ -172,6 +175,11 @@ class ServeOptions:
     def measure_s(self) -> float:
         """The interval in seconds at which mounts report their metrics."""
         return _MEASURE_S if self.metrics_interval_s is None else self.metrics_interval_s
+
+    @property
+    def proxies(self) -> TrustedProxies:
+        """The reverse proxies in front of the metrics and the web UI. Raises BadConfig."""
+        return TrustedProxies.of([self.trusted_proxy] if self.trusted_proxy else [])
 
     @property
     def lag_target(self) -> LagTarget:
@@ -250,6 +258,7 @@ class ConfigFile(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
     metrics_listen: str | None = None
     metrics_token_file: str | None = None
     metrics_tls: bool = False
+    trusted_proxy: str | None = None
     metrics_interval_s: float | None = None
     log_format: LogFormatName | None = None
     trace_endpoint: str | None = None
@@ -364,6 +373,7 @@ def with_config(given: ServeOptions) -> ServeOptions:
         metrics_listen=given.metrics_listen or file.metrics_listen,
         metrics_token_file=None if token_file is None else _resolve_path(data, "metrics_token_file", token_file),
         metrics_tls=file.metrics_tls,
+        trusted_proxy=given.trusted_proxy or file.trusted_proxy,
         metrics_interval_s=file.metrics_interval_s,
         log_format=given.log_format or file.log_format,
         trace_endpoint=file.trace_endpoint,
@@ -396,7 +406,7 @@ def _read(path: Path, parse: Callable[[str], _Parsed], text: str | None) -> _Par
 
 def _check_policy(path: Path, options: ServeOptions) -> None:
     try:
-        _ = options.policy, options.snapshot_policy
+        _ = options.policy, options.snapshot_policy, options.proxies
     except BadConfig as error:
         raise BadConfig(f"{path} or command line: {error}") from error
 

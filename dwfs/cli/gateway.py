@@ -11,6 +11,7 @@ from dwd.model.cluster import parse_address
 from dwd.model.errors import BadConfig
 from dwd.model.escaping import shown_name
 from dwd.model.limits import FILE_BYTES_MAX
+from dwd.model.proxies import TRUSTED_PROXY_HELP, TrustedProxies
 from dwd.model.quantities import parse_duration, parse_size
 from dwd.system.host.fast_import import loading
 from dwd.system.host.user_files import user_path
@@ -48,6 +49,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         metavar="ORIGIN",
         help="let web pages from this origin, such as https://*.example.com, use the gateway; may be repeated",
     )
+    add("--trusted-proxy", action="append", default=[], metavar="ADDRESS", help=TRUSTED_PROXY_HELP)
     add("--tls-cert", type=user_path, metavar="FILE", help="certificate chain in PEM format; required off loopback")
     add("--tls-key", type=user_path, metavar="FILE", help="its private key (default: in the certificate's file)")
     add("--max-upload", metavar="SIZE", help="refuse a larger request body (default 16T, the largest file)")
@@ -101,6 +103,7 @@ def _options(parsed: argparse.Namespace) -> GatewayOptions:
         s3_domain=parsed.s3_domain.lower().strip("."),
         private_buckets=parsed.private_buckets,
         cors_origins=tuple(parse_origin(origin) for text in parsed.cors_origin for origin in text.split(",")),
+        trusted_proxies=TrustedProxies.of(parsed.trusted_proxy),
         tls_cert=parsed.tls_cert,
         tls_key=parsed.tls_key,
         autostart=not parsed.no_autostart,

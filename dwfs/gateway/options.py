@@ -7,6 +7,7 @@ import attrs
 
 from dwd.model.cluster import Address
 from dwd.model.limits import FILE_BYTES_MAX
+from dwd.model.proxies import NO_PROXIES, TrustedProxies
 
 RATE_LIMIT: Final = 5000
 CLIENT_TIMEOUT_S: Final = 30
@@ -24,6 +25,7 @@ class GatewayOptions:
     s3_domain: str = ""  # the host name BUCKET.DOMAIN selects a bucket
     private_buckets: bool = False  # a new top-level directory is created as with ACL=private
     cors_origins: tuple[str, ...] = ()  # allowed for REST, and for buckets without rules of their own
+    trusted_proxies: TrustedProxies = NO_PROXIES
     tls_cert: Path | None = None
     tls_key: Path | None = None
     autostart: bool = True

@@ -256,3 +256,14 @@ def test_a_gateway_whose_session_has_expired_opens_a_new_one(volumes, gateways):
         gateway.process.send_signal(signal.SIGCONT)
     wait_until(lambda: gateway.request(user, "PUT", url_of("file"), b"data").status < 300, "the gateway serves again")
     assert (volume.path / "file").read_bytes() == b"data"
+
+
+def test_a_client_behind_a_trusted_proxy_locks_out_only_itself(site, gateways):
+    gateway = gateways(site.volume.data, "--trusted-proxy", "127.0.0.1")
+
+    def status(client, token):
+        headers = {"X-Forwarded-For": client, "Authorization": f"Bearer {token}"}
+        return gateway.request(None, "GET", url_of("") + "?op=stat", headers=headers).status
+
+    wait_until(lambda: 429 in [status("192.0.2.1", "mistyped") for _ in range(25)], "the client is throttled")
+    assert (status("192.0.2.2", "mistyped"), status("192.0.2.2", site.bob.token)) == (401, 200)

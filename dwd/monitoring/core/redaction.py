@@ -21,6 +21,7 @@ _NAMED: Final = frozenset(
         *("path", "paths", "label", "name", "address", "addresses", "listen", "region", "zone", "rack", "domain"),
         *("data", "file", "log", "some", "mount_point", "source", "host", "user", "home", "ui", "metrics"),
         *("metrics_listen", "metrics_token_file", "brick_paths", "admin_group", "brick", "bricks", "differing_paths"),
+        "trusted_proxy",
     }
 )
 # Fields whose entire value comes from the kernel or a software release.

@@ -16,6 +16,7 @@ import h11
 import trio
 
 from dwd.model.errors import DwError, Fault, NotTrusted, Unreachable
+from dwd.model.proxies import FORWARDED_FOR, NO_PROXIES, TrustedProxies
 from dwd.model.units import KIB
 from dwd.system.net.accept_loop import ConnectionAcceptor, attend
 from dwd.system.net.connection_slots import ConnectionSlot, ConnectionSlots
@@ -82,6 +83,7 @@ async def serve_http(
     handler: HttpHandler,
     posts: Collection[str] = (),
     untrusted: Callable[[str], None] = lambda _: None,
+    proxies: TrustedProxies = NO_PROXIES,
 ) -> None:
     """Serve HTTP until cancelled. The paths in `posts` accept only POST.
 
@@ -93,7 +95,8 @@ async def serve_http(
         client = _address_of(stream)
 
         async def handle_client(request: HttpRequest) -> HttpResponse | HttpStreamingResponse:
-            return await handler(attrs.evolve(request, client=client))
+            origin = proxies.client(client, request.headers.get(FORWARDED_FOR, ""))
+            return await handler(attrs.evolve(request, client=origin))
 
         try:
             async with stream:
@@ -186,7 +189,10 @@ class _Connection:
         method = request.method.decode("ascii")
         if method not in allowed:
             return attrs.evolve(plain(HTTPStatus.METHOD_NOT_ALLOWED), headers=(("Allow", ", ".join(allowed)),))
-        headers = {name.decode("ascii"): value.decode("latin-1") for name, value in request.headers}
+        fields = [(name.decode("ascii"), value.decode("latin-1")) for name, value in request.headers]
+        headers = dict(fields)
+        if FORWARDED_FOR in headers:  # each proxy may add a field of its own
+            headers[FORWARDED_FOR] = ",".join(value for name, value in fields if name == FORWARDED_FOR)
         try:
             return await self._handler(HttpRequest(path, headers, method))
         except Fault as fault:

@@ -17,6 +17,7 @@ from starlette.types import Receive, Scope, Send
 
 from dwd.codec.access_token import user_key_of
 from dwd.model.errors import NotPermitted, Refusal
+from dwd.model.proxies import FORWARDED_FOR
 from dwd.model.throttle import UNKNOWN_PRINCIPAL
 from dwd.model.validation import InvalidInput, Reason, parse_query, parse_text
 from dwd.system.host.admin_client import AdminClient
@@ -68,11 +69,11 @@ class Exchange:
         self.resources = resources
         self.method: str = scope["method"]
         self.raw_path: bytes = scope["raw_path"]
-        self.client: str = scope["client"][0]
         self.headers: dict[str, str] = {}  # repeated fields are joined with commas
         for raw_name, raw_value in scope["headers"]:
             name, value = raw_name.decode("latin-1"), raw_value.decode("latin-1")
             self.headers[name] = f"{self.headers[name]},{value}" if name in self.headers else value
+        self.client = backend.options.trusted_proxies.client(scope["client"][0], self.headers.get(FORWARDED_FOR, ""))
         self.cors_headers: Mapping[str, str] = {}  # for the response
         self._raw_query: bytes = scope["query_string"]
         self._receive = receive

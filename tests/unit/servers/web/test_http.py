@@ -9,6 +9,7 @@ import trio.lowlevel
 import trio.testing
 
 from dwd.model.errors import StoreFailed
+from dwd.model.proxies import TrustedProxies
 from dwd.servers.web import http
 from dwd.servers.web.http import HttpRequest, HttpResponse, HttpStreamingResponse, plain, serve_http
 
@@ -75,7 +76,9 @@ async def port() -> AsyncIterator[Port]:
     (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
     server = Port(listener)
     async with listener, trio.open_nursery() as nursery:
-        nursery.start_soon(serve_http, server, server.answer, {"/post"})
+        nursery.start_soon(
+            serve_http, server, server.answer, {"/post"}, lambda _: None, TrustedProxies.of(["127.0.0.0/8"])
+        )
         yield server
         nursery.cancel_scope.cancel()
 
@@ -204,3 +207,10 @@ async def test_a_stalled_stream_reader_is_dropped(port: Port, monkeypatch: pytes
 async def test_head_of_a_streaming_response_has_no_body(port: Port) -> None:
     assert b"xx" not in await port.exchange(b"HEAD /flow HTTP/1.1\r\nHost: h\r\n\r\n")
     assert (port.parts, port.ended) == (0, 1)
+
+
+async def test_trusted_proxies_name_the_client(port: Port) -> None:
+    """Each request of a connection has its own client, and each proxy may add a field."""
+    fields = b"X-Forwarded-For: 192.0.2.1\r\nX-Forwarded-For: 127.0.0.2\r\n\r\n"
+    await port.exchange(_GET.removesuffix(b"\r\n") + fields + _GET)
+    assert [request.client for request in port.asked] == ["192.0.2.1", "127.0.0.1"]
