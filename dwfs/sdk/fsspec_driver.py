@@ -1,10 +1,10 @@
 """The fsspec driver for `dwfs://` URLs. It caches no metadata, so it sees the changes of other clients at once."""
 
 import errno
-import io
 import os
 import posixpath
 import stat
+import sys
 import tempfile
 from collections.abc import Sequence
 from contextlib import suppress
@@ -12,7 +12,7 @@ from datetime import UTC, datetime
 from glob import has_magic
 from pathlib import PurePosixPath
 from types import TracebackType
-from typing import IO, Any, Final, cast
+from typing import IO, Any, Final
 
 from fsspec import AbstractFileSystem
 from fsspec.callbacks import DEFAULT_CALLBACK, Callback
@@ -23,6 +23,7 @@ from dwfs.sdk.client import Client
 from dwfs.sdk.entries import Entry
 from dwfs.sdk.errors import PreconditionFailed
 from dwfs.sdk.transport import BLOCK_BYTES
+from dwfs.sdk.unwinding import unwinding_error
 
 _SPOOL_BYTES: Final = 32 << 20  # a larger file waits for its upload in a temporary file
 _PERMISSIONS: Final = 0o1777  # a copy does not keep setuid and setgid
@@ -238,13 +239,6 @@ class DwfsFileSystem(AbstractFileSystem):  # type: ignore[misc]
 
             self.client.write(self._strip_protocol(rpath), iter(piece, b""), parents=True, exclusive=mode == "create")
 
-    def open(self, path: str, mode: str = "rb", *arguments: Any, **options: Any) -> Any:
-        """Open a file."""
-        file = super().open(path, mode, *arguments, **options)
-        if isinstance(file, io.TextIOWrapper) and isinstance(file.buffer, DwfsFile) and file.writable():
-            return _TextWriter(file.detach(), options.get("encoding"), options.get("errors"), options.get("newline"))
-        return file
-
     def _open(self, path: str, mode: str = "rb", **options: Any) -> "DwfsFile":
         return DwfsFile(self, path, mode, **options)
 
@@ -252,11 +246,13 @@ class DwfsFileSystem(AbstractFileSystem):  # type: ignore[misc]
 class DwfsFile(AbstractBufferedFile):  # type: ignore[misc]
     """An open file. Reads fail if the file changes meanwhile. Writes replace it atomically when it is closed."""
 
+    closed: bool
     _spool: IO[bytes] | None = None
     _appends_to: str | None = None  # the ETag of the contents that an append extends
 
     def __init__(self, fs: DwfsFileSystem, path: str, mode: str = "rb", **options: Any) -> None:
         self._client = fs.client
+        self._earlier_error = None if mode == "rb" else sys.exception()  # not a failure of this writer
         if mode == "xb" and fs.exists(path):
             raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), path)
         super().__init__(fs, path, mode, **options)
@@ -264,10 +260,27 @@ class DwfsFile(AbstractBufferedFile):  # type: ignore[misc]
             raise IsADirectoryError(errno.EISDIR, os.strerror(errno.EISDIR), path)
 
     def __exit__(self, kind: type[BaseException] | None, error: object, trace: TracebackType | None) -> None:
-        if kind is not None and self.writable():  # keep the old file instead of storing part of the new one
-            self.discard()
-            self.closed = True
+        if kind is not None and self.writable():
+            self._abandon()
         self.close()
+
+    def __del__(self) -> None:
+        if not self.closed and self.writable() and not self.tell():  # pyarrow drops the file if it rejects a schema
+            self._abandon()
+        super().__del__()
+
+    def close(self) -> None:
+        """Close the file. What was written is stored, unless the call is part of the cleanup after an exception."""
+        if self.writable() and (error := unwinding_error()) is not None and error is not self._earlier_error:
+            error.add_note(f"dwfs:/{self.path} was left unchanged")
+            self._abandon()
+        self._earlier_error = None
+        super().close()
+
+    def _abandon(self) -> None:
+        """Keep the old file instead of storing part of the new one."""
+        self.discard()
+        self.closed = True
 
     def _fetch_range(self, start: int, end: int) -> bytes:
         return self._client.read(self.path, start, end, if_match=self.details["etag"])
@@ -303,17 +316,6 @@ class DwfsFile(AbstractBufferedFile):  # type: ignore[misc]
         if self._spool is not None:
             self._spool.close()
             self._spool = None
-
-
-class _TextWriter(io.TextIOWrapper):
-    """A text file that, like DwfsFile, stores nothing if its `with` block raises an exception."""
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        if kind is not None:
-            cast("DwfsFile", self.buffer).__exit__(kind, error, trace)
-        self.close()
 
 
 def _raise_unless_missing(error: OSError) -> None:

@@ -1,9 +1,10 @@
 """The fsspec driver: fsspec's own test suite, its guarantees beyond that, and pandas and Dask."""
 
 import errno
+import gc
 import os
 import stat
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 
 import fsspec
 import pytest
@@ -81,6 +82,46 @@ def test_a_failed_writer_or_transaction_keeps_the_old_file(fs, home_dir):
         fs.pipe_file(path, b"new")
         assert fs.cat_file(path) == b"old"
     assert fs.cat_file(path) == b"new"
+
+
+@pytest.mark.parametrize("compression", [None, "gzip"])
+@pytest.mark.parametrize(("mode", "data"), [("wb", b"new"), ("wt", "new")])
+def test_a_failure_behind_wrappers_keeps_the_old_file(fs, options, home_dir, compression, mode, data):
+    fs.pipe_file(url := f"dwfs://{home_dir.name}/f", b"old")
+    for opener, extra in ((fs.open, {}), (fsspec.open, options)):
+        with suppress(KeyError), opener(url, mode, compression=compression, **extra) as file:
+            file.write(data)
+            raise KeyError
+        del file
+        assert fs.cat_file(url) == b"old"
+
+
+def test_a_failure_inside_pandas_keeps_the_old_file(fs, options, home_dir):
+    for name in ("f.csv", "f.csv.gz"):
+        fs.pipe_file(url := f"dwfs://{home_dir.name}/{name}", b"old")
+        with pytest.raises(UnicodeEncodeError):
+            _sales().assign(shop="caf\xe9").to_csv(url, encoding="ascii", storage_options=options)
+        assert fs.cat_file(url) == b"old"
+    with pytest.raises(ValueError, match="version"):
+        _sales().to_parquet(url, version="0", storage_options=options)
+    gc.collect()
+    assert fs.cat_file(url) == b"old"
+
+
+def test_a_file_can_be_written_while_an_exception_is_handled(fs, home_dir):
+    def report():
+        with fs.open(f"{home_dir.name}/report", "w") as text:
+            text.write("failed")
+
+    file = fs.open(f"{home_dir.name}/f", "wb")
+    try:
+        with ExitStack() as stack:
+            stack.callback(report)
+            int("no number")
+    except ValueError:
+        file.write(b"default")
+        file.close()
+    assert [(home_dir / name).read_bytes() for name in ("f", "report")] == [b"default", b"failed"]
 
 
 def test_a_reader_never_mixes_two_versions(fs, home_dir):
