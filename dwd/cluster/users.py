@@ -137,7 +137,8 @@ class Users:
     async def show_credentials(self, name: str) -> CredentialsReport:
         """List a user's credentials without their secrets. Raises NotFound."""
         user = await self._named(name)
-        return CredentialsReport(name=name, credentials=tuple(map(self._credential_row, user.credentials)))
+        rows = tuple(map(self._credential_row, user.credentials))
+        return CredentialsReport(name=name, credentials=rows, as_of=int(self.now()))
 
     async def revoke(self, request: CredentialRevokeRequest) -> CredentialsReport:
         """Remove one credential, and wait until no gateway accepts it. Raises NotFound."""
@@ -156,7 +157,7 @@ class Users:
             await self._documents.update(access_token.user_key(identity.name), without)
             await trio.sleep(CREDENTIAL_CACHE_S)
         rows = (self._credential_row(credential),)
-        return CredentialsReport(name=identity.name, credentials=rows, dry_run=request.dry_run)
+        return CredentialsReport(name=identity.name, credentials=rows, as_of=int(self.now()), dry_run=request.dry_run)
 
     def grants(self) -> dict[str, Grant]:
         """Return the grants in this node's state by user name, including expired ones."""

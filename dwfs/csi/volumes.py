@@ -19,7 +19,7 @@ import msgspec
 from dwd.model.errors import BadConfig, NotFound
 from dwd.model.units import KIB
 from dwd.wire.admin.quotas import QuotaRow, QuotasReport
-from dwd.wire.admin.users import CredentialRow, CredentialsReport
+from dwd.wire.admin.users import CredentialsReport
 from dwfs.config import TOKEN_VARIABLE, checked_token, read_token
 from dwfs.csi.errors import CallError, Status
 from dwfs.csi.options import CsiOptions
@@ -83,14 +83,15 @@ class Volumes:
     def ensure_token(self, volume_id: str, lifetime_s: int) -> None:
         """Issue a token, unless the stored one has half its lifetime left. That one stays valid until it expires."""
         token, user = self.token(volume_id) or "", self._user(volume_id)
-        credentials = self._credentials(user)
-        if credentials is None:
+        report = self._credentials(user)
+        if report is None:
             issued = self._client.admin(
                 "user add", name=user, uid=0, role="mount", path=self._directory(volume_id), expires=f"{lifetime_s}s"
             )
         else:
+            credentials, now = report.credentials, report.as_of or time.time()  # this host's clock may be wrong
             current = next((row for row in credentials if row.access_key in token), None)
-            if current and (current.expires is None or time.time() < (current.created + current.expires) / 2):
+            if current and (current.expires is None or now < (current.created + current.expires) / 2):
                 return
             for row in credentials:  # those that were issued but never stored would use up the user's limit
                 if not token or (current and row.created > current.created):
@@ -109,9 +110,9 @@ class Volumes:
                 f"volumes; give it owner 0 and mode {mode:04o}, or use another --root",
             )
 
-    def _credentials(self, user: str) -> tuple[CredentialRow, ...] | None:
+    def _credentials(self, user: str) -> CredentialsReport | None:
         with _unless_missing():
-            return msgspec.convert(self._client.admin("user credential ls", name=user), CredentialsReport).credentials
+            return msgspec.convert(self._client.admin("user credential ls", name=user), CredentialsReport)
         return None
 
     def _directory(self, volume_id: str) -> str:

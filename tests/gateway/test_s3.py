@@ -3,6 +3,7 @@
 import base64
 import hashlib
 import io
+import json
 import os
 import random
 import struct
@@ -254,6 +255,17 @@ def test_abandoned_uploads_expire(site, gateways, s3, bucket, home_dir):
     assert (home_dir / ".dwfs-uploads").exists()
     gateways(site.volume.data, "--upload-expiry", "1s")
     wait_until(lambda: not (home_dir / ".dwfs-uploads").exists(), "the upload has been removed")
+
+
+def test_an_upload_ages_by_running_time_and_not_by_its_date(site, gateways, s3, bucket, home_dir):
+    upload = s3.create_multipart_upload(Bucket=bucket, Key="k")["UploadId"]
+    aged = s3.create_multipart_upload(Bucket=bucket, Key="k")["UploadId"]
+    for name, fields in ((upload, {"initiated_ns": 1}), (aged, {"initiated_ns": 1 << 62, "age_s": 8 * 86_400})):
+        where = (home_dir / ".dwfs-uploads" / name, "user.dwfs.upload")
+        os.setxattr(*where, json.dumps(json.loads(os.getxattr(*where)) | fields).encode())
+    gateways(site.volume.data)
+    wait_until(lambda: os.listdir(home_dir / ".dwfs-uploads") == [upload], "only the aged upload has been removed")
+    s3.abort_multipart_upload(Bucket=bucket, Key="k", UploadId=upload)
 
 
 def test_parts_count_against_the_quota_of_their_key(site, s3, bucket, home_dir):

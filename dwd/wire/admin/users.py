@@ -159,6 +159,7 @@ class CredentialsReport(Report, frozen=True, kw_only=True):
 
     name: str
     credentials: tuple[CredentialRow, ...]
+    as_of: UnixTime | None = None  # by the clock that decides on their expiry
     dry_run: bool = False
     unconfirmed_regions: tuple[str, ...] = ()  # those that may not have the change yet
 

@@ -16,6 +16,7 @@ from urllib.parse import quote_from_bytes
 from xml.etree.ElementTree import Element
 
 import attrs
+import trio
 from starlette.responses import Response
 from xxhash import xxh3_128_hexdigest
 
@@ -23,15 +24,15 @@ from dwd.model.content_versions import content_version
 from dwd.model.errors import DwError, NamespaceRefusal
 from dwd.model.ids import ROOT
 from dwd.model.inode import Inode
-from dwd.model.units import MIB, NS_PER_S
+from dwd.model.units import MIB
 from dwd.model.validation import InvalidInput, parse_integer
-from dwd.system.runtime.background import run_periodic
+from dwd.system.runtime.background import Attempt, run_periodic
 from dwfs.gateway.core import checksums, s3_xml
 from dwfs.gateway.core.checksums import HEADER_PREFIX
 from dwfs.gateway.core.creation import ModeRequest
 from dwfs.gateway.core.s3_errors import S3Error
 from dwfs.gateway.core.s3_xml import Field
-from dwfs.gateway.filesystem import FileSystem, Location
+from dwfs.gateway.filesystem import Location
 from dwfs.gateway.http.exchange import Backend
 from dwfs.gateway.s3 import metadata, objects
 from dwfs.gateway.s3.listing import key_encoder
@@ -45,6 +46,7 @@ from dwfs.gateway.upload import Upload, begin_upload, new_file
 PART_BYTES_MIN: Final = 5 * MIB  # except the last part
 _PAGE_MAX: Final = 1000
 _SWEEP_S_MAX: Final = 3600.0
+_SWEEPS_PER_EXPIRY: Final = 4
 _COPY_RANGE: Final = re.compile(r"bytes=([0-9]{1,19})-([0-9]{1,19})")
 
 log = logging.getLogger("dwfs.gateway")
@@ -292,23 +294,41 @@ async def list_uploads(request: S3Request) -> Response:
 
 
 async def expire_uploads(backend: Backend) -> None:
-    """Periodically remove the uploads that began too long ago, until cancelled."""
+    """Periodically remove the uploads that began too long ago, until cancelled.
+
+    The wall clock may be wrong, so ages are measured with the monotonic clock, and stored to outlast a restart.
+    """
     expiry_s = backend.options.upload_expiry_s
+    began: dict[str, float] = {}  # by upload, on trio's clock
 
     async def sweep() -> None:
+        nonlocal began
+        found = {}
         async with backend.sessions.use() as files:
-            await _expire(files, time.time_ns() - int(expiry_s * NS_PER_S))
+            async for _, bucket in files.entries(await files.engine.namespace.attributes(ROOT)):
+                staging = Staging(files, bucket)
+                for upload in await staging.uploads() if bucket.is_directory else ():
+                    now = trio.current_time()
+                    age_s = max(upload.record.age_s, now - began.get(upload.id, now))
+                    found[upload.id] = began[upload.id] = now - age_s
+                    with Attempt("upload-expiry"):
+                        await _age(staging, upload, age_s, expiry_s)
+        began = found
 
-    await run_periodic("upload-expiry", min(_SWEEP_S_MAX, expiry_s), sweep, at_once=True, retry_on=DwError)
+    period_s = min(_SWEEP_S_MAX, expiry_s / _SWEEPS_PER_EXPIRY)
+    await run_periodic("upload-expiry", period_s, sweep, at_once=True, retry_on=DwError)
 
 
-async def _expire(files: FileSystem, before_ns: int) -> None:
-    async for _, bucket in files.entries(await files.engine.namespace.attributes(ROOT)):
-        staging = Staging(files, bucket)
-        for upload in await staging.uploads() if bucket.is_directory else ():
-            if upload.record.initiated_ns < before_ns:
-                await staging.remove(upload)
-                log.info("removed the expired multipart upload %s", upload.id)
+async def _age(staging: Staging, upload: StagedUpload, age_s: float, expiry_s: float) -> None:
+    try:
+        if age_s >= expiry_s:
+            await staging.remove(upload)
+            log.info("removed the expired multipart upload %s", upload.id)
+        elif age_s > upload.record.age_s and upload.record.key:  # otherwise its record may be about to be written
+            await staging.set_age(upload, age_s)
+    except NamespaceRefusal as refusal:
+        if refusal.number != errno.EROFS:  # a gateway of the primary region expires it
+            raise
 
 
 async def _find(request: S3Request, staging: Staging) -> StagedUpload:

@@ -49,6 +49,7 @@ class UploadRecord(msgspec.Struct, frozen=True):
     checksum_type: str = ""
     is_private: bool = False
     tags: dict[str, str] = {}
+    age_s: float = 0.0  # for how long gateways have seen it, by their monotonic clocks
 
 
 @attrs.frozen
@@ -118,6 +119,16 @@ class Staging:
         return [
             StagedUpload(entry[0].decode(), _record(entry[1], raw)) for entry, raw in zip(entries, values, strict=True)
         ]
+
+    async def set_age(self, upload: StagedUpload, age_s: float) -> None:
+        """Store an upload's age, unless it is gone."""
+        value = msgspec.json.encode(msgspec.structs.replace(upload.record, age_s=age_s))
+        try:
+            if (directory := await self._directory(self._bucket, upload.id)) is not None:
+                await self._namespace.set_xattr(directory.number, _XATTR, value)
+        except NamespaceRefusal as refusal:
+            if refusal.number not in _GONE:
+                raise
 
     async def parts_directory(self, upload: StagedUpload) -> Inode:
         """Return the directory that has an upload's parts. Raises S3Error if it is gone."""
