@@ -3,7 +3,6 @@
 import os
 import socket
 import threading
-import time
 from collections.abc import Generator, Iterator, Sequence
 from contextlib import ExitStack, closing, suppress
 from functools import partial
@@ -151,7 +150,7 @@ def create(
         key = Ed25519PrivateKey.generate() if temporary else signing_key(data)
         call = _AdminCall(stack.enter_context(open_admin(data)), request)
         show(Progress(0, 0, "", "writing a checkpoint"))
-        created_ns = time.time_ns()
+        created_ns = repository.begin_backup()
         call.start()
         call.ready.wait()
         if call.outcome is not None:

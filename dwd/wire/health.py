@@ -140,6 +140,10 @@ BACKUP_ARCHIVED: Final = _code(
     "Exempt the target from archiving and run `dwd backup create --full`, or plan for the time that the object store "
     "needs to restore them.",
 )  # fmt: skip
+BACKUP_INCOMPLETE: Final = _code(
+    "BACKUP_INCOMPLETE", Severity.WARNING, "the latest backup lacks data that the volume could not read",
+    "Bring missing bricks back, or restore or delete the files that `dwd fsck` lists. Then run `dwd backup create`.",
+)  # fmt: skip
 SETTINGS_SUSPENDED: Final = _code(
     "SETTINGS_SUSPENDED", Severity.WARNING, "users, schedules, alert receivers or audit sinks are suspended",
     "Review them with `dwd suspended ls`, then run `dwd suspended resume` or `dwd suspended rm`.",
@@ -471,7 +475,7 @@ CODES: Final = MappingProxyType(
             *(SUSPICIOUS_SQL, CATALOG_FAILED),
             *(PARTITION_HOT, BALANCER_FAILING),
             *(ALERTING_FAILING, USERS_NOT_REPLICATED, REGION_LACKS_PROFILE),
-            *(BACKUP_ARCHIVED, SETTINGS_SUSPENDED),
+            *(BACKUP_ARCHIVED, BACKUP_INCOMPLETE, SETTINGS_SUSPENDED),
             *(RETENTION_CLOCK_BEHIND, COMPLIANCE_DRIFT, COMPLIANCE_DISABLED),
             *(VULNERABLE_PACKAGES, CVE_SCAN_INCOMPLETE, SECURITY_AUDIT_FAILED),
             *(LOCKS_LOST, UPGRADE_FAILED, UPGRADE_PENDING, CHECKPOINT_FAILED, BACKUP_FAILED, DRILL_FAILED, JOB_FAILED),

@@ -18,6 +18,7 @@ from dwd.operations.backup.io.repository import list_backups, open_repository
 from dwd.operations.backup.io.verify import verify
 from dwd.system.net.s3 import S3Bucket
 from tests.harness.s3_server import BUCKET, SECRET, s3_server
+from tests.harness.shifted_clock import ShiftedClock
 from tests.harness.versions import create_baseline_volume
 from tests.mount.volume import Volume, durably, dwd, environment, run, wait_until
 from tests.regions.conftest import sites, two  # noqa: F401 - fixtures
@@ -152,11 +153,13 @@ def test_a_damaged_file_is_named_and_the_rest_is_saved(volumes, tmp_path, is_sea
     durably(volume.path / "bad", os.urandom(MIB))
     shards = [path for path in volume.data.glob("bricks/*/shards/**/*") if path.is_file()]
     durably(volume.path / "good", content)
+    intact = {shard: shard.read_bytes() for shard in shards}
     for shard in shards:
         shard.write_bytes(b"")
 
     report = backup(volume.data, "create", target, *key, status=1)
     assert report["damaged_files"] == ["/bad"]
+    wait_until(lambda: "BACKUP_INCOMPLETE" in str(volume.request("health", check=False)), "health reports it")
     assert volume.request("backup prune", target, "--keep-last", "1", "--yes")["kept"] == [complete, report["id"]]
     copied = backup(new.data, "restore", target, *key, "--path", "/", "--to", tmp_path, status=1)
     assert (os.listdir(copied["restored"]), copied["problems"][0][:5]) == (["good"], "/bad:")
@@ -164,6 +167,27 @@ def test_a_damaged_file_is_named_and_the_rest_is_saved(volumes, tmp_path, is_sea
     assert (new.mount() / "good").read_bytes() == content
     with pytest.raises(OSError, match="Input/output"):
         (new.path / "bad").read_bytes()
+
+    for shard, stored in intact.items():
+        shard.write_bytes(stored)
+    backup(volume.data, "create", target, *key)
+    wait_until(lambda: "BACKUP_INCOMPLETE" not in str(volume.request("health", check=False)), "the finding ends")
+
+
+@pytest.mark.parametrize("offset", ["+3y", pytest.param("-3y", marks=pytest.mark.long)])
+def test_a_backup_with_a_wrong_date_displaces_no_other(source, first_backup, target, tmp_path, offset):
+    shifted = environment() | ShiftedClock(tmp_path / "clock", offset).environment
+    pruning = ("prune", target, "--keep-within", "30d", "--yes")
+    taken = [first_backup[1]["id"], backup(source.data, "create", target, env=shifted)["id"]]
+    assert backup(source.data, *pruning, env=shifted)["kept"] == taken
+    assert "newest backup" in verify(str(target), max_age_s=86_400).problems[0]
+
+    taken.append(backup(source.data, "create", target)["id"])
+    assert backup(source.data, *pruning)["kept"] == taken
+    checked = verify(str(target), backup="latest", max_age_s=86_400)
+    assert (checked.verified, checked.problems) == ((taken[-1],), ())
+    assert backup(source.data, "prune", target, "--keep-last", "1", "--yes")["kept"] == taken[-1:]
+    assert not list(target.glob("backups/*.epoch"))
 
 
 def test_increments_are_small_and_restore_exactly(source, first_backup, target, volumes):

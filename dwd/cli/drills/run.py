@@ -27,6 +27,7 @@ from dwd.model.protection import parse_protection
 from dwd.model.units import MIB
 from dwd.operations.backup.core.drill_plan import Layout, layout_for, runbook_for, scratch_prefix, with_outcome
 from dwd.operations.backup.core.manifest import Manifest
+from dwd.operations.backup.core.order import is_future
 from dwd.operations.backup.core.runbook import given_values, with_defaults
 from dwd.operations.backup.io.bounded import scratch_database
 from dwd.operations.backup.io.canary import Canary
@@ -267,6 +268,8 @@ class _Drill:
             failure="began with nothing but the backup target",
             rpo_seconds=float(max(self.report.started - manifest.created, 0)),
         )
+        if is_future(manifest.created, time.time()):
+            self.add_problems(f"backup {manifest.id} is dated in the future, so the RPO is unknown; check the clocks")
         settings = [f"target={self._backup}", f"backup={manifest.id}", f"key={manifest.signer}"]
         self._recover(deployment, Failure("", lambda: None, node, lambda: (node, settings)), canary, time.monotonic())
         return node

@@ -13,7 +13,6 @@ from dwd.daemon.store_copies import remove_copy
 from dwd.daemon.volume_cuts import remove_cuts, volume_cuts
 from dwd.model.errors import BrickFault, NoSpace, NotServed
 from dwd.monitoring.sources import MonitoringSource
-from dwd.operations.backup.archived_targets import ArchivedTargets
 from dwd.operations.backup.core.public_keys import key_report
 from dwd.operations.backup.core.source_protocol import CHECKPOINT_NAME, SOCKET_NAME
 from dwd.operations.backup.source import BackupSource, Cuts
@@ -21,6 +20,7 @@ from dwd.partitions.group_data import GroupData
 from dwd.security.audit.core.arguments import recorded_arguments
 from dwd.servers.admin.server import ShowProgress, bind
 from dwd.statemachine.schema import region_rows
+from dwd.system.host.wall_clock import SystemClock
 from dwd.system.net.unix_listener import open_listener
 from dwd.wire.admin.backup import (
     AUDIT_BLOCKS,
@@ -50,6 +50,7 @@ def connect(context: FeatureContext) -> Feature:
         partial(_prepare, context, groups),
         partial(volume_cuts, context, checkpoint, "a backup", pause=True),
         partial(_offer, context),
+        SystemClock(),
     )
     remove_cuts(checkpoint, checkpoint.with_name(SOCKET_NAME))
 
@@ -69,7 +70,7 @@ def connect(context: FeatureContext) -> Feature:
             blocks,
         ),
         peer_commands=(bind(AUDIT_LOGS, lambda _, __: audit.of_node()), blocks),
-        monitoring=MonitoringSource(ArchivedTargets(context.metadata).symptoms, source.readings, source.rows),
+        monitoring=MonitoringSource(source.symptoms, source.readings, source.rows),
     )
 
 

@@ -78,7 +78,7 @@ class _Sources:
         return pass_or_fail(detail, passes=not trail.problem)
 
     async def backup(self) -> Observation:
-        if not (latest := latest_backup(self._context.metadata)):
+        if not (latest := latest_backup(self._context.metadata, self._context.admin.users.now())):
             return Observation("fail", "no backup has been made; run `dwd backup create`")
         return self._recent("the latest backup", latest, _BACKUP_DAYS_MAX)
 

@@ -1,6 +1,7 @@
 """Wiring of recovery drills. They run in the command line's process, and the daemon publishes their results."""
 
 import logging
+import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
@@ -12,6 +13,7 @@ from dwd.daemon.feature import Feature, FeatureContext
 from dwd.model.display import shown_duration
 from dwd.model.errors import DwError
 from dwd.monitoring.sources import MonitoringSource
+from dwd.operations.backup.core.order import is_future
 from dwd.operations.backup.io.run_records import list_drills
 from dwd.servers.admin.server import ShowProgress, bind
 from dwd.wire import metrics_node
@@ -53,7 +55,9 @@ class _DrillResults:
     def rows(self) -> Iterator[ProtectionRow]:
         for row in self._latest():
             passed = (
-                drill.started for drill in self._drills if drill.scenario == row.scenario and drill.outcome != "failed"
+                drill.started
+                for drill in reversed(self._drills)
+                if drill.scenario == row.scenario and drill.outcome != "failed"
             )
             measured = (("RPO", row.rpo_seconds), ("RTO", row.rto_seconds))
             statistics = ", ".join(f"{name} {shown_duration(value)}" for name, value in measured if value is not None)
@@ -62,7 +66,7 @@ class _DrillResults:
                 subject=f"{row.scenario} drill",
                 ok=row.outcome != "failed",
                 caveat="passed with risks" if row.outcome == "scratch-only" else "",
-                last_success=max(passed, default=None),
+                last_success=next((started for started in passed if not is_future(started, time.time())), None),
                 detail=f"{row.outcome}: {detail}",
             )
 

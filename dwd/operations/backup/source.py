@@ -16,9 +16,11 @@ from dwd.codec.undecodable import UNDECODABLE
 from dwd.model.errors import BadRequest, DwError, Fault, Overloaded, SegmentLost
 from dwd.model.ids import SegmentId
 from dwd.model.segment import Segment
+from dwd.model.units import NS_PER_S
 from dwd.operations.backup.archived_targets import ArchivedTargets
 from dwd.operations.backup.core.history import HISTORY, HISTORY_MAX, CompletedBackup
 from dwd.operations.backup.core.manifest import fingerprint
+from dwd.operations.backup.core.order import is_future
 from dwd.operations.backup.core.source_protocol import (
     LENGTH,
     READY,
@@ -30,20 +32,24 @@ from dwd.operations.backup.core.source_protocol import (
 )
 from dwd.partitions.group_data import GroupData
 from dwd.placement.loss_analysis import SegmentCondition
+from dwd.ports import WallClock
 from dwd.storage.maintenance.garbage_holds import GarbageHolds
 from dwd.storage.maintenance.loss_impact import EXAMPLES, SegmentImpact, expose
 from dwd.storage.metadata.documents import Documents
 from dwd.storage.metadata.metadata import Metadata
 from dwd.storage.metadata.read_views import ReadViews, ShowProgress
 from dwd.storage.segments.segments import Segments
-from dwd.wire import metrics_node
+from dwd.wire import health, metrics_node
 from dwd.wire.admin.backup import BackupCreateReport
 from dwd.wire.admin.overview import ProtectionRow
 from dwd.wire.admin.protocol import Progress
+from dwd.wire.health import Symptom
 from dwd.wire.metric import Reading
 
 _BACKUPS_MAX: Final = 4  # in progress on one node; further ones are refused
 _SIGNERS_MAX: Final = 1024
+_EARLIER_MAX: Final = 32  # dates for each signer; the oldest is dropped
+_LATEST: Final = "latest"
 _CONNECT_S: Final = 30.0
 _READ_ATTEMPTS: Final = 3  # shards may move between the lookup and the read
 _RETRY_S: Final = 0.5
@@ -66,16 +72,34 @@ class Signer(msgspec.Struct, frozen=True):
     """A key that has signed a backup of this volume."""
 
     public_key: bytes
-    latest: int  # the time of its latest backup, in seconds since 1970
+    latest: int  # the time of its latest complete backup, in seconds since 1970
+    earlier: tuple[int, ...] = ()  # those of the ones before, latest first, in case the clock was ahead
+
+    def after(self, report: BackupCreateReport) -> "Signer":
+        """Return this record after a backup. One that lacks files does not count, so alerts on the age still fire."""
+        earlier = (self.latest, *self.earlier)[:_EARLIER_MAX]
+        return Signer(self.public_key, report.created, earlier) if report.clean else self
+
+    def latest_at(self, now: float) -> int:
+        """Return the time of the last backup that is not dated in the future, or 0."""
+        return next((time for time in (self.latest, *self.earlier) if not is_future(time, now)), 0)
+
+
+class IncompleteBackup(msgspec.Struct, frozen=True):
+    """The volume's latest backup, if it lacks data."""
+
+    target: str
+    id: str
+    unreadable_segments: int
 
 
 def _signers_of(metadata: Metadata) -> Documents[Signer]:
     return Documents(metadata, "backup signers", Signer, _SIGNERS_MAX)
 
 
-def latest_backup(metadata: Metadata) -> int:
-    """Return the time of the latest backup that any node has recorded, or 0."""
-    return max((signer.latest for signer in _signers_of(metadata).all().values()), default=0)
+def latest_backup(metadata: Metadata, now: float) -> int:
+    """Return the time of the latest backup that any node has recorded, or 0. Future dates do not count."""
+    return max((signer.latest_at(now) for signer in _signers_of(metadata).all().values()), default=0)
 
 
 @attrs.define(eq=False)
@@ -90,13 +114,20 @@ class BackupSource:
     _prepare: Callable[[], Awaitable[list[str]]]  # flushes buffered writes; returns the mounts that did not respond
     _pin: Callable[[], AbstractAsyncContextManager[Cuts]]
     _offer: Callable[[Cuts], AbstractAsyncContextManager[trio.SocketListener]]  # a checkpoint and a socket
+    _clock: WallClock
     _offering: trio.Lock = attrs.field(factory=trio.Lock)
     _running: int = 0
-    _latest: int = 0  # for cluster version 1, which has no documents
+    # For cluster version 1, which has no documents.
+    _local_signer: Signer = attrs.field(factory=lambda: Signer(b"", 0))
+    _local_incomplete: IncompleteBackup | None = None
 
     @property
     def _signers(self) -> Documents[Signer]:
         return _signers_of(self._metadata)
+
+    @property
+    def _incomplete(self) -> Documents[IncompleteBackup]:
+        return Documents(self._metadata, "incomplete backups", IncompleteBackup, 1)
 
     def public_keys(self) -> list[bytes]:
         """Return the keys that have signed this volume's backups on any node."""
@@ -134,13 +165,14 @@ class BackupSource:
         return msgspec.structs.replace(finish.report, warnings=(*finish.report.warnings, *warnings))
 
     async def _record(self, finish: Finish, target: str) -> None:
-        """Record a backup. One that lacks files does not count as the latest, so alerts on its age still fire."""
-        self._latest = finish.report.created if finish.report.clean else self._latest_backup()
+        report, key = finish.report, finish.public_key
+        incomplete = None if report.clean else IncompleteBackup(target, report.id, report.unreadable_segments)
+        self._local_signer, self._local_incomplete = self._local_signer.after(report), incomplete
         if self._signers.is_available:
-            signer = Signer(finish.public_key, self._latest)
-            await self._signers.update(fingerprint(finish.public_key), lambda _: signer)
-            await self._add_to_history(finish.report, target)
-            await ArchivedTargets(self._metadata).record(finish.report, target)
+            await self._incomplete.update(_LATEST, lambda _: incomplete)
+            await self._signers.update(fingerprint(key), lambda known: (known or Signer(key, 0)).after(report))
+            await self._add_to_history(report, target)
+            await ArchivedTargets(self._metadata).record(report, target)
 
     async def _add_to_history(self, report: BackupCreateReport, target: str) -> None:
         history = Documents(self._metadata, HISTORY, CompletedBackup, 2 * HISTORY_MAX)  # nodes may add at once
@@ -238,7 +270,19 @@ class BackupSource:
         return segment
 
     def _latest_backup(self) -> int:
-        return max(self._latest, latest_backup(self._metadata))
+        now = self._clock.now_ns() / NS_PER_S
+        return latest_backup(self._metadata, now) or self._local_signer.latest_at(now)
+
+    def _incompleteness(self) -> IncompleteBackup | None:
+        return self._incomplete.get(_LATEST) if self._signers.all() else self._local_incomplete
+
+    def symptoms(self) -> Iterator[Symptom]:
+        """Yield a finding if the latest backup is incomplete, and one for each target with archived objects."""
+        if backup := self._incompleteness():
+            count = backup.unreadable_segments
+            text = f"backup {backup.id} in {backup.target} lacks {count} segments that the volume could not read"
+            yield Symptom(health.BACKUP_INCOMPLETE, backup.target, text, count)
+        yield from ArchivedTargets(self._metadata).symptoms()
 
     def readings(self) -> Iterator[Reading]:
         """Yield the time of the latest backup, if there is one."""
@@ -247,10 +291,10 @@ class BackupSource:
 
     def rows(self) -> Iterator[ProtectionRow]:
         """Yield the dashboard row, once a backup has been started."""
-        latest = self._latest_backup()
-        if latest or self._running:
-            detail = "in progress" if self._running else "complete"
-            yield ProtectionRow(subject="backup", ok=True, last_success=latest or None, detail=detail)
+        latest, is_complete = self._latest_backup(), self._incompleteness() is None
+        if latest or self._running or not is_complete:
+            detail = "in progress" if self._running else "complete" if is_complete else "incomplete"
+            yield ProtectionRow(subject="backup", ok=is_complete, last_success=latest or None, detail=detail)
 
 
 def _abandoned() -> Fault:

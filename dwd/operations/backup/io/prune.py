@@ -4,6 +4,7 @@ Manifests are durably removed before any object, so every backup that is listed 
 """
 
 import re
+import time
 from collections.abc import Collection
 from contextlib import nullcontext
 from itertools import islice
@@ -12,6 +13,7 @@ from typing import Final
 from dwd.model.errors import NotFound, NotSafe
 from dwd.operations.backup.core.backup_retention import KeepRules
 from dwd.operations.backup.core.manifest import BACKUP_ID, manifest_name, signature_name
+from dwd.operations.backup.core.order import EPOCH_MARK, is_future
 from dwd.operations.backup.io.bounded import DigestSet, scratch_database
 from dwd.operations.backup.io.repository import UNUSABLE, Repository, ShowProgress, digest_of, mark_name
 from dwd.wire.admin.backup import BackupPruneReport
@@ -55,7 +57,11 @@ def prune(
             target.sync()
             target.delete([mark_name(digest) for digest in repository.marked() if digest not in used])
     return BackupPruneReport(
-        dry_run=dry_run, kept=tuple(sorted(kept)), removed=tuple(removed), removed_objects=count, freed_bytes=freed
+        dry_run=dry_run,
+        kept=tuple(backup for backup in ids if backup in kept),
+        removed=tuple(removed),
+        removed_objects=count,
+        freed_bytes=freed,
     )
 
 
@@ -69,6 +75,8 @@ def _choose(repository: Repository, rules: KeepRules, ids: list[str], used: Dige
             if not manifest.unreadable_segments:
                 complete.append(backup)
         kept = rules.kept(created) | set(complete[-1:])  # it may have the last good copy of a damaged file
+        now = time.time()  # it only ever adds to what is kept
+        kept |= rules.kept({other: date for other, date in created.items() if not is_future(date, now)})
         for backup in kept:
             for index, entries in repository.indexes(repository.load(backup).manifest):
                 for entry in (index, *entries):
@@ -85,5 +93,9 @@ def _is_unused(name: str, used: DigestSet) -> bool:
 
 def _is_leftover(name: str, kept: Collection[str]) -> bool:
     found = BACKUP_ID.search(name)
-    is_orphan = found is not None and name == signature_name(found[0]) and found[0] not in kept
+    is_orphan = (
+        found is not None
+        and found[0] not in kept
+        and (name == signature_name(found[0]) or bool(EPOCH_MARK.fullmatch(name)))
+    )
     return is_orphan or bool(_DRAFT.fullmatch(name))

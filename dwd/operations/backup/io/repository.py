@@ -1,6 +1,7 @@
 """The backups in a target. Nothing is returned before its signature or digest has been checked.
 
 backups/ID.json, ID.sig   a manifest and its signature; the backup exists once the manifest does
+backups/ID.N.epoch        marks a backup after which the clock went back (dwd.operations.backup.core.order)
 objects/HH/DIGEST         the objects of all backups
 damaged/DIGEST            marks an object that failed verification, so that the next backup replaces it
 """
@@ -10,7 +11,7 @@ import re
 import secrets
 import time
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import Final, TypeAlias
@@ -19,15 +20,17 @@ import attrs
 
 from dwd.codec.merkle_tree import MerkleTree
 from dwd.model.errors import CorruptStore, DataBusy, FormatTooNew, NotFound, NotTrusted, ObjectArchived, Refusal
+from dwd.model.units import NS_PER_S
 from dwd.operations.backup.core.manifest import (
-    BACKUP_ID,
     MANIFEST_BYTES_MAX,
     Manifest,
+    backup_id,
     decode_manifest,
     manifest_name,
     signature_name,
 )
 from dwd.operations.backup.core.objects import OVERHEAD_BYTES, Entry, decode_index, decode_object
+from dwd.operations.backup.core.order import SKEW_S, BackupOrder
 from dwd.operations.backup.io.directory_target import DirectoryTarget
 from dwd.operations.backup.io.s3_target import S3Target
 from dwd.operations.backup.io.stream import StreamTarget
@@ -90,13 +93,28 @@ class Repository:
     target: Target
     signers: Signers = None
 
+    def _order(self) -> BackupOrder:
+        return BackupOrder(name for name, _ in self.target.list("backups"))
+
     def ids(self) -> list[str]:
-        """Return the ids of all backups, oldest first."""
-        names = (name for name, _ in self.target.list("backups") if name.endswith(".json"))
-        return sorted(filter(BACKUP_ID.fullmatch, (name[len("backups/") : -len(".json")] for name in names)))
+        """Return the ids of all backups, in the order in which they were taken."""
+        order = self._order()
+        if len(order.current) > 1 and order.current[-1] > backup_id(time.time_ns() + SKEW_S * NS_PER_S):
+            # Releases up to 0.3.0 end no epoch, so they may have taken backups after the one with a future date.
+            with suppress(*UNUSABLE, ObjectArchived):  # reported when that backup is used
+                by_log = sorted(order.current, key=lambda backup: self.load(backup).manifest.log_index)
+                return order.ids[: -len(by_log)] + by_log
+        return order.ids
+
+    def begin_backup(self) -> int:
+        """Return the time of a new backup in nanoseconds, and make it follow all others. The caller holds the lock."""
+        order, created_ns = self._order(), time.time_ns()
+        for name in order.marks_before(backup_id(created_ns)):
+            self.target.put(name, b"")
+        return created_ns
 
     def choose(self, backup: str) -> str:
-        """Return the id of an existing backup; "" and "latest" stand for the newest. Raises NotFound."""
+        """Return the id of an existing backup; "" and "latest" stand for the one taken last. Raises NotFound."""
         ids = self.ids()
         if not ids:
             raise NotFound(f"{self.target.location} contains no backups")

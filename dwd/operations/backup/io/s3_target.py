@@ -1,7 +1,8 @@
 """A backup target in an S3 bucket.
 
 A process locks it by writing an object below locks/ and then listing the others, and rewrites that object periodically.
-A lock is abandoned if it is old by the server's clock, or if its process ran on this machine and has ended.
+A lock is abandoned if its process ran on this machine and has ended, or if its date is far from the server's time. That
+clock may have jumped, so such a lock is first watched for a renewal.
 """
 
 import math
@@ -22,6 +23,7 @@ from dwd.operations.backup.io.target import locked_error
 from dwd.system.net.s3 import S3Bucket
 
 _RENEWAL_S: Final = 30.0
+_WATCH_S: Final = 2.5 * _RENEWAL_S
 _VALID_S: Final = 300.0  # the holder stops after this long without a renewal
 _ABANDONED_S: Final = 600.0  # leaves time for the holder's last requests to end
 _TIERED_AFTER_S: Final = 90 * 86_400  # Intelligent-Tiering archives no object earlier
@@ -112,19 +114,34 @@ class S3Target:
             with suppress(DwError):  # it is then abandoned
                 self.delete([f"locks/{name}"])
 
-    def _check_others(self, own: str, space: str, *, exclusive: bool) -> None:
+    def _lock_dates(self) -> dict[str, float]:
         directory = f"{self._prefix}locks/"
-        written = {listed.key.removeprefix(directory): listed.modified for listed in self._bucket.list(directory)}
+        return {listed.key.removeprefix(directory): listed.modified for listed in self._bucket.list(directory)}
+
+    def _check_others(self, own: str, space: str, *, exclusive: bool) -> None:
+        written, ended, stale = self._lock_dates(), [], []
         if own not in written:
             raise Fault(f"{self.location}: the server's listings omit new objects, so the target cannot be locked")
         for name, modified in written.items():
-            if name == own or (found := _LOCK_NAME.fullmatch(name)) is None:
+            if (
+                name == own
+                or (found := _LOCK_NAME.fullmatch(name)) is None
+                or not (exclusive or found[1] == "exclusive")
+            ):
                 continue
-            if written[own] - modified > _ABANDONED_S or (found[2] == space and _has_ended(int(found[3]))):
-                if exclusive:
-                    self.delete([f"locks/{name}"])
-            elif exclusive or found[1] == "exclusive":
+            if found[2] == space and _has_ended(int(found[3])):
+                ended.append(name)
+            elif abs(written[own] - modified) > _ABANDONED_S:
+                stale.append(name)
+            else:
                 raise locked_error(self.location, exclusive=exclusive)
+        if stale:
+            time.sleep(_WATCH_S)
+            if any(name in stale and modified != written[name] for name, modified in self._lock_dates().items()):
+                raise locked_error(self.location, exclusive=exclusive)
+        for name in (*ended, *stale):
+            with suppress(DwError):  # the next process finds it abandoned too
+                self.delete([f"locks/{name}"])
 
     def _renew(self, name: str, released: threading.Event) -> None:
         while not released.wait(_RENEWAL_S):

@@ -17,6 +17,7 @@ from dwd.model.display import shown_duration
 from dwd.model.errors import CorruptStore, DwError, ObjectArchived, WrongKey
 from dwd.operations.backup.core.manifest import Manifest
 from dwd.operations.backup.core.objects import Entry
+from dwd.operations.backup.core.order import is_future
 from dwd.operations.backup.io.affected_files import affected_files, incompleteness
 from dwd.operations.backup.io.bounded import DigestSet, in_parallel, scratch_database
 from dwd.operations.backup.io.decryption import unlock_backup
@@ -64,7 +65,7 @@ class _Verifier:
             manifest = self.repository.load(backup).manifest
             self.warnings += incompleteness(manifest)
             self.signers.add(manifest.signer)
-            self.newest = max(self.newest or 0, manifest.created)
+            self.newest = manifest.created if self.newest is None else self.newest
             self._check_objects(manifest, problems, damaged)
             self.repository.target.finish()
             if damaged and not self.affected and not self.repository.target.is_stream:
@@ -145,6 +146,20 @@ def _damage(entry: Entry, read: Callable[[], bytes]) -> tuple[Entry, str | Objec
     return entry, ""
 
 
+def _age_problems(created: int, max_age_s: int) -> Iterator[str]:
+    now = time.time()
+    if is_future(created, now):
+        yield (
+            f"the age of the newest backup is unknown: it is dated {shown_duration(created - now)} in the future; "
+            "check the clocks, and run `dwd backup create`"
+        )
+    elif now - created > max_age_s:
+        yield (
+            f"the newest backup is too old: its age is {shown_duration(now - created)}, "
+            f"and --max-age allows {shown_duration(max_age_s)}"
+        )
+
+
 def verify(
     location: str,
     *,
@@ -167,18 +182,15 @@ def verify(
     problems = verifier.problems
     if not problems and not verifier.verified:
         problems.append(f"{location} contains no backups")
-    if max_age_s and verifier.newest is not None and (age := time.time() - verifier.newest) > max_age_s:
-        problems.append(
-            f"the newest backup is too old: its age is {shown_duration(age)}, "
-            f"and --max-age allows {shown_duration(max_age_s)}"
-        )
+    if max_age_s and verifier.newest is not None:
+        problems += _age_problems(verifier.newest, max_age_s)
     if verifier.archived_objects:
         verifier.warnings.append(
             "archived objects are not damaged, but a backup that depends on them cannot be verified or restored until "
             "the object store has restored them"
         )
     return BackupVerifyReport(
-        verified=tuple(sorted(verifier.verified)),
+        verified=tuple(reversed(verifier.verified)),
         newest=verifier.newest,
         objects=verifier.objects,
         read_bytes=verifier.read_bytes,

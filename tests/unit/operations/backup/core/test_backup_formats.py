@@ -7,7 +7,9 @@ import pytest
 from dwd.codec.merkle_tree import MerkleTree
 from dwd.model.errors import CorruptStore
 from dwd.operations.backup.core.backup_retention import KeepRules
+from dwd.operations.backup.core.manifest import backup_id, manifest_name
 from dwd.operations.backup.core.objects import Entry, Kind, chunk_rows, decode_object, decode_rows, encode_object
+from dwd.operations.backup.core.order import BackupOrder
 
 DAY = 86_400
 
@@ -64,3 +66,33 @@ def test_an_object_is_not_decompressed_beyond_its_length():
 def test_retention(rules, kept):
     created = {"a": 0, "b": 20 * DAY, "c": 40 * DAY, "d": 41 * DAY, "e": 41 * DAY + 60}
     assert rules.kept(created) == set(kept)
+
+
+@pytest.mark.parametrize("error_days", [-1000, -100, 100, 1000])
+@pytest.mark.parametrize(
+    "rules", [KeepRules(within_s=30 * DAY), KeepRules(daily=7), KeepRules(daily=1, weekly=4, monthly=3)]
+)
+def test_a_wrong_date_displaces_no_backup_and_expires_in_its_turn(rules, error_days):
+    def pruned(created):
+        kept = rules.kept(created)
+        return {backup: time for backup, time in created.items() if backup in kept}
+
+    good = pruned({str(day): day * DAY for day in range(2000, 2200)})
+    created = pruned(good | {"wrong": (2199 + error_days) * DAY})
+    assert set(created) == {*good, "wrong"}
+    for day in range(2200, 2400):
+        created, good = (pruned(backups | {str(day): day * DAY}) for backups in (created, good))
+        assert set(created) >= set(good)
+    assert "wrong" not in created
+
+
+def test_backups_keep_the_order_in_which_they_were_taken():
+    names, taken = [], []
+    for second in (50, 51, 900, 52, 1, 53, 901, 54):
+        backup = backup_id(second * 10**9)
+        for mark in BackupOrder(names).marks_before(backup):
+            names.append(mark)
+            assert BackupOrder(names).ids == taken
+        names.append(manifest_name(backup))
+        taken.append(backup)
+        assert BackupOrder(sorted(names)).ids == taken
