@@ -153,7 +153,6 @@ def test_a_damaged_file_is_named_and_the_rest_is_saved(volumes, tmp_path, is_sea
     durably(volume.path / "bad", os.urandom(MIB))
     shards = [path for path in volume.data.glob("bricks/*/shards/**/*") if path.is_file()]
     durably(volume.path / "good", content)
-    intact = {shard: shard.read_bytes() for shard in shards}
     for shard in shards:
         shard.write_bytes(b"")
 
@@ -168,9 +167,11 @@ def test_a_damaged_file_is_named_and_the_rest_is_saved(volumes, tmp_path, is_sea
     with pytest.raises(OSError, match="Input/output"):
         (new.path / "bad").read_bytes()
 
-    for shard, stored in intact.items():
-        shard.write_bytes(stored)
-    backup(volume.data, "create", target, *key)
+    (volume.path / "bad").unlink()
+    wait_until(
+        lambda: not volume.request("backup create", target, *key, check=False)["unreadable_segments"],
+        "a backup is complete",
+    )
     wait_until(lambda: "BACKUP_INCOMPLETE" not in str(volume.request("health", check=False)), "the finding ends")
 
 

@@ -1,7 +1,7 @@
 """The choice of the backups that pruning keeps.
 
-A backup's date is only as good as the clock of its host, and a jump of that clock cannot be told from an outage. Neither
-may expire backups, so an interval that is negative or unusually long does not count as elapsed time.
+A backup's date is only as good as the clock of its host, and a jump of that clock cannot be told from an outage.
+Neither may expire backups, so an interval that is negative or unusually long does not count as elapsed time.
 """
 
 from collections.abc import Iterator, Mapping

@@ -1,8 +1,8 @@
 """The order in which the backups of a target were taken.
 
 Ids are times, so they give that order only while the clock never goes back. A backup that finds a later id than its own
-therefore ends an epoch: it marks each backup of the current epoch with the empty file backups/ID.N.epoch. Backups sort by
-epoch and then by id. Those without a mark come last, so that holds for the backups of earlier releases too. One listing
+therefore ends an epoch: it marks each backup of the current epoch with the empty file backups/ID.N.epoch. Backups sort
+by epoch and then by id. Those without a mark come last, including any that an earlier release adds. One listing
 gives the order, even if manifests are damaged or archived.
 """
 

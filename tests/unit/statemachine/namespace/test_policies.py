@@ -4,15 +4,18 @@ import errno
 
 import pytest
 
+from dwd.model.cluster_version import UPLOAD_POLICIES
 from dwd.model.ids import ROOT, InodeNumber, LogIndex
 from dwd.model.limits import CONVERSIONS_MAX
 from dwd.model.protection import Protection
+from dwd.model.upload_names import TEMPORARY_PREFIX
 from dwd.statemachine.namespace import pending_conversions, policies
 from dwd.statemachine.schema import keys
 from dwd.statemachine.schema.commands import (
     DropConversion,
     Link,
     PutConversion,
+    RaiseVersion,
     Reap,
     RemoveDirectory,
     Rename,
@@ -282,3 +285,17 @@ def test_a_removed_policys_row_is_deleted_with_its_directory(volume: Volume) -> 
     volume.do(SetProtection(top, None))
     volume.do(RemoveDirectory(ROOT, b"top"))
     assert list(volume.state.policies()) == []
+
+
+@pytest.mark.parametrize("version", [UPLOAD_POLICIES - 1, UPLOAD_POLICIES])
+@pytest.mark.parametrize("name", [b"ordinary", TEMPORARY_PREFIX + b"0" * 32])
+def test_only_an_upload_takes_over_the_policy_of_a_replaced_file(volume: Volume, version: int, name: bytes) -> None:
+    """This is the form that an upload has without unnamed files, as in an active-active realm."""
+    volume.do(RaiseVersion(version))
+    volume.do(SetPolicy(volume.make(b"file").number, MIRROR))
+    number = volume.make(name).number
+    volume.do(Rename(ROOT, name, ROOT, b"file", replace=True))
+    is_kept = version == UPLOAD_POLICIES and name != b"ordinary"
+    assert protection(volume, number) == (MIRROR if is_kept else None)
+    assert policies.has_own(volume.state, volume.inode(number)) == is_kept
+    assert (pending_conversions.find(volume.state, number) is not None) == is_kept
