@@ -34,7 +34,7 @@ class KeepRules:
         if self == KeepRules():
             return set(created)
         return {
-            *list(reversed(created))[: self.last],
+            *list(created)[::-1][: self.last],
             *(_within(created, self.within_s) if self.within_s else ()),
             *_last_of_periods(created, self.daily, "%Y-%j", _WEEKEND_S),
             *_last_of_periods(created, self.weekly, "%G-%V", 14 * _DAY_S),
