@@ -31,7 +31,7 @@ from dwd.wire.health import Symptom
 from dwd.wire.metric import Reading
 from dwd.wire.remote_mount import HEARTBEAT_S, Enrolled, StandbyStatus
 
-_RENEWAL_S: Final = 3600.0
+_RENEWAL_S: Final = 5.0  # between checks; a corrected clock can invalidate the certificate
 _RETRY_S: Final = 1.0
 _HANDOVER_INTERVAL_S: Final = 600.0  # an attempt pauses all mounts
 _NAME: Final = "volume"

@@ -3,7 +3,7 @@
 import hashlib
 import logging
 import math
-from collections.abc import Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -21,7 +21,7 @@ from dwd.daemon.set_address import address_update, plan_change
 from dwd.geo.io.region_links import RegionLinks
 from dwd.model.cluster import Labels, parse_address
 from dwd.model.cluster_version import PARTITIONS
-from dwd.model.errors import BadRequest, CorruptIdentity, DiskFull, DwError, NotLeader, Unreachable
+from dwd.model.errors import BadRequest, CorruptIdentity, DiskFull, DwError, NotAMember, NotLeader, Unreachable
 from dwd.model.ids import InodeNumber, NodeId, VolumeId
 from dwd.model.partition_ids import ROOT_GROUP
 from dwd.ports import Brick, ByteStream, CertificateIssuer, WallClock
@@ -39,22 +39,23 @@ from dwd.storage.metadata.routing import Router
 from dwd.system.host.data_dir import PEER_SOCKET, group_directory
 from dwd.system.net.free_port import free_address, own_name
 from dwd.system.net.group_sockets import GROUP_SOCKETS, connect_local, send_connection
+from dwd.system.net.join_client import request_renewal
 from dwd.system.net.peer_dialer import PeerEndpoint, dial
 from dwd.system.net.peer_links import PeerLinks
 from dwd.system.net.peer_listener import open_peer_listener
 from dwd.system.net.relay import relay
 from dwd.system.pki.certificates import split_bundle
 from dwd.system.pki.cluster_dir import ClusterDirectory
-from dwd.system.runtime.background import Attempt, run_loop
+from dwd.system.runtime.background import Attempt, run_loop, run_periodic
 from dwd.wire.admin.recovery import SetAddressReport, SetAddressRequest
-from dwd.wire.peer_messages import Purpose, Renewed, RenewRequest
+from dwd.wire.peer_messages import Purpose, Renewed, RenewExpired, RenewRequest
 from dwd.wire.remote_mount import Enrolled
 
 _STORE_RETRY_S: Final = 5.0
 _log = logging.getLogger("dwd.daemon")
 _REPLY_TIMEOUT_S: Final = 5.0
 _PUBLISH_S: Final = 1.0
-_RENEWAL_CHECK_S: Final = 3600.0
+_RENEWAL_CHECK_S: Final = 5.0  # a corrected clock can invalidate the certificate at any time
 
 
 def convert_to_cluster(data: Path, volume: VolumeId, node: NodeId, clock: WallClock, listen: str | None) -> None:
@@ -263,6 +264,7 @@ class PeerStack:
             bricks=BrickServer(self._volume, local.find_brick, local.tracing),
             version=lambda: local.state.version,
             mounts=local.mount_server,
+            renew=self._renew_expired,
             logins=local.logins,
             groups=self._serve_for_group,
         )
@@ -373,33 +375,43 @@ class PeerStack:
 
     async def _renew(self) -> None:
         """Renew this node's certificate when a third of its lifetime remains."""
-        await run_loop("certificate-renewal", self._renew_if_due, retry_on=DwError, retry_s=_RENEWAL_CHECK_S)
+        await run_periodic("certificate-renewal", _RENEWAL_CHECK_S, self._renew_if_due, at_once=True, retry_on=DwError)
 
     async def _renew_if_due(self) -> None:
-        request = await trio.to_thread.run_sync(self._cluster_dir.renewal_request, self._clock)
-        if request is not None:
-            await self._wait_for_issuer()
-            await self._renew_with(request)
-        await trio.sleep(_RENEWAL_CHECK_S)
-
-    async def _wait_for_issuer(self) -> None:
-        """Wait until a certificate can be issued, since the next renewal check is an hour away.
-
-        A witness must ask the leader, and does not know the leader at startup.
-        """
-        if not self._issuer.ca_key:
-            consensus = self._local.consensus
-            await consensus.status.until(lambda: consensus.leader not in {NodeId(0), self._node})
+        if self._credentials.is_renewal_due(self._clock.now_ns()):
+            await self._renew_with(self._issue_by_any)
 
     async def _renew_now(self) -> None:
         """Renew the certificate from the current signing CA, regardless of its expiry. Raises DwError."""
-        await self._renew_with(await trio.to_thread.run_sync(self._cluster_dir.new_request))
+        await self._renew_with(self._issue)
 
-    async def _renew_with(self, request: bytes) -> None:
+    async def _renew_with(self, issue: Callable[[bytes], Awaitable[bytes]]) -> None:
         """Renew under a lock, so that a certificate from the old CA cannot replace one from the new CA."""
         async with self._renewing:
-            await trio.to_thread.run_sync(self._cluster_dir.renew, await self._issue(request))
+            request = await trio.to_thread.run_sync(self._cluster_dir.new_request)
+            await trio.to_thread.run_sync(self._cluster_dir.renew, await issue(request))
             self._credentials.reload()
+
+    async def _issue_by_any(self, request: bytes) -> bytes:
+        """Obtain a certificate even as a witness that the peers refuse, because its own has expired."""
+        try:
+            return await self._issue(request)
+        except DwError as failure:
+            problems = [str(failure)]
+        renewal = RenewExpired(self._credentials.pem, request)
+        for address in [address for node, address in self._addresses.items() if node != self._node]:
+            ask = partial(request_renewal, address, self._volume, self._credentials.authority, renewal)
+            try:
+                return await trio.to_thread.run_sync(ask, abandon_on_cancel=True)
+            except DwError as failure:
+                problems.append(str(failure))
+        raise Unreachable(f"no node has renewed this node's certificate: {'; '.join(problems)}")
+
+    def _renew_expired(self, request: RenewExpired) -> Renewed:
+        node = self._credentials.holder_of(request.certificate, request.csr)
+        if (record := self._local.state.find_node(node)) is None or not record.is_present:
+            raise NotAMember(f"node {node} is not a member of this cluster")
+        return Renewed(self._issuer.issue(node, request.csr))
 
     async def _issue(self, request: bytes) -> bytes:
         if self._issuer.ca_key:

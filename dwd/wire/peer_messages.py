@@ -142,6 +142,13 @@ class RenewRequest(msgspec.Struct, frozen=True, array_like=True, tag=8):
     csr: bytes  # PEM
 
 
+class RenewExpired(msgspec.Struct, frozen=True, array_like=True, tag=90):
+    """Request a new certificate on a join connection, because TLS refuses the old one's dates. Reply: Renewed."""
+
+    certificate: bytes  # PEM
+    csr: bytes  # PEM, for the same key
+
+
 class AuthorityRequest(msgspec.Struct, frozen=True, array_like=True, tag=9):
     """Request the CA certificate whose fingerprint is in the join token. Reply: AuthorityAnswer."""
 
@@ -208,6 +215,7 @@ PeerRequest: TypeAlias = (
     | JudgedState
     | AdminCall
     | RenewRequest
+    | RenewExpired
     | AuthorityRequest
     | JoinRequest
     | KeyedJoinRequest

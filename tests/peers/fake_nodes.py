@@ -283,6 +283,7 @@ class AdminNode:
             BrickServer(cluster.volume, self.bricks.get, self.tracing),
             lambda: BASELINE,
             Mock(side_effect=Unreachable("no mounts")),
+            Mock(side_effect=Unreachable("no renewals")),
         )
 
 

@@ -203,17 +203,12 @@ async def test_a_renewed_certificate_is_validated_and_then_used(cluster: Cluster
     cluster_dir = cluster.directories[TWO]
     before = credentials.ends_ns
 
-    class FutureClock:
-        def now_ns(self) -> int:
-            return time.time_ns() + 61 * DAY_NS
-
-    assert cluster_dir.renewal_request(type("Now", (), {"now_ns": lambda _: time.time_ns()})()) is None
-    request = cluster_dir.renewal_request(FutureClock())
-    assert request is not None
+    assert not credentials.is_renewal_due(time.time_ns())
+    assert credentials.is_renewal_due(time.time_ns() + 61 * DAY_NS)
+    request = cluster_dir.new_request()
     with pytest.raises(DwError, match="a different node"):
         cluster_dir.renew(cluster.issuer.issue(THREE, request))
-    other = cluster.directories[ONE].renewal_request(FutureClock())
-    assert other is not None
+    other = cluster.directories[ONE].new_request()
     with pytest.raises(DwError, match="does not match this node's key"):
         cluster_dir.renew(cluster.issuer.issue(TWO, other))
     cluster_dir.renew(cluster.issuer.issue(TWO, request))

@@ -45,6 +45,8 @@ from dwd.wire.peer_messages import (
     PeerReply,
     PeerWelcome,
     Purpose,
+    Renewed,
+    RenewExpired,
     agreed_protocol,
     decode_hello,
     decode_peer_request,
@@ -92,6 +94,7 @@ class PeerServices:
     bricks: BrickServer
     version: Callable[[], int]  # the cluster version; other regions have their own
     mounts: Callable[[], RemoteMountServer]  # raises DwError if this node does not serve mounts
+    renew: Callable[[RenewExpired], Renewed]  # raises DwError unless the certificate is that of a member
     logins: LoginMonitor | None = None
     groups: Callable[[Purpose, PeerStream], Awaitable[None]] | None = None  # serves the purposes for groups
 
@@ -310,6 +313,8 @@ class PeerGateway:
                     match request:
                         case AuthorityRequest():
                             reply: PeerReply = AuthorityAnswer(self._services.issuer.ca)
+                        case RenewExpired():
+                            reply = self._services.renew(request)
                         case JoinRequest():
                             with self._token_attempt(frames.stream, "node-join"):
                                 reply = await self._services.join(request)

@@ -11,7 +11,7 @@ from typing import Final, TypeVar
 from dwd.codec.join_token import JoinToken
 from dwd.model.cluster_version import NEWEST
 from dwd.model.errors import BadRequest, CorruptIdentity, NotLeader, NotPermitted, NotTrusted, Overloaded, Unreachable
-from dwd.model.ids import NodeId
+from dwd.model.ids import NodeId, VolumeId
 from dwd.model.units import KIB
 from dwd.system.net.blocking_connection import BlockingConnection
 from dwd.system.net.peer_dialer import check_welcome
@@ -30,6 +30,8 @@ from dwd.wire.peer_messages import (
     PeerReply,
     PeerRequest,
     Purpose,
+    Renewed,
+    RenewExpired,
     decode_peer_reply,
     encode_peer,
 )
@@ -65,6 +67,11 @@ def request_join(token: JoinToken, request: JoinRequest) -> JoinAccepted:
     return _request_from_any(token, request, JoinAccepted)
 
 
+def request_renewal(address: str, volume: VolumeId, authority: bytes, request: RenewExpired) -> bytes:
+    """Obtain a new certificate from a node that the CA `authority` has certified. Raises Refusal, Fault."""
+    return _request(address, f"the node at {address}", joining_context(authority), volume, request, Renewed).certificate
+
+
 def _request_from_any(token: JoinToken, request: JoinRequest | JoinRegion, expected: type[_ReplyT]) -> _ReplyT:
     failures: list[Unreachable | NotPermitted | NotTrusted | NotLeader | Overloaded] = []
     for address in token.addresses:
@@ -83,7 +90,7 @@ def _request_from_any(token: JoinToken, request: JoinRequest | JoinRegion, expec
 
 def _join_at(address: str, token: JoinToken, request: JoinRequest | JoinRegion, expected: type[_ReplyT]) -> _ReplyT:
     where = f"the node at {address}"
-    found = _request(address, where, joining_context(None), token, AuthorityRequest(), AuthorityAnswer)
+    found = _request(address, where, joining_context(None), token.volume, AuthorityRequest(), AuthorityAnswer)
     try:
         seen = certificates.fingerprint(found.certificate)
     except CorruptIdentity as fault:
@@ -93,20 +100,20 @@ def _join_at(address: str, token: JoinToken, request: JoinRequest | JoinRegion, 
             f"{where} has a different CA ({seen.hex()[:16]}...) from the one in the token: it belongs to another "
             "cluster, or the CA was rotated (`dwd ca rotate`) after the token was created; create a new token"
         )
-    return _request(address, where, joining_context(found.certificate), token, request, expected)
+    return _request(address, where, joining_context(found.certificate), token.volume, request, expected)
 
 
 def _request(
     address: str,
     where: str,
     context: ssl.SSLContext,
-    token: JoinToken,
+    volume: VolumeId,
     request: PeerRequest,
     expected: type[_ReplyT],
 ) -> _ReplyT:
     connection = BlockingConnection(address, where, context, lambda _: None)
     try:
-        greeting = PeerHello(PEER_PROTOCOL_LEAST, PEER_PROTOCOL_MOST, token.volume, NodeId(0), Purpose.JOIN, NEWEST)
+        greeting = PeerHello(PEER_PROTOCOL_LEAST, PEER_PROTOCOL_MOST, volume, NodeId(0), Purpose.JOIN, NEWEST)
         connection.send(encode_peer(greeting), (), _GREET_S_MAX)
         check_welcome(connection.receive(_REPLY_BYTES_MAX, 0)[0])
         connection.send(encode_peer(request), (), _JOIN_S_MAX)

@@ -31,6 +31,7 @@ NODE_DAYS: Final = 90
 _RENEW_DAYS: Final = NODE_DAYS // 3  # renew when this many days remain
 SERVER_NAME: Final = "dwfs-metrics"
 _AUTHORITY_DAYS: Final = 36_500
+_DAY_NS: Final = 86_400 * 1_000_000_000
 _CLOCK_SKEW: Final = dt.timedelta(days=1)
 _NAME: Final = re.compile(r"dwfs://([0-9a-f]{32})/node/([1-9][0-9]{0,17})", re.ASCII)
 _MOUNT_NAME: Final = re.compile(r"dwfs://([0-9a-f]{32})/mount/(\w+)", re.ASCII)
@@ -63,11 +64,11 @@ def make_key() -> bytes:
 
 
 def make_authority(volume: VolumeId, now_ns: int) -> CertificateAuthority:
-    """Generate a new self-signed CA for a volume."""
+    """Generate a new self-signed CA for a volume. It is valid from 1970, in case the clock is ahead."""
     key = ec.generate_private_key(_CURVE())
     name = _authority_name(volume)
     certificate = (
-        _new_builder(key.public_key(), name, name, now_ns, _AUTHORITY_DAYS)
+        _new_builder(key.public_key(), name, name, 0, now_ns // _DAY_NS + _AUTHORITY_DAYS)
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
         .add_extension(_usage(signs_certificates=True), critical=True)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
@@ -266,6 +267,11 @@ def renewal_due(certificate: bytes, now_ns: int) -> bool:
     """
     found, now = _load_certificate(certificate), _time(now_ns)
     return now < found.not_valid_before_utc or found.not_valid_after_utc - now <= dt.timedelta(days=_RENEW_DAYS)
+
+
+def is_requested_by_holder(certificate: bytes, csr: bytes) -> bool:
+    """Return whether a CSR is for the key of a certificate (PEM). Raises BadRequest, CorruptIdentity."""
+    return _load_certificate(certificate).public_key() == _load_request(csr)
 
 
 def belong_together(certificate: bytes, key: bytes) -> bool:

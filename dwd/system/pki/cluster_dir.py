@@ -187,12 +187,6 @@ class ClusterDirectory:
 
     # -- Renewal -------------------------------------------------------------------------------------------------------
 
-    def renewal_request(self, clock: WallClock) -> bytes | None:
-        """Return a CSR (PEM) if the node certificate is due for renewal, else None. Raises CorruptIdentity."""
-        with reading(self.path / NODE) as certificate:
-            due = certificates.renewal_due(certificate, clock.now_ns())
-        return self.new_request() if due else None
-
     def new_request(self) -> bytes:
         """Return a CSR (PEM) for a new node certificate. Raises CorruptIdentity."""
         with reading(self.path / NODE_KEY) as key:

@@ -22,7 +22,9 @@ from dwd.system.pki.certificates import (
     certified,
     der_of,
     is_issued_by,
+    is_requested_by_holder,
     mount_access_key,
+    renewal_due,
     split_bundle,
 )
 
@@ -59,7 +61,8 @@ class Credentials:
         try:
             self.authority = read_small(authority)
             self._trusted = split_bundle(self.authority)
-            self.certificate = der_of(read_small(certificate))
+            self.pem = read_small(certificate)
+            self.certificate = der_of(self.pem)
             own = certified(self.certificate)
             self._server = _context(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), authority, *self.files[1:])
             self._client = _context(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), authority, *self.files[1:])
@@ -137,6 +140,20 @@ class Credentials:
         """Return whether a previously presented certificate for a node of `volume` is still trusted."""
         authorities = self._trusted if volume == self.volume else self._regions.get(volume, ())
         return any(is_issued_by(der, authority) for authority in authorities)
+
+    def is_renewal_due(self, now_ns: int) -> bool:
+        """Return whether the loaded certificate is near its end, or is not yet valid."""
+        return renewal_due(self.pem, now_ns)
+
+    def holder_of(self, certificate: bytes, csr: bytes) -> NodeId:
+        """Return the node that asks to renew a certificate (PEM), whatever its dates. Raises Refusal, Fault."""
+        der = der_of(certificate)
+        identity = certified(der)
+        if identity.volume != self.volume or not self.trusts(der, self.volume):
+            raise NotTrusted(f"the certificate was not issued by this cluster's CA{_CHANGED}")
+        if not is_requested_by_holder(certificate, csr):
+            raise NotTrusted("the signing request is not for the key of the certificate")
+        return identity.node
 
     def check_peer(self, connection: ssl.SSLSocket, node: NodeId) -> None:
         """Check that the peer is the intended node. Raises NotTrusted."""

@@ -18,6 +18,7 @@ import trio
 
 from dwd.model.errors import BadConfig, CorruptIdentity, NotTrusted, StoreFailed, Unreachable
 from dwd.model.ids import VolumeId
+from dwd.model.units import NS_PER_S
 from dwd.ports import WallClock
 from dwd.system.host.durable_files import replace_file
 from dwd.system.pki import certificates
@@ -78,12 +79,14 @@ class MetricsTls:
         with trio.move_on_after(_READ_S_MAX):
             read = partial(authority_of, self._data, self._volume, self._clock)
             authority = await trio.to_thread.run_sync(read, limiter=self._reading, abandon_on_cancel=True)
-        if authority != self._authority or monotonic() - self._issued_at > RENEW_S:
+        has_clock_moved = abs(self._clock.now_ns() - self._dated_ns) > RENEW_S * NS_PER_S
+        if authority != self._authority or monotonic() - self._issued_at > RENEW_S or has_clock_moved:
             self._context, self._authority, self._issued_at = self._new_context(authority), authority, monotonic()
 
     def _new_context(self, authority: CertificateAuthority) -> ssl.SSLContext:
+        self._dated_ns: int = self._clock.now_ns()
         certificate, key = certificates.issue_metrics(
-            authority, self._volume, self._clock.now_ns(), _SERVER_DAYS, server_name=SERVER_NAME
+            authority, self._volume, self._dated_ns, _SERVER_DAYS, server_name=SERVER_NAME
         )
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.minimum_version = ssl.TLSVersion.TLSv1_3

@@ -25,9 +25,10 @@ class TransientCa:
         )
 
     def renew(self) -> None:
-        """Replace the server's certificate."""
-        self._certificate.write_bytes(self._issue())
-        self.credentials.reload()
+        """Replace the server's certificate if that is due."""
+        if self.credentials.is_renewal_due(self._clock.now_ns()):
+            self._certificate.write_bytes(self._issue())
+            self.credentials.reload()
 
     def issue_mount(self, access_key: str, csr: bytes) -> bytes:
         """Issue a mount certificate. Raises BadRequest."""

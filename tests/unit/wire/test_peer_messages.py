@@ -165,7 +165,9 @@ def test_the_joins_of_an_encrypted_volume_have_not_changed() -> None:
 
 def test_every_message_has_an_example() -> None:
     """This ensures that the tests below cover every new message."""
-    assert {type(m) for m in (*REQUESTS, *KEYED_JOINS, wire.AskMetadataSpace())} == set(get_args(wire.PeerRequest))
+    assert {type(m) for m in (*REQUESTS, *KEYED_JOINS, wire.AskMetadataSpace(), wire.RenewExpired(b"", b""))} == set(
+        get_args(wire.PeerRequest)
+    )
     assert {type(m) for m in (*REPLIES, BUCKET_JOIN, ENCODED_JOIN, wire.MetadataSpace(1))} == set(
         get_args(wire.PeerReply)
     )
@@ -176,6 +178,10 @@ def test_every_message_has_an_example() -> None:
 def test_the_encodings_of_the_metadata_space_messages() -> None:
     assert wire.decode_peer_request(bytes.fromhex("9150")) == wire.AskMetadataSpace()
     assert wire.decode_peer_reply(bytes.fromhex("925107")) == wire.MetadataSpace(7)
+
+
+def test_the_encoding_of_the_renewal_of_an_expired_certificate() -> None:
+    assert wire.decode_peer_request(bytes.fromhex("935ac40161c40162")) == wire.RenewExpired(b"a", b"b")
 
 
 def test_every_message_round_trips() -> None:
