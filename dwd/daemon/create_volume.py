@@ -28,6 +28,7 @@ from dwd.storage.bricks.io.bucket_identity import check_prefix_unused, make_buck
 from dwd.storage.bricks.io.directory import BrickDirectory, create_brick, open_brick
 from dwd.storage.bricks.io.faults import brick_errors
 from dwd.storage.bricks.io.identity import check_unused
+from dwd.storage.bricks.io.moved import moved_bricks_advice
 from dwd.storage.metastore.mirror import brick_at
 from dwd.system.host.data_dir import DataDirectory
 
@@ -125,6 +126,8 @@ def check_same(
         raise BadConfig(f"the volume in {data_dir.path} was created with {len(identity.bricks)} bricks, not {bricks}")
     existing = {data_dir.brick(location.path).resolve() for location in identity.bricks}
     if paths and {path.resolve() for path in paths} != existing:
+        if advice := moved_bricks_advice(data_dir, identity, paths):
+            raise BadConfig(advice)
         raise BadConfig(f"the volume in {data_dir.path} has different bricks: {', '.join(map(str, sorted(existing)))}")
 
 

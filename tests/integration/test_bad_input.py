@@ -2,6 +2,7 @@
 
 import json
 import re
+import shlex
 import shutil
 import sqlite3
 import struct
@@ -165,6 +166,15 @@ def problems(daemon: Daemon) -> list[str]:
     found = json.loads(dwd("status", "--json", "--data", daemon.data).out)["problems"]
     assert isinstance(found, list)
     return found
+
+
+def test_the_refusal_of_a_renamed_brick_names_a_command_that_works(stopped: Daemon) -> None:
+    """The brick keeps its data at the new path."""
+    new = stopped.brick(0).rename(stopped.data.parent / "new disk")
+    message = str(dwd("serve", "--json", "--data", stopped.data, "--brick", new, timeout_s=60).error["message"])
+    result = dwd(*shlex.split(message.split("`")[1])[1:], "--yes", timeout_s=60)
+    assert result.code == 0, (result.out, result.err)
+    assert_still_works(stopped)
 
 
 def test_swapped_bricks_are_detected(stopped: Daemon) -> None:

@@ -145,7 +145,10 @@ def examine_superblock(path: Path) -> tuple[Superblock, dict[str, str]]:
     with brick_errors(path, "access its directory"):  # even stat fails on a dead disk
         exists = path.is_dir()
     if not exists:
-        raise BrickFault(f"brick {path}: no such directory; mount its disk or specify the brick's new location")
+        raise BrickFault(
+            f"brick {path}: no such directory; mount its disk or, if it was renamed, link this path to the new one "
+            "with `ln -s` and restart the daemon"
+        )
     good: list[Superblock] = []
     damaged: dict[str, str] = {}
     for copy in _COPIES:

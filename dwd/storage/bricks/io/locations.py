@@ -14,10 +14,11 @@ import msgspec
 from dwd.codec.volume_identity import BrickLocation, VolumeIdentity, written_path
 from dwd.codec.wrapped_key import WrappedKey
 from dwd.model.combinations import Combination
-from dwd.model.errors import BadConfig
+from dwd.model.errors import BadConfig, VolumeMismatch
 from dwd.model.ids import BrickId
 from dwd.storage.bricks.io.directory import create_brick
 from dwd.storage.bricks.io.identity import check_unused
+from dwd.storage.bricks.io.moved import moved_bricks_advice
 from dwd.system.host.data_dir import DataDirectory
 from dwd.system.host.mountinfo import is_on_mount
 
@@ -151,6 +152,8 @@ class BrickLocations:
                 raise BadConfig(f"{path} is already brick {location.id}")
             if other != real and (real.is_relative_to(other) or other.is_relative_to(real)):
                 raise BadConfig(f"{path} and brick {location.id} ({other}) are nested and would be lost together")
+        if advice := moved_bricks_advice(self._data_dir, self._identity, (path,)):
+            raise VolumeMismatch(advice)
         for metadata_dir in (self._data_dir.wal, self._data_dir.store.parent):
             if real.is_relative_to(metadata_dir.resolve()):
                 raise BadConfig(f"{path} is inside the volume's metadata; specify another directory")

@@ -1,5 +1,6 @@
 """Changes to brick locations are atomic, durable and mirrored."""
 
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -48,6 +49,20 @@ def test_a_brick_is_replaced(locations: BrickLocations, tmp_path: Path) -> None:
     assert before.superblock.uuid != after.superblock.uuid
     before.close()
     after.close()
+
+
+def test_a_renamed_brick_is_recognized(locations: BrickLocations, tmp_path: Path) -> None:
+    """The refusal names the command that keeps its data, which is another one in a cluster."""
+    old = locations.path(BrickId(2))
+    new = old.rename(tmp_path / "new disk")
+    with pytest.raises(VolumeMismatch, match=r"brick 2 has moved .*`dwd recover --data .* --brick '.*new disk'`"):
+        locations.check_replacement(BrickId(2), new)
+    (tmp_path / "data/cluster").mkdir()
+    old.mkdir()
+    with pytest.raises(VolumeMismatch) as refusal:
+        locations.check_addition(new)
+    subprocess.run(["sh", "-c", str(refusal.value).split("`")[1]], check=True)
+    open_brick(old, locations.identity.volume, BrickId(2)).close()
 
 
 def test_a_brick_is_dropped(locations: BrickLocations, tmp_path: Path) -> None:
