@@ -20,7 +20,6 @@ from dwd.model.errors import CorruptStore, Fault, Overloaded, SqlDenied, SqlInva
 _PACKAGE_ROOT: Final = Path(__file__).parents[3]  # so that the child runs the daemon's own release
 _INHERITED: Final = ("PYTHON", "LD_", "LC_", "LANG", "TZ", "HOME")  # the environment may hold credentials
 _ERRORS: Final = {error.code: error for error in (SqlDenied, SqlInvalid, SqlLimit, CorruptStore, Overloaded)}
-_SEALS: Final = fcntl.F_SEAL_WRITE | fcntl.F_SEAL_GROW | fcntl.F_SEAL_SHRINK | fcntl.F_SEAL_SEAL
 _GRACE_S: Final = 3.0  # for starting; the child normally reports its own timeout
 _STDERR_BYTES_MAX: Final = 4096
 
@@ -41,7 +40,9 @@ class MemoryFile:
 
     def seal(self) -> int:
         """Have the kernel refuse every further change, and return the size."""
-        fcntl.fcntl(self.descriptor, fcntl.F_ADD_SEALS, _SEALS)
+        # Not a constant: a Python without these must be able to import the daemon, which then refuses it.
+        seals = fcntl.F_SEAL_WRITE | fcntl.F_SEAL_GROW | fcntl.F_SEAL_SHRINK | fcntl.F_SEAL_SEAL
+        fcntl.fcntl(self.descriptor, fcntl.F_ADD_SEALS, seals)
         return os.fstat(self.descriptor).st_size
 
 
