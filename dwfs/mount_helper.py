@@ -23,10 +23,11 @@ import attrs
 
 from dwd.model.errors import BadConfig
 from dwd.model.escaping import shown_name
+from dwd.system.host.mount_settings import MountSettings
 from dwfs.cli import main as cli
 from dwfs.cli.preflight import absolute, data_directory
 from dwfs.config import last_of_opposites, parse_options, parse_servers, servers_text
-from dwfs.mounts import MountSettings, settings_of
+from dwfs.mounts import settings_of
 
 DEFAULT_SPEC: Final = "dwfs"  # selects the default data directory
 EXIT_MOUNT_FAILURE: Final = 32  # as documented by mount(8)

@@ -9,7 +9,6 @@ message in the file.
 
 import contextlib
 import fcntl
-import hashlib
 import json
 import os
 import shlex
@@ -21,6 +20,7 @@ from typing import IO, Final
 import attrs
 
 from dwd.model.errors import BadConfig, Refusal
+from dwd.system.host.mount_settings import MountSettings, lock_path, read_settings, settings_path
 from dwd.system.host.mountinfo import MountPoint, list_mounts
 from dwd.system.host.procfs import read_process_file
 
@@ -38,14 +38,6 @@ class CannotMount(Refusal):
     """The mount point or the machine is unsuitable for mounting."""
 
     code = "cannot-mount"
-
-
-@attrs.frozen
-class MountSettings:
-    """What a mount was started with."""
-
-    data: str  # the data directory or the servers, escaped by dwd.model.escaping
-    options: tuple[str, ...]
 
 
 def find_mount(path: Path) -> MountPoint | None:
@@ -115,7 +107,7 @@ def hold_lock(path: Path) -> IO[bytes]:
     Raises:
         BadConfig: the lock file or its directory cannot be created.
     """
-    lock = _lock_path(path)
+    lock = lock_path(path)
     try:
         lock.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         with _lock_directory(lock.parent):
@@ -130,7 +122,7 @@ def hold_lock(path: Path) -> IO[bytes]:
 @contextlib.contextmanager
 def recording_settings(path: Path, settings: MountSettings) -> Iterator[None]:
     """Publish a mount's settings while the block runs. The caller holds the mount point's lock. Raises BadConfig."""
-    record = _settings_path(path)
+    record = settings_path(path)
     try:
         record.unlink(missing_ok=True)
         file = record.open("xb", buffering=0)
@@ -147,31 +139,18 @@ def recording_settings(path: Path, settings: MountSettings) -> Iterator[None]:
 
 def settings_of(path: Path) -> MountSettings | None:
     """Return the settings of the live mount at a path, or None if there is none or its release records none."""
-    try:
-        with _settings_path(path).open("rb") as file:
-            try:
-                fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            except BlockingIOError:
-                fields = json.load(file)
-                return MountSettings(fields["data"], tuple(fields["options"])) if find_mount(path) else None
-    except FileNotFoundError:
-        pass
-    return None
+    return read_settings(path) if find_mount(path) else None
 
 
 def log_directory(path: Path) -> Path:
     """Return the directory for the log of a client-only mount, which has no data directory."""
-    return _lock_path(path).with_suffix("")
-
-
-def _settings_path(path: Path) -> Path:
-    return _lock_path(path).with_suffix(".json")
+    return lock_path(path).with_suffix("")
 
 
 def open_lock(path: Path) -> IO[bytes] | None:
     """Open the lock file of the process that serves a mount point; return None if there is none."""
     try:
-        return _lock_path(path).open("rb")
+        return lock_path(path).open("rb")
     except OSError:
         return None
 
@@ -187,7 +166,7 @@ def wait_until_free(lock: IO[bytes], path: Path, seconds: float) -> bool:
                 return False
             time.sleep(_POLL_S)
             continue
-        _remove_lock_file(lock, _lock_path(path))
+        _remove_lock_file(lock, lock_path(path))
         return True
 
 
@@ -207,13 +186,3 @@ def _lock_directory(directory: Path) -> Iterator[None]:
         yield
     finally:
         os.close(descriptor)
-
-
-def _lock_path(path: Path) -> Path:
-    directory = Path("/run/dwfs") if os.getuid() == 0 else _user_directory()
-    return directory / (hashlib.sha256(os.fsencode(path)).hexdigest()[:32] + ".lock")
-
-
-def _user_directory() -> Path:
-    runtime = os.environ.get("XDG_RUNTIME_DIR")
-    return Path(runtime) / "dwfs" if runtime else Path.home() / ".cache/dwfs"

@@ -6,7 +6,6 @@ neither a `Refusal` nor a `Fault` is a bug: it prints a traceback and exits with
 """
 
 import argparse
-import os
 import shlex
 import sys
 from collections.abc import Mapping, Sequence
@@ -20,16 +19,15 @@ import attrs
 import msgspec
 
 from dwd.cli.admin_client import AdminConnection, NotRunning, ProcessHandle, open_admin
-from dwd.cli.arguments import Commands, NotConfirmed, Parser, Usage, add_commands, add_common, request_of
+from dwd.cli.arguments import Commands, NotConfirmed, Parser, Usage, add_commands, add_common
 from dwd.cli.examples import examples_of
 from dwd.cli.invocation import Invocation, Performer, call_daemon, silent
+from dwd.cli.path_arguments import path_notes, resolved_request
 from dwd.cli.render import confirm, console, print_failure, print_report, print_warnings, progress_bar, report_json
 from dwd.cli.sql import print_result
 from dwd.cli.status import print_status
 from dwd.cli.tasks import ELSEWHERE, TASKS
-from dwd.model.buckets import bucket_url, is_url
 from dwd.model.errors import DatabaseUnavailable, DwError, NotPermitted, Refusal, Unreachable
-from dwd.model.escaping import read_name, shown_name
 from dwd.system.host.cli_exit import BUG, FAULT, end_with_bug, failure_json, run_command, written
 from dwd.system.host.completion import (
     COMPLETION,
@@ -38,14 +36,13 @@ from dwd.system.host.completion import (
     add_version_option,
     print_completion,
 )
-from dwd.system.host.mountinfo import path_in_volume
-from dwd.system.host.user_files import default_data, expand_tilde, user_path
+from dwd.system.host.user_files import default_data, user_path
 from dwd.system.host.version import program_version
 from dwd.wire.admin.alerts import AlertRulesReport
 from dwd.wire.admin.backup import BackupKeyReport
 from dwd.wire.admin.catalog import SqlReport, SqlRequest
 from dwd.wire.admin.cluster import TOKEN_CREATE, TokenReport
-from dwd.wire.admin.command import AnyAdminCommand, PathKind, Request
+from dwd.wire.admin.command import AnyAdminCommand, AuditClass, Request
 from dwd.wire.admin.compliance import RenderedReport
 from dwd.wire.admin.cve import SbomReport
 from dwd.wire.admin.keys import KeyOptions
@@ -55,10 +52,8 @@ from dwd.wire.admin.protocol import ADMIN_PROTOCOL, Failed, failed
 from dwd.wire.admin.regions import REGION_TOKEN
 from dwd.wire.admin.registry import (
     COMMANDS_BY_NAME,
-    STATUS,
     STOP,
     VERSION,
-    StatusRequest,
     schedulable,
 )
 from dwd.wire.admin.remedies import HELP
@@ -148,7 +143,8 @@ def _warn_about_key(request: Request) -> None:
 
 
 def _run_command(command: AnyAdminCommand, parsed: argparse.Namespace, data: Path, *, as_json: bool) -> int:
-    request = request_of(command, parsed, partial(_complete, data))
+    request = resolved_request(command, parsed, data)
+    _show_paths(command, request)
     as_json = as_json or (isinstance(request, SqlRequest) and request.format == "json")
     if request.endangers and not parsed.yes:
         refused = _confirm_with_dry_run(Invocation(command, request, data, silent), as_json=as_json)
@@ -166,26 +162,12 @@ def _run_command(command: AnyAdminCommand, parsed: argparse.Namespace, data: Pat
     return _show(result, as_json=as_json, wide=parsed.wide)
 
 
-def _complete(data: Path, kind: PathKind, typed: str) -> str:
-    """Resolve a path argument to the form that the daemon expects. Raises Usage."""
-    raw = os.fsencode(expand_tilde(typed))
-    if kind is not PathKind.VOLUME and not typed:
-        raise Usage("a path must not be empty")
-    if kind is PathKind.TARGET and (typed == "-" or "://" in typed):
-        return shown_name(raw)
-    if kind is PathKind.BRICK and is_url(typed):
-        return shown_name(os.fsencode(bucket_url(typed)))  # a URL with credentials must not reach the audit log
-    if kind is not PathKind.VOLUME:
-        return shown_name(os.path.abspath(raw))
-    with open_admin(data) as connection:
-        status = connection.call(STATUS, StatusRequest(), silent)
-    labels = () if isinstance(status, Failed) else (mount.label for mount in status.mounts)
-    found = path_in_volume(raw, [read_name(label) for label in labels])
-    if found is None and not raw.startswith(b"/"):
-        raise Usage(
-            f"{shown_name(raw)} is not inside a mount of this volume; start with / to give a path from the volume root"
-        )
-    return shown_name(raw if found is None else found)
+def _show_paths(command: AnyAdminCommand, request: Request) -> None:
+    """Show what a destructive command acts on, even with --yes."""
+    if command.audit is AuditClass.DESTRUCTIVE:
+        with suppress(OSError):  # the command does not depend on it
+            for note in path_notes(command, request):
+                print(note, file=sys.stderr)
 
 
 def _confirm_with_dry_run(invocation: Invocation, *, as_json: bool) -> int | None:
@@ -353,7 +335,8 @@ def _schedule_add(invocation: Invocation) -> Report | Failed:
     command = schedulable(parsed.verb.split())
     if parsed.data:
         raise Usage("give --data before --, as an option of `dwd schedule add`")
-    job = request_of(command, parsed, partial(_complete, invocation.data))
+    job = resolved_request(command, parsed, invocation.data)
+    _show_paths(command, job)
     job.check_repeatable()
     if job.endangers and not parsed.yes:
         raise NotConfirmed(f"dwd {command.name} {job.risk}; add --yes to the scheduled command")

@@ -12,10 +12,12 @@ from dwd.codec.buffer_pool import keep_freed_memory
 from dwd.model.errors import DwError, Refusal
 from dwd.model.escaping import shown_error, shown_name
 from dwd.system.host.log_format import start_logging
+from dwd.system.host.mount_settings import MountSettings
+from dwd.system.host.python_build import require_memory_files
 from dwfs import app
 from dwfs.cli.preflight import unheeded
 from dwfs.config import MountOptions, VolumeOptions
-from dwfs.mounts import MountSettings, claim, hold_lock, recording_settings
+from dwfs.mounts import claim, hold_lock, recording_settings
 from dwfs.starting import Started, announce_creation, log_format_in, warn
 
 
@@ -27,6 +29,7 @@ def mount_in_foreground(
     Raises:
         DwError: the file system cannot be mounted.
     """
+    require_memory_files(sealed=False)
     keep_freed_memory()
     start_logging(log_format_in(volume.data))
     claimed = ExitStack()

@@ -91,7 +91,8 @@ def run(parsed: argparse.Namespace) -> ImportReport:
     results = []
     for path in map(absolute, parsed.paths):
         try:
-            mounts_of(str(path))
+            if mounts_of(str(path))[0].path == path:  # its parent here is not its parent in the volume
+                raise Refusal(f"{shown_name(os.fsencode(path))} is a mount point; name it on a mount of its parent")
             with opened(os.fsencode(path.parent), DIRECTORY) as parent:
                 results.append(_Import(path, parent, parsed.wait).run(dry_run=parsed.dry_run))
         except OSError as error:

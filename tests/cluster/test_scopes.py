@@ -222,6 +222,7 @@ def test_a_read_only_token_changes_nothing(node, connect, mount):
     assert run("flock", "--shared", remote.path / "file", "cat", remote.path / "file").stdout == "secret"
     with pytest.raises(OSError, match="Read-only"):
         (remote.path / "new").touch()
+    assert node.request("where", str(remote.path / "file"))["path"] == "/shown/file"
     assert "WARNING" not in remote.log
 
 

@@ -17,7 +17,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
-from functools import cache, partial
+from functools import cache
 from pathlib import Path
 from typing import Any, Final
 
@@ -25,7 +25,8 @@ import attrs
 
 from dwd.cli import main
 from dwd.cli.admin_client import open_admin
-from dwd.cli.arguments import Parser, request_of
+from dwd.cli.arguments import Parser
+from dwd.cli.path_arguments import resolved_request
 from dwd.cli.render import report_json
 from dwd.model.errors import DwError
 from dwd.system.host.cli_exit import failure_json
@@ -120,7 +121,7 @@ def run_admin_command(data: Path, command: str, *arguments: object, check: bool 
         return json.loads(dwd(*argv, check=check).stdout)
     definition = COMMANDS_BY_NAME[parsed.verb]
     try:
-        request = request_of(definition, parsed, partial(main._complete, data))
+        request = resolved_request(definition, parsed, data)
         if (
             main.performer_of(definition) is not main.call_daemon and command not in _ONLY_FORWARDED
         ) or request.endangers:

@@ -155,6 +155,7 @@ def test_a_scope_holds_in_another_group_and_through_a_move(site, tmp_path):
             site.move("scoped")
             assert fill(tmp_path / "new") == digests(site.a / "scoped/new")
         assert fill(site.a / "scoped/read") == digests(tmp_path / "read")
+        assert site.node.request("where", str(tmp_path / "file"))["path"] == "/t/scoped/file"
     finally:
         dwfs("umount", tmp_path)
     token = add_user(site.node.data, "scoped-later", 1, "--role", "mount", "--path", "/t/scoped").token

@@ -38,6 +38,7 @@ from dwd.daemon.wiring import (
     catalog,
     compliance,
     cve,
+    directory_paths,
     drills,
     group_data,
     keys,
@@ -588,7 +589,7 @@ def _features(  # noqa: PLR0913, PLR0917 - connects the services
             bucket_wiring.connect(context, file_services.traffic),
         ]
     controller = Controller(file_services.metadata, resources.consensus, groups, survey)
-    wirings = (replicas, snapshot_wiring, backup, drills, upgrade_wiring, quotas)
+    wirings = (replicas, snapshot_wiring, backup, drills, upgrade_wiring, quotas, directory_paths)
     features = [
         *common,
         *(wiring.connect(context) for wiring in wirings),

@@ -1,8 +1,8 @@
-"""The kernel's mount table, and translation of a path on a mount to a path within the volume."""
+"""The kernel's mount table."""
 
 import os
 import re
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
@@ -26,6 +26,12 @@ class MountPoint:
     user: int = 0  # uid of the mounting user
     id: int = 0  # the mnt_id of /proc/PID/fdinfo
     options: str = ""  # of the mount, then of the file system
+    parent: int = attrs.field(default=0, eq=False)  # the id of the mount that it is attached to
+
+    @property
+    def is_dwfs(self) -> bool:
+        """Whether it is a mount of a volume."""
+        return self.type == _TYPE
 
 
 def list_mounts(mountinfo: Path | None = None) -> list[MountPoint]:
@@ -48,25 +54,10 @@ def covering_mount(path: Path, mounts: Sequence[MountPoint]) -> MountPoint | Non
     return max(covering, key=lambda mount: len(mount.path.parts), default=None)
 
 
-def path_in_volume(path: bytes, mount_points: Collection[bytes], mountinfo: bytes | None = None) -> bytes | None:
-    """Return the path relative to the volume's root, or None if it is not on a mount of the volume.
-
-    Symbolic links are followed in every component but the last. The file system is not accessed otherwise.
-    """
-    parent, name = os.path.split(os.path.abspath(os.fsdecode(path)))
-    real = Path(os.path.realpath(parent), name)
-    mounts = list_mounts() if mountinfo is None else parse_mounts(mountinfo)
-    ours = {mount.device for mount in mounts if mount.type == _TYPE and os.fsencode(mount.path) in mount_points}
-    mount = covering_mount(real, mounts)
-    if mount is None or mount.device not in ours:
-        return None
-    return os.fsencode(mount.root / real.relative_to(mount.path))
-
-
 def is_on_mount(path: bytes) -> bool:
     """Return whether a path, which need not exist, is on a dwfs mount. Only the mount table is read."""
     mount = covering_mount(Path(os.path.abspath(os.fsdecode(path))), list_mounts())
-    return mount is not None and mount.type == _TYPE
+    return mount is not None and mount.is_dwfs
 
 
 def _parse(line: str) -> MountPoint:
@@ -82,6 +73,7 @@ def _parse(line: str) -> MountPoint:
         root=Path(_unescaped(fields[3])),
         user=int(user[1]) if user else 0,
         id=int(fields[0]),
+        parent=int(fields[1]),
         options=f"{fields[5]} {rest[2]}",
     )
 

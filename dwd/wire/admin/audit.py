@@ -67,7 +67,7 @@ class AuditListRequest(Request, frozen=True, kw_only=True):
     user: Annotated[str, option("only events of this user")] = ""
     source: Annotated[str, option("only events from this address")] = ""
     action: Annotated[str, option("only actions that begin with this text")] = ""
-    path: Annotated[str, option("only events at or below this path from the volume's root")] = ""
+    path: Annotated[str, option("only events at or below this path", PathKind.VOLUME_TEXT)] = ""
     failed: Annotated[bool, option("only events whose outcome is not ok")] = False
     since: Annotated[str, option(f"only events from then on: {_TIME}")] = ""
     until: Annotated[str, option("only events before then")] = ""

@@ -158,7 +158,7 @@ class BackupRestoreRequest(Request, frozen=True, kw_only=True):
     target: _Source
     backup: _Backup = ""
     key: _Key = ""
-    path: Annotated[str, option("restore only this file or directory, given from the root of the volume")] = ""
+    path: Annotated[str, option("restore only this file or directory of the volume", PathKind.VOLUME_TEXT)] = ""
     to: Annotated[str, option("with --path: the directory on this host that receives it", PathKind.FOLDER)] = ""
     bricks: Annotated[int | None, option("number of bricks to create in the data directory")] = None
     brick: Annotated[tuple[str, ...], option("a brick directory; repeat for each brick")] = ()

@@ -63,6 +63,7 @@ class PathKind(enum.StrEnum):
     """The kind of a path argument, which determines how the command line resolves it."""
 
     VOLUME = "volume"  # relative to the volume's root; the user may also give a path on a mount
+    VOLUME_TEXT = "volume-text"  # the same, but text that is not on a mount is sent as it is, even if relative
     FOLDER = "folder"  # a path on the daemon's host
     BRICK = "brick"  # the same, or a URL
     TARGET = "target"  # a path on the daemon's host, a URL, or - for a standard stream

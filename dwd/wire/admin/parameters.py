@@ -10,6 +10,7 @@ from dwd.model.invariants import invariant
 from dwd.model.quantities import Unit
 from dwd.wire.admin.command import AnyAdminCommand, PathKind, Request
 
+RESOLVED_VARIABLE: Final = "DWFS_PATHS_RESOLVED"  # set for a `dwd` process whose arguments come from command_line()
 _KINDS: Final[dict[type, type]] = {
     msgspec.inspect.BoolType: bool,
     msgspec.inspect.IntType: int,

@@ -29,8 +29,8 @@ def check_request(request: Request) -> None:
                 continue
             if parameter.path in {PathKind.FOLDER, PathKind.BRICK}:
                 check_host_path(parameter.name, read_name(text))
-            elif parameter.path is not None or isinstance(request, ScheduleAddRequest):  # its command is escaped too
-                check_no_nul(parameter.name, read_name(text))
+            elif parameter.path in {PathKind.VOLUME, PathKind.TARGET} or isinstance(request, ScheduleAddRequest):
+                check_no_nul(parameter.name, read_name(text))  # the command of a job is escaped too
             else:
                 check_text(parameter.name, text)
 
@@ -38,7 +38,7 @@ def check_request(request: Request) -> None:
 def check_absolute_paths(request: Request) -> None:
     """Require absolute paths, which the command line makes from the paths that people type."""
     for parameter, value in zip(parameters(type(request)), msgspec.structs.astuple(request), strict=True):
-        if parameter.path is None or not (value or parameter.required):
+        if parameter.path in {None, PathKind.VOLUME_TEXT} or not (value or parameter.required):
             continue
         for path in value if parameter.many else (value,):
             if not path.startswith("/"):

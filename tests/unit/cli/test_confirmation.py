@@ -7,9 +7,10 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from dwd.cli import main
+from dwd.cli import main, mount_places
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.escaping import shown_name
+from dwd.model.ids import ROOT
 from dwd.servers.admin.server import ShowProgress, bind
 from dwd.system.host import mountinfo as mounted_paths
 from dwd.wire.admin.bricks import BRICK_ADD, BRICK_REMOVE, BrickAddRequest, BrickRemoveRequest, BrickReport
@@ -17,6 +18,7 @@ from dwd.wire.admin.command import Request
 from dwd.wire.admin.protection import WHERE, WhereReport, WhereRequest
 from dwd.wire.admin.registry import STATUS, StatusRequest
 from dwd.wire.admin.reports import LogStatus, MountStatus, SegmentsStatus, SpaceStatus, StatusReport
+from dwd.wire.mount_origin import MountOrigin
 from tests.unit.cli.test_main import daemon
 
 STATUS_REPORT = StatusReport(
@@ -126,6 +128,7 @@ def test_a_path_on_a_mount_is_translated_to_a_volume_path(
     mountinfo = tmp_path / "mountinfo"
     mountinfo.write_text(f"40 22 0:50 / {mounted} rw - fuse.dwfs data rw\n")
     monkeypatch.setattr(mounted_paths, "_MOUNTINFO", mountinfo)
+    monkeypatch.setattr(mount_places, "read_origin", lambda _: MountOrigin(b"", ROOT))
     monkeypatch.chdir(mounted)
     with daemon(tmp_path, recorder.served):
         for typed in (f"{mounted}/a/b", "a/b", "/elsewhere", "."):

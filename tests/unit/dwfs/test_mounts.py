@@ -28,7 +28,7 @@ def test_a_mount_point_with_odd_bytes_is_found(tmp_path: Path, monkeypatch: pyte
 @pytest.fixture(name="directory")
 def make_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """The directory of the lock files."""
-    monkeypatch.setattr(mounts, "_lock_path", lambda path: tmp_path / "locks" / path.name)
+    monkeypatch.setattr(mounts, "lock_path", lambda path: tmp_path / "locks" / path.name)
     return tmp_path / "locks"
 
 

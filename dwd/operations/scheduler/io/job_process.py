@@ -12,6 +12,7 @@ from typing import Final
 import trio
 
 from dwd.model.escaping import read_name
+from dwd.wire.admin.parameters import RESOLVED_VARIABLE
 
 _PACKAGE_ROOT: Final = Path(__file__).parents[4]  # so that the child runs the daemon's own release
 _FINDINGS: Final = 1  # the exit code of a command that completed and found problems
@@ -32,7 +33,7 @@ async def run_job(data: Path, command: Sequence[str]) -> str:
             capture_stderr=True,
             check=False,
             cwd=_PACKAGE_ROOT,
-            env=environment,
+            env=environment | {RESOLVED_VARIABLE: "1"},
         )
     except (OSError, ValueError) as error:
         return f"cannot start the command: {error}"

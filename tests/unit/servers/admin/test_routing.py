@@ -27,6 +27,7 @@ def test_every_declared_command_is_registered():
     assert {var.name for module in modules for var in vars(module).values() if isinstance(var, AdminCommand)} == {
         *COMMANDS_BY_NAME,
         CREDENTIAL_LOOKUP.name,
+        "directory path",
         *("quota boundary", "backup audit blocks", "backup audit logs", "conflict extract begin", "audit access"),
         compliance.NODE_CLIENTS.name,
         slo.NODE_SLO.name,
