@@ -37,6 +37,7 @@ from dwfs.engine.lost_locks import LostLocks
 from dwfs.engine.orphans import Orphans
 from dwfs.engine.page_cache import PageCache
 from dwfs.engine.page_cache_fill import PageCacheFiller
+from dwfs.engine.programs import Programs
 from dwfs.engine.quotas import Quotas
 from dwfs.engine.read_path import ReadPath
 from dwfs.engine.sync import MountSync
@@ -91,6 +92,7 @@ class Files:
         self._pages = pages
         self.apply_truncate = pages.truncate
         self._lost_locks = lost
+        self._programs = Programs(inodes, flusher)
         self._quotas = quotas
         self._fences = fences
         self._drop_attributes = drop_attributes
@@ -98,6 +100,14 @@ class Files:
         self.maps_direct = False  # whether the kernel allows shared mappings of handles that use direct I/O
         self.updates_atime = options.atime and not options.read_only
         self._strict_atime = self.updates_atime and options.strict_atime
+
+    async def execute(self, number: InodeNumber, flags: int, opener: int) -> int:
+        """Open a file for execve(2) and return its handle."""
+        await self._appender.wait_for_held(number)
+        inode = await self._programs.prepare(number)
+        fh = await self.open(number, flags, privileged=False, opener=opener)
+        self._programs.started(fh, inode)
+        return fh
 
     async def open(
         self,
@@ -109,6 +119,7 @@ class Files:
         is_member: Callable[[int], bool] = lambda _: True,
     ) -> int:
         """Open a file and return its handle. See `mode_to_set` for `is_member`."""
+        await self._programs.check(number)
         if flags & os.O_ACCMODE != os.O_RDONLY:
             if self._inodes.was_read_only(number) or (not flags & os.O_TRUNC and self._inodes.may_be_sealed(number)):
                 await self._inodes.get_to_write(number)
@@ -182,7 +193,8 @@ class Files:
             if handle.atime_due and self.updates_atime:
                 handle.atime_due = self._strict_atime
                 self._update_atime(inode)
-            data = await self._read(fh, inode, offset, size)
+            read = self._read_program if handle.number in self._programs.running else self._read
+            data = await read(fh, inode, offset, size)
             if file is None or completions == self._dirty.completions:
                 if len(data) < size:
                     self._pages.filled(handle.number, FILE_BYTES_MAX)
@@ -341,6 +353,7 @@ class Files:
         handle = self._handles.close_file(fh)
         if handle.writes and not self._handles.is_open_for_writing(handle.number):
             self._journal.closed(handle.number, trio.current_time(), is_released=True)
+        self._programs.closed(fh, handle.number)
         self._read_path.closed(fh)
         self._pages.closed(handle.number)
         self._orphans.closed(handle.number)
@@ -452,6 +465,12 @@ class Files:
         self._handles.torn.pop(number, None)
         self._record_change()
         return bool(inode.size)
+
+    async def _read_program(self, fh: int, inode: Inode, offset: int, size: int) -> bytes | bytearray | memoryview:
+        await self._programs.check(inode.number)  # a read may start filling the page cache
+        data = await self._read(fh, inode, offset, size)
+        await self._programs.check(inode.number)
+        return data
 
     async def _read(self, fh: int, inode: Inode, offset: int, size: int) -> bytes | bytearray | memoryview:
         file = self._dirty.get(inode.number)
