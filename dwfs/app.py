@@ -17,6 +17,7 @@ import os
 import signal
 import socket
 from collections.abc import AsyncIterator, Callable
+from contextlib import nullcontext
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -48,6 +49,7 @@ from dwfs.config import SOCKET_NAME, MountOptions, VolumeOptions
 from dwfs.diagnostics.scheduler_lag import SchedulerLagMonitor, scheduler_times
 from dwfs.diagnostics.slow_ops import SLOW_OP_HISTORY
 from dwfs.engine.assembly import Engine
+from dwfs.engine.current_files import CurrentFiles
 from dwfs.engine.handles import Handles
 from dwfs.engine.kernel_notify import NOTICES, drop_pages, feed_pages
 from dwfs.engine.leases import boot_clock
@@ -67,6 +69,7 @@ from dwfs.fuse.node_ids import NodeIds
 from dwfs.fuse.operations import Operations
 from dwfs.fuse.pending_signals import gives_up
 from dwfs.fuse.shim import ShimRequests
+from dwfs.fuse.snapshot_access import MountedSnapshot, SnapshotAccess
 from dwfs.fuse.split_writes import wait_for_writer
 from dwfs.fuse.squashed_user import SquashedUser
 from dwfs.mounts import device_of_mount
@@ -92,6 +95,7 @@ class MountComponents:
     diagnostics: DiagnosticsServer
     daemon: EmbeddedDaemon
     snapshots: SnapshotClients
+    current: CurrentFiles
 
 
 def build(mountpoint: Path, volume: VolumeOptions, options: MountOptions) -> MountComponents:
@@ -105,11 +109,16 @@ def build(mountpoint: Path, volume: VolumeOptions, options: MountOptions) -> Mou
     waits = WaitRegistry(client.silence)
     engine = Engine(client, listener, options, waits, feed_pages)
     nodes = NodeIds(engine)
-    snapshot_files = SnapshotFiles(client, snapshots, engine.auditor)
-    snapshot_operations = SnapshotOperations(snapshot_files, engine.namespace, is_enabled=options.snapdir)
+    current = CurrentFiles(client_options)
+    access = SnapshotAccess(options.subdir, current.use if options.snapshot else lambda: nullcontext(engine.namespace))
+    snapshot_files = SnapshotFiles(client, snapshots, engine.auditor, engine.kernel.directories)
+    snapshot_operations = SnapshotOperations(snapshot_files, access, options.snapdir_name if options.snapdir else None)
     operations = Operations(engine, nodes, snapshot_operations)
     shim = ShimRequests()
-    shim.answer_from(CachedReplies(engine, nodes))
+    if options.snapshot is None:
+        shim.answer_from(CachedReplies(engine, nodes, options.snapdir_name))
+    else:  # the reply to a lookup depends on the caller
+        operations.mounted_snapshot = MountedSnapshot(access, client, engine)
     shim.register("syncfs", lambda _request, _arguments: operations.syncfs())
     LockOperations(engine.locks).register(shim)
     AllocationOperations(engine.allocation, engine.auditor).register(shim)
@@ -120,7 +129,7 @@ def build(mountpoint: Path, volume: VolumeOptions, options: MountOptions) -> Mou
         os.fsencode(volume.data), client, engine.names, engine.coherence, reporter, interrupter
     )
     return MountComponents(
-        client, engine, operations, shim, interrupter, poller, reporter, diagnostics, daemon, snapshots
+        client, engine, operations, shim, interrupter, poller, reporter, diagnostics, daemon, snapshots, current
     )
 
 
@@ -172,7 +181,7 @@ async def run(
         if welcome.scope is not None:
             options = _confine(components, options, welcome.scope)
         await components.engine.start(nursery)
-        components.snapshots.nursery = nursery
+        components.snapshots.nursery = components.current.nursery = nursery
         problems = welcome.problems
         if options.cache_dir is not None:  # before mounting, so the cache file is never on this mount
             problems += await nursery.start(
@@ -192,6 +201,7 @@ async def run(
             await _serve(mountpoint, components, partial(ready, problems, components.daemon.has_created), signals)
         if relay is not None:
             relay.end()  # in case of a stop before INIT reached libfuse
+        await components.current.close()
         loss = await _finish(components)
         await NOTICES.end()
         pyfuse3.close(unmount=True)
@@ -202,8 +212,8 @@ async def run(
 def _confine(components: MountComponents, options: MountOptions, scope: Scope) -> MountOptions:
     """Make the mount stay within its token's scope, and return the options to mount with."""
     components.engine.confine(scope)
+    components.operations.snapshots.access.confine(scope)
     if scope.squash:
-        components.operations.snapshots.squashed = scope.user
         components.operations.squashed = SquashedUser(scope.user, components.engine.namespace)
     return attrs.evolve(options, read_only=options.read_only or scope.read_only)
 

@@ -13,6 +13,7 @@ import attrs
 from dwd.codec.access_token import access_key_of
 from dwd.model.cluster import Address, parse_address
 from dwd.model.errors import BadConfig, Refusal, Unauthenticated
+from dwd.model.limits import NAME_BYTES_MAX
 from dwd.model.names import check_name
 from dwd.model.quantities import Unit, parse_number, parse_size
 from dwd.model.suggestions import suggestion
@@ -23,6 +24,7 @@ from dwd.system.host.user_files import read_user_text, user_path
 from dwfs.cache.blocks import CACHE_BYTES_MAX
 
 TIMEOUT_DEFAULT_S: Final = 30.0
+SNAPDIR_DEFAULT: Final = b".snapshots"
 _TIMEOUT_MAX_S: Final = 3600.0
 _SUBTYPE: Final = "dwfs"
 _KERNEL_OPTIONS: Final = frozenset({"dev", "nodev", "suid", "nosuid", "exec", "noexec"})
@@ -50,6 +52,7 @@ _OPTIONS_WITH_VALUE: Final = (
     "timeout=SECONDS",
     "fsname=NAME",
     "snapshot=NAME",
+    "snapdir=NAME",
     "subdir=PATH",
     "token_file=FILE",
     "balance=POLICY",
@@ -94,6 +97,7 @@ class MountOptions:
     create: bool = True  # create a volume if the data directory has none
     autostart: bool = True  # start the daemon if it is not running
     snapdir: bool = True  # each directory has a hidden .snapshots
+    snapdir_name: bytes = SNAPDIR_DEFAULT
     symfollow: bool = True
     require_fips: bool = False  # of this process, and of a daemon that it starts
     raw_options: tuple[str, ...] = attrs.field(default=(), eq=False)  # the options as they were given
@@ -250,6 +254,8 @@ def _with_source_option(options: MountOptions, option: str) -> MountOptions | No
     match name:
         case "subdir":
             return attrs.evolve(options, subdir=_subdir(value))
+        case "snapdir" if option != name:
+            return attrs.evolve(options, snapdir=True, snapdir_name=_snapdir(value))
         case "token_file" if user_path(value).is_absolute():
             return attrs.evolve(options, token_file=user_path(value))
         case "token_file":
@@ -278,6 +284,13 @@ def _subdir(text: str) -> bytes:
     if not text or b".." in names or "\0" in text:
         raise BadConfig(f"mount option subdir={text!r}: must be a path from the volume's root, without '..'")
     return b"/".join(names)
+
+
+def _snapdir(text: str) -> bytes:
+    name = os.fsencode(text)
+    if name in {b"", b".", b".."} or b"/" in name or b"\0" in name or len(name) > NAME_BYTES_MAX:
+        raise BadConfig(f"mount option snapdir={text!r}: must be a file name, such as .history")
+    return name
 
 
 def _with_option(options: MountOptions, option: str) -> MountOptions:

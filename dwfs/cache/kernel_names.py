@@ -86,6 +86,10 @@ class DirectoryNames:
         self.nodes: dict[Name, int] = {}
         self._names: dict[int, Name] = {}
 
+    def name_of(self, node: int) -> Name | None:
+        """Return the name under which the kernel last received a directory."""
+        return self._names.get(node) or self.unsettled.get(node)
+
     def is_displaced(self, node: int, name: Name) -> bool:
         """Return whether the kernel may have to move a directory's entry to give it this name."""
         return self._names.get(node, name) != name or node in self.unsettled
@@ -95,7 +99,7 @@ class DirectoryNames:
         seen = set()
         while node != ancestor and node not in seen:
             seen.add(node)
-            node = (self._names.get(node) or self.unsettled.get(node) or (node, b""))[0]
+            node = (self.name_of(node) or (node, b""))[0]
         return node == ancestor
 
     def set_name(self, node: int, name: Name) -> None:

@@ -85,7 +85,7 @@ fsname=NAME, cache_memory=SIZE, cache_dir=DIR, cache_size=SIZE (as above), snaps
 nocreate (fail if the volume does not exist), noautostart (never start the daemon), dev, suid, exec, nodev, nosuid,
 noexec, nosymfollow, lazytime, subdir=PATH (mount a directory of the volume), token_file=FILE, balance=POLICY,
 weights=N:N (as above), require_fips (fail unless the cryptographic libraries are in FIPS mode), nosnapdir (no
-hidden .snapshots directories)
+hidden .snapshots directories), snapdir=NAME (another name for them)
 """
 
 

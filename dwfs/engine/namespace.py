@@ -130,6 +130,10 @@ class Namespace:
             return None
         return await self.lookup(parent, name)
 
+    async def peek(self, number: InodeNumber, name: bytes = b"") -> Inode | None:
+        """Return an inode as stored or, with a name, that entry in it. The result is not for the kernel."""
+        return await (self._find(number, name) if name else self._inodes.get(number))
+
     async def refers_to(self, parent: InodeNumber, name: bytes, number: InodeNumber) -> bool:
         """Return whether a name exists and is a link to this inode."""
         try:

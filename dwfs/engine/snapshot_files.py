@@ -17,12 +17,14 @@ from dwd.model.limits import DIRECTORY_PAGE_ENTRIES_MAX, NAME_BYTES_MAX
 from dwd.model.mount_audit import UNRECORDED, Action
 from dwd.model.upload_names import is_upload_area
 from dwd.wire import messages as wire
+from dwfs.cache.kernel_names import FIRST_ALIAS, DirectoryNames
+from dwfs.cache.known_links import Name
 from dwfs.client.client import Client
 from dwfs.client.replies import expect
 from dwfs.client.snapshot_clients import Snapshot, SnapshotClients
 from dwfs.engine.auditor import Auditor, Caller
+from dwfs.engine.old_access import SnapshotView
 
-DIRECTORY_NAME: Final = b".snapshots"
 _MODE: Final = stat.S_IFDIR | 0o555
 _ANNOUNCEMENTS_MAX: Final = 3  # a reconnect or a move of the partition voids one
 
@@ -36,7 +38,7 @@ class SnapshotFile:
     top: InodeNumber  # the current directory that has the .snapshots
     snapshot: Snapshot | None
     inode: Inode
-    name: bytes = DIRECTORY_NAME
+    name: bytes
     parent: "SnapshotFile | None" = None
 
     def child(self, name: bytes, inode: Inode) -> "SnapshotFile":
@@ -58,13 +60,30 @@ class SnapshotFiles:
     _client: Client
     _clients: SnapshotClients
     _auditor: Auditor
+    _current_names: DirectoryNames
 
-    async def directory_in(self, number: InodeNumber) -> SnapshotFile | None:
+    def view(self, file: SnapshotFile, caller: Caller) -> SnapshotView:
+        """Return the means to find the whole path of a file in a snapshot."""
+
+        def hint(directory: InodeNumber) -> Name | None:
+            below = ((parent, name) for number, parent, name in file.links() if number == directory)
+            link = next(below, None) or self._current_names.name_of(directory)
+            return None if link is None or link[0] >= FIRST_ALIAS else (InodeNumber(link[0]), link[1])
+
+        async def call(request: wire.Request) -> wire.Reply:
+            if isinstance(request, wire.ReadDirectory) and self._auditor.is_active:
+                await self._call(file, wire.Access(Action.RESUME, caller.uid, caller.pid, request.number), caller)
+            return await self._call(file, request, caller)
+
+        assert file.snapshot is not None
+        return SnapshotView(file.snapshot.id, call, hint)
+
+    async def directory_in(self, number: InodeNumber, name: bytes) -> SnapshotFile | None:
         """Return the .snapshots of a current directory, which has none until a snapshot contains it."""
         if not (versions := await self._versions(number)):
             return None
         inode = replace(versions[-1][2], mode=_MODE, links=1, size=len(versions), xattr_bytes=0)
-        return SnapshotFile(number, None, inode)
+        return SnapshotFile(number, None, inode, name)
 
     async def _versions(self, number: InodeNumber) -> tuple[tuple[str, int, Inode], ...]:
         if self._client.version < TRASH:

@@ -13,7 +13,6 @@ from dwfs.cache.kernel_names import FIRST_ALIAS
 from dwfs.client.fd_poller import REQUESTS
 from dwfs.engine.assembly import Engine
 from dwfs.engine.metrics import INODES, METERS
-from dwfs.engine.snapshot_files import DIRECTORY_NAME
 from dwfs.fuse.entries import LISTED_BYTES, PREFERRED_BYTES
 from dwfs.fuse.node_ids import NodeIds
 
@@ -22,13 +21,13 @@ CachedReply: TypeAlias = tuple[float | int, ...]
 
 _LOOKUPS: Final = METERS["lookup"]
 _GETATTRS: Final = METERS["getattr"]
-_SPECIAL_NAMES: Final = frozenset({b".", b"..", DIRECTORY_NAME})
 
 
 class CachedReplies:
     """The shim's view of the engine. Requests that are timed or traced are left to the handlers."""
 
-    def __init__(self, engine: Engine, nodes: NodeIds) -> None:
+    def __init__(self, engine: Engine, nodes: NodeIds, snapdir: bytes) -> None:
+        self._special_names = frozenset({b".", b"..", snapdir})
         self._engine = engine
         self._find = engine.namespace.find_cached
         self._known = engine.inodes.known
@@ -41,7 +40,7 @@ class CachedReplies:
 
     def lookup(self, parent: InodeNumber, name: bytes, thread: int) -> CachedReply | None:
         """Answer a lookup."""
-        if not (_LOOKUPS.left and REQUESTS.plain_s) or name in _SPECIAL_NAMES or len(name) > NAME_BYTES_MAX:
+        if not (_LOOKUPS.left and REQUESTS.plain_s) or name in self._special_names or len(name) > NAME_BYTES_MAX:
             return None
         if parent == ROOT:
             parent = self._engine.root

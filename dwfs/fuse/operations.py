@@ -1,7 +1,7 @@
 """The pyfuse3 request handlers: decode, call the engine, encode. They contain no policy.
 
-The kernel checks permissions (default_permissions), so `access` is never called. For the one exception, see
-dwfs.fuse.open_permissions.
+The kernel checks permissions (default_permissions), so `access` is never called. For the exceptions, see
+dwfs.fuse.open_permissions and dwfs.fuse.snapshot_access.
 """
 # ruff: noqa: ARG002  the signatures are pyfuse3's
 
@@ -33,12 +33,13 @@ from dwfs.engine.assembly import Engine
 from dwfs.engine.files import MAPPED
 from dwfs.engine.kernel_cache import Listing
 from dwfs.engine.metrics import Traffic
-from dwfs.engine.snapshot_files import DIRECTORY_NAME
+from dwfs.engine.programs import EXECUTING
 from dwfs.fuse import _shim
 from dwfs.fuse.entries import LISTED_BYTES, PREFERRED_BYTES, entry_of, fill_entry, new_entry
 from dwfs.fuse.errno_map import fuse_handler
 from dwfs.fuse.node_ids import NodeIds
 from dwfs.fuse.open_permissions import check_open
+from dwfs.fuse.snapshot_access import MountedSnapshot, wanted_by
 from dwfs.fuse.snapshot_operations import FIRST_SNAPSHOT_HANDLE, FIRST_SNAPSHOT_NODE, SnapshotOperations
 from dwfs.fuse.squashed_user import SquashedUser
 from dwfs.fuse.system_calls import is_creating
@@ -83,6 +84,7 @@ class Operations(pyfuse3.Operations):
         self._auditor = engine.auditor
         self._renames = 0
         self.squashed: SquashedUser | None = None
+        self.mounted_snapshot: MountedSnapshot | None = None
         self.traffic: Final = Traffic()
         self.initialized = trio.Event()
 
@@ -91,7 +93,7 @@ class Operations(pyfuse3.Operations):
         self.initialized.set()
 
     @fuse_handler
-    async def lookup(
+    async def lookup(  # noqa: C901, PLR0912 - a hot path
         self, parent_inode: pyfuse3.InodeT, name: pyfuse3.FileNameT, ctx: pyfuse3.RequestContext
     ) -> pyfuse3.EntryAttributes:
         """Look up a name. A missing name is cached as a negative entry, with inode number 0."""
@@ -100,6 +102,8 @@ class Operations(pyfuse3.Operations):
         if parent_inode == ROOT and name == b"..":
             name = b"."
         parent, renames, began = self._number(parent_inode), self._renames, REQUESTS.last
+        if self.mounted_snapshot is not None and name not in {b".", b".."}:
+            await self.mounted_snapshot.check(parent, os.X_OK, ctx)
         shared = self._shared
         is_contended = shared.contended and (shared.is_contended(parent) or shared.subdirectory(parent, name))
         if is_contended and await is_creating(ctx.pid):
@@ -109,8 +113,8 @@ class Operations(pyfuse3.Operations):
         if inode is None:
             if not self._coherence.exclusive:
                 self._nodes.missed(self._name(parent_inode, name), ctx.pid)
-            is_virtual = name == DIRECTORY_NAME
-            return await self.snapshots.enter(parent, ctx) if is_virtual else self._absent(parent, name, ctx)
+            is_virtual = name == self.snapshots.name
+            return await self.snapshots.enter(parent, name, ctx) if is_virtual else self._absent(parent, name, ctx)
         if (inode.is_directory or not self._coherence.exclusive) and name not in {b".", b".."}:
             kernel_name = self._name(parent_inode, name)
             if not self._nodes.found(kernel_name, inode, ctx.pid, began):
@@ -138,10 +142,14 @@ class Operations(pyfuse3.Operations):
         if self.snapshots.has_nodes:
             inode_list = self.snapshots.forget(inode_list)
         root = self._engine.root
-        numbers = [self._number(node) for node, _ in inode_list] if self._auditor.is_active else ()
+        numbers = (
+            [self._number(node) for node, _ in inode_list] if self._auditor.is_active or self.mounted_snapshot else ()
+        )
         counts = ((root if node == ROOT else node, count) for node, count in inode_list)
         self._orphans.forgotten(self._nodes.forgotten(counts))
         self._auditor.forgotten(numbers)
+        if self.mounted_snapshot is not None:
+            self.mounted_snapshot.forgotten(numbers)
 
     @fuse_handler
     async def getattr(self, inode: pyfuse3.InodeT, ctx: pyfuse3.RequestContext) -> pyfuse3.EntryAttributes:
@@ -198,6 +206,8 @@ class Operations(pyfuse3.Operations):
         """Return the target of a symbolic link."""
         if inode >= FIRST_SNAPSHOT_NODE:
             return self.snapshots.file(inode).inode.target
+        if self.mounted_snapshot is not None:
+            await self.mounted_snapshot.check(self._number(inode), os.F_OK, ctx)
         return await self._namespace.target(self._number(inode))
 
     @fuse_handler
@@ -395,10 +405,14 @@ class Operations(pyfuse3.Operations):
             self._lost.check_thread(ctx.pid)
         if self.squashed is not None:
             await self.squashed.check_open(self._number(inode), flags)
+        if self.mounted_snapshot is not None:
+            await self.mounted_snapshot.check(self._number(inode), wanted_by(flags), ctx)
         until = await self._auditor.open(ctx, self._number(inode), flags) if self._auditor.is_active else 0.0
         return self._file_info(await self._open(self._number(inode), flags, ctx), ctx, until)
 
     def _open(self, number: InodeNumber, flags: int, ctx: pyfuse3.RequestContext) -> Awaitable[int]:
+        if flags & EXECUTING:
+            return self._files.execute(number, flags, ctx.pid)
         is_member = partial(_is_member, ctx)
         return self._files.open(number, flags, privileged=ctx.uid == 0, opener=ctx.pid, is_member=is_member)
 
@@ -462,6 +476,8 @@ class Operations(pyfuse3.Operations):
         """Open a directory. It is audited at its first read, because many programs open it only to resolve paths."""
         if inode >= FIRST_SNAPSHOT_NODE:
             return await self.snapshots.open(inode, os.O_RDONLY, ctx)
+        if self.mounted_snapshot is not None:
+            await self.mounted_snapshot.check(self._number(inode), os.R_OK, ctx)
         fh = self._directories.open(self._number(inode), ctx.pid)
         self._engine.handles.directory(fh).uid = ctx.uid
         if inode >= FIRST_ALIAS:
@@ -498,12 +514,13 @@ class Operations(pyfuse3.Operations):
                     entry.entry_timeout = entry.attr_timeout = 0
             return pyfuse3.readdir_reply(token, name, entry, cookie)
 
-        def take_audited(name: bytes, inode: Inode, cookie: int) -> bool:
+        def take_recorded(name: bytes, inode: Inode, cookie: int) -> bool:
             if (is_taken := take(name, inode, cookie)) and cookie > DOT_DOT_COOKIE:
-                self._auditor.links.add(inode.number, (parent, name))
+                self._record_name(parent, name, inode)
             return is_taken
 
-        await self._directories.feed(fh, start_id, take_audited if self._auditor.is_active else take, is_atomic=True)
+        is_recorded = self._auditor.is_active or self.mounted_snapshot is not None
+        await self._directories.feed(fh, start_id, take_recorded if is_recorded else take, is_atomic=True)
 
     @fuse_handler
     async def releasedir(self, fh: pyfuse3.FileHandleT) -> None:
@@ -553,6 +570,8 @@ class Operations(pyfuse3.Operations):
         """Return the value of an extended attribute."""
         if inode >= FIRST_SNAPSHOT_NODE:
             return await self.snapshots.getxattr(inode, name, ctx)
+        if self.mounted_snapshot is not None and name.startswith((b"user.", WARMUP_ATTRIBUTE)):
+            await self.mounted_snapshot.check(self._number(inode), os.R_OK, ctx)
         if name.startswith(FENCE_ATTRIBUTE):
             directory = await self._engine.inodes.get(self._number(inode))
             return await self._engine.fences.control(directory, name.removeprefix(FENCE_ATTRIBUTE), ctx.uid)
@@ -621,9 +640,14 @@ class Operations(pyfuse3.Operations):
     def _named(
         self, parent: InodeNumber, name: bytes, inode: Inode, ctx: pyfuse3.RequestContext
     ) -> pyfuse3.EntryAttributes:
+        self._record_name(parent, name, inode)
+        return entry_of(inode, *self._kernel.entry(parent, name, inode, ctx.pid))
+
+    def _record_name(self, parent: InodeNumber, name: bytes, inode: Inode) -> None:
         if self._auditor.is_active:
             self._auditor.links.add(inode.number, None if name in {b".", b".."} else (parent, name))
-        return entry_of(inode, *self._kernel.entry(parent, name, inode, ctx.pid))
+        if self.mounted_snapshot is not None and name not in {b".", b".."}:
+            self.mounted_snapshot.named(parent, name, inode)
 
     def _absent(self, parent: InodeNumber, name: bytes, ctx: pyfuse3.RequestContext) -> pyfuse3.EntryAttributes:
         lifetime = self._kernel.absent(parent, name, ctx.pid)

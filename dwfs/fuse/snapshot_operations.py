@@ -1,7 +1,6 @@
 """The FUSE operations below .snapshots directories, which have node ids and handles of their own.
 
-The kernel checks the permissions that a file had. If it still exists, its current ones apply too, so that `chmod 700`
-also protects earlier versions. The kernel therefore caches no name here.
+Access also depends on the current files (dwfs.fuse.snapshot_access), so the kernel caches no name here.
 """
 
 import errno
@@ -13,21 +12,21 @@ from itertools import count
 from typing import Final
 
 import attrs
+import msgspec
 import pyfuse3
 import xxhash
 
 from dwd.model.bounded_map import BoundedMap
 from dwd.model.errors import NamespaceRefusal
-from dwd.model.identity import Identity
 from dwd.model.ids import InodeNumber
 from dwd.model.mount_audit import Action
-from dwd.statemachine.namespace import squash
-from dwfs.engine.namespace import Namespace
-from dwfs.engine.snapshot_files import DIRECTORY_NAME, SnapshotFile, SnapshotFiles
+from dwfs.cache.warmup import ATTRIBUTE as WARMUP_ATTRIBUTE
+from dwfs.cache.warmup import WarmupReply
+from dwfs.engine.snapshot_files import SnapshotFile, SnapshotFiles
 from dwfs.fuse.entries import entry_of
 from dwfs.fuse.errno_map import fuse_handler
-from dwfs.fuse.open_permissions import may_access
 from dwfs.fuse.shim import Handler, ShimRequests
+from dwfs.fuse.snapshot_access import SnapshotAccess, wanted_by
 from dwfs.fuse.system_calls import created_name
 
 FIRST_SNAPSHOT_NODE: Final = 3 << 62  # above the aliases
@@ -35,7 +34,10 @@ FIRST_SNAPSHOT_HANDLE: Final = 1 << 62
 _ATTRIBUTES_S: Final = 60.0
 _NAMES_MAX: Final = 4096
 _DOTS: Final = (b".", b"..")
-_EXECUTING: Final = 0x20  # in the flags of the open by execve(2)
+_NOT_CACHED: Final = WarmupReply(
+    problem="the disk cache does not serve snapshot directories; mount with `-o snapshot=NAME` and warm that mount",
+    is_fatal=True,
+)
 
 
 @attrs.define(eq=False)
@@ -50,12 +52,12 @@ class _Handle:
 class SnapshotOperations:
     """The handlers, which `Operations` calls. They raise DwError."""
 
-    def __init__(self, files: SnapshotFiles, current: Namespace, *, is_enabled: bool) -> None:
-        self._files, self._current, self._is_enabled = files, current, is_enabled
+    def __init__(self, files: SnapshotFiles, access: SnapshotAccess, name: bytes | None) -> None:
+        self._files, self.access = files, access
+        self.name: Final = name  # of the directories; None if there are none
         self._nodes: dict[int, tuple[SnapshotFile, int]] = {}  # with the kernel's lookup count
         self._names: BoundedMap[tuple[int, bytes], SnapshotFile] = BoundedMap(_NAMES_MAX)  # by directory node
         self._handles: dict[int, _Handle] = {}
-        self.squashed: Identity | None = None  # the user as whom the server treats every process
         self._numbers = count(FIRST_SNAPSHOT_HANDLE)
 
     @property
@@ -69,17 +71,19 @@ class SnapshotOperations:
             raise NamespaceRefusal(errno.ESTALE, "the file handle has expired")
         return self._nodes[node][0]
 
-    async def enter(self, directory: InodeNumber, caller: pyfuse3.RequestContext) -> pyfuse3.EntryAttributes:
+    async def enter(
+        self, directory: InodeNumber, name: bytes, caller: pyfuse3.RequestContext
+    ) -> pyfuse3.EntryAttributes:
         """Look up .snapshots in a directory that has no such entry. It is absent for a caller that creates one."""
-        found = await self._files.directory_in(directory) if self._is_enabled else None
-        return self._found(None if found is None or await created_name(caller.pid) == DIRECTORY_NAME else found)
+        found = await self._files.directory_in(directory, name)
+        return self._found(None if found is None or await created_name(caller.pid) == name else found)
 
     async def lookup(self, node: int, name: bytes, caller: pyfuse3.RequestContext) -> pyfuse3.EntryAttributes:
         """Look up a name."""
         directory = self.file(node)
         if name in _DOTS:
             return self._found(directory if name == b"." else directory.parent)
-        await self._check_current(directory, os.X_OK, caller)
+        await self._check(directory, os.X_OK, caller)
         return self._found(self._names.get((node, name)) or await self._files.lookup(directory, name, caller))
 
     def _found(self, file: SnapshotFile | None) -> pyfuse3.EntryAttributes:
@@ -106,26 +110,17 @@ class SnapshotOperations:
         """Return a node's attributes."""
         return _entry(self.file(node))
 
-    async def _check_current(self, file: SnapshotFile, wanted: int, caller: pyfuse3.RequestContext) -> None:
-        if (caller.uid == 0 and self.squashed is None) or file.snapshot is None:
-            return
-        try:
-            inode = await self._current.attributes(file.inode.number)
-            acl = await self._current.access_acl(inode)
-        except NamespaceRefusal as refusal:
-            if refusal.number not in {errno.ENOENT, errno.ESTALE}:
-                raise
-            return
-        is_within_token = self.squashed is None or squash.permits(self.squashed, inode, acl, wanted)
-        if inode.links and not (is_within_token and may_access(inode, acl, wanted, caller)):
-            raise NamespaceRefusal(errno.EACCES)
+    async def _check(self, file: SnapshotFile, wanted: int, caller: pyfuse3.RequestContext) -> None:
+        if file.parent is not None and not self.access.is_exempt(caller):
+            link = file.parent.inode.number, file.name
+            await self.access.check(self._files.view(file, caller), file.inode, (link,), wanted, caller)
 
     async def open(self, node: int, flags: int, caller: pyfuse3.RequestContext) -> pyfuse3.FileHandleT:
         """Open a file or directory."""
         if flags & (os.O_ACCMODE | os.O_TRUNC):
             raise NamespaceRefusal(errno.EROFS)
         file, fh = self.file(node), next(self._numbers)
-        await self._check_current(file, os.X_OK if flags & _EXECUTING else os.R_OK, caller)
+        await self._check(file, wanted_by(flags), caller)
         await self._files.announce(file, Action.OPENDIR if file.inode.is_directory else Action.OPEN, caller)
         self._handles[fh] = _Handle(file, caller)
         return pyfuse3.FileHandleT(fh)
@@ -156,8 +151,10 @@ class SnapshotOperations:
 
     async def getxattr(self, node: int, name: bytes, caller: pyfuse3.RequestContext) -> bytes:
         """Return the value of an extended attribute."""
+        if name.startswith(WARMUP_ATTRIBUTE):
+            return msgspec.msgpack.encode(_NOT_CACHED)
         if name.startswith(b"user."):
-            await self._check_current(self.file(node), os.R_OK, caller)
+            await self._check(self.file(node), os.R_OK, caller)
         return await self._files.xattr(self.file(node), name, caller)
 
     async def listxattr(self, node: int, caller: pyfuse3.RequestContext) -> list[bytes]:

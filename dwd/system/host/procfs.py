@@ -11,6 +11,7 @@ from typing import Final
 _GROUPS: Final = re.compile(rb"^Groups:([ \t0-9]*)$", re.MULTILINE)
 _ANCESTORS_MAX: Final = 64
 _CAP_DAC_OVERRIDE: Final = 1 << 1
+_CAP_DAC_READ_SEARCH: Final = 1 << 2
 
 
 def read_process_file(pid: int | str, name: str) -> str:
@@ -51,13 +52,14 @@ def _status_numbers(pid: int, *names: bytes, base: int = 10) -> list[int]:
     return [int(match[1], base) if match else 0 for match in found]
 
 
-def overrides_permissions(thread: int) -> bool:
-    """Return whether a thread is visible and has CAP_DAC_OVERRIDE in the caller's user namespace."""
+def overrides_permissions(thread: int, *, only_reads: bool = False) -> bool:
+    """Return whether a thread is visible and has a capability for that in the caller's user namespace."""
+    sufficient = _CAP_DAC_OVERRIDE | (_CAP_DAC_READ_SEARCH if only_reads else 0)
     try:
         is_peer = Path(f"/proc/{thread}/ns/user").readlink() == Path("/proc/self/ns/user").readlink()
     except OSError:
         return False
-    return is_peer and bool(_status_numbers(thread, b"CapEff", base=16)[0] & _CAP_DAC_OVERRIDE)
+    return is_peer and bool(_status_numbers(thread, b"CapEff", base=16)[0] & sufficient)
 
 
 def system_call_argument(thread: int, position: int) -> int | None:
