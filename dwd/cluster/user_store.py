@@ -93,6 +93,7 @@ class UserStore(Documents[User]):
     async def update(self, name: str, change: Callable[[User | None], User | None]) -> None:
         """Change a user. What that removes is first recorded as revoked, so that no region can bring it back."""
         if self.was_replicated:
-            before, now = self.get(name), self.now()
-            await self.revoke(name, dict.fromkeys(part_ids(before, now) - part_ids(change(before), now), now))
+            before = self.get(name)
+            removed = part_ids(before, 0) - part_ids(change(before), 0)  # a credential may only seem to have expired
+            await self.revoke(name, dict.fromkeys(removed, self.now()))
         await super().update(name, change)

@@ -1,5 +1,6 @@
 """Users and their credentials. Each user is one replicated document, so every change is atomic."""
 
+from dwd.model.user import CREDENTIALS_MAX, without_excess
 import hmac
 import re
 import secrets
@@ -38,7 +39,6 @@ from dwd.wire.admin.users import (
     UsersReport,
 )
 
-CREDENTIALS_MAX: Final = 16  # per user; expired ones are dropped when another is issued
 GROUPS_MAX: Final = 128
 _ID_MAX: Final = 2**32 - 2  # the next value means "unchanged" to chown
 _SECRET_KEY_BYTES: Final = 20
@@ -126,10 +126,10 @@ class Users:
             if user is None or user.identity != identity:
                 raise NotFound(f"user {identity.name!r} has been removed")
             self.check_lifetime(credential.lifetime)
-            kept = [credential for credential in user.credentials if credential.is_valid(self.now())]
-            if len(kept) >= CREDENTIALS_MAX:
+            kept = without_excess((*user.credentials, credential), self.now())
+            if len(kept) > CREDENTIALS_MAX:
                 raise Refusal(f"a user can have {CREDENTIALS_MAX} credentials; revoke one of {identity.name!r} first")
-            return msgspec.structs.replace(user, credentials=(*kept, credential))
+            return msgspec.structs.replace(user, credentials=kept)
 
         await self._documents.update(access_token.user_key(identity.name), extend)
         return _issued(identity, credential, token)

@@ -198,7 +198,7 @@ class UserReplicator:
     async def _apply(self, copy: UserCopy, remote: User | None) -> str:
         """Apply one user's changes, and return why that was not possible, if so."""
         store, key, now = self._store, copy.key, self._store.now()
-        held = user_merge.part_ids(store.get(key), now)
+        held = user_merge.part_ids(store.get(key), 0)
         # An old revocation that changes nothing is dropped, or the regions would return it to each other forever.
         times = {part: now if part in held else min(time, now) for part, time in copy.revoked}
         await store.revoke(key, {part: time for part, time in times.items() if time >= now - _REVOCATION_S})

@@ -1,9 +1,14 @@
 """A user with its credentials and grant, as it is stored, backed up and sent to other regions."""
 
+from collections.abc import Sequence
+from typing import Final
+
 import msgspec
 
 from dwd.model.identity import Identity
 from dwd.model.scope import Scope
+
+CREDENTIALS_MAX: Final = 16  # per user
 
 
 class Credential(msgspec.Struct, frozen=True):
@@ -52,3 +57,10 @@ class User(msgspec.Struct, frozen=True):
         return ", ".join(
             filter(None, (self.path or "/", "read-only" * self.scope.read_only, "squash" * self.scope.squash))
         )
+
+
+def without_excess(credentials: Sequence[Credential], now: float) -> tuple[Credential, ...]:
+    """Drop the oldest expired credentials beyond the limit. The others stay, because the clock may be wrong."""
+    expired = [credential for credential in credentials if not credential.is_valid(now)]
+    dropped = expired[: max(0, len(credentials) - CREDENTIALS_MAX)]
+    return tuple(credential for credential in credentials if credential not in dropped)

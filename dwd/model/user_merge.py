@@ -10,7 +10,7 @@ from hashlib import sha256
 import msgspec
 from msgspec.structs import replace
 
-from dwd.model.user import User
+from dwd.model.user import User, without_excess
 
 
 def _id(*fields: object) -> str:
@@ -50,7 +50,7 @@ def merge(local: User | None, remote: User | None, revoked: Collection[str], now
         return local or remote
     credentials = local.credentials
     if new := [held for held in remote.credentials if held not in credentials and held.is_valid(now)]:
-        credentials = (*(held for held in credentials if held.is_valid(now)), *new)
+        credentials = without_excess((*credentials, *new), now)
     grants = sorted(
         (user.grant for user in (local, remote) if user.grant), key=lambda grant: (grant.expires, _id(grant))
     )

@@ -78,6 +78,19 @@ CLOCK_SKEW: Final = _code(
     "CLOCK_SKEW", Severity.WARNING, "this node's clock differs from the leader's",
     "Synchronize the clocks of all nodes with NTP.",
 )  # fmt: skip
+CLOCK_JUMPED: Final = _code(
+    "CLOCK_JUMPED", Severity.WARNING, "the system clock has jumped, or the volume was stopped for over 30 days",
+    "Check the date on this node, and synchronize it with NTP. If the date is right, this clears after an hour.",
+)  # fmt: skip
+NODE_CLONED: Final = _code(
+    "NODE_CLONED", Severity.ERROR, "two daemons are running with the identity of one node",
+    "Stop the copy, which the cluster refuses. To add its host, run `dwd join` there with an empty data directory.",
+)  # fmt: skip
+UNKNOWN_SHARDS: Final = _code(
+    "UNKNOWN_SHARDS", Severity.WARNING, "bricks hold data that the metadata does not know; it is being kept",
+    "If files are missing, the metadata is an old copy: stop the daemon and put the newest copy back. Otherwise run "
+    "`dwd brick purge` to free the space.",
+)  # fmt: skip
 ROTATION_WAITS: Final = _code(
     "ROTATION_WAITS", Severity.WARNING, "the CA rotation is waiting for a node",
     "Bring the node back, or remove it with `dwd node remove`; `dwd ca status` shows the progress.",
@@ -479,7 +492,7 @@ CODES: Final = MappingProxyType(
             *(RETENTION_CLOCK_BEHIND, COMPLIANCE_DRIFT, COMPLIANCE_DISABLED),
             *(VULNERABLE_PACKAGES, CVE_SCAN_INCOMPLETE, SECURITY_AUDIT_FAILED),
             *(LOCKS_LOST, UPGRADE_FAILED, UPGRADE_PENDING, CHECKPOINT_FAILED, BACKUP_FAILED, DRILL_FAILED, JOB_FAILED),
-            RECOVERY_INCOMPLETE,
+            *(RECOVERY_INCOMPLETE, NODE_CLONED, UNKNOWN_SHARDS, CLOCK_JUMPED),
             *(AUDIT_GAP, AUDIT_FAILING, AUDIT_DROPPED, SIEM_LAGS, BRUTE_FORCE, MASS_DELETION, PRIVILEGE_CHANGED),
             *(CREDENTIAL_EXPIRING, DATABASE_UNAVAILABLE, OWNER_NOT_LISTENING, STANDBY_UNAVAILABLE, CHANGES_UNAPPLIED),
             *(SLO_FAST_BURN, SLO_SLOW_BURN, SLO_BUDGET_EXHAUSTED, SLO_BUDGET_LOW, SLO_HISTORY_FAILING),
