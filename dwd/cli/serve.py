@@ -24,6 +24,7 @@ from dwd.model.segment_settings import parse_compression
 from dwd.model.tiers import Availability, Tier, parse_availability, parse_tier
 from dwd.system.host.fast_import import loading
 from dwd.system.host.key_source import add_encryption_options, encryption_arguments, key_source, key_warnings
+from dwd.system.host.python_build import require_memory_files
 from dwd.system.host.user_files import user_path
 from dwd.wire.admin.protocol import Failed
 from dwd.wire.admin.registry import (
@@ -82,6 +83,7 @@ def add_arguments(serve: Parser) -> None:
 
 def run(parsed: argparse.Namespace, data: Path) -> int | StartReport | Failed:
     """Run the daemon and return its exit code, or with --background the result of starting it."""
+    require_memory_files()  # before --background creates the directory for its log
     directories, bucket = split_bricks(parsed.brick or ())
     inherited = os.environ.pop(METADATA_VARIABLE, None)  # scheduled jobs and drills must not inherit it
     database = parsed.metadata or inherited

@@ -4,7 +4,6 @@ import gc
 import logging
 import os
 import signal
-import sys
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import AsyncExitStack, contextmanager
 from functools import partial
@@ -35,6 +34,7 @@ from dwd.system.host import systemd
 from dwd.system.host.admin_client import AdminClient
 from dwd.system.host.key_source import key_warnings
 from dwd.system.host.log_format import FIELDS, NEVER_DROPPED, start_logging
+from dwd.system.host.python_build import require_memory_files
 from dwd.system.host.wall_clock import SystemClock
 from dwd.system.net.http_listener import TlsHandshake, open_http_listener
 from dwd.system.net.unix_listener import check_group, peer_of
@@ -60,13 +60,9 @@ def serve(options: ServeOptions) -> int:
     """Run the daemon until it is asked to stop, and return the exit code.
 
     Raises:
-        BadConfig: this Python build lacks `os.memfd_create`, or the admin group cannot be used.
+        BadConfig: this Python build lacks memory files, or the admin group cannot be used.
     """
-    if not hasattr(os, "memfd_create"):
-        raise BadConfig(
-            f"{sys.executable} was built against a C library without memfd_create, as conda builds are; install "
-            "dwfs with your distribution's Python"
-        )
+    require_memory_files()
     check_group(options.data, options.admin_group)  # before a volume is created
     start_logging(options.log_format or "console")
     for warning in key_warnings(options.data, options.key):
@@ -88,6 +84,7 @@ def offline_fsck(options: ServeOptions, request: registry.FsckRequest, show: Cal
         Unreachable: the cluster has no leader.
         Refusal, Fault: the volume cannot be opened.
     """
+    require_memory_files()
     if find_volume(options.data, options.brick_paths) is None:
         raise BadConfig(f"data directory {options.data} contains no volume; specify another directory with --data")
     shown: list[Progress] = []

@@ -377,6 +377,20 @@ def test_promote_outlasts_the_reply_timeout(tmp_path: Path, monkeypatch: pytest.
         assert main.main(["region", "promote", "--json", "--data", str(tmp_path)]) == 0
 
 
+def test_a_python_without_seals_is_refused_and_can_import_the_daemon(tmp_path: Path) -> None:
+    """The constants are missing from the start, so this needs a new process."""
+    program = (
+        "import fcntl, sys\n"
+        "for name in [name for name in dir(fcntl) if 'SEAL' in name]: delattr(fcntl, name)\n"
+        "import dwd.daemon.app, dwd.cli.main\n"
+        "sys.exit(dwd.cli.main.main())"
+    )
+    argv = [sys.executable, "-c", program, "serve", "--json", "--data", str(tmp_path / "data")]
+    done = subprocess.run(argv, capture_output=True, text=True, timeout=120, check=False)
+    assert done.returncode == main.REFUSED, done.stderr
+    assert "your distribution's Python" in done.stdout
+
+
 def test_a_python_that_lacks_system_calls_is_refused(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
