@@ -126,7 +126,7 @@ def build(mountpoint: Path, volume: VolumeOptions, options: MountOptions) -> Mou
     reporter = Reporter(client, engine.dirty, operations.traffic, engine.lost_and_found)
     interrupter = _interrupter(client, waits, engine.handles, mountpoint)
     diagnostics = DiagnosticsServer(
-        os.fsencode(volume.data), client, engine.names, engine.coherence, reporter, interrupter
+        os.fsencode(volume.data), client, engine.names, engine.coherence, reporter, interrupter, lambda: engine.root
     )
     return MountComponents(
         client, engine, operations, shim, interrupter, poller, reporter, diagnostics, daemon, snapshots, current
@@ -181,6 +181,8 @@ async def run(
         if welcome.scope is not None:
             options = _confine(components, options, welcome.scope)
         await components.engine.start(nursery)
+        origins = components.operations.origins
+        origins.volume, origins.snapshot = welcome.volume, options.snapshot or ""
         components.snapshots.nursery = components.current.nursery = nursery
         problems = welcome.problems
         if options.cache_dir is not None:  # before mounting, so the cache file is never on this mount

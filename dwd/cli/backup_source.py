@@ -38,8 +38,10 @@ from dwd.security.compliance.enforcement import check_storage_tls
 from dwd.statemachine.schema.state import State
 from dwd.storage.metastore.keyring import key_of
 from dwd.system.host.data_dir import read_identity
+from dwd.system.host.durable_files import file_errors
 from dwd.system.host.key_source import source_of
-from dwd.system.host.mountinfo import covering_mount, list_mounts
+from dwd.system.host.mounted_paths import read_origin
+from dwd.system.host.mountinfo import MountPoint, covering_mount, list_mounts
 from dwd.system.host.unix_socket import connect
 from dwd.system.net.s3_session import endpoint_tls_problem
 from dwd.wire.admin.backup import BACKUP_CREATE, BACKUP_KEY, BackupCreateReport, BackupCreateRequest, BackupKeyRequest
@@ -204,10 +206,18 @@ def check_directory(data: Path, location: str) -> None:
     """Refuse a target that is on the volume itself, or probably on a disk that is not mounted."""
     path = Path(os.path.realpath(location))
     mount = covering_mount(path, list_mounts())
-    if mount is not None and mount.type == "fuse.dwfs" and os.path.realpath(mount.source) == os.path.realpath(data):
+    if mount is not None and mount.is_dwfs and _is_mount_of(data, mount):
         raise Refusal(f"{location} is on the volume itself, and would be lost with it; choose another location")
     if not path.parent.exists():
         raise NotFound(f"{path.parent} does not exist; mount its disk, or create the directory")
+
+
+def _is_mount_of(data: Path, mount: MountPoint) -> bool:
+    if os.path.realpath(mount.source) == os.path.realpath(data):
+        return True
+    with file_errors(mount.path):
+        origin, identity = read_origin(mount), read_identity(data)
+    return origin is not None and identity is not None and origin.volume == identity.volume
 
 
 def _connect(data: Path) -> socket.socket:

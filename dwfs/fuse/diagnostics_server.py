@@ -16,7 +16,6 @@ from typing import Final, TypeVar
 
 import attrs
 import msgspec
-import pyfuse3
 import trio
 
 from dwd.model.errors import BadRequest, DwError
@@ -53,6 +52,7 @@ class DiagnosticsServer:
     coherence: Coherence
     reporter: Reporter
     interrupter: Interrupter
+    root: Callable[[], InodeNumber]  # the mounted directory
 
     async def run(self, device: str) -> None:
         """Serve diagnostics requests until cancelled."""
@@ -120,7 +120,7 @@ class DiagnosticsServer:
 
     async def _resolve(self, path: Sequence[bytes]) -> int:
         """Return the inode number of a path, or 0 if it does not exist or the lookup times out."""
-        number = InodeNumber(pyfuse3.ROOT_INODE)
+        number = self.root()
         with trio.move_on_after(_RESOLVE_S) as scope:
             for name in path:
                 known = self.names.get(number, name)

@@ -25,6 +25,7 @@ from dwd.model.units import KIB
 from dwd.model.write_fences import ATTRIBUTE as FENCE_ATTRIBUTE
 from dwd.statemachine.schema.commands import LeaveWhiteout, MakeNode, RemoveXattr, Rename, SetAttributes, SetXattr
 from dwd.system.host.procfs import supplementary_groups
+from dwd.wire.mount_origin import ORIGIN_ATTRIBUTE
 from dwfs.cache.kernel_names import FIRST_ALIAS, Name
 from dwfs.cache.pages import DOT_DOT_COOKIE
 from dwfs.cache.warmup import ATTRIBUTE as WARMUP_ATTRIBUTE
@@ -37,6 +38,7 @@ from dwfs.engine.programs import EXECUTING
 from dwfs.fuse import _shim
 from dwfs.fuse.entries import LISTED_BYTES, PREFERRED_BYTES, entry_of, fill_entry, new_entry
 from dwfs.fuse.errno_map import fuse_handler
+from dwfs.fuse.mount_origin import Origins
 from dwfs.fuse.node_ids import NodeIds
 from dwfs.fuse.open_permissions import check_open
 from dwfs.fuse.snapshot_access import MountedSnapshot, wanted_by
@@ -64,6 +66,7 @@ class Operations(pyfuse3.Operations):
     def __init__(self, engine: Engine, nodes: NodeIds, snapshots: SnapshotOperations) -> None:
         super().__init__()
         self.snapshots = snapshots
+        self.origins = Origins(engine)
         self._engine = engine
         self._namespace = engine.namespace
         self._files = engine.files
@@ -568,6 +571,8 @@ class Operations(pyfuse3.Operations):
     @fuse_handler
     async def getxattr(self, inode: pyfuse3.InodeT, name: pyfuse3.XAttrNameT, ctx: pyfuse3.RequestContext) -> bytes:
         """Return the value of an extended attribute."""
+        if name == ORIGIN_ATTRIBUTE:
+            return await self._origin(inode)
         if inode >= FIRST_SNAPSHOT_NODE:
             return await self.snapshots.getxattr(inode, name, ctx)
         if self.mounted_snapshot is not None and name.startswith((b"user.", WARMUP_ATTRIBUTE)):
@@ -587,6 +592,11 @@ class Operations(pyfuse3.Operations):
         ):
             await self._auditor.read_xattr(ctx, number)
         return await self._namespace.xattr(number, name)
+
+    async def _origin(self, node: pyfuse3.InodeT) -> bytes:
+        if node >= FIRST_SNAPSHOT_NODE:
+            return self.origins.of_snapshot_file(self.snapshots.file(node))
+        return await self.origins.of_inode(self._number(node))
 
     @fuse_handler
     async def listxattr(self, inode: pyfuse3.InodeT, ctx: pyfuse3.RequestContext) -> Sequence[pyfuse3.XAttrNameT]:

@@ -20,6 +20,7 @@ from dwd.model.bounded_map import BoundedMap
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import InodeNumber
 from dwd.model.mount_audit import Action
+from dwd.wire.mount_origin import SNAPSHOT_INODES
 from dwfs.cache.warmup import ATTRIBUTE as WARMUP_ATTRIBUTE
 from dwfs.cache.warmup import WarmupReply
 from dwfs.engine.snapshot_files import SnapshotFile, SnapshotFiles
@@ -29,7 +30,7 @@ from dwfs.fuse.shim import Handler, ShimRequests
 from dwfs.fuse.snapshot_access import SnapshotAccess, wanted_by
 from dwfs.fuse.system_calls import created_name
 
-FIRST_SNAPSHOT_NODE: Final = 3 << 62  # above the aliases
+FIRST_SNAPSHOT_NODE: Final = SNAPSHOT_INODES.start  # above the aliases
 FIRST_SNAPSHOT_HANDLE: Final = 1 << 62
 _ATTRIBUTES_S: Final = 60.0
 _NAMES_MAX: Final = 4096

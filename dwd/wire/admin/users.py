@@ -6,7 +6,7 @@ from typing import Annotated, Final, Literal
 import msgspec
 
 from dwd.model.identity import Identity, Role
-from dwd.wire.admin.command import AdminCommand, AuditClass, Delegation, Permission, Request, argument, option
+from dwd.wire.admin.command import AdminCommand, AuditClass, Delegation, PathKind, Permission, Request, argument, option
 from dwd.wire.admin.reports import Report, UnixTime
 
 # A gateway may rely on a lookup for this long after it sent the request. Revocation waits as long before it returns.
@@ -47,7 +47,7 @@ class UserAddRequest(Request, frozen=True, kw_only=True, omit_defaults=True):
         option("what the user may do besides accessing files (default: user, which is nothing)"),
     ] = "user"
     expires: Annotated[str, option(_EXPIRES)] = _LIFETIME
-    path: Annotated[str | None, option("limit the user's mounts to this directory of the volume")] = None
+    path: Annotated[str | None, option("limit the user's mounts to this directory", PathKind.VOLUME_TEXT)] = None
     read_only: Annotated[bool, option("refuse all changes from the user's mounts")] = False
     squash: Annotated[bool, option("check all requests of the user's mounts as this uid and these groups")] = False
 

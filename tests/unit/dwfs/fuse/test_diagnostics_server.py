@@ -17,7 +17,7 @@ import trio.testing
 
 from dwd.codec.frame import encode_header
 from dwd.model.errors import NotPermitted, Unreachable
-from dwd.model.ids import ROOT, InodeNumber
+from dwd.model.ids import InodeNumber
 from dwd.model.units import MIB
 from dwd.system.host.mountinfo import MountPoint
 from dwd.wire.admin.protocol import Progress, encode_reply
@@ -68,14 +68,21 @@ class Daemon:
 
 @pytest.fixture(name="daemon")
 async def serve(tmp_path: Path, nursery: trio.Nursery) -> Daemon:
-    """A mount that serves diagnostics and has one name in its cache."""
+    """A mount of a subdirectory that serves diagnostics and has one name in its cache."""
     daemon, names, handles = Daemon(), NameCache(), Handles()
     client = cast("Client", daemon)
-    names.put(ROOT, b"known", InodeNumber(7), 1)
+    subdirectory = InodeNumber(5)
+    names.put(subdirectory, b"known", InodeNumber(7), 1)
     interrupter = Interrupter((), handles, lambda _: False, lambda _: None, lambda _: ())
     reporter = Reporter(client, WriteBuffer(), Traffic())
     server = DiagnosticsServer(
-        os.fsencode(tmp_path), client, names, Coherence(Leases(lambda: 0.0)), reporter, interrupter
+        os.fsencode(tmp_path),
+        client,
+        names,
+        Coherence(Leases(lambda: 0.0)),
+        reporter,
+        interrupter,
+        lambda: subdirectory,
     )
     nursery.start_soon(server.run, _DEVICE)
     await trio.testing.wait_all_tasks_blocked()
