@@ -29,6 +29,7 @@ class BrickSpace:
     device: int  # bricks with the same value share free space
     disk: str = ""  # the disks that hold it; empty for another node's brick
     st_dev: int = 0  # differs between the partitions and subvolumes of one disk
+    inodes: int | None = None  # the files that can be created outside the reserve; None: no limit is known
 
 
 class SentRead(Protocol):

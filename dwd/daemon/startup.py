@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from dwd.codec.volume_identity import BrickLocation
 from dwd.model.buckets import FIRST_BUCKET
 from dwd.model.cluster import FIRST_NODE
-from dwd.model.errors import BadConfig, NamespaceRefusal
+from dwd.model.errors import BadConfig, BrickFault, NamespaceRefusal
 from dwd.model.ids import BrickId, LogIndex, SessionId
 from dwd.model.invariants import invariant
 from dwd.model.topology import BrickAdminState, default_domain
@@ -30,6 +30,7 @@ from dwd.storage.bricks.io.bucket_identity import make_bucket_brick, probe_new_b
 from dwd.storage.bricks.io.directory import BrickDirectory, open_brick
 from dwd.storage.bricks.io.locations import BrickLocations
 from dwd.storage.bricks.reprobe import probe_unseen
+from dwd.storage.bricks.weights import default_weights
 from dwd.storage.files.mounts import Mounts
 from dwd.storage.files.space import SpaceTracker
 from dwd.storage.metadata.cas_retry import change_record, put
@@ -72,8 +73,9 @@ class NodeStartup:
             await self.announce()
         await self.metadata.begin_epoch(node)
         await self.metadata.barrier()  # an epoch must never be reused, even after a power failure
+        weights = await self._new_weights()
         for location in self.locations.identity.bricks:
-            await self._register(location)
+            await self._register(location, weights.get(location.id, 1.0))
         await self._register_bucket()
         await self.assign_domains()
         await self._serve()
@@ -147,21 +149,33 @@ class NodeStartup:
             )
             self.bricks.expect(record, reopen, f"{path} {problem}")
 
-    async def _register(self, location: BrickLocation) -> None:
+    async def _new_weights(self) -> dict[BrickId, float]:
+        """Return the weights of the open bricks that have no record yet."""
+        spaces = {}
+        for number, brick in self.local_bricks.items():
+            if self.metadata.state.find_brick(number) is None:
+                with suppress(BrickFault):  # its first probe reports that
+                    spaces[number] = await trio.to_thread.run_sync(brick.space)
+        if not spaces:
+            return {}
+        weights = await default_weights(self.bricks, self.locations.identity.node, list(spaces.values()))
+        return dict(zip(spaces, weights, strict=True))
+
+    async def _register(self, location: BrickLocation, weight: float) -> None:
         """Create a brick's record the first time the brick is opened."""
-        await change_record(self.metadata, lambda: self._registration(location.id))
+        await change_record(self.metadata, lambda: self._registration(location.id, weight))
         record = self.metadata.state.find_brick(location.id)
         invariant(record is not None, "K1", location)
         if record is None or record.admin_state is BrickAdminState.REMOVED:  # left by a crash during removal
             await trio.to_thread.run_sync(self.locations.drop_place, location.id)
 
-    def _registration(self, number: BrickId) -> PutBrick | None:
+    def _registration(self, number: BrickId, weight: float) -> PutBrick | None:
         """Return the command that completes a brick's record, if needed. Never changes its admin state."""
         brick = self.local_bricks.get(number)
         uuid = b"" if brick is None else brick.uuid
         known = self.metadata.state.find_brick(number)
         if known is None:
-            fields = (self.locations.identity.node, 1.0, BrickAdminState.ACTIVE, self._domain())
+            fields = (self.locations.identity.node, weight, BrickAdminState.ACTIVE, self._domain())
             return PutBrick(number, uuid, *fields, "", LogIndex(0))
         if known.uuid or not uuid or known.admin_state is BrickAdminState.REMOVED:
             return None

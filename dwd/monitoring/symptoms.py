@@ -187,20 +187,18 @@ def conversion_symptoms(conversions: Iterable[ConversionProgress]) -> Iterator[S
 def space_symptoms(space: AvailableSpace, used: int, forecast: Forecast, metadata_floor: int) -> Iterator[Symptom]:
     """Yield symptoms for space that has run out or soon will. `used` is in bytes of file data."""
     left = space.available / max(1, used + space.available)
+    cause = ", because the bricks' file systems are short of inodes" if space.bricks_lack_inodes else ""
     if space.available <= 0:
-        yield Symptom(health.VOLUME_FULL, "volume", "the bricks have no free space for file data")
+        yield Symptom(health.VOLUME_FULL, "volume", f"the bricks have no free space for file data{cause}")
     elif left < NEARLY_FULL:
-        yield Symptom(health.VOLUME_FILLS, "volume", f"only {left:.1%} of the volume's capacity is free")
+        yield Symptom(health.VOLUME_FILLS, "volume", f"only {left:.1%} of the volume's capacity is free{cause}")
     elif forecast.full_in is not None and forecast.full_in < _FULL_WARNING_S and forecast.over >= _OBSERVED_S_MIN:
         hours, days = forecast.over / 3600, forecast.full_in / 86400
         text = f"at the growth rate of the last {hours:.0f} h, the volume will be full in {days:.1f} days"
         yield Symptom(health.VOLUME_FILLS, "volume", text)
     if space.metadata_free < metadata_floor:
-        text = (
-            f"the data directory's device has only {shown_bytes(space.metadata_free)} free, "
-            "which are reserved for deleting "
-            "files"
-        )
+        free = "a few inodes" if space.metadata_lacks_inodes else shown_bytes(space.metadata_free)
+        text = f"the data directory's device has only {free} free, which are reserved for deleting files"
         yield Symptom(health.METADATA_FULL, "data folder", text)
 
 

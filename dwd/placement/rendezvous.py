@@ -126,6 +126,16 @@ class ShardPlacer:
             return winners
         return self._within(segment, race, winners)
 
+    def shares(self, width: int) -> dict[BrickId, float]:
+        """Return the fraction of the segments of this width that each brick gets a shard of."""
+        most, domains = self.spread(width), self._domains.values()
+        limits = ([float(min(len(inside), limit)) for inside in domains] for limit in (most - 1, most))
+        shares: dict[BrickId, float] = {}
+        for inside, count in zip(domains, fair_shares(list(self._weights.values()), width, *limits), strict=True):
+            parts = fair_shares([c.weight for c in inside], count, [0.0] * len(inside), [1.0] * len(inside))
+            shares.update(zip((candidate.brick for candidate in inside), parts, strict=True))
+        return shares
+
     def _within(self, segment: SegmentId, race: _Race, winners: Sequence[BrickId]) -> list[BrickId]:
         """Choose bricks within each domain. Every domain's first brick precedes any domain's second."""
         more = set(winners)

@@ -224,6 +224,10 @@ def apply_freed_bytes(state: State, freed: Counter[SegmentId]) -> None:
             if segment is not None:
                 shared_rows.update(state, segment, segment.live - count)
                 state.put_segment(replace(segment, live=segment.live - count))
+                if 0 < segment.live - count < segment.length:
+                    state.space_hints.note_partly_dead(number)
+                else:
+                    state.space_hints.partly_dead.discard(number)
 
 
 def is_sealed_against(inode: Inode | None, data: FileData) -> bool:

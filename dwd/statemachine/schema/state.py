@@ -60,6 +60,7 @@ from dwd.statemachine.schema.records import (
     XattrRecord,
 )
 from dwd.statemachine.schema.snapshot_table import VERSIONED_TABLES, SnapshotTable
+from dwd.statemachine.schema.space_hints import SpaceHints
 from dwd.statemachine.schema.store import Store
 from dwd.statemachine.schema.undo import Undo
 
@@ -100,6 +101,7 @@ class State:
         self.changed_inodes: set[InodeNumber] | None = None  # if set, collects the inodes whose rows are written
         self.recalled_at = LogIndex(0)  # the latest command that recalled leases as a side effect; not stored
         self.patched: list[InodeNumber] = []  # a file for each small extent that it added to other data; not stored
+        self.space_hints = SpaceHints()
         self.exported: dict[int, ChangedRows] = {}  # by partition, for those that this replica is copying out
         self.volume = self._read_volume()
         self.partitions = self._read_partitions()

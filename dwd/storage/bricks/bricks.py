@@ -48,6 +48,8 @@ _OFFLINE_PROBE_S_MAX: Final = 8.0  # the interval for one of many offline bricks
 _PROMPT_S: Final = 60.0  # except for this long after a write, whose protection may depend on them
 _AMPLE_BYTES: Final = 16 * GIB  # no disk that takes a small share of the writes fills this much in _REMEASURE_S
 _REMEASURE_S: Final = 25.0
+_AMPLE_INODES: Final = 65_536  # likewise
+_WITHHELD_INODES: Final = 256  # for new files of the log, the store and the audit log
 # A brick has at most one thread that probes it and one that measures it. With a shared limit, bricks that hang would
 # make the others time out.
 _UNBOUNDED: Final = trio.CapacityLimiter(float("inf"))
@@ -205,12 +207,13 @@ class Bricks:
             or entry.record.admin_state is BrickAdminState.EJECTED
         )
 
-    def writable(self, *, within_reserve: bool = False) -> list[Candidate]:
-        """Return the disks that accept new shards. Healing sets `within_reserve` to use reserved space."""
+    def writable(self, *, within_reserve: bool = False, freed: Collection[BrickId] = ()) -> list[Candidate]:
+        """Return the disks that accept new shards. Reserved space counts on `freed` ones, or `within_reserve`."""
         return [
             Candidate(brick_id, entry.record.weight, self.domain(brick_id))
             for brick_id, entry in self._entries.items()
-            if _takes_new(entry) and _has_space(self._usable_space(entry), within_reserve=within_reserve)
+            if _takes_new(entry)
+            and _has_space(self._usable_space(entry), within_reserve=within_reserve or brick_id in freed)
         ]
 
     def full(self) -> list[BrickId]:
@@ -277,7 +280,7 @@ class Bricks:
     # -- Free space ----------------------------------------------------------------------------------------------------
 
     def withhold(self, device: int, size: int) -> None:
-        """Withhold `size` bytes of a device from shard storage, in addition to its reserve."""
+        """Withhold `size` bytes and some inodes of a device from shard storage, in addition to its reserve."""
         self._withheld_bytes[device] = size
 
     def spaces(self) -> Mapping[BrickId, BrickSpace]:
@@ -293,7 +296,9 @@ class Bricks:
         space = entry.space
         if space is None or space.device not in self._withheld_bytes:
             return space
-        return attrs.evolve(space, free=max(0, space.free - self._withheld_bytes[space.device]))
+        free = max(0, space.free - self._withheld_bytes[space.device])
+        inodes = None if space.inodes is None else max(0, space.inodes - _WITHHELD_INODES)
+        return attrs.evolve(space, free=min(free, reserve_bytes(space.total)) if inodes == 0 else free, inodes=inodes)
 
     async def measure(self) -> bool:
         """Measure the space of every device. Return False if one was too slow, and keeps its previous values."""
@@ -303,7 +308,7 @@ class Bricks:
             for entry in self._watched.values():
                 if entry.brick is None or entry.is_measured or (entry.space and entry.space.device in devices):
                     continue
-                is_ample = entry.space is not None and entry.space.free >= _AMPLE_BYTES and self._is_one_of_many(entry)
+                is_ample = entry.space is not None and _is_ample(entry.space) and self._is_one_of_many(entry)
                 if not is_ample or trio.current_time() - entry.measured_at >= _REMEASURE_S:
                     entry.measured_at = trio.current_time()
                     nursery.start_soon(self._measure, entry, entry.brick)
@@ -616,6 +621,10 @@ def _takes_new(entry: _BrickEntry) -> bool:
     if is_bucket(entry.record.id):
         return False
     return entry.state.condition is Condition.ONLINE and entry.record.admin_state.takes_new and not entry.late_writes
+
+
+def _is_ample(space: BrickSpace) -> bool:
+    return space.free >= _AMPLE_BYTES and (space.inodes is None or space.inodes >= _AMPLE_INODES)
 
 
 def _has_space(space: BrickSpace | None, *, within_reserve: bool) -> bool:

@@ -20,9 +20,8 @@ from dwd.model.ids import SessionId
 from dwd.model.limits import SEGMENT_BYTES_MAX
 from dwd.model.protection import Protection
 from dwd.model.topology import BrickAdminState
-from dwd.model.units import GIB, MIB
-from dwd.placement.capacity import capacity
-from dwd.placement.rendezvous import ShardPlacer
+from dwd.model.units import GIB, KIB, MIB
+from dwd.placement.capacity import WritableSpace, writable_space
 from dwd.ports import BrickSpace
 from dwd.statemachine.namespace.sessions import granted_to_others, grants
 from dwd.statemachine.schema.shared_rows import used_bytes
@@ -35,6 +34,8 @@ from dwd.system.runtime.waiting import Wakeup
 # longer grow, or nothing could be deleted.
 METADATA_RESERVE_BYTES = 48 * MIB
 METADATA_FLOOR_BYTES = 20 * MIB  # below this nothing new is created, but deletion still works
+_METADATA_FLOOR_INODES = 16  # likewise
+_GRANTED_PER_SEGMENT = 512 * KIB  # buffered data may be stored in small segments, each of which takes inodes
 _FLUSH_COST = 3  # pending bytes are written to the WAL, the store's own log and the store
 _FRESH_S = 0.1
 _PLENTY_BYTES = 16 * GIB  # with this much free space, the longer maximum age below applies
@@ -53,6 +54,8 @@ class AvailableSpace:
 
     available: int
     metadata_free: int
+    bricks_lack_inodes: bool = False  # inodes, and not bytes, limit `available`
+    metadata_lacks_inodes: bool = False  # `metadata_free` is then 0
 
 
 @attrs.frozen
@@ -94,7 +97,9 @@ class SpaceTracker:
         self._stored = 0  # total since startup
         self._stored_before = 0  # value of _stored at the last measurement
         self._metadata_free = 0
-        self._available = 0
+        self._metadata_lacks_inodes = self._bricks_lack_inodes = False
+        self._segments = self._segments_before = 0  # like _stored, but a count that includes the writes in progress
+        self._writable = WritableSpace()
         self._stable_total = 0
         self._outdated = bricks.changed
         self.elsewhere: Callable[[], UsageElsewhere] = UsageElsewhere
@@ -110,7 +115,8 @@ class SpaceTracker:
         are callers, measurements are about 0.1 s apart (1 s if space is plentiful); otherwise they are 10 s apart.
         """
         now = trio.current_time()
-        if now - self._requested_at > (_FRESH_S if self._available < _PLENTY_BYTES else _FRESH_WITH_PLENTY_S):
+        has_plenty = self._bufferable(self._writable.until_first_full) >= _PLENTY_BYTES
+        if now - self._requested_at > (_FRESH_WITH_PLENTY_S if has_plenty else _FRESH_S):
             self._requested_at = now
             self._measurement_requested.set()
         return self.cached_space()
@@ -121,7 +127,9 @@ class SpaceTracker:
         if self._outdated.is_set():  # a write just after a brick with free space returns must not be refused
             self._outdated = self._bricks.changed
             self._recompute()
-        return AvailableSpace(self._remaining_bytes, self._metadata_free)
+        return AvailableSpace(
+            self._remaining_bytes, self._metadata_free, self._bricks_lack_inodes, self._metadata_lacks_inodes
+        )
 
     def total(self) -> int:
         """Return the volume's capacity in bytes of file data: used, free and still being reclaimed."""
@@ -148,19 +156,30 @@ class SpaceTracker:
 
     def shortfall(self, planned: int = 0) -> int:
         """Return the bytes that the trash must give up after `planned` more are stored, or 0 during a brick outage."""
-        space, (least, most) = self.cached_space(), _TRASH_FREE_BYTES
+        for_data, for_metadata = self.data_shortfall(planned), METADATA_RESERVE_BYTES - self._metadata_free
+        if for_metadata <= for_data or self._metadata_lacks_inodes or self.may_rely_on_peers() or self._has_outage():
+            return for_data
+        return for_metadata
+
+    def data_shortfall(self, planned: int = 0) -> int:
+        """Return `shortfall` without regard to the space for metadata."""
+        available, (least, most) = self.cached_space().available, _TRASH_FREE_BYTES
+        wanted = min(max((self.used() + self.trash_bytes() + available) // _TRASH_FREE_PARTS, least), most)
+        missing = wanted + planned + sum(grants(self._state).values()) - available
+        return 0 if missing <= 0 or self._has_outage() else missing
+
+    def _has_outage(self) -> bool:
         in_service = sum(brick.admin_state is BrickAdminState.ACTIVE for brick in self._state.bricks())
-        if len(self._bricks.spaces()) < max(1, min(in_service, self._protection.k)):
-            return 0
-        wanted = min(max((self.used() + self.trash_bytes() + space.available) // _TRASH_FREE_PARTS, least), most)
-        unreserved = space.available - planned - sum(grants(self._state).values())
-        for_metadata = METADATA_RESERVE_BYTES - space.metadata_free
-        return max(0, wanted - unreserved, 0 if for_metadata > 0 and self.may_rely_on_peers() else for_metadata)
+        return len(self._bricks.spaces()) < max(1, min(in_service, self._protection.k))
+
+    def lacks_inodes_for(self, segments: int) -> bool:
+        """Return whether the bricks have too few free inodes for this many segments."""
+        return segments > self._writable.segments
 
     async def wait_for_purge(self, length: int, session: SessionId) -> None:
         """Wait while a write does not fit only because the leaders have yet to purge the trash."""
         deadline = trio.current_time() + _PURGE_WAIT_S
-        while self._may_gain_space() and length > self.available_to(session) and trio.current_time() < deadline:  # noqa: ASYNC110 - other nodes free it
+        while self._may_gain_space() and length > self._admitted(session) and trio.current_time() < deadline:  # noqa: ASYNC110 - other nodes free it
             await trio.sleep(_FRESH_S)
 
     def _may_gain_space(self) -> bool:
@@ -181,7 +200,12 @@ class SpaceTracker:
     @property
     def _remaining_bytes(self) -> int:
         unseen = self._being_stored + self._stored - self._stored_before
-        return max(0, self._available - unseen)
+        return max(0, self._writable.bytes - unseen)
+
+    def _bufferable(self, available: int) -> int:
+        """Return the part of some free bytes that is there even if it is written in small segments."""
+        segments = self._writable.segments - self._segments + self._segments_before
+        return int(max(0, min(available, segments * _GRANTED_PER_SEGMENT)))
 
     def _measure_metadata(self, now: float) -> None:
         """Measure the free space for metadata, unless that was just done."""
@@ -189,7 +213,8 @@ class SpaceTracker:
             self._metadata_measured_at = now
             metadata = self._metadata_space()  # the data directory's disk, which holds the log
             self._bricks.withhold(metadata.device, METADATA_RESERVE_BYTES)
-            self._metadata_free = metadata.free
+            self._metadata_lacks_inodes = metadata.inodes is not None and metadata.inodes < _METADATA_FLOOR_INODES
+            self._metadata_free = 0 if self._metadata_lacks_inodes else metadata.free
 
     def forget(self) -> None:
         """Request a new measurement because space was freed."""
@@ -208,9 +233,10 @@ class SpaceTracker:
     async def measure(self) -> None:
         """Measure the bricks now."""
         stored, was_removing = self._stored, self._state.has_garbage or self.elsewhere().has_garbage
+        segments = self._segments
         # Outdated values lack the recent writes. A device that hangs is offline before the period ends.
         if await self._bricks.measure() or trio.current_time() - self._accounted_at > _PERIOD_S:
-            self._stored_before, self._accounted_at = stored, trio.current_time()
+            self._stored_before, self._segments_before, self._accounted_at = stored, segments, trio.current_time()
         self._recompute()
         if self.trash_inodes():
             self._trash_seen_at = trio.current_time()
@@ -222,6 +248,10 @@ class SpaceTracker:
         return length <= self.space().available
 
     def available_to(self, session: SessionId) -> int:
+        """Return the free bytes against which a session may buffer writes."""
+        return self._bufferable(self._admitted(session))
+
+    def _admitted(self, session: SessionId) -> int:
         """Return the free bytes that have not been granted to other sessions.
 
         Free space is measured in whole segments, so one more is kept for their grants. Otherwise the next measurement
@@ -229,12 +259,12 @@ class SpaceTracker:
         """
         available, others = self.space().available, granted_to_others(self._state, session)
         own = min(available - others, grants(self._state).get(session, 0))
-        return max(0, own, available - others - (SEGMENT_BYTES_MAX if others else 0))
+        return max(0, own, self._bufferable(available) - others - SEGMENT_BYTES_MAX if others else available)
 
     def grantable(self, *, measure: bool = True) -> int:
         """Return the free bytes from which grants are made: none if the metadata device is nearly full."""
         space = self.space() if measure else self.cached_space()
-        return space.available if space.metadata_free >= METADATA_RESERVE_BYTES else 0
+        return self._bufferable(space.available) if space.metadata_free >= METADATA_RESERVE_BYTES else 0
 
     @contextmanager
     def reserve(self, length: int, session: SessionId | None = None) -> Iterator[None]:
@@ -242,12 +272,11 @@ class SpaceTracker:
 
         A session cannot use the grants of others.
         """
-        available = self.space().available if session is None else self.available_to(session)
+        available = self.space().available if session is None else self._admitted(session)
         if length > available:
-            raise NoSpace(
-                f"{shown_bytes(length)} do not fit: the bricks have {shown_bytes(available)} free; "
-                "delete files or add a brick"
-            )
+            free = "too few inodes" if self._bricks_lack_inodes else shown_bytes(available)
+            raise NoSpace(f"{shown_bytes(length)} do not fit: the bricks have {free} free; delete files or add a brick")
+        self._segments += length > 0
         self._being_stored += length
         try:
             yield
@@ -260,24 +289,29 @@ class SpaceTracker:
         self._measure_metadata(trio.current_time())  # skips the bricks: remote ones would cost RPCs
         free = self._metadata_free
         if free < METADATA_FLOOR_BYTES + _FLUSH_COST * self._pending_bytes() and not self.may_rely_on_peers():
+            left = "a few inodes" if self._metadata_lacks_inodes else shown_bytes(free)
             raise NoSpace(
-                f"the data directory's device has only {shown_bytes(free)} left, "
+                f"the data directory's device has only {left} left, "
                 "which are reserved for deletions; free some "
                 "space on it"
             )
 
     def _recompute(self) -> None:
-        """Compute the space available at the strongest protection that the non-full bricks allow, as writes do.
+        """Compute the space that writes can use, at the modes that they will get as the bricks fill.
 
         It is zero if too few bricks have space for the required redundancy. If no brick is writable for other reasons,
         the volume is not full: the value is kept, and a write fails with the actual brick error.
         """
         spaces, writable = self._bricks.spaces(), self._bricks.writable()
         candidates = [candidate for candidate in writable if candidate.brick in spaces]
+        margin, full = self._bricks.margin_due(self._protection), self._bricks.full()
         if self._bricks.in_service.bucket is not None:
-            self._available, self._stable_total = BUCKET_CAPACITY - used_bytes(self._state), 0
-        elif self._bricks.full() and len(writable) <= self._bricks.margin_due(self._protection):
-            self._available = 0
+            free = BUCKET_CAPACITY - used_bytes(self._state)
+            self._writable, self._stable_total = WritableSpace(free, free), 0
+        elif full and len(writable) <= margin:
+            lacks_inodes = any(spaces[brick].inodes == 0 for brick in full if brick in spaces)
+            self._writable = WritableSpace(segments=0) if lacks_inodes else WritableSpace()
         elif candidates:
-            fitting = ShardPlacer(candidates).fitting(self._bricks.in_service.cap(self._protection))
-            self._available = capacity([spaces[candidate.brick] for candidate in candidates], fitting).free
+            wanted = self._bricks.in_service.cap(self._protection)
+            self._writable = writable_space(candidates, spaces, wanted, min(margin, len(candidates) - 1))
+        self._bricks_lack_inodes = self.lacks_inodes_for(self._writable.bytes // SEGMENT_BYTES_MAX + 1)

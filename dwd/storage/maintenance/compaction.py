@@ -7,7 +7,7 @@ This module also executes the plans for conversions, upgrades and mixed segments
 from collections.abc import Callable, Generator
 from contextlib import suppress
 from functools import partial
-from typing import TypeVar
+from typing import Protocol, TypeVar
 
 import trio
 
@@ -16,10 +16,18 @@ from dwd.model.errors import BrickFault, NamespaceRefusal, NoSpace, SegmentLost
 from dwd.model.ids import SegmentId
 from dwd.model.limits import INLINE_VOLUME_BYTES_HIGH
 from dwd.model.partition_ids import partition_of
+from dwd.model.segment import Segment
+from dwd.placement.rendezvous import ShardPlacer
 from dwd.statemachine.namespace.partitions import MOVED
 from dwd.statemachine.namespace.queries import Move
 from dwd.statemachine.schema.commands import Relocate, Relocation
-from dwd.storage.maintenance.core.compaction_plan import CompactionPlan, planning_compaction, planning_inline, runs_of
+from dwd.storage.maintenance.core.compaction_plan import (
+    LIVE_SHARE_MIN,
+    CompactionPlan,
+    planning_compaction,
+    planning_inline,
+    runs_of,
+)
 from dwd.storage.metadata.metadata import Metadata
 from dwd.storage.segments.segments import Segments, new_buffer
 from dwd.system.runtime.background import run_periodic
@@ -32,6 +40,8 @@ _CONCURRENT_READS_MAX = 4
 _IN_LOOP_BYTES_MAX = 128 * 1024  # copying this much from memory is cheaper than a thread handoff
 _INLINE_PLANS_MAX = 8  # plans per round; together somewhat more than the high-water mark
 _INLINE_AGE_S = 30.0  # inline data is packed after this long even if there is little of it
+_URGENT_LIVE_SHARE = 0.95  # while space is short, a segment is compacted if that frees a twentieth of it
+_URGENT_PLANS_MAX = 64  # per round
 
 _Plan = TypeVar("_Plan")
 
@@ -48,6 +58,16 @@ async def run_time_sliced(planning: Generator[None, None, _Plan]) -> _Plan:
         await slicer.pause()
 
 
+class Collector(Protocol):
+    """The garbage collector, which frees the segments that compaction has emptied."""
+
+    def wants_compaction(self) -> bool:
+        """Return whether space is so short that mostly live segments should be compacted too."""
+
+    async def collect(self) -> int:
+        """Remove the dead segments."""
+
+
 class Compactor:
     """The compaction task. It writes one segment at a time to limit its share of brick I/O."""
 
@@ -60,6 +80,7 @@ class Compactor:
         self._position = SegmentId(0)
         self._inline_since = float("-inf")
         self.turn = trio.Lock()  # shared with defragmentation, so that the two do not copy the same extents
+        self.collector: Collector | None = None
         self.segments_written = 0
         self.bytes_moved = 0
 
@@ -71,8 +92,41 @@ class Compactor:
     async def _step(self) -> None:
         async with self.turn:
             await self._inline()
-            if not (self._is_deferred() or self._yield_budget.should_yield(_PERIOD_S)):
+            is_deferred = self._is_deferred()
+            if self.collector is not None and self.collector.wants_compaction():
+                await self._compact_urgently(self.collector)
+            elif not (is_deferred or self._yield_budget.should_yield(_PERIOD_S)):
                 await self._compact()
+
+    async def _compact_urgently(self, collector: Collector) -> None:
+        """Compact without pauses, beginning where data has recently died."""
+        hints = self._metadata.state.space_hints.partly_dead
+        for _ in range(_URGENT_PLANS_MAX):
+            written, known = self.segments_written, set(hints)
+            if known:
+                self._position = SegmentId(min(known) - 1)
+            await self._compact(self._urgent_live_share())
+            if self._position:
+                known = {min(known, default=self._position), *(number for number in known if number <= self._position)}
+            hints -= known
+            if self.segments_written != written:
+                await collector.collect()  # the copy may have taken reserved space
+            elif not hints:
+                return
+            if not collector.wants_compaction():
+                return
+            await trio.lowlevel.checkpoint()
+
+    def _urgent_live_share(self) -> float:
+        """Return the live share below which a copy frees space, although it may get a narrower mode."""
+        bricks = self._segments.brick_set
+        placer, usual = (
+            ShardPlacer(bricks.writable(within_reserve=True)),
+            bricks.in_service.fitting(self._segments.protection),
+        )
+        if not placer.bricks:
+            return LIVE_SHARE_MIN
+        return max(LIVE_SHARE_MIN, _URGENT_LIVE_SHARE * min(1.0, usual.overhead / placer.fitting(usual).overhead))
 
     async def _inline(self) -> None:
         waiting = self._metadata.state.volume.inline_bytes
@@ -96,21 +150,22 @@ class Compactor:
             if waiting <= 0:
                 return  # stop here, or newly arriving data would produce a series of tiny segments
 
-    async def _compact(self) -> None:
-        planning = planning_compaction(self._metadata.state, self._position, self._segments.protection)
+    async def _compact(self, live_share: float = LIVE_SHARE_MIN) -> None:
+        planning = planning_compaction(self._metadata.state, self._position, self._segments.protection, live_share)
         plan, following = await run_time_sliced(planning)
         if not (plan.moves or following):
             self._yield_budget.caught_up()
         moved = 0
         with suppress(NoSpace):  # too few bricks may have space to keep this data's redundancy
-            moved = await self.perform(plan) if plan.moves else 0
+            moved = await self.perform(plan, frees_sources=True) if plan.moves else 0
         # Skip past data that cannot be moved so that it does not block the rest; the next cycle retries it.
         self._position = following if moved else max((m.extent.segment for m in plan.moves), default=following)
 
-    async def perform(self, plan: CompactionPlan) -> int:
+    async def perform(self, plan: CompactionPlan, *, frees_sources: bool = False) -> int:
         """Copy a plan's data into a new segment for each partition, repoint the extents, and return how many moved.
 
-        Extents that changed concurrently stay where they are. So do unreadable ones, which scrub and fsck report.
+        Extents that changed concurrently stay where they are. So do unreadable ones, which scrub and fsck report. With
+        `frees_sources`, the copy may use the reserve of the bricks that it will free space on.
 
         Raises:
             NoSpace, BrickFault: nothing was changed.
@@ -121,19 +176,21 @@ class Compactor:
         moved = 0
         for partition, partition_moves in moves.items():
             try:
-                moved += await self._perform(CompactionPlan(tuple(partition_moves), plan.protection), partition)
+                part = CompactionPlan(tuple(partition_moves), plan.protection)
+                moved += await self._perform(part, partition, frees_sources=frees_sources)
             except NamespaceRefusal as refusal:
                 if refusal.number != MOVED:  # otherwise the group that has the partition sweeps the new shards
                     raise
         return moved
 
-    async def _perform(self, plan: CompactionPlan, partition: int) -> int:
+    async def _perform(self, plan: CompactionPlan, partition: int, *, frees_sources: bool) -> int:
         buffer, relocations = await self._copy(plan)
         position = sum(relocation.length for relocation in relocations)
         if not relocations:
             return 0
         margin, number = self._margin(plan), self._metadata.new_segment_id(partition)
-        segment = await self._segments.write(number, buffer, position, plan.protection, margin)
+        freed = frozenset(brick for source in self._sources(plan) for brick in source.bricks if frees_sources)
+        segment = await self._segments.write(number, buffer, position, plan.protection, margin, freed)
         on_referenced = partial(self._segments.in_flight.discard, segment.id)
         done = await self._metadata.perform(Relocate(segment, tuple(relocations)), on_referenced)
         self.segments_written += 1
@@ -158,11 +215,13 @@ class Compactor:
                 position += len(raw)
         return buffer, relocations
 
+    def _sources(self, plan: CompactionPlan) -> list[Segment]:
+        numbers = {move.extent.segment for move in plan.moves if not move.extent.inline}
+        return list(filter(None, map(self._metadata.state.find_segment, numbers)))
+
     def _margin(self, plan: CompactionPlan) -> int:
         """Return the redundancy to preserve: the best among the source segments, capped at the plan's parity."""
-        numbers = {move.extent.segment for move in plan.moves if not move.extent.inline}
-        online = self._segments.bricks
-        sources = filter(None, map(self._metadata.state.find_segment, numbers))
+        online, sources = self._segments.bricks, self._sources(plan)
         margins = (sum(brick in online for brick in source.bricks) - source.protection.k for source in sources)
         return min(plan.protection.m, max([0, *margins]))
 

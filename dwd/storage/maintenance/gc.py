@@ -39,6 +39,7 @@ from dwd.model.partition_ids import epoch_of, group_of_index, segment_generation
 from dwd.model.segment import Segment
 from dwd.model.units import GIB
 from dwd.statemachine.cluster.epochs import epoch_opener, is_over
+from dwd.statemachine.geo import outbox
 from dwd.statemachine.geo.pinned_segments import PinnedSegments
 from dwd.statemachine.schema import keys, records
 from dwd.statemachine.schema.commands import ForgetSegments
@@ -103,6 +104,7 @@ class _RetainedSegments:
     segments: int = 0
     bytes: int = 0  # for other regions and backups
     recovery_bytes: int = 0  # only for recovery
+    recovery_segments: int = 0
     recovery_index: int = 0  # the log index of the last death among those
     given_up: int = 0  # awaited by a region
     released: int = 0  # held by a backup
@@ -135,6 +137,7 @@ class GarbageCollector:
         self._leftovers: set[ShardFile] = set()  # shards of segments that this node dropped as the leader
         self._leftovers_due = 0.0
         self._last_pass = _RetainedSegments()
+        self._collecting = trio.Lock()
         self.segments_removed = 0
         self.unreferenced_removed = 0
         self.shards_left = 0
@@ -156,9 +159,17 @@ class GarbageCollector:
         """Return the current totals."""
         return GarbageStatus(self.segments_removed, self.unreferenced_removed, self.shards_left)
 
+    def wants_compaction(self) -> bool:
+        """Return whether space is short, and no backup or region could still need a segment that compaction frees."""
+        state = self._metadata.state
+        if not self._space.data_shortfall() or self.holds.by_backups():
+            return False
+        return not state.volume.region or outbox.common(state) >= outbox.last(state)
+
     async def collect(self) -> int:
         """Remove all dead segments, and return how many were retained for other regions, backups and recovery."""
-        kept = await self._collect_table() if self._metadata.state.has_garbage else _RetainedSegments()
+        async with self._collecting:
+            kept = await self._collect_table() if self._metadata.state.has_garbage else _RetainedSegments()
         self._last_pass = kept
         if self.holds.recovery is not None:
             self.holds.recovery.retained(kept.recovery_bytes, LogIndex(kept.recovery_index))
@@ -195,7 +206,8 @@ class GarbageCollector:
             return False
         size = kept.bytes + segment.stored_length
         is_excess = not is_held and is_bucket(segment.bricks[0]) and size > self._bucket_limit
-        if is_excess or self._is_low_on_space(segment, size - self._last_pass.recovery_bytes):
+        count = kept.segments - kept.recovery_segments + 1 - self._last_pass.recovery_segments
+        if is_excess or self._is_low_on_space(segment, size - self._last_pass.recovery_bytes, count):
             kept.given_up += is_awaited
             kept.released += not is_awaited
             return False
@@ -207,11 +219,11 @@ class GarbageCollector:
         """The bytes of garbage that are kept for other regions in a bucket, which never runs out of space."""
         return max(64 * GIB, self._metadata.state.volume.used)
 
-    def _is_low_on_space(self, segment: Segment, needed: int) -> bool:
-        """Return whether fewer than `needed` bytes are free, and removing a segment would help."""
+    def _is_low_on_space(self, segment: Segment, needed: int, count: int) -> bool:
+        """Return whether `needed` bytes in `count` segments do not fit, and removing a segment would help."""
         # With fewer than k bricks online, space is only unavailable, as at startup before all disks are mounted.
         is_readable = sum(brick in self._segments.bricks for brick in segment.bricks) >= segment.protection.k
-        return is_readable and needed > self._space.space().available
+        return is_readable and (needed > self._space.space().available or self._space.lacks_inodes_for(count))
 
     async def _not_for_recovery(self, segments: list[Segment], kept: _RetainedSegments) -> list[Segment]:
         """Return the segments to remove: those that no recovery could need, and those whose space is needed."""
@@ -222,11 +234,12 @@ class GarbageCollector:
         for segment in segments:
             size = kept.recovery_bytes + segment.stored_length
             if segment.changed <= oldest or self._is_low_on_space(
-                segment, self._last_pass.bytes + _RECOVERY_FACTOR * size
+                segment, self._last_pass.bytes + _RECOVERY_FACTOR * size, _RECOVERY_FACTOR * (kept.segments + 1)
             ):
                 unwanted.append(segment)
             else:
                 kept.segments, kept.recovery_bytes = kept.segments + 1, size
+                kept.recovery_segments += 1
                 kept.recovery_index = max(kept.recovery_index, segment.changed)
         if deaths := [segment.changed for segment in unwanted if segment.changed > oldest]:
             await recovery.release(len(deaths), max(deaths))

@@ -80,14 +80,21 @@ class Segments:
         return self._rebuilder.in_progress
 
     async def write(
-        self, segment: SegmentId, buffer: Writable, length: int, wanted: Protection | None = None, margin: int = 0
+        self,
+        segment: SegmentId,
+        buffer: Writable,
+        length: int,
+        wanted: Protection | None = None,
+        margin: int = 0,
+        freed: Collection[BrickId] = (),
     ) -> Segment:
         """Store the first `length` bytes of a buffer as a new segment.
 
         The buffer must have `PAYLOAD_SLACK` extra bytes and must not be modified. The segment is written at `wanted`
         (None for the volume's default), or else at the strongest protection that fits. It must survive the loss of at
         least `margin` shards, which cannot exceed the parity count of `wanted`. The caller removes the id from
-        `in_flight` once a command has committed the segment or never will.
+        `in_flight` once a command has committed the segment or never will. The reserve of the `freed` bricks may be
+        used, because the segment replaces larger shards on them.
 
         Raises:
             NoSpace: the bricks are full or too few for `margin`; nothing is left behind.
@@ -99,7 +106,9 @@ class Segments:
             async with self._writing:
                 stored, transform = await self._transform(buffer, length)
                 stored_length = length if transform is None else transform.stored_length
-                written = await self._writer.write(segment, stored, stored_length, wanted or self.protection, margin)
+                written = await self._writer.write(
+                    segment, stored, stored_length, wanted or self.protection, margin, freed
+                )
         finally:
             if written is None:
                 self.in_flight.discard(segment)

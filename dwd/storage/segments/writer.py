@@ -8,7 +8,7 @@ While a bucket is in service, every segment is one object in it, and no disk is 
 """
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from time import perf_counter
 from typing import Final
 
@@ -103,7 +103,13 @@ class SegmentWriter:
         self._disk_limiter = trio.CapacityLimiter(SEGMENT_WRITES_MAX // 2)
 
     async def write(
-        self, segment: SegmentId, buffer: Writable, length: int, wanted: Protection, margin: int
+        self,
+        segment: SegmentId,
+        buffer: Writable,
+        length: int,
+        wanted: Protection,
+        margin: int,
+        freed: Collection[BrickId],
     ) -> Segment:
         """Store the first `length` bytes of a buffer that has space for padding. See `Segments.write`."""
         avoided: set[BrickId] = set()
@@ -111,7 +117,7 @@ class SegmentWriter:
         for _ in range(_TRIES_MAX):
             await wait_for_writable_bucket(self._bricks)
             await self._prober.seek(avoided)
-            placement = self._place(segment, wanted, margin, avoided, full=full)
+            placement = self._place(segment, wanted, margin, avoided, freed, full=full)
             image = await self._encode(segment, placement.protection, buffer, length)
             attempt = _WriteAttempt(placement)
             kept = False
@@ -142,7 +148,14 @@ class SegmentWriter:
         return image
 
     def _place(
-        self, segment: SegmentId, wanted: Protection, margin: int, avoided: set[BrickId], *, full: bool
+        self,
+        segment: SegmentId,
+        wanted: Protection,
+        margin: int,
+        avoided: set[BrickId],
+        freed: Collection[BrickId],
+        *,
+        full: bool,
     ) -> _Placement:
         """Choose bricks with free space. If too few remain for `margin`, use the reserve kept for compaction."""
         if (bucket := self._bricks.in_service.bucket) is not None:
@@ -155,7 +168,7 @@ class SegmentWriter:
         for within_reserve in (False, True):
             candidates = [
                 candidate
-                for candidate in self._bricks.writable(within_reserve=within_reserve)
+                for candidate in self._bricks.writable(within_reserve=within_reserve, freed=freed)
                 if candidate.brick not in avoided
             ]
             placer = ShardPlacer(candidates)

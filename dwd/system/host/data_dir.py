@@ -50,7 +50,7 @@ from dwd.model.errors import CorruptIdentity, DataBusy, FormatTooNew, StoreFaile
 from dwd.model.escaping import shown_name
 from dwd.model.partition_ids import GROUPS
 from dwd.ports import BrickSpace
-from dwd.system.host.devices import device_of
+from dwd.system.host.devices import device_of, free_inodes
 from dwd.system.host.durable_files import make_directories, read_small, replace_file, sync_directory, sync_names
 from dwd.system.host.installation import UPGRADE
 from dwd.system.host.key_source import KEY_SOURCE
@@ -262,7 +262,9 @@ class DataDirectory:
             device = device_of(self.path).space
         except OSError as error:
             raise StoreFailed(f"data directory {self.path}: {error.strerror}") from error
-        return BrickSpace(found.f_blocks * found.f_frsize, found.f_bavail * found.f_frsize, device)
+        return BrickSpace(
+            found.f_blocks * found.f_frsize, found.f_bavail * found.f_frsize, device, inodes=free_inodes(found)
+        )
 
     def wal_bytes(self) -> int:
         """Return the total size of the WAL files in bytes. Raises StoreFailed."""

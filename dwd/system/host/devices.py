@@ -74,3 +74,8 @@ def _disks(entry: Path) -> set[str]:
     disk = entry.parent if (entry / "partition").exists() else entry
     below = [member.resolve() for member in disk.glob("slaves/*")]
     return {name for member in below for name in _disks(member)} or {disk.name}
+
+
+def free_inodes(fs_stats: os.statvfs_result) -> int | None:
+    """Return the number of files that a file system can still create, or None if it has no limit, like Btrfs."""
+    return fs_stats.f_favail if fs_stats.f_files > 0 and 0 <= fs_stats.f_favail <= fs_stats.f_files else None

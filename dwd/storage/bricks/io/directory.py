@@ -26,6 +26,7 @@ from dwd.model.units import round_up
 from dwd.ports import BrickSpace, ShardFiles
 from dwd.storage.bricks.io.faults import NO_SPACE, brick_errors, read_error
 from dwd.storage.bricks.io.file_pool import ShardFilePool
+from dwd.storage.bricks.io.free_space import device_space
 from dwd.storage.bricks.io.identity import (
     SHARD_DIRECTORIES,
     SHARDS,
@@ -39,7 +40,6 @@ from dwd.storage.bricks.io.quarantine import QuarantineDirectory
 from dwd.storage.bricks.io.shard_files import OpenShard, OpenShards, OpenShardsStatistics
 from dwd.storage.bricks.io.shard_prefetch import ShardPrefetcher
 from dwd.system.host.cached_open import open_cached
-from dwd.system.host.devices import device_of
 from dwd.system.host.direct_io import BLOCK_BYTES as DIRECT_BLOCK_BYTES
 from dwd.system.host.direct_io import DIRECT_BYTES_MIN, DirectIo, is_aligned, supports_direct_io
 from dwd.system.host.durable_files import create_file
@@ -330,10 +330,7 @@ class BrickDirectory(ShardFiles):
         with brick_errors(self._path, "query its free space"):
             self._spares.fit()
             self._quarantine.expire()
-            fs_stats = os.statvfs(self._path)
-            device = device_of(self._path)
-        free = fs_stats.f_bavail * fs_stats.f_frsize + self._spares.kept_bytes
-        return BrickSpace(fs_stats.f_blocks * fs_stats.f_frsize, free, device.space, device.disk, device.number)
+            return device_space(self._path, self._spares.kept_bytes)
 
     def shard_path(self, segment: SegmentId, index: ShardIndex) -> str:
         """Implement `ShardFiles`."""

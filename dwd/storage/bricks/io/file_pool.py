@@ -26,6 +26,8 @@ from time import monotonic
 from typing import Final
 
 from dwd.model.units import MIB
+from dwd.placement.capacity import RESERVE_INODES_MAX
+from dwd.system.host.devices import free_inodes
 from dwd.system.host.direct_io import BLOCK_BYTES, DIRECT_BYTES_MIN, DirectIo
 from dwd.system.host.durable_files import sync_directory
 
@@ -117,6 +119,8 @@ class ShardFilePool:
 
     def _limit_bytes(self, directory: Path) -> int:
         fs_stats = os.statvfs(directory)
+        if (inodes := free_inodes(fs_stats)) is not None and inodes < 2 * RESERVE_INODES_MAX:
+            return 0
         return min(SPARE_BYTES_MAX, (fs_stats.f_bavail * fs_stats.f_frsize + self.kept_bytes) // _FREE_SPACE_DIVISOR)
 
     def _put(self, path: Path, size: int) -> None:

@@ -17,6 +17,7 @@ from typing import Final
 from dwd.codec.shard_header import HEADER_BYTES, ShardHeader, decode_shard_header
 from dwd.model.errors import CorruptShard, FormatTooNew
 from dwd.placement.capacity import reserve_bytes
+from dwd.storage.bricks.io.free_space import device_space
 from dwd.system.host.durable_files import make_directories, read_beginning, sync_directory
 
 GRACE_S: Final = 86_400.0  # long enough for someone to notice that files are missing
@@ -83,5 +84,5 @@ class QuarantineDirectory:
             return None
 
     def _is_low_on_space(self) -> bool:
-        fs_stats = os.statvfs(self._directory.parent)
-        return fs_stats.f_bavail * fs_stats.f_frsize < _RESERVES * reserve_bytes(fs_stats.f_blocks * fs_stats.f_frsize)
+        space = device_space(self._directory.parent)
+        return space.free < _RESERVES * reserve_bytes(space.total)

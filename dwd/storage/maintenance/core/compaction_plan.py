@@ -1,7 +1,7 @@
 """Compaction planning for mostly dead segments and for inline data.
 
 The plans are pure; dwd.storage.maintenance.compaction executes them. A segment is compacted when less than half of it
-is live. All data in a new segment has one protection, that of the files it belongs to.
+is live, or sooner if space is short. All data in a new segment has one protection, that of the files it belongs to.
 """
 
 from collections.abc import Generator, Iterable
@@ -19,7 +19,7 @@ from dwd.statemachine.namespace.queries import Move, live_extents_in_ranges
 from dwd.statemachine.schema import keys, records
 from dwd.statemachine.schema.state import State
 
-_LIVE_SHARE_MIN: Final = 0.5
+LIVE_SHARE_MIN: Final = 0.5
 _SCAN_ROWS: Final = 512  # rows examined per plan, to bound planning time
 _LOOKUP_RANGES: Final = 256  # ranges looked up between yields: about five milliseconds
 _GAP_BYTES_MAX: Final = 64 * KIB  # reading a dead gap up to this size is cheaper than a second read
@@ -96,9 +96,9 @@ def planning_inline(state: State, default: Protection) -> Generator[None, None, 
 
 
 def planning_compaction(
-    state: State, after: SegmentId, default: Protection
+    state: State, after: SegmentId, default: Protection, live_share: float = LIVE_SHARE_MIN
 ) -> Generator[None, None, tuple[CompactionPlan, SegmentId]]:
-    """Plan to move the live data of mostly dead segments with ids above `after`.
+    """Plan to move the live data of the segments with ids above `after` of which less than `live_share` is live.
 
     Return the plan and the id to resume after (0: from the start). The plan covers the first protection found; data
     with another protection is left for the next plan.
@@ -113,7 +113,7 @@ def planning_compaction(
     left: SegmentId | None = None  # resume position before the first segment with data left over
     for _, raw in rows:
         segment = records.SEGMENT.decode(raw)
-        if segment.live < segment.length * _LIVE_SHARE_MIN:
+        if segment.live < segment.length * live_share:
             live_moves: list[Move] = []
             contents = state.contents(segment.id)
             for first in range(0, len(contents), _LOOKUP_RANGES):

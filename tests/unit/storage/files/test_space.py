@@ -228,7 +228,7 @@ async def test_free_space_is_refreshed_on_demand_and_periodically(
         disks.free[1] = disks.free[2] = GIB
         before = space.space().available
         with trio.fail_after(5):
-            while space._available == before:
+            while space.cached_space().available == before:
                 if trigger == "room":
                     space.space()
                 elif trigger == "forget":
