@@ -150,17 +150,22 @@ class Health:
 
     # ---- admin commands ----
 
-    def report(self) -> HealthReport:
-        """Return the health summary, with one row per code."""
-        return _report(self.active_codes())
+    def _scan_with(self, remote: Iterable[Symptom]) -> list[Symptom]:
+        own = self._scan()
+        known = {(symptom.code, symptom.subject) for symptom in own}
+        return [*own, *(symptom for symptom in remote if (symptom.code, symptom.subject) not in known)]
 
-    def detail(self) -> HealthDetailReport:
+    def report(self, remote: Iterable[Symptom] = ()) -> HealthReport:
+        """Return the health summary, with one row per code. `remote` adds symptoms that the leader has found."""
+        return _report(self._states(self._scan_with(remote)))
+
+    def detail(self, remote: Iterable[Symptom] = ()) -> HealthDetailReport:
         """Return the individual findings."""
-        return self.both()[1]
+        return self.both(remote)[1]
 
-    def both(self) -> tuple[HealthReport, HealthDetailReport]:
+    def both(self, remote: Iterable[Symptom] = ()) -> tuple[HealthReport, HealthDetailReport]:
         """Return the summary and the individual findings from a single evaluation."""
-        symptoms = self._scan()
+        symptoms = self._scan_with(remote)
         states = self._states(symptoms)
         by_name = {state.code.name: state for state in states}
         symptoms = sorted(symptoms, key=lambda symptom: _SORT_KEYS[symptom.code.name])
@@ -168,7 +173,7 @@ class Health:
         detail = HealthDetailReport(status=_status(states), findings=found, findings_total=len(symptoms))
         return _report(states), detail
 
-    async def mute(self, name: str, duration: str) -> MuteReport:
+    async def mute(self, name: str, duration: str, remote: Iterable[Symptom] = ()) -> MuteReport:
         """Mute a health code for the given duration.
 
         Raises:
@@ -178,7 +183,7 @@ class Health:
         seconds = parse_duration(duration)
         if name not in CODES:
             raise Refusal(f"unknown health code {name!r}; `dwd health` lists the active codes")
-        count = next((state.count for state in self.active_codes() if state.code.name == name), 0)
+        count = next((state.count for state in self._states(self._scan_with(remote)) if state.code.name == name), 0)
         mute = Mute(name, self._clock.now_ns() + seconds * NS_PER_S, max(1, count))
         return await self._update_mutes(lambda mutes: {**mutes, name: mute})
 

@@ -28,9 +28,27 @@ def every_symptom(
         space, used = status_service.space.cached_space(), status_service.space.used()
         space = attrs.evolve(space, available=space.available + status_service.space.trash_bytes())
         yield from space_symptoms(space, used, history.forecast(space.available), METADATA_FLOOR_BYTES)
+    yield from _single_copy_symptoms(status_service)
     if status_service.consensus.leads:
+        if problem := status_service.healer.scan_problem():
+            yield Symptom(health.SCAN_INCOMPLETE, "segments", problem)
         yield from scrub_symptoms(scrubber.status())
         yield from (Symptom(health.ROTATION_WAITS, "authority", text) for text in authority.problems())
     yield from regions.symptoms()
     if status_service.metrics_problem:
         yield Symptom(health.METRICS_UNSERVED, "metrics", status_service.metrics_problem)
+
+
+def _single_copy_symptoms(status_service: StatusService) -> Iterator[Symptom]:
+    """Yield a symptom if a witness keeps the cluster writable while only one node has working bricks."""
+    bricks = status_service.register.bricks
+    if not status_service.consensus.members.witnesses or bricks.in_service.bucket is not None:
+        return
+    nodes = {
+        record.node
+        for number, record in bricks.records().items()
+        if record.admin_state.takes_new and (number in bricks.online() or not bricks.condition(number).is_seen)
+    }
+    if len(nodes) == 1:
+        text = f"new file data is stored only on node {min(nodes)}, because a witness stores no files"
+        yield Symptom(health.SINGLE_COPY, "nodes", text)

@@ -198,6 +198,14 @@ SETTING_UNMET: Final = _code(
     "Convert the files with `dwd protect / MODE`, then set `protection` in dwd.toml to the volume's original "
     "mode.",
 )  # fmt: skip
+SINGLE_COPY: Final = _code(
+    "SINGLE_COPY", Severity.WARNING, "only one node or region is left to store file data",
+    "Bring back, resume or add a second node or region that is not a witness; see `dwd node ls` and `dwd region ls`.",
+)  # fmt: skip
+SCAN_INCOMPLETE: Final = _code(
+    "SCAN_INCOMPLETE", Severity.WARNING, "the data has not been checked yet, so its redundancy is unknown",
+    "Wait for the scan before you stop a node or remove a disk; `dwd health detail` shows its progress or obstacle.",
+)  # fmt: skip
 SEGMENTS_LOST: Final = _code(
     "SEGMENTS_LOST", Severity.ERROR, "some file data is unreadable",
     "Bring the missing bricks back online; `dwd fsck` and `dwd what-if lose` list the affected files.",
@@ -472,6 +480,7 @@ CODES: Final = MappingProxyType(
             *(REGION_CONFLICTS, BYTES_MISSING, BUCKET_UNAVAILABLE, BUCKET_ARCHIVED, BUCKET_UNPROTECTED),
             *(BRICK_MISSING, BRICK_FAULTED, BRICK_SUSPECTED, BRICK_FOREIGN, BRICK_EJECTED, METADATA_MIRRORS),
             *(BRICKS_FULL, PROTECTION_FALLBACK, SEGMENTS_LOST, ZERO_MARGIN, DEGRADED, DAMAGED, AT_FALLBACK),
+            *(SINGLE_COPY, SCAN_INCOMPLETE),
             *(DATA_ON_ONE_NODE, FEW_DOMAINS, SHARED_DEVICE, SETTING_UNMET, MIGRATION_STALLED),
             *(
                 CONVERSION_WAITS,

@@ -76,6 +76,7 @@ def _check_degraded_writes_are_replicated(first: Machine, second: Machine) -> No
     second.kill()
     durably(first.path / "alone", os.urandom(_LARGE_BYTES))
     assert nodes_with_copies() == {1}
+    wait_until(lambda: "DWFS_SINGLE_COPY" in first.health_codes(), "health reports the single copy")
     second.serve()
     wait_until(lambda: nodes_with_copies() == {2}, "both nodes have a copy", 60)
 

@@ -9,6 +9,7 @@ from dwd.model.caller import CALLER
 from dwd.model.errors import NotServed
 from dwd.model.units import NS_PER_S
 from dwd.monitoring.collector import MetricsCollector
+from dwd.monitoring.data_risks import DataRisks
 from dwd.monitoring.locks import list_locks
 from dwd.monitoring.sources import MonitoringSource
 from dwd.servers.admin.server import bind
@@ -34,6 +35,17 @@ from dwd.wire.metric import SECONDS_BOUNDS, Distribution, Reading
 def connect(services: AdminServices) -> Feature:
     """Return the feature's commands and reports."""
     status, health = services.status_service, services.health
+    risks = DataRisks(status, health)
+
+    async def report(*_: object) -> commands_health.HealthReport:
+        return health.report(await risks.collect())
+
+    async def detail(*_: object) -> commands_health.HealthDetailReport:
+        return health.detail(await risks.collect())
+
+    async def mute(request: commands_health.HealthMuteRequest, _: object) -> commands_health.MuteReport:
+        return await health.mute(request.code, request.duration, await risks.collect())
+
     return Feature(
         commands=(
             bind(registry.STATUS, lambda _, __: status.current_status()),
@@ -44,9 +56,9 @@ def connect(services: AdminServices) -> Feature:
             bind(registry.STOP, lambda _, __: _stop(services)),
             bind(registry.FSCK, lambda request, show: services.fsck.run(show, read_bytes=not request.metadata_only)),
             bind(registry.VOLUME_SHOW, lambda _, __: status.volume()),
-            bind(commands_health.HEALTH, lambda _, __: health.report()),
-            bind(commands_health.HEALTH_DETAIL, lambda _, __: health.detail()),
-            bind(commands_health.HEALTH_MUTE, lambda request, _: health.mute(request.code, request.duration)),
+            bind(commands_health.HEALTH, report),
+            bind(commands_health.HEALTH_DETAIL, detail),
+            bind(commands_health.HEALTH_MUTE, mute),
             bind(commands_health.HEALTH_UNMUTE, lambda request, _: health.unmute(request.code)),
             bind(commands_overview.TOP, lambda request, _: services.overview.report(request.since)),
             bind(commands_overview.DELAYS, lambda request, _: _delays(request.last)),
@@ -54,6 +66,7 @@ def connect(services: AdminServices) -> Feature:
             bind(metrics.METRICS_SHOW, lambda _, __: _metrics(services.metrics_collector)),
             bind(LOCK_LS, lambda _, __: _list_locks(services)),
         ),
+        peer_commands=(bind(commands_health.HEALTH_DETAIL, lambda _, __: risks.for_follower()),),
         monitoring=MonitoringSource(task_symptoms, task_readings),
     )
 

@@ -41,6 +41,8 @@ from dwd.system.runtime.concurrency import for_each
 from dwd.system.runtime.time_slicing import TimeSlicer
 
 GRACE_S: Final = 600.0  # how long an offline brick is expected to return
+QUICK_SCAN_S: Final = 5.0  # a scan that ends within this time is awaited instead of being reported
+_SCAN_POLL_S: Final = 0.05
 _CHUNK: Final = 64  # segments examined between yields
 _CONCURRENCY: Final = 4  # batches rebuilt concurrently
 _PERIOD_S: Final = 600.0  # interval between rounds when no problem is known
@@ -81,7 +83,11 @@ class Healer:
         self._active = False
         self._upgraded = 0
         self._resynced = 0
-        self._rounds = 0
+        self._surveyed = False  # since this node became the leader
+        self._scanned_appearance = 0  # the latest appearance of a brick that the counts reflect
+        self._scanned_weak = 0  # likewise for `State.weak_segments`
+        self._scan_progress = 0  # segments examined by the running scan
+        self._scan_due_at: float | None = None  # when the counts were first found to be out of date
         self._woken = False
         self._idle = trio.CancelScope()  # of the wait between rounds
         self._must_relist = False
@@ -91,6 +97,8 @@ class Healer:
 
     async def run(self) -> None:
         """Repair and heal until cancelled."""
+        self._must_relist |= self._surveyed  # the results of an earlier term are obsolete
+        self._surveyed, self._scan_due_at = False, trio.current_time()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.repairer.run)
             await run_loop("healing", self._round)
@@ -136,11 +144,8 @@ class Healer:
         try:
             if self._must_relist:
                 self._bricks_changed = None
-            unlisted = await self._take_censuses()
-            self._tally = tally = await self._count()
-            tally.has_unlisted_brick, tally.problem = bool(unlisted), unlisted
+            tally = await self._scan()
             self._bricks_changed = changed  # only now do the counts reflect the current bricks
-            self._rounds += 1
             for urgency in sorted(tally.by_urgency):
                 await self._walk(urgency, changed)
             if not (changed.is_set() or tally.failed or tally.absent):
@@ -148,6 +153,51 @@ class Healer:
         finally:
             self._active = False
             self._throttle.least_bytes_per_s = 0.0
+
+    async def _scan(self) -> HealingCounters:
+        appearance = self._newest_appearance()
+        unlisted = await self._take_censuses()
+        weak = self._metadata.state.weak_segments
+        self._tally = tally = await self._count()
+        tally.has_unlisted_brick, tally.problem = bool(unlisted), unlisted
+        self._surveyed, self._scanned_appearance, self._scanned_weak, self._scan_progress = True, appearance, weak, 0
+        if not self._scan_cause():
+            self._scan_due_at = None
+        return tally
+
+    def _newest_appearance(self) -> int:
+        return max(map(self._bricks.appearances, self._segments.bricks), default=0)
+
+    def _scan_cause(self) -> str:
+        """Return the event that may have put data at risk without the counts showing it, or ""."""
+        if not self._surveyed:
+            return "this node started or became the leader"
+        if self._newest_appearance() > self._scanned_appearance:
+            return "a brick came online"
+        if self._metadata.state.weak_segments > self._scanned_weak and not (
+            self._tally.degraded or self._tally.at_fallback
+        ):
+            return "data was written with reduced protection"
+        return ""
+
+    def _is_scan_late(self) -> bool:
+        if self._scan_due_at is None:
+            self._scan_due_at = trio.current_time()
+        return trio.current_time() - self._scan_due_at >= QUICK_SCAN_S
+
+    async def wait_for_quick_scan(self) -> None:
+        """Wait until the counts are up to date, or `scan_problem` reports that they are not."""
+        while self._scan_cause() and not self._is_scan_late():
+            self._idle.cancel()
+            await trio.sleep(_SCAN_POLL_S)
+
+    def scan_problem(self) -> str:
+        """Return why the counts may understate the risk to the data, or ""."""
+        if (cause := self._scan_cause()) and self._is_scan_late():
+            return f"no scan has finished since {cause}; {self._scan_progress} segments have been examined so far"
+        if self._tally.has_unlisted_brick:
+            return f"a brick cannot be listed, and may lack shards: {self._tally.problem}"
+        return ""
 
     async def _take_censuses(self) -> str:
         """Inventory the new and returned bricks, which need only their difference from the records rebuilt.
@@ -183,7 +233,7 @@ class Healer:
 
     def _retry_unreadable_on_new_brick(self) -> None:
         """Retry unreadable segments when a brick comes online. Relist all bricks to find their other defects."""
-        latest = max(map(self._bricks.appearances, self._segments.bricks), default=0)
+        latest = self._newest_appearance()
         if latest > self._latest_appearance and self._unreadable:
             self._unreadable.clear()
             self._must_relist = True
@@ -205,7 +255,11 @@ class Healer:
 
     async def _count(self) -> HealingCounters:
         tally, slicer = HealingCounters(started=trio.current_time()), TimeSlicer()
+        tally.degraded_since = self._tally.degraded_since
         for chunk in self._chunks():
+            if tally.degraded > self._tally.degraded:  # report them now, because the scan may take hours
+                self._tally = tally
+            self._scan_progress = tally.segments
             tally.segments += len(chunk)
             diagnoses = self._diagnoses(chunk)
             tally.blocked += self._count_blocked([d for d in diagnoses if d.is_degraded and d.margin >= 0])
@@ -213,8 +267,9 @@ class Healer:
                 tally.add(diagnosis)
                 tally.lost += diagnosis.segment.id in self._unreadable and not diagnosis.is_lost
             await slicer.pause()
-        tally.degraded_since = self._tally.degraded_since if tally.degraded else None
-        if tally.degraded and tally.degraded_since is None:
+        if not tally.degraded:
+            tally.degraded_since = None
+        elif tally.degraded_since is None:
             tally.degraded_since = tally.started
         return tally
 
@@ -406,7 +461,7 @@ class Healer:
         idle: Literal["waiting", "whole"] = "waiting" if unfinished or tally.has_unlisted_brick else "whole"
         return HealingStatus(
             state="healing" if is_healing else idle,
-            surveyed=self._rounds > 0,
+            surveyed=self._surveyed,
             segments=tally.segments,
             waiting_segments=tally.degraded + tally.leaving,
             by_margin=MappingProxyType({margin: count for margin, count in tally.by_margin.items() if count}),
