@@ -120,7 +120,7 @@ _ARGUMENTS: Final[Mapping[str, tuple[str, ...]]] = {
     "region remove": ("west --dry-run",),
     "region limit": ("west 50M/s",),
     "region sync": ("west",),
-    "region promote": ("--dry-run",),
+    "region promote": ("--planned", "--dry-run"),
     "geo mode": ("/shared active-active",),
     "geo level": ("/ledger quorum",),
     "geo writes": ("/projects forward",),

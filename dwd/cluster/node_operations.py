@@ -4,7 +4,7 @@ The leader serves these. All checks run before anything changes. An operation th
 records, and any later leader completes it (see `dwd.cluster.membership`).
 """
 
-from collections.abc import AsyncIterator, Callable, Collection
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection
 from contextlib import asynccontextmanager
 from typing import Final
 
@@ -79,6 +79,7 @@ class NodeOperations:
     bad_shards: Callable[[], BadShards]
     membership: Membership
     wake_mover: Callable[[], None]
+    redial: Callable[[NodeId], Awaitable[None]]
     others: OtherGroups = attrs.field(factory=OtherGroups)
     _lock: trio.Lock = attrs.field(factory=trio.Lock, init=False)
 
@@ -238,6 +239,8 @@ class NodeOperations:
             return await self._remove(self._node(name), force=force, dry_run=dry_run)
 
     async def _remove(self, node: NodeRecord, *, force: bool, dry_run: bool) -> NodeReport:
+        if force and node.admin_state is not NodeAdminState.LEAVING:
+            await self.redial(node.id)  # the only copy of some data is given up only if the node is offline
         await self._quorum.call()
         self._quorum.check_quorum_without(node)
         own = self._bricks_of(node)

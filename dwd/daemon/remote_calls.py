@@ -106,6 +106,11 @@ class RemoteNodeCalls:
         """Run an admin command on another node and return its encoded response."""
         return (await self._typed_request(node, AdminCall(command, arguments), AdminAnswer, _COMMAND_S_MAX))[0].report
 
+    async def redial(self, node: NodeId) -> None:
+        """Dial a node for some seconds, unless it is connected."""
+        if self.links is not None:
+            await self.links.redial(node)
+
 
 class RemoteRegionCalls:
     """The `RegionCalls` implementation. `links` is None until this node has listened for peers."""
@@ -121,3 +126,7 @@ class RemoteRegionCalls:
                 "directory, or stop the daemon and run `dwd recover --detach` to continue as a standalone volume"
             )
         return await self.links.request(region, request, timeout_s)
+
+    async def redial(self, region: RegionId) -> bool:
+        """Dial a region for some seconds, and return whether it answers."""
+        return self.links is not None and await self.links.redial(region)

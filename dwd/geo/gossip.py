@@ -16,7 +16,7 @@ import trio
 
 from dwd.geo.core.lag import LinkProbes
 from dwd.geo.regions import Regions, admin_state_command, gossip_record
-from dwd.model.cluster_version import COMBINED_FEATURES
+from dwd.model.cluster_version import CLOCK_ERAS, COMBINED_FEATURES
 from dwd.model.errors import (
     BadRequest,
     NamespaceRefusal,
@@ -29,7 +29,7 @@ from dwd.model.errors import (
 from dwd.model.ids import LogIndex, VolumeId
 from dwd.model.region import RegionAdminState, RegionId
 from dwd.ports import RegionCalls
-from dwd.statemachine.geo import stable_cut
+from dwd.statemachine.geo import hybrid_clock, stable_cut
 from dwd.statemachine.schema import group_version, region_rows
 from dwd.statemachine.schema.records import RegionRecord
 from dwd.statemachine.schema.region_commands import Confirm, PutRegion
@@ -115,7 +115,20 @@ class RegionGossip:
             )
             await self._merge_records(region, reply.regions)
             await self._record_version(region, reply.version)
+            await self._advance_era(reply.era)
             await self._on_reply(region)
+
+    async def _advance_era(self, reported: int) -> None:
+        """Adopt another region's era, or begin a new one if the wall clock was corrected and all regions can follow."""
+        metadata = self._regions.metadata
+        if metadata.state.version < CLOCK_ERAS:
+            return
+        current, wanted = hybrid_clock.current_era(metadata.state), reported
+        if current or all(self._versions.get(peer.id, 0) >= CLOCK_ERAS for peer in self._peers):
+            wanted = max(wanted, hybrid_clock.next_era(metadata.state, self._regions.clock.now_ns()))
+        if current < wanted <= hybrid_clock.ERA_MAX:
+            _log.warning("a region's clock went back by more than a minute: changes are now stamped in era %d", wanted)
+            await metadata.perform(hybrid_clock.begin_era(wanted))
 
     async def _record_version(self, region: RegionId, version: int) -> None:
         metadata, self._versions[region] = self._regions.metadata, version
@@ -148,8 +161,9 @@ class RegionGossip:
         if request.awaits_cut and stable_cut.should_confirm(metadata.state):
             await metadata.perform(Confirm())
         regions = () if request.coming else self._records()  # omit certificates from once-a-second progress replies
+        state = metadata.state
         return KnownRegions(
-            regions, metadata.state.volume.used, stable_cut.turn(metadata.state), metadata.state.version
+            regions, state.volume.used, stable_cut.turn(state), state.version, hybrid_clock.current_era(state)
         )
 
     def unaware(self) -> Sequence[str]:

@@ -22,7 +22,7 @@ from dwd.model.region import LagTarget, RegionAdminState, RegionId
 from dwd.model.schedule import rate_at, shown
 from dwd.model.units import NS_PER_S
 from dwd.ports import WallClock
-from dwd.statemachine.geo import comparison, merge, missing_data, outbox, realms, stable_cut
+from dwd.statemachine.geo import comparison, hybrid_clock, merge, missing_data, outbox, realms, stable_cut
 from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.records import RegionRecord
 from dwd.wire import health
@@ -31,6 +31,8 @@ from dwd.wire.health import Symptom
 
 _OFFLINE_S: Final = 15.0  # before an offline region becomes a finding
 _BLOCKED_S: Final = 5.0  # before reporting that a region's changes are blocked by another region's
+_CATCH_UP_S: Final = 10.0  # twice the longest backoff of replication
+_POLL_S: Final = 0.25
 _INCOMPLETE_MAX: Final = 256  # files counted for a finding
 _PATHS_LISTED: Final = 3  # paths listed in a finding
 _REMOVED: Final = (
@@ -76,7 +78,9 @@ class RegionLag:
             )
             yield Symptom(health.REGION_UNSHIPPED, "this node", text)
         yield from self._missing_data_symptoms()
-        for row in self.shown():
+        rows = self.shown()
+        yield from self._single_copy_symptoms(rows)
+        for row in rows:
             if row.out_of_sync:
                 text = f"region {row.name} may lack acknowledged file data, and cannot take over until it has caught up"
                 yield Symptom(health.REGION_OUT_OF_SYNC, f"region {row.name}", text)
@@ -102,8 +106,22 @@ class RegionLag:
                     f"region {row.name} rejects this region's changes because their timestamps are {skew_s:.0f} s in "
                     "the future"
                 )
-                advice = "a clock here was wrong; if that is too long to wait, rejoin this region"
+                advice = "a clock here was wrong; if this persists, run `dwd upgrade finalize` in every region"
                 yield Symptom(health.REGION_LAGS, f"region {row.name}", f"{text}: {advice}")
+
+    def _single_copy_symptoms(self, rows: Sequence[RegionRow]) -> Iterator[Symptom]:
+        """Yield a symptom if a witness or a pause conceals that only one region receives file data."""
+        data = [row for row in rows if not row.witness]
+        paused = [row for row in data if row.state == "paused"]
+        offline = [row for row in data if row.state == "away" and row.lag_seconds > _OFFLINE_S]
+        left = [row for row in data if row not in (*paused, *offline)]
+        if len(left) != 1:
+            return
+        text = f"new file data is stored only in region {left[0].name}"
+        if len(data) < len(rows):
+            yield Symptom(health.SINGLE_COPY, "regions", f"{text}, because a witness stores no files")
+        elif behind := [row.name for row in paused if row.rpo_seconds > self.target.seconds]:
+            yield Symptom(health.SINGLE_COPY, "regions", f"{text}: run `dwd region resume {behind[0]}`")
 
     def _missing_data_symptoms(self) -> Iterator[Symptom]:
         state = self.regions.metadata.state
@@ -138,8 +156,8 @@ class RegionLag:
         Changes from the future have no age, so the lag does not reveal them.
         """
         state = self.regions.metadata.state
-        skew_ns = state.volume.clock - self.clock.now_ns()
-        return skew_ns / NS_PER_S if skew_ns > merge.AHEAD_NS_MAX and merge.has_merging(state) else 0.0
+        skew_ns = hybrid_clock.current_time(state) - self.clock.now_ns()
+        return skew_ns / NS_PER_S if skew_ns > hybrid_clock.AHEAD_NS_MAX and merge.has_merging(state) else 0.0
 
     def _unrepaired_advice(self, row: RegionRow) -> str:
         last = self.replication_supervisor.progress[RegionId(row.id)].compared
@@ -151,6 +169,17 @@ class RegionLag:
         return (
             f"; they are not resynced because the local versions cannot be preserved ({last.repair_problem}): {advice}"
         )
+
+    async def wait_for_changes(self, name: str) -> None:
+        """Dial a region that is to be removed, and let replication catch up if it answers. Raises Refusal."""
+        region = self.regions.other(name)
+        if region.admin_state is RegionAdminState.ACTIVE and await self.regions.redial(region.id):
+            with trio.move_on_after(_CATCH_UP_S):
+                while True:
+                    await trio.sleep(_POLL_S)  # first, because a request for its changes may be in flight
+                    row = self._remote_row(self.regions.other(name))
+                    if not (row.problem or row.lag_commands):
+                        return
 
     def check_removable(self, name: str) -> None:
         """Raise RegionRefused if the region is a primary or may have unreplicated changes, or UnknownRegion."""

@@ -21,7 +21,7 @@ from dwd.codec.volume_identity import VolumeIdentity
 from dwd.geo.profiles import ProfileGate
 from dwd.geo.replication.bandwidth import RATE_MIN
 from dwd.model.cluster import check_node_name, parse_address
-from dwd.model.cluster_version import COMBINED_FEATURES, DATA_PROTECTION, LEAVING_REGIONS, require
+from dwd.model.cluster_version import CLOCK_ERAS, COMBINED_FEATURES, DATA_PROTECTION, LEAVING_REGIONS, require
 from dwd.model.combinations import Combination
 from dwd.model.errors import (
     BadConfig,
@@ -41,6 +41,7 @@ from dwd.model.region import REGIONS_MAX, RegionAdminState, RegionId
 from dwd.model.schedule import minute_of
 from dwd.model.units import MIB, NS_PER_S
 from dwd.ports import WallClock
+from dwd.statemachine.geo import hybrid_clock
 from dwd.statemachine.geo.conflict_names import has_portable_names
 from dwd.statemachine.geo.realms import shown
 from dwd.statemachine.geo.reconfiguration import for_joiner
@@ -87,6 +88,7 @@ class Regions:
     share: Callable[[], Awaitable[None]]  # recalls the exclusive lease of any mount on this node
     request_join: Callable[[JoinToken, JoinRegion], Awaitable[RegionAccepted]]
     profiles: ProfileGate
+    redial: Callable[[RegionId], Awaitable[bool]]  # dials a region for some seconds, and returns whether it answers
 
     @property
     def me(self) -> RegionId:
@@ -274,9 +276,10 @@ class Regions:
     def _check_version(self, request: JoinRegion) -> None:
         state = self.metadata.state
         is_required = group_version.is_recorded(state) or (not self.me and combined_features(state))
-        if is_required and request.version < COMBINED_FEATURES <= state.version:
+        needed = CLOCK_ERAS if hybrid_clock.current_era(state) else COMBINED_FEATURES
+        if is_required and request.version < needed <= state.version:
             raise RegionRefused(
-                f"this group needs cluster version {COMBINED_FEATURES}: upgrade the joining region and run "
+                f"this group needs cluster version {needed}: upgrade the joining region and run "
                 "`dwd upgrade finalize` there"
             )
 

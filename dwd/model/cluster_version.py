@@ -41,6 +41,7 @@ QUORUM_SPACE: Final = 7  # AskMetadataSpace
 DEGRADED_WRITES: Final = 7  # UpdateFailoverFence and AskFailoverFence
 GUARDED_CLOCK: Final = 8  # the document that stores the guarded clock
 UPLOAD_POLICIES: Final = 8  # an upload takes over the protection policy of the file that it replaces
+CLOCK_ERAS: Final = 8  # the hybrid clock of regions begins a new era after it was far ahead
 NEWEST: Final = 8
 
 _FEATURES: Final = {

@@ -323,6 +323,7 @@ class KnownRegions(msgspec.Struct, frozen=True, array_like=True, tag=47):
         0  # its turn among the regions that must resync (dwd.statemachine.geo.stable_cut); 0: none, or an older version
     )
     version: int = BASELINE  # the cluster version of the replying region
+    era: int = 0  # of its hybrid clock
 
 
 class SyncBegun(msgspec.Struct, frozen=True, array_like=True, tag=48):

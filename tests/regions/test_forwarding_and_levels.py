@@ -38,7 +38,7 @@ def test_changes_on_a_secondary_are_forwarded_and_replicated_back(two: tuple[Sit
     assert (secondary_mount / "everywhere").read_bytes() == b"answered when both have it"
 
     # the primary is reachable: it stops accepting writes, and nothing is lost
-    report = secondary.request("region promote", "away")
+    report = secondary.request("region promote", "away", "--planned")
     assert (report["warning"], report["realms"][0]["home"]) == ("", "away")
     (secondary_mount / "of-the-new-home").write_bytes(b"new")
     wait_until((primary_mount / "of-the-new-home").exists, "the file reaches the old primary", 30)

@@ -14,7 +14,7 @@ from dwd.raft.configuration import Configuration
 from dwd.statemachine.schema.records import NodeRecord
 from dwd.statemachine.schema.state import State
 from dwd.system.host.wall_clock import SystemClock
-from dwd.system.net.peer_dialer import CONNECT_S_MAX, PeerEndpoint, dial
+from dwd.system.net.peer_dialer import CONNECT_S_MAX, REDIAL_PAUSE_S, REDIAL_S, PeerEndpoint, dial
 from dwd.system.pki.cluster_dir import ClusterDirectory
 from dwd.system.pki.credentials import Credentials
 from dwd.wire.peer_messages import Purpose
@@ -48,11 +48,7 @@ def check_may_force(
         raise Refusal("this node is a witness and holds no file data; run the command on a node with bricks")
     if not (node == FIRST_NODE if own is None else own.is_present):
         raise Refusal(f"node {node} is not a member according to its own metadata; recover another node")
-    try:
-        credentials = cluster_dir.credentials()
-    except (CorruptIdentity, NotTrusted):
-        credentials = None
-    running = trio.run(_running_peers, credentials, peers)
+    running = running_peers(data, peers)
     voters = {node, *peers} if members is None else {*members.voters, *members.outgoing}
     named = ", ".join(f"node {node} at {peers[node]}" for node in sorted(running))
     if running and 2 * len(voters & {node, *running}) > len(voters):
@@ -63,8 +59,19 @@ def check_may_force(
     return [f"still running, and possibly more up to date than this node: {named}"] if running else []
 
 
+def running_peers(data: Path, peers: Mapping[NodeId, str]) -> set[NodeId]:
+    """Return the peers that answer within some seconds. Without a certificate, whatever listens there counts."""
+    if not peers:
+        return set()
+    try:
+        credentials = ClusterDirectory(data).credentials()
+    except (CorruptIdentity, NotTrusted):
+        credentials = None
+    return trio.run(_running_peers, credentials, peers)
+
+
 async def _running_peers(credentials: Credentials | None, peers: Mapping[NodeId, str]) -> set[NodeId]:
-    """Return the peers that are running. Without a certificate, whatever listens at a peer's address counts."""
+    deadline = trio.current_time() + REDIAL_S
     running: set[NodeId] = set()
 
     async def probe(peer: PeerEndpoint) -> None:
@@ -81,9 +88,15 @@ async def _running_peers(credentials: Credentials | None, peers: Mapping[NodeId,
             pass  # a refusal proves that the node is running
         running.add(peer.node)
 
+    async def redial(peer: PeerEndpoint) -> None:
+        await probe(peer)
+        while peer.node not in running and trio.current_time() < deadline:
+            await trio.sleep(REDIAL_PAUSE_S)
+            await probe(peer)
+
     async with trio.open_nursery() as nursery:
         for node, address in peers.items():
-            nursery.start_soon(probe, PeerEndpoint(node, address))
+            nursery.start_soon(redial, PeerEndpoint(node, address))
     return running
 
 

@@ -23,7 +23,7 @@ from dwd.daemon.config import ServeOptions
 from dwd.daemon.fips_check import check_fips
 from dwd.daemon.recovery.data_check import DataCheck
 from dwd.daemon.recovery.detach import detach, regions_to_detach
-from dwd.daemon.recovery.fencing import check_may_force, fence, has_peers, known_peers
+from dwd.daemon.recovery.fencing import check_may_force, fence, has_peers, known_peers, running_peers
 from dwd.daemon.recovery.installation import INDEXES_SKIPPED, group_identity, install
 from dwd.daemon.recovery.later_protections import review_users, undone_after
 from dwd.daemon.recovery.recovered_state import RecoveredState
@@ -434,7 +434,7 @@ class _Recovery:
         as_of = _state_time(surviving_group.newest, surviving_group.changed)
         if moved := recovery_plan.disagreements(root.partitions, surviving_group.table):
             raise Refusal(_DISAGREES.format(group, ", ".join(map(str, moved))))
-        other_nodes = ", ".join(str(other) for other in placement.running if other != node)
+        others = [other for other in placement.running if other != node]
         done = f"made this node the only member of group {group}"
         report = replace(
             report,
@@ -445,7 +445,7 @@ class _Recovery:
             state_time=as_of,
             age_s=float(max(0, int(time.time()) - as_of)),
             may_be_lost=(f"changes that group {group} committed after {_format_time(as_of)} without this node",),
-            warnings=(*([_FORMER_REPLICAS.format(other_nodes, group)] if other_nodes else []), _UNMOUNT),
+            warnings=(*self._replica_warnings(root, group, others), _UNMOUNT),
         )
         if self.data_dir is None:
             return report
@@ -460,6 +460,14 @@ class _Recovery:
             warnings=(*report.warnings, *_shown(*problems)),
             replaced_files=shown_text(str(surviving_group.directory / "damaged")),
         )
+
+    def _replica_warnings(self, root: State, group: int, others: list[NodeId]) -> Iterator[str]:
+        """Warn of the group's other replicas. A running one is no reason to refuse, because it may be empty."""
+        peers = known_peers(self.data, self.survivor.identity.node, root, None)
+        if others:
+            yield _FORMER_REPLICAS.format(", ".join(map(str, others)), group)
+        for node in sorted(running_peers(self.data, {node: peers[node] for node in others if node in peers})):
+            yield f"node {node} is running: unless its replica is lost, start this daemon instead, which loses nothing"
 
     def _take_bucket(self, recovered: RecoveredState) -> SurvivingBucket | None:
         """Fence the former users of the state's bucket, before its objects are listed, and record that."""

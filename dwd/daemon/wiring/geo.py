@@ -194,7 +194,8 @@ def connect_regions(  # noqa: PLR0913, PLR0917  # one parameter per service
 ) -> GeoServices:
     """Construct and connect the geo-replication services without starting them."""
     calls = ProfileGate(metadata, peering.regions, lambda: consensus.applied)
-    regions = Regions(identity, metadata, SystemClock(), peering, mounts.share, peering.request_admission, calls)
+    join, redial = peering.request_admission, peering.regions.redial
+    regions = Regions(identity, metadata, SystemClock(), peering, mounts.share, join, calls, redial)
     reader, writer = FileReader(metadata.state, segments), FileWriter(metadata, segments, space, mounts.recalling)
     salvaging = SalvagingReader(metadata.state, segments)
     exporter = DivergentExporter(snapshots, salvaging, metadata.state, unshipped, partial(_audit_export, audit))

@@ -646,6 +646,7 @@ def _cluster(
         maintenance.healer.bad_shards,
         membership,
         maintenance.mover.wake,
+        peering.others.redial,
     )
     rotating = CaRotator(consensus, metadata, peering, peering.others.request, geo.gossip.unaware)
     return ClusterServices(

@@ -22,6 +22,7 @@ from dwd.model.ids import InodeNumber
 from dwd.model.inode import Inode
 from dwd.model.region import ConflictKind, RegionId
 from dwd.model.units import KIB, MIB, NS_PER_S
+from dwd.statemachine.geo import hybrid_clock
 from dwd.statemachine.geo.conflict_clocks import ChangeClock, clocks
 from dwd.statemachine.geo.manual_conflicts import check_not_contested, is_manual
 from dwd.statemachine.namespace.locate import paths, resolve
@@ -181,7 +182,7 @@ class ConflictOperations:
             yield ConflictRow(
                 id=f"{conflict.kept.number:x}",
                 kind=_KINDS[conflict.record.kind],
-                time=conflict.record.time // NS_PER_S,
+                time=hybrid_clock.time_of(self.metadata.state, conflict.record.time) // NS_PER_S,
                 region=self._name(conflict.record.region),
                 loser=self._name(conflict.record.loser),
                 kept=self._version(conflict.kept, kept),

@@ -3,6 +3,7 @@
 If the current primary is reachable, it first freezes the realm, and this region waits until it has all changes, so
 nothing is lost or diverges. Otherwise this region continues from the changes that it has, and the old primary preserves
 its unreplicated changes when it returns. A dry run contacts the same regions as a real run, but logs nothing anywhere.
+A planned promotion is refused instead of continuing without the primary.
 """
 
 import logging
@@ -65,6 +66,8 @@ class Promotion:
     put: Callable[[PutRealm | PromotePartialResync], Awaitable[None]]
     force: bool
     dry_run: bool
+    planned: bool
+    _reachable: set[RegionId] = attrs.field(factory=set, init=False)  # those that answered when they were dialed
     _positions: dict[RegionId, ReplicationPosition | DwError] = attrs.field(factory=dict, init=False)  # cached replies
 
     @property
@@ -76,7 +79,10 @@ class Promotion:
         partially_resynced = [realm for realm in wanted if is_partially_resynced(self._state, realm)]
         if not self.force:
             await self._check_safe(wanted, partially_resynced)
+        await self._redial(wanted)
         for realm in wanted:  # refuse before any realm is taken over
+            if self.planned:
+                await self._check_planned(realm)
             if may_have_been_split(realm) and realm not in partially_resynced and await self._handover_obstacle(realm):
                 await self._check_not_split(realm, await self._catch_up_from_witnesses(realm))
         warnings = [await self._promote_partially_resynced(partially_resynced)] if partially_resynced else []
@@ -88,6 +94,40 @@ class Promotion:
         if missing_data.files_after(self._state, InodeNumber(0), 1):
             warnings.append("some file data has not reached this region and cannot be read: `dwd fsck` lists the files")
         return "; ".join(dict.fromkeys(filter(None, warnings)))
+
+    async def _redial(self, wanted: Sequence[RealmRecord]) -> None:
+        """Dial the regions that may have changes. A link otherwise repeats its last failure until its next attempt."""
+
+        async def dial(region: RegionId) -> None:
+            if await self.regions.redial(region):
+                self._reachable.add(region)
+
+        primaries = {realm.primary for realm in wanted}
+        async with trio.open_nursery() as nursery:
+            for region in region_rows.peers(self._state):
+                if not self._inactive_state(region.id) and (region.id in primaries or not self.planned):
+                    nursery.start_soon(dial, region.id)
+
+    async def _check_planned(self, realm: RealmRecord) -> None:
+        if obstacle := await self._handover_obstacle(realm):
+            raise self._no_handover(realm, obstacle)
+        self._check_complete(realm)
+
+    def _no_handover(self, realm: RealmRecord, cause: DwError) -> RegionRefused:
+        return RegionRefused(
+            f"primary region {self._name(realm.primary)} cannot hand over its changes: {cause}. Try again when `dwd "
+            "region ls` shows it as active. If it is lost, omit --planned to take over without its latest changes"
+        )
+
+    def _check_complete(self, realm: RealmRecord) -> None:
+        """Raise RegionRefused if this region lacks data of changes that it has applied."""
+        state = self._state
+        is_resyncing = is_partially_resynced(state, region_rows.realms(state)[realm.id])
+        if is_resyncing or missing_data.files_after(state, InodeNumber(0), 1):
+            raise RegionRefused(
+                "some file data has not reached this region (`dwd fsck` lists the files): wait for it, or omit "
+                "--planned to take over without it"
+            )
 
     async def _check_safe(self, wanted: Sequence[RealmRecord], partially_resynced: Sequence[RealmRecord]) -> None:
         if any(realm.voters for realm in wanted):
@@ -154,6 +194,8 @@ class Promotion:
         except Overloaded:
             raise
         except DwError as failure:
+            if self.planned:
+                raise self._no_handover(realm, failure) from failure
             warning = (
                 f"primary region {self._name(realm.primary)} was not consulted: {failure}. When it returns, it keeps "
                 "its unreplicated changes in `unshipped` in its data directory"
@@ -166,6 +208,8 @@ class Promotion:
             self._check_not_frozen(realm)
         else:
             await self._wait_for_catch_up(realm.primary, upto)
+            if self.planned:
+                self._check_complete(realm)
             warning = ""
         if not self.dry_run:
             if warning:
@@ -272,16 +316,26 @@ class Promotion:
         request, deadline = CloseRealm(realm.id, realm.epoch), trio.current_time() + RECALLED_S_MAX
         while True:
             try:
-                return (await call_region(self.calls, realm.primary, request, RealmFrozen, _REPLY_TIMEOUT_S)).upto
+                return await self._send_freeze(realm.primary, request)
             except Overloaded as refusal:
                 if trio.current_time() < deadline:
                     await trio.sleep(_RETRY_S)
-                elif is_leased(realm):
+                elif is_leased(realm) or self.planned:
                     raise
                 elif self.force:
                     raise Unreachable(f"it is still busy ({refusal})") from refusal
                 else:
                     raise Overloaded(f"{refusal}. If this persists, --force takes over without it") from refusal
+
+    async def _send_freeze(self, primary: RegionId, request: CloseRealm) -> LogIndex:
+        """Send one request. If it is lost although the primary still answers, raise Overloaded, not Unreachable."""
+        try:
+            return (await call_region(self.calls, primary, request, RealmFrozen, _REPLY_TIMEOUT_S)).upto
+        except Unreachable as failure:
+            if primary in self._reachable and await self.regions.redial(primary):
+                raise Overloaded(f"region {self._name(primary)} answers, but did not hand over: {failure}") from failure
+            self._reachable.discard(primary)
+            raise
 
     async def _position_of(self, region: RegionId) -> ReplicationPosition | DwError:
         """Return another region's replication position, or the error that the request gave."""

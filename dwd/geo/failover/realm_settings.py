@@ -380,7 +380,9 @@ class RealmSettings:
 
     # ---- changing the primary ----
 
-    async def promote(self, name: str, path: str, *, force: bool, dry_run: bool) -> PromoteReport:
+    async def promote(
+        self, name: str, path: str, *, force: bool, dry_run: bool, planned: bool = False
+    ) -> PromoteReport:
         """Make this region the primary of one realm, or of all realms.
 
         Raises:
@@ -389,9 +391,11 @@ class RealmSettings:
             RegionRefused: this region is a witness, or the path is not the root of a realm. Unless `force` is set, also
             if the local copy is partially resynced, automatic failover is on, or another region has taken over or may
             have acknowledged data or changes that are missing here. Even with `force`, if the primary may have split a
-            frozen active-active realm without this region's knowledge.
+            frozen active-active realm without this region's knowledge. With `planned`, if a primary does not hand over.
             Overloaded: the primary is still running, and the backlog is too large.
         """
+        if planned and force:
+            raise Refusal("--planned never gives up changes, and --force may: use only one of them")
         if name and self.regions.find(name).id != self.regions.me:
             raise Refusal(f"to promote region {name}, run `dwd region promote` in that region")
         self.regions.check_has_data(self.regions.me)
@@ -404,7 +408,8 @@ class RealmSettings:
             )
         if not wanted:
             raise NothingToDo("this region is already the primary, or the volume has no regions")
-        warning = await Promotion(self.regions, self.calls, self.snapshots, self._put, force, dry_run).run(wanted)
+        promotion = Promotion(self.regions, self.calls, self.snapshots, self._put, force, dry_run, planned)
+        warning = await promotion.run(wanted)
         rows = tuple(self._rows([self._realms[realm.id] for realm in wanted if self._realms[realm.id].root]))
         return PromoteReport(realms=rows, dry_run=dry_run, warning=warning)
 
@@ -430,6 +435,8 @@ class RealmSettings:
             raise RegionRefused(f"region {self.regions.me} is not the primary of realm {request.realm}")
         if is_leased(realm):
             raise Overloaded("a majority of regions do not know yet that automatic failover was turned off: try again")
+        if realm.id in self._frozen_since:  # the freeze of an earlier attempt must not expire during this one
+            self._frozen_since[realm.id] = trio.current_time()
         if not realm.is_frozen:
             _log.info("region %d is taking over realm %d: the realm is frozen here", sender, realm.id)
             await self._put(replace(shown(realm), is_frozen=True))

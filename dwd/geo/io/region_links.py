@@ -20,7 +20,7 @@ from dwd.model.limits import SEGMENT_BYTES_MAX
 from dwd.model.region import RegionId
 from dwd.statemachine.schema.records import RegionRecord
 from dwd.system.net.peer_connections import RpcConnection
-from dwd.system.net.peer_dialer import PeerEndpoint
+from dwd.system.net.peer_dialer import CONNECT_S_MAX, REDIAL_PAUSE_S, REDIAL_S, PeerEndpoint
 from dwd.system.net.tls_stream import TlsStream
 from dwd.system.pki.credentials import Credentials, RegionCredentials
 from dwd.system.runtime.background import run_loop
@@ -48,6 +48,7 @@ _PROBE: Final = AskSessions(())  # changes nothing, and succeeds only if the nod
 _PROBE_PERIOD_S: Final = 1.0
 _PROBE_LATE_S: Final = 2.0
 _PROBE_TIMEOUT_S: Final = 30.0
+_REDIAL_REPLY_S: Final = 3.0
 
 
 class _RegionNodeConnection(RpcConnection):
@@ -221,6 +222,29 @@ class RegionLinks:
             raise reply
         check_region_reply(reply)
         return reply, payload
+
+    async def redial(self, region: RegionId) -> bool:
+        """Dial a region for some seconds, despite earlier failures. Return whether a node with a leader answers."""
+        await self._started.wait()
+        record = self._find(region)
+        if record is None or not record.addresses or not record.ca_certificates:
+            return False
+        deadline = trio.current_time() + REDIAL_S + (len(record.addresses) - 1) * CONNECT_S_MAX
+        while trio.current_time() < deadline:
+            connection = self._connection(region)
+            if not connection.is_up:
+                connection.wake()
+            else:
+                try:
+                    await self.request(region, _PROBE, _REDIAL_REPLY_S)  # a timeout closes a half-open connection
+                except Unreachable:
+                    connection.try_another()
+                except DwError:
+                    return True  # a refusal is an answer
+                else:
+                    return True
+            await trio.sleep(REDIAL_PAUSE_S)
+        return False
 
     def _connection(self, region: RegionId) -> _RegionControlConnection:
         record = self._find(region)

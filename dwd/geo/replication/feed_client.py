@@ -38,7 +38,7 @@ from dwd.model.segment import Segment
 from dwd.model.units import MIB, NS_PER_S
 from dwd.ports import RegionCalls
 from dwd.statemachine.cluster.version import WITH_COVERING, all_nodes_are
-from dwd.statemachine.geo import merge, missing_data, witness_log
+from dwd.statemachine.geo import hybrid_clock, merge, missing_data, witness_log
 from dwd.statemachine.geo.batching import fitting
 from dwd.statemachine.geo.votes import is_deposed
 from dwd.statemachine.namespace.policies import effective, strongest
@@ -65,8 +65,8 @@ _BLOCKED_POLL_S: Final = 0.02  # poll interval while a change depends on a third
 _RESTART_S: Final = 0.2  # delay before restarting after an unexpected cursor change
 _REFUSED_S: Final = 2.0  # delay before refused entries are fetched and tried again
 _CLOCK_AHEAD: Final = (
-    "its clock was more than a minute ahead of this region's: correct the wrong clock; its changes wait until "
-    "the local clock reaches their timestamps, or until `dwd region remove --force`"
+    "its clock was more than a minute ahead of this region's: correct the wrong clock; replication then resumes, "
+    "provided that all regions have run `dwd upgrade finalize`"
 )
 
 
@@ -356,7 +356,7 @@ class FeedClient:
         record, now = self._record, self._metadata.state.logged
         for entry in entries:
             if record is not None and entry.index <= record.applied:
-                self._progress.arrivals.note((now - entry.time) / NS_PER_S)
+                self._progress.arrivals.note((now - hybrid_clock.time_of(self._metadata.state, entry.time)) / NS_PER_S)
 
     def _refused(self, after: LogIndex, failure: DwError) -> None:
         is_ahead = isinstance(failure, NamespaceRefusal) and failure.number == errno.ETIME

@@ -41,7 +41,7 @@ from dwd.model.segment import Extent, Segment
 from dwd.model.topology import BrickAdminState
 from dwd.model.units import MIB
 from dwd.statemachine.cluster.version import WITH_LEASES, all_nodes_are
-from dwd.statemachine.geo import merge, missing_data, outbox, witness_log, witness_quorum
+from dwd.statemachine.geo import hybrid_clock, merge, missing_data, outbox, witness_log, witness_quorum
 from dwd.statemachine.geo.outbox import OutboxRecord
 from dwd.statemachine.geo.pinned_segments import find_dead
 from dwd.statemachine.geo.realms import is_changed_here
@@ -98,7 +98,8 @@ def measure_backlog(state: State, after: LogIndex, rows_max: int = _COUNTED_MAX)
     if not rows:
         return OutboxBacklog(0, 0, 0)
     count = min(state.volume.outbox_rows, len(rows) + outbox.last(state) - rows[-1][0])
-    return OutboxBacklog(count, sum(_size(row) for _, row in rows) * count // len(rows), rows[0][1].time)
+    since_ns = hybrid_clock.time_of(state, rows[0][1].time)
+    return OutboxBacklog(count, sum(_size(row) for _, row in rows) * count // len(rows), since_ns)
 
 
 def _size(row: OutboxRecord) -> int:

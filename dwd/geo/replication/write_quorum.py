@@ -26,7 +26,7 @@ from dwd.model.ids import InodeNumber, LogIndex
 from dwd.model.region import DATA_UNCONFIRMED, GeoLevel, LagTarget, RealmId, RegionAdminState, RegionId
 from dwd.model.units import NS_PER_S
 from dwd.ports import SteadyClock
-from dwd.statemachine.geo import degraded_writes, outbox
+from dwd.statemachine.geo import degraded_writes, hybrid_clock, outbox
 from dwd.statemachine.geo.outbox import OUTBOX
 from dwd.statemachine.geo.realms import is_changed_here, is_locally_writable
 from dwd.statemachine.geo.votes import has_conceded
@@ -169,7 +169,7 @@ class WriteQuorum:
             if region.admin_state is RegionAdminState.ACTIVE and not region.witness
         ]
         oldest = outbox.shipped(self.state, max(copies, default=self.state.index), 1, 1)
-        return any(self.state.logged - row.time > self.target.seconds * NS_PER_S for _, row in oldest)
+        return any(_age_s(self.state, row) > self.target.seconds for _, row in oldest)
 
     async def _wait_for_lag_limit(self) -> None:
         with trio.move_on_after(WAIT_S_MAX), DELAYS.during("region", self._slowest_region()):
@@ -274,7 +274,7 @@ class WriteQuorum:
         if self._is_replicated(realm, index, with_bytes):
             return False
         oldest = outbox.shipped(self.state, self.deferred_acks.acked_index(replica), 1, 1)
-        lag_s = max((waited_s, *((self.state.logged - row.time) / NS_PER_S for _, row in oldest)))
+        lag_s = max((waited_s, *(_age_s(self.state, row) for _, row in oldest)))
         grants_lease = self._leases[realm.id].is_granted_by(replica.id, realm.epoch, self.clock.now_ns())
         return is_overdue(lag_s, grants_lease=grants_lease)
 
@@ -351,3 +351,7 @@ class WriteQuorum:
             for kind in (False, True)
         )
         return is_kept(index, with_bytes, data, witnesses, strong=strong)
+
+
+def _age_s(state: State, row: outbox.OutboxRecord) -> float:
+    return (state.logged - hybrid_clock.time_of(state, row.time)) / NS_PER_S

@@ -38,6 +38,7 @@ class RegionHandlers:
 
     async def remove_region(self, region: str, *, force: bool = False, dry_run: bool = False) -> RegionReport:
         """Remove a region from the group. Removing the last other region makes this volume standalone."""
+        await self.lag.wait_for_changes(region)
         if not force:
             self.lag.check_removable(region)
         report = await self.regions.set_admin_state(region, RegionAdminState.REMOVED, dry_run=dry_run)

@@ -26,7 +26,7 @@ from dwd.model.ids import InodeNumber, LogIndex, SegmentId
 from dwd.model.inode import Inode
 from dwd.model.region import NO_REGION, REGIONS_MAX, ROOT_REALM, RealmId, RegionId, Stamp, VersionVector
 from dwd.statemachine.cluster.version import WITH_CUTS, WITH_PARTIAL_RESYNCS, all_apply_as
-from dwd.statemachine.geo import commutativity, outbox, primary_change
+from dwd.statemachine.geo import commutativity, hybrid_clock, outbox, primary_change
 from dwd.statemachine.geo.admission import Admission
 from dwd.statemachine.geo.change_effects import Dispatch
 from dwd.statemachine.geo.changes import Change, meant, pieces_of, source_of, stripped
@@ -41,7 +41,6 @@ from dwd.statemachine.schema.snapshot_table import SnapshotTable
 from dwd.statemachine.schema.state import State
 from dwd.statemachine.schema.undo import Undo
 
-AHEAD_NS_MAX: Final = 60_000_000_000  # refuse: ETIME; a future-dated change would win every conflict until then
 _PRUNE_BATCH: Final = 1024  # changes pruned per command, to bound its run time
 _SCAN_ROWS_MAX: Final = 4096  # unstable changes examined
 _LAST: Final = Stamp((1 << 63) - 1, RegionId(REGIONS_MAX), LogIndex((1 << 63) - 1))
@@ -106,11 +105,6 @@ def awaited(state: State, origin: RegionId, entry: Shipped) -> set[RegionId]:
     return blocking_primaries(state) or lacking - {origin, state.volume.region}
 
 
-def is_ahead(entry: Shipped, now: int) -> bool:
-    """Return whether a change is stamped too far in the future to be accepted. `now` is in ns since 1970."""
-    return entry.time > now + AHEAD_NS_MAX
-
-
 def change(state: State, operation: Shippable, realm: RealmId, dispatch: Dispatch, *, passable: bool = False) -> Done:
     """Apply a local user's change and append it to the outbox.
 
@@ -121,8 +115,8 @@ def change(state: State, operation: Shippable, realm: RealmId, dispatch: Dispatc
     """
     if outbox.is_full(state):
         raise NamespaceRefusal(errno.ENOSPC)
-    state.time = state.volume.clock
-    stamp = Stamp(state.time, state.volume.region, state.index)
+    state.time = hybrid_clock.current_time(state)
+    stamp = Stamp(state.volume.clock, state.volume.region, state.index)
     change = Change(stamp, operation, primary_change.seen(state), meant(state, operation), source_of(operation))
     freed: Counter[SegmentId] = Counter()
     writes = state.writes
@@ -212,7 +206,7 @@ def _reapply(
     state: State, change: Change, merged: MergeResult, freed: Counter[SegmentId], dispatch: Dispatch
 ) -> tuple[InodeNumber, ...]:
     """Apply a change after all that precede it, and return the numbers that it touched."""
-    state.time = change.stamp.time
+    state.time = hybrid_clock.time_of(state, change.stamp.time)
     state.undo = Undo(freed)
     resolver = ChangeResolver(state, change, dispatch)
     try:
@@ -336,7 +330,7 @@ def confirm(state: State, op: Confirm, pledged: VersionVector = ()) -> Done:
     `pledged` adds positions that this region will reach before its next change (dwd.statemachine.geo.stable_cut).
     """
     stamp = Stamp(state.volume.clock, state.volume.region, state.index)
-    state.time = stamp.time
+    state.time = hybrid_clock.current_time(state)
     position = primary_change.seen(state)
     if all_apply_as(state, WITH_CUTS):  # a report is never retracted, except for removed regions
         present = {region.id for region in region_rows.regions(state) if region.is_present}

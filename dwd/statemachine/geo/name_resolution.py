@@ -11,6 +11,7 @@ from dwd.model.ids import InodeNumber
 from dwd.model.inode import Inode
 from dwd.model.region import ConflictKind, RegionId
 from dwd.model.upload_names import TEMPORARY_NAME
+from dwd.statemachine.geo import hybrid_clock
 from dwd.statemachine.geo.change_effects import ChangeEffects, EntryLocation
 from dwd.statemachine.geo.changes import NOBODY, maker
 from dwd.statemachine.geo.conflict_names import conflict_names, has_portable_names, portable_conflict_names
@@ -97,7 +98,7 @@ class NameResolver(ChangeEffects):
             self._touch(NOBODY, Touch.OTHER)  # order this change with the one that sets PORTABLE_NAMES
         is_portable = has_portable_names(self._state, self._state.inode(parent).realm)
         candidates = (portable_conflict_names if is_portable else conflict_names)(
-            name, region_name, self._change.stamp.time, is_directory=is_directory
+            name, region_name, hybrid_clock.time_of(self._state, self._change.stamp.time), is_directory=is_directory
         )
         return next(candidate for candidate in candidates if self._state.find_entry(parent, candidate) is None)
 

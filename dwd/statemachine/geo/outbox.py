@@ -29,7 +29,7 @@ class OutboxRecord(msgspec.Struct, frozen=True, array_like=True):
     """Table F: a command for other regions to apply, as it was logged locally."""
 
     changed: LogIndex
-    time: int  # ns since 1970
+    time: int  # ns since 1970; in an active-active realm, a reading of the hybrid clock
     realm: RealmId
     operation: Shippable
     seen: VersionVector = ()  # the local version vector; active-active realms only
@@ -50,7 +50,8 @@ def append(
     passable: bool = False,
 ) -> None:
     """Append the current command to the outbox."""
-    raw = OUTBOX.encode(OutboxRecord(state.index, state.time, realm, operation, seen, meant, passable))
+    time = state.time if meant is None else state.volume.clock
+    raw = OUTBOX.encode(OutboxRecord(state.index, time, realm, operation, seen, meant, passable))
     state.put(keys.outbox(state.index), raw)
     volume = state.volume
     volume.outbox_rows += 1

@@ -23,7 +23,7 @@ from dwd.model.ids import ROOT, InodeNumber, LogIndex
 from dwd.model.inode import Inode
 from dwd.model.region import ROOT_REALM, RealmId, RegionAdminState, RegionId
 from dwd.statemachine.cluster.version import WITH_CUTS, WITH_PARTIAL_RESYNCS, all_apply_as, all_nodes_are
-from dwd.statemachine.geo import constraints, outbox, resync_apply
+from dwd.statemachine.geo import constraints, hybrid_clock, outbox, resync_apply
 from dwd.statemachine.geo.batching import fitting
 from dwd.statemachine.geo.primary_change import dissolve, effective_realm, is_uncopied, outwards, tear
 from dwd.statemachine.geo.realms import is_partially_resynced, recorded, shown
@@ -264,7 +264,7 @@ class _TreeRepair:
 
     def _directory(self, number: InodeNumber) -> Inode:
         """Return a substitute for a directory that never arrived."""
-        now = self._state.volume.clock
+        now = hybrid_clock.current_time(self._state)
         return Inode(LogIndex(0), number, stat.S_IFDIR | stat.S_IRWXU, 2, 0, 0, now, now, now)
 
     def _entries(self, directory: InodeNumber) -> Iterator[tuple[bytes, InodeNumber]]:

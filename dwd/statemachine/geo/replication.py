@@ -20,7 +20,7 @@ from dwd.model.limits import REPLICATED_MAX
 from dwd.model.region import NO_REGION, RealmId, RegionId, region_bucket
 from dwd.statemachine.cluster.epochs import check_epoch
 from dwd.statemachine.cluster.version import WITH_PARTIAL_RESYNCS, all_apply_as
-from dwd.statemachine.geo import merge, primary_change, realms, witness_log
+from dwd.statemachine.geo import hybrid_clock, merge, primary_change, realms, witness_log
 from dwd.statemachine.geo.shipping import Dispatch
 from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.commands import (
@@ -93,7 +93,7 @@ def replicate(state: State, op: Replicate, dispatch: Dispatch) -> Done:
             cursor = entry.index
             break
     _merge(state, op.region, merged, dispatch, effects)
-    times = (entry.time for entry in op.entries if not merge.is_ahead(entry, now))
+    times = (entry.time for entry in op.entries if entry.time <= now + hybrid_clock.AHEAD_NS_MAX)
     state.volume.clock = max(state.volume.clock, *times, 0)
     state.time, state.origin = now, NO_REGION
     _advance_cursor(state, op.region, cursor, effects)
@@ -126,8 +126,8 @@ def _check(state: State, op: Replicate) -> None:
         if not last < entry.index <= op.upto:
             raise NamespaceRefusal(errno.EINVAL)
         last = entry.index
-        if entry.meant is not None and merge.is_ahead(entry, state.time):
-            raise NamespaceRefusal(errno.ETIME, f"the source region's clock is {entry.time - state.time} ns ahead")
+        if entry.meant is not None and hybrid_clock.is_ahead(state, entry.time):
+            raise NamespaceRefusal(errno.ETIME, "the source region's clock is more than a minute ahead")
         if isinstance(operation, _CREATING) and inode_bucket(operation.number) != bucket:
             raise NamespaceRefusal(errno.EINVAL)
         if isinstance(operation, PutRealm) and operation.primary != op.region:

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import InodeNumber
 from dwd.model.limits import FILE_BYTES_MAX
-from dwd.statemachine.geo import constraints, merge, outbox, realms, witness_quorum
+from dwd.statemachine.geo import constraints, hybrid_clock, merge, outbox, realms, witness_quorum
 from dwd.statemachine.geo.manual_conflicts import check_not_contested
 from dwd.statemachine.geo.primary_change import effective_realm
 from dwd.statemachine.namespace import allocation, file_operations, files
@@ -36,7 +36,7 @@ CHANGES: Final = frozenset(command for command, rule in RULES.items() if rule.re
 
 def perform(state: State, operation: Operation, dispatch: Dispatch) -> Done:
     """Apply a command from the local log in a geo-replicated volume."""
-    state.volume.clock = max(state.volume.clock, state.logged)
+    hybrid_clock.tick(state, operation)
     if type(operation) not in CHANGES:
         is_constraint = type(operation) in constraints.COMMANDS
         return constraints.perform(state, operation, dispatch) if is_constraint else dispatch(state, operation)

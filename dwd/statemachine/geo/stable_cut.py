@@ -24,7 +24,7 @@ from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import InodeNumber, LogIndex
 from dwd.model.region import RealmId, RegionId, Stamp, VersionVector
 from dwd.statemachine.cluster.version import WITH_DEFERRED_COPIES, all_apply_as
-from dwd.statemachine.geo import commutativity, history_reset, merge, outbox, primary_change, realms
+from dwd.statemachine.geo import commutativity, history_reset, hybrid_clock, merge, outbox, primary_change, realms
 from dwd.statemachine.schema import keys, merge_rows, records, region_rows
 from dwd.statemachine.schema.commands import Transfer
 from dwd.statemachine.schema.outcomes import Done
@@ -271,8 +271,8 @@ def check(state: State, op: Transfer) -> None:
     is_within = all(0 < first <= source_position.get(region, 0) for region, first in op.cut.unsettled or ())
     if not (is_within and 0 <= op.cut.steady <= op.upto):
         raise NamespaceRefusal(errno.EINVAL, "the cut is outside the source region's replication position")
-    if op.cut.clock > state.time + merge.AHEAD_NS_MAX:
-        raise NamespaceRefusal(errno.ETIME, f"the source region's clock is {op.cut.clock - state.time} ns ahead")
+    if hybrid_clock.is_ahead(state, op.cut.clock):
+        raise NamespaceRefusal(errno.ETIME, "the source region's clock is more than a minute ahead")
     if op.through:
         realms_to_copy = {realm for realm, primary in to_be_copied(state) if primary == op.region}
         is_all = realms_to_copy <= {realm.id for realm in op.realms if realm.primary == op.region}

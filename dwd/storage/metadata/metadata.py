@@ -14,6 +14,7 @@ from typing import Protocol
 import trio
 from msgspec.structs import replace
 
+from dwd.model.cluster_version import CLOCK_ERAS
 from dwd.model.errors import NamespaceRefusal, NoSpace, Overloaded, Unreachable
 from dwd.model.ids import (
     Epoch,
@@ -32,6 +33,7 @@ from dwd.model.partition_ids import PARTITION_EPOCHS_END, PARTITION_SEGMENTS_END
 from dwd.model.units import NS_PER_S
 from dwd.ports import WallClock
 from dwd.statemachine.cluster.version import DAEMON_LABEL
+from dwd.statemachine.geo import hybrid_clock
 from dwd.statemachine.geo.shipping import CHANGES
 from dwd.statemachine.namespace.sessions import find_outcome
 from dwd.statemachine.schema.commands import (
@@ -270,10 +272,15 @@ class Metadata:
             operation = replace(operation, first=self._new_numbers(operation.count))
         elif type(operation) is ActivatePartition:  # it raises the counter, and later commands are built before that
             self._next_number = max(self._next_number, operation.next_number)
-        self._time = max(self._time, now, self.state.logged, self.state.volume.clock)
+        self._time = max(self._time, now, self.state.logged, self._region_time(now))
         if self._time - now > _STANDSTILL_NS_MAX:  # a clock was wrong: step back once rather than freeze for hours
-            self._time = max(now, self.state.volume.clock)
+            self._time = max(now, self._region_time(now))
         return Command(self._time, operation, request.session, request.request, request.answered, request.stamp)
+
+    def _region_time(self, now: int) -> int:
+        """Return the time of the region's hybrid clock, or 0 if it is so far ahead that a new era will correct it."""
+        time = self.state.volume.clock and hybrid_clock.current_time(self.state)
+        return 0 if time - now > _STANDSTILL_NS_MAX and self.state.version >= CLOCK_ERAS else time
 
     async def perform(self, operation: Operation, then: Callable[[], None] | None = None) -> Done:
         """Propose one of the daemon's own operations and wait for its outcome.

@@ -31,6 +31,8 @@ from dwd.wire.peer_messages import (
 
 CONNECT_S_MAX: Final = 2.0  # short, to notice a restored route quickly: TCP's own retries back off
 DIAL_S_MAX: Final = 5.0  # for the connection and both handshakes together
+REDIAL_S: Final = 5.0  # a command dials a peer for this long before it gives up the data of that peer
+REDIAL_PAUSE_S: Final = 0.25
 _REPLY_BYTES_MAX: Final = 16 * KIB
 
 

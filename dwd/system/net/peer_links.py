@@ -17,7 +17,7 @@ from dwd.model.ids import NodeId
 from dwd.model.partition_ids import ROOT_GROUP
 from dwd.raft.types import Message
 from dwd.system.net.peer_connections import RaftConnection, ReplyCallback, RpcConnection
-from dwd.system.net.peer_dialer import PeerEndpoint
+from dwd.system.net.peer_dialer import REDIAL_PAUSE_S, REDIAL_S, PeerEndpoint
 from dwd.system.pki.credentials import Credentials
 from dwd.wire.peer_messages import PeerReply, PeerRequest
 
@@ -186,6 +186,13 @@ class PeerLinks:
         if link is not None:
             link.raft.wake()
             link.calls.wake()
+
+    async def redial(self, node: NodeId) -> None:
+        """Dial a peer for some seconds or until it is connected, regardless of earlier failures."""
+        with trio.move_on_after(REDIAL_S):
+            while self._use(node) is not None and not self.is_connected(node):
+                self.wake(node)
+                await trio.sleep(REDIAL_PAUSE_S)
 
     def states(self) -> Mapping[NodeId, LinkState]:
         """Return the link state of every peer."""

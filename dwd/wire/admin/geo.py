@@ -8,7 +8,7 @@ from dwd.wire.admin.regions import GeoLevelName, GeoModeName, PromoteReport, Rea
 _PATH: Final = "a directory tree; / is the whole volume"
 
 
-class PromoteRequest(Request, frozen=True, kw_only=True):
+class PromoteRequest(Request, frozen=True, kw_only=True, omit_defaults=True):
     """Arguments of `dwd region promote`."""
 
     region: Annotated[
@@ -22,6 +22,7 @@ class PromoteRequest(Request, frozen=True, kw_only=True):
         ),
     ] = False
     dry_run: Annotated[bool, option("show what would be taken over, or why it cannot be, without doing it")] = False
+    planned: Annotated[bool, option("refuse unless the current primary hands over all its changes")] = False
 
 
 class GeoListRequest(Request, frozen=True, kw_only=True):

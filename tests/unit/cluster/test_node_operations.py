@@ -3,7 +3,7 @@
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import cast
-from unittest.mock import patch
+from unittest.mock import AsyncMock, patch
 
 import pytest
 import trio
@@ -53,6 +53,7 @@ class Harness:
                 lambda: lambda _: (),
                 self.membership,
                 storage.mover.wake,
+                AsyncMock(),
             )
         )
 
@@ -232,6 +233,10 @@ async def test_an_online_node_with_the_only_copy_cannot_be_removed(harness: Harn
     with pytest.raises(NotSafe, match="and it is online: drain it first"):
         await harness.nodes.remove("n2", force=True, dry_run=False)
     assert harness.admin_state(2) is NodeAdminState.ACTIVE
+    harness.group.offline = {TWO}
+    reconnect = AsyncMock(side_effect=harness.group.offline.discard)
+    with patch.object(harness.nodes, "redial", reconnect), pytest.raises(NotSafe, match="and it is online"):
+        await harness.nodes.remove("n2", force=True, dry_run=False)
     harness.group.offline = {TWO}
     report = await harness.nodes.remove("n2", force=True, dry_run=False)
     assert "unreadable" in {row.fate for row in report.exposed}

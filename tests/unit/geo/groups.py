@@ -3,6 +3,7 @@
 from collections.abc import Callable
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, cast
+from unittest.mock import AsyncMock, Mock
 
 from dwd.geo.failover.realm_settings import RealmSettings
 from dwd.geo.failover.reconfiguration import RealmReconfigurer
@@ -58,7 +59,8 @@ def regions_of(volume: Volume) -> Regions:
     """Return the `Regions` service of a volume."""
     metadata = cast("Metadata", AloneMetadata(volume))
     gate = ProfileGate(metadata, cast("object", None), int)  # type: ignore[arg-type]
-    return Regions(IDENTITY, metadata, cast("object", None), FakeListening(), nothing, cast("object", None), gate)  # type: ignore[arg-type]
+    clock = Mock(now_ns=lambda: volume.state.logged)
+    return Regions(IDENTITY, metadata, clock, FakeListening(), nothing, Mock(), gate, AsyncMock(return_value=False))
 
 
 def settings_of(volume: Volume, calls: RegionCalls) -> RealmSettings:

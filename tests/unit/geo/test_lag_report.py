@@ -2,6 +2,7 @@
 
 from types import SimpleNamespace
 from typing import cast
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -14,15 +15,16 @@ from dwd.geo.lag_report import RegionLag
 from dwd.geo.regions import Regions
 from dwd.geo.replication.progress import ReplicationProgress
 from dwd.geo.supervisor import ReplicationSupervisor
+from dwd.model.cluster_version import CLOCK_ERAS
 from dwd.model.errors import RegionNotTrusted, Unreachable
 from dwd.model.ids import LogIndex, SessionId
 from dwd.model.region import ROOT_REALM, GeoLevel, LagTarget, RealmMode, RegionAdminState, RegionId
 from dwd.model.units import NS_PER_S
 from dwd.ports import RegionCalls
-from dwd.statemachine.geo import merge
+from dwd.statemachine.geo import hybrid_clock, merge
 from dwd.statemachine.geo.realms import shown
 from dwd.statemachine.schema import region_rows
-from dwd.statemachine.schema.commands import OpenSession
+from dwd.statemachine.schema.commands import OpenSession, RaiseVersion
 from dwd.statemachine.schema.region_commands import Acked, Confirm
 from dwd.statemachine.schema.store_memory import MemoryStore
 from dwd.wire import health
@@ -46,7 +48,7 @@ async def test_a_clock_that_is_far_ahead_raises_a_steady_alarm(
         nursery.start_soon(replication_supervisor.run)
         site.make(b"early")
         with monkeypatch.context() as patch:
-            patch.setattr(merge, "is_ahead", lambda *_: True)
+            patch.setattr(hybrid_clock, "is_ahead", lambda *_: True)
             await trio.sleep(16)
             for _ in range(50):
                 await trio.sleep(0.07)
@@ -61,7 +63,7 @@ async def test_a_clock_that_is_far_ahead_raises_a_steady_alarm(
 
 
 async def test_a_region_is_warned_that_its_timestamps_are_in_the_future(autojump_clock: MockClock) -> None:
-    """One command under a wrong clock is enough. Fixing the clock does not help, as timestamps never go back."""
+    """One command under a wrong clock is enough. Below cluster version 8, fixing the clock does not help."""
     site = create_first_region()
     two = add_region("two", [site])
     site.do(replace(shown(region_rows.realms(site.state)[ROOT_REALM]), mode=RealmMode.ACTIVE_ACTIVE))
@@ -84,7 +86,7 @@ async def test_a_region_is_warned_that_its_timestamps_are_in_the_future(autojump
         assert [(symptom.code, "ahead" in symptom.text) for symptom in remote.symptoms()] == [
             (health.REGION_AWAY, True)
         ]
-        assert [(symptom.code, "rejoin this region" in symptom.text) for symptom in local.symptoms()] == [
+        assert [(symptom.code, "upgrade finalize" in symptom.text) for symptom in local.symptoms()] == [
             (health.REGION_LAGS, True)
         ]
         nursery.cancel_scope.cancel()
@@ -263,3 +265,28 @@ async def test_the_primary_estimates_the_bytes_left_in_a_full_resync(autojump_cl
     )
     site.write(site.make(b"third").number, 0, b"x" * 10)
     assert lag.report("two").regions[0].lag_bytes == 710
+
+
+@pytest.mark.parametrize("admin_state", [RegionAdminState.PAUSED, RegionAdminState.REMOVED])
+async def test_the_last_data_region_beside_a_witness_is_reported(admin_state: RegionAdminState, autojump_clock) -> None:
+    site, world = create_first_region(), World()
+    two = add_region("two", [site])
+    add_region("witness", [site, two], witness=True)
+    supervisor = cast("ReplicationSupervisor", SimpleNamespace(progress={}))
+    lag = RegionLag(regions_of(site), supervisor, TrioClock(), lambda: True, tuple, {}, LagTarget())
+    assert health.SINGLE_COPY not in {symptom.code for symptom in lag.symptoms()}
+    await world.add(site).stand(world.add(two), admin_state)
+    assert health.SINGLE_COPY in {symptom.code for symptom in lag.symptoms()}
+
+
+@pytest.mark.parametrize(
+    ("version", "reported", "era"), [(CLOCK_ERAS - 1, 0, 0), (CLOCK_ERAS, 0, 1), (CLOCK_ERAS, 5, 5)]
+)
+async def test_gossip_corrects_a_clock_that_is_ahead(version: int, reported: int, era: int, autojump_clock) -> None:
+    volume = group(TWO)
+    volume.do(RaiseVersion(CLOCK_ERAS))
+    volume.state.volume.clock += 365 * 86_400 * NS_PER_S
+    calls = SimpleNamespace(request=AsyncMock(return_value=(KnownRegions((), version=version, era=reported), b"")))
+    with trio.move_on_after(40):
+        await RegionGossip(regions_of(volume), cast("RegionCalls", calls), nothing, AsyncMock()).run()
+    assert hybrid_clock.current_era(volume.state) == era

@@ -3,15 +3,16 @@
 import errno
 import random
 from itertools import count, permutations
-from unittest.mock import patch
+from unittest.mock import AsyncMock, patch
 
 import pytest
+import trio
 from msgspec.structs import replace
 
 from dwd.geo.core import divergence, resync_source
 from dwd.geo.core.resync_target import opening
 from dwd.geo.regions import admin_state_command
-from dwd.model.errors import RegionRefused
+from dwd.model.errors import Overloaded, Refusal, RegionRefused
 from dwd.model.ids import EVERY_INODE, ROOT
 from dwd.model.region import ROOT_REALM, GeoLevel, RealmMode, RegionAdminState
 from dwd.statemachine.geo import partial_resync
@@ -198,3 +199,42 @@ def test_an_in_flight_resync_row_is_refused_by_a_forced_promotion(*, is_promoted
     assert sync(primary, successor)
     assert (row.number in successor.view()) != is_promoted
     successor.check()
+
+
+async def test_a_planned_promotion_never_bypasses_the_primary(autojump_clock) -> None:
+    primary, second, _ = _three_regions()
+    settings, before = settings_of(second.site, second.calls), second.site.rows()
+    primary.world.lost = {primary.site.region}
+    for dry_run in (True, False):
+        with pytest.raises(RegionRefused, match="cannot hand over its changes: it is lost"):
+            await settings.promote("", "", force=False, dry_run=dry_run, planned=True)
+    with pytest.raises(Refusal, match="only one"):
+        await settings.promote("", "", force=True, dry_run=False, planned=True)
+    assert second.site.rows() == before
+
+
+@pytest.mark.parametrize("planned", [False, True])
+async def test_a_promotion_dials_the_primary_again(planned: bool, autojump_clock) -> None:
+    primary, second, _ = _three_regions()
+    primary.site.make(b"last")
+    primary.world.lost = {primary.site.region}
+    settings = settings_of(second.site, second.calls)
+    settings.regions.redial = AsyncMock(side_effect=lambda _: primary.world.lost.clear() or True)
+
+    async def replicate() -> None:
+        await trio.sleep(10)
+        ship(primary.site, second.site)
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(replicate)
+        assert not (await settings.promote("", "", force=False, dry_run=False, planned=planned)).warning
+        assert second.site.find(b"last") is not None
+
+
+async def test_a_primary_that_answers_is_not_bypassed_after_a_lost_request(autojump_clock) -> None:
+    primary, second, _ = _three_regions()
+    primary.world.lost = {primary.site.region}
+    settings = settings_of(second.site, second.calls)
+    settings.regions.redial = AsyncMock(return_value=True)
+    with pytest.raises(Overloaded, match="answers, but did not hand over"):
+        await settings.promote("", "", force=False, dry_run=False)

@@ -14,7 +14,7 @@ from dwd.model.protection import Protection
 from dwd.model.region import ROOT_REALM, GeoLevel, RealmMode, RegionAdminState, RegionId
 from dwd.model.segment import Extent, Segment
 from dwd.statemachine.apply import apply
-from dwd.statemachine.geo import merge, outbox, stable_cut
+from dwd.statemachine.geo import hybrid_clock, merge, outbox, stable_cut
 from dwd.statemachine.geo.pinned_segments import PinnedSegments
 from dwd.statemachine.geo.resync_messages import ResyncQuery, ResyncSnapshot
 from dwd.statemachine.namespace.queries import extents_within, list_directory, list_xattrs
@@ -140,7 +140,7 @@ class Site:
     def replicate(self, operation: Replicate, now: int) -> None:
         """Apply replicated changes, which may be refused only for a stamp far ahead of the local clock."""
         outcome = self.outcome(operation, now)
-        is_ahead = any(merge.is_ahead(entry, self.clock) for entry in operation.entries)
+        is_ahead = any(entry.time > self.clock + hybrid_clock.AHEAD_NS_MAX for entry in operation.entries)
         assert isinstance(outcome, Done) or (is_ahead and outcome.number == errno.ETIME), (operation, outcome)
 
     def fetch(self, other: "Site", now: int, limit: int = 1000) -> int:

@@ -12,7 +12,7 @@ from dwd.geo.core.resync_target import opening
 from dwd.model.cluster_version import JOINED_EXTENTS
 from dwd.model.ids import ROOT, InodeNumber, LogIndex
 from dwd.model.region import ROOT_REALM, GeoLevel, RealmMode, RegionAdminState, RegionId
-from dwd.statemachine.geo import change_effects, merge, outbox, resolution, stable_cut
+from dwd.statemachine.geo import change_effects, hybrid_clock, merge, outbox, resolution, stable_cut
 from dwd.statemachine.geo.conflict_names import PORTABLE_NAMES, conflict_names, portable_conflict_names
 from dwd.statemachine.geo.realms import next_realm
 from dwd.statemachine.schema import merge_rows, region_rows
@@ -130,7 +130,7 @@ def test_changes_stamped_far_in_the_future_wait_for_the_local_clock(two_sites: l
     row = next(iter_outbox(us, eu))
     assert eu.outcome(row, NOON) == Refused(errno.ETIME)
     assert b"f" in names(eu)
-    assert eu.fetch(us, NOON + us.skew - merge.AHEAD_NS_MAX) == 1
+    assert eu.fetch(us, NOON + us.skew - hybrid_clock.AHEAD_NS_MAX) == 1
     assert names(eu) == {}
 
 

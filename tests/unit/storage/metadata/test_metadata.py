@@ -3,9 +3,10 @@
 import attrs
 import pytest
 
+from dwd.model.cluster_version import CLOCK_ERAS
 from dwd.model.ids import RequestNumber, SessionId
 from dwd.model.units import NS_PER_S
-from dwd.statemachine.schema.commands import Command, OpenEpoch
+from dwd.statemachine.schema.commands import Command, OpenEpoch, RaiseVersion
 from dwd.storage.metadata.metadata import Metadata
 from dwd.storage.metadata.routing import SessionOperation
 from tests.unit.fixtures.ensemble import Ensemble
@@ -45,8 +46,10 @@ async def test_a_clock_that_was_far_ahead_does_not_freeze_timestamps(ensemble: E
     assert [await logged_at(now) for now in (NOW, NOW + 1)] == [NOW, NOW + 1]
     assert [await logged_at(now) for now in (NOW + HOURS, NOW + 2)] == [NOW + HOURS, NOW + 2]
     assert await logged_at(NOW - 30 * NS_PER_S) == NOW + 2
-    metadata.state.volume.clock = NOW + HOURS  # across regions, timestamps must never decrease
+    metadata.state.volume.clock = NOW + HOURS  # with regions, older versions never step back
     assert await logged_at(NOW) == NOW + HOURS
+    await metadata.perform(RaiseVersion(CLOCK_ERAS))
+    assert await logged_at(NOW) == NOW
 
 
 @attrs.define
