@@ -152,6 +152,7 @@ class BrickSpaceReply(msgspec.Struct, frozen=True, array_like=True, tag=66):
     total: int
     free: int
     device: int
+    inodes: int | None = None  # free outside the reserve; nil: no limit is known
 
 
 class ShardRestored(msgspec.Struct, frozen=True, array_like=True, tag=67):

@@ -148,7 +148,7 @@ class BrickServer:
                 return ShardRestored(brick.take_back(request.segment, request.index, request.digest)), b""
             case AskSpace():
                 space = brick.space()
-                return BrickSpaceReply(space.total, space.free, space.device), b""
+                return BrickSpaceReply(space.total, space.free, space.device, space.inodes), b""
             case ListShards() | ListQuarantined():
                 raise BadRequest("a shard listing cannot be returned in a single reply")
             case _:

@@ -1,3 +1,4 @@
+import random
 from collections import Counter
 
 import attrs
@@ -8,8 +9,10 @@ from hypothesis import strategies as st
 from dwd.model.limits import SEGMENT_BYTES_MAX
 from dwd.model.protection import Protection
 from dwd.model.units import GIB, KIB, MIB, TIB
-from dwd.placement.capacity import capacity, reserve_bytes
+from dwd.placement.capacity import capacity, capacity_weights, reserve_bytes, writable_space
+from dwd.placement.rendezvous import Candidate, ShardPlacer
 from dwd.ports import BrickSpace
+from tests.harness.sizes import size
 
 
 def test_the_reserve_is_five_percent_and_at_most_one_gibibyte() -> None:
@@ -82,3 +85,42 @@ def test_the_reported_capacity_is_exact(devices: list[tuple[int, int]]) -> None:
         assert segment.total() == width
         assert all(segment[device] <= count for device, (_, count) in enumerate(devices))
     assert sum(min(shards, (segments + 1) * count) for shards, count in devices) < (segments + 1) * width
+
+
+@pytest.mark.parametrize("seed", range(size(20, 300)))
+def test_the_writable_space_matches_real_placement(seed):
+    """Disks, inodes, weights, modes and failure domains are random."""
+    rng = random.Random(seed)
+    count, nodes = rng.choice([3, 6, 7, 12, 40]), rng.choice([1, 3, 5, 40])
+    spaces = {
+        brick: BrickSpace(
+            total := rng.choice([100, 400, 400, 900]) * MIB, total, brick, inodes=rng.choice([None, 999, 90])
+        )
+        for brick in range(1, count + 1)
+    }
+    candidates = [Candidate(n, space.total if seed % 2 else 1, str(n % nodes)) for n, space in spaces.items()]
+    placer = ShardPlacer(candidates)
+    wanted = placer.fitting(rng.choice([Protection(4, 2), Protection(1, 2), Protection(8, 4), Protection(1, 0)]))
+    offered = writable_space(candidates, spaces, wanted, wanted.m).bytes // SEGMENT_BYTES_MAX
+    left = {n: (space.free - reserve_bytes(space.total), space.inodes or GIB) for n, space in spaces.items()}
+    stored = 0
+    while placer.bricks > wanted.m:
+        mode, stored = placer.fitting(wanted), stored + 1
+        for brick in placer.place(stored, mode):
+            left[brick] = left[brick][0] - mode.shard_length(SEGMENT_BYTES_MAX) - 4 * KIB, left[brick][1] - 1
+            if min(left[brick]) <= 0:
+                placer = ShardPlacer(each for each in candidates if min(left[each.brick]) > 0)
+    assert 0.92 * offered <= stored <= 1.1 * offered + 1
+
+
+def test_a_brick_with_less_than_a_shard_left_does_not_fill_the_volume():
+    spaces = {n: BrickSpace(GIB, GIB if n else reserve_bytes(GIB) + 1, n) for n in range(6)}
+    found = writable_space([Candidate(n, 1, str(n)) for n in spaces], spaces, Protection(4, 2), 2)
+    assert (found.until_first_full, found.bytes > 2.8 * GIB) == (0, True)
+
+
+def test_new_bricks_are_weighed_on_the_scale_of_the_known_ones():
+    small, large, similar = BrickSpace(GIB, 0, 1), BrickSpace(4 * GIB, 0, 2), BrickSpace(GIB - MIB, 0, 3)
+    assert capacity_weights([small, large], []) == [0.25, 1]
+    assert capacity_weights([large, similar], [(small, 10)]) == [40, 10]
+    assert capacity_weights([small], [(small, 1)] * 6) == [1], "bricks on one device divide it"

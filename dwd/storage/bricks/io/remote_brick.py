@@ -341,7 +341,7 @@ class RemoteBrick(RemoteReads):
         reply, _ = self._exchange(AskSpace(self._brick, self._uuid), _REPLY_TIMEOUT_S, (), None)
         if not isinstance(reply, BrickSpaceReply):
             raise BrickFault(f"brick {self._brick} sent an unexpected reply: {type(reply).__name__}")
-        return BrickSpace(reply.total, reply.free, self._pool.node << _DEVICE_BITS | reply.device)
+        return BrickSpace(reply.total, reply.free, self._pool.node << _DEVICE_BITS | reply.device, inodes=reply.inodes)
 
     # -- Requests and replies ------------------------------------------------------------------------------------------
 
