@@ -4,6 +4,7 @@ A file appears under its name only when it is complete, so an interrupted restor
 one path is reported, and the others are still restored.
 """
 
+import builtins
 import errno
 import secrets
 import stat
@@ -71,6 +72,12 @@ class RestoreTotals:
     replaced: int = 0
     problems: list[str] = attrs.field(factory=list)
     problems_total: int = 0
+
+    def report(self, path: builtins.bytes, problem: str) -> None:
+        """Record that something at a path was not restored."""
+        self.problems_total += 1
+        if len(self.problems) < _PROBLEMS_MAX:
+            self.problems.append(f"{shown_name(path)}: {problem}")
 
 
 @attrs.frozen
@@ -146,12 +153,7 @@ class TreeRestorer:
         except (NamespaceRefusal, SegmentLost, DataMissing) as error:
             if isinstance(error, NamespaceRefusal) and error.number == errno.ESTALE:
                 raise  # the snapshot or the session is gone
-            self._report(path, str(error))
-
-    def _report(self, path: bytes, problem: str) -> None:
-        self.totals.problems_total += 1
-        if len(self.totals.problems) < _PROBLEMS_MAX:
-            self.totals.problems.append(f"{shown_name(path)}: {problem}")
+            self.totals.report(path, str(error))
 
     async def _existing(self, to: Destination) -> Inode | None:
         found = None if to.parent == _NEW else await self.query(lambda _, current: lookup(current, to.parent, to.name))

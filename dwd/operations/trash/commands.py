@@ -17,9 +17,17 @@ from dwd.model.inode import type_name
 from dwd.model.partition_ids import ROOT_GROUP
 from dwd.model.quantities import parse_duration
 from dwd.model.units import DAY_S, KIB, NS_PER_S
-from dwd.operations.backup.snapshot_restore import Query
+from dwd.operations.backup.snapshot_restore import Query, RestoreTotals
 from dwd.operations.trash.group_trash import PAGE_ROWS, GroupTrash
-from dwd.operations.trash.removals import Directories, Item, Listing, is_within, newest_versions, removal_ending_at
+from dwd.operations.trash.removals import (
+    Directories,
+    Item,
+    Listing,
+    is_within,
+    may_lack_files,
+    newest_versions,
+    removal_ending_at,
+)
 from dwd.operations.trash.restore import TrashRestorer
 from dwd.partitions.fan_out import FanOut
 from dwd.partitions.group_data import GroupData
@@ -129,7 +137,7 @@ class TrashCommands:
     async def restore(self, request: wire.TrashRestoreRequest, show: ShowProgress) -> wire.TrashRestoreReport:
         """Undo a removal."""
         top, directories = _normalized(request.path), Directories()
-        items, warnings = await self._choose(request, directories, show)
+        items, warnings, totals = await self._choose(request, directories, show)
         state, new_top = self.metadata.state, _normalized(request.to or request.path)
         volume = VolumeFiles(self.metadata, self.fan_out.groups) if state.partitions.in_use else None
 
@@ -145,7 +153,7 @@ class TrashCommands:
         restorer = TrashRestorer(
             query, self.reader.read if volume is None else partial(volume.read, 0), None, overwrite=False, show=show,
             directories=directories, space=self.space, top=top, new_top=new_top, base=await _base(query, top, new_top),
-            run_command=partial(self.run_command, show), warnings=warnings,
+            run_command=partial(self.run_command, show), warnings=warnings, totals=totals,
         )  # fmt: skip
         async with AsyncExitStack() as stack:
             if volume is not None and not request.dry_run:
@@ -154,7 +162,6 @@ class TrashCommands:
                 opening = local_session(self.metadata, self.mounts, self.files, _LABEL)
                 restorer.session = await stack.enter_async_context(opening)
             await restorer.run(items, done)
-        totals = restorer.totals
         return wire.TrashRestoreReport(
             path=shown_name(new_top or b"/"), files=totals.files, directories=totals.directories, bytes=totals.bytes,
             warnings=tuple(warnings[:_WARNINGS_MAX]), problems=tuple(totals.problems),
@@ -163,8 +170,8 @@ class TrashCommands:
 
     async def _choose(
         self, request: wire.TrashRestoreRequest, directories: Directories, show: ShowProgress
-    ) -> tuple[list[Item], list[str]]:
-        """Return the items to restore, newest first, and warnings about what a restore leaves out."""
+    ) -> tuple[list[Item], list[str], RestoreTotals]:
+        """Return the items to restore, newest first, warnings, and totals with what is asked for but cannot return."""
         if request.since and request.id:
             raise Refusal("give either --since or --id")
         oldest = self.clock.now_ns() - parse_duration(request.since) * NS_PER_S if request.since else 0
@@ -181,15 +188,27 @@ class TrashCommands:
         if last is None:
             advice = "see `dwd trash ls`" if self.metadata.state.trash_period_s else "it is off; see `dwd trash set`"
             raise NotFound(f"the trash has no matching removal at or below {shown_name(top or b'/')}; {advice}")
-        items = await trio.to_thread.run_sync(
-            lambda: newest_versions(found if request.since else removal_ending_at(found, last), directories)
-        )
-        warnings = [f"the mount at {label} did not respond; its latest changes may be missing" for label in silent]
-        if others := len(found) - len(items):
+        asked = found if request.since else await trio.to_thread.run_sync(removal_ending_at, found, last)
+        items = await trio.to_thread.run_sync(partial(newest_versions, asked, directories, merges=bool(request.since)))
+        warnings, totals = list[str](), RestoreTotals()
+        for label in silent:
+            totals.report(top or b"/", f"the mount at {label} did not respond, so its latest changes may be missing")
+        is_one_file = not request.since and len(items) == 1 and last.path == top and not last.is_directory
+        if not is_one_file and await self._may_lack_files(items, oldest if request.since else None):
+            totals.report(top or b"/", "removals of that time have expired or were purged, so files may be missing")
+        if request.since:
+            await trio.to_thread.run_sync(_report_omitted, found, items, totals)
+        elif others := len(found) - len(items):
             warnings.append(f"items of other removals that stay in the trash: {others:,}; see --since and --id")
-        if any(item.record.is_cut for item in items):
-            warnings.append("the beginning of this removal has expired or was purged for space, so files are missing")
-        return items, warnings
+        return items, warnings, totals
+
+    async def _may_lack_files(self, items: Sequence[Item], since: int | None) -> bool:
+        """Ask every group. Call this after the scan, during which records may be purged."""
+        for group in self._groups():
+            purged = (await self._request(group, wire.GroupTrashRequest())).purged
+            if await trio.to_thread.run_sync(may_lack_files, items, purged, since):
+                return True
+        return False
 
     def _groups(self) -> list[int]:
         return [ROOT_GROUP, *(self.fan_out.groups.running() if self.fan_out.exist else ())]
@@ -262,6 +281,13 @@ class TrashCommands:
         """Yield the size of the trash."""
         yield Reading(metrics_node.TRASH_BYTES, {(): self.space.trash_bytes()})
         yield Reading(metrics_node.TRASH_INODES, {(): self.space.trash_inodes()})
+
+
+def _report_omitted(found: Sequence[Item], chosen: Sequence[Item], totals: RestoreTotals) -> None:
+    restored = {item.key for item in chosen}
+    for item in found:
+        if item.key not in restored:
+            totals.report(item.path, f"a later removal has its path; restore this one with --id {item.id} and --to")
 
 
 def _normalized(path: str) -> bytes:

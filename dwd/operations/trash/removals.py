@@ -5,6 +5,7 @@ import stat
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from functools import lru_cache
+from operator import itemgetter
 from typing import Final, NamedTuple
 
 import xxhash
@@ -15,9 +16,11 @@ from dwd.model.partition_ids import ROOT_GROUP
 from dwd.model.units import NS_PER_S
 from dwd.statemachine.namespace.trash import INHERITED_ACTOR
 from dwd.statemachine.schema.records import RemovalRecord, RemovedSettings
+from dwd.wire.admin.trash import PurgedRemovals
 
 _PROCESS_PAUSE_NS: Final = 120 * NS_PER_S  # a longer pause ends a removal; this covers a failover
 _UNKNOWN_PAUSE_NS: Final = 30 * NS_PER_S  # the same if the actor is unknown, as between S3 requests
+_PURGED_ACTORS_MAX: Final = 64  # the earlier ones are merged
 _CACHED_PATHS: Final = 4096
 
 
@@ -137,18 +140,47 @@ def removal_ending_at(items: Sequence[Item], last: Item) -> list[Item]:
     return chosen
 
 
-def newest_versions(items: Sequence[Item], directories: Directories) -> list[Item]:
-    """Return the first item with each path, without the contents of the directories that this leaves out."""
+def with_purged(known: PurgedRemovals, lost: Sequence[RemovalRecord], now: int) -> PurgedRemovals:
+    """Add records that are being purged. No time stays later than `now`, because a clock may have been ahead."""
+    times = {**known.by_actor, INHERITED_ACTOR: known.others}
+    for record in lost:
+        if not record.is_hidden:
+            times[record.actor] = max(record.time, times.get(record.actor, 0))
+    times = {actor: min(time, now) for actor, time in times.items()}
+    others = times.pop(INHERITED_ACTOR)
+    newest = sorted(times.items(), key=itemgetter(1), reverse=True)
+    merged = (time for _, time in newest[_PURGED_ACTORS_MAX:])
+    return PurgedRemovals(dict(newest[:_PURGED_ACTORS_MAX]), max([others, *merged]))
+
+
+def may_lack_files(items: Sequence[Item], purged: PurgedRemovals, since: int | None) -> bool:
+    """Return whether records may be gone from one removal, or with `since`, from all removals after that time."""
+    if any(item.record.is_cut for item in items):  # marked by release 0.3.0
+        return True
+    if since is not None:
+        return max([purged.others, *purged.by_actor.values()]) >= max(1, since)
+    first = min(items, key=lambda item: item.order).record
+    latest = max(purged.others, purged.by_actor.get(first.actor, 0))
+    return latest > 0 and continues(replace(first, time=latest), first)
+
+
+def newest_versions(items: Sequence[Item], directories: Directories, *, merges: bool = False) -> list[Item]:
+    """Return the first item with each path, without the contents of the directories that this leaves out.
+
+    With `merges`, a directory is not left out in favor of another directory.
+    """
     newest: dict[bytes, Item] = {}
-    for item in items:
-        newest.setdefault(item.path, item)
-    older = {item.record.number for item in items if item.is_directory}
-    older -= {item.record.number for item in newest.values()}
-    return [
-        item
-        for item in newest.values()
-        if not (older and any(number in older for number, _ in directories.upward(item.record.parent)))
-    ]
+    older, omitted = set[InodeNumber](), set[bytes]()
+    for item in sorted(items, key=lambda item: len(item.path)):  # directories before their contents
+        if older and any(number in older for number, _ in directories.upward(item.record.parent)):
+            omitted.add(item.key)
+            continue
+        first = newest.setdefault(item.path, item)
+        if first is not item and not (merges and first.is_directory and item.is_directory):
+            omitted.add(item.key)
+            if item.is_directory and item.record.number != first.record.number:
+                older.add(item.record.number)
+    return [item for item in items if item.key not in omitted]
 
 
 class Listing:

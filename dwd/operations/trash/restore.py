@@ -2,6 +2,8 @@
 
 import errno
 from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from itertools import islice
 from operator import attrgetter
 from typing import Final, TypeAlias
 
@@ -9,15 +11,17 @@ import attrs
 import trio
 from msgspec.structs import replace
 
+from dwd.model.content_versions import S3_XATTR, content_version
 from dwd.model.errors import NamespaceRefusal, Refusal
 from dwd.model.escaping import shown_name
-from dwd.model.ids import InodeNumber
+from dwd.model.ids import ROOT, InodeNumber
 from dwd.model.inode import Inode
+from dwd.model.limits import SEGMENT_BYTES_MAX
 from dwd.model.partition_ids import partition_of
 from dwd.operations.backup.snapshot_restore import Destination, Session, TreeRestorer
 from dwd.operations.trash.removals import Directories, Item, is_within
 from dwd.statemachine.namespace import acl
-from dwd.statemachine.namespace.queries import lookup
+from dwd.statemachine.namespace.queries import extents_within, list_xattrs, lookup
 from dwd.statemachine.schema import keys, records
 from dwd.statemachine.schema.file_commands import CloneRange
 from dwd.statemachine.schema.records import RemovedSettings
@@ -31,7 +35,8 @@ from dwd.wire.admin.quotas import QUOTA_SET, QuotaSetRequest
 
 _AT_ONCE: Final = 8  # each with at most one segment in memory
 _PAGE_FILES: Final = 1024
-_COMPARED: Final = attrgetter("mode", "uid", "gid", "size", "mtime", "target")
+_COMPARED: Final = attrgetter("mode", "uid", "gid", "size", "mtime", "target", "device")
+_COMPARED_EXTENTS: Final = 256  # a range with more is compared by its data
 
 RunCommand: TypeAlias = Callable[[AnyAdminCommand, Request], Awaitable[object]]
 
@@ -47,7 +52,8 @@ class TrashRestorer(TreeRestorer):
     top: bytes
     new_top: bytes
     base: tuple[bytes, InodeNumber]  # an original path above or at `top`, and the directory that stands for it
-    _targets: dict[bytes, InodeNumber | None] = attrs.field(factory=dict)  # by original path; None: it failed
+    _targets: dict[InodeNumber, InodeNumber | None] = attrs.field(factory=dict)  # by original; None: it failed
+    _planned: dict[bytes, Inode] = attrs.field(factory=dict)  # the sources of a dry run's new directories
     _created: list[tuple[Inode, InodeNumber, bytes]] = attrs.field(factory=list)
     _copying: int = 0  # bytes
     _restored: list[Item] = attrs.field(factory=list)
@@ -55,7 +61,6 @@ class TrashRestorer(TreeRestorer):
 
     async def run(self, items: Sequence[Item], done: Callable[[list[Item], list[Item]], Awaitable[None]]) -> None:
         """Restore items, given newest first. `done` receives those that may be purged, and those to hide."""
-        self._targets[self.base[0]] = self.base[1]
         await self._make_directories(items)
         files, linked = [item for item in items if not item.is_directory], self.directories.hard_links
         for first in range(0, len(files), _PAGE_FILES):
@@ -71,7 +76,7 @@ class TrashRestorer(TreeRestorer):
             if quota := self.directories.settings(source.number).quota:  # last, because the tree may exceed it
                 request = QuotaSetRequest(path=shown_name(path), bytes=str(quota[0]), inodes=quota[1], if_inode=target)
                 await self._configure(path, QUOTA_SET, request, RemovedSettings(quota=quota))
-        await done([], [item for item in items if item.is_directory and self._targets.get(item.path) is not None])
+        await done([], [item for item in items if item.is_directory and self._target(item.record.number) is not None])
 
     async def _make_directories(self, items: Sequence[Item]) -> None:
         """Make the ordinary directories before partitions are enabled, so that only former partitions become ones."""
@@ -103,31 +108,38 @@ class TrashRestorer(TreeRestorer):
             try:
                 await self.run_command(command, request)
             except Refusal as refusal:
-                self._report(path, f"cannot restore {_described(setting)}: {refusal}")
+                self.totals.report(path, f"cannot restore {_described(setting)}: {refusal}")
 
-    def _destination(self, path: bytes) -> Destination | None:
-        parent = self._targets.get(path.rpartition(b"/")[0])
+    def _target(self, directory: InodeNumber) -> InodeNumber | None:
+        return self.base[1] if self.directories.path(directory) == self.base[0] else self._targets.get(directory)
+
+    def _destination(self, directory: InodeNumber, path: bytes) -> Destination | None:
+        parent = self._target(directory)
         new_path = self.new_top + path[len(self.top) :] if is_within(path, self.top) else path
         return None if parent is None else Destination(parent, new_path.rpartition(b"/")[2], new_path)
 
     async def _find(self, number: InodeNumber, to: Destination) -> tuple[Inode | None, Inode | None]:
         """Return a source, and what has its new name now. A dry run's new directories have the number 0."""
         await trio.lowlevel.checkpoint()
-        return await self.query(
+        source, existing = await self.query(
             lambda state, _: (state.find_inode(number), lookup(state, to.parent, to.name) if to.parent else None)
         )
+        return source, existing or self._planned.get(to.path)
 
     async def _make_path(self, directory: InodeNumber) -> None:
-        missing = []
+        """Find or make a directory and those above it. Each of several that had one path is checked on its own."""
+        missing, parent = [], ROOT
         for number, _ in self.directories.upward(directory):
-            if (path := self.directories.path(number)) in self._targets:
+            if number in self._targets or self._target(number) is not None:
+                parent = number
                 break
-            missing.append((number, path))
-        for number, path in reversed(missing):
-            self._targets[path] = None
-            if (to := self._destination(path)) is not None:
+            missing.append(number)
+        for number in reversed(missing):
+            self._targets[number] = None
+            if (to := self._destination(parent, self.directories.path(number))) is not None:
                 with self._reporting(to.path):
-                    self._targets[path] = await self._make_directory(number, to)
+                    self._targets[number] = await self._make_directory(number, to)
+            parent = number
 
     async def _make_directory(self, number: InodeNumber, to: Destination) -> InodeNumber | None:
         source, existing = await self._find(number, to)
@@ -141,25 +153,33 @@ class TrashRestorer(TreeRestorer):
                 self.warnings.append(
                     f"{shown_name(to.path)} exists and keeps its settings; the removed one had {former}"
                 )
-            return existing.number
+            return InodeNumber(0) if to.path in self._planned else existing.number
         if (made := await self._directory(source, to)) is None:
             return None
+        if self.session is None:
+            self._planned[to.path] = source
         await self._attributes(source, made.target)  # in case the restore is interrupted
         await self._protect(to.path, made.target, settings)
         self._created.append((source, made.target, to.path))
         return made.target
 
     async def _restore_file(self, item: Item) -> None:
-        if (to := self._destination(item.path)) is None:
+        if (to := self._destination(item.record.parent, item.path)) is None:
             return  # its directory has been reported
         with self._reporting(to.path):
             source, existing = await self._find(item.record.number, to)
             if source is None or (not source.links and source.allocated < item.record.size):
                 raise _purged()
             if existing is not None:
-                if _COMPARED(existing) != _COMPARED(source):
+                if not await self._is_copy(source, existing):
                     raise NamespaceRefusal(errno.EEXIST, "another file has that name now; use --to")
                 self._copies.setdefault(source.number, existing.number)  # an interrupted restore has made it
+                if (
+                    (settings := item.record.settings)
+                    and not source.links
+                    and existing.protection != settings.protection
+                ):
+                    self.totals.report(to.path, f"it exists without {_described(settings)}; see `dwd protect`")
                 return
             if source.links:
                 self._copies.setdefault(source.number, source.number)
@@ -168,6 +188,25 @@ class TrashRestorer(TreeRestorer):
             if not source.links:
                 await self._protect(to.path, target, item.record.settings)
             (self._present if is_linked else self._restored).append(item)
+
+    async def _is_copy(self, source: Inode, existing: Inode) -> bool:
+        """Return whether a file has the attributes and the data of a removed one."""
+        if source.number == existing.number:
+            return True
+        if _COMPARED(existing) != _COMPARED(source):
+            return False
+        if await self.query(lambda state, _: _xattrs(state, source) != _xattrs(state, existing)):
+            return False
+        offset, both = 0, (source, existing)
+        while source.is_regular and offset < source.size:
+            start = min([(await self._next_data(inode, offset))[0] for inode in both])
+            offset = min(start + SEGMENT_BYTES_MAX, source.size)
+            if start < offset and not await self.query(partial(_share_range, both, start, offset)):
+                old, new = [bytes(await self.read(inode.number, start, offset - start)) for inode in both]
+                if old != new:
+                    return False
+            await trio.lowlevel.checkpoint()
+        return await self.query(lambda state, _: _is_whole(state, source))
 
     async def _fill(self, session: Session, source: Inode, target: InodeNumber) -> None:
         await super()._fill(session, source, target)
@@ -192,6 +231,22 @@ class TrashRestorer(TreeRestorer):
             await super()._data(session, source, target, offset)
         finally:
             self._copying -= source.allocated
+
+
+def _xattrs(state: State, inode: Inode) -> dict[bytes, bytes]:
+    """Return the extended attributes, without the content version that each copy of an S3 object has for itself."""
+    names = list_xattrs(state, inode.number) if inode.xattr_bytes else ()
+    values = {name: state.find_xattr(inode.number, name) or b"" for name in names}
+    if S3_XATTR in values:
+        values[S3_XATTR] = values[S3_XATTR].replace(content_version(inode).encode(), b"")
+    return values
+
+
+def _share_range(files: Sequence[Inode], start: int, end: int, state: State, _: State) -> bool:
+    """Return whether the extents alone show that two files have the same data in a range."""
+    pages = [list(islice(extents_within(state, inode.number, start, end), _COMPARED_EXTENTS)) for inode in files]
+    first, second = ([(offset, replace(extent, changed=0)) for offset, extent in page] for page in pages)
+    return first == second and len(first) < _COMPARED_EXTENTS and not any(extent.missing for _, extent in first)
 
 
 def _described(settings: RemovedSettings) -> str:

@@ -141,12 +141,20 @@ class GroupTrashRequest(Request, frozen=True, kw_only=True):
     hide: tuple[bytes, ...] = ()
 
 
+class PurgedRemovals(msgspec.Struct, frozen=True):
+    """The times, in ns since 1970, of the latest removals that have expired or were purged for space."""
+
+    by_actor: dict[int, int] = {}
+    others: int = 0  # applies to every actor
+
+
 class GroupTrashReport(Report, frozen=True, kw_only=True):
     """One group's reply."""
 
     period_s: int
     rows: tuple[tuple[bytes, bytes], ...]
     names: dict[int, tuple[int, bytes]]  # the parent and the name of each directory
+    purged: PurgedRemovals = PurgedRemovals()
 
 
 GROUP_TRASH: Final = AdminCommand(

@@ -28,6 +28,7 @@ _SUSPENDED: Final = "suspended "
 RULES: Final[Mapping[str, Rule]] = {
     keys.COMPLIANCE_PROFILES: Rule.RESTORED,
     keys.TRASH_SETTINGS: Rule.RESTORED,
+    "purged removals": Rule.RESTORED,
     "audited directories": Rule.RESTORED,
     keys.GROUP_PLACEMENTS: Rule.RESTORED,  # the restore then places the groups on its own node
     **dict.fromkeys(("alert rules", "anomaly settings", "audit settings", "slo settings"), Rule.RESTORED),
