@@ -42,6 +42,7 @@ DEGRADED_WRITES: Final = 7  # UpdateFailoverFence and AskFailoverFence
 GUARDED_CLOCK: Final = 8  # the document that stores the guarded clock
 UPLOAD_POLICIES: Final = 8  # an upload takes over the protection policy of the file that it replaces
 CLOCK_ERAS: Final = 8  # the hybrid clock of regions begins a new era after it was far ahead
+TRASH_RECOUNTS: Final = 8  # RecountTrash
 NEWEST: Final = 8
 
 _FEATURES: Final = {
@@ -77,6 +78,7 @@ _FEATURES: Final = {
     ),
     GUARDED_CLOCK: (
         "expiry that survives a wrong clock",
+        "exact free space with a trash that shares data",
         "uploads that keep a file's protection mode",
     ),
 }

@@ -26,7 +26,7 @@ def every_symptom(
         yield from shared_disk_symptoms(status_service.register.bricks.spaces())
     if status_service.register.bricks.spaces():  # free space is unknown until the bricks are measured
         space, used = status_service.space.cached_space(), status_service.space.used()
-        space = attrs.evolve(space, available=space.available + status_service.space.trash_bytes())
+        space = attrs.evolve(space, available=space.available + status_service.space.trash_gain())
         yield from space_symptoms(space, used, history.forecast(space.available), METADATA_FLOOR_BYTES)
     yield from _single_copy_symptoms(status_service)
     if status_service.consensus.leads:

@@ -164,6 +164,7 @@ class GroupTotals:
             any(group_stats.has_garbage for group_stats in parts),
             sum(group_stats.trash_bytes for group_stats in parts),
             sum(group_stats.trash_inodes for group_stats in parts),
+            sum(group_stats.trash_saved for group_stats in parts),
         )
 
     def problems(self) -> Iterator[str]:

@@ -210,7 +210,7 @@ def _dispatch(state: State, operation: Operation) -> Done:  # noqa: C901, PLR091
             return file_operations.perform(state, operation)
         case commands.Relocate():
             return files.relocate(state, operation)
-        case commands.Reap() | commands.PurgeTrash():
+        case commands.Reap() | commands.PurgeTrash() | commands.RecountTrash():
             return trash.perform(state, operation)
         case commands.ForgetSegments():
             return files.forget_segments(state, operation)

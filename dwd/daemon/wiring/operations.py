@@ -183,6 +183,7 @@ def connect(context: FeatureContext) -> Feature:
             changes=changes.counts(),
             trash_bytes=own_trash_bytes(state),
             trash_inodes=state.trash_usage.inodes,
+            trash_saved=state.trash_usage.saved,
         )
 
     async def partitions(_: Request, __: ShowProgress) -> ServedReport:

@@ -379,6 +379,8 @@ def relocate(state: State, op: Relocate) -> Done:
         )
     _record_new_segment(state, op.segment, placed + joined)
     edit.finish()
+    for number in {move.number for move in op.moves} if state.trash_usage.inodes else ():
+        state.space_hints.note_file(number)
     return Done(value=moved)
 
 

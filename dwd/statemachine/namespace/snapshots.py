@@ -117,6 +117,7 @@ def _delete(state: State, ids: Iterable[LogIndex]) -> None:
     for index in ids:
         state.delete(keys.snapshot(index))
     _request_reclaim(state)
+    state.space_hints.is_trash_outdated = True
     state.snapshots = state.read_snapshots()
 
 

@@ -6,7 +6,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from dwd.model.cluster_version import TRASH
+from dwd.model.cluster_version import TRASH, TRASH_RECOUNTS
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import InodeNumber
 from dwd.model.inode import Inode
@@ -16,7 +16,7 @@ from dwd.model.units import NS_PER_S
 from dwd.model.upload_names import PART_NAME, TEMPORARY_PREFIX, UPLOADS_GID
 from dwd.statemachine.namespace import files
 from dwd.statemachine.schema import keys, records, shared_rows
-from dwd.statemachine.schema.commands import PurgeTrash, Reap
+from dwd.statemachine.schema.commands import PurgeTrash, Reap, RecountTrash
 from dwd.statemachine.schema.merge_rows import is_unsettled
 from dwd.statemachine.schema.outcomes import Done
 from dwd.statemachine.schema.records import OrphanRecord, RemovalRecord, RemovedSettings
@@ -66,9 +66,20 @@ def _is_upload(state: State, parent: Inode, name: bytes, inode: Inode) -> bool:
     return area is not None and area.gid == UPLOADS_GID
 
 
-def perform(state: State, op: Reap | PurgeTrash) -> Done:
+def perform(state: State, op: Reap | PurgeTrash | RecountTrash) -> Done:
     """Apply one of these commands."""
+    if isinstance(op, RecountTrash):
+        return _recount(state, op)
     return _reap(state, op) if isinstance(op, Reap) else _purge(state, op)
+
+
+def _recount(state: State, op: RecountTrash) -> Done:
+    if state.version < TRASH_RECOUNTS:
+        raise NamespaceRefusal(errno.EOPNOTSUPP)
+    for number, size, saved in op.files:
+        if (inode := state.find_inode(number)) is not None and 0 <= saved <= size <= inode.allocated:
+            state.recount_trashed(number, size, saved)
+    return Done()
 
 
 def _reap(state: State, op: Reap) -> Done:
@@ -87,7 +98,7 @@ def _reap(state: State, op: Reap) -> Done:
 
 
 def _reclaimable_bytes(state: State, inode: Inode, orphan: OrphanRecord) -> int:
-    """Return an orphan's size, or 0 if its first extent shows that a snapshot or a clone also has its data."""
+    """Return an orphan's size, or 0 if its first extent is shared. RecountTrash corrects this estimate."""
     snapshot = state.snapshots_of(inode.number).last_before(orphan.changed)
     if inode.allocated and (snapshot or shared_rows.total(state)):
         for _, extent in state.extents(inode.number, 0, FILE_BYTES_MAX, 1):

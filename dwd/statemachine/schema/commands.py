@@ -217,6 +217,12 @@ class PurgeTrash(msgspec.Struct, frozen=True, array_like=True, tag=172):
     cut: tuple[bytes, ...] = ()  # rows that continue a removal whose beginning this command purges
 
 
+class RecountTrash(msgspec.Struct, frozen=True, array_like=True, tag=185):
+    """Correct the space that purging files would free. Requires cluster version TRASH_RECOUNTS."""
+
+    files: tuple[tuple[InodeNumber, int, int], ...]  # each with `bytes` and `saved` for its row of table 1
+
+
 class ForgetSegments(msgspec.Struct, frozen=True, array_like=True, tag=12):
     """Delete the records of dead segments whose shards have been removed."""
 
@@ -630,6 +636,7 @@ Operation: TypeAlias = (
     | Reap
     | RemovalBy
     | PurgeTrash
+    | RecountTrash
     | ForgetSegments
     | OpenSession
     | OpenScopedSession

@@ -118,6 +118,7 @@ class OrphanRecord(msgspec.Struct, frozen=True, array_like=True):
     changed: LogIndex  # of an orphan: when it lost its last link, which decides the snapshots that contain it
     expires: int = 0  # of its row in table 0; 0: it is deleted as soon as no mount holds it
     bytes: int = 0  # in table 1: the space that deleting it is expected to free
+    saved: int = 0  # the part of `bytes` that takes no space, because of compression or a cheaper mode
 
 
 class RemovedSettings(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -152,6 +153,7 @@ class TrashUsageRecord(msgspec.Struct, frozen=True, array_like=True):
     changed: LogIndex = LogIndex(0)
     inodes: int = 0
     bytes: int = 0
+    saved: int = 0
 
 
 class CountRecord(msgspec.Struct, frozen=True, array_like=True):
@@ -550,7 +552,18 @@ class _OrphanFormat(Format[OrphanRecord]):
     @staticmethod
     def encode(orphan: OrphanRecord) -> bytes:
         """Encode an orphan."""
-        return _encode(orphan if orphan.expires else (orphan.changed,))
+        if not orphan.expires:
+            return _encode((orphan.changed,))
+        return _encode(orphan if orphan.saved else astuple(orphan)[:-1])
+
+
+class _TrashUsageFormat(Format[TrashUsageRecord]):
+    """Table 2. `saved` is omitted if it is 0, which gives the rows of earlier versions."""
+
+    @staticmethod
+    def encode(usage: TrashUsageRecord) -> bytes:
+        """Encode the totals."""
+        return _encode(usage if usage.saved else astuple(usage)[:-1])
 
 
 class _SnapshotFormat(Format[SnapshotRecord]):
@@ -603,7 +616,7 @@ SEGMENT = Format(Segment)
 CONTENTS = Format(ContentsRecord)
 ORPHAN = _OrphanFormat(OrphanRecord)
 REMOVAL = Format(RemovalRecord)
-TRASH_USAGE = Format(TrashUsageRecord)
+TRASH_USAGE = _TrashUsageFormat(TrashUsageRecord)
 COUNT = Format(CountRecord)
 SESSION = _SessionFormat(SessionRecord)
 LEASE = _LeaseFormat(LeaseRecord)

@@ -30,6 +30,8 @@ def update(state: State, segment: Segment, live: int) -> None:
     """Record that the live bytes of a segment change from `segment.live` to `live`."""
     if max(segment.live, live) <= segment.length or state.version < SHARED_FILES:
         return
+    if state.trash_usage.inodes:
+        state.space_hints.note_shared(segment.id)
     before, after = excess(state, segment.id), max(0, live - segment.length)
     _put_count(state, keys.shared(segment.id), after)
     _put_count(state, keys.SHARED_TOTAL, total(state) + after - before)

@@ -115,6 +115,7 @@ class State:
         """Update `store`, and the caches of its tables, after a change to the set of hidden partitions."""
         self.store = VisibleRows(self.all_rows, self.partitions) if self.partitions.hidden else self.all_rows
         self._converting = self._locks = self._trash_usage = None
+        self.space_hints.is_trash_outdated = True
         self._reaped_to.clear()
         self.snapshots.by_partition.clear()
         self.quotas = self._read_quotas()
@@ -509,7 +510,7 @@ class State:
         """Remove the row of an orphan that is being deleted or linked again."""
         if self.trash_usage.inodes and (raw := self.store.get(keys.trashed(number))) is not None:
             self.delete(keys.trashed(number))
-            self._count_trash(number, -1, -records.ORPHAN.decode(raw).bytes)
+            self._count_trash(number, -1, records.ORPHAN.decode(raw))
         else:
             self.delete(keys.orphan(number))
 
@@ -532,7 +533,9 @@ class State:
         if self._trash_usage is None:
             parts = [records.TRASH_USAGE.decode(raw) for _, raw in self.store.range(*keys.table(b"2"))]
             self._trash_usage = TrashUsageRecord(
-                inodes=sum(part.inodes for part in parts), bytes=sum(part.bytes for part in parts)
+                inodes=sum(part.inodes for part in parts),
+                bytes=sum(part.bytes for part in parts),
+                saved=sum(part.saved for part in parts),
             )
         return self._trash_usage
 
@@ -552,14 +555,33 @@ class State:
             self.change(inode, project=0)
         self.delete(keys.orphan(inode.number))
         self.put(keys.trashed(inode.number), records.ORPHAN.encode(orphan))
-        self._count_trash(inode.number, 1, orphan.bytes)
+        self._count_trash(inode.number, 1, orphan)
+        if inode.allocated:
+            self.space_hints.note_file(inode.number)
 
-    def _count_trash(self, number: InodeNumber, inodes: int, size: int) -> None:
-        total, key = self.trash_usage, keys.trash_usage(inode_in(partition_of(number), 0))
-        self._trash_usage = TrashUsageRecord(total.changed, total.inodes + inodes, total.bytes + size)
-        old = TrashUsageRecord() if (raw := self.store.get(key)) is None else records.TRASH_USAGE.decode(raw)
-        if remaining := old.inodes + inodes:
-            self.put(key, records.TRASH_USAGE.encode(TrashUsageRecord(self.index, remaining, old.bytes + size)))
+    def find_trashed(self, number: InodeNumber) -> OrphanRecord | None:
+        """Return a row of table 1, or None."""
+        raw = self.store.get(keys.trashed(number))
+        return None if raw is None else records.ORPHAN.decode(raw)
+
+    def recount_trashed(self, number: InodeNumber, size: int, saved: int) -> None:
+        """Replace the counts of a file, if it is still in the trash."""
+        if (old := self.find_trashed(number)) is not None:
+            new = replace(old, bytes=size, saved=saved)
+            self.put(keys.trashed(number), records.ORPHAN.encode(new))
+            self._count_trash(number, 1, new)
+            self._count_trash(number, -1, old)
+
+    def _count_trash(self, number: InodeNumber, sign: int, orphan: OrphanRecord) -> None:
+        def counted(old: TrashUsageRecord, changed: LogIndex) -> TrashUsageRecord:
+            sizes = old.bytes + sign * orphan.bytes, old.saved + sign * orphan.saved
+            return TrashUsageRecord(changed, old.inodes + sign, *sizes)
+
+        self._trash_usage = counted(self.trash_usage, LogIndex(0))
+        raw = self.store.get(key := keys.trash_usage(inode_in(partition_of(number), 0)))
+        usage = counted(TrashUsageRecord() if raw is None else records.TRASH_USAGE.decode(raw), self.index)
+        if usage.inodes:
+            self.put(key, records.TRASH_USAGE.encode(usage))
         else:
             self.delete(key)
 

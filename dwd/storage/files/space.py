@@ -67,6 +67,7 @@ class UsageElsewhere:
     has_garbage: bool = False
     trash_bytes: int = 0  # included in `used`
     trash_inodes: int = 0  # included in `inodes`
+    trash_saved: int = 0  # included in `trash_bytes`
 
 
 def own_trash_bytes(state: State) -> int:
@@ -101,6 +102,7 @@ class SpaceTracker:
         self._segments = self._segments_before = 0  # like _stored, but a count that includes the writes in progress
         self._writable = WritableSpace()
         self._stable_total = 0
+        self._before_purge = (0, 0)  # the size of the volume and `trash_gain`, when the trash last had enough space
         self._outdated = bricks.changed
         self.elsewhere: Callable[[], UsageElsewhere] = UsageElsewhere
         self.may_rely_on_peers: Callable[[], bool] = lambda: False  # a quorum without this node has metadata space
@@ -143,11 +145,33 @@ class SpaceTracker:
         return used_bytes(self._state) + self.elsewhere().used - self.trash_bytes()
 
     def free(self) -> int:
-        """Return the free space as users see it, which includes the trash."""
-        return self.space().available + self.trash_bytes()
+        """Return the free space as users see it, which includes the trash, and what a purge is about to return."""
+        available, (size, gain) = self.space().available, self._before_purge
+        returning = min(gain, size - self.used() - available) if self._is_purging() else 0
+        return available + max(self.trash_gain(), returning)
+
+    def _is_purging(self) -> bool:
+        return trio.current_time() - self._trash_seen_at < _RECLAIM_S and self.data_shortfall() > 0
+
+    def _note_trash(self) -> None:
+        """Remember the size of the trash, so that purged files count as free until their space returns."""
+        gain = self.trash_gain()
+        if not self._is_purging() or gain >= self._before_purge[1]:
+            self._before_purge = self.used() + self._remaining_bytes + self._being_stored + gain, gain
+        if self.trash_inodes():
+            self._trash_seen_at = trio.current_time()
+
+    @property
+    def overhead(self) -> float:
+        """The bytes on the bricks for each byte of new data, while all of them accept it."""
+        return self._bricks.in_service.fitting(self._protection).overhead
+
+    def trash_gain(self) -> int:
+        """Return the bytes of new data that emptying the trash would make space for."""
+        return max(0, self.trash_bytes() - self._state.trash_usage.saved - self.elsewhere().trash_saved)
 
     def trash_bytes(self) -> int:
-        """Return the space that emptying the trash would free."""
+        """Return the file data that only the trash holds."""
         return own_trash_bytes(self._state) + self.elsewhere().trash_bytes
 
     def trash_inodes(self) -> int:
@@ -164,7 +188,7 @@ class SpaceTracker:
     def data_shortfall(self, planned: int = 0) -> int:
         """Return `shortfall` without regard to the space for metadata."""
         available, (least, most) = self.cached_space().available, _TRASH_FREE_BYTES
-        wanted = min(max((self.used() + self.trash_bytes() + available) // _TRASH_FREE_PARTS, least), most)
+        wanted = min(max((self.used() + self.trash_gain() + available) // _TRASH_FREE_PARTS, least), most)
         missing = wanted + planned + sum(grants(self._state).values()) - available
         return 0 if missing <= 0 or self._has_outage() else missing
 
@@ -234,14 +258,16 @@ class SpaceTracker:
         """Measure the bricks now."""
         stored, was_removing = self._stored, self._state.has_garbage or self.elsewhere().has_garbage
         segments = self._segments
+        expected = self._writable.bytes - stored + self._stored_before
         # Outdated values lack the recent writes. A device that hangs is offline before the period ends.
         if await self._bricks.measure() or trio.current_time() - self._accounted_at > _PERIOD_S:
             self._stored_before, self._segments_before, self._accounted_at = stored, segments, trio.current_time()
         self._recompute()
-        if self.trash_inodes():
+        if self._writable.bytes > max(0, expected) and self._is_purging():  # compaction may outlast the trash
             self._trash_seen_at = trio.current_time()
+        self._note_trash()
         if not (was_removing or self._state.has_garbage) and self._bricks.in_service.bucket is None:
-            self._stable_total = self.used() + self.trash_bytes() + self._remaining_bytes
+            self._stable_total = self.used() + self.trash_gain() + self._remaining_bytes
 
     def fits(self, length: int) -> bool:
         """Return whether `length` bytes of file data fit now."""

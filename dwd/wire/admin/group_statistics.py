@@ -43,6 +43,7 @@ class GroupStatistics(Report, frozen=True, kw_only=True):
     changes: ChangeCounts | None = None
     trash_bytes: int = 0
     trash_inodes: int = 0
+    trash_saved: int = 0
 
 
 class TotalsRequest(Request, frozen=True, kw_only=True):

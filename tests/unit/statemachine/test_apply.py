@@ -48,6 +48,7 @@ from dwd.statemachine.schema.commands import (
     RecallLeases,
     ReclaimLease,
     RecordScrub,
+    RecountTrash,
     ReencodeSegment,
     Relocate,
     Relocation,
@@ -133,6 +134,7 @@ def version_7_operations(rng, parent, number, next_number):
         PutConstraints((InodeConstraints(number),)),
         ReserveName(9, parent, b"new"),
         *(UnlinkBy(parent, b"new", 7), RemoveDirectoryBy(parent, b"new", 7), PurgeTrash((b"V", b"0"))),
+        RecountTrash(((number, 1, 0),)),
         MakeUnmetered(parent, next_number, FILE, 1, 2),
         ReplaceOnCredit(parent, rng.choice(NAMES), number, credit=9),
     ]

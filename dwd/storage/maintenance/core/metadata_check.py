@@ -261,17 +261,18 @@ def _inodes(state: State, result: MetadataCheckResult) -> Iterator[None]:
 
 
 def _trash(state: State, result: MetadataCheckResult) -> Iterator[None]:
-    inodes = size = 0
+    inodes = size = saved = 0
     for key, raw in state.store.range(*keys.table(b"1")):
         number, orphan = InodeNumber(keys.number_of(key)), records.ORPHAN.decode(raw)
-        inodes, size = inodes + 1, size + orphan.bytes
+        inodes, size, saved = inodes + 1, size + orphan.bytes, saved + orphan.saved
         first_inode = inode_in(partition_of(number), 0)
         start, end = (keys.removal(first_inode, orphan.expires, number, link) for link in (0, 1 << 63))
         if state.find_inode(number) is None or not any(state.store.range(start, end, 1)):
             result.found("wrong-orphan", f"inode {number}", "is in the trash, but is missing or would never expire")
         yield
-    if (recorded := (state.trash_usage.inodes, state.trash_usage.bytes)) != (inodes, size):
-        result.found("wrong-inode-total", "the trash", f"recorded {recorded} inodes and bytes, counted {inodes, size}")
+    usage, counted = state.trash_usage, (inodes, size, saved)
+    if (recorded := (usage.inodes, usage.bytes, usage.saved)) != counted:
+        result.found("wrong-inode-total", "the trash", f"recorded {recorded} inodes and bytes, counted {counted}")
 
 
 def _retention(state: State, result: MetadataCheckResult) -> Iterator[None]:

@@ -1,5 +1,7 @@
 """The trash in the state machine, together with snapshots and clones."""
 
+import errno
+
 import pytest
 
 from dwd.operations.trash.removals import Directories, newest_versions, removal_ending_at
@@ -8,6 +10,7 @@ from dwd.statemachine.schema.protection_commands import CreateSnapshot, PutDocum
 from dwd.statemachine.schema.store_snapshot import snapshot_state
 from dwd.storage.maintenance.core.metadata_check import survey
 from tests.unit.statemachine.namespace.test_snapshots import History
+from tests.unit.statemachine.schema.test_version_2_formats import pinned
 
 
 def _with_trash(seed=0):
@@ -79,3 +82,13 @@ def test_a_removed_link_keeps_a_file_whose_other_name_is_replaced():
     assert history.state.is_in_trash(file)
     history.do(commands.PurgeTrash(tuple(_rows(history))))
     assert history.state.find_inode(file) is None
+
+
+def test_recounts_need_version_8_and_keep_their_encoding():
+    recount = commands.RecountTrash(((2, 3, 1),))
+    assert _with_trash().do(recount).number == errno.EOPNOTSUPP
+    assert pinned("trash_v8.txt") == {
+        "RecountTrash": commands.encode_command(commands.Command(1, recount)),
+        "orphan": records.ORPHAN.encode(records.OrphanRecord(9, 8, 3, 1)),
+        "trash-usage": records.TRASH_USAGE.encode(records.TrashUsageRecord(9, 1, 3, 1)),
+    }

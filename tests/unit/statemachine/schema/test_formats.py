@@ -41,6 +41,7 @@ from dwd.statemachine.schema.commands import (
     PutToken,
     Reap,
     RecordScrub,
+    RecountTrash,
     Relocate,
     Relocation,
     RemoveDirectory,
@@ -388,6 +389,7 @@ def test_commands_have_not_changed() -> None:
         *map(type, test_returning_mounts.OPERATIONS),
         *(DissolveRegionGroup, PurgeRegionRows),  # tests/unit/statemachine/geo/test_dissolution.py
         *(MakeUnmetered, ReplaceOnCredit),  # tests/unit/statemachine/namespace/test_quotas.py
+        RecountTrash,  # tests/unit/statemachine/namespace/test_trash.py
         *get_args(PartitionOperation),  # tests/partitions/test_formats.py
         *get_args(RetentionOperation),  # tests/unit/statemachine/namespace/test_retention.py
         *map(type, (*later.OPERATIONS, *later.PROTECTION, *test_version_3_formats.OPERATIONS)),
