@@ -98,7 +98,7 @@ class SpaceTracker:
         self._stored = 0  # total since startup
         self._stored_before = 0  # value of _stored at the last measurement
         self._metadata_free = 0
-        self._metadata_lacks_inodes = self._bricks_lack_inodes = False
+        self._metadata_lacks_inodes = self._bricks_lack_inodes = self._was_written = False
         self._segments = self._segments_before = 0  # like _stored, but a count that includes the writes in progress
         self._writable = WritableSpace()
         self._stable_total = 0
@@ -250,7 +250,9 @@ class SpaceTracker:
         await run_loop("free-space", self._measure_when_due)
 
     async def _measure_when_due(self) -> None:
-        await self._measurement_requested.wait_for_tick(_PERIOD_S)
+        # The last writes of a burst request no measurement, and may have taken more than their length.
+        await self._measurement_requested.wait_for_tick(_FRESH_WITH_PLENTY_S if self._was_written else _PERIOD_S)
+        self._was_written = self._segments != self._segments_before
         self._requested_at = trio.current_time()  # also serves requests in this tick
         await self.measure()
 
@@ -306,6 +308,10 @@ class SpaceTracker:
         self._being_stored += length
         try:
             yield
+        except NoSpace:
+            self._recompute()  # the bricks that refused are now marked as full
+            self.forget()
+            raise
         finally:
             self._being_stored -= length
             self._stored += length
