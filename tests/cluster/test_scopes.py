@@ -245,6 +245,43 @@ def test_a_squashed_token_acts_only_as_its_user(node, connect):
     client.call(wire.Goodbye())
 
 
+def test_a_squashed_token_needs_the_directories_above_an_inode(node, connect):
+    own, inner = populate(node.path / "above/own", UID), populate(node.path / "above/gate/inner")
+    gate = node.path / "above/gate"
+    run("chmod", "-R", "777", gate)
+    for name in ("read", "written"):  # older than their directory, so only a walk from the top finds them
+        durably(node.path / "above" / name, b"x")
+        (node.path / "above" / name).chmod(0o666)
+        os.renames(node.path / "above" / name, gate / name / "file")
+    read, written = ((gate / name / "file").stat().st_ino for name in ("read", "written"))
+    (client := connect(scoped(node, "--path", "/above", "--squash"))).hello()
+    assert client.call(wire.Read(read, 0, 9)) == wire.Bytes()  # without a lookup, as after a failover
+    assert isinstance(client.change(commands.FileData(written, inline=((0, b"y"),), mtime=1)), wire.Stored)
+    gate.chmod(0o700)
+    run("sync", gate)
+    assert_refused(
+        client, [*queries_about(inner), wire.Read(read, 0, 9)], changes_to(inner, own), (errno.EACCES, errno.EPERM)
+    )
+    os.link(gate / "inner/file", node.path / "above/link")
+    run("sync", gate.parent)
+    assert client.call(wire.Read(inner.file, 0, 9)) == wire.Bytes()
+    client.call(wire.Goodbye())
+
+
+def test_the_server_applies_the_rule_for_old_data_to_a_squashed_token(node, connect):
+    top = node.path / "past"
+    files = {name: populate(top / name / "d").file for name in ("open", "opened", "closed", "saved", "recreated")}
+    run("chmod", "-R", "755", top)
+    (top / "opened").chmod(0o700)
+    client = connect(scoped(node, "--path", "/past", "--squash"))
+    node.request("snapshot create", "past")
+    changes = "chmod 755 opened; chmod 700 closed saved/d/file; sed -i d saved/d/file; rm -r recreated open"
+    run("sh", "-ec", f"cd {top}; {changes}; mkdir -m 700 recreated; sync .")
+    client.call(wire.OpenSnapshot(1, "past"))
+    assert client.call(wire.Read(files.pop("open"), 0, 9)) == wire.Bytes()
+    assert_refused(client, [wire.Read(number, 0, 9) for number in files.values()], ())
+
+
 def test_a_squashed_token_must_remove_privileges_before_it_writes(node, connect):
     own, path = populate(node.path / "programs", UID), node.path / "programs/file"
     (client := connect(scoped(node, "--path", "/programs", "--squash"))).hello()
@@ -314,7 +351,10 @@ def test_a_squashed_token_needs_the_current_permissions_in_a_snapshot(node, conn
     old, client = mount(node.address, "--token", user.token).path / ".snapshots/open/file", connect(user)
     client.call(wire.OpenSnapshot(1, "open"))
     assert old.read_bytes() == file.read_bytes()
+    mounted = mount(node.address, "--token", user.token, "-o", "snapshot=open").path / "file"
+    assert mounted.read_bytes() == file.read_bytes()
     file.chmod(0o600)
-    with pytest.raises(PermissionError):
-        old.open("rb")
+    for path in (old, mounted):
+        with pytest.raises(PermissionError):
+            path.open("rb")
     assert_refused(client, [wire.Read(target.file, 0, 9)], ())

@@ -46,6 +46,7 @@ from dwd.servers.mount.leases import (
     lease_status,
 )
 from dwd.servers.mount.partitions import check_query, count, read_served
+from dwd.servers.mount.path_guard import UnknownPath
 from dwd.servers.mount.prefetch import read_neighbors, read_tree, readers_of
 from dwd.servers.mount.queries import brings, changed, level_of, reply_to
 from dwd.servers.mount.remote_stream import RemoteStream
@@ -111,7 +112,12 @@ class MountConnection:
         else:
             self._origin, self._channel = Origin(pid=services.pid_of(stream)), Channel(stream, self._limiter.ease)
         self._services = services
-        self._guard = None if self._origin.scope is None else ScopeGuard(self._origin.scope, services.metadata.state)
+        self._guard = (
+            None
+            if self._origin.scope is None
+            else ScopeGuard(self._origin.scope, services.metadata.state, services.links)
+        )
+        self._unknown_paths: list[UnknownPath] = []  # of a change that waits for them
         self._principal: Principal | None = None  # as the relaying daemon has named it
         self._audit: AuditGuard | None = None  # of a mount; gateways and drills are recorded otherwise
         self._takes_audit_policy = False
@@ -234,7 +240,22 @@ class MountConnection:
             self._begin_batch()
             return False
         self._begin_batch()
-        return self._handle_frame(frame, is_recorded=True)
+        return self._handle_frame(frame, is_searched=True, is_recorded=True)
+
+    async def _search_and_handle(self, frame: Frame) -> bool:
+        """Hold all requests back while the paths of a change are searched for, so that changes keep their order."""
+        assert self._guard is not None
+        await self._end_batch()
+        while self._unknown_paths:
+            with suppress(NamespaceRefusal):  # the check of the change reports it
+                await self._guard.paths.find(self._unknown_paths.pop())
+        self._begin_batch()
+        return self._handle_frame(frame, is_searched=True)
+
+    async def _search_and_repeat(self, unknown: UnknownPath, repeat: Callable[[], object]) -> None:
+        assert self._guard is not None
+        await self._guard.paths.find(unknown)
+        repeat()
 
     def _is_recorded(self, frame: Frame, request: wire.Request) -> bool:
         """Return whether a request may proceed. Otherwise it is refused, or left in `_unrecorded`."""
@@ -303,6 +324,8 @@ class MountConnection:
                 self._begin_batch()
             self._batches_reads = len(frames) > 1 and not self._traces.traced
             keep_open = self._handle_frame(frame)
+            if self._unknown_paths:
+                keep_open = await self._search_and_handle(frame)
             if self._unrecorded is not None:
                 keep_open = await self._record_and_handle(frame, *self._unrecorded)
             if not keep_open:
@@ -334,7 +357,7 @@ class MountConnection:
         if had_changes and metadata.is_behind:
             await metadata.catch_up()  # connections that only read skip this wait
 
-    def _handle_frame(self, frame: Frame, *, is_recorded: bool = False) -> bool:
+    def _handle_frame(self, frame: Frame, *, is_searched: bool = False, is_recorded: bool = False) -> bool:
         """Handle a request or start a task for it. Return False to close the connection."""
         try:
             request, context = wire.decode_traced(frame.body)
@@ -344,6 +367,9 @@ class MountConnection:
             return not self._greeted and self._handle_greeting(frame, request)
         if (mount := self._mount) is None:
             return self._is_leaving or self._handle_without_session(frame, request)
+        if self._guard is not None and not is_searched and (unknown := self._guard.unknown_paths(request)):
+            self._unknown_paths = unknown
+            return True
         if not (self._services.auditing.policy is None or is_recorded or self._is_recorded(frame, request)):
             return True
         if self._traces.is_on:
@@ -369,7 +395,7 @@ class MountConnection:
             if self._origin.is_remote or state.version < SCOPED_TOKENS:
                 return False
             self._origin = Origin(user=request.scope.user, scope=request.scope)
-            self._guard = ScopeGuard(request.scope, state)
+            self._guard = ScopeGuard(request.scope, state, self._services.links)
             return True
         if not (isinstance(request, wire.OpenReader) or self._slot.hold()):  # a reader gives way to a mount
             return False
@@ -384,7 +410,7 @@ class MountConnection:
             self._start(frame, self._hello(frame.correlation, request))
         return self._relayed is None
 
-    def _handle_without_session(self, frame: Frame, request: wire.Request) -> bool:
+    def _handle_without_session(self, frame: Frame, request: wire.Request) -> bool:  # noqa: C901 - a case each
         snapshot = self._snapshot
         if snapshot is None and not (self._is_reader and isinstance(request, wire.ReadLocated)):
             return False
@@ -405,6 +431,8 @@ class MountConnection:
                 self._send_reply(frame.correlation, self._partition_map(request.start))
             elif snapshot is not None:
                 self._send_reply(frame.correlation, snapshot.reply_to(request))
+        except UnknownPath as unknown:
+            self._start(frame, self._search_and_repeat(unknown, partial(self._handle_without_session, frame, request)))
         except DwError as failure:
             self._refuse(frame.correlation, failure)
         return True
@@ -491,7 +519,12 @@ class MountConnection:
             if isinstance(request, wire.GetInode) and _is_deleted(state, request.number):
                 self._send_reply(frame.correlation, wire.Found(None))
                 return False
-            self._guard.check(state, request)
+            try:
+                self._guard.check(state, request)
+            except UnknownPath as unknown:
+                repeat = partial(self._perform, frame, request, mount, is_fresh=True)
+                self._start(frame, self._search_and_repeat(unknown, repeat))
+                return False
         if services.auditing.policy is not None and self._audit is not None:
             self._audit.check_read(state, request)
         if not blocking_leases(state, mount.session, request):
@@ -570,9 +603,10 @@ class MountConnection:
         return access.map_from(start) if self._guard is None else self._guard.partition_map(access, start)
 
     def _locate(self, request: wire.Locate) -> wire.Located:
-        """Name the nodes that have a range. An audited mount cannot use them, because only this one has its record."""
+        """Name the nodes that have a range. They are of no use if only this one has the file's audit record or path."""
         located = self._services.reader.locate(self._services.mounts.node, request)
-        return located if self._active_audit is None else replace(located, has_peers=False)
+        needs_path = self._guard is not None and self._guard.needs_path(request.number)
+        return located if self._active_audit is None and not needs_path else replace(located, has_peers=False)
 
     def _mark_cacheable(self, reply: MountReplyMessage, mount: Mount) -> MountReplyMessage:
         mounts = self._services.mounts
@@ -700,7 +734,7 @@ class MountConnection:
                 await admitted.wait()
             try:
                 if is_queued and self._guard is not None:  # the file may have left the scope
-                    self._guard.check((self._snapshot or self._services.metadata).state, request)
+                    await self._guard.search_and_check((self._snapshot or self._services.metadata).state, request)
                 await read()
             finally:
                 self._limiter.release_read()
@@ -729,6 +763,8 @@ class MountConnection:
     async def _read_tree(self, request: wire.ReadTree, mount: Mount) -> wire.Reply:
         state = self._services.metadata.state
         tree = read_tree(state, mount.session, request, self._may_read)
+        if self._guard is not None:
+            self._guard.listed(tree)
         if request.recalls:
             await self._services.mounts.recalling.recall(readers_of(state, mount.session, tree))
         return tree

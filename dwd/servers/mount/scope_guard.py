@@ -1,27 +1,33 @@
 """The confinement of a scoped mount's requests and replies (ADR 46).
 
-Changes are checked here only so that they recall no lease outside the scope. The state machine decides about them.
+Changes are checked here only so that they recall no lease outside the scope. The state machine decides about them,
+except for the directories above their inodes.
 """
 
 import errno
 import hashlib
 import os
+from collections.abc import Iterator
+from contextlib import suppress
 from operator import attrgetter
 from typing import Final, get_args
 
-import attrs
 import msgspec
 from msgspec.structs import replace
 
-from dwd.model.errors import NamespaceRefusal
+from dwd.model.errors import DwError, NamespaceRefusal
 from dwd.model.ids import InodeNumber, SessionId
+from dwd.model.inode import Inode
 from dwd.model.partition_ids import partition_of
 from dwd.model.scope import Scope
-from dwd.statemachine.namespace import scopes, squash
-from dwd.statemachine.schema.commands import StoreData
+from dwd.servers.mount.link_finder import LinkFinder
+from dwd.servers.mount.path_guard import PathGuard, UnknownPath
+from dwd.statemachine.namespace import queries, scopes, squash
+from dwd.statemachine.schema.commands import PutLocks, ReclaimLease, StoreData, TakeLease
 from dwd.statemachine.schema.state import State
 from dwd.storage.files.partition_access import PartitionAccess
 from dwd.wire import messages as wire
+from dwd.wire.checks import check_inode_number, check_request
 
 _LIST: Final = os.R_OK | os.X_OK
 # The queries about the inode `number`, with the permission bits that a squashed mount needs.
@@ -44,12 +50,12 @@ if _unknown := set(get_args(wire.Request)) - _PERMISSIONS.keys() - _CHECKED_SEPA
     raise TypeError(f"each request needs a rule in {__name__}: {_unknown}")
 
 
-@attrs.frozen
 class ScopeGuard:
     """The checks for one connection."""
 
-    scope: Scope
-    _live: State
+    def __init__(self, scope: Scope, live: State, links: LinkFinder) -> None:
+        self.scope, self._live = scope, live
+        self.paths = PathGuard(scope, live, links)
 
     def session_for(self, chosen: SessionId) -> SessionId:
         """Return the id that stands for the one in Hello, so that the mount cannot name another user's session."""
@@ -60,10 +66,12 @@ class ScopeGuard:
         match request:
             case wire.Mutate():
                 scopes.check_boundary(state, self.scope, request.operation)
+                self._check_changed_paths(request)
             case wire.Store() | wire.Batch():
                 changes = request.operations if isinstance(request, wire.Batch) else ()
                 for operation in (*changes, StoreData(None, request.files)):
                     scopes.check_boundary(state, self.scope, operation)
+                self._check_changed_paths(request)
             case wire.Access():
                 self._check_access(state, request)
             case wire.SetFence():
@@ -78,6 +86,12 @@ class ScopeGuard:
                     raise NamespaceRefusal(errno.EACCES, "outside the token's directory")
             case wire.Lookup():
                 self._check_inode(state, request.parent, os.X_OK)
+                if self.scope.squash and (entry := state.find_entry(request.parent, request.name)) is not None:
+                    self.paths.links.add(entry.number, (request.parent, request.name))
+            case wire.ReadDirectory() if self.scope.squash:
+                self._check_inode(state, request.number, _LIST)
+                for name, number in queries.names_listed(state, request.number, request.cookie, request.entries_max):
+                    self.paths.links.add(number, (request.number, name))
             case wire.GetXattr():
                 self._check_inode(state, request.number, os.R_OK if request.name.startswith(b"user.") else 0)
                 if self.scope.squash and request.name.startswith(b"trusted."):
@@ -89,6 +103,14 @@ class ScopeGuard:
             case _:
                 if (wanted := _PERMISSIONS.get(type(request))) is not None:
                     self._check_inode(state, attrgetter("number")(request), wanted)
+
+    async def search_and_check(self, state: State, query: wire.Request) -> None:
+        """Like `check`, but search for a path that is unknown."""
+        try:
+            self.check(state, query)
+        except UnknownPath as unknown:
+            await self.paths.find(unknown)
+            self.check(state, query)
 
     @property
     def _project(self) -> int | None:
@@ -105,9 +127,59 @@ class ScopeGuard:
             raise NamespaceRefusal(errno.EACCES, "outside the token's directory")
         if scope.squash and not squash.may_access(state, scope.user, inode, wanted):
             raise NamespaceRefusal(errno.EACCES)
-        current = self._live.find_inode(number) if scope.squash and state is not self._live else None
-        if current is not None and current.links and not squash.may_access(self._live, scope.user, current, wanted):
-            raise NamespaceRefusal(errno.EACCES)  # chmod also protects the versions in snapshots
+        if scope.squash and wanted:
+            self.paths.check(state, inode, wanted)
+
+    def _changed(self, request: wire.Mutate | wire.Store | wire.Batch) -> Iterator[Inode]:
+        """Yield the inodes of a change whose paths count. The mount acknowledges changes to the user's own early."""
+        if not self.scope.squash:
+            return
+        if isinstance(request, wire.Mutate):
+            operations: tuple[wire.Mutation, ...] = (request.operation,)
+        else:
+            operations = tuple(request.operations) if isinstance(request, wire.Batch) else ()
+            for file in request.files:
+                check_inode_number(file.number)
+                inode = self._foreign(file.number) if file.ranges or file.inline or file.mtime is not None else None
+                if inode is not None and not self.paths.may_be_open(inode):
+                    yield inode
+        for operation in operations:
+            if not isinstance(operation, TakeLease | ReclaimLease | PutLocks):
+                yield from filter(None, map(self._foreign, scopes.named_inodes(operation, self.scope)))
+
+    def _foreign(self, number: InodeNumber) -> Inode | None:
+        inode = self._live.find_inode(number) if self._live.partitions.serves(partition_of(number)) else None
+        return None if inode is None or inode.uid == self.scope.user.uid or self.is_outside(number) else inode
+
+    def _check_changed_paths(self, request: wire.Mutate | wire.Store | wire.Batch) -> None:
+        for inode in self._changed(request):
+            try:
+                self.paths.check(self._live, inode, os.F_OK)
+            except NamespaceRefusal as refusal:  # after EPERM, a mount sends each of the files again by itself
+                raise NamespaceRefusal(errno.EPERM if isinstance(request, wire.Store) else errno.EACCES) from refusal
+
+    def unknown_paths(self, request: wire.Request) -> list[UnknownPath]:
+        """Return what must be found before a change is checked. `check` reports any other failure."""
+        unknown: list[UnknownPath] = []
+        if self.scope.squash and isinstance(request, wire.Mutate | wire.Store | wire.Batch):
+            with suppress(DwError):
+                check_request(request)
+                for inode in self._changed(request):
+                    try:
+                        self.paths.check(self._live, inode, os.F_OK)
+                    except UnknownPath as path:
+                        unknown.append(path)
+        return unknown
+
+    def listed(self, tree: wire.Tree) -> None:
+        """Record the entries that the mount receives."""
+        for directory in tree.directories if self.scope.squash else ():
+            for entry in directory.entries:
+                self.paths.links.add(entry.number, (directory.number, entry.name))
+
+    def needs_path(self, number: InodeNumber) -> bool:
+        """Return whether a node must know a file's path to serve it."""
+        return self.scope.squash and self._foreign(number) is not None
 
     def allows(self, number: InodeNumber) -> bool:
         """Return whether the mount may read a file or list a directory that it has not named."""

@@ -12,6 +12,7 @@ from dwd.model.identity import Identity
 from dwd.model.mount_audit import Principal
 from dwd.model.scope import Scope
 from dwd.security.audit.mount_access import MountAuditing
+from dwd.servers.mount.link_finder import LinkFinder
 from dwd.storage.files.api import FileApi
 from dwd.storage.files.mounts import Mounts
 from dwd.storage.files.orphans import OrphanTracker
@@ -40,6 +41,7 @@ class MountServices:
     recent: BoundedStaleness
     partitions: PartitionAccess = attrs.field(factory=PartitionAccess)
     auditing: MountAuditing = attrs.field(factory=MountAuditing)
+    links: LinkFinder = attrs.field(factory=LinkFinder)
 
 
 @attrs.frozen

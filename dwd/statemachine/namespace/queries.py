@@ -100,6 +100,13 @@ def numbers_listed(state: State, number: InodeNumber, cookie: int, limit: int) -
     return [records.ENTRY.decode(raw).number for _, raw in _entry_rows(state, number, resume, limit + skip)]
 
 
+def names_listed(state: State, number: InodeNumber, cookie: int, limit: int) -> list[tuple[bytes, InodeNumber]]:
+    """Like numbers_listed(), with the names."""
+    resume, skip = _decode_cookie(cookie)
+    rows = _entry_rows(state, number, resume, limit + skip)
+    return [(keys.entry_name(key), records.ENTRY.decode(raw).number) for key, raw in rows]
+
+
 def _decode_cookie(cookie: int) -> tuple[int, int]:
     """Return the hash at which a listing resumes, and how many names with that hash to skip."""
     position = cookie - keys.COOKIE_FIRST

@@ -23,6 +23,7 @@ from dwd.model.region import ROOT_REALM, RealmId
 from dwd.model.units import MIB
 from dwd.ports import RegionCalls
 from dwd.servers.mount.rpc import MountConnection
+from dwd.servers.mount.scope_guard import ScopeGuard
 from dwd.servers.mount.services import MountServices, Origin
 from dwd.statemachine.schema.commands import FileData, RemoveXattr
 from dwd.statemachine.schema.state import State
@@ -335,7 +336,7 @@ async def test_a_waiting_read_does_not_retain_an_unused_payload():
 
 
 async def test_a_queued_read_is_refused_if_its_file_has_left_the_scope():
-    services, guard = Services(is_always_fresh=True), Mock()
+    services, guard = Services(is_always_fresh=True), Mock(ScopeGuard, unknown_paths=lambda _: [])
     ours, theirs = trio.socket.socketpair()
     connection = MountConnection(trio.SocketStream(theirs), services.bound(), connection_slot())
     with trio.fail_after(_TIMEOUT_S):
@@ -346,7 +347,7 @@ async def test_a_queued_read_is_refused_if_its_file_has_left_the_scope():
             connection._guard = guard
             await mount.send_all(b"".join(_frame(number, READ) for number in range(1, 101)))
             await trio.testing.wait_all_tasks_blocked()
-            guard.check.side_effect = NamespaceRefusal(errno.EACCES)
+            guard.search_and_check.side_effect = NamespaceRefusal(errno.EACCES)
             services.disks.set()
             assert (await _read_replies(mount, 100)).count(wire.Bytes()) == 32
 
