@@ -13,6 +13,9 @@ from threading import Event
 
 import pytest
 
+from tests.cluster.test_remote_mounts import mount as remote_mount  # noqa: F401 - fixture
+from tests.gateway.harness import add_user
+from tests.gateway.test_old_access import reads
 from tests.mount.volume import Volume, durably, wait_until
 from tests.partitions.operators import refusal, series
 from tests.partitions.volumes import digests, fill, groups_of, partitioned
@@ -79,6 +82,28 @@ def test_snapshots_follow_partitions_and_restore_across_groups(volume, mount):
     used = series(node)["dwfs_volume_stored_bytes"]
     node.request("snapshot rm", "first", "second", "--yes")
     wait_until(lambda: series(node)["dwfs_volume_stored_bytes"] <= used - 4 * 300_000, "the space to return")
+
+
+@pytest.mark.long
+def test_the_access_rule_for_snapshots_spans_groups(volume, mount, remote_mount):  # noqa: F811
+    node, top = volume[0], _tree(volume, "old")
+    for name in "ab":
+        (top / name / "sub/x").write_text("x")
+    node.request("snapshot create", "old")
+    _move(node, "/old/a", 1)
+    _move(node, "/old/b", 2)
+    (top / "b").rename(top / "b2")
+    squashed = remote_mount(
+        node.address, "--token", add_user(node.data, "old", 1001, "--role", "mount", "--squash").token
+    ).path
+    paths = [(mount("snapshot=old"), "old/a/sub/x")]
+    paths += [(root / "old" / name, "sub/.snapshots/old/x") for root in (top.parent, squashed) for name in ("a", "b2")]
+    assert all(reads(*path) for path in [*paths, (squashed, "old/a/sub/x")])
+    (top / "a").rename(top / "a2")
+    for name in "ab":
+        (top / name).mkdir(0o700)
+    assert not any(reads(*path) for path in paths[::2])
+    node.request("snapshot rm", "old", "--yes")
 
 
 def test_the_trash_and_snapshot_directories_follow_partitions(volume):

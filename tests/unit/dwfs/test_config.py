@@ -69,3 +69,9 @@ def test_subdir_is_normalized(text: str, expected: bytes) -> None:
 def test_an_invalid_path_is_refused(option: str) -> None:
     with pytest.raises(BadConfig, match=option.partition("=")[0]):
         parse_options([option], is_root=False)
+
+
+@pytest.mark.parametrize("name", ["", ".", "..", "a/b", "x" * 256])
+def test_snapdir_must_be_a_file_name(name):
+    with pytest.raises(BadConfig, match="must be a file name"):
+        parse_options([f"snapdir={name}"], is_root=False)
