@@ -25,6 +25,7 @@ from dwd.storage.bricks.io.locations import BrickLocations
 from dwd.storage.consensus.consensus import Consensus
 from dwd.storage.maintenance.compaction import Compactor
 from dwd.storage.maintenance.gc import GarbageCollector
+from dwd.storage.maintenance.guarded_clock import GuardedClock
 from dwd.storage.maintenance.quota_monitor import QuotaMonitor
 from dwd.storage.metadata.metadata import Metadata
 from dwd.storage.metadata.read_views import ReadViews
@@ -61,6 +62,7 @@ class FeatureContext:
     survey: Survey
     paths: PartitionPaths
     quotas: QuotaMonitor
+    clock: GuardedClock
     key: SecretKey | None = None  # the volume key, if the volume is encrypted
     standbys: list[str] = attrs.Factory(list)  # the connected hosts of a volume in PostgreSQL
     group_statistics: dict[int, GroupStatistics] = attrs.Factory(dict)  # the latest of each other group

@@ -11,7 +11,6 @@ import trio
 
 from dwd.geo.core.abandoned_uploads import find_abandoned
 from dwd.model.errors import NamespaceRefusal
-from dwd.ports import WallClock
 from dwd.statemachine.geo.shipping import may_release
 from dwd.statemachine.schema import region_rows, unnamed_rows
 from dwd.statemachine.schema.commands import Unlink
@@ -21,6 +20,7 @@ from dwd.statemachine.schema.file_commands import (
 from dwd.storage.files.api import FileApi
 from dwd.storage.files.local_session import local_session
 from dwd.storage.files.mounts import Mounts
+from dwd.storage.maintenance.guarded_clock import GuardedClock
 from dwd.storage.metadata.metadata import Metadata
 from dwd.storage.metadata.read_views import ReadViews
 from dwd.system.runtime.background import Attempt, run_periodic
@@ -41,7 +41,7 @@ class UploadSweeper:
     views: ReadViews
     mounts: Mounts
     files: FileApi
-    clock: WallClock
+    clock: GuardedClock
 
     async def run(self) -> None:
         """Sweep periodically and whenever the set of regions that may write has changed, until cancelled."""
@@ -79,9 +79,9 @@ class UploadSweeper:
 
     async def _sweep(self) -> bool:
         """Remove a batch of files, and return whether that was all. Raises DwError."""
-        now_ns = self.clock.now_ns()
+        timeline = self.clock.timeline()
         entries = await self.views.request(
-            lambda state, progress: list(islice(find_abandoned(state, now_ns, progress), _FILES_MAX))
+            lambda state, progress: list(islice(find_abandoned(state, timeline.age, progress), _FILES_MAX))
         )
         if not entries:
             return True

@@ -39,7 +39,6 @@ AUDITED_MOUNTS: Final = 7  # Access and Identify
 SPANNING_FEATURES: Final = 7  # write barriers, and snapshots, quotas and seals that span groups
 QUORUM_SPACE: Final = 7  # AskMetadataSpace
 DEGRADED_WRITES: Final = 7  # UpdateFailoverFence and AskFailoverFence
-GUARDED_CLOCK: Final = 8  # the document that stores the guarded clock
 UPLOAD_POLICIES: Final = 8  # an upload takes over the protection policy of the file that it replaces
 CLOCK_ERAS: Final = 8  # the hybrid clock of regions begins a new era after it was far ahead
 TRASH_RECOUNTS: Final = 8  # RecountTrash
@@ -76,8 +75,7 @@ _FEATURES: Final = {
         "downloads of files that are being appended to",
         "alert receivers with --format, and PagerDuty",
     ),
-    GUARDED_CLOCK: (
-        "expiry that survives a wrong clock",
+    UPLOAD_POLICIES: (
         "exact free space with a trash that shares data",
         "uploads that keep a file's protection mode",
     ),

@@ -333,6 +333,8 @@ CATALOG_SIZE: Final = gauge("dwfs_catalog_size_bytes", "Memory that the tables f
 CATALOG_BUILD_SECONDS: Final = gauge("dwfs_catalog_build_seconds", "Duration of the latest build of the SQL tables.")
 TIER_MISSING: Final = gauge("dwfs_tier_missing_requirements", "Unmet requirements of the configured tier.")
 RETENTION_HOLDS: Final = gauge("dwfs_retention_holds", "Named legal holds.")
+UNKNOWN_SHARDS: Final = gauge("dwfs_unknown_shards", "Shards without metadata that are kept until `dwd brick purge`.")
+CLOCK_JUMP: Final = gauge("dwfs_clock_jump_seconds", "Net jump of the system clock within the last hour.")
 RETENTION_CLOCK_LAG: Final = gauge(
     "dwfs_retention_clock_lag_seconds", "Time by which the retention clock is behind the leader's system clock."
 )
@@ -474,6 +476,7 @@ NODE_METRICS: Final = (
     *(SLO_ALERTS, SLO_TARGET, SLO_ACHIEVED, SLO_BUDGET_SPENT, SLO_BURN_RATE, SLO_DOWNTIME, SLO_COVERAGE),
     *(QUOTA_USED_BYTES, QUOTA_LIMIT_BYTES, QUOTA_USED_INODES, QUOTA_LIMIT_INODES),
     *(GROUP_UP, GROUP_PARTITIONS, GROUP_REQUESTS, GROUP_INODES, GROUP_USED),
+    *(CLOCK_JUMP, UNKNOWN_SHARDS),
     *(RETENTION_SEALED_FILES, RETENTION_HOLDS, TIER_MISSING, RETENTION_CLOCK_LAG, COMPLIANCE_ENABLED, COMPLIANCE_UNMET),
     *(BUILD_INFO, VOLUME_INFO, CLUSTER_VERSION, CLUSTER_VERSION_SUPPORTED, FILE_LOCKS, SCRAPE_SECONDS, VOLUME_GRANTED),
     *(VOLUME_SIZE, VOLUME_AVAILABLE, VOLUME_USED, VOLUME_STORED, VOLUME_INLINE, VOLUME_INODES, METADATA_FREE),

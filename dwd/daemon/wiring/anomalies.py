@@ -49,7 +49,7 @@ def connect(context: FeatureContext) -> Feature:
     path, consensus = context.data_dir.path / BASELINES, context.consensus
     monitor = AnomalyMonitor(context.metadata.state, context.files.mounts.measures, time.time)
     monitor.restore(_load(path))
-    responder = AnomalyResponder(context.metadata, monitor, time.time)
+    responder = AnomalyResponder(context.metadata, monitor, context.clock)
     consensus.on_applied.append(monitor.applied)
     consensus.on_replaced.append(monitor.replaced)
 

@@ -8,7 +8,6 @@ from dwd.geo.upload_sweeper import UploadSweeper
 from dwd.model.region import RegionAdminState
 from dwd.servers.admin.geo import RegionHandlers
 from dwd.servers.admin.server import BoundAdminCommand, ShowProgress, bind
-from dwd.system.host.wall_clock import SystemClock
 from dwd.wire.admin import conflicts as commands_conflicts
 from dwd.wire.admin import geo
 from dwd.wire.admin import regions as commands_regions
@@ -25,7 +24,7 @@ def connect(context: FeatureContext) -> Feature:
     """Return the feature's commands and tasks."""
     services = context.admin.cluster
     mirror = ClusterDirectoryMirror(context.data_dir, context.locations, context.metadata.state)
-    sweeper = UploadSweeper(context.metadata, context.views, context.files.mounts, context.files.files, SystemClock())
+    sweeper = UploadSweeper(context.metadata, context.views, context.files.mounts, context.files.files, context.clock)
     handlers = services.regions
     return Feature(
         commands=(*_region_commands(handlers), *_realm_commands(handlers), *conflict_commands(handlers)),

@@ -40,6 +40,7 @@ from dwd.daemon.wiring import (
     cve,
     directory_paths,
     drills,
+    expiry,
     group_data,
     keys,
     node_status,
@@ -138,6 +139,7 @@ from dwd.storage.maintenance.damage_reports import DamageReports
 from dwd.storage.maintenance.defragmentation import Defragmenter
 from dwd.storage.maintenance.fsck import Fsck
 from dwd.storage.maintenance.gc import GarbageCollector
+from dwd.storage.maintenance.guarded_clock import GuardedClock
 from dwd.storage.maintenance.healing import Healer
 from dwd.storage.maintenance.log_space import LogSpace
 from dwd.storage.maintenance.mirroring import MirrorMaintainer
@@ -160,7 +162,7 @@ from dwd.storage.metastore.sqlite_snapshot import open_snapshot
 from dwd.storage.segments.segments import Segments
 from dwd.system.host.data_dir import DataDirectory
 from dwd.system.host.version import program_version
-from dwd.system.host.wall_clock import FileClock, SystemClock
+from dwd.system.host.wall_clock import BootClock, FileClock, SystemClock
 from dwd.system.net.unix_listener import peer_of
 from dwd.system.runtime.tracing import Tracing
 from dwd.wire.health import Symptom
@@ -362,9 +364,8 @@ def _file_services(resources: NodeResources, state: State) -> _FileServices:
         identity.node, metadata, consensus.status.silence_s, partial(_is_replica, resources)
     )
     traffic = BucketTraffic()
-    buckets = Buckets(
-        metadata, BucketOpener(identity.volume, traffic, partial(listed_partitions, state, identity.group))
-    )
+    opener = BucketOpener(identity.volume, traffic, partial(listed_partitions, state, identity.group))
+    buckets = Buckets(metadata, opener)
     reaper = Reaper(metadata, offline_sessions.holding)
     audit = AuditTrail(metadata, SystemClock())
     quorum_space = QuorumSpace(consensus, state, space, resources.peering.others.metadata_free)
@@ -575,20 +576,29 @@ def _features(  # noqa: PLR0913, PLR0917 - connects the services
         audit=file_services.audit,
         groups=groups,
         survey=survey,
+        clock=GuardedClock(file_services.metadata, SystemClock(), BootClock()),
         quotas=QuotaMonitor(file_services.metadata, views),
         paths=PartitionPaths(file_services.metadata, views),
     )
+    return _connect_features(resources, file_services, context)
+
+
+def _connect_features(resources: NodeResources, file_services: _FileServices, context: FeatureContext) -> list[Feature]:
+    admin = context.admin
     bricks = bricks_wiring.connect(admin, context.peering.others.run_on_node)
     common = (node_status.connect(admin), bricks, cluster_wiring.connect(admin.cluster))
     if resources.identity.group:
         return [
             *map(_in_group, (*common, schedules.connect(context))),
-            *(wiring.connect(context) for wiring in (replicas, group_data, quotas, retention)),
+            *(wiring.connect(context) for wiring in (replicas, group_data, quotas, retention, expiry)),
             *recovery.connect(context, None)[1:],
-            *(operations.connect(context), trash.connect_group(context)),
+            *(
+                operations.connect(context),
+                trash.connect_group(context),
+            ),
             bucket_wiring.connect(context, file_services.traffic),
         ]
-    controller = Controller(file_services.metadata, resources.consensus, groups, survey)
+    controller = Controller(file_services.metadata, resources.consensus, context.groups, context.survey)
     wirings = (replicas, snapshot_wiring, backup, drills, upgrade_wiring, quotas, directory_paths)
     features = [
         *common,
@@ -597,11 +607,9 @@ def _features(  # noqa: PLR0913, PLR0917 - connects the services
         *partitions.connect(context, controller),
         users.connect(context),  # after the partitions, whose routing of quota commands it uses
         backup.connect_suspended(context),
-        *(wiring.connect(context) for wiring in (alerts, cve, keys, anomalies, slo)),
+        *(wiring.connect(context) for wiring in (alerts, cve, keys, anomalies, slo, expiry)),
         balance.connect(context, controller),
-        catalog.connect(context),
-        retention.connect(context),
-        regions.connect(context),
+        *(wiring.connect(context) for wiring in (catalog, retention, regions)),
         audit_log := audit_wiring.connect(context),
         posture.connect(context, audit_log),
         bucket_wiring.connect(context, file_services.traffic),

@@ -4,7 +4,6 @@ from dwd.daemon.feature import Feature, FeatureContext
 from dwd.monitoring.sources import MonitoringSource
 from dwd.operations.backup.snapshots import Snapshots
 from dwd.servers.admin.server import bind
-from dwd.system.host.wall_clock import SystemClock
 from dwd.wire.admin.snapshots import SNAPSHOT_CREATE, SNAPSHOT_DIFF, SNAPSHOT_LS, SNAPSHOT_RESTORE, SNAPSHOT_RM
 
 
@@ -12,7 +11,7 @@ def connect(context: FeatureContext) -> Feature:
     """Return the feature's commands, tasks and reports."""
     files = context.files
     snapshots = Snapshots(
-        context.metadata, files.mounts, files.files, files.reader, context.views, SystemClock(), context.groups
+        context.metadata, files.mounts, files.files, files.reader, context.views, context.clock, context.groups
     )
     return Feature(
         commands=(

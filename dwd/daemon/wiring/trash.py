@@ -59,4 +59,4 @@ def connect_group(context: FeatureContext) -> Feature:
 
 
 def _own(context: FeatureContext) -> GroupTrash:
-    return GroupTrash(context.metadata, context.files.space, context.garbage, SystemClock())
+    return GroupTrash(context.metadata, context.files.space, context.garbage, context.clock)

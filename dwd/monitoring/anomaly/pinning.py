@@ -1,7 +1,6 @@
 """The pinning of the snapshots that precede a mass rewrite or deletion, and the `dwd anomaly` commands."""
 
 import logging
-from collections.abc import Callable
 from typing import Final
 
 import msgspec
@@ -11,6 +10,7 @@ from dwd.model.quantities import parse_duration
 from dwd.monitoring.anomaly.core.series import DELETES, REWRITES
 from dwd.monitoring.anomaly.monitor import AnomalyMonitor
 from dwd.operations.backup.snapshot_pins import SnapshotPins
+from dwd.storage.maintenance.guarded_clock import GuardedClock
 from dwd.storage.metadata.documents import Documents
 from dwd.storage.metadata.metadata import Metadata
 from dwd.wire.admin.anomalies import AnomalyReport, AnomalySetRequest, AnomalyUnpinRequest, PinRow
@@ -28,10 +28,10 @@ class _Settings(msgspec.Struct, frozen=True):
 class AnomalyResponder:
     """What a node does about its anomalies."""
 
-    def __init__(self, metadata: Metadata, monitor: AnomalyMonitor, now: Callable[[], float]) -> None:
-        self._metadata, self._monitor, self._now = metadata, monitor, now
+    def __init__(self, metadata: Metadata, monitor: AnomalyMonitor, clock: GuardedClock) -> None:
+        self._metadata, self._monitor = metadata, monitor
         self._settings = Documents(metadata, "anomaly settings", _Settings, 1)
-        self._pins = SnapshotPins(metadata)
+        self._pins = SnapshotPins(metadata, clock)
         self._onsets: list[int] | None = None  # of the current anomaly; emptied once its snapshots are pinned
         self._burst_ns = 0  # the latest burst that has been added to the onsets
         self._has_warned = False
@@ -67,16 +67,16 @@ class AnomalyResponder:
             snapshot for snapshot in self._metadata.state.snapshots.by_id.values() if snapshot.created <= time_ns
         ]
         if earlier:
-            await self._pins.put(earlier[-1], int(self._now()) + self._pin_s, self._now())
+            await self._pins.put(earlier[-1], self._pin_s)
             _log.warning("snapshot %s is pinned, because it precedes a mass rewrite or deletion", earlier[-1].name)
 
     async def status(self) -> AnomalyReport:
         """Describe the series and the pins."""
-        snapshots, now = self._metadata.state.snapshots.by_id.values(), self._now()
+        snapshots = self._metadata.state.snapshots.by_id.values()
         pins = (
             PinRow(snapshot=snapshot.name, until=until)
             for snapshot in snapshots
-            if (until := self._pins.until(snapshot, now))
+            if (until := self._pins.until(snapshot))
         )
         return AnomalyReport(series=tuple(self._monitor.describe()), pin_seconds=self._pin_s, pins=tuple(pins))
 
@@ -90,8 +90,8 @@ class AnomalyResponder:
         """Remove a pin. Raises NotFound, Unreachable."""
         await self._metadata.refresh()
         snapshot = self._metadata.state.snapshots.named(request.snapshot)
-        if snapshot is None or self._pins.until(snapshot, self._now()) is None:
+        if snapshot is None or self._pins.until(snapshot) is None:
             raise NotFound(f"no pinned snapshot is named {request.snapshot!r}; `dwd anomaly status` lists them")
         if not request.dry_run:
-            await self._pins.put(snapshot, None, self._now())
+            await self._pins.put(snapshot, None)
         return await self.status()

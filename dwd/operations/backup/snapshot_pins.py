@@ -6,7 +6,9 @@ import attrs
 import msgspec
 
 from dwd.model.limits import SNAPSHOTS_MAX
+from dwd.model.units import NS_PER_S
 from dwd.statemachine.schema.records import SnapshotRecord
+from dwd.storage.maintenance.guarded_clock import SNAPSHOT_PINS, GuardedClock
 from dwd.storage.metadata.documents import Documents
 from dwd.storage.metadata.metadata import Metadata
 
@@ -15,6 +17,7 @@ _PINS_MAX: Final = SNAPSHOTS_MAX // 8  # so that pins never leave a schedule wit
 
 class _Pin(msgspec.Struct, frozen=True):
     until: int  # seconds since 1970
+    since: int = 0  # 0 if an earlier release has set it
 
 
 @attrs.frozen
@@ -22,20 +25,23 @@ class SnapshotPins:
     """The pins of a volume, by snapshot id."""
 
     _metadata: Metadata
+    _clock: GuardedClock
 
     @property
     def _pins(self) -> Documents[_Pin]:
-        return Documents(self._metadata, "snapshot pins", _Pin, _PINS_MAX)
+        return Documents(self._metadata, SNAPSHOT_PINS, _Pin, _PINS_MAX)
 
-    def until(self, snapshot: SnapshotRecord, now: float) -> int | None:
-        """Return when a snapshot's pin ends, or None if it has none."""
-        pin = self._pins.get(str(snapshot.changed))
-        return pin.until if pin is not None and pin.until > now else None
+    def until(self, snapshot: SnapshotRecord) -> int | None:
+        """Return the earliest end of a snapshot's pin, or None if it has none."""
+        if (pin := self._pins.get(str(snapshot.changed))) is None:
+            return None
+        is_over = self._clock.has_elapsed(pin.since * NS_PER_S or snapshot.created, pin.until * NS_PER_S)
+        return None if is_over else pin.until
 
-    async def put(self, snapshot: SnapshotRecord, until: int | None, now: float) -> None:
+    async def put(self, snapshot: SnapshotRecord, seconds: int | None) -> None:
         """Set or remove a pin. Raises Refusal if there are too many, and Unreachable."""
-        existing = set(map(str, self._metadata.state.snapshots.by_id))
-        for name, pin in self._pins.all().items():
-            if pin.until <= now or name not in existing:
-                await self._pins.update(name, lambda _: None)
-        await self._pins.update(str(snapshot.changed), lambda _: None if until is None else _Pin(until))
+        pinned = {str(other.changed) for other in self._metadata.state.snapshots.by_id.values() if self.until(other)}
+        for name in self._pins.all().keys() - pinned:
+            await self._pins.update(name, lambda _: None)
+        now = self._clock.now_ns() // NS_PER_S
+        await self._pins.update(str(snapshot.changed), lambda _: None if seconds is None else _Pin(now + seconds, now))

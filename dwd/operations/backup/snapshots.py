@@ -25,7 +25,6 @@ from dwd.partitions.group_data import GroupData
 from dwd.partitions.groups import Groups
 from dwd.partitions.volume_files import VolumeFiles
 from dwd.partitions.write_barrier import create_snapshot
-from dwd.ports import WallClock
 from dwd.statemachine.namespace.snapshots import pending_deletion
 from dwd.statemachine.namespace.tree_diff import components, differences, inodes_on_path
 from dwd.statemachine.schema.protection_commands import CreateSnapshot, DeleteSnapshot
@@ -36,6 +35,7 @@ from dwd.storage.files.api import FileApi
 from dwd.storage.files.local_session import local_session
 from dwd.storage.files.mounts import Mounts
 from dwd.storage.files.reader import FileReader
+from dwd.storage.maintenance.guarded_clock import GuardedClock
 from dwd.storage.metadata.metadata import Metadata
 from dwd.storage.metadata.read_views import PROGRESS_INTERVAL_ROWS, ReadViews, ShowProgress
 from dwd.system.runtime.background import run_periodic
@@ -64,7 +64,7 @@ class Snapshots:
     files: FileApi
     reader: FileReader
     views: ReadViews
-    clock: WallClock
+    clock: GuardedClock
     groups: Groups
 
     async def create(self, request: wire.SnapshotCreateRequest) -> wire.SnapshotCreateReport:
@@ -123,7 +123,7 @@ class Snapshots:
         await GroupData(self.metadata, self.groups).flush(pack=False)
 
     def _is_pinned(self, snapshot: SnapshotRecord) -> bool:
-        return SnapshotPins(self.metadata).until(snapshot, self.clock.now_ns() / NS_PER_S) is not None
+        return SnapshotPins(self.metadata, self.clock).until(snapshot) is not None
 
     def _timed_name(self, series: str) -> str:
         now = datetime.fromtimestamp(self.clock.now_ns() // NS_PER_S, UTC).strftime("%Y%m%dT%H%M%SZ")
@@ -230,7 +230,8 @@ class Snapshots:
     async def _expire(self) -> None:
         state = self.metadata.state
         for snapshot in state.snapshots.by_id.values():
-            if 0 < snapshot.expires <= self.clock.now_ns() and not self._is_pinned(snapshot):
+            is_over = snapshot.expires and self.clock.has_elapsed(snapshot.created, snapshot.expires)
+            if is_over and not self._is_pinned(snapshot):
                 await self._delete(snapshot)
 
     def readings(self) -> Iterator[Reading]:

@@ -4,7 +4,7 @@ import heapq
 import logging
 import math
 from collections.abc import Iterator, Sequence
-from itertools import islice
+from itertools import islice, takewhile
 from typing import Final
 
 import attrs
@@ -13,12 +13,12 @@ import trio
 from dwd.model.errors import DwError
 from dwd.model.ids import ROOT, InodeNumber
 from dwd.operations.trash.removals import continues
-from dwd.ports import WallClock
 from dwd.statemachine.namespace.trash import first_keys
 from dwd.statemachine.schema import keys, records
 from dwd.statemachine.schema.commands import PurgeTrash
 from dwd.storage.files.space import SpaceTracker
 from dwd.storage.maintenance.gc import GarbageCollector
+from dwd.storage.maintenance.guarded_clock import GuardedClock
 from dwd.storage.metadata.metadata import Metadata
 from dwd.system.runtime.background import run_periodic
 from dwd.system.runtime.time_slicing import TimeSlicer
@@ -45,7 +45,7 @@ class GroupTrash:
     _metadata: Metadata
     _space: SpaceTracker
     _garbage: GarbageCollector
-    _clock: WallClock
+    _clock: GuardedClock
     _expiry_due: float = attrs.field(default=-math.inf, init=False)
     _purged_early_at: float = attrs.field(default=-math.inf, init=False)
 
@@ -93,9 +93,10 @@ class GroupTrash:
 
     async def _round(self) -> None:
         if trio.current_time() >= self._expiry_due:
-            now = self._clock.now_ns()
-            while expired := self._oldest(now):
-                await self._purge_oldest(expired)
+            # Rows are ordered by date, which a wrong clock has separated from their age.
+            for after in (0, *self._clock.timeline().after_jumps()):
+                while any(map(self._has_expired, self._oldest(after, 1))):
+                    await self._purge_oldest(list(takewhile(self._has_expired, self._oldest(after))), after)
             self._expiry_due = trio.current_time() + _EXPIRY_S
         if self._metadata.state.trash_usage.inodes:
             if not self._space.has_ample_space:
@@ -103,24 +104,31 @@ class GroupTrash:
             if self._space.shortfall():
                 await self._free_space()
 
-    async def _purge_oldest(self, rows: list[tuple[bytes, bytes]]) -> None:
+    def _has_expired(self, row: tuple[bytes, bytes]) -> bool:
+        return self._clock.has_elapsed(records.REMOVAL.decode(row[1]).time, keys.removal_expiry(row[0]))
+
+    async def _purge_oldest(self, rows: list[tuple[bytes, bytes]], after: int = 0) -> None:
         """Purge the first rows, and mark the rest of their removals, so that a restore reports the gap."""
         latest = {record.actor: record for record in (records.REMOVAL.decode(raw) for _, raw in rows)}
         cut = []
-        for key, raw in self._oldest(count=4 * _BATCH)[len(rows) :]:
+        for key, raw in self._oldest(after, 4 * _BATCH)[len(rows) :]:
             record = records.REMOVAL.decode(raw)
             if (earlier := latest.pop(record.actor, None)) is not None and continues(earlier, record):
                 cut.append(key)
         await self._purge([key for key, _ in rows], cut=tuple(cut))
 
-    def _oldest(self, until: float = math.inf, count: int = _BATCH) -> list[tuple[bytes, bytes]]:
-        """Return the rows that expire first, and no later than `until`."""
+    def _oldest(self, after: int = 0, count: int = _BATCH) -> list[tuple[bytes, bytes]]:
+        """Return the rows that expire first, but not before `after`."""
         state = self._metadata.state
-        due = (key for key in first_keys(state) if keys.removal_expiry(key) <= until)
-        starts = heapq.nsmallest(count, due, key=keys.removal_expiry)
-        parts = (state.store.range(key, keys.rows_of(b"0", keys.number_of(key))[1], count) for key in starts)
-        rows = islice(heapq.merge(*parts, key=lambda row: keys.removal_expiry(row[0])), count)
-        return [row for row in rows if keys.removal_expiry(row[0]) <= until]
+
+        def rows_from(key: bytes, limit: int) -> Iterator[tuple[bytes, bytes]]:
+            partition = InodeNumber(keys.number_of(key))
+            start = keys.removal(partition, after, InodeNumber(0), 0)
+            return state.store.range(start, keys.rows_of(b"0", partition)[1], limit)
+
+        firsts = (key for first in first_keys(state) for key, _ in rows_from(first, 1))
+        parts = (rows_from(key, count) for key in heapq.nsmallest(count, firsts, key=keys.removal_expiry))
+        return list(islice(heapq.merge(*parts, key=lambda row: keys.removal_expiry(row[0])), count))
 
     async def _free_space(self) -> None:
         await self._space.measure()

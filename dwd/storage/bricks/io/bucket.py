@@ -43,6 +43,7 @@ _OBJECT_BYTES_MAX: Final = HEADER_BYTES + 2 * STORED_BYTES_MAX
 _CAPACITY: Final = 1 << 50  # an object store reports no capacity
 _DEVICE: Final = -2  # no local device has this number
 _QUARANTINE_S: Final = 86_400
+_QUARANTINED_MAX: Final = 100_000  # the period of further objects begins once these are gone
 _HEADERS_MAX: Final = 2048  # 8 MiB of headers, for up to 16 GiB of data
 _WITH_HEADER_BYTES_MAX: Final = 128 * KIB  # transferring this much more costs less than a second request
 _BLOCK_BYTES_MAX: Final = block_bytes(STORED_BYTES_MAX)
@@ -118,6 +119,7 @@ class BucketBrick:
         self._superblock = check_superblock(url, read_superblock(bucket, url), volume, brick)
         self._pages: BoundedMap[tuple[SegmentId, ShardIndex], bytes] = BoundedMap(_HEADERS_MAX)  # headers
         self._lock = threading.Lock()
+        self._quarantined: dict[str, float] = {}  # the monotonic time at which each key was first listed
         self.missing_protection: str | None = None  # None until the server has been probed
 
     @property
@@ -227,14 +229,17 @@ class BucketBrick:
 
     def list_quarantined(self) -> Iterator[tuple[SegmentId, ShardIndex]]:
         """Yield the quarantined shards, and delete those that have expired."""
+        earlier, self._quarantined, now = self._quarantined, {}, time.monotonic()
         with _as_brick_faults():
             for s3_object in self._bucket.list(self._prefix + QUARANTINE):
                 if (shard := shard_of(s3_object.key)) is None or s3_object.key != self._quarantine_key(*shard):
                     continue
-                if time.time() - s3_object.modified > _QUARANTINE_S:
+                if now - (since := earlier.get(s3_object.key, now)) > _QUARANTINE_S:
                     self._bucket.delete([s3_object.key])
-                else:
-                    yield shard
+                    continue
+                if len(self._quarantined) < _QUARANTINED_MAX:
+                    self._quarantined[s3_object.key] = since
+                yield shard
 
     def take_back(self, segment: SegmentId, index: ShardIndex, digest: bytes) -> bool:
         """Restore a quarantined shard if its segment has this digest."""

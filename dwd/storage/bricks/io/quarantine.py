@@ -3,8 +3,8 @@
 Restoring an old copy of the metadata leaves every shard stored since then unreferenced. Once the correct copy is back,
 those shards are referenced again and are restored.
 
-A file's mtime records when it was quarantined. Nothing is kept on a disk that is short of space. All methods are
-thread-safe and raise OSError.
+The grace period is measured on the monotonic clock, and begins again when the brick is opened. Nothing is kept on a
+disk that is short of space. All methods are thread-safe and raise OSError.
 """
 
 import os
@@ -35,7 +35,7 @@ class QuarantineDirectory:
         for path in directory.iterdir() if directory.is_dir() else ():
             with suppress(FileNotFoundError):  # another process with the brick open may delete them too
                 found.append((path.lstat().st_mtime, path.name))
-        self._kept = deque(sorted(found))  # (quarantine time, file name), oldest first
+        self._kept = deque((time.monotonic(), name) for _, name in sorted(found))  # oldest first
 
     def keep(self, path: Path) -> bool:
         """Move a file into quarantine. Return False, leaving it in place, if it cannot be kept."""
@@ -47,7 +47,7 @@ class QuarantineDirectory:
             path.rename(self._directory / path.name)
         except OSError:  # the caller's deletion may succeed, or will report the error
             return False
-        self._kept.append((time.time(), path.name))
+        self._kept.append((time.monotonic(), path.name))
         return True
 
     def expire(self) -> None:
@@ -55,7 +55,7 @@ class QuarantineDirectory:
         is_low_on_space = bool(self._kept) and self._is_low_on_space()
         with suppress(IndexError):  # none is left
             for _ in range(_EXPIRE_BATCH):
-                if not is_low_on_space and time.time() < self._kept[0][0] + GRACE_S:
+                if not is_low_on_space and time.monotonic() < self._kept[0][0] + GRACE_S:
                     return
                 with suppress(FileNotFoundError, IsADirectoryError):
                     (self._directory / self._kept.popleft()[1]).unlink()

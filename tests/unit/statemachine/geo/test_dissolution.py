@@ -171,7 +171,7 @@ def test_a_snapshot_keeps_a_file_that_a_later_region_created(pair: tuple[Site, S
 
 
 def abandoned(site: Site, now_ns: int = 0) -> list[bytes]:
-    return [name for _, name in find_abandoned(site.state, now_ns, lambda _: None)]
+    return [name for _, name in find_abandoned(site.state, lambda time: now_ns - time, lambda _: None)]
 
 
 def test_an_upload_is_abandoned_when_its_region_can_no_longer_write(pair: tuple[Site, Site]) -> None:

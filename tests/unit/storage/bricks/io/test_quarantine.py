@@ -1,5 +1,6 @@
 """Quarantined shards, on a real disk."""
 
+import os
 from pathlib import Path
 
 import pytest
@@ -53,3 +54,10 @@ def test_a_disk_that_is_low_on_space_quarantines_nothing(
     brick.write_shard(*SHARD, IMAGE.shards[0])
     assert brick.quarantine(*SHARD)
     assert (list(brick.list_shards()), list((brick.path / "strays").iterdir())) == ([], [])
+
+
+def test_the_date_of_a_quarantined_shard_does_not_expire_it(brick: BrickDirectory) -> None:
+    os.utime(next((brick.path / "strays").iterdir()), (0, 0))
+    reopened = open_brick(brick.path, VOLUME, brick.id)
+    reopened.space()
+    assert reopened.take_back(*SHARD, IMAGE.digest)
