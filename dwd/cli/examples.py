@@ -15,6 +15,7 @@ _ARGUMENTS: Final[Mapping[str, tuple[str, ...]]] = {
     "brick replace": ("3 /disk8/dw --wait",),
     "brick remove": ("3 --dry-run",),
     "brick weigh": ("3 2",),
+    "brick purge": ("--dry-run",),
     "brick balance": ("--dry-run",),
     "protect": ("/projects Replica3", "/projects --status"),
     "where": ("/projects/report.ods",),

@@ -20,13 +20,14 @@ from dwd.daemon.database_plan import DatabasePlan, checkpoint_identities, plan_d
 from dwd.daemon.fips_check import check_fips
 from dwd.daemon.ownership import Ownership, StandBy, refuse_to_stand_by
 from dwd.daemon.peering import Peering
-from dwd.daemon.recovery.stale_metadata import check_not_stale
+from dwd.daemon.recovery.bucket_guard import BucketGuard
+from dwd.daemon.recovery.stale_metadata import check_unclaimed, outdated
 from dwd.daemon.recovery.unfinished import check_finished
 from dwd.daemon.unlocking import check_compression, unlock
 from dwd.daemon.wiring.services import Node, NodeResources, connect
 from dwd.model.cluster import FIRST_NODE
 from dwd.model.errors import BadConfig, CorruptStore
-from dwd.model.ids import BrickId
+from dwd.model.ids import BrickId, LogIndex
 from dwd.monitoring.io.source_index import rows_fingerprint
 from dwd.raft.node import Group, RaftNode
 from dwd.raft.quorum import Voters
@@ -36,6 +37,7 @@ from dwd.storage.bricks.io.directory import BrickDirectory
 from dwd.storage.bricks.io.locations import BrickLocations
 from dwd.storage.consensus.consensus import Consensus
 from dwd.storage.consensus.replicas import LEASE_NS, Replicas
+from dwd.storage.metastore.checkpoints import reached_index
 from dwd.storage.metastore.discovery import DiscoveredVolume, find_startable, find_volume
 from dwd.storage.metastore.diverged_file import check_not_diverged, mark_diverged
 from dwd.storage.metastore.high_water_mark import HighWaterMarkFile
@@ -179,6 +181,18 @@ def _begin_creation(data_dir: DataDirectory, planned: VolumeIdentity | None, opt
     return DiscoveredVolume(planned, None, None, planned)
 
 
+def _raft_group(identity: VolumeIdentity, peering: Peering, options: ServeOptions, reached: LogIndex) -> Group:
+    return Group(
+        identity.node,
+        Voters(frozenset({identity.node})) if identity.node == FIRST_NODE and not identity.group else None,
+        witness=peering.is_witness,
+        extra_timeouts=0 if peering.is_in_area(options.lead_in) else 1,
+        lease_ns=LEASE_NS,
+        may_be_paced=True,
+        reached=reached,
+    )
+
+
 async def build_node(
     data_dir: DataDirectory,
     identity: VolumeIdentity,
@@ -189,17 +203,9 @@ async def build_node(
 ) -> Node:
     """Replay the log onto the state store and connect the services."""
     store, recovery, policy = opened.store, opened.recovery, options.policy
-    initial_voters = Voters(frozenset({identity.node})) if identity.node == FIRST_NODE and not identity.group else None
     peering = Peering(data_dir.path, identity, SystemClock())
-    extra_timeouts = 0 if peering.is_in_area(options.lead_in) else 1
-    group = Group(
-        identity.node,
-        initial_voters,
-        witness=peering.is_witness,
-        extra_timeouts=extra_timeouts,
-        lease_ns=LEASE_NS,
-        may_be_paced=True,
-    )
+    brick_paths = [brick.path for brick in local_bricks.values()]
+    group = _raft_group(identity, peering, options, reached_index(brick_paths, identity))
     raft = RaftNode(group, recovery, store.applied_index, secrets.randbelow)
     state = State(store)
     repository = SnapshotFiles(data_dir.snapshots, data_dir.store, identity.volume)
@@ -217,8 +223,12 @@ async def build_node(
     wal = opened.wal if ownership is None else ownership.wrap(opened.wal, identity)
     consensus = Consensus(raft, recovery.positions, wal, store, state, replicas)
     consensus.hashes.mark = partial(mark_diverged, data_dir.path)
-    if consensus.alone:
-        await check_not_stale(data_dir.path, identity.volume, state, max(recovery.last_index, store.applied_index))
+    bucket_guard = BucketGuard(data_dir.path, identity, consensus, state, ownership)
+    if consensus.alone:  # before anything is logged, or repeated starts would catch up
+        check_unclaimed(brick_paths, identity)
+        if raft.is_outdated:
+            raise outdated(data_dir.path, identity, raft.log.last_index, group.reached)
+        await bucket_guard.check(raft.log.last_index)
     consensus.start()
     level = options.cluster_level if peering.is_member else policy.level
     locations = BrickLocations(data_dir, identity, opened.mirrors.identity_changed, witness=group.witness)
@@ -236,6 +246,7 @@ async def build_node(
         tracing=Tracing(SystemClock(), options.tracing, f"{identity.volume.hex()[:8]}-{identity.node}"),
         lag_target=options.lag_target,
         lead_in=options.lead_in,
+        bucket_guard=bucket_guard,
         ownership=ownership,
     )
     node = connect(resources, state)

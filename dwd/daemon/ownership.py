@@ -9,6 +9,7 @@ from contextlib import closing, contextmanager
 from datetime import UTC, datetime
 from functools import partial
 from itertools import chain
+from pathlib import Path
 from typing import Final, TypeAlias
 
 import trio
@@ -24,6 +25,7 @@ from dwd.model.errors import (
     CorruptStore,
     CorruptWal,
     DatabaseUnavailable,
+    DataBusy,
     DwError,
     Fenced,
     FormatTooNew,
@@ -39,7 +41,7 @@ from dwd.storage.metastore.database_file import DatabaseLink, write_link
 from dwd.storage.metastore.database_tls import database_tls_problem
 from dwd.storage.metastore.keyring import key_of
 from dwd.storage.metastore.log_database import LogDatabase, VolumeRow
-from dwd.storage.metastore.log_follower import LogFollower, can_continue
+from dwd.storage.metastore.log_follower import LogFollower, can_continue, is_ahead
 from dwd.storage.metastore.log_shipper import TAKEOVER_S, LogShipper, lease_clock
 from dwd.storage.metastore.wal_file import records_after
 from dwd.storage.metastore.wal_shipped import ShippedWal
@@ -67,7 +69,7 @@ class Ownership:
 
     def __init__(self, plan: DatabasePlan, data_dir: DataDirectory) -> None:
         self.name: Final = shown_database(plan.url)
-        self.daemon: Final = _this_daemon(data_dir)
+        self.daemon: Final = this_daemon(data_dir.path)
         self.shipper: LogShipper | None = None
         self._plan = plan
         self._volume = plan.volume or VolumeId(b"")  # known once the volume is registered
@@ -78,6 +80,7 @@ class Ownership:
         self._owner_scopes: set[trio.CancelScope] = set()
         self._lacks_checkpoint = False  # the log in the database may begin after the newest one
         self._has_begun = False
+        self._is_ahead = False  # of the database, which is an older copy
         self.is_takeover = False  # the local metadata has been replaced
         self.problem = ""  # why a standby cannot take over
         self.own_host = ""  # the address from which the owner reaches the database
@@ -114,7 +117,7 @@ class Ownership:
             database.own_host,
             LogShipper(database, plan.volume, self._token, row.last_record, began),
         )
-        self.is_takeover = (
+        self.is_takeover = not self._is_ahead and (
             plan.attaches or row.token != plan.token or not can_continue(self._data_dir, plan.volume, row.last_record)
         )
         write_link(data, replace(link, token=b"" if self.is_takeover else self._token))
@@ -174,7 +177,11 @@ class Ownership:
                     raise VolumeMismatch(f"the log of volume {volume.hex()} has been removed from {self.name}")
                 is_alive, problem = self._observe(row), ""
                 is_due = row.silence_s > TAKEOVER_S and lease_clock() > not_before
-                if row.token in {self._plan.token, self._token} or (is_due and await self._is_ready(follower)):
+                is_ours = row.token in {self._plan.token, self._token}
+                if is_due and self._plan.token and not self._plan.attaches:
+                    compare = partial(is_ahead, self._data_dir, database, volume, row.last_record)
+                    self._is_ahead = await trio.to_thread.run_sync(compare)
+                if is_ours or (is_due and (self._is_ahead or await self._is_ready(follower))):
                     began = lease_clock()
                     acquire = partial(database.acquire, volume, row, self._token, self.daemon)
                     if await trio.to_thread.run_sync(acquire, abandon_on_cancel=True) is not None:
@@ -215,7 +222,7 @@ class Ownership:
         try:
             self._check_space()
             await trio.to_thread.run_sync(partial(follower.advance, checks_bucket=True), abandon_on_cancel=True)
-        except (CorruptWal, CorruptStore, FormatTooNew):
+        except (CorruptWal, CorruptStore, DataBusy, FormatTooNew, VolumeMismatch):
             raise
         except DwError as error:
             self._report(error)
@@ -288,5 +295,6 @@ class Ownership:
         _log.info("the log has been moved from %s to the data directory", self.name)
 
 
-def _this_daemon(data_dir: DataDirectory) -> str:
-    return shown_text(f"the daemon for {os.fsdecode(data_dir.path.absolute())} on {socket.gethostname()}")
+def this_daemon(data: Path) -> str:
+    """Return the name by which other hosts refer to this daemon."""
+    return shown_text(f"the daemon for {os.fsdecode(data.absolute())} on {socket.gethostname()}")

@@ -3,6 +3,7 @@
 import hashlib
 import logging
 import math
+import secrets
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import suppress
 from functools import partial
@@ -27,6 +28,7 @@ from dwd.model.partition_ids import ROOT_GROUP
 from dwd.ports import Brick, ByteStream, CertificateIssuer, WallClock
 from dwd.servers.peer.bricks import BrickServer
 from dwd.servers.peer.calls import CallServices
+from dwd.servers.peer.clones import CloneGuard
 from dwd.servers.peer.groups import serve_control
 from dwd.servers.peer.ports import PeerStream
 from dwd.servers.peer.server import PeerGateway, PeerServices
@@ -54,6 +56,7 @@ from dwd.wire.remote_mount import Enrolled
 _STORE_RETRY_S: Final = 5.0
 _log = logging.getLogger("dwd.daemon")
 _REPLY_TIMEOUT_S: Final = 5.0
+_RUN_BYTES: Final = 8
 _PUBLISH_S: Final = 1.0
 _RENEWAL_CHECK_S: Final = 5.0  # a corrected clock can invalidate the certificate at any time
 
@@ -92,6 +95,8 @@ class PeerStack:
         self._peer_calls = peer_calls
         self._credentials = cluster_dir.credentials()
         self._node = self._credentials.node
+        self._credentials.run = secrets.token_bytes(_RUN_BYTES)
+        self.clones: Final = CloneGuard(self._credentials.run, self._run_at_address)
         self._issuer = cluster_dir.issuer(volume, clock)
         self._addresses = cluster_dir.addresses()
         self._overrides = cluster_dir.overrides()
@@ -172,6 +177,12 @@ class PeerStack:
         if node not in self._addresses:
             raise Unreachable(f"node {node} is not a known peer")
         return await dial(PeerEndpoint(node, self._addresses[node], group), self._credentials, purpose, PARTITIONS)
+
+    async def _run_at_address(self, node: NodeId) -> bytes:
+        endpoint = PeerEndpoint(node, self._addresses.get(node, ""), self._group)
+        stream = await dial(endpoint, self._credentials, Purpose.BRICKS)  # this purpose is never arbitrated
+        stream.close()
+        return stream.run_id
 
     async def _serve_for_group(self, purpose: Purpose, stream: PeerStream) -> None:
         if purpose is Purpose.GROUP_CONTROL and self._local.replica is not None:
@@ -265,6 +276,7 @@ class PeerStack:
             version=lambda: local.state.version,
             mounts=local.mount_server,
             renew=self._renew_expired,
+            clones=self.clones,
             logins=local.logins,
             groups=self._serve_for_group,
         )

@@ -355,6 +355,7 @@ class Peering:
             *self._local_symptoms(health.NODE_RECOVERING, self._recovering(consensus)),
             *(self._unreachable(node, state.problem) for node, state in link_states if state.problem),
             *self._local_symptoms(health.CLOCK_SKEW, () if self._stack is None else self._stack.clock_watch.problems()),
+            *(() if self._stack is None else self._stack.clones.symptoms()),
             *self._local_symptoms(health.REPLICAS_DIFFER, consensus.hashes.problems),
             *self._local_symptoms(health.SNAPSHOT_FAILED, consensus.snapshots.problems),
         )
@@ -372,6 +373,11 @@ class Peering:
         return Symptom(health.NODE_UNREACHABLE, f"node {node}", f"node {node}{name} is unreachable: {why}")
 
     def _recovering(self, consensus: Consensus) -> Iterator[str]:
+        if consensus.is_outdated and not consensus.recovering:
+            yield (
+                f"the data directory of node {self._node} is older than its bricks, and waits for a node with the "
+                "current log; if no node has it, stop all nodes and run `dwd recover --force-new-cluster` on one"
+            )
         if not consensus.recovering:
             return
         lost = (

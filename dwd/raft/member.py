@@ -61,6 +61,7 @@ class Group:
     extra_timeouts: int = attrs.field(default=0, kw_only=True)  # extra election timeouts, to let others run first
     lease_ns: int = attrs.field(default=0, kw_only=True)  # must always be equal on all members; 0 disables leases
     may_be_paced: bool = attrs.field(default=False, kw_only=True)  # as a learner, it expects fewer heartbeats
+    reached: LogIndex = attrs.field(default=LogIndex(0), kw_only=True)  # an index that it is known to have applied
 
 
 class Member:
@@ -92,6 +93,11 @@ class Member:
     def term(self) -> Term:
         """The latest term that this node has seen."""
         return self.elections.term
+
+    @property
+    def is_outdated(self) -> bool:
+        """Whether the log is an old copy, which lacks entries that this node once applied."""
+        return self._log.last_index < self._group.reached
 
     def require_leadership(self) -> Leadership:
         """Return the leader state.
@@ -194,7 +200,7 @@ class Member:
 
         A voter may. So may a node whose removal is not yet committed, because it may be the only one with that entry.
         """
-        if self.recovering:
+        if self.recovering or self.is_outdated:
             return False
         membership = self._membership
         return membership.current.votes(self._id) or membership.at(self._log.committed).votes(self._id)
@@ -260,6 +266,8 @@ class Member:
                 self._on_vote_request(message)
             case VoteReply():
                 self._on_vote_reply(message)
+            case Heartbeat() if message.commit > self._log.last_index:
+                self._on_lost_entries()
             case Append() | Heartbeat() | InstallSnapshot():
                 self._follow(message.sender)
                 self.following.take(message)
@@ -270,9 +278,20 @@ class Member:
             case AppendReply() | HeartbeatReply() | ReadRequest():
                 self._on_reply(message)
 
+    def _on_lost_entries(self) -> None:
+        """Recover after the leader has shown that this node acknowledged entries which its log lacks.
+
+        The node has been put back to an old copy. It ends the term, in which the leader would go on counting those
+        acknowledgments. One of two voters keeps its vote, because the other has every committed entry and needs it.
+        """
+        self._become_follower(Term(self.term + 1), NOBODY)
+        if len(set(self._membership.current.voters) - {self._id}) > 1:
+            self.recovering = self.term
+            self._check_recovered()
+
     def _on_vote_request(self, request: VoteRequest) -> None:
         may_grant = self.elections.grants(request, self.leader, self._log.last_term, self._log.last_index)
-        granted = may_grant and not self.recovering
+        granted = may_grant and not self.recovering and request.last_index >= self._group.reached
         if granted and not request.pre:
             self.elections.cast_vote(request.sender)
         term = request.term if granted else self.term

@@ -111,6 +111,11 @@ class RaftNode:
         return self._elections.vote
 
     @property
+    def is_outdated(self) -> bool:
+        """Whether the log lacks entries that this node once applied. It then votes only for a longer log."""
+        return self._member.is_outdated
+
+    @property
     def recovering(self) -> Term:
         """The term that the log must reach before this node votes again, or 0 if it is not recovering."""
         return self._member.recovering

@@ -82,6 +82,7 @@ class PeerHello(msgspec.Struct, frozen=True, array_like=True, tag=1):
     node: NodeId
     purpose: Purpose
     supports: int = BASELINE  # the newest cluster version that the caller supports
+    run: bytes = b""  # random for each process; empty unless the connection is a Raft or calls link
 
 
 class Forwarded(msgspec.Struct, frozen=True, array_like=True):
@@ -237,6 +238,7 @@ class PeerWelcome(msgspec.Struct, frozen=True, array_like=True, tag=32):
     protocol: int
     node: NodeId
     supports: int = BASELINE  # the newest cluster version that the responding node supports
+    run: bytes = b""  # that of the responding process
 
 
 class PeerFailed(msgspec.Struct, frozen=True, array_like=True, tag=33):

@@ -20,6 +20,7 @@ from dwd.ports import Brick
 from dwd.raft.types import Message
 from dwd.servers.peer.bricks import BrickServer
 from dwd.servers.peer.calls import CallServices
+from dwd.servers.peer.clones import CloneGuard
 from dwd.servers.peer.geo import RegionServices
 from dwd.servers.peer.server import PeerGateway, PeerServices
 from dwd.statemachine.schema.outcomes import Done
@@ -284,6 +285,7 @@ class AdminNode:
             lambda: BASELINE,
             Mock(side_effect=Unreachable("no mounts")),
             Mock(side_effect=Unreachable("no renewals")),
+            CloneGuard(b"", AsyncMock(return_value=b"")),
         )
 
 

@@ -25,7 +25,9 @@ from dwd.model.units import MIB, NS_PER_S
 from dwd.storage.metastore.checkpoints import (
     Checkpoint,
     find_checkpoints,
+    mark_reached,
     mark_released,
+    reached_index,
     released_index,
     write_checkpoint,
 )
@@ -69,6 +71,8 @@ class Checkpointer:
         self._newest = found[0].seal if found else None
         self._oldest = _oldest_index(found)
         self._released = released_index(bricks, identity.group)
+        self._reached = reached_index(bricks, identity)
+        self._marking = trio.CapacityLimiter(1)  # a thread that was abandoned on a hung disk still holds it
         self._wanted = self._released if found else LogIndex(0)  # the index that every checkpoint should reach
         self._wanted_changed = Wakeup()
         self._layout: object = None  # as of the newest checkpoint of this run, or of the start
@@ -100,6 +104,19 @@ class Checkpointer:
             mark = partial(mark_released, self._bricks(), self._context.locations.identity.group, index)
             with trio.move_on_after(_MARK_S_MAX):
                 await trio.to_thread.run_sync(mark, abandon_on_cancel=True)
+
+    async def at_start(self) -> None:
+        """Mark the bricks before a sole node serves, so that any copy from before this start is recognized."""
+        if self._newest is not None and self._context.consensus.alone:
+            await self._context.consensus.try_flush()
+            await self._mark_reached()
+
+    async def _mark_reached(self) -> None:
+        if (index := self._context.consensus.durable_index) > self._reached:
+            self._reached = index
+            mark = partial(mark_reached, self._bricks(), self._context.locations.identity.group, index)
+            with trio.move_on_after(_MARK_S_MAX):
+                await trio.to_thread.run_sync(mark, abandon_on_cancel=True, limiter=self._marking)
 
     def advance_to(self, index: LogIndex) -> None:
         """Request checkpoints until none is older than `index`."""
@@ -137,6 +154,7 @@ class Checkpointer:
     async def at_stop(self) -> None:
         """Write a final checkpoint if that is quick. A failure is logged, because the stop itself is clean."""
         limit = _STOP_BYTES_MAX if self._context.consensus.alone else _STOP_BYTES_MAX_WITH_PEERS
+        await self._mark_reached()
         try:
             if not self._context.metadata.state.exists:
                 return
@@ -155,12 +173,13 @@ class Checkpointer:
 
             async def step() -> None:
                 nonlocal retry_at
-                for path in set(self._bricks()) - claimed:
+                for path in () if self._context.locations.identity.group else set(self._bricks()) - claimed:
                     with suppress(OSError):  # the brick has just gone, or another process has marked it
                         claim = partial(claim_brick, path, self._context.locations.identity.volume)
                         claims.enter_context(await trio.to_thread.run_sync(claim, abandon_on_cancel=True))
                         claimed.add(path)
                 await next_tick(_POLL_S)
+                await self._mark_reached()
                 is_due = self._is_log_long() or self._layout != self._current_layout()
                 if is_due and trio.current_time() >= retry_at and not self._lock.locked():
                     with Attempt("checkpoint") as attempt:

@@ -51,7 +51,7 @@ from dwd.storage.bricks.io.bucket_identity import check_superblock
 from dwd.storage.bricks.io.bucket_survey import BucketSurvey
 from dwd.storage.bricks.io.shard_survey import UNREFERENCED, ShardSurvey
 from dwd.storage.metastore.checkpoints import released_index
-from dwd.storage.metastore.database_file import read_link
+from dwd.storage.metastore.database_file import read_link, write_link
 from dwd.storage.metastore.diverged_file import check_not_diverged
 from dwd.storage.metastore.mirror import MirrorDirectory
 from dwd.storage.metastore.recovery_sources import NewestState, find_newest
@@ -121,7 +121,8 @@ def recover(options: ServeOptions, request: RecoverRequest, show: Callable[[Prog
     urls = {bucket_url(text) for text in request.brick if is_url(text)}
     if len(urls) > 1:
         raise Refusal("a volume has only one bucket")
-    if read_link(data) is not None or options.metadata not in {None, EMBEDDED}:
+    has_database = read_link(data) is not None or options.metadata not in {None, EMBEDDED}
+    if has_database and not (urls and (data / "identity").exists()):  # otherwise the daemon has advised this
         raise Refusal(_DATABASE)
     if request.group is not None:
         _check_group_options(request)
@@ -237,8 +238,11 @@ class _Recovery:
         own = [path for number, path in survivor.bricks.items() if number not in survivor.adopted]
         trust_own = not (survivor.damage or is_forced)  # a member may have restarted empty to wait for a leader
         in_bucket = [] if survivor.bucket is None else survivor.bucket.bases()
+        claimed = 0 if survivor.bucket is None else survivor.bucket.claimed_index()
         try:
-            return find_newest(self.data, survivor.identity, own, self.scratch, trust_own=trust_own, more=in_bucket)
+            return find_newest(
+                self.data, survivor.identity, own, self.scratch, trust_own=trust_own, more=in_bucket, claimed=claimed
+            )
         except CorruptStore as failure:
             if not is_forced and has_peers(self.data, survivor.identity.node):
                 raise Refusal(_MEMBER) from failure
@@ -360,6 +364,7 @@ class _Recovery:
                 warnings += found.install(self.survivor, group_identity(self.data, identity, group))
             warnings += install(self.survivor, data_dir, identity, index, newest, self.scratch)
             retire_groups(self.data, groups.ended)
+        write_link(self.data, None)
         return warnings
 
     def _review_protections(self, state: State, report: RecoverReport) -> RecoverReport:

@@ -1,42 +1,33 @@
-"""The check that a data directory is not older than its volume's bucket.
+"""The refusal of a sole node's metadata that is older than its bricks, or is a second copy (ADR 74)."""
 
-A daemon with outdated metadata would quarantine, and later delete, the objects that were written since.
-"""
-
-import logging
+import errno
+import shlex
+from collections.abc import Iterable
 from pathlib import Path
-from typing import Final
 
-import trio
-
-from dwd.model.errors import DwError, VolumeMismatch
-from dwd.model.ids import LogIndex, VolumeId
-from dwd.statemachine.schema.state import State
-from dwd.storage.bricks.buckets import present_bucket_url
-from dwd.storage.metastore.bucket_checkpoints import BucketCheckpoints
-
-_WAIT_S: Final = 10.0
-
-_log = logging.getLogger("dwd.daemon")
+from dwd.codec.volume_identity import VolumeIdentity
+from dwd.model.errors import DataBusy, VolumeMismatch
+from dwd.system.host.brick_claims import claim_brick
 
 
-async def check_not_stale(data: Path, volume: VolumeId, state: State, last: LogIndex) -> None:
-    """Check that no checkpoint in the bucket is beyond `last`, the end of a sole node's log. Raises VolumeMismatch.
+def check_unclaimed(bricks: Iterable[Path], identity: VolumeIdentity) -> None:
+    """Check that no other daemon on this host serves the bricks. Blocks. Raises DataBusy."""
+    for path in () if identity.group else bricks:
+        try:
+            claim_brick(path, identity.volume).close()
+        except OSError as error:  # any other error is reported as a failed brick
+            if error.errno == errno.EADDRINUSE:
+                raise DataBusy(f"brick {path}: in use by a dwd with another data directory; stop it first") from error
 
-    Call this before anything is logged, or repeated starts would catch up. It passes during an outage of the bucket.
-    """
-    if not state.exists or (url := present_bucket_url(state)) is None:
-        return
-    checkpoints = BucketCheckpoints(url, volume, state.partitions.group.id)
-    try:
-        with trio.fail_after(_WAIT_S):
-            seals = await trio.to_thread.run_sync(checkpoints.find, abandon_on_cancel=True)
-    except (DwError, trio.TooSlowError) as failure:
-        _log.warning("could not compare the metadata with the checkpoints in %s: %s", url, str(failure) or "timeout")
-        return
-    if seals and seals[0].applied > last:
-        raise VolumeMismatch(
-            f"{data} is outdated: its log ends at entry {last}, but {url} has a checkpoint at entry "
-            f"{seals[0].applied}. Start the daemon that last served the volume, or run `dwd recover --brick {url}` in "
-            "an empty data directory"
-        )
+
+def outdated(
+    data: Path, identity: VolumeIdentity, last: int, reached: int, *, url: str = "", daemon: str = "the daemon"
+) -> VolumeMismatch:
+    """Return the error for a log that ends before the entry that the bricks, or the bucket at `url`, have seen."""
+    command = ["dwd", "recover", "--data", str(data.parents[1] if identity.group else data)]
+    return VolumeMismatch(
+        f"{data} is outdated: its log ends at entry {last}, but the volume {f'in {url}' if url else 'on its bricks'} "
+        f"has reached entry {reached}. To lose nothing, start {daemon} with the data directory that "
+        f"last served the volume. If that is lost, run `{shlex.join([*command, '--brick', url] if url else command)}`, "
+        "which restores the newest metadata that is left"
+    )

@@ -2,6 +2,7 @@
 
 import secrets
 from collections.abc import Sequence
+from contextlib import closing
 from functools import partial
 
 import attrs
@@ -12,6 +13,7 @@ from dwd.model.errors import NotFound
 from dwd.model.partition_ids import ROOT_GROUP
 from dwd.storage.bricks.io.bucket_identity import examine_prefix, replace_superblock
 from dwd.storage.metastore.bucket_checkpoints import BucketCheckpoints
+from dwd.storage.metastore.bucket_claims import ClaimObject
 from dwd.storage.metastore.recovery_sources import Base
 
 
@@ -34,6 +36,12 @@ class SurvivingBucket:
             Base("checkpoint", store.location(seal), partial(store.extract, seal), seal.applied, seal.taken)
             for seal in (self.seals if group == ROOT_GROUP else store.find())
         ]
+
+    def claimed_index(self) -> int:
+        """Return the log index that the last daemon to serve the bucket on its own has recorded, or 0."""
+        with closing(ClaimObject(self.url, self.superblock.uuid)) as stored:
+            claim = stored.read()
+        return 0 if claim is None else claim.index
 
     def taken_over(self) -> "SurvivingBucket":
         """Give the brick a new UUID, so that the volume's former nodes, should they return, take it offline."""

@@ -55,6 +55,7 @@ def connect(context: FeatureContext, ownership: Ownership | None) -> list[Featur
         monitoring=MonitoringSource(readings=in_bucket.readings, rows=in_bucket.rows),
         tasks=[on_disks.watch, on_disks.advance, protections.run],
         leader_tasks=[in_bucket.run],
+        at_start=[on_disks.at_start],
         at_stop=[on_disks.at_stop, in_bucket.at_stop],
     )
     hold = _hold(context, on_disks)

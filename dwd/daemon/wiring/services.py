@@ -29,6 +29,7 @@ from dwd.daemon.operator_files import budget_file, mute_file
 from dwd.daemon.ownership import Ownership
 from dwd.daemon.peer_services import LocalServices
 from dwd.daemon.peering import Peering
+from dwd.daemon.recovery.bucket_guard import BucketGuard
 from dwd.daemon.startup import NodeStartup
 from dwd.daemon.wiring import (
     alerts,
@@ -37,6 +38,7 @@ from dwd.daemon.wiring import (
     balance,
     catalog,
     compliance,
+    copies,
     cve,
     directory_paths,
     drills,
@@ -191,6 +193,7 @@ class NodeResources:
     tracing: Tracing
     lag_target: LagTarget
     lead_in: Area
+    bucket_guard: BucketGuard
     ownership: Ownership | None = None  # if the log is in PostgreSQL
 
     @property
@@ -365,7 +368,7 @@ def _file_services(resources: NodeResources, state: State) -> _FileServices:
     )
     traffic = BucketTraffic()
     opener = BucketOpener(identity.volume, traffic, partial(listed_partitions, state, identity.group))
-    buckets = Buckets(metadata, opener)
+    buckets = Buckets(metadata, partial(resources.bucket_guard.open, opener))
     reaper = Reaper(metadata, offline_sessions.holding)
     audit = AuditTrail(metadata, SystemClock())
     quorum_space = QuorumSpace(consensus, state, space, resources.peering.others.metadata_free)
@@ -595,6 +598,7 @@ def _connect_features(resources: NodeResources, file_services: _FileServices, co
             *(
                 operations.connect(context),
                 trash.connect_group(context),
+                copies.connect(context, resources.bucket_guard),
             ),
             bucket_wiring.connect(context, file_services.traffic),
         ]
@@ -604,6 +608,7 @@ def _connect_features(resources: NodeResources, file_services: _FileServices, co
         *common,
         *(wiring.connect(context) for wiring in wirings),
         *recovery.connect(context, resources.ownership),
+        copies.connect(context, resources.bucket_guard),
         *partitions.connect(context, controller),
         users.connect(context),  # after the partitions, whose routing of quota commands it uses
         backup.connect_suspended(context),

@@ -29,6 +29,7 @@ from dwd.raft.types import Message
 from dwd.security.audit.logins import LoginMonitor
 from dwd.servers.peer.bricks import BrickServer
 from dwd.servers.peer.calls import CallServices, PeerCallServer
+from dwd.servers.peer.clones import CloneGuard
 from dwd.servers.peer.frames import PeerFrames
 from dwd.servers.peer.geo import RegionCallServer, RegionServices
 from dwd.servers.peer.ports import PeerListener, PeerStream
@@ -95,6 +96,7 @@ class PeerServices:
     version: Callable[[], int]  # the cluster version; other regions have their own
     mounts: Callable[[], RemoteMountServer]  # raises DwError if this node does not serve mounts
     renew: Callable[[RenewExpired], Renewed]  # raises DwError unless the certificate is that of a member
+    clones: CloneGuard
     logins: LoginMonitor | None = None
     groups: Callable[[Purpose, PeerStream], Awaitable[None]] | None = None  # serves the purposes for groups
 
@@ -104,6 +106,7 @@ class _Connection:
     frames: PeerFrames
     scope: trio.CancelScope = attrs.field(factory=trio.CancelScope)
     node: NodeId | None = None  # set after the handshake
+    run: bytes = b""  # likewise
     slot: ConnectionSlot | None = None  # the slot of a joining peer
 
 
@@ -210,6 +213,8 @@ class PeerGateway:
                 return await self._greet_mount(connection, request)
             hello = decode_hello(received[0].body)
             protocol = self._checked(hello, stream)
+            if hello.run and hello.purpose in {Purpose.RAFT, Purpose.CALLS}:
+                await self._admit_run(connection, hello)
             if hello.purpose is Purpose.JOIN:
                 connection.slot = self._joining.take(connection.scope.cancel)
                 if connection.slot is None:
@@ -226,10 +231,21 @@ class PeerGateway:
         self._established.add(connection)
         connection.node = None if hello.purpose is Purpose.REGION else hello.node
         frames.expect(*_FRAME_BYTES_MAX[hello.purpose])
-        self._reply(frames, 0, PeerWelcome(protocol, self._services.node, NEWEST))
+        self._reply(frames, 0, PeerWelcome(protocol, self._services.node, NEWEST, self._services.clones.own_run))
         if connection.node:
             self._services.appeared(connection.node)
         return hello
+
+    async def _admit_run(self, connection: _Connection, hello: PeerHello) -> None:
+        """Keep the links of only one process of a node. Raises DataBusy if the caller is a copy."""
+        rivals = [
+            other for other in self._established if other.node == hello.node and other.run not in {b"", hello.run}
+        ]
+        if rivals:
+            await self._services.clones.arbitrate(hello.node, hello.run, connection.frames.stream.remote)
+        for rival in rivals:
+            rival.scope.cancel()
+        connection.run = hello.run
 
     async def _greet_mount(self, connection: _Connection, request: RemoteRequest) -> Identity | None:
         try:

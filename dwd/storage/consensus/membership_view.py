@@ -44,6 +44,11 @@ class GroupView:
         return self._status.leads
 
     @property
+    def is_outdated(self) -> bool:
+        """Whether the log lacks entries that this node once applied."""
+        return self._node.is_outdated
+
+    @property
     def members(self) -> Configuration:
         """The latest configuration in this node's log."""
         return self._node.configuration

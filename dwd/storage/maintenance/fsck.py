@@ -274,7 +274,7 @@ class Fsck:
                     "warning",
                     subject,
                     "no segment record references it on this brick",
-                    "the next sweep removes it",
+                    "see DWFS_UNKNOWN_SHARDS" if brick in self._garbage.kept_unknown() else "the next sweep removes it",
                 )
 
     async def _unreferenced(self, brick: BrickId) -> list[ShardFile]:

@@ -17,6 +17,8 @@ In a cluster, no node knows what the others have in flight, so the work is divid
 - Shards that were on an offline brick when the leader dropped their segment are removed later by that leader, because
   the node that opened their epoch may not have seen the brick go offline.
 
+Shards without a record stay in place if they are numerous or newer than the metadata, until `purge_unknown()`.
+
 All groups share the bricks. A group removes only shards of the partitions that it serves (`Segments.owns`).
 
 A brick is swept when it comes online, when this node becomes the leader, and periodically. It is also swept some time
@@ -48,6 +50,7 @@ from dwd.storage.consensus.role import ALONE, NodeRole
 from dwd.storage.files.space import SpaceTracker
 from dwd.storage.maintenance.garbage_holds import GarbageHolds
 from dwd.storage.maintenance.segment_locks import SegmentLocks
+from dwd.storage.maintenance.unknown_shards import Tally, UnknownShards
 from dwd.storage.metadata.metadata import Metadata
 from dwd.storage.segments.segments import Segments
 from dwd.system.runtime.aligned_ticks import next_tick
@@ -136,6 +139,10 @@ class GarbageCollector:
         self._rechecks: dict[BrickId, _PendingRecheck] = {}
         self._leftovers: set[ShardFile] = set()  # shards of segments that this node dropped as the leader
         self._leftovers_due = 0.0
+        self._unknown = UnknownShards(metadata)
+        self._kept: dict[BrickId, int] = {}  # the unknown shards that each brick's last sweep left in place
+        self._purging: set[BrickId] = set()  # their next complete sweep leaves none
+        self._unsettled: set[BrickId] = set()  # to be swept again after the grace period
         self._last_pass = _RetainedSegments()
         self._collecting = trio.Lock()
         self.segments_removed = 0
@@ -313,6 +320,7 @@ class GarbageCollector:
         """Invalidate earlier sweeps while another node is the leader, because it may move shards."""
         if not self._role.leads():
             self._leftovers.clear()
+            self._purging.clear()
             self._swept |= {
                 brick: attrs.evolve(swept, leading=False) for brick, swept in self._swept.items() if swept.leading
             }
@@ -325,7 +333,7 @@ class GarbageCollector:
     def _is_due(self, brick: BrickId) -> bool:
         known = self._swept[brick]
         age = trio.current_time() - known.at
-        has_leftovers = known.leavings != self._segments.leavings(brick)
+        has_leftovers = known.leavings != self._segments.leavings(brick) or brick in self._unsettled
         period_s = BUCKET_LISTING_S if is_bucket(brick) else _SWEEP_S
         return age >= period_s or (self._role.leads() and not known.leading) or (has_leftovers and age >= _GRACE_S)
 
@@ -358,28 +366,66 @@ class GarbageCollector:
         appearances, leavings = self._segments.brick_set.appearances(brick), self._segments.leavings(brick)
         self._swept[brick] = _LastSweep(trio.current_time(), appearances, leavings, leading=self._role.leads())
         found: list[ShardFile] = []
-        with suppress(BrickFault, KeyError):  # it went offline, and is swept when it returns
+        self._unsettled.add(brick)
+
+        async def dispose(unreferenced: list[ShardFile], *, now: bool) -> None:
+            if now:
+                certain = [file for file in unreferenced if self._is_certain(file)]
+                unreferenced = [file for file in unreferenced if not self._is_certain(file)]
+                unreferenced += await self.remove_unreferenced(certain)
+            if len(found) < _UNREFERENCED_MAX:
+                found.extend(unreferenced)
+
+        with suppress(BrickFault, KeyError, Unreachable, Overloaded):  # the sweep is repeated
             if self._role.leads():  # the leader's healer must learn of restored shards
                 await self._segments.quarantine.take_back(brick, self._metadata.state.find_segment)
+            tally, deferred, is_purge = Tally(), list[ShardFile](), brick in self._purging
             async with aclosing(shards_on(self._segments.bricks[brick])) as batches:
                 async for batch in batches:
-                    unreferenced = await self._unreferenced_in(brick, batch)
-                    if at_once:
-                        certain = [file for file in unreferenced if self._is_certain(file)]
-                        unreferenced = [file for file in unreferenced if not self._is_certain(file)]
-                        unreferenced += await self.remove_unreferenced(certain)
-                    if len(found) < _UNREFERENCED_MAX:
-                        found += unreferenced
+                    unreferenced, unknown = await self._unreferenced_in(brick, batch)
+                    suspect = await self._unknown.suspect(unknown, tally) if unknown else ()
+                    await dispose([file for file in unreferenced if file.segment not in suspect], now=at_once)
+                    if is_purge:
+                        await dispose([file for file in unreferenced if file.segment in suspect], now=True)
+                    elif not tally.needs_operator:
+                        deferred += (file for file in unreferenced if file.segment in suspect)
+            if is_purge:
+                self._purging.discard(brick)
+            elif not tally.needs_operator:
+                await dispose(deferred, now=at_once)
+            self._note_kept(brick, tally.count if tally.needs_operator and not is_purge else 0)
         return found
 
-    async def _unreferenced_in(self, brick: BrickId, batch: list[tuple[SegmentId, ShardIndex]]) -> list[ShardFile]:
-        unreferenced: list[ShardFile] = []
-        slicer = TimeSlicer()
+    def _note_kept(self, brick: BrickId, count: int) -> None:
+        if count in {0, self._kept.get(brick)}:  # a new count may include shards that were being collected
+            self._unsettled.discard(brick)
+        self._kept[brick] = count
+
+    def kept_unknown(self) -> dict[BrickId, int]:
+        """Return the number of unknown shards that wait for the operator on each online brick, on the leader."""
+        counts = self._kept.items() if self._role.leads() else ()
+        return {brick: count for brick, count in counts if count and brick in self._segments.bricks}
+
+    def purge_unknown(self) -> None:
+        """Have the next sweeps, which begin at once, quarantine those shards."""
+        for brick in self.kept_unknown():
+            self._purging.add(brick)
+            self._swept[brick] = attrs.evolve(self._swept[brick], leading=False)
+
+    async def _unreferenced_in(
+        self, brick: BrickId, batch: list[tuple[SegmentId, ShardIndex]]
+    ) -> tuple[list[ShardFile], set[SegmentId]]:
+        """Return the shards for this node to remove, and the group's segments that it knows nothing about."""
+        unreferenced, unknown, slicer = list[ShardFile](), set[SegmentId](), TimeSlicer()
         for start in range(0, len(batch), _CHECKED_AT_ONCE):
-            shards = (ShardFile(brick, *shard) for shard in batch[start : start + _CHECKED_AT_ONCE])
-            unreferenced += filter(self._is_unreferenced, shards)
+            for shard in (ShardFile(brick, *shard) for shard in batch[start : start + _CHECKED_AT_ONCE]):
+                segment = self._record_of(shard)
+                if self._is_unreferenced_by(segment, shard):
+                    unreferenced.append(shard)
+                if segment is None and self._segments.owns(shard.segment) and shard not in self._leftovers:
+                    unknown.add(shard.segment)
             await slicer.pause()
-        return unreferenced
+        return unreferenced, unknown
 
     def is_collectable(self, shard: ShardFile) -> bool:
         """Return whether a shard is unreferenced and its segment is neither being written nor moved."""
@@ -388,7 +434,9 @@ class GarbageCollector:
 
     def _is_unreferenced(self, shard: ShardFile) -> bool:
         """Return whether no record places a shard on its brick, and this node is responsible for it."""
-        segment = self._record_of(shard)
+        return self._is_unreferenced_by(self._record_of(shard), shard)
+
+    def _is_unreferenced_by(self, segment: Segment | None, shard: ShardFile) -> bool:
         if segment is None:
             return self._is_ours(shard)
         is_referenced = shard.index < len(segment.bricks) and segment.bricks[shard.index] == shard.brick

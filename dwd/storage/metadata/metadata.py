@@ -29,7 +29,15 @@ from dwd.model.ids import (
     segment_id,
 )
 from dwd.model.invariants import invariant
-from dwd.model.partition_ids import PARTITION_EPOCHS_END, PARTITION_SEGMENTS_END, partition_of, segment_in, sequence_of
+from dwd.model.partition_ids import (
+    PARTITION_EPOCHS_END,
+    PARTITION_SEGMENTS_END,
+    epoch_of,
+    partition_of,
+    segment_in,
+    segment_partition,
+    sequence_of,
+)
 from dwd.model.units import NS_PER_S
 from dwd.ports import WallClock
 from dwd.statemachine.cluster.version import DAEMON_LABEL
@@ -144,6 +152,18 @@ class Metadata:
         """Open a new epoch for this run of the daemon, so that its segment ids are unique."""
         done = await self.perform(OpenEpoch(node))
         self._node, self.epoch = node, Epoch(done.value)
+
+    async def renew_epoch(self) -> None:
+        """Open a further epoch. Raises Unreachable."""
+        await self.begin_epoch(self._node)
+
+    def is_unallocated(self, segment: SegmentId) -> bool:
+        """Return whether an id is from an epoch that this state has not opened, or beyond this daemon's counter."""
+        if (epoch := epoch_of(segment)) != self.epoch:
+            return epoch > self.state.volume.epoch
+        if partition := segment_partition(segment):
+            return segment % PARTITION_SEGMENTS_END > self._next_segments[partition]
+        return segment > segment_id(epoch, self._next_segment)
 
     def new_segment_id(self, partition: int = 0) -> SegmentId:
         """Return a segment id that has never been used, for the data of one partition or of none.

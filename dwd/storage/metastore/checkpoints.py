@@ -2,7 +2,8 @@
 
 A checkpoint (dwd.codec.checkpoint) gets its name only when it is complete and durable, and older generations are
 deleted only afterward. An empty file INDEX.released beside them records that states before that log index may refer to
-segments that were removed for lack of space. All functions block.
+segments that were removed for lack of space, and INDEX.reached records how far the state store has come. All functions
+block.
 """
 
 import logging
@@ -32,6 +33,7 @@ from dwd.system.host.durable_files import forget_cached, sync_directory
 _DIRECTORY: Final = "checkpoints"
 _SUFFIX: Final = ".checkpoint"
 _RELEASED: Final = ".released"
+_REACHED: Final = ".reached"
 _DRAFT: Final = "draft"
 _GENERATIONS: Final = 2
 _SEAL_BYTES_MAX: Final = 16 * MIB
@@ -107,24 +109,41 @@ def find_checkpoints(bricks: Iterable[Path], identity: VolumeIdentity) -> list[C
     return sorted(own, key=lambda checkpoint: -checkpoint.seal.generation)
 
 
-def _release_marks(brick: Path, group: int) -> list[Path]:
+def _marks(brick: Path, group: int, suffix: str) -> list[Path]:
     try:
-        return [path for path in checkpoint_directory(brick, group).glob(f"*{_RELEASED}") if path.stem.isdecimal()]
+        return [path for path in checkpoint_directory(brick, group).glob(f"*{suffix}") if path.stem.isdecimal()]
     except OSError:
         return []
 
 
 def released_index(bricks: Iterable[Path], group: int) -> LogIndex:
     """Return the highest index that mark_released() has recorded on the readable bricks, or 0."""
-    return LogIndex(max((int(path.stem) for brick in bricks for path in _release_marks(brick, group)), default=0))
+    return LogIndex(max((int(path.stem) for brick in bricks for path in _marks(brick, group, _RELEASED)), default=0))
 
 
 def mark_released(bricks: Iterable[Path], group: int, index: LogIndex) -> None:
     """Record on the bricks with checkpoints that states before `index` may lack segments. Failures are logged."""
+    _mark(bricks, group, index, _RELEASED)
+
+
+def reached_index(bricks: Iterable[Path], identity: VolumeIdentity) -> LogIndex:
+    """Return the highest log index that the bricks prove this node to have applied, or 0. Raises FormatTooNew."""
+    checkpoints = find_checkpoints(bricks, identity)
+    own = {checkpoint.path.parents[1] for checkpoint in checkpoints}
+    marks = (int(path.stem) for brick in own for path in _marks(brick, identity.group, _REACHED))
+    return LogIndex(max([0, *marks, *(checkpoint.seal.applied for checkpoint in checkpoints)]))
+
+
+def mark_reached(bricks: Iterable[Path], group: int, index: LogIndex) -> None:
+    """Record on the bricks with checkpoints that the state store is durable up to `index`. Failures are logged."""
+    _mark(bricks, group, index, _REACHED)
+
+
+def _mark(bricks: Iterable[Path], group: int, index: LogIndex, suffix: str) -> None:
     for brick in (brick for brick in bricks if checkpoint_files(brick, group)):
-        mark = checkpoint_directory(brick, group) / f"{index}{_RELEASED}"
+        mark = checkpoint_directory(brick, group) / f"{index}{suffix}"
         try:
-            earlier = _release_marks(brick, group)
+            earlier = _marks(brick, group, suffix)
             if earlier:
                 earlier[0].rename(mark)
             else:

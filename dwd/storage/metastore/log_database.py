@@ -54,6 +54,9 @@ _SCHEMA: Final = """
     );
     ALTER TABLE dwfs_log ALTER records SET STORAGE EXTERNAL
 """
+_INSTANCE: Final = """
+    SELECT concat_ws(' ', extract(epoch FROM pg_postmaster_start_time()), current_database(), current_schema())
+"""
 _APPEND: Final = """
     WITH owned AS (
         UPDATE dwfs_volumes SET last_record = %(last)s, renewed = clock_timestamp()
@@ -117,6 +120,7 @@ class LogDatabase:
         self._connection: TimedConnection | None = None
         self._silence_s = _SILENCE_S
         self.own_host = "127.0.0.1"  # the address from which this host last reached the server over TCP
+        self.instance = ""  # distinguishes the database from any copy, as of the latest connection
         self._warning = ""
 
     def close(self) -> None:
@@ -262,6 +266,7 @@ class LogDatabase:
                 self.own_host = _own_host(self._connection) or self.own_host
                 self._connection.add_notice_handler(self._notice)
                 self._schema = configure_session(self._connection, "dwfs_log", self._schema)
+                self.instance = "".join(self._connection.execute(_INSTANCE).fetchone() or ())
             self._warning, self._connection.silence_s_max = "", max(silence_s, self._silence_s)
             yield self._connection
             self._silence_s = _SILENCE_S

@@ -20,9 +20,10 @@ from dwd.statemachine.apply import apply
 from dwd.statemachine.schema.commands import decode_command
 from dwd.statemachine.schema.state import State
 from dwd.storage.metastore.bucket_checkpoints import BucketCheckpoints
+from dwd.storage.metastore.bucket_claims import ClaimObject
 from dwd.storage.metastore.log_database import LogDatabase, Record, VolumeRow
 from dwd.storage.metastore.sqlite_store import SqliteStore
-from dwd.storage.metastore.wal_file import FileWal, begin_wal, has_wal, open_wal
+from dwd.storage.metastore.wal_file import FileWal, begin_wal, has_wal, open_wal, records_after
 from dwd.system.host.data_dir import DataDirectory, RestorePaths
 from dwd.system.host.durable_files import sync_file
 
@@ -45,6 +46,17 @@ def can_continue(data_dir: DataDirectory, volume: VolumeId, last: int) -> bool:
         _log.warning("the local metadata is damaged and will be replaced: %s", damage)
         return False
     return wal.appended_sequence >= last
+
+
+def is_ahead(data_dir: DataDirectory, database: LogDatabase, volume: VolumeId, last: int) -> bool:
+    """Return whether the local log extends the database's, which ends at record `last`. Raises DatabaseUnavailable.
+
+    The database has then been restored from an older copy, whichever daemon its row names.
+    """
+    if not can_continue(data_dir, volume, last + 1):
+        return False
+    local = next(records_after(data_dir.wal, volume, last - 1))
+    return local[0] > last or local == next(database.records(volume, last, first=last), None)
 
 
 class _Copy:
@@ -118,6 +130,7 @@ class LogFollower:
 
         Raises:
             CorruptWal, CorruptStore: the log is damaged, or does not continue from any intact checkpoint.
+            DataBusy, VolumeMismatch: the database is older than a checkpoint.
             Refusal, Fault: the bucket, the database or the disk failed.
         """
         with self._lock:
@@ -133,10 +146,13 @@ class LogFollower:
             copy = self._copy = self._copy or self._download(checkpoints)
             self._continue(copy)  # after the listing, so that the log must have reached every checkpoint
             if self._seals[0].applied > copy.last_index:  # going on would discard what the checkpoint proves was logged
-                raise CorruptWal(
+                with closing(ClaimObject(checkpoints.url, self._row().brick)) as stored:
+                    stored.contest(None)  # a recovery must not be advised while the volume is being served
+                raise VolumeMismatch(
                     f"the log in the database ends at entry {copy.last_index}, before the checkpoint at entry "
-                    f"{self._seals[0].applied}; the database is outdated. Run `dwd recover --brick {checkpoints.url}` "
-                    "in an empty data directory"
+                    f"{self._seals[0].applied}; the database is outdated. To lose nothing, start the daemon that last "
+                    "served the volume, which sends its log again. If its data directory is lost, run "
+                    f"`dwd recover --brick {checkpoints.url}` in an empty data directory"
                 )
 
     def install(self, row: VolumeRow) -> VolumeIdentity:

@@ -54,6 +54,11 @@ class LogShipper:
         self._changed = threading.Condition()
         threading.Thread(target=self._run, name="log-shipper", daemon=True).start()
 
+    @property
+    def instance(self) -> str:
+        """A text that distinguishes the database from any copy."""
+        return self._database.instance
+
     def has_lease(self) -> bool:
         """Return whether no other daemon can have taken over."""
         return self.failure is None and self.silence_s() < _LEASE_S and not self.is_suspended()

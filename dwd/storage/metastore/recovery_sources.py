@@ -21,7 +21,7 @@ from dwd.model.ids import LogIndex, Term, VolumeId
 from dwd.raft.configuration import Configuration
 from dwd.raft.record import Recovery
 from dwd.raft.types import Entry
-from dwd.storage.metastore.checkpoints import checkpoint_files, find_checkpoints
+from dwd.storage.metastore.checkpoints import checkpoint_files, find_checkpoints, reached_index
 from dwd.storage.metastore.high_water_mark import HighWaterMarkFile
 from dwd.storage.metastore.mirror import MirrorDirectory
 from dwd.storage.metastore.sqlite_store import SqliteStore
@@ -81,7 +81,7 @@ class NewestState:
         return self.applied if self.log is None else self.log.last
 
 
-def find_newest(
+def find_newest(  # noqa: PLR0913 - one parameter for each kind of source
     data: Path,
     identity: VolumeIdentity,
     bricks: Sequence[Path],
@@ -89,11 +89,12 @@ def find_newest(
     *,
     trust_own: bool,
     more: Sequence[Base] = (),
+    claimed: int = 0,
 ) -> NewestState:
     """Find the newest usable state, and copy its base to the file `scratch`.
 
     With `trust_own`, the search ends at the data directory's own log and state store if they are intact. `more` are
-    further bases.
+    further bases, and `claimed` is the log index in the claim on the bucket.
 
     Raises:
         CorruptStore: there is none.
@@ -109,6 +110,10 @@ def find_newest(
     runs = [run for directory in logs for run in _runs(directory, volume, skipped)]
     own = Base("state store", own_store, partial(_copy_store, own_store))
     bases = [own, *more, *_other_bases(data, identity, bricks, skipped)]
+    reached = LogIndex(max(claimed, reached_index(bricks, identity), *(base.applied or 0 for base in more)))
+    last = max((run.last for run in runs if run.directory == own_log), default=0)
+    if not damage and last < reached:
+        damage.append(f"the log in {own_log} is an old copy: it ends at entry {last} instead of {reached}")
     best: NewestState | None = None
     trial = scratch.with_name("trial.db")
     for base in bases:
@@ -134,7 +139,7 @@ def find_newest(
             f"no usable metadata was found in {data} or on its bricks ({reasons}); name any other surviving bricks "
             "with --brick, or restore a backup"
         )
-    highest = max(best.reached, *(run.last for run in runs), *(base.applied or LogIndex(0) for base in bases))
+    highest = max(best.reached, reached, *(run.last for run in runs), *(base.applied or LogIndex(0) for base in bases))
     term = max((run.term for run in runs), default=Term(0))
     sequence = max((run.sequence for run in runs), default=0)
     return NewestState(best.base, best.applied, best.log, tuple(damage), tuple(skipped), highest, term, sequence)

@@ -67,7 +67,7 @@ async def dial(peer: PeerEndpoint, credentials: Credentials, purpose: Purpose, v
                 await stream.secure()
                 welcome = await _greet(stream, credentials, purpose)
                 check_supported(where, welcome.supports, version)
-                stream.protocol, stream.supports = welcome.protocol, welcome.supports
+                stream.protocol, stream.supports, stream.run_id = welcome.protocol, welcome.supports, welcome.run
             except BaseException:
                 stream.close()
                 raise
@@ -78,7 +78,10 @@ async def dial(peer: PeerEndpoint, credentials: Credentials, purpose: Purpose, v
 
 def hello(credentials: Credentials, purpose: Purpose) -> PeerHello:
     """Build the handshake message that this node sends first."""
-    return PeerHello(PEER_PROTOCOL_LEAST, PEER_PROTOCOL_MOST, credentials.volume, credentials.node, purpose, NEWEST)
+    run = credentials.run if purpose in {Purpose.RAFT, Purpose.CALLS} else b""
+    return PeerHello(
+        PEER_PROTOCOL_LEAST, PEER_PROTOCOL_MOST, credentials.volume, credentials.node, purpose, NEWEST, run
+    )
 
 
 def check_welcome(body: bytes) -> PeerWelcome:

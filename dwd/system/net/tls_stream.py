@@ -76,6 +76,7 @@ class TlsStream:
         self.own_certificate = credentials.certificate  # DER
         self.protocol = 0  # the negotiated protocol version, set after the handshake
         self.supports = 0  # the newest cluster version of the dialed peer, from its handshake
+        self.run_id = b""  # likewise, the id of its process
         self.waiting_bytes = 0
         self.on_drained: Callable[[], None] = lambda: None  # called each time the backlog has been sent
         self.divert: Callable[[int, int], None] | None = None  # passes a descriptor to a group; raises OSError

@@ -49,6 +49,7 @@ class Credentials:
     def __init__(self, authority: Path, certificate: Path, key: Path) -> None:
         """Load the files. Raises CorruptIdentity or NotTrusted if they are invalid."""
         self.files: Final = (authority, certificate, key)
+        self.run = b""  # set by the process that serves the node, to distinguish it from a copy
         self._regions: Mapping[VolumeId, tuple[bytes, ...]] = {}  # the CA certificates of each remote region
         self._load()
 

@@ -153,6 +153,30 @@ class BrickBalanceRequest(Request, frozen=True, kw_only=True):
     dry_run: Annotated[bool, option(_DRY_RUN)] = False
 
 
+class BrickPurgeRequest(Request, frozen=True, kw_only=True):
+    """Arguments of `dwd brick purge`."""
+
+    dry_run: Annotated[bool, option(_DRY_RUN)] = False
+
+    @property
+    def endangers(self) -> bool:
+        """True except for a dry run."""
+        return not self.dry_run
+
+    @property
+    def risk(self) -> str:
+        """The risk."""
+        return "deletes data that a newer copy of the metadata would need"
+
+
+class BrickPurgeReport(Report, frozen=True, kw_only=True):
+    """The unknown shards that are being removed in the background."""
+
+    shards: int
+    bricks: tuple[int, ...]
+    dry_run: bool
+
+
 BRICK_LS: Final = AdminCommand(
     "brick ls", "list bricks with their health, admin state, capacity and usage",
     BrickListRequest, BrickListReport, Permission.OBSERVE, AuditClass.NONE,
@@ -182,5 +206,18 @@ BRICK_BALANCE: Final = AdminCommand(
     BrickBalanceRequest, BalanceReport, Permission.OWN, AuditClass.CHANGE, streams=True,
     routing=Routing.LEADER,
 )  # fmt: skip
+BRICK_PURGE: Final = AdminCommand(
+    "brick purge", "remove the shards that the metadata does not know, and that are being kept",
+    BrickPurgeRequest, BrickPurgeReport, Permission.OWN, AuditClass.DESTRUCTIVE, routing=Routing.LEADER_WITH_RETRY,
+)  # fmt: skip
 
-COMMANDS: Final = (BRICK_LS, BRICK_ADD, BRICK_DRAIN, BRICK_REPLACE, BRICK_REMOVE, BRICK_WEIGH, BRICK_BALANCE)
+COMMANDS: Final = (
+    BRICK_LS,
+    BRICK_ADD,
+    BRICK_DRAIN,
+    BRICK_REPLACE,
+    BRICK_REMOVE,
+    BRICK_WEIGH,
+    BRICK_BALANCE,
+    BRICK_PURGE,
+)

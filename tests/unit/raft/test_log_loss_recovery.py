@@ -7,7 +7,7 @@ from dwd.raft.elections import ELECTION_TICKS
 from dwd.raft.log_loss_recovery import TERMS_RESERVED, last_intact_run, recovering_state, term_bound
 from dwd.raft.member import Role
 from dwd.raft.record import encode_record
-from dwd.raft.types import NOBODY, HardState, TimeoutNow, VoteReply, VoteRequest
+from dwd.raft.types import NOBODY, HardState, Heartbeat, TimeoutNow, VoteReply, VoteRequest
 from tests.unit.raft.cluster import Cluster
 from tests.unit.raft.test_node import ME, THEY, YOU, Shell, append, entry, only
 
@@ -145,3 +145,10 @@ def test_recovery_selects_the_log_part_that_contains_the_applied_index() -> None
     assert [(found := last_intact_run(parts, LogIndex(at))) and found[0][0][0] for at in (0, 3, 8, 9)] == [1, 1, 5, 5]
     assert [last_intact_run(parts, LogIndex(at)) for at in (4, 7, 10)] == [None] * 3
     assert last_intact_run([], LogIndex(0)) is None
+
+
+@pytest.mark.parametrize(("voters", "recovering"), [((ME, YOU, THEY), 4), ((ME, YOU), 0)])
+def test_an_old_copy_ends_the_term_in_which_it_acknowledged_more(voters, recovering) -> None:
+    shell = Shell(*voters, wal=[*INTACT_WAL])
+    shell.step(Heartbeat(YOU, ME, Term(3), LogIndex(9), 0))
+    assert (shell.node.term, shell.node.recovering, shell.node.log.committed) == (4, recovering, 1)

@@ -22,19 +22,23 @@ from dwd.model.ids import (
     ShardIndex,
     segment_id,
 )
+from dwd.model.partition_ids import epoch_of
 from dwd.statemachine.schema.commands import FileData, ForgetSegments, OpenEpoch, PutNode, SetAttributes
 from dwd.storage.bricks.io.directory import BrickDirectory
 from dwd.storage.consensus.role import NodeRole
 from dwd.storage.files.space import SpaceTracker
 from dwd.storage.files.writer import FileWriter
 from dwd.storage.maintenance.gc import GarbageCollector, ShardFile
+from dwd.storage.maintenance.unknown_shards import SWEPT_MAX
 from dwd.storage.segments.segments import new_buffer
 from dwd.wire.messages import Store
 from tests.unit.fixtures.storage_node import LENGTH, NoSpaceKeeper, StorageNode, until
 
 
 def _make_orphan(storage: StorageNode, segment: SegmentId, brick: int, index: int, source: SegmentId) -> Path:
-    """Create a shard file that no record references."""
+    """Create a shard file that no record references, as a write that this daemon has abandoned does."""
+    while epoch_of(segment) == storage.metadata.epoch and storage.metadata.is_unallocated(segment):
+        storage.metadata.new_segment_id()
     path = storage.path(brick) / "shards" / f"{segment % 256:02x}" / f"{segment:016x}.{index}"
     shutil.copy(storage.shard(source, 0), path)
     return path
@@ -451,3 +455,18 @@ def _register(storage: StorageNode, admin_state: NodeAdminState) -> None:
     if storage.state.find_node(NodeId(1)) is None:
         storage.do(PutNode(NodeId(1), "one", *location, NodeAdminState.ACTIVE, witness=False))
     storage.do(PutNode(NodeId(2), "two", *location, admin_state, witness=False))
+
+
+@pytest.mark.parametrize("count", [SWEPT_MAX, SWEPT_MAX + 1])
+async def test_numerous_unknown_shards_stay_until_they_are_purged(tmp_path: Path, count: int) -> None:
+    storage, brick = StorageNode(tmp_path), BrickId(1)
+    await storage.fill(1)
+    source = next(iter(storage.state.segments(b"S"))).id
+    paths = [_make_orphan(storage, storage.metadata.new_segment_id(), brick, 0, source) for _ in range(count)]
+    await storage.metadata.renew_epoch()
+    await storage.garbage.sweep(brick, at_once=True)
+    kept = count if count > SWEPT_MAX else 0
+    assert sum(map(Path.exists, paths)) == sum(storage.garbage.kept_unknown().values()) == kept
+    storage.garbage.purge_unknown()
+    await storage.garbage.sweep(brick, at_once=True)
+    assert (any(map(Path.exists, paths)), storage.garbage.kept_unknown()) == (False, {})
