@@ -3,7 +3,6 @@
 A reader needs access along the whole path as it was, and to whatever has the inode or the name of each step now.
 """
 
-import os
 from collections.abc import Generator, Iterator
 from typing import TypeAlias
 
@@ -11,6 +10,8 @@ import attrs
 
 from dwd.model.ids import ROOT, InodeNumber
 from dwd.model.inode import Inode
+
+_READ, _SEARCH = 4, 1
 
 Query: TypeAlias = tuple[InodeNumber, bytes]  # for a current inode or, with a name, for that entry in it
 Requirements: TypeAlias = list[tuple[Inode, int]]  # with permission bits
@@ -29,7 +30,7 @@ class OldPath:
         step: OldPath | None = self
         while step is not None:
             yield step, wanted
-            step, wanted = step.parent, os.X_OK
+            step, wanted = step.parent, _SEARCH
 
 
 def current_requirements(path: OldPath, wanted: int) -> Generator[Query, Inode | None, Requirements]:
@@ -49,9 +50,9 @@ def current_requirements(path: OldPath, wanted: int) -> Generator[Query, Inode |
                 if (inode := (yield inode.parent, b"")) is None:
                     break
                 searched.add(inode.number)
-                required.append((inode, os.X_OK))
+                required.append((inode, _SEARCH))
         for inode in counterparts.values():  # the x bit means something else for another type
-            required.append((inode, os.R_OK if bits and inode.kind != step.inode.kind else bits))
+            required.append((inode, _READ if bits and inode.kind != step.inode.kind else bits))
         directories = [number for number, inode in counterparts.items() if inode.is_directory]
         searched.update(directories)
     return required
