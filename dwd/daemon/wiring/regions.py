@@ -71,7 +71,9 @@ def _realm_commands(handlers: RegionHandlers) -> Iterator[BoundAdminCommand]:
     realms = handlers.realms
 
     async def promote(request: geo.PromoteRequest, __: ShowProgress) -> PromoteReport:
-        return await realms.promote(request.region, request.path, force=request.force, dry_run=request.dry_run)
+        return await realms.promote(
+            request.region, request.path, force=request.force, dry_run=request.dry_run, planned=request.planned
+        )
 
     async def show(_: geo.GeoListRequest, __: ShowProgress) -> RealmListReport:
         return RealmListReport(realms=tuple(await realms.rows()))
