@@ -50,7 +50,8 @@ COLLECTED_COMMANDS: Final[tuple[AnyAdminCommand, ...]] = (
 GATHER_S_MAX: Final = 20.0
 DEVICES_S_MAX: Final = 5.0
 OUTPUT_BYTES_MAX: Final = 8 * MIB  # per child process
-_REPLY_TIMEOUT_S: Final = 8  # health may wait 7 s for the leader and its scan
+_REPLY_TIMEOUT_S: Final = 5
+_HEALTH_TIMEOUT_S: Final = 8  # health may wait 7 s for the leader and its scan
 _FAILURES_MAX: Final = 2  # stop querying the daemon after this many unanswered commands
 _FILE_MODE: Final = 0o600
 _SECRETS: Final = "secrets"
@@ -180,8 +181,9 @@ def _daemon(data: Path) -> Iterator[BundleItem]:
     for number, command in enumerate(
         (*COLLECTED_COMMANDS, PARTITION_LS) if (data / GROUPS).exists() else COLLECTED_COMMANDS
     ):
+        timeout_s = _HEALTH_TIMEOUT_S if command.name in {HEALTH.name, HEALTH_DETAIL.name} else _REPLY_TIMEOUT_S
         try:
-            with open_admin(data, _REPLY_TIMEOUT_S) as connection:
+            with open_admin(data, timeout_s) as connection:
                 if number == 0 and connection.pid:
                     yield BundleItem("process.json", diagnostics.process_facts(connection.pid))
                 reply = connection.call(command, command.request(), _ignore_progress)

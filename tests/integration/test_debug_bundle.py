@@ -111,7 +111,7 @@ def test_a_bundle_is_created_when_the_daemon_hangs_or_is_dead(node: Daemon) -> N
     assert "T (stopped)" in json.loads(files["process.json"])["status"]["State"]
     assert not [name for name in files if name.startswith("daemon/")]
     missing = json.loads(files["bundle.json"])["missing"]
-    assert any("status" in reason and "did not respond within 8 s" in reason for reason in missing), missing
+    assert any("status" in reason and "did not respond within 5 s" in reason for reason in missing), missing
     assert json.loads(files["identity.json"])["node"] == 1
 
     node.kill()
