@@ -436,6 +436,7 @@ def _maintenance_services(resources: NodeResources, file_services: _FileServices
     migrator = BucketMigrator(metadata, segments, claims, compactor, throttle)
     migrator.on_moved = healer.wake  # its counts describe the old locations
     garbage = GarbageCollector(metadata, segments, file_services.space, claims, resources.part)
+    compactor.collector = garbage
     defragmenter = Defragmenter(metadata, compactor, throttle, file_services.space, garbage.holds, segments.protection)
     resources.consensus.on_applied.append(defragmenter.applied)
     return _MaintenanceServices(
@@ -853,7 +854,7 @@ def _admin_services(
     return AdminServices(
         status_service=status_service,
         fsck=Fsck(consensus, metadata, segments, maintenance.garbage, store, snapshot, maintenance.mirroring.verify),
-        bricks=BrickOperations(registry, mover, snapshots, rate, lambda: resources.opened.wal.counting),
+        bricks=BrickOperations(registry, mover, snapshots, rate, lambda: resources.opened.wal.counting, measure_space),
         brick_replacer=BrickReplacer(registry, mover, healer, snapshots, measure_space, rate),
         questions=PlacementReports(registry, healer, snapshots, rate, cluster.nodes.spare_voters),
         protection_operations=protection_operations,

@@ -24,8 +24,10 @@ from dwd.model.units import NS_PER_S
 from dwd.placement.balance import MovePlan, plan_balance
 from dwd.placement.rendezvous import Candidate
 from dwd.placement.usage import holdings
+from dwd.ports import BrickSpace
 from dwd.statemachine.schema.records import BrickRecord
 from dwd.statemachine.schema.state import State
+from dwd.storage.bricks.weights import default_weights
 from dwd.storage.maintenance.brick_checks import DrainCost, check_drain, drain_cost, with_awaited
 from dwd.storage.maintenance.brick_registry import BrickRegistry
 from dwd.storage.maintenance.bucket_operations import add_bucket, bucket_drain_obstacle
@@ -53,6 +55,7 @@ class BrickOperations:
     snapshots: ReadViews
     rate: Callable[[], Rate]
     mirrored_on: Callable[[], Collection[BrickId]]  # bricks that mirror the log and the state store
+    measure_space: Callable[[Path], BrickSpace]  # the directory need not exist; blocks
 
     async def list(self) -> BrickListReport:
         """List every brick that has not been removed."""
@@ -84,13 +87,13 @@ class BrickOperations:
 
     # ---- add ----
 
-    async def add(self, directory: Path, weight: float, domain: str) -> BrickReport:
+    async def add(self, directory: Path, weight: float | None, domain: str) -> BrickReport:
         """Add an empty or nonexistent directory as a brick, and start rebalancing.
 
         Raises:
             BadConfig, VolumeMismatch, BrickFault, NoSpace: the directory cannot become a brick.
         """
-        failure_domain = await self._check_new(directory, weight, domain)
+        weight, failure_domain = await self._check_new(directory, weight, domain)
         node = self.register.places.identity.node
         async with self.register.changing():
             brick_id = await self._unregistered(directory)
@@ -104,9 +107,9 @@ class BrickOperations:
         self.mover.balance()
         return self._report(brick_id, ShardUsage(), dry_run=False)
 
-    async def would_add(self, directory: Path, weight: float, domain: str) -> BrickReport:
+    async def would_add(self, directory: Path, weight: float | None, domain: str) -> BrickReport:
         """Estimate what the rebalance after `add` would move. Raises the same errors as `add`."""
-        failure_domain = await self._check_new(directory, weight, domain)
+        weight, failure_domain = await self._check_new(directory, weight, domain)
         register = self.register
         brick_id = await self._unregistered(directory)
         if brick_id is None:
@@ -118,16 +121,16 @@ class BrickOperations:
         report = self._report(brick_id, ShardUsage(0, least), dry_run=True)
         return replace(report, path=shown_name(os.fsencode(directory)), standing="active", weight=weight)
 
-    async def add_bucket(self, url: str, weight: float, domain: str, *, dry_run: bool) -> BrickReport:
+    async def add_bucket(self, url: str, weight: float | None, domain: str, *, dry_run: bool) -> BrickReport:
         """Add a bucket brick, to which all data then moves. See `bucket_operations.add_bucket`."""
-        if weight != 1 or domain:
+        if weight not in {None, 1} or domain:
             raise BadConfig("a bucket takes all data and has no weight or failure domain; omit --weight and --domain")
         added = await add_bucket(self.register, self.snapshots, url, dry_run=dry_run)
         return BrickReport(
             id=added.id,
             path=added.url,
             standing="active",
-            weight=weight,
+            weight=1.0,
             dry_run=dry_run,
             shards=0,
             bytes_to_move=added.bytes,
@@ -136,11 +139,15 @@ class BrickOperations:
             exposed=(),
         )
 
-    async def _check_new(self, directory: Path, weight: float, domain: str) -> Domain:
-        """Validate a new brick and return its failure domain. Raises BadConfig."""
-        _check_weight(weight)
+    async def _check_new(self, directory: Path, weight: float | None, domain: str) -> tuple[float, Domain]:
+        """Validate a new brick and return its weight, by default from its capacity, and its failure domain."""
+        node = self.register.places.identity.node
         await check_directory(directory)
-        return parse_domain(domain) if domain else self._own_domain(self.register.places.identity.node)
+        if weight is None:
+            space = await trio.to_thread.run_sync(self.measure_space, directory, abandon_on_cancel=True)
+            (weight,) = await default_weights(self.register.bricks, node, [space])
+        _check_weight(weight)
+        return weight, parse_domain(domain) if domain else self._own_domain(node)
 
     def _own_domain(self, node: NodeId) -> Domain:
         """Return this node's failure domain, from its record if it has one."""

@@ -79,14 +79,14 @@ class BrickListRequest(Request, frozen=True, kw_only=True):
     """Arguments of `dwd brick ls`."""
 
 
-class BrickAddRequest(Request, frozen=True, kw_only=True):
+class BrickAddRequest(Request, frozen=True, kw_only=True, omit_defaults=True):
     """Arguments of `dwd brick add`."""
 
     folder: Annotated[
         str,
         argument("an empty or nonexistent directory, ideally on its own disk, or s3://BUCKET/PREFIX", PathKind.BRICK),
     ]
-    weight: Annotated[float, option("placement weight relative to the other bricks (default: 1)")] = 1.0
+    weight: Annotated[float | None, option("placement weight relative to the others (default: by capacity)")] = None
     domain: Annotated[str, option("failure domain, as REGION/RACK/NODE (default: this node)")] = ""
     dry_run: Annotated[bool, option(_DRY_RUN)] = False
 
