@@ -8,6 +8,7 @@ from dwd.daemon.feature import Feature, FeatureContext, served_commands
 from dwd.monitoring.sources import MonitoringSource
 from dwd.operations.trash.commands import TrashCommands
 from dwd.operations.trash.group_trash import GroupTrash
+from dwd.operations.trash.recount import TrashRecounter
 from dwd.partitions.fan_out import FanOut
 from dwd.servers.admin.server import bind
 from dwd.storage.metadata.read_views import ShowProgress
@@ -44,7 +45,7 @@ def connect(context: FeatureContext, features: Sequence[Feature]) -> Feature:
             bind(TRASH_EMPTY, trash.empty),
         ),
         monitoring=MonitoringSource(own.symptoms, trash.readings),
-        leader_tasks=(own.run,),
+        leader_tasks=(own.run, TrashRecounter(context.metadata, context.files.space).run),
     )
 
 
@@ -54,7 +55,7 @@ def connect_group(context: FeatureContext) -> Feature:
     return Feature(
         commands=(bind(GROUP_TRASH, lambda request, _: own.handle(request)),),
         monitoring=MonitoringSource(own.symptoms),
-        leader_tasks=(own.run,),
+        leader_tasks=(own.run, TrashRecounter(context.metadata, context.files.space).run),
     )
 
 

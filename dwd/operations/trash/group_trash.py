@@ -12,18 +12,22 @@ import trio
 
 from dwd.model.errors import DwError
 from dwd.model.ids import ROOT, InodeNumber
-from dwd.operations.trash.removals import continues
+from dwd.model.limits import SEGMENT_BYTES_MAX
+from dwd.operations.trash.reclaimable import TrashCounter
+from dwd.operations.trash.removals import with_purged
 from dwd.statemachine.namespace.trash import first_keys
 from dwd.statemachine.schema import keys, records
 from dwd.statemachine.schema.commands import PurgeTrash
 from dwd.storage.files.space import SpaceTracker
+from dwd.storage.maintenance.compaction import run_time_sliced
 from dwd.storage.maintenance.gc import GarbageCollector
 from dwd.storage.maintenance.guarded_clock import GuardedClock
+from dwd.storage.metadata.documents import Documents
 from dwd.storage.metadata.metadata import Metadata
 from dwd.system.runtime.background import run_periodic
 from dwd.system.runtime.time_slicing import TimeSlicer
 from dwd.wire import health
-from dwd.wire.admin.trash import GroupTrashReport, GroupTrashRequest
+from dwd.wire.admin.trash import GroupTrashReport, GroupTrashRequest, PurgedRemovals
 from dwd.wire.health import Symptom
 
 PAGE_ROWS: Final = 1024
@@ -34,6 +38,7 @@ _ROW_BYTES: Final = 512  # about what the metadata of a file takes
 _COLLECTION_S: Final = 1.25  # longer than a round of the garbage collector
 _COLLECTIONS_MAX: Final = 6
 _WARNING_S: Final = 3600.0
+_DOCUMENT: Final = "group"
 
 log = logging.getLogger("dwd.maintenance")
 
@@ -58,7 +63,12 @@ class GroupTrash:
             await self._metadata.barrier()
         start, end = keys.table(b"0")
         rows = tuple(state.store.range(max(start, request.start), end, PAGE_ROWS)) if request.start else ()
-        return GroupTrashReport(period_s=state.trash_period_s, rows=rows, names=await self._names(request.directories))
+        names, purged = await self._names(request.directories), self._purged.get(_DOCUMENT) or PurgedRemovals()
+        return GroupTrashReport(period_s=state.trash_period_s, rows=rows, names=names, purged=purged)
+
+    @property
+    def _purged(self) -> Documents[PurgedRemovals]:
+        return Documents(self._metadata, "purged removals", PurgedRemovals, 1)
 
     async def _names(self, numbers: Sequence[int]) -> dict[int, tuple[int, bytes]]:
         state, slicer, names = self._metadata.state, TimeSlicer(), dict[int, tuple[int, bytes]]()
@@ -77,9 +87,9 @@ class GroupTrash:
                 await slicer.pause()
         return names
 
-    async def _purge(self, purged: Sequence[bytes], hidden: Sequence[bytes] = (), cut: tuple[bytes, ...] = ()) -> None:
+    async def _purge(self, purged: Sequence[bytes], hidden: Sequence[bytes] = ()) -> None:
         for first in range(0, max(len(purged), len(hidden)), _BATCH):
-            command = PurgeTrash(tuple(purged[first : first + _BATCH]), tuple(hidden[first : first + _BATCH]), cut)
+            command = PurgeTrash(tuple(purged[first : first + _BATCH]), tuple(hidden[first : first + _BATCH]))
             remaining = 1
             while remaining:
                 began = trio.current_time()
@@ -96,7 +106,7 @@ class GroupTrash:
             # Rows are ordered by date, which a wrong clock has separated from their age.
             for after in (0, *self._clock.timeline().after_jumps()):
                 while any(map(self._has_expired, self._oldest(after, 1))):
-                    await self._purge_oldest(list(takewhile(self._has_expired, self._oldest(after))), after)
+                    await self._purge_oldest(list(takewhile(self._has_expired, self._oldest(after))))
             self._expiry_due = trio.current_time() + _EXPIRY_S
         if self._metadata.state.trash_usage.inodes:
             if not self._space.has_ample_space:
@@ -107,15 +117,11 @@ class GroupTrash:
     def _has_expired(self, row: tuple[bytes, bytes]) -> bool:
         return self._clock.has_elapsed(records.REMOVAL.decode(row[1]).time, keys.removal_expiry(row[0]))
 
-    async def _purge_oldest(self, rows: list[tuple[bytes, bytes]], after: int = 0) -> None:
-        """Purge the first rows, and mark the rest of their removals, so that a restore reports the gap."""
-        latest = {record.actor: record for record in (records.REMOVAL.decode(raw) for _, raw in rows)}
-        cut = []
-        for key, raw in self._oldest(after, 4 * _BATCH)[len(rows) :]:
-            record = records.REMOVAL.decode(raw)
-            if (earlier := latest.pop(record.actor, None)) is not None and continues(earlier, record):
-                cut.append(key)
-        await self._purge([key for key, _ in rows], cut=tuple(cut))
+    async def _purge_oldest(self, rows: list[tuple[bytes, bytes]]) -> None:
+        """Purge rows that nobody asked to delete, after recording that, so that a restore reports the gap."""
+        lost, now = [records.REMOVAL.decode(raw) for _, raw in rows], self._metadata.state.logged
+        await self._purged.update(_DOCUMENT, lambda known: with_purged(known or PurgedRemovals(), lost, now))
+        await self._purge([key for key, _ in rows])
 
     def _oldest(self, after: int = 0, count: int = _BATCH) -> list[tuple[bytes, bytes]]:
         """Return the rows that expire first, but not before `after`."""
@@ -134,12 +140,11 @@ class GroupTrash:
         await self._space.measure()
         wanted, count = self._space.shortfall(), 0
         while wanted > 0 and (rows := self._oldest()):
-            batch = []
+            batch, counter = [], TrashCounter(self._metadata.state, self._space.overhead)
             for key, raw in rows:
                 if wanted > 0:
                     batch.append((key, raw))
-                    orphan = self._metadata.state.find_orphan(records.REMOVAL.decode(raw).number)
-                    wanted -= _ROW_BYTES + (0 if orphan is None else orphan.bytes)
+                    wanted -= await self._gain(counter, key, records.REMOVAL.decode(raw).number)
             await self._purge_oldest(batch)
             count += len(batch)
         if count:
@@ -147,12 +152,23 @@ class GroupTrash:
             log.warning("free space is low: purged %d entries from the trash before their expiry", count)
             await self._wait_for_collection()
 
+    async def _gain(self, counter: TrashCounter, key: bytes, number: InodeNumber) -> int:
+        """Return the free space that purging a row gives. The recorded count may not have been corrected yet."""
+        orphan = self._metadata.state.find_orphan(number)
+        if orphan is None or orphan.expires != keys.removal_expiry(key):  # a name or a later row keeps the file
+            return _ROW_BYTES
+        freed = await run_time_sliced(counter.counting(number))
+        by_inodes = int(freed.segments * SEGMENT_BYTES_MAX) if self._space.cached_space().bricks_lack_inodes else 0
+        return _ROW_BYTES + max(freed.bytes - freed.saved, by_inodes)
+
     async def _wait_for_collection(self) -> None:
         """Wait while the freed space is returning, so that the next round does not purge more than is needed."""
+        state = self._metadata.state
         for _ in range(_COLLECTIONS_MAX):
             removed = self._garbage.segments_removed
             await trio.sleep(_COLLECTION_S)
-            if self._garbage.segments_removed == removed or not self._metadata.state.has_garbage:
+            is_compacting = state.space_hints.partly_dead and self._garbage.wants_compaction()
+            if not is_compacting and (self._garbage.segments_removed == removed or not state.has_garbage):
                 return
 
     def symptoms(self) -> Iterator[Symptom]:
