@@ -50,3 +50,18 @@ def test_a_node_with_a_full_disk_drops_out_and_resumes(clusters: Callable[[], Cl
     durably(full.path / "afterward")
     assert (other.path / "afterward").exists()
     assert not full.daemon_ended
+
+
+def test_the_bricks_of_a_joining_node_are_weighed_by_capacity(clusters: Callable[[], Cluster]) -> None:
+    cluster = clusters()
+    first, second = cluster.machine(), cluster.machine()
+    for machine, mib in ((first, 200), (second, 600)):
+        machine.disk = SmallDisk(cluster.root / f"disk{mib}")
+        machine.disk.begin(mib)
+    first.init()
+    first.serve()
+    second.join(first.token())
+    second.serve()
+    wait_until(lambda: len(first.request("brick ls")["bricks"]) == 2 * len(first.bricks), "the new bricks")
+    rows = first.request("brick ls")["bricks"]
+    assert (rows[0]["weight"], rows[-1]["weight"]) == (1, pytest.approx(3, rel=0.15))
