@@ -367,7 +367,7 @@ class StatusService:
             for field in attrs.fields(type(snapshot)):
                 value = getattr(snapshot, field.name)
                 if isinstance(value, int | float):
-                    values[f"{name}.{field.name}"] = value
+                    values[f"{name}.{field.name}"] = int(value) if isinstance(value, bool) else value
         chosen = {n: v for n, v in sorted(values.items()) if not component or n.split(".", 1)[0] == component}
         return StatisticsReport(values=chosen)
 

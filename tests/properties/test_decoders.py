@@ -21,6 +21,9 @@ ROOT: Final = Path(__file__).parents[2]
 _READS: Final = {"decode", "unpack", "unpack_from", "iter_unpack", "b32decode", "b64decode", "fromhex", "convert"}
 _NAMED: Final = ("decode_", "parse", "_parse", "unseal", "scan", "unpack_")
 _ELSEWHERE: Final = {
+    "dwd.cli.mount_places.MountPlaces._infer_origin": "the volume id in a report of the daemon",
+    "dwd.storage.maintenance.healing.Healer.scan_problem": "decodes nothing",
+    "dwd.system.host.mounted_paths.read_origin": "msgspec, with its error converted",
     "dwfs.cli.warmup._Warmup.scan": "lists directories",
     "dwfs.cli.tree_fence.TreeFence._ask": "msgspec, on a reply of the local mount",
     "dwfs.cli.warmup._request": "msgspec, with its error converted",

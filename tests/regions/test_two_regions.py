@@ -98,6 +98,7 @@ def _sync_and_remove(primary: Site, secondary: Site, third: Site) -> None:
         30,
     )
     assert secondary.refusal("region remove", "home") == "region-refused"
+    third.unmount()  # or the mount would start the daemon again
     third.kill()
     wait_until(lambda: primary.rows()["third"].problem, "the third region is reported as unreachable", 30)
     assert primary.refusal("region remove", "third") == "region-refused"

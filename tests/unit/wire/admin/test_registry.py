@@ -27,6 +27,7 @@ MATRIX = {
     "brick drain": (Permission.OWN, AuditClass.DESTRUCTIVE),
     "brick replace": (Permission.OWN, AuditClass.DESTRUCTIVE),
     "brick remove": (Permission.OWN, AuditClass.DESTRUCTIVE),
+    "brick purge": (Permission.OWN, AuditClass.DESTRUCTIVE),
     "brick weigh": (Permission.OWN, AuditClass.CHANGE),
     "brick balance": (Permission.OWN, AuditClass.CHANGE),
     "protect": (Permission.OWN, AuditClass.CHANGE),
