@@ -23,6 +23,7 @@ NEARLY_FULL: Final = 0.1  # a volume is nearly full when less than this fraction
 _RESERVE_DIVISOR: Final = 20  # a small device reserves one twentieth instead
 RESERVE_INODES_MAX: Final = 4096  # per device
 _RESERVE_INODES_DIVISOR: Final = 1000
+_BYTES_PER_INODE: Final = 32 * KIB  # a device with a free inode for this many free bytes has enough of them
 _EXACT_DEVICES: Final = 16  # with more, several fill in each step of an estimate, which bounds its cost
 _SHARD_OVERHEAD_BYTES: Final = 8 * KIB  # header page plus rounding to file system blocks
 
@@ -61,7 +62,7 @@ class WritableSpace:
 
     bytes: int = 0  # of file data, in whole segments
     until_first_full: int = 0  # the part of that before a device fills
-    segments: float = math.inf  # of any size, that the free inodes allow
+    segments: float = math.inf  # of any size, that the free inodes allow if they are scarce
 
 
 def reserve_inodes(device_total: int) -> int:
@@ -122,10 +123,12 @@ def writable_space(
     devices = {candidate.brick: spaces[candidate.brick].device for candidate in candidates}
     free = {space.device: float(space.free - reserve_bytes(space.total)) for space in spaces.values()}
     inodes = {space.device: math.inf if space.inodes is None else space.inodes for space in spaces.values()}
-    steps = _Filling(candidates, devices, wanted, margin, free, dict(inodes)).run()
-    smallest = _Filling(candidates, devices, wanted, margin, dict.fromkeys(free, math.inf), inodes).run()
+    segments = math.inf
+    if any(inodes[device] * _BYTES_PER_INODE < free[device] for device in devices.values()):
+        segments = sum(_Filling(candidates, devices, wanted, margin, dict.fromkeys(free, math.inf), dict(inodes)).run())
+    steps = _Filling(candidates, devices, wanted, margin, free, inodes).run()
     whole, first = (int(round(sum(part), 3)) * SEGMENT_BYTES_MAX for part in (steps, steps[:1]))
-    return WritableSpace(whole, first, sum(smallest))
+    return WritableSpace(whole, first, segments)
 
 
 @attrs.define

@@ -129,6 +129,8 @@ class ShardPlacer:
     def shares(self, width: int) -> dict[BrickId, float]:
         """Return the fraction of the segments of this width that each brick gets a shard of."""
         most, domains = self.spread(width), self._domains.values()
+        if width >= self.bricks:
+            return {candidate.brick: 1.0 for inside in domains for candidate in inside}
         limits = ([float(min(len(inside), limit)) for inside in domains] for limit in (most - 1, most))
         shares: dict[BrickId, float] = {}
         for inside, count in zip(domains, fair_shares(list(self._weights.values()), width, *limits), strict=True):

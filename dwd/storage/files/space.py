@@ -94,7 +94,7 @@ class SpaceTracker:
         self._metadata_measured_at = self._requested_at = self._accounted_at = float("-inf")
         self._measurement_requested = Wakeup()  # set to request a new measurement
         self._being_stored = 0
-        self._trash_seen_at = float("-inf")
+        self._trash_seen_at = self._purging_at = float("-inf")
         self._stored = 0  # total since startup
         self._stored_before = 0  # value of _stored at the last measurement
         self._metadata_free = 0
@@ -102,7 +102,7 @@ class SpaceTracker:
         self._segments = self._segments_before = 0  # like _stored, but a count that includes the writes in progress
         self._writable = WritableSpace()
         self._stable_total = 0
-        self._before_purge = (0, 0)  # the size of the volume and `trash_gain`, when the trash last had enough space
+        self._before_purge = (0, 0)  # the size of the volume and `trash_gain`, before space became short
         self._outdated = bricks.changed
         self.elsewhere: Callable[[], UsageElsewhere] = UsageElsewhere
         self.may_rely_on_peers: Callable[[], bool] = lambda: False  # a quorum without this node has metadata space
@@ -155,11 +155,13 @@ class SpaceTracker:
 
     def _note_trash(self) -> None:
         """Remember the size of the trash, so that purged files count as free until their space returns."""
-        gain = self.trash_gain()
-        if not self._is_purging() or gain >= self._before_purge[1]:
+        gain, now = self.trash_gain(), trio.current_time()
+        if self._is_purging():
+            self._purging_at = now
+        if now - self._purging_at >= _RECLAIM_S or gain >= self._before_purge[1]:
             self._before_purge = self.used() + self._remaining_bytes + self._being_stored + gain, gain
         if self.trash_inodes():
-            self._trash_seen_at = trio.current_time()
+            self._trash_seen_at = now
 
     @property
     def overhead(self) -> float:
