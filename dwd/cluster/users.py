@@ -1,6 +1,5 @@
 """Users and their credentials. Each user is one replicated document, so every change is atomic."""
 
-from dwd.model.user import CREDENTIALS_MAX, without_excess
 import hmac
 import re
 import secrets
@@ -18,7 +17,7 @@ from dwd.model.identity import Identity, Role
 from dwd.model.quantities import parse_duration
 from dwd.model.scope import Scope
 from dwd.model.units import NS_PER_S
-from dwd.model.user import Credential, Grant, User
+from dwd.model.user import CREDENTIALS_MAX, Credential, Grant, User, without_excess
 from dwd.ports import WallClock
 from dwd.storage.metadata.metadata import Metadata
 from dwd.wire.admin.quotas import BoundaryReport
