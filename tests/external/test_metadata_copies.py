@@ -57,7 +57,7 @@ def test_a_daemon_on_a_copy_of_the_database_leaves_the_running_volume_alone(
     shards = keys_below(url, "shards/")
     refusal = _refusal(volumes(), "--brick", url, "--metadata", copy)
     assert (refusal["code"], str(original.data) in refusal["message"]) == ("data-busy", True)
-    assert keys_below(url, "shards/") == shards
+    assert set(keys_below(url, "shards/")) >= set(shards)  # the original may pack its small file
     durably(path / "later", CONTENT)
 
 
