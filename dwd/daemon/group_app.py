@@ -19,7 +19,8 @@ from dwd.daemon.app import YOUNG_OBJECTS_MAX, give_back_memory
 from dwd.daemon.group_node import configure, open_group
 from dwd.daemon.wiring.mount_audit import RootRecorder
 from dwd.daemon.wiring.services import Node
-from dwd.model.errors import DwError, first_error
+from dwd.model.errors import DwError, VolumeMismatch, first_error
+from dwd.partitions.supervisor import REFUSED_STATUS
 from dwd.servers.admin.server import AdminGateway
 from dwd.servers.mount.rpc import serve_mounts
 from dwd.servers.peer.groups import serve_control_socket
@@ -44,8 +45,8 @@ def main() -> int:
     try:
         trio.run(_serve)
     except* DwError as failures:
-        _log.error("%s", first_error(failures))
-        sys.exit(1)
+        _log.error("%s", failure := first_error(failures))
+        sys.exit(REFUSED_STATUS if isinstance(failure, VolumeMismatch) else 1)
     return 0
 
 

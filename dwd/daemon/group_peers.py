@@ -44,6 +44,7 @@ class GroupPeerStack(PeerStack):
             nursery.start_soon(gateway.serve, _HandedOverListener(listener, self._credentials))
             for task in (self._links.run, self._router.run, self._follow_leader, self._follow_members):
                 nursery.start_soon(task)
+            nursery.start_soon(self._local.forks.run)
             self.listening.set()
 
     def configure(self, settings: GroupSettings) -> None:

@@ -229,6 +229,8 @@ async def build_node(
         if raft.is_outdated:
             raise outdated(data_dir.path, identity, raft.log.last_index, group.reached)
         await bucket_guard.check(raft.log.last_index)
+    elif not group.witness:
+        await bucket_guard.cluster.check()
     consensus.start()
     level = options.cluster_level if peering.is_member else policy.level
     locations = BrickLocations(data_dir, identity, opened.mirrors.identity_changed, witness=group.witness)

@@ -95,7 +95,7 @@ class PeerStack:
         self._peer_calls = peer_calls
         self._credentials = cluster_dir.credentials()
         self._node = self._credentials.node
-        self._credentials.run = secrets.token_bytes(_RUN_BYTES)
+        self._credentials.run, self._credentials.histories = secrets.token_bytes(_RUN_BYTES), local.forks
         self.clones: Final = CloneGuard(self._credentials.run, self._run_at_address)
         self._issuer = cluster_dir.issuer(volume, clock)
         self._addresses = cluster_dir.addresses()
@@ -149,6 +149,7 @@ class PeerStack:
             nursery.start_soon(self._links.run)
             nursery.start_soon(self._region_links.run)
             nursery.start_soon(self._router.run)
+            nursery.start_soon(self._local.forks.run)
             nursery.start_soon(self._follow_leader)
             nursery.start_soon(run_loop, "address-book", partial(self._follow_addresses, gateway))
             nursery.start_soon(self._renew)
@@ -279,6 +280,7 @@ class PeerStack:
             clones=self.clones,
             logins=local.logins,
             groups=self._serve_for_group,
+            histories=local.forks,
         )
 
     @property

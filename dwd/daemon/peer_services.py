@@ -4,6 +4,7 @@ from collections.abc import Awaitable, Callable
 
 import attrs
 
+from dwd.daemon.fork_guard import ForkGuard
 from dwd.model.ids import BrickId
 from dwd.partitions.replica import ReplicaService
 from dwd.ports import Brick
@@ -41,6 +42,7 @@ class LocalServices:
     metadata_free: Callable[[], int]
     mount_server: Callable[[], RemoteMountServer]
     has_started: Callable[[], bool]  # the node has caught up with the log once, and serves
+    forks: ForkGuard
     logins: LoginMonitor | None = None
     replica: ReplicaService | None = None
 

@@ -42,6 +42,7 @@ DEGRADED_WRITES: Final = 7  # UpdateFailoverFence and AskFailoverFence
 UPLOAD_POLICIES: Final = 8  # an upload takes over the protection policy of the file that it replaces
 CLOCK_ERAS: Final = 8  # the hybrid clock of regions begins a new era after it was far ahead
 TRASH_RECOUNTS: Final = 8  # RecountTrash
+TERM_MARKS: Final = 8  # each leader logs a random id, by which old copies of a cluster or region are recognized
 NEWEST: Final = 8
 
 _FEATURES: Final = {
@@ -78,6 +79,7 @@ _FEATURES: Final = {
     UPLOAD_POLICIES: (
         "exact free space with a trash that shares data",
         "uploads that keep a file's protection mode",
+        "detection of old copies of a region or of most nodes",
     ),
 }
 

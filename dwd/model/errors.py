@@ -259,6 +259,12 @@ class NotAMember(Refusal):
     errno = errno.EPERM
 
 
+class HistoryForked(Refusal):
+    """A node or region has continued from an old copy of a log, and conflicts with the newer copy."""
+
+    code = "history-forked"
+
+
 class ReplicaDiverged(Refusal):
     """A node's state has diverged from the majority of replicas and must not be served."""
 

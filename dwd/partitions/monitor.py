@@ -19,7 +19,7 @@ from dwd.wire.metric import Reading
 REPLICA_CODES: Final = frozenset(
     {
         *(health.SNAPSHOT_FAILED, health.NODE_RECOVERING, health.METADATA_MIRRORS, health.CHECKPOINT_FAILED),
-        *(health.METADATA_FULL, health.RECOVERY_INCOMPLETE, health.TASK_FAILING),
+        *(health.METADATA_FULL, health.RECOVERY_INCOMPLETE, health.TASK_FAILING, health.HISTORY_FORKED),
     }
 )
 GROUP_CODES: Final = REPLICA_CODES | frozenset(

@@ -1,7 +1,7 @@
 """The supervision of a node's group processes: one runs for each group that is placed on the node."""
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Final, Protocol
 
@@ -14,12 +14,15 @@ from dwd.storage.metadata.metadata import Metadata
 from dwd.system.runtime.aligned_ticks import tick_after
 from dwd.system.runtime.background import run_loop
 from dwd.system.runtime.waiting import Backoff, Wakeup
+from dwd.wire import health
 from dwd.wire.group_messages import GroupSettings, GroupStart
+from dwd.wire.health import Symptom
 
 _log = logging.getLogger("dwd.partitions")
 _POLL_S: Final = 1.0
 _RESTART_S: Final = (0.2, 30.0)  # the delay doubles while a process keeps failing
 _STEADY_S: Final = 60.0
+REFUSED_STATUS: Final = 3  # the exit status of a process whose directory does not match the volume
 
 
 class GroupProcess(Protocol):
@@ -67,11 +70,21 @@ class Supervisor:
     _is_in_use: Callable[[], bool]
     _wake: Wakeup = attrs.field(factory=Wakeup, init=False)
     _kept: dict[int, trio.CancelScope] = attrs.field(factory=dict, init=False)
+    _refused: set[int] = attrs.field(factory=set, init=False)
     _is_stopping: bool = attrs.field(default=False, init=False)
 
     def wake(self) -> None:
         """Signal that a placement has changed."""
         self._wake.set()
+
+    def symptoms(self) -> Iterator[Symptom]:
+        """Yield a finding for each replica that has refused to start."""
+        for group in sorted(self._refused):
+            text = (
+                f"DATA/groups/{group} is an old copy or belongs elsewhere (see the log): stop the daemon and put the "
+                "current directory back. If that is lost, run `dwd recover`"
+            )
+            yield Symptom(health.GROUP_UNAVAILABLE, f"group {group} on node {self._groups.node}", text)
 
     def _wanted(self) -> set[int]:
         placed = (
@@ -123,10 +136,13 @@ class Supervisor:
                 await run_loop("group-process", partial(self._run_and_pause, group, Backoff(*_RESTART_S)))
         finally:
             del self._kept[group]
+            self._refused.discard(group)
             self.wake()
 
     async def _run_and_pause(self, group: int, backoff: Backoff) -> None:
         began, problem = trio.current_time(), await self._run_once(group)
+        if group in self._refused:
+            await trio.sleep_forever()
         if problem:
             if trio.current_time() - began > _STEADY_S:
                 backoff.reset()
@@ -146,7 +162,9 @@ class Supervisor:
         try:
             while self._host.generation() == generation:
                 with trio.move_on_at(tick_after(trio.current_time(), _POLL_S)):  # also on a dormant node
-                    return f"exited with status {await process.wait()}"
+                    if (status := await process.wait()) == REFUSED_STATUS:
+                        self._refused.add(group)
+                    return f"exited with status {status}"
                 if (current := self._host.settings(group)) != settings:
                     settings = current
                     await process.configure(settings)

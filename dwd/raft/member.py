@@ -80,6 +80,7 @@ class Member:
         self._excused_term = Term(0)  # the term in which this node need not wait for earlier leases
         self.role = Role.FOLLOWER
         self.leader = NOBODY
+        self.known_committed = group.reached  # a shorter log is never elected, even by a majority of old copies
         self.recovering = hard_state.recovering
         self._check_recovered()
         self.leadership: Leadership | None = None
@@ -200,7 +201,7 @@ class Member:
 
         A voter may. So may a node whose removal is not yet committed, because it may be the only one with that entry.
         """
-        if self.recovering or self.is_outdated:
+        if self.recovering or self._log.last_index < self.known_committed:
             return False
         membership = self._membership
         return membership.current.votes(self._id) or membership.at(self._log.committed).votes(self._id)
@@ -291,7 +292,7 @@ class Member:
 
     def _on_vote_request(self, request: VoteRequest) -> None:
         may_grant = self.elections.grants(request, self.leader, self._log.last_term, self._log.last_index)
-        granted = may_grant and not self.recovering and request.last_index >= self._group.reached
+        granted = may_grant and not self.recovering and request.last_index >= self.known_committed
         if granted and not request.pre:
             self.elections.cast_vote(request.sender)
         term = request.term if granted else self.term

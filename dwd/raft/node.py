@@ -171,6 +171,10 @@ class RaftNode:
         leadership = self._member.leadership
         return leadership is not None and leadership.snapshot_wanted
 
+    def expect_committed(self, index: LogIndex) -> None:
+        """Note that another node has committed an entry. This node then helps to elect no log that ends before it."""
+        self._member.known_committed = max(self._member.known_committed, index)
+
     def tick(self, now_ns: int = 0) -> None:
         """Advance by one tick. `now_ns` is the local clock, needed if leases are enabled (dwd.raft.lease)."""
         self._member.tick(now_ns)

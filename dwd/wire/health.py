@@ -86,6 +86,18 @@ NODE_CLONED: Final = _code(
     "NODE_CLONED", Severity.ERROR, "two daemons are running with the identity of one node",
     "Stop the copy, which the cluster refuses. To add its host, run `dwd join` there with an empty data directory.",
 )  # fmt: skip
+HISTORY_FORKED: Final = _code(
+    "HISTORY_FORKED", Severity.ERROR, "most nodes have continued from old copies; they and a newer node stay apart",
+    "To keep the newer data, copy off what was written since the restore, stop all nodes, and put the current copies "
+    "back, or run `dwd recover --force-new-cluster` on the node that was not restored, with `--brick` for the "
+    "disks of the others; `--dry-run` lists the files that would be damaged. To give that data up, run "
+    "`dwd node remove --force` for that node.",
+)  # fmt: skip
+REGION_FORKED: Final = _code(
+    "REGION_FORKED", Severity.ERROR, "an old or second copy of a region is running, and is refused",
+    "Copy off what was written to the copy, and stop it. If the original still exists, run that. Otherwise, in another "
+    "region, run `dwd region promote` if it was a primary and `dwd region remove --force`, and add it again empty.",
+)  # fmt: skip
 UNKNOWN_SHARDS: Final = _code(
     "UNKNOWN_SHARDS", Severity.WARNING, "bricks hold data that the metadata does not know; it is being kept",
     "If files are missing, the metadata is an old copy: stop the daemon and put the newest copy back. Otherwise run "
@@ -501,7 +513,7 @@ CODES: Final = MappingProxyType(
             *(RETENTION_CLOCK_BEHIND, COMPLIANCE_DRIFT, COMPLIANCE_DISABLED),
             *(VULNERABLE_PACKAGES, CVE_SCAN_INCOMPLETE, SECURITY_AUDIT_FAILED),
             *(LOCKS_LOST, UPGRADE_FAILED, UPGRADE_PENDING, CHECKPOINT_FAILED, BACKUP_FAILED, DRILL_FAILED, JOB_FAILED),
-            *(RECOVERY_INCOMPLETE, NODE_CLONED, UNKNOWN_SHARDS, CLOCK_JUMPED),
+            *(RECOVERY_INCOMPLETE, NODE_CLONED, HISTORY_FORKED, REGION_FORKED, UNKNOWN_SHARDS, CLOCK_JUMPED),
             *(AUDIT_GAP, AUDIT_FAILING, AUDIT_DROPPED, SIEM_LAGS, BRUTE_FORCE, MASS_DELETION, PRIVILEGE_CHANGED),
             *(CREDENTIAL_EXPIRING, DATABASE_UNAVAILABLE, OWNER_NOT_LISTENING, STANDBY_UNAVAILABLE, CHANGES_UNAPPLIED),
             *(SLO_FAST_BURN, SLO_SLOW_BURN, SLO_BUDGET_EXHAUSTED, SLO_BUDGET_LOW, SLO_HISTORY_FAILING),

@@ -23,6 +23,7 @@ from dwd.codec.wrapped_key import WrappedKey
 from dwd.model.cluster_version import BASELINE
 from dwd.model.errors import BadRequest, ProtocolMismatch
 from dwd.model.ids import InodeNumber, LogIndex, NodeId, RequestNumber, SegmentId, SessionId, ShardIndex, VolumeId
+from dwd.model.log_history import LogHistory
 from dwd.model.protection import Protection
 from dwd.model.tiers import NOTHING_CHOSEN, PlacementSettings
 from dwd.model.trace import CONTEXT_BYTES
@@ -83,6 +84,7 @@ class PeerHello(msgspec.Struct, frozen=True, array_like=True, tag=1):
     purpose: Purpose
     supports: int = BASELINE  # the newest cluster version that the caller supports
     run: bytes = b""  # random for each process; empty unless the connection is a Raft or calls link
+    history: LogHistory | None = None  # of the caller's log
 
 
 class Forwarded(msgspec.Struct, frozen=True, array_like=True):
@@ -239,6 +241,7 @@ class PeerWelcome(msgspec.Struct, frozen=True, array_like=True, tag=32):
     node: NodeId
     supports: int = BASELINE  # the newest cluster version that the responding node supports
     run: bytes = b""  # that of the responding process
+    history: LogHistory | None = None  # of the responding node's log, if the caller has sent its own
 
 
 class PeerFailed(msgspec.Struct, frozen=True, array_like=True, tag=33):

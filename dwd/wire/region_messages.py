@@ -17,6 +17,7 @@ from dwd.model.cluster_version import BASELINE
 from dwd.model.errors import BadRequest
 from dwd.model.ids import InodeNumber, LogIndex, RequestNumber, SessionId, VolumeId
 from dwd.model.limits import PEER_BODY_BYTES_MAX, SEGMENT_BYTES_MAX
+from dwd.model.log_history import LogHistory
 from dwd.model.region import NO_REGION, RealmId, RegionId, VersionVector
 from dwd.model.units import KIB
 from dwd.model.user import User
@@ -304,6 +305,7 @@ class Feed(msgspec.Struct, frozen=True, array_like=True, tag=45):
     after: LogIndex | None = None  # where the batch starts; None: at the requested index
     window: int = 1  # how many requests of the stream may be outstanding
     along: tuple[tuple[LogIndex, bytes], ...] = ()  # inline data of some segments, by command index
+    history: LogHistory | None = None  # of the sender's durable log, with only the last mark
 
 
 class SegmentBytes(msgspec.Struct, frozen=True, array_like=True, tag=46):
@@ -324,6 +326,7 @@ class KnownRegions(msgspec.Struct, frozen=True, array_like=True, tag=47):
     )
     version: int = BASELINE  # the cluster version of the replying region
     era: int = 0  # of its hybrid clock
+    history: LogHistory | None = None  # of its durable log
 
 
 class SyncBegun(msgspec.Struct, frozen=True, array_like=True, tag=48):

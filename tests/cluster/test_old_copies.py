@@ -6,29 +6,30 @@ import shutil
 import pytest
 
 from tests.mount.volume import durably, run, wait_until
+from tests.partitions.volumes import partitioned
 
 pytestmark = [pytest.mark.slow, pytest.mark.mount, pytest.mark.duration(60)]
 
 CONTENT = os.urandom(1 << 20)
 
 
-def _copy(paths, suffix):
+def save_copy(paths, suffix):
     for path in paths:
         run("cp", "-a", path, f"{path}{suffix}")
 
 
-def _put_back(paths, suffix):
+def put_back(paths, suffix):
     for path in paths:
         shutil.rmtree(path)
         run("cp", "-a", f"{path}{suffix}", path)
 
 
-def _write(machine, name):
+def write_file(machine, name):
     durably(machine.mount("-o", "noautostart") / name, CONTENT)
     machine.unmount()
 
 
-def _read(machine, name):
+def read_file(machine, name):
     try:
         return (machine.mount("-o", "noautostart") / name).read_bytes()
     finally:
@@ -50,18 +51,18 @@ def test_a_data_directory_older_than_its_bricks_is_refused_until_it_is_recovered
     cluster.begin(1, "--protection", "Replica2")
     (machine,) = cluster.machines
     machine.stop()
-    _copy([machine.data], ".old")
+    save_copy([machine.data], ".old")
     machine.serve()
-    _write(machine, "newer")
+    write_file(machine, "newer")
     getattr(machine, ending)()
-    _put_back([machine.data], ".old")
+    put_back([machine.data], ".old")
     shards = _shards(machine)
     assert f"dwd recover --data {machine.data}" in (refusal := _refusal(machine))["message"]
     assert (_refusal(machine), _shards(machine)) == (refusal, shards)
     report = machine.request("recover", "--yes", check=False)
     machine.serve()
     if ending == "stop":
-        assert _read(machine, "newer") == CONTENT
+        assert read_file(machine, "newer") == CONTENT
     else:  # no checkpoint has the file
         assert report["shards_set_aside"] == len(shards) > 0
 
@@ -74,7 +75,7 @@ def test_a_second_data_directory_cannot_serve_the_same_bricks(clusters):
     original.stop()
     run("cp", "-a", original.data, copy.data)
     original.serve()
-    _write(original, "file")
+    write_file(original, "file")
     assert _refusal(copy)["code"] == "data-busy"
 
 
@@ -85,23 +86,23 @@ def test_shards_newer_than_the_metadata_stay_until_they_are_purged(clusters):
         settings.write("checkpoint_interval_s = 0\n")  # so that the start cannot tell
     machine.serve()
     machine.stop()
-    _copy([machine.data], ".old")
+    save_copy([machine.data], ".old")
     machine.serve()
-    _write(machine, "newer")
+    write_file(machine, "newer")
     machine.stop()
-    _put_back([machine.data], ".old")
+    put_back([machine.data], ".old")
     shards = _shards(machine)
     for _ in range(2):
         machine.stop()
         machine.serve()
         wait_until(lambda: machine.request("brick purge", "--dry-run")["shards"] == len(shards), "they are found")
         assert "DWFS_UNKNOWN_SHARDS" in machine.health_codes()
-    _write(machine, "other")
+    write_file(machine, "other")
     assert shards.items() < _shards(machine).items()
     machine.request("brick purge", "--yes")
     wait_until(lambda: "DWFS_UNKNOWN_SHARDS" not in machine.health_codes(), "they are purged")
     assert not shards.keys() & _shards(machine).keys()
-    assert _read(machine, "other") == CONTENT
+    assert read_file(machine, "other") == CONTENT
 
 
 def _cluster_with_copied_follower(clusters):
@@ -109,20 +110,20 @@ def _cluster_with_copied_follower(clusters):
     cluster.begin(3)
     leader = cluster.leader()
     follower = next(machine for machine in cluster.machines if machine is not leader)
-    _write(follower, "older")
+    write_file(follower, "older")
     follower.stop()
-    _copy([follower.data, *follower.bricks], ".old")
+    save_copy([follower.data, *follower.bricks], ".old")
     follower.serve()
     return cluster, leader, follower
 
 
 def test_a_node_that_is_put_back_catches_up_and_its_clone_is_refused(clusters):
     cluster, leader, follower = _cluster_with_copied_follower(clusters)
-    _write(follower, "newer")
+    write_file(follower, "newer")
     follower.kill()
-    _put_back([follower.data, *follower.bricks], ".old")
+    put_back([follower.data, *follower.bricks], ".old")
     follower.serve()
-    assert _read(follower, "newer") == CONTENT
+    assert read_file(follower, "newer") == CONTENT
     cluster.wait_for_clean_fsck(wait_for_sweep=False)
 
     clone = cluster.machine()
@@ -130,7 +131,7 @@ def test_a_node_that_is_put_back_catches_up_and_its_clone_is_refused(clusters):
     clone.request("node set-address", follower.name, clone.address)
     clone.serve()
     wait_until(lambda: "DWFS_NODE_CLONED" in leader.health_codes(), "the clone is reported")
-    _write(follower, "latest")
+    write_file(follower, "latest")
     assert follower.address in {node["address"] for node in cluster.members()}
     assert "is a copy of it" in str(clone.request("health detail", check=False))
 
@@ -140,12 +141,83 @@ def test_an_old_data_directory_does_not_elect_a_node_that_lacks_its_changes(clus
     cluster, leader, follower = _cluster_with_copied_follower(clusters)
     (lagging,) = set(cluster.machines) - {leader, follower}
     lagging.stop()
-    _write(follower, "newer")
+    write_file(follower, "newer")
     follower.stop()
     leader.stop()
-    _put_back([follower.data], ".old")
+    put_back([follower.data], ".old")
     follower.serve()
     lagging.serve()
     wait_until(lambda: {"DWFS_NO_LEADER", "DWFS_NODE_RECOVERING"} <= follower.health_codes(), "the node waits")
     leader.serve()
-    assert _read(lagging, "newer") == CONTENT
+    assert read_file(lagging, "newer") == CONTENT
+
+
+def _cluster_with_old_majority(clusters):
+    """Return the stopped nodes of a cluster in which only the first has the file `newer`."""
+    cluster = clusters()
+    cluster.begin(3)
+    newer, *others = cluster.machines
+    newer.request("protect", "/", "Replica3")
+    for machine in others:
+        machine.stop()
+        save_copy([machine.data, *machine.bricks], ".old")
+    for machine in others:
+        machine.serve()
+    wait_until(lambda: {row["state"] for row in newer.request("brick ls")["bricks"]} == {"online"}, "bricks are online")
+    write_file(newer, "newer")
+    for machine in cluster.machines:
+        machine.stop()
+    for machine in others:
+        put_back([machine.data, *machine.bricks], ".old")
+    return newer, others
+
+
+@pytest.mark.long
+def test_an_old_majority_catches_up_from_a_running_node(clusters):
+    newer, others = _cluster_with_old_majority(clusters)
+    newer.serve()
+    for machine in others:
+        machine.launch()
+    others[0].wait_until_listening()
+    assert read_file(others[0], "newer") == CONTENT
+
+
+def test_a_node_that_returns_to_an_old_majority_keeps_its_data(clusters):
+    newer, others = _cluster_with_old_majority(clusters)
+    shards = _shards(newer)
+    for machine in others:
+        machine.serve()
+    write_file(others[0], "other")
+    newer.serve()
+    for machine in (newer, *others):
+        wait_until(lambda machine=machine: "DWFS_HISTORY_FORKED" in machine.health_codes(), "the fork is reported")
+    write_file(others[0], "more")
+    assert _shards(newer) == shards
+    for machine in (newer, *others):
+        machine.stop()
+    newer.request("recover", "--force-new-cluster", "--yes")
+    newer.serve()
+    assert read_file(newer, "newer") == CONTENT
+
+
+@pytest.mark.long
+def test_an_old_directory_of_one_group_is_refused_once(clusters):
+    cluster = clusters()
+    cluster.expected = "is outdated"
+    (partitioned(cluster) / "a").mkdir()
+    (machine,) = cluster.machines
+    machine.request("partition split", "/t/a")
+    machine.unmount()
+    machine.stop()
+    save_copy([machine.data / "groups/1"], ".old")
+    machine.serve()
+    write_file(machine, "t/a/newer")
+    machine.stop()
+    put_back([machine.data / "groups/1"], ".old")
+    machine.serve()
+    wait_until(lambda: "is an old copy" in str(machine.request("health detail", check=False)), "it is reported")
+    machine.stop()
+    assert "restarting it" not in machine.log
+    machine.request("recover", "--yes")
+    machine.serve()
+    assert read_file(machine, "t/a/newer") == CONTENT

@@ -4,6 +4,7 @@ import pytest
 
 from tests.cluster.conftest import clusters  # noqa: F401  fixture
 from tests.cluster.test_located_reads import counters
+from tests.cluster.test_old_copies import CONTENT, put_back, read_file, save_copy, write_file
 from tests.cluster.test_remote_mounts import add_user, mount  # noqa: F401  fixture
 from tests.external.test_migration import assert_clean, load, modes, on_disks, shards, verify, write
 from tests.harness.external import keys_below
@@ -16,6 +17,36 @@ def prepare(command, machine, *arguments, **options):
     return dwd(
         command, "--data", machine.data, "--name", machine.name, "--listen", machine.address, *arguments, **options
     )
+
+
+@pytest.mark.long
+def test_old_data_directories_of_all_nodes_elect_no_leader(url, clusters):  # noqa: F811
+    cluster = clusters()
+    first, second = machines = [cluster.machine() for _ in range(2)]
+
+    def restart_after(action):
+        for machine in machines:
+            machine.stop()
+        action([machine.data for machine in machines], ".old")
+        for machine in machines:
+            machine.serve()
+
+    prepare("init", first, "--brick", url)
+    first.serve()
+    prepare("join", second, "--token", first.token())
+    second.serve()
+    write_file(second, "older")
+    restart_after(save_copy)
+    write_file(second, "newer")
+    objects = keys_below(url, "shards/")
+    restart_after(put_back)
+    wait_until(lambda: {"DWFS_NO_LEADER", "DWFS_NODE_RECOVERING"} <= first.health_codes(), "the nodes wait")
+    assert keys_below(url, "shards/") == objects
+    for machine in machines:
+        machine.stop()
+    first.request("recover", "--force-new-cluster", "--brick", url, "--yes", check=False)
+    first.serve()
+    assert read_file(first, "older") == CONTENT
 
 
 @pytest.mark.long

@@ -1,7 +1,7 @@
-"""The guard that keeps an old or second copy of a single node's metadata away from the volume's bucket (ADR 74)."""
+"""The guard that keeps an old or second copy of the metadata away from the volume's bucket (ADR 74)."""
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import closing
 from functools import partial
 from pathlib import Path
@@ -21,10 +21,13 @@ from dwd.ports import Brick
 from dwd.statemachine.schema.state import State
 from dwd.storage.bricks.buckets import OpenBucket, present_bucket, present_bucket_url
 from dwd.storage.consensus.consensus import Consensus
+from dwd.storage.metadata.term_marks import read_history
 from dwd.storage.metastore.bucket_checkpoints import BucketCheckpoints
 from dwd.storage.metastore.bucket_claims import CONTEST_S, Claim, ClaimObject
 from dwd.system.host.durable_files import file_errors, replace_file, sync_directory
 from dwd.system.runtime.background import Attempt, run_periodic
+from dwd.wire import health
+from dwd.wire.health import Symptom
 
 _POLL_S: Final = CONTEST_S / 3
 _ADVANCE_S: Final = 10.0  # between writes that only raise the index
@@ -34,8 +37,83 @@ _BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
 _T = TypeVar("_T")
 
 
+class ClusterBucketGuard:
+    """The record of a cluster's progress in its bucket, which outlasts a restore of all data directories."""
+
+    def __init__(self, data: Path, identity: VolumeIdentity, consensus: Consensus, state: State) -> None:
+        self._data, self._identity, self._consensus, self._state = data, identity, consensus, state
+        self._reached = 0  # according to the bucket
+        self.is_pending = False  # the bucket has been unavailable since the start
+
+    def _current_object(self) -> ClaimObject | None:
+        record = None if self._consensus.alone else present_bucket(self._state)
+        if record is None or (url := present_bucket_url(self._state)) is None:
+            return None
+        return ClaimObject(url, record.uuid, self._identity.group)
+
+    async def check(self) -> None:
+        """Keep a log that is older than the bucket from being elected. Raises VolumeMismatch if that is too late."""
+        stored = self._current_object()
+        self.is_pending = stored is not None
+        if stored is not None:
+            with closing(stored), Attempt("bucket-claim", Unreachable):
+                await self._compare(stored)
+
+    async def _compare(self, stored: ClaimObject) -> None:
+        if (claim := await _request(stored.read)) is not None:
+            if claim.history is not None and claim.history.conflicts_with(read_history(self._consensus, self._state)):
+                raise VolumeMismatch(
+                    f"{self._data} is outdated: {shown_text(claim.daemon)} has served {stored.url} with another copy "
+                    f"of the metadata. {_cluster_remedy(stored.url)}"
+                )
+            self._reached = claim.index
+            self._consensus.expect_committed(LogIndex(claim.index))
+        self.is_pending = False
+
+    async def run(self) -> None:
+        """Repeat a postponed check until it has passed. Raises VolumeMismatch to stop the daemon."""
+        while self.is_pending:
+            await trio.sleep(_POLL_S)
+            await self.check()
+
+    async def lead(self) -> None:
+        """Record the progress of the log until cancelled. Raises as run() does."""
+        await run_periodic("bucket-progress", _ADVANCE_S, self._record, at_once=True, retry_on=Unreachable)
+
+    async def before_stop(self) -> None:
+        """Record the leader's latest progress if that is quick."""
+        if self._consensus.leads:
+            with trio.move_on_after(_STOP_S_MAX), Attempt("bucket-progress", Unreachable):
+                await self._record()
+
+    async def _record(self) -> None:
+        if self._consensus.applied > self._reached and (stored := self._current_object()) is not None:
+            with closing(stored):
+                await self._compare(stored)
+                if (own := read_history(self._consensus, self._state)).index > self._reached:
+                    await self._consensus.barrier()
+                    history = None if self._identity.group else own  # `dwd recover --group` forks it on purpose
+                    claim = Claim(own.index, this_daemon(self._data), "", "", "stopped", history)
+                    await _request(partial(stored.write, claim))
+                    self._reached = own.index
+
+    def symptoms(self) -> Iterator[Symptom]:
+        """Yield a finding while this node waits for a log that is as new as the bucket."""
+        node, is_behind = self._identity.node, self._consensus.statistics().last < self._reached
+        if is_behind and not self._consensus.leader and (url := present_bucket_url(self._state)):
+            text = f"node {node} is older than its bucket, and waits for a node with the current log"
+            yield Symptom(health.NODE_RECOVERING, f"node {node} and its bucket", f"{text}. {_cluster_remedy(url)}")
+
+
+def _cluster_remedy(url: str) -> str:
+    return (
+        "To lose nothing, start the nodes with the data directories that last served the volume. If all are lost, stop "
+        f"the nodes and run `dwd recover --force-new-cluster --brick {url}` on one"
+    )
+
+
 class BucketGuard:
-    """The holder of this daemon's claim. It does nothing without a bucket, or while the node has peers."""
+    """The holder of this daemon's claim. While the node has peers, `cluster` takes its place."""
 
     def __init__(
         self, data: Path, identity: VolumeIdentity, consensus: Consensus, state: State, ownership: Ownership | None
@@ -53,6 +131,7 @@ class BucketGuard:
         self._is_held = False
         self._replaced: Claim | None = None  # the previous daemon's
         self._written_at = -math.inf
+        self.cluster: Final = ClusterBucketGuard(data, identity, consensus, state)
 
     async def check(self, last: LogIndex) -> None:
         """Check the metadata, whose log ends at `last`, before anything is logged. Raises DataBusy, VolumeMismatch.
@@ -70,7 +149,7 @@ class BucketGuard:
     def open(self, open_bucket: OpenBucket, url: str, brick: BrickId) -> Brick:
         """Open the bucket unless the check is pending. Blocks. Raises BrickFault, Refusal."""
         opened = open_bucket(url, brick)  # first, because its error explains an outage
-        if self._unverified is not None:
+        if self._unverified is not None or self.cluster.is_pending:
             raise BrickFault(f"{url} has not yet been compared with this node's metadata")
         return opened
 

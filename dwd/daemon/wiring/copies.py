@@ -31,6 +31,7 @@ def connect(context: FeatureContext, guard: BucketGuard) -> Feature:
         )
 
     def symptoms() -> Iterator[Symptom]:
+        yield from guard.cluster.symptoms()
         for brick, count in garbage.kept_unknown().items():
             text = f"brick {brick} has shards that the metadata does not know ({count:,}); they are being kept"
             yield Symptom(health.UNKNOWN_SHARDS, f"brick {brick}", text, count)
@@ -42,7 +43,10 @@ def connect(context: FeatureContext, guard: BucketGuard) -> Feature:
         commands=[bind(BRICK_PURGE, purge)],
         monitoring=MonitoringSource(symptoms, readings),
         at_start=[guard.begin],
+        early_tasks=[guard.cluster.run],
         tasks=[guard.run],
-        fsck_tasks=[guard.run],
+        leader_tasks=[guard.cluster.lead],
+        before_stop=[guard.cluster.before_stop],
+        fsck_tasks=[guard.run, guard.cluster.run],
         at_stop=[guard.at_stop],
     )

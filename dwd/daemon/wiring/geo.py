@@ -9,6 +9,8 @@ import trio
 
 from dwd.cluster.user_store import UserStore
 from dwd.codec.volume_identity import VolumeIdentity
+from dwd.daemon.feature import Feature
+from dwd.daemon.fork_guard import ForkGuard
 from dwd.daemon.peering import Peering
 from dwd.geo.conflicts.branches import ConflictBranches
 from dwd.geo.conflicts.operations import ConflictOperations
@@ -38,6 +40,7 @@ from dwd.geo.supervisor import ReplicationSupervisor
 from dwd.geo.user_replication import UserReplicator
 from dwd.model.region import LagTarget, RegionId
 from dwd.model.user import User
+from dwd.monitoring.sources import MonitoringSource
 from dwd.security.audit.core.records import Event
 from dwd.security.audit.trail import AuditTrail
 from dwd.servers.admin.conflicts import ConflictBranchHandlers
@@ -82,6 +85,12 @@ class GeoServices:
     closing: FreezeHandler
     dissolver: GroupDissolver
     users: UserReplicator
+    forks: ForkGuard
+
+    @property
+    def fork_feature(self) -> Feature:
+        """The findings and the last task of the guard against old copies. The peer stack runs its others."""
+        return Feature(monitoring=MonitoringSource(self.forks.symptoms), before_stop=(self.forks.before_stop,))
 
     @property
     def profiles(self) -> ProfileGate:
@@ -137,7 +146,7 @@ class GeoServices:
             acked=self.feed_source.acked,
             change=self.changes.change,
             store=self.changes.store,
-            list_regions=self.gossip.handle_request,
+            list_regions=partial(self.forks.gossip, self.gossip.handle_request),
             close_realm=self.closing.close,
             sessions=self.changes.sessions.handle_request,
             hold=self.bandwidth_limiter.hold,
@@ -178,6 +187,11 @@ def _audit_user(audit: AuditTrail, sender: RegionId, before: User | None, after:
     audit.record(Event(kind="system", action="user replicated" if after else "user removal replicated", detail=detail))
 
 
+async def _reconcile(realms: RealmSettings, sessions: RemoteSessions) -> None:
+    await realms.unfreeze_expired()
+    await sessions.end_removed()
+
+
 def connect_regions(  # noqa: PLR0913, PLR0917  # one parameter per service
     identity: VolumeIdentity,
     consensus: Consensus,
@@ -193,7 +207,8 @@ def connect_regions(  # noqa: PLR0913, PLR0917  # one parameter per service
     audit: AuditTrail,
 ) -> GeoServices:
     """Construct and connect the geo-replication services without starting them."""
-    calls = ProfileGate(metadata, peering.regions, lambda: consensus.applied)
+    forks = ForkGuard(identity, consensus, metadata, peering.regions)
+    calls = ProfileGate(metadata, forks, lambda: consensus.applied)
     join, redial = peering.request_admission, peering.regions.redial
     regions = Regions(identity, metadata, SystemClock(), peering, mounts.share, join, calls, redial)
     reader, writer = FileReader(metadata.state, segments), FileWriter(metadata, segments, space, mounts.recalling)
@@ -212,15 +227,12 @@ def connect_regions(  # noqa: PLR0913, PLR0917  # one parameter per service
     feed_source = FeedServer(
         metadata, segments, reader, bandwidth_limiter.rate, lambda: consensus.applied, levels.deferred_acks
     )
+    feed_source.history = forks.own
     metadata.is_awaited_remotely, segments.on_written = feed_source.is_awaited, feed_source.written
-
-    async def reconcile() -> None:
-        await realms.unfreeze_expired()
-        await sessions.end_removed()
 
     sync, progress = supervisor.sync, lambda: supervisor.progress
     anti_entropy = AntiEntropy(metadata, snapshots, calls, progress, sync, exporter.keep_differing)
-    gossip = RegionGossip(regions, calls, reconcile, sessions.end_gone)
+    gossip = RegionGossip(regions, calls, partial(_reconcile, realms, sessions), sessions.end_gone)
     failover = Failover(metadata, calls, BootClock(), levels)
     lag = RegionLag(regions, supervisor, SystemClock(), lambda: consensus.leads, unshipped.names, gossip.probes, target)
     lag.is_out_of_sync = failover.fences.is_out_of_sync
@@ -246,4 +258,5 @@ def connect_regions(  # noqa: PLR0913, PLR0917  # one parameter per service
         FreezeHandler(realms, consensus, peering.others.run_on_node),
         GroupDissolver(metadata, sessions.end_removed),
         UserReplicator(metadata, UserStore(metadata, SystemClock()), calls, partial(_audit_user, audit)),
+        forks,
     )

@@ -115,7 +115,7 @@ def connect(context: FeatureContext, controller: Controller) -> tuple[Feature, F
             *(command.for_peers() for command in (*leader_commands, job, collect, sync)),
             bind(commands_partitions.OLDER_MOUNTS, own_older_mounts),
         ),
-        monitoring=MonitoringSource(monitor.symptoms, monitor.readings),
+        monitoring=MonitoringSource(lambda: (*supervisor.symptoms(), *monitor.symptoms()), monitor.readings),
         early_tasks=(supervise,),
         leader_tasks=(controller.run, jobs.run, features.run),
         fsck_tasks=(supervise,),

@@ -485,7 +485,7 @@ def connect(resources: NodeResources, state: State) -> Node:
     admin = _admin_services(resources, file_services, maintenance, snapshots, cluster_services, sources)
     replica = replicas.service(consensus, files, admin, membership)
     features = _features(resources, file_services, maintenance, snapshots, files, admin, replica)
-    features += region_access.connect(geo, consensus, file_services.audit, features)
+    features += [*region_access.connect(geo, consensus, file_services.audit, features), geo.fork_feature]
     features += _monitors(file_services.log_space, maintenance, geo)
     sources.sources.extend(feature.monitoring for feature in features)
     startup = _register_callbacks(resources, file_services, maintenance, admin, geo, features, replica)
@@ -736,6 +736,7 @@ def _register_callbacks(  # noqa: PLR0913, PLR0917 - connects the services
             metadata_free=lambda: file_services.space.cached_space().metadata_free,
             mount_server=peering.mount_server,
             has_started=file_services.mounts.loaded.is_set,
+            forks=geo.forks,
             logins=file_services.audit.logins,
             replica=replica,
         )

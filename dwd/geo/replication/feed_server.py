@@ -36,6 +36,7 @@ from dwd.model.errors import (
 )
 from dwd.model.ids import InodeNumber, LogIndex, SegmentId
 from dwd.model.limits import SEGMENT_BYTES_MAX
+from dwd.model.log_history import LogHistory
 from dwd.model.region import NO_REGION, GeoLevel, RegionId
 from dwd.model.segment import Extent, Segment
 from dwd.model.topology import BrickAdminState
@@ -145,6 +146,7 @@ class FeedServer:
         of the local log.
         """
         self._applied = applied
+        self.history: Callable[[], LogHistory] = LogHistory  # of the applied entries
         self._deferred_acks = deferred_acks
         self._rate = rate
         self._streams: dict[RegionId, _Stream] = {}  # each region's latest stream
@@ -224,12 +226,14 @@ class FeedServer:
         is_urgent = can_pipeline and awaited and not backlog.commands
         window = REQUESTS_MAX if is_urgent else BACKLOG_REQUESTS if can_pipeline and backlog.commands else 1
         inline_data = await self._inline_data(region, entries) if is_urgent else ()
+        history = self.history()
+        history = replace(history, marks=history.marks[-1:])
         if not self._metadata.is_durable:  # an unneeded barrier would delay the reply by a loop turn
             await self._metadata.barrier()
         feed = Feed(
             entries, upto, backlog.commands, backlog.bytes, awaited=awaited, everywhere=self._common_acked_index()
         )
-        return replace(feed, after=after, window=window, along=inline_data)
+        return replace(feed, after=after, window=window, along=inline_data, history=history)
 
     def _common_acked_index(self) -> LogIndex:
         """Return the index that all other data regions have: `outbox.common()` with deferred acknowledgments."""

@@ -23,6 +23,8 @@ from dwd.model.errors import BadRequest, DwError, NotAMember, NotTrusted, Overlo
 from dwd.model.identity import Identity
 from dwd.model.ids import NodeId, VolumeId
 from dwd.model.limits import PEER_BODY_BYTES_MAX, PEER_CONNECTIONS_MAX, PEER_STRANGERS_MAX
+from dwd.model.log_history import HistoryCheck, LogHistory
+from dwd.model.region import RegionId
 from dwd.model.units import KIB
 from dwd.ports import CertificateIssuer
 from dwd.raft.types import Message
@@ -99,6 +101,7 @@ class PeerServices:
     clones: CloneGuard
     logins: LoginMonitor | None = None
     groups: Callable[[Purpose, PeerStream], Awaitable[None]] | None = None  # serves the purposes for groups
+    histories: HistoryCheck | None = None
 
 
 @attrs.define(eq=False)
@@ -185,14 +188,25 @@ class PeerGateway:
             case Purpose.BRICKS:
                 await self._services.bricks.serve(frames)
             case Purpose.REGION:
-                volume = frames.stream.volume or self._services.volume
-                await RegionCallServer(self._services.regions, frames, volume, agreed_protocol(hello)).run()
+                await self._serve_region(frames, hello)
             case Purpose.JOIN:
                 with trio.move_on_after(_JOINING_S_MAX):
                     await self._serve_joining(frames, connection.slot)
             case _:
                 if self._services.groups is not None:
                     await self._services.groups(hello.purpose, frames.stream)
+
+    async def _serve_region(self, frames: PeerFrames, hello: PeerHello) -> None:
+        services = self._services
+        volume = frames.stream.volume or services.volume
+
+        def known(caller: VolumeId) -> RegionId:
+            if services.histories is not None:  # a clone may conflict with its original only later
+                services.histories.check_region(caller, hello.history)
+            return services.regions.known(caller)
+
+        regions = attrs.evolve(services.regions, known=known)
+        await RegionCallServer(regions, frames, volume, agreed_protocol(hello)).run()
 
     # -- Handshake --
 
@@ -215,6 +229,7 @@ class PeerGateway:
             protocol = self._checked(hello, stream)
             if hello.run and hello.purpose in {Purpose.RAFT, Purpose.CALLS}:
                 await self._admit_run(connection, hello)
+            history = self._compare_histories(hello, stream)
             if hello.purpose is Purpose.JOIN:
                 connection.slot = self._joining.take(connection.scope.cancel)
                 if connection.slot is None:
@@ -231,10 +246,19 @@ class PeerGateway:
         self._established.add(connection)
         connection.node = None if hello.purpose is Purpose.REGION else hello.node
         frames.expect(*_FRAME_BYTES_MAX[hello.purpose])
-        self._reply(frames, 0, PeerWelcome(protocol, self._services.node, NEWEST, self._services.clones.own_run))
+        self._reply(
+            frames, 0, PeerWelcome(protocol, self._services.node, NEWEST, self._services.clones.own_run, history)
+        )
         if connection.node:
             self._services.appeared(connection.node)
         return hello
+
+    def _compare_histories(self, hello: PeerHello, stream: PeerStream) -> LogHistory | None:
+        """Check the caller's history, and return the one for the reply. Raises HistoryForked, Unreachable."""
+        if (histories := self._services.histories) is None or hello.purpose is Purpose.JOIN:
+            return None
+        histories.check_peer(stream.volume or self._services.volume, hello.node, hello.history)
+        return None if hello.history is None or hello.purpose is Purpose.BRICKS else histories.own()
 
     async def _admit_run(self, connection: _Connection, hello: PeerHello) -> None:
         """Keep the links of only one process of a node. Raises DataBusy if the caller is a copy."""

@@ -73,6 +73,14 @@ class GroupView:
         """The index of the last entry applied to the state."""
         return self._store.applied_index
 
+    def term_start(self) -> LogIndex:
+        """Return the index of the leader's first entry in this term that has not been compacted."""
+        return LogIndex(self._node.log.last_not_after(self.applied, Term(self.term - 1))[0] + 1)
+
+    def expect_committed(self, index: LogIndex) -> None:
+        """See RaftNode.expect_committed()."""
+        self._node.expect_committed(index)
+
     @property
     def applied_term(self) -> Term:
         """The term of the last applied entry, or 0 if unknown. No entry of an earlier term can follow."""

@@ -1,4 +1,4 @@
-"""PREFIX/claims/UUID: which daemon last served a bucket on its own, and how far its log had come (ADR 74).
+"""PREFIX/claims/UUID: which daemon last served a bucket, and how far its log had come (ADR 74).
 
 The object is named by the brick's UUID, so a recovered volume begins without one. All methods block, and raise the
 errors of `S3Bucket`.
@@ -17,6 +17,7 @@ from dwd.codec.json_record import decode_record
 from dwd.model.buckets import parse_s3_url
 from dwd.model.errors import CorruptStore, DataBusy, DwError, ObjectArchived
 from dwd.model.escaping import shown_text
+from dwd.model.log_history import LogHistory
 from dwd.model.units import KIB
 from dwd.system.net.s3 import S3Bucket
 
@@ -35,6 +36,7 @@ class Claim(msgspec.Struct, frozen=True):
     directory: str  # distinguishes its data directory from a copy
     database: str  # the same for its database; empty if the log is embedded
     state: Literal["serving", "contested", "stopped"]
+    history: LogHistory | None = None  # from a cluster, whose claim is always in the state "stopped"
 
     def shares_log_with(self, other: "Claim") -> bool:
         """Return whether the two daemons exclude each other, through the directory's lock or the database's row."""
@@ -44,11 +46,11 @@ class Claim(msgspec.Struct, frozen=True):
 class ClaimObject:
     """The stored claim on one bucket brick."""
 
-    def __init__(self, url: str, uuid: bytes) -> None:
+    def __init__(self, url: str, uuid: bytes, group: int = 0) -> None:
         self.url: Final = url
         self.uuid: Final = uuid
         self._name, prefix = parse_s3_url(url)
-        self._key = f"{prefix}claims/{uuid.hex()}"
+        self._key = f"{prefix}claims/{uuid.hex()}" + (f".{group}" if group else "")
         self._bucket: S3Bucket | None = None
 
     def read(self) -> Claim | None:

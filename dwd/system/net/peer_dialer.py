@@ -67,6 +67,8 @@ async def dial(peer: PeerEndpoint, credentials: Credentials, purpose: Purpose, v
                 await stream.secure()
                 welcome = await _greet(stream, credentials, purpose)
                 check_supported(where, welcome.supports, version)
+                if credentials.histories is not None:
+                    credentials.histories.check_peer(credentials.volume, welcome.node, welcome.history)
                 stream.protocol, stream.supports, stream.run_id = welcome.protocol, welcome.supports, welcome.run
             except BaseException:
                 stream.close()
@@ -79,8 +81,13 @@ async def dial(peer: PeerEndpoint, credentials: Credentials, purpose: Purpose, v
 def hello(credentials: Credentials, purpose: Purpose) -> PeerHello:
     """Build the handshake message that this node sends first."""
     run = credentials.run if purpose in {Purpose.RAFT, Purpose.CALLS} else b""
+    history = None
+    if credentials.histories is not None and purpose is Purpose.BRICKS:
+        history = credentials.histories.for_bricks()
+    elif credentials.histories is not None and purpose in {Purpose.RAFT, Purpose.CALLS, Purpose.REGION}:
+        history = credentials.histories.own()
     return PeerHello(
-        PEER_PROTOCOL_LEAST, PEER_PROTOCOL_MOST, credentials.volume, credentials.node, purpose, NEWEST, run
+        PEER_PROTOCOL_LEAST, PEER_PROTOCOL_MOST, credentials.volume, credentials.node, purpose, NEWEST, run, history
     )
 
 

@@ -16,6 +16,7 @@ from typing import Final, TypeVar
 
 from dwd.model.errors import CorruptIdentity, NotTrusted, RegionNotTrusted
 from dwd.model.ids import NodeId, VolumeId
+from dwd.model.log_history import HistoryCheck
 from dwd.system.host.durable_files import read_small
 from dwd.system.pki.certificates import (
     CertificateIdentity,
@@ -50,6 +51,7 @@ class Credentials:
         """Load the files. Raises CorruptIdentity or NotTrusted if they are invalid."""
         self.files: Final = (authority, certificate, key)
         self.run = b""  # set by the process that serves the node, to distinguish it from a copy
+        self.histories: HistoryCheck | None = None  # likewise
         self._regions: Mapping[VolumeId, tuple[bytes, ...]] = {}  # the CA certificates of each remote region
         self._load()
 
@@ -175,6 +177,7 @@ class RegionCredentials(Credentials):
         """Trust the remote region's `volume` and CA `authority` (PEM). Raises CorruptIdentity, NotTrusted."""
         self._remote: Final = (volume, authority)
         super().__init__(*own.files)
+        self.histories = own.histories
 
     def _load(self) -> None:
         super()._load()

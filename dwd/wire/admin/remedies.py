@@ -64,6 +64,7 @@ REMEDIES: Final[Mapping[str, str]] = MappingProxyType(
         "rate-limited": "Wait, and send fewer queries.",
         "refused": f"Change what the message names and try again; see {HELP} for an example.",
         "region-refused": "Follow the message; `dwd region ls` and `dwd geo ls` show the current state.",
+        "history-forked": "Run `dwd health detail`, which names the old copy and the ways to continue.",
         "replica-diverged": "Keep its data directory for a bug report, test its memory, then remove and rejoin it.",
         "reply-too-large": "Request less data at a time.",
         "bytes-missing": "Wait for this region to catch up; if the primary is lost, `dwd fsck` lists the files.",
