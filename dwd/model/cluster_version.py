@@ -79,6 +79,7 @@ _FEATURES: Final = {
     UPLOAD_POLICIES: (
         "exact free space with a trash that shares data",
         "uploads that keep a file's protection mode",
+        "regions that recover from a wrong clock",
         "detection of old copies of a region or of most nodes",
     ),
 }

@@ -13,6 +13,7 @@ from dwd.statemachine.schema.commands import FileData
 from dwd.wire.messages import Store
 from tests.integration.daemon import Daemon, wait_until
 from tests.integration.mount_client import MountClient
+from tests.mount.volume import run_admin_command
 
 
 def test_an_open_unlinked_file_survives_a_daemon_kill(daemon: Daemon) -> None:
@@ -138,7 +139,7 @@ def test_unreferenced_shards_are_swept_at_the_next_start(daemon: Daemon) -> None
 
 
 def test_starting_with_outdated_metadata_loses_no_data_permanently(daemon: Daemon, tmp_path: Path) -> None:
-    """Such a start used to delete the shards of all data stored since the copy was made."""
+    """Without checkpoints the start cannot tell. Even purged shards return with the right metadata."""
 
     def swap_metadata(save_as: str, restore_from: str | None) -> None:
         daemon.stop()
@@ -147,6 +148,8 @@ def test_starting_with_outdated_metadata_loses_no_data_permanently(daemon: Daemo
             if restore_from is not None:
                 shutil.rmtree(daemon.data / directory)
                 shutil.copytree(tmp_path / restore_from / directory, daemon.data / directory)
+        for checkpoints in daemon.data.glob("bricks/*/checkpoints"):
+            shutil.rmtree(checkpoints)
         daemon.start()
 
     swap_metadata("old", None)
@@ -154,6 +157,9 @@ def test_starting_with_outdated_metadata_loses_no_data_permanently(daemon: Daemo
     number = client.make(b"f").number
     client.store(number, 0, data)
     swap_metadata("right", "old")
+    shards = len(daemon.shards())
+    wait_until(lambda: run_admin_command(daemon.data, "brick purge", "--dry-run")["shards"] == shards > 0)
+    run_admin_command(daemon.data, "brick purge", "--yes")
     wait_until(lambda: not daemon.shards())
     swap_metadata("wrong", "right")
     daemon.assert_fsck_clean()

@@ -91,7 +91,7 @@ REMEDIES: Final[Mapping[str, str]] = MappingProxyType(
         "unreachable": "Check that the daemon is still working: see its log and run `dwd status`.",
         "upgrade-blocked": "Upgrade, start or remove the listed nodes, then try again; see `dwd upgrade status`.",
         "usage": f"See {HELP}.",
-        "volume-mismatch": "Use a data directory and bricks that belong to the same volume.",
+        "volume-mismatch": "Use the current data directory and the bricks of one volume.",
         "wrong-key": "Give the current key with `--key-file` or `--key-command`.",
         "decryption-failed": "Find out who can write to the storage, and restore the data from a backup.",
         "wal-fault": "Repair the disk that holds the WAL, then restart the daemon.",
