@@ -179,7 +179,7 @@ class Ownership:
                 is_due = row.silence_s > TAKEOVER_S and lease_clock() > not_before
                 is_ours = row.token in {self._plan.token, self._token}
                 if is_due and self._plan.token and not self._plan.attaches:
-                    compare = partial(is_ahead, self._data_dir, database, volume, row.last_record)
+                    compare = partial(is_ahead, self._data_dir, database, volume, row)
                     self._is_ahead = await trio.to_thread.run_sync(compare)
                 if is_ours or (is_due and (self._is_ahead or await self._is_ready(follower))):
                     began = lease_clock()

@@ -2,9 +2,13 @@
 
 import os
 import shutil
+from contextlib import closing
 
 import pytest
 
+from dwd.storage.metastore.log_database import LogDatabase
+from dwd.storage.metastore.log_follower import is_ahead
+from dwd.system.host.data_dir import DataDirectory
 from tests.harness.external import keys_below
 from tests.harness.postgres import postgres_server, query
 from tests.harness.s3_proxy import s3_error
@@ -79,6 +83,15 @@ def test_the_last_owner_brings_a_restored_database_up_to_date(url, old_database,
     owner.kill_daemon()
     query(copy, "UPDATE dwfs_volumes SET renewed = renewed - interval '1 hour'")
     assert (volumes().mount("--brick", url, "--metadata", copy) / "newer").read_bytes() == CONTENT
+    assert owner.request("recover", "--brick", url, "--yes", check=False)["error"]["code"] == "data-busy"
+
+
+def test_a_log_from_before_a_recovery_is_never_ahead_of_the_database(old_database):
+    owner, copy = old_database
+    with closing(DataDirectory.open(owner.data)) as data_dir, closing(LogDatabase(copy)) as database:
+        row = database.find(volume := data_dir.identity().volume)
+        assert is_ahead(data_dir, database, volume, row)
+        assert not is_ahead(data_dir, database, volume, row._replace(brick=b"recovered"))
 
 
 @pytest.mark.long

@@ -16,7 +16,7 @@ RECOVERING: Final = (
         "a node that has lost entries stands",
         "CTRL (FAST '18)",
         (
-            Edit(RAFT, "        if self.recovering:\n            return False\n", ""),
+            Edit(RAFT, "if self.recovering or self._log.last_index", "if self._log.last_index"),
             Edit(RAFT, '        invariant(not self.recovering, "R20", (self._id, self.recovering))\n', ""),
         ),
     ),

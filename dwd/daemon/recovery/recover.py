@@ -238,7 +238,10 @@ class _Recovery:
         own = [path for number, path in survivor.bricks.items() if number not in survivor.adopted]
         trust_own = not (survivor.damage or is_forced)  # a member may have restarted empty to wait for a leader
         in_bucket = [] if survivor.bucket is None else survivor.bucket.bases()
-        claimed = 0 if survivor.bucket is None else survivor.bucket.claimed_index()
+        # Otherwise the directory of any stopped standby would do to evict the owner.
+        contests = read_link(self.data) is not None and not self.request.dry_run
+        claim = None if survivor.bucket is None else survivor.bucket.claim(contests=contests)
+        claimed = 0 if claim is None else claim.index
         try:
             return find_newest(
                 self.data, survivor.identity, own, self.scratch, trust_own=trust_own, more=in_bucket, claimed=claimed
@@ -265,6 +268,9 @@ class _Recovery:
         if peers:
             members = None if newest.log is None else newest.log.members
             warnings += [*check_may_force(self.data, identity.node, state, members, peers), *_FENCED]
+        claim = None if self.survivor.bucket is None else self.survivor.bucket.claim(contests=False)
+        if claim is not None and claim.state == "serving":
+            warnings.append(f"{claim.daemon} has not stopped cleanly; if it is still running, do not recover")
         if identity.database:
             warnings.append(_DATABASE_DETACHED)
         if (self.data / DIVERGED).exists():

@@ -13,7 +13,7 @@ from dwd.model.errors import NotFound
 from dwd.model.partition_ids import ROOT_GROUP
 from dwd.storage.bricks.io.bucket_identity import examine_prefix, replace_superblock
 from dwd.storage.metastore.bucket_checkpoints import BucketCheckpoints
-from dwd.storage.metastore.bucket_claims import ClaimObject
+from dwd.storage.metastore.bucket_claims import Claim, ClaimObject
 from dwd.storage.metastore.recovery_sources import Base
 
 
@@ -37,11 +37,10 @@ class SurvivingBucket:
             for seal in (self.seals if group == ROOT_GROUP else store.find())
         ]
 
-    def claimed_index(self) -> int:
-        """Return the log index that the last daemon to serve the bucket on its own has recorded, or 0."""
+    def claim(self, *, contests: bool) -> Claim | None:
+        """Return the last daemon's claim. With `contests`, raise DataBusy if that daemon is still serving."""
         with closing(ClaimObject(self.url, self.superblock.uuid)) as stored:
-            claim = stored.read()
-        return 0 if claim is None else claim.index
+            return stored.contest(None) if contests else stored.read()
 
     def taken_over(self) -> "SurvivingBucket":
         """Give the brick a new UUID, so that the volume's former nodes, should they return, take it offline."""

@@ -79,7 +79,7 @@ class ClaimObject:
             time.sleep(1)
             if (claim := self.read()) is not None and claim.state == "serving":
                 raise DataBusy(
-                    f"{self.url} is being served by {shown_text(claim.daemon)}, and this daemon has a copy of its "
+                    f"{self.url} is being served by {shown_text(claim.daemon)}, and this is a copy of its "
                     "metadata. Two copies would destroy each other's files. To test a restore, use `dwd drill run`"
                 )
         return claim

@@ -48,13 +48,17 @@ def can_continue(data_dir: DataDirectory, volume: VolumeId, last: int) -> bool:
     return wal.appended_sequence >= last
 
 
-def is_ahead(data_dir: DataDirectory, database: LogDatabase, volume: VolumeId, last: int) -> bool:
-    """Return whether the local log extends the database's, which ends at record `last`. Raises DatabaseUnavailable.
+def is_ahead(data_dir: DataDirectory, database: LogDatabase, volume: VolumeId, row: VolumeRow) -> bool:
+    """Return whether the local log extends the database's. Raises DatabaseUnavailable.
 
     The database has then been restored from an older copy, whichever daemon its row names.
     """
+    last = row.last_record
     if not can_continue(data_dir, volume, last + 1):
         return False
+    with closing(SqliteStore.open(data_dir.store, volume)) as store:
+        if all(brick.uuid != row.brick for brick in State(store).bricks()):
+            return False  # a recovery has begun a new log, which uses the sequence numbers again
     local = next(records_after(data_dir.wal, volume, last - 1))
     return local[0] > last or local == next(database.records(volume, last, first=last), None)
 

@@ -350,7 +350,7 @@ def test_committed_entry_is_never_replaced() -> None:
     shell = Shell(ME, YOU, THEY)
     shell.step(append(1, (0, 0), entry(1, 1), entry(1, 2), commit=1))
     with pytest.raises(InvariantViolated, match="R4"):
-        shell.step(Heartbeat(YOU, ME, Term(1), LogIndex(3)))
+        shell.node.log.commit_to(LogIndex(3))
     log = shell.node.log
     with pytest.raises(InvariantViolated, match="R7"):
         log.accept(LogIndex(0), Term(0), [entry(2, 1)])
