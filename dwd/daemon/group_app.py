@@ -18,6 +18,7 @@ from dwd.codec.frame import FrameReader
 from dwd.daemon.app import YOUNG_OBJECTS_MAX, give_back_memory
 from dwd.daemon.group_node import configure, open_group
 from dwd.daemon.wiring.mount_audit import RootRecorder
+from dwd.daemon.wiring.partition_access import RootDirectories
 from dwd.daemon.wiring.services import Node
 from dwd.model.errors import DwError, VolumeMismatch, first_error
 from dwd.partitions.supervisor import REFUSED_STATUS
@@ -72,6 +73,7 @@ async def _serve() -> None:
         directory = Path(os.fsdecode(start.directory))
         auditing = node.mount_services.auditing
         auditing.policy, auditing.record = start.settings.audit, RootRecorder(directory).record
+        node.mount_services.partitions.is_open = RootDirectories(directory).is_open
         control = await stack.enter_async_context(open_listener(directory, GROUP_SOCKETS[Purpose.GROUP_CONTROL]))
         async with trio.open_nursery() as nursery:
             nursery.start_soon(node.run)

@@ -12,7 +12,7 @@ from dwd.model.cluster_version import NETWORK_ACCESS
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import ROOT, InodeNumber
 from dwd.model.inode import Inode
-from dwd.model.limits import NAME_BYTES_MAX
+from dwd.model.limits import DIRECTORY_PAGE_ENTRIES_MAX, NAME_BYTES_MAX
 from dwd.statemachine.namespace.acl import Acl, decode_acl
 from dwd.statemachine.namespace.partitions import check_same
 from dwd.statemachine.schema.commands import (
@@ -30,7 +30,18 @@ from dwd.statemachine.schema.commands import (
 )
 from dwd.statemachine.schema.file_commands import ReplaceEntry
 from dwd.statemachine.schema.outcomes import Done
-from dwd.wire.messages import Found, GetXattr, ListXattrs, Lookup, Names, Space, Value, VolumeSpace
+from dwd.wire.messages import (
+    Entries,
+    Found,
+    GetXattr,
+    ListXattrs,
+    Lookup,
+    Names,
+    ReadDirectory,
+    Space,
+    Value,
+    VolumeSpace,
+)
 from dwfs.cache.coherence import Coherence
 from dwfs.cache.dirty import WriteBuffer
 from dwfs.cache.names import FREE, NameCache
@@ -133,6 +144,19 @@ class Namespace:
     async def peek(self, number: InodeNumber, name: bytes = b"") -> Inode | None:
         """Return an inode as stored or, with a name, that entry in it. The result is not for the kernel."""
         return await (self._find(number, name) if name else self._inodes.get(number))
+
+    async def find_in(self, parent: InodeNumber, number: InodeNumber) -> Inode | None:
+        """Like `peek`, for an inode with any name on the first page of a directory that the token may list."""
+        try:
+            page = expect(await self._client.call(ReadDirectory(parent, 0, DIRECTORY_PAGE_ENTRIES_MAX)), Entries)
+        except NamespaceRefusal as refusal:
+            if refusal.number != errno.EACCES:
+                raise
+            return None
+        for entry in page.entries:
+            if entry.inode.number == number and await self.refers_to(parent, entry.name, number):
+                return entry.inode
+        return None
 
     async def refers_to(self, parent: InodeNumber, name: bytes, number: InodeNumber) -> bool:
         """Return whether a name exists and is a link to this inode."""

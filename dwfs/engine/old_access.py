@@ -36,7 +36,8 @@ async def _requirements(current: Namespace, path: OldPath, wanted: int) -> Requi
     rule, inode = current_requirements(path, wanted), None
     while True:
         try:
-            inode = await current.peek(*rule.send(inode))
+            number, entry = rule.send(inode)
+            inode = await (current.peek(number, entry) if isinstance(entry, bytes) else current.find_in(number, entry))
         except StopIteration as end:
             required: Requirements = end.value
             return required

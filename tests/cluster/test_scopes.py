@@ -270,15 +270,18 @@ def test_a_squashed_token_needs_the_directories_above_an_inode(node, connect):
 
 def test_the_server_applies_the_rule_for_old_data_to_a_squashed_token(node, connect):
     top = node.path / "past"
-    files = {name: populate(top / name / "d").file for name in ("open", "opened", "closed", "saved", "recreated")}
+    names = ("open", "renamed", "opened", "closed", "saved", "recreated", "moved")
+    files = {name: populate(top / name / "d").file for name in names}
     run("chmod", "-R", "755", top)
     (top / "opened").chmod(0o700)
     client = connect(scoped(node, "--path", "/past", "--squash"))
     node.request("snapshot create", "past")
     changes = "chmod 755 opened; chmod 700 closed saved/d/file; sed -i d saved/d/file; rm -r recreated open"
+    changes += "; mv moved/d/file closed; mv renamed/d/file renamed/d/other"
     run("sh", "-ec", f"cd {top}; {changes}; mkdir -m 700 recreated; sync .")
     client.call(wire.OpenSnapshot(1, "past"))
-    assert client.call(wire.Read(files.pop("open"), 0, 9)) == wire.Bytes()
+    for name in names[:2]:
+        assert client.call(wire.Read(files.pop(name), 0, 9)) == wire.Bytes()
     assert_refused(client, [wire.Read(number, 0, 9) for number in files.values()], ())
 
 

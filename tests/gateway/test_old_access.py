@@ -12,7 +12,9 @@ from tests.mount.volume import dwfs, run
 pytestmark = [pytest.mark.mount, pytest.mark.slow]
 
 READABLE = ["open/d/f", "removed/d/f", "renamed/d/f", "edited/d/f", "became-file/d/f", "acl/d/f", "linked/f"]
+READABLE += ["rotated/d/f", "own/d/f"]
 CLOSED_SINCE = ["closed/d/f", "saved/d/f", "recreated/d/f", "hidden/d/f", "both/d/f", "superseded/d/f"]
+CLOSED_SINCE += ["moved/d/f", "moved-acl/d/f", "replaced/d/f"]
 CLOSED_THEN = ["home/d/f", "opened/d/f"]
 PATHS = READABLE + CLOSED_SINCE + CLOSED_THEN
 BEFORE = "chmod 700 home opened acl; setfacl -m u:1001:x acl; ln -f closed/d/f linked/f"
@@ -21,6 +23,9 @@ rm -r removed became-file recreated home/d/f opened/d/f; touch became-file; mkdi
 mv renamed renamed2; mv both both2; mv home/d published; mv hidden closed/; chmod 700 closed; chmod 755 opened
 chmod 600 saved/d/f both2/d/f; sed -i s/x/y/ saved/d/f both2/d/f edited/d/f
 mv superseded superseded2; mkdir -m 700 superseded
+chown 1001 own/d/f; setfacl -m u:1001:r moved-acl/d/f
+for name in moved moved-acl replaced own; do mv $name/d/f home/$name; done
+touch replaced/d/f; mv rotated/d/f rotated/d/f.1
 """
 
 

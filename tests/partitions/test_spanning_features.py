@@ -3,20 +3,26 @@
 The default suite uses one node, and the long suite a cluster whose commands run on another node.
 """
 
+import errno
 import os
 import shutil
 import signal
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from itertools import count
 from threading import Event
 
 import pytest
 
+from dwd.model.cluster_version import NEWEST
+from dwd.statemachine.schema.commands import FileData
+from dwd.wire import messages as wire
 from tests.cluster.test_remote_mounts import mount as remote_mount  # noqa: F401 - fixture
+from tests.cluster.test_scopes import RawClient, error_of
 from tests.gateway.harness import add_user
 from tests.gateway.test_old_access import reads
-from tests.mount.volume import Volume, durably, wait_until
+from tests.mount.volume import Volume, durably, run, wait_until
 from tests.partitions.operators import refusal, series
 from tests.partitions.volumes import digests, fill, groups_of, partitioned
 
@@ -104,6 +110,48 @@ def test_the_access_rule_for_snapshots_spans_groups(volume, mount, remote_mount)
         (top / name).mkdir(0o700)
     assert not any(reads(*path) for path in paths[::2])
     node.request("snapshot rm", "old", "--yes")
+
+
+def test_a_squashed_token_needs_the_directories_above_a_partition(volume):
+    node, top = volume[0], _tree(volume, "gate")
+    (top / "a/f2").chmod(0o666)
+    _move(node, "/gate/a", 1)
+    for name, mode in (("closed", 0o700), ("open", 0o755)):
+        top.chmod(mode)
+        node.request("snapshot create", name)
+    user, number = add_user(node.data, "gate", 1002, "--role", "mount", "--squash"), (top / "a/f2").stat().st_ino
+    read, write = wire.Read(number, 0, 1), FileData(number, inline=((0, b"x"),), mtime=1)
+
+    def connect(snapshot=None):
+        root, client = (RawClient(node.address, user.token) for _ in range(2))
+        stack.enter_context(root.socket)
+        stack.enter_context(client.socket)
+        client.call(wire.OpenGroup(1, 1, "raw:/mnt"))
+        if snapshot:
+            client.call(wire.OpenSnapshot(1, snapshot, root.call(wire.OpenSnapshot(1, snapshot, 0, NEWEST)).id, NEWEST))
+        else:
+            client.hello()
+        return client
+
+    with ExitStack() as stack:
+        live, old = connect(), connect("open")
+        assert isinstance(live.change(write), wire.Stored)
+        assert live.call(read) == old.call(read) == wire.Bytes()
+        assert error_of(connect("closed").call(read)) == errno.EACCES
+        top.chmod(0o700)
+        wait_until(lambda: error_of(live.change(write)) == errno.EPERM, "writes to be refused")
+        wait_until(lambda: error_of(old.call(read)) == errno.EACCES, "the snapshot to close")
+        assert error_of(live.call(read)) == errno.EACCES
+        top.chmod(0o755)
+        run("sync", top)
+        assert live.call(read) == wire.Bytes()
+        live.call(wire.Goodbye())
+        (top / "a").rename(top / "renamed")
+        node.request("snapshot create", "renamed")
+        shutil.rmtree(top)
+        assert connect("renamed").call(read) == old.call(read) == wire.Bytes()  # the first needs a search
+        assert error_of(connect("closed").call(read)) == errno.EACCES
+    node.request("snapshot rm", "open", "closed", "renamed", "--yes")
 
 
 def test_the_trash_and_snapshot_directories_follow_partitions(volume):

@@ -12,6 +12,7 @@ import trio
 from dwd.daemon.feature import Feature, FeatureContext
 from dwd.daemon.group_host import NodeGroupHost
 from dwd.daemon.wiring import operations
+from dwd.daemon.wiring.partition_access import check_for_group
 from dwd.model.cluster_version import PARTITIONS
 from dwd.model.errors import DwError, NotLeader, Refusal, Unreachable
 from dwd.model.escaping import shown_text
@@ -102,6 +103,7 @@ def connect(context: FeatureContext, controller: Controller) -> tuple[Feature, F
     feature = Feature(
         commands=(
             *(command.for_callers() for command in leader_commands),
+            bind(commands_partitions.PARTITION_ACCESS, lambda request, _: check_for_group(context.files, request)),
             bind(
                 commands_partitions.PARTITION_SPLIT,
                 lambda request, show: follow(job.request, commands_partitions.JobRequest(split=request), show),

@@ -7,7 +7,9 @@ from typing import Final, TypeAlias
 from dwd.model.bounded_map import BoundedMap
 from dwd.model.ids import InodeNumber
 from dwd.model.inode import Inode
+from dwd.model.limits import DIRECTORY_PAGE_ENTRIES_MAX
 from dwd.model.partition_ids import partition_of
+from dwd.statemachine.namespace.queries import names_listed
 from dwd.statemachine.schema import keys, records
 from dwd.statemachine.schema.state import State
 
@@ -40,6 +42,16 @@ class LinkFinder:
         entries = ((link, state.find_entry(*link)) for link in self.remembered(number))
         return [link for link, entry in entries if entry is not None and entry.number == number]
 
+    def is_in(self, state: State, directory: InodeNumber, number: InodeNumber) -> bool:
+        """Return whether a directory has an entry of an inode that is remembered or on its first page."""
+        if any(parent == directory for parent, _ in self.confirmed(state, number)):
+            return True
+        for name, listed in names_listed(state, directory, 0, DIRECTORY_PAGE_ENTRIES_MAX):
+            if listed == number:
+                self.add(number, (directory, name))
+                return True
+        return False
+
     def search(
         self, state: State, inode: Inode, top: InodeNumber, enters: Callable[[InodeNumber], bool]
     ) -> Iterator[bool]:
@@ -49,6 +61,8 @@ class LinkFinder:
         """
         if inode.is_directory:
             yield from self._walk(state, inode.number, inode.parent)
+            if inode.is_stub:  # it has its current parent even in a snapshot
+                yield from self._walk(state, inode.number, top, enters)
             return
         for parent in dict.fromkeys(parent for parent, _ in self.remembered(inode.number)):
             yield from self._walk(state, inode.number, parent)

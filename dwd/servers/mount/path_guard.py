@@ -8,6 +8,7 @@ import os
 
 import attrs
 import trio
+from msgspec.structs import replace
 
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import ROOT, InodeNumber
@@ -15,6 +16,7 @@ from dwd.model.inode import Inode
 from dwd.model.partition_ids import partition_of
 from dwd.model.scope import Scope
 from dwd.servers.mount.link_finder import LinkFinder
+from dwd.servers.mount.open_partitions import OpenPartitions
 from dwd.statemachine.namespace import queries, squash
 from dwd.statemachine.namespace.old_access import OldPath, current_requirements
 from dwd.statemachine.namespace.partitions import check_served
@@ -30,6 +32,10 @@ class UnknownPath(NamespaceRefusal):
         self.state, self.inode, self.wanted = state, inode, wanted
 
 
+class UnknownPartitionPath(UnknownPath):
+    """The unknown part of the path is in the root group."""
+
+
 @attrs.frozen
 class PathGuard:
     """The checks for one connection."""
@@ -37,6 +43,7 @@ class PathGuard:
     _scope: Scope
     _live: State
     links: LinkFinder
+    partitions: OpenPartitions
     _searching: trio.Lock = attrs.field(factory=trio.Lock, init=False)
 
     def check(self, state: State, inode: Inode, wanted: int) -> None:
@@ -54,6 +61,35 @@ class PathGuard:
             raise UnknownPath(state, inode, wanted)
         raise NamespaceRefusal(errno.EACCES)
 
+    def check_partition(self, state: State, inode: Inode, *, allows_expired: bool = False) -> None:
+        """Raise UnknownPartitionPath unless the root group has allowed the part of a path that `check` cannot see."""
+        partition = partition_of(inode.number)
+        if self._live.partitions.is_root or partition in {0, partition_of(self._scope.root)}:
+            return
+        is_exempt = state is self._live and self._needs_no_path(inode)
+        if not (is_exempt or self.partitions.contains(partition, allows_expired=allows_expired)):
+            raise UnknownPartitionPath(state, inode, os.X_OK)
+
+    async def check_above(self, state: State, partition: int) -> None:
+        """In the root group, raise NamespaceRefusal unless the directories above a partition allow access."""
+        record = self._live.partitions.by_id.get(partition)
+        if record is None or (record.removed and state is self._live):
+            raise NamespaceRefusal(errno.EACCES)
+        if not record.removed:
+            self.check(self._live, self._live.inode(self._live.inode(record.root).parent), os.X_OK)
+        if state is self._live:
+            return
+        stub = state.inode(record.root)
+        stub = replace(stub, mode=stub.with_permissions(0o777), xattr_bytes=0)  # its own group checks it
+        self.links.add(stub.number, (stub.parent, record.name))
+        while True:
+            try:
+                self.check(state, stub, os.X_OK)
+            except UnknownPath as unknown:
+                await self.find(unknown)
+            else:
+                return
+
     def may_be_open(self, inode: Inode) -> bool:
         """Return whether a file was recently in a directory that is open to the user."""
         parents = filter(None, (self._live.find_inode(parent) for parent, _ in self.links.remembered(inode.number)))
@@ -62,14 +98,20 @@ class PathGuard:
         )
 
     async def find(self, unknown: UnknownPath) -> None:
-        """Search until a check can decide. Raises NamespaceRefusal if the inode has no path that the user may take."""
+        """Search until a check can decide.
+
+        Raises NamespaceRefusal if the user may take no path to the inode, or another DwError without the root group.
+        """
+        if isinstance(unknown, UnknownPartitionPath):
+            await self.partitions.confirm(partition_of(unknown.inode.number))
+            return
         async with self._searching:
             if not await self._is_decided(unknown):
                 await self._search(unknown)
 
     async def _search(self, unknown: UnknownPath) -> None:
         state, inode, slicer = unknown.state, unknown.inode, TimeSlicer()
-        partition, top = partition_of(inode.number), self._scope.root
+        partition, top = 0 if inode.is_stub else partition_of(inode.number), self._scope.root
         if partition != partition_of(top) and (record := self._live.partitions.by_id.get(partition)) is not None:
             top = record.root
 
@@ -81,7 +123,7 @@ class PathGuard:
             if is_found and await self._is_decided(unknown):
                 return
             await slicer.pause()
-            check_served(self._live, (inode.number,))
+            check_served(self._live, () if inode.is_stub else (inode.number,))
         if not await self._is_decided(unknown):  # it may have been removed or looked up meanwhile
             raise unknown
 
@@ -114,7 +156,7 @@ class PathGuard:
             if not links:
                 raise UnknownPath(state, directory, os.X_OK)
             below[directory.number] = directory, links[0][1]
-            if (parent := state.find_inode(directory.parent)) is None or parent.number in below:
+            if (parent := state.find_inode(links[0][0])) is None or parent.number in below:
                 raise NamespaceRefusal(errno.EACCES, "the directory is not linked to the root")
             directory = parent
         path = OldPath(directory)
@@ -138,6 +180,8 @@ class PathGuard:
             except StopIteration as end:
                 return all(squash.may_access(self._live, self._scope.user, *required) for required in end.value)
 
-    def _current(self, number: InodeNumber, name: bytes) -> Inode | None:
-        inode = queries.lookup(self._live, number, name) if name else self._live.find_inode(number)
+    def _current(self, number: InodeNumber, entry: bytes | InodeNumber) -> Inode | None:
+        if not isinstance(entry, bytes):
+            return self._live.inode(entry) if self.links.is_in(self._live, number, entry) else None
+        inode = queries.lookup(self._live, number, entry) if entry else self._live.find_inode(number)
         return None if inode is None or inode.is_stub else inode

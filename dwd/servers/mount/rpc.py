@@ -77,7 +77,7 @@ _BATCH_FRAMES_MIN: Final = 16  # requests per read at which an extra event loop 
 _LEASE_POLL_S: Final = 0.05
 _CHANGES: Final = (wire.Mutate, wire.Store, wire.Batch)
 _GREETINGS: Final = (wire.Hello, wire.OpenSnapshot, wire.OpenGroup, wire.Confine, wire.Identify)
-_RECORD_RETRY_S: Final = 1.0
+_CHANGE_RETRY_S: Final = 1.0
 _LOCKING: Final = frozenset({PutLocks, RenewLocks})
 _REMOVING_PARTITIONS: Final = frozenset({RemovePartitionRoot, RemovePartitionStub})
 
@@ -115,7 +115,7 @@ class MountConnection:
         self._guard = (
             None
             if self._origin.scope is None
-            else ScopeGuard(self._origin.scope, services.metadata.state, services.links)
+            else ScopeGuard(self._origin.scope, services.metadata.state, services.links, services.partitions)
         )
         self._unknown_paths: list[UnknownPath] = []  # of a change that waits for them
         self._principal: Principal | None = None  # as the relaying daemon has named it
@@ -235,9 +235,7 @@ class MountConnection:
         try:
             await self._audit.record(self._services.metadata.state, request, effects)
         except DwError as failure:
-            _log.warning("disconnecting a mount whose change cannot be recorded: %s", failure)
-            await trio.sleep(_RECORD_RETRY_S)
-            self._begin_batch()
+            await self._postpone_change("recorded", failure)
             return False
         self._begin_batch()
         return self._handle_frame(frame, is_searched=True, is_recorded=True)
@@ -247,10 +245,19 @@ class MountConnection:
         assert self._guard is not None
         await self._end_batch()
         while self._unknown_paths:
-            with suppress(NamespaceRefusal):  # the check of the change reports it
-                await self._guard.paths.find(self._unknown_paths.pop())
+            try:
+                with suppress(NamespaceRefusal):  # the check of the change reports it
+                    await self._guard.paths.find(self._unknown_paths.pop())
+            except DwError as failure:
+                await self._postpone_change("checked", failure)
+                return False
         self._begin_batch()
         return self._handle_frame(frame, is_searched=True)
+
+    async def _postpone_change(self, step: str, failure: DwError) -> None:
+        _log.warning("disconnecting a mount whose change cannot be %s: %s", step, failure)
+        await trio.sleep(_CHANGE_RETRY_S)
+        self._begin_batch()
 
     async def _search_and_repeat(self, unknown: UnknownPath, repeat: Callable[[], object]) -> None:
         assert self._guard is not None
@@ -395,7 +402,7 @@ class MountConnection:
             if self._origin.is_remote or state.version < SCOPED_TOKENS:
                 return False
             self._origin = Origin(user=request.scope.user, scope=request.scope)
-            self._guard = ScopeGuard(request.scope, state, self._services.links)
+            self._guard = ScopeGuard(request.scope, state, self._services.links, self._services.partitions)
             return True
         if not (isinstance(request, wire.OpenReader) or self._slot.hold()):  # a reader gives way to a mount
             return False
@@ -627,6 +634,8 @@ class MountConnection:
             gate.snapshot_reader(request.name[:NAME_CHARACTERS_MAX], origin.pid, origin.host), request.version
         )
         self._snapshot, opened = await open_snapshot(self._services, request, origin.scope)
+        if self._guard is not None:
+            self._guard.paths.partitions.snapshot = opened.id
         return replace(opened, welcome=self._with_audit_policy(opened.welcome, request.version))
 
     async def _hello(self, correlation: int, hello: wire.Hello) -> wire.Reply | None:

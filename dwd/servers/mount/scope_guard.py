@@ -21,6 +21,7 @@ from dwd.model.inode import Inode
 from dwd.model.partition_ids import partition_of
 from dwd.model.scope import Scope
 from dwd.servers.mount.link_finder import LinkFinder
+from dwd.servers.mount.open_partitions import OpenPartitions
 from dwd.servers.mount.path_guard import PathGuard, UnknownPath
 from dwd.statemachine.namespace import queries, scopes, squash
 from dwd.statemachine.schema.commands import PutLocks, ReclaimLease, StoreData, TakeLease
@@ -53,9 +54,9 @@ if _unknown := set(get_args(wire.Request)) - _PERMISSIONS.keys() - _CHECKED_SEPA
 class ScopeGuard:
     """The checks for one connection."""
 
-    def __init__(self, scope: Scope, live: State, links: LinkFinder) -> None:
+    def __init__(self, scope: Scope, live: State, links: LinkFinder, partitions: PartitionAccess) -> None:
         self.scope, self._live = scope, live
-        self.paths = PathGuard(scope, live, links)
+        self.paths = PathGuard(scope, live, links, OpenPartitions(scope, partitions))
 
     def session_for(self, chosen: SessionId) -> SessionId:
         """Return the id that stands for the one in Hello, so that the mount cannot name another user's session."""
@@ -106,11 +107,13 @@ class ScopeGuard:
 
     async def search_and_check(self, state: State, query: wire.Request) -> None:
         """Like `check`, but search for a path that is unknown."""
-        try:
-            self.check(state, query)
-        except UnknownPath as unknown:
-            await self.paths.find(unknown)
-            self.check(state, query)
+        while True:
+            try:
+                self.check(state, query)
+            except UnknownPath as unknown:
+                await self.paths.find(unknown)
+            else:
+                return
 
     @property
     def _project(self) -> int | None:
@@ -128,10 +131,14 @@ class ScopeGuard:
         if scope.squash and not squash.may_access(state, scope.user, inode, wanted):
             raise NamespaceRefusal(errno.EACCES)
         if scope.squash and wanted:
+            self.paths.check_partition(state, inode)
             self.paths.check(state, inode, wanted)
 
-    def _changed(self, request: wire.Mutate | wire.Store | wire.Batch) -> Iterator[Inode]:
-        """Yield the inodes of a change whose paths count. The mount acknowledges changes to the user's own early."""
+    def _changed(self, request: wire.Mutate | wire.Store | wire.Batch) -> Iterator[tuple[Inode, bool]]:
+        """Yield the inodes of a change whose paths count, and whether the part in this group is known to be open.
+
+        The user's own do not count, because the mount acknowledges changes to them early.
+        """
         if not self.scope.squash:
             return
         if isinstance(request, wire.Mutate):
@@ -141,20 +148,23 @@ class ScopeGuard:
             for file in request.files:
                 check_inode_number(file.number)
                 inode = self._foreign(file.number) if file.ranges or file.inline or file.mtime is not None else None
-                if inode is not None and not self.paths.may_be_open(inode):
-                    yield inode
+                if inode is not None:
+                    yield inode, self.paths.may_be_open(inode)
         for operation in operations:
             if not isinstance(operation, TakeLease | ReclaimLease | PutLocks):
-                yield from filter(None, map(self._foreign, scopes.named_inodes(operation, self.scope)))
+                for inode in filter(None, map(self._foreign, scopes.named_inodes(operation, self.scope))):
+                    yield inode, False
 
     def _foreign(self, number: InodeNumber) -> Inode | None:
         inode = self._live.find_inode(number) if self._live.partitions.serves(partition_of(number)) else None
         return None if inode is None or inode.uid == self.scope.user.uid or self.is_outside(number) else inode
 
     def _check_changed_paths(self, request: wire.Mutate | wire.Store | wire.Batch) -> None:
-        for inode in self._changed(request):
+        for inode, is_open in self._changed(request):
             try:
-                self.paths.check(self._live, inode, os.F_OK)
+                self.paths.check_partition(self._live, inode, allows_expired=True)  # confirmed on arrival
+                if not is_open:
+                    self.paths.check(self._live, inode, os.F_OK)
             except NamespaceRefusal as refusal:  # after EPERM, a mount sends each of the files again by itself
                 raise NamespaceRefusal(errno.EPERM if isinstance(request, wire.Store) else errno.EACCES) from refusal
 
@@ -164,11 +174,18 @@ class ScopeGuard:
         if self.scope.squash and isinstance(request, wire.Mutate | wire.Store | wire.Batch):
             with suppress(DwError):
                 check_request(request)
-                for inode in self._changed(request):
+                for inode, is_open in self._changed(request):
                     try:
-                        self.paths.check(self._live, inode, os.F_OK)
+                        self.paths.check_partition(self._live, inode)
                     except UnknownPath as path:
                         unknown.append(path)
+                    try:
+                        if not is_open:
+                            self.paths.check(self._live, inode, os.F_OK)
+                    except UnknownPath as path:
+                        unknown.append(path)
+                    except NamespaceRefusal:  # it may be lifted before the check, so the other inodes still count
+                        continue
         return unknown
 
     def listed(self, tree: wire.Tree) -> None:

@@ -1,19 +1,23 @@
 """The access rule for snapshots, which mounts, gateways and the server all apply.
 
 A reader needs access along the whole path as it was, and to whatever has the inode or the name of each step now.
+A file stores no parent, so one that has left its directory is open only to its owner.
 """
 
 from collections.abc import Generator, Iterator
 from typing import TypeAlias
 
 import attrs
+from msgspec.structs import replace
 
 from dwd.model.ids import ROOT, InodeNumber
 from dwd.model.inode import Inode
 
 _READ, _SEARCH = 4, 1
+_GROUP_AND_OTHERS = 0o077
 
-Query: TypeAlias = tuple[InodeNumber, bytes]  # for a current inode or, with a name, for that entry in it
+# For a current inode (b""), for its entry with a name, or for an entry with a number on the first page of its listing.
+Query: TypeAlias = tuple[InodeNumber, bytes | InodeNumber]
 Requirements: TypeAlias = list[tuple[Inode, int]]  # with permission bits
 
 
@@ -45,8 +49,9 @@ def current_requirements(path: OldPath, wanted: int) -> Generator[Query, Inode |
                 counterparts[inode.number] = inode
         if step.inode.number not in counterparts and (inode := (yield step.inode.number, b"")) and inode.links:
             counterparts[inode.number] = inode
-            # A directory has moved. A file has no known parent.
-            while step.parent and inode.parent and inode.parent not in searched:
+            if not inode.is_directory and not (yield from _is_in(directories, inode)):
+                required.append((replace(inode, mode=inode.mode & ~_GROUP_AND_OTHERS, xattr_bytes=0), bits))
+            while step.parent and inode.parent and inode.parent not in searched:  # a directory has moved
                 if (inode := (yield inode.parent, b"")) is None:
                     break
                 searched.add(inode.number)
@@ -56,3 +61,10 @@ def current_requirements(path: OldPath, wanted: int) -> Generator[Query, Inode |
         directories = [number for number, inode in counterparts.items() if inode.is_directory]
         searched.update(directories)
     return required
+
+
+def _is_in(directories: list[InodeNumber], file: Inode) -> Generator[Query, Inode | None, bool]:
+    for directory in directories:
+        if (yield directory, file.number) is not None:
+            return True
+    return False

@@ -4,9 +4,11 @@ from typing import Annotated, Final
 
 import msgspec
 
+from dwd.model.scope import Scope
 from dwd.wire.admin.command import (
     AdminCommand,
     AuditClass,
+    Delegation,
     ExpectedInode,
     PathKind,
     Permission,
@@ -159,7 +161,7 @@ PARTITION_WEIGH: Final = AdminCommand(
 COMMANDS: Final = (PARTITION_ENABLE, PARTITION_LS, PARTITION_SPLIT, PARTITION_MOVE, PARTITION_WEIGH)
 
 
-# The calls below are made only between nodes.
+# The calls below are made only between daemons.
 
 
 class JobRequest(Request, frozen=True, kw_only=True):
@@ -186,5 +188,23 @@ class OlderMountsReport(Report, frozen=True, kw_only=True):
     labels: tuple[str, ...]
 
 
+class PartitionAccessRequest(Request, frozen=True, kw_only=True):
+    """A group process's question about the directories above a partition."""
+
+    scope: Scope
+    partition: int
+    snapshot: int  # its volume id; 0: the current files
+
+
+class PartitionAccessReport(Report, frozen=True, kw_only=True):
+    """Whether the scope's user may pass those directories."""
+
+    is_open: bool
+
+
+PARTITION_ACCESS: Final = AdminCommand(
+    "partition access", "check the directories above a partition for a group process",
+    PartitionAccessRequest, PartitionAccessReport, Permission.OWN, AuditClass.NONE, delegation=Delegation.NEVER,
+)  # fmt: skip
 PARTITION_JOB: Final = AdminCommand("partition job", "", JobRequest, JobReport, Permission.OWN, AuditClass.NONE)
 OLDER_MOUNTS: Final = AdminCommand("partition mounts", "", Request, OlderMountsReport, Permission.OWN, AuditClass.NONE)

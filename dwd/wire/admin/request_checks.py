@@ -7,6 +7,7 @@ from dwd.model.validation import InvalidInput, Reason, check_host_path, check_no
 from dwd.wire.admin.audit import AccessRequest, AuditSubmitRequest
 from dwd.wire.admin.command import PathKind, Request
 from dwd.wire.admin.parameters import parameters
+from dwd.wire.admin.partitions import PartitionAccessRequest
 from dwd.wire.admin.schedules import ScheduleAddRequest
 from dwd.wire.admin.trash import GroupTrashRequest
 from dwd.wire.admin.users import CredentialRequest
@@ -20,6 +21,8 @@ def check_request(request: Request) -> None:
     if isinstance(request, CredentialRequest):  # a malformed credential is only a wrong one
         return
     if isinstance(request, GroupTrashRequest):  # it has only keys and numbers
+        return
+    if isinstance(request, PartitionAccessRequest):  # nothing in it is stored or shown
         return
     if isinstance(request, AuditSubmitRequest | AccessRequest):  # events are escaped when they are recorded
         return

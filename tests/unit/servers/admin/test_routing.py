@@ -32,7 +32,7 @@ def test_every_declared_command_is_registered():
         compliance.NODE_CLIENTS.name,
         slo.NODE_SLO.name,
         recovery.NODE_OLDEST_STATE.name,
-        *(partitions.PARTITION_JOB.name, partitions.OLDER_MOUNTS.name),
+        *(partitions.PARTITION_JOB.name, partitions.OLDER_MOUNTS.name, partitions.PARTITION_ACCESS.name),
         *(f"group {name}" for name in ("flush", "cut", "read-cut", "segments", "hold", "rewrap", "trash", "links")),
         *(f"group {name}" for name in ("pin", "copy-pin", "renew-pin", "release-pin", "checkpoint")),
         *(var.name for var in vars(group_statistics).values() if isinstance(var, AdminCommand)),
