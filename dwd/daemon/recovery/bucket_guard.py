@@ -174,6 +174,9 @@ class BucketGuard:
     def _current_object(self) -> ClaimObject | None:
         record = present_bucket(self._state) if self._consensus.alone else None
         if record is None or (url := present_bucket_url(self._state)) is None:
+            if self._unverified is not None:
+                with file_errors(self._postponed):
+                    self._postponed.unlink(missing_ok=True)
             self._object, self._unverified = None, None
         elif self._object is None or self._object.uuid != record.uuid:
             self._object, self._is_held = ClaimObject(url, record.uuid), False

@@ -21,7 +21,9 @@ async def test_a_missing_leader_is_reported_only_after_a_delay(
     """A node that is starting or in an election reports nothing."""
     status = SimpleNamespace(leaderless_s=float("inf"))
     quiet = SimpleNamespace(problems=())
-    consensus = SimpleNamespace(alone=False, leader=0, recovering=0, status=status, hashes=quiet, snapshots=quiet)
+    consensus = SimpleNamespace(
+        alone=False, leader=0, recovering=0, is_outdated=False, status=status, hashes=quiet, snapshots=quiet
+    )
     identity = VolumeIdentity(VOLUME, NodeId(2), 1, Protection(4, 2), (), made=True)
     peering = Peering(tmp_path, identity, cast("WallClock", None))
     peering.bind(cast("LocalServices", SimpleNamespace(consensus=consensus)))
