@@ -201,5 +201,6 @@ class Sessions:
             snapshot=snapshot,
         )
         client = RoutingClient(options, listener, _NeverWaits())
-        engine = Engine(client, listener, self._options, WaitRegistry(client.silence), _no_kernel)
+        mount_options = self._options if snapshot is None else attrs.evolve(self._options, read_only=True)
+        engine = Engine(client, listener, mount_options, WaitRegistry(client.silence), _no_kernel)
         return FileSystem(client, engine, private_buckets=self._private_buckets)

@@ -71,6 +71,7 @@ def test_rest_and_links_follow_the_rule(site, history):
     expected = {path: 200 if path in READABLE else 403 for path in PATHS}
     assert {path: rest(site, path, "read").status for path in PATHS} == expected
     assert all(site.gateway.request(None, "GET", href).status == expected[path] for path, href in history[1].items())
+    assert "no space was granted" not in site.gateway.log.read_text()
 
 
 def test_the_rule_holds_wherever_a_snapshot_is_entered(history):
