@@ -2,6 +2,7 @@
 
 import json
 from collections.abc import Sequence
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
@@ -86,9 +87,11 @@ def test_init_and_join_run_without_a_daemon(tmp_path: Path, monkeypatch: pytest.
 
 def test_read_level_is_shown_or_set(daemon_requests: list[main.Invocation], capsys: pytest.CaptureFixture[str]) -> None:
     """Without a level, the command only queries. A path from the volume's root needs no mount."""
-    for arguments in ([], ["local"]):
-        assert main.main(["read-level", "/d", *arguments, "--data", "/d"]) == 1  # the stub's report is not clean
-    assert main.main(["read-level", "/d", "fast", "--data", "/d"]) == main.USAGE
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("dwd.cli.path_arguments.open_admin", nullcontext)
+        for arguments in ([], ["local"]):
+            assert main.main(["read-level", "/d", *arguments, "--data", "/d"]) == 1  # the stub's report is not clean
+        assert main.main(["read-level", "/d", "fast", "--data", "/d"]) == main.USAGE
     assert [invocation.request for invocation in daemon_requests] == [
         ReadLevelRequest(path="/d"),
         ReadLevelRequest(path="/d", level="local"),
