@@ -70,5 +70,6 @@ def test_a_cluster_that_was_created_in_the_future_works_once_the_clock_is_right(
     second.stop()
     clock.shift("+0")
     second.serve()
+    wait_until(lambda: all(node["connected"] for node in cluster.members()), "the nodes have reconnected")
     durably(second.mount("-o", "noautostart") / "file")
     assert "DWFS_CLOCK_JUMPED" in first.health_codes()

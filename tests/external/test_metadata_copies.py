@@ -6,13 +6,14 @@ from contextlib import closing
 
 import pytest
 
+from dwd.storage.metastore.bucket_claims import ClaimObject
 from dwd.storage.metastore.log_database import LogDatabase
 from dwd.storage.metastore.log_follower import is_ahead
 from dwd.system.host.data_dir import DataDirectory
 from tests.harness.external import keys_below
 from tests.harness.postgres import postgres_server, query
 from tests.harness.s3_proxy import s3_error
-from tests.mount.volume import durably, run, wait_until_ended
+from tests.mount.volume import durably, run, wait_until, wait_until_ended
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.duration(60)]
 
@@ -95,8 +96,18 @@ def test_a_log_from_before_a_recovery_is_never_ahead_of_the_database(old_databas
 
 
 @pytest.mark.long
-def test_another_host_takes_over_from_a_restored_database_only_after_a_recovery(url, old_database, volumes):
-    (owner, copy), other = old_database, volumes()
+def test_another_host_takes_over_from_a_restored_database_only_after_a_recovery(postgres, url, volumes):
+    """The dump is newer than every checkpoint, so only the claim shows what it lacks."""
+    owner, other, database = volumes(), volumes(), postgres.new_database()
+    path = owner.mount("--brick", url, "--metadata", database)
+    wait_until(lambda: owner.request("schedule ls")["jobs"][0]["last_success"], "the first checkpoint is taken")
+    copy = _restored(postgres, database)
+    durably(path / "newer", CONTENT)
+    owner.unmount()
+    applied = owner.request("statistics")["values"]["log.applied"]
+    with closing(ClaimObject(url, query(database, "SELECT brick FROM dwfs_volumes")[0][0])) as stored:
+        wait_until(lambda: stored.read().index >= applied, "the claim has advanced")
+    owner.kill_daemon()
     message = _refusal(other, "--brick", url, "--metadata", copy)["message"]
     assert str(owner.data) in message
     assert f"dwd recover --data {other.data} --brick {url}" in message

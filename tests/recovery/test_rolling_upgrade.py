@@ -32,6 +32,7 @@ _SUPERVISOR = Path(__file__).with_name("supervisor.py")
 
 # A build that misbehaves as the file `flaw` beside the data directory says.
 _FLAW = """
+import sys
 from pathlib import Path
 _flaw = Path(sys.argv[sys.argv.index("--data") + 1] + ".flaw") if "--data" in sys.argv else Path("/nonexistent")
 _kind = _flaw.read_text() if _flaw.exists() else ""
