@@ -22,6 +22,7 @@ from tests.recovery.rolling import mount, peers, start_cluster, under_load
 pytestmark = pytest.mark.long
 
 _GROUPS_FAIL = """
+import os, sys
 if "/groups/" in sys.argv[-1]:
     os._exit(9)
 """
