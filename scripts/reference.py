@@ -416,7 +416,7 @@ STORAGE_FINDINGS: Final = {
         "The map of partitions and a group disagree",
         "Keep a copy of the data directories, and restore the partition from a backup.",
     ),
-    "stray-shard": ("warning", "No segment references a shard file", "The next garbage collection removes it."),
+    "stray-shard": ("warning", "No segment references a shard file", "A sweep or `dwd brick purge` removes it."),
     "unreadable-brick": ("error", "A brick's shards could not be listed", "Check its disk."),
 }
 
