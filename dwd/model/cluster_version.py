@@ -45,18 +45,30 @@ TRASH_RECOUNTS: Final = 8  # RecountTrash
 TERM_MARKS: Final = 8  # each leader logs a random id, by which old copies of a cluster or region are recognized
 NEWEST: Final = 8
 
-_FEATURES: Final = {
+# What each version enables, for `dwd upgrade status` and the upgrade guide. Run scripts/reference after a change.
+FEATURES: Final = {
     SHARED_FILES: (
         "cluster-wide file locks",
         "atomic appends across mounts",
         "fallocate and hole punching",
+        "SEEK_HOLE",
         "file clones",
         "O_TMPFILE",
+        "overlayfs upper layers in a cluster",
         "snapshots",
         "schedules",
+        "users",
+        "alert rules and receivers",
+        "portable names for conflict copies",
     ),
-    NETWORK_ACCESS: ("the HTTP gateway", "directory quotas", "bricks in S3"),
-    SECURITY: ("the audit log", "retention and legal holds", "compliance profiles"),
+    NETWORK_ACCESS: ("the HTTP gateway", "directory quotas", "bricks in S3", "the log in PostgreSQL"),
+    SECURITY: (
+        "encryption and compression",
+        "the audit log",
+        "the role auditor",
+        "retention and legal holds",
+        "compliance profiles",
+    ),
     LEASES_WITH_REGIONS: ("caching in volumes with regions", "joining the extents of fragmented files"),
     PARTITIONS: ("metadata partitions",),
     RETURNING_MOUNTS: (
@@ -72,9 +84,13 @@ _FEATURES: Final = {
         "disk caches that survive a remount",
         "leaving a group of regions",
         "snapshots, retention and quotas with regions or groups",
+        "buckets, replicated users, compliance profiles, fallocate, O_TMPFILE and conditional writes with regions",
+        "degraded writes",
+        "write fences for imports",
         "multipart uploads that count once against a quota",
         "downloads of files that are being appended to",
         "alert receivers with --format, and PagerDuty",
+        "alert thresholds as a percentage of a total",
     ),
     UPLOAD_POLICIES: (
         "exact free space with a trash that shares data",
@@ -87,7 +103,7 @@ _FEATURES: Final = {
 
 def features_after(version: int) -> tuple[str, ...]:
     """Return the features that a volume gains when it is raised from `version` to the newest version."""
-    return tuple(name for since, names in _FEATURES.items() if since > version for name in names)
+    return tuple(name for since, names in FEATURES.items() if since > version for name in names)
 
 
 def check_supported(node_name: str, supports: int, version: int) -> None:
