@@ -14,6 +14,7 @@ from dwd.codec.frame import FrameReader, encode_header
 from dwd.model.errors import BadRequest, DwError, Fault, NamespaceRefusal, Refusal, Unreachable
 from dwd.model.ids import NodeId
 from dwd.model.partition_ids import GROUP_IDS_END, ROOT_GROUP
+from dwd.model.silence import SilenceDetector, Verdict
 from dwd.partitions.core.directory import GroupPlacement
 from dwd.partitions.ports import ReplicaDialer, ReplyT, no_bucket
 from dwd.partitions.replica import ReplicaService
@@ -127,20 +128,25 @@ class Groups:
     async def _until_failed(self, group: int, node: NodeId) -> None:
         watch, began = self._watches[group, node], trio.current_time()
         async with watch.turn:  # one relay polls for all
-            while watch.failed_at < began:
-                await self._until_silent(group, node)
-                with suppress(Unreachable):  # a slow replica is better than none
-                    await self._serving(group, but=node)
-                    watch.failed_at = trio.current_time()
+            if watch.failed_at < began:
+                await self._until_replaceable(group, node)
+                watch.failed_at = trio.current_time()
 
-    async def _until_silent(self, group: int, node: NodeId) -> None:
-        with trio.move_on_after(_UNAVAILABLE_S_MAX) as timeout:
-            while True:
-                await trio.sleep(_WATCH_S)
-                with suppress(DwError):
+    async def _until_replaceable(self, group: int, node: NodeId) -> None:
+        detector = SilenceDetector(trio.current_time(), _UNAVAILABLE_S_MAX)
+        while (verdict := detector.verdict(now := trio.current_time())) is not Verdict.LEAVE:
+            if verdict is Verdict.SEARCH:
+                try:
+                    await self._serving(group, but=node)
+                    detector.record_alternative(now)
+                except Unreachable:
+                    detector.record_no_alternative(trio.current_time())
+            else:
+                with trio.move_on_at(detector.search_at), suppress(DwError):
+                    await trio.sleep(_WATCH_S)
                     report = await self.request(group, node, wire.Inspect(), wire.ReplicaReport)
                     if report.is_serving and report.leader:
-                        timeout.deadline = trio.current_time() + _UNAVAILABLE_S_MAX
+                        detector.record_progress(trio.current_time())
 
     async def request(self, group: int, node: NodeId, request: wire.GroupRequest, reply: type[ReplyT]) -> ReplyT:
         """Send a request to one replica. Raises its error, or Unreachable, after which it may still take effect."""

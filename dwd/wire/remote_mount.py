@@ -29,6 +29,7 @@ NONCE_BYTES: Final = 32
 CHUNK: Final = struct.Struct("<I")  # the number of bytes that follow
 HEARTBEAT_S: Final = 1.0
 SILENCE_S_MAX: Final = 3.0  # the client then tries another node; well below the limits for leases and locks
+GIVE_UP_S: Final = 10.0  # if no node admits it, the client keeps a silent connection for this long
 
 
 class Challenge(msgspec.Struct, frozen=True, array_like=True, tag=200):

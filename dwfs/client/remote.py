@@ -10,6 +10,7 @@ import os
 import socket
 import ssl
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 import trio
@@ -112,7 +113,7 @@ class RemoteDialer:
 
     def _use(self, server: Address, secured: ssl.SSLSocket) -> socket.socket:
         try:
-            local = start_relay(secured, server.text)
+            local = start_relay(secured, server.text, partial(self._until_any_serves, server))
         except OSError as error:
             secured.close()
             raise Unreachable(f"cannot use the connection to {server.text}: {error.strerror}") from error
@@ -120,6 +121,31 @@ class RemoteDialer:
         self._has_connected = True
         self._choice.used(server)
         return local
+
+    async def _until_any_serves(self, silent: Address) -> None:
+        """Wait until a node would admit the mount. The silent one is asked last: only its connection may be dead."""
+
+        async def probe(server: Address, answered: trio.Event) -> None:
+            while not await self._serves(server):
+                answered.set()
+                await trio.sleep(_RETRY_S)
+            nursery.cancel_scope.cancel()
+
+        await self._reread_token()
+        async with trio.open_nursery() as nursery:
+            for server in sorted(self._choice.order(), key=lambda server: server == silent):
+                nursery.start_soon(probe, server, answered := trio.Event())
+                with trio.move_on_after(_STAGGER_S):
+                    await answered.wait()
+
+    async def _serves(self, server: Address) -> bool:
+        try:
+            secured, _ = await self._attach(server)
+        except DwError as failure:
+            log.debug("%s does not admit the mount: %s", server.text, failure)
+            return _is_final(failure)  # the node serves, and dial() reports its refusal
+        secured.close()
+        return True
 
     def _summary(self, failures: dict[Address, DwError]) -> DwError:
         """Return the error to raise. An unproven refusal must not make a running mount discard buffered data."""

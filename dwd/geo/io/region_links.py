@@ -18,6 +18,7 @@ from dwd.model.errors import DwError, RegionNotTrusted, Unreachable
 from dwd.model.ids import NodeId
 from dwd.model.limits import SEGMENT_BYTES_MAX
 from dwd.model.region import RegionId
+from dwd.model.silence import SilenceDetector, Verdict
 from dwd.statemachine.schema.records import RegionRecord
 from dwd.system.net.peer_connections import RpcConnection
 from dwd.system.net.peer_dialer import CONNECT_S_MAX, REDIAL_PAUSE_S, REDIAL_S, PeerEndpoint
@@ -93,21 +94,24 @@ class _RegionControlConnection(_RegionNodeConnection):
             nursery.cancel_scope.cancel()
 
     async def _leave_silent_node(self) -> None:
-        """Switch nodes if requests wait for one that is silent or has no leader. Neither closes its connections.
-
-        Another node must pass the same probe first. Otherwise the cause may be a slow link or a slow leader, and
-        switching would only abort the transfers in progress.
-        """
+        """Switch nodes if requests wait for one that is silent or has no leader. Neither closes its connections."""
         received_at = self.received_at
         await trio.sleep(_PROBE_PERIOD_S)
         if self.received_at != received_at or not (self.is_busy or (self._bulk is not None and self._bulk.is_busy)):
             return
-        if isinstance(reply := await self.probe(_PROBE_LATE_S), Unreachable):
-            received_at = self.received_at  # this reply is no sign of progress
-        elif reply is not None:
-            return
+        detector = SilenceDetector(trio.current_time(), _PROBE_LATE_S)
+        if isinstance(await self.probe(_PROBE_LATE_S), Unreachable):
+            detector.record_failure(trio.current_time())
+        probed_at = trio.current_time()
+
+        def verdict() -> Verdict:
+            detector.record_progress(self.received_at)
+            return detector.verdict(probed_at)  # later silence needs a probe of its own
+
         for position, address in enumerate(list(self._addresses)[:-1]):
-            if self.received_at == received_at and await self._answers(address) and self.received_at == received_at:
+            if verdict() is Verdict.SEARCH and await self._answers(address):
+                detector.record_alternative(probed_at)
+            if verdict() is Verdict.LEAVE:
                 self._addresses.rotate(-position)
                 self._break()
                 return
