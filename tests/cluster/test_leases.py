@@ -11,7 +11,7 @@ from dwd.wire.messages import Changed, Mutate, Request, Store, Stored
 from tests.cluster.machines import Cluster
 from tests.harness.sizes import size
 from tests.integration.mount_client import MountClient
-from tests.mount.test_leases import stopped, until_leased, verified_names, write_next
+from tests.mount.leases import stopped, until_leased, verified_names, write_next
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow]
 

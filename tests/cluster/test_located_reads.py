@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.test_remote_mounts import add_user, mount  # noqa: F401  fixture
+from tests.cluster.remote_mounts import add_user, counters, mount  # noqa: F401  fixture
 from tests.mount.volume import durably, wait_until
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow]
@@ -14,11 +14,6 @@ pytestmark = [pytest.mark.mount, pytest.mark.slow]
 
 def sent_bytes(machines):
     return sum(int(Path(f"/proc/{machine.pid}/io").read_text().split()[3]) for machine in machines)
-
-
-def counters(machines, name):
-    rows = (row for machine in machines for row in machine.request("metrics show")["series"])
-    return [row["value"] for row in rows if row["metric"] == name]
 
 
 def test_under_a_tenth_of_a_cold_stream_is_relayed_and_failed_nodes_are_bypassed(three_nodes, mount):  # noqa: F811

@@ -1,39 +1,12 @@
 """An old or second copy of a data directory or a node is recognized before it does harm."""
 
-import os
-import shutil
-
 import pytest
 
-from tests.mount.volume import durably, run, wait_until
+from tests.cluster.old_copies import CONTENT, put_back, read_file, save_copy, write_file
+from tests.mount.volume import run, wait_until
 from tests.partitions.volumes import partitioned
 
 pytestmark = [pytest.mark.slow, pytest.mark.mount, pytest.mark.duration(60)]
-
-CONTENT = os.urandom(1 << 20)
-
-
-def save_copy(paths, suffix):
-    for path in paths:
-        run("cp", "-a", path, f"{path}{suffix}")
-
-
-def put_back(paths, suffix):
-    for path in paths:
-        shutil.rmtree(path)
-        run("cp", "-a", f"{path}{suffix}", path)
-
-
-def write_file(machine, name):
-    durably(machine.mount("-o", "noautostart") / name, CONTENT)
-    machine.unmount()
-
-
-def read_file(machine, name):
-    try:
-        return (machine.mount("-o", "noautostart") / name).read_bytes()
-    finally:
-        machine.unmount()
 
 
 def _shards(machine):

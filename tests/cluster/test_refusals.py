@@ -1,19 +1,16 @@
 """Requests that a cluster refuses, each with a code and a reason, and without changing anything."""
 
 import json
-import subprocess
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from tests.cluster.machines import Cluster, Machine
+from tests.cluster.refusals import refused, try_to_join
 from tests.mount.volume import dwd, wait_until
 
 pytestmark = pytest.mark.slow
-
-_REFUSED = 3
 
 
 @pytest.fixture
@@ -22,21 +19,6 @@ def one_node(clusters: Callable[[], Cluster]) -> Cluster:
     cluster = clusters()
     cluster.begin(1)
     return cluster
-
-
-def refused(done: "subprocess.CompletedProcess[str]") -> dict[str, Any]:
-    """Return the error that a command printed, and check that it is a refusal and not a fault."""
-    assert done.returncode == _REFUSED, done
-    error: dict[str, Any] = json.loads(done.stdout)["error"]
-    assert error["remedy"]
-    assert not error["fault"]
-    return error
-
-
-def try_to_join(machine: Machine, token: str, *, name: str | None = None) -> dict[str, Any]:
-    """Return the error of a refused `dwd join`."""
-    names = ("--name", name or machine.name, "--listen", machine.address, "--token", token)
-    return refused(dwd("join", "--json", "--data", machine.data, *names, check=False))
 
 
 def member_names(cluster: Cluster) -> list[str]:

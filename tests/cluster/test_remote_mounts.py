@@ -12,11 +12,10 @@ import ssl
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-import attrs
 import pytest
 
 from dwd.codec.frame import encode_header
@@ -35,25 +34,14 @@ from tests.cluster.load import Writer, check_history
 from tests.cluster.machines import Cluster, Machine, timed
 from tests.cluster.networks import Networks, can_make_networks
 from tests.cluster.own_clock import set_clock
+from tests.cluster.remote_mounts import Mount, Remote, add_user, mount
 from tests.harness.ports import free_port
 from tests.mount.volume import durably, dwfs, environment, run, umount, wait_until
 from tests.regions.wires import Wire
 
+__all__ = ["mount"]
+
 pytestmark = [pytest.mark.mount, pytest.mark.slow]
-
-
-@attrs.frozen
-class Remote:
-    path: Path
-    pid: int
-    log_path: Path
-
-    @property
-    def log(self) -> str:
-        return self.log_path.read_text()
-
-
-Mount = Callable[..., Remote]
 
 
 @pytest.fixture(scope="module")
@@ -63,33 +51,6 @@ def node(shared_clusters: Callable[[], Cluster]) -> Machine:
     cluster.own_clocks = True
     cluster.begin(1, "--protection", "Replica2")
     return cluster.machines[0]
-
-
-@pytest.fixture
-def mount(tmp_path: Path) -> Iterator[Mount]:
-    """A factory for client-only mounts. List it after the cluster, so that they are unmounted first."""
-    made: list[Remote] = []
-
-    def make(servers: str, *arguments: object, env: dict[str, str] | None = None, network: str = "") -> Remote:
-        path = tmp_path / f"mnt{len(made)}"
-        path.mkdir()
-        nsenter = ("nsenter", f"--net=/var/run/netns/{network}") if network else ()
-        command = (sys.executable, "-m", "dwfs", "mount", "--json", "--server", servers, *arguments, path)
-        report = json.loads(run(*nsenter, *command, env=env).stdout)
-        made.append(Remote(path, report["pid"], Path(report["log"])))
-        return made[-1]
-
-    yield make
-    for remote in made:
-        sys.stdout.write(remote.log)
-        dwfs("umount", "--lazy", remote.path, check=False)
-        assert "Traceback" not in remote.log
-        remote.log_path.unlink()
-        remote.log_path.parent.rmdir()
-
-
-def add_user(machine: Machine, name: str, role: str = "mount", *more: str) -> dict[str, Any]:
-    return machine.request("user add", name, "--uid", "0", "--role", role, *more)
 
 
 def refusal(tmp_path: Path, *arguments: object) -> dict[str, Any]:

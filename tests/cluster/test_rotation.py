@@ -23,7 +23,7 @@ from dwd.wire.admin.protocol import SOCKET_NAME, Failed
 from dwd.wire.peer_messages import Purpose
 from tests.cluster.load import Writer, check_history
 from tests.cluster.machines import Cluster, Machine
-from tests.cluster.test_refusals import refused, try_to_join
+from tests.cluster.refusals import refused, try_to_join
 from tests.mount.volume import dwd, environment, wait_until
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow]

@@ -6,8 +6,8 @@ import time
 import pytest
 
 from dwfs.engine.flusher import FLUSH_AGE_S
-from tests.cluster.test_remote_mounts import mount  # noqa: F401  fixture
-from tests.cluster.test_scopes import node, scoped  # noqa: F401  fixture
+from tests.cluster.remote_mounts import mount  # noqa: F401  fixture
+from tests.cluster.scopes import node, scoped  # noqa: F401  fixture
 from tests.mount.volume import durably
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow]

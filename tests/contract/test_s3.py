@@ -14,7 +14,7 @@ from dwd.storage.bricks.io.bucket import BucketOpener, shard_key
 from dwd.storage.bricks.io.bucket_identity import check_prefix_unused, make_bucket_brick
 from dwd.storage.bricks.io.bucket_traffic import BucketTraffic
 from dwd.system.net.s3 import S3Bucket
-from tests.contract import test_brick
+from tests.contract import brick_rules
 from tests.harness.external import keys_below, new_prefix
 from tests.harness.s3_server import BUCKET, SERVERS, s3_server
 from tests.unit.storage.bricks.io.brick import INDEX, OTHER, SEGMENT, VOLUME, shards
@@ -44,15 +44,15 @@ def subject(bucket):
 
 def test_a_bucket_brick_meets_the_brick_contract(subject, monkeypatch):
     for check in (
-        test_brick.test_a_nonblocking_read_returns_the_data_or_none,
-        test_brick.test_a_whole_body_is_read_into_a_buffer,
-        test_brick.test_a_shard_of_the_maximum_segment_size_is_stored,
-        test_brick.test_a_removed_shard_is_gone,
-        test_brick.test_a_range_outside_the_body_is_corrupt,
-        lambda bucket_subject: test_brick.test_a_quarantined_shard_is_restored_only_with_a_matching_digest(
+        brick_rules.test_a_nonblocking_read_returns_the_data_or_none,
+        brick_rules.test_a_whole_body_is_read_into_a_buffer,
+        brick_rules.test_a_shard_of_the_maximum_segment_size_is_stored,
+        brick_rules.test_a_removed_shard_is_gone,
+        brick_rules.test_a_range_outside_the_body_is_corrupt,
+        lambda bucket_subject: brick_rules.test_a_quarantined_shard_is_restored_only_with_a_matching_digest(
             bucket_subject, monkeypatch
         ),
-        test_brick.test_concurrent_threads_read_back_their_own_shards,
+        brick_rules.test_concurrent_threads_read_back_their_own_shards,
     ):
         for shard in list(subject.brick.list_shards()):
             subject.brick.remove_shard(*shard)
@@ -87,11 +87,11 @@ def test_damaged_and_missing_objects_are_detected(bucket, subject):
     flipped = page + bytes([body[0] ^ 1]) + body[1:]
     for content in (flipped, page + body[:100], page[: HEADER_BYTES // 2], b"", b"".join(shards(volume=OTHER)[INDEX])):
         bucket.put(subject.key, content)
-        for read in test_brick.read_operations(subject.brick, len(body)):
+        for read in brick_rules.read_operations(subject.brick, len(body)):
             with pytest.raises(CorruptShard):
                 read()
     bucket.delete([subject.key])
-    for read in test_brick.read_operations(subject.brick, len(body)):
+    for read in brick_rules.read_operations(subject.brick, len(body)):
         with pytest.raises(ShardMissing):
             read()
 

@@ -11,6 +11,7 @@ from pathlib import Path
 from dwd.model.units import MIB
 from dwfs.csi import messages as m
 from dwfs.csi.rpc import call
+from dwfs.sdk.client import Client
 from tests.gateway.harness import add_user
 from tests.mount.volume import DROP_OTHER_MOUNTS, environment, run
 
@@ -119,3 +120,11 @@ def call_twice(directory, name, request, reply):
     first, second = (call(directory / "csi.sock", name, request, reply, 60) for _ in range(2))
     assert first == second
     return first
+
+
+def users_of(driver, volume):
+    return [user for user in driver.admin("user ls")["users"] if user["name"].endswith(volume)]
+
+
+def client_of(driver, role):
+    return Client(driver.gateway.url, (driver.directory / f"{role}.token").read_text())

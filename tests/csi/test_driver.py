@@ -12,8 +12,7 @@ from dwfs.csi import messages as m
 from dwfs.csi.errors import CallError, Status
 from dwfs.csi.rules import parse_parameters
 from dwfs.csi.volumes import Volumes
-from dwfs.sdk.client import Client
-from tests.csi.harness import SHARED, Host, capability
+from tests.csi.harness import SHARED, Host, capability, client_of, users_of
 from tests.mount.volume import durably, dwfs, wait_until
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.long, pytest.mark.real_exec]
@@ -24,14 +23,6 @@ def refused(status, text):
     with pytest.raises(CallError, match=text) as caught:
         yield
     assert caught.value.status is status
-
-
-def users_of(driver, volume):
-    return [user for user in driver.admin("user ls")["users"] if user["name"].endswith(volume)]
-
-
-def client_of(driver, role):
-    return Client(driver.gateway.url, (driver.directory / f"{role}.token").read_text())
 
 
 def test_two_hosts_share_a_volume_until_it_is_deleted(driver, host):

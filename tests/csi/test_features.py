@@ -11,10 +11,10 @@ import pytest
 
 from dwd.model.units import MIB
 from dwfs.csi import messages as m
-from tests.containers.test_entry_point import SECRET, Container
+from tests.containers.container import SECRET, Container
+from tests.csi.chart_release import Release
 from tests.csi.conftest import driver_on
-from tests.csi.test_chart_commands import Release
-from tests.csi.test_driver import client_of, users_of
+from tests.csi.harness import client_of, users_of
 from tests.harness.ports import free_port
 from tests.mount.volume import durably, run, run_admin_command, wait_until
 

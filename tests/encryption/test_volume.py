@@ -13,8 +13,8 @@ import pytest
 from dwd.codec.blocks import block_checksums
 from dwd.codec.shard_header import HEADER_BYTES, decode_shard_header, encode_shard_header
 from tests.encryption.plaintext import MARKER, assert_files, fingerprint, holds_marker, leaks, write_marked_files
-from tests.mount.test_warmup import check_warmup
 from tests.mount.volume import durably, dwd, dwfs, wait_until
+from tests.mount.warmup import check_warmup
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.duration(50)]
 

@@ -3,20 +3,14 @@
 import pytest
 
 from tests.cluster.conftest import clusters  # noqa: F401  fixture
-from tests.cluster.test_located_reads import counters
-from tests.cluster.test_old_copies import CONTENT, put_back, read_file, save_copy, write_file
-from tests.cluster.test_remote_mounts import add_user, mount  # noqa: F401  fixture
-from tests.external.test_migration import assert_clean, load, modes, on_disks, shards, verify, write
+from tests.cluster.old_copies import CONTENT, put_back, read_file, save_copy, write_file
+from tests.cluster.remote_mounts import add_user, counters, mount  # noqa: F401  fixture
+from tests.external.buckets import prepare
+from tests.external.migrations import assert_clean, load, modes, on_disks, shards, verify, write
 from tests.harness.external import keys_below
-from tests.mount.volume import dwd, environment, wait_until
+from tests.mount.volume import environment, wait_until
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow]
-
-
-def prepare(command, machine, *arguments, **options):
-    return dwd(
-        command, "--data", machine.data, "--name", machine.name, "--listen", machine.address, *arguments, **options
-    )
 
 
 @pytest.mark.long

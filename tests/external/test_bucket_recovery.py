@@ -10,31 +10,12 @@ import pytest
 
 from dwd.model.buckets import parse_s3_url
 from dwd.system.net.s3 import S3Bucket
-from tests.external.test_database import kill_mount, save
+from tests.external.buckets import checkpoint, seals
+from tests.external.databases import kill_mount, save
 from tests.harness.external import keys_below
 from tests.mount.volume import wait_until
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.duration(40)]
-
-
-def seals(url):
-    return sorted(key for key in keys_below(url, "checkpoints/") if key.endswith("/seal") and "groups/" not in key)
-
-
-def checkpoint(volume, url):
-    """Wait until the bucket has a checkpoint of the current state."""
-    applied = volume.request("status")["log"]["applied"]
-
-    def is_idle():
-        (job,) = volume.request("schedule ls", check=False)["jobs"]
-        return job["state"] == "ok" and job["next_run"] > time.time() + 60
-
-    def is_taken():
-        volume.request("schedule run", "checkpoint")
-        wait_until(is_idle, "no further checkpoint is due")
-        return any(int(key.split("/")[1].split("-")[0]) >= applied for key in seals(url))
-
-    wait_until(is_taken, "a checkpoint is uploaded")
 
 
 def test_an_empty_machine_recovers_the_volume_as_of_its_checkpoint(url, volumes):

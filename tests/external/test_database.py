@@ -9,40 +9,31 @@ import signal
 import tarfile
 import threading
 import time
-import urllib.request
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import pytest
 
+from tests.external.databases import (
+    codes,
+    database,
+    expire,
+    kill_mount,
+    metric,
+    options,
+    postgres,
+    save,
+    serves,
+    start_standby,
+)
 from tests.harness.external import keys_below, new_prefix
 from tests.harness.ports import free_port
-from tests.harness.postgres import PASSWORD, postgres_server, query
-from tests.mount.volume import dwfs, is_alive, wait_until, wait_until_ended
+from tests.harness.postgres import PASSWORD, query
+from tests.mount.volume import dwfs, is_alive, wait_until
+
+__all__ = ["database", "options", "postgres"]
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.duration(100)]
-
-
-@pytest.fixture(scope="module")
-def postgres():
-    with postgres_server() as server:
-        yield server
-
-
-@pytest.fixture
-def database(postgres):
-    return postgres.new_database()
-
-
-@pytest.fixture
-def options(url, database):
-    return ("--brick", url, "--metadata", database)
-
-
-def save(path, data):
-    with path.open("wb", buffering=0) as file:
-        file.write(data)
-        os.fsync(file.fileno())
 
 
 @contextmanager
@@ -76,32 +67,6 @@ def verify(directory, synced):
 def wait_for_more(synced, count=40):
     goal = len(synced) + count
     wait_until(lambda: len(synced) >= goal, "more files are synced")
-
-
-def kill_mount(volume):
-    mount = volume.mounts.pop()
-    os.kill(mount.pid, signal.SIGKILL)
-    wait_until_ended(mount.pid)
-    dwfs("umount", "--lazy", mount.path)
-
-
-def start_standby(volume, options):
-    assert volume.request("serve", "--background", *options)["standby"] is True
-    return volume.daemon()
-
-
-def serves(volume):
-    return "volume" in volume.request("status", check=False)
-
-
-def codes(volume):
-    return {row["code"] for row in volume.request("health", check=False)["codes"]}
-
-
-def metric(volume, name):
-    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-    with opener.open(volume.request("status")["metrics"]) as page:
-        return next(float(line.split()[1]) for line in page.read().decode().splitlines() if line.startswith(name))
 
 
 def test_a_standby_has_every_synced_byte_after_the_owner_and_its_disk_are_lost(options, volumes):
@@ -184,11 +149,6 @@ def test_fsync_waits_for_a_database_restart_and_the_owner_stays(postgres, option
     expire(options[-1])
     verify(second.mount(*options), synced)
     second.assert_fsck_clean()
-
-
-def expire(database):
-    """Skip the wait for a stopped owner's lease, once the server itself has been up for that long."""
-    query(database, "UPDATE dwfs_volumes SET renewed = renewed - interval '1 hour'")
 
 
 def test_a_restart_keeps_the_mount_and_resends_records_the_database_lost(options, database, volumes):

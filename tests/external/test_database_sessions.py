@@ -13,7 +13,7 @@ from dwd.storage.metastore.log_database import LogDatabase, VolumeRow
 from tests.gateway.harness import self_signed
 from tests.harness.postgres import postgres_server, query
 from tests.mount.volume import wait_until
-from tests.security.compliance.test_profiles import new_key, refusal, unmet
+from tests.security.compliance.profiles import new_key, refusal, unmet
 
 VOLUME = VolumeId(bytes(range(16)))
 ROW = VolumeRow("s3://bucket/café", b"brick", b"first", "the daemon for /srv/データ", datetime.now(UTC), 0.0)

@@ -8,14 +8,14 @@ import sys
 import pytest
 
 from dwd.operations.backup.io.scratch_storage import ScratchStorage, remove_recorded
-from tests.external.test_database import database, options, postgres  # noqa: F401  fixtures
+from tests.external.databases import database, options, postgres  # noqa: F401  fixtures
 from tests.gateway.harness import add_user
 from tests.harness.external import keys_below
 from tests.harness.postgres import PASSWORD, query
 from tests.harness.s3_server import BUCKET
 from tests.mount.volume import durably, dwd, environment, wait_until
-from tests.recovery.test_drills import drill, scratch  # noqa: F401  fixture
-from tests.recovery.test_restored_settings import new_key
+from tests.recovery.commands import drill, scratch  # noqa: F401  fixture
+from tests.recovery.security_settings import new_key
 from tests.regions.conftest import sites, two  # noqa: F401  fixtures
 
 # ruff: noqa: F811 - the imported fixtures

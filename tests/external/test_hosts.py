@@ -18,9 +18,9 @@ from dwd.system.net import tls_connection
 from dwd.wire.messages import Changed, Goodbye
 from dwd.wire.remote_mount import REMOTE_PROTOCOL, OpenRelay, Proof, Relayed, relay_proofs
 from tests.cluster.disks import SmallDisk, can_make_disks
-from tests.cluster.test_remote_mounts import mount  # noqa: F401  fixture
-from tests.cluster.test_scopes import FILE, RawClient
-from tests.external.test_database import (  # noqa: F401  fixtures
+from tests.cluster.remote_mounts import mount  # noqa: F401  fixture
+from tests.cluster.scopes import FILE, RawClient
+from tests.external.databases import (  # noqa: F401  fixtures
     codes,
     database,
     expire,
@@ -38,8 +38,8 @@ from tests.harness.ports import free_port
 from tests.harness.postgres import query
 from tests.harness.s3_proxy import s3_error
 from tests.mount.volume import durably, dwfs, wait_until
-from tests.security.compliance.test_audited_mounts import actions, protect
-from tests.security.compliance.test_profiles import new_key
+from tests.security.compliance.audited_mounts import actions, protect
+from tests.security.compliance.profiles import new_key
 
 # ruff: noqa: F811 - the imported fixtures
 pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.duration(90)]

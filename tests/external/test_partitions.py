@@ -10,13 +10,12 @@ import pytest
 
 from dwd.storage.bricks.io.bucket import listed_prefixes
 from tests.cluster.conftest import clusters  # noqa: F401  fixture
-from tests.external.test_bucket_cluster import prepare
-from tests.external.test_bucket_recovery import checkpoint
+from tests.external.buckets import checkpoint, prepare
 from tests.harness.external import keys_below
 from tests.mount.volume import dwd, processes_naming, wait_until, wait_until_ended
 from tests.partitions.crashing import TRIGGER
+from tests.partitions.recovered import check_recovered, stop
 from tests.partitions.restoring import wait_for_replicas
-from tests.partitions.test_recovery import check_recovered, stop
 from tests.partitions.volumes import digests, fill, partitioned
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow]

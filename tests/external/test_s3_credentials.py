@@ -14,7 +14,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from dwd.system.net import s3
 from dwd.system.net.s3 import S3Bucket, S3Unavailable
-from tests.external.test_s3_replies import OPERATIONS
+from tests.external.s3_operations import OPERATIONS
 from tests.harness.s3_proxy import Reply
 from tests.harness.s3_server import SECRET, USER
 from tests.mount.volume import run

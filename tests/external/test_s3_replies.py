@@ -10,20 +10,12 @@ import pytest
 from dwd.model.errors import DwError, Fault, NotFound, NotPermitted
 from dwd.system.net import s3
 from dwd.system.net.s3 import S3Bucket
+from tests.external.s3_operations import OPERATIONS
 from tests.harness.s3_proxy import HANG_UP, Reply, s3_error, s3_proxy
 from tests.harness.s3_server import SECRET, variables_for
 
 HTML = b"<html><body>Please log in</body></html>"
 NAMESPACE = "http://s3.amazonaws.com/doc/2006-03-01/"
-OPERATIONS = {
-    "list": lambda bucket: list(bucket.list("p/")),
-    "get": lambda bucket: bucket.get("p/a", 4096),
-    "range": lambda bucket: bucket.get("p/a", 4, 2),
-    "put": lambda bucket: bucket.put("p/a", b"x"),
-    "create": lambda bucket: bucket.create("p/a", b"x"),
-    "move": lambda bucket: bucket.move("p/a", "p/b"),
-    "delete": lambda bucket: bucket.delete(["p/a", "p/b"]),
-}
 BAD = {
     "html": Reply(200, HTML, {"Content-Type": "text/html", "ETag": '"1"'}),
     "empty": Reply(200),

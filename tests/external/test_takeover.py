@@ -14,7 +14,7 @@ from urllib.parse import urlsplit
 import pytest
 
 from tests.cluster.networks import Networks, can_make_networks
-from tests.external.test_database import kill_mount, serves
+from tests.external.databases import kill_mount, serves
 from tests.harness.forwarder import Forwarder
 from tests.harness.postgres import PASSWORD, postgres_server, query
 from tests.mount.volume import durably, wait_until

@@ -5,7 +5,7 @@ import hashlib
 import pytest
 
 from tests.gateway.harness import add_user, url_of
-from tests.gateway.test_s3 import bucket, code_of, fetch, s3  # noqa: F401  fixtures
+from tests.gateway.s3_client import bucket, code_of, fetch, s3  # noqa: F401  fixtures
 from tests.mount.volume import run
 
 # ruff: noqa: F811  the fixtures

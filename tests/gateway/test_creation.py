@@ -7,8 +7,8 @@ import stat
 import pytest
 
 from tests.gateway.harness import add_user, url_of
-from tests.gateway.test_permissions import describe_tree, random_acl
-from tests.gateway.test_s3 import code_of, upload_in_parts
+from tests.gateway.permissions import describe_tree, random_acl
+from tests.gateway.s3_client import code_of, upload_in_parts
 from tests.harness.sizes import LONG
 from tests.mount.volume import run
 

@@ -7,6 +7,7 @@ import subprocess
 import pytest
 
 from tests.gateway.harness import url_of
+from tests.gateway.permissions import reads
 from tests.mount.volume import dwfs, run
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow]
@@ -27,13 +28,6 @@ chown 1001 own/d/f; setfacl -m u:1001:r moved-acl/d/f
 for name in moved moved-acl replaced own; do mv $name/d/f home/$name; done
 touch replaced/d/f; mv rotated/d/f rotated/d/f.1
 """
-
-
-def reads(directory, path, *privileges):
-    command = ["setpriv", "--reuid=1001", "--regid=1001", "--clear-groups", *privileges, "cat", path]
-    done = subprocess.run(command, cwd=directory, capture_output=True, text=True, check=False)
-    assert done.stdout == "x" or "Permission denied" in done.stderr, done
-    return not done.returncode
 
 
 @pytest.fixture(scope="module")

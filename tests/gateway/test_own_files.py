@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 import fsspec
 import pytest
 
-from tests.gateway.test_s3 import MIB, bucket, code_of, listed, read, s3, upload_in_parts  # noqa: F401  fixtures
+from tests.gateway.s3_client import MIB, bucket, code_of, listed, read, s3, upload_in_parts  # noqa: F401  fixtures
 from tests.mount.volume import run
 
 # ruff: noqa: F811  the fixtures

@@ -5,7 +5,6 @@ import json
 import os
 import random
 import shutil
-import struct
 import sys
 import tempfile
 from pathlib import Path
@@ -13,12 +12,12 @@ from pathlib import Path
 import pytest
 
 from tests.gateway.harness import add_user, url_of
+from tests.gateway.permissions import GROUPS, describe_tree, random_acl
 from tests.harness.sizes import LONG
 from tests.mount.volume import run
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.duration(15)]
 USERS = {2000: (2000, [3000]), 2001: (2001, [3000, 3001]), 2002: (3001, []), 0: (0, [])}
-GROUPS = [2000, 2001, 3000, 3001, 4000]
 DIRECTORIES = ["a", "a/d", "b", "b/d", "c"]
 FILES = [f"{directory}/{name}" for directory in DIRECTORIES[:4] for name in ("f", "g")]
 PATHS = [*DIRECTORIES, *FILES, "a/new", "a/d/new", "b/new", "c/new", "a/f/x", "link/f", "link/new"]
@@ -51,15 +50,6 @@ print(json.dumps(results))
 """
 
 
-def random_acl(generator):
-    def entry(tag, number=0xFFFFFFFF):
-        return struct.pack("<HHI", tag, generator.choice([0, 1, 3, 4, 5, 6, 7, 7, 7]), number)
-
-    users = [entry(0x02, uid) for uid in sorted(generator.sample([2000, 2001, 2002], generator.randint(0, 2)))]
-    groups = [entry(0x08, gid) for gid in sorted(generator.sample(GROUPS, generator.randint(0, 3)))]
-    return b"".join([struct.pack("<I", 2), entry(0x01), *users, entry(0x04), *groups, entry(0x10), entry(0x20)])
-
-
 def build(root, seed):
     generator = random.Random(seed)
     root.mkdir()
@@ -76,16 +66,6 @@ def build(root, seed):
             os.setxattr(root / name, "system.posix_acl_access", random_acl(generator))
         if name in DIRECTORIES and generator.random() < 0.3:
             os.setxattr(root / name, "system.posix_acl_default", random_acl(generator))
-
-
-def describe_tree(root):
-    found = {}
-    for path in root.rglob("*"):
-        status = path.lstat()
-        names = sorted(name for name in os.listxattr(path, follow_symlinks=False) if name.startswith("system."))
-        acls = [os.getxattr(path, name) for name in names]
-        found[str(path.relative_to(root))] = (oct(status.st_mode), status.st_uid, status.st_gid, acls)
-    return found
 
 
 @pytest.fixture(scope="module")

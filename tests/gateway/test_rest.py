@@ -16,16 +16,12 @@ import pytest
 from dwd.model.identity import Role
 from dwd.wire.admin.command import allows
 from dwfs.gateway.rest import admin
+from tests.gateway.file_names import NAMES
 from tests.gateway.harness import add_user, url_of
 from tests.mount.volume import run, wait_until
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.duration(30)]
 MIB = 1 << 20
-NAMES = [
-    *(b"<img src=x onerror=alert(1)>", b"$(reboot); `id` | cat", b"*)(uid=*))(|(cn=*", b"]]><!ENTITY x 'y'>&amp;"),
-    *(b"line\nbreak\r\x1b[31m\x7f", b"caf\xe9", b"\xff\xfe", "café \u202e".encode(), "cafe\u0301".encode(), b"-rf"),
-    *(b"%2e%2e", b"...", b"a+b c", b"?op=stat#x", b"back\\slash", b" ", b"'\"; DROP TABLE", b"n" * 255),
-]
 
 
 @pytest.fixture

@@ -14,48 +14,15 @@ from concurrent.futures import ThreadPoolExecutor
 import attrs
 import pytest
 from awscrt import checksums
-from botocore.exceptions import ClientError
 
+from tests.gateway.file_names import NAMES
 from tests.gateway.harness import self_signed, url_of
-from tests.gateway.test_rest import NAMES
+from tests.gateway.s3_client import MIB, bucket, code_of, fetch, listed, read, s3, upload_in_parts
 from tests.mount.volume import run_admin_command, wait_until
 
+__all__ = ["bucket", "s3"]
+
 pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.duration(30)]
-MIB = 1 << 20
-
-
-@pytest.fixture(scope="module")
-def s3(site):
-    return site.gateway.s3(site.alice)
-
-
-@pytest.fixture
-def bucket(home_dir):
-    return home_dir.name
-
-
-def code_of(action, **arguments):
-    with pytest.raises(ClientError) as caught:
-        action(**arguments)
-    return caught.value.response["Error"]["Code"]
-
-
-def read(s3, bucket, key, **arguments):
-    return s3.get_object(Bucket=bucket, Key=key, **arguments)["Body"].read()
-
-
-def listed(s3, bucket, operation="list_objects_v2", size=1000, **arguments):
-    found = []
-    for page in s3.get_paginator(operation).paginate(Bucket=bucket, PaginationConfig={"PageSize": size}, **arguments):
-        names = [entry["Key"] for entry in page.get("Contents", [])]
-        assert names == sorted(names, key=str.encode)
-        found += sorted(names + [entry["Prefix"] for entry in page.get("CommonPrefixes", [])], key=str.encode)
-    return found
-
-
-def fetch(site, url, method="GET", body=None, headers=None):
-    parts = urllib.parse.urlsplit(url)
-    return site.gateway.request(None, method, f"{parts.path}?{parts.query}", body, headers, port=parts.port)
 
 
 def test_buckets_are_top_level_directories(site, s3):
@@ -341,16 +308,6 @@ def test_unusual_keys_round_trip_or_are_refused(s3, bucket, home_dir):
         assert code_of(s3.put_object, Bucket=bucket, Key=key) == "InvalidArgument", key
     assert code_of(s3.put_object, Bucket=bucket, Key="-rf/below") == "KeyConflict"
     assert len(os.listdir(home_dir)) == len(keys)
-
-
-def upload_in_parts(s3, bucket, key, bodies, **arguments):
-    where = {"Bucket": bucket, "Key": key}
-    where["UploadId"] = s3.create_multipart_upload(**where, **arguments)["UploadId"]
-    parts = [
-        {"PartNumber": number, "ETag": s3.upload_part(**where, PartNumber=number, Body=body)["ETag"]}
-        for number, body in enumerate(bodies, 1)
-    ]
-    return s3.complete_multipart_upload(**where, MultipartUpload={"Parts": parts})
 
 
 def test_an_object_can_be_read_by_part_number(s3, bucket, home_dir):

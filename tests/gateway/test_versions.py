@@ -8,7 +8,7 @@ import threading
 import pytest
 
 from tests.gateway.harness import program, url_of
-from tests.gateway.test_s3 import MIB, bucket, code_of, read, s3  # noqa: F401  fixtures
+from tests.gateway.s3_client import MIB, bucket, code_of, read, s3  # noqa: F401  fixtures
 from tests.mount.volume import run
 
 # ruff: noqa: F811  the fixtures

@@ -14,7 +14,7 @@ from dwd.wire.admin.protocol import SOCKET_NAME, encode_call
 from dwd.wire.admin.registry import COMMANDS_BY_NAME
 from dwfs.config import SOCKET_NAME as MOUNT_SOCKET_NAME
 from tests.integration.daemon import Daemon, dwd, wait_until
-from tests.integration.test_metrics import address
+from tests.integration.metrics_page import address
 
 _CALLERS = 1000
 _ROUNDS = 3

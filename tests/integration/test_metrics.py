@@ -15,21 +15,7 @@ from dwd.wire.metrics import METRICS
 from dwd.wire.mount_counters import MountCounters, OperationTimes
 from tests.integration.conftest import MakeDaemon
 from tests.integration.daemon import Daemon, dwd
-from tests.mount.volume import wait_until
-
-
-def address(data: Path) -> str:
-    """Return the metrics URL that `dwd status` reports."""
-    found = json.loads(dwd("status", "--data", data, "--json").out)["metrics"]
-    assert isinstance(found, str)
-    return found
-
-
-def scrape(data: Path) -> str:
-    """Fetch the metrics page."""
-    wait_until(lambda: address(data), "the HTTP port, which opens after the sockets, is listening")
-    with urllib.request.urlopen(address(data), timeout=10) as response:
-        return str(response.read().decode())
+from tests.integration.metrics_page import address, scrape
 
 
 def test_exported_metrics_match_the_registry(daemon: Daemon) -> None:

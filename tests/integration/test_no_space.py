@@ -15,8 +15,8 @@ from dwd.model.units import KIB, MIB
 from dwd.statemachine.schema.commands import SetAttributes
 from tests.integration.conftest import MakeDaemon
 from tests.integration.daemon import Daemon, dwd, wait_until
+from tests.integration.metrics_page import scrape
 from tests.integration.mount_client import MountClient, Refused, make_file
-from tests.integration.test_metrics import scrape
 
 pytestmark = [
     pytest.mark.mount,

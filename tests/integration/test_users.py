@@ -19,7 +19,7 @@ from dwd.wire.admin.protocol import SOCKET_NAME, Call, Failed, encode_call
 from dwd.wire.admin.registry import COMMANDS_BY_NAME, STATUS, StatusRequest
 from dwd.wire.admin.users import CREDENTIAL_CACHE_S, CREDENTIAL_LOOKUP, CredentialRequest, UserAddRequest
 from tests.integration.daemon import Daemon, dwd, wait_until
-from tests.unit.wire.admin.test_registry import is_allowed
+from tests.unit.wire.admin.role_matrix import is_allowed
 
 pytestmark = pytest.mark.slow
 

@@ -10,14 +10,18 @@ import trio
 from dwd.model.ids import ROOT
 from dwd.statemachine.schema.commands import MakeNode, ReserveName, SetAttributes
 from tests.harness.sizes import size
-from tests.lease_simulation import test_trees
 from tests.lease_simulation.history import History
 from tests.lease_simulation.programs import Program
+from tests.lease_simulation.scenarios import (
+    CALL_S,
+    counts,  # noqa: F401 - a fixture
+    listing,
+    mkdir,
+    simulate,
+)
 from tests.lease_simulation.simulation import run_seed
-from tests.lease_simulation.test_trees import CALL_S, listing, mkdir, simulate
 
 pytestmark = pytest.mark.slow
-counts = test_trees.counts
 
 
 async def check_access(engine, directory):
@@ -61,7 +65,7 @@ async def share(engines):
 
 
 @pytest.mark.parametrize("nodes", [1, 3])
-def test_a_file_in_a_contended_directory_takes_one_round_trip(counts, nodes):
+def test_a_file_in_a_contended_directory_takes_one_round_trip(counts, nodes):  # noqa: F811
     async def scenario(*engines):
         directory = await share(engines)
         counts.clear()

@@ -12,6 +12,7 @@ import pytest
 from tests.harness.external import external_options, keys_below
 from tests.harness.ports import free_port
 from tests.harness.s3_proxy import Reply, s3_proxy
+from tests.mount.documents import blocks, replaced
 from tests.mount.volume import ROOT, dwd, dwfs, environment, mounts_below, run, wait_until
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow]
@@ -35,21 +36,6 @@ def root(volumes):
         dwfs("umount", path)
     for path in list(root.rglob("dwd.sock")):
         dwd("stop", "--data", path.parent, check=False)
-
-
-def blocks(document):
-    """Return the commands under each heading that has some."""
-    sections = (ROOT / document).read_text().split("\n## ")
-    found = {text.partition("\n")[0]: re.findall(r"```(?:sh|console)\n(.*?)```", text, re.DOTALL) for text in sections}
-    return {heading: "".join(texts) for heading, texts in found.items() if texts}
-
-
-def replaced(text, replacements):
-    for old, new in replacements.items():
-        assert old in text
-        text = text.replace(old, new)
-    assert "example.com" not in text
-    return text
 
 
 def shell(root, script, **variables):

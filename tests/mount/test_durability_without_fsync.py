@@ -7,7 +7,7 @@ import threading
 
 import pytest
 
-from tests.mount.test_leases import needs_no_daemon, stopped
+from tests.mount.leases import needs_no_daemon, stopped
 from tests.mount.volume import ROOT, is_alive, run, wait_until
 
 pytestmark = pytest.mark.mount

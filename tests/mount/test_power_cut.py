@@ -17,7 +17,7 @@ import pytest
 from tests.harness.sizes import size
 from tests.mount import crash_load
 from tests.mount.crash_load import Board
-from tests.mount.test_killed_daemon import Load
+from tests.mount.crash_workers import Load
 from tests.mount.volume import Volume, dwfs, environment, run, wait_until, wait_until_ended
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow]

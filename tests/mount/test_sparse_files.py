@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from dwd.model.units import MIB
+from tests.mount.leases import needs_no_daemon, until_leased
 from tests.mount.sparse_cases import CASES, PUNCH, assert_errno, data_runs, fallocate, link_descriptor
-from tests.mount.test_leases import needs_no_daemon, until_leased
 from tests.mount.volume import Volume, durably, run, wait_until
 
 pytestmark = pytest.mark.mount

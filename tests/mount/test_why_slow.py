@@ -13,7 +13,7 @@ from typing import Any, Final
 import pytest
 
 from tests.mount.daemon_faults import paused
-from tests.mount.test_leases import stopped
+from tests.mount.leases import stopped
 from tests.mount.volume import NOBODY, ROOT, Volume, durably, dwfs, environment, run, wait_until
 
 pytestmark = pytest.mark.mount

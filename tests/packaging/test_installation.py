@@ -7,7 +7,7 @@ import time
 import pytest
 
 from scripts.release.project import EXTRAS, NAME, PROJECT, name_of
-from tests.mount.test_documents import blocks, replaced
+from tests.mount.documents import blocks, replaced
 from tests.packaging.roots import ROOT, on_host
 
 pytestmark = [pytest.mark.long, pytest.mark.mount, pytest.mark.duration(500)]

@@ -10,8 +10,10 @@ import stat
 from collections import Counter
 from contextlib import suppress
 from random import Random
+from unittest.mock import patch
 
 import trio
+from trio.testing import MockClock
 
 from dwd.model.cluster import ReadLevel
 from dwd.model.cluster_version import PARTITIONS
@@ -315,3 +317,15 @@ async def simulate(seed, moves=8, kind=Simulation):
             load.cancel_scope.cancel()
         await simulation.finish()
     return simulation.counts
+
+
+def run(seeds, kind=Simulation):
+    counts = Counter()
+    for seed in seeds:
+        try:
+            with patch.multiple("trio._core._run", _ALLOW_DETERMINISTIC_SCHEDULING=True, _r=Random(seed)):
+                counts += trio.run(simulate, seed, 8, kind, clock=MockClock(autojump_threshold=0))
+        except BaseException as error:
+            error.add_note(f"seed {seed}")
+            raise
+    return counts

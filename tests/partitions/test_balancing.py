@@ -3,8 +3,8 @@
 import pytest
 
 from tests.mount.volume import wait_until
-from tests.partitions.test_kills import load
 from tests.partitions.volumes import groups_of, partitioned
+from tests.partitions.workload import load
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.duration(15)]
 

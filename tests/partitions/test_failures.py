@@ -13,8 +13,8 @@ from dwd.system.host.data_dir import group_directory
 from dwd.wire.messages import Failed
 from tests.integration.mount_client import MountClient
 from tests.mount.volume import durably, is_alive, wait_until
-from tests.partitions.test_kills import load
 from tests.partitions.volumes import digests, fill, group_pid, partitioned
+from tests.partitions.workload import load
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.duration(20)]
 

@@ -23,8 +23,7 @@ from dwd.statemachine.schema.retention_commands import AdvanceRetentionClock, Pl
 from dwd.statemachine.schema.snapshot_table import SnapshotTable
 from dwd.statemachine.schema.store_snapshot import snapshot_state
 from tests.harness.sizes import size
-from tests.partitions.simulation import Simulation, tree
-from tests.partitions.test_simulation import run
+from tests.partitions.simulation import Simulation, run, tree
 
 _PERIOD_NS = 3600 * NS_PER_S
 

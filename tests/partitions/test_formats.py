@@ -12,7 +12,7 @@ from dwd.statemachine.schema import records
 from dwd.statemachine.schema.commands import Command, decode_command
 from dwd.wire import group_messages as wire
 from dwd.wire.peer_messages import PeerFailed
-from tests.unit.statemachine.schema.test_version_2_formats import pinned
+from tests.unit.statemachine.schema.version_2_examples import pinned
 
 ROOT_OF_16 = inode_in(16, 3)
 TOTALS = table.Totals(1, 2, 3, 4)

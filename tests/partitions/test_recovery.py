@@ -17,15 +17,9 @@ from dwd.system.host.key_source import find_key, remembered
 from dwd.wire.admin.recovery import RecoverRequest
 from tests.cluster.machines import Cluster, Machine
 from tests.mount.volume import durably, dwd, wait_until
+from tests.partitions.recovered import check_recovered, stop
 from tests.partitions.restoring import restored
 from tests.partitions.volumes import digests, fill, group_pid, groups_of, partitioned
-
-
-def stop(*nodes: Machine) -> None:
-    for node in nodes:
-        node.unmount()
-    for node in nodes:
-        node.stop()
 
 
 def bricks_of(node: Machine) -> list[str]:
@@ -45,18 +39,6 @@ def clear_logs(*nodes: Machine) -> None:
     for node in nodes:
         (node.root / f"{node.name}.log").write_bytes(b"")
         (node.data / "dwd.log").unlink(missing_ok=True)
-
-
-def check_recovered(node: Machine, expected: dict[str, str], **groups: int) -> Path:
-    """Start a recovered node, check its files and return /t."""
-    node.serve()
-    top = node.mount() / "t"
-    assert digests(top) == expected
-    assert groups_of(node) == {f"/t/{name}": group for name, group in groups.items()}
-    assert [
-        finding for finding in node.request("fsck", check=False)["findings"] if finding["severity"] == "error"
-    ] == []
-    return top
 
 
 def save_checkpoints(node: Machine, name: str) -> Callable[[], None]:

@@ -1,12 +1,6 @@
 """Moves under load and faults, in the simulator."""
 
-from collections import Counter
-from random import Random
-from unittest.mock import patch
-
 import pytest
-import trio
-from trio.testing import MockClock
 
 from dwd.partitions.core import export
 from dwd.statemachine.namespace import partition_moves
@@ -14,24 +8,12 @@ from dwd.statemachine.schema.outcomes import Done
 from dwd.statemachine.schema.partition_table import PartitionTable
 from dwd.wire.group_messages import Rows
 from tests.harness.sizes import size
-from tests.partitions.simulation import Simulation, simulate
+from tests.partitions.simulation import run
 
 _STEPS = (
     *("BeginExport", "BeginImport", "ExportRows", "ImportRows", "ExportChanges", "DrainPartition", "FreezePartition"),
     *("FinishExport", "ActivatePartition", "CancelExport", "CancelImport", "FindPartition", "ReleasePartition"),
 )
-
-
-def run(seeds, kind=Simulation):
-    counts = Counter()
-    for seed in seeds:
-        try:
-            with patch.multiple("trio._core._run", _ALLOW_DETERMINISTIC_SCHEDULING=True, _r=Random(seed)):
-                counts += trio.run(simulate, seed, 8, kind, clock=MockClock(autojump_threshold=0))
-        except BaseException as error:
-            error.add_note(f"seed {seed}")
-            raise
-    return counts
 
 
 def test_faults_during_moves_never_lose_duplicate_or_collect_live_data():

@@ -17,10 +17,10 @@ import pytest
 
 from dwd.model.partition_ids import partition_of
 from dwd.wire import messages as wire
-from tests.cluster.test_scopes import RawClient, assert_confined, populate
+from tests.cluster.scopes import RawClient, assert_confined, populate
 from tests.gateway.harness import Gateway, add_user
-from tests.mount.test_warmup import check_warmup
 from tests.mount.volume import durably, dwd, dwfs, wait_until
+from tests.mount.warmup import check_warmup
 from tests.partitions.volumes import digests, fill, group_pid, groups_of, partitioned
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.duration(40)]

@@ -18,10 +18,10 @@ import pytest
 from dwd.model.cluster_version import NEWEST
 from dwd.statemachine.schema.commands import FileData
 from dwd.wire import messages as wire
-from tests.cluster.test_remote_mounts import mount as remote_mount  # noqa: F401 - fixture
-from tests.cluster.test_scopes import RawClient, error_of
+from tests.cluster.remote_mounts import mount as remote_mount  # noqa: F401 - fixture
+from tests.cluster.scopes import RawClient, error_of
 from tests.gateway.harness import add_user
-from tests.gateway.test_old_access import reads
+from tests.gateway.permissions import reads
 from tests.mount.volume import Volume, durably, run, wait_until
 from tests.partitions.operators import refusal, series
 from tests.partitions.volumes import digests, fill, groups_of, partitioned

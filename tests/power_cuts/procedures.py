@@ -23,8 +23,8 @@ from dwd.system.pki.cluster_dir import ClusterDirectory
 from tests.power_cuts.recording import Recorder
 from tests.unit.storage.metastore import replica_directory
 from tests.unit.storage.metastore.mirrored import Rig
-from tests.unit.storage.metastore.test_snapshot_files import MEMBERS, VOLUME, Source
-from tests.unit.system.pki.test_cluster_dir import ONE, SETTINGS, Clock, accepted
+from tests.unit.storage.metastore.snapshot_source import MEMBERS, VOLUME, Source
+from tests.unit.system.pki.joining import ONE, SETTINGS, Clock, accepted
 
 DurableCallback = Callable[[int], None]  # called with the number of each step that has become durable, starting at 1
 

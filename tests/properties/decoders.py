@@ -76,7 +76,7 @@ from tests.properties.example_values import encoded
 from tests.properties.gateway_decoders import gateway
 from tests.properties.input_decoders import user_input
 from tests.properties.upgrade_decoders import upgrades
-from tests.unit.wire import test_peer_messages
+from tests.unit.wire.brick_examples import BRICK_REPLIES, BRICK_REQUESTS, TRACED
 
 GOLDEN: Final = Path(__file__).parents[1] / "golden"
 _WAL: Final = (GOLDEN / "wal_file_v1.bin").read_bytes()
@@ -241,10 +241,8 @@ def _pages() -> list[Decoder]:
 def _messages() -> list[Decoder]:
     mounts = _golden("mount_messages_v*.txt")
     peers = _golden("peer_messages_v*.txt")
-    bricks = tuple(
-        map(brick_messages.encode_brick, (*test_peer_messages.BRICK_REQUESTS, *test_peer_messages.BRICK_REPLIES))
-    )
-    traced = tuple(peer_messages.in_envelope(body, bytes(24)) for body in test_peer_messages.TRACED)
+    bricks = tuple(map(brick_messages.encode_brick, (*BRICK_REQUESTS, *BRICK_REPLIES)))
+    traced = tuple(peer_messages.in_envelope(body, bytes(24)) for body in TRACED)
     found: list[tuple[Callable[[bytes], object], tuple[bytes, ...]]] = [
         (messages.decode_request, mounts),
         (messages.decode_traced, mounts),

@@ -10,7 +10,7 @@ import sys
 
 import trio
 
-from tests.properties.test_mount_machine import KINDS, PROGRAM_BYTES_MAX, run_program
+from tests.properties.mount_machine import KINDS, PROGRAM_BYTES_MAX, run_program
 
 
 def main(programs: int) -> int:

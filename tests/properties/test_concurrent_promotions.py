@@ -10,7 +10,7 @@ from typing import Final, TypeAlias
 import pytest
 
 from tests.harness.sizes import size
-from tests.properties.test_regions_machine import Regions
+from tests.properties.regions_machine import Regions
 from tests.unit.statemachine.volume import DIRECTORY, FILE
 
 Step: TypeAlias = tuple[str, tuple[object, ...]]  # a rule, and its arguments

@@ -16,7 +16,7 @@ from dwd.statemachine.cluster.version import WITH_PARTIAL_RESYNCS
 from dwd.statemachine.geo import primary_change
 from dwd.statemachine.schema import region_rows
 from tests.harness.sizes import size
-from tests.properties.test_regions_machine import Regions
+from tests.properties.regions_machine import Regions
 from tests.unit.statemachine.geo.sites import Site
 from tests.unit.statemachine.volume import DIRECTORY, FILE
 

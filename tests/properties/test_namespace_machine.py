@@ -38,8 +38,7 @@ from dwd.statemachine.schema.outcomes import Done
 from dwd.storage.maintenance.core.conversion_plan import Position, begin, plan_conversion, plan_policy_walk
 from tests.harness.sizes import size
 from tests.unit.statemachine.volume import DIRECTORY, FILE, LINK, MIRROR, NONE, RS, Volume
-from tests.unit.storage.maintenance.core.compaction import plan_inline
-from tests.unit.storage.maintenance.core.test_compaction_plan import perform
+from tests.unit.storage.maintenance.core.compaction import perform, plan_inline
 
 OK = 0
 NAMES = st.one_of(st.sampled_from([b"a", b"b", b"c", b"\xff"]), st.binary(max_size=4))

@@ -28,7 +28,8 @@ from dwd.statemachine.schema.outcomes import Done
 from dwd.statemachine.schema.records import RealmRecord
 from dwd.statemachine.schema.region_commands import Confirm, PutRealm
 from tests.harness.sizes import size
-from tests.properties import test_copying
+from tests.properties import copying
+from tests.properties.copying import ROUNDS_MAX, Copying
 from tests.unit.statemachine.geo.merging_histories import Choose, entries_of
 from tests.unit.statemachine.geo.merging_sites import DIRECTORY, Site, drive, make, quiesce
 
@@ -64,7 +65,7 @@ class _PendingChange:
         )
 
 
-class _Reconfiguring(test_copying.Copying):
+class _Reconfiguring(Copying):
     """Acts as RealmSettings and Promotion do. A region is promoted as if its primary were unreachable."""
 
     def __init__(self, choose: Choose, counts: Counter[str], primaries: int, *, promotes: bool) -> None:
@@ -190,7 +191,7 @@ class _Reconfiguring(test_copying.Copying):
 
     def finish(self) -> None:
         """Exchange changes until all pending reconfigurations are agreed, and then finish like any history."""
-        for round_number in range(test_copying.ROUNDS_MAX):
+        for round_number in range(ROUNDS_MAX):
             if not (self._pending or self._has_dissolved()):
                 break
             if round_number >= _ROUNDS_BEFORE_OPERATOR:
@@ -253,7 +254,7 @@ def test_regions_converge_under_reconfiguration(*, promotes: bool) -> None:
         (reconfiguration, "needs_agreement", lambda *_: False, 0),  # the behavior before ADR 16
         (reconfiguration.Agreement, "obstacle", lambda *_: "", 0),  # the realm is frozen, but no region is waited for
         (reconfiguration, "may_have_been_split", lambda _: False, 91),  # any frozen realm can be promoted by force
-        (test_copying, "for_joiner", realms.shown, 501),  # a joiner does not know that a realm was active-active
+        (copying, "for_joiner", realms.shown, 501),  # a joiner does not know that a realm was active-active
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
@@ -338,7 +339,7 @@ def test_promoting_a_realm_that_its_primary_dissolved_ends_the_refused_resync() 
 @pytest.mark.xfail(strict=True, raises=AssertionError, reason="an operator must choose the realm's new primary")
 def test_a_realm_that_its_primary_dissolved_gets_a_new_primary_without_an_operator() -> None:
     """The old primary no longer has the realm, and only a promotion or an election moves a primary (ADR 14)."""
-    test_copying.Copying.finish(_with_a_realm_dissolved_for_the_loser())
+    Copying.finish(_with_a_realm_dissolved_for_the_loser())
 
 
 def _force_root_realm(history: _Reconfiguring, site: Site) -> None:

@@ -26,7 +26,7 @@ from dwd.statemachine.schema.quota_commands import DropQuota, PutQuota, ScanQuot
 from dwd.statemachine.schema.retention_commands import AdvanceRetentionClock, PlaceHold, ReleaseHold, Retain, SealTarget
 from dwd.statemachine.schema.store_snapshot import snapshot_state
 from tests.harness.sizes import size
-from tests.properties.test_regions_machine import Regions
+from tests.properties.regions_machine import Regions
 from tests.unit.statemachine.geo.merging_histories import FaultyHistory
 from tests.unit.statemachine.volume import DIRECTORY, FILE, STEP_NS
 

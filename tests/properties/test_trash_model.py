@@ -27,7 +27,7 @@ from dwd.statemachine.schema.shared_rows import used_bytes
 from dwd.storage.maintenance.core.metadata_check import survey
 from dwd.wire.admin.trash import TrashRestoreRequest
 from tests.harness.sizes import size
-from tests.unit.statemachine.namespace.test_snapshots import MODE, History
+from tests.unit.statemachine.namespace.snapshot_history import MODE, History
 
 
 class Removed(NamedTuple):

@@ -1,6 +1,5 @@
 """Backups with real daemons and mounts, checked with rsync and openssl."""
 
-import json
 import os
 import shutil
 import signal
@@ -21,6 +20,7 @@ from tests.harness.s3_server import BUCKET, SECRET, s3_server
 from tests.harness.shifted_clock import ShiftedClock
 from tests.harness.versions import create_baseline_volume
 from tests.mount.volume import Volume, durably, dwd, environment, run, wait_until
+from tests.recovery.commands import backup
 from tests.regions.conftest import sites, two  # noqa: F401 - fixtures
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.duration(60)]
@@ -44,12 +44,6 @@ for kind in (directory_target.DirectoryTarget, s3_target.S3Target):
     setattr(kind, method, interrupting(getattr(kind, method)))
 sys.exit(main(sys.argv[5:]))
 """
-
-
-def backup(data, *arguments, status=0, env=None):
-    done = dwd("backup", *arguments, "--data", data, "--json", check=False, env=env)
-    assert done.returncode == status, done
-    return json.loads(done.stdout)
 
 
 def interrupted(at, number, data, *arguments):

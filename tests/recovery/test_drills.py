@@ -20,6 +20,9 @@ from dwd.operations.backup.io.volume_client import VolumeClient
 from dwd.wire.admin.drills import DrillRunRequest
 from tests.harness.sizes import sampled
 from tests.mount.volume import durably, dwd, environment, processes_naming, wait_until
+from tests.recovery.commands import drill, scratch
+
+__all__ = ["scratch"]
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.duration(110)]
 
@@ -35,21 +38,6 @@ def source(shared):
     os.symlink("small", shared.path / "symlink")
     os.setxattr(shared.path / "small", "user.color", b"blue")
     return shared
-
-
-@pytest.fixture
-def scratch(tmp_path):
-    path = tmp_path / "scratch space"
-    path.mkdir()
-    yield path
-    assert (list(path.iterdir()), processes_naming(path)) == ([], [])
-
-
-def drill(source, scratch, *arguments):
-    done = dwd("drill", "run", *arguments, "--data", source.data, "--scratch", scratch, "--json", check=False)
-    report = json.loads(done.stdout)
-    assert done.returncode == (1 if report["problems"] else 0)
-    return report
 
 
 def assert_recovered(report):

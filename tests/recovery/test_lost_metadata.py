@@ -1,30 +1,13 @@
 """Checkpoints and `dwd recover` on one node, with a real daemon and mount."""
 
-import io
-import json
 import os
 import shutil
 from collections.abc import Callable, Mapping
-from contextlib import redirect_stdout
 from pathlib import Path
-from typing import Any
 
-from dwd.cli.main import main
 from dwd.storage.metastore.checkpoints import checkpoint_files, read_checkpoint
 from tests.mount.volume import Volume, durably, dwd, run_admin_command, wait_until
-
-
-def command(*arguments: object) -> dict[str, Any]:
-    """Return the report or error of a command, which runs in this process to save time."""
-    with redirect_stdout(io.StringIO()) as printed:
-        main([*map(str, arguments), "--json"])
-    report: dict[str, Any] = json.loads(printed.getvalue())
-    return report
-
-
-def recover(data: Path, *options: object) -> dict[str, Any]:
-    """Return the report or error of `dwd recover --yes`."""
-    return command("recover", "--data", data, "--yes", *options)
+from tests.recovery.commands import command, recover
 
 
 def _contents(directory: Path) -> dict[Path, bytes]:

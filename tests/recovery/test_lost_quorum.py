@@ -10,7 +10,7 @@ import pytest
 from tests.cluster.machines import Cluster, Machine
 from tests.harness.ports import free_port
 from tests.mount.volume import durably, dwd, wait_until
-from tests.recovery.test_lost_metadata import command, recover
+from tests.recovery.commands import command, recover
 
 
 def _move(machine: Machine, *peers: Machine) -> None:

@@ -6,34 +6,17 @@ import shutil
 import pytest
 
 from dwd.cli import backup_source
-from dwd.cli.admin_client import open_admin
-from dwd.wire.admin.protocol import Failed
-from dwd.wire.admin.users import CREDENTIAL_LOOKUP, CredentialRequest
 from tests.gateway.harness import add_user
 from tests.harness.ports import free_port
 from tests.mount.volume import durably, wait_until
-from tests.recovery.test_backup import backup
-from tests.recovery.test_lost_metadata import command, recover
+from tests.recovery.commands import backup, command, recover
+from tests.recovery.security_settings import accepts, new_key, profiles
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.duration(30)]
 
 
-def accepts(node, token):
-    with open_admin(node.data) as connection:
-        return not isinstance(connection.call(CREDENTIAL_LOOKUP, CredentialRequest(token=token), print), Failed)
-
-
-def new_key(path):
-    path.write_bytes(os.urandom(32))
-    return f"--key-file={path}"
-
-
 def suspended(node):
     return {(row["kind"], row["name"]) for row in node.request("suspended ls")["items"]}
-
-
-def profiles(node):
-    return {row["profile"] for row in node.request("compliance status", check=False)["profiles"] if row["enabled"]}
 
 
 @pytest.fixture

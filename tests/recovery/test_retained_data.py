@@ -11,9 +11,9 @@ from dwd.model.units import MIB
 from dwd.storage.metastore.checkpoints import checkpoint_files, read_checkpoint
 from tests.cluster.disks import SmallDisk, can_make_disks
 from tests.cluster.machines import Cluster
-from tests.integration.test_metrics import scrape
+from tests.integration.metrics_page import scrape
 from tests.mount.volume import Volume, durably, dwd, run_admin_command, wait_until
-from tests.recovery.test_lost_metadata import recover
+from tests.recovery.commands import recover
 
 
 def _replace(path: Path, size: int = 300_000) -> bytes:

@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 from tests.harness.sizes import size
-from tests.mount.test_why_slow import paused
+from tests.mount.daemon_faults import paused
 from tests.mount.volume import run
-from tests.recovery.test_snapshots import assert_same, populate
+from tests.recovery.trees import assert_same, populate
 from tests.sharing.conftest import deployment, two_mounts  # noqa: F401 - fixtures
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.duration(20)]

@@ -7,7 +7,7 @@ import pytest
 
 from tests.gateway.harness import Gateway, add_user
 from tests.mount.volume import durably, run, wait_until
-from tests.recovery.test_snapshots import BIG, assert_same, populate
+from tests.recovery.trees import BIG, assert_same, populate
 from tests.sharing.conftest import deployment, two_mounts  # noqa: F401 - fixtures
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.duration(30)]

@@ -7,8 +7,8 @@ import pytest
 from dwd.model.units import NS_PER_S
 from tests.cluster.own_clock import set_clock
 from tests.mount.volume import durably, wait_until
+from tests.regions.features import enable_active_active
 from tests.regions.sites import Site, wait_until_same
-from tests.regions.test_active_active import enable_active_active
 
 _DAY_S = 86_400
 

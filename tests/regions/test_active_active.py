@@ -3,20 +3,8 @@
 import time
 
 from tests.mount.volume import durably, run, wait_until
+from tests.regions.features import REPLICATION_TIMEOUT_S, enable_active_active
 from tests.regions.sites import Site, wait_until_same
-
-_REPLICATION_TIMEOUT_S = 60.0
-
-
-def enable_active_active(two: tuple[Site, Site]) -> None:
-    """Make the whole tree writable in both regions."""
-    primary, secondary = two
-    primary.request("geo mode", "/", "active-active")
-    wait_until(
-        lambda: secondary.request("geo ls")["realms"][0]["mode"] == "active-active",
-        "the mode is replicated",
-        _REPLICATION_TIMEOUT_S,
-    )
 
 
 def test_conflicting_writes_during_a_partition_are_kept_and_resolvable(two: tuple[Site, Site]) -> None:
@@ -27,7 +15,7 @@ def test_conflicting_writes_during_a_partition_are_kept_and_resolvable(two: tupl
     enable_active_active(two)
     (primary_mount / "folder").mkdir()
     durably(secondary_mount / "mine", b"from away")
-    wait_until_same(primary_mount, secondary_mount, _REPLICATION_TIMEOUT_S)
+    wait_until_same(primary_mount, secondary_mount, REPLICATION_TIMEOUT_S)
     for site in two:
         site.wire.sever()
     (primary_mount / "folder").rmdir()
@@ -42,9 +30,9 @@ def test_conflicting_writes_during_a_partition_are_kept_and_resolvable(two: tupl
     wait_until(
         lambda: len(list(primary_mount.iterdir())) == len(list(secondary_mount.iterdir())) == 6,
         "both regions have merged the changes",
-        _REPLICATION_TIMEOUT_S,
+        REPLICATION_TIMEOUT_S,
     )
-    seen = wait_until_same(primary_mount, secondary_mount, _REPLICATION_TIMEOUT_S)
+    seen = wait_until_same(primary_mount, secondary_mount, REPLICATION_TIMEOUT_S)
     kept = sorted(path for path in seen if ".conflict-home-20" in path)
     for path in kept:
         run("git", "check-ref-format", f"refs/heads/{path}")
@@ -85,5 +73,5 @@ def _resolve(primary: Site, secondary: Site) -> None:
     wait_until(
         lambda: not any(site.request("conflict ls")["conflicts"] for site in (primary, secondary)),
         "no conflict remains",
-        _REPLICATION_TIMEOUT_S,
+        REPLICATION_TIMEOUT_S,
     )

@@ -10,8 +10,8 @@ from tests.browser.gateway_page import GatewayPage
 from tests.gateway.conftest import gateways
 from tests.gateway.harness import add_user
 from tests.mount.volume import durably, wait_until
+from tests.regions.features import enable_active_active
 from tests.regions.sites import wait_until_same
-from tests.regions.test_active_active import enable_active_active
 
 __all__ = ["gateways"]
 pytestmark = [pytest.mark.mount, pytest.mark.slow]

@@ -8,7 +8,7 @@ import pytest
 
 from tests.gateway.harness import add_user
 from tests.mount.volume import wait_until
-from tests.recovery.test_restored_settings import new_key
+from tests.recovery.security_settings import new_key
 
 pytestmark = [pytest.mark.mount, pytest.mark.long, pytest.mark.timeout(600)]
 

@@ -14,11 +14,11 @@ from tests.harness.s3_proxy import s3_error
 from tests.mount.sparse_cases import PUNCH, assert_errno, fallocate, link_descriptor
 from tests.mount.volume import durably, dwd, run, wait_until
 from tests.regions import short_outbox
+from tests.regions.features import RECORD, wait_until_counted
 from tests.regions.sites import wait_until_same
 
 # ruff: noqa: F811 - the imported fixtures
 pytestmark = [pytest.mark.mount, pytest.mark.slow]
-RECORD = os.urandom(MIB)
 
 
 def enable_features(site):
@@ -28,13 +28,6 @@ def enable_features(site):
     site.request("retention hold", "/records/file", "--name", "case", "--reason", "litigation")
     site.request("quota set", "/team", "--inodes", "2")
     site.request("snapshot create", "first")
-
-
-def wait_until_counted(site, inodes):
-    def counts():
-        return [(row["used_inodes"], row["scanning"]) for row in site.request("quota ls")["quotas"]]
-
-    wait_until(lambda: counts() == [(inodes, False)], "the quota is counted")
 
 
 def assert_enforced(site):

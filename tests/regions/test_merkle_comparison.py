@@ -12,8 +12,8 @@ from dwd.statemachine.schema import keys, records
 from dwd.storage.metastore.sqlite_file import _seal, unseal
 from tests.cluster.replicas import store_of
 from tests.mount.volume import durably, wait_until
+from tests.regions.features import enable_active_active
 from tests.regions.sites import Site, wait_until_same
-from tests.regions.test_active_active import enable_active_active
 
 pytestmark = pytest.mark.mount
 

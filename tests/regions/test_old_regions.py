@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from dwd.system.host.data_dir import DataDirectory, read_identity
 from tests.cluster.conftest import clusters  # noqa: F401  fixture
-from tests.cluster.test_old_copies import CONTENT, put_back, save_copy
+from tests.cluster.old_copies import CONTENT, put_back, save_copy
 from tests.mount.volume import durably, run, wait_until
 from tests.regions.sites import tree, wait_until_same
 

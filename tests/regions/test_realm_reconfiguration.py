@@ -15,8 +15,8 @@ import pytest
 from tests.cluster.machines import Cluster, Machine
 from tests.harness.ports import free_port
 from tests.mount.volume import durably, wait_until
+from tests.regions.features import enable_active_active
 from tests.regions.sites import Site, wait_until_same
-from tests.regions.test_active_active import enable_active_active
 
 _REPLICATION_TIMEOUT_S = 60.0
 _LONGER_THAN_REPLY_TIMEOUT_S = 7.0

@@ -6,12 +6,12 @@ import shutil
 
 import pytest
 
-from tests.cluster.test_remote_mounts import mount  # noqa: F401  fixture
+from tests.cluster.remote_mounts import mount  # noqa: F401  fixture
 from tests.gateway.harness import add_user
 from tests.mount.sparse_cases import assert_errno
 from tests.mount.volume import durably, dwd, umount, wait_until
-from tests.recovery.test_restored_settings import new_key, profiles
-from tests.regions.test_features import RECORD, wait_until_counted
+from tests.recovery.security_settings import new_key, profiles
+from tests.regions.features import RECORD, wait_until_counted
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow]
 

@@ -9,10 +9,9 @@ import pytest
 from tests.cluster.conftest import clusters  # noqa: F401  fixture
 from tests.mount.sparse_cases import assert_errno
 from tests.mount.volume import durably, wait_until
-from tests.recovery.test_backup import backup
-from tests.recovery.test_drills import drill, scratch  # noqa: F401  fixture
+from tests.recovery.commands import backup, drill, scratch  # noqa: F401  fixture
+from tests.regions.features import RECORD
 from tests.regions.sites import wait_until_same
-from tests.regions.test_features import RECORD
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow]
 

@@ -7,7 +7,7 @@ import pytest
 from tests.gateway.conftest import gateways  # noqa: F401 - fixture
 from tests.gateway.harness import add_user, self_signed, url_of
 from tests.mount.volume import durably, dwfs, umount, wait_until
-from tests.recovery.test_restored_settings import accepts, new_key, profiles
+from tests.recovery.security_settings import accepts, new_key, profiles
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.duration(30)]
 

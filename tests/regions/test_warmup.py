@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.mount.test_warmup import check_warmup
 from tests.mount.volume import wait_until
+from tests.mount.warmup import check_warmup
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow]
 

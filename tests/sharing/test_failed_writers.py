@@ -20,7 +20,7 @@ import pytest
 
 from dwd.model.units import MIB
 from tests.harness.sizes import size
-from tests.mount.test_leases import stopped
+from tests.mount.leases import stopped
 from tests.mount.volume import durably, dwfs, run, wait_until, wait_until_ended
 from tests.regions.wires import Wire
 from tests.sharing.file_program import FileProgram, read_tree

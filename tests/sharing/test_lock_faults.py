@@ -9,7 +9,7 @@ import pytest
 
 from dwd.model.limits import LOCK_TIMEOUT_S
 from tests.harness.versions import create_baseline_volume
-from tests.mount.test_leases import needs_no_daemon, stopped
+from tests.mount.leases import needs_no_daemon, stopped
 from tests.mount.volume import run, wait_until_ended
 from tests.sharing.locker import KINDS
 

@@ -7,7 +7,7 @@ import pytest
 from dwd.model.limits import LEASE_INODES_MAX, LEASED_INODES_MAX
 from dwd.statemachine.schema.commands import TakeLease
 from dwd.wire.messages import LeasesRecalled
-from tests.cluster.test_scopes import RawClient
+from tests.cluster.scopes import RawClient
 from tests.gateway.harness import add_user
 from tests.harness.sizes import size
 from tests.mount.volume import wait_until

@@ -18,7 +18,7 @@ from pathlib import Path
 import pytest
 
 from dwfs.mounts import log_directory
-from tests.cluster.test_remote_mounts import add_user
+from tests.cluster.remote_mounts import add_user
 from tests.mount.volume import dwfs, run, wait_until
 from tests.sharing.conftest import Deployment
 

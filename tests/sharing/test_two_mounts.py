@@ -16,7 +16,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from tests.harness.sizes import size
-from tests.mount.test_leases import until_leased
+from tests.mount.leases import until_leased
 from tests.mount.volume import NOBODY, run, wait_until, wait_until_ended
 from tests.sharing.locker import KINDS
 

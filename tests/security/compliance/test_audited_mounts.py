@@ -12,38 +12,18 @@ from dwd.model.cluster_version import NEWEST
 from dwd.model.mount_audit import UNRECORDED, Action, Principal
 from dwd.statemachine.schema import commands, file_commands
 from dwd.wire import messages as wire
-from tests.cluster.test_remote_mounts import mount  # noqa: F401  fixture
-from tests.cluster.test_scopes import FILE, RawClient, assert_refused, error_of, populate, queries_about
+from tests.cluster.remote_mounts import mount  # noqa: F401  fixture
+from tests.cluster.scopes import FILE, RawClient, assert_refused, error_of, populate, queries_about
 from tests.gateway.harness import add_user
 from tests.mount.volume import durably, dwfs, run, wait_until
 from tests.partitions.volumes import digests, fill, groups_of, partitioned
 from tests.regions.conftest import sites  # noqa: F401  fixture
 from tests.security.audit.harness import codes, records, states
-from tests.security.compliance.test_profiles import SECRET, enable, new_key, refusal, refused_mount, serve
+from tests.security.compliance.audited_mounts import accesses, actions, grant, protect
+from tests.security.compliance.profiles import SECRET, new_key, refusal, refused_mount, serve
 
 # ruff: noqa: F811 - the imported fixtures
 pytestmark = [pytest.mark.mount, pytest.mark.slow]
-
-
-def accesses(node, *filters):
-    found = (record for record in records(node, *filters) if record["via"] == "mount")
-    return [record | json.loads(record["detail"]) for record in found]
-
-
-def actions(node, *filters):
-    return [(record["action"], record["path"]) for record in accesses(node, *filters)]
-
-
-def grant(node, name, *options):
-    node.request("compliance grant", name, "--reason", "treatment", *options)
-
-
-def protect(node):
-    """Enable the profile, with a grant for this process."""
-    doctor = add_user(node.data, "doctor", os.geteuid(), "--role", "mount")
-    grant(node, "doctor")
-    enable(node, "hipaa")
-    return doctor
 
 
 def fails(operation):

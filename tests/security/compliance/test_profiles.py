@@ -26,41 +26,10 @@ from tests.mount.conftest import _end, _new_volume
 from tests.mount.volume import ROOT, Volume, dwd, dwfs, wait_until
 from tests.security.advisories import advisory
 from tests.security.audit.harness import codes, records
+from tests.security.compliance.profiles import SECRET, enable, new_key, refusal, refused_mount, serve, unmet
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow]
-SECRET = b"diagnosis: planted"
 MARKUP = "<script>alert(1)</script>"
-
-
-def new_key(directory):
-    (key := directory / "root.key").touch(0o600)
-    key.write_bytes(os.urandom(32))
-    return key
-
-
-def serve(volume, *options):
-    dwd("serve", "--background", "--data", volume.data, *options)
-    return volume
-
-
-def enable(node, profile):
-    node.request("audit set", "--retention-days", "2190", "--yes")
-    assert node.request("compliance enable", profile, "--yes")["enabled"]
-
-
-def refusal(node, command, *arguments):
-    return node.request(command, *arguments, check=False)["error"]["message"]
-
-
-def unmet(node, profile):
-    return node.request("compliance enable", profile, "--dry-run", check=False)["unmet"]
-
-
-def refused_mount(data, at, *options):
-    at.mkdir(exist_ok=True)
-    done = dwfs("mount", *(("--data", data) if data else ()), *options, at, check=False)
-    assert not os.path.ismount(at)
-    return done.stderr
 
 
 def assessed(node, profile):

@@ -19,7 +19,7 @@ from dwd.wire.admin.protection import WHERE, WhereReport, WhereRequest
 from dwd.wire.admin.registry import STATUS, StatusRequest
 from dwd.wire.admin.reports import LogStatus, MountStatus, SegmentsStatus, SpaceStatus, StatusReport
 from dwd.wire.mount_origin import MountOrigin
-from tests.unit.cli.test_main import daemon
+from tests.unit.cli.stub_daemon import daemon
 
 STATUS_REPORT = StatusReport(
     state="serving", volume="", version="", pid=1, epoch=1, uptime_s=0.0, protection="4+2",

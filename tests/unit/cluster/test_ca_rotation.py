@@ -36,7 +36,7 @@ from dwd.wire.peer_messages import (
     StateHash,
     TakeAuthority,
 )
-from tests.unit.cluster.test_cluster import RefusingMetadata
+from tests.unit.cluster.doubles import RefusingMetadata
 from tests.unit.fixtures.cluster_group import ONE, TERM, THREE, TWO, FakeGroup, FakeListening, node
 from tests.unit.statemachine.volume import Volume
 

@@ -6,7 +6,7 @@ from dwd.codec.cluster_copy import PURPOSE, decode_cluster_copy, encode_cluster_
 from dwd.codec.encryption import SALT_BYTES, Sealer, SecretKey
 from dwd.model.errors import CorruptIdentity
 from dwd.model.ids import NodeId, VolumeId
-from tests.unit.statemachine.schema.test_formats import GOLDEN
+from tests.unit.statemachine.schema.examples import GOLDEN
 
 VOLUME, NODE, FILES = VolumeId(b"v" * 16), NodeId(1), {"ca.key": b"private key"}
 

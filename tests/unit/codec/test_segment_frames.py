@@ -18,7 +18,7 @@ from dwd.statemachine.schema import records
 from dwd.storage.metastore.keyring import add_key
 from dwd.storage.metastore.sqlite_store import SqliteStore
 from dwd.storage.metastore.wal_sealing import RecordSealer
-from tests.unit.statemachine.schema.test_version_2_formats import pinned
+from tests.unit.statemachine.schema.version_2_examples import pinned
 
 KEY, OTHER = SecretKey(bytes(range(32))), SecretKey(bytes(range(200, 232)))
 GOLDEN = Path(__file__).parents[2] / "golden"

@@ -12,7 +12,7 @@ from dwd.monitoring.data_risks import DataRisks
 from dwd.storage.maintenance import healing
 from dwd.wire.health import DEGRADED, METRICS_UNSERVED, SCAN_INCOMPLETE, Symptom
 from tests.unit.fixtures.storage_node import StorageNode, until
-from tests.unit.monitoring.test_health import FakeNode
+from tests.unit.monitoring.fake_node import FakeNode
 
 
 async def test_a_scan_is_due_after_a_start_a_returning_brick_and_an_election(

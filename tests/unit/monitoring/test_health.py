@@ -14,31 +14,9 @@ from dwd.wire.admin.reports import FINDINGS_MAX
 from dwd.wire.health import AT_FALLBACK, BRICK_MISSING, CODES, METRICS_UNSERVED, SEGMENTS_LOST, Symptom
 from dwd.wire.metric import Reading
 from dwd.wire.metrics_node import FINDING
+from tests.unit.monitoring.fake_node import FakeNode
 
 HOUR_NS = 3600 * 10**9
-
-
-class FakeNode:
-    """A node whose symptoms and clock the test controls."""
-
-    def __init__(self, directory: Path) -> None:
-        self.directory = directory
-        self.now = 10**18
-        self.symptoms: list[Symptom] = []
-        self.health = self.restart()
-
-    def now_ns(self) -> int:
-        """Return the simulated time."""
-        return self.now
-
-    def restart(self) -> Health:
-        """Simulate a restart of the node's daemon."""
-        self.health = Health(lambda: self.symptoms, mute_file(self.directory), self)
-        return self.health
-
-    def counting(self) -> list[str]:
-        """Return the codes that are not muted."""
-        return [state.code.name for state in self.health.active_codes() if state.counts]
 
 
 @pytest.fixture

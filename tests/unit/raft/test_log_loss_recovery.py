@@ -9,7 +9,7 @@ from dwd.raft.member import Role
 from dwd.raft.record import encode_record
 from dwd.raft.types import NOBODY, HardState, Heartbeat, TimeoutNow, VoteReply, VoteRequest
 from tests.unit.raft.cluster import Cluster
-from tests.unit.raft.test_node import ME, THEY, YOU, Shell, append, entry, only
+from tests.unit.raft.shell import ME, THEY, YOU, Shell, append, entry, only
 
 TERM_BOUND = Term(7)
 INTACT_WAL = [encode_record(HardState(Term(3), YOU, LogIndex(1)), [entry(3, 1), entry(3, 2)])]

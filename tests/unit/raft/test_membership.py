@@ -5,27 +5,14 @@ import pytest
 from dwd.model.errors import NotLeader, Overloaded
 from dwd.model.ids import LogIndex, NodeId, Term
 from dwd.model.invariants import InvariantViolated
-from dwd.raft.configuration import ChangeKind, Configuration, IndexedConfiguration, MemberChange, encode_configuration
+from dwd.raft.configuration import Configuration, IndexedConfiguration, MemberChange, encode_configuration
 from dwd.raft.elections import ELECTION_TICKS
 from dwd.raft.membership import Membership
 from dwd.raft.node import Role
 from dwd.raft.record import Recovery
 from dwd.raft.types import NOBODY, Append, Entry, EntryKind, Heartbeat, TimeoutNow, VoteRequest
 from tests.unit.raft.cluster import Cluster
-
-VOTER, LEARNER, WITNESS, REMOVE = ChangeKind
-
-
-def change(cluster: Cluster, *changes: tuple[ChangeKind, int]) -> LogIndex:
-    """Propose a membership change on the leader."""
-    return cluster.leader.propose_change([MemberChange(kind, NodeId(node)) for kind, node in changes])
-
-
-def cluster_with_leader(size: int) -> Cluster:
-    """Return a cluster whose leader is node 1."""
-    cluster = Cluster(size)
-    cluster.elect(1)
-    return cluster
+from tests.unit.raft.membership_changes import LEARNER, REMOVE, VOTER, WITNESS, change, cluster_with_leader
 
 
 def test_a_single_node_grows_to_three_and_keeps_its_state() -> None:

@@ -1,7 +1,7 @@
 """The slower pace of idle learners."""
 
 from dwd.raft.pacing import BATCH_ENTRIES, HEARTBEAT_TICKS
-from tests.unit.raft.test_membership import LEARNER, VOTER, change, cluster_with_leader
+from tests.unit.raft.membership_changes import LEARNER, VOTER, change, cluster_with_leader
 
 
 def with_paced_learner():

@@ -4,27 +4,15 @@ import json
 import os
 import signal
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, nullcontext
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
 
 from scripts.benchmarks import compare, graph, mount, ratios, systems, timed_rows
 from scripts.benchmarks.mount import Results, Row
-from scripts.benchmarks.timed_rows import Setting, Size
-
-TINY = Size(seconds=0.01, files=3, trees=1, stream_mib=1, random_mib=1)
-
-
-@contextmanager
-def local_system(work: Path, paths: Sequence[Path]) -> Iterator[None]:
-    """Make every mount point a link to one local directory."""
-    (volume,) = systems.directories(work, "volume")
-    for path in paths:
-        if not path.is_symlink():
-            path.rmdir()
-            path.symlink_to(volume)
-    yield
+from scripts.benchmarks.timed_rows import Setting
+from tests.unit.scripts.local_system import TINY, local_system
 
 
 def broken_system(_work: Path, _paths: Sequence[Path]) -> nullcontext[None]:

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from scripts.benchmarks import job_steps, jobs, mount, systems
-from tests.unit.scripts.test_bench_compare import TINY, local_system
+from tests.unit.scripts.local_system import TINY, local_system
 
 
 @pytest.mark.slow

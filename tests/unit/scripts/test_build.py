@@ -7,7 +7,7 @@ import pytest
 
 from scripts.release.manual import write_manual_pages
 from scripts.release.project import PROJECT, REQUIREMENTS, ROOT, BuildFailed, locked
-from tests.unit.scripts.test_setup import RUNTIME
+from tests.unit.scripts.lock_files import RUNTIME
 
 
 def test_the_extras_are_selected_without_the_development_tools():

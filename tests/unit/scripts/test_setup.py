@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).parents[3]
+from tests.unit.scripts.lock_files import BUILD, DEVELOPMENT, LOCKS, ROOT, RUNTIME, pins
+
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
-LOCKS = ["requirements.lock", "requirements-dev.lock", "requirements-build.lock"]
 
 # Logs each pip command with the contents of its requirements file, and reports that pyfuse3 is not installed.
 PYTHON = """#!/bin/sh
@@ -30,17 +30,9 @@ esac
 """
 
 
-def pins(text: str) -> dict[str, str]:
-    """Return the pinned version of each package in a lock file."""
-    return dict(re.findall(r"^([\w.-]+)==(\S+)", text, re.MULTILINE))
-
-
 def names(requirements: list[str]) -> set[str]:
     """Return the package names in a list of requirements."""
     return {re.split(r"[^\w.-]", requirement)[0] for requirement in requirements}
-
-
-RUNTIME, DEVELOPMENT, BUILD = (pins((ROOT / lock).read_text()) for lock in LOCKS)
 
 
 @pytest.fixture

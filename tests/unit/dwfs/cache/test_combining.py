@@ -26,7 +26,7 @@ from dwd.wire.peer_messages import Forward, Forwarded
 from dwfs.cache.changes import Change
 from dwfs.cache.combining import combine
 from tests.harness.sizes import size
-from tests.unit.statemachine.namespace.test_returning_mounts import A, Mounts
+from tests.unit.statemachine.namespace.returning_mounts import A, Mounts
 from tests.unit.statemachine.volume import DIRECTORY, FILE
 
 # u::rwx,u:5:rw-,g::r-x,m::rwx,o::---

@@ -12,7 +12,7 @@ from dwd.model.inode import Inode
 from dwd.statemachine.schema.commands import RemoveDirectory
 from dwd.wire import messages as wire
 from dwfs.cache.replies import REPLIES_MAX, ReplyCache
-from tests.unit.dwfs.client.test_client import World, connected
+from tests.unit.dwfs.client.scripted_daemon import World, connected
 
 _INODE = Inode(LogIndex(5), InodeNumber(9), 0o100644, 1, 0, 0, 1, 1, 1)
 _LOOKUP = wire.Lookup(ROOT, b"name")

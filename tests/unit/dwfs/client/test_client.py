@@ -1,18 +1,15 @@
 """The client against a minimal daemon: real sockets, real frames, and every way to lose a reply."""
 
-import os
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
+from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path
 
-import attrs
 import pytest
 import trio
 
-from dwd.codec.frame import FrameReader, encode_header
+from dwd.codec.frame import encode_header
 from dwd.model.errors import DwError, NoSpace, Unreachable
-from dwd.model.ids import ROOT, Epoch, InodeNumber, RequestNumber, SessionId, VolumeId
+from dwd.model.ids import ROOT, Epoch, InodeNumber, RequestNumber, VolumeId
 from dwd.statemachine.schema.commands import FileData, RemoveDirectory
 from dwd.statemachine.schema.outcomes import Done
 from dwd.wire import messages as wire
@@ -20,123 +17,13 @@ from dwfs.cache import spin_policy
 from dwfs.client.calls import EARLY_MAX
 from dwfs.client.client import Client
 from dwfs.client.fd_poller import NOTHING, FdPoller, Ready
-from dwfs.client.handshake import ClientOptions
 from dwfs.client.replies import DaemonFault
 from dwfs.client.waits import Interrupted
-
-_SESSION = SessionId(b"s" * 16)
-_VOLUME = VolumeId(b"v" * 16)
-
-
-@attrs.define
-class RecordingObserver:
-    """An observer that records the client's notifications."""
-
-    welcomes: int = 0
-    pushes: list[wire.Push] = attrs.field(factory=list)
-    abandonments: int = 0
-
-    def holding(self) -> tuple[InodeNumber, ...]:
-        return (InodeNumber(7),)
-
-    def welcomed(self, welcome: wire.Welcome) -> None:
-        self.welcomes += 1
-
-    def pushed(self, push: wire.Push) -> None:
-        self.pushes.append(push)
-
-    def abandoned(self) -> None:
-        self.abandonments += 1
-
-
-@attrs.define
-class Daemon:
-    """A fake daemon that records requests and replies while `answers` is set."""
-
-    path: Path
-    volume: VolumeId = _VOLUME
-    answers: bool = True
-    has_expired: bool = False
-    reply: Callable[[wire.Request], wire.Reply] = lambda request: wire.Changed(Done(value=1))
-    asked: list[wire.Request] = attrs.field(factory=list)
-    payloads: list[bytes] = attrs.field(factory=list)
-    streams: list[trio.SocketStream] = attrs.field(factory=list)
-
-    async def run(self, task_status: trio.TaskStatus[list[trio.SocketListener]] = trio.TASK_STATUS_IGNORED) -> None:
-        listening = trio.socket.socket(trio.socket.AF_UNIX)
-        directory = os.open(self.path.parent, os.O_PATH)  # the path may be longer than an address
-        await listening.bind(f"/proc/self/fd/{directory}/{self.path.name}")
-        os.close(directory)
-        listening.listen()
-        await trio.serve_listeners(self._serve, [trio.SocketListener(listening)], task_status=task_status)
-
-    async def disconnect(self) -> None:
-        """Close every connection."""
-        for stream in self.streams:
-            await stream.aclose()
-        self.streams.clear()
-
-    async def send(self, message: wire.Reply | wire.Push, correlation: int = 0) -> None:
-        body = wire.encode_message(message)
-        await self.streams[-1].send_all(encode_header(correlation, len(body), 0) + body)
-
-    async def _serve(self, stream: trio.SocketStream) -> None:
-        self.streams.append(stream)
-        reader = FrameReader()
-        try:
-            while count := await stream.socket.recv_into(reader.space()):
-                for frame in reader.received(count):
-                    request = wire.decode_request(frame.body)
-                    self.asked.append(request)
-                    self.payloads.append(bytes(frame.payload[: frame.payload_length]))
-                    if isinstance(request, wire.Hello) and self.has_expired:
-                        await self.send(wire.Failed("volume-mismatch", 0, "its session has expired"))
-                    elif isinstance(request, wire.Hello):
-                        await self.send(wire.Welcome(wire.PROTOCOL_VERSION, self.volume, Epoch(1), True, (), 1))
-                    elif self.answers:
-                        await self.send(self.reply(request), frame.correlation)
-        except (OSError, trio.ClosedResourceError, trio.BrokenResourceError):
-            return
-
-    def has_received(self, operation: RemoveDirectory) -> bool:
-        return any(mutation.operation == operation for mutation in self.mutations())
-
-    def mutations(self) -> list[wire.Mutate]:
-        return [request for request in self.asked if isinstance(request, wire.Mutate)]
-
-
-@attrs.frozen
-class World:
-    """A client and its daemon."""
-
-    client: Client
-    daemon: Daemon
-    heard: RecordingObserver
-    nursery: trio.Nursery
-
-
-@asynccontextmanager
-async def connected(path: Path, *, timeout_s: float = 5.0) -> AsyncIterator[World]:
-    """Yield a client that has completed its handshake."""
-    daemon, observer = Daemon(path), RecordingObserver()
-    client = Client(_options(path, timeout_s), observer, FdPoller())
-    async with trio.open_nursery() as nursery:
-        await nursery.start(daemon.run)
-        await nursery.start(client.run)
-        yield World(client, daemon, observer, nursery)
-        nursery.cancel_scope.cancel()
-
-
-def _options(path: Path, timeout_s: float = 5.0) -> ClientOptions:
-    return ClientOptions(path, _SESSION, "/m", timeout_s, _no_daemon)
+from tests.unit.dwfs.client.scripted_daemon import SESSION, VOLUME, RecordingObserver, connected, options
 
 
 def _refuse(code: str, request: wire.Request) -> wire.Reply:
     return wire.Failed(code, 5, f"why {type(request).__name__}")
-
-
-async def _no_daemon() -> None:
-    raise Unreachable("nothing to start here")
 
 
 async def _until(condition: Callable[[], bool]) -> None:
@@ -163,7 +50,7 @@ async def test_a_mutation_is_numbered_and_acknowledged(tmp_path: Path) -> None:
             assert (await world.client.mutate(_operation(name))).value == 1
         hello = world.daemon.asked[0]
         assert isinstance(hello, wire.Hello)
-        assert (hello.session, hello.holding, hello.next_request) == (_SESSION, (7,), 1)
+        assert (hello.session, hello.holding, hello.next_request) == (SESSION, (7,), 1)
         assert [(m.request, m.answered) for m in world.daemon.mutations()] == [(1, 0), (2, 1)]
 
 
@@ -292,7 +179,7 @@ async def test_pushes_reach_the_observer(tmp_path: Path) -> None:
 
 
 async def test_a_push_in_the_same_read_as_the_welcome_is_delivered(tmp_path: Path) -> None:
-    welcome = wire.encode_message(wire.Welcome(wire.PROTOCOL_VERSION, _VOLUME, Epoch(1), False, (), 1))
+    welcome = wire.encode_message(wire.Welcome(wire.PROTOCOL_VERSION, VOLUME, Epoch(1), False, (), 1))
     recall = wire.encode_message(wire.Recall())
     frames = b"".join(encode_header(0, len(body), 0) + body for body in (welcome, recall))
     observer = RecordingObserver()
@@ -307,7 +194,7 @@ async def _send_and_await_push(
     path: Path, listening: trio.socket.SocketType, frames: bytes, observer: RecordingObserver
 ) -> None:
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(nursery.start, Client(_options(path), observer, FdPoller()).run)
+        nursery.start_soon(nursery.start, Client(options(path), observer, FdPoller()).run)
         async with trio.SocketStream((await listening.accept())[0]) as stream:
             await stream.send_all(frames)
             await _until(lambda: observer.pushes == [wire.Recall()])
@@ -348,7 +235,7 @@ async def test_calls_fail_promptly_once_the_session_has_expired(tmp_path: Path) 
 
 async def test_without_a_daemon_the_first_connection_fails(tmp_path: Path) -> None:
     """The error is the one from the attempt to start a daemon."""
-    client = Client(_options(tmp_path / "none"), RecordingObserver(), FdPoller())
+    client = Client(options(tmp_path / "none"), RecordingObserver(), FdPoller())
     with pytest.RaisesGroup(pytest.RaisesExc(Unreachable, match="nothing to start"), flatten_subgroups=True):
         await client.run()
 

@@ -7,7 +7,7 @@ from dwd.wire.mount_counters import MountCounters, OperationTimes
 from dwfs.diagnostics.activity import activity_between, lines_of
 from dwfs.diagnostics.reports import Requester
 from dwfs.diagnostics.root_cause import Evidence, diagnose
-from tests.unit.dwfs.diagnostics.test_root_cause import operation, sample
+from tests.unit.dwfs.diagnostics.samples import operation, sample
 
 
 def test_rates_cover_the_interval_between_samples() -> None:

@@ -8,20 +8,7 @@ from dwd.statemachine.namespace.queries import list_directory
 from dwd.statemachine.schema.commands import SetAttributes
 from dwfs.cache.speculative_apply import LISTED_MAX
 from tests.unit.dwfs.engine.conftest import World
-
-
-async def listed(world: World, fh: int, cookie: int = 0, entries_max: int = 1000) -> list[tuple[bytes, Inode, int]]:
-    """Return the entries of one readdir call."""
-    taken: list[tuple[bytes, Inode, int]] = []
-
-    def take(name: bytes, inode: Inode, next_cookie: int) -> bool:
-        if len(taken) == entries_max:
-            return False
-        taken.append((name, inode, next_cookie))
-        return True
-
-    await world.namespace._directories.feed(fh, cookie, take)
-    return taken
+from tests.unit.dwfs.engine.kernel import listed
 
 
 async def test_a_fully_cached_directory_is_listed_locally(world: World, autojump_clock: object) -> None:

@@ -12,27 +12,10 @@ from dwfs.cache.leases import KERNEL_S, Lease, Leases
 from dwfs.cache.names import NameCache
 from dwfs.cache.references import References
 from dwfs.engine.kernel_cache import CONTENDED_NAME_S, EXCLUSIVE_S, EXPIRING_S, KernelCache
+from tests.unit.dwfs.engine.kernel import FakeInvalidator
 
 FILE = Inode(LogIndex(5), InodeNumber(7), 0o100644, 1, 0, 0, 0, 0, 0)
 THREAD = 42
-
-
-class FakeInvalidator:
-    def __init__(self, *, expires_names=True):
-        self.expires_names = expires_names
-        self.calls = []
-        self.unlocked = trio.Event()
-        self.unlocked.set()
-
-    async def delivered(self, threads, fragile):
-        if threads:
-            self.calls.append(set(threads))
-
-    async def expire(self, inodes, names):
-        self.calls.append((sorted(inodes), sorted(names)))
-        if names:
-            await self.unlocked.wait()
-        return self.expires_names or not names
 
 
 class Mount:

@@ -18,7 +18,7 @@ from dwd.wire.messages import LeasesRecalled, Reply, Stored
 from dwfs.cache.leases import Lease
 from dwfs.client.calls import Call
 from tests.unit.dwfs.engine.conftest import World
-from tests.unit.dwfs.engine.test_directories import listed
+from tests.unit.dwfs.engine.kernel import listed
 
 _LEASE = LeaseId(7)
 _DATA = b"written"

@@ -6,7 +6,7 @@ from trio.testing import MockClock
 from dwd.model.ids import ROOT
 from dwd.wire.messages import GetInode, Granted, Orphaned, Recall, Recalled, Release
 from tests.unit.dwfs.engine.conftest import World
-from tests.unit.dwfs.engine.test_kernel_cache import FakeInvalidator
+from tests.unit.dwfs.engine.kernel import FakeInvalidator
 
 
 async def test_a_recall_is_acknowledged_after_the_caches_are_emptied(

@@ -12,7 +12,7 @@ from dwd.model.limits import LEASE_TERM_S
 from dwd.statemachine.schema.commands import SetAttributes
 from dwfs.cache.leases import Lease
 from tests.unit.dwfs.engine.conftest import World
-from tests.unit.dwfs.engine.test_directories import listed
+from tests.unit.dwfs.engine.kernel import listed
 
 _SizeProbe = Callable[[World, InodeNumber], Awaitable[int]]
 

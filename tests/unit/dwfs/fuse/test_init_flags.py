@@ -5,26 +5,13 @@ import struct
 import pytest
 
 from dwfs.fuse.init_flags import patch_init_reply
+from tests.unit.dwfs.fuse.init_messages import OFFERED, reply, request
 
-_OFFERED = 0xF3FF_FFFB  # the low 32 flags that Linux 6.18 offers
 _DONT_MASK = 0x40
 _PARALLEL_DIROPS = 0x4_0000
 _HANDLE_KILLPRIV_V2 = 0x1000_0000
 _ALL = _DONT_MASK | _PARALLEL_DIROPS | _HANDLE_KILLPRIV_V2
 _FLAGS_AT = 28
-
-
-def request(*, opcode: int = 26, unique: int = 2, major: int = 7, flags: int = _OFFERED) -> bytes:
-    """Return the kernel's INIT request: a 40-byte header and a 64-byte body."""
-    return struct.pack("=IIQQIIIHH", 104, opcode, unique, 0, 0, 0, 0, 0, 0) + struct.pack(
-        "=IIII48x", major, 45, 131_072, flags
-    )
-
-
-def reply(*, length: int = 80, error: int = 0, unique: int = 2, major: int = 7, flags: int = 0x20_1039) -> bytes:
-    """Return libfuse's INIT reply: a 16-byte header and a 64-byte body."""
-    rest = struct.pack("=HHIIHH32x", 12, 9, 1 << 20, 1, 256, 0)
-    return struct.pack("=IiQIIII", length, error, unique, major, 38, 131_072, flags) + rest
 
 
 def test_exactly_three_flags_are_added() -> None:
@@ -38,7 +25,7 @@ def test_exactly_three_flags_are_added() -> None:
 
 def test_a_flag_that_the_kernel_does_not_offer_is_not_requested() -> None:
     """Kernels before 4.7 lack parallel directory operations, and those before 5.11 lack KILLPRIV_V2."""
-    after = patch_init_reply(request(flags=_OFFERED & ~(_PARALLEL_DIROPS | _HANDLE_KILLPRIV_V2)), reply())
+    after = patch_init_reply(request(flags=OFFERED & ~(_PARALLEL_DIROPS | _HANDLE_KILLPRIV_V2)), reply())
     assert after is not None
     assert struct.unpack_from("=I", after, _FLAGS_AT)[0] == 0x20_1039 | _DONT_MASK
 
@@ -63,7 +50,7 @@ def test_flags_that_libfuse_already_set_are_kept() -> None:
     ("init_request", "init_reply"),
     [
         (request(opcode=1), reply()),
-        (request(flags=_OFFERED & ~_DONT_MASK), reply()),
+        (request(flags=OFFERED & ~_DONT_MASK), reply()),
         (request(major=8), reply()),
         (request(unique=3), reply()),
         (request()[:55], reply()),

@@ -11,7 +11,7 @@ import pytest
 
 from dwfs.fuse import init_hook, request_wait
 from dwfs.fuse.init_hook import InitRelay
-from tests.unit.dwfs.fuse.test_init_flags import reply, request
+from tests.unit.dwfs.fuse.init_messages import reply, request
 
 _BYTES = 1000
 

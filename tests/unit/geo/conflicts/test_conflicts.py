@@ -12,29 +12,14 @@ from dwd.model.region import GeoLevel, RealmMode
 from dwd.statemachine.geo.change_effects import POLICY
 from dwd.statemachine.geo.manual_conflicts import MANUAL
 from dwd.statemachine.geo.realms import next_realm
-from dwd.statemachine.schema.commands import Link, Operation, SetXattr, Unlink
-from dwd.statemachine.schema.outcomes import Done
+from dwd.statemachine.schema.commands import Link, SetXattr, Unlink
 from dwd.statemachine.schema.region_commands import Confirm, PutRealm
 from dwd.storage.files.reader import FileReader
 from dwd.storage.metadata.metadata import Metadata
 from dwd.wire.admin.protocol import failed
+from tests.unit.geo.conflicts.site_metadata import SiteMetadata
+from tests.unit.statemachine.geo.merging_pair import EU, FIRST, NOON, joined_pair, names
 from tests.unit.statemachine.geo.merging_sites import DIRECTORY, Site, exchange, make, sites, write
-from tests.unit.statemachine.geo.test_merge import EU, FIRST, NOON, joined_pair, names
-
-
-class SiteMetadata:
-    """Metadata that applies operations to a site's log."""
-
-    def __init__(self, site: Site) -> None:
-        self.state = site.state
-        self._site = site
-
-    async def perform(self, operation: Operation) -> Done:
-        """Apply an operation that must succeed."""
-        return self._site.do(operation, NOON + 9)
-
-    async def barrier(self) -> None:
-        """Return at once: everything is durable."""
 
 
 @pytest.mark.parametrize("name", ["1", "report.txt", "-1", "f" * 17])

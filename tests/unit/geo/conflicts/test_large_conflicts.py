@@ -12,9 +12,9 @@ from dwd.storage.files.reader import FileReader
 from dwd.storage.metadata.metadata import Metadata
 from dwd.wire.admin.conflicts import ConflictDiffReport
 from dwd.wire.admin.protocol import REPLY_BYTES_MAX
-from tests.unit.geo.conflicts.test_conflicts import SiteMetadata
+from tests.unit.geo.conflicts.site_metadata import SiteMetadata
+from tests.unit.statemachine.geo.merging_pair import NOON
 from tests.unit.statemachine.geo.merging_sites import DIRECTORY, Site, exchange, make, sites, write
-from tests.unit.statemachine.geo.test_merge import NOON
 
 
 class _Reader:

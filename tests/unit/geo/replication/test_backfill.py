@@ -1,154 +1,48 @@
 """A region never returns other data in place of data that it could not fetch (ADR 31)."""
 
 import random
-from collections.abc import Awaitable, Callable
 from contextlib import nullcontext
 from pathlib import Path
-from types import SimpleNamespace
-from typing import cast
 from unittest.mock import AsyncMock, Mock
 
-import attrs
 import pytest
 import trio
 from msgspec.structs import replace
 from trio.testing import MockClock
 
-from dwd.geo.core import resync_source, resync_target
-from dwd.geo.core.fetch_planner import bytes_of
+from dwd.geo.core import resync_target
 from dwd.geo.io.unshipped_store import UnshippedStore
 from dwd.geo.replication import feed_client
 from dwd.geo.replication.backfill import Backfiller
 from dwd.geo.resync import client
-from dwd.geo.resync.client import ResyncClient
 from dwd.geo.resync.divergent_export import DivergentExporter
 from dwd.model.errors import BadRequest, DataMissing, StoreFailed, Unreachable
-from dwd.model.ids import ROOT, InodeNumber
+from dwd.model.ids import ROOT
 from dwd.model.protection import Protection
 from dwd.model.region import ROOT_REALM, RealmMode, RegionId
 from dwd.model.segment import NOWHERE
-from dwd.ports import RegionCalls
 from dwd.statemachine.geo import missing_data
 from dwd.statemachine.geo.realms import shown
 from dwd.statemachine.geo.witness_quorum import passed
 from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.commands import (
     FileData,
-    ForgetSegments,
     Reap,
-    Relocate,
-    Relocation,
     Replicate,
     SetAttributes,
     StoreData,
     Unlink,
 )
-from dwd.storage.files.reader import FileReader, SalvagingReader
+from dwd.storage.files.reader import SalvagingReader
 from dwd.storage.metadata.read_views import ReadViews
-from dwd.wire.peer_messages import PeerReply
 from dwd.wire.region_messages import (
     AskFeed,
-    AskSync,
-    BeginSync,
     FetchFiles,
-    FetchSegment,
-    RegionRequest,
-    SyncAnswer,
-    SyncBegun,
 )
-from tests.unit.geo.region_world import Region, World, pulling
-from tests.unit.statemachine.geo.sites import add_region, copy_of, create_first_region, cursor, ship, sync
+from tests.unit.geo.replication.region_pair import Pair
+from tests.unit.statemachine.geo.sites import copy_of, cursor, ship
 from tests.unit.statemachine.volume import STEP_NS
 from tests.unit.storage.maintenance.core.compaction import plan_inline
-
-
-@attrs.define
-class Pair:
-    """A primary and a secondary region that share one empty file."""
-
-    world: World = attrs.field(factory=World)
-    primary: Region = attrs.field(init=False)
-    secondary: Region = attrs.field(init=False)
-    file: InodeNumber = attrs.field(init=False)
-
-    def __attrs_post_init__(self) -> None:
-        site = create_first_region()
-        two = add_region("two", [site])
-        self.file = site.make(b"f").number
-        sync(site, two)
-        self.primary, self.secondary = self.world.add(site), self.world.add(two)
-
-    def write(self, offset: int, data: bytes) -> None:
-        """Write to the file on the primary."""
-        self.primary.site.write(self.file, offset, data)
-
-    def compact(self) -> None:
-        """Move all of the file's data to a new segment."""
-        site, extents = self.primary.site, list(self.primary.site.state.extents(self.file, 0, 99))
-        moves = tuple(
-            Relocation(self.file, offset, extent.length, extent.changed, offset) for offset, extent in extents
-        )
-        site.do(Relocate(site.segment(site.read(self.file)), moves))
-
-    def lose_garbage_segments(self, cause: str) -> None:
-        """Drop or lose the segments that no file references any more."""
-        dead = tuple(segment.id for segment in self.primary.site.state.segments(b"G"))
-        assert dead
-        if cause == "no room":
-            self.primary.site.do(ForgetSegments(dead))
-        else:
-            cast("SimpleNamespace", self.primary.segments).lost.update(dead)
-
-    async def pull_next_entry(self) -> None:
-        """Replicate exactly one command."""
-        source, state = self.secondary.source(self.primary.site.region), self.secondary.site.state
-        record = region_rows.find_region(state, source.region)
-        assert record is not None
-        feed = await self.primary.feed_source.feed(self.secondary.site.region, AskFeed(record.applied, 0))
-        entry = feed.entries[0]
-        assert isinstance(entry.operation, StoreData)
-        stored = await source.store(bytes_of(entry), None, FetchSegment(entry.index, exact=True))
-        ours = replace(entry, operation=stored.named_by(entry.operation))
-        self.secondary.site.do(Replicate(source.region, record.applied, (ours,), entry.index))
-
-    async def catch_up(self) -> None:
-        """Run replication and backfill for a while, as the daemons do."""
-        async with pulling(self.world), trio.open_nursery() as nursery:
-            for region, other in ((self.secondary, self.primary), (self.primary, self.secondary)):
-                nursery.start_soon(Backfiller(region.source(other.site.region)).run)
-            await trio.sleep(10)
-            nursery.cancel_scope.cancel()
-
-    async def resync_with(
-        self, meanwhile: Callable[[], Awaitable[None]], exporter: DivergentExporter | None = None
-    ) -> None:
-        """Run a full resync, and call `meanwhile` between taking the snapshot and fetching the data."""
-        snapshot, source = copy_of(self.primary.site.state), self.secondary.source(self.primary.site.region)
-
-        async def send(region: RegionId, request: RegionRequest, seconds: float) -> tuple[PeerReply, bytes]:
-            if isinstance(request, BeginSync):
-                return SyncBegun(1, resync_source.begin(snapshot)), b""
-            if isinstance(request, AskSync):
-                return SyncAnswer(resync_source.next_page(snapshot, request.wanted)), b""
-            if isinstance(request, FetchFiles):
-                await meanwhile()
-            return await source.calls.request(region, request, seconds)
-
-        slow = attrs.evolve(source, calls=cast("RegionCalls", SimpleNamespace(request=send)))
-        await ResyncClient(slow, exporter or AsyncMock(), AsyncMock(return_value=None)).run()
-
-    async def seen(self) -> bytes:
-        """Read the file on the secondary byte by byte, with a question mark for each unreadable byte."""
-        site = self.secondary.site
-        reader, found = FileReader(site.state, self.secondary.segments), b""
-        for offset in range(site.inode(self.file).size):
-            try:
-                found += await reader.read(self.file, offset, 1)
-            except DataMissing:
-                found += b"?"
-        site.check()
-        assert missing_data.has_missing(site.state, self.file) <= (b"?" in found)
-        return found
 
 
 @pytest.mark.parametrize("cause", ["no room", "bricks went"])

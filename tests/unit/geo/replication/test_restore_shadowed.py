@@ -33,7 +33,7 @@ from dwd.statemachine.schema.commands import (
 )
 from dwd.wire.region_messages import AskFeed, FetchFiles, SegmentBytes
 from tests.unit.geo.region_world import Region, World, pulling, running
-from tests.unit.geo.replication.test_backfill import Pair
+from tests.unit.geo.replication.region_pair import Pair
 from tests.unit.statemachine.geo.sites import Site, add_region, create_first_region, cursor, next_batch, ship, sync
 from tests.unit.statemachine.volume import STEP_NS
 

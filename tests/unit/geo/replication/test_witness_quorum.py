@@ -1,7 +1,5 @@
 """Two data regions and a witness, with one data region lost: one case per row of the table in the manual."""
 
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 from itertools import permutations
 from pathlib import Path
 from typing import Final
@@ -16,10 +14,10 @@ from dwd.geo.failover.witness_catchup import WitnessCatchup
 from dwd.geo.replication.backfill import Backfiller
 from dwd.geo.replication.write_quorum import WriteQuorum
 from dwd.model.errors import Unreachable
-from dwd.model.ids import ROOT, InodeNumber
+from dwd.model.ids import ROOT
 from dwd.model.region import DATA_UNCONFIRMED, GeoLevel
 from dwd.statemachine.geo import primary_change, witness_log
-from dwd.statemachine.geo.realms import next_realm, shown
+from dwd.statemachine.geo.realms import shown
 from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.commands import FileData, Replicate, SetAttributes, StoreData
 from dwd.statemachine.schema.outcomes import Done
@@ -27,9 +25,9 @@ from dwd.statemachine.schema.records import RegionRecord
 from dwd.statemachine.schema.region_commands import Acked
 from dwd.statemachine.schema.state import State
 from tests.unit.geo.groups import settings_of
-from tests.unit.geo.region_world import Region, TrioClock, World, pulling, running
-from tests.unit.statemachine.geo.sites import add_region, create_first_region, cursor, ship
-from tests.unit.statemachine.volume import DIRECTORY
+from tests.unit.geo.region_world import TrioClock
+from tests.unit.geo.replication.lost_secondary import secondary_lost, write_file
+from tests.unit.statemachine.geo.sites import cursor, ship
 
 _DOCUMENT: Final = Path(__file__).parents[4] / "docs/concepts/geo-replication.md"
 _WRITES: Final = {  # the file, and the offset
@@ -50,39 +48,15 @@ def test_the_table_has_a_row_for_every_kind_of_write() -> None:
     assert [row[0] for row in table_rows()] == list(_WRITES)
 
 
-@asynccontextmanager
-async def _secondary_lost(*, fails_over: bool = True) -> AsyncIterator[tuple[World, dict[bytes, InodeNumber]]]:
-    """Run the regions with one replicated file at level quorum and one at level local, then lose the secondary.
-
-    The other regions keep replicating until the context exits.
-    """
-    site = create_first_region()
-    two = add_region("two", [site])
-    sites = site, two, add_region("three", [site, two], witness=True)
-    async with running(*sites, voters=None if fails_over else ()) as world, pulling(world):
-        primary, local = world.regions[site.region], site.make(b"local", DIRECTORY).number
-        realm = replace(shown(primary.realm), id=next_realm(site.state), root=local, level=GeoLevel.LOCAL, voters=())
-        await primary.metadata.perform(realm)
-        files = {b"near": site.make(b"near", parent=local).number, b"far": site.make(b"far").number}
-        for number in files.values():
-            assert await _write(primary, number, 0, b"old")
-        world.lost.add(two.region)
-        yield world, files
-
-
-async def _write(primary: Region, number: InodeNumber, offset: int, data: bytes) -> bool:
-    return await primary.change(StoreData(primary.site.segment(data), (FileData(number, ((offset, len(data), 0),)),)))
-
-
 @pytest.mark.parametrize(("write", "write_outcome", "other_changes", "content_after_failover"), table_rows())
 async def test_writes_behave_as_the_table_documents(
     write: str, write_outcome: str, other_changes: str, content_after_failover: str, autojump_clock: MockClock
 ) -> None:
     """The secondary then returns, and the primary is lost before it catches up. No acknowledged change is lost."""
-    async with _secondary_lost() as (world, files):
+    async with secondary_lost() as (world, files):
         primary, other, _ = world.regions.values()
         name, offset = _WRITES[write]
-        assert await _write(primary, files[name], offset, b"NEW") == (write_outcome == "is acknowledged")
+        assert await write_file(primary, files[name], offset, b"NEW") == (write_outcome == "is acknowledged")
         small = StoreData(None, (FileData(files[b"far"], (), ((6, b"!"),)),))
         assert await primary.make(b"named") == await primary.change(small) == (other_changes == "continue")
         world.lost = {primary.site.region}
@@ -106,7 +80,7 @@ async def test_writes_behave_as_the_table_documents(
 @pytest.mark.parametrize(("write", "other_changes"), [row[::2] for row in table_rows()])
 async def test_the_table_holds_after_a_restart(write: str, other_changes: str, autojump_clock: MockClock) -> None:
     """The writes that block other changes are recovered from the outbox."""
-    async with _secondary_lost(fails_over=False) as (world, files):
+    async with secondary_lost(fails_over=False) as (world, files):
         primary, (name, offset) = next(iter(world.regions.values())), _WRITES[write]
         primary.site.write(files[name], offset, b"NEW")
         primary.levels = WriteQuorum(primary.site.state, TrioClock())
@@ -118,10 +92,10 @@ async def test_catch_up_passes_more_writes_than_fit_in_one_reply(
 ) -> None:
     """An acknowledged change follows those writes."""
     monkeypatch.setattr(witness_log, "_HANDOVER_ROWS_MAX", 2)
-    async with _secondary_lost() as (world, files):
+    async with secondary_lost() as (world, files):
         primary, other, _ = world.regions.values()
         for offset in range(5):
-            assert await _write(primary, files[b"near"], offset, b"N")
+            assert await write_file(primary, files[b"near"], offset, b"N")
         assert await primary.make(b"named")
         world.lost = {primary.site.region}
         await trio.sleep(60)
@@ -131,7 +105,7 @@ async def test_catch_up_passes_more_writes_than_fit_in_one_reply(
 
 async def test_passed_data_is_not_acknowledged_in_a_later_epoch(autojump_clock: MockClock) -> None:
     """The secondary passed the write without its data and lost the election, so its ack does not cover the data."""
-    async with _secondary_lost(fails_over=False) as (world, files), trio.open_nursery() as nursery:
+    async with secondary_lost(fails_over=False) as (world, files), trio.open_nursery() as nursery:
         primary, other, witness = world.regions.values()
 
         async def pass_the_write() -> None:
@@ -145,14 +119,14 @@ async def test_passed_data_is_not_acknowledged_in_a_later_epoch(autojump_clock: 
             await primary.metadata.perform(Acked(other.site.region, cursor(other.site, primary.site)))
 
         nursery.start_soon(pass_the_write)
-        assert not await _write(primary, files[b"far"], 3, b"NEW")
+        assert not await write_file(primary, files[b"far"], 3, b"NEW")
 
 
 async def test_a_trailing_unacknowledged_write_is_not_taken_from_the_witness(autojump_clock: MockClock) -> None:
     """No later change was acknowledged, so the file stays intact."""
-    async with _secondary_lost() as (world, files):
+    async with secondary_lost() as (world, files):
         primary, other, _ = world.regions.values()
-        assert not await _write(primary, files[b"far"], 3, b"NEW")
+        assert not await write_file(primary, files[b"far"], 3, b"NEW")
         world.lost = {primary.site.region}
         await trio.sleep(60)
         assert other.holds
@@ -161,11 +135,11 @@ async def test_a_trailing_unacknowledged_write_is_not_taken_from_the_witness(aut
 
 async def test_a_region_cut_off_only_from_the_primary_passes_no_writes(autojump_clock: MockClock) -> None:
     """It reaches the witness but cannot win an election, so its acks must still mean that it has the data."""
-    async with _secondary_lost() as (world, files):
+    async with secondary_lost() as (world, files):
         primary, other, _ = world.regions.values()
         world.part(primary.site.region, other.site.region)
         world.lost.clear()
-        assert await _write(primary, files[b"near"], 0, b"NEW")
+        assert await write_file(primary, files[b"near"], 0, b"NEW")
         assert await primary.make(b"named")
         await trio.sleep(60)
         assert other.site.read(files[b"near"]) == b"old"
@@ -173,9 +147,9 @@ async def test_a_region_cut_off_only_from_the_primary_passes_no_writes(autojump_
 
 async def test_a_manually_promoted_region_catches_up_from_the_witness(autojump_clock: MockClock) -> None:
     """The report warns that data is missing."""
-    async with _secondary_lost(fails_over=False) as (world, files):
+    async with secondary_lost(fails_over=False) as (world, files):
         primary, other, _ = world.regions.values()
-        assert await _write(primary, files[b"near"], 0, b"NEW")
+        assert await write_file(primary, files[b"near"], 0, b"NEW")
         assert await primary.make(b"named")
         world.lost = {primary.site.region}
         catchup, before = WitnessCatchup(other.metadata, other.calls, primary.site.region), other.site.rows()
@@ -190,9 +164,9 @@ async def test_a_manually_promoted_region_catches_up_from_the_witness(autojump_c
 
 async def test_the_old_primary_exports_a_file_whose_data_the_new_one_lacks(autojump_clock: MockClock) -> None:
     """Its only unreplicated change is the mode, but a full resync will replace the file with the new primary's."""
-    async with _secondary_lost() as (world, files):
+    async with secondary_lost() as (world, files):
         primary, other, _ = world.regions.values()
-        assert not await _write(primary, files[b"far"], 3, b"NEW")
+        assert not await write_file(primary, files[b"far"], 3, b"NEW")
         assert await primary.make(b"named")
         world.lost = {primary.site.region}
         assert not await primary.change(SetAttributes(files[b"far"], mode=0o600))
@@ -206,10 +180,10 @@ async def test_an_older_witness_does_not_acknowledge_changes_after_a_write(
 ) -> None:
     """It would vote for a primary that lacks the changes after the write."""
     monkeypatch.setattr(witness_log, "all_apply_as", lambda *_: False)
-    async with _secondary_lost(fails_over=False) as (world, files):
+    async with secondary_lost(fails_over=False) as (world, files):
         primary = next(iter(world.regions.values()))
         assert await primary.make(b"before")
-        assert await _write(primary, files[b"near"], 0, b"NEW")
+        assert await write_file(primary, files[b"near"], 0, b"NEW")
         assert not await primary.make(b"behind")
         world.lost.clear()
         assert await primary.make(b"again")
@@ -220,7 +194,7 @@ async def test_an_upgraded_witness_counts_as_older_until_old_entries_are_gone(
     monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock, *, is_replayed: bool
 ) -> None:
     """In entries from before the upgrade, it treats a write as not passable and would vote accordingly."""
-    async with _secondary_lost(fails_over=False) as (world, files):
+    async with secondary_lost(fails_over=False) as (world, files):
         primary, other, witness = world.regions.values()
         keep = witness_log.keep
 
@@ -235,14 +209,14 @@ async def test_an_upgraded_witness_counts_as_older_until_old_entries_are_gone(
         with monkeypatch.context() as older:
             older.setattr(witness_log, "keep", keep_as_older_version)
             older.setattr(witness_log, "all_apply_as", lambda *_: is_replayed)
-            assert await _write(primary, files[b"near"], 0, b"NEW")
+            assert await write_file(primary, files[b"near"], 0, b"NEW")
             await trio.sleep(5)
         assert not await primary.make(b"behind")
         world.lost.clear()
         assert await primary.make(b"again")
         await trio.sleep(10)
         world.lost = {other.site.region}
-        assert await _write(primary, files[b"near"], 0, b"new")
+        assert await write_file(primary, files[b"near"], 0, b"new")
         assert await primary.make(b"named")
         world.lost = {primary.site.region}
         await WitnessCatchup(other.metadata, other.calls, primary.site.region).inherit(
@@ -255,12 +229,12 @@ async def test_a_witness_honors_its_acks_while_a_node_joins_it(
     monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
 ) -> None:
     """The version of a node that has never started is unknown."""
-    async with _secondary_lost() as (world, files):
+    async with secondary_lost() as (world, files):
         primary, other, _ = world.regions.values()
-        assert await _write(primary, files[b"near"], 0, b"NEW")
+        assert await write_file(primary, files[b"near"], 0, b"NEW")
         assert await primary.make(b"named")
         monkeypatch.setattr(witness_log, "all_apply_as", lambda *_: False)
-        assert await _write(primary, files[b"near"], 0, b"new")
+        assert await write_file(primary, files[b"near"], 0, b"new")
         await trio.sleep(1)
         world.lost = {primary.site.region}
         await trio.sleep(60)
@@ -270,7 +244,7 @@ async def test_a_witness_honors_its_acks_while_a_node_joins_it(
 
 async def test_a_node_restored_from_a_snapshot_knows_the_blocking_writes(autojump_clock: MockClock) -> None:
     """It gets no notification of those commands."""
-    async with _secondary_lost() as (world, files):
+    async with secondary_lost() as (world, files):
         primary = next(iter(world.regions.values()))
         assert await primary.make(b"before")
         primary.site.write(files[b"far"], 0, b"NEW")
@@ -279,7 +253,7 @@ async def test_a_node_restored_from_a_snapshot_knows_the_blocking_writes(autojum
 
 async def test_a_write_to_files_of_two_realms_waits_for_both(autojump_clock: MockClock) -> None:
     """The stricter level applies, whichever realm has it."""
-    async with _secondary_lost(fails_over=False) as (world, files):
+    async with secondary_lost(fails_over=False) as (world, files):
         primary = next(iter(world.regions.values()))
         both = StoreData(None, tuple(FileData(number, (), ((0, b"!"),)) for number in files.values()))
         for levels in permutations((GeoLevel.QUORUM, GeoLevel.STRONG)):
@@ -290,7 +264,7 @@ async def test_a_write_to_files_of_two_realms_waits_for_both(autojump_clock: Moc
 
 async def test_nothing_is_acknowledged_once_a_new_primary_is_known(autojump_clock: MockClock) -> None:
     """This covers a mount that retries, and a promotion that is learned between a change and its quorum wait."""
-    async with _secondary_lost() as (world, files):
+    async with secondary_lost() as (world, files):
         primary, other, _ = world.regions.values()
         done = await primary.metadata.perform(
             StoreData(primary.site.segment(b"NEW"), (FileData(files[b"far"], ((3, 3, 0),)),))
@@ -306,7 +280,7 @@ async def test_nothing_is_acknowledged_once_a_new_primary_is_known(autojump_cloc
 
 
 async def test_fsync_fails_while_a_failover_could_undo_a_visible_change(autojump_clock: MockClock) -> None:
-    async with _secondary_lost() as (world, files):
+    async with secondary_lost() as (world, files):
         primary, other, _ = world.regions.values()
         assert await primary.make(b"confirmed")
         await primary.levels.confirm(ROOT)
@@ -322,19 +296,19 @@ async def test_fsync_fails_while_a_failover_could_undo_a_visible_change(autojump
 
 
 async def test_a_write_whose_data_is_unconfirmed_reports_that(autojump_clock: MockClock) -> None:
-    async with _secondary_lost() as (world, files):
+    async with secondary_lost() as (world, files):
         primary, *_ = world.regions.values()
-        assert not await _write(primary, files[b"far"], 3, b"NEW")
+        assert not await write_file(primary, files[b"far"], 3, b"NEW")
         with pytest.raises(Unreachable, match=DATA_UNCONFIRMED):
             await primary.levels.confirm(files[b"far"])
 
 
 @pytest.mark.parametrize("restarts", [False, True])
 async def test_a_later_small_change_does_not_let_fsync_confirm_a_large_write(restarts, autojump_clock):
-    async with _secondary_lost(fails_over=False) as (world, files):
+    async with secondary_lost(fails_over=False) as (world, files):
         primary, number = next(iter(world.regions.values())), files[b"far"]
         await primary.levels.confirm(number)
-        assert not await _write(primary, number, 3, b"NEW")
+        assert not await write_file(primary, number, 3, b"NEW")
         assert await primary.change(StoreData(None, (FileData(number, (), ((6, b"!"),)),)))
         if restarts:
             primary.levels = WriteQuorum(primary.site.state, TrioClock())
@@ -347,9 +321,9 @@ async def test_a_later_small_change_does_not_let_fsync_confirm_a_large_write(res
 
 async def test_writes_at_level_local_do_not_fail_a_sync_at_level_quorum(autojump_clock, monkeypatch):
     monkeypatch.setattr("dwd.geo.replication.write_quorum._PASSABLE_WRITES_MAX", 0)
-    async with _secondary_lost(fails_over=False) as (world, files):
+    async with secondary_lost(fails_over=False) as (world, files):
         primary = next(iter(world.regions.values()))
-        assert await _write(primary, files[b"near"], 3, b"NEW")
+        assert await write_file(primary, files[b"near"], 3, b"NEW")
         assert await primary.change(StoreData(None, (FileData(files[b"far"], (), ((6, b"!"),)),)))
         await primary.levels.confirm(files[b"far"])
         await primary.levels.confirm_all()

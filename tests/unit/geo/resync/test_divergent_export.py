@@ -18,8 +18,8 @@ from dwd.statemachine.schema.commands import FileData, SetAttributes, StoreData,
 from dwd.storage.files.reader import SalvagingReader
 from dwd.storage.metadata.read_views import ReadViews
 from tests.unit.geo.region_world import Region, World
+from tests.unit.statemachine.geo.promotion import promote
 from tests.unit.statemachine.geo.sites import Site, add_region, copy_of, create_first_region, ship, sync
-from tests.unit.statemachine.geo.test_regions import promote
 from tests.unit.statemachine.volume import DIRECTORY, LINK
 
 if TYPE_CHECKING:

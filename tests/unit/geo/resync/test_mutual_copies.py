@@ -28,7 +28,7 @@ from dwd.wire.peer_messages import PeerReply
 from dwd.wire.region_messages import AskRegions, AskSync, BeginSync, RegionRequest
 from tests.unit.geo.groups import nothing, regions_of
 from tests.unit.geo.region_world import Calls, Region, UnlimitedSpace, World, three_sites
-from tests.unit.geo.resync.test_anti_entropy import without_threads
+from tests.unit.geo.resync.region_pair import without_threads
 from tests.unit.statemachine.geo.sites import Site, copy_of, cursor, ship, sync
 from tests.unit.statemachine.volume import DIRECTORY, FILE
 

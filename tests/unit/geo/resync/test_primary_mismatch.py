@@ -10,7 +10,7 @@ from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.commands import SetAttributes
 from tests.unit.geo.groups import settings_of
 from tests.unit.geo.region_world import World, three_sites
-from tests.unit.geo.resync.test_anti_entropy import Pair, without_threads
+from tests.unit.geo.resync.region_pair import Pair, without_threads
 from tests.unit.statemachine.geo.sites import Site, next_batch, ship, sync
 from tests.unit.statemachine.volume import DIRECTORY
 

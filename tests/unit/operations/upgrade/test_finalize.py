@@ -20,7 +20,7 @@ from dwd.statemachine.cluster.version import WITH_DEFERRED_COPIES, all_apply_as,
 from dwd.statemachine.schema.commands import RaiseVersion
 from dwd.statemachine.schema.outcomes import Refused
 from dwd.storage.metadata.metadata import Metadata
-from tests.unit.cluster.test_cluster import RefusingMetadata
+from tests.unit.cluster.doubles import RefusingMetadata
 from tests.unit.fixtures.cluster_group import IDENTITY, ONE, THREE, TWO, node
 from tests.unit.statemachine.volume import Volume
 

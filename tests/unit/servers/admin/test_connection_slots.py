@@ -13,7 +13,7 @@ from dwd.servers.admin import server
 from dwd.servers.admin.server import OBSERVERS_MAX
 from dwd.wire.admin.protocol import encode_call
 from dwd.wire.admin.registry import STOP, StopRequest
-from tests.unit.servers.admin.test_server import SOCKET, Client, connect, running, statistics
+from tests.unit.servers.admin.stub_server import SOCKET, Client, connect, running, statistics
 
 
 async def test_connections_are_bounded(tmp_path: Path) -> None:

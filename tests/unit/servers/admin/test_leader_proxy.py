@@ -15,7 +15,7 @@ from dwd.wire.admin.cluster import NODE_UNDRAIN, NodeUndrainRequest
 from dwd.wire.admin.command import Request
 from dwd.wire.admin.protection import SCRUB_START, SCRUB_STATUS, ScrubReport, ScrubStartRequest, ScrubStatusRequest
 from tests.unit.fixtures.cluster_group import TWO
-from tests.unit.servers.admin.test_cluster import Link, services
+from tests.unit.servers.admin.forwarding import Link, services
 
 LOCAL_REPORT = ScrubReport(
     running=False,

@@ -21,7 +21,7 @@ from dwd.statemachine.schema.protection_commands import CreateSnapshot
 from dwd.statemachine.schema.region_commands import CreateRegionGroup, DissolveRegionGroup, PurgeRegionRows, PutRealm
 from dwd.statemachine.schema.store_snapshot import snapshot_state
 from tests.unit.statemachine.geo.sites import GROUP, Site, add_region, create_first_region, ship, sync
-from tests.unit.statemachine.schema.test_formats import pinned
+from tests.unit.statemachine.schema.examples import pinned
 from tests.unit.statemachine.volume import DIRECTORY
 
 TEMPORARY = b".dwfs-upload-" + b"0" * 32

@@ -11,8 +11,8 @@ from dwd.statemachine.schema import merge_rows
 from dwd.statemachine.schema.commands import Rename, SetXattr, Unlink
 from dwd.statemachine.schema.outcomes import Done, Refused
 from dwd.statemachine.schema.region_commands import MarkConflictResolved
+from tests.unit.statemachine.geo.merging_pair import EU, FIRST, NOON, joined_pair, names
 from tests.unit.statemachine.geo.merging_sites import Site, exchange, make, write
-from tests.unit.statemachine.geo.test_merge import EU, FIRST, NOON, joined_pair, names
 
 LATER = NOON + 9
 

@@ -30,6 +30,7 @@ from dwd.statemachine.schema.commands import (
 )
 from dwd.statemachine.schema.outcomes import Refused
 from dwd.statemachine.schema.region_commands import Acked, Confirm, MarkConflictResolved, PutRealm
+from tests.unit.statemachine.geo.merging_pair import EU, FIRST, NOON, US, joined_pair, names
 from tests.unit.statemachine.geo.merging_sites import (
     DIRECTORY,
     FILE,
@@ -44,30 +45,11 @@ from tests.unit.statemachine.geo.merging_sites import (
     write,
 )
 
-NOON = 1_797_606_240 * 1_000_000_000  # 2026-12-18 15.04
-EU, US = b"f (conflict, eu, 2026-12-18 15.04)", b"f (conflict, us, 2026-12-18 15.04)"
-
 
 @pytest.fixture
 def two_sites() -> list[Site]:
     """Return two regions that both have /f, an empty file with inode number 2."""
     return joined_pair()
-
-
-def joined_pair() -> list[Site]:
-    """Like the `pair` fixture, for tests that need to call it directly."""
-    made = sites(2)
-    make(made[0], b"f", NOON)
-    exchange(made, NOON)
-    return made
-
-
-def names(site: Site) -> dict[bytes, bytes]:
-    """Return the contents of every path below the root."""
-    return {path[1:]: content for path, content in site.contents().items() if path != b"/"}
-
-
-FIRST = InodeNumber(2)
 
 
 def test_concurrent_writes_are_never_interleaved(two_sites: list[Site]) -> None:

@@ -27,8 +27,8 @@ from dwd.statemachine.schema.commands import (
     Unlink,
 )
 from dwd.statemachine.schema.outcomes import Done, Refused
-from dwd.statemachine.schema.records import RealmRecord
 from dwd.statemachine.schema.region_commands import Acked, CreateRegionGroup, JoinRegionGroup, PutRealm, PutRegion
+from tests.unit.statemachine.geo.promotion import promote, record
 from tests.unit.statemachine.geo.sites import (
     GROUP,
     Site,
@@ -57,17 +57,6 @@ def make_realm(site: Site, name: bytes) -> Inode:
     root = site.make(name, DIRECTORY)
     site.do(PutRealm(next_realm(site.state), root.number, site.region, 1))
     return site.inode(root.number)
-
-
-def record(site: Site, realm: int = 0) -> RealmRecord:
-    """Return a region's record of a realm."""
-    return region_rows.realms(site.state)[realm]  # type: ignore[index]
-
-
-def promote(site: Site) -> None:
-    """Make the region the primary of the root realm."""
-    known = record(site)
-    site.do(replace(shown(known), primary=site.region, epoch=known.epoch + 1, is_frozen=False))
 
 
 def test_a_volume_without_regions_has_no_outbox(volume: Volume) -> None:

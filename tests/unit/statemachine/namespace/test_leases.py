@@ -1,7 +1,6 @@
 """Leases in the log: grants, blocked changes, fencing and encoding."""
 
 import errno
-from itertools import count
 from typing import get_args
 
 import pytest
@@ -19,17 +18,14 @@ from dwd.statemachine.schema.commands import (
     Link,
     MakeNode,
     OpenSession,
-    Operation,
     PutNode,
     Reap,
     RecallLeases,
     ReclaimLease,
-    RemoveXattr,
     Rename,
     ReturnLeases,
     RevokeLeases,
     SetAttributes,
-    SetXattr,
     StoreData,
     TakeLease,
     Unlink,
@@ -39,52 +35,11 @@ from dwd.statemachine.schema.commands import (
 from dwd.statemachine.schema.outcomes import Done, Outcome, Refused
 from dwd.statemachine.schema.records import InodeLeaseState, LeaseRecord
 from dwd.statemachine.schema.state import State
-from tests.unit.statemachine.schema.test_formats import pinned
-from tests.unit.statemachine.volume import DIRECTORY, FILE, Volume
+from tests.unit.statemachine.namespace.lease_volume import A, B, LeaseVolume
+from tests.unit.statemachine.schema.examples import pinned
+from tests.unit.statemachine.volume import FILE
 
-A, B = SessionId(b"a" * 16), SessionId(b"b" * 16)
 STAMP = 5
-
-
-class LeaseVolume(Volume):
-    """A volume with two sessions, a directory and a file in it."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.requests = count(1)
-        for session in (A, B):
-            self.do(OpenSession(session, "/mnt"))
-        self.directory = self.make(b"d", DIRECTORY).number
-        self.file = self.make(b"f", parent=self.directory).number
-
-    def by(self, session: SessionId, operation: Operation, stamp: int = 0) -> Outcome:
-        """Apply an operation as the session's next request."""
-        return self.outcome(operation, session, next(self.requests), stamp=stamp)
-
-    def take(self, session: SessionId, *numbers: InodeNumber, writes: bool, lent: int = 0) -> LeaseId:
-        """Request a lease and return its id, or 0 if it is not granted."""
-        done = self.by(session, TakeLease(numbers, writes, lent, self.next_number))
-        assert isinstance(done, Done)
-        return LeaseId(done.value)
-
-    def revoke(self, lease: LeaseId) -> None:
-        """Recall and revoke a lease, as when its holder does not respond."""
-        self.do(RecallLeases((lease,)))
-        self.do(RevokeLeases((lease,)))
-
-    def file_mutations(self) -> list[Operation]:
-        """Return one operation for each way to change the file."""
-        return [
-            SetAttributes(self.file, mode=0o600),
-            SetXattr(self.file, b"user.a", b"b"),
-            RemoveXattr(self.file, b"user.a"),
-            StoreData(None, (FileData(self.file, (), ((0, b"x"),)),)),
-            StoreData(None, (FileData(self.file, mtime=9),)),
-            Link(self.file, ROOT, b"other"),
-            Unlink(self.directory, b"f"),
-            Rename(self.directory, b"f", ROOT, b"g"),
-            Rename(ROOT, b"d", self.directory, b"f"),
-        ]
 
 
 @pytest.mark.parametrize("writes", [False, True])

@@ -25,7 +25,7 @@ from dwd.statemachine.schema.protection_commands import CreateSnapshot
 from dwd.statemachine.schema.quota_commands import DropQuota, PutQuota, ScanQuota
 from dwd.statemachine.schema.region_commands import CreateRegionGroup
 from dwd.statemachine.schema.state import State
-from tests.unit.statemachine.schema.test_version_2_formats import pinned
+from tests.unit.statemachine.schema.version_2_examples import pinned
 from tests.unit.statemachine.volume import DIRECTORY, FILE, Volume
 
 SESSION = b"s" * 16

@@ -28,8 +28,8 @@ from dwd.statemachine.schema.retention_commands import AdvanceRetentionClock, Pl
 from dwd.statemachine.schema.store_memory import MemoryStore
 from dwd.storage.maintenance.core.retention_period import retention_end
 from dwd.storage.maintenance.retention_clock import RetentionClock
-from tests.unit.statemachine.schema.test_version_2_formats import pinned
-from tests.unit.statemachine.test_apply import history, random_operation, replay
+from tests.unit.statemachine.random_logs import history, random_operation, replay
+from tests.unit.statemachine.schema.version_2_examples import pinned
 from tests.unit.statemachine.volume import DIRECTORY, FILE, Volume
 
 S, SESSION, OTHER = 10**9, b"s" * 16, b"o" * 16

@@ -1,15 +1,12 @@
 """Suspended sessions, reclaimed leases and space grants (cluster version 7)."""
 
 import errno
-from itertools import count
 
 import pytest
 
 from dwd.model.file_lock import FileLock, LockWait
-from dwd.model.identity import Identity
 from dwd.model.ids import ROOT
 from dwd.model.protection import Protection
-from dwd.model.scope import Scope
 from dwd.model.space_grants import GRANT_BYTES_MAX
 from dwd.model.units import GIB, MIB
 from dwd.statemachine.namespace import leases, sessions
@@ -17,44 +14,25 @@ from dwd.statemachine.namespace.leases import FENCED, LEASED
 from dwd.statemachine.schema import records
 from dwd.statemachine.schema.commands import (
     Command,
-    MakeNode,
-    MakeNodes,
-    OpenScopedSession,
     OpenSession,
-    PurgeTrash,
     PutLocks,
-    RecallLeases,
     ReclaimLease,
-    RemoveDirectoryBy,
     RenewLocks,
-    ReserveName,
     ReserveSpace,
     ReturnLeases,
-    RevokeLeases,
     SetAttributes,
-    ShareDirectory,
     SuspendSession,
     TakeLease,
     TakeNumbers,
-    UnlinkBy,
     decode_command,
     encode_command,
 )
-from dwd.statemachine.schema.constraint_commands import InodeConstraints, PutConstraints
 from dwd.statemachine.schema.lock_table import LockVerdict
 from dwd.statemachine.schema.outcomes import Done, Refused
 from dwd.statemachine.schema.state import State
-from tests.unit.statemachine.schema.test_version_2_formats import pinned
-from tests.unit.statemachine.volume import FILE, Volume
+from tests.unit.statemachine.namespace.returning_mounts import OPERATIONS, SCOPE, A, B, Mounts
+from tests.unit.statemachine.schema.version_2_examples import pinned
 
-A, B = b"a" * 16, b"b" * 16
-OPERATIONS = (SuspendSession(A), ReserveSpace(1 << 26, 1 << 40), ReclaimLease((1, 1 << 47), 20, 36))
-OPERATIONS += (MakeNodes(((MakeNode(1, b"a", 2, FILE, 3, 4), 5),), ((SetAttributes(2, mtime=-1), 6),)),)
-OPERATIONS += (ShareDirectory((1,), True, 4, 20), ReserveName(9, 1, b"a"))
-SCOPE = Scope(Identity("web", 5, 6), 9, 7, True, True)
-OPERATIONS += (OpenScopedSession(A, "host:/mnt", 1, scope=SCOPE),)
-OPERATIONS += (PutConstraints((InodeConstraints(9, (1,), 8, 7, (0,), 2, (5, 6)),), (("case", "reason", 4),)),)
-OPERATIONS += (UnlinkBy(1, b"a", 7), RemoveDirectoryBy(1, b"a", 7), PurgeTrash((b"0a",), (b"0b",), (b"0c",)))
 SETTINGS = records.RemovedSettings(Protection(4, 2), (8, 6), True)
 ROWS = {
     "removal": (records.REMOVAL, records.RemovalRecord(9, 2, 0o100000, 3, 1, b"a", 5, 7, 4, True, SETTINGS)),
@@ -75,35 +53,6 @@ ROWS = {
         records.LeaseRecord(9, 9, A, True, records.InodeLeaseState.HELD, (1,), reclaimed=True),
     ),
 }
-
-
-class Mounts(Volume):
-    """A volume with the sessions A and B."""
-
-    def __init__(self):
-        super().__init__()
-        self._requests = count(1)
-        for session in (A, B):
-            self.do(OpenSession(session, "/mnt"))
-
-    def request(self, session, operation, stamp=0):
-        return self.outcome(operation, session, next(self._requests), 0, stamp)
-
-    def write_lease(self):
-        """Give A a lease on the root with four inode numbers; return its id and the first number."""
-        first = self.next_number
-        return self.request(A, TakeLease((ROOT,), True, 4, first)).value, first
-
-    def revoke(self, lease):
-        self.do(RecallLeases((lease,)))
-        self.do(RevokeLeases((lease,)))
-
-    def create(self, name, number):
-        return self.request(A, MakeNode(ROOT, name, number, FILE, 0, 0), stamp=5)
-
-    def suspend_and_resume(self):
-        self.do(SuspendSession(A))
-        self.do(OpenSession(A, "/mnt"))
 
 
 def test_encodings_have_not_changed():

@@ -9,8 +9,8 @@ from dwd.statemachine.schema import commands, keys, records, trash_settings
 from dwd.statemachine.schema.protection_commands import CreateSnapshot, PutDocument
 from dwd.statemachine.schema.store_snapshot import snapshot_state
 from dwd.storage.maintenance.core.metadata_check import survey
-from tests.unit.statemachine.namespace.test_snapshots import History
-from tests.unit.statemachine.schema.test_version_2_formats import pinned
+from tests.unit.statemachine.namespace.snapshot_history import History
+from tests.unit.statemachine.schema.version_2_examples import pinned
 
 
 def _with_trash(seed=0):

@@ -32,7 +32,7 @@ from dwd.statemachine.schema.commands import (
 )
 from dwd.statemachine.schema.outcomes import Done, Refused, pack_outcome
 from dwd.statemachine.schema.records import EntryRecord
-from tests.unit.statemachine.schema.test_formats import FILE, PARENT
+from tests.unit.statemachine.schema.examples import FILE, PARENT
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,7 @@ from dwd.model.region import RegionId
 from dwd.statemachine.schema.commands import Replicate, Transfer, decode_command, encode_command
 from dwd.statemachine.schema.records import RealmRecord
 from dwd.statemachine.schema.region_commands import StableCut
-from tests.unit.statemachine.schema.test_formats import REALM, RECORDS, SHIPPED, command, pinned
+from tests.unit.statemachine.schema.examples import REALM, RECORDS, SHIPPED, command, pinned
 
 WITH_REALMS: Final = {"PutRealm", "EnterRegions", "Replicate", "Transfer"}  # these commands contain a realm
 

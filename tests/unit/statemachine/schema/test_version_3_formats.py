@@ -8,21 +8,14 @@ import msgspec
 import pytest
 
 from dwd.model.inode import Inode
-from dwd.model.protection import Protection
-from dwd.statemachine.schema import file_commands, quota_commands, records
-from dwd.statemachine.schema.commands import Command, ReencodeSegment, decode_command, encode_command
+from dwd.statemachine.schema import records
+from dwd.statemachine.schema.commands import Command, decode_command, encode_command
 from dwd.statemachine.schema.outcomes import Done, pack_outcome, unpack_outcome
-from tests.unit.statemachine.schema.test_version_2_formats import SESSION, pinned
-from tests.unit.statemachine.test_apply import history
+from tests.unit.statemachine.random_logs import history
+from tests.unit.statemachine.schema.version_2_examples import SESSION, pinned
+from tests.unit.statemachine.schema.version_3_examples import OPERATIONS
 
 VERSION_2_COMMIT = "a016cf0"
-OPERATIONS = (
-    file_commands.ReplaceEntry(1, b"name", 7, False, (6, 5, 4), ((b"user.a", b"b"),)),
-    quota_commands.PutQuota(5, 1 << 30, None),
-    quota_commands.DropQuota(9),
-    quota_commands.ScanQuota(9),
-    ReencodeSegment(7, (1, 2), Protection(1, 0), (1001,)),
-)
 ROWS = {
     "inode": (records.INODE, Inode(9, 5, 0o100644, 1, 2, 3, 4, 5, 6, content=8)),
     "inode-in-quota": (records.INODE, Inode(9, 5, 0o100644, 1, 2, 3, 4, 5, 6, project=7)),

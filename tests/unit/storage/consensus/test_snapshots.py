@@ -22,7 +22,7 @@ from dwd.raft.types import InstallSnapshot, Manifest
 from dwd.storage.metastore.snapshot_files import SnapshotFiles
 from dwd.storage.metastore.wal_file import records_after
 from tests.unit.fixtures.ensemble import FIRST, VOLUME, Ensemble, Machine
-from tests.unit.storage.metastore.test_snapshot_files import corrupt_file, corrupt_row
+from tests.unit.storage.metastore.snapshot_source import corrupt_file, corrupt_row
 
 
 class WatchedRepository:

@@ -20,7 +20,7 @@ from dwd.storage.files.lease_recall import LeaseRecaller
 from dwd.storage.metadata.metadata import Metadata
 from dwd.storage.metadata.routing import SessionOperation
 from dwd.wire.messages import LeasesRecalled, Push
-from tests.unit.statemachine.namespace.test_leases import A, B, LeaseVolume
+from tests.unit.statemachine.namespace.lease_volume import A, B, LeaseVolume
 
 
 class Node:

@@ -7,7 +7,8 @@ import pytest
 from dwd.model.errors import Unreachable
 from dwd.storage.files.api import FileApi
 from dwd.wire.messages import ALL_INODES
-from tests.unit.geo.replication.test_witness_quorum import _secondary_lost, ship
+from tests.unit.geo.replication.lost_secondary import secondary_lost
+from tests.unit.statemachine.geo.sites import ship
 
 
 async def _syncfs(quorum):
@@ -18,7 +19,7 @@ async def _syncfs(quorum):
 
 
 async def test_syncfs_fails_while_a_failover_could_undo_a_visible_change(autojump_clock):
-    async with _secondary_lost() as (world, _):
+    async with secondary_lost() as (world, _):
         primary, other, _ = world.regions.values()
         assert await primary.make(b"confirmed")
         await _syncfs(primary.levels)

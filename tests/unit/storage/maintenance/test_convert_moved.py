@@ -26,7 +26,7 @@ from dwd.statemachine.schema.records import ConversionState
 from dwd.wire.admin.protection import WhereReport, WhereRequest
 from tests.unit.fixtures.admin_node import AdminNode
 from tests.unit.fixtures.storage_node import DIRECTORY, until
-from tests.unit.storage.maintenance.test_protection import protect
+from tests.unit.storage.maintenance.protection_requests import protect
 
 
 @pytest.fixture

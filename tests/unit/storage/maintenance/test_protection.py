@@ -17,9 +17,10 @@ from dwd.ports import BrickSpace
 from dwd.statemachine.namespace.locate import paths
 from dwd.statemachine.schema.commands import Rename
 from dwd.storage.metadata.cas_retry import put
-from dwd.wire.admin.protection import ProtectReport, ProtectRequest, WhereReport, WhereRequest
+from dwd.wire.admin.protection import WhereReport, WhereRequest
 from tests.unit.fixtures.admin_node import AdminNode
 from tests.unit.fixtures.storage_node import DIRECTORY, LENGTH
+from tests.unit.storage.maintenance.protection_requests import protect
 
 
 @pytest.fixture
@@ -30,11 +31,6 @@ async def admin(tmp_path: Path) -> AsyncIterator[AdminNode]:
     await made.storage.write(made.storage.make(b"file", top))
     yield made
     made.data.close()
-
-
-async def protect(admin: AdminNode, path: str, mode: str = "", **options: bool) -> ProtectReport:
-    """Send a `protect` request through the admin protocol."""
-    return await admin.request(ProtectReport, "protect", ProtectRequest(path=path, mode=mode, **options))
 
 
 async def run_conversions(admin: AdminNode) -> None:

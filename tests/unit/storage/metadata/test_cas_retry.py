@@ -16,7 +16,7 @@ from dwd.statemachine.schema.commands import Operation, PutBrick
 from dwd.statemachine.schema.outcomes import Done
 from dwd.storage.metadata.cas_retry import change_record, put
 from dwd.storage.metadata.metadata import Metadata
-from tests.unit.cluster.test_cluster import SETTINGS, Clock, RefusingMetadata
+from tests.unit.cluster.doubles import SETTINGS, Clock, RefusingMetadata
 from tests.unit.fixtures.cluster_group import IDENTITY, ONE, FakeListening, node
 from tests.unit.statemachine.volume import Volume
 

@@ -10,20 +10,9 @@ from dwd.statemachine.schema.commands import Command, OpenEpoch, RaiseVersion
 from dwd.storage.metadata.metadata import Metadata
 from dwd.storage.metadata.routing import SessionOperation
 from tests.unit.fixtures.ensemble import Ensemble
+from tests.unit.storage.metadata.settable_clock import NOW, Clock
 
-NOW = 1_000_000 * NS_PER_S
 HOURS = 7200 * NS_PER_S
-
-
-@attrs.define
-class Clock:
-    """A clock that returns the time it is set to."""
-
-    now: int = NOW
-
-    def now_ns(self) -> int:
-        """Return the configured time."""
-        return self.now
 
 
 async def test_a_clock_that_was_far_ahead_does_not_freeze_timestamps(ensemble: Ensemble) -> None:

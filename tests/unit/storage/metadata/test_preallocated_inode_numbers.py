@@ -7,7 +7,7 @@ from dwd.statemachine.schema.commands import MakeNode, OpenSession, TakeNumbers
 from dwd.storage.metadata.metadata import Metadata
 from dwd.storage.metadata.routing import SessionOperation
 from tests.unit.fixtures.ensemble import Ensemble
-from tests.unit.storage.metadata.test_metadata import Clock
+from tests.unit.storage.metadata.settable_clock import Clock
 
 
 async def test_a_number_is_kept_if_its_allocation_is_logged_but_not_applied(ensemble: Ensemble) -> None:

@@ -10,7 +10,7 @@ from dwd.model.ids import InodeNumber, LogIndex
 from dwd.statemachine.schema import keys
 from dwd.storage.metastore import name_filter
 from dwd.storage.metastore.sqlite_store import SqliteStore
-from tests.unit.storage.metastore.test_sqlite_store import VOLUME, flush
+from tests.unit.storage.metastore.flushing import VOLUME, flush
 
 
 def entry(directory: int, name: int) -> bytes:

@@ -1,8 +1,6 @@
 """A node's snapshot files, on a real disk."""
 
 import errno
-import sqlite3
-from contextlib import closing
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -11,47 +9,12 @@ import pytest
 from dwd.model.errors import CorruptIdentity, CorruptStore, NothingToDo, StoreFailed, VolumeMismatch
 from dwd.model.ids import LogIndex, NodeId, Term, VolumeId
 from dwd.model.units import MIB
-from dwd.ports import SnapshotDraft
 from dwd.raft.configuration import Configuration
 from dwd.raft.types import Manifest
-from dwd.storage.metastore.snapshot_files import SnapshotFiles, decode_manifest, encode_manifest
-from dwd.storage.metastore.sqlite_store import SqliteStore
+from dwd.storage.metastore.snapshot_files import decode_manifest, encode_manifest
+from tests.unit.storage.metastore.snapshot_source import VOLUME, Source, corrupt_file, corrupt_row
 
-VOLUME = VolumeId(b"v" * 16)
-MEMBERS = Configuration((NodeId(1), NodeId(2)))
 GOLDEN = Path(__file__).parents[3] / "golden" / "snapshot_manifest_v1.bin"
-
-
-class Source:
-    """A state store and its snapshots."""
-
-    def __init__(self, directory: Path, volume: VolumeId = VOLUME) -> None:
-        directory.mkdir(exist_ok=True)
-        if not (directory / "db").exists():
-            SqliteStore.create(directory / "db", volume)
-        self.store = SqliteStore.open(directory / "db", volume)
-        self.directory = directory / "snapshots"
-        self.repository = SnapshotFiles(self.directory, directory / "db", volume)
-
-    def draft(self, index: int, rows: int = 10) -> SnapshotDraft:
-        """Write rows at log index `index`, flush, and return a draft snapshot."""
-        for row in range(rows):
-            self.store.put(b"key %d" % row, b"value %d " % index * 100)
-        self.store.mark_applied(LogIndex(index))
-        self.store.begin_flush()
-        self.store.write_flush()
-        self.store.end_flush()
-        return self.repository.draft()
-
-    def take(self, index: int, rows: int = 10) -> Manifest:
-        """Take a snapshot at log index `index`."""
-        draft = self.draft(index, rows)
-        manifest = Manifest(draft.applied, Term(3), MEMBERS, draft.id)
-        self.repository.keep(manifest, draft)
-        return manifest
-
-    def close(self) -> None:
-        self.store.close()
 
 
 @pytest.fixture
@@ -64,19 +27,6 @@ def source(tmp_path: Path) -> Source:
 def follower(tmp_path: Path) -> Source:
     """The node that receives snapshots."""
     return Source(tmp_path / "b")
-
-
-def corrupt_file(path: Path) -> None:
-    """Flip a bit near the end of a file."""
-    raw = bytearray(path.read_bytes())
-    raw[-10] ^= 1
-    path.write_bytes(raw)
-
-
-def corrupt_row(store: Path, key: bytes) -> None:
-    """Insert a row with a wrong checksum into a store that this process has open."""
-    with closing(sqlite3.connect(f"file:{store}?vfs=unix-excl", uri=True)) as connection, connection:
-        connection.execute("REPLACE INTO kv VALUES (?, ?)", (key, b"what no seal fits"))
 
 
 def _fetch(source: Source, follower: Source, manifest: Manifest) -> None:

@@ -7,12 +7,12 @@ from pathlib import Path
 import pytest
 
 from dwd.model.errors import DiskFull, StoreFailed
-from dwd.model.ids import LogIndex, VolumeId
+from dwd.model.ids import LogIndex
 from dwd.model.invariants import InvariantViolated
 from dwd.storage.metastore import sqlite_file
 from dwd.storage.metastore.sqlite_store import SqliteStore
+from tests.unit.storage.metastore.flushing import VOLUME, flush
 
-VOLUME = VolumeId(bytes(range(16)))
 ALL = (b"", b"\xff" * 8)
 
 
@@ -29,14 +29,6 @@ def store(path: Path) -> Iterator[SqliteStore]:
     """An open, empty store."""
     with closing(SqliteStore.open(path, VOLUME)) as opened:
         yield opened
-
-
-def flush(store: SqliteStore, index: int) -> None:
-    """Mark `index` as applied and flush."""
-    store.mark_applied(LogIndex(index))
-    assert store.begin_flush()
-    store.write_flush()
-    store.end_flush()
 
 
 def test_a_new_store_is_empty_and_at_index_zero(store: SqliteStore) -> None:

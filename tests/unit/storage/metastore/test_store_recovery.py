@@ -18,8 +18,8 @@ from tests.unit.storage.metastore.replica_directory import (
     killed_after_renames,
     open_replica,
 )
-from tests.unit.storage.metastore.test_snapshot_files import Source, corrupt_file, corrupt_row
-from tests.unit.storage.metastore.test_wal_recovery import FLOOR, applied_index_of, replica
+from tests.unit.storage.metastore.replicas import FLOOR, applied_index_of, replica
+from tests.unit.storage.metastore.snapshot_source import Source, corrupt_file, corrupt_row
 
 
 def damaged_replica(path: Path, first_index: int, snapshots: dict[int, int], corrupt_index: int = 0) -> DataDirectory:

@@ -17,25 +17,9 @@ from dwd.model.segment import Segment
 from dwd.storage.bricks.bricks import Bricks
 from dwd.storage.segments import hedging, reader, rebuilder, writer
 from dwd.storage.segments.rebuild_batch import Rebuild
-from dwd.storage.segments.segments import Segments, new_buffer
-from tests.unit.fixtures.brick_set import VOLUME, FaultyBrick, make, vanished
-
-SEGMENT = SegmentId(0x01_0000000123)
-FOUR_TWO = Protection(4, 2)
-LENGTH = 4 * (5 * BLOCK_BYTES + 640) - 7
-BYTES = random.Random(1).randbytes(LENGTH)
-
-
-def filled(data: bytes = BYTES) -> bytearray:
-    """Return a segment buffer that holds `data`."""
-    buffer = new_buffer(len(data))
-    buffer[: len(data)] = data
-    return buffer
-
-
-async def written(segments: Segments, data: bytes = BYTES, wanted: Protection | None = None) -> Segment:
-    """Store a segment."""
-    return await segments.write(SEGMENT, filled(data), len(data), wanted)
+from dwd.storage.segments.segments import Segments
+from tests.unit.fixtures.brick_set import VOLUME, vanished
+from tests.unit.storage.segments.stored_segments import BYTES, FOUR_TWO, LENGTH, SEGMENT, filled, make_segments, written
 
 
 def file_of(root: Path, segment: Segment, index: int) -> Path:
@@ -55,14 +39,6 @@ def flip(path: Path, at: int) -> None:
         byte = file.read(1)[0]
         file.seek(at)
         file.write(bytes([byte ^ 1 << at % 8]))
-
-
-async def make_segments(
-    root: Path, count: int = 6, mode: Protection = FOUR_TWO
-) -> tuple[Segments, dict[int, FaultyBrick]]:
-    """Return a Segments over new bricks, and the bricks."""
-    bricks, made = make(root, count)
-    return Segments(VOLUME, bricks, mode), made
 
 
 # -- Writing -----------------------------------------------------------------------------------------------------------

@@ -10,7 +10,7 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 from dwd.model.ids import NO_BRICK, SegmentId
 from dwd.model.limits import SEGMENT_WRITES_MAX
 from dwd.storage.segments import writer
-from tests.unit.storage.segments.test_segments import BYTES, FOUR_TWO, LENGTH, SEGMENT, filled, make_segments, written
+from tests.unit.storage.segments.stored_segments import BYTES, FOUR_TWO, LENGTH, SEGMENT, filled, make_segments, written
 
 
 async def test_a_paused_process_does_not_time_out_its_bricks(tmp_path: Path, mock_clock: MockClock) -> None:

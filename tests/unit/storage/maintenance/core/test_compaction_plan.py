@@ -7,25 +7,13 @@ import pytest
 from dwd.model.ids import ROOT, InodeNumber, SegmentId
 from dwd.model.limits import SEGMENT_BYTES_MAX, SEGMENT_RANGES_MAX
 from dwd.model.segment import Extent
-from dwd.statemachine.schema.commands import FileData, Reap, Relocate, SetPolicy, StoreData, Unlink
+from dwd.statemachine.schema.commands import FileData, Reap, SetPolicy, StoreData, Unlink
 from dwd.statemachine.schema.state import State
 from dwd.storage.maintenance.core.compaction_plan import CompactionPlan, planning_inline
 from tests.unit.statemachine.volume import MIRROR, NONE, RS, Volume
-from tests.unit.storage.maintenance.core.compaction import plan_compaction, plan_inline
+from tests.unit.storage.maintenance.core.compaction import perform, plan_compaction, plan_inline
 
 START = SegmentId(0)
-
-
-def perform(volume: Volume, plan: CompactionPlan) -> int:
-    """Execute a plan like the compactor, and return the number of extents moved."""
-    payload, relocations = b"", []
-    for move in plan.moves:
-        relocations.append(move.relocation(len(payload)))
-        extent = move.extent
-        raw = extent.data if extent.inline else volume.written[extent.segment][extent.at : extent.at + extent.length]
-        payload += raw
-    assert len(payload) == plan.bytes
-    return volume.do(Relocate(volume.segment(payload, plan.protection), tuple(relocations))).value
 
 
 def test_inline_bytes_are_packed(volume: Volume) -> None:

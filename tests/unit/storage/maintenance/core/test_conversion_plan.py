@@ -29,7 +29,7 @@ from dwd.storage.maintenance.core.conversion_plan import (
     plan_upgrade,
 )
 from tests.unit.statemachine.volume import DIRECTORY, LINK, MIRROR, NONE, RS, Volume
-from tests.unit.storage.maintenance.core.test_compaction_plan import perform
+from tests.unit.storage.maintenance.core.compaction import perform
 
 
 def tree(volume: Volume, width: int = 3, depth: int = 3, parent: InodeNumber = ROOT) -> list[InodeNumber]:
