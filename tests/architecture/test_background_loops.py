@@ -16,7 +16,6 @@ OWN_LOOPS = {
     "dwfs/gateway/http/server.py",
     "dwfs/client/send_queue.py",
     "dwd/servers/peer/remote_mounts.py",
-    "dwd/partitions/groups.py",
 }
 
 
