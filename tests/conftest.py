@@ -21,11 +21,14 @@ from dwd.model.database_url import METADATA_VARIABLE
 pytest.register_assert_rewrite(*(f"tests.{directory.name}" for directory in Path(__file__).parent.iterdir()))
 
 pytest_plugins = [
+    "tests.harness.isolation",
     "tests.harness.launching",
     "tests.harness.no_skips",
     "tests.harness.profiling",
+    "tests.harness.resuming",
     "tests.harness.scheduling",
     "tests.harness.storage",
+    "tests.harness.tiers",
 ]
 
 hypothesis.settings.register_profile("same", derandomize=True, deadline=None, database=None)

@@ -30,6 +30,7 @@ from tests.cluster.disks import SmallDisk
 from tests.cluster.networks import Networks
 from tests.cluster.own_clock import set_clock
 from tests.harness.ports import free_port
+from tests.harness.scheduling import NO_CLUSTER_VARIABLE
 from tests.mount.volume import (
     dwd,
     environment,
@@ -68,6 +69,9 @@ class Machine:
     daemon: subprocess.Popen[bytes] | None = None
     mount_pid: int | None = None
     killed_pids: list[int] = attrs.field(factory=list)
+
+    def __attrs_post_init__(self) -> None:
+        assert not os.environ.get(NO_CLUSTER_VARIABLE), "this test needs a cluster fixture or the marker `cluster`"
 
     @property
     def data(self) -> Path:

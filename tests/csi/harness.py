@@ -13,7 +13,7 @@ from dwfs.csi import messages as m
 from dwfs.csi.rpc import call
 from dwfs.sdk.client import Client
 from tests.gateway.harness import add_user
-from tests.mount.volume import DROP_OTHER_MOUNTS, environment, run
+from tests.mount.volume import environment, run
 
 _NUMBERS = itertools.count()
 
@@ -32,8 +32,7 @@ class Container:
     def __init__(self, log, *arguments):
         self.log, self.arguments = log, arguments
         namespaces = ("unshare", "--pid", "--kill-child", "--mount-proc", "--propagation", "unchanged")
-        shell = ("sh", "-c", DROP_OTHER_MOUNTS + 'exec "$@"', "sh")
-        command = [*namespaces, *shell, sys.executable, "-m", "dwfs", "csi", "--json", *map(str, arguments)]
+        command = [*namespaces, sys.executable, "-m", "dwfs", "csi", "--json", *map(str, arguments)]
         with log.open("ab") as errors:
             self.process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=errors, env=environment())
         with self.process.stdout:

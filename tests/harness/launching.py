@@ -14,7 +14,6 @@ from tests.harness.sizes import LONG
 
 _ROOT = Path(__file__).resolve().parents[2]
 _ENABLED = os.environ.get("DWFS_TEST_FORK", "0" if LONG else "1") == "1"
-_WITHOUT_DAEMONS = frozenset({"architecture", "lease_simulation", "properties", "simulation", "unit"})
 _ADDRESS = pytest.StashKey[str]()
 
 
@@ -49,8 +48,7 @@ def _start(config: pytest.Config) -> str:
 def pytest_runtest_setup(item: pytest.Item) -> None:
     """Start the server for the first test that may run daemons."""
     os.environ.pop(fork_server.VARIABLE, None)
-    runs_daemons = item.get_closest_marker("mount") or _WITHOUT_DAEMONS.isdisjoint(item.path.relative_to(_ROOT).parts)
-    if _ENABLED and runs_daemons and not item.get_closest_marker("real_exec"):
+    if _ENABLED and item.get_closest_marker("system") and not item.get_closest_marker("real_exec"):
         if _ADDRESS not in item.config.stash:
             item.config.stash[_ADDRESS] = _start(item.config)
         os.environ[fork_server.VARIABLE] = item.config.stash[_ADDRESS]

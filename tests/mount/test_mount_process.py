@@ -13,7 +13,6 @@ import attrs
 import pytest
 
 from tests.mount.volume import (
-    DROP_OTHER_MOUNTS,
     NOBODY,
     ROOT,
     Mount,
@@ -243,7 +242,7 @@ def test_an_unprivileged_user_can_mount(volumes: Callable[[], Volume]) -> None:
     for path in (home_dir, home_dir / "mnt"):
         os.chown(path, NOBODY, NOBODY)
     script = volume.root / "script"
-    script.write_text(DROP_OTHER_MOUNTS + _AS_A_USER, encoding="ascii")
+    script.write_text(_AS_A_USER, encoding="ascii")
     argv = ["unshare", "--mount", "--propagation", "private", "bash", str(script), str(home_dir), sys.executable]
     done = run(*argv, cwd=ROOT, check=False)
     assert done.returncode == 0, done.stdout + done.stderr

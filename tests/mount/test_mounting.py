@@ -12,10 +12,10 @@ from pathlib import Path
 import pytest
 
 from tests.harness.sizes import size
-from tests.mount.volume import DROP_OTHER_MOUNTS, Mount, Volume, dwfs, run, wait_until, wait_until_ended
+from tests.mount.volume import Mount, Volume, dwfs, run, wait_until, wait_until_ended
 
 pytestmark = pytest.mark.mount
-_KEEP_ONE = f"{DROP_OTHER_MOUNTS}exec sleep 60"
+
 
 MIB = 1 << 20
 DAY_NS = 86_400 * 1_000_000_000
@@ -291,7 +291,7 @@ def test_concurrent_mounts_share_one_newly_started_daemon(volume: Volume) -> Non
 def test_umount_names_a_process_that_holds_the_mount_in_another_namespace(volume: Volume) -> None:
     """A copy in another mount namespace, as in a container, keeps the mount alive. Umount reports it promptly."""
     (volume.path / "file").write_bytes(b"content")
-    argv = ["unshare", "-m", "--propagation", "private", "sh", "-c", _KEEP_ONE, str(volume.path)]
+    argv = ["unshare", "-m", "--propagation", "private", "sleep", "infinity"]
     holder = subprocess.Popen(argv)
     try:
         comm = Path(f"/proc/{holder.pid}/comm")

@@ -14,7 +14,7 @@ import pytest
 import xxhash
 
 from tests.harness.sizes import sampled
-from tests.mount.volume import DROP_OTHER_MOUNTS, Completed, Volume, dwfs, environment, run, wait_until
+from tests.mount.volume import Completed, Volume, dwfs, environment, run, wait_until
 
 pytestmark = pytest.mark.mount
 
@@ -117,7 +117,7 @@ def test_umount_of_an_unmounted_path_is_refused(unmounted: Volume) -> None:
 
 @pytest.mark.skipif(os.getuid() != 0, reason="creating a mount namespace requires root")
 def test_a_missing_fuse_device_is_reported_with_a_remedy(unmounted: Volume) -> None:
-    script = DROP_OTHER_MOUNTS + 'mount -t tmpfs none /dev && exec "$@"'
+    script = 'mount -t tmpfs none /dev && exec "$@"'
     argv = [sys.executable, "-m", "dwfs", "mount", "--data", unmounted.data, unmounted.root / "mnt"]
     done = run("unshare", "-m", "sh", "-c", script, "sh", *argv, check=False)
     _assert_refused(done, REFUSED, "/dev/fuse does not exist", "modprobe fuse")

@@ -45,12 +45,6 @@ _POLL_S_MAX: Final = 0.15
 _ERROR_LINE: Final = re.compile(r"\b(?:ERROR|CRITICAL)\b|^Traceback|^\s+\| *Traceback|Exception ignored")
 _MNT_DETACH: Final = 2
 
-# Run first in a new mount namespace: its copies would keep the mounts of concurrent tests alive.
-# The mount at $0, if there is one, stays. So do shared mounts, whose removal would propagate.
-DROP_OTHER_MOUNTS: Final = r"""
-findmnt -rno PROPAGATION,TARGET -t fuse,fuse.dwfs | sed -n 's/^private //p' | grep -vxF "$0" |
-    xargs -rd '\n' printf '%b\0' | xargs -r0 umount --lazy --internal-only --no-canonicalize 2>/dev/null
-"""
 
 Completed = subprocess.CompletedProcess[str]
 

@@ -6,7 +6,7 @@ import shutil
 import pytest
 
 from tests.gateway.harness import self_signed
-from tests.mount.volume import DROP_OTHER_MOUNTS, wait_until
+from tests.mount.volume import wait_until
 from tests.packaging.roots import ROOT, on_host
 
 pytestmark = [pytest.mark.long, pytest.mark.slow]
@@ -32,10 +32,7 @@ def podman(workspace, debian_root, artifacts):
     config = workspace / "storage.conf"
     config.write_text(f'[storage]\ndriver = "vfs"\ngraphroot = "{workspace}/images"\nrunroot = "{workspace}/run"\n')
     variables = {"CONTAINERS_STORAGE_CONF": str(config), "BUILDAH_ISOLATION": "chroot"}
-    isolated = ("unshare", "--mount", "sh", "-c", DROP_OTHER_MOUNTS + 'exec "$@"', "sh")  # buildah would hold them
-    on_host(
-        *isolated, ROOT / "scripts/build_image", "--base", debian_root, "--wheels", artifacts / "wheels", **variables
-    )
+    on_host(ROOT / "scripts/build_image", "--base", debian_root, "--wheels", artifacts / "wheels", **variables)
 
     def call(*arguments, check=True):
         return on_host("podman", "--runtime=runc", *arguments, check=check, **variables)  # crun refuses hybrid cgroups

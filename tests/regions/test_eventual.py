@@ -21,7 +21,7 @@ from tests.integration.mount_client import MountClient
 from tests.mount.volume import wait_until
 from tests.regions.sites import admit_offline_region
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow]
+pytestmark = [pytest.mark.cluster, pytest.mark.mount, pytest.mark.slow]
 
 _ACK_TIMEOUT_S: Final = 5.0  # there is no majority meanwhile, so a generous timeout does not weaken the test
 _BLOCKED_S: Final = 0.5  # a hundred times the commit latency

@@ -17,7 +17,12 @@ from tests.regions.sites import wait_until_same
 from tests.regions.wan_link import can_make_wan_links
 from tests.regions.world import World
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.skipif(not can_make_wan_links(), reason="needs root")]
+pytestmark = [
+    pytest.mark.cluster,
+    pytest.mark.mount,
+    pytest.mark.slow,
+    pytest.mark.skipif(not can_make_wan_links(), reason="needs root"),
+]
 
 _DOCUMENT: Final = Path(__file__).parents[2] / "docs/concepts/geo-replication.md"
 _BEFORE, _DURING = os.urandom(200_000), os.urandom(200_000)

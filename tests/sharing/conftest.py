@@ -18,7 +18,7 @@ class Deployment:
     daemon: int  # serves the first mount
 
 
-@pytest.fixture(scope="module", params=["node", "cluster"])
+@pytest.fixture(scope="module", params=["node", pytest.param("cluster", marks=pytest.mark.cluster)])
 def deployment(request):
     if request.param == "node":
         node = request.getfixturevalue("shared")

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from tests.mount.volume import DROP_OTHER_MOUNTS, ROOT, run, wait_until
+from tests.mount.volume import ROOT, run, wait_until
 
 pytestmark = [
     pytest.mark.mount,
@@ -44,7 +44,7 @@ def configuration(language, exported):
 def server(exported, script):
     """Run a server, and yield the command prefix that enters its namespaces."""
     unshare = ("unshare", "--net", "--pid", "--mount-proc", "--kill-child")
-    command = [*unshare, "sh", "-c", DROP_OTHER_MOUNTS + _ISOLATE + script, exported]
+    command = [*unshare, "sh", "-c", _ISOLATE + script, exported]
     with subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE) as process:
         try:
             assert process.stdout.readline() == b"isolated\n"

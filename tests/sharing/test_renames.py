@@ -30,7 +30,13 @@ STAGES = ("a", "b", "c")
 LIBC = ctypes.CDLL(None, use_errno=True)
 
 
-@pytest.fixture(scope="module", params=["node", "cluster", "client-only", "hidden-callers"])
+@pytest.fixture(
+    scope="module",
+    params=[
+        "node",
+        *(pytest.param(kind, marks=pytest.mark.cluster) for kind in ("cluster", "client-only", "hidden-callers")),
+    ],
+)
 def deployment(request, tmp_path_factory):
     """With hidden callers, each mount has its own PID namespace, so it cannot read the system call of a request."""
     if request.param == "node":
