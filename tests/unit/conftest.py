@@ -6,9 +6,11 @@ from pathlib import Path
 
 import pytest
 import trio
+from trio.testing import MockClock
 
 from dwd.codec.superblock import Superblock
 from dwd.storage.bricks.io.directory import BrickDirectory, create_brick
+from tests.harness.virtual_time import make_virtual_clock
 from tests.unit.fixtures.ensemble import Ensemble
 from tests.unit.statemachine.volume import Volume
 from tests.unit.storage.bricks.io.brick import BRICK, VOLUME
@@ -63,3 +65,9 @@ def volume() -> Iterator[Volume]:
     made = Volume()
     yield made
     made.check()
+
+
+@pytest.fixture
+def virtual_clock(monkeypatch: pytest.MonkeyPatch) -> MockClock:
+    """An autojump clock that stands still while a worker thread runs. The test itself must take it as an argument."""
+    return make_virtual_clock(monkeypatch)

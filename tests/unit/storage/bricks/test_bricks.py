@@ -62,7 +62,9 @@ async def test_a_brick_that_returns_is_reattached(tmp_path: Path, monkeypatch: p
     assert writable_ids(bricks) == [1, 2]
 
 
-async def test_remote_bricks_are_probed_less_often(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_remote_bricks_are_probed_less_often(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, virtual_clock
+) -> None:
     """Each probe costs both nodes some work. An error triggers a probe of every brick, local or remote."""
     monkeypatch.setattr(module, "_PERIOD_S", 0.01)
     monkeypatch.setattr(module, "_PERIOD_S_MIN", 0.001)
@@ -314,7 +316,7 @@ def _set_later(event: threading.Event) -> None:
 
 
 async def test_a_suspected_brick_is_probed_every_second_even_when_idle(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, virtual_clock
 ) -> None:
     """Only a number of successful probes clears it, so with fewer it would be ejected for being idle."""
     bricks, made = make(tmp_path, 3)

@@ -32,7 +32,9 @@ def _inactive_states(storage: StorageNode) -> dict[int, BrickAdminState]:
     return {number: admin_state for number, admin_state in found.items() if admin_state is not BrickAdminState.ACTIVE}
 
 
-async def test_a_brick_that_keeps_failing_is_ejected(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_brick_that_keeps_failing_is_ejected(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, virtual_clock
+) -> None:
     """It is suspected first. If that persists, the ejection and its reason are recorded automatically."""
     monkeypatch.setattr(module, "_PERIOD_S", 0.02)
     storage = StorageNode(tmp_path)
@@ -51,7 +53,7 @@ async def test_a_brick_that_keeps_failing_is_ejected(tmp_path: Path, monkeypatch
 
 
 async def test_no_more_bricks_are_ejected_than_a_segment_can_lose(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, virtual_clock
 ) -> None:
     """Three bad disks at once suggest one bad cable, and 4+2 could not be read without them."""
     monkeypatch.setattr(module, "_PERIOD_S", 0.02)
@@ -62,7 +64,7 @@ async def test_no_more_bricks_are_ejected_than_a_segment_can_lose(
 
 
 async def test_a_reactivated_brick_is_not_ejected_for_its_old_errors(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, virtual_clock
 ) -> None:
     """Its cable may have been replaced, for example."""
     monkeypatch.setattr(module, "_PERIOD_S", 0.02)

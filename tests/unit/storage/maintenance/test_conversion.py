@@ -98,7 +98,7 @@ async def test_setting_the_same_mode_twice_keeps_the_revert_target(tmp_path: Pat
     assert storage.state.inode(top).protection == TWO
 
 
-async def test_a_paused_conversion_changes_nothing_until_resumed(tmp_path: Path) -> None:
+async def test_a_paused_conversion_changes_nothing_until_resumed(tmp_path: Path, virtual_clock) -> None:
     storage, top, inside = await _tree(tmp_path)
     await storage.converter.start(top, TWO)
     await storage.converter.pause(top)
@@ -139,7 +139,7 @@ async def test_a_conversion_resumes_after_a_crash(tmp_path: Path) -> None:
     await storage.check_intact()
 
 
-async def test_a_conversion_covers_concurrent_writes_and_new_files(tmp_path: Path) -> None:
+async def test_a_conversion_covers_concurrent_writes_and_new_files(tmp_path: Path, virtual_clock) -> None:
     """It waits for in-flight writes at the old protection. Another pass picks up files that move in."""
     storage, top, _ = await _tree(tmp_path)
     await storage.converter.start(top, TWO)
@@ -165,10 +165,9 @@ async def test_a_conversion_covers_concurrent_writes_and_new_files(tmp_path: Pat
 
 
 async def test_a_conversion_waits_while_the_volume_is_full(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, mock_clock: trio.testing.MockClock
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, virtual_clock: trio.testing.MockClock
 ) -> None:
     """It reports the reason, retries, and finishes once space is available."""
-    mock_clock.rate = 100
     storage, top, inside = await _tree(tmp_path, 2)
     real, attempts = storage.segments.write, []
 
@@ -203,9 +202,10 @@ async def test_converting_a_nonexistent_inode_is_refused(tmp_path: Path) -> None
         await storage.converter.start(InodeNumber(99), TWO)
 
 
-async def test_unreadable_extents_keep_a_conversion_pending(tmp_path: Path, mock_clock: trio.testing.MockClock) -> None:
+async def test_unreadable_extents_keep_a_conversion_pending(
+    tmp_path: Path, virtual_clock: trio.testing.MockClock
+) -> None:
     """It reports the problem, does not block other conversions, and finishes when the bricks return."""
-    mock_clock.rate = 1
     storage, top, inside = await _tree(tmp_path)
     other = storage.make(b"other", mode=DIRECTORY)
     for brick in (1, 2, 3):
@@ -219,7 +219,7 @@ async def test_unreadable_extents_keep_a_conversion_pending(tmp_path: Path, mock
         assert waiting.problem.startswith("3 file extents cannot be read")
         for brick in (1, 2, 3):
             await storage.bring_back(brick)
-        mock_clock.jump(600)
+        virtual_clock.jump(600)
         await until(lambda: not storage.converter.status())
         nursery.cancel_scope.cancel()
     assert {p for number in inside for p in _protections(storage, number)} == {TWO}
@@ -241,10 +241,9 @@ async def test_data_truncated_during_the_copy_does_not_stall_a_conversion(tmp_pa
 
 
 async def test_a_conversion_requested_on_another_node_starts_at_once(
-    tmp_path: Path, mock_clock: trio.testing.MockClock
+    tmp_path: Path, virtual_clock: trio.testing.MockClock
 ) -> None:
     """The converter learns of it only through the log."""
-    mock_clock.rate = 2
     storage, top, _ = await _tree(tmp_path, 1)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(storage.converter.run)

@@ -2,7 +2,6 @@
 
 import gc
 import shutil
-import threading
 from pathlib import Path
 from typing import cast
 
@@ -32,6 +31,7 @@ from dwd.storage.maintenance.gc import GarbageCollector, ShardFile
 from dwd.storage.maintenance.unknown_shards import SWEPT_MAX
 from dwd.storage.segments.segments import new_buffer
 from dwd.wire.messages import Store
+from tests.harness.virtual_time import Gate
 from tests.unit.fixtures.storage_node import LENGTH, NoSpaceKeeper, StorageNode, until
 
 
@@ -165,9 +165,8 @@ async def test_a_leftover_shard_of_a_forgotten_segment_is_swept(tmp_path: Path) 
 
 
 async def test_bricks_are_swept_at_startup_and_when_they_return(
-    tmp_path: Path, mock_clock: trio.testing.MockClock
+    tmp_path: Path, virtual_clock: trio.testing.MockClock
 ) -> None:
-    mock_clock.rate = 20
     storage = StorageNode(tmp_path)
     segment = (await storage.fill(1))[0]
     orphan = _make_orphan(storage, segment_id(storage.metadata.epoch, 99), 1, 0, segment)
@@ -185,7 +184,9 @@ async def test_bricks_are_swept_at_startup_and_when_they_return(
         nursery.cancel_scope.cancel()
 
 
-async def test_a_cancelled_sweep_leaks_no_open_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_cancelled_sweep_leaks_no_open_directory(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, virtual_clock
+) -> None:
     """A leak between two pages of the listing would cause a warning in a later Python garbage collection."""
     storage = StorageNode(tmp_path)
     await storage.fill(1)
@@ -257,10 +258,9 @@ async def test_only_the_leader_sweeps_shards_of_a_recorded_segment(tmp_path: Pat
 
 
 async def test_a_new_leader_sweeps_the_orphans_of_its_predecessor(
-    tmp_path: Path, mock_clock: trio.testing.MockClock
+    tmp_path: Path, virtual_clock: trio.testing.MockClock
 ) -> None:
     """As a follower it had to skip these shards. It does not wait for the next hourly sweep."""
-    mock_clock.rate = 100
     storage = StorageNode(tmp_path, bricks=7)
     await storage.fill(1)
     (segment,) = storage.state.segments(b"S")
@@ -282,9 +282,8 @@ async def test_a_new_leader_sweeps_the_orphans_of_its_predecessor(
     await storage.check_intact()
 
 
-async def test_a_failed_brick_operation_triggers_a_sweep(tmp_path: Path, mock_clock: trio.testing.MockClock) -> None:
+async def test_a_failed_brick_operation_triggers_a_sweep(tmp_path: Path, virtual_clock: trio.testing.MockClock) -> None:
     """A brick that did not reply may still have written the shard, without ever being marked offline."""
-    mock_clock.rate = 100
     storage = StorageNode(tmp_path)
     segment = (await storage.fill(1))[0]
     async with trio.open_nursery() as nursery:
@@ -301,13 +300,12 @@ async def test_a_failed_brick_operation_triggers_a_sweep(tmp_path: Path, mock_cl
 
 
 async def test_leftover_shards_of_an_abandoned_segment_are_swept_soon(
-    tmp_path: Path, mock_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, virtual_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A duplicate or refused store is abandoned while some bricks are slow. The other bricks are cleaned at once."""
-    mock_clock.rate = 100
     storage = StorageNode(tmp_path)
     await storage.fill(1)
-    real, gate = BrickDirectory.remove_shard, threading.Event()
+    real, gate = BrickDirectory.remove_shard, Gate()
 
     def remove(brick: BrickDirectory, segment: SegmentId, index: ShardIndex) -> None:
         if brick.id in {1, 2} and not gate.is_set():
@@ -331,10 +329,9 @@ async def test_leftover_shards_of_an_abandoned_segment_are_swept_soon(
 
 
 async def test_shards_of_a_refused_store_are_swept_after_its_mount_is_gone(
-    tmp_path: Path, mock_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, virtual_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The shards are written and the command is logged, but no caller remains to clean up when it is refused."""
-    mock_clock.rate = 100
     storage = StorageNode(tmp_path)
     (kept,) = await storage.fill(1)
     writer, logged = FileWriter(storage.metadata, storage.segments, cast("SpaceTracker", NoSpaceKeeper())), trio.Event()
@@ -357,10 +354,9 @@ async def test_shards_of_a_refused_store_are_swept_after_its_mount_is_gone(
 
 
 async def test_a_failed_orphan_removal_is_retried(
-    tmp_path: Path, mock_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, virtual_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The retry comes after the grace period. If it waited for the hourly sweep, fsck would report the orphan."""
-    mock_clock.rate = 100
     storage = StorageNode(tmp_path)
     segment = (await storage.fill(1))[0]
     orphan = _make_orphan(storage, segment_id(storage.metadata.epoch, 99), 1, 0, segment)
@@ -384,10 +380,9 @@ async def test_a_failed_orphan_removal_is_retried(
 
 
 async def test_a_shard_in_flight_during_a_sweep_is_checked_again(
-    tmp_path: Path, mock_clock: trio.testing.MockClock
+    tmp_path: Path, virtual_clock: trio.testing.MockClock
 ) -> None:
     """The write may have failed since then and left its shard behind."""
-    mock_clock.rate = 100
     storage = StorageNode(tmp_path)
     segment = (await storage.fill(1))[0]
     unrecorded = segment_id(storage.metadata.epoch, 99)

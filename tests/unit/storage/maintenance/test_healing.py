@@ -13,6 +13,7 @@ from dwd.model.protection import Protection
 from dwd.model.topology import BrickAdminState
 from dwd.statemachine.schema.commands import Command, MigrateShards, SetAttributes
 from dwd.storage.maintenance.healing import Healer
+from tests.harness.time_limits import HANG_S
 from tests.unit.fixtures.storage_node import GRACE_S, LENGTH, StorageNode, flip, until
 
 
@@ -39,16 +40,15 @@ async def test_a_permanently_lost_brick_is_rebuilt_on_a_spare(tmp_path: Path) ->
 
 
 async def test_an_offline_brick_is_rebuilt_only_after_the_grace_period(
-    tmp_path: Path, mock_clock: trio.testing.MockClock
+    tmp_path: Path, virtual_clock: trio.testing.MockClock
 ) -> None:
-    mock_clock.rate = 1
     storage = StorageNode(tmp_path, bricks=7)
     await storage.fill(6)
     await storage.hide(2)
     await storage.healer.heal()
     assert storage.healer.status().shards_rebuilt == 0
     assert storage.healer.status().offline > 0
-    mock_clock.jump(GRACE_S + 1)
+    virtual_clock.jump(GRACE_S + 1)
     await storage.healer.heal()
     await storage.check_intact()
 
@@ -428,8 +428,9 @@ async def test_losing_another_brick_ends_the_healing_round(tmp_path: Path) -> No
     assert not any({1, 2} & set(segment.bricks) for segment in storage.state.segments(b"S"))
 
 
-async def test_brick_loss_and_read_damage_wake_the_healer(tmp_path: Path, mock_clock: trio.testing.MockClock) -> None:
-    mock_clock.rate = 20
+async def test_brick_loss_and_read_damage_wake_the_healer(
+    tmp_path: Path, virtual_clock: trio.testing.MockClock
+) -> None:
     storage = StorageNode(tmp_path, bricks=7)
     segments = await storage.fill(4)
     async with trio.open_nursery() as nursery:
@@ -437,9 +438,9 @@ async def test_brick_loss_and_read_damage_wake_the_healer(tmp_path: Path, mock_c
         await trio.sleep(5)
         flip(storage.shard(segments[0], 0))
         await storage.check_bytes()
+        await until(lambda: storage.healer.status().repairing.repaired > 0)
         await storage.destroy(2)
         await until(lambda: not any(2 in s.bricks for s in storage.state.segments(b"S")))
-        await until(lambda: storage.healer.status().repairing.repaired > 0)
         nursery.cancel_scope.cancel()
     await storage.check_intact()
 
@@ -462,7 +463,7 @@ def test_the_default_grace_period_is_ten_minutes() -> None:
     assert Healer.__init__.__kwdefaults__ == {"grace_s": 600.0}
 
 
-async def _until(condition: Callable[[], object], seconds: float = 20) -> None:
+async def _until(condition: Callable[[], object], seconds: float = HANG_S) -> None:
     with trio.fail_after(seconds):
         while not condition():  # noqa: ASYNC110 - the repairer has no event to wait on
             await trio.sleep(0.01)

@@ -12,10 +12,9 @@ from tests.unit.fixtures.storage_node import LENGTH, StorageNode, until
 
 
 async def test_a_shard_left_unplaced_by_another_node_is_rebuilt_soon(
-    tmp_path: Path, mock_clock: trio.testing.MockClock
+    tmp_path: Path, virtual_clock: trio.testing.MockClock
 ) -> None:
     """Regression: healing waited ten minutes, because no local brick or write had failed and only the log shows it."""
-    mock_clock.rate = 10
     storage = StorageNode(tmp_path)
     number = storage.make(b"file")
     async with trio.open_nursery() as nursery:

@@ -38,10 +38,9 @@ def _modes(storage: StorageNode) -> set[tuple[Protection, Protection | None]]:
 
 @pytest.mark.parametrize("in_flight", [False, True])
 async def test_copies_are_spread_again_after_a_short_node_outage(
-    tmp_path: Path, mock_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch, *, in_flight: bool
+    tmp_path: Path, virtual_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch, *, in_flight: bool
 ) -> None:
     """This includes segments that are recorded only after the node has returned."""
-    mock_clock.rate = 10
     locations = ["r/a", "r/a", "r/b"]
     storage = _make_node(tmp_path, Protection(1, 1), Level.NODE, locations)
     async with trio.open_nursery() as nursery:
@@ -55,7 +54,7 @@ async def test_copies_are_spread_again_after_a_short_node_outage(
                 patch.setattr(storage.mover, "_chunks", lambda: iter(()))
             await storage.bring_back(3)
             await trio.testing.wait_all_tasks_blocked()
-        mock_clock.jump(60 if in_flight else 0)
+        virtual_clock.jump(60 if in_flight else 0)
         with trio.fail_after(GRACE_S / 2):
             await until(lambda: _max_shards_per_location(storage, locations) == 1)
         nursery.cancel_scope.cancel()
@@ -63,17 +62,16 @@ async def test_copies_are_spread_again_after_a_short_node_outage(
 
 
 async def test_the_fallback_during_an_outage_can_be_spread_over_both_nodes(
-    tmp_path: Path, mock_clock: trio.testing.MockClock
+    tmp_path: Path, virtual_clock: trio.testing.MockClock
 ) -> None:
     """4+2 fits the six bricks of the remaining node but could never be spread. Neither writer nor healer uses it."""
-    mock_clock.rate = 1
     locations = ["r/a"] * 6 + ["r/b"] * 2
     storage = _make_node(tmp_path, FOUR_TWO, Level.NODE, locations)
     for number in (7, 8):
         await storage.hide(number)
     await storage.fill(2, 4096)
     assert _modes(storage) == {(_TWO_TWO, FOUR_TWO)}
-    mock_clock.jump(GRACE_S + 1)
+    virtual_clock.jump(GRACE_S + 1)
     await storage.healer.heal()
     assert (_modes(storage), storage.healer.status().upgraded) == ({(_TWO_TWO, FOUR_TWO)}, 0)
     for number in (7, 8):

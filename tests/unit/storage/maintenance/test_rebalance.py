@@ -12,6 +12,7 @@ from dwd.model.protection import Protection
 from dwd.model.topology import BrickAdminState, Level, default_domain
 from dwd.placement.usage import holdings, shard_bytes
 from dwd.statemachine.schema.commands import Command, MigrateShards, PutBrick
+from dwd.system.runtime.waiting import Wakeup
 from tests.unit.fixtures.storage_node import GRACE_S, StorageNode, flip, until
 
 
@@ -126,7 +127,7 @@ async def test_rebalancing_respects_brick_weights(tmp_path: Path) -> None:
 
 
 async def test_a_brick_that_returns_after_the_grace_period_is_refilled(
-    tmp_path: Path, mock_clock: trio.testing.MockClock
+    tmp_path: Path, virtual_clock: trio.testing.MockClock
 ) -> None:
     """It gets its share automatically, and the status shows progress. If it returns earlier, nothing is moved."""
     storage = StorageNode(tmp_path, bricks=7)
@@ -137,14 +138,13 @@ async def test_a_brick_that_returns_after_the_grace_period_is_refilled(
     async with trio.open_nursery() as nursery:
         nursery.start_soon(storage.mover.run)
         await storage.hide(3)
-        mock_clock.jump(GRACE_S - 1)
+        virtual_clock.jump(GRACE_S - 1)
         await storage.bring_back(3)
         await trio.testing.wait_all_tasks_blocked()
         assert (_shards_on(storage, 3), left) == (before, set())
-        mock_clock.rate = 20
-        mock_clock.jump(1)
+        virtual_clock.jump(1)
         await storage.hide(3)
-        mock_clock.jump(GRACE_S + 1)
+        virtual_clock.jump(GRACE_S + 1)
         await storage.healer.heal()
         assert _shards_on(storage, 3) == 0
         left.clear()
@@ -157,9 +157,8 @@ async def test_a_brick_that_returns_after_the_grace_period_is_refilled(
     await storage.check_intact()
 
 
-async def test_a_new_brick_is_filled_automatically(tmp_path: Path, mock_clock: trio.testing.MockClock) -> None:
+async def test_a_new_brick_is_filled_automatically(tmp_path: Path, virtual_clock: trio.testing.MockClock) -> None:
     """No balance command is needed, whether the brick is local or on a node that has joined."""
-    mock_clock.rate = 20
     storage = StorageNode(tmp_path)
     await storage.fill(14, 4096)
     async with trio.open_nursery() as nursery:
@@ -193,21 +192,24 @@ async def test_rebalancing_spreads_shards_over_new_failure_domains(tmp_path: Pat
 
 
 async def test_the_mover_drains_and_rebalances_in_the_background(
-    tmp_path: Path, mock_clock: trio.testing.MockClock
+    tmp_path: Path, virtual_clock: trio.testing.MockClock
 ) -> None:
     """A wakeup starts a drain and a request starts a rebalance. Interrupted work resumes after a restart."""
-    mock_clock.rate = 20
     storage = StorageNode(tmp_path, bricks=7)
     await storage.fill(14, 4096)
     storage.stand(5, BrickAdminState.DRAINING)
+    logged = Wakeup()
+    storage.log.before = lambda _: logged.set()
     for _ in range(2):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(storage.mover.run)
             await until(lambda: not _shards_on(storage, 5))
             storage.stand(5, BrickAdminState.ACTIVE)
             storage.mover.balance()
-            await until(lambda: _shards_on(storage, 5) > 0)
+            while not _shards_on(storage, 5):
+                assert await logged.wait(600)
             nursery.cancel_scope.cancel()
+        await trio.sleep(1)  # abandoned writes end
         storage.restart()
         storage.stand(5, BrickAdminState.DRAINING)
     storage.stand(5, BrickAdminState.ACTIVE)
@@ -217,10 +219,9 @@ async def test_the_mover_drains_and_rebalances_in_the_background(
 
 
 async def test_a_drain_or_reweight_requested_on_another_node_starts_at_once(
-    tmp_path: Path, mock_clock: trio.testing.MockClock
+    tmp_path: Path, virtual_clock: trio.testing.MockClock
 ) -> None:
     """The mover learns of it only through the brick record."""
-    mock_clock.rate = 5
     storage = StorageNode(tmp_path, bricks=8)
     await storage.fill(8, 4096)
     async with trio.open_nursery() as nursery:

@@ -63,16 +63,17 @@ async def test_shards_with_a_spare_brick_are_rebuilt_before_restriping(tmp_path:
     await storage.check_bytes()
 
 
-async def test_an_offline_brick_never_triggers_restriping(tmp_path: Path, mock_clock: trio.testing.MockClock) -> None:
+async def test_an_offline_brick_never_triggers_restriping(
+    tmp_path: Path, virtual_clock: trio.testing.MockClock
+) -> None:
     """Its node may be under maintenance.
 
     Replacing the brick costs a sixth of a restripe, and the restripe would have to be done twice.
     """
-    mock_clock.rate = 1
     storage = StorageNode(tmp_path)
     await storage.fill(2)
     await storage.hide(3)
-    mock_clock.jump(GRACE_S + 1)
+    virtual_clock.jump(GRACE_S + 1)
     assert await _modes_after_healing(storage) == {(FOUR_TWO, None)}
     assert storage.healer.status().no_brick == 2
 

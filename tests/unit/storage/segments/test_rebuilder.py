@@ -1,7 +1,6 @@
 """The fast path of shard rebuilding, and the conditions that fall back to the slow path."""
 
 import random
-import threading
 from pathlib import Path
 
 import pytest
@@ -16,6 +15,7 @@ from dwd.model.segment import Segment
 from dwd.storage.segments import rebuilder
 from dwd.storage.segments.rebuild_batch import Rebuild
 from dwd.storage.segments.segments import Segments, new_buffer
+from tests.harness.virtual_time import Gate
 from tests.unit.fixtures.brick_set import VOLUME, FaultyBrick, make
 
 LENGTH = 4 * (2 * BLOCK_BYTES + 640) - 7
@@ -72,14 +72,14 @@ async def test_a_corrupt_source_is_reported_and_another_is_used(tmp_path: Path) 
 
 
 async def test_a_hung_source_delays_a_rebuild_only_until_the_timeout(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, virtual_clock
 ) -> None:
     """Other bricks are read after that."""
     monkeypatch.setattr(rebuilder, "_QUICK_S_MAX", 0.02)
     segments, made, segment, _ = await make_segment(tmp_path)
     (spare,) = set(made) - set(segment.bricks)
     wanted = body(made, segment.bricks[5], 5)
-    gate = made[segment.bricks[1]].read_gate = threading.Event()
+    gate = made[segment.bricks[1]].read_gate = Gate()
     made[segment.bricks[5]].remove_shard(segment.id, ShardIndex(5))
     await rebuild(segments, segment, {ShardIndex(5): made[spare].id})
     gate.set()
@@ -157,12 +157,14 @@ async def test_a_damaged_segment_does_not_block_the_rest_of_its_batch(tmp_path: 
     assert not segments.rebuilding
 
 
-async def test_a_hung_brick_costs_a_batch_only_one_timeout(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_hung_brick_costs_a_batch_only_one_timeout(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, virtual_clock
+) -> None:
     """Unstarted rebuilds are skipped. The hung write blocks its brick until it returns and removes its file."""
     monkeypatch.setattr(rebuilder, "_QUICK_S_MAX", 2.0)
     segments, made, stored = await make_degraded_segments(tmp_path)
     slow = stored[1].bricks[0]
-    gate = made[slow].write_gate = threading.Event()
+    gate = made[slow].write_gate = Gate()
     before = shards_of(made, slow)
     done = await segments.rebuild_quickly([in_place(segment) for segment in stored])
     assert done == [None if stored[0].bricks[0] == slow else 1, None, None]

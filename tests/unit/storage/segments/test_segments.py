@@ -2,7 +2,6 @@ import itertools
 import os
 import random
 import shutil
-import threading
 from pathlib import Path
 
 import pytest
@@ -18,6 +17,7 @@ from dwd.storage.bricks.bricks import Bricks
 from dwd.storage.segments import hedging, reader, rebuilder, writer
 from dwd.storage.segments.rebuild_batch import Rebuild
 from dwd.storage.segments.segments import Segments
+from tests.harness.virtual_time import Gate
 from tests.unit.fixtures.brick_set import VOLUME, vanished
 from tests.unit.storage.segments.stored_segments import BYTES, FOUR_TWO, LENGTH, SEGMENT, filled, make_segments, written
 
@@ -144,12 +144,14 @@ async def test_a_write_without_any_brick_raises_brick_fault(tmp_path: Path) -> N
         await written(segments)
 
 
-async def test_a_write_completes_without_a_stalled_brick(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_write_completes_without_a_stalled_brick(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, virtual_clock
+) -> None:
     """The brick gets no new shard until its late write returns. That file is then removed."""
     monkeypatch.setattr(writer, "_STRAGGLER_WAIT_S_MIN", 0.05)
     monkeypatch.setattr(writer, "_STRAGGLER_WAIT_FACTOR", 1)
     segments, made = await make_segments(tmp_path)
-    made[5].write_gate = threading.Event()
+    made[5].write_gate = Gate()
     segment = await written(segments)
     assert segment.bricks.count(NO_BRICK) == 1
     assert 5 not in segment.bricks
@@ -163,10 +165,10 @@ async def test_a_write_completes_without_a_stalled_brick(tmp_path: Path, monkeyp
     assert len(segments.brick_set.writable()) == 6
 
 
-async def test_a_cancelled_write_leaves_no_shard(tmp_path: Path) -> None:
+async def test_a_cancelled_write_leaves_no_shard(tmp_path: Path, virtual_clock) -> None:
     """The shard on the hung brick is removed when the brick responds."""
     segments, made = await make_segments(tmp_path)
-    made[5].write_gate = threading.Event()
+    made[5].write_gate = Gate()
     with trio.move_on_after(0.2):
         await written(segments)
     made[5].write_gate.set()
@@ -262,12 +264,14 @@ async def test_shards_of_a_lost_brick_are_not_reported_as_damaged(tmp_path: Path
     assert segments.brick_set.find(segment.bricks[0]) is None
 
 
-async def test_a_read_from_a_slow_brick_is_hedged(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_read_from_a_slow_brick_is_hedged(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, virtual_clock
+) -> None:
     """A hung brick delays a read only by the hedge delay. Hedges are counted and limited."""
     segments, made = await make_segments(tmp_path)
     segment = await written(segments)
     monkeypatch.setattr(segments._reader._hedging, "threshold_s", 0.02)
-    gate = made[segment.bricks[0]].read_gate = threading.Event()
+    gate = made[segment.bricks[0]].read_gate = Gate()
     with trio.fail_after(5):
         assert await segments.read(segment, 0, LENGTH) == BYTES
     assert (segments.counters.hedges, segments.counters.hedges_won) == (1, 1)
@@ -277,12 +281,14 @@ async def test_a_read_from_a_slow_brick_is_hedged(tmp_path: Path, monkeypatch: p
     gate.set()
 
 
-async def test_a_slow_brick_can_still_beat_the_hedge(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_slow_brick_can_still_beat_the_hedge(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, virtual_clock
+) -> None:
     """The first reply wins, even if it is the late reply of the original brick."""
     segments, made = await make_segments(tmp_path)
     segment = await written(segments)
     monkeypatch.setattr(segments._reader._hedging, "threshold_s", 0.02)
-    gates = [threading.Event() for _ in range(6)]
+    gates = [Gate() for _ in range(6)]
     for index, gate in enumerate(gates):
         made[segment.bricks[index]].read_gate = gate
     async with trio.open_nursery() as nursery:
