@@ -11,6 +11,8 @@ from tests.cluster.fault_schedule import FaultKind, Topology, generate_schedule
 from tests.cluster.ledgers import Ledger, UncertainFile
 from tests.cluster.mounted import Indeterminate, Journal, Mounted, Violation
 from tests.cluster.registers import Client, Registers
+from tests.harness.time_limits import HANG_S
+from tests.mount.volume import wait_until
 from tests.simulation.linearizability import Operation
 from tests.simulation.registers import Act
 
@@ -95,19 +97,14 @@ def test_resumption_counts_only_operations_started_after_the_fault(mounted: Moun
     assert journal.resumed_after(fault_time + 3, mounted) is None
 
 
-def run_briefly(worker: Ledger | Client) -> None:
-    """Run a worker for 0.3 seconds."""
-    worker.start()
-    time.sleep(0.3)
-    worker.stop()
-    assert worker.has_ended(10)
-
-
 def test_a_ledger_detects_lost_changed_and_unexpected_files(mounted: Mounted) -> None:
     """It reports nothing on an intact file system."""
     journal = Journal()
     ledger = Ledger("w", journal, [mounted], Random(1))
-    run_briefly(ledger)
+    ledger.start()
+    wait_until(lambda: len(ledger.confirmed) >= 10 or journal.violations, "the ledger has written files")
+    ledger.stop()
+    assert ledger.has_ended(HANG_S)
     assert journal.violations == []
     ledger.check(mounted.path)
     name = next(iter(ledger.confirmed))

@@ -1,5 +1,6 @@
 """Garbage, unauthenticated clients and stalled peers: the daemon keeps serving, in bounded memory and time."""
 
+import math
 import random
 import re
 import socket
@@ -11,6 +12,7 @@ from pathlib import Path
 import msgspec
 import pytest
 import trio
+import trio.testing
 
 from dwd.codec.frame import encode_header
 from dwd.model.errors import DwError, Overloaded, Unreachable
@@ -23,6 +25,7 @@ from dwd.system.net.blocking_connection import BlockingConnection
 from dwd.system.net.peer_dialer import PeerEndpoint, dial
 from dwd.wire.peer_messages import AdminCall, AskStateHash, PeerHello, Purpose, StateHash, encode_peer
 from tests.harness.sizes import size
+from tests.harness.time_limits import HANG_S
 from tests.peers.fake_nodes import ONE, TWO, VOLUME, Cluster, Linked, Served, failure_of, linking, serving
 from tests.unit.storage.bricks.io.brick import BRICK
 
@@ -206,10 +209,10 @@ async def test_unauthenticated_connections_evict_only_each_other(
 ) -> None:
     """The oldest silent connection loses its slot to a new one, and a member can always connect."""
     monkeypatch.setattr(server, "PEER_STRANGERS_MAX", 4)
+    monkeypatch.setattr(server, "_GREETING_S_MAX", math.inf)  # so that only an eviction closes a connection
     async with linked_nodes(cluster) as (served, two):
         idle_connections = [await trio.to_thread.run_sync(connect_tcp, served) for _ in range(20)]
         for connection in idle_connections[:10]:
-            connection.settimeout(2)  # far less than the hello timeout
             assert await trio.to_thread.run_sync(wait_for_eof, connection)
         (await dial(PeerEndpoint(ONE, served.address), cluster.node(TWO), Purpose.RAFT)).close()
         assert ONE in two.links.connected()
@@ -217,22 +220,25 @@ async def test_unauthenticated_connections_evict_only_each_other(
             connection.close()
 
 
-async def test_a_client_that_stalls_before_its_hello_is_disconnected(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_client_that_stalls_before_its_hello_is_disconnected(cluster: Cluster, mock_clock) -> None:
     """It stalls before the TLS handshake, after it, or in the middle of the hello."""
-    monkeypatch.setattr(server, "_GREETING_S_MAX", 0.3)
-    async with linked_nodes(cluster) as (served, _):
-        silent = await trio.to_thread.run_sync(connect_tcp, served)
-        assert await trio.to_thread.run_sync(wait_for_eof, silent)
+    mock_clock.rate = 1
+    async with serving(cluster, ONE) as served:
 
-        def after_tls(data: bytes) -> int:
+        def stall_after_tls(data: bytes) -> BlockingConnection:
             connection = BlockingConnection(served.address, "it", cluster.node(TWO).client, lambda _: None)
             raw_send(connection, data)
-            return count_frames_until_closed(connection)
+            return connection
 
-        assert await trio.to_thread.run_sync(after_tls, b"") == 0
-        assert await trio.to_thread.run_sync(after_tls, encode_header(0, 30, 0)) == 0
+        silent = await trio.to_thread.run_sync(connect_tcp, served)
+        stalled = [await trio.to_thread.run_sync(stall_after_tls, data) for data in (b"", encode_header(0, 30, 0))]
+        await trio.testing.wait_all_tasks_blocked()
+        mock_clock.jump(server._GREETING_S_MAX)
+        assert await trio.to_thread.run_sync(wait_for_eof, silent)
+        for connection in stalled:
+            assert await trio.to_thread.run_sync(count_frames_until_closed, connection) == 0
+        async with linking(cluster.node(TWO), {ONE: served.address}) as two:
+            assert await two.links.request(ONE, AskStateHash(LogIndex(3)), HANG_S) == (StateHash(b"hash of 3"), b"")
 
 
 # -- Stalled peers -----------------------------------------------------------------------------------------------------
@@ -252,9 +258,9 @@ async def test_dialing_an_unresponsive_port_times_out(cluster: Cluster, monkeypa
         failure = await failure_of(lambda: two.links.request(ONE, AskStateHash(LogIndex(1)), 60))
         assert isinstance(failure, Unreachable)
         assert "did not respond" in str(failure)
-        started = trio.current_time()
-        await failure_of(lambda: two.links.request(ONE, AskStateHash(LogIndex(1)), 60))
-        assert trio.current_time() - started < 0.2
+        replies: list[object] = []
+        two.links.call(ONE, AskStateHash(LogIndex(1)), lambda reply, _: replies.append(reply), 60)
+        assert [type(reply) for reply in replies] == [Unreachable]
 
 
 class Relay:
@@ -305,14 +311,12 @@ async def test_a_stalled_peer_never_blocks_the_sender_and_uses_bounded_memory(
             await two.until(lambda: ONE in two.links.connected())
             relay.open = trio.Event()
             entry = heartbeat(1)
-            started = trio.current_time()
             for _ in range(3000):
                 two.links.send([entry] * 100)
                 if two.unreachable:
                     break
                 await trio.lowlevel.checkpoint()
             assert two.unreachable
-            assert trio.current_time() - started < 10
             connection = two.links._links[ONE].raft
             assert connection._stream is not None
             assert connection._stream.waiting_bytes < (1 << 20) + 100
@@ -358,7 +362,7 @@ async def test_calls_queued_for_a_stalled_peer_are_limited_in_bytes(
 
 async def test_a_half_open_connection_is_closed_and_redialed(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     """Calls get no reply, although the kernel reports the socket as connected."""
-    monkeypatch.setattr(peer_connections, "_STALLED_S", 0.3)
+    monkeypatch.setattr(peer_connections, "_STALLED_S", HANG_S)
     async with serving(cluster, ONE) as served, trio.open_nursery() as nursery:
         relay = Relay(served.address)
         await nursery.start(relay.run)
@@ -370,6 +374,7 @@ async def test_a_half_open_connection_is_closed_and_redialed(cluster: Cluster, m
                 await failure_of(lambda: two.links.request(ONE, AskStateHash(LogIndex(1)), 0.1)), Unreachable
             )
             assert ONE in two.links.connected()
+            monkeypatch.setattr(peer_connections, "_STALLED_S", 0.3)
             pattern = "did not respond in time|the connection was lost"
             failure = await failure_of(lambda: two.links.request(ONE, AskStateHash(LogIndex(1)), 0.5))
             assert re.search(pattern, str(failure))

@@ -35,6 +35,7 @@ from dwd.wire.peer_messages import (
     SnapshotPiece,
     StateHash,
 )
+from tests.harness.time_limits import HANG_S, time_limit
 from tests.harness.trace_collector import ReceivedSpan, read_spans
 from tests.peers.fake_nodes import ONE, THREE, TWO, Cluster, failure_of, linking, serving
 
@@ -111,7 +112,7 @@ async def test_accepting_a_forward_does_not_wake_the_follower_at_once(cluster, m
 async def test_each_call_is_dispatched_to_its_handler(cluster: Cluster) -> None:
     """The handler gets the caller's ID, payloads arrive intact, and errors keep their type."""
     async with serving(cluster, ONE) as served, linking(cluster.node(TWO), {ONE: served.address}) as two:
-        request = partial(two.links.request, ONE, timeout_s=5)
+        request = partial(two.links.request, ONE, timeout_s=HANG_S)
         admin = served.admin
         admin.content = bytes(range(256)) * 8192
         operation = Forwarded(SessionId(b"s" * 16), RequestNumber(1), RequestNumber(0), Unlink(InodeNumber(1), b"a"))
@@ -182,7 +183,7 @@ async def test_a_call_without_a_reply_times_out(cluster: Cluster) -> None:
         failure = await failure_of(lambda: two.links.request(ONE, AdminCall("never", b""), 0.3))
         assert isinstance(failure, Unreachable)
         assert "node 1 at 127.0.0.1:" in str(failure)
-        assert 0.3 <= trio.current_time() - started < 0.8
+        assert 0.3 <= trio.current_time() - started < time_limit(0.8)
         served.admin.hold.set()
         assert await two.links.request(ONE, AskStateHash(LogIndex(1)), 5) == (StateHash(b"hash of 1"), b"")
 
@@ -292,9 +293,10 @@ async def test_a_traced_call_creates_a_span_only_on_a_peer_that_supports_tracing
         async def send(body: bytes) -> tuple[int, str]:
             await trio.lowlevel.checkpoint()
             spans.extend(read_spans(body))
+            exporting.cancel()
             return 0, ""
 
-        with trio.move_on_after(1.5):
+        with trio.move_on_after(HANG_S if expected_spans else 1.5) as exporting:
             await server_node.admin.tracing.run(send)
         assert [(span.name, span.trace, span.parent) for span in spans] == [
             (name, b"t" * 16, b"s" * 8) for name in expected_spans

@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 import trio
+import trio.testing
 
 from dwd.model.errors import BrickFault, NotTrusted, Unreachable
 from dwd.model.ids import LogIndex, NodeId
@@ -172,7 +173,7 @@ async def test_a_hello_is_refused_if_the_ca_was_distrusted_after_the_handshake(c
     async with serving(cluster, ONE, server_credentials) as server_node:
         stream = TlsStream(await _connected(PeerEndpoint(ONE, server_node.address), "there"), credentials, "there", ONE)
         await stream.secure()
-        await trio.sleep(0.05)
+        await trio.testing.wait_all_tasks_blocked(0.05)  # the server completes its handshake
         replace_ca(cluster, ONE, server_credentials)
         with pytest.raises(NotTrusted, match="no longer trusted"):
             await _greet(stream, credentials, Purpose.CALLS)

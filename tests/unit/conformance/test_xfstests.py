@@ -9,6 +9,7 @@ import pytest
 from tests.conformance.outcomes import Outcomes, open_outcomes
 from tests.conformance.suites import Task
 from tests.conformance.xfstests import CheckHung, lines_of, run_check, summarize, verdicts
+from tests.harness.time_limits import HANG_S
 
 OUTPUT = """\
 FSTYP         -- fuse
@@ -25,7 +26,7 @@ CHECK = """\
 for test in 001 002 003; do
     grep -q "generic/$test" "$2" && { echo "generic/$test [expunged]"; continue; }
     printf "generic/$test "
-    [ $test = 002 ] && sleep 60
+    [ $test = 002 ] && sleep 600
     echo " 1s"
 done
 exit ${3#-}
@@ -65,8 +66,8 @@ def test_a_hung_test_is_killed_and_counts_as_failed(tree: Path) -> None:
     outcomes = open_outcomes(tree / "outcomes", "xfstests", "aaa")
     began = time.monotonic()
     assert not run_check(tree, task(tree, outcomes), 0.5)
-    assert run_check(tree, task(tree, outcomes), 0.5)
-    assert time.monotonic() - began < 30
+    assert run_check(tree, task(tree, outcomes), HANG_S)
+    assert time.monotonic() - began < HANG_S
     result = summarize(outcomes)
     assert (result.run, [test for test, _ in result.failed]) == (3, ["generic/002"])
     assert "sleep in " in result.failed[0][1]

@@ -1,18 +1,16 @@
 """Polling both descriptors: input is detected, and a wait without input is short."""
 
 import socket
-import threading
-import time
 from collections.abc import Iterator
+from unittest.mock import patch
 
 import attrs
 import pytest
 
 from dwfs.cache.spin_policy import MISSES_MAX, SpinPolicy
-from dwfs.client.fd_poller import FdPoller, Ready
+from dwfs.client.fd_poller import SLEEP_MS, FdPoller, Ready
 
 NOTHING = Ready(kernel=False, daemon=False)
-_LONG_S = 0.5  # no wait may take this long, however slow the machine is
 
 
 @attrs.frozen
@@ -66,27 +64,25 @@ def test_a_closed_connection_is_readable(ends: Ends) -> None:
 
 def test_input_during_the_wait_is_detected(ends: Ends) -> None:
     """It counts as a hit."""
-    policy = SpinPolicy(misses=1)
-    for _ in range(100):  # the wait lasts only milliseconds, which a busy machine may miss
-        sender = threading.Timer(0.0005, ends.kernel.send, [b"x"])
-        sender.start()
-        found = ends.watch.wait(policy)
-        sender.join()
-        if found.kernel:
-            assert policy.misses == 0
-            return
-        policy.misses = 1
-        ends.watch.poll(1000)
-    pytest.fail("it was never found")
+    policy, poll = SpinPolicy(misses=1), ends.watch.poll
+
+    def send_when_asleep(timeout_ms: int = 0) -> Ready:
+        if timeout_ms:
+            ends.kernel.send(b"x")
+        return poll(timeout_ms)
+
+    with patch.object(ends.watch, "poll", send_when_asleep):
+        assert ends.watch.wait(policy).kernel
+    assert policy.misses == 0
 
 
 def test_a_wait_without_input_is_short_and_counts_as_a_miss(ends: Ends) -> None:
     """After enough misses the poller does not wait at all."""
     policy = SpinPolicy()
-    started = time.perf_counter()
-    for misses in range(MISSES_MAX):
-        assert policy.misses == misses
-        assert ends.watch.wait(policy) == NOTHING
-    assert time.perf_counter() - started < _LONG_S
+    with patch.object(ends.watch, "poll", wraps=ends.watch.poll) as poll:
+        for misses in range(MISSES_MAX):
+            assert policy.misses == misses
+            assert ends.watch.wait(policy) == NOTHING
+    assert [call.args for call in poll.call_args_list if call.args] == [(SLEEP_MS,)] * MISSES_MAX
     ends.kernel.send(b"x")
     assert ends.watch.wait(policy) == NOTHING

@@ -1,6 +1,7 @@
 """Telling CPU starvation from being busy."""
 
 import os
+from itertools import count
 
 import pytest
 
@@ -36,8 +37,9 @@ def test_scheduler_times_are_read_from_the_kernel() -> None:
     assert scheduler_times(2**30) == (0, 0)
 
 
-def test_listings_of_large_directories_are_recorded() -> None:
+def test_listings_of_large_directories_are_recorded(monkeypatch: pytest.MonkeyPatch) -> None:
     """A slow page does not count as quick time, because it is recorded as a slow operation."""
+    monkeypatch.setattr("dwfs.diagnostics.slow_ops.monotonic", count(100, 0.0001).__next__)
     history = SlowOpHistory()
     assert history.lists(7, LARGE_ENTRIES - 1, os.getpid()) is None
     listing = history.lists(8, LARGE_ENTRIES, os.getpid())

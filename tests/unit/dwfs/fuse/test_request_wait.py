@@ -2,9 +2,10 @@
 
 import os
 import socket
-import time
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Iterator
+from itertools import pairwise
 from pathlib import Path
+from types import SimpleNamespace
 
 import attrs
 import pyfuse3
@@ -16,8 +17,6 @@ from dwfs.cache.spin_policy import MISSES_MAX, SpinPolicy
 from dwfs.client.fd_poller import FdPoller
 from dwfs.fuse import request_wait
 from dwfs.fuse.request_wait import RUN_S_MAX, RequestWait
-
-_STREAM_S = 0.2
 
 
 @attrs.define
@@ -159,57 +158,29 @@ async def test_one_worker_polls_and_another_takes_over_when_it_blocks(kernel: Ke
     assert results == [True] * 3 + [False] * 7
 
 
-async def _timer(gaps: list[float]) -> None:
-    """Try to run every millisecond, recording the gaps in process time because the machine is shared."""
-    last = time.process_time()
-    while True:
-        await trio.sleep(0.001)
-        now = time.process_time()
-        gaps.append(now - last)
-        last = now
+async def test_nothing_starves_while_requests_stream(kernel: Kernel, monkeypatch: pytest.MonkeyPatch) -> None:
+    """With a request always pending, the event loop still makes a pass after each RUN_S_MAX, and not much sooner."""
+    requests, requests_per_pass, turns = 0, 10, [0]
+    request_s = RUN_S_MAX / (requests_per_pass - 0.5)
+    monkeypatch.setattr(request_wait, "time", SimpleNamespace(perf_counter=lambda: requests * request_s))
 
-
-async def _echo(gaps: list[float]) -> None:
-    socket_type, other = trio.socket.socketpair()
-    with socket_type, other:
+    async def take_turns() -> None:
         while True:
-            started = time.process_time()
-            await socket_type.send(b"x")
-            await other.recv(1)
-            gaps.append(time.process_time() - started)
+            turns.append(requests)
+            await trio.lowlevel.checkpoint()
 
-
-@pytest.mark.parametrize(("other_task", "turns"), [(_timer, 2), (_echo, 4)], ids=["timer", "echo"])
-async def test_nothing_starves_while_requests_stream(
-    other_task: Callable[[list[float]], Awaitable[None]], turns: int, kernel: Kernel
-) -> None:
-    """With a request always pending, another task still gets each turn within RUN_S_MAX.
-
-    A timer needs two turns (to expire and to run), and a socket echo four. The best of three tries counts, because a
-    loaded machine adds its own delays, while a starved task is late in every try.
-    """
-    longest = [max(await _gaps_under_load(other_task, kernel)) for _ in range(3)]
-    assert min(longest) < (turns + 1) * RUN_S_MAX
-
-
-async def _gaps_under_load(other_task: Callable[[list[float]], Awaitable[None]], kernel: Kernel) -> list[float]:
-    """Return the seconds between the other task's turns while a request is always pending."""
     kernel.request()
-    gaps: list[float] = []
     waiter = kernel.waiting()
-    requests = 0
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(other_task, gaps)
+        nursery.start_soon(take_turns)
         nursery.start_soon(waiter.wait)  # a standby worker, as in a mount
-        end = time.process_time() + _STREAM_S
-        while time.process_time() < end:
+        while requests < 1000:
             assert await waiter.wait()
             requests += 1
         nursery.cancel_scope.cancel()
     assert kernel.parked == 0
-    assert requests > 1000
-    assert len(gaps) > 10
-    return gaps
+    longest = max(after - before for before, after in pairwise([*turns, requests]))
+    assert requests_per_pass <= longest <= 2 * requests_per_pass  # a task may be first in a pass and last in the next
 
 
 def test_a_pyfuse3_without_the_hook_is_not_patched(monkeypatch: pytest.MonkeyPatch) -> None:

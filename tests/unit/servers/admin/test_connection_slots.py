@@ -13,6 +13,7 @@ from dwd.servers.admin import server
 from dwd.servers.admin.server import OBSERVERS_MAX
 from dwd.wire.admin.protocol import encode_call
 from dwd.wire.admin.registry import STOP, StopRequest
+from tests.harness.time_limits import HANG_S
 from tests.unit.servers.admin.stub_server import SOCKET, Client, connect, running, statistics
 
 
@@ -24,7 +25,7 @@ async def test_connections_are_bounded(tmp_path: Path) -> None:
         served = 0
         for stream in streams:
             client = Client(stream)
-            with trio.move_on_after(5):
+            with trio.move_on_after(HANG_S):
                 try:
                     await client.send(1, statistics())
                     served += len(await client.answers(1))

@@ -38,6 +38,7 @@ from dwd.wire.admin.registry import (
     StopRequest,
 )
 from dwd.wire.admin.reports import FsckReport, StatisticsReport
+from tests.harness.time_limits import HANG_S
 from tests.unit.servers.admin.stub_server import SOCKET, connect, running, statistics
 
 
@@ -269,7 +270,9 @@ async def test_the_blocking_client_receives_reports_failures_and_progress(tmp_pa
 
     async with running(tmp_path) as node, trio.open_nursery() as nursery:
         nursery.start_soon(trio.to_thread.run_sync, call)
-        await trio.sleep(server.PROGRESS_S * 2)
+        with trio.fail_after(HANG_S):
+            while not shown:  # noqa: ASYNC110 - another thread appends
+                await trio.sleep(0.01)
         node.wait.set()
     assert shown[0] == Progress(1, 2, "shards", "reading")
     with pytest.raises(NotRunning, match="no daemon"), open_admin(tmp_path):

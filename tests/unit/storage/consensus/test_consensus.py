@@ -162,7 +162,8 @@ async def test_changes_wait_in_order_while_the_log_disk_is_full(
     with monkeypatch.context() as patch:
         patch.setattr(FileWal, "append", full)
         first, second = (_submit(consensus, Command(time, OpenEpoch())) for time in (2, 3))
-        await trio.sleep(0.03)
+        await trio.testing.wait_all_tasks_blocked()
+        await trio.sleep(0.03)  # for some retries
         assert (first, second, consensus.is_stalled) == ([], [], True)
     await until(lambda: bool(second))
     assert (first, second, consensus.disk_problem) == ([Done(value=1)], [Done(value=2)], "")

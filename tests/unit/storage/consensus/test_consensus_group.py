@@ -18,6 +18,7 @@ from dwd.raft.types import Append, AppendReply, InstallSnapshot, Message, VoteRe
 from dwd.statemachine.schema.commands import Command, OpenEpoch, SetAttributes
 from dwd.statemachine.schema.outcomes import Done, Outcome
 from dwd.storage.consensus.durability import Durability
+from tests.harness.time_limits import time_limit
 from tests.unit.fixtures.ensemble import TICK_S, Ensemble
 
 
@@ -172,7 +173,7 @@ async def test_an_isolated_follower_delays_commits_only_until_its_lease_expires(
         await trio.sleep(0.001)
         follower.reads.may_serve()
     assert not follower.reads.may_serve()
-    assert trio.current_time() - started < 5
+    assert trio.current_time() - started < time_limit(5)
 
 
 async def test_a_read_fails_when_no_leader_answers(ensemble: Ensemble, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -2,10 +2,10 @@
 
 import os
 import sqlite3
-import threading
 import time
 from collections.abc import Iterator
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -54,12 +54,11 @@ def test_a_copy_respects_its_rate_limit(store: Path, tmp_path: Path, monkeypatch
         assert copy.execute("SELECT count(*) FROM kv").fetchone()[0] >= ROWS
 
 
-def test_a_cancelled_copy_stops_promptly(store: Path, tmp_path: Path) -> None:
-    target, cancelled = tmp_path / "copy", threading.Event()
-    timer = threading.Timer(0.2, cancelled.set)
-    timer.start()
-    before = time.monotonic()
+def test_a_cancelled_copy_stops_promptly(store: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """It is cancelled during its first pause."""
+    target, pauses = tmp_path / "copy", []
+    clock = SimpleNamespace(monotonic=lambda: 0.0, sleep=pauses.append)
+    monkeypatch.setattr("dwd.storage.metastore.copy_throttle.time", clock)
     with pytest.raises(CorruptStore, match="interrupted"):
-        copy_state(store, target, CopyThrottle(target, cancelled.is_set, 2 * MIB))
-    timer.join()
-    assert time.monotonic() - before < ROWS * ROW_BYTES / (2 * MIB) / 2
+        copy_state(store, target, CopyThrottle(target, lambda: bool(pauses), 2 * MIB))
+    assert len(pauses) == 1

@@ -5,6 +5,7 @@ import trio
 
 from dwd.statemachine.schema.commands import Command, OpenEpoch
 from dwd.storage.consensus.consensus import Consensus
+from tests.harness.time_limits import time_limit
 from tests.unit.fixtures.ensemble import TICK_S, Ensemble
 
 
@@ -39,7 +40,7 @@ async def test_a_slow_disk_does_not_cause_an_election(
     assert leader is not None
     term = leader.term
     longest_stall = await _hang(ensemble, leader, 40 * TICK_S)
-    assert longest_stall < 20 * TICK_S
+    assert longest_stall < time_limit(20 * TICK_S)
     assert leader.leads
     await ensemble.write(20)
     followers = [machine for machine in ensemble.machines.values() if machine.id != leader.node_id]

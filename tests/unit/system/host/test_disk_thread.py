@@ -2,12 +2,13 @@
 
 import threading
 from functools import partial
-from time import monotonic
+from unittest.mock import patch
 
 import pytest
 
 from dwd.model.errors import BrickFault
 from dwd.system.host.disk_thread import DiskThread
+from tests.harness.time_limits import HANG_S
 
 
 def test_submitted_calls_run_in_order() -> None:
@@ -25,15 +26,13 @@ def test_submitted_calls_run_in_order() -> None:
 def test_a_hung_disk_blocks_no_caller_longer_than_the_timeout() -> None:
     """The first caller waits for the timeout and later ones fail at once. Abandoned calls never run."""
     thread, recovered, done = DiskThread("test"), threading.Event(), list[int]()
+    hangs = threading.Event()
+    thread.submit(lambda: (hangs.set(), recovered.wait()))
+    assert hangs.wait(HANG_S)
     with pytest.raises(BrickFault, match="within 0 s"):
-        thread.call(recovered.wait, 0.3)
-    began = monotonic()
-    for _ in range(100):
-        with pytest.raises(BrickFault):
-            thread.call(lambda: done.append(1), 0.2)
-    assert monotonic() - began < 10  # waiting for each call would take 20 s
-    with pytest.raises(BrickFault):
-        thread.call(lambda: done.append(2), 0.5)
+        thread.call(lambda: done.append(0), 0.3)
+    with patch.object(thread, "submit", side_effect=AssertionError("the caller waits")), pytest.raises(BrickFault):
+        thread.call(lambda: done.append(1), 0.2)
     recovered.set()
-    assert thread.call(lambda: list(done), 10) == []
+    assert thread.call(lambda: list(done), HANG_S) == []
     thread.end()

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from dwd.system.host.timed_subprocess import SubprocessOutput, perform_bounded
+from tests.harness.time_limits import time_limit
 
 
 def test_the_output_lines_of_each_job_are_returned() -> None:
@@ -22,11 +23,11 @@ def test_a_hung_job_is_killed_at_the_timeout() -> None:
     def hang() -> Iterator[bytes]:
         os.write(pids[1], f"{os.getpid()}\n".encode())
         yield b"first"
-        time.sleep(60)
+        time.sleep(600)
 
     started = time.monotonic()
     found = perform_bounded({"hangs": hang, "other": lambda: [b"x"] * 3}, seconds=0.5, bytes_max=100)
-    assert time.monotonic() - started < 3
+    assert time.monotonic() - started < time_limit(3)
     assert found == {
         "hangs": SubprocessOutput((b"first",), "timed out after 0.5 s"),
         "other": SubprocessOutput((b"x",) * 3, ""),

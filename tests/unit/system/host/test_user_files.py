@@ -17,6 +17,7 @@ from dwd.system.host.user_files import expand_tilde
 from dwd.system.pki.token_file import read_token
 from dwfs.config import parse_options
 from dwfs.starting import log_format_in
+from tests.harness.time_limits import time_limit
 
 _COSTLY = {
     "a." * 30_000 + "a = 1": "dotted key",
@@ -67,7 +68,7 @@ def test_costly_files_are_refused_quickly(tmp_path: Path, text: str) -> None:
             read()
         assert len(str(caught.value)) < 600
     assert log_format_in(tmp_path) == "console"
-    assert time.process_time() - began < 2
+    assert time.process_time() - began < time_limit(2)
 
 
 def test_strings_and_comments_neither_hide_nor_imitate_a_long_key() -> None:

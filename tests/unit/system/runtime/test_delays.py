@@ -1,8 +1,17 @@
 """Delays records recent waits and those still in progress."""
 
-from time import monotonic
+from itertools import count
+
+import pytest
 
 from dwd.system.runtime.delays import DELAY_S_MIN, DELAYS_MAX, Delays
+
+_NOW = 100.0
+
+
+@pytest.fixture(autouse=True)
+def _fake_clock(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("dwd.system.runtime.delays.monotonic", count(_NOW, 1e-6).__next__)
 
 
 def test_only_the_most_recent_slow_waits_are_kept() -> None:
@@ -20,7 +29,7 @@ def test_only_the_most_recent_slow_waits_are_kept() -> None:
     assert len(delays.since(0)) == DELAYS_MAX + 1  # delays of other kinds are not evicted
     assert delays.complete_since == kept[0].ended
     assert (len(kept), kept[0].seconds, kept[-1].seconds) == (DELAYS_MAX, 6.0, DELAYS_MAX + 5.0)
-    assert delays.since(monotonic()) == ()
+    assert delays.since(_NOW + 1) == ()
 
 
 def test_a_wait_in_progress_is_reported() -> None:
@@ -29,7 +38,7 @@ def test_a_wait_in_progress_is_reported() -> None:
     wait = delays.during("brick", "3")
     with wait:
         delays._in_progress[wait] -= 2.0
-        (reported,) = delays.since(monotonic())
+        (reported,) = delays.since(_NOW + 1)
         assert (reported.place, reported.subject) == ("brick", "3")
         assert 2.0 <= reported.seconds < 3.0
     (ended,) = delays.since(0)
