@@ -1,7 +1,6 @@
 """A mount and a directory on ext4 give the same results for the same calls, apart from the known differences."""
 
 import os
-import time
 from random import SystemRandom
 
 import hypothesis
@@ -21,7 +20,7 @@ pytestmark = [
     pytest.mark.skipif(os.getuid() != 0, reason="switching users requires root"),
 ]
 
-_SECONDS = size(6.0, 45.0, "DWFS_TEST_TWINS_S")
+_ROUNDS = size(2, 20, "DWFS_TEST_TWINS_ROUNDS")  # each has its own seed
 _SEED = os.environ.get("DWFS_TEST_TWINS_SEED", "1")
 _EXAMPLES_AT_ONCE = 10
 _STEPS = 40
@@ -35,8 +34,7 @@ def test_a_mount_behaves_like_ext4(pair: tuple[Volume, Pair]) -> None:
     """
     volume, twins = pair
     first = SystemRandom().randrange(1 << 32) if _SEED == "any" else int(_SEED)
-    until, seed = time.monotonic() + _SECONDS, first
-    while time.monotonic() < until:
+    for seed in range(first, first + _ROUNDS):
         print(f"DWFS_TEST_TWINS_SEED={seed} repeats this")  # noqa: T201 - pytest shows it when the test fails
         machine = hypothesis.seed(seed)(type("Twins", (Twins,), {"pair": twins}))
         run_state_machine_as_test(
@@ -51,11 +49,10 @@ def test_a_mount_behaves_like_ext4(pair: tuple[Volume, Pair]) -> None:
                 suppress_health_check=list(HealthCheck),
             ),
         )
-        seed += 1
     twins.actor.begin()  # nothing is open any more
     volume.remount()
     for name in twins.kept:
         twins.open(name)
         twins.perform(ROOT, Call("tree", ()))
     volume.assert_fsck_clean()
-    print(f"{twins.examples} examples, {twins.calls} calls, seeds {first} to {seed - 1}")  # noqa: T201
+    print(f"{twins.examples} examples, {twins.calls} calls, seeds {first} to {seed}")  # noqa: T201

@@ -1,11 +1,10 @@
 """After a power cut at any point, a node starts, fsck is clean, and all synced operations are present."""
 
-import os
 import shutil
-import time
 
 import pytest
 
+from tests.harness.seeds import seed_of_run
 from tests.harness.sizes import size
 from tests.power_cuts.runner import pairs, run_jobs, scenario_outcome, triples
 from tests.power_cuts.scenarios import SCENARIOS
@@ -19,11 +18,11 @@ _SCENARIO_RESTARTS = size(5, 40)
 _PAIRS = size(4, 108, "DWFS_TEST_CUTS_PAIRS")  # of 540
 _TRIPLES = size(1, 24)
 _SCENARIO_EVERY = size(101, 1)  # one cut point in this many is tried, plus the first of each kind
-_SEED = int(os.environ.get("DWFS_TEST_CUTS_SEED", time.time_ns() & 0xFFFF_FFFF))
+_SEED = seed_of_run("DWFS_TEST_CUTS_SEED")
 
 
 def test_random_pairs_survive_every_cut() -> None:
-    """The first operation may be synced, and the second always is. Each run samples different pairs."""
+    """The first operation may be synced, and the second always is. Each long run samples different pairs."""
     outcome = run_jobs(pairs(_SEED, _PAIRS))
     assert not outcome.losses, (f"DWFS_TEST_CUTS_SEED={_SEED}", outcome.losses[:10])
     assert outcome.sequences == _PAIRS
@@ -39,7 +38,7 @@ def test_random_pairs_survive_every_cut_on_an_encrypted_volume(monkeypatch) -> N
 
 
 def test_random_triples_survive_every_cut() -> None:
-    """Each run samples different triples, and a failure prints the seed."""
+    """Each long run samples different triples, and a failure prints the seed."""
     outcome = run_jobs(triples(_SEED, _TRIPLES))
     assert not outcome.losses, (f"scripts/power_cuts --seeds {_SEED}..{_SEED} --triples", outcome.losses[:10])
     assert outcome.sequences == _TRIPLES

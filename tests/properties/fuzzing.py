@@ -17,7 +17,7 @@ import attrs
 from tests.properties.decoder import Decoder
 from tests.properties.decoders import DECODERS
 from tests.properties.mangling import mangled
-from tests.properties.trial import Misbehaved, add_to_corpus, attempt, load_corpus
+from tests.properties.trial import CPU_S_MAX, Misbehaved, add_to_corpus, attempt, load_corpus
 
 _KEPT_MAX: Final = 4  # inputs per decoder
 _KEPT_BYTES_MAX: Final = 4200  # per input: slightly more than a page
@@ -47,7 +47,7 @@ class Row:
     def _try(self, raw: bytes) -> None:
         self.executions += 1
         try:
-            outcome = attempt(self.decoder, raw, measured=self.executions % _MEASURED_EVERY == 0)
+            outcome = attempt(self.decoder, raw, measured=self.executions % _MEASURED_EVERY == 0, cpu_s_max=CPU_S_MAX)
         except Misbehaved as failure:
             outcome = str(failure).partition(" for ")[0]
             if outcome not in self.outcomes:

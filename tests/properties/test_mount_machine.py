@@ -6,15 +6,15 @@ recalls) in virtual time. Stores may stall, so that writes are in flight during 
 immediately sees what the other has written and closed.
 """
 
-import os
-import time
+from random import Random
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from tests.harness.seeds import seed_of_run
 from tests.harness.sizes import size
-from tests.properties.mount_machine import KINDS, PROGRAM_BYTES_MAX, STEP_BYTES, STEPS_MAX, run_program
+from tests.properties.mount_machine import KINDS, PROGRAM_BYTES_MAX, STEP_BYTES, run_program
 from tests.properties.shrinking import shrunk
 
 
@@ -40,13 +40,11 @@ def test_mounts_match_the_file_system_model(mounts: int, takes_turns: bool, prog
 @pytest.mark.slow
 @_for_each_kind
 def test_random_programs_match_the_model(mounts: int, takes_turns: bool) -> None:
-    """New programs run for DWFS_TEST_MACHINE_S seconds. A failing one is shrunk and printed."""
-    seconds, started, steps = size(0.5, 3.0, "DWFS_TEST_MACHINE_S"), time.monotonic(), 0
-    while time.monotonic() - started < seconds:
-        program = os.urandom(PROGRAM_BYTES_MAX)
+    """The programs have the full length. A failing one is shrunk and printed."""
+    rng = Random(seed_of_run("DWFS_TEST_MACHINE_SEED"))
+    for _ in range(size(6, 60, "DWFS_TEST_MACHINE_PROGRAMS")):
+        program = rng.randbytes(PROGRAM_BYTES_MAX)
         if _fails(program, mounts, takes_turns):
             program = shrunk(program, STEP_BYTES, lambda shorter: _fails(shorter, mounts, takes_turns))
             print(f"run_program(bytes.fromhex({program.hex()!r}), {mounts}, {takes_turns})")  # noqa: T201
             run_program(program, mounts, takes_turns)
-        steps += STEPS_MAX
-    print(f"{mounts} mounts: {steps / (time.monotonic() - started):.0f} steps a second")  # noqa: T201

@@ -7,10 +7,12 @@ import warnings
 from pathlib import Path
 from typing import Final
 
+from tests.harness.time_limits import time_limit
 from tests.properties.decoder import Decoder
 
 CORPUS: Final = Path(__file__).parent / "corpus"
-_SECONDS_MAX: Final = 1.0  # CPU time, so independent of other load
+CPU_S_MAX: Final = 1.0
+_TEST_CPU_S_MAX: Final = time_limit(CPU_S_MAX)
 _BASE_MEMORY_BYTES: Final = 128 * 1024
 _MEMORY_PER_INPUT_BYTE: Final = 120  # a list of small values needs an object for each
 _STABLE_WORDS: Final = re.compile(
@@ -23,7 +25,7 @@ class Misbehaved(AssertionError):
     """A decoder did something that no input may cause."""
 
 
-def attempt(decoder: Decoder, raw: bytes, *, measured: bool) -> str:
+def attempt(decoder: Decoder, raw: bytes, *, measured: bool, cpu_s_max: float = _TEST_CPU_S_MAX) -> str:
     """Decode an input and describe the outcome. Inputs that take the same path get the same description.
 
     Raises:
@@ -44,7 +46,7 @@ def attempt(decoder: Decoder, raw: bytes, *, measured: bool) -> str:
         seconds = time.thread_time() - started
         peak = tracemalloc.get_traced_memory()[1] if measured else 0
         tracemalloc.stop()
-    if seconds > _SECONDS_MAX:
+    if seconds > cpu_s_max:
         raise Misbehaved(f"{decoder.name}: {seconds:.1f} s for {describe_input(raw)}")
     limit = _BASE_MEMORY_BYTES + decoder.extra_memory_bytes + _MEMORY_PER_INPUT_BYTE * len(raw)
     if peak > limit:

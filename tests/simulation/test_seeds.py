@@ -1,4 +1,4 @@
-"""Simulation seeds: past failures, a fixed set, and new ones on every run."""
+"""Simulation seeds: past failures, a fixed set, and new ones on every long run."""
 
 import os
 import subprocess
@@ -13,7 +13,7 @@ from tests.harness.sizes import size
 from tests.simulation.simulation import Report, simulate
 
 _HERE = Path(__file__).resolve().parent
-_SECONDS = size(2.0, 60.0, "DWFS_TEST_SIM_S")
+_SECONDS = float(os.environ.get("DWFS_TEST_SIM_S", "60"))
 _TRACED = size(2, 10)  # seeds
 _REGRESSION_SEEDS = [
     int(line.split()[0]) for line in (_HERE / "seeds.txt").read_text().splitlines() if line[:1].isdigit()
@@ -75,6 +75,7 @@ def test_seeds_cover_every_fault_and_read_path() -> None:
     assert sum(report.undecided for report in reports) <= len(reports) // 20
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_new_seeds_pass(capsys: pytest.CaptureFixture[str]) -> None:
     """Run new seeds for DWFS_TEST_SIM_S seconds (60), and print their range so that they can be repeated."""
