@@ -5,7 +5,7 @@ Parts:
   latency   durable creates, one at a time
   creates   pipelined durable creates, on one node and on three
   etcd      the same load on etcd, if it is installed (Debian: etcd-server)
-  idle      CPU use of three idle daemons
+  idle      CPU use of three idle daemons, and of an idle mount after a burst of requests
   catch_up  recovery of a follower that was offline while the others committed
   memory    memory use of the leader under load
 
@@ -172,7 +172,7 @@ def etcd(bench: Bench) -> Iterator[Row]:
 
 
 def idle(bench: Bench) -> Iterator[Row]:
-    """Measure the CPU use of idle daemons."""
+    """Measure the CPU use of idle daemons, and then of an idle mount."""
     machines = bench.cluster(NODES).machines
     time.sleep(SETTLE_S)
     before = [cpu_s({daemon_pid(machine)}) for machine in machines]
@@ -180,6 +180,23 @@ def idle(bench: Bench) -> Iterator[Row]:
     used = [cpu_s({daemon_pid(machine)}) - spent for machine, spent in zip(machines, before, strict=True)]
     yield "CPU of three idle daemons together", 100 * sum(used) / bench.scale.idle_s, "%", 3.0
     yield "of the busiest of them", 100 * max(used) / bench.scale.idle_s, "%", None
+    yield "idle CPU, mount", 100 * idle_mount_cpu_s(machines[0], bench.scale.idle_s) / bench.scale.idle_s, "%", 1.0
+
+
+def idle_mount_cpu_s(machine: Machine, idle_s: float) -> float:
+    """Return the CPU time that a mount uses in `idle_s` seconds, after a burst of requests has made it poll."""
+    path = machine.mount()
+    try:
+        if machine.mount_pid is None:
+            raise SystemExit("bench cluster: the mount has no process")
+        for number in range(300):
+            (path / f"burst-{number}").write_bytes(b"content")
+        time.sleep(SETTLE_S)
+        before = cpu_s({machine.mount_pid})
+        time.sleep(idle_s)
+        return cpu_s({machine.mount_pid}) - before
+    finally:
+        machine.unmount()
 
 
 def catch_up(bench: Bench) -> Iterator[Row]:

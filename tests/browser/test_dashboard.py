@@ -7,6 +7,7 @@ import pytest
 
 from tests.browser.chromium import Browser
 from tests.browser.page import DETECTION_S_MAX, LIVE, load, login_url, violations, visit
+from tests.harness.time_limits import time_limit
 from tests.mount.volume import Volume, dwd
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow]
@@ -59,7 +60,7 @@ def test_the_dashboard_shows_load_and_a_failed_brick_and_escapes_names(volume: V
     (volume.root / "brick2").rename(volume.root / "gone")
     volume.announce("is missing")
     took = browser.wait("document.querySelector('#codes')?.innerText.includes('DWFS_BRICK_MISSING')")
-    assert took < DETECTION_S_MAX
+    assert took < time_limit(DETECTION_S_MAX)
     assert "dwd brick replace" in browser.text("#codes")
     assert f"{volume.root}/brick2) is missing" in browser.text("#codes")  # without a click
     visit(browser, "storage")

@@ -19,11 +19,11 @@ from tests.browser.chromium import open_browser
 from tests.browser.page import DETECTION_S_MAX, LIVE, load, login_url, violations, visit
 from tests.cluster.machines import Cluster, Machine
 from tests.cluster.prometheus import expressions, prometheus, series
+from tests.harness.time_limits import time_limit
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow]
 
 _REPLY_TIMEOUT_S = 4.0  # must not wait for an unreachable node
-_TRIES = 5  # to get one timely reply on a shared machine
 _SCRAPES_S = 60.0
 _TIMEOUT_S = 60.0
 
@@ -46,10 +46,6 @@ def _page(machine: Machine, path: str = "/metrics") -> tuple[int, str, float]:
     except urllib.error.HTTPError as error:
         status, text = error.code, error.read().decode()
     return status, text, time.monotonic() - began
-
-
-def _best_latency(machine: Machine) -> float:
-    return min(_page(machine)[2] for _ in range(_TRIES))
 
 
 @pytest.mark.long
@@ -99,7 +95,7 @@ def test_the_dashboard_shows_a_brick_failure_on_another_node(cluster: Cluster, t
         finally:
             gone.rename(brick)
         print(f"seen after {took:.1f} s")  # noqa: T201 - for `pytest -s`
-        assert took < DETECTION_S_MAX
+        assert took < time_limit(DETECTION_S_MAX)
         assert browser.messages == []
 
 
@@ -119,7 +115,7 @@ def test_metrics_and_the_dashboard_respond_without_a_quorum(cluster: Cluster, tm
         browser.wait("!document.querySelector('#nodes').innerText.includes('unreachable')")
         with _stopped(other.pid):
             time.sleep(1)  # let its connections stall
-            assert _best_latency(last) < _REPLY_TIMEOUT_S
+            assert _page(last)[2] < time_limit(_REPLY_TIMEOUT_S)
         dead.kill()
         browser.wait("document.querySelector('#nodes').innerText.includes('unreachable')", 30)
         visit(browser, "alerts")
@@ -142,7 +138,7 @@ def _check_pages_without_a_leader(last: Machine) -> None:
     _wait(lambda: _page(last, "/readyz")[0] == HTTPStatus.SERVICE_UNAVAILABLE)
     assert "the cluster has no leader" in _page(last, "/readyz")[1]
     assert _page(last, "/healthz")[0] == HTTPStatus.OK
-    assert _best_latency(last) < _REPLY_TIMEOUT_S
+    assert _page(last)[2] < time_limit(_REPLY_TIMEOUT_S)
     page = _page(last)[1]
     assert "dwfs_raft_has_leader 0.0" in page
     assert 'dwfs_finding{code="DWFS_NO_LEADER"} 1.0' in page

@@ -11,6 +11,7 @@ from tests.cluster.load import Writer, check_history
 from tests.cluster.machines import Cluster, timed
 from tests.cluster.networks import Networks, can_make_networks
 from tests.harness.sizes import size
+from tests.harness.time_limits import time_limit
 from tests.mount.probe_assertions import assert_probes_finish
 from tests.mount.syscall_probes import create_probes, damaged_probe_files
 from tests.mount.volume import wait_until
@@ -91,7 +92,7 @@ def test_the_majority_continues_while_the_leader_is_partitioned(namespaced_clust
     time.sleep(size(1, 4))
     for writer in writers:
         writer.stop()
-    assert took < 20
+    assert took < time_limit(20)
     for writer in writers:
         assert not writer.errors, writer.errors
         for path in paths:

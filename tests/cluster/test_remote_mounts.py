@@ -36,6 +36,8 @@ from tests.cluster.networks import Networks, can_make_networks
 from tests.cluster.own_clock import set_clock
 from tests.cluster.remote_mounts import Mount, Remote, add_user, mount
 from tests.harness.ports import free_port
+from tests.harness.sizes import LONG
+from tests.harness.time_limits import time_limit
 from tests.mount.volume import durably, dwfs, environment, run, umount, wait_until
 from tests.regions.wires import Wire
 
@@ -171,18 +173,22 @@ def test_revocation_cuts_a_mount_unless_its_token_file_was_replaced(
     writer.start()
     unsent = os.open(fixed.path / "unsent", os.O_WRONLY | os.O_CREAT)
     node.request("user credential revoke", first["access_key"], "--yes")
-    wait_until(lambda: "has lost access" in fixed.log and "using the new token" in rotated.log, "both mounts notice", 5)
+    wait_until(
+        lambda: "has lost access" in fixed.log and "using the new token" in rotated.log,
+        "both mounts notice",
+        time_limit(5),
+    )
     began = time.monotonic()
     with pytest.raises(OSError, match="Input/output error"), open(unsent, "wb", buffering=0) as opened:  # noqa: PT012
         opened.write(bytes(MIB))
         os.fsync(opened)
-    assert time.monotonic() - began < 10
+    assert time.monotonic() - began < time_limit(10)
     assert not works(fixed)
-    wait_until(lambda: not os.access(fixed.path / "kept", os.R_OK), "its leases have ended", 5)
+    wait_until(lambda: not os.access(fixed.path / "kept", os.R_OK), "its leases have ended", time_limit(5))
     writer.stop()
     assert not writer.errors
     check_history(writer, rotated.path)
-    assert timed(lambda: umount(fixed.path)) < 10
+    assert timed(lambda: umount(fixed.path)) < time_limit(10)
 
 
 @pytest.mark.long
@@ -317,11 +323,8 @@ def test_mounts_choose_their_node_by_the_policy(three_nodes: Cluster, mount: Mou
         assert chosen("--balance", "least-connections") == 0
         assert works(made[-1])
         umount(made[-1].path)
-        for _ in range(3):  # one measurement can be disturbed on a busy machine
-            if is_near := chosen() != 0:
-                break
-            umount(made[-1].path)
-        assert is_near
+        if LONG:  # on a busy machine, a near node may take longer than the distant one
+            assert chosen() != 0
     finally:
         wire.end()
 

@@ -10,6 +10,7 @@ import pytest
 from tests.cluster.load import Writer, check_history
 from tests.cluster.machines import Cluster, timed
 from tests.harness.sizes import size
+from tests.harness.time_limits import time_limit
 from tests.mount.renameat2 import WHITEOUT, renameat2
 from tests.mount.volume import wait_until
 
@@ -68,7 +69,7 @@ def test_operations_resume_within_seconds_after_the_leader_is_killed(three_nodes
     time.sleep(size(2, 6))
     for writer in writers:
         writer.stop()
-    assert took < _FAILOVER_S_MAX
+    assert took < time_limit(_FAILOVER_S_MAX)
     for writer in writers:
         assert not writer.errors, writer.errors
         for path in paths:

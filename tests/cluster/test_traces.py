@@ -9,6 +9,7 @@ import pytest
 
 from dwd.model.limits import SEGMENT_BYTES_MAX
 from tests.cluster.machines import Cluster, Machine
+from tests.harness.time_limits import HANG_S, time_limit
 from tests.harness.trace_collector import Collector, ReceivedSpan, collecting
 from tests.mount.volume import durably, dwd, wait_until
 
@@ -67,7 +68,9 @@ def test_one_trace_spans_the_mount_and_a_brick_of_another_node(clusters: Callabl
         files = write_segment_files(machine.mount("-o", "trace_rate=1"))
         for file in files:
             file.read_bytes()
-        wait_until(lambda: complete_chain(collector, "dwd", "ReadShard", "read") is not None, "a trace is complete", 15)
+        wait_until(
+            lambda: complete_chain(collector, "dwd", "ReadShard", "read") is not None, "a trace is complete", HANG_S
+        )
         chain = complete_chain(collector, "dwd", "ReadShard", "read")
         assert chain is not None
         spans = [(span.service, span.name, span.kind) for span in chain]
@@ -77,21 +80,23 @@ def test_one_trace_spans_the_mount_and_a_brick_of_another_node(clusters: Callabl
         ]  # fmt: skip
         assert len({span.trace for span in chain}) == 1
         assert [span.instance[-2:] for span in chain[:4]] == ["-2", "-1", "-1", "-1"]
-        assert all(child.seconds <= parent.seconds + 0.1 for child, parent in pairwise(chain))
+        assert all(child.seconds <= parent.seconds + time_limit(0.1) for child, parent in pairwise(chain))
         assert chain[1].facts["node"] == 2
 
         durably(machine.path / "little")
-        wait_until(lambda: complete_chain(collector, "dwd", "Batch", "fsync") is not None, "an fsync is traced", 15)
+        wait_until(lambda: complete_chain(collector, "dwd", "Batch", "fsync") is not None, "an fsync is traced", HANG_S)
 
         (second.mount("-o", "trace_rate=0") / "folder").mkdir()
         _read_all(second)
-        wait_until(lambda: _slow_read_is_traced(collector, second), "a slow read is reported", 15)
+        wait_until(lambda: _slow_read_is_traced(collector, second), "a slow read is reported", HANG_S)
         (machine.path / "other").mkdir()
         second.unmount()
         machine.unmount()
         follower = next(machine for machine in (machine, second) if machine is not cluster.leader())
         (follower.mount("-o", "trace_rate=1") / "third").mkdir()
-        wait_until(lambda: complete_chain(collector, "dwd", "Forward", "mkdir") is not None, "a change is traced", 15)
+        wait_until(
+            lambda: complete_chain(collector, "dwd", "Forward", "mkdir") is not None, "a change is traced", HANG_S
+        )
         assert not any("file" in span.name or "folder" in str(span) for span in collector.spans)
         values = dwd("metrics", "show", "--data", machine.data, "--json").stdout
         assert '"dwfs_trace_spans_total","labels":{"fate":"dropped"},"value":0.0' in values

@@ -11,6 +11,7 @@ from typing import Any, Final
 import pytest
 
 from tests.cluster.machines import Cluster, Machine
+from tests.harness.time_limits import time_limit
 from tests.mount.volume import Completed, dwd, wait_until
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow]
@@ -29,7 +30,7 @@ def _error(result: tuple[Completed, float]) -> dict[str, Any]:
     """Return the error that a command printed, and check that it finished in time."""
     done, seconds = result
     assert done.returncode == _UNREACHABLE, done
-    assert seconds < _REPLY_TIMEOUT_S
+    assert seconds < time_limit(_REPLY_TIMEOUT_S)
     error: dict[str, Any] = json.loads(done.stdout)["error"]
     assert error["fault"]
     assert error["remedy"]
@@ -55,7 +56,7 @@ def test_commands_time_out_without_a_quorum(three_nodes: Cluster) -> None:
         assert "may still take effect later" in error["message"]
         done, seconds = checking.result()
         assert json.loads(done.stdout)["segments"] == 0
-        assert seconds < _REPLY_TIMEOUT_S
+        assert seconds < time_limit(_REPLY_TIMEOUT_S)
     last.stop()
     error = _error(_run_timed(last, "fsck"))
     assert error["code"] == "unreachable"
@@ -75,10 +76,10 @@ def test_commands_do_not_wait_for_a_hung_leader(three_nodes: Cluster) -> None:
     try:
         done, seconds = _run_timed(follower, "node", "ok-to-stop", leader.name)
         assert json.loads(done.stdout).get("ok") in {True, False}, done
-        assert seconds < _REPLY_TIMEOUT_S
+        assert seconds < time_limit(_REPLY_TIMEOUT_S)
         done, seconds = _run_timed(follower, "fsck")
         assert json.loads(done.stdout).get("findings_total", -1) >= 0, done
-        assert seconds < 2 * _REPLY_TIMEOUT_S
+        assert seconds < time_limit(2 * _REPLY_TIMEOUT_S)
     except subprocess.TimeoutExpired as timeout:
         raise AssertionError(f"{timeout.cmd} hangs") from timeout
     finally:

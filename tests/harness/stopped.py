@@ -4,6 +4,8 @@ import os
 import signal
 from concurrent.futures import ThreadPoolExecutor, wait
 
+from tests.harness.time_limits import HANG_S
+
 
 def completes_without(pid, work, seconds=1.0):
     """Return whether `work` finishes while a process is stopped. It finishes in either case."""
@@ -18,6 +20,11 @@ def completes_without(pid, work, seconds=1.0):
     return finished
 
 
+def assert_completes_without(pid, work):
+    """Assert that `work` finishes while a process is stopped, and not because a call of the mount timed out."""
+    assert completes_without(pid, work, HANG_S / 3)
+
+
 def in_some_attempt(attempt, attempts=6):
-    """Return whether an attempt succeeds. On a busy machine, a lease can come too late or expire during one."""
+    """Return whether an attempt succeeds. For long tests, in which a lease may come too late or expire."""
     return any(attempt(number) for number in range(attempts))

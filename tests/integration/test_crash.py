@@ -13,6 +13,7 @@ from dwd.model.ids import ROOT, InodeNumber
 from dwd.statemachine.schema.commands import MakeNode, Unlink
 from dwd.wire.messages import Changed, Failed, Stored
 from tests.harness.sizes import size
+from tests.harness.time_limits import HANG_S, time_limit
 from tests.integration.daemon import Daemon
 from tests.integration.mount_client import MountClient
 
@@ -129,7 +130,7 @@ def test_no_acknowledged_change_is_lost_by_kills(daemon: Daemon) -> None:
         timer.start()
         load.run(60)
         timer.join()
-        daemon.running.wait(10)
+        daemon.running.wait(HANG_S)
         acknowledged += load.answered
         interrupted += bool(load.waiting)
         daemon.start()
@@ -159,8 +160,8 @@ def test_a_stop_under_load_loses_no_acknowledged_change(daemon: Daemon) -> None:
     load.run(20)
     started = time.monotonic()
     timer.join()
-    assert daemon.running.wait(10) == 0, daemon.log()
-    assert time.monotonic() - started < 5
+    assert daemon.running.wait(HANG_S) == 0, daemon.log()
+    assert time.monotonic() - started < time_limit(5)
     assert load.waiting
     daemon.start()
     load.check(daemon.client(client.session, client.next_request))
@@ -172,6 +173,6 @@ def test_an_idle_stop_is_quick(daemon: Daemon) -> None:
     client = daemon.client()
     for i in range(50):
         client.store(client.make(b"%d" % i).number, 0, b"x" * 10_000)
-    assert daemon.stop() < 3
+    assert daemon.stop() < time_limit(3)
     daemon.start()
     daemon.assert_fsck_clean()

@@ -28,6 +28,7 @@ from dwd.wire.messages import (
     Welcome,
 )
 from tests.harness.sizes import size
+from tests.harness.time_limits import time_limit
 from tests.integration.daemon import Daemon, wait_until
 from tests.integration.mount_client import MountClient, Refused, connect, make_file
 
@@ -53,7 +54,7 @@ def assert_still_serving(daemon: Daemon, neighbor: MountClient) -> Iterator[None
     yield
     started = time.monotonic()
     assert neighbor.lookup(b"neighbour") is not None
-    assert time.monotonic() - started < LATENCY_S_MAX
+    assert time.monotonic() - started < time_limit(LATENCY_S_MAX)
     assert daemon.is_alive()
     assert daemon.running.pid == pid
 
@@ -95,11 +96,11 @@ def test_a_connection_without_a_complete_request_times_out(daemon: Daemon, neigh
         half.sendall(encode_header(1, 100, 0)[:10])
         started = time.monotonic()
         loris.sendall(encode_header(1, 1000, 0))
-        while not _is_closed(loris) and time.monotonic() - started < 20:
+        while not _is_closed(loris) and time.monotonic() - started < time_limit(20):
             loris.sendall(b"d")
             time.sleep(0.2)
-        assert time.monotonic() - started < 15
-        wait_until(lambda: _is_closed(silent) and _is_closed(half), 5)
+        assert time.monotonic() - started < time_limit(15)
+        wait_until(lambda: _is_closed(silent) and _is_closed(half), time_limit(5))
         for connection in (silent, half, loris):
             connection.close()
 

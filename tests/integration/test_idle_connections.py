@@ -13,6 +13,7 @@ from dwd.servers.web import http
 from dwd.wire.admin.protocol import SOCKET_NAME, encode_call
 from dwd.wire.admin.registry import COMMANDS_BY_NAME
 from dwfs.config import SOCKET_NAME as MOUNT_SOCKET_NAME
+from tests.harness.time_limits import HANG_S, time_limit
 from tests.integration.daemon import Daemon, dwd, wait_until
 from tests.integration.metrics_page import address
 
@@ -69,12 +70,12 @@ def test_status_is_served_despite_many_idle_connections(daemon: Daemon) -> None:
             send_byte(callers[1::2], byte)
             started = time.monotonic()
             assert dwd("status", "--json", "--data", daemon.data).code == 0
-            assert time.monotonic() - started < _REPLY_TIMEOUT_S
+            assert time.monotonic() - started < time_limit(_REPLY_TIMEOUT_S)
         wait_until(lambda: count_open(callers) <= CONNECTIONS_MAX)
         slow = callers[-1]
         for byte in _CALL[_ROUNDS:]:
             slow.send(bytes([byte]))
-        slow.settimeout(_REPLY_TIMEOUT_S)
+        slow.settimeout(HANG_S)
         assert len(slow.recv(HEADER_BYTES)) == HEADER_BYTES
 
 

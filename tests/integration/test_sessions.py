@@ -29,6 +29,7 @@ from dwd.wire.messages import (
     Stored,
     Welcome,
 )
+from tests.harness.time_limits import HANG_S, time_limit
 from tests.integration.daemon import Daemon, wait_until
 from tests.integration.mount_client import MountClient, Refused, frame, make_file
 
@@ -50,7 +51,7 @@ def test_a_second_mount_waits_until_the_first_is_recalled(daemon: Daemon) -> Non
     with pytest.raises(TimeoutError):
         second.wait_for_reply(hello)
     made = first.make(b"sent at the recall")
-    second.socket.settimeout(10)
+    second.socket.settimeout(HANG_S)
     assert first.call(Recalled()).reply == Acknowledged()
     welcome = second.wait_for_reply(hello).reply
     assert isinstance(welcome, Welcome)
@@ -73,7 +74,7 @@ def test_the_last_remaining_mount_regains_exclusive_access(daemon: Daemon) -> No
         first.wait_for_push()
     second.reconnect()
     second.call(Goodbye())
-    first.socket.settimeout(15)
+    first.socket.settimeout(time_limit(15))
     assert first.wait_for_push() == Granted()
     other = daemon.connect()
     other.send_hello()
@@ -87,7 +88,7 @@ def test_goodbye_during_a_recall_unblocks_the_waiting_mount(daemon: Daemon) -> N
     first.call(Goodbye())
     began = time.monotonic()
     second.wait_for_reply(hello)
-    assert time.monotonic() - began < 5
+    assert time.monotonic() - began < time_limit(5)
 
 
 def test_disconnect_during_a_recall_unblocks_the_waiting_mount(daemon: Daemon) -> None:

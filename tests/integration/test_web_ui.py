@@ -16,6 +16,7 @@ import pytest
 from dwd.wire.messages import Measured
 from dwd.wire.metric import SECONDS_BOUNDS
 from dwd.wire.mount_counters import MountCounters, OperationTimes
+from tests.harness.time_limits import HANG_S, time_limit
 from tests.integration.conftest import MakeDaemon
 from tests.integration.daemon import Daemon, dwd, wait_until
 
@@ -43,7 +44,7 @@ class UiClient:
 
     def request(self, path: str, method: str = "GET", **headers: str) -> tuple[int, bytes, http.client.HTTPMessage]:
         """Return the status, body and headers. Underscores in header names become hyphens."""
-        connection = http.client.HTTPConnection(*self.at, timeout=10)
+        connection = http.client.HTTPConnection(*self.at, timeout=HANG_S)
         with contextlib.closing(connection):
             connection.request(method, path, headers={name.replace("_", "-"): text for name, text in headers.items()})
             response = connection.getresponse()
@@ -184,7 +185,7 @@ def test_event_streams_are_limited_and_metrics_stay_available(ui_client: UiClien
     assert ui_client.request("/metrics")[0] == 200
     for connection in listening:
         connection.close()
-    wait_until(lambda: _can_subscribe(ui_client, cookie), 10)
+    wait_until(lambda: _can_subscribe(ui_client, cookie), HANG_S)
 
 
 def _can_subscribe(ui_client: UiClient, cookie: str) -> bool:
@@ -215,9 +216,9 @@ def test_a_connection_flood_is_rejected_while_mounts_are_served(ui_client: UiCli
         slowest = max(slowest, time.monotonic() - started)
     connector.join()
     assert len(connections) == CONNECTIONS
-    assert slowest < CONNECTIONS_S_MAX
+    assert slowest < time_limit(CONNECTIONS_S_MAX)
     assert ui_client.daemon.rss_mib() - before < 20
     for connection in connections:
         connection.close()
-    wait_until(lambda: _can_subscribe(ui_client, cookie), 10)
+    wait_until(lambda: _can_subscribe(ui_client, cookie), HANG_S)
     assert ui_client.daemon.log().count("Traceback") == 0

@@ -9,6 +9,7 @@ from contextlib import contextmanager
 from itertools import count
 from pathlib import Path
 
+from tests.harness.stopped import completes_without
 from tests.mount.volume import wait_until
 
 _NAMES = count()
@@ -30,11 +31,8 @@ def stopped(pid: int, seconds_max: float | None = None) -> Iterator[None]:
 
 
 def needs_no_daemon(daemon: int, work: Callable[[], object]) -> bool:
-    """Return whether `work` completes while the daemon is paused."""
-    began = time.monotonic()
-    with stopped(daemon, 0.3):
-        work()
-    return time.monotonic() - began < 0.25
+    """Return whether `work` completes while the daemon is paused briefly. Poll it to get True reliably."""
+    return completes_without(daemon, work, 0.3)
 
 
 def until_leased(daemon: int, work: Callable[[], object]) -> None:

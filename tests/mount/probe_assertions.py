@@ -5,6 +5,7 @@ from collections.abc import Collection, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Final
 
+from tests.harness.time_limits import time_limit
 from tests.mount.syscall_probes import SyscallProbe, start_probes
 
 SLACK_S: Final = 4.0  # for a busy machine; a call also waits 2 s longer when the daemon is silent
@@ -28,5 +29,5 @@ def assert_probes_finish(case: str, probes: Sequence[SyscallProbe], allowed: Col
     assert hangs == 0
     for kind, (outcome, _) in zip(kinds, waited, strict=True):
         assert outcome in allowed or (kind in _SERVED_LOCALLY and outcome == "done"), (kind, outcome)
-    assert longest < timeout_s + SLACK_S
-    assert last < KILLED_S_MAX + SLACK_S
+    assert longest < time_limit(timeout_s + SLACK_S)
+    assert last < time_limit(KILLED_S_MAX + SLACK_S)

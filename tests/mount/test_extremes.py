@@ -10,6 +10,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.harness.time_limits import HANG_S
+
 pytestmark = pytest.mark.mount
 
 TIB = 1 << 40
@@ -53,7 +55,7 @@ def test_a_write_resets_a_future_mtime_to_the_current_time(directory: Path) -> N
     path.touch()
     os.utime(path, ns=(4_000_000_000 * NS, 4_000_000_000 * NS))
     path.write_bytes(b"content")
-    assert abs(path.stat().st_mtime_ns - time.time_ns()) < 10 * NS
+    assert abs(path.stat().st_mtime_ns - time.time_ns()) < HANG_S * NS
 
 
 @pytest.mark.parametrize("offset", [16 * TIB, 1 << 62, _INT64_MAX - 4096])

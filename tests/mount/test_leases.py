@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.harness.time_limits import time_limit
 from tests.mount.leases import stopped, until_leased, verified_names, write_next
 from tests.mount.volume import Volume, run, wait_until_ended
 
@@ -139,7 +140,7 @@ def test_a_killed_lease_holder_loses_only_a_suffix_of_its_changes(volume: Volume
     volume.announce("did not return lease")
     began = time.monotonic()
     left = [name for name in sorted(os.listdir(remote)) if name > synced.name]
-    assert time.monotonic() - began < 8
+    assert time.monotonic() - began < time_limit(8)
     assert left == later[: len(left)]
     assert (remote / synced.name).read_text() == synced.name
     volume.assert_fsck_clean()

@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.harness.sizes import size
+from tests.harness.time_limits import HANG_S, time_limit
 from tests.mount.volume import Mount, Volume, dwfs, run, wait_until, wait_until_ended
 
 pytestmark = pytest.mark.mount
@@ -23,7 +24,7 @@ DAY_NS = 86_400 * 1_000_000_000
 
 def _served_by(volume: Volume, mountpoint: Path) -> Mount:
     """Wait until the daemon lists this mount point, and return its mount."""
-    wait_until(lambda: _mounts(volume).get(str(mountpoint)), f"{mountpoint} is connected", 10)
+    wait_until(lambda: _mounts(volume).get(str(mountpoint)), f"{mountpoint} is connected", HANG_S)
     return Mount(mountpoint, _mounts(volume)[str(mountpoint)])
 
 
@@ -51,7 +52,7 @@ def test_umount_flushes_everything(volume: Volume) -> None:
 def _umount_8(volume: Volume) -> None:
     mount = volume.mounts.pop(0)
     run("umount", mount.path)
-    wait_until_ended(mount.pid, 5)
+    wait_until_ended(mount.pid, HANG_S)
 
 
 def test_busy_umount_is_refused_and_lazy_works(volume: Volume) -> None:
@@ -85,7 +86,7 @@ def test_umount_waits_for_its_own_mount_only(volume: Volume) -> None:
         (volume.mounts[1].path / "other").write_bytes(b"x")
         began = time.monotonic()
         volume.unmount(at=1)
-        assert time.monotonic() - began < 60
+        assert time.monotonic() - began < HANG_S
         file.write(b"goes on")
     wait_until_ended(old.pid)
     volume.mounts.clear()
@@ -298,7 +299,7 @@ def test_umount_names_a_process_that_holds_the_mount_in_another_namespace(volume
         wait_until(lambda: comm.read_text(encoding="ascii") == "sleep\n", "the holder has its own namespace")
         began = time.monotonic()
         done = dwfs("umount", "--json", volume.path, check=False)
-        assert time.monotonic() - began < 30
+        assert time.monotonic() - began < time_limit(30)
         assert (done.returncode, json.loads(done.stdout)["error"]["code"]) == (4, "held-elsewhere")
         assert f"process {holder.pid} (sleep)" in done.stdout
     finally:

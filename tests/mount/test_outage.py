@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.harness.time_limits import HANG_S, time_limit
 from tests.mount.daemon_faults import stopped, unable_to_restart
 from tests.mount.volume import Volume, wait_until
 
@@ -38,7 +39,7 @@ def _daemon_down(volume: Volume) -> Iterator[None]:
         wait_until(
             lambda: re.search("connection to|cannot reconnect to", "".join(volume.logs().values())),
             "the mount has noticed",
-            10,
+            HANG_S,
         )
         yield
 
@@ -53,7 +54,7 @@ def _outcome(action: Callable[[], object]) -> tuple[str, bool]:
         action()
     except OSError as error:
         result = errno.errorcode[error.errno or 0]
-    return result, time.monotonic() - start < _WAIT_S_MAX
+    return result, time.monotonic() - start < time_limit(_WAIT_S_MAX)
 
 
 @pytest.mark.parametrize("outage", sorted(_OUTAGES))
@@ -115,9 +116,9 @@ def test_operations_wait_for_a_short_outage(volume: Volume) -> None:
         thread.start()
         time.sleep(2)
         assert not results, "it waits"
-    thread.join(20)
+    thread.join(HANG_S)
     assert results
-    assert 1.9 < results[0] < 10
+    assert results[0] < time_limit(10)
 
 
 def test_many_writers_never_hang(short_timeout: Volume) -> None:

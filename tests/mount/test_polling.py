@@ -1,19 +1,15 @@
-"""The wait function of dwfs.fuse.request_wait in the installed pyfuse3, and the CPU use of an idle mount."""
+"""The wait function of dwfs.fuse.request_wait in the installed pyfuse3."""
 
-import ctypes
 import subprocess
 import sys
-import time
 from pathlib import Path
 
 import pytest
 
-from tests.mount.volume import Volume, environment, run, wait_until
+from tests.mount.volume import environment, run
 
 pytestmark = pytest.mark.mount
 
-_IDLE_S = 3.0
-_IDLE_SHARE_MAX = 0.01
 _TINY = """
 import errno, os, stat, sys
 import pyfuse3, trio
@@ -62,25 +58,3 @@ def test_pyfuse3_calls_the_installed_wait_function(variant: str, tmp_path: Path)
         waits = int(process.stdout.readline().split()[1])
     assert process.returncode == 0
     assert waits > 200 if variant == "with" else waits == 0
-
-
-def _cpu_s(pid: int) -> float:
-    """Read the CPU clock of a process. The ticks in /proc are a third of the allowed time each."""
-    clock = ctypes.c_int()
-    assert ctypes.CDLL(None).clock_getcpuclockid(pid, ctypes.byref(clock)) == 0
-    return time.clock_gettime(clock.value)
-
-
-def test_an_idle_mount_uses_almost_no_cpu(volume: Volume) -> None:
-    """It uses less than 1% of a core, even after a burst of requests."""
-    for number in range(300):
-        (volume.path / f"file{number}").write_bytes(b"content")
-    wait_until(lambda: volume.request("status")["space"]["used"] > 0, "the data is stored")
-    time.sleep(1.5)
-
-    def is_idle():
-        before = _cpu_s(volume.pid)
-        time.sleep(_IDLE_S)
-        return _cpu_s(volume.pid) - before <= _IDLE_SHARE_MAX * _IDLE_S
-
-    wait_until(is_idle, "the mount has finished the work that follows a burst", 5 * _IDLE_S)

@@ -11,7 +11,8 @@ from pathlib import Path
 import pytest
 
 from dwd.model.units import MIB
-from tests.mount.leases import needs_no_daemon, until_leased
+from tests.harness.stopped import assert_completes_without
+from tests.mount.leases import until_leased
 from tests.mount.sparse_cases import CASES, PUNCH, assert_errno, data_runs, fallocate, link_descriptor
 from tests.mount.volume import Volume, durably, run, wait_until
 
@@ -70,8 +71,8 @@ def test_common_cases_need_no_daemon(shared: Volume, directory: Path) -> None:
     """Seeking in a file without holes and copying a small file use only the caches."""
     with (directory / "small").open("w+b", buffering=0) as source, (directory / "copy").open("wb") as target:
         source.write(b"x" * 4096)
-        assert needs_no_daemon(shared.daemon(), lambda: data_runs(source.fileno()))
-        assert needs_no_daemon(shared.daemon(), lambda: os.copy_file_range(source.fileno(), target.fileno(), MIB, 0))
+        assert_completes_without(shared.daemon(), lambda: data_runs(source.fileno()))
+        assert_completes_without(shared.daemon(), lambda: os.copy_file_range(source.fileno(), target.fileno(), MIB, 0))
 
 
 def test_privileges_are_removed(directory: Path) -> None:

@@ -9,6 +9,7 @@ from functools import partial
 import pytest
 
 from tests.harness.stopped import completes_without, in_some_attempt
+from tests.harness.time_limits import time_limit
 from tests.mount.volume import run, wait_until
 
 pytestmark = pytest.mark.mount
@@ -54,7 +55,7 @@ def test_a_replica_caches_until_the_primary_changes_something(two, second_mount)
         lambda: (secondary_mount / "d/file").exists() and (secondary_mount / "d/file").read_text() == "first",
         "replicated",
     )
-    assert in_some_attempt(lambda _: is_cached(secondary, secondary_mount / "d"))
+    wait_until(lambda: is_cached(secondary, secondary_mount / "d"), "the directory is leased")
     with pytest.raises(OSError, match=os.strerror(errno.EROFS)):
         (secondary_mount / "d/file").open("r+")
 
@@ -63,25 +64,26 @@ def test_a_replica_caches_until_the_primary_changes_something(two, second_mount)
     wait_until(
         lambda: (secondary_mount / "d/file").read_text() == "other" and (secondary_mount / "d/new").exists(),
         "invalidated",
-        10,
+        time_limit(10),
     )
 
     primary.request("geo writes", "/", "forward")
     make_directory_with_file(primary_mount / "forwarded")
     wait_until((secondary_mount / "forwarded/file").exists, "replicated")
     wait_until(lambda: (secondary_mount / "forwarded/file").read_text() == "first", "replicated")
-    assert in_some_attempt(lambda _: is_cached(secondary, secondary_mount / "forwarded"))
-    assert in_some_attempt(lambda _: is_cached(primary, primary_mount / "forwarded"))
+    wait_until(lambda: is_cached(secondary, secondary_mount / "forwarded"), "the directory is leased")
+    wait_until(lambda: is_cached(primary, primary_mount / "forwarded"), "the directory is leased")
     (second_mount / "forwarded/file").rename(second_mount / "forwarded/moved")
     assert [os.listdir(top / "forwarded") for top in (primary_mount, secondary_mount, second_mount)] == [["moved"]] * 3
 
-    assert in_some_attempt(lambda _: is_cached(secondary, secondary_mount / "d"))
+    wait_until(lambda: is_cached(secondary, secondary_mount / "d"), "the directory is leased")
     primary.request("geo level", "/d", "strong")
     (primary_mount / "d/file").write_text("strong")
     assert (secondary_mount / "d/file").read_text() == "strong"
     assert not is_cached(secondary, secondary_mount / "d")
 
 
+@pytest.mark.long
 def test_an_active_active_directory_does_not_disable_write_back_elsewhere(two):
     primary, secondary = two
     primary_mount, secondary_mount = primary.mount(), secondary.mount()
@@ -101,7 +103,7 @@ def test_an_active_active_directory_does_not_disable_write_back_elsewhere(two):
     with pytest.raises(OSError, match=os.strerror(errno.EXDEV)):
         (primary_mount / "0/inner").rename(shared / "inner")
 
-    assert in_some_attempt(lambda _: is_cached(primary, shared))
+    wait_until(lambda: is_cached(primary, shared), "the directory is leased")
     wait_until((secondary_mount / "shared/file").exists, "replicated")
     wait_until(lambda: os.access(secondary_mount / "0/inner", os.F_OK), "the mode and the later changes are replicated")
     (secondary_mount / "shared/file").rename(secondary_mount / "shared/moved")
@@ -123,7 +125,7 @@ def test_cached_reads_obey_the_limit_on_staleness(sites):
     primary_mount, secondary_mount = primary.mount(), secondary.mount()
     make_directory_with_file(primary_mount / "d")
     wait_until((secondary_mount / "d/file").exists, "replicated")
-    assert in_some_attempt(lambda _: is_cached(secondary, secondary_mount / "d"))
+    wait_until(lambda: is_cached(secondary, secondary_mount / "d"), "the directory is leased")
     primary.unmount()  # or the mount would restart the daemon
     primary.stop()
     stopped = time.monotonic()

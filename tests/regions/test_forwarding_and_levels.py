@@ -8,6 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from tests.cluster.machines import timed
+from tests.harness.time_limits import time_limit
 from tests.mount.volume import durably, wait_until
 from tests.regions.sites import Site, wait_until_same
 
@@ -49,7 +50,7 @@ def test_changes_on_a_secondary_are_forwarded_and_replicated_back(two: tuple[Sit
         assert site.request("fsck")["findings_total"] == 0
     primary.wire.end()
     secondary.wire.end()
-    assert timed(secondary.unmount) < 10, "unmount must not wait to forward access times"
+    assert timed(secondary.unmount) < time_limit(10), "unmount must not wait to forward access times"
 
 
 def test_an_exclusive_mount_on_the_primary_sees_forwarded_changes(two: tuple[Site, Site]) -> None:

@@ -20,6 +20,7 @@ import pytest
 
 from dwd.model.units import MIB
 from tests.harness.sizes import size
+from tests.harness.time_limits import time_limit
 from tests.mount.leases import stopped
 from tests.mount.volume import durably, dwfs, run, wait_until, wait_until_ended
 from tests.regions.wires import Wire
@@ -159,7 +160,7 @@ def test_the_write_leases_of_a_stopped_mount_expire_together(writers):
     with stopped(writer.pid):
         began = time.monotonic()
         assert [len(os.listdir(writer.seen / name)) for name in names] == [10] * len(names)
-        assert time.monotonic() - began < 25, "not 10 s for each lease"
+        assert time.monotonic() - began < time_limit(25), "not 10 s for each lease"
 
 
 @pytest.mark.long

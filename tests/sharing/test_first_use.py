@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.harness.stopped import completes_without, in_some_attempt
+from tests.harness.time_limits import time_limit
 from tests.mount.volume import wait_until
 
 pytestmark = pytest.mark.mount
@@ -39,6 +40,7 @@ def mount_process(path):
     return int(pid)
 
 
+@pytest.mark.long
 def test_one_listing_caches_the_entries(deployment, two_mounts):
     def attempt(number):
         directory = open_directory(written_by_other(two_mounts, number))
@@ -52,6 +54,7 @@ def test_one_listing_caches_the_entries(deployment, two_mounts):
     assert in_some_attempt(attempt)
 
 
+@pytest.mark.long
 def test_a_few_lookups_cache_the_other_entries(deployment, two_mounts):
     def attempt(number):
         directory = open_directory(written_by_other(two_mounts, number))
@@ -64,6 +67,7 @@ def test_a_few_lookups_cache_the_other_entries(deployment, two_mounts):
     assert in_some_attempt(attempt)
 
 
+@pytest.mark.long
 def test_the_first_file_in_a_new_directory_is_written_back(deployment, two_mounts):
     def attempt(number):
         os.listdir(two_mounts[1])
@@ -81,6 +85,7 @@ def test_the_first_file_in_a_new_directory_is_written_back(deployment, two_mount
     assert in_some_attempt(attempt)
 
 
+@pytest.mark.long
 def test_the_kernel_caches_names(deployment, two_mounts):
     pid = mount_process(deployment.mounts[0])
     time.sleep(2.5)  # names are cached only briefly after the recalls of earlier tests
@@ -159,7 +164,7 @@ def test_a_stopped_reader_loses_all_its_leases_at_once(volume):
 
     def change():
         (other / "0/inner").chmod(0o700)
-        wait_until(lambda: held() < 5, "the other leases are revoked", 10)
+        wait_until(lambda: held() < 5, "the other leases are revoked", time_limit(10))
 
     assert held() >= 10
     assert completes_without(mount_process(volume.path), change, 30)
@@ -208,6 +213,7 @@ def test_a_reader_closes_without_a_request_if_locks_are_local(volume):
     assert completes_without(mount_process(volume.path.with_name("second")), partial(os.close, descriptor), 10)
 
 
+@pytest.mark.long
 def test_a_run_of_removals_is_written_back(deployment, two_mounts):
     def attempt(number):
         directory = open_directory(written_by_other(two_mounts, number))
@@ -229,6 +235,7 @@ def test_a_run_of_removals_is_written_back(deployment, two_mounts):
     assert in_some_attempt(attempt)
 
 
+@pytest.mark.long
 def test_cached_pages_outlive_a_lease_until_the_content_changes(deployment, two_mounts):
     def attempt(number):
         path, other = written_by_other(two_mounts, number) / "large", two_mounts[1] / str(number) / "large"

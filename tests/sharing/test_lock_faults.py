@@ -8,8 +8,9 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from dwd.model.limits import LOCK_TIMEOUT_S
+from tests.harness.stopped import assert_completes_without
 from tests.harness.versions import create_baseline_volume
-from tests.mount.leases import needs_no_daemon, stopped
+from tests.mount.leases import stopped
 from tests.mount.volume import run, wait_until_ended
 from tests.sharing.locker import KINDS
 
@@ -21,7 +22,7 @@ TAKE, WAIT, RELEASE = KINDS["posix"]
 def test_locks_of_an_exclusive_mount_survive_a_restart_and_block_a_later_mount(volume, lockers):
     holder = lockers(volume.path / "f")
     holder(f"{TAKE}, {RELEASE}")
-    assert needs_no_daemon(volume.daemon(), lambda: holder(f"{TAKE}, flock(fd, LOCK_EX)"))
+    assert_completes_without(volume.daemon(), lambda: holder(f"{TAKE}, flock(fd, LOCK_EX)"))
     assert holder("os.write(fd, b'locked')") == 6
     volume.wait_for_another_daemon(volume.kill_daemon())
     remote = lockers(volume.mount(at="second") / "f")

@@ -17,6 +17,7 @@ pytestmark = pytest.mark.mount
 NAMES = [f"file{number}" for number in range(20)]
 
 
+@pytest.mark.long
 def test_reading_a_small_file_caches_its_neighbors_until_they_change(deployment, two_mounts):
     contents = {name: os.urandom(20_000) for name in NAMES}
 

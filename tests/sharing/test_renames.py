@@ -258,7 +258,7 @@ def test_no_call_fails_with_estale_while_another_mount_replaces_the_target(two_m
 
     def use(call, name):
         outcomes = Counter()
-        while time.monotonic() < deadline:
+        while time.monotonic() < deadline or not outcomes:
             outcomes[call.__name__, name, outcome(call, first / name)] += 1
         return outcomes
 
@@ -303,7 +303,7 @@ def test_no_call_fails_with_estale_while_both_mounts_rename(two_mounts):
 
     def work(root, calls):
         outcomes = Counter()
-        while time.monotonic() < deadline:
+        while time.monotonic() < deadline or outcomes.total() < 30:
             call = random.choice(calls)
             outcomes[call.__name__, outcome(call, root / random.choice(STAGES) / random.choice(names))] += 1
         return outcomes
