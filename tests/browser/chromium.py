@@ -15,6 +15,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Final
 
+from tests.harness.time_limits import HANG_S
+
 _REPLY_TIMEOUT_S: Final = 30.0
 _POLL_S: Final = 0.05
 _CHUNK: Final = 1 << 16
@@ -118,7 +120,7 @@ class Browser:
         """Return the visible text of an element."""
         return str(self.value(f"document.querySelector({json.dumps(selector)})?.innerText ?? ''"))
 
-    def wait(self, expression: str, within_s: float = 20.0) -> float:
+    def wait(self, expression: str, within_s: float = HANG_S) -> float:
         """Wait until an expression is true, and return the elapsed seconds."""
         started = time.monotonic()
         while not self._is_true(expression):
@@ -166,7 +168,7 @@ def open_browser(profile: Path) -> Iterator[Browser]:
 
 def _wait_or_kill(process: subprocess.Popen[bytes]) -> None:
     try:
-        process.wait(10)
+        process.wait(HANG_S)
     except subprocess.TimeoutExpired:
         process.kill()
         process.wait()

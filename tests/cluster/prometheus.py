@@ -17,6 +17,7 @@ from dwd.monitoring.core.alerts import ALERTS
 from dwd.monitoring.core.dashboards import DASHBOARDS
 from tests.cluster.machines import Machine
 from tests.harness.ports import free_port
+from tests.harness.time_limits import HANG_S
 
 
 @contextmanager
@@ -45,7 +46,7 @@ def series(address: str, expression: str) -> list[Any]:
     """Return the series of an instant query that have a numeric value."""
     query = urllib.parse.urlencode({"query": expression})
     try:
-        with urllib.request.urlopen(f"{address}/api/v1/query?{query}", timeout=10) as response:
+        with urllib.request.urlopen(f"{address}/api/v1/query?{query}", timeout=HANG_S) as response:
             return [sample for sample in json.load(response)["data"]["result"] if sample["value"][1] != "NaN"]
     except urllib.error.HTTPError as error:
         if error.code == HTTPStatus.SERVICE_UNAVAILABLE:

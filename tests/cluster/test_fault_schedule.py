@@ -134,7 +134,7 @@ def test_the_register_checker_accepts_real_histories_and_rejects_a_stale_read(mo
     time.sleep(0.5)
     for client in clients:
         client.stop()
-        assert client.has_ended(10)
+        assert client.has_ended(HANG_S)
     assert registers.evaluate(journal) == 0
     assert journal.violations == []
     registers.note("r9-9", Operation(1, 2, Act.PUT, 5, 0, None))

@@ -20,6 +20,7 @@ from dwd.ports import Brick
 from dwd.storage.bricks.io import quarantine
 from dwd.storage.bricks.io.directory import BrickDirectory, create_brick
 from dwd.storage.bricks.io.remote_brick import BrickConnectionPool, open_remote_brick
+from tests.harness.time_limits import HANG_S
 from tests.peers.fake_nodes import ONE, TWO, Cluster, Served, serving
 from tests.unit.storage.bricks.io.brick import BRICK, INDEX, SEGMENT, VOLUME, shards
 
@@ -36,7 +37,7 @@ class Node:
         self.served: Served | None = None
         self._thread = threading.Thread(target=trio.run, args=(self._serve,))
         self._thread.start()
-        assert self._started.wait(10)
+        assert self._started.wait(HANG_S)
 
     async def _serve(self) -> None:
         async with serving(self._cluster, ONE) as self.served:
@@ -57,7 +58,7 @@ class Node:
         assert self._token is not None
         if self._thread.is_alive():
             trio.from_thread.run_sync(self._scope.cancel, trio_token=self._token)
-            self._thread.join(10)
+            self._thread.join(HANG_S)
 
 
 class Subject:

@@ -18,10 +18,10 @@ from dwfs.client.client import Client
 from dwfs.client.fd_poller import FdPoller
 from dwfs.client.handshake import ClientOptions
 from dwfs.client.replies import expect
+from tests.harness.time_limits import HANG_S
 from tests.integration.daemon import Daemon
 from tests.unit.dwfs.engine.fake_client import FakeClient
 
-_TIMEOUT_S = 10.0
 _SEGMENT = 200_000
 
 
@@ -51,7 +51,7 @@ async def connected(daemon: Daemon | None) -> AsyncIterator[Client]:
     if daemon is None:
         yield FakeClient()
         return
-    options = ClientOptions(daemon.data / "mount.sock", SessionId(b"c" * 16), "/m", _TIMEOUT_S, _no_daemon)
+    options = ClientOptions(daemon.data / "mount.sock", SessionId(b"c" * 16), "/m", HANG_S, _no_daemon)
     client = Client(options, _NullObserver(), FdPoller())
     async with trio.open_nursery() as nursery:
         await nursery.start(client.run)
@@ -136,7 +136,7 @@ async def test_an_orphan_lives_until_it_is_released(daemon: Daemon | None) -> No
         assert (await client.mutate(Unlink(ROOT, b"file"))).orphans == (number,)
         assert bytes(await client.read(number, 0, 100)) == b"content"
         await client.call(Release((number,)))
-        with trio.fail_after(_TIMEOUT_S):
+        with trio.fail_after(HANG_S):
             while await _find(client, number) is not None:  # noqa: ASYNC110  the other process sets no event of ours
                 await trio.sleep(0.01)
         stored = await client.store((FileData(number, (), ((0, b"late"),)),), [], durable=False)

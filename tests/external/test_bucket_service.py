@@ -18,6 +18,7 @@ from tests.harness.external import keys_below
 from tests.harness.ports import free_port
 from tests.harness.s3_proxy import HANG_UP, Reply, s3_error
 from tests.harness.s3_server import SECRET, USER
+from tests.harness.time_limits import time_limit
 from tests.mount.volume import durably, dwd, wait_until
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow]
@@ -94,9 +95,9 @@ def test_a_short_outage_is_waited_out(proxy, url, volumes):
         assert not reading.done()
         assert not writing.done()
         proxy.fault = lambda _: None
-        assert reading.result(10) == old
-        writing.result(10)
-    wait_until(lambda: not OUTAGE_CODES & findings(volume).keys(), "the findings clear", 5)
+        assert reading.result(time_limit(10)) == old
+        writing.result(time_limit(10))
+    wait_until(lambda: not OUTAGE_CODES & findings(volume).keys(), "the findings clear", time_limit(5))
 
     volume.announce("SEGMENTS_LOST|brick 1001")
     volume.unmount()
@@ -108,10 +109,10 @@ def test_a_short_outage_is_waited_out(proxy, url, volumes):
         wait_until(lambda: "DWFS_BUCKET_UNAVAILABLE" in findings(volume), "health names the bucket")
         time.sleep(1)
         proxy.fault = lambda _: None
-        assert reading.result(10) == new
-        writing.result(10)
+        assert reading.result(time_limit(10)) == new
+        writing.result(time_limit(10))
     volume.assert_fsck_clean()
-    wait_until(lambda: not OUTAGE_CODES & findings(volume).keys(), "the findings clear", 5)
+    wait_until(lambda: not OUTAGE_CODES & findings(volume).keys(), "the findings clear", time_limit(5))
     assert not (volume.data / "cache").exists()
 
 
@@ -133,7 +134,7 @@ def test_metadata_and_locks_work_while_many_reads_wait_for_the_bucket(proxy, url
         reads = [pool.submit(path.read_bytes) for path in files]
         try:
             wait_until(lambda: "DWFS_BUCKET_UNAVAILABLE" in findings(volume), "health names the bucket")
-            pool.submit(create_and_lock).result(10)
+            pool.submit(create_and_lock).result(time_limit(10))
             assert not any(read.done() for read in reads)
         finally:
             proxy.fault = lambda _: None

@@ -17,6 +17,7 @@ from dwd.storage.bricks.io.bucket_traffic import BucketTraffic
 from dwd.system.net.s3 import S3Bucket, S3Rejected
 from dwd.wire.admin.backup import BackupCreateRequest
 from tests.harness.s3_proxy import s3_error
+from tests.harness.time_limits import HANG_S
 from tests.mount.volume import Mount, durably, dwfs, wait_until
 from tests.unit.storage.bricks.io.brick import INDEX, SEGMENT, VOLUME, shards
 
@@ -118,7 +119,7 @@ def test_a_new_volume_reports_missing_conditional_writes_and_archived_data(store
     wait_until(lambda: "rejects" in findings(volume).get("DWFS_BUCKET_UNPROTECTED", ""), "health reports the server")
     (key,) = store.archive("/shards/")
     assert "the object is archived" in str(volume.request("fsck", check=False))
-    wait_until(lambda: key in findings(volume).get("DWFS_BUCKET_ARCHIVED", ""), "health reports the object", 10)
+    wait_until(lambda: key in findings(volume).get("DWFS_BUCKET_ARCHIVED", ""), "health reports the object", HANG_S)
     store.archived.clear()
 
 
@@ -137,7 +138,7 @@ def test_backups_work_with_object_lock_and_report_archived_objects(store, volume
         report = back_up(volume)
         assert report.archived_objects == 1
         assert "archived objects" in report.warnings[0]
-    wait_until(lambda: report.id in findings(volume).get("DWFS_BACKUP_ARCHIVED", ""), "health reports it", 10)
+    wait_until(lambda: report.id in findings(volume).get("DWFS_BACKUP_ARCHIVED", ""), "health reports it", HANG_S)
     checked = verify(TARGET)
     assert (checked.verified, checked.archived_objects, len(checked.problems)) == ((), 1, 3)
     assert "not damaged" in checked.warnings[0]
@@ -150,7 +151,7 @@ def test_backups_work_with_object_lock_and_report_archived_objects(store, volume
     full = back_up(volume, full=True)
     assert (full.archived_objects, verify(TARGET).verified) == (0, (full.id,))
     assert "earlier backups are archived" in full.warnings[0]
-    wait_until(lambda: "DWFS_BACKUP_ARCHIVED" not in findings(volume), "the finding ends", 10)
+    wait_until(lambda: "DWFS_BACKUP_ARCHIVED" not in findings(volume), "the finding ends", HANG_S)
 
     store.if_none_match = "ignored"
     assert "ignores If-None-Match" in volume.request("brick add", URL)["warning"]

@@ -13,11 +13,11 @@ from pathlib import Path
 import attrs
 import msgspec
 
+from tests.harness.time_limits import HANG_S
 from tests.integration.mount_client import MountClient
 
 PROJECT = Path(__file__).resolve().parents[2]
 _START_S_MAX = 60.0
-_STOP_S_MAX = 15.0
 
 
 @attrs.frozen
@@ -128,7 +128,7 @@ class Daemon:
         """Stop the daemon with SIGTERM, and return the elapsed seconds."""
         started = time.monotonic()
         self.running.send_signal(signal.SIGTERM)
-        code = self.running.wait(_STOP_S_MAX)
+        code = self.running.wait(HANG_S)
         assert code == 0, (code, self.log())
         return time.monotonic() - started
 

@@ -4,6 +4,7 @@ import json
 import urllib.request
 from pathlib import Path
 
+from tests.harness.time_limits import HANG_S
 from tests.integration.daemon import dwd
 from tests.mount.volume import wait_until
 
@@ -18,5 +19,5 @@ def address(data: Path) -> str:
 def scrape(data: Path) -> str:
     """Fetch the metrics page."""
     wait_until(lambda: address(data), "the HTTP port, which opens after the sockets, is listening")
-    with urllib.request.urlopen(address(data), timeout=10) as response:
+    with urllib.request.urlopen(address(data), timeout=HANG_S) as response:
         return str(response.read().decode())

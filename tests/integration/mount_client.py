@@ -42,6 +42,7 @@ from dwd.wire.messages import (
     decode_reply,
     encode_message,
 )
+from tests.harness.time_limits import HANG_S
 
 Operation = MakeNode | Unlink | SetAttributes | TakeNumbers
 _Kind = TypeVar("_Kind")
@@ -56,7 +57,7 @@ class Refused(Exception):
         self.code, self.number = failed.code, failed.number
 
 
-def connect(data: Path, *, within_s: float = 10.0) -> socket.socket:
+def connect(data: Path, *, within_s: float = HANG_S) -> socket.socket:
     """Connect to a daemon, retrying while it starts."""
     deadline = time.monotonic() + within_s
     while True:

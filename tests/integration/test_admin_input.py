@@ -15,6 +15,7 @@ from dwd.cli.main import main
 from dwd.wire.admin.parameters import parameters
 from dwd.wire.admin.protocol import Failed
 from dwd.wire.admin.registry import COMMANDS_BY_NAME
+from tests.harness.time_limits import HANG_S
 from tests.integration.daemon import Daemon, dwd
 
 _TEXTS = ("../../x", "<b>&amp;]]>", "$(id);`id`", "*)(uid=*", "a\r\nb\x1b[2J", "\\x00", "\\ud800", "n" * 5000)
@@ -124,5 +125,5 @@ def test_bad_text_in_any_argument_is_handled_safely(daemon: Daemon) -> None:
     assert f"rejected admin call `statistics` from uid {os.getuid()} pid {os.getpid()}: nul" in log
     assert "Traceback" not in log
     assert "\x1b" not in log
-    with urlopen(json.loads(dwd("status", "--json", "--data", daemon.data).out)["metrics"], timeout=10) as page:
+    with urlopen(json.loads(dwd("status", "--json", "--data", daemon.data).out)["metrics"], timeout=HANG_S) as page:
         assert f'dwfs_input_rejected_total{{boundary="admin",reason="nul"}} {rejected}' in page.read().decode()

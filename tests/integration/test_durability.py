@@ -8,6 +8,7 @@ import pytest
 
 from dwd.wire.messages import Acknowledged, Barrier, Mutate, Stored
 from tests.harness.sizes import size
+from tests.harness.time_limits import HANG_S
 from tests.integration.conftest import MakeDaemon
 from tests.integration.daemon import Daemon
 from tests.integration.mount_client import make_file
@@ -84,7 +85,7 @@ def test_the_log_is_fdatasynced_before_the_reply_is_sent(make_daemon: MakeDaemon
     client.close()
     child = subprocess.run(["pgrep", "-P", str(daemon.running.pid)], capture_output=True, text=True, check=True)
     subprocess.run(["kill", child.stdout.strip()], check=True)
-    assert daemon.running.wait(10) == 0
+    assert daemon.running.wait(HANG_S) == 0
 
 
 def test_concurrent_barriers_share_syncs(daemon: Daemon) -> None:

@@ -8,6 +8,7 @@ import urllib.request
 
 from dwd.model.ids import BrickId
 from tests.harness.sizes import size
+from tests.harness.time_limits import HANG_S
 from tests.integration.daemon import Daemon, dwd, wait_until
 from tests.integration.lost_segments import lose_segments
 
@@ -18,7 +19,7 @@ def get(daemon: Daemon, path: str) -> tuple[int, str]:
     """Return the status and text of an HTTP page."""
     metrics = json.loads(dwd("status", "--data", daemon.data, "--json").out)["metrics"]
     try:
-        with urllib.request.urlopen(metrics.replace("/metrics", path), timeout=10) as response:
+        with urllib.request.urlopen(metrics.replace("/metrics", path), timeout=HANG_S) as response:
             return response.status, response.read().decode()
     except urllib.error.HTTPError as error:
         return error.code, error.read().decode()
@@ -69,7 +70,7 @@ def test_many_lost_segments_are_one_finding_with_a_count(daemon: Daemon) -> None
     metrics = json.loads(dwd("status", *options).out)["metrics"]
 
     def check_metrics() -> None:
-        with urllib.request.urlopen(metrics, timeout=10) as response:
+        with urllib.request.urlopen(metrics, timeout=HANG_S) as response:
             assert f'code="DWFS_SEGMENTS_LOST"}} {LOST}.0'.encode() in response.read()
 
     def check_status() -> None:

@@ -13,6 +13,7 @@ from dwd.wire.messages import Acknowledged, Goodbye, Measured
 from dwd.wire.metric import SECONDS_BOUNDS, Kind
 from dwd.wire.metrics import METRICS
 from dwd.wire.mount_counters import MountCounters, OperationTimes
+from tests.harness.time_limits import HANG_S
 from tests.integration.conftest import MakeDaemon
 from tests.integration.daemon import Daemon, dwd
 from tests.integration.metrics_page import address, scrape
@@ -41,7 +42,7 @@ def test_exported_metrics_match_the_registry(daemon: Daemon) -> None:
 def test_openmetrics_is_served_on_request(daemon: Daemon) -> None:
     """The same metrics are exported, and the OpenMetrics parser accepts them."""
     request = urllib.request.Request(address(daemon.data), headers={"Accept": "application/openmetrics-text"})
-    with urllib.request.urlopen(request, timeout=10) as response:
+    with urllib.request.urlopen(request, timeout=HANG_S) as response:
         kind, page = response.headers["Content-Type"], response.read().decode()
     assert kind.startswith("application/openmetrics-text")
     assert page.endswith("# EOF\n")

@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from tests.harness.ports import free_port
+from tests.harness.time_limits import HANG_S
 from tests.integration.conftest import MakeDaemon
 from tests.integration.daemon import Daemon, dwd, wait_until
 
@@ -58,7 +59,7 @@ def _status(port: int, path: str, token: str | None) -> int:
     if token is not None:
         request.add_header("Authorization", f"Bearer {token}")
     try:
-        with urllib.request.urlopen(request, timeout=10) as response:
+        with urllib.request.urlopen(request, timeout=HANG_S) as response:
             return int(response.status)
     except urllib.error.HTTPError as error:
         return error.code

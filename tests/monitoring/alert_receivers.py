@@ -15,6 +15,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from aiosmtpd.controller import Controller
 from aiosmtpd.smtp import AuthResult
 
+from tests.harness.time_limits import HANG_S
 from tests.mount.volume import wait_until
 
 
@@ -151,7 +152,7 @@ def alertmanager(directory):
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
     def active():
-        with suppress(OSError), opener.open(f"http://{address}/api/v2/alerts", timeout=5) as response:
+        with suppress(OSError), opener.open(f"http://{address}/api/v2/alerts", timeout=HANG_S) as response:
             return {alert["labels"]["alertname"]: alert for alert in json.load(response)}
         return None
 

@@ -8,6 +8,7 @@ import pytest
 
 from tests.cluster.conftest import clusters, pytest_runtest_makereport  # noqa: F401 - fixtures
 from tests.encryption.plaintext import new_key
+from tests.harness.time_limits import time_limit
 from tests.monitoring.alert_receivers import Webhook, alertmanager, mail_server, server_tls
 from tests.monitoring.alert_services import ROUTING_KEY, SERVICES, Services
 from tests.mount.volume import dwd, wait_until
@@ -62,7 +63,9 @@ def test_an_alert_reaches_each_kind_of_receiver_once_across_a_restart(clusters, 
             [added] = node.request(*add, name, services.url(name), "--format", name.title(), *key)["receivers"]
             assert (added["kind"], added["format"]) == ("webhook", name)
         node.request("alert rule set", "inodes", *ALWAYS, "--remedy", "Count PLANTED.")
-        wait_until(lambda: hook.alerts("inodes", "firing") and mails and active(), "each receiver is notified", 10)
+        wait_until(
+            lambda: hook.alerts("inodes", "firing") and mails and active(), "each receiver is notified", time_limit(10)
+        )
         assert hook.notices[0]["path"] == "/SECRETPATH?key=SECRETKEY"
         assert "[WARNING]" in mails[0]["Subject"]
         assert "Count PLANTED." in mails[0].get_content()

@@ -7,6 +7,7 @@ import threading
 
 import pytest
 
+from tests.harness.time_limits import time_limit
 from tests.mount.leases import needs_no_daemon, stopped
 from tests.mount.volume import ROOT, is_alive, run, wait_until
 
@@ -68,7 +69,7 @@ def test_umount_waits_until_the_data_is_durable(volume):
         unmounting.join(2)
         assert unmounting.is_alive()
     unmounting.join()
-    wait_until(lambda: not is_alive(mount.pid), "the mount process has exited", 5)
+    wait_until(lambda: not is_alive(mount.pid), "the mount process has exited", time_limit(5))
     assert (volume.mount() / "f").read_bytes() == b"buffered"
 
 

@@ -10,6 +10,7 @@ import pytest
 
 from dwfs.cli.diagnostics_client import state_of
 from tests.harness.sizes import sampled, size
+from tests.harness.time_limits import HANG_S
 from tests.mount import crash_load
 from tests.mount.crash_load import Board, Verdict
 from tests.mount.crash_workers import Load
@@ -42,7 +43,7 @@ def _kill_while_busy(pid: int) -> int:
     while state_of(pid) not in {"R", "D"}:
         assert time.monotonic() < deadline, "the daemon does nothing"
     os.kill(pid, signal.SIGKILL)
-    wait_until_ended(pid, 10)
+    wait_until_ended(pid, HANG_S)
     return pid
 
 

@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from scripts.benchmarks import monitoring
+from tests.harness.time_limits import HANG_S
 from tests.mount.volume import ROOT, Mount, Volume, environment, run, wait_until_ended
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow]
@@ -40,7 +41,7 @@ def test_run_twice_and_stop(volumes: Callable[[], Volume]) -> None:
     for line in _commands(first.stdout):
         run("sh", "-c", line, cwd=ROOT)
     assert volume.find_daemon() is None
-    wait_until_ended(volume.pid, 5)
+    wait_until_ended(volume.pid, HANG_S)
     volume.mounts.clear()
     assert f"Mounted at {mountpoint}." in run(*command, timeout=600).stdout
     volume.mounts.append(Mount(mountpoint, volume.request("status")["mounts"][0]["pid"]))

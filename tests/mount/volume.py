@@ -32,6 +32,7 @@ from dwd.model.errors import DwError
 from dwd.system.host.cli_exit import failure_json
 from dwd.wire.admin.protocol import Failed, failed
 from dwd.wire.admin.registry import COMMANDS_BY_NAME, STOP, StopRequest
+from tests.harness.time_limits import HANG_S, time_limit
 
 ROOT: Final = Path(__file__).resolve().parents[2]
 _SHORT_TIMERS: Final = ROOT / "tests/harness/timers"
@@ -249,7 +250,7 @@ class Volume:
             umount(mount.path, *arguments)
         except subprocess.TimeoutExpired:
             raise AssertionError(f"umount hangs; {_describe_hang(mount.pid)}") from None
-        wait_until_ended(mount.pid, 5)
+        wait_until_ended(mount.pid, HANG_S)
         self.mounts.remove(mount)
 
     def remount(self, *arguments: str) -> Path:
@@ -280,7 +281,7 @@ class Volume:
         """Kill the daemon with SIGKILL, and return its pid."""
         pid = self.daemon()
         os.kill(pid, signal.SIGKILL)
-        wait_until_ended(pid, 10)
+        wait_until_ended(pid, HANG_S)
         return pid
 
     def wait_for_another_daemon(self, old_pid: int, seconds: float = 30.0) -> int:
@@ -328,12 +329,12 @@ class Volume:
         problems = list(self._shut_down()) + self.complaints()
         pids = {mount.pid for mount in self.mounts} | set(self.daemons)
         with contextlib.suppress(AssertionError):  # a mount that failed may still be exiting
-            wait_until(lambda: not processes_naming(self.root), "all have ended", 5)
+            wait_until(lambda: not processes_naming(self.root), "all have ended", time_limit(5))
         ours = [pid for pid in processes_naming(self.data) if pid in pids]
         problems += [f"process {pid} was left over: {_command_line(pid)}" for pid in ours]
         for pid in ours:
             os.kill(pid, signal.SIGKILL)
-            wait_until_ended(pid, 10)
+            wait_until_ended(pid, HANG_S)
         problems += [f"{pid} was left over: {_command_line(pid)}" for pid in processes_naming(self.root)]
         for device in self.devices:
             run("umount", device)
@@ -347,7 +348,7 @@ class Volume:
         for mount in reversed(self.mounts):
             try:
                 umount(mount.path)
-                wait_until_ended(mount.pid, 5)
+                wait_until_ended(mount.pid, HANG_S)
             except (AssertionError, subprocess.TimeoutExpired) as error:
                 yield f"umount {mount.path}: {error}"
         if self.find_daemon() is not None:

@@ -14,6 +14,7 @@ import trio
 from dwd.model.errors import Unreachable
 from dwd.model.ids import LogIndex
 from dwd.wire.peer_messages import AskStateHash, StateHash
+from tests.harness.time_limits import HANG_S, time_limit
 from tests.peers.fake_nodes import ONE, TWO, Cluster, failure_of, linking, serving
 
 pytestmark = [
@@ -48,7 +49,7 @@ class Wire:
         self._token: trio.lowlevel.TrioToken | None = None
         self._thread = threading.Thread(target=self._run)
         self._thread.start()
-        assert self._ready.wait(10)
+        assert self._ready.wait(HANG_S)
 
     def _run(self) -> None:
         with Path(f"/run/netns/{self.name}").open("rb") as namespace:
@@ -75,7 +76,7 @@ class Wire:
         """Stop the node, and delete the interfaces and the namespace."""
         assert self._token is not None
         trio.from_thread.run_sync(self._scope.cancel, trio_token=self._token)
-        self._thread.join(10)
+        self._thread.join(HANG_S)
         ip("link", "del", f"{self.name}h")
         ip("netns", "del", self.name)
 
@@ -93,9 +94,9 @@ async def test_a_cut_link_is_detected_and_reconnects(wire: Wire) -> None:
     async with linking(wire._cluster.node(TWO), {ONE: wire.address}) as two:
         await two.until(lambda: ONE in two.links.connected())
         await trio.to_thread.run_sync(wire.cut)
-        await two.until(lambda: ONE not in two.links.connected(), 8)
+        await two.until(lambda: ONE not in two.links.connected(), time_limit(8))
         assert isinstance(await failure_of(lambda: two.links.request(ONE, AskStateHash(LogIndex(1)), 5)), Unreachable)
         await trio.sleep(4)
         await trio.to_thread.run_sync(wire.repair)
-        await two.until(lambda: ONE in two.links.connected(), 6)
-        assert await two.links.request(ONE, AskStateHash(LogIndex(1)), 5) == (StateHash(b"hash of 1"), b"")
+        await two.until(lambda: ONE in two.links.connected(), time_limit(6))
+        assert await two.links.request(ONE, AskStateHash(LogIndex(1)), HANG_S) == (StateHash(b"hash of 1"), b"")

@@ -49,7 +49,7 @@ async def linked_nodes(cluster: Cluster) -> AsyncIterator[tuple[Served, Linked]]
     """Yield a listening node and a peer linked to it, and check afterward that the peer is still served."""
     async with serving(cluster, ONE) as served, linking(cluster.node(TWO), {ONE: served.address}) as two:
         yield served, two
-        assert await two.links.request(ONE, AskStateHash(LogIndex(3)), 5) == (StateHash(b"hash of 3"), b"")
+        assert await two.links.request(ONE, AskStateHash(LogIndex(3)), HANG_S) == (StateHash(b"hash of 3"), b"")
 
 
 def connect_tcp(served: Served) -> socket.socket:
@@ -367,7 +367,7 @@ async def test_a_half_open_connection_is_closed_and_redialed(cluster: Cluster, m
         relay = Relay(served.address)
         await nursery.start(relay.run)
         async with linking(cluster.node(TWO), {ONE: relay.address}) as two:
-            assert await two.links.request(ONE, AskStateHash(LogIndex(1)), 5) == (StateHash(b"hash of 1"), b"")
+            assert await two.links.request(ONE, AskStateHash(LogIndex(1)), HANG_S) == (StateHash(b"hash of 1"), b"")
             relay.open = trio.Event()
             since = two.links.states()[ONE].since
             assert isinstance(
@@ -382,7 +382,7 @@ async def test_a_half_open_connection_is_closed_and_redialed(cluster: Cluster, m
             assert two.links.states()[ONE].since == since  # the Raft connection expects no replies, so it stays open
             relay.open.set()
             await two.until(lambda: ONE in two.links.connected())
-            assert await two.links.request(ONE, AskStateHash(LogIndex(2)), 5) == (StateHash(b"hash of 2"), b"")
+            assert await two.links.request(ONE, AskStateHash(LogIndex(2)), HANG_S) == (StateHash(b"hash of 2"), b"")
         nursery.cancel_scope.cancel()
 
 
@@ -394,7 +394,7 @@ async def test_too_many_concurrent_calls_are_refused(cluster: Cluster, monkeypat
         served.admin.hold = trio.Event()
         replies: list[object] = []
         for number in range(150):
-            two.links.call(ONE, AdminCall(str(number), b""), lambda reply, _: replies.append(reply), 10)
+            two.links.call(ONE, AdminCall(str(number), b""), lambda reply, _: replies.append(reply), HANG_S)
         assert [type(reply).__name__ for reply in replies] == ["Overloaded"] * 50
         served.admin.hold.set()
         await two.until(lambda: len(replies) == 150)

@@ -93,7 +93,7 @@ async def test_a_durable_forward_waits_for_the_disk(cluster: Cluster, *, is_stil
     async with serving(cluster, ONE) as served, linking(cluster.node(TWO), {ONE: served.address}) as two:
         operation = Forwarded(SessionId(b"s" * 16), RequestNumber(1), RequestNumber(0), Unlink(InodeNumber(1), b"a"))
         request, replies = partial(two.links.request, ONE, Forward((operation,)), 5), list[object]()
-        two.links.call(ONE, Forward((operation,), durable=True), lambda reply, _: replies.append(reply), 5)
+        two.links.call(ONE, Forward((operation,), durable=True), lambda reply, _: replies.append(reply), HANG_S)
         assert (await request(), replies) == ((Accepted(), b""), [])
         served.admin.unwritten.pop()(is_still_leader)
         await request()
@@ -155,7 +155,7 @@ async def test_a_snapshot_chunk_corrupted_in_transit_is_rejected(
         assert isinstance(failure, Unreachable)
         assert "data from node 1 at" in str(failure)
         assert "corrupted in transit" in str(failure)
-        assert (await two.links.request(ONE, FetchSnapshot(b"newest", 0), 5))[1] == b"content"
+        assert (await two.links.request(ONE, FetchSnapshot(b"newest", 0), HANG_S))[1] == b"content"
 
 
 async def test_a_slow_call_does_not_block_other_calls(cluster: Cluster) -> None:
@@ -167,8 +167,8 @@ async def test_a_slow_call_does_not_block_other_calls(cluster: Cluster) -> None:
         def done(reply: PeerReply | Exception, payload: bytes) -> None:
             replies.append(reply)
 
-        two.links.call(ONE, AdminCall("slow", b""), done, 5)
-        assert await two.links.request(ONE, AskStateHash(LogIndex(1)), 5) == (StateHash(b"hash of 1"), b"")
+        two.links.call(ONE, AdminCall("slow", b""), done, HANG_S)
+        assert await two.links.request(ONE, AskStateHash(LogIndex(1)), HANG_S) == (StateHash(b"hash of 1"), b"")
         assert replies == []
         served.admin.hold.set()
         await two.until(lambda: bool(replies))
@@ -185,7 +185,7 @@ async def test_a_call_without_a_reply_times_out(cluster: Cluster) -> None:
         assert "node 1 at 127.0.0.1:" in str(failure)
         assert 0.3 <= trio.current_time() - started < time_limit(0.8)
         served.admin.hold.set()
-        assert await two.links.request(ONE, AskStateHash(LogIndex(1)), 5) == (StateHash(b"hash of 1"), b"")
+        assert await two.links.request(ONE, AskStateHash(LogIndex(1)), HANG_S) == (StateHash(b"hash of 1"), b"")
 
 
 async def test_a_request_that_an_older_peer_does_not_support_is_not_sent(
@@ -199,7 +199,7 @@ async def test_a_request_that_an_older_peer_does_not_support_is_not_sent(
             failure = await failure_of(lambda: two.links.request(ONE, newer, 5))
             assert isinstance(failure, ProtocolMismatch)
             assert "node 1 uses protocol version 1, but this request needs version 2" in str(failure)
-        assert await two.links.request(ONE, AskStateHash(LogIndex(7)), 5) == (StateHash(b"hash of 7"), b"")
+        assert await two.links.request(ONE, AskStateHash(LogIndex(7)), HANG_S) == (StateHash(b"hash of 7"), b"")
         assert not served.admin.damaged
 
 
@@ -280,13 +280,13 @@ async def test_a_traced_call_creates_a_span_only_on_a_peer_that_supports_tracing
     monkeypatch.setattr(peer_messages, "PEER_PROTOCOL_MOST", peer_version)  # the listening side
     async with serving(cluster, ONE) as server_node, linking(cluster.node(TWO), {ONE: server_node.address}) as two:
         # the link is now connected
-        assert await two.links.request(ONE, AskStateHash(LogIndex(6)), 5) == (
+        assert await two.links.request(ONE, AskStateHash(LogIndex(6)), HANG_S) == (
             StateHash(b"hash of 6"),
             b"",
         )
         collected = Tracing(SystemClock(), TracingPolicy(1.0, 1.0), "two")
         token = TRACE.set(ActiveSpan(b"t" * 16, b"s" * 8, collected))
-        assert await two.links.request(ONE, AskStateHash(LogIndex(7)), 5) == (StateHash(b"hash of 7"), b"")
+        assert await two.links.request(ONE, AskStateHash(LogIndex(7)), HANG_S) == (StateHash(b"hash of 7"), b"")
         TRACE.reset(token)
         spans: list[ReceivedSpan] = []
 

@@ -6,12 +6,13 @@ from contextlib import ExitStack, closing
 import trio
 
 from dwd.system.net import peer_listener
+from tests.harness.time_limits import HANG_S
 from tests.peers.fake_nodes import ONE, Cluster
 
 
 async def test_the_newest_client_that_still_waits_is_served_first(tmp_path, monkeypatch):
     monkeypatch.setattr(peer_listener, "_WAITING_MAX", 4)
-    with ExitStack() as stack, trio.fail_after(10):
+    with ExitStack() as stack, trio.fail_after(HANG_S):
         async with peer_listener.open_peer_listener("127.0.0.1", 0, Cluster(tmp_path).node(ONE)) as listener:
 
             def connect():

@@ -20,6 +20,7 @@ from dwd.system.pki import certificates
 from dwd.system.pki.credentials import Credentials, RegionCredentials
 from dwd.wire.peer_messages import Purpose
 from dwd.wire.region_messages import AskFeed, Feed, JoinRegion
+from tests.harness.time_limits import HANG_S
 from tests.peers.fake_nodes import ONE, SECRET, TWO, VOLUME, Cluster, Served, failure_of, serving
 
 OTHER = VolumeId(b"w" * 16)
@@ -122,7 +123,7 @@ async def test_a_removed_region_is_disconnected(two: RegionPair) -> None:
         served.gateway.hang_up_distrusted()
         two.credentials.trust_regions({})
         served.gateway.hang_up_distrusted()
-        with trio.fail_after(5):
+        with trio.fail_after(HANG_S):
             assert await stream.receive_into(memoryview(bytearray(1))) == 0
         stream.close()
 
@@ -143,10 +144,10 @@ async def test_a_region_link_fails_over_to_the_next_address(two: RegionPair) -> 
         nursery.start_soon(links.run)
         await trio.testing.wait_all_tasks_blocked()
         replies: list[object] = []
-        with trio.fail_after(10):
+        with trio.fail_after(HANG_S):
             while not replies:
                 with suppress(Unreachable):
-                    replies.append((await links.request(RegionId(1), AskFeed(LogIndex(7), 1.0), 5))[0])
+                    replies.append((await links.request(RegionId(1), AskFeed(LogIndex(7), 1.0), HANG_S))[0])
                 await trio.sleep(0.02)
         assert replies == [Feed((), LogIndex(7), 0, 0)]
         assert served.admin.fed == [AskFeed(LogIndex(7), 1.0)]

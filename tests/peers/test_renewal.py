@@ -17,6 +17,7 @@ from dwd.system.pki import certificates
 from dwd.system.pki.certificates import CertificateAuthority
 from dwd.system.pki.credentials import Credentials
 from dwd.wire.peer_messages import AdminAnswer, AdminCall, AskStateHash, PeerReply, Purpose, StateHash
+from tests.harness.time_limits import HANG_S
 from tests.peers.fake_nodes import ONE, TWO, VOLUME, Cluster, Linked, linking, serving
 
 
@@ -87,7 +88,7 @@ async def test_a_busy_link_is_redialed_after_the_drain_timeout(
         await two.until(lambda: ONE in two.links.connected())
         credentials.reload()
         two.links.renew()
-        assert await two.links.request(ONE, AskStateHash(LogIndex(7)), 5) == (StateHash(b"hash of 7"), b"")
+        assert await two.links.request(ONE, AskStateHash(LogIndex(7)), HANG_S) == (StateHash(b"hash of 7"), b"")
         await two.until(lambda: two.links.are_current)
         assert [type(reply) for reply in calls.answers] == [Unreachable]
 
@@ -106,7 +107,7 @@ async def test_a_link_serves_until_its_replacement_is_established(cluster, monke
         credentials.reload()
         two.links.renew()
         await two.until(lambda: len(attempts) >= 4)
-        assert await two.links.request(ONE, AskStateHash(LogIndex(7)), 5) == (StateHash(b"hash of 7"), b"")
+        assert await two.links.request(ONE, AskStateHash(LogIndex(7)), HANG_S) == (StateHash(b"hash of 7"), b"")
         assert not two.links.are_current
         monkeypatch.setattr(peer_connections, "dial", dial)
         await two.until(lambda: two.links.are_current and len(served.gateway._established) == 2)

@@ -16,6 +16,7 @@ from dwd.wire.admin.protocol import SOCKET_NAME
 from dwd.wire.admin.regions import REGION_LS, RegionListReport, RegionListRequest, RegionRow
 from tests.cluster.machines import Machine
 from tests.harness.ports import free_port
+from tests.harness.time_limits import HANG_S
 from tests.mount.volume import dwd, wait_until
 from tests.regions.wires import Wire
 
@@ -122,7 +123,7 @@ def _describe_entry(path: Path, first_link: str) -> tuple[object, ...]:
     return (*attributes, xattrs, content)
 
 
-def wait_until_same(first: Path, second: Path, seconds: float = 20.0) -> dict[str, tuple[object, ...]]:
+def wait_until_same(first: Path, second: Path, seconds: float = HANG_S) -> dict[str, tuple[object, ...]]:
     """Wait until two mounts show the same tree, and return it. Changes may still arrive in either direction."""
     expected: dict[str, tuple[object, ...]] = {}
     seen: dict[str, tuple[object, ...]] = {}

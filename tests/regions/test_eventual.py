@@ -17,13 +17,14 @@ from dwd.model.ids import InodeNumber
 from dwd.statemachine.schema.commands import FileData
 from dwd.wire.messages import Logged, Store, Stored
 from tests.cluster.machines import Cluster, Machine
+from tests.harness.time_limits import HANG_S, time_limit
 from tests.integration.mount_client import MountClient
 from tests.mount.volume import wait_until
 from tests.regions.sites import admit_offline_region
 
 pytestmark = [pytest.mark.cluster, pytest.mark.mount, pytest.mark.slow]
 
-_ACK_TIMEOUT_S: Final = 5.0  # there is no majority meanwhile, so a generous timeout does not weaken the test
+_ACK_TIMEOUT_S: Final = time_limit(5.0)  # no majority exists meanwhile, so a long timeout does not weaken the test
 _BLOCKED_S: Final = 0.5  # a hundred times the commit latency
 
 
@@ -139,7 +140,7 @@ def test_a_mount_replays_writes_that_only_the_dead_leader_had(region: Cluster) -
                     os.kill(pid, signal.SIGKILL)  # discards the messages queued in their sockets
             for machine in followers:
                 assert machine.daemon is not None
-                machine.daemon.wait(10)
+                machine.daemon.wait(HANG_S)
                 machine.serve()
         (followers[0].path / "new-lead").mkdir()
         assert (followers[0].path / "eventual/kept").read_bytes() == b""

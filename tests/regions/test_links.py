@@ -9,6 +9,7 @@ import pytest
 
 from dwd.model.limits import SEGMENT_BYTES_MAX
 from tests.harness.sizes import size
+from tests.harness.time_limits import time_limit
 from tests.mount.volume import durably, wait_until
 from tests.regions.sites import Site, wait_until_same
 
@@ -112,7 +113,7 @@ def test_a_bandwidth_limit_can_apply_to_a_time_window(two: tuple[Site, Site]) ->
         assert primary.refusal("region limit", *arguments) == "refused"
     missing = primary.request("geo level", "/nothing", "strong", check=False)["error"]["message"]
     assert missing == "ENOENT '/nothing': no such file or directory in the volume"
-    wait_until(lambda: secondary.rows()["home"].state == "active", "the link is still active", 10)
+    wait_until(lambda: secondary.rows()["home"].state == "active", "the link is still active", time_limit(10))
 
 
 def test_nothing_is_replicated_to_a_paused_region(two: tuple[Site, Site]) -> None:

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.harness.time_limits import HANG_S
 from tests.mount.volume import wait_until
 from tests.regions.sites import Site, admit_offline_region, wait_until_same
 
@@ -61,7 +62,7 @@ def test_a_tree_is_replicated_exactly_and_is_read_only_on_the_secondary(two: tup
         with pytest.raises(OSError, match=os.strerror(errno.EROFS)):
             change()
     for site in two:
-        wait_until(partial(is_in_sync, site), "there is no lag", 10)
+        wait_until(partial(is_in_sync, site), "there is no lag", HANG_S)
         assert site.rows()[site.name].here
         assert site.request("fsck")["findings_total"] == 0
 
@@ -83,7 +84,7 @@ def test_invalid_joins_and_removals_are_refused(sites: Callable[[str], Site], tw
     assert fourth.refusal("region add", "--token", fourth.region_token()) == "bad-token"
     admit_offline_region(fourth.region_token())
     assert fourth.refusal("region add", "--token", primary.region_token()) == "region-refused"
-    wait_until(lambda: secondary.rows().keys() == {"home", "away", "third"}, "all regions know the third", 10)
+    wait_until(lambda: secondary.rows().keys() == {"home", "away", "third"}, "all regions know the third", HANG_S)
     _sync_and_remove(primary, secondary, third)
 
 

@@ -4,6 +4,7 @@ from collections.abc import Callable
 
 import pytest
 
+from tests.harness.time_limits import HANG_S
 from tests.mount.volume import wait_until
 from tests.regions.sites import Site, wait_until_same
 
@@ -26,7 +27,7 @@ def test_a_witness_counts_toward_the_quorum(sites: Callable[[str], Site]) -> Non
     first.request("geo level", "/", "quorum")
     wait_until(lambda: not first.request("status")["mounts"][0]["exclusive"], "the mount is no longer exclusive", 20)
     wait_until_same(first_mount, second_mount)
-    wait_until(lambda: first.rows()["witness"].lag_commands == 0, "the witness has caught up", 10)
+    wait_until(lambda: first.rows()["witness"].lag_commands == 0, "the witness has caught up", HANG_S)
     assert witness.rows()["witness"].witness
     assert witness.refusal("region promote") == "region-refused"
     assert witness.refusal("region sync", "one") == "region-refused"

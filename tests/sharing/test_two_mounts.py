@@ -16,6 +16,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from tests.harness.sizes import size
+from tests.harness.time_limits import time_limit
 from tests.mount.leases import until_leased
 from tests.mount.volume import NOBODY, run, wait_until, wait_until_ended
 from tests.sharing.locker import KINDS
@@ -330,7 +331,7 @@ def test_held_descriptors_and_mappings_see_a_change_that_keeps_size_and_mtime(tw
             put("read", b"2")
             assert os.pread(read.fileno(), 8192, 0) == b"2" * 8192
             put("mapped", b"2")
-            wait_until(lambda: mapping[:] == b"2" * 8192, "the mapping shows the new data", 10)
+            wait_until(lambda: mapping[:] == b"2" * 8192, "the mapping shows the new data", time_limit(10))
 
 
 def test_readers_of_a_growing_file_get_only_written_bytes(two_mounts):

@@ -23,6 +23,7 @@ from dwd.wire.admin.audit import GatewayEvent
 from dwfs.gateway import auditor
 from tests.gateway.harness import add_user, url_of
 from tests.harness.ports import free_port
+from tests.harness.time_limits import time_limit
 from tests.harness.versions import create_baseline_volume
 from tests.mount.volume import dwd, environment, wait_until
 from tests.security.audit.harness import codes, current_log, events, records, run_guide_script, serve, states
@@ -215,7 +216,11 @@ def test_brute_force_is_throttled_across_restarts_without_blocking_other_users(v
     ]
     assert (row["failures"] >= 20, row["throttled"]) == (True, True)
     new_gateway = gateways(volume.data)
-    wait_until(lambda: status_from("127.0.0.2", new_gateway, alice.token) == 429, "the new gateway has the blocks", 5)
+    wait_until(
+        lambda: status_from("127.0.0.2", new_gateway, alice.token) == 429,
+        "the new gateway has the blocks",
+        time_limit(5),
+    )
 
 
 def test_downloads_of_the_file_browser_are_throttled(volumes, gateways):

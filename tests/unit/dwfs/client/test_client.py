@@ -19,6 +19,7 @@ from dwfs.client.client import Client
 from dwfs.client.fd_poller import NOTHING, FdPoller, Ready
 from dwfs.client.replies import DaemonFault
 from dwfs.client.waits import Interrupted
+from tests.harness.time_limits import HANG_S
 from tests.unit.dwfs.client.scripted_daemon import SESSION, VOLUME, RecordingObserver, connected, options
 
 
@@ -27,7 +28,7 @@ def _refuse(code: str, request: wire.Request) -> wire.Reply:
 
 
 async def _until(condition: Callable[[], bool]) -> None:
-    with trio.fail_after(5):
+    with trio.fail_after(HANG_S):
         while not condition():  # noqa: ASYNC110  # no event signals the peer's progress
             await trio.sleep(0.001)
 
@@ -227,7 +228,7 @@ async def test_calls_fail_promptly_once_the_session_has_expired(tmp_path: Path) 
     async with connected(tmp_path / "s", timeout_s=60) as world:
         world.daemon.has_expired = True
         await world.daemon.disconnect()
-        with trio.fail_after(10):
+        with trio.fail_after(HANG_S):
             for _ in range(2):
                 with pytest.raises(DwError, match="session has expired"):
                     await world.client.mutate(_operation(b"a"))

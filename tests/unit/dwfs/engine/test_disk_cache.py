@@ -20,6 +20,7 @@ from dwfs.cache.fingerprints import FingerprintTable, chunk_of
 from dwfs.engine import cache_store
 from dwfs.engine.cache_file import CacheFile
 from dwfs.engine.disk_cache import WAITING_BYTES_MAX, DiskCache
+from tests.harness.time_limits import HANG_S
 from tests.unit.dwfs.engine.conftest import World
 from tests.unit.dwfs.engine.fake_client import FakeClient
 
@@ -140,7 +141,7 @@ async def test_cached_data_survives_an_atime_update_only_when_exclusive(
 
 async def test_a_range_beyond_the_cached_part_is_not_reported_as_cached(cache: DiskCache) -> None:
     inode = Inode(LogIndex(5), InodeNumber(2), 0o100644, 1, 0, 0, 0, 0, 0, size=MIB)
-    with trio.fail_after(10):
+    with trio.fail_after(HANG_S):
         while not await _hits(cache, end=MIB // 4):  # noqa: ASYNC110  # nothing announces the write
             await trio.sleep(0.01)
     assert cache.has_range(inode, 4096, 4096)

@@ -17,6 +17,7 @@ from dwfs.cache.spin_policy import MISSES_MAX, SpinPolicy
 from dwfs.client.fd_poller import FdPoller
 from dwfs.fuse import request_wait
 from dwfs.fuse.request_wait import RUN_S_MAX, RequestWait
+from tests.harness.time_limits import HANG_S
 
 
 @attrs.define
@@ -143,7 +144,7 @@ async def test_one_worker_polls_and_another_takes_over_when_it_blocks(kernel: Ke
             await gate.wait()
 
     waiter = RequestWait(park, kernel.watch, SpinPolicy(misses=MISSES_MAX), None)
-    with trio.fail_after(10):
+    with trio.fail_after(HANG_S):
         async with trio.open_nursery() as nursery:
             for _ in range(10):
                 nursery.start_soon(work)

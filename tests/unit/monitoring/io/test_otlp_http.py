@@ -13,6 +13,7 @@ from dwd.model.trace import Span
 from dwd.monitoring.io import otlp_http
 from dwd.monitoring.io.otlp_http import send_spans
 from dwd.wire.otlp import CollectorBusy, encode_spans, parse_endpoint
+from tests.harness.time_limits import time_limit
 from tests.harness.trace_collector import collecting
 
 BODY = encode_spans(
@@ -97,6 +98,6 @@ async def test_a_misbehaving_collector_fails_within_the_timeout(
     async with trio.open_nursery() as nursery:
         listeners = await nursery.start(trio.serve_tcp, handler, 0)
         port = listeners[0].socket.getsockname()[1]
-        with trio.fail_after(10), pytest.raises(Unreachable):
+        with trio.fail_after(time_limit(10)), pytest.raises(Unreachable):
             await send_spans(parse_endpoint(f"http://127.0.0.1:{port}/v1/traces"), BODY)
         nursery.cancel_scope.cancel()

@@ -20,6 +20,7 @@ from dwd.statemachine.cluster.version import WITH_DEFERRED_COPIES, all_apply_as,
 from dwd.statemachine.schema.commands import RaiseVersion
 from dwd.statemachine.schema.outcomes import Refused
 from dwd.storage.metadata.metadata import Metadata
+from tests.harness.time_limits import HANG_S
 from tests.unit.cluster.doubles import RefusingMetadata
 from tests.unit.fixtures.cluster_group import IDENTITY, ONE, THREE, TWO, node
 from tests.unit.statemachine.volume import Volume
@@ -91,7 +92,7 @@ async def test_a_node_does_not_prepare_for_an_unknown_version() -> None:
 async def test_the_identity_follows_a_replaced_state() -> None:
     """A restored node can learn the version from a snapshot."""
     volume, nodes, upgrade = _two_nodes()
-    with trio.fail_after(10):
+    with trio.fail_after(HANG_S):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(upgrade.run)
             await wait_all_tasks_blocked()

@@ -13,7 +13,7 @@ from dwd.servers.admin import server
 from dwd.servers.admin.server import OBSERVERS_MAX
 from dwd.wire.admin.protocol import encode_call
 from dwd.wire.admin.registry import STOP, StopRequest
-from tests.harness.time_limits import HANG_S
+from tests.harness.time_limits import HANG_S, time_limit
 from tests.unit.servers.admin.stub_server import SOCKET, Client, connect, running, statistics
 
 
@@ -47,7 +47,7 @@ async def test_a_less_privileged_client_cannot_evict_a_more_privileged_one(tmp_p
         uid = 1000
         observers = [await trio.open_unix_socket(str(tmp_path / SOCKET)) for _ in range(CONNECTIONS_MAX + 10)]
         await trio.testing.wait_all_tasks_blocked()
-        with trio.fail_after(5):
+        with trio.fail_after(time_limit(5)):
             assert await Client(observers[-OBSERVERS_MAX - 1]).hung_up()
             for client in (root, Client(observers[-OBSERVERS_MAX])):
                 await client.send(1, statistics())

@@ -12,6 +12,7 @@ from dwd.model.errors import StoreFailed
 from dwd.model.proxies import TrustedProxies
 from dwd.servers.web import http
 from dwd.servers.web.http import HttpRequest, HttpResponse, HttpStreamingResponse, plain, serve_http
+from tests.harness.time_limits import time_limit
 
 _GET = b"GET / HTTP/1.1\r\nHost: h\r\n\r\n"
 
@@ -130,7 +131,7 @@ async def test_connections_are_bounded(port: Port) -> None:
         await caller.send_all(_GET)
     await trio.testing.wait_all_tasks_blocked(0.05)
     assert len(port.asked) == http.CONNECTIONS_MAX
-    with trio.fail_after(5):
+    with trio.fail_after(time_limit(5)):
         async with await port.connect() as late:
             assert await late.receive_some() == b""
         port.hold.set()
@@ -150,7 +151,7 @@ async def test_idle_connections_are_evicted_for_new_requests(port: Port) -> None
     idle_streams = [await port.connect() for _ in range(2 * http.CONNECTIONS_MAX)]
     for stream in idle_streams[-10:]:
         await stream.send_all(_GET[:9])
-    with trio.fail_after(5):
+    with trio.fail_after(time_limit(5)):
         assert (await port.exchange(_GET)).startswith(b"HTTP/1.1 200")
         assert await idle_streams[0].receive_some() == b""
         await reader.send_all(_GET)
@@ -163,7 +164,7 @@ async def test_an_incomplete_request_times_out(port: Port, monkeypatch: pytest.M
     monkeypatch.setattr(http, "_REQUEST_S_MAX", 0.2)
     async with await port.connect() as slow:
         await slow.send_all(b"GET / HT")
-        with trio.fail_after(5):
+        with trio.fail_after(time_limit(5)):
             assert await slow.receive_some() == b""
 
 
@@ -187,7 +188,7 @@ async def test_a_streaming_response_runs_until_the_reader_disconnects(port: Port
             got += await reader.receive_some()
         assert b"Transfer-Encoding: chunked" in got
         assert b"Content-Length" not in got
-    with trio.fail_after(5):
+    with trio.fail_after(time_limit(5)):
         await port.left.wait()
 
 
@@ -196,7 +197,7 @@ async def test_a_stalled_stream_reader_is_dropped(port: Port, monkeypatch: pytes
     monkeypatch.setattr(http, "_PART_S_MAX", 0.2)
     async with await port.connect() as slow:
         await slow.send_all(b"GET /flow HTTP/1.1\r\nHost: h\r\n\r\n")
-        with trio.fail_after(10):
+        with trio.fail_after(time_limit(10)):
             while not port.ended:
                 assert (await port.exchange(b"GET /a HTTP/1.1\r\nHost: h\r\n\r\n")).startswith(b"HTTP/1.1 200")
         parts = port.parts

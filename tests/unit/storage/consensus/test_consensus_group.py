@@ -182,7 +182,7 @@ async def test_a_read_fails_when_no_leader_answers(ensemble: Ensemble, monkeypat
     await ensemble.make(3)
     isolated = ensemble.machines[3].running
     ensemble.isolate(3)
-    with trio.fail_after(5), pytest.raises(Unreachable):
+    with trio.fail_after(time_limit(5)), pytest.raises(Unreachable):
         await isolated.reads.barrier()
     assert isolated.reads.silence_s > 0.2
     ensemble.cut.clear()
@@ -455,8 +455,8 @@ async def test_shrinking_to_one_node_completes_pending_work(
         leader.submit(Command(2, OpenEpoch()), applied)
         leader.pump()
         await trio.sleep(0.002)
-    await ensemble.until(lambda: leader.alone and leader.members_settled, 2)
-    await ensemble.until(lambda: len(results) == len(outcomes) == len(durable) == 5, 2)
+    await ensemble.until(lambda: leader.alone and leader.members_settled, time_limit(2))
+    await ensemble.until(lambda: len(results) == len(outcomes) == len(durable) == 5, time_limit(2))
     assert all(results)
     assert all(durable)
     assert leader.members.voters == (1,)
@@ -469,7 +469,7 @@ async def test_the_last_member_elects_itself_when_the_leader_is_removed(ensemble
     first.transfer(NodeId(2))
     await ensemble.until(lambda: second.leads)
     second.change([MemberChange(ChangeKind.REMOVE, NodeId(2))])
-    await ensemble.until(lambda: first.leads and first.alone and first.members_settled, 5)
+    await ensemble.until(lambda: first.leads and first.alone and first.members_settled, time_limit(5))
     await ensemble.kill(2)
     await ensemble.write(10)
 

@@ -14,6 +14,7 @@ from dwd.raft.configuration import ChangeKind, MemberChange
 from dwd.raft.types import Append
 from dwd.statemachine.schema.outcomes import Done, Outcome
 from dwd.storage.consensus.state_hashes import StateHashes
+from tests.harness.time_limits import HANG_S
 from tests.unit.fixtures.ensemble import Ensemble, Machine
 
 WINDOW = 1024  # entries, with a mark every 16
@@ -205,7 +206,7 @@ async def test_a_wrong_row_is_detected_although_all_outcomes_match(
     diverged = ensemble.machines[number]
     _write_a_wrong_row(diverged, monkeypatch)
     await _compare_the_window(ensemble)
-    await ensemble.until(lambda: diverged.failure is not None, 5)
+    await ensemble.until(lambda: diverged.failure is not None, HANG_S)
     assert "entries 65 to 128" in str(diverged.failure)
     assert [machine for machine in ensemble.machines.values() if machine.failure] == [diverged]
 

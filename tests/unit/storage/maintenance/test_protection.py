@@ -18,6 +18,7 @@ from dwd.statemachine.namespace.locate import paths
 from dwd.statemachine.schema.commands import Rename
 from dwd.storage.metadata.cas_retry import put
 from dwd.wire.admin.protection import WhereReport, WhereRequest
+from tests.harness.time_limits import HANG_S
 from tests.unit.fixtures.admin_node import AdminNode
 from tests.unit.fixtures.storage_node import DIRECTORY, LENGTH
 from tests.unit.storage.maintenance.protection_requests import protect
@@ -35,7 +36,7 @@ async def admin(tmp_path: Path) -> AsyncIterator[AdminNode]:
 
 async def run_conversions(admin: AdminNode) -> None:
     """Run the converter until it has no work left."""
-    with trio.fail_after(10):
+    with trio.fail_after(HANG_S):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(admin.storage.converter.run)
             while admin.storage.converter.status():  # noqa: ASYNC110

@@ -17,6 +17,7 @@ from dwd.model.ids import VolumeId
 from dwd.model.invariants import InvariantViolated
 from dwd.model.limits import WAL_FILE_BYTES, WAL_RECORD_BYTES_MAX
 from dwd.storage.metastore.wal_file import FILL_BYTES, FileWal, open_wal
+from tests.harness.time_limits import HANG_S
 
 pytestmark = pytest.mark.disk
 
@@ -79,7 +80,7 @@ def test_a_record_appended_during_a_sync_is_not_counted_as_synced(
     monkeypatch.setattr(os, "fdatasync", slow)
     syncing = threading.Thread(target=wal.sync)
     syncing.start()
-    assert entered.wait(5)
+    assert entered.wait(HANG_S)
     wal.append(b"two")
     leave.set()
     syncing.join()

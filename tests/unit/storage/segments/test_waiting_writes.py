@@ -10,6 +10,7 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 from dwd.model.ids import NO_BRICK, SegmentId
 from dwd.model.limits import SEGMENT_WRITES_MAX
 from dwd.storage.segments import writer
+from tests.harness.time_limits import HANG_S
 from tests.unit.storage.segments.stored_segments import BYTES, FOUR_TWO, LENGTH, SEGMENT, filled, make_segments, written
 
 
@@ -43,7 +44,7 @@ async def test_segments_are_encoded_while_others_are_being_written(tmp_path: Pat
     async with trio.open_nursery() as nursery:
         for number, buffer in enumerate(buffers):
             nursery.start_soon(segments.write, SegmentId(SEGMENT + number), buffer, LENGTH)
-        with trio.fail_after(10):
+        with trio.fail_after(HANG_S):
             while sum(buffer[LENGTH : LENGTH + 7] == bytes(7) for buffer in buffers) != SEGMENT_WRITES_MAX:
                 await wait_all_tasks_blocked(0.05)
         gate.set()

@@ -16,6 +16,7 @@ from dwd.model.limits import BLOCK_BYTES
 from dwd.ports import Brick
 from dwd.storage.bricks.io import directory, shard_files
 from dwd.storage.bricks.io.directory import BrickDirectory, open_brick
+from tests.harness.time_limits import HANG_S
 from tests.unit.storage.bricks.io.brick import (
     BRICK,
     INDEX,
@@ -316,7 +317,7 @@ def test_file_is_not_closed_under_a_reader(brick: BrickDirectory, monkeypatch: p
     before = open_descriptors()
     with ThreadPoolExecutor(1) as pool:
         result = pool.submit(brick.read, SEGMENT, INDEX, 0, len(body), wait=True)
-        assert reading.wait(10)
+        assert reading.wait(HANG_S)
         brick.remove_shard(SEGMENT, INDEX)
         with (brick.path / "superblock").open("rb"):  # would reuse the descriptor number if it were free
             removed.set()

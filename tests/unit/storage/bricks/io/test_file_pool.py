@@ -19,6 +19,7 @@ from dwd.storage.bricks.io import file_pool
 from dwd.storage.bricks.io.directory import BrickDirectory, create_brick, open_brick
 from dwd.system.host.direct_io import DIRECT_BYTES_MIN
 from tests.harness.sizes import size
+from tests.harness.time_limits import HANG_S
 from tests.unit.storage.bricks.io.brick import BRICK, INDEX, SEGMENT, VOLUME, file_of, shards
 
 pytestmark = pytest.mark.disk
@@ -220,7 +221,7 @@ def test_a_shard_recreated_while_its_old_file_is_reused_gets_another_file(
     blocked, release = _block_next_sync(monkeypatch)
     with ThreadPoolExecutor() as pool:
         writing = pool.submit(write, brick, NEXT)
-        assert blocked.wait(10)
+        assert blocked.wait(HANG_S)
         write(brick, SEGMENT)
         brick.remove_shard(SEGMENT, INDEX)
         release.set()
@@ -237,7 +238,7 @@ def test_two_instances_of_a_brick_never_reuse_the_same_spare(
     blocked, release = _block_next_sync(monkeypatch)
     with ThreadPoolExecutor() as pool:
         writing = pool.submit(write, brick, NEXT)
-        assert blocked.wait(10)
+        assert blocked.wait(HANG_S)
         later = write(again, LATER)
         release.set()
         assert writing.result() == read(brick, NEXT)
