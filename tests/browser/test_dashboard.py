@@ -107,6 +107,7 @@ def check_keyboard_navigation(browser: Browser) -> None:
     assert browser.text("#history figure .when") == "now"
 
 
+@pytest.mark.long
 def test_the_dashboard_shows_nothing_without_a_valid_login(volumes: Callable[[], Volume], browser: Browser) -> None:
     """The page names the login command instead. A daemon restart ends the session."""
     volume = volumes()

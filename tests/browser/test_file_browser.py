@@ -139,6 +139,7 @@ def test_file_names_and_contents_are_never_interpreted_as_markup(site, home_dir,
     page.expect("#error", "Could not open the folder: A name must not be")
 
 
+@pytest.mark.long
 def test_a_large_directory_is_sorted_and_paged(site, home_dir, page):
     for number in range(210):
         (home_dir / f"file-{number}").touch()
@@ -162,6 +163,7 @@ def test_a_very_large_directory_is_loaded_in_batches(site, home_dir, page):
     assert not page.browser.value(visible("#more-entries"))
 
 
+@pytest.mark.long
 def test_snapshots_are_browsed_read_only(site, home_dir, page):
     durably(home_dir / "draft.txt", b"yesterday")
     site.volume.request("snapshot create", "daily")
@@ -253,6 +255,7 @@ def test_the_download_route_checks_permissions_itself(site, home_dir):
     assert "default-src 'none'" in site.gateway.request(None, "GET", "/ui/").headers["content-security-policy"]
 
 
+@pytest.mark.long
 def test_the_dashboard_links_to_running_gateways(volumes, gateways, page):
     volume, browser = volumes(), page.browser
     dwd("serve", "--data", volume.data, "--bricks", "1", "--background")
@@ -277,6 +280,7 @@ def test_the_dashboard_links_to_running_gateways(volumes, gateways, page):
     browser.open("about:blank")
 
 
+@pytest.mark.long
 def test_several_entries_are_downloaded_moved_and_deleted(site, home_dir, page):
     def select(name, *, shift=False):
         page.names()

@@ -177,6 +177,7 @@ def test_denied_statements_are_audited(site):
     assert [json.loads(record["detail"])["query"] for record in records if record["outcome"] == "sql-denied"] == queries
 
 
+@pytest.mark.long
 def test_runaway_queries_end_without_disturbing_the_daemon(site):
     daemon = site.volume.daemon()
     with ThreadPoolExecutor(2) as pool:
@@ -215,6 +216,7 @@ def test_the_projection_has_no_secrets_and_reaches_no_disk(site):
     assert not list(site.volume.data.rglob("catalog*"))
 
 
+@pytest.mark.long
 def test_a_failed_build_is_reported_until_one_succeeds(site):
     (obstacle := site.volume.data / "store/catalog.db").write_bytes(b"not a database" * 100)
     site.volume.announce("DWFS_CATALOG_FAILED")
@@ -226,6 +228,7 @@ def test_a_failed_build_is_reported_until_one_succeeds(site):
     assert "SQL catalog" in json.dumps(site.volume.request("top"))
 
 
+@pytest.mark.long
 def test_a_plain_volume_shows_inherited_protection(volumes):  # noqa: F811
     volume = volumes()
     dwd("serve", "--background", "--data", volume.data, "--bricks", 2, "--protection", "None")

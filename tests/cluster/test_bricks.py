@@ -41,6 +41,7 @@ def _write(cluster: Cluster, name: str, content: bytes) -> None:
     wait_until(lambda: sizes() == {len(content)}, "each node sees the file")
 
 
+@pytest.mark.long
 def test_unreferenced_shards_are_quarantined_on_the_bricks_of_all_nodes(cluster: Cluster) -> None:
     """A restarted node sweeps its leftovers from all bricks, which quarantine them instead of deleting them."""
     first = cluster.machines[0]
@@ -71,6 +72,7 @@ def test_what_if_lose_reports_the_exposed_files_on_any_node(cluster: Cluster) ->
             assert "/small" in row["some"]
 
 
+@pytest.mark.long
 def test_files_moved_under_a_policy_through_a_follower_are_converted(cluster: Cluster) -> None:
     """The leader learns of a moved file or directory from the log, and puts a copy on each node."""
     leader = cluster.leader()

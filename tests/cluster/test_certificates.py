@@ -35,6 +35,7 @@ def test_an_expired_expiring_or_future_certificate_is_renewed(clusters: Callable
         wait_until(lambda: all(node["connected"] for node in cluster.members()), "all nodes are connected", 30)
 
 
+@pytest.mark.long
 def test_only_the_key_holder_of_a_member_may_renew_an_expired_certificate(clusters: Callable[[], Cluster]) -> None:
     cluster = clusters()
     cluster.begin(2)

@@ -18,6 +18,7 @@ _PAGE_BYTES = 4096
 _HEADER_BYTES = 4096  # of a shard file
 
 
+@pytest.mark.long
 def test_the_leader_repairs_a_corrupt_shard_that_a_follower_reads(three_nodes: Cluster) -> None:
     """The read returns the correct data, and the shard is repaired soon afterward."""
     leader = three_nodes.leader()
@@ -39,7 +40,8 @@ def test_the_leader_repairs_a_corrupt_shard_that_a_follower_reads(three_nodes: C
     assert detected, "no read has detected the corruption"
     wait_until(lambda: leader.request("heal status")["mended"] > before, "the leader has repaired a shard", 30)
     assert any(path.exists() and path.read_bytes() == intact[path] for path in damaged)
-    three_nodes.wait_for_clean_fsck()  # fsck reads the rest
+    leader.request("fsck", check=False)  # it reads and reports the rest
+    three_nodes.wait_for_clean_fsck()
 
 
 def _flip_log(wal: Path) -> None:

@@ -9,7 +9,6 @@ from tests.cluster.fault_run import FaultRun, can_run
 from tests.harness.sizes import size
 
 pytestmark = [
-    pytest.mark.duration(400),
     pytest.mark.long,
     pytest.mark.mount,
     pytest.mark.slow,

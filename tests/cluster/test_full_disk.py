@@ -10,7 +10,12 @@ from tests.cluster.machines import Cluster
 from tests.harness.sizes import size
 from tests.mount.volume import durably, wait_until
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.skipif(not can_make_disks(), reason="needs root")]
+pytestmark = [
+    pytest.mark.long,
+    pytest.mark.mount,
+    pytest.mark.slow,
+    pytest.mark.skipif(not can_make_disks(), reason="needs root"),
+]
 
 
 @pytest.mark.parametrize("full_index", size([0], [0, 1]), ids=lambda index: "follower" if index else "leader")

@@ -13,7 +13,7 @@ from tests.cluster.racks import RACKS, grow_to, online_bricks, rack_of
 from tests.mount.volume import durably, wait_until
 from tests.partitions.volumes import digests
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.long, pytest.mark.duration(400)]
+pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.long]
 
 
 def with_role(cluster, *roles, via=None):

@@ -16,6 +16,7 @@ from tests.mount.leases import stopped, until_leased, verified_names, write_next
 pytestmark = [pytest.mark.mount, pytest.mark.slow]
 
 
+@pytest.mark.long
 def test_leases_outlive_a_leader_and_end_with_a_node(three_nodes: Cluster) -> None:
     """No operation acknowledged under a lease is lost or reordered when the leader fails."""
     leader = three_nodes.leader()

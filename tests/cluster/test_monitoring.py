@@ -21,7 +21,7 @@ from tests.cluster.machines import Cluster, Machine
 from tests.cluster.prometheus import expressions, prometheus, series
 from tests.harness.time_limits import time_limit
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow]
+pytestmark = [pytest.mark.long, pytest.mark.mount, pytest.mark.slow]
 
 _REPLY_TIMEOUT_S = 4.0  # must not wait for an unreachable node
 _SCRAPES_S = 60.0
@@ -48,7 +48,6 @@ def _page(machine: Machine, path: str = "/metrics") -> tuple[int, str, float]:
     return status, text, time.monotonic() - began
 
 
-@pytest.mark.long
 def test_every_dashboard_and_alert_expression_returns_data(cluster: Cluster, tmp_path: Path) -> None:
     """Prometheus scrapes three nodes under load, and promtool accepts each metrics page."""
     machines = cluster.machines
@@ -99,7 +98,6 @@ def test_the_dashboard_shows_a_brick_failure_on_another_node(cluster: Cluster, t
         assert browser.messages == []
 
 
-@pytest.mark.long
 def test_metrics_and_the_dashboard_respond_without_a_quorum(cluster: Cluster, tmp_path: Path) -> None:
     """With two of three nodes down, the last one responds promptly and reports why it is not ready.
 

@@ -9,7 +9,7 @@ from tests.cluster.machines import Cluster, Machine
 from tests.harness.sizes import size
 from tests.mount.volume import wait_until
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.long, pytest.mark.slow]
 
 
 @pytest.fixture(scope="module")

@@ -6,7 +6,7 @@ from tests.cluster.old_copies import CONTENT, put_back, read_file, save_copy, wr
 from tests.mount.volume import run, wait_until
 from tests.partitions.volumes import partitioned
 
-pytestmark = [pytest.mark.slow, pytest.mark.mount, pytest.mark.duration(60)]
+pytestmark = [pytest.mark.slow, pytest.mark.mount]
 
 
 def _shards(machine):
@@ -52,6 +52,7 @@ def test_a_second_data_directory_cannot_serve_the_same_bricks(clusters):
     assert _refusal(copy)["code"] == "data-busy"
 
 
+@pytest.mark.long
 def test_shards_newer_than_the_metadata_stay_until_they_are_purged(clusters):
     machine = clusters().machine()
     machine.init("--protection", "Replica2")
@@ -90,6 +91,7 @@ def _cluster_with_copied_follower(clusters):
     return cluster, leader, follower
 
 
+@pytest.mark.long
 def test_a_node_that_is_put_back_catches_up_and_its_clone_is_refused(clusters):
     cluster, leader, follower = _cluster_with_copied_follower(clusters)
     write_file(follower, "newer")
@@ -155,6 +157,7 @@ def test_an_old_majority_catches_up_from_a_running_node(clusters):
     assert read_file(others[0], "newer") == CONTENT
 
 
+@pytest.mark.long
 def test_a_node_that_returns_to_an_old_majority_keeps_its_data(clusters):
     newer, others = _cluster_with_old_majority(clusters)
     shards = _shards(newer)

@@ -108,6 +108,7 @@ def _skewed_clocks(machines: Sequence[Machine], offset_ns: int) -> Iterator[None
             set_clock(clock, 0)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("offset_ns", [_TWO_HOURS_NS, -_TWO_HOURS_NS])
 @pytest.mark.parametrize("whose", ["leader", "follower"])
 def test_clock_skew_is_reported_and_causes_no_stale_reads(cluster: Cluster, whose: str, offset_ns: int) -> None:
@@ -125,6 +126,7 @@ def test_clock_skew_is_reported_and_causes_no_stale_reads(cluster: Cluster, whos
         wait_until(lambda: not is_alarmed(), "the alarm clears")
 
 
+@pytest.mark.long
 def test_setting_all_clocks_back_does_not_extend_a_join_token(cluster: Cluster) -> None:
     running = _by_role(cluster)
     token = running[0].request("token create", "--expires", str(_TOKEN_S))["token"]
@@ -134,6 +136,7 @@ def test_setting_all_clocks_back_does_not_extend_a_join_token(cluster: Cluster) 
         assert "has expired" in dwd("join", "--data", cluster.root / "late", *names, check=False).stderr
 
 
+@pytest.mark.long
 def test_a_wiped_node_is_replaced(cluster: Cluster) -> None:
     """After the documented steps, the new node has the old one's vote and data, and another node may fail."""
     wiped, first, second = _by_role(cluster)

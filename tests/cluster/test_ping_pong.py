@@ -12,7 +12,7 @@ import pytest
 from tests.cluster.machines import Cluster
 from tests.harness.sizes import size
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow]
+pytestmark = [pytest.mark.long, pytest.mark.mount, pytest.mark.slow]
 
 _ROUNDS: Final = size(3, 10, "DWFS_TEST_PING_PONG")  # per pair
 

@@ -81,6 +81,7 @@ def test_a_duplicate_node_name_is_refused(one_node: Cluster) -> None:
     one_node.wait_for_voters(2)
 
 
+@pytest.mark.long
 def test_a_data_directory_of_another_cluster_cannot_join(one_node: Cluster, clusters: Callable[[], Cluster]) -> None:
     """The directory is unchanged, and can still be served."""
     other = clusters()

@@ -225,6 +225,7 @@ def test_a_mount_outlives_its_certificate_and_its_ca(node: Machine, mount: Mount
     assert node.log.count("certificate to user lasting") == 3
 
 
+@pytest.mark.long
 def test_a_remote_mount_works_from_fstab(node: Machine, tmp_path: Path) -> None:
     file, path = tmp_path / "token", tmp_path / "mnt"
     file.write_text(add_user(node, "fstab")["token"])
@@ -307,6 +308,7 @@ def test_a_mount_moves_to_another_node_and_loses_nothing(three_nodes: Cluster, m
     dwfs("umount", remote.path)
 
 
+@pytest.mark.long
 def test_mounts_choose_their_node_by_the_policy(three_nodes: Cluster, mount: Mount) -> None:
     """The first node has a round-trip time of 80 ms."""
     token, wire = add_user(three_nodes.machines[0], "host")["token"], Wire(three_nodes.machines[0].port, 0.04)
@@ -329,6 +331,7 @@ def test_mounts_choose_their_node_by_the_policy(three_nodes: Cluster, mount: Mou
         wire.end()
 
 
+@pytest.mark.long
 def test_bad_balancing_options_are_refused(tmp_path: Path, node: Machine) -> None:
     server = ("--server", node.address, "--token", add_user(node, "unbalanced")["token"])
     assert "round-robin" in refusal(tmp_path, *server, "--balance", "fastest")["message"]

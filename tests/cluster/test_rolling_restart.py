@@ -8,7 +8,7 @@ from tests.cluster.machines import Cluster, Machine
 from tests.harness.sizes import size
 from tests.mount.volume import wait_until
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow]
+pytestmark = [pytest.mark.long, pytest.mark.mount, pytest.mark.slow]
 
 _RESTARTS = size(2, 6)
 

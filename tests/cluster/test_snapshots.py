@@ -12,7 +12,7 @@ from tests.cluster.machines import Cluster, Machine
 from tests.cluster.replicas import read_replica, wait_for_quiet
 from tests.mount.volume import wait_until
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow]
+pytestmark = [pytest.mark.long, pytest.mark.mount, pytest.mark.slow]
 
 _ENTRIES: Final = LOG_TRAILING_ENTRIES + 1000  # enough for a snapshot to truncate the start of the log
 _WINDOW: Final = 64

@@ -7,7 +7,7 @@ import pytest
 from tests.cluster.machines import Cluster
 from tests.mount.sparse_cases import CASES
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow]
+pytestmark = [pytest.mark.long, pytest.mark.mount, pytest.mark.slow]
 
 
 def test_sparse_file_operations_work_through_followers(clusters: Callable[[], Cluster]) -> None:

@@ -10,7 +10,7 @@ from tests.cluster.remote_mounts import mount  # noqa: F401  fixture
 from tests.cluster.scopes import node, scoped  # noqa: F401  fixture
 from tests.mount.volume import durably
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow]
+pytestmark = [pytest.mark.long, pytest.mark.mount, pytest.mark.slow]
 
 
 def test_a_refused_write_does_not_discard_the_data_of_other_files(node, mount):  # noqa: F811

@@ -38,6 +38,7 @@ def test_all_mounts_see_one_namespace(three_nodes: Cluster) -> None:
     assert not (second / "d").exists()
 
 
+@pytest.mark.long
 def test_a_file_lives_while_any_mount_has_it_open(three_nodes: Cluster) -> None:
     """An unlinked file stays readable on another node, and is deleted once it is closed there."""
     path, second, _ = (machine.mount() for machine in three_nodes.machines)
@@ -121,6 +122,7 @@ def test_a_killed_follower_blocks_nothing_and_catches_up(three_nodes: Cluster) -
     three_nodes.wait_for_clean_fsck()
 
 
+@pytest.mark.long
 def test_an_embedded_node_grows_while_it_is_used(clusters: Callable[[], Cluster]) -> None:
     """The mount stays up, and the existing data spreads to the new nodes automatically."""
     cluster = clusters()

@@ -12,7 +12,7 @@ import pytest
 from tests.harness.s3_proxy import Reply, s3_proxy
 from tests.mount.volume import ROOT, dwd, environment, run, wait_until
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow]
+pytestmark = [pytest.mark.long, pytest.mark.mount, pytest.mark.slow]
 MISSING_BEFORE = {
     "smb": {"protection", "bricks", "drills", "alert receivers"},
     "enterprise": {"protection", "bricks", "nodes", "objectives"},
@@ -37,7 +37,6 @@ def shell(node, script, **variables):
     run("bash", "-ec", script, env=environment() | {name: str(value) for name, value in variables.items()})
 
 
-@pytest.mark.long
 def test_the_guide_reaches_each_tier(clusters):
     cluster, reached = clusters(), []
     first = cluster.machine()

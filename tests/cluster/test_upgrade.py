@@ -152,6 +152,7 @@ def test_a_new_volume_starts_at_the_newest_version(release: Release, daemon: Dae
     _assert_refused(release, daemon.data)
 
 
+@pytest.mark.long
 def test_startup_completes_an_interrupted_version_change(daemon: Daemon) -> None:
     """A crash while creating or finalizing leaves the identity ahead of the log."""
     create_baseline_volume(daemon.data)
@@ -171,6 +172,7 @@ def test_startup_completes_an_interrupted_version_change(daemon: Daemon) -> None
     assert run_admin_command(daemon.data, "top")["cluster_version"] == NEWEST
 
 
+@pytest.mark.long
 def test_a_mixed_cluster_finalizes_once_every_node_is_upgraded(
     release: Release, clusters: Callable[[], Cluster]
 ) -> None:

@@ -11,7 +11,7 @@ from tests.harness.versions import create_baseline_volume
 from tests.mount.renameat2 import WHITEOUT, renameat2
 from tests.mount.volume import run
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow]
+pytestmark = [pytest.mark.long, pytest.mark.mount, pytest.mark.slow]
 
 
 @pytest.mark.skipif(os.getuid() != 0, reason="only root may mount an overlay")

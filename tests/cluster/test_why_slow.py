@@ -13,7 +13,7 @@ import pytest
 from tests.cluster.machines import Cluster
 from tests.mount.volume import dwfs
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow]
+pytestmark = [pytest.mark.long, pytest.mark.mount, pytest.mark.slow]
 
 
 def test_a_slow_follower_is_named(clusters: Callable[[], Cluster]) -> None:

@@ -14,7 +14,7 @@ from tests.cluster.machines import Cluster, Machine
 from tests.harness.time_limits import time_limit
 from tests.mount.volume import Completed, dwd, wait_until
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow]
+pytestmark = [pytest.mark.long, pytest.mark.mount, pytest.mark.slow]
 
 _UNREACHABLE: Final = 5
 _REPLY_TIMEOUT_S: Final = 45.0  # allows for a shared machine; 15 to 20 on an idle one
@@ -37,7 +37,6 @@ def _error(result: tuple[Completed, float]) -> dict[str, Any]:
     return error
 
 
-@pytest.mark.long
 def test_commands_time_out_without_a_quorum(three_nodes: Cluster) -> None:
     """With two of three nodes down, the error names them and the remedy. So does an offline fsck."""
     last, *others = reversed(three_nodes.machines)

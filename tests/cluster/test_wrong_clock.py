@@ -58,6 +58,7 @@ def test_only_measured_time_expires_the_trash_and_snapshots(clusters):
     assert "DWFS_CLOCK_JUMPED" not in machine.health_codes()
 
 
+@pytest.mark.long
 @pytest.mark.real_exec
 def test_a_cluster_that_was_created_in_the_future_works_once_the_clock_is_right(clusters, monkeypatch):
     cluster = clusters()

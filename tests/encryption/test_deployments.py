@@ -15,7 +15,7 @@ from tests.harness.postgres import postgres_server, query
 from tests.mount.volume import durably, dwd, wait_until
 from tests.regions.sites import wait_until_same
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.duration(60)]
+pytestmark = [pytest.mark.long, pytest.mark.mount, pytest.mark.slow]
 
 
 def test_a_cluster_admits_only_the_key_and_rotates_node_by_node(clusters, key, other_key):

@@ -16,7 +16,7 @@ from tests.encryption.plaintext import MARKER, assert_files, fingerprint, holds_
 from tests.mount.volume import durably, dwd, dwfs, wait_until
 from tests.mount.warmup import check_warmup
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.duration(50)]
+pytestmark = [pytest.mark.mount, pytest.mark.slow]
 
 
 def refusal(done):
@@ -57,6 +57,7 @@ def test_no_name_or_content_is_stored_in_plaintext(volumes, key, tmp_path):
     assert leaks(volume.data) == []
 
 
+@pytest.mark.long
 def test_the_search_finds_plaintext_in_an_unencrypted_volume(volumes, key, tmp_path):
     """The same volume refuses a key, and a restore converts it."""
     volume, restored = volumes(), volumes()
@@ -186,6 +187,7 @@ def test_compressed_data_is_smaller_and_survives_lost_bricks(volumes, key, encry
         assert file.read() == content
 
 
+@pytest.mark.long
 def test_altered_ciphertext_with_valid_checksums_is_not_returned(volumes, key):
     volume = volumes()
     durably(volume.mount("--key-file", key, "--bricks", "1", "--protection", "None") / "file", os.urandom(200_000))
@@ -201,6 +203,7 @@ def test_altered_ciphertext_with_valid_checksums_is_not_returned(volumes, key):
         (volume.mount() / "file").read_bytes()
 
 
+@pytest.mark.long
 def test_an_encrypted_volume_is_warmed(volumes, key, tmp_path):
     volume = volumes()
     check_warmup(volume.mount("--key-file", key, "--compression", "zstd"), tmp_path, "--data", volume.data)

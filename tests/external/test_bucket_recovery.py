@@ -15,7 +15,7 @@ from tests.external.databases import kill_mount, save
 from tests.harness.external import keys_below
 from tests.mount.volume import wait_until
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.duration(40)]
+pytestmark = [pytest.mark.mount, pytest.mark.slow]
 
 
 def test_an_empty_machine_recovers_the_volume_as_of_its_checkpoint(url, volumes):
@@ -49,6 +49,7 @@ def test_an_empty_machine_recovers_the_volume_as_of_its_checkpoint(url, volumes)
     new.assert_fsck_clean()
 
 
+@pytest.mark.long
 def test_garbage_is_collected_once_no_checkpoint_needs_it(url, volumes):
     volume = volumes()
     save(volume.mount("--brick", url) / "f", os.urandom(1 << 20))

@@ -47,6 +47,7 @@ def findings(volume):
     }
 
 
+@pytest.mark.long
 def test_streams_use_few_requests_and_the_cache(proxy, url, volumes):
     volume, data = create_volume(volumes, url), os.urandom(64 * MIB)
     durably(volume.path / "f", data)
@@ -116,6 +117,7 @@ def test_a_short_outage_is_waited_out(proxy, url, volumes):
     assert not (volume.data / "cache").exists()
 
 
+@pytest.mark.long
 def test_metadata_and_locks_work_while_many_reads_wait_for_the_bucket(proxy, url, volumes):
     volume = create_volume(volumes, url, "cache_mib = 0")
     volume.announce("BUCKET_UNAVAILABLE|SEGMENTS_LOST|brick 1001")
@@ -167,6 +169,7 @@ def test_a_long_outage_fails_operations_and_loses_nothing_synced(proxy, url, vol
     assert volume.request("scrub start", "--wait", check=False)["damaged"] == 0
 
 
+@pytest.mark.long
 def test_gc_snapshots_scrub_and_backups_work_on_a_bucket(url, volumes, tmp_path):
     volume, data = create_volume(volumes, url), os.urandom(12 * MIB)
     durably(volume.path / "f", data)
@@ -219,6 +222,7 @@ def test_wrong_settings_are_refused_before_anything_is_written(proxy, url, tmp_p
     assert not proxy.counts["PUT"]
 
 
+@pytest.mark.long
 def test_a_profile_is_used_and_its_secret_is_not_shown(proxy, url, volumes, tmp_path, monkeypatch):
     profile = f"endpoint_url = {proxy.endpoint}\naws_access_key_id = {USER}\naws_secret_access_key = {SECRET}\n"
     (tmp_path / "config").write_text(f"[default]\n{profile.replace(SECRET, 'wrong')}[profile store]\n{profile}")
@@ -239,6 +243,7 @@ def test_a_profile_is_used_and_its_secret_is_not_shown(proxy, url, volumes, tmp_
     assert SECRET not in str([*shown, volume.logs()])
 
 
+@pytest.mark.long
 def test_a_fragmented_file_is_read_with_few_requests(proxy, url, volumes):
     volume, data = create_volume(volumes, url), bytearray(os.urandom(4 * MIB))
     durably(volume.path / "f", data)

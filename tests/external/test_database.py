@@ -33,7 +33,7 @@ from tests.mount.volume import dwfs, is_alive, wait_until
 
 __all__ = ["database", "options", "postgres"]
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.duration(100)]
+pytestmark = [pytest.mark.mount, pytest.mark.slow]
 
 
 @contextmanager
@@ -94,6 +94,7 @@ def test_a_standby_has_every_synced_byte_after_the_owner_and_its_disk_are_lost(o
     second.assert_fsck_clean()
 
 
+@pytest.mark.long
 def test_a_paused_owner_is_fenced_when_it_resumes_and_its_mount_continues(options, volumes):
     first, second = volumes(), volumes()
     first.announce("fenced|taken over|standby|cannot reconnect|lost|could not")
@@ -118,6 +119,7 @@ def test_a_paused_owner_is_fenced_when_it_resumes_and_its_mount_continues(option
     second.assert_fsck_clean()
 
 
+@pytest.mark.long
 def test_fsync_waits_for_a_database_restart_and_the_owner_stays(postgres, options, volumes):
     first, second = volumes(), volumes()
     for volume in (first, second):
@@ -151,6 +153,7 @@ def test_fsync_waits_for_a_database_restart_and_the_owner_stays(postgres, option
     second.assert_fsck_clean()
 
 
+@pytest.mark.long
 def test_a_restart_keeps_the_mount_and_resends_records_the_database_lost(options, database, volumes):
     volume, other = volumes(), volumes()
     volume.announce("has lost|cannot reconnect")
@@ -171,6 +174,7 @@ def test_a_restart_keeps_the_mount_and_resends_records_the_database_lost(options
     }
 
 
+@pytest.mark.long
 def test_the_log_is_trimmed_at_checkpoints_and_a_damaged_row_is_never_skipped(url, options, database, volumes):
     volume, other = volumes(), volumes()
     volume.mount(*options)
@@ -198,6 +202,7 @@ def test_the_log_is_trimmed_at_checkpoints_and_a_damaged_row_is_never_skipped(ur
     assert len(list(other.mount(*options).iterdir())) == 301
 
 
+@pytest.mark.long
 def test_an_existing_volume_moves_its_log_to_the_database_and_back(url, database, volumes):
     volume = volumes()
     save(volume.mount("--brick", url) / "embedded", b"1")
@@ -233,6 +238,7 @@ def mountpoint(volume, name):
     return volume.root / name
 
 
+@pytest.mark.long
 def test_recovery_without_the_database_makes_its_log_obsolete(url, options, volumes):
     volume, recovered, stale = volumes(), volumes(), volumes()
     save(volume.mount(*options) / "f", b"kept")
@@ -264,6 +270,7 @@ def test_a_former_owner_cannot_start_with_its_outdated_log(url, options, databas
     assert keys_below(url) == before
 
 
+@pytest.mark.long
 def test_wrong_options_are_refused_before_anything_is_written(postgres, url, database, volumes):
     taken, volume = volumes(), volumes()
     taken.request("serve", "--background", "--brick", other := new_prefix())

@@ -145,6 +145,7 @@ def test_the_error_for_system_certificates_names_the_remedy(database, certificat
         log.find(VOLUME)
 
 
+@pytest.mark.long
 @pytest.mark.mount
 def test_a_profile_refuses_remote_storage_without_verified_tls(
     mock_server, database, certificate, volumes, monkeypatch

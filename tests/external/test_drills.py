@@ -19,7 +19,7 @@ from tests.recovery.security_settings import new_key
 from tests.regions.conftest import sites, two  # noqa: F401  fixtures
 
 # ruff: noqa: F811 - the imported fixtures
-pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.duration(40)]
+pytestmark = [pytest.mark.long, pytest.mark.mount, pytest.mark.slow]
 
 _SIZE = 1 << 20
 
@@ -55,7 +55,6 @@ def stored(database):
     ("scenario", "risks"),
     [("region", ["no other region"]), ("takeover", ["no standby"]), ("bucket", [])],
 )
-@pytest.mark.long
 def test_a_scheduled_drill_recovers_a_copy_and_leaves_the_volume_alone(clinic, database, scratch, scenario, risks):
     before, daemon = stored(database), clinic.daemon()
     command = ("drill", "run", scenario, "--rpo=1h", "--scratch", scratch)
@@ -104,7 +103,6 @@ def test_the_storage_of_the_real_volume_is_neither_used_nor_removed(options, url
     assert "superblock" in keys_below(url)
 
 
-@pytest.mark.long
 def test_an_interrupted_drill_removes_its_storage_and_that_of_a_killed_drill(clinic, database, scratch):
     before = stored(database)
     arguments = ["drill", "run", "takeover", "--json", f"--data={clinic.data}", f"--scratch={scratch}"]
@@ -116,7 +114,6 @@ def test_an_interrupted_drill_removes_its_storage_and_that_of_a_killed_drill(cli
     assert stored(database) == before
 
 
-@pytest.mark.long
 def test_the_region_drill_passes_for_a_replicated_volume(two, scratch):
     primary, _ = two
     durably(primary.mount() / "file", os.urandom(_SIZE))
@@ -127,7 +124,6 @@ def test_the_region_drill_passes_for_a_replicated_volume(two, scratch):
     assert (set(primary.rows()), primary.request("geo ls")["realms"][0]["home"]) == ({"home", "away"}, "home")
 
 
-@pytest.mark.long
 def test_a_volume_on_disks_can_rehearse_on_the_given_servers(url, database, volume, scratch, monkeypatch):
     (volume.path / "mirrored").mkdir()
     volume.request("protect", "/mirrored", "Replica3")

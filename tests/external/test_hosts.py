@@ -42,7 +42,7 @@ from tests.security.compliance.audited_mounts import actions, protect
 from tests.security.compliance.profiles import new_key
 
 # ruff: noqa: F811 - the imported fixtures
-pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.duration(90)]
+pytestmark = [pytest.mark.mount, pytest.mark.slow]
 
 
 def listening(volume):
@@ -58,6 +58,7 @@ async def open_relay(address, secret):
         await tls_connection.ask(secured, OpenRelay(REMOTE_PROTOCOL, Relayed.MOUNT, bytes(32), proof, "", 0), Proof)
 
 
+@pytest.mark.long
 def test_gateways_and_client_only_mounts_survive_a_takeover(options, volumes, gateways, mount, tmp_path):
     first, second = volumes(), volumes()
     servers = [listening(first), listening(second)]
@@ -109,6 +110,7 @@ def test_a_warm_standby_waits_out_a_bucket_outage_and_downloads_nothing_more(pro
     assert {path.name: path.read_bytes() for path in second.mount().iterdir()} == {"early": content, "late": b"x"}
 
 
+@pytest.mark.long
 def test_a_silent_connection_is_reopened_and_a_stop_in_an_outage_fails(postgres, url, database, volumes):
     volume = volumes()
     volume.announce("database")
@@ -145,6 +147,7 @@ def test_an_unsynced_change_is_answered_only_once_the_database_has_it(options, d
         client.call(Goodbye())
 
 
+@pytest.mark.long
 def test_a_standby_treats_mount_options_as_the_owner_does(url, options, volumes, tmp_path):
     first, second = volumes(), volumes()
     durably(first.mount(*options) / "file")
@@ -166,6 +169,7 @@ def test_a_standby_treats_mount_options_as_the_owner_does(url, options, volumes,
     second.stop_daemon()
 
 
+@pytest.mark.long
 def test_a_mount_that_starts_during_a_takeover_waits_for_it(options, volumes):
     first, second = volumes(), volumes()
     first.request("serve", "--background", *options)

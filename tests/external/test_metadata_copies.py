@@ -15,7 +15,7 @@ from tests.harness.postgres import postgres_server, query
 from tests.harness.s3_proxy import s3_error
 from tests.mount.volume import durably, run, wait_until, wait_until_ended
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.duration(60)]
+pytestmark = [pytest.mark.long, pytest.mark.mount, pytest.mark.slow]
 
 CONTENT = os.urandom(1 << 20)
 
@@ -95,7 +95,6 @@ def test_a_log_from_before_a_recovery_is_never_ahead_of_the_database(old_databas
         assert not is_ahead(data_dir, database, volume, row._replace(brick=b"recovered"))
 
 
-@pytest.mark.long
 def test_another_host_takes_over_from_a_restored_database_only_after_a_recovery(postgres, url, volumes):
     """The dump is newer than every checkpoint, so only the claim shows what it lacks."""
     owner, other, database = volumes(), volumes(), postgres.new_database()

@@ -65,6 +65,7 @@ def test_a_group_lists_a_bounded_number_of_prefixes():
     assert listed_prefixes(range(256, 512)) == [f"shards/p01{digit:x}" for digit in range(16)]
 
 
+@pytest.mark.long
 def test_the_bucket_alone_recovers_all_groups(url, clusters):  # noqa: F811
     top, node = on_bucket(clusters(), url)
     for name in "ab":

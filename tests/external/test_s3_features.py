@@ -104,6 +104,7 @@ def test_a_directory_bucket_is_refused_without_a_request(mock_server, name, use)
     assert not mock_server.counts
 
 
+@pytest.mark.long
 @pytest.mark.mount
 def test_a_new_volume_reports_missing_conditional_writes_and_archived_data(store, volumes):
     store.if_none_match, store.has_object_lock = s3_error(501, "NotImplemented"), True
@@ -123,6 +124,7 @@ def test_a_new_volume_reports_missing_conditional_writes_and_archived_data(store
     store.archived.clear()
 
 
+@pytest.mark.long
 @pytest.mark.mount
 def test_backups_work_with_object_lock_and_report_archived_objects(store, volumes):
     store.has_object_lock = True

@@ -19,7 +19,7 @@ from tests.harness.forwarder import Forwarder
 from tests.harness.postgres import PASSWORD, postgres_server, query
 from tests.mount.volume import durably, wait_until
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.duration(80)]
+pytestmark = [pytest.mark.mount, pytest.mark.slow]
 
 # Prints each name once its append and its transaction have been acknowledged. The append is not synced.
 _WRITER = """

@@ -9,7 +9,7 @@ from tests.gateway.s3_client import bucket, code_of, fetch, s3  # noqa: F401  fi
 from tests.mount.volume import run
 
 # ruff: noqa: F811  the fixtures
-pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.duration(10)]
+pytestmark = [pytest.mark.mount, pytest.mark.slow]
 
 
 def test_a_user_cannot_continue_an_upload_after_losing_access(site, s3, bucket, home_dir):
@@ -80,6 +80,7 @@ def test_a_snapshot_read_also_checks_the_current_permissions(site, home_dir):
     )
 
 
+@pytest.mark.long
 def test_misuse_of_a_presigned_link_does_not_lock_out_its_issuer(site, s3, bucket, gateways):
     s3.put_object(Bucket=bucket, Key="k", Body=b"x")
     link = s3.generate_presigned_url("get_object", {"Bucket": bucket, "Key": "k"})

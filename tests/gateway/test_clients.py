@@ -10,7 +10,7 @@ from tests.gateway.harness import add_user, program
 from tests.harness.sizes import LONG
 from tests.mount.volume import ROOT, run
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.duration(45)]
+pytestmark = [pytest.mark.mount, pytest.mark.slow]
 MIB = 1 << 20
 
 
@@ -33,6 +33,7 @@ def env(site, tmp_path):
     return site.gateway.aws_environment(site.alice, tmp_path)
 
 
+@pytest.mark.long
 def test_aws_cli_syncs_and_moves_a_tree(home_dir, source, env, tmp_path):
     aws, url = program("aws"), f"s3://{home_dir.name}"
     run(aws, "s3", "sync", source, f"{url}/one", env=env)
@@ -55,6 +56,7 @@ def test_rclone_syncs_checks_and_purges_a_tree(site, home_dir, source, env):
     assert not list(home_dir.iterdir())
 
 
+@pytest.mark.long
 def test_restic_backs_up_and_restores_a_tree(site, home_dir, source, env, tmp_path):
     env |= {"RESTIC_REPOSITORY": f"s3:{site.gateway.s3_url}/{home_dir.name}/repository", "RESTIC_PASSWORD": "dummy"}
     restic = program("restic")
@@ -64,6 +66,7 @@ def test_restic_backs_up_and_restores_a_tree(site, home_dir, source, env, tmp_pa
     assert contents(tmp_path / "back") == contents(source)
 
 
+@pytest.mark.long
 def test_pyarrow_writes_and_reads_a_partitioned_dataset(site, home_dir, env):
     script = f"""
 import pyarrow as pa, pyarrow.dataset as ds, pyarrow.fs as fs

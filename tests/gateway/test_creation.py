@@ -12,7 +12,7 @@ from tests.gateway.s3_client import code_of, upload_in_parts
 from tests.harness.sizes import LONG
 from tests.mount.volume import run
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.duration(20)]
+pytestmark = [pytest.mark.mount, pytest.mark.slow]
 TEAM = 3000
 DIRECTORY_MODES = (0o755, 0o775, 0o2775, 0o2770, 0o2755, 0o1777, 0o3777)
 

@@ -236,6 +236,7 @@ def test_pandas_writes_and_reads_partitioned_parquet(options, home_dir):
         pd.testing.assert_frame_equal(ordered, _sales(), check_like=True)
 
 
+@pytest.mark.long
 def test_a_dask_cluster_writes_and_reads_partitioned_parquet(options, home_dir):
     import dask.dataframe as dd  # noqa: PLC0415
     from distributed import Client, LocalCluster  # noqa: PLC0415

@@ -18,7 +18,7 @@ from tests.harness.versions import create_baseline_volume
 from tests.mount.volume import dwfs, wait_until
 from tests.regions.sites import admit_offline_region
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.duration(40)]
+pytestmark = [pytest.mark.mount, pytest.mark.slow]
 MIB = 1 << 20
 
 
@@ -53,6 +53,7 @@ def test_invalid_settings_are_refused_before_a_volume_is_created(tmp_path):
     assert not (tmp_path / "data").exists()
 
 
+@pytest.mark.long
 def test_a_volume_of_an_earlier_version_must_be_finalized_first(volumes):
     volume = volumes()
     create_baseline_volume(volume.data)
@@ -60,6 +61,7 @@ def test_a_volume_of_an_earlier_version_must_be_finalized_first(volumes):
     assert (done.returncode, "dwd upgrade finalize" in done.stderr) == (3, True), done.stderr
 
 
+@pytest.mark.long
 def test_one_gateway_replaces_another_without_a_failed_request(site, home_dir, gateways):
     old, stop = gateways(site.volume.data), threading.Event()
     s3 = old.s3(site.alice)
@@ -147,6 +149,7 @@ def test_pipelined_requests_are_answered_in_order(site, home_dir):
     assert re.findall(rb"HTTP/1.1 (\d+)|\n(data)", replies) == [(b"201", b""), *[(b"200", b"")] * 2, (b"", b"data")]
 
 
+@pytest.mark.long
 def test_the_options_make_new_buckets_private_and_allow_other_origins(site, home_dir, gateways):
     gateway = gateways(site.volume.data, "--private-buckets", "--cors-origin", "HTTPS://App.example.com:443/")
     owner, app = add_user(site.volume.data, "owner", 0, "--gid", 5000), "https://app.example.com"
@@ -165,6 +168,7 @@ def test_the_options_make_new_buckets_private_and_allow_other_origins(site, home
     assert "Access-Control-Allow-Origin" not in gateway.request(None, "GET", "/metrics", None, {"Origin": app}).headers
 
 
+@pytest.mark.long
 def test_requests_count_toward_the_service_level_objectives(volumes, gateways):
     volume = volumes()
     gateway, user = gateways(volume.data), add_user(volume.data, "root", 0)
@@ -195,6 +199,7 @@ def test_acknowledged_uploads_survive_killing_the_gateway_and_the_daemon(volumes
     volume.assert_fsck_clean()
 
 
+@pytest.mark.long
 def test_gateways_on_different_nodes_share_users_files_and_uploads(three_nodes, gateways):  # noqa: F811
     first, second, third = three_nodes.machines
     first_gateway, second_gateway = gateways(first.data), gateways(second.data)
@@ -218,6 +223,7 @@ def test_gateways_on_different_nodes_share_users_files_and_uploads(three_nodes, 
     ]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("mode", "status"), [("home", 204), ("active-active", 409)])
 def test_a_region_has_conditional_writes_unless_it_is_active_active(volumes, gateways, mode, status):
     volume = volumes()
@@ -258,6 +264,7 @@ def test_a_gateway_whose_session_has_expired_opens_a_new_one(volumes, gateways):
     assert (volume.path / "file").read_bytes() == b"data"
 
 
+@pytest.mark.long
 def test_a_client_behind_a_trusted_proxy_locks_out_only_itself(site, gateways):
     gateway = gateways(site.volume.data, "--trusted-proxy", "127.0.0.1")
 

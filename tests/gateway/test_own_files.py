@@ -11,7 +11,7 @@ from tests.gateway.s3_client import MIB, bucket, code_of, listed, read, s3, uplo
 from tests.mount.volume import run
 
 # ruff: noqa: F811  the fixtures
-pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.duration(12)]
+pytestmark = [pytest.mark.mount, pytest.mark.slow]
 
 
 @pytest.fixture

@@ -16,7 +16,7 @@ from tests.gateway.permissions import GROUPS, describe_tree, random_acl
 from tests.harness.sizes import LONG
 from tests.mount.volume import run
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.duration(15)]
+pytestmark = [pytest.mark.mount, pytest.mark.slow]
 USERS = {2000: (2000, [3000]), 2001: (2001, [3000, 3001]), 2002: (3001, []), 0: (0, [])}
 DIRECTORIES = ["a", "a/d", "b", "b/d", "c"]
 FILES = [f"{directory}/{name}" for directory in DIRECTORIES[:4] for name in ("f", "g")]

@@ -20,7 +20,7 @@ from tests.gateway.file_names import NAMES
 from tests.gateway.harness import add_user, url_of
 from tests.mount.volume import run, wait_until
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.duration(30)]
+pytestmark = [pytest.mark.mount, pytest.mark.slow]
 MIB = 1 << 20
 
 

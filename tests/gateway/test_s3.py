@@ -22,7 +22,7 @@ from tests.mount.volume import run_admin_command, wait_until
 
 __all__ = ["bucket", "s3"]
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.duration(30)]
+pytestmark = [pytest.mark.mount, pytest.mark.slow]
 
 
 def test_buckets_are_top_level_directories(site, s3):
@@ -216,6 +216,7 @@ def test_a_multipart_upload_validates_and_assembles_its_parts(s3, bucket, home_d
     assert code_of(s3.list_parts, **where) == "NoSuchUpload"
 
 
+@pytest.mark.long
 def test_abandoned_uploads_expire(site, gateways, s3, bucket, home_dir):
     upload = s3.create_multipart_upload(Bucket=bucket, Key="k")["UploadId"]
     s3.upload_part(Bucket=bucket, Key="k", UploadId=upload, PartNumber=1, Body=b"data")
@@ -224,6 +225,7 @@ def test_abandoned_uploads_expire(site, gateways, s3, bucket, home_dir):
     wait_until(lambda: not (home_dir / ".dwfs-uploads").exists(), "the upload has been removed")
 
 
+@pytest.mark.long
 def test_an_upload_ages_by_running_time_and_not_by_its_date(site, gateways, s3, bucket, home_dir):
     upload = s3.create_multipart_upload(Bucket=bucket, Key="k")["UploadId"]
     aged = s3.create_multipart_upload(Bucket=bucket, Key="k")["UploadId"]

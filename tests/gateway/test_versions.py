@@ -12,7 +12,7 @@ from tests.gateway.s3_client import MIB, bucket, code_of, read, s3  # noqa: F401
 from tests.mount.volume import run
 
 # ruff: noqa: F811  the fixtures
-pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.duration(15)]
+pytestmark = [pytest.mark.mount, pytest.mark.slow]
 ABOUT_CONTENTS = ("mtime", "md5chksum", "s3cmd-attrs", "src_last_modified_millis", "sha256", "goog-reserved-file-mtime")
 OTHER = {"author": "ann", "shape": "3x4", "study-date": "20260101", "x-amz-key-v2": "wrapped"}
 

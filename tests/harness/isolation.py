@@ -10,6 +10,12 @@ import pytest
 _CLONE_NEWNS: Final = 0x20000
 _MS_REC: Final = 0x4000
 _MS_SLAVE: Final = 0x80000
+_REAPER: Final = """read -r _
+for pass in 1 2; do  # a mount may have restarted its daemon during the first
+    for process in /proc/[0-9]*; do
+        [ "$process" != /proc/$$ ] && [ "$process/ns/mnt" -ef /proc/$$/ns/mnt ] && kill -9 "${process#/proc/}"
+    done
+done"""
 
 
 def _enter_mount_namespace() -> None:
@@ -21,6 +27,15 @@ def _enter_mount_namespace() -> None:
         raise OSError(ctypes.get_errno(), "cannot create a mount namespace")
     if libc.mount(None, b"/", None, _MS_REC | _MS_SLAVE, None) != 0:
         raise OSError(ctypes.get_errno(), "cannot stop the propagation of mounts to the host")
+    _start_reaper()
+
+
+def _start_reaper() -> None:
+    """Nobody could unmount what an interrupted run leaves in its namespace, so its processes must end with it."""
+    read_end, _ = os.pipe()  # the kernel closes the other end when this process exits
+    actions = [(os.POSIX_SPAWN_DUP2, read_end, 0), (os.POSIX_SPAWN_CLOSE, 1), (os.POSIX_SPAWN_CLOSE, 2)]
+    os.posix_spawn("/bin/sh", ["sh", "-c", _REAPER], {}, file_actions=actions, setsid=True)
+    os.close(read_end)
 
 
 def _enter_session() -> None:

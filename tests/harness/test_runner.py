@@ -9,6 +9,7 @@ import pytest
 
 from tests.cluster.machines import Cluster
 from tests.harness.scheduling import NO_CLUSTER_VARIABLE
+from tests.mount.volume import wait_until_ended
 
 ROOT = Path(__file__).parents[2]
 RECORDING = """import os, pytest
@@ -62,6 +63,14 @@ def test_each_worker_has_its_own_mount_namespace(run_tests):
     files = {"test_namespace.py": "def test(): record(os.readlink('/proc/self/ns/mnt'))"}
     _, namespaces = run_tests("isolation", files, "-n2", "--dist=each")
     assert len({*namespaces, os.readlink("/proc/self/ns/mnt")}) == 3
+
+
+@pytest.mark.skipif(os.getuid() != 0, reason="creating a mount namespace requires root")
+def test_the_processes_of_a_killed_run_end_with_it(run_tests):
+    text = "def test(): record(os.posix_spawn('/bin/sleep', ['sleep', '9999'], {}, setsid=True)); os.killpg(0, 9)"
+    done, (pid,) = run_tests("isolation", {"test_killed.py": text})
+    assert done.returncode == -9
+    wait_until_ended(int(pid))
 
 
 @pytest.mark.parametrize(("cores", "queues"), [(2, 1), pytest.param(4, 2, marks=pytest.mark.long)])

@@ -77,6 +77,7 @@ def test_command_line_options_accept_units(
     assert (daemon.data.parent / "d1/superblock").exists()
 
 
+@pytest.mark.long
 def test_bad_text_in_any_argument_is_handled_safely(daemon: Daemon) -> None:
     """NUL is rejected and counted before any handler runs. Other text gets a reply that is safe to print."""
     rejected = 0

@@ -112,6 +112,7 @@ def test_a_nonempty_brick_directory_is_refused_and_nothing_is_created(tmp_path: 
     assert [path.name for path in bricks[2].iterdir()] == ["thesis.tex"]
 
 
+@pytest.mark.long
 def test_options_that_contradict_the_volume_are_refused(stopped: Daemon) -> None:
     """Covers a different protection, brick count and brick directory."""
     assert_refused(stopped, REFUSED, "bad-config", "4+2", options=("--protection", "Replica2"))
@@ -127,6 +128,7 @@ def test_a_second_daemon_is_refused_and_the_first_keeps_serving(daemon: Daemon) 
     assert client.make(b"f").size == 0
 
 
+@pytest.mark.long
 def test_the_daemon_starts_with_missing_bricks(stopped: Daemon) -> None:
     """Status names the bricks and the consequences. Beyond the tolerated losses, reads fail with EIO."""
     for index in (1, 4):
@@ -168,6 +170,7 @@ def problems(daemon: Daemon) -> list[str]:
     return found
 
 
+@pytest.mark.long
 def test_the_refusal_of_a_renamed_brick_names_a_command_that_works(stopped: Daemon) -> None:
     """The brick keeps its data at the new path."""
     new = stopped.brick(0).rename(stopped.data.parent / "new disk")
@@ -177,6 +180,7 @@ def test_the_refusal_of_a_renamed_brick_names_a_command_that_works(stopped: Daem
     assert_still_works(stopped)
 
 
+@pytest.mark.long
 def test_swapped_bricks_are_detected(stopped: Daemon) -> None:
     """Each brick is identified by its superblock, the swap is logged, and all data is intact."""
     other = stopped.data.parent / "swap"
@@ -187,6 +191,7 @@ def test_swapped_bricks_are_detected(stopped: Daemon) -> None:
     assert "have changed paths" in stopped.log()
 
 
+@pytest.mark.long
 @pytest.mark.mount
 def test_the_daemon_starts_without_a_read_only_brick(stopped: Daemon) -> None:
     """A disk that the kernel has remounted read-only counts as missing."""
@@ -243,6 +248,7 @@ def newer_wal(data: Path) -> None:
         file.write(header)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("change", [newer_identity, newer_store, newer_superblock, newer_wal])
 def test_a_newer_format_in_any_file_is_refused_without_changes(stopped: Daemon, change: object) -> None:
     assert callable(change)
@@ -274,6 +280,7 @@ def test_a_damaged_record_in_mid_log_is_refused_with_its_offset(stopped: Daemon)
     assert_still_works(stopped)
 
 
+@pytest.mark.long
 def test_a_missing_log_file_is_refused(stopped: Daemon) -> None:
     """Without its log, the state would silently roll back."""
     stopped.start()
@@ -290,6 +297,7 @@ def _row_offsets(store: Path) -> list[int]:
     return [found.start() for found in re.finditer(re.escape(value), store.read_bytes())]
 
 
+@pytest.mark.long
 def test_a_damaged_state_store_is_refused_or_reported_by_fsck(stopped: Daemon) -> None:
     """A row that does not match its checksum is never returned."""
     stopped.start()
@@ -306,6 +314,7 @@ def test_a_damaged_state_store_is_refused_or_reported_by_fsck(stopped: Daemon) -
     assert_refused(stopped, FAULT, "corrupt-store", "missing")
 
 
+@pytest.mark.long
 def test_a_damaged_identity_is_refused(stopped: Daemon) -> None:
     """The error names the file and a remedy."""
     flip(stopped.data / "identity", 40)
@@ -337,6 +346,7 @@ def test_fsck_works_without_a_daemon(stopped: Daemon) -> None:
     assert_still_works(stopped)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("part", ["wal", "store"])
 def test_metadata_of_another_volume_is_refused(
     part: str, stopped: Daemon, make_daemon: MakeDaemon, tmp_path: Path

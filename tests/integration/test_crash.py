@@ -147,6 +147,7 @@ def test_no_acknowledged_change_is_lost_by_kills(daemon: Daemon) -> None:
     daemon.assert_fsck_clean()
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_a_stop_under_load_loses_no_acknowledged_change(daemon: Daemon) -> None:
     """After SIGTERM, the daemon exits with status 0 within five seconds."""
@@ -168,6 +169,7 @@ def test_a_stop_under_load_loses_no_acknowledged_change(daemon: Daemon) -> None:
     daemon.assert_fsck_clean()
 
 
+@pytest.mark.long
 def test_an_idle_stop_is_quick(daemon: Daemon) -> None:
     """A connected mount does not delay it."""
     client = daemon.client()

@@ -35,6 +35,7 @@ def test_an_open_unlinked_file_survives_a_daemon_kill(daemon: Daemon) -> None:
     daemon.assert_fsck_clean()
 
 
+@pytest.mark.long
 def test_an_empty_orphan_is_reaped_without_affecting_its_reused_name(daemon: Daemon) -> None:
     client = daemon.client()
     first = client.make(b"name")
@@ -138,6 +139,7 @@ def test_unreferenced_shards_are_swept_at_the_next_start(daemon: Daemon) -> None
     daemon.assert_fsck_clean()
 
 
+@pytest.mark.long
 def test_starting_with_outdated_metadata_loses_no_data_permanently(daemon: Daemon, tmp_path: Path) -> None:
     """Without checkpoints the start cannot tell. Even purged shards return with the right metadata."""
 
@@ -166,6 +168,7 @@ def test_starting_with_outdated_metadata_loses_no_data_permanently(daemon: Daemo
     assert daemon.client().read_all(number) == data
 
 
+@pytest.mark.long
 def test_a_start_from_a_snapshot_replays_the_log_before_collecting_garbage(daemon: Daemon, tmp_path: Path) -> None:
     """The snapshot references a deleted segment and lacks a newer one. Only the log has both changes."""
     client, data = daemon.client(), random.Random(2).randbytes(MIB)
@@ -186,6 +189,7 @@ def test_a_start_from_a_snapshot_replays_the_log_before_collecting_garbage(daemo
     assert daemon.client().read_all(number) == data
 
 
+@pytest.mark.long
 def test_fsck_has_no_false_findings_under_concurrent_writes(daemon: Daemon) -> None:
     """Segments that are created or removed during the scan are not reported."""
     client = daemon.client()

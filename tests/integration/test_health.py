@@ -6,6 +6,8 @@ import time
 import urllib.error
 import urllib.request
 
+import pytest
+
 from dwd.model.ids import BrickId
 from tests.harness.sizes import size
 from tests.harness.time_limits import HANG_S
@@ -60,6 +62,7 @@ def test_a_missing_brick_is_reported_can_be_muted_and_clears(daemon: Daemon) -> 
     wait_until(lambda: re.search(r"INFO no longer reported by this node: brick \d+ .* is missing", daemon.log()))
 
 
+@pytest.mark.long
 def test_many_lost_segments_are_one_finding_with_a_count(daemon: Daemon) -> None:
     """The metrics page and `dwd status` still respond."""
     daemon.stop()
@@ -80,6 +83,7 @@ def test_many_lost_segments_are_one_finding_with_a_count(daemon: Daemon) -> None
     check_status()
 
 
+@pytest.mark.long
 def test_an_invalid_mute_duration_is_refused(daemon: Daemon) -> None:
     """The error quotes the invalid value."""
     refused = dwd("health", "mute", "DWFS_NO_LEADER", "--for", "ever", "--data", daemon.data, "--json")

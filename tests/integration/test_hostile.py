@@ -59,6 +59,7 @@ def assert_still_serving(daemon: Daemon, neighbor: MountClient) -> Iterator[None
     assert daemon.running.pid == pid
 
 
+@pytest.mark.long
 def test_connections_beyond_the_limit_are_closed(daemon: Daemon, neighbor: MountClient) -> None:
     """Idle connections are evicted, so that a new mount can connect."""
     with assert_still_serving(daemon, neighbor):
@@ -88,6 +89,7 @@ def _is_closed(connection: socket.socket) -> bool:
         return True
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_a_connection_without_a_complete_request_times_out(daemon: Daemon, neighbor: MountClient) -> None:
     """Covers half a header, an occasional byte, and no data at all."""
@@ -139,6 +141,7 @@ def random_value(rng: random.Random) -> object:
     )  # fmt: skip
 
 
+@pytest.mark.long
 def test_fuzzed_requests_neither_crash_the_daemon_nor_prevent_a_restart(daemon: Daemon, neighbor: MountClient) -> None:
     """Every request gets every kind of value. Accepted ones are applied, and the log stays replayable."""
     rng = random.Random(11)
@@ -168,6 +171,7 @@ def test_fuzzed_requests_neither_crash_the_daemon_nor_prevent_a_restart(daemon: 
     daemon.assert_fsck_clean()
 
 
+@pytest.mark.long
 def test_operations_with_extreme_values_leave_a_replayable_log(daemon: Daemon) -> None:
     """The operations decode correctly, so they get past the protocol's type checks."""
     rng = random.Random(13)
@@ -219,6 +223,7 @@ def test_a_client_that_never_reads_costs_bounded_memory(daemon: Daemon, neighbor
     greedy.close()
 
 
+@pytest.mark.long
 def test_ten_thousand_pipelined_requests_each_get_one_reply(daemon: Daemon, neighbor: MountClient) -> None:
     """Another mount's lookup is not delayed."""
     client = daemon.client()
@@ -242,6 +247,7 @@ def test_ten_thousand_pipelined_requests_each_get_one_reply(daemon: Daemon, neig
     daemon.assert_fsck_clean()
 
 
+@pytest.mark.long
 def test_a_directory_of_long_links_lists_in_pages(daemon: Daemon) -> None:
     """A page ends before it would exceed the frame size."""
     client = daemon.client()
@@ -259,6 +265,7 @@ def test_a_directory_of_long_links_lists_in_pages(daemon: Daemon) -> None:
     assert len(names) == 400
 
 
+@pytest.mark.long
 def test_many_stores_at_once_cost_bounded_memory(daemon: Daemon) -> None:
     """A mount that pipelines segments is read only as fast as they are stored."""
     client = daemon.client()

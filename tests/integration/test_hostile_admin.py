@@ -82,6 +82,7 @@ def test_an_oversized_call_closes_the_connection(daemon: Daemon) -> None:
             caller.close()
 
 
+@pytest.mark.long
 def test_every_command_survives_corrupt_arguments_and_frames(daemon: Daemon) -> None:
     """Each call gets a reply or a closed connection."""
     rng = Random(3)
@@ -114,6 +115,7 @@ def _send_and_drain(daemon: Daemon, data: bytes) -> None:
             pass
 
 
+@pytest.mark.long
 def test_invalid_brick_paths_are_refused(daemon: Daemon, tmp_path: Path) -> None:
     """Each of these well-formed calls used to crash the daemon."""
     (tmp_path / "loop").symlink_to("loop")

@@ -7,6 +7,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from urllib.parse import urlsplit
 
+import pytest
+
 from dwd.codec.frame import HEADER_BYTES, encode_header
 from dwd.model.limits import CONNECTIONS_MAX
 from dwd.servers.web import http
@@ -63,6 +65,7 @@ def is_closed(connection: socket.socket) -> bool:
         return True
 
 
+@pytest.mark.long
 def test_status_is_served_despite_many_idle_connections(daemon: Daemon) -> None:
     """A client that sends its call byte by byte is served too, unless it is the oldest."""
     with idle_connections(daemon, socket.AF_UNIX, str(daemon.data / SOCKET_NAME)) as callers:
@@ -79,6 +82,7 @@ def test_status_is_served_despite_many_idle_connections(daemon: Daemon) -> None:
         assert len(slow.recv(HEADER_BYTES)) == HEADER_BYTES
 
 
+@pytest.mark.long
 def test_metrics_are_served_despite_many_idle_connections(daemon: Daemon) -> None:
     """Every local user can connect to the HTTP port."""
     page = address(daemon.data)

@@ -62,6 +62,7 @@ def mirrored(make_daemon: MakeDaemon) -> Daemon:
     return daemon
 
 
+@pytest.mark.long
 def test_a_single_device_has_no_mirrors_and_no_warning(daemon: Daemon) -> None:
     fill(daemon, 2)
     assert list(daemon.data.glob("bricks/*/metadata")) == []
@@ -95,6 +96,7 @@ def test_a_lost_data_directory_is_restored_from_a_mirror(mirrored: Daemon, gone:
     assert_files_intact(mirrored, 5, b"g")
 
 
+@pytest.mark.long
 def test_a_deleted_mirror_is_replaced_on_another_brick(mirrored: Daemon) -> None:
     fill(mirrored, 5)
     shutil.rmtree(mirrored.brick(0) / "metadata")
@@ -109,6 +111,7 @@ def test_a_deleted_mirror_is_replaced_on_another_brick(mirrored: Daemon) -> None
     assert_files_intact(mirrored, 5, b"g")
 
 
+@pytest.mark.long
 def test_corrupt_mirrors_and_superblocks_are_detected_and_repaired(mirrored: Daemon) -> None:
     """Fsck names each file, scrub counts and repairs them, and a repaired mirror can restore the volume."""
     fill(mirrored, 5)
@@ -151,6 +154,7 @@ def disks(tmp_path: Path) -> Iterator[list[Path]]:
             subprocess.run(["umount", "--lazy", path], check=True)
 
 
+@pytest.mark.long
 @pytest.mark.mount
 def test_bricks_on_distinct_devices_become_mirrors_by_default(make_daemon: MakeDaemon, disks: list[Path]) -> None:
     """A mirror whose disk fills up is dropped, and a new data directory is restored from another one."""
@@ -178,6 +182,7 @@ def test_bricks_on_distinct_devices_become_mirrors_by_default(make_daemon: MakeD
     assert client.lookup(b"small11999") is not None
 
 
+@pytest.mark.long
 @pytest.mark.mount
 def test_mirror_count_follows_the_strongest_protection_policy(make_daemon: MakeDaemon, disks: list[Path]) -> None:
     """The number of devices caps it. Too few devices cause a warning but do not degrade the volume."""
@@ -196,6 +201,7 @@ def test_mirror_count_follows_the_strongest_protection_policy(make_daemon: MakeD
     assert not any("mirror" in problem for problem in status(daemon)["problems"])
 
 
+@pytest.mark.long
 def test_a_second_daemon_cannot_take_the_bricks_of_a_running_one(mirrored: Daemon, tmp_path: Path) -> None:
     options = [argument for i in range(6) for argument in ("--brick", mirrored.brick(i))]
     result = dwd("serve", "--json", "--data", tmp_path / "thief", *options)
@@ -204,6 +210,7 @@ def test_a_second_daemon_cannot_take_the_bricks_of_a_running_one(mirrored: Daemo
     fill(mirrored, 3)
 
 
+@pytest.mark.long
 def test_a_brick_on_a_dead_disk_stops_neither_startup_nor_service(tmp_path: Path) -> None:
     """Even stat fails on a dead disk. A symlink to an overlong name has the same effect and needs no device."""
     daemon = Daemon(tmp_path / "data", ("--metadata-mirrors", "3"))

@@ -6,6 +6,7 @@ import subprocess
 import urllib.request
 from pathlib import Path
 
+import pytest
 from prometheus_client.openmetrics.parser import text_string_to_metric_families as openmetrics
 from prometheus_client.parser import text_string_to_metric_families
 
@@ -39,6 +40,7 @@ def test_exported_metrics_match_the_registry(daemon: Daemon) -> None:
     assert (done.returncode, done.stdout, done.stderr) == (0, "", "")
 
 
+@pytest.mark.long
 def test_openmetrics_is_served_on_request(daemon: Daemon) -> None:
     """The same metrics are exported, and the OpenMetrics parser accepts them."""
     request = urllib.request.Request(address(daemon.data), headers={"Accept": "application/openmetrics-text"})
@@ -68,6 +70,7 @@ def test_mount_metrics_are_exported_by_its_node(daemon: Daemon) -> None:
     assert "dwfs_mount_operations_total{" not in page
 
 
+@pytest.mark.long
 def test_the_default_metrics_port_is_stable_across_restarts(make_daemon: MakeDaemon) -> None:
     """Two daemons never share a port."""
     daemon, second = make_daemon("--bricks", "1").start(), make_daemon("--bricks", "1").start()
@@ -83,6 +86,7 @@ def test_the_default_metrics_port_is_stable_across_restarts(make_daemon: MakeDae
     assert address(daemon.data) not in {first, ""}
 
 
+@pytest.mark.long
 def test_daemon_runs_with_metrics_disabled_or_their_port_in_use(make_daemon: MakeDaemon) -> None:
     daemon, second = (
         make_daemon("--bricks", "1").start(),
@@ -107,6 +111,7 @@ def test_dashboards_and_rules_are_written(tmp_path: Path) -> None:
     assert dwd("metrics", "write", files[0], "--json").error["code"] == "store-failed"
 
 
+@pytest.mark.long
 def test_a_wal_file_that_vanishes_during_a_scrape_is_ignored(daemon: Daemon) -> None:
     """A dangling symlink is listed but cannot be examined. This used to crash the daemon."""
     gone = daemon.data / "wal" / "gone.wal"

@@ -65,6 +65,7 @@ def _status(port: int, path: str, token: str | None) -> int:
         return error.code
 
 
+@pytest.mark.long
 def test_metrics_tls_without_node_certificates_serves_no_metrics(make_daemon: MakeDaemon, tmp_path: Path) -> None:
     """The daemon keeps running, does not fall back to plaintext, reports a health code and issues no certificate."""
     port = write_config(tmp_path / "data", "metrics_tls = true")
@@ -118,6 +119,7 @@ def test_mutual_tls_admits_only_metrics_certificates(node: Daemon, tmp_path: Pat
     assert "Traceback" not in node.log()
 
 
+@pytest.mark.long
 def test_ca_rotation_replaces_metrics_certificates_without_a_restart(node: Daemon, tmp_path: Path) -> None:
     wait_until(lambda: json.loads(dwd("status", "--data", node.data, "--json").out)["metrics"])
     address = json.loads(dwd("status", "--data", node.data, "--json").out)["metrics"]
@@ -152,6 +154,7 @@ def _foreign_certificate(tmp_path: Path) -> tuple[Path, Path]:
     return tmp_path / "theirs" / "metrics.pem", tmp_path / "theirs" / "metrics.key"
 
 
+@pytest.mark.long
 def test_a_metrics_certificate_is_rejected_on_the_peer_port(node: Daemon, tmp_path: Path) -> None:
     assert dwd("metrics", "certificate", tmp_path / "keys", "--data", node.data).code == 0
     context = ssl.create_default_context(cafile=str(tmp_path / "keys" / "ca.pem"))
@@ -163,6 +166,7 @@ def test_a_metrics_certificate_is_rejected_on_the_peer_port(node: Daemon, tmp_pa
         assert b"not-trusted" in secured.recv(1 << 16)
 
 
+@pytest.mark.long
 def test_documented_prometheus_config_is_valid(node: Daemon, tmp_path: Path) -> None:
     """Promtool accepts the configuration in docs/guides/monitoring.md with the files that `dwd metrics` writes."""
     manual = (_REPO_ROOT / "docs" / "guides" / "monitoring.md").read_text()

@@ -13,6 +13,7 @@ WINDOW = 200
 RSS_MIB_MAX = 300
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_memory_stays_bounded_over_many_files(daemon: Daemon) -> None:
     """The daemon's RSS, sampled every 1,000 files, stays below 300 MiB."""

@@ -34,6 +34,7 @@ from tests.integration.daemon import Daemon, wait_until
 from tests.integration.mount_client import MountClient, Refused, frame, make_file
 
 
+@pytest.mark.long
 def test_a_single_mount_is_exclusive(daemon: Daemon) -> None:
     client = daemon.client()
     assert client.welcome is not None
@@ -59,6 +60,7 @@ def test_a_second_mount_waits_until_the_first_is_recalled(daemon: Daemon) -> Non
     assert second.lookup(b"sent at the recall") == made
 
 
+@pytest.mark.long
 def test_the_last_remaining_mount_regains_exclusive_access(daemon: Daemon) -> None:
     """The grant comes a few seconds after the other mount's Goodbye, and not while that mount may reconnect."""
     first, second = daemon.connect(), daemon.connect()
@@ -81,6 +83,7 @@ def test_the_last_remaining_mount_regains_exclusive_access(daemon: Daemon) -> No
     assert first.wait_for_push() == Recall()
 
 
+@pytest.mark.long
 def test_goodbye_during_a_recall_unblocks_the_waiting_mount(daemon: Daemon) -> None:
     first, second = daemon.client(), daemon.connect()
     hello = second.send_hello()
@@ -91,6 +94,7 @@ def test_goodbye_during_a_recall_unblocks_the_waiting_mount(daemon: Daemon) -> N
     assert time.monotonic() - began < time_limit(5)
 
 
+@pytest.mark.long
 def test_disconnect_during_a_recall_unblocks_the_waiting_mount(daemon: Daemon) -> None:
     """The disconnected session can still reconnect."""
     first = daemon.client()
@@ -148,6 +152,7 @@ def test_goodbye_ends_the_session(daemon: Daemon) -> None:
     assert other.welcome.exclusive
 
 
+@pytest.mark.long
 def test_disconnect_right_after_goodbye_releases_orphans(daemon: Daemon) -> None:
     client = daemon.client()
     for round_ in range(20):
@@ -161,6 +166,7 @@ def test_disconnect_right_after_goodbye_releases_orphans(daemon: Daemon) -> None
     daemon.assert_fsck_clean()
 
 
+@pytest.mark.long
 def test_hello_may_be_repeated_after_a_lost_connection(daemon: Daemon) -> None:
     """A mount that got no reply to its Hello sends it again with the same session id."""
     for _ in range(30):
@@ -171,6 +177,7 @@ def test_hello_may_be_repeated_after_a_lost_connection(daemon: Daemon) -> None:
     assert client.make(b"works").size == 0
 
 
+@pytest.mark.long
 def test_a_second_hello_ends_the_connection(daemon: Daemon) -> None:
     """A connection carries exactly one session."""
     client = daemon.client()
@@ -182,6 +189,7 @@ def test_a_second_hello_ends_the_connection(daemon: Daemon) -> None:
     assert other.welcome.exclusive
 
 
+@pytest.mark.long
 def test_hello_with_an_unknown_protocol_version_is_refused(daemon: Daemon) -> None:
     """The error message names the version."""
     client = daemon.connect()
@@ -225,6 +233,7 @@ def test_a_retried_mutation_is_applied_once(daemon: Daemon) -> None:
     daemon.assert_fsck_clean()
 
 
+@pytest.mark.long
 def test_a_pipelined_request_sees_all_earlier_requests(daemon: Daemon) -> None:
     """A mount does not wait for its changes before a query, so both can arrive in one socket read."""
     client = daemon.client()
@@ -238,6 +247,7 @@ def test_a_pipelined_request_sees_all_earlier_requests(daemon: Daemon) -> None:
     assert gone == Found(None)
 
 
+@pytest.mark.long
 def test_preallocated_inode_numbers_survive_a_daemon_restart(daemon: Daemon) -> None:
     """Only the owning session can use them, and a new file gets the timestamp that the mount supplied."""
     client = daemon.client()
@@ -288,6 +298,7 @@ def _inodes(reply: object) -> object:
     return reply.inodes
 
 
+@pytest.mark.long
 def test_disconnect_during_a_store_leaves_no_unreferenced_shards(daemon: Daemon) -> None:
     """The shards of interrupted stores are removed without a restart."""
     client = daemon.client()
@@ -303,6 +314,7 @@ def test_disconnect_during_a_store_leaves_no_unreferenced_shards(daemon: Daemon)
     daemon.assert_fsck_clean()
 
 
+@pytest.mark.long
 def test_an_interrupted_store_does_not_degrade_the_next_one(daemon: Daemon) -> None:
     """Its bricks are not considered slow, so the next store succeeds with full protection."""
     client = daemon.client()
@@ -318,6 +330,7 @@ def test_an_interrupted_store_does_not_degrade_the_next_one(daemon: Daemon) -> N
     assert client.read_all(inode.number) == data
 
 
+@pytest.mark.long
 def test_a_session_cannot_run_far_ahead_of_its_acknowledgements(daemon: Daemon) -> None:
     """Retry state is bounded: a huge request number is refused, and the daemon does not count up to it."""
     client = daemon.client()
@@ -328,6 +341,7 @@ def test_a_session_cannot_run_far_ahead_of_its_acknowledgements(daemon: Daemon) 
     assert client.lookup(b"wild") is None
 
 
+@pytest.mark.long
 def test_other_mounts_are_notified_of_an_orphan(daemon: Daemon) -> None:
     """An unlinked file exists until every mount that may hold it has released it."""
     first = daemon.client()

@@ -54,6 +54,7 @@ def test_every_size_reads_back_before_and_after_a_kill(daemon: Daemon) -> None:
     daemon.assert_fsck_clean()
 
 
+@pytest.mark.long
 def test_random_writes_truncates_and_reads_match_a_bytearray(daemon: Daemon) -> None:
     """The operations cover overwrites, holes, inline data and segments."""
     rng = random.Random(7)
@@ -83,6 +84,7 @@ def test_random_writes_truncates_and_reads_match_a_bytearray(daemon: Daemon) -> 
     daemon.assert_fsck_clean()
 
 
+@pytest.mark.long
 def test_a_read_stops_at_the_end_of_the_file(daemon: Daemon) -> None:
     """A read beyond the end returns nothing, and a hole reads as zeros."""
     client = daemon.client()
@@ -95,6 +97,7 @@ def test_a_read_stops_at_the_end_of_the_file(daemon: Daemon) -> None:
     assert client.read(number, 5, 0) == b""
 
 
+@pytest.mark.long
 def test_one_store_writes_many_files_to_one_segment(daemon: Daemon) -> None:
     client = daemon.client()
     payload = seeded_bytes(64 * KIB)
@@ -116,6 +119,7 @@ RANGES = {
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("case", RANGES)
 def test_invalid_ranges_are_refused_and_the_connection_stays_open(daemon: Daemon, case: str) -> None:
     """Nothing is stored, and the request cannot crash the daemon now or at its next start."""
@@ -129,6 +133,7 @@ def test_invalid_ranges_are_refused_and_the_connection_stays_open(daemon: Daemon
     assert client.read_all(number) == b"good"
 
 
+@pytest.mark.long
 def test_oversized_requests_are_refused_and_the_connection_stays_open(daemon: Daemon) -> None:
     """This covers the limits on inline data, file size and read length."""
     client = daemon.client()
@@ -151,6 +156,7 @@ def test_oversized_requests_are_refused_and_the_connection_stays_open(daemon: Da
     daemon.assert_fsck_clean()
 
 
+@pytest.mark.long
 def test_a_payload_over_the_limit_ends_the_connection(daemon: Daemon) -> None:
     """The frame is refused by its header, before the payload arrives, and the daemon keeps serving."""
     client = daemon.client()
@@ -237,6 +243,7 @@ def rebuilt(daemon: Daemon) -> int:
     return count
 
 
+@pytest.mark.long
 def test_damage_to_an_already_open_shard_file_is_detected(daemon: Daemon) -> None:
     client = daemon.client()
     data = seeded_bytes(MIB)
@@ -249,6 +256,7 @@ def test_damage_to_an_already_open_shard_file_is_detected(daemon: Daemon) -> Non
     assert daemon.statistics()["segments.reconstructed"] >= 1
 
 
+@pytest.mark.long
 def test_a_lookup_does_not_wait_for_pending_stores(daemon: Daemon) -> None:
     """Requests on one connection can complete out of order."""
     client = daemon.client()

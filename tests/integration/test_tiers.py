@@ -3,6 +3,8 @@
 import json
 from pathlib import Path
 
+import pytest
+
 from tests.integration.daemon import Daemon, dwd
 
 
@@ -28,6 +30,7 @@ def test_tier_and_availability_are_persisted_and_checked(tmp_path: Path) -> None
         daemon.end()
 
 
+@pytest.mark.long
 def test_a_creation_only_setting_on_an_existing_volume_causes_a_warning(daemon: Daemon) -> None:
     """Both `config check` and a background start report it, and the daemon still starts."""
     daemon.stop()

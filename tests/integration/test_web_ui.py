@@ -110,6 +110,7 @@ def test_the_overview_matches_status(daemon: Daemon) -> None:
     assert "4+2" in shown
 
 
+@pytest.mark.long
 def test_hostile_names_are_escaped_in_the_ui_and_in_top(make_daemon: MakeDaemon) -> None:
     """The brick's name contains markup and a terminal escape sequence."""
     made = make_daemon()
@@ -151,6 +152,7 @@ def test_dns_rebinding_is_rejected(ui_client: UiClient, path: str) -> None:
     assert "Access-Control-Allow-Origin" not in headers
 
 
+@pytest.mark.long
 def test_the_ui_is_disabled_together_with_metrics(make_daemon: MakeDaemon) -> None:
     daemon = make_daemon("--bricks", "1", "--metrics-listen", "off").start()
     assert json.loads(dwd("status", "--data", daemon.data, "--json").out)["ui"] == ""
@@ -159,6 +161,7 @@ def test_the_ui_is_disabled_together_with_metrics(make_daemon: MakeDaemon) -> No
     assert refused.code == 3
 
 
+@pytest.mark.long
 def test_a_slow_event_reader_costs_no_memory_and_blocks_no_others(ui_client: UiClient) -> None:
     cookie = ui_client.enter()
     slow = [ui_client.listen(cookie) for _ in range(4)]
@@ -175,6 +178,7 @@ def test_a_slow_event_reader_costs_no_memory_and_blocks_no_others(ui_client: UiC
         connection.close()
 
 
+@pytest.mark.long
 def test_event_streams_are_limited_and_metrics_stay_available(ui_client: UiClient) -> None:
     """The ninth stream gets status 503."""
     cookie = ui_client.enter()
@@ -196,6 +200,7 @@ def _can_subscribe(ui_client: UiClient, cookie: str) -> bool:
         return False
 
 
+@pytest.mark.long
 def test_a_connection_flood_is_rejected_while_mounts_are_served(ui_client: UiClient) -> None:
     """The rejected connections use no memory, and the UI works again afterward."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)

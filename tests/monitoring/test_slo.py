@@ -138,6 +138,7 @@ def test_a_cluster_sums_its_nodes_and_counts_time_without_a_quorum(clusters):  #
     assert "the cluster had no leader" in {row["cause"] for row in first.request("slo report")["incidents"]}
 
 
+@pytest.mark.long
 def test_cluster_version_1_keeps_the_settings_on_the_node(volumes):  # noqa: F811
     volume = volumes()
     create_baseline_volume(volume.data)

@@ -52,6 +52,7 @@ def test_a_policy_is_set_converted_and_reverted(volume: Volume) -> None:
     volume.assert_fsck_clean()
 
 
+@pytest.mark.long
 def test_files_moved_into_a_directory_get_its_policy(volume: Volume) -> None:
     """This covers a directory tree and a single file, renamed by a mount with metadata write-back."""
     safe, project = volume.path / "safe", volume.path / "project"
@@ -95,6 +96,7 @@ def test_a_brick_can_be_drained_and_removed_after_another_is_added(volume: Volum
     assert mismatched_files(files) == []
 
 
+@pytest.mark.long
 def test_what_if_lose_reports_exact_byte_counts(volume: Volume) -> None:
     """Losing two bricks makes nothing unreadable. Losing three affects exactly the data stored in segments."""
     files = make_files(volume.path, 11, 8)
@@ -107,6 +109,7 @@ def test_what_if_lose_reports_exact_byte_counts(volume: Volume) -> None:
     assert two["zero-margin"]["bytes"] == three["unreadable"]["bytes"] == in_segments
 
 
+@pytest.mark.long
 def test_unsupported_protection_modes_are_refused(volume: Volume) -> None:
     """This covers modes that need more bricks, invalid modes, and a path that does not exist."""
     for mode in ("16+4", "RAIDZ3", "Replica9"):

@@ -52,6 +52,7 @@ def test_any_pair_of_bricks_can_be_lost_under_load(volume: Volume) -> None:
     assert mismatched_files(files) == []
 
 
+@pytest.mark.long
 def test_losing_two_mirror_bricks_and_the_daemon_under_load_loses_no_data(volumes: Callable[[], Volume]) -> None:
     """Three bricks mirror the log. Each round destroys the untested pair that has the most mirrors."""
     volume = volumes()
@@ -91,6 +92,7 @@ def _mirrors(volume: Volume) -> list[int]:
     return [row["id"] for row in volume.request("brick ls")["bricks"] if row["metadata"]]
 
 
+@pytest.mark.long
 def test_metadata_survives_the_loss_of_two_mirrors_and_the_data_directory(volumes: Callable[[], Volume]) -> None:
     """The three mirrors are forced onto bricks of one disk."""
     volume = volumes()
@@ -118,6 +120,7 @@ def test_metadata_survives_the_loss_of_two_mirrors_and_the_data_directory(volume
     assert mismatched_files(files) == []
 
 
+@pytest.mark.long
 def test_a_returning_brick_catches_up_without_a_rebuild(volume: Volume) -> None:
     """It keeps its shards, gets those that were written meanwhile, and drops those that were deleted."""
     volume.announce("brick")
@@ -141,6 +144,7 @@ def test_a_returning_brick_catches_up_without_a_rebuild(volume: Volume) -> None:
     volume.assert_fsck_clean()
 
 
+@pytest.mark.long
 def test_bricks_with_swapped_paths_are_identified_by_their_superblocks(volume: Volume) -> None:
     """Disks can swap paths at a reboot. All bricks are in service immediately."""
     files = make_files(volume.path, 7, 8)
@@ -156,6 +160,7 @@ def test_bricks_with_swapped_paths_are_identified_by_their_superblocks(volume: V
     volume.assert_fsck_clean()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_created", [pytest.param(False, marks=pytest.mark.long), True])
 def test_a_lost_brick_can_be_replaced_at_the_same_path(is_created: bool, volume: Volume) -> None:
     """An empty disk takes the place of the dead one. The brick directory may be absent or newly created."""

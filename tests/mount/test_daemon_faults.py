@@ -203,6 +203,7 @@ def _all_fail(volume: Volume, call: Callable[[int], object], arguments: Sequence
         return time.monotonic() - began
 
 
+@pytest.mark.long
 def test_requests_beyond_the_worker_limit_do_not_time_out_in_series(short_timeout: Volume) -> None:
     """Pyfuse3 serves 99 requests at once, and the queued ones must not each wait for a further timeout.
 
@@ -227,6 +228,7 @@ def _append_durably(descriptor: int) -> None:
     os.fsync(descriptor)
 
 
+@pytest.mark.long
 def test_concurrent_fsyncs_of_one_file_do_not_time_out_in_series(short_timeout: Volume) -> None:
     """The kernel sends them one at a time, and the queued ones must not each wait for a further timeout."""
     (short_timeout.path / "shared").write_bytes(b"a")
@@ -261,6 +263,7 @@ def test_sigkill_interrupts_a_blocked_call_and_a_caught_alarm_does_not(volume: V
         assert timed.wait(30) == 0
 
 
+@pytest.mark.long
 def test_a_close_at_a_normal_exit_waits_for_the_data(volume):
     (volume.path / "out").write_bytes(b"old")
     script = "import os, sys; f = os.open(sys.argv[1], os.O_WRONLY | os.O_TRUNC); print(flush=True); input(); "
@@ -277,6 +280,7 @@ def test_a_close_at_a_normal_exit_waits_for_the_data(volume):
     assert (volume.path / "out").read_bytes() == b"new"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("variant", [("umount", "-l"), ("fusermount3", "-u", "-z"), ("dwfs", "umount", "--lazy")])
 def test_a_lazy_umount_does_not_wait_for_the_daemon(variant: tuple[str, ...], short_timeout: Volume) -> None:
     """The daemon is paused with a call in flight. Buffered data is stored when it resumes."""
@@ -310,6 +314,7 @@ def _restore_default_sigint() -> None:
     signal.signal(signal.SIGINT, signal.SIG_DFL)
 
 
+@pytest.mark.long
 def test_umount_waits_for_buffered_data_and_can_be_interrupted(short_timeout: Volume) -> None:
     """SIGINT ends the command, and the mount process exits after it has flushed the data."""
     (short_timeout.path / "kept").write_bytes(b"written before the trouble")

@@ -12,7 +12,7 @@ from dwfs.cache.readaround import WINDOW_BYTES
 from dwfs.cli.diagnostics_client import state_of
 from tests.mount.volume import Volume, dwfs, is_alive, mounts_below, wait_until, wait_until_ended
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow]
+pytestmark = [pytest.mark.long, pytest.mark.mount, pytest.mark.slow]
 
 _PAGES = 32 << 10
 _READERS = f"""

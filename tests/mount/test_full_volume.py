@@ -58,6 +58,7 @@ def _write_all(file: io.FileIO, content: bytes) -> None:
         left = left[file.write(left) :]
 
 
+@pytest.mark.long
 def test_a_full_volume_returns_enospc_and_recovers(small: Volume) -> None:
     """Existing data is intact, rm frees space, the volume can be filled again, and fsck is clean."""
     kept = os.urandom(20 * MIB)
@@ -122,6 +123,7 @@ def test_files_fsynced_before_enospc_are_intact(small: Volume) -> None:
     small.assert_fsck_clean()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("small", [160], indirect=True)
 def test_filling_with_small_files_returns_enospc_and_recovers(small: Volume) -> None:
     """The earlier files are intact and can be removed."""

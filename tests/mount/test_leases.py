@@ -127,6 +127,7 @@ def test_a_lease_survives_a_daemon_restart(volume: Volume) -> None:
     volume.assert_fsck_clean()
 
 
+@pytest.mark.long
 def test_a_killed_lease_holder_loses_only_a_suffix_of_its_changes(volume: Volume) -> None:
     """Synced data survives, and the other mount waits only a few seconds."""
     local, remote = _leased_directory(volume)
@@ -146,6 +147,7 @@ def test_a_killed_lease_holder_loses_only_a_suffix_of_its_changes(volume: Volume
     volume.assert_fsck_clean()
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_a_paused_lease_holder_is_fenced_and_then_recovers(volume: Volume) -> None:
     """Its late write gets EIO and does not overwrite the other mount's data. Its other changes are kept."""

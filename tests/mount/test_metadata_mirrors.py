@@ -6,6 +6,8 @@ import shutil
 from collections.abc import Callable
 from pathlib import Path
 
+import pytest
+
 from tests.mount.volume import Volume, run, wait_until
 
 
@@ -23,6 +25,7 @@ def _mirrors(volume: Volume) -> int:
     return (volume.data / "dwd.log").read_text(encoding="utf-8").count("is now a metadata mirror")
 
 
+@pytest.mark.long
 def test_a_mount_survives_the_loss_of_all_but_one_metadata_mirror(volumes: Callable[[], Volume]) -> None:
     """Two mirrors and the data directory's identity, log and state store are lost. Fsynced data survives."""
     volume = volumes()

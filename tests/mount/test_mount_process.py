@@ -115,6 +115,7 @@ def test_a_signal_stops_a_foreground_mount_cleanly(
     assert (volume.path / "file").read_bytes() == content
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL])
 def test_a_signal_before_the_init_reply_causes_no_hang(number: signal.Signals, volumes: Callable[[], Volume]) -> None:
     """SIGTERM still unmounts. SIGKILL leaves a dead mount that umount removes."""
@@ -136,6 +137,7 @@ def test_a_signal_before_the_init_reply_causes_no_hang(number: signal.Signals, v
     (volume.path / "file").write_bytes(b"content")
 
 
+@pytest.mark.long
 def test_umount_stops_a_foreground_mount_cleanly(foreground: Callable[..., tuple[Volume, Foreground]]) -> None:
     """It exits with status 0 and loses no data."""
     volume, mount = foreground()
@@ -147,6 +149,7 @@ def test_umount_stops_a_foreground_mount_cleanly(foreground: Callable[..., tuple
     assert (volume.path / "file").read_bytes() == b"content"
 
 
+@pytest.mark.long
 def test_a_bug_ends_the_process_and_leaves_the_mount_dead(
     foreground: Callable[..., tuple[Volume, Foreground]],
 ) -> None:
@@ -188,6 +191,7 @@ def _assert_dead_and_freed(volume: Volume) -> None:
     volume.mount()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "name",
     [b"with space", b"not utf-8 \xff\xfe", "two\u2028lines\u00a0wide".encode(), b"tab\tand\nline", b"quote'\"\\,"],
@@ -211,6 +215,7 @@ def test_mount_point_and_data_directory_can_have_any_name(name: bytes, volumes: 
     assert os.listdir(mountpoint) == []
 
 
+@pytest.mark.long
 def test_the_data_directory_path_can_exceed_the_socket_address_limit(volumes: Callable[[], Volume]) -> None:
     """The daemon is found, and is restarted after it dies."""
     volume = volumes()
@@ -275,6 +280,7 @@ as_user "$python" -m dwd stop --data "$home/data" >/dev/null; echo "stop $?"
 """
 
 
+@pytest.mark.long
 def test_the_kernel_may_read_ahead_for_a_dozen_streams(volume: Volume) -> None:
     """Each keeps up to four requests outstanding."""
     if os.geteuid():

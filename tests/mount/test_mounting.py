@@ -76,6 +76,7 @@ def test_busy_umount_is_refused_and_lazy_works(volume: Volume) -> None:
     assert (volume.path / "open").read_bytes() == b"goes on and on"
 
 
+@pytest.mark.long
 def test_umount_waits_for_its_own_mount_only(volume: Volume) -> None:
     """A lazily unmounted mount that is still in use does not delay the umount of a new one at the same path."""
     old = volume.mounts[0]
@@ -95,6 +96,7 @@ def test_umount_waits_for_its_own_mount_only(volume: Volume) -> None:
     assert (volume.path / "other").read_bytes() == b"x"
 
 
+@pytest.mark.long
 def test_sigterm_to_the_mount_flushes(volume: Volume) -> None:
     """A mount that is stopped by a signal unmounts and loses no data."""
     (volume.path / "file").write_bytes(b"x" * 5 * MIB)
@@ -106,6 +108,7 @@ def test_sigterm_to_the_mount_flushes(volume: Volume) -> None:
     assert (volume.path / "file").read_bytes() == b"x" * 5 * MIB
 
 
+@pytest.mark.long
 def test_access_times(volumes: Callable[[], Volume]) -> None:
     """The default, relatime, updates an old access time once, and noatime never does. Times survive a remount."""
     volume = volumes()
@@ -126,6 +129,7 @@ def test_access_times(volumes: Callable[[], Volume]) -> None:
         assert path.stat().st_atime_ns == first
 
 
+@pytest.mark.long
 def test_strict_access_times(volumes: Callable[[], Volume]) -> None:
     """With -o strictatime every open and read updates the access time, even if the kernel has the file cached."""
     volume = volumes()
@@ -153,6 +157,7 @@ def test_read_only(volume: Volume) -> None:
     assert path.read_bytes() == b"content"
 
 
+@pytest.mark.long
 def test_sync_option(volume: Volume) -> None:
     """With -o sync every write is durable when it returns: kill -9 of both processes loses nothing."""
     volume.remount("-o", "sync")
@@ -170,6 +175,7 @@ def test_sync_option(volume: Volume) -> None:
     ]
 
 
+@pytest.mark.long
 def test_options_reach_the_kernel(volume: Volume) -> None:
     """Findmnt shows nosuid, nodev, noexec, noatime, the fsname and the type fuse.dwfs."""
     volume.remount("-o", "nosuid,nodev,noexec,noatime", "-o", "fsname=of-tests")
@@ -249,6 +255,7 @@ def test_df_matches_dwd_status(volumes: Callable[[], Volume]) -> None:
     wait_until(lambda: int(run("du", "-scm", *shards, check=False).stdout.split()[-2]) < 8, "its shards are removed")
 
 
+@pytest.mark.long
 def test_mount_again_after_everything_was_killed(volume: Volume) -> None:
     """After SIGKILL of the daemon and the mount, umount frees the mount point and fsynced data is intact."""
     content = os.urandom(9 * MIB + 1)
@@ -271,6 +278,7 @@ def test_mount_again_after_everything_was_killed(volume: Volume) -> None:
     volume.assert_fsck_clean()
 
 
+@pytest.mark.long
 def test_concurrent_mounts_share_one_newly_started_daemon(volume: Volume) -> None:
     """Each tries to start the daemon. One of them wins, and all mounts succeed."""
     volume.unmount()

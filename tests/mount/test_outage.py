@@ -121,6 +121,7 @@ def test_operations_wait_for_a_short_outage(volume: Volume) -> None:
     assert results[0] < time_limit(10)
 
 
+@pytest.mark.long
 def test_many_writers_never_hang(short_timeout: Volume) -> None:
     """Writers that exceed the mount's buffer get EIO within the timeout."""
     outcomes: list[str] = []
@@ -151,6 +152,7 @@ def test_many_writers_never_hang(short_timeout: Volume) -> None:
     short_timeout.assert_fsck_clean()
 
 
+@pytest.mark.long
 def test_umount_while_the_daemon_restarts(volume: Volume) -> None:
     """An umount just after the daemon is killed waits for the next daemon, and loses nothing."""
     content = os.urandom(20 * MIB)
@@ -161,6 +163,7 @@ def test_umount_while_the_daemon_restarts(volume: Volume) -> None:
     assert (volume.path / "file").read_bytes() == content
 
 
+@pytest.mark.long
 def test_a_daemon_stopped_under_a_mount_is_restarted(volume: Volume) -> None:
     """`dwd stop` under a mount causes a restart, because the embedded daemon is needed while anything is mounted."""
     (volume.path / "file").write_bytes(b"content")

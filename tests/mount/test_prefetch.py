@@ -45,6 +45,7 @@ def test_strided_reads_are_prefetched(volume: Volume) -> None:
             assert os.pread(file.fileno(), _RECORD, start) == content[start : start + _RECORD]
 
 
+@pytest.mark.long
 def test_lookups_of_absent_names_in_a_large_directory_stay_local(volumes: Callable[[], Volume]) -> None:
     """The mount needs a while to learn the names. Existing names are still found and listed."""
     volume = volumes()

@@ -46,6 +46,7 @@ def _resident_pages(path: Path) -> int:
     return sum(byte & 1 for byte in resident.raw)
 
 
+@pytest.mark.long
 def test_random_reads_bring_the_whole_file_into_the_page_cache(volume: Volume) -> None:
     rng = random.Random(1)
     content = rng.randbytes(_SIZE)
@@ -118,6 +119,7 @@ def _change(path: Path, shadow: bytearray, rng: random.Random, step: int) -> Non
             os.fsync(file.fileno())
 
 
+@pytest.mark.long
 def test_random_reads_of_a_large_file_fetch_little_more_than_they_need(volume: Volume) -> None:
     rng, length, reads = random.Random(4), 96 << 20, 60
     content = rng.randbytes(1 << 20)

@@ -76,6 +76,7 @@ def test_a_mount_point_that_is_already_mounted_is_refused(volume: Volume) -> Non
     assert not (volume.root / "another").exists()
 
 
+@pytest.mark.long
 @pytest.mark.skipif(os.getuid() != 0, reason="mounting a tmpfs requires root")
 def test_mounting_over_another_file_system_hides_it_until_umount(unmounted: Volume) -> None:
     """This matches mount(8)."""
@@ -93,6 +94,7 @@ def test_mounting_over_another_file_system_hides_it_until_umount(unmounted: Volu
         run("umount", below)
 
 
+@pytest.mark.long
 def test_only_one_of_two_concurrent_mounts_at_a_path_succeeds(volumes: Callable[[], Volume]) -> None:
     """The other reports the conflict, and a single umount frees the path."""
     volume, other = volumes(), volumes()
@@ -156,6 +158,7 @@ def test_invalid_options_are_refused(arguments: list[str], code: int, fragments:
     assert not unmounted.data.exists()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("second", "code", "fragment"),
     [("mnt/b", REFUSED, "would hide it"), ("a/b", REFUSED, "are nested"), ("/proc/b", FAULT, "/proc/b")],
@@ -169,6 +172,7 @@ def test_an_invalid_brick_path_is_refused(second: str, code: int, fragment: str,
     unmounted.mount("--brick", str(root / "a"), "--brick", str(root / "b"), "--protection", "Replica2")
 
 
+@pytest.mark.long
 def test_creation_options_for_an_existing_volume_cause_a_warning(volume: Volume) -> None:
     """The user must not be left believing that the options took effect."""
     volume.unmount()
@@ -209,6 +213,7 @@ def test_a_data_directory_that_is_a_file_or_inside_the_mount_point_is_refused(un
     _assert_refused(done, REFUSED, "is inside the mount point")
 
 
+@pytest.mark.long
 def test_a_data_directory_with_a_newer_format_is_refused(volume: Volume) -> None:
     """The volume is left untouched, and works again when its identity file is restored."""
     (volume.path / "file").write_bytes(b"content")
@@ -225,6 +230,7 @@ def test_a_data_directory_with_a_newer_format_is_refused(volume: Volume) -> None
     assert (volume.path / "file").read_bytes() == b"content"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("damage", sampled(["missing", "read-only", "swapped"], 2))
 def test_a_missing_read_only_or_swapped_brick_is_reported_at_mount(damage: str, volume: Volume) -> None:
     """The mount succeeds, and all data is readable."""
@@ -276,6 +282,7 @@ def _fsync(directory: Path) -> None:
     os.close(opened)
 
 
+@pytest.mark.long
 def test_a_corrupt_log_is_refused_and_a_torn_tail_is_recovered(volume: Volume) -> None:
     """For a flipped byte before the tail, the error names the log file, which is left unchanged."""
     for number in range(300):
@@ -308,6 +315,7 @@ def test_a_corrupt_log_is_refused_and_a_torn_tail_is_recovered(volume: Volume) -
     volume.assert_fsck_clean()
 
 
+@pytest.mark.long
 def test_a_lost_log_tail_is_harmless_if_the_state_store_has_it(volume: Volume) -> None:
     """The volume starts with all of its data, and logs the loss once."""
     for number in range(300):

@@ -10,7 +10,7 @@ import pytest
 from tests.harness.sizes import size
 from tests.mount.volume import Volume, rss_bytes, run
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow]
+pytestmark = [pytest.mark.long, pytest.mark.mount, pytest.mark.slow]
 
 MIB = 1 << 20
 _RSS_BYTES_MAX = 300 * MIB
@@ -43,7 +43,6 @@ def test_large_listings_are_complete(crowd: Volume) -> None:
         assert sorted(os.listdir(crowd.path / name)) == [f"file-{number:06}" for number in range(count)]
 
 
-@pytest.mark.long
 def test_memory_stays_bounded(crowd: Volume) -> None:
     """After all files are created and listed and a large one is copied, each process uses less than 300 MiB."""
     path, copy = crowd.root / "large", crowd.path / "large"

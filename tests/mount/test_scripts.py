@@ -56,6 +56,7 @@ def _commands(text: str) -> list[str]:
     return [re.sub(r"  +\(.*\)$", "", line.strip()) for line in lines if line.startswith("    ")]
 
 
+@pytest.mark.long
 def test_run_reports_an_unusable_mount_point(volumes: Callable[[], Volume]) -> None:
     """scripts/run passes on the error message and exit status of dwfs mount."""
     volume = volumes()
@@ -113,6 +114,7 @@ def test_bench_on_a_mount(volume: Volume) -> None:
     volume.assert_fsck_clean()
 
 
+@pytest.mark.long
 def test_the_monitoring_benchmark_mounts_and_times_both_cases(volumes):
     pairs = {"create": [], "stream": []}
     with ThreadingHTTPServer(("127.0.0.1", 0), monitoring.TraceCollector) as collector:

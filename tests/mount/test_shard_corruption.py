@@ -72,6 +72,7 @@ def _make_single_segment_files(directory: Path, rng: random.Random) -> dict[Path
     return made
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("length", sampled([0, 100, 4096, 5000], 3))
 def test_truncated_shards_are_repaired(length: int, volume: Volume) -> None:
     """Shards are truncated to zero, within the header, at its end, and within the first block."""

@@ -41,6 +41,7 @@ def test_exclusive_mount(directory: Path, case: Case) -> None:
     case(directory, directory)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("case", CASES)
 @pytest.mark.parametrize("writer", [0, 2], ids=["write-back", "sync"])
 def test_shared_mounts(three_mounts: Volume, writer: int, case: Case) -> None:
@@ -83,6 +84,7 @@ def test_privileges_are_removed(directory: Path) -> None:
         assert_errno(errno.ENODATA, os.getxattr, file.fileno(), "security.capability")
 
 
+@pytest.mark.long
 def test_closed_unnamed_file_is_deleted(volume: Volume) -> None:
     """Its space is freed. With O_EXCL it cannot be linked. Other tests' buffered data would change a shared volume."""
     directory = volume.path
@@ -94,6 +96,7 @@ def test_closed_unnamed_file_is_deleted(volume: Volume) -> None:
     wait_until(lambda: _used(volume) == 0, "the file is reaped")
 
 
+@pytest.mark.long
 def test_unnamed_file_survives_a_daemon_crash(volume: Volume) -> None:
     """It is not reaped after the restart, and linking stores its buffered data."""
     with os.fdopen(os.open(volume.path, os.O_TMPFILE | os.O_RDWR, 0o600), "wb", buffering=0) as file:
@@ -109,6 +112,7 @@ def test_unnamed_file_survives_a_daemon_crash(volume: Volume) -> None:
     volume.assert_fsck_clean()
 
 
+@pytest.mark.long
 def test_compaction_after_clones(volume: Volume) -> None:
     """Clones use no space, and keep their data when the segment that they share is compacted."""
     content = os.urandom(8 * MIB)
@@ -135,6 +139,7 @@ def test_compaction_after_clones(volume: Volume) -> None:
     volume.assert_fsck_clean()
 
 
+@pytest.mark.long
 @pytest.mark.skipif(os.getuid() != 0 or not Path("/dev/loop-control").exists(), reason="needs root and loop devices")
 def test_fstrim_in_an_image(directory: Path, tmp_path: Path) -> None:
     """Discards in a loop-mounted ext4 image free the image's extents and leave its files intact."""

@@ -12,7 +12,7 @@ from tests.conformance.suites import Task, run_dbench, run_fio, run_stress_ng, s
 from tests.harness.sizes import LONG, size
 from tests.mount.volume import Volume
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow]
+pytestmark = [pytest.mark.long, pytest.mark.mount, pytest.mark.slow]
 
 _RUNS_MIN: Final[dict[Callable[[Task], Result], int]] = {run_stress_ng: size(5, 40), run_dbench: 100, run_fio: 6}
 _TOO_LONG: Final = {"dentry", "link", "symlink"}  # they create and remove thousands of names before checking the time

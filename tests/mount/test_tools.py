@@ -43,6 +43,7 @@ def _git(directory: Path, *arguments: str) -> str:
     return run("git", "-C", directory, *arguments, env=environment() | _GIT).stdout
 
 
+@pytest.mark.long
 def test_tar_and_rsync_preserve_the_python_library(volume: Volume) -> None:
     """It is unpacked with tar, copied out and back with rsync -aHAX, and compared with diff -r."""
     library = Path(sysconfig.get_paths()["stdlib"])
@@ -117,6 +118,7 @@ def test_make_rebuilds_only_changed_files(directory: Path) -> None:
     assert run(directory / "prog").stdout == "built\n"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("journal", ["WAL", "DELETE", "TRUNCATE", "PERSIST"])
 def test_concurrent_sqlite_writers_lose_no_updates(journal: str, directory: Path) -> None:
     """Three processes increment one counter in each journal mode, and the database stays intact."""
@@ -139,6 +141,7 @@ def test_concurrent_sqlite_writers_lose_no_updates(journal: str, directory: Path
     connection.close()
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_a_large_file_keeps_its_sha256(volume: Volume) -> None:
     """A file of DWFS_TEST_LARGE_GIB GiB is verified with warm caches and again after a remount."""

@@ -105,6 +105,7 @@ def test_o_excl_fails_for_a_file_created_by_the_other_mount(both: list[Pair]) ->
             assert not (local / f"x{number}").exists()
 
 
+@pytest.mark.long
 def test_both_mounts_survive_a_daemon_kill_and_one_continues_alone(volume: Volume) -> None:
     second = volume.mount(at="second")
     (second / "file").write_bytes(b"from the second")

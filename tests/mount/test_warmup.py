@@ -29,6 +29,7 @@ def test_a_local_mount_is_warmed(volume, tmp_path):
     check_warmup(volume.path, tmp_path, "--data", volume.data)
 
 
+@pytest.mark.long
 def test_the_cache_survives_a_killed_mount_and_daemon_and_serves_a_snapshot(cached):
     files = write_tree(cached.path)
     cached.request("snapshot create", "first")
@@ -50,6 +51,7 @@ def test_the_cache_survives_a_killed_mount_and_daemon_and_serves_a_snapshot(cach
     assert_hits(cached.remount(*cached.options, "-o", "snapshot=first"), files)
 
 
+@pytest.mark.long
 def test_a_volume_that_is_rolled_back_and_reuses_its_ids_gets_no_old_data(cached, tmp_path):
     cached.unmount()
     cached.stop_daemon()
@@ -67,6 +69,7 @@ def test_a_volume_that_is_rolled_back_and_reuses_its_ids_gets_no_old_data(cached
     assert len(numbers) == 1
 
 
+@pytest.mark.long
 def test_mounts_that_share_a_directory_each_find_their_own_cache_again(cached):
     files = write_tree(cached.path)
     warm(cached.mount(*cached.options, at="second"))
@@ -75,6 +78,7 @@ def test_mounts_that_share_a_directory_each_find_their_own_cache_again(cached):
     assert_hits(cached.mount(*cached.options, at="second"), files)
 
 
+@pytest.mark.long
 def test_damaged_and_evicted_data_is_fetched_again(cached, tmp_path):
     for name, size in (("old", 4), ("other", 10), ("new", 4)):
         durably(cached.path / name, os.urandom(size * MIB))
@@ -87,6 +91,7 @@ def test_damaged_and_evicted_data_is_fetched_again(cached, tmp_path):
     assert counters(cached.path).disk_errors
 
 
+@pytest.mark.long
 def test_a_tiny_file_that_is_rewritten_is_read_again(cached):
     for content in (b"old", b"new"):
         durably(cached.path / "tiny", content)
@@ -94,6 +99,7 @@ def test_a_tiny_file_that_is_rewritten_is_read_again(cached):
         assert warm(cached.path)["cached_bytes"] == 3
 
 
+@pytest.mark.long
 def test_links_holes_and_unflushed_data(cached):
     top = cached.path
     (top / "loop").symlink_to(".")
@@ -119,6 +125,7 @@ def test_a_user_warms_only_readable_files(cached):
     assert counters(cached.path).warmed_bytes == 300_000
 
 
+@pytest.mark.long
 def test_an_error_names_its_cause(cached, tmp_path):
     top = cached.path
     durably(top / "huge", b"x" * 17 * MIB)

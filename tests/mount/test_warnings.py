@@ -45,6 +45,7 @@ def test_mount_warns_about_a_missing_brick(volumes: Callable[[], Volume]) -> Non
     ]
 
 
+@pytest.mark.long
 def test_mount_warns_about_bricks_that_are_missing_at_daemon_startup(volumes: Callable[[], Volume]) -> None:
     volume = volumes()
     _mount(volume)
@@ -56,6 +57,7 @@ def test_mount_warns_about_bricks_that_are_missing_at_daemon_startup(volumes: Ca
     assert [line.split()[2] for line in err.splitlines() if line.startswith("warning: brick")] == ["1", "6"]
 
 
+@pytest.mark.long
 def test_a_new_volume_with_too_few_bricks_causes_a_warning(volumes: Callable[[], Volume]) -> None:
     """The default of 4+2 stays the target, and mount, serve and status report the protection in effect."""
     volume = volumes()

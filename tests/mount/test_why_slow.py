@@ -80,6 +80,7 @@ def test_why_slow_is_refused_for_another_user(volume: Volume) -> None:
     assert dwfs("why-slow", "/", check=False).returncode == 3
 
 
+@pytest.mark.long
 def test_slow_log_syncs_are_named_as_the_cause(
     processes: list[subprocess.Popen[bytes]], volumes: Callable[[], Volume]
 ) -> None:
@@ -126,6 +127,7 @@ def mount_on_bad_disk(volume: Volume, processes: list[subprocess.Popen[bytes]], 
     return volume.root / "fault"
 
 
+@pytest.mark.long
 def test_a_slow_brick_is_named_by_its_id(
     processes: list[subprocess.Popen[bytes]], volumes: Callable[[], Volume]
 ) -> None:
@@ -142,6 +144,7 @@ def test_a_slow_brick_is_named_by_its_id(
     assert (report["cause"], report["summary"].startswith("brick 1 is slow")) == ("brick", True), report
 
 
+@pytest.mark.long
 def test_writing_faster_than_the_bricks_is_attributed_to_the_buffer(
     processes: list[subprocess.Popen[bytes]], volumes: Callable[[], Volume]
 ) -> None:
@@ -158,6 +161,7 @@ def test_writing_faster_than_the_bricks_is_attributed_to_the_buffer(
     assert {example["operation"] for example in report["examples"]} == {"write"}
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_listing_a_large_directory_is_named_as_a_cause(volume: Volume) -> None:
     """No single readdir request is slow."""
@@ -172,6 +176,7 @@ def test_listing_a_large_directory_is_named_as_a_cause(volume: Volume) -> None:
     assert "directory" in {share["cause"] for share in report["shares"]}, report  # CPU contention may rank higher
 
 
+@pytest.mark.long
 def test_cpu_starvation_is_named_as_the_cause(volume: Volume) -> None:
     """Busy processes share one core with the mount and the daemon, which have a lower priority."""
     if os.getuid():
@@ -205,6 +210,7 @@ def _schedule(pid: int, cores: set[int], nice: int) -> None:
         group.write_text(str(nice), encoding="ascii")
 
 
+@pytest.mark.long
 def test_the_daemon_records_the_delay_of_a_recall(volume: Volume) -> None:
     """It measures how long the second mount had to wait for the first."""
     list(volume.path.iterdir())
@@ -215,6 +221,7 @@ def test_the_daemon_records_the_delay_of_a_recall(volume: Volume) -> None:
     assert recall["seconds"] > 0.5
 
 
+@pytest.mark.long
 def test_top_shows_processes_and_their_operations(volume: Volume) -> None:
     """It samples one second, and reports an unresponsive mount as such."""
     stopped_event = threading.Event()

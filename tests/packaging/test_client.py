@@ -7,7 +7,7 @@ import pytest
 from tests.gateway.conftest import site  # noqa: F401  fixture
 from tests.packaging.roots import on_host
 
-pytestmark = [pytest.mark.long, pytest.mark.mount, pytest.mark.duration(150)]
+pytestmark = [pytest.mark.long, pytest.mark.mount]
 
 FULL, CLIENT = "datawarehouse-fs", "datawarehouse-fs-client"
 _USE = """

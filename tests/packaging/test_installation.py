@@ -10,7 +10,7 @@ from scripts.release.project import EXTRAS, NAME, PROJECT, name_of
 from tests.mount.documents import blocks, replaced
 from tests.packaging.roots import ROOT, on_host
 
-pytestmark = [pytest.mark.long, pytest.mark.mount, pytest.mark.duration(500)]
+pytestmark = [pytest.mark.long, pytest.mark.mount]
 
 VERSION, NEXT = PROJECT["version"], "99.0.0rc1"
 INSTALL = "apt-get install -y --no-install-recommends"

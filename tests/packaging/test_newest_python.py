@@ -11,7 +11,7 @@ import pytest
 from scripts.release.project import EXTRAS, NAME, REQUIREMENTS, locked
 from tests.packaging.roots import ROOT, bootstrap, on_host, started
 
-pytestmark = [pytest.mark.long, pytest.mark.mount, pytest.mark.duration(600)]
+pytestmark = [pytest.mark.long, pytest.mark.mount]
 
 NEWEST = "3.14"  # sqlcipher3 has no wheels for 3.15
 TOOLS = ("pytest", "pytest-timeout", "pytest-trio", "pytest-xdist", "hypothesis", "boto3")

@@ -73,6 +73,7 @@ def test_a_restored_backup_keeps_its_groups(volume: Volume, clusters: Callable[[
     assert digests(top) == expected
 
 
+@pytest.mark.long
 def test_a_backup_is_consistent_across_groups_and_copies_one_at_a_time(
     clusters: Callable[[], Cluster], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -156,6 +157,7 @@ def test_drills_cover_all_groups(volume: Volume, scenario: str) -> None:
     assert report["validation"]["entries"] == 1 + len(list(volume.top.rglob("*")))
 
 
+@pytest.mark.long
 def test_sql_and_usage_see_one_tree(volume: Volume) -> None:
     (volume.top / "a" / "sub" / "fresh").write_bytes(b"12345")
     rows = volume.node.request("sql", "SELECT path, size FROM files WHERE type = 'file'", "--fresh")["rows"]
@@ -269,6 +271,7 @@ def test_groups_of_the_previous_release_are_backed_up_and_restored(
         assert (digests(copy.path / "t"), groups_of(copy)) == (expected, {"/t/a": group})
 
 
+@pytest.mark.long
 def test_paths_are_restored_into_a_partitioned_directory(clusters: Callable[[], Cluster], tmp_path: Path) -> None:
     cluster = clusters()
     top, node = partitioned(cluster), cluster.machines[0]

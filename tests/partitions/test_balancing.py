@@ -6,7 +6,7 @@ from tests.mount.volume import wait_until
 from tests.partitions.volumes import groups_of, partitioned
 from tests.partitions.workload import load
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.duration(15)]
+pytestmark = [pytest.mark.mount, pytest.mark.slow]
 
 
 def test_a_single_node_only_plans_a_split_until_automatic_mode_is_set(clusters):

@@ -13,7 +13,7 @@ from tests.cluster.own_clock import set_clock
 from tests.mount.volume import durably, wait_until
 from tests.partitions.volumes import groups_of, partitioned
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.long, pytest.mark.duration(200)]
+pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.long]
 
 
 @contextmanager

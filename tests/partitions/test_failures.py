@@ -16,7 +16,7 @@ from tests.mount.volume import durably, is_alive, wait_until
 from tests.partitions.volumes import digests, fill, group_pid, partitioned
 from tests.partitions.workload import load
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.duration(20)]
+pytestmark = [pytest.mark.long, pytest.mark.mount, pytest.mark.slow]
 
 
 @pytest.fixture(scope="module")
@@ -113,7 +113,6 @@ def test_a_mount_of_an_earlier_release_is_refused(node):
     assert "upgrade" in reply.message
 
 
-@pytest.mark.long
 def test_a_group_moves_to_another_node_under_load(clusters):
     cluster = clusters()
     tops = [partitioned(cluster, 4), cluster.machines[3].mount() / "t"]

@@ -13,7 +13,7 @@ from dwd.wire.peer_messages import Purpose
 from tests.mount.volume import wait_until
 from tests.partitions.volumes import digests, fill, partitioned
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.duration(8)]
+pytestmark = [pytest.mark.long, pytest.mark.mount, pytest.mark.slow]
 
 
 def mounts_in(node, group):
@@ -36,7 +36,6 @@ def test_a_mount_has_sessions_only_in_the_groups_that_it_has_used(clusters):
     assert len(mounts_in(node, 2)) == 1
 
 
-@pytest.mark.long
 def test_an_open_file_keeps_its_session_after_a_move_and_an_unused_session_expires_harmlessly(clusters):
     cluster = clusters()
     top, node = partitioned(cluster), cluster.machines[0]

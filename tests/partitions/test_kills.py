@@ -13,7 +13,7 @@ from tests.partitions.crashing import TRIGGER
 from tests.partitions.volumes import digests, fill, groups_of, partitioned
 from tests.partitions.workload import load
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow]
+pytestmark = [pytest.mark.long, pytest.mark.mount, pytest.mark.slow]
 
 
 @contextmanager
@@ -39,7 +39,6 @@ def appenders(paths):
     assert sorted(paths[0].read_bytes().splitlines()) == written
 
 
-@pytest.mark.duration(25)
 def test_splits_and_moves_are_transparent_to_applications(clusters):
     cluster = clusters()
     tops = [partitioned(cluster, 3), cluster.machines[1].mount() / "t"]
@@ -78,8 +77,6 @@ def _move_with_kill(cluster, path, step, victim):
     return groups_of(node)[path]
 
 
-@pytest.mark.duration(45)
-@pytest.mark.long
 def test_a_kill_at_any_step_of_a_move_loses_nothing(clusters):
     cluster = clusters()
     cluster.module, cluster.expected = "tests.partitions.crashing", "exited with status -9"

@@ -10,6 +10,7 @@ from dwd.partitions.jobs import follow
 from dwd.wire.admin.partitions import JobReport, JobRequest
 
 
+@pytest.mark.long
 @pytest.mark.mount
 @pytest.mark.slow
 @pytest.mark.parametrize("failure", [signal.SIGSTOP, signal.SIGKILL])

@@ -19,10 +19,6 @@ def _replicas(node: Machine) -> tuple[str, set[str]]:
     return group["state"], set(group["replicas"])
 
 
-def _is_fsck_clean(node: Machine) -> bool:
-    return node.request("fsck", check=False).get("findings_total") == 0
-
-
 def test_nodes_are_checked_drained_and_lost_in_every_group(clusters: Callable[[], Cluster]) -> None:
     cluster = clusters()
     top = partitioned(cluster, 5, "--protection", "Replica2")
@@ -52,14 +48,14 @@ def test_nodes_are_checked_drained_and_lost_in_every_group(clusters: Callable[[]
     assert leader.request("top", "--once")["repair"]["healing"]["degraded"] > 0
     assert "group 1" in refusal(first, "node remove", "n2", "--force", "--dry-run")
     first.request("node remove", "n3", "--force", "--yes")
-    wait_until(lambda: _is_fsck_clean(first), "the shards are rebuilt", 90)
     wait_until(lambda: _replicas(first) == ("ok", {"n1", "n2", "n5"}), "the replica is replaced", 60)
+    cluster.wait_for_clean_fsck()
 
     lost = max(second.bricks, key=lambda brick: len(shard_files(brick)))
     number = next(row["id"] for row in second.request("brick ls")["bricks"] if row["path"] == str(lost))
     shutil.rmtree(lost)
     second.request("brick replace", str(number), str(second.root / "spare"), "--wait")
-    wait_until(lambda: _is_fsck_clean(first), "the brick is rebuilt", 90)
+    cluster.wait_for_clean_fsck()
     assert first.request("where", "/t/a")["margin"] == 1
     assert digests(fifth.mount() / "t/a") == sums
 

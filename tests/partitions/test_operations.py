@@ -85,6 +85,7 @@ def volume(shared_clusters: Callable[[], Cluster], closed_port: int) -> Volume:
         return _volume(shared_clusters(), "--protection", "Replica2")
 
 
+@pytest.mark.long
 def test_totals_include_every_group(volume: Volume) -> None:
     node, inodes = volume.node, 1 + 1 + 3 + 2 + _FILES
     status, top, gauges = node.request("status"), node.request("top", "--once"), series(node)
@@ -100,6 +101,7 @@ def test_totals_include_every_group(volume: Volume) -> None:
         assert 0 < volume.held()[number] <= len(shard_files(brick))
 
 
+@pytest.mark.long
 def test_a_brick_with_only_another_groups_shards_is_in_use(volume: Volume) -> None:
     node, shards = volume.node, volume.held()[1]
     assert f"holds {shards} shards" in refusal(node, "brick remove", "1")
@@ -126,6 +128,7 @@ def _damage(path: Path) -> None:
         shard.write(bytes(50))
 
 
+@pytest.mark.long
 def test_fsck_and_scrub_find_and_repair_damage_in_another_group(volume: Volume) -> None:
     node = volume.node
     clean = node.request("fsck")
@@ -142,6 +145,7 @@ def test_fsck_and_scrub_find_and_repair_damage_in_another_group(volume: Volume) 
     wait_until(lambda: node.request("fsck", check=False)["findings_total"] == 0, "the shard is rebuilt")
 
 
+@pytest.mark.long
 def test_path_commands_are_routed_to_the_group_of_the_path(volume: Volume) -> None:
     node = volume.node
     assert [node.request("where", path)["files"] for path in ("/", "/t/a", "/t/b/sub/f1", "/t/c")] == [_FILES, 6, 1, 0]
@@ -174,6 +178,7 @@ def test_path_commands_are_routed_to_the_group_of_the_path(volume: Volume) -> No
     assert digests(volume.top) == volume.sums
 
 
+@pytest.mark.long
 def test_locks_of_every_group_are_listed(volume: Volume) -> None:
     with (volume.top / "a/f0").open("rb") as held:
         fcntl.flock(held, fcntl.LOCK_EX)
@@ -181,6 +186,7 @@ def test_locks_of_every_group_are_listed(volume: Volume) -> None:
         assert volume.node.request("top", "--once")["file_locks"] == 1
 
 
+@pytest.mark.long
 def test_the_groups_of_a_node_share_its_background_limit(volume: Volume) -> None:
     report = volume.node.request("heal set", "--rate", "100000000")
     assert report["rate_most"] == 100_000_000
@@ -313,6 +319,7 @@ def test_groups_that_fill_one_disk_get_enospc_and_recover(clusters: Callable[[],
     assert node.request("fsck")["findings_total"] == 0
 
 
+@pytest.mark.long
 def test_bricks_are_drained_and_replaced_in_every_group(clusters: Callable[[], Cluster], closed_port: int) -> None:
     volume = _volume(clusters(), "--protection", "Replica2")
     node = volume.node

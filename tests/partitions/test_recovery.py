@@ -74,6 +74,7 @@ def lose_data_directory(node: Machine) -> None:
         shutil.rmtree(path)
 
 
+@pytest.mark.long
 def test_a_lost_group_of_a_single_node_is_recovered_and_never_recreated(clusters: Callable[[], Cluster]) -> None:
     cluster = clusters()
     top, node = partitioned(cluster), cluster.machines[0]
@@ -249,6 +250,7 @@ def test_a_group_continues_after_two_of_its_three_nodes_are_lost(clusters: Calla
     assert digests(restored(clusters(), cluster.root / "backups").path / "t") == expected
 
 
+@pytest.mark.long
 def test_an_encrypted_volume_has_no_plaintext_and_rotates_its_key_in_all_groups(
     clusters: Callable[[], Cluster],
 ) -> None:

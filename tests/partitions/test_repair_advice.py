@@ -7,7 +7,7 @@ import pytest
 from tests.mount.volume import durably, wait_until
 from tests.partitions.operators import shard_files
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow]
+pytestmark = [pytest.mark.long, pytest.mark.mount, pytest.mark.slow]
 
 
 def test_a_lost_brick_is_not_blamed_on_a_node_without_a_replica(clusters):

@@ -23,7 +23,7 @@ from tests.mount.volume import durably, dwd, dwfs, wait_until
 from tests.mount.warmup import check_warmup
 from tests.partitions.volumes import digests, fill, group_pid, groups_of, partitioned
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.duration(40)]
+pytestmark = [pytest.mark.mount, pytest.mark.slow]
 _NUMBERS = itertools.count()
 
 
@@ -86,6 +86,7 @@ def test_enable_warns_about_exdev_before_it_changes_anything(site):
     assert site.node.request("partition ls")["directories"] == ["/t"]
 
 
+@pytest.mark.long
 def test_a_moved_directory_can_be_changed_renamed_and_removed(site):
     name = site.moved()
     path_a, path_b = site.a / name, site.b / name
@@ -174,6 +175,7 @@ def test_a_scope_holds_in_another_group_and_through_a_move(site, tmp_path):
             client.call(wire.Goodbye())
 
 
+@pytest.mark.long
 def test_a_gateway_stores_and_lists_objects_in_every_group(site, tmp_path):
     name, body = site.moved(), os.urandom(6 << 20)
     gateway = Gateway(site.cluster.machines[2].data, tmp_path / "gateway.log")
@@ -195,6 +197,7 @@ def test_a_gateway_stores_and_lists_objects_in_every_group(site, tmp_path):
         gateway.stop()
 
 
+@pytest.mark.long
 def test_move_changes_the_leader_of_a_group(site):
     leader = next(row for row in site.node.request("partition ls")["groups"] if row["id"] == 1)["leader"]
     other = next(machine.name for machine in site.cluster.machines if machine.name != leader)
@@ -279,6 +282,7 @@ def importable(site):
     return site.a.parent / name / "old", site.b.parent / name / "old"
 
 
+@pytest.mark.long
 def test_import_refuses_while_a_file_is_open_for_writing_and_leaves_the_original_read_only(site):
     here, there = importable(site)
     os.link(here / "f2", outside := here.parent / "outside")
@@ -305,6 +309,7 @@ def test_import_refuses_while_a_file_is_open_for_writing_and_leaves_the_original
     wait_until(lambda: appends(original / "f0", b"x"), "a renamed original is writable")
 
 
+@pytest.mark.long
 def test_import_refuses_a_tree_that_contains_a_partition(site):
     here, there = importable(site)
     site.node.request("partition enable", f"/{here.parent.name}/old/sub", "--yes")
@@ -313,6 +318,7 @@ def test_import_refuses_a_tree_that_contains_a_partition(site):
         assert "contains the partition ./sub/inner" in dwfs("import", here, check=False).stderr
 
 
+@pytest.mark.long
 def test_imports_on_two_mounts_exclude_each_other(site):
     here, there = importable(site)
     with ThreadPoolExecutor() as pool:
@@ -383,6 +389,7 @@ def test_import_refuses_during_an_upload_through_a_gateway(site, tmp_path):
     assert (here / "sub/object").read_bytes() == 2 * half
 
 
+@pytest.mark.long
 def test_a_client_only_mount_warms_a_partition_of_another_group(site, tmp_path):
     name, token = site.moved(), add_user(site.node.data, "warming", 0, "--role", "mount").token
     check_warmup(site.a / name, tmp_path, "--server", site.node.address, "--token", token, below=f"t/{name}")

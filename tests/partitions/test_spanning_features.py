@@ -154,6 +154,7 @@ def test_a_squashed_token_needs_the_directories_above_a_partition(volume):
     node.request("snapshot rm", "open", "closed", "renamed", "--yes")
 
 
+@pytest.mark.long
 def test_the_trash_and_snapshot_directories_follow_partitions(volume):
     node, top = volume[0], _tree(volume, "u")
     before = digests(top)
@@ -187,6 +188,7 @@ def test_the_trash_and_snapshot_directories_follow_partitions(volume):
     wait_until(lambda: not node.request("trash status")["inodes"], "all groups to be empty")
 
 
+@pytest.mark.long
 def test_a_snapshot_never_has_a_later_write_without_an_earlier_one(volume):
     (node, root), stop = volume, Event()
     (root / "t/c").mkdir()
@@ -239,6 +241,7 @@ def test_a_quota_counts_and_limits_all_groups_and_a_move_conserves_it(volume):
     durably(top / "b/large", bytes(1_000_000))
 
 
+@pytest.mark.long
 def test_seals_cover_all_groups_survive_moves_and_pin_their_paths(volume):
     node, top = volume[0], _tree(volume, "r")
     _move(node, "/r/a", 1)
@@ -288,6 +291,7 @@ def test_a_period_ends_in_the_new_group_and_not_early(volume):
     shutil.rmtree(top / "a")
 
 
+@pytest.mark.long
 def test_a_protection_mode_reaches_the_partitions_that_inherit_it(volume):
     node, _ = volume[0], _tree(volume, "p")
 
@@ -305,6 +309,7 @@ def test_a_protection_mode_reaches_the_partitions_that_inherit_it(volume):
     wait_until(lambda: modes() == [default, {"None"}, default], "the reversal")
 
 
+@pytest.mark.long
 def test_counters_and_the_security_audit_include_other_groups(volume, mount):
     node, _ = volume
     mounted = mount("rw")

@@ -37,6 +37,7 @@ def test_random_pairs_survive_every_cut_on_an_encrypted_volume(monkeypatch) -> N
     assert outcome.restarts > 2 * outcome.sequences
 
 
+@pytest.mark.long
 def test_random_triples_survive_every_cut() -> None:
     """Each long run samples different triples, and a failure prints the seed."""
     outcome = run_jobs(triples(_SEED, _TRIPLES))
@@ -44,6 +45,7 @@ def test_random_triples_survive_every_cut() -> None:
     assert outcome.sequences == _TRIPLES
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", SCENARIOS)
 def test_every_lifecycle_scenario_survives_power_cuts(name: str) -> None:
     """A few cuts of each kind are tried. scripts/power_cuts tries more."""

@@ -23,7 +23,7 @@ from tests.mount.volume import Volume, durably, dwd, environment, run, wait_unti
 from tests.recovery.commands import backup
 from tests.regions.conftest import sites, two  # noqa: F401 - fixtures
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.duration(60)]
+pytestmark = [pytest.mark.mount, pytest.mark.slow]
 
 MIB = 1 << 20
 
@@ -134,6 +134,7 @@ def test_a_path_is_restored_from_only_the_objects_that_it_needs(source, first_ba
     assert sorted(os.listdir(tmp_path)) == [first_backup[1]["id"], "9"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_sealed", [pytest.param(False, marks=pytest.mark.long), True])
 def test_a_damaged_file_is_named_and_the_rest_is_saved(volumes, tmp_path, is_sealed):
     volume, new, target, content = volumes(), volumes(), tmp_path / "target", os.urandom(MIB)
@@ -215,6 +216,7 @@ def test_increments_are_small_and_restore_exactly(source, first_backup, target, 
     source.request("snapshot rm", "before", "--yes")
 
 
+@pytest.mark.long
 def test_a_target_on_the_volume_or_on_an_absent_disk_is_refused(source, tmp_path):
     assert "volume itself" in backup(source.data, "create", source.path / "backups", status=3)["error"]["message"]
     assert "mount its disk" in backup(source.data, "create", tmp_path / "usb/backups", status=3)["error"]["message"]
@@ -265,6 +267,7 @@ def used_inodes(mount):
     return status.f_files - status.f_ffree
 
 
+@pytest.mark.long
 def test_a_killed_create_prune_or_restore_can_be_repeated(source, tmp_path):
     target, new = tmp_path / "target", tmp_path / "new"
     run("sync", source.path / "large", source.path / "sparse")  # the next file must not share their segment
@@ -295,6 +298,7 @@ def test_a_killed_create_prune_or_restore_can_be_repeated(source, tmp_path):
     dwd("fsck", "--data", new)
 
 
+@pytest.mark.long
 @pytest.mark.skipif(os.geteuid() != 0, reason="mounts a tmpfs")
 def test_a_full_target_fails_cleanly_and_works_once_it_has_space(source, tmp_path):
     run("mount", "-t", "tmpfs", "-o", "size=12m", "tmpfs", tmp_path)
@@ -309,6 +313,7 @@ def test_a_full_target_fails_cleanly_and_works_once_it_has_space(source, tmp_pat
         run("umount", tmp_path)
 
 
+@pytest.mark.long
 def test_an_export_is_one_stream(source, target, tmp_path):
     stream, program = tmp_path / "backup.tar", f"{sys.executable} -m dwd backup"
     backup(source.data, "export", target, stream)
@@ -329,6 +334,7 @@ def test_an_export_is_one_stream(source, target, tmp_path):
         restore(str(target), ServeOptions(tmp_path))
 
 
+@pytest.mark.long
 def test_scheduled_verification_raises_a_finding(source, target):
     def schedule(name, *command):
         dwd("schedule", "add", name, "--data", source.data, "--every", "1d", "--", "backup", *command)
@@ -417,6 +423,7 @@ def test_a_backup_on_a_version_1_follower_pauses_garbage_collection(clusters, vo
     backup(new.data, "create", tmp_path / "second")
 
 
+@pytest.mark.long
 def test_a_backup_of_an_active_active_region_restores_as_a_standalone_volume(two, volumes, tmp_path):  # noqa: F811
     primary, secondary = two
     primary.request("geo mode", "/", "active-active")

@@ -5,6 +5,8 @@ import shutil
 from collections.abc import Callable
 from pathlib import Path
 
+import pytest
+
 from tests.cluster.machines import Cluster
 from tests.mount.volume import Volume, durably, dwd, wait_until
 
@@ -29,6 +31,7 @@ def test_status_names_the_brick_that_blocks_the_repair(volumes: Callable[[], Vol
     assert volume.request("status")["healing"]["obstacle"] == ""
 
 
+@pytest.mark.long
 def test_every_node_reports_that_no_further_node_can_be_lost(clusters: Callable[[], Cluster]) -> None:
     cluster = clusters()
     cluster.begin(3)

@@ -24,7 +24,7 @@ from tests.recovery.commands import drill, scratch
 
 __all__ = ["scratch"]
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.duration(110)]
+pytestmark = [pytest.mark.mount, pytest.mark.slow]
 
 _CONTENT = os.urandom(3 << 20)
 
@@ -68,6 +68,7 @@ def test_the_scratch_copy_recovers_where_the_volume_would_not(source, scratch, s
     assert source.request("drill report", scenario) == report
 
 
+@pytest.mark.long
 def test_a_scheduled_drill_reports_a_missed_target_and_leaves_the_volume_alone(source, scratch):
     def series():
         return {row["metric"]: row for row in source.request("metrics show")["series"]}
@@ -136,6 +137,7 @@ def test_a_stopped_drill_cleans_up_and_so_does_the_one_after_a_killed_drill(sour
     assert [row["outcome"] for row in source.request("drill ls")["drills"][-2:]] == ["failed", "failed"]
 
 
+@pytest.mark.long
 def test_an_unsuitable_scratch_directory_is_refused(source, scratch, monkeypatch):
     for directory, cause in ((source.path, "on a dwfs mount"), (source.data / "bricks/1/x", "inside a brick")):
         assert cause in source.request("drill run", "brick", "--scratch", directory, check=False)["error"]["message"]
@@ -145,6 +147,7 @@ def test_an_unsuitable_scratch_directory_is_refused(source, scratch, monkeypatch
         run.run_drill(source.data, DrillRunRequest(scenario="brick", scratch=str(scratch)), no_progress)
 
 
+@pytest.mark.long
 def test_validation_finds_each_kind_of_difference(volume, tmp_path):
     for name in ("data", "mode", "xattr", "missing", "same"):
         durably(volume.path / name, _CONTENT[:200_000])

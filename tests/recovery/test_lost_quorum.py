@@ -44,6 +44,7 @@ def cluster(shared_clusters: Callable[[], Cluster]) -> Cluster:
     return made
 
 
+@pytest.mark.long
 def test_set_address_works_on_a_running_node_and_on_a_stopped_cluster(cluster: Cluster) -> None:
     _move(cluster.machines[1])
     _wait_for_addresses(cluster)

@@ -12,7 +12,7 @@ from tests.mount.volume import durably, wait_until
 from tests.recovery.commands import backup, command, recover
 from tests.recovery.security_settings import accepts, new_key, profiles
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.duration(30)]
+pytestmark = [pytest.mark.mount, pytest.mark.slow]
 
 
 def suspended(node):
@@ -131,6 +131,7 @@ def test_an_unencrypted_volume_has_an_incremental_encrypted_backup(
     node.request("drill run", "site", "--backup", target, key)
 
 
+@pytest.mark.long
 def test_an_older_backup_gets_later_revocations_and_profiles(started, restored, tmp_path):
     node, target = started(key := new_key(tmp_path / "key")), tmp_path / "target"
     durably(node.mount() / "evidence")
@@ -148,6 +149,7 @@ def test_an_older_backup_gets_later_revocations_and_profiles(started, restored, 
     assert not accepts(copy, ann.token)
 
 
+@pytest.mark.long
 def test_recovery_from_a_checkpoint_keeps_revocations_seals_and_profiles(started, tmp_path):
     node = started(new_key(tmp_path / "key"))
     durably(node.mount() / "evidence")

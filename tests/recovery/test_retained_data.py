@@ -72,6 +72,7 @@ def test_a_replaced_file_is_readable_in_the_older_checkpoint(volume: Volume) -> 
     assert (volume.mount() / "file").read_bytes() == content
 
 
+@pytest.mark.long
 @pytest.mark.skipif(not can_make_disks(), reason="needs root")
 def test_retained_data_is_released_when_space_is_short_and_that_is_reported(clusters: Callable[[], Cluster]) -> None:
     cluster = clusters()
@@ -103,6 +104,7 @@ def test_retained_data_is_released_when_space_is_short_and_that_is_reported(clus
     assert any("free space was short" in warning for warning in report["warnings"])
 
 
+@pytest.mark.long
 def test_the_leader_keeps_data_for_the_checkpoints_of_followers(three_nodes: Cluster) -> None:
     leader = three_nodes.leader()
     assert leader is not None

@@ -8,7 +8,7 @@ import pytest
 
 from tests.mount.volume import dwd, environment, wait_until
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.duration(30)]
+pytestmark = [pytest.mark.mount, pytest.mark.slow]
 
 _RUNBOOK = """
 [parameters]

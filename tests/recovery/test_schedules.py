@@ -9,7 +9,7 @@ from dwd.cli.main import call_daemon, performer_of
 from dwd.wire.admin.registry import COMMANDS_BY_NAME
 from tests.mount.volume import durably, dwd, wait_until
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.duration(30)]
+pytestmark = [pytest.mark.mount, pytest.mark.slow]
 
 
 def add(data, name, every, *command):
@@ -22,6 +22,7 @@ def job(node, name):
     return next(row for row in node.request("schedule ls")["jobs"] if row["name"] == name)
 
 
+@pytest.mark.long
 def test_a_job_continues_on_the_next_leader(three_nodes):
     leader = three_nodes.leader()
     other = next(machine for machine in three_nodes.machines if machine is not leader)

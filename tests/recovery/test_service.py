@@ -28,7 +28,7 @@ from tests.mount.volume import (
     wait_until,
 )
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.duration(25)]
+pytestmark = [pytest.mark.mount, pytest.mark.slow]
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="mount(8) needs root")
 
 
@@ -101,6 +101,7 @@ def test_a_restart_on_an_emptied_directory_creates_no_volume(volumes):
     assert (volume.path / "file").read_bytes() == b"kept"
 
 
+@pytest.mark.long
 def test_a_mount_restarts_the_installation_that_an_upgrade_selected(volumes):
     volume = volumes()
     durably(volume.mount() / "file", b"kept")
@@ -114,6 +115,7 @@ def test_a_mount_restarts_the_installation_that_an_upgrade_selected(volumes):
     assert used.exists()
 
 
+@pytest.mark.long
 def test_a_mount_with_noautostart_waits_for_the_service_manager(volumes, processes):
     volume = volumes()
     volume.announce("cannot reconnect|noautostart")

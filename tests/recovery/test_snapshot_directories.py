@@ -14,7 +14,7 @@ from tests.mount.volume import run
 from tests.recovery.trees import assert_same, populate
 from tests.sharing.conftest import deployment, two_mounts  # noqa: F401 - fixtures
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.duration(20)]
+pytestmark = [pytest.mark.mount, pytest.mark.slow]
 # ruff: noqa: F811 - fixtures
 
 

@@ -14,7 +14,7 @@ from tests.mount.volume import dwfs, run, umount, wait_until
 from tests.recovery.trees import BIG, assert_same, populate
 from tests.sharing.conftest import deployment, two_mounts  # noqa: F401 - fixtures
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.duration(45)]
+pytestmark = [pytest.mark.mount, pytest.mark.slow]
 # ruff: noqa: F811 - fixtures
 
 
@@ -65,6 +65,7 @@ def test_a_snapshot_is_mounted_compared_and_restored(deployment, two_mounts, tmp
     assert admin.request("fsck")["findings_total"] == 0
 
 
+@pytest.mark.long
 def test_a_snapshot_has_buffered_writes_survives_a_crash_and_frees_its_space(volume, tmp_path):
     def used():
         return volume.request("status")["space"]["used"]

@@ -10,7 +10,7 @@ from tests.mount.volume import durably, run, wait_until
 from tests.recovery.trees import BIG, assert_same, populate
 from tests.sharing.conftest import deployment, two_mounts  # noqa: F401 - fixtures
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.duration(30)]
+pytestmark = [pytest.mark.mount, pytest.mark.slow]
 # ruff: noqa: F811 - fixtures
 
 

@@ -13,6 +13,7 @@ from tests.regions.sites import Site, wait_until_same
 _DAY_S = 86_400
 
 
+@pytest.mark.long
 def test_a_promotion_just_after_a_restart_of_the_primary_leaves_nothing_behind(two: tuple[Site, Site]) -> None:
     primary, secondary = two
     wait_until(lambda: "full resync from region 1 is complete" in secondary.log, "the first resync is complete", 60)

@@ -12,7 +12,7 @@ from tests.harness.stopped import completes_without, in_some_attempt
 from tests.harness.time_limits import time_limit
 from tests.mount.volume import run, wait_until
 
-pytestmark = pytest.mark.mount
+pytestmark = [pytest.mark.long, pytest.mark.mount]
 
 
 def is_cached(site, directory):
@@ -83,7 +83,6 @@ def test_a_replica_caches_until_the_primary_changes_something(two, second_mount)
     assert not is_cached(secondary, secondary_mount / "d")
 
 
-@pytest.mark.long
 def test_an_active_active_directory_does_not_disable_write_back_elsewhere(two):
     primary, secondary = two
     primary_mount, secondary_mount = primary.mount(), secondary.mount()
@@ -115,7 +114,6 @@ def test_an_active_active_directory_does_not_disable_write_back_elsewhere(two):
     assert sorted(os.listdir(secondary_mount / "busy")) == ["file", "later"]
 
 
-@pytest.mark.long
 def test_cached_reads_obey_the_limit_on_staleness(sites):
     primary, secondary = sites("home"), sites("away")
     secondary.stop()

@@ -121,6 +121,7 @@ def _sync_and_close(file: int) -> None:
         os.close(file)  # otherwise a child process would close it and block on a stopped mount
 
 
+@pytest.mark.long
 def test_a_mount_replays_writes_that_only_the_dead_leader_had(region: Cluster) -> None:
     """The new leader never saw the write. Mounts are stopped so that they do not restart their daemons."""
     leader, followers = _leader_and_followers(region)
@@ -148,6 +149,7 @@ def test_a_mount_replays_writes_that_only_the_dead_leader_had(region: Cluster) -
     _wait_for(region, "eventual/kept", b"acknowledged")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_old", [True, False])
 def test_an_older_mount_gets_no_early_acknowledgment(region: Cluster, *, is_old: bool) -> None:
     """It would disconnect on receiving a message type that it does not know."""

@@ -18,7 +18,7 @@ from tests.regions.features import RECORD, wait_until_counted
 from tests.regions.sites import wait_until_same
 
 # ruff: noqa: F811 - the imported fixtures
-pytestmark = [pytest.mark.mount, pytest.mark.slow]
+pytestmark = [pytest.mark.long, pytest.mark.mount, pytest.mark.slow]
 
 
 def enable_features(site):

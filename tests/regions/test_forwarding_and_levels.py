@@ -53,6 +53,7 @@ def test_changes_on_a_secondary_are_forwarded_and_replicated_back(two: tuple[Sit
     assert timed(secondary.unmount) < time_limit(10), "unmount must not wait to forward access times"
 
 
+@pytest.mark.long
 def test_an_exclusive_mount_on_the_primary_sees_forwarded_changes(two: tuple[Site, Site]) -> None:
     """Regression: it used stale caches, so it could create an existing name or append over another writer's data."""
     primary, secondary = two
@@ -74,6 +75,7 @@ def test_an_exclusive_mount_on_the_primary_sees_forwarded_changes(two: tuple[Sit
     assert wait_until_same(primary_mount, secondary_mount)["log"][-1] == b"one two three"
 
 
+@pytest.mark.long
 def test_a_write_is_refused_if_the_primary_changed_since_the_open(two: tuple[Site, Site]) -> None:
     """Regression: only close reported the error, and few programs check its result."""
     primary, secondary = two
@@ -96,6 +98,7 @@ def test_a_write_is_refused_if_the_primary_changed_since_the_open(two: tuple[Sit
     assert (primary_mount / "log").read_bytes() == b"one two"
 
 
+@pytest.mark.long
 def test_a_paused_region_serves_no_stale_reads_at_level_strong(two: tuple[Site, Site]) -> None:
     """A read there blocks until the region is back in the quorum and has caught up."""
     primary, secondary = two
@@ -116,6 +119,7 @@ def test_a_paused_region_serves_no_stale_reads_at_level_strong(two: tuple[Site, 
         assert read.result() == new
 
 
+@pytest.mark.long
 def test_a_background_flush_sends_each_file_to_its_own_primary(two: tuple[Site, Site]) -> None:
     """One flush covers files in realms with different primaries."""
     primary, secondary = two
@@ -141,6 +145,7 @@ def test_a_background_flush_sends_each_file_to_its_own_primary(two: tuple[Site, 
     assert wait_until_same(secondary_mount, primary_mount)["ours/file"][-1] == b"ours"
 
 
+@pytest.mark.long
 def test_reading_on_a_secondary_logs_no_failure(two: tuple[Site, Site]) -> None:
     """Regression: the access time update was sent and refused three times, each with a warning."""
     primary, secondary = two
@@ -151,6 +156,7 @@ def test_reading_on_a_secondary_logs_no_failure(two: tuple[Site, Site]) -> None:
     assert "failed" not in (secondary.data / "dwfs.log").read_text()
 
 
+@pytest.mark.long
 def test_an_unlinked_open_file_is_writable_on_a_secondary(two: tuple[Site, Site]) -> None:
     """This is what tempfile, SQLite and sort do. The primary keeps the file only until the secondary closes it."""
     primary, secondary = two

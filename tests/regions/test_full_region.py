@@ -10,7 +10,12 @@ from tests.cluster.disks import SmallDisk, can_make_disks
 from tests.mount.volume import durably, wait_until
 from tests.regions.sites import Site, wait_until_same
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.skipif(not can_make_disks(), reason="needs root")]
+pytestmark = [
+    pytest.mark.long,
+    pytest.mark.mount,
+    pytest.mark.slow,
+    pytest.mark.skipif(not can_make_disks(), reason="needs root"),
+]
 
 
 def test_a_full_secondary_reports_the_remedy_and_resumes_when_space_is_freed(sites: Callable[..., Site]) -> None:

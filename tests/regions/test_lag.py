@@ -40,6 +40,7 @@ def test_bounded_lag_blocks_changes_until_the_secondary_catches_up(sites: Callab
     )
 
 
+@pytest.mark.long
 def test_data_pending_in_a_full_resync_counts_as_lag(sites: Callable[[str], Site]) -> None:
     """Both regions report it. It falls as the data crosses a slow link, and ends at zero."""
     primary, secondary = sites("home"), sites("away")

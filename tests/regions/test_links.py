@@ -13,7 +13,7 @@ from tests.harness.time_limits import time_limit
 from tests.mount.volume import durably, wait_until
 from tests.regions.sites import Site, wait_until_same
 
-pytestmark = pytest.mark.mount
+pytestmark = [pytest.mark.long, pytest.mark.mount]
 
 MIB = 1 << 20
 

@@ -13,7 +13,7 @@ from dwd.model.units import KIB, MIB
 from tests.mount.volume import wait_until
 from tests.regions.sites import Site, wait_until_same
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow]
+pytestmark = [pytest.mark.long, pytest.mark.mount, pytest.mark.slow]
 
 _PAGE: Final = 4 * KIB
 _MISSING: Final = "DWFS_BYTES_MISSING"
@@ -88,7 +88,6 @@ def test_forwarded_writes_into_missing_data_reach_a_quorum(sites: Callable[[str]
     wait_until(lambda: all(_MISSING not in site.health_codes() for site in (successor, third)), "nothing is missing")
 
 
-@pytest.mark.long
 def test_a_full_resync_fetches_the_data_of_files_that_change_during_it(sites: Callable[[str], Site]) -> None:
     """A region that is promoted right after the resync can therefore read every file.
 

@@ -10,10 +10,9 @@ from tests.cluster.prometheus import expressions, prometheus, series
 from tests.mount.volume import durably, wait_until
 from tests.regions.sites import Site
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow]
+pytestmark = [pytest.mark.long, pytest.mark.mount, pytest.mark.slow]
 
 
-@pytest.mark.long
 def test_lag_appears_and_clears_in_metrics_and_the_dashboard(two: tuple[Site, Site], tmp_path: Path) -> None:
     """Every panel and rule about regions has data, and the page shows the unreplicated bytes."""
     primary, secondary = two

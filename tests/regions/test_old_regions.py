@@ -13,7 +13,7 @@ from tests.cluster.old_copies import CONTENT, put_back, save_copy
 from tests.mount.volume import durably, run, wait_until
 from tests.regions.sites import tree, wait_until_same
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.duration(60)]
+pytestmark = [pytest.mark.long, pytest.mark.mount, pytest.mark.slow]
 
 
 def _wait_for_refusal(*sites):
@@ -63,7 +63,6 @@ def test_an_old_region_with_a_longer_log_is_refused(two, mode):
     assert "DWFS_REGION_FORKED" not in west.health_codes()
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("options", [(), ("--witness",)])
 def test_a_second_or_old_copy_of_a_secondary_is_refused(sites, clusters, options):  # noqa: F811
     east, west, clone = sites("east"), sites("west"), clusters().machine()

@@ -38,6 +38,7 @@ def _write_files(top: Path, name: str, stop: threading.Event, done: list[int]) -
             return
 
 
+@pytest.mark.long
 def test_a_realm_is_split_off_while_both_regions_write(two: tuple[Site, Site]) -> None:
     """Writers block briefly but do not fail, and each file ends up in the same realm in both regions."""
     primary, secondary = two

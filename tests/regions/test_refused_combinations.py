@@ -101,6 +101,7 @@ def test_every_row_has_a_case():
     assert COMMANDS.keys() | CALLS.keys() == set(Combination)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("pair", "case"), [(pair, case) for pair, cases in COMMANDS.items() for case in cases])
 def test_a_command_names_the_combination_and_changes_nothing(request, s3, region, tmp_path, pair, case):
     token = region.request("region token create")["token"] if "{token}" in case else ""

@@ -9,7 +9,7 @@ from dwd.wire.messages import Store
 from tests.integration.mount_client import MountClient, Refused, make_file
 from tests.mount.volume import wait_until
 
-pytestmark = pytest.mark.mount
+pytestmark = [pytest.mark.long, pytest.mark.mount]
 
 
 def test_a_new_primary_does_not_repeat_a_change_that_the_former_one_applied(two):

@@ -13,7 +13,7 @@ from tests.recovery.commands import backup, drill, scratch  # noqa: F401  fixtur
 from tests.regions.features import RECORD
 from tests.regions.sites import wait_until_same
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow]
+pytestmark = [pytest.mark.long, pytest.mark.mount, pytest.mark.slow]
 
 
 def test_a_restore_pins_the_directories_above_a_former_realm(two, clusters, tmp_path):  # noqa: F811
@@ -75,7 +75,6 @@ def test_a_region_that_is_restored_after_a_failover_admits_new_regions(two, site
     assert copy.request("fsck")["findings_total"] == 0
 
 
-@pytest.mark.long
 def test_the_region_drill_runs_in_the_second_region(two, scratch):  # noqa: F811
     durably(two[0].mount() / "file")
     wait_until_same(two[0].path, two[1].mount())

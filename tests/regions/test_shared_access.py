@@ -9,7 +9,7 @@ from tests.gateway.harness import add_user, self_signed, url_of
 from tests.mount.volume import durably, dwfs, umount, wait_until
 from tests.recovery.security_settings import accepts, new_key, profiles
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.duration(30)]
+pytestmark = [pytest.mark.long, pytest.mark.mount, pytest.mark.slow]
 
 
 @pytest.fixture

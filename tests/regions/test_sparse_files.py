@@ -11,7 +11,7 @@ from tests.mount.sparse_cases import PUNCH, data_runs, fallocate, link_descripto
 from tests.mount.volume import durably, run
 from tests.regions.sites import Site, wait_until_same
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow]
+pytestmark = [pytest.mark.long, pytest.mark.mount, pytest.mark.slow]
 
 
 def test_clones_and_holes_survive_adding_a_region(sites: Callable[[str], Site]) -> None:

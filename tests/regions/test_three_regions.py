@@ -56,6 +56,7 @@ def test_a_late_region_joins_and_a_lost_primary_keeps_its_unshipped_changes(site
         assert site.request("fsck")["findings_total"] == 0
 
 
+@pytest.mark.long
 def test_a_region_without_a_quorum_acknowledged_change_is_not_promoted(sites: Callable[[str], Site]) -> None:
     """The error names the region that has the change."""
     primary, near, far = sites("home"), sites("near"), sites("far")

@@ -6,7 +6,7 @@ from tests.mount.volume import run, wait_until
 from tests.partitions.volumes import digests, fill
 from tests.regions.sites import wait_until_same
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow]
+pytestmark = [pytest.mark.long, pytest.mark.mount, pytest.mark.slow]
 
 
 @pytest.mark.parametrize("is_active_active", [pytest.param(False, marks=pytest.mark.long), True])

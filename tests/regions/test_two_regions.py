@@ -67,6 +67,7 @@ def test_a_tree_is_replicated_exactly_and_is_read_only_on_the_secondary(two: tup
         assert site.request("fsck")["findings_total"] == 0
 
 
+@pytest.mark.long
 def test_invalid_joins_and_removals_are_refused(sites: Callable[[str], Site], two: tuple[Site, Site]) -> None:
     """Refused: a used token, a node token, the region's own token, a non-empty volume, a member of another group."""
     primary, secondary = two
@@ -108,6 +109,7 @@ def _sync_and_remove(primary: Site, secondary: Site, third: Site) -> None:
     wait_until(lambda: secondary.rows().keys() == {"home", "away"}, "the removal is replicated", 30)
 
 
+@pytest.mark.long
 def test_a_region_of_another_version_is_refused(sites: Callable[..., Site]) -> None:
     """The remote side refuses, and the message still names the side that is older."""
     old, new = sites("old"), sites("new", module="tests.regions.too_new")
@@ -117,6 +119,7 @@ def test_a_region_of_another_version_is_refused(sites: Callable[..., Site]) -> N
     assert (list(old.rows()), list(new.rows())) == ([], [])
 
 
+@pytest.mark.long
 def test_a_removed_region_reports_its_removal(two: tuple[Site, Site]) -> None:
     """Following the advice in the report makes its volume standalone."""
     primary, secondary = two
@@ -131,6 +134,7 @@ def test_a_removed_region_reports_its_removal(two: tuple[Site, Site]) -> None:
     (secondary.mount() / "alone").write_bytes(b"written")
 
 
+@pytest.mark.long
 def test_no_write_is_lost_across_link_cuts_and_daemon_kills(two: tuple[Site, Site]) -> None:
     """Files are written continuously while the link is cut and each daemon is killed."""
     primary, secondary = two

@@ -5,7 +5,7 @@ import pytest
 from tests.mount.volume import wait_until
 from tests.mount.warmup import check_warmup
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow]
+pytestmark = [pytest.mark.long, pytest.mark.mount, pytest.mark.slow]
 
 
 def test_a_mount_of_a_secondary_region_is_warmed(two, tmp_path):

@@ -7,7 +7,7 @@ import pytest
 from tests.mount.volume import dwfs, wait_until
 from tests.regions.sites import Site
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow]
+pytestmark = [pytest.mark.long, pytest.mark.mount, pytest.mark.slow]
 
 
 def test_a_distant_primary_is_named_as_the_cause(two: tuple[Site, Site]) -> None:

@@ -8,7 +8,7 @@ from tests.harness.time_limits import HANG_S
 from tests.mount.volume import wait_until
 from tests.regions.sites import Site, wait_until_same
 
-pytestmark = pytest.mark.mount
+pytestmark = [pytest.mark.long, pytest.mark.mount]
 
 
 def test_a_witness_counts_toward_the_quorum(sites: Callable[[str], Site]) -> None:

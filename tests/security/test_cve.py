@@ -119,6 +119,7 @@ def test_import_formats_merging_and_refusals(cli, write, server, tmp_path):
     assert cli("cve", "import", tmp_path / "all.zip", "--replace")["advisories"] == 1
 
 
+@pytest.mark.long
 def test_nvd_feeds_are_imported_in_each_packaging_and_bad_ones_change_nothing(cli, write, tmp_path):
     def feed(number, **fields):
         return json.dumps(nvd_document(nvd_item(number, cpe_match("a:sqlite:sqlite"), **fields), nvd_item(99)))
@@ -151,6 +152,7 @@ def test_nvd_feeds_are_imported_in_each_packaging_and_bad_ones_change_nothing(cl
     assert cli("cve", "import", tmp_path / "osv.json", "--replace")["nvd_records"] == 2
 
 
+@pytest.mark.long
 def test_every_page_of_an_nvd_query_is_imported_or_reported_missing(cli, write, server, monkeypatch):
     monkeypatch.setattr("dwd.security.cve.io.sources._PAGE_PAUSE_S", 0)
     pages = [nvd_document(nvd_item(n, cpe_match("a:sqlite:sqlite")), startIndex=n, totalResults=2) for n in range(2)]
@@ -227,6 +229,7 @@ def test_an_incomplete_scan_is_never_clean(cli, write, monkeypatch):
     assert "scripts/setup --dev" in cli(*scan, status=3)["error"]["message"]
 
 
+@pytest.mark.long
 def test_an_online_scan_follows_pages_and_reports_a_failing_service(cli, write, server):
     scan = ("cve", "scan", "--requirements", write("lock", "trio==1"), "--online", "--osv-url", server.url)
     server.replies = [
@@ -260,6 +263,7 @@ def test_the_sbom_is_valid_and_lists_native_libraries(cli, options):
     assert f"cpe:2.3:a:sqlite:sqlite:{versions['native:apsw:SQLite']}:*:*:*:*:*:*:*" in names
 
 
+@pytest.mark.long
 def test_the_ci_step_fails_on_an_injected_advisory(write, monkeypatch):
     def step(*options):
         done = subprocess.run([ROOT / "scripts/scan_dependencies", *options], capture_output=True, check=False)

@@ -49,6 +49,7 @@ def test_the_configuration_key_refuses_before_anything_is_created(command, tmp_p
     assert [path.name for path in tmp_path.iterdir()] == ["dwd.toml"]
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_a_background_daemon_checks_before_it_reads_its_key_or_contacts_its_database(tmp_path, capsys):
     arguments = ("--key-file", tmp_path / "absent", "--metadata", f"postgresql:///dwfs?host={tmp_path}")
@@ -60,6 +61,7 @@ def test_a_background_daemon_checks_before_it_reads_its_key_or_contacts_its_data
     assert f"{fips.SQLCIPHER} is not in FIPS mode" in message
 
 
+@pytest.mark.long
 def test_a_mount_checks_itself_and_passes_the_option_to_its_daemon(tmp_path, capsys):
     message = refusal(dwfs_main, capsys, "mount", tmp_path / "mnt", "--data", tmp_path / "data", "-o", "require_fips")
     assert (named(message), list(tmp_path.iterdir())) == ({fips.PYTHON, fips.CRYPTOGRAPHY}, [])

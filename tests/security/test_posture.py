@@ -206,6 +206,7 @@ def test_loose_modes_and_foreign_owners_fail(checker, hardened):
             os.chown(path, before.st_uid, -1)
 
 
+@pytest.mark.long
 @covers(failing="key-location key-age")
 def test_an_old_key_and_a_key_on_the_data_disk_fail(checker, hardened):
     link = hardened.root / "key"
@@ -221,6 +222,7 @@ def test_an_old_key_and_a_key_on_the_data_disk_fail(checker, hardened):
     checker.record_grant(NodeFiles(hardened.data, os.geteuid()).root_key(), "fail", "key-age", days_later=366)
 
 
+@pytest.mark.long
 @covers(failing="credential-expiry excess-privilege join-tokens audit-retention")
 def test_lax_settings_fail_without_disclosing_secrets(checker, careless):
     user = add_user(careless.data, "app", 0, "--expires", "never")
@@ -237,6 +239,7 @@ def test_an_unscoped_mount_token_is_listed(checker, careless):
     assert "everything" in checker.live(careless, "fail", "mount-scopes")
 
 
+@pytest.mark.long
 @covers(failing="core-dumps installed-files")
 def test_enabled_core_dumps_and_changed_installed_files_fail(checker, careless):
     pid = careless.request("status")["pid"]
@@ -249,6 +252,7 @@ def test_enabled_core_dumps_and_changed_installed_files_fail(checker, careless):
     assert "shipped.txt is missing" in checker.live(careless, "fail", "installed-files")
 
 
+@pytest.mark.long
 @covers(failing="certificate-expiry")
 def test_the_listeners_of_a_running_gateway_are_checked(checker, hardened, tmp_path):
     cert, key = certificate(tmp_path, 3)
@@ -261,6 +265,7 @@ def test_the_listeners_of_a_running_gateway_are_checked(checker, hardened, tmp_p
     assert hardened.request("audit failures")["failures"] == []
 
 
+@pytest.mark.long
 def test_metrics_that_require_a_client_certificate_pass(checker, volumes):  # noqa: F811
     volume = volumes()
     volume.announce("metrics|TLS|certificate")
@@ -311,6 +316,7 @@ def test_the_probes_detect_a_lax_server(checker, tmp_path):
             probe_process(os.getpid(), {free_port(): "rest"})
 
 
+@pytest.mark.long
 @covers(passing="siem-delivery", failing="siem-delivery audit-log-intact")
 def test_a_dead_sink_and_a_damaged_audit_log_fail(checker, careless):
     careless.announce("sink|audit")
@@ -331,6 +337,7 @@ def test_a_dead_sink_and_a_damaged_audit_log_fail(checker, careless):
     checker.record_grant(facts.AuditLogs((LogRow(node=2, log="", state="unreachable"),)), "error", "audit-log-intact")
 
 
+@pytest.mark.long
 @covers(passing="cve-scan cve-data-age backup-age", failing="cve-data-age")
 def test_scan_and_backup_rules_pass_with_recent_data(checker, hardened, tmp_path):
     (pins := tmp_path / "advisories.json").write_text(json.dumps(advisory("GHSA-old", "absent", age_days=30)))
@@ -344,6 +351,7 @@ def test_scan_and_backup_rules_pass_with_recent_data(checker, hardened, tmp_path
     checker.live(hardened, "pass", "backup-age")
 
 
+@pytest.mark.long
 @covers(failing="upgrade-pending")
 def test_an_unfinalized_upgrade_fails(checker, volumes):  # noqa: F811
     volume = volumes()
@@ -355,6 +363,7 @@ def test_an_unfinalized_upgrade_fails(checker, volumes):  # noqa: F811
     )
 
 
+@pytest.mark.long
 @covers(passing="drill-age", failing="clock-skew")
 def test_old_drills_old_backups_and_clock_skew_fail(checker):
     times = facts.Recoverability(int(time.time()), int(time.time()))

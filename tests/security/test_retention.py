@@ -138,6 +138,7 @@ def test_a_hold_covers_open_descriptors_and_can_be_released(node, top):
     top.rename(f"{top}2")
 
 
+@pytest.mark.long
 def test_snapshot_and_backup_restores_respect_holds_and_retention(node, top, volumes, tmp_path):  # noqa: F811
     (top / "file").write_text("old")
     (top / "deleted").write_text("deleted")
@@ -195,6 +196,7 @@ def test_the_gateway_refuses_to_change_a_held_object(node, gateways):  # noqa: F
     assert s3.get_object(**key)["Body"].read() == b"record"
 
 
+@pytest.mark.long
 def test_a_seal_applies_to_a_mount_with_leases_until_it_expires(node, top):
     second = node.mount(at="second") / top.name
     for number in range(40):  # enough to take a write lease
@@ -233,6 +235,7 @@ def test_a_writer_that_races_with_the_seal_loses_nothing_silently(node, top):
     assert (top / "other").read_bytes() == b"o" * (accepted + 200)
 
 
+@pytest.mark.long
 def test_retention_requires_a_finalized_upgrade(volumes):  # noqa: F811
     old = volumes()
     create_baseline_volume(old.data)

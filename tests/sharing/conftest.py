@@ -18,7 +18,18 @@ class Deployment:
     daemon: int  # serves the first mount
 
 
-@pytest.fixture(scope="module", params=["node", pytest.param("cluster", marks=pytest.mark.cluster)])
+def long_on_a_cluster(kind):
+    """Return a parameter of `deployment` that only the long run uses."""
+    return pytest.param(kind, marks=[pytest.mark.cluster, pytest.mark.long])
+
+
+# For the main path of a feature, which the default run also tests on a cluster.
+always_on_a_cluster = pytest.mark.parametrize(
+    "deployment", ["node", pytest.param("cluster", marks=pytest.mark.cluster)], indirect=True
+)
+
+
+@pytest.fixture(scope="module", params=["node", long_on_a_cluster("cluster")])
 def deployment(request):
     if request.param == "node":
         node = request.getfixturevalue("shared")

@@ -19,8 +19,9 @@ import attrs
 import pytest
 
 from tests.harness.sizes import size
+from tests.sharing.conftest import always_on_a_cluster
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.duration(18)]
+pytestmark = [pytest.mark.mount, pytest.mark.slow]
 
 PAGE = mmap.PAGESIZE
 NAMES = ("a", "b", "c")
@@ -336,6 +337,7 @@ def load_through_kernel(mapping, start, end):
         return os.pread(file.fileno(), file.write(view[start:end]), 0)
 
 
+@always_on_a_cluster
 def test_random_operations_match_a_local_directory(two_mounts, tmp_path):
     seed = int(os.environ.get("DWFS_TEST_SHARING_SEED", "1"))
     run = Run(two_mounts, tmp_path, seed)

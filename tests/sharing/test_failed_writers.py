@@ -26,7 +26,7 @@ from tests.mount.volume import durably, dwfs, run, wait_until, wait_until_ended
 from tests.regions.wires import Wire
 from tests.sharing.file_program import FileProgram, read_tree
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.duration(200)]
+pytestmark = [pytest.mark.mount, pytest.mark.slow]
 
 SEED = int(os.environ.get("DWFS_TEST_SHARING_SEED", "1"))
 SEEDS = range(SEED, SEED + size(1, 5))
@@ -151,6 +151,7 @@ def test_changes_that_conflict_are_kept_and_reported(cluster, writers):
     wait_until(lambda: "DWFS_CHANGES_UNAPPLIED" not in node.health_codes(), "health is restored", 30)
 
 
+@pytest.mark.long
 def test_the_write_leases_of_a_stopped_mount_expire_together(writers):
     writer, names = writers(), [str(number) for number in range(4)]
     for name in names:
@@ -187,6 +188,7 @@ def test_flush_on_close_makes_every_closed_file_survive_a_kill(writers):
     assert read_tree(writer.seen) == {str(number): CONTENT for number in range(20)}
 
 
+@pytest.mark.long
 def test_racing_renames_claim_each_file_once_and_whole(writers):
     writer, jobs = writers(), range(size(60, 600))
     for stage in ("new", "claimed"):
@@ -253,6 +255,7 @@ def test_a_stopped_exclusive_mount_resumes_after_another_has_mounted(volume):
     durably(volume.path / "later")
 
 
+@pytest.mark.long
 def test_an_admin_command_finds_a_directory_that_the_mount_has_yet_to_send(volume):
     with (volume.path / "open").open("wb", buffering=0) as file:  # the mount prefers to wait for its close
         file.write(CONTENT)
@@ -269,6 +272,7 @@ def fill(path):
                     os.fsync(filler.fileno())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_stopped", [False, True], ids=["idle", "stopped"])
 def test_a_volume_that_another_mount_has_filled_fails_only_the_current_step(volumes, is_stopped):
     volume = volumes()

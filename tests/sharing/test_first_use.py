@@ -152,6 +152,7 @@ def test_mounts_that_wait_for_each_other_with_a_locked_directory_both_proceed(tw
     assert [os.listdir(directory) for directory in directories] == [[], []]
 
 
+@pytest.mark.long
 def test_a_stopped_reader_loses_all_its_leases_at_once(volume):
     other = volume.mount(at="second")
     for number in range(10):
@@ -207,6 +208,7 @@ def test_the_shim_and_the_handler_report_the_same_attributes(two_mounts):
         assert [getattr(found, name) for name in fields] == [getattr(wanted, name) for name in fields]
 
 
+@pytest.mark.long
 def test_a_reader_closes_without_a_request_if_locks_are_local(volume):
     (volume.mount("-o", "local_locks", at="second") / "file").write_text("text")
     descriptor = os.open(volume.path.with_name("second") / "file", os.O_RDONLY)
@@ -267,6 +269,7 @@ def test_a_directory_that_another_mount_has_moved_can_be_moved_again(two_mounts)
     assert os.listdir(second / "done/job") == ["inner"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("deployment", ["cluster"], indirect=True)  # a single node has no read levels
 def test_reads_at_level_quorum_are_not_leased(deployment, two_mounts):
     deployment.admin.request("read-level", f"/{two_mounts[0].name}", "quorum")

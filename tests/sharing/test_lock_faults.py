@@ -14,7 +14,7 @@ from tests.mount.leases import stopped
 from tests.mount.volume import run, wait_until_ended
 from tests.sharing.locker import KINDS
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.duration(70)]
+pytestmark = [pytest.mark.mount, pytest.mark.slow]
 
 TAKE, WAIT, RELEASE = KINDS["posix"]
 
@@ -46,6 +46,7 @@ def test_locks_of_an_exclusive_mount_survive_a_restart_and_block_a_later_mount(v
     assert holder.result(LOCK_TIMEOUT_S / 2) is None
 
 
+@pytest.mark.long
 def test_a_new_mount_waits_for_an_exclusive_mount_that_reconnects_late(volume, lockers):
     holder = lockers(volume.path / "f")
     holder("os.fsync(fd)")
@@ -66,6 +67,7 @@ def test_a_new_mount_waits_for_an_exclusive_mount_that_reconnects_late(volume, l
     assert holder("os.write(fd, b'kept'), os.fsync(fd)")[0] == 4
 
 
+@pytest.mark.long
 def test_a_log_opened_on_an_exclusive_mount_reads_correctly_once_it_is_shared(volume):
     def append(fd, tag):
         for n in range(150):
@@ -113,6 +115,7 @@ def test_locks_survive_leader_loss_and_a_stalled_mount_is_fenced(three_nodes, lo
     leader.serve()
 
 
+@pytest.mark.long
 def test_locks_held_while_the_upgrade_is_finalized_block_other_mounts(volumes, lockers):
     volume = volumes()
     create_baseline_volume(volume.data)

@@ -13,7 +13,7 @@ from tests.harness.sizes import size
 from tests.mount.volume import wait_until
 from tests.sharing.many_mounts import KEPT, contents, prepare, work
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow]
+pytestmark = [pytest.mark.long, pytest.mark.mount, pytest.mark.slow]
 
 
 def test_every_mount_makes_progress_and_sees_the_files_of_the_others(volume):
@@ -28,7 +28,6 @@ def test_every_mount_makes_progress_and_sees_the_files_of_the_others(volume):
     volume.assert_fsck_clean()
 
 
-@pytest.mark.long
 def test_a_mount_obtains_a_lease_after_others_have_asked_for_all(clusters):
     cluster = clusters()
     cluster.begin(1)

@@ -20,9 +20,9 @@ import pytest
 from dwfs.mounts import log_directory
 from tests.cluster.remote_mounts import add_user
 from tests.mount.volume import dwfs, run, wait_until
-from tests.sharing.conftest import Deployment
+from tests.sharing.conftest import Deployment, long_on_a_cluster
 
-pytestmark = [pytest.mark.mount, pytest.mark.duration(40)]
+pytestmark = [pytest.mark.mount]
 
 AT_FDCWD, RENAME_NOREPLACE, RENAME_EXCHANGE = -100, 1, 2
 JOBS = 24
@@ -30,13 +30,7 @@ STAGES = ("a", "b", "c")
 LIBC = ctypes.CDLL(None, use_errno=True)
 
 
-@pytest.fixture(
-    scope="module",
-    params=[
-        "node",
-        *(pytest.param(kind, marks=pytest.mark.cluster) for kind in ("cluster", "client-only", "hidden-callers")),
-    ],
-)
+@pytest.fixture(scope="module", params=["node", *map(long_on_a_cluster, ("cluster", "client-only", "hidden-callers"))])
 def deployment(request, tmp_path_factory):
     """With hidden callers, each mount has its own PID namespace, so it cannot read the system call of a request."""
     if request.param == "node":

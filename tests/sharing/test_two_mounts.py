@@ -19,9 +19,10 @@ from tests.harness.sizes import size
 from tests.harness.time_limits import time_limit
 from tests.mount.leases import until_leased
 from tests.mount.volume import NOBODY, run, wait_until, wait_until_ended
+from tests.sharing.conftest import always_on_a_cluster
 from tests.sharing.locker import KINDS
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.duration(70)]
+pytestmark = [pytest.mark.mount, pytest.mark.slow]
 
 each_kind = pytest.mark.parametrize("kind", KINDS)
 
@@ -41,6 +42,7 @@ def wait_for_waiters(deployment, count):
 
 
 @each_kind
+@always_on_a_cluster
 def test_an_exclusive_lock_excludes_both_mounts_until_it_is_released(deployment, two_mounts, lockers, kind):
     take, wait, release = KINDS[kind]
     holder, neighbour, remote = lockers(two_mounts[0] / "f"), lockers(two_mounts[0] / "f"), lockers(two_mounts[1] / "f")
@@ -177,6 +179,7 @@ def _exit_after(work, *arguments):
     os._exit(0)
 
 
+@always_on_a_cluster
 def test_sqlite_stays_consistent(two_mounts):
     rows = size(10, 100)
     program = (
@@ -243,6 +246,7 @@ def append_records(directory, tag, count, open_mode):
 
 
 @pytest.mark.parametrize("open_mode", ["write only", "read write", "F_SETFL"])
+@always_on_a_cluster
 def test_concurrent_appends_are_whole_and_in_order(two_mounts, open_mode):
     with ThreadPoolExecutor(2) as pool:
         written = list(pool.map(append_records, two_mounts, (b"a", b"b"), [size(100, 2000)] * 2, [open_mode] * 2))
@@ -290,6 +294,7 @@ def test_a_cached_append_does_not_overwrite_a_later_mtime(two_mounts):
     assert (two_mounts[1] / "log").stat().st_mtime == 1000
 
 
+@pytest.mark.long
 def test_a_terminated_mount_stores_a_cached_append(volume):
     other = volume.mount(at="second")
     log = open_file(volume.path / "log", os.O_RDWR)
@@ -374,6 +379,7 @@ def test_a_held_reader_gets_each_remote_append_with_its_next_read(two_mounts, fl
 # Namespace races and space
 
 
+@pytest.mark.long
 def test_open_with_create_never_fails_while_others_create_and_unlink_the_name(two_mounts):
     def churn(directory):
         for _ in range(size(150, 2000)):

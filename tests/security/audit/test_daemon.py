@@ -171,6 +171,7 @@ def test_dashboard_logins_are_recorded(site):
     assert logins == [("127.0.0.1", "unauthenticated"), ("127.0.0.1", "ok")]
 
 
+@pytest.mark.long
 def test_a_full_gateway_queue_leaves_a_counted_gap(site, monkeypatch):
     monkeypatch.setattr(auditor, "QUEUED_BYTES_MAX", 2000)
 
@@ -187,6 +188,7 @@ def test_a_full_gateway_queue_leaves_a_counted_gap(site, monkeypatch):
     assert "DWFS_AUDIT_DROPPED" in codes(site.volume)
 
 
+@pytest.mark.long
 def test_brute_force_is_throttled_across_restarts_without_blocking_other_users(volumes, gateways):
     volume = serve(volumes())
     gateway, alice, bob = (
@@ -223,6 +225,7 @@ def test_brute_force_is_throttled_across_restarts_without_blocking_other_users(v
     )
 
 
+@pytest.mark.long
 def test_downloads_of_the_file_browser_are_throttled(volumes, gateways):
     volume = serve(volumes())
     gateway, alice = gateways(volume.data), add_user(volume.data, "alice", 1000)
@@ -236,6 +239,7 @@ def test_downloads_of_the_file_browser_are_throttled(volumes, gateways):
     assert "alice" in {row["user"] for row in volume.request("audit failures")["failures"]}
 
 
+@pytest.mark.long
 def test_secrets_of_scheduled_commands_are_not_shown_or_recorded(volumes):
     volume = serve(volumes())
     jobs = {
@@ -288,6 +292,7 @@ def test_crashes_raise_no_alarm_but_tampering_and_loss_do(volumes):
     assert states(volume) == ["acknowledged"] * 3 + ["ok"]
 
 
+@pytest.mark.long
 def test_expired_records_are_pruned_and_the_rest_still_verifies(volumes, tmp_path):
     volume = serve(volumes())
     volume.kill_daemon()  # `dwd stop` would be the first record
@@ -305,6 +310,7 @@ def test_expired_records_are_pruned_and_the_rest_still_verifies(volumes, tmp_pat
     assert "before their retention" in volume.request("audit verify", check=False)["logs"][0]["problem"]
 
 
+@pytest.mark.long
 def test_an_older_cluster_version_has_no_audit_log(volumes, monkeypatch):
     volume = volumes()
     create_baseline_volume(volume.data)
@@ -344,6 +350,7 @@ runpy.run_module("dwd", run_name="__main__")
 """
 
 
+@pytest.mark.long
 def test_policies_refuse_settings_and_a_failing_disk_loses_nothing(volumes, monkeypatch):
     volume = volumes()
     failing, command = (

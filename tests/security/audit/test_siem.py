@@ -124,6 +124,7 @@ def test_nothing_is_confirmed_without_mutual_trust(receivers, volumes):
     assert ({row["pending"] for row in sinks(volume).values()}, tls.numbers()) == ({2}, set())
 
 
+@pytest.mark.long
 @daemon
 def test_a_webhook_resumes_from_its_cursor_and_its_lag_is_a_finding(volumes, tmp_path):
     received, status = [], [200]

@@ -77,6 +77,7 @@ def test_each_open_of_a_cached_file_has_a_durable_record(ward):
     assert "dwfs_audit_mount_accesses_total" in json.dumps(ward.request("metrics show"))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_shared", [False, True])
 def test_changes_are_recorded_once_with_their_current_paths(ward, is_shared):
     top = ward.mount("-o", "subdir=/ward", at="second") if is_shared else ward.path / "ward"
@@ -100,6 +101,7 @@ def test_changes_are_recorded_once_with_their_current_paths(ward, is_shared):
     assert not any("path_verified" in record for record in accesses(ward))
 
 
+@pytest.mark.long
 def test_a_new_file_is_readable_through_the_descriptor_that_created_it(ward):
     for path, flag in ((ward.path / "new", os.O_CREAT), (ward.path, os.O_TMPFILE)):
         with os.fdopen(os.open(path, os.O_RDWR | flag), "r+b", buffering=0) as file:
@@ -140,6 +142,7 @@ def test_nothing_opens_while_the_log_cannot_be_written(ward):
     assert chart.read_bytes() == SECRET
 
 
+@pytest.mark.long
 def test_a_snapshot_mount_is_audited_and_has_no_disk_cache(ward, tmp_path):
     ward.request("snapshot create", "monday")
     (ward.path / "ward").rename(ward.path / "moved")
@@ -157,6 +160,7 @@ def test_a_snapshot_mount_is_audited_and_has_no_disk_cache(ward, tmp_path):
     assert fails(chart.read_bytes)
 
 
+@pytest.mark.long
 def test_sql_and_restores_need_a_grant(ward):
     ward.request("snapshot create", "monday")
     calls = [("sql", "SELECT path FROM files"), ("usage",), ("snapshot restore", "monday", "/ward", "--to", "/copy")]
@@ -172,6 +176,7 @@ def test_sql_and_restores_need_a_grant(ward):
         assert "require a grant" in refusal(ward, "conflict resolve", conflict, "--keep=winner", "--yes")
 
 
+@pytest.mark.long
 def test_files_reach_a_host_path_only_with_a_grant(ward, volumes, tmp_path):
     backups, key, first, second = tmp_path / "backups", ("--key-file", ward.root / "root.key"), volumes(), volumes()
     extract = ("conflict extract", "1:none", tmp_path / "out")
@@ -197,6 +202,7 @@ def test_files_reach_a_host_path_only_with_a_grant(ward, volumes, tmp_path):
     assert "start the daemon" in refusal(ward, *extract)
 
 
+@pytest.mark.long
 def test_only_an_audited_directory_is_recorded(volumes):
     top = (volume := volumes()).mount()
     for name in ("audited", "other"):
@@ -248,7 +254,7 @@ def assert_enforced(node, client, target, path):
     client.call(wire.Goodbye())
 
 
-@pytest.mark.duration(60)
+@pytest.mark.long
 def test_every_node_enforces_records_and_grants_for_client_only_mounts(clusters, mount, tmp_path):
     cluster, key = clusters(), new_key(tmp_path)
     first, second = cluster.machine(), cluster.machine()
@@ -285,7 +291,7 @@ def test_every_node_enforces_records_and_grants_for_client_only_mounts(clusters,
         assert_enforced(second, client, target, "/ward")
 
 
-@pytest.mark.duration(60)
+@pytest.mark.long
 def test_partitions_in_other_groups_are_audited(clusters, tmp_path):
     cluster = clusters()
     top, node = partitioned(cluster, 1, "--key-file", str(new_key(tmp_path))), cluster.machines[0]
@@ -315,7 +321,7 @@ def test_partitions_in_other_groups_are_audited(clusters, tmp_path):
         (top / "ward/files/f2").read_bytes()
 
 
-@pytest.mark.duration(60)
+@pytest.mark.long
 def test_a_replica_region_audits_its_mounts_before_and_after_a_promotion(sites):
     primary, replica = sites("east"), sites("west")
     replica.enter(primary)
@@ -329,6 +335,7 @@ def test_a_replica_region_audits_its_mounts_before_and_after_a_promotion(sites):
     assert actions(replica) == [("open", "/ward/file")] * 2
 
 
+@pytest.mark.long
 def test_the_same_user_opens_protected_files_after_the_primary_is_lost(sites, mount, tmp_path):
     key = ("--key-file", new_key(tmp_path))
     primary, replica = sites("east", options=key), sites("west", options=key)
@@ -346,6 +353,7 @@ def test_the_same_user_opens_protected_files_after_the_primary_is_lost(sites, mo
     assert actions(replica, "--user", "doctor", "--action", "open") == [("open", "/chart")]
 
 
+@pytest.mark.long
 def test_an_audited_directory_works_with_gateways_disk_caches_and_backups(volumes, gateways, tmp_path):
     volume, restored = volumes(), volumes()
     populate(volume.mount("--cache-dir", str(tmp_path / "cache")) / "ward")
