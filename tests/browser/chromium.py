@@ -168,7 +168,7 @@ def open_browser(profile: Path) -> Iterator[Browser]:
 
 def _wait_or_kill(process: subprocess.Popen[bytes]) -> None:
     try:
-        process.wait(HANG_S)
+        process.wait(10)
     except subprocess.TimeoutExpired:
         process.kill()
         process.wait()

@@ -4,8 +4,6 @@ import os
 from collections.abc import Iterable
 from typing import Final, TypeVar
 
-import pytest
-
 LONG: Final = os.environ.get("DWFS_TEST_LONG") == "1"
 
 _Size = TypeVar("_Size", int, float)
@@ -20,6 +18,8 @@ def size(short: _Size, full: _Size, variable: str | None = None) -> _Size:
 
 def sampled(values: Iterable[object], every: int) -> list[object]:
     """Return test parameters of which the default run takes one in `every`; the others are marked `long`."""
+    import pytest  # noqa: PLC0415 - workload processes import this module, and must start quickly
+
     return [
         pytest.param(value, marks=[pytest.mark.long] if index % every else []) for index, value in enumerate(values)
     ]

@@ -12,7 +12,6 @@ from typing import Final
 
 import attrs
 
-from tests.harness.time_limits import HANG_S
 from tests.mount.twin_calls import Call, CallResult, Side, changed_times, perform, times
 
 CALL_TIMEOUT_S: Final = 120.0
@@ -56,7 +55,7 @@ class Actor:
     def end(self) -> None:
         """Stop the process."""
         self._connection.close()
-        self._process.join(HANG_S)
+        self._process.join(10)
         if self._process.is_alive():
             self._process.kill()
 
